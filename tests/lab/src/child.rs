@@ -1,7 +1,7 @@
 //! Starts programs, waits for them and ends them. Each has its own process group, so that Ctrl-C at the terminal
 //! reaches only the lab.
 
-use crate::{locked, stop};
+use crate::{locked, stop, wait_until};
 use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
@@ -28,6 +28,17 @@ impl Child {
         let file = appended(log)?;
         command.stdout(file.try_clone()?).stderr(file);
         Self::spawn(name, command).map(|(child, _)| child)
+    }
+
+    /// Starts it, and waits until it is `ready`.
+    pub fn start_server(name: &str, command: Command, log: &Path, ready: impl Fn() -> bool) -> Result<Self> {
+        let child = Self::start(name, command, log)?;
+        let started = wait_until(name, Duration::from_secs(60), || {
+            anyhow::ensure!(child.ended().is_none(), "{name} ended at once");
+            Ok(ready())
+        });
+        started.with_context(|| format!("see {}", log.display()))?;
+        Ok(child)
     }
 
     /// Starts it with its stdout as a pipe and its stderr appended to `log`.
@@ -57,10 +68,6 @@ impl Child {
             }
         })?;
         Ok((Self { name: name.into(), pid, end, grace: Duration::from_secs(10) }, output))
-    }
-
-    pub fn pid(&self) -> u32 {
-        self.pid.as_raw() as u32
     }
 
     /// `None` while it runs.

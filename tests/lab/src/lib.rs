@@ -4,9 +4,9 @@
 // the network
 pub mod lan;
 // machines and their disks
+pub mod disk;
 pub mod fleet;
 pub mod machine;
-pub mod nbd;
 // the commands
 pub mod arguments;
 pub mod demo;
@@ -16,13 +16,12 @@ pub mod up;
 // helpers
 pub mod child;
 mod login;
-mod random;
 
 pub use netns::stop;
-pub use random::Random;
 
+use anyhow::{Result, ensure};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Takes a lock, also if another thread panicked while it had it: no thread leaves the data half changed.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -34,13 +33,26 @@ pub fn clock_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64
 }
 
-/// Checks every 20 ms whether `done` is true, because there is no event to wait for. Gives up after two seconds.
-pub(crate) fn settle(what: &str, mut done: impl FnMut() -> bool) -> anyhow::Result<()> {
-    for _ in 0..100 {
-        if done() {
-            return Ok(());
+/// Asks until the answer is good or the time is over, where there is no event to wait for. Returns the last answer.
+///
+/// The pauses grow to two seconds, because each question takes processor time from the machines.
+pub(crate) fn poll<T>(
+    limit: Duration,
+    mut ask: impl FnMut() -> Result<T>,
+    good: impl Fn(&T) -> bool,
+) -> Result<T> {
+    let began = Instant::now();
+    loop {
+        let answer = ask()?;
+        if good(&answer) || began.elapsed() >= limit {
+            return Ok(answer);
         }
-        stop::pause(Duration::from_millis(20))?;
+        stop::pause((began.elapsed() / 2).clamp(Duration::from_millis(20), Duration::from_secs(2)))?;
     }
-    anyhow::bail!("{what} did not happen in two seconds")
+}
+
+/// Fails unless `done` becomes true in time.
+pub fn wait_until(what: &str, limit: Duration, done: impl FnMut() -> Result<bool>) -> Result<()> {
+    ensure!(poll(limit, done, |done| *done)?, "timed out after {limit:?} waiting for {what}");
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! `lab boot`: boots one machine and prints its console, to try a UKI.
 
-use crate::arguments::{Boot, What};
+use crate::arguments::Boot;
 use crate::child::Child;
 use crate::fleet::{Declared, spec};
 use crate::lan::{Lan, Place, Plan, Pxe};
@@ -9,15 +9,14 @@ use crate::{clock_ms, stop};
 use anyhow::{Context, Result, bail};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Succeeds when the console has shown the wanted text. Without one, it succeeds when the time is over.
 pub fn run(asked: &Boot) -> Result<()> {
     let folder = std::path::absolute(&asked.folder)?;
     let lan = Lan::build(&Plan { pxe: pxe(asked)?, chronyd: None, ..Plan::new(&folder) })?;
-    let provisioner = match &asked.what {
-        What::Provisioner(command) => Some(shell(&lan, command, &folder)?),
-        What::Disk | What::Pxe(_) | What::Direct(_) | What::Kernel { .. } => None,
-    };
+    let provisioner = asked.provisioner.as_ref().map(|command| shell(&lan, command, &folder)).transpose()?;
+    let limit = Duration::from_secs(asked.seconds);
     let mut machine = Machine::new(&lan, &folder, machine(asked)?)?;
     let started = clock_ms();
     machine.echo(Echo(Arc::new(move |line| {
@@ -26,17 +25,19 @@ pub fn run(asked: &Boot) -> Result<()> {
     machine.power_on(&lan)?;
     match &asked.until {
         Some(words) => {
-            let line = machine.wait_console_after(Mark::default(), words, asked.limit)?;
+            let line = machine.wait_console_after(Mark::default(), words, limit)?;
             eprintln!("lab: `{words}` after {:.1} s", line.at_ms.saturating_sub(started) as f64 / 1000.0);
         }
         None => {
-            machine.wait_off(asked.limit).or_else(|error| {
+            machine.wait_off(limit).or_else(|error| {
                 // The end of the time is no error here, but Ctrl-C is.
                 if stop::requested() { Err(error) } else { Ok(()) }
             })?;
         }
     }
-    eprintln!("lab: disk was asked {:?}", machine.disk(0).map(|disk| disk.asked()).unwrap_or_default());
+    if let Ok(disk) = machine.disk(0) {
+        eprintln!("lab: disk: {:?}", disk.counters()?);
+    }
     eprintln!("lab: console, capture and disks are in {}", folder.display());
     drop(machine);
     drop(provisioner);
@@ -51,7 +52,7 @@ pub(crate) fn shell(lan: &Lan, command: &str, folder: &Path) -> Result<Child> {
 }
 
 fn pxe(asked: &Boot) -> Result<Option<Pxe>> {
-    let What::Pxe(file) = &asked.what else { return Ok(None) };
+    let (Some(file), false) = (&asked.uki, asked.direct) else { return Ok(None) };
     let file = std::path::absolute(file)?;
     let (Some(folder), Some(name)) = (file.parent(), file.file_name().and_then(|name| name.to_str())) else {
         bail!("{} is no file", file.display())
@@ -78,12 +79,10 @@ fn machine(asked: &Boot) -> Result<Spec> {
         disk.size = asked.disk_gib << 30;
         disk.bus = if asked.nvme { Bus::Nvme } else { Bus::Virtio };
     }
-    spec.direct = match &asked.what {
-        What::Disk | What::Pxe(_) | What::Provisioner(_) => None,
-        What::Direct(file) => Some(Direct::Efi(file.clone())),
-        What::Kernel { kernel, initrd, cmdline } => {
-            Some(Direct::Kernel { kernel: kernel.clone(), initrd: initrd.clone(), cmdline: cmdline.clone() })
-        }
+    let cmdline = asked.append.clone().unwrap_or_default();
+    spec.direct = match asked.kernel.clone().zip(asked.initrd.clone()) {
+        Some((kernel, initrd)) => Some(Direct::Kernel { kernel, initrd, cmdline }),
+        None => asked.uki.clone().filter(|_| asked.direct).map(Direct::Efi),
     };
     Ok(spec)
 }

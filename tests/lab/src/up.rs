@@ -33,7 +33,7 @@ enum Action {
 }
 
 /// Returns the exit code of `lab`.
-pub fn run(asked: &Up) -> Result<u8> {
+pub fn run(asked: &Up, command: &[std::ffi::OsString]) -> Result<u8> {
     let folder = std::path::absolute(&asked.folder)?;
     let text = std::fs::read_to_string(&asked.config).with_context(|| asked.config.display().to_string())?;
     let all = fleet::declared(&text)?;
@@ -60,7 +60,7 @@ pub fn run(asked: &Up) -> Result<u8> {
         machines.iter_mut().try_for_each(|machine| machine.power_on(&lan))?;
     }
     eprintln!("lab: {} machines, {} in the LAN, files in {}", machines.len(), lan.prefix(), folder.display());
-    let code = if let [program, arguments @ ..] = &*asked.run {
+    let code = if let [program, arguments @ ..] = command {
         run_program(&lan, program, arguments)?
     } else {
         eprintln!("{ACTIONS}");
@@ -143,8 +143,7 @@ fn apply(action: &Action, lan: &Lan, machines: &mut [Machine]) -> Result<bool> {
         Action::List => {
             for machine in machines.iter() {
                 let power = if machine.is_on() { "on" } else { "off" };
-                let disk = machine.disk(0).map(|disk| (disk.asked(), disk.unflushed())).unwrap_or_default();
-                eprintln!("{:12} {:3} {:?} unflushed {}", machine.name(), power, disk.0, disk.1);
+                eprintln!("{:12} {power:3} {:?}", machine.name(), machine.disk(0)?.counters()?);
             }
         }
         Action::Quit => return Ok(true),

@@ -38,7 +38,7 @@ fn asks_the_network(test: &str, arch: Arch, qemu: &str) {
     foreign_server_said(&folder, "DHCPOFFER(eth0) 10.77.0.1");
     foreign_server_said(&folder, &machine.spec().macs[0]);
     machine.power_off(Duration::ZERO).unwrap();
-    assert!(!machine.is_on() && machine.disk(0).unwrap().asked().changes() == 0);
+    assert!(!machine.is_on() && machine.disk(0).unwrap().counters().unwrap().changes == 0);
 }
 
 /// Waits for a text in the log of the foreign DHCP server.

@@ -51,7 +51,7 @@ impl Run<'_> {
         };
         let cut = machine.power_cut(0x6d75_7374)?;
         let mark = machine.console().mark();
-        let written = machine.disk(0)?.asked().bytes_written;
+        let written = machine.disk(0)?.counters()?.bytes_written;
         let at = clock_ms();
         machine.power_on(lan)?;
         say(&format!(
@@ -76,7 +76,7 @@ impl Run<'_> {
         if !installed.is_empty() {
             complaints.push(format!("{name} installed again: {}", installed.join(", ")));
         }
-        let wrote = machine.disk(0)?.asked().bytes_written - written;
+        let wrote = machine.disk(0)?.counters()?.bytes_written - written;
         if self.real_k3s {
             let why = "k3s may unpack its images again";
             self.left_out.push(format!("how much {name} writes after its power cycle: {why}"));

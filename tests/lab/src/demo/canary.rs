@@ -12,14 +12,11 @@
 //! split between two packets.
 
 use super::disk::Data;
-use super::needles::{Hit, Needles};
+use super::needles::Needles;
 use crate::fleet::Declared;
 use anyhow::{Context, Result};
-use nix::unistd::{Whence, lseek};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -118,16 +115,15 @@ pub(crate) fn search(
         return Ok(canary);
     }
     canary.secrets = secrets.len();
-    let values: Vec<Vec<Vec<u8>>> = secrets.iter().map(|secret| secret.values.clone()).collect();
-    let needles = Needles::of(&values)
-        .map_err(|n| anyhow::anyhow!("the {} is too short to search for", secrets[n].name))?;
-
+    let mut needles = Needles::default();
+    for (n, secret) in secrets.iter().enumerate() {
+        needles.add(n, &secret.values).with_context(|| format!("the {}", secret.name))?;
+    }
     let mut files = Vec::new();
     walk(folder, &mut files)?;
     for file in files {
-        let mut hits = Vec::new();
-        canary.bytes += through(&file, &needles, &mut |hit| hits.push(hit))
-            .with_context(|| format!("searching {}", file.display()))?;
+        let (hits, bytes) = needles.search(&file).with_context(|| format!("searching {}", file.display()))?;
+        canary.bytes += bytes;
         canary.places += 1;
         for hit in hits {
             let secret = &secrets[hit.secret];
@@ -270,24 +266,6 @@ fn walk(folder: &Path, out: &mut Vec<PathBuf>) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Searches a file, without its holes. Returns how many bytes it has read.
-fn through(file: &Path, needles: &Needles, found: &mut dyn FnMut(Hit)) -> Result<u64> {
-    let mut open = File::open(file)?;
-    let length = i64::try_from(open.metadata()?.len())?;
-    let (mut at, mut read) = (0, 0);
-    while at < length {
-        // ENXIO: the rest of the file is a hole.
-        let Ok(start) = lseek(&open, at, Whence::SeekData) else { break };
-        let end = lseek(&open, start, Whence::SeekHole)?;
-        let base = start.cast_unsigned();
-        open.seek(SeekFrom::Start(base))?;
-        let piece = (&open).take((end - start).cast_unsigned());
-        read += needles.search(piece, &mut |hit| found(Hit { at: base + hit.at, ..hit }))?;
-        at = end;
-    }
-    Ok(read)
 }
 
 #[cfg(test)]

@@ -147,7 +147,7 @@ impl Run<'_> {
         self.power_on_ms = clock_ms();
         self.machines.iter_mut().try_for_each(|machine| machine.power_on(self.lan))?;
         say(&format!("{} machines are switched on", self.machines.len()));
-        let limit = self.asked.limit.unwrap_or_else(|| self.patience(READY));
+        let limit = self.asked.minutes.map_or(self.patience(READY), Duration::from_mins);
         let shown = ReadersView::open(&self.muster, &self.last_step)?;
         self.watch(limit, |answer, names| {
             Ok(names.iter().all(|name| answer.machine(name).is_some_and(status::Machine::is_ready)))

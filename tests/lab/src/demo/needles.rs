@@ -1,123 +1,100 @@
-//! Searches data for secrets: as they are, in hexadecimal, and in base64 at each of its three alignments.
-//!
-//! The search is Wu and Manber's ("A fast algorithm for multi-pattern searching", 1994) with blocks of three bytes:
-//! most of a disk is skipped fourteen bytes at a time.
+//! Searches files for secrets with `grep`: as they are, in hexadecimal, and in base64 at each of its three alignments.
 
-use std::io::{self, Read};
+use anyhow::{Context, Result, ensure};
+use nix::unistd::{Whence, lseek};
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
 
-/// Shorter secrets would be found by chance, and the search could not skip anything.
+/// Shorter secrets would be found by chance.
 const SHORTEST: usize = 16;
-const BLOCK: usize = 3;
-const CHUNK: usize = 1 << 20;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Default)]
+pub(super) struct Needles(Vec<Needle>);
+
+#[derive(Debug)]
 struct Needle {
     bytes: Vec<u8>,
     secret: usize,
     written: &'static str,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Hit {
-    /// The position of its first byte in what was read.
-    pub(crate) at: u64,
-    /// Which of the secrets, in the order in which they were given.
-    pub(crate) secret: usize,
-    pub(crate) written: &'static str,
-}
-
 #[derive(Debug)]
-pub(crate) struct Needles {
-    all: Vec<Needle>,
-    /// How far the window may move if it ends with a block of this hash. With 0, the needles must be compared.
-    shift: Vec<u8>,
-    /// Needles whose window ends in such a block.
-    ending: Vec<Vec<u16>>,
-    longest: usize,
+pub(super) struct Hit {
+    /// The position of its first byte in the file.
+    pub(super) at: u64,
+    pub(super) secret: usize,
+    pub(super) written: &'static str,
 }
 
 impl Needles {
-    /// Each secret may have several values. If one is too short, the error is the number of its secret.
-    pub(crate) fn of(secrets: &[Vec<Vec<u8>>]) -> Result<Self, usize> {
-        let mut all: Vec<Needle> = Vec::new();
-        for (secret, values) in secrets.iter().enumerate() {
-            for value in values {
-                if value.len() < SHORTEST {
-                    return Err(secret);
-                }
-                for (written, bytes) in writings(value) {
-                    if all.iter().all(|known| known.bytes != bytes) {
-                        all.push(Needle { bytes, secret, written });
-                    }
-                }
+    /// Adds the values of the secret with this number.
+    pub(super) fn add(&mut self, secret: usize, values: &[Vec<u8>]) -> Result<()> {
+        ensure!(values.iter().all(|value| value.len() >= SHORTEST), "too short to search for");
+        for (written, bytes) in values.iter().flat_map(|value| writings(value)) {
+            if self.0.iter().all(|known| known.bytes != bytes) {
+                self.0.push(Needle { bytes, secret, written });
             }
         }
-        let furthest = SHORTEST - BLOCK + 1;
-        let mut shift = vec![furthest as u8; 1 << 16];
-        let mut ending = vec![Vec::new(); 1 << 16];
-        for (n, needle) in all.iter().enumerate() {
-            for end in BLOCK..=SHORTEST {
-                let hash = hash(&needle.bytes[end - BLOCK..end]);
-                shift[hash] = shift[hash].min((SHORTEST - end) as u8);
-                if end == SHORTEST {
-                    ending[hash].push(n as u16);
-                }
-            }
-        }
-        let longest = all.iter().map(|needle| needle.bytes.len()).max().unwrap_or(SHORTEST);
-        Ok(Self { all, shift, ending, longest })
+        Ok(())
     }
 
-    /// Searches everything that can be read from `from`. Returns how many bytes that were.
-    pub(crate) fn search(&self, mut from: impl Read, found: &mut dyn FnMut(Hit)) -> io::Result<u64> {
-        let mut buffer = vec![0; CHUNK + self.longest];
-        // The end of each chunk is kept, because a needle may begin in it.
-        let (mut kept, mut base) = (0, 0_u64);
-        loop {
-            let read = match from.read(&mut buffer[kept..]) {
-                Ok(0) => return Ok(base + kept as u64),
-                Ok(read) => read,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(error),
-            };
-            let filled = kept + read;
-            self.look(&buffer[..filled], &mut |start, needle: &Needle| {
-                // A needle that ends in the kept part was found before.
-                if start + needle.bytes.len() > kept {
-                    found(Hit { at: base + start as u64, secret: needle.secret, written: needle.written });
-                }
-            });
-            let carry = filled.min(self.longest - 1);
-            buffer.copy_within(filled - carry..filled, 0);
-            base += (filled - carry) as u64;
-            kept = carry;
-        }
-    }
+    /// Returns the hits in a file, and how many bytes it has without its holes.
+    pub(super) fn search(&self, path: &Path) -> Result<(Vec<Hit>, u64)> {
+        let file = File::open(path)?;
+        let mut patterns = tempfile::NamedTempFile::new()?;
+        patterns
+            .write_all(&self.0.iter().map(|needle| needle.pattern().1).collect::<Vec<_>>().join(&b'\n'))?;
+        let matches = tempfile::NamedTempFile::new()?;
+        let mut grep = Command::new("grep");
+        grep.args(["--fixed-strings", "--text", "--only-matching", "--byte-offset", "--file"]);
+        grep.arg(patterns.path()).env("LC_ALL", "C").stdin(Stdio::piped()).stdout(matches.reopen()?);
+        let mut grep = grep.spawn().context("starting grep")?;
+        let copied = copy_data(&file, grep.stdin.take().context("grep's input")?);
+        let status = grep.wait()?;
+        ensure!(matches!(status.code(), Some(0 | 1)), "grep ended with {status}");
+        let (extents, bytes) = copied?;
 
-    fn look(&self, hay: &[u8], found: &mut dyn FnMut(usize, &Needle)) {
-        let mut end = SHORTEST;
-        while end <= hay.len() {
-            let hash = hash(&hay[end - BLOCK..end]);
-            let shift = usize::from(self.shift[hash]);
-            if shift > 0 {
-                end += shift;
-                continue;
-            }
-            let start = end - SHORTEST;
-            for &n in &self.ending[hash] {
-                let needle = &self.all[usize::from(n)];
-                if hay[start..].starts_with(&needle.bytes) {
-                    found(start, needle);
-                }
-            }
-            end += 1;
+        let mut hits = Vec::new();
+        for line in String::from_utf8_lossy(&std::fs::read(matches.path())?).lines() {
+            let at: u64 = line.split_once(':').context("grep's output")?.0.parse()?;
+            let (copied, start) =
+                extents.iter().rfind(|(copied, _)| *copied <= at).context("grep's offset")?;
+            hits.extend(self.0.iter().filter_map(|needle| needle.confirm(&file, start + at - copied)));
         }
+        Ok((hits, bytes))
     }
 }
 
-fn hash(block: &[u8]) -> usize {
-    let at = |n: usize| usize::from(block[n]);
-    (at(0) ^ (at(1) << 4) ^ (at(2) << 8)) & 0xffff
+impl Needle {
+    /// Its longest line, and where that begins. A key may have line feeds, which grep cannot search for.
+    fn pattern(&self) -> (u64, &[u8]) {
+        let line =
+            self.bytes.split(|byte| *byte == b'\n').max_by_key(|line| line.len()).unwrap_or(&self.bytes);
+        ((line.as_ptr().addr() - self.bytes.as_ptr().addr()) as u64, line)
+    }
+
+    /// Compares the whole needle where grep has found a pattern.
+    fn confirm(&self, file: &File, found: u64) -> Option<Hit> {
+        let at = found.checked_sub(self.pattern().0)?;
+        let mut bytes = vec![0; self.bytes.len()];
+        file.read_exact_at(&mut bytes, at).ok()?;
+        (bytes == self.bytes).then_some(Hit { at, secret: self.secret, written: self.written })
+    }
+}
+
+/// Copies a file without its holes. Returns where each extent begins in the copy and in the file, and the copy's length.
+fn copy_data(mut file: &File, mut to: impl Write) -> Result<(Vec<(u64, u64)>, u64)> {
+    let (mut extents, mut copied, mut end) = (Vec::new(), 0, 0);
+    // ENXIO: the rest of the file is a hole.
+    while let Ok(start) = lseek(file, end, Whence::SeekData) {
+        end = lseek(file, start, Whence::SeekHole)?;
+        extents.push((copied, file.seek(SeekFrom::Start(start.cast_unsigned()))?));
+        copied += io::copy(&mut file.take((end - start).cast_unsigned()), &mut to)?;
+    }
+    Ok((extents, copied))
 }
 
 fn writings(value: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
@@ -157,91 +134,40 @@ fn base64_within(value: &[u8], before: usize) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Random;
 
-    fn secret() -> Vec<u8> {
-        (0..32).map(|n: u8| n.wrapping_mul(37).wrapping_add(201)).collect()
-    }
+    /// With bytes that are special for grep, and bytes that differ between the two kinds of base64.
+    const SECRET: &[u8] = b"ab\n\0.*[\\\xff\xff\xff\xfb\xef\xbe\r secret\nend";
 
-    fn hits(needles: &Needles, hay: impl Read) -> Vec<Hit> {
-        let mut out = Vec::new();
-        needles.search(hay, &mut |hit| out.push(hit)).unwrap();
-        out
-    }
-
-    /// Gives a few bytes at a time, so that every needle lies across a border.
-    struct Drops<'a>(&'a [u8], usize);
-
-    impl Read for Drops<'_> {
-        fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-            let n = self.1.min(self.0.len()).min(into.len());
-            into[..n].copy_from_slice(&self.0[..n]);
-            self.0 = &self.0[n..];
-            Ok(n)
-        }
+    fn hits(bytes: &[u8]) -> Vec<(usize, &'static str)> {
+        let mut needles = Needles::default();
+        needles.add(0, &[b"quite another secret".into()]).unwrap();
+        needles.add(1, &[SECRET.into()]).unwrap();
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(bytes).unwrap();
+        needles.search(file.path()).unwrap().0.iter().map(|hit| (hit.secret, hit.written)).collect()
     }
 
     #[test]
-    fn each_writing_is_found_wherever_it_is_planted_and_once() {
-        let needles = Needles::of(&[vec![secret()]]).unwrap();
-        let mut random = Random::new(7);
-        for (written, bytes) in writings(&secret()) {
-            for at in [0_usize, 1, 15, 16, 999] {
-                let mut hay: Vec<u8> = (0..1200).map(|_| random.number() as u8).collect();
-                hay[at..at + bytes.len()].copy_from_slice(&bytes);
-                for step in [1, 7, 4096] {
-                    let seen = hits(&needles, Drops(&hay, step));
-                    let at = at as u64;
-                    assert_eq!(seen.len(), 1, "{written} at {at} by {step}");
-                    assert_eq!((seen[0].at, seen[0].secret), (at, 0));
-                }
+    fn a_planted_secret_is_found_once_in_each_encoding_and_at_each_alignment() {
+        for before in 0..3 {
+            let mut file = tempfile::NamedTempFile::new().unwrap();
+            file.write_all(&[&b"xx"[..before], SECRET, b"yyy"].concat()).unwrap();
+            for (written, encoder) in [
+                ("as it is", "cat"),
+                ("hex", "basenc -w0 --base16 | tr A-F a-f"),
+                ("upper hex", "basenc -w0 --base16"),
+                ("base64", "basenc -w0 --base64"),
+                ("base64url", "basenc -w0 --base64url"),
+            ] {
+                let encoded = Command::new("sh").args(["-c", encoder]).stdin(file.reopen().unwrap()).output();
+                assert_eq!(hits(&encoded.unwrap().stdout), [(1, written)], "behind {before} bytes");
             }
         }
     }
 
     #[test]
-    fn one_that_lies_across_two_chunks_is_found_once() {
-        let needles = Needles::of(&[vec![secret()]]).unwrap();
-        for at in CHUNK - 40..CHUNK + 60 {
-            let mut hay = vec![0; CHUNK + 300];
-            hay[at..at + 32].copy_from_slice(&secret());
-            let seen: Vec<u64> = hits(&needles, &*hay).iter().map(|hit| hit.at).collect();
-            assert_eq!(seen, [at as u64]);
-        }
-    }
-
-    #[test]
-    fn base64_of_a_longer_text_is_found_at_each_alignment() {
-        // "{"a":"…}" and its like: what stands before the secret moves the alignment
-        let needles = Needles::of(&[vec![secret()]]).unwrap();
-        for before in 0..6 {
-            let whole = [vec![b'x'; before], secret(), vec![b'y'; 5]].concat();
-            let text = base64_within(&whole, 0);
-            assert_eq!(hits(&needles, &*text).len(), 1, "{before} bytes before it");
-        }
-    }
-
-    #[test]
-    fn base64_is_that_of_the_rfc() {
-        assert_eq!(base64_within(b"foobar", 0), b"Zm9vYmFy");
-        assert_eq!(base64_within(b"foob", 0), b"Zm9vY");
-    }
-
-    #[test]
     fn a_changed_byte_is_no_hit_and_a_short_secret_is_refused() {
-        let needles = Needles::of(&[vec![secret()]]).unwrap();
-        let mut hay = secret();
-        hay[31] ^= 1;
-        assert!(hits(&needles, &*hay).is_empty());
-        assert_eq!(Needles::of(&[vec![secret()], vec![b"password".to_vec()]]).unwrap_err(), 1);
-    }
-
-    #[test]
-    fn each_hit_names_its_secret() {
-        let other: Vec<u8> = secret().into_iter().rev().collect();
-        let needles = Needles::of(&[vec![secret()], vec![other.clone()]]).unwrap();
-        let hay = [vec![9; 50], other, secret()].concat();
-        let seen: Vec<(u64, usize)> = hits(&needles, &*hay).iter().map(|hit| (hit.at, hit.secret)).collect();
-        assert_eq!(seen, [(50, 1), (82, 0)]);
+        assert_eq!(hits(&[b"A", &SECRET[1..]].concat()), []);
+        assert!(Needles::default().add(0, &[b"password".into()]).is_err());
     }
 }

@@ -30,8 +30,8 @@ pub(super) struct Prepared {
 
 impl Prepared {
     pub(super) fn look(asked: &Demo) -> Result<Self> {
-        let config =
-            std::fs::read_to_string(&asked.config).with_context(|| asked.config.display().to_string())?;
+        let config = std::fs::read_to_string(&asked.inputs.config)
+            .with_context(|| asked.inputs.config.display().to_string())?;
         let look = |option: &str, folder: &Option<PathBuf>| {
             folder.as_deref().map(|folder| GivenK3s::look(option, folder)).transpose()
         };
@@ -49,6 +49,11 @@ impl Prepared {
             if let Some(name) = name {
                 ensure!(chosen(name), "{option} {name}: no such machine in this run");
             }
+        }
+        if asked.reinstall.is_some() && asked.reinstall == asked.swap_disk {
+            bail!(
+                "an empty disk is installed anyway\nhint: --reinstall and --swap-disk name different machines"
+            );
         }
         let cycled = after::network_first(&declared).map(str::to_owned);
         let mut specs: Vec<Spec> = specs.into_iter().filter(|spec| chosen(&spec.name)).collect();
@@ -79,8 +84,8 @@ impl Prepared {
         arches.dedup();
         let folder = given.as_ref().map(|given| &*given.folder);
         let (k3s, kata) = (config::version(&config, "k3s")?, config::version(&config, "kata")?);
-        let muster = parts::muster(&asked.bin)?;
-        let builds = parts::builds(&asked.bin, &arches, folder, &k3s, &kata)?;
+        let muster = parts::muster(&asked.inputs.bin)?;
+        let builds = parts::builds(&asked.inputs.bin, &arches, folder, &k3s, &kata)?;
         Ok(Self { config, declared, specs, cycled, given, newer, steps, muster, builds })
     }
 

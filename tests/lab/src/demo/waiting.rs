@@ -4,7 +4,7 @@
 
 use super::muster::Muster;
 use super::{config, parts, say, status};
-use crate::arguments::Waiting;
+use crate::arguments::Inputs;
 use crate::fleet;
 use crate::lan::{Lan, Plan};
 use crate::machine::{Machine, Spec};
@@ -19,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(180);
 const EVERY: Duration = Duration::from_millis(200);
 
 /// Prints a line for each run, and `median N.N s` in the end. scripts/bench.sh reads that.
-pub fn run(asked: &Waiting) -> Result<()> {
+pub fn run(asked: &Inputs, runs: u32) -> Result<()> {
     let folder = std::path::absolute(FOLDER)?;
     let text = std::fs::read_to_string(&asked.config).with_context(|| asked.config.display().to_string())?;
     let declared = fleet::declared(&text)?;
@@ -28,7 +28,7 @@ pub fn run(asked: &Waiting) -> Result<()> {
     let binary = parts::muster(&asked.bin)?;
     let build = parts::boot_image(&asked.bin, spec.arch.word())?;
     let mut took = Vec::new();
-    for round in 1..=asked.runs {
+    for round in 1..=runs {
         let ms = once(&folder, &binary, &build, &text, &spec).with_context(|| format!("run {round}"))?;
         println!("run {round}: {:.1} s", ms as f64 / 1000.0);
         took.push(ms);

@@ -1,6 +1,6 @@
 //! Reads a machine's disk from outside: the marker, the partitions, and whether slot A has exactly the node image.
 
-use crate::nbd::Disk;
+use crate::disk::Disk;
 use anyhow::{Context, Result, ensure};
 use muster_protocol::marker::{COPY_BYTES, COPY_STRIDE, Marker, OFFSET};
 use std::fs::File;

@@ -71,7 +71,7 @@ impl FaultTest {
             Self::PowerCycles => power_cycles::run_test(site, thorough, seed),
             Self::HungSystem => hung_system::run_test(site, base),
             Self::Secrets => secrets::run_test(site, base),
-            Self::OwnSystem => own_system::run_test(site, base, &asked.bin, seed),
+            Self::OwnSystem => own_system::run_test(site, base, &asked.inputs.bin, seed),
         }
     }
 }
@@ -79,11 +79,12 @@ impl FaultTest {
 pub fn run(asked: &Faults) -> Result<bool> {
     let fault_tests = picked(&asked.only)?;
     let folder = std::path::absolute(&asked.folder)?;
-    let text = std::fs::read_to_string(&asked.config).with_context(|| asked.config.display().to_string())?;
+    let text = std::fs::read_to_string(&asked.inputs.config)
+        .with_context(|| asked.inputs.config.display().to_string())?;
     // Fails here, before anything is started, if a part is missing.
-    let binary = parts::muster(&asked.bin)?;
+    let binary = parts::muster(&asked.inputs.bin)?;
     let builds = parts::builds(
-        &asked.bin,
+        &asked.inputs.bin,
         &["x86_64"],
         None,
         &config::version(&text, "k3s")?,
@@ -160,18 +161,13 @@ fn run_one<'a>(
     Entry::new(fault_test.word(), began.elapsed(), result)
 }
 
-fn picked(only: &[String]) -> Result<Vec<FaultTest>> {
-    if let Some(unknown) = only.iter().find(|name| name.parse::<FaultTest>().is_err()) {
-        let known: Vec<&str> = FaultTest::ALL.iter().map(|known| known.word()).collect();
-        bail!("no fault test `{unknown}`\nhint: there are {}", known.join(", "));
-    }
-    if only.len() > 1 && only.iter().any(|name| name == FaultTest::OwnSystem.word()) {
+fn picked(only: &[FaultTest]) -> Result<Vec<FaultTest>> {
+    if only.len() > 1 && only.contains(&FaultTest::OwnSystem) {
         bail!("own-system runs alone");
     }
     // It takes long, and only it needs an arm64 system.
     let by_default = |one: &FaultTest| only.is_empty() && *one != FaultTest::OwnSystem;
-    let wanted = |one: &FaultTest| by_default(one) || only.iter().any(|name| name == one.word());
-    Ok(FaultTest::ALL.iter().copied().filter(wanted).collect())
+    Ok(FaultTest::ALL.iter().copied().filter(|one| by_default(one) || only.contains(one)).collect())
 }
 
 fn say(text: &str) {
@@ -183,19 +179,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fault_tests_run_in_their_own_order_and_an_unknown_one_is_refused() {
-        let picked_two = picked(&["hung-system".into(), "power-cut".into()]).unwrap();
-        assert_eq!(picked_two, [FaultTest::PowerCut, FaultTest::HungSystem]);
+    fn fault_tests_run_in_their_own_order_and_own_system_runs_alone() {
+        use FaultTest::{HungSystem, OwnSystem, PowerCut};
+        assert_eq!(picked(&[HungSystem, PowerCut]).unwrap(), [PowerCut, HungSystem]);
         assert_eq!(picked(&[]).unwrap(), FaultTest::ALL[..6]);
-        assert!(picked(&["own-system".into(), "power-cut".into()]).is_err());
-        let error = picked(&["flood".into()]).unwrap_err().to_string();
-        assert!(error.contains("`flood`") && error.contains("rough-boot"), "{error}");
-    }
-
-    #[test]
-    fn the_help_names_every_fault_test() {
-        for known in FaultTest::ALL {
-            assert!(crate::arguments::HELP.contains(known.word()), "{}", known.word());
-        }
+        assert!(picked(&[OwnSystem, PowerCut]).is_err());
     }
 }

@@ -5,14 +5,13 @@
 use super::disk::{ESP, ROOT_A, differs, marker};
 use super::site::{AGENT, LONG, Since, Site, passed};
 use super::{Passed, say};
+use crate::disk::Cut;
 use crate::machine::First;
-use crate::nbd::{Change, Cut, Trigger};
 use anyhow::{Context, Result, ensure};
-use muster_protocol::marker::{LENGTH, Marker, MarkerState, OFFSET};
+use muster_protocol::marker::{LENGTH, MarkerState, OFFSET};
 use serde_json::json;
 
 const MIB: u64 = 1 << 20;
-const SECTOR: usize = 512;
 
 /// When the power is cut.
 #[derive(Debug, Clone, Copy)]
@@ -114,42 +113,20 @@ fn look(site: &Site<'_>) -> Result<&'static str> {
 
 fn set_trap(site: &Site<'_>, place: Place) -> Result<()> {
     let disk = site.disk()?;
-    let trigger: Trigger = match place {
-        Place::Table => Box::new(|change| sectors(change).any(|sector| sector.starts_with(b"EFI PART"))),
-        Place::Image { mib } => within(ROOT_A, mib),
-        Place::Esp { mib } => within(ESP, mib),
-        Place::BootEntry => return Ok(()),
-        Place::Mark => Box::new(|change| {
-            let inside = (OFFSET..OFFSET + LENGTH).contains(&change.at);
-            let says = inside.then(|| Marker::from_copy(change.data.unwrap_or_default())).flatten();
-            says.is_some_and(|marker| marker.state == MarkerState::Installed)
-        }),
-    };
-    disk.set_trap(trigger);
-    Ok(())
-}
-
-/// True when `mib` were written in this range. Zeros do not count, because a wipe writes them everywhere.
-fn within(range: std::ops::Range<u64>, mib: u64) -> Trigger {
-    let mut written = 0;
-    Box::new(move |change| {
-        if range.contains(&change.at) && sectors(change).any(|sector| sector.iter().any(|byte| *byte != 0)) {
-            written += change.length;
-        }
-        written >= mib * MIB
-    })
-}
-
-fn sectors<'a>(change: &Change<'a>) -> impl Iterator<Item = &'a [u8]> {
-    change.data.unwrap_or_default().chunks(SECTOR)
+    match place {
+        Place::Table => disk.set_trap(0..u64::MAX, "EFI PART", 1),
+        Place::Image { mib } => disk.set_trap(ROOT_A, "", mib * MIB),
+        Place::Esp { mib } => disk.set_trap(ESP, "", mib * MIB),
+        Place::BootEntry => Ok(()),
+        Place::Mark => disk.set_trap(OFFSET..OFFSET + LENGTH, r#""state":"installed""#, 1),
+    }
 }
 
 fn wait_for_place(site: &Site<'_>, since: Since, place: Place) -> Result<()> {
     match place {
         Place::BootEntry => site.hear(since, "step seed done", LONG).map(drop),
         Place::Table | Place::Image { .. } | Place::Esp { .. } | Place::Mark => {
-            ensure!(site.disk()?.wait_trap(LONG)?, "the install never got this far");
-            Ok(())
+            crate::wait_until("the install to get this far", LONG, || site.disk()?.is_trapped())
         }
     }
 }

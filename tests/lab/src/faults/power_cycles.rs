@@ -25,7 +25,7 @@ pub(super) fn run_test(site: &mut Site<'_>, thorough: bool, seed: u64) -> Result
     let starting = [0..1 << 20, partition(site.disk()?, 1)?.start..partition(site.disk()?, 3)?.end];
     let writes = |site: &Site<'_>| -> Result<u64> {
         let disk = site.disk()?;
-        Ok(starting.iter().map(|range| disk.changes_in(range.clone())).sum())
+        starting.iter().map(|range| disk.changes_in(range.clone())).sum()
     };
     let (installed, orders) = (writes(site)?, site.orders()?);
 
@@ -36,7 +36,7 @@ pub(super) fn run_test(site: &mut Site<'_>, thorough: bool, seed: u64) -> Result
             site.stop_serve()?;
         }
         site.machine.try_first(*first);
-        unflushed += site.disk()?.unflushed();
+        unflushed += site.disk()?.counters()?.bytes_unflushed;
         let since = site.power_cycle(seed.wrapping_add(cycle))?;
         let took = site.own_system(since).with_context(|| format!("power cycle {cycle}"))?;
         let written = writes(site)? - installed;

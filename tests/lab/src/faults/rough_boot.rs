@@ -54,8 +54,8 @@ fn cable_in_firmware(site: &mut Site<'_>) -> Result<String> {
     site.hear(since, "PXE-E", LONG).context("the firmware never gave up")?;
     // The TFTP server waits half a minute for a silent client.
     let verdict = verdict(site, "broke off")?;
-    let disk = site.disk()?.asked();
-    ensure!(disk.changes() == 0, "the disk was written to before any install: {disk:?}");
+    let disk = site.disk()?.counters()?;
+    ensure!(disk.changes == 0, "the disk was written to before any install: {disk:?}");
     site.machine.plug_link(site.lan)?;
     Ok(verdict)
 }

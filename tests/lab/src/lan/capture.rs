@@ -7,8 +7,7 @@
 //! FIN with their sequence numbers. So every stage and every byte count can still be computed from the file.
 
 use crate::child::Child;
-use crate::settle;
-use anyhow::{Context, Result};
+use anyhow::Result;
 use netns::Netns;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -55,28 +54,12 @@ impl Capture {
         depth: Depth,
     ) -> Result<Self> {
         let mut command = netns.command("tcpdump");
-        command.args([
-            "-i",
-            interface,
-            "-s",
-            SNAP,
-            "-U",
-            "-n",
-            "-Z",
-            "root",
-            "-B",
-            "16384",
-            "--immediate-mode",
-            "-w",
-        ]);
+        command.args(["-i", interface, "-s", SNAP, "-B", "16384", "--immediate-mode"]);
+        command.args(["-U", "-n", "-Z", "root", "-w"]);
         command.arg(file).arg(filter(depth));
-        let child = Child::start("tcpdump", command, log)?;
-        settle("start of the packet capture", || {
-            // tcpdump writes the file's header after it has opened its socket.
-            file.metadata().is_ok_and(|meta| meta.len() >= 24) || child.ended().is_some()
-        })
-        .with_context(|| format!("see {}", log.display()))?;
-        anyhow::ensure!(child.ended().is_none(), "tcpdump ended at once, see {}", log.display());
+        // tcpdump writes the file's header after it has opened its socket.
+        let captures = || file.metadata().is_ok_and(|meta| meta.len() >= 24);
+        let child = Child::start_server("tcpdump", command, log, captures)?;
         Ok(Self { child, file: file.into() })
     }
 

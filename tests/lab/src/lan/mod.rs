@@ -14,7 +14,6 @@ pub use foreign::Pxe;
 
 use crate::child::{Child, run};
 use crate::demo::parts;
-use crate::settle;
 use anyhow::{Context, Result, ensure};
 use netns::{BRIDGE, Netns, Switch};
 use std::net::Ipv4Addr;
@@ -215,15 +214,7 @@ impl Lan {
         std::fs::write(&file, text).with_context(|| format!("writing {}", file.display()))?;
         let mut command = self.foreign.command("dnsmasq");
         command.arg("--keep-in-foreground").arg(format!("--conf-file={}", file.display()));
-        let log = self.folder.join("dnsmasq.log");
-        let child = Child::start("dnsmasq", command, &log)?;
-        settle("start of the foreign DHCP server", || {
-            let listening = self.exec_in(Place::Foreign, "ss");
-            child.ended().is_some() || bound(listening, 67)
-        })
-        .with_context(|| format!("see {}", log.display()))?;
-        ensure!(child.ended().is_none(), "dnsmasq ended at once, see {}", log.display());
-        Ok(child)
+        Child::start_server("dnsmasq", command, &self.folder.join("dnsmasq.log"), || bound(&self.foreign, 67))
     }
 
     fn start_chronyd(&self, plan: &Plan, program: &Path) -> Result<Child> {
@@ -233,14 +224,9 @@ impl Lan {
         let mut command = self.provisioner.command(program);
         // -x: never sets the clock.
         command.args(["-x", "-d", "-u", "root", "-f"]).arg(&file);
-        let log = self.folder.join("chronyd.log");
-        let child = Child::start("chronyd", command, &log)?;
-        settle("start of the time server", || {
-            child.ended().is_some() || bound(self.exec_in(Place::Provisioner, "ss"), 123)
+        Child::start_server("chronyd", command, &self.folder.join("chronyd.log"), || {
+            bound(&self.provisioner, 123)
         })
-        .with_context(|| format!("see {}", log.display()))?;
-        ensure!(child.ended().is_none(), "chronyd ended at once, see {}", log.display());
-        Ok(child)
     }
 }
 
@@ -257,7 +243,8 @@ impl Drop for Lan {
 }
 
 /// Whether a program listens on this UDP port.
-fn bound(mut ss: Command, port: u16) -> bool {
+fn bound(host: &Netns, port: u16) -> bool {
+    let mut ss = host.command("ss");
     ss.args(["-H", "-l", "-n", "-u", &format!("sport = {port}")]);
     run(ss).is_ok_and(|text| !text.trim().is_empty())
 }

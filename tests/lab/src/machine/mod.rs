@@ -17,8 +17,8 @@ pub use spec::{Arch, Bus, Direct, DiskSpec, First, Spec};
 
 use crate::child::Child;
 use crate::clock_ms;
+use crate::disk::{Cut, Disk};
 use crate::lan::{Lan, Place, Port};
-use crate::nbd::{CACHE_LIMIT, Cut, Disk};
 use anyhow::{Context, Result, bail, ensure};
 use arguments::{Wiring, arguments, program};
 use firmware::Firmware;
@@ -56,7 +56,7 @@ impl Machine {
         for (n, disk) in spec.disks.iter().enumerate() {
             let socket = lan.sockets().join(format!("{}.{n}", spec.name));
             let backing = folder.join(format!("{}.disk{n}", spec.name));
-            disks.push(Disk::start(&socket, &backing, disk.size, CACHE_LIMIT)?);
+            disks.push(Disk::start(&socket, &backing, disk.size)?);
         }
         let ports: Vec<Port> = spec.macs.iter().map(|_| lan.port()).collect::<Result<_>>()?;
         let wiring = Wiring {
@@ -96,7 +96,7 @@ impl Machine {
         drop(old);
         let backing = self.folder.join(format!("{}.disk{n}", self.spec.name));
         std::fs::remove_file(&backing).with_context(|| backing.display().to_string())?;
-        self.disks.insert(n, Disk::start(&socket, &backing, spec.size, CACHE_LIMIT)?);
+        self.disks.insert(n, Disk::start(&socket, &backing, spec.size)?);
         spec.serial.push_str("-2");
         Ok(())
     }
@@ -209,7 +209,8 @@ impl Machine {
 
     fn set_link(&self, up: bool) -> Result<()> {
         let mut result = Ok(());
-        crate::settle("QEMU's control socket", || self.wiring.qmp.exists() || !self.is_on())?;
+        let listens = || Ok(self.wiring.qmp.exists() || !self.is_on());
+        crate::wait_until("QEMU's control socket", Duration::from_secs(60), listens)?;
         for n in 0..self.ports.len() {
             let arguments = json!({ "name": format!("net{n}"), "up": up });
             result = result.and(qmp::execute(&self.wiring.qmp, "set_link", arguments).map(drop));

@@ -1,6 +1,7 @@
 //! Tests the search with secrets in right and wrong places: in files, behind holes, and on real ext4 partitions.
 
 use super::*;
+use std::fs::File;
 use std::os::unix::fs::FileExt;
 use tempfile::TempDir;
 
