@@ -143,15 +143,6 @@ impl Drop for Child {
     }
 }
 
-/// Runs a short program to its end and returns its stdout. If it fails, the error has its stderr.
-pub fn run(mut command: Command) -> Result<String> {
-    let what = format!("{command:?}").replace('"', "");
-    let output = command.stdin(Stdio::null()).output().with_context(|| format!("starting `{what}`"))?;
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "`{what}`: {}: {}", output.status, complaint.trim());
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
 fn appended(log: &Path) -> Result<File> {
     File::options().append(true).create(true).open(log).with_context(|| format!("log {}", log.display()))
 }
@@ -179,11 +170,5 @@ mod tests {
                 .unwrap();
         std::io::Read::read_exact(&mut output, &mut [0; 3]).unwrap();
         assert!(child.stop_within(Duration::from_millis(50)).is_some());
-    }
-
-    #[test]
-    fn a_failing_program_says_why() {
-        let error = run(sh("echo no such bridge >&2; exit 1")).unwrap_err().to_string();
-        assert!(error.contains("no such bridge"), "{error}");
     }
 }

@@ -4,6 +4,7 @@ use crate::machine::hardware::{DGX_SPARK, NUC, THINKCENTRE, WORKSTATION};
 use crate::machine::{Arch, Bus, DiskSpec, First, Hardware, Spec};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
+use std::path::Path;
 
 /// What the lab reads of a machine in `cluster.toml`. It ignores all other keys.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -30,6 +31,10 @@ struct Declarations {
     machine: Vec<Declared>,
 }
 
+pub fn read(file: &Path) -> Result<Vec<Declared>> {
+    declared(&std::fs::read_to_string(file).with_context(|| file.display().to_string())?)
+}
+
 pub fn declared(cluster_toml: &str) -> Result<Vec<Declared>> {
     let all: Declarations = toml::from_str(cluster_toml).context("reading the machines of cluster.toml")?;
     Ok(all.machine)
@@ -49,6 +54,12 @@ pub fn one_of_each(all: &[Declared]) -> Vec<String> {
     let is_new = |place: usize| all[..place].iter().all(|before| before.class != all[place].class);
     let kept = (0..all.len()).filter(|place| all[*place].role == "server" || is_new(*place));
     kept.map(|place| all[place].name.clone()).collect()
+}
+
+/// The hardware of the chosen machines.
+pub fn specs(all: &[Declared], chosen: &[Declared]) -> Result<Vec<Spec>> {
+    let placed = all.iter().enumerate().filter(|(_, machine)| chosen.contains(machine));
+    placed.map(|(place, machine)| spec(machine, place)).collect()
 }
 
 /// Muster by itself installs only on disks of 24 GiB or more. The file behind the disk is sparse.
@@ -108,7 +119,7 @@ mod tests {
     #[test]
     fn the_example_is_five_x86_machines_and_two_arm_ones() {
         let all = declared(EXAMPLE).unwrap();
-        let specs: Vec<Spec> = all.iter().enumerate().map(|(place, m)| spec(m, place).unwrap()).collect();
+        let specs = specs(&all, &all).unwrap();
         let arm: Vec<&str> = specs.iter().filter(|s| s.arch == Arch::Aarch64).map(|s| &*s.name).collect();
         assert_eq!((specs.len(), arm), (7, vec!["dgx-spark-1", "dgx-spark-2"]));
         assert_eq!(specs[0].serial, "PF-0001");

@@ -7,15 +7,19 @@ pub mod lan;
 pub mod disk;
 pub mod fleet;
 pub mod machine;
+// a provisioner for them, and the search for its secrets
+mod secrets;
+mod site;
+
 // the commands
 pub mod arguments;
 pub mod demo;
 pub mod faults;
 pub mod trial;
 pub mod up;
+pub mod waiting;
 // helpers
 pub mod child;
-mod login;
 
 pub use netns::stop;
 
@@ -26,6 +30,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// Takes a lock, also if another thread panicked while it had it: no thread leaves the data half changed.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(crate) fn say(text: &str) {
+    println!("lab: {text}");
 }
 
 /// Host clock, milliseconds since 1970.

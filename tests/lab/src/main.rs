@@ -2,7 +2,7 @@
 
 use clap::Parser;
 use muster_lab::arguments::Asked;
-use muster_lab::{demo, faults, stop, trial, up};
+use muster_lab::{demo, faults, stop, trial, up, waiting};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -13,9 +13,13 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     let done = match asked {
+        Asked::Demo(asked) if asked.reinstall.is_some() && asked.reinstall == asked.swap_disk => {
+            eprintln!("lab: --reinstall and --swap-disk must name different machines");
+            Ok(2)
+        }
         Asked::Demo(asked) => demo::run(&asked).map(|well| u8::from(!well)),
         Asked::Faults(asked) => faults::run(&asked).map(|well| u8::from(!well)),
-        Asked::Waiting { inputs, runs } => demo::waiting::run(&inputs, runs).map(|()| 0),
+        Asked::Waiting { inputs, runs } => waiting::run(&inputs, runs).map(|()| 0),
         Asked::Up(asked) => up::run(&asked, &[]),
         Asked::Run { up, command } => up::run(&up, &command),
         Asked::Boot(asked) => trial::run(&asked).map(|()| 0),

@@ -22,7 +22,7 @@ pub fn run(asked: &Boot) -> Result<()> {
     machine.echo(Echo(Arc::new(move |line| {
         println!("{:8.3} {}", line.at_ms.saturating_sub(started) as f64 / 1000.0, line.text);
     })));
-    machine.power_on(&lan)?;
+    machine.power_on()?;
     match &asked.until {
         Some(words) => {
             let line = machine.wait_console_after(Mark::default(), words, limit)?;

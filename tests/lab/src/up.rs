@@ -11,44 +11,23 @@ use anyhow::{Context, Result, bail};
 use std::io::BufRead;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 const ACTIONS: &str = "\
 commands: on NAME | off NAME | cut NAME [SEED] (power) | unplug NAME | plug NAME (cable) | loss NAME PERCENT
           net-first NAME | disk-first NAME | say NAME WORDS.. (waits until its console says them) | list | quit";
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Action {
-    On(String),
-    Off(String),
-    Cut(String, u64),
-    Unplug(String),
-    Plug(String),
-    Loss(String, u8),
-    Order(String, First),
-    Say(String, String),
-    List,
-    Quit,
-}
-
 /// Returns the exit code of `lab`.
 pub fn run(asked: &Up, command: &[std::ffi::OsString]) -> Result<u8> {
     let folder = std::path::absolute(&asked.folder)?;
-    let text = std::fs::read_to_string(&asked.config).with_context(|| asked.config.display().to_string())?;
-    let all = fleet::declared(&text)?;
-    let specs = all
-        .iter()
-        .enumerate()
-        .map(|(place, machine)| fleet::spec(machine, place))
-        .collect::<Result<Vec<_>>>()?;
-    let chosen = fleet::pick(all, &asked.only)?;
-
+    let all = fleet::read(&asked.config)?;
+    let specs = fleet::specs(&all, &fleet::pick(all.clone(), &asked.only)?)?;
     let lan = Lan::build(&Plan::new(&folder))?;
     let provisioner = asked.provisioner.as_ref().map(|command| shell(&lan, command, &folder)).transpose()?;
     let mut machines = Vec::new();
     let started = clock_ms();
-    for spec in specs.into_iter().filter(|spec| chosen.iter().any(|machine| machine.name == spec.name)) {
+    for spec in specs {
         let name = spec.name.clone();
         let mut machine = Machine::new(&lan, &folder, spec)?;
         machine.echo(Echo(Arc::new(move |line| {
@@ -57,14 +36,14 @@ pub fn run(asked: &Up, command: &[std::ffi::OsString]) -> Result<u8> {
         machines.push(machine);
     }
     if !asked.off {
-        machines.iter_mut().try_for_each(|machine| machine.power_on(&lan))?;
+        machines.iter_mut().try_for_each(|machine| machine.power_on())?;
     }
     eprintln!("lab: {} machines, {} in the LAN, files in {}", machines.len(), lan.prefix(), folder.display());
     let code = if let [program, arguments @ ..] = command {
         run_program(&lan, program, arguments)?
     } else {
         eprintln!("{ACTIONS}");
-        read_actions(&lan, &mut machines)?;
+        read_actions(&mut machines);
         0
     };
     drop(machines);
@@ -87,89 +66,52 @@ fn run_program(lan: &Lan, program: &std::ffi::OsStr, arguments: &[std::ffi::OsSt
     }
 }
 
-fn read_actions(lan: &Lan, machines: &mut [Machine]) -> Result<()> {
+fn read_actions(machines: &mut [Machine]) {
     let lines = typed_lines();
-    let mut typed_ended = false;
-    loop {
-        if typed_ended {
-            // Without stdin, it runs until a signal comes.
-            match stop::pause(Duration::from_secs(3600)) {
-                Ok(()) => continue,
-                Err(stop::Stopped) => return Ok(()),
+    // Without stdin, it runs until a signal comes.
+    while stop::pause(Duration::from_millis(100)).is_ok() {
+        for line in lines.try_iter() {
+            if line.trim() == "quit" {
+                return;
             }
-        }
-        let line = match lines.recv_timeout(Duration::from_millis(100)) {
-            Ok(line) => line,
-            Err(RecvTimeoutError::Timeout) if stop::requested() => return Ok(()),
-            Err(RecvTimeoutError::Timeout) => continue,
-            Err(RecvTimeoutError::Disconnected) => {
-                typed_ended = true;
-                continue;
-            }
-        };
-        match parse(&line).and_then(|action| action.map(|action| apply(&action, lan, machines)).transpose()) {
-            Ok(Some(true)) => return Ok(()),
-            Ok(_) => {}
             // After a typing mistake, it goes on.
-            Err(error) => eprintln!("lab: {error:#}"),
+            if let Err(error) = apply(&line, machines) {
+                eprintln!("lab: {error:#}");
+            }
         }
     }
 }
 
-/// True for `quit`.
-fn apply(action: &Action, lan: &Lan, machines: &mut [Machine]) -> Result<bool> {
-    fn find<'a>(machines: &'a mut [Machine], name: &str) -> Result<&'a mut Machine> {
-        machines
-            .iter_mut()
-            .find(|machine| machine.name() == name)
-            .with_context(|| format!("no machine `{name}`"))
-    }
-    match action {
-        Action::On(name) => find(machines, name)?.power_on(lan)?,
-        Action::Off(name) => find(machines, name)?.power_off(Duration::from_secs(30))?,
-        Action::Cut(name, seed) => {
-            for cut in find(machines, name)?.power_cut(*seed)? {
+fn apply(line: &str, machines: &mut [Machine]) -> Result<()> {
+    let find = Machine::find;
+    match *line.split_whitespace().collect::<Vec<_>>() {
+        [] => {}
+        ["on", name] => find(machines, name)?.power_on()?,
+        ["off", name] => find(machines, name)?.power_off(Duration::from_secs(30))?,
+        ["cut", name] => apply(&format!("cut {name} {}", clock_ms()), machines)?,
+        ["cut", name, seed] => {
+            for cut in find(machines, name)?.power_cut(seed.parse().context("seed")?)? {
                 eprintln!("lab: {name}: {cut:?}");
             }
         }
-        Action::Unplug(name) => find(machines, name)?.cut_link(lan)?,
-        Action::Plug(name) => find(machines, name)?.plug_link(lan)?,
-        Action::Loss(name, percent) => find(machines, name)?.lose_packets(lan, *percent)?,
-        Action::Order(name, first) => find(machines, name)?.try_first(*first),
-        Action::Say(name, words) => {
-            let line = find(machines, name)?.wait_console(words, Duration::from_secs(600))?;
+        ["unplug", name] => find(machines, name)?.cut_link()?,
+        ["plug", name] => find(machines, name)?.plug_link()?,
+        ["loss", name, percent] => find(machines, name)?.lose_packets(percent.parse().context("percent")?)?,
+        ["net-first", name] => find(machines, name)?.try_first(First::Network),
+        ["disk-first", name] => find(machines, name)?.try_first(First::Disk),
+        ["say", name, ref words @ ..] if !words.is_empty() => {
+            let line = find(machines, name)?.wait_console(&words.join(" "), Duration::from_secs(600))?;
             eprintln!("lab: {name}: {}", line.text);
         }
-        Action::List => {
-            for machine in machines.iter() {
+        ["list"] => {
+            for machine in machines {
                 let power = if machine.is_on() { "on" } else { "off" };
                 eprintln!("{:12} {power:3} {:?}", machine.name(), machine.disk(0)?.counters()?);
             }
         }
-        Action::Quit => return Ok(true),
-    }
-    Ok(false)
-}
-
-fn parse(line: &str) -> Result<Option<Action>> {
-    let words: Vec<&str> = line.split_whitespace().collect();
-    let name = |name: &str| name.to_owned();
-    Ok(Some(match &*words {
-        [] => return Ok(None),
-        ["on", m] => Action::On(name(m)),
-        ["off", m] => Action::Off(name(m)),
-        ["cut", m] => Action::Cut(name(m), clock_ms()),
-        ["cut", m, seed] => Action::Cut(name(m), seed.parse().context("seed")?),
-        ["unplug", m] => Action::Unplug(name(m)),
-        ["plug", m] => Action::Plug(name(m)),
-        ["loss", m, percent] => Action::Loss(name(m), percent.parse().context("percent")?),
-        ["net-first", m] => Action::Order(name(m), First::Network),
-        ["disk-first", m] => Action::Order(name(m), First::Disk),
-        ["say", m, words @ ..] if !words.is_empty() => Action::Say(name(m), words.join(" ")),
-        ["list"] => Action::List,
-        ["quit"] => Action::Quit,
         _ => bail!("unknown command `{line}`\n{ACTIONS}"),
-    }))
+    }
+    Ok(())
 }
 
 /// Reads stdin line by line. The thread ends with the process, because a read of stdin cannot be cancelled.
@@ -184,20 +126,4 @@ fn typed_lines() -> Receiver<String> {
         }
     });
     receive
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn commands_are_read_and_mistakes_are_answered_with_the_list() {
-        assert_eq!(parse("loss mini-pc-1 20").unwrap(), Some(Action::Loss("mini-pc-1".into(), 20)));
-        assert_eq!(
-            parse("say a muster: step").unwrap(),
-            Some(Action::Say("a".into(), "muster: step".into()))
-        );
-        assert_eq!(parse("  ").unwrap(), None);
-        assert!(parse("explode a").unwrap_err().to_string().contains("unplug NAME"));
-    }
 }

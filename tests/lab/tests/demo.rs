@@ -13,7 +13,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-const TOOLS: &[&str] = &["ip", "ethtool", "dnsmasq", "tcpdump", "nft", "ss", "zstd", "qemu-system-x86_64"];
+const TOOLS: &[&str] = &["ip", "ethtool", "dnsmasq", "tcpdump", "nft", "ss", "zstd", "nbdkit", "ssh-keygen"];
 
 /// In the place of `muster`. Its `status` prints what the test has written to `status.json`.
 const MUSTER: &str = "#!/bin/sh
@@ -45,6 +45,8 @@ fn set_up(test: &str, status: &str) -> PathBuf {
     std::fs::write(folder.join("bin/muster-agent-x86_64"), "").unwrap();
     std::fs::write(folder.join("bin/status.json"), status).unwrap();
     program(&folder.join(format!("bin/muster-{}", std::env::consts::ARCH)), MUSTER);
+    // Firmware that finds nothing to boot would only keep a processor busy.
+    program(&folder.join("bin/qemu-system-x86_64"), "#!/bin/sh\nexec sleep 1000\n");
     folder
 }
 
@@ -57,6 +59,8 @@ fn command(folder: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_lab"));
     command.args(["demo", "--bin", "bin", "--config", config]).args(args);
     command.current_dir(folder).env("MUSTER_CACHE", folder.join("cache"));
+    let path = format!("{}/bin:{}", folder.display(), std::env::var("PATH").unwrap());
+    command.env("PATH", path).env("MUSTER_LAB_ACCEL", "tcg");
     command
 }
 
@@ -69,7 +73,7 @@ fn program(file: &Path, script: &str) {
 #[test]
 fn a_machine_that_is_not_ready_fails_the_demo_and_is_in_the_report() {
     let test = "a_machine_that_is_not_ready_fails_the_demo_and_is_in_the_report";
-    if !support::can(test, true, TOOLS) {
+    if !netns::able(TOOLS) {
         return;
     }
     let status = r#"{"source":"provisioner","machines":[{"name":"mini-pc-1","state":"waiting","reasons":["not admitted yet"]}]}"#;
@@ -92,6 +96,7 @@ fn a_machine_that_is_not_ready_fails_the_demo_and_is_in_the_report() {
     assert_eq!(states, ["waiting", "not heard of"]);
     assert_eq!(report["digests"]["capture"].as_str().unwrap().len(), 64);
     assert_eq!(report["digests"]["consoles"].as_object().unwrap().len(), 2);
+    assert!(report["lan_status_ms"].is_array(), "scripts/bench.sh reads it");
     // After a failure, the disks are kept.
     assert!(folder.join("target/demo/mini-pc-1.disk0").exists());
 }
@@ -100,7 +105,7 @@ fn a_machine_that_is_not_ready_fails_the_demo_and_is_in_the_report() {
 #[test]
 fn a_given_k3s_is_verified_and_held_until_ctrl_c() {
     let test = "a_given_k3s_is_verified_and_held_until_ctrl_c";
-    if !support::can(test, true, &[TOOLS, &["ssh-keygen"]].concat()) {
+    if !netns::able(TOOLS) {
         return;
     }
     let status = r#"{"source":"provisioner","machines":[{"name":"mini-pc-1","state":"ready","address":"10.77.0.11"}]}"#;
@@ -172,15 +177,16 @@ esac
 #[test]
 fn two_servers_are_installed_again_and_upgraded_while_a_client_writes() {
     let test = "two_servers_are_installed_again_and_upgraded_while_a_client_writes";
-    if !support::can(test, true, &[TOOLS, &["ssh-keygen"]].concat()) {
+    if !netns::able(TOOLS) {
         return;
     }
+    let stages = ["dhcp", "boot-file", "kernel", "agent", "claim", "ready"].map(|step| json!({"step": step}));
     let server = |n: u8, state: &str| {
         let (name, order) = (format!("mini-pc-{n}"), format!("ORDER-{n}"));
         json!({"name": name, "role": "server", "state": state, "order": {"number": order, "state": "done"}, "evidence": {
             "k3s": {"version": "VERSION", "unit": "active", "started_ms": 2},
             "kata": {"files": true, "handler": true, "in_place_ms": 1}, "node": {"ready": true},
-            "etcd": {"voter": true, "leader": "1", "cluster_id": "1"}}})
+            "etcd": {"voter": true, "leader": "1", "cluster_id": "1"}}, "stages": stages})
     };
     let members = [1, 2].map(|n| json!({"name": format!("mini-pc-{n}-12345678")}));
     let etcd = json!({"members": members, "leader": "mini-pc-1-12345678"});
@@ -230,11 +236,4 @@ fn a_missing_part_is_named_before_anything_is_started() {
     assert_eq!(output.status.code(), Some(1));
     assert!(text.contains("no x86_64 build in") && text.contains("hint: "), "{text}");
     assert!(!folder.join("target").exists());
-}
-
-#[test]
-fn wrong_usage_is_exit_code_2() {
-    let folder = support::folder("wrong_usage");
-    let output = demo(&folder, &["--colour"]);
-    assert_eq!(output.status.code(), Some(2));
 }

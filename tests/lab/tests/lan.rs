@@ -5,36 +5,35 @@
 
 mod support;
 
-use muster_lab::child::run;
 use muster_lab::lan::{Depth, Lan, Place, Plan};
+use muster_lab::wait_until;
+use netns::said;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
-const TOOLS: &[&str] = &["ip", "ethtool", "dnsmasq", "tcpdump", "nft", "ss"];
+const TOOLS: &[&str] = &["ip", "ethtool", "dnsmasq", "tcpdump", "nft", "ss", "nbdkit"];
 
 fn lan(folder: &Path) -> Lan {
     Lan::build(&Plan { capture: Some(Depth::Full), chronyd: None, ..Plan::new(folder) }).unwrap()
 }
 
 fn namespaces() -> String {
-    let mut list = Command::new("ip");
-    list.args(["netns", "list"]);
-    run(list).unwrap()
+    said(Command::new("ip").args(["netns", "list"])).unwrap()
 }
 
 #[test]
 fn the_provisioner_s_place_reaches_the_foreign_server_and_a_dropped_lan_is_gone() {
-    if !support::can("the_provisioner_s_place_…", true, &[TOOLS, &["ping"]].concat()) {
+    if !netns::able(&[TOOLS, &["ping"]].concat()) {
         return;
     }
     let folder = support::folder("lan-drop");
     let lan = lan(&folder);
-    let mut ping = lan.exec_in(Place::Provisioner, "ping");
-    ping.args(["-c", "1", "-W", "5", "10.77.0.2"]);
-    run(ping).unwrap();
+    said(lan.exec_in(Place::Provisioner, "ping").args(["-c", "1", "-W", "5", "10.77.0.2"])).unwrap();
     let (prefix, sockets) = (lan.prefix().to_owned(), lan.sockets().to_owned());
     assert!(namespaces().contains(&prefix) && sockets.exists());
     let mut sleeper = lan.exec_in(Place::Bridge, "sleep");
@@ -48,7 +47,7 @@ fn the_provisioner_s_place_reaches_the_foreign_server_and_a_dropped_lan_is_gone(
 
 #[test]
 fn a_client_gets_its_lease_and_the_provisioner_as_router_from_the_foreign_server() {
-    if !support::can("a_client_gets_its_lease_…", true, &[TOOLS, &["udhcpc"]].concat()) {
+    if !netns::able(&[TOOLS, &["udhcpc"]].concat()) {
         return;
     }
     let folder = support::folder("lan-dhcp");
@@ -59,37 +58,33 @@ fn a_client_gets_its_lease_and_the_provisioner_as_router_from_the_foreign_server
         "#!/bin/sh\n[ \"$1\" = bound ] && echo \"got $ip via $router ntp $ntpsrv\"\nexit 0\n",
     )
     .unwrap();
-    run({
-        let mut chmod = Command::new("chmod");
-        chmod.arg("755").arg(&script);
-        chmod
-    })
+    std::fs::set_permissions(&script, PermissionsExt::from_mode(0o755)).unwrap();
+    let text = said(
+        lan.exec_in(Place::Provisioner, "udhcpc")
+            .args(["-i", "eth0", "-n", "-q", "-f", "-t", "5", "-s"])
+            .arg(&script),
+    )
     .unwrap();
-    let mut client = lan.exec_in(Place::Provisioner, "udhcpc");
-    client.args(["-i", "eth0", "-n", "-q", "-f", "-t", "5", "-s"]).arg(&script);
-    let text = run(client).unwrap();
     assert!(text.contains("got 10.77.0.1") && text.contains("via 10.77.0.1 ntp 10.77.0.1"), "{text}");
 }
 
 #[test]
 fn all_packets_of_a_port_can_be_lost_and_found_again() {
-    if !support::can("all_packets_of_a_port_can_be_lost_…", true, TOOLS) {
+    if !netns::able(TOOLS) {
         return;
     }
     let lan = lan(&support::folder("lan-loss"));
     let port = lan.port().unwrap();
     for percent in [100, 20, 20, 0] {
-        lan.lose_packets(&port, percent).unwrap();
-        let mut list = lan.exec_in(Place::Bridge, "nft");
-        list.args(["list", "ruleset"]);
-        let rules = run(list).unwrap();
+        port.lose_packets(percent).unwrap();
+        let rules = said(lan.exec_in(Place::Bridge, "nft").args(["list", "ruleset"])).unwrap();
         let rule =
             if percent == 100 { "drop".into() } else { format!("numgen random mod 100 < {percent} drop") };
         let wanted = if percent == 0 { 0 } else { 2 };
         assert_eq!(rules.matches(&rule).count(), wanted, "{rules}");
     }
-    lan.link(&port, false).unwrap();
-    lan.link(&port, true).unwrap();
+    port.link(false).unwrap();
+    port.link(true).unwrap();
 }
 
 /// A running `lab`. It is killed at the end of its test.
@@ -118,31 +113,21 @@ fn owner(test: &str) -> (Owner, String) {
     (owner, prefix)
 }
 
-/// Its exit code, or `None` when it does not end.
-fn ended_within(child: &mut Child, seconds: u64) -> Option<i32> {
-    for _ in 0..seconds * 20 {
-        if let Some(status) = child.try_wait().unwrap() {
-            return status.code();
-        }
-        nix::poll::poll(&mut [], 50_u16).unwrap();
-    }
-    None
-}
-
 #[test]
 fn sigterm_leaves_nothing_behind() {
-    if !support::can("sigterm_leaves_nothing_behind", true, TOOLS) {
+    if !netns::able(TOOLS) {
         return;
     }
     let (mut owner, prefix) = owner("lan-term");
     kill(Pid::from_raw(owner.0.id() as i32), Signal::SIGTERM).unwrap();
-    assert_eq!(ended_within(&mut owner.0, 20), Some(1));
+    wait_until("its end", Duration::from_secs(20), || Ok(owner.0.try_wait()?.is_some())).unwrap();
+    assert_eq!(owner.0.wait().unwrap().code(), Some(1));
     assert!(!namespaces().contains(&prefix));
 }
 
 #[test]
 fn the_next_lan_removes_what_a_killed_owner_left() {
-    if !support::can("the_next_lan_removes_what_a_killed_owner_left", true, TOOLS) {
+    if !netns::able(TOOLS) {
         return;
     }
     let (mut owner, prefix) = owner("lan-kill");

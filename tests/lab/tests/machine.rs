@@ -7,16 +7,16 @@ mod support;
 use muster_lab::fleet::{declared, spec};
 use muster_lab::lan::{Depth, Lan, Plan};
 use muster_lab::machine::{Arch, First, Machine, Mark, Spec};
-use muster_lab::stop;
+use muster_lab::wait_until;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const TOOLS: &[&str] = &["ip", "ethtool", "dnsmasq", "tcpdump", "nft", "ss"];
+const TOOLS: &[&str] = &["ip", "ethtool", "dnsmasq", "tcpdump", "nft", "ss", "nbdkit"];
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Makes a folder and a LAN. `None` if this test cannot run here.
 fn place(test: &str, qemu: &str) -> Option<(PathBuf, Lan)> {
-    support::can(test, true, &[TOOLS, &[qemu]].concat()).then(|| {
+    netns::able(&[TOOLS, &[qemu]].concat()).then(|| {
         let folder = support::folder(test);
         let plan = Plan { capture: Some(Depth::Full), chronyd: None, ..Plan::new(&folder) };
         (folder, Lan::build(&plan).unwrap())
@@ -33,7 +33,7 @@ fn one(arch: Arch) -> Spec {
 fn asks_the_network(test: &str, arch: Arch, qemu: &str) {
     let Some((folder, lan)) = place(test, qemu) else { return };
     let mut machine = Machine::new(&lan, &folder, one(arch)).unwrap();
-    machine.power_on(&lan).unwrap();
+    machine.power_on().unwrap();
     machine.wait_console("Start PXE over IPv4", 4 * MINUTE).unwrap();
     foreign_server_said(&folder, "DHCPOFFER(eth0) 10.77.0.1");
     foreign_server_said(&folder, &machine.spec().macs[0]);
@@ -47,15 +47,8 @@ fn foreign_server_said(folder: &Path, words: &str) {
     eventually(words, || std::fs::read_to_string(&log).unwrap().contains(words));
 }
 
-/// Checks again and again, because a file gives no event. It takes up to three minutes, for busy hosts.
 fn eventually(what: &str, done: impl Fn() -> bool) {
-    for _ in 0..1800 {
-        if done() {
-            return;
-        }
-        stop::pause(Duration::from_millis(100)).unwrap();
-    }
-    panic!("never: {what}");
+    wait_until(what, 3 * MINUTE, || Ok(done())).unwrap();
 }
 
 #[test]
@@ -74,18 +67,18 @@ fn a_pulled_cable_stays_pulled_through_a_power_cycle() {
     let Some((folder, lan)) = place(test, "qemu-system-aarch64") else { return };
     let mut machine =
         Machine::new(&lan, &folder, Spec { first: First::Network, ..one(Arch::Aarch64) }).unwrap();
-    machine.cut_link(&lan).unwrap();
-    machine.power_on(&lan).unwrap();
+    machine.cut_link().unwrap();
+    machine.power_on().unwrap();
     // EDK2 sees that there is no carrier
     machine.wait_console("Could not detect network connection", 4 * MINUTE).unwrap();
     let cuts = machine.power_cut(1).unwrap();
     assert_eq!(cuts.len(), 1);
     let mark = machine.console().mark();
-    machine.power_on(&lan).unwrap();
+    machine.power_on().unwrap();
     machine.wait_console_after(mark, "Could not detect network connection", 4 * MINUTE).unwrap();
     machine.power_off(Duration::ZERO).unwrap();
-    machine.plug_link(&lan).unwrap();
-    machine.power_on(&lan).unwrap();
+    machine.plug_link().unwrap();
+    machine.power_on().unwrap();
     foreign_server_said(&folder, "DHCPOFFER(eth0) 10.77.0.1");
 }
 
@@ -94,15 +87,15 @@ fn a_lossy_port_drops_what_the_machine_sends() {
     let test = "a_lossy_port_drops_what_the_machine_sends";
     let Some((folder, lan)) = place(test, "qemu-system-aarch64") else { return };
     let mut machine = Machine::new(&lan, &folder, one(Arch::Aarch64)).unwrap();
-    machine.lose_packets(&lan, 100).unwrap();
-    machine.power_on(&lan).unwrap();
+    machine.lose_packets(100).unwrap();
+    machine.power_on().unwrap();
     // The capture sees the packets before they are dropped.
     eventually("a DISCOVER in the capture", || {
         let capture = std::fs::read(folder.join("lan.pcap")).unwrap();
         capture.windows(14).any(|bytes| bytes == b"PXEClient:Arch")
     });
     assert!(!std::fs::read_to_string(folder.join("dnsmasq.log")).unwrap().contains("DHCPDISCOVER"));
-    machine.lose_packets(&lan, 0).unwrap();
+    machine.lose_packets(0).unwrap();
     // EDK2 asks again after four seconds
     foreign_server_said(&folder, "DHCPDISCOVER");
 }

@@ -1,10 +1,11 @@
 //! Checks a cluster with a real k3s as an operator would: with `muster verify`, `muster kubeconfig` and `kubectl`.
 
-use super::{Run, muster, parts, say};
-use crate::stop;
+use super::Run;
+use crate::site::{muster, parts, status};
+use crate::{poll, say};
 use anyhow::{Context, Result};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The `--timeout` of `muster verify`, because pods start slowly in emulated guests. The command itself takes a little
 /// longer.
@@ -17,12 +18,12 @@ const SETTLE: Duration = Duration::from_secs(600);
 impl Run<'_> {
     pub(super) fn verify(&self) -> Result<Vec<String>> {
         say("muster verify");
-        let (code, table) = self.muster.ask(&["verify", "--timeout", VERIFY], VERIFY_LIMIT)?;
+        let (code, table) = self.site.muster.ask(&["verify", "--timeout", VERIFY], VERIFY_LIMIT)?;
         print!("{table}");
         if code == Some(0) {
             return Ok(Vec::new());
         }
-        let why = muster::tail(&self.muster.log(), 4);
+        let why = muster::tail(&self.site.muster.log(), 4);
         Ok(vec![format!("`muster verify` ended with {code:?}{why}")])
     }
 
@@ -32,17 +33,14 @@ impl Run<'_> {
         if complaints.is_empty() {
             say("muster kubeconfig: kubectl knows all nodes");
         }
-        let servers = self.declared.iter().filter(|machine| machine.role == "server").count();
+        let servers = self.site.declared.iter().filter(|machine| machine.role == "server").count();
         if servers < 3 || !complaints.is_empty() {
             return Ok(complaints);
         }
         let Some(server) = self.current_server()? else {
             return Ok(vec!["the kubeconfig names none of the servers".into()]);
         };
-        let Some(machine) = self.machines.iter_mut().find(|machine| machine.name() == server) else {
-            return Ok(complaints);
-        };
-        machine.power_cut(0x6b75_6265)?;
+        self.site.named(&server)?.power_cut(0x6b75_6265)?;
         say(&format!("{server} is switched off, which kubectl had asked"));
         complaints.extend(self.all_nodes_by_kubectl()?);
         if self.current_server()?.as_ref() == Some(&server) {
@@ -53,24 +51,17 @@ impl Run<'_> {
 
     /// Asks until the API answers, because etcd may just be choosing a leader.
     fn all_nodes_by_kubectl(&self) -> Result<Vec<String>> {
-        let started = Instant::now();
-        loop {
-            let complaints = self.nodes_by_kubectl()?;
-            if complaints.is_empty() || started.elapsed() > SETTLE {
-                return Ok(complaints);
-            }
-            stop::pause(Duration::from_secs(5))?;
-        }
+        poll(SETTLE, || self.nodes_by_kubectl(), Vec::is_empty)
     }
 
     fn nodes_by_kubectl(&self) -> Result<Vec<String>> {
-        let (code, _) = self.muster.ask(&["kubeconfig"], KUBECTL)?;
+        let (code, _) = self.site.muster.ask(&["kubeconfig"], KUBECTL)?;
         if code != Some(0) {
-            let why = muster::tail(&self.muster.log(), 4);
+            let why = muster::tail(&self.site.muster.log(), 4);
             return Ok(vec![format!("`muster kubeconfig` ended with {code:?}{why}")]);
         }
         let nodes = self.kubectl(&["get", "nodes", "-o", "name"])?;
-        let missing = self.declared.iter().filter(|machine| {
+        let missing = self.site.declared.iter().filter(|machine| {
             let node = format!("node/{}", machine.name);
             !nodes.lines().any(|line| line == node)
         });
@@ -81,18 +72,16 @@ impl Run<'_> {
     fn current_server(&self) -> Result<Option<String>> {
         let url =
             self.kubectl(&["config", "view", "--minify", "-o", "jsonpath={.clusters[0].cluster.server}"])?;
-        let asked = |machine: &&super::status::Machine| {
-            let address = machine.address.as_deref().unwrap_or_default();
-            let address = address.split('/').next().unwrap_or_default();
-            !address.is_empty() && url.contains(&format!("//{address}:"))
+        let asked = |machine: &&status::Machine| {
+            machine.host().is_some_and(|host| url.contains(&format!("//{host}:")))
         };
-        Ok(self.last.machines.iter().find(asked).map(|machine| machine.name.clone()))
+        Ok(self.site.last.machines.iter().find(asked).map(|machine| machine.name.clone()))
     }
 
     fn kubectl(&self, args: &[&str]) -> Result<String> {
-        let mut command = self.muster.command(kubectl()?);
+        let mut command = self.site.muster.command(kubectl()?);
         command.arg("--request-timeout=30s").args(args);
-        Ok(self.muster.to_end("kubectl", command, KUBECTL)?.1)
+        Ok(self.site.muster.to_end("kubectl", command, KUBECTL)?.1)
     }
 }
 

@@ -1,9 +1,10 @@
 //! Checks the ready cluster: who started the kernels, a power cut, and the cluster without a provisioner.
 
-use super::{Run, say, status};
+use super::Run;
 use crate::fleet::Declared;
 use crate::machine::Machine;
-use crate::{clock_ms, stop};
+use crate::site::status::Answer;
+use crate::{clock_ms, poll, say};
 use anyhow::Result;
 use std::time::{Duration, Instant};
 
@@ -45,34 +46,30 @@ pub(super) fn loaders(machines: &[Machine], cycled: Option<&str>) -> Vec<String>
 impl Run<'_> {
     /// Cuts the power and switches the machine on again. It netboots, and must start the system on its disk.
     pub(super) fn power_cycle(&mut self, name: &str) -> Result<Vec<String>> {
-        let lan = self.lan;
-        let Some(machine) = self.machines.iter_mut().find(|machine| machine.name() == name) else {
-            return Ok(Vec::new());
-        };
+        let machine = self.site.named(name)?;
         let cut = machine.power_cut(0x6d75_7374)?;
         let mark = machine.console().mark();
         let written = machine.disk(0)?.counters()?.bytes_written;
         let at = clock_ms();
-        machine.power_on(lan)?;
+        machine.power_on()?;
         say(&format!(
             "{name} lost its power and is on again ({} unflushed writes kept, torn or lost)",
             cut.iter().map(|cut| cut.unflushed).sum::<usize>()
         ));
 
-        self.watch(self.patience(Duration::from_secs(300)), |answer, _| {
+        self.site.watch(self.patience(Duration::from_secs(300)), |answer| {
             let machine = answer.machine(name);
-            Ok(machine.is_some_and(|machine| machine.is_ready() && since(machine, at).count() > 0))
+            Ok(machine.is_some_and(|machine| machine.is_ready() && machine.steps_since(at).count() > 0))
         })?;
         let mut complaints = Vec::new();
-        let Some(machine) = self.machines.iter().find(|machine| machine.name() == name) else {
+        let Some(machine) = self.site.machines.iter().find(|machine| machine.name() == name) else {
             return Ok(complaints);
         };
         if machine.console().said_after(mark, machine.spec().netboot_words()).is_none() {
             complaints.push(format!("{name} did not ask the network first"));
         }
-        let again = self.last.machine(name).into_iter().flat_map(|machine| since(machine, at));
-        let installed: Vec<&str> =
-            again.map(|stage| &*stage.step).filter(|step| INSTALL.contains(step)).collect();
+        let again = self.site.last.machine(name).into_iter().flat_map(|machine| machine.steps_since(at));
+        let installed: Vec<&str> = again.filter(|step| INSTALL.contains(step)).collect();
         if !installed.is_empty() {
             complaints.push(format!("{name} installed again: {}", installed.join(", ")));
         }
@@ -97,41 +94,30 @@ impl Run<'_> {
         ]
         .map(<[&str]>::to_vec)
         .into();
-        for machine in &self.declared {
+        for machine in &self.site.declared {
             questions.push(vec!["node", "show", &machine.name]);
             questions.push(vec!["node", "explain", &machine.name]);
         }
         for question in questions {
-            self.muster.keep_answer("provisioner", &question)?;
-            self.muster.keep_answer("provisioner", &[&question[..], &["-o", "json"]].concat())?;
+            self.site.muster.keep_answer("provisioner", &question)?;
+            self.site.muster.keep_answer("provisioner", &[&question[..], &["-o", "json"]].concat())?;
         }
-        self.muster.keep_bundle()
+        self.site.muster.keep_bundle()
     }
 
     /// Stops the provisioner. Now the agents must answer.
     pub(super) fn without_provisioner(&mut self) -> Result<Vec<String>> {
         let mut complaints = Vec::new();
-        match self.serve.stop_within(Duration::from_secs(10)) {
-            Some(status) if status.success() => {}
-            Some(status) => complaints.push(format!("`muster serve` ended with {status} on SIGTERM")),
-            None => complaints.push("`muster serve` did not end".into()),
-        }
+        complaints.extend(self.site.stop_serve().err().map(|error| error.to_string()));
         say("the provisioner is stopped");
-        let (started, limit) = (Instant::now(), self.patience(LAN_LIMIT));
-        let answer = loop {
-            let answer = self.muster.status()?;
-            let well =
-                |machine: &Declared| answer.machine(&machine.name).is_some_and(|heard| heard.is_ready());
-            // On a busy host, an answer may come too late, or an agent may find k3s not ready for a moment.
-            if self.declared.iter().all(well) || started.elapsed() >= limit {
-                break answer;
-            }
-            stop::pause(Duration::from_secs(1))?;
-        };
-        self.muster.keep_answer("lan", &["status"])?;
-        self.muster.keep_answer("lan", &["status", "-o", "json"])?;
-        for machine in &self.declared {
-            let code = self.muster.keep_answer("lan", &["node", "metrics", &machine.name])?;
+        // On a busy host, an answer may come too late, or an agent may find k3s not ready for a moment.
+        let all_ready =
+            |answer: &Answer| self.site.declared.iter().all(|machine| answer.is_ready(&machine.name));
+        let answer = poll(self.patience(LAN_LIMIT), || self.site.muster.status(), all_ready)?;
+        self.site.muster.keep_answer("lan", &["status"])?;
+        self.site.muster.keep_answer("lan", &["status", "-o", "json"])?;
+        for machine in &self.site.declared {
+            let code = self.site.muster.keep_answer("lan", &["node", "metrics", &machine.name])?;
             if code != Some(0) {
                 complaints.push(format!("{} gave no metrics; see answers/", machine.name));
             }
@@ -140,7 +126,7 @@ impl Run<'_> {
         if answer.source != "lan" {
             complaints.push(format!("without a provisioner the status came from `{}`", answer.source));
         }
-        for machine in &self.declared {
+        for machine in &self.site.declared {
             match answer.machine(&machine.name) {
                 Some(heard) if heard.is_ready() => {}
                 Some(heard) => complaints.push(format!("on the LAN {} says {}", machine.name, heard.doing())),
@@ -157,18 +143,13 @@ impl Run<'_> {
     fn time_lan_answers(&mut self) -> Result<()> {
         for _ in 0..LAN_QUERIES {
             let began = Instant::now();
-            self.muster.ask(&["status", "--lan"], Duration::from_secs(20))?;
+            self.site.muster.ask(&["status", "--lan"], Duration::from_secs(20))?;
             self.lan_ms.push(began.elapsed().as_secs_f64() * 1000.0);
         }
         let all: Vec<String> = self.lan_ms.iter().map(|ms| format!("{ms:.0}")).collect();
         say(&format!("over the LAN `muster status --lan` took {} ms", all.join(", ")));
         Ok(())
     }
-}
-
-/// The stages of boots that began after a moment.
-fn since(machine: &status::Machine, at_ms: u64) -> impl Iterator<Item = &status::Stage> {
-    machine.stages.iter().filter(move |stage| stage.at_unix_ms.is_some_and(|at| at >= at_ms))
 }
 
 #[cfg(test)]

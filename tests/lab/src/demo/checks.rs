@@ -1,7 +1,7 @@
 //! Checks an answer of `muster status` in which all machines should be ready. Pure. Returns a sentence for each fault.
 
-use super::status::{Answer, Evidence, Machine};
 use crate::fleet::Declared;
+use crate::site::status::{Answer, Evidence, Machine};
 use std::collections::BTreeSet;
 
 const GPU_TAINT: &str = "nvidia.com/gpu=present:NoSchedule";

@@ -1,6 +1,5 @@
 //! Looks at the k3s in the folder of `--k3s` or `--upgrade`: its version, and whether it is a stand-in.
 
-use crate::child::run;
 use anyhow::{Context, Result, ensure};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -56,7 +55,7 @@ fn version(program: &Path) -> Option<String> {
         .and_then(|_| std::fs::set_permissions(&copy, std::fs::Permissions::from_mode(0o700)));
     let mut command = Command::new("timeout");
     command.arg("60").arg(&copy).arg("--version");
-    let text = copied.ok().and_then(|()| run(command).ok());
+    let text = copied.ok().and_then(|()| netns::said(&mut command).ok());
     let _ = std::fs::remove_file(&copy);
     said(&text?)
 }

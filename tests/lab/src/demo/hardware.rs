@@ -1,14 +1,15 @@
 //! Checks what only real machines need: time by NTP, CPU microcode, and UEFI HTTP boot.
 
 use super::Run;
-use crate::child::run;
 use crate::lan::{Place, Subnet};
 use crate::machine::Machine;
-use crate::stop;
+use crate::poll;
+use crate::site::config::Config;
 use anyhow::{Context, Result};
+use netns::said;
 use std::process::Command;
-use std::time::{Duration, Instant};
-use toml::{Table, Value};
+use std::time::Duration;
+use toml::Value;
 
 /// chronyd asks several times before it follows a server.
 const FOLLOWS: Duration = Duration::from_secs(60);
@@ -25,21 +26,20 @@ impl Run<'_> {
     /// The boot image must begin with microcode, because the kernel looks for it only in the first archive of the
     /// initramfs. Emulated processors load none, so this checks the file that machines download.
     pub(super) fn microcode(&self) -> Result<Vec<String>> {
-        if !self.machines.iter().any(|machine| machine.spec().arch.word() == "x86_64") {
+        if !self.site.machines.iter().any(|machine| machine.spec().arch.word() == "x86_64") {
             return Ok(Vec::new());
         }
-        let (image, initrd) = (self.muster.folder.join("boot.efi"), self.muster.folder.join("boot.initrd"));
-        let mut download = self.lan.exec_in(Place::Provisioner, "curl");
+        let (image, initrd) =
+            (self.site.muster.folder.join("boot.efi"), self.site.muster.folder.join("boot.initrd"));
+        let mut download = self.site.lan.exec_in(Place::Provisioner, "curl");
         let url = format!("http://{}/boot/boot-x86_64.efi", Subnet::default().provisioner);
         download.args(["--silent", "--show-error", "--fail", "--output"]).arg(&image).arg(url);
-        run(download)?;
-        let mut section = Command::new("objcopy");
-        section.args(["-O", "binary", "--only-section=.initrd"]).arg(&image).arg(&initrd);
-        run(section)?;
+        said(&mut download)?;
+        said(
+            Command::new("objcopy").args(["-O", "binary", "--only-section=.initrd"]).arg(&image).arg(&initrd),
+        )?;
         // cpio reads only the first archive.
-        let mut list = Command::new("cpio");
-        list.args(["--list", "--quiet", "--file"]).arg(&initrd);
-        let first = run(list)?;
+        let first = said(Command::new("cpio").args(["--list", "--quiet", "--file"]).arg(&initrd))?;
         std::fs::remove_file(&image)?;
         std::fs::remove_file(&initrd)?;
         let missing = ["GenuineIntel.bin", "AuthenticAMD.bin"]
@@ -51,41 +51,28 @@ impl Run<'_> {
 
     /// The chronyd of a worker must know the declared time servers and follow one of them.
     pub(super) fn time_servers(&self) -> Result<Vec<String>> {
-        let config = std::fs::read_to_string(self.muster.config())?;
-        let servers = declared_servers(&config)?;
-        let worker = self.declared.iter().find(|machine| machine.role == "worker");
-        let Some(worker) = worker.and_then(|worker| self.last.machine(&worker.name)) else {
+        let config = Config::read(&self.site.muster.config())?;
+        let servers = config.get("network", "ntp").and_then(Value::as_array).into_iter().flatten();
+        let servers: Vec<&str> = servers.filter_map(Value::as_str).collect();
+        let worker = self.site.declared.iter().find(|machine| machine.role == "worker");
+        let Some(worker) = worker.and_then(|worker| self.site.last.machine(&worker.name)) else {
             return Ok(Vec::new());
         };
         let address = worker.address.as_deref().with_context(|| format!("{} has no address", worker.name))?;
-        let started = Instant::now();
-        loop {
-            let sources = self.login.run(self.lan, address, "chronyc -n sources")?;
-            let complaints = time_complaints(&worker.name, &servers, &sources);
-            if complaints.is_empty() || started.elapsed() > FOLLOWS {
-                return Ok(complaints);
-            }
-            stop::pause(Duration::from_secs(2))?;
-        }
+        let sources = || self.site.muster.ssh(address, "chronyc -n sources");
+        poll(FOLLOWS, || Ok(time_complaints(&worker.name, &servers, &sources()?)), Vec::is_empty)
     }
 
     /// NTP must keep all clocks, except those of the machines that get no answer from the time server.
     pub(super) fn clocks(&self) -> Result<Vec<String>> {
-        let started = Instant::now();
-        loop {
-            let complaints = self.wrong_clocks()?;
-            if complaints.is_empty() || started.elapsed() > FOLLOWS {
-                return Ok(complaints);
-            }
-            stop::pause(Duration::from_secs(2))?;
-        }
+        poll(FOLLOWS, || self.wrong_clocks(), Vec::is_empty)
     }
 
     fn wrong_clocks(&self) -> Result<Vec<String>> {
         let mut complaints = Vec::new();
-        for machine in &self.machines {
+        for machine in &self.site.machines {
             let name = machine.name();
-            let (_, text) = self.muster.ask(&["node", "metrics", name], Duration::from_secs(60))?;
+            let (_, text) = self.site.muster.ask(&["node", "metrics", name], Duration::from_secs(60))?;
             let synchronised = text.lines().any(|line| line == "muster_clock_synchronized 1");
             match (synchronised, machine.spec().clock_error_s == 0) {
                 (false, true) => {
@@ -100,14 +87,8 @@ impl Run<'_> {
     }
 }
 
-fn declared_servers(config: &str) -> Result<Vec<String>> {
-    let table: Table = config.parse().context("the lab's cluster.toml")?;
-    let servers = table.get("network").and_then(|network| network.get("ntp")).and_then(Value::as_array);
-    Ok(servers.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect())
-}
-
 /// `^* 10.77.0.1   8   6   17 …`: the star is the server that it follows.
-fn time_complaints(name: &str, servers: &[String], sources: &str) -> Vec<String> {
+fn time_complaints(name: &str, servers: &[&str], sources: &str) -> Vec<String> {
     let rows = || sources.lines().filter_map(|line| line.strip_prefix('^')?.split_once(' '));
     let known = |server: &str| rows().any(|(_, rest)| rest.split_whitespace().next() == Some(server));
     let missing = servers.iter().filter(|server| !known(server));
@@ -132,19 +113,10 @@ MS Name/IP address         Stratum Poll Reach LastRx Last sample
 
     #[test]
     fn chronyd_must_know_every_declared_server_and_follow_one() {
-        let complaints = |servers: &[&str], sources: &str| {
-            let servers: Vec<String> = servers.iter().map(|server| (*server).to_owned()).collect();
-            time_complaints("w", &servers, sources).len()
-        };
+        let complaints = |servers: &[&str], sources: &str| time_complaints("w", servers, sources).len();
         assert_eq!(complaints(&["10.77.0.1", "10.77.0.3"], SOURCES), 0);
         assert_eq!(complaints(&["10.77.0.1", "10.77.0.33"], SOURCES), 1);
         assert_eq!(complaints(&["10.77.0.1"], &SOURCES.replace("^*", "^?")), 1);
         assert_eq!(complaints(&["10.77.0.1"], ""), 2);
-    }
-
-    #[test]
-    fn the_example_declares_the_lab_s_time_server() {
-        let servers = declared_servers(include_str!("../../../../examples/cluster.toml")).unwrap();
-        assert_eq!(servers, [Subnet::default().provisioner.to_string()]);
     }
 }

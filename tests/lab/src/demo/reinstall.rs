@@ -1,11 +1,11 @@
 //! `--reinstall` and `--swap-disk`: installs a node again, and another one on an empty disk. Both happen at the same
 //! time, unless both are servers, because only one server may change at a time.
 
-use super::muster::Muster;
-use super::status::{Answer, Machine};
 use super::writes::Writer;
 use super::{Run, checks, say};
 use crate::fleet::Declared;
+use crate::site::muster::Muster;
+use crate::site::status::{Answer, Machine};
 use anyhow::{Result, bail};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -72,7 +72,7 @@ impl Changing {
     }
 
     /// Orders the install as soon as that is possible, and notes when the machine is back.
-    fn go_on(&mut self, answer: &Answer, muster: &Muster<'_>) -> Result<()> {
+    fn go_on(&mut self, answer: &Answer, muster: &Muster) -> Result<()> {
         let name = &self.reinstall.name;
         if self.may_be_ordered(answer) {
             let line = format!("muster node reinstall {name} --yes");
@@ -96,7 +96,7 @@ impl Run<'_> {
     pub(super) fn reinstall_nodes(&mut self) -> Result<Vec<String>> {
         let asked = self.asked;
         let mut complaints = Vec::new();
-        for group in groups(&self.declared, asked.reinstall.as_deref(), asked.swap_disk.as_deref()) {
+        for group in groups(&self.site.declared, asked.reinstall.as_deref(), asked.swap_disk.as_deref()) {
             complaints.extend(self.reinstall_group(group)?);
         }
         Ok(complaints)
@@ -104,18 +104,18 @@ impl Run<'_> {
 
     fn reinstall_group(&mut self, group: Vec<Reinstall>) -> Result<Vec<String>> {
         // A server that has just become ready may still hold the lock for its join.
-        self.watch(self.patience(LIMIT), |answer, _| {
+        self.site.watch(self.patience(LIMIT), |answer| {
             Ok(answer.machines.iter().all(|machine| machine.change.is_none()))
         })?;
         println!("\n{}", heading(&group));
         let names: Vec<String> = group.iter().map(|one| one.name.clone()).collect();
         let is_changed = |name: &str| names.iter().any(|changed| changed == name);
-        let servers = self.declared.iter().filter(|machine| machine.role == "server");
+        let servers = self.site.declared.iter().filter(|machine| machine.role == "server");
         // The client writes through the servers that stay. In the end, all servers are compared.
         let (changed, mut stay): (Vec<&str>, Vec<&str>) =
             servers.map(|machine| &*machine.name).partition(|name| is_changed(name));
         stay.extend(changed);
-        let mut writer = Writer::start(&self.muster, &stay)?;
+        let mut writer = Writer::start(&self.site.muster, &stay)?;
         say("a client writes to Kubernetes meanwhile");
 
         let mut changing = Vec::new();
@@ -123,7 +123,7 @@ impl Run<'_> {
             if reinstall.new_disk {
                 self.swap_disk(&reinstall.name)?;
             }
-            let order = self.last.machine(&reinstall.name).and_then(|machine| machine.order.clone());
+            let order = self.site.last.machine(&reinstall.name).and_then(|machine| machine.order.clone());
             changing.push(Changing {
                 reinstall,
                 order: order.map(|order| order.number),
@@ -133,8 +133,8 @@ impl Run<'_> {
                 is_done: false,
             });
         }
-        let (muster, mut unready) = (self.muster.clone(), BTreeSet::new());
-        let watched = self.watch(self.patience(LIMIT), |answer, _| {
+        let (muster, mut unready) = (self.site.muster.clone(), BTreeSet::new());
+        let watched = self.site.watch(self.patience(LIMIT), |answer| {
             unready.extend(not_ready(answer, &is_changed));
             writer.write()?;
             changing.iter_mut().try_for_each(|one| one.go_on(answer, &muster))?;
@@ -161,25 +161,22 @@ impl Run<'_> {
 
     /// Cuts the power, and starts the machine again with an empty disk.
     fn swap_disk(&mut self, name: &str) -> Result<()> {
-        let lan = self.lan;
-        for machine in self.machines.iter_mut().filter(|machine| machine.name() == name) {
-            machine.power_cut(0x6469_736b)?;
-            machine.replace_disk(0)?;
-            machine.power_on(lan)?;
-            say(&format!("{name} lost its power, and is on again with an empty disk"));
-        }
+        let machine = self.site.named(name)?;
+        machine.power_cut(0x6469_736b)?;
+        machine.replace_disk(0)?;
+        machine.power_on()?;
+        say(&format!("{name} lost its power, and is on again with an empty disk"));
         Ok(())
     }
 
     /// Gives all machines time to see the last change. Returns what is still wrong then.
     pub(super) fn settled(&mut self) -> Result<Vec<String>> {
-        let declared = self.declared.clone();
+        let declared = self.site.declared.clone();
         let end = Instant::now() + self.patience(SETTLE);
-        let all_well = |answer: &Answer, _: &[String]| {
-            Ok(checks::findings(&declared, answer).is_empty() || Instant::now() >= end)
-        };
-        self.watch(self.patience(2 * SETTLE), all_well)?;
-        Ok(checks::findings(&self.declared, &self.last))
+        let all_well =
+            |answer: &Answer| Ok(checks::findings(&declared, answer).is_empty() || Instant::now() >= end);
+        self.site.watch(self.patience(2 * SETTLE), all_well)?;
+        Ok(checks::findings(&self.site.declared, &self.site.last))
     }
 }
 

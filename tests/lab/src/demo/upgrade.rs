@@ -1,9 +1,11 @@
 //! `--upgrade DIR`: upgrades the cluster to the k3s in this folder, with `muster apply`.
 
+use super::Run;
 use super::given_k3s::GivenK3s;
-use super::status::{Answer, Machine};
-use super::{Run, config, say};
-use anyhow::{Context, Result, bail, ensure};
+use crate::say;
+use crate::site::config::Config;
+use crate::site::status::{Answer, Machine};
+use anyhow::{Result, bail, ensure};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -15,24 +17,25 @@ const APPLY: Duration = Duration::from_secs(60);
 
 impl Run<'_> {
     pub(super) fn upgrade(&mut self, newer: &GivenK3s) -> Result<Vec<String>> {
-        let file = self.muster.config();
-        let text = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
-        let old = config::version(&text, "k3s")?;
-        let new = newer.version_after(&old)?;
+        let file = self.site.muster.config();
+        let mut config = Config::read(&file)?;
+        let old = config.text("k3s", "version")?;
+        let new = newer.version_after(old)?;
         println!("\n--- k3s {old} is upgraded to {new} ---");
-        std::fs::write(&file, config::with_k3s(&text, &new)?).with_context(|| file.display().to_string())?;
-
-        let mut arches: Vec<&str> = self.machines.iter().map(|machine| machine.spec().arch.word()).collect();
+        config.set("k3s", "version", &*new)?;
+        config.write(&file)?;
+        let mut arches: Vec<&str> =
+            self.site.machines.iter().map(|machine| machine.spec().arch.word()).collect();
         arches.sort_unstable();
         arches.dedup();
         let folder = newer.folder.display().to_string();
         for arch in arches {
             let build = ["image", "build", "--arch", arch, "--any-version", "--k3s", &folder, "--stand-in"];
             say(&format!("muster {}", build.join(" ")));
-            self.muster.run(&build, REGISTER)?;
+            self.site.muster.run(&build, REGISTER)?;
         }
         self.typed("muster apply --plan")?;
-        let before: BTreeMap<String, String> = self.last.machines.iter().map(version).collect();
+        let before: BTreeMap<String, String> = self.site.last.machines.iter().map(version).collect();
         self.typed("muster apply --yes")?;
 
         let has_new = |machine: &Machine| {
@@ -44,8 +47,9 @@ impl Run<'_> {
             };
             is_new && machine.change.is_none() && machine.is_ready()
         };
-        self.watch(self.patience(LIMIT), |answer: &Answer, names| {
-            Ok(names.iter().all(|name| answer.machine(name).is_some_and(has_new)))
+        let declared = self.site.declared.clone();
+        self.site.watch(self.patience(LIMIT), |answer: &Answer| {
+            Ok(declared.iter().all(|machine| answer.machine(&machine.name).is_some_and(has_new)))
         })?;
         say(&format!("all machines run k3s {new}"));
         let mut complaints = self.settled()?;
@@ -58,7 +62,8 @@ impl Run<'_> {
     /// Runs a shell command at the provisioner, and prints its output.
     fn typed(&self, line: &str) -> Result<()> {
         say(line);
-        let (code, text) = self.muster.to_end(line, self.muster.shell(&format!("{line} 2>&1")), APPLY)?;
+        let (code, text) =
+            self.site.muster.to_end(line, self.site.muster.shell(&format!("{line} 2>&1")), APPLY)?;
         text.lines().for_each(|line| println!("  {line}"));
         ensure!(code == Some(0), "`{line}` ended with {code:?}: {}", text.trim());
         Ok(())

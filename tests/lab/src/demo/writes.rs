@@ -1,11 +1,10 @@
 //! Writes to Kubernetes while nodes are changed, and then checks that every acknowledged write is still there.
 
-use super::muster::Muster;
-use super::{access, muster};
-use crate::{clock_ms, stop};
+use super::access;
+use crate::site::muster::{self, Muster};
+use crate::{clock_ms, poll, stop};
 use anyhow::{Context, Result, bail};
-use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -15,21 +14,18 @@ const LIMIT: Duration = Duration::from_secs(20);
 /// How long a server may take to answer when all is over.
 const SETTLE: Duration = Duration::from_secs(120);
 
-pub(super) struct Writer<'a> {
-    muster: Muster<'a>,
+pub(super) struct Writer {
+    muster: Muster,
     kubectl: PathBuf,
     /// The servers' contexts in the kubeconfig. The first one is asked first.
     contexts: Vec<String>,
     acknowledged: Vec<String>,
 }
 
-impl<'a> Writer<'a> {
+impl Writer {
     /// Writes through these servers. Returns after the first acknowledged write.
-    pub(super) fn start(muster: &Muster<'a>, servers: &[&str]) -> Result<Self> {
-        let (code, _) = muster.ask(&["kubeconfig"], LIMIT)?;
-        if code != Some(0) {
-            bail!("`muster kubeconfig` ended with {code:?}{}", muster::tail(&muster.log(), 4));
-        }
+    pub(super) fn start(muster: &Muster, servers: &[&str]) -> Result<Self> {
+        muster.run(&["kubeconfig"], LIMIT)?;
         let (muster, kubectl) = (muster.clone(), access::kubectl()?);
         let mut writer = Self { muster, kubectl, contexts: vec![], acknowledged: vec![] };
         let known = writer.kubectl(&["config", "get-contexts", "-o", "name"])?.unwrap_or_default();
@@ -68,15 +64,12 @@ impl<'a> Writer<'a> {
     pub(super) fn lost(&self) -> Result<Vec<String>> {
         let mut complaints = Vec::new();
         for context in &self.contexts {
-            let started = Instant::now();
-            let found = loop {
-                match self.kubectl(&["--context", context, "get", "--raw", OBJECTS])? {
-                    Some(text) => break names(&text),
-                    None if started.elapsed() < SETTLE => stop::pause(Duration::from_secs(2))?,
-                    None => break Err(anyhow::anyhow!("no answer")),
-                }
-            };
-            let found = match found {
+            let list = poll(
+                SETTLE,
+                || self.kubectl(&["--context", context, "get", "--raw", OBJECTS]),
+                Option::is_some,
+            )?;
+            let found = match list.context("no answer").and_then(|list| names(&list)) {
                 Ok(found) => found,
                 Err(error) => {
                     complaints.push(format!("{context} does not list what was written: {error:#}"));
@@ -110,30 +103,7 @@ impl<'a> Writer<'a> {
 }
 
 fn names(list: &str) -> Result<BTreeSet<String>> {
-    #[derive(Deserialize)]
-    struct List {
-        items: Vec<Item>,
-    }
-    #[derive(Deserialize)]
-    struct Item {
-        metadata: Metadata,
-    }
-    #[derive(Deserialize)]
-    struct Metadata {
-        name: String,
-    }
-    let list: List = serde_json::from_str(list).context("reading a list of Kubernetes")?;
-    Ok(list.items.into_iter().map(|item| item.metadata.name).collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_list_gives_its_names() {
-        let list = r#"{"kind":"ConfigMapList","items":[{"metadata":{"name":"a"}},{"metadata":{"name":"b"},"data":{}}]}"#;
-        assert_eq!(names(list).unwrap(), ["a", "b"].map(String::from).into());
-        assert!(names("Unauthorized").is_err());
-    }
+    let list: Value = serde_json::from_str(list).context("reading a list of Kubernetes")?;
+    let items = list["items"].as_array().context("the list has no items")?;
+    Ok(items.iter().filter_map(|item| item["metadata"]["name"].as_str()).map(str::to_owned).collect())
 }

@@ -40,7 +40,7 @@ pub(super) fn differs(disk: &Disk, image: &Path) -> Result<Option<u64>> {
     let (mut want, mut have) = (vec![0; 4 << 20], vec![0; 4 << 20]);
     let mut at = 0;
     loop {
-        let length = fill(&mut file, &mut want)?;
+        let length = file.read(&mut want)?;
         if length == 0 {
             return Ok(None);
         }
@@ -51,16 +51,4 @@ pub(super) fn differs(disk: &Disk, image: &Path) -> Result<Option<u64>> {
         }
         at += length as u64;
     }
-}
-
-/// Reads until the buffer is full or the file ends.
-fn fill(file: &mut File, into: &mut [u8]) -> Result<usize> {
-    let mut have = 0;
-    while have < into.len() {
-        match file.read(&mut into[have..])? {
-            0 => break,
-            n => have += n,
-        }
-    }
-    Ok(have)
 }

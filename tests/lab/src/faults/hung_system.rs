@@ -1,10 +1,10 @@
 //! Fault test `hung-system`: the kernel of an installed machine stops. The watchdog of the chipset must restart
 //! the machine, and its own system must start again, although its firmware tries the network first.
 
-use super::base::Base;
-use super::site::{LONG, Site, passed};
+use super::machine::{LONG, passed};
 use super::{Passed, say};
 use crate::clock_ms;
+use crate::site::Site;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::time::Duration;
@@ -21,17 +21,17 @@ const HANG: &str = "echo 0 >/proc/sys/kernel/panic; \
      (sleep 2; echo c >/proc/sysrq-trigger) >/dev/null 2>&1 </dev/null &";
 const STOPPED: &str = "Kernel panic";
 
-pub(super) fn run_test(site: &mut Site<'_>, base: &Base) -> Result<Passed> {
+pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     site.be_installed()?;
     let seen = site.see("its address", LONG, |_, seen| seen.address.is_some())?;
     let address = seen.address.unwrap_or_default();
-    let watchdog = base.login.run(site.lan, &address, ARMED)?;
+    let watchdog = site.muster.ssh(&address, ARMED)?;
     let watchdog: Vec<&str> = watchdog.lines().collect();
     ensure!(watchdog.get(1) == Some(&"active"), "systemd has no watchdog: {watchdog:?}");
 
-    base.login.run(site.lan, &address, SHORTER)?;
+    site.muster.ssh(&address, SHORTER)?;
     let since = site.now();
-    base.login.run(site.lan, &address, HANG)?;
+    site.muster.ssh(&address, HANG)?;
     let stopped = site.hear(since, STOPPED, Duration::from_secs(60))?;
     say(&format!("its kernel has stopped; its watchdog is {}", watchdog.join(", ")));
     let took = site.own_system(since).context("the watchdog did not restart a hung machine")?;

@@ -1,14 +1,15 @@
 //! Fault test `joins`: the installed machine becomes a ready worker of a cluster whose servers run in containers.
 
 use super::Passed;
-use super::site::{AGENT, Site, passed};
+use super::machine::{AGENT, passed};
+use crate::site::Site;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-pub(super) fn run_test(site: &mut Site<'_>) -> Result<Passed> {
+pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     site.be_installed()?;
     let seen = site.see("the whole cluster is ready", AGENT, |answer, _| {
-        answer.machines.iter().all(crate::demo::status::Machine::is_ready)
+        answer.machines.iter().all(crate::site::status::Machine::is_ready)
     })?;
     let evidence = seen.evidence().unwrap_or_default();
     ensure!(evidence.node.is_some_and(|node| node.ready), "it says that it is ready, but its Node is not");

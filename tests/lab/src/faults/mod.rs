@@ -2,14 +2,12 @@
 //! cluster of machines in containers. docs/lab.md lists the tests.
 
 // what all tests use
-/// A provisioner's state that is made once and copied for each test.
-mod base;
 /// Reads the marker and the partitions on a machine's disk.
 mod disk;
+/// What tests do with the machine in QEMU.
+mod machine;
 /// The other machines of the cluster.
 mod servers;
-/// One provisioner and one machine, and what tests do with them.
-mod site;
 
 // the tests
 mod hung_system;
@@ -20,23 +18,26 @@ mod power_cycles;
 mod rough_boot;
 mod secrets;
 
-// their results
-mod report;
-
 use crate::arguments::Faults;
-use crate::demo::{config, parts};
-use crate::lan::{Lan, Plan};
-use crate::{clock_ms, stop};
+use crate::machine::Arch;
+use crate::site::{self, Setup, Site, parts};
+use crate::{clock_ms, fleet, say, stop};
 use anyhow::{Context, Result, bail};
-use base::Base;
 use muster_protocol::words;
-use report::{Entry, Report};
-use serde_json::Value;
-use site::{Hardware, Site};
+use serde_json::{Value, json};
+use std::path::Path;
 use std::time::Instant;
 
 /// The last one is the machine of all tests. The others are the servers of its cluster.
 const MACHINES: [&str; 4] = ["mini-pc-1", "mini-pc-2", "mini-pc-3", "mini-pc-4"];
+
+/// What is not real in these tests.
+const STAND_INS: &[&str] = &[
+    "hardware: one QEMU machine (TCG) with the SMBIOS strings of a ThinkCentre M75q Gen 2, firmware OVMF; the cluster's servers are containers",
+    "network: one bridge in network namespaces, dnsmasq as the foreign DHCP server",
+    "disks: an NBD server with a volatile cache; a power cut is QEMU killed and unflushed writes kept, torn or lost",
+    "k3s is a stand-in over a real etcd, Kata a handful of files",
+];
 
 /// The result of a test that passed.
 struct Passed {
@@ -58,107 +59,83 @@ words!(
 );
 
 impl FaultTest {
-    fn hardware(self) -> Hardware {
-        if self == Self::OwnSystem { own_system::hardware } else { |_, _, _| Ok(()) }
+    /// A site for this test and the following ones. Its machine is off.
+    fn open(self, setup: &Setup, folder: &Path) -> Result<Site> {
+        let mut site = Site::open(setup, &folder.join(self.word()))?;
+        let mut spec = fleet::spec(setup.declared.last().context("no machine is declared")?, 0)?;
+        if self == Self::OwnSystem {
+            own_system::hardware(&mut spec, &site.muster)?;
+        }
+        site.add(spec)?;
+        site.admit()?;
+        servers::start(&mut site)?;
+        Ok(site)
     }
 
-    fn run(self, site: &mut Site<'_>, base: &Base, asked: &Faults, seed: u64) -> Result<Passed> {
+    fn run(self, site: &mut Site, asked: &Faults, seed: u64) -> Result<Passed> {
         let thorough = asked.thorough;
         match self {
             Self::RoughBoot => rough_boot::run_test(site),
             Self::PowerCut => power_cut::run_test(site, thorough, seed),
             Self::Joins => joins::run_test(site),
             Self::PowerCycles => power_cycles::run_test(site, thorough, seed),
-            Self::HungSystem => hung_system::run_test(site, base),
-            Self::Secrets => secrets::run_test(site, base),
-            Self::OwnSystem => own_system::run_test(site, base, &asked.inputs.bin, seed),
+            Self::HungSystem => hung_system::run_test(site),
+            Self::Secrets => secrets::run_test(site),
+            Self::OwnSystem => own_system::run_test(site, &asked.inputs.bin, seed),
         }
     }
 }
 
 pub fn run(asked: &Faults) -> Result<bool> {
     let fault_tests = picked(&asked.only)?;
-    let folder = std::path::absolute(&asked.folder)?;
-    let text = std::fs::read_to_string(&asked.inputs.config)
-        .with_context(|| asked.inputs.config.display().to_string())?;
-    // Fails here, before anything is started, if a part is missing.
-    let binary = parts::muster(&asked.inputs.bin)?;
-    let builds = parts::builds(
-        &asked.inputs.bin,
-        &["x86_64"],
-        None,
-        &config::version(&text, "k3s")?,
-        &config::version(&text, "kata")?,
-    )?;
-    if folder.exists() {
-        std::fs::remove_dir_all(&folder).with_context(|| format!("clearing {}", folder.display()))?;
-    }
-    let seed = asked.seed.unwrap_or_else(clock_ms);
-    let lan = Lan::build(&Plan::new(&folder))?;
-    let began = Instant::now();
-    // The machine with its own system is the only one of its cluster.
-    let machines = if fault_tests.contains(&FaultTest::OwnSystem) { &MACHINES[..1] } else { &MACHINES };
-    let base = Base::make(&lan, binary, &folder, &text, builds, machines)?;
-    say(&format!(
-        "the LAN and the provisioner's state are ready; {} fault tests, seed {seed}",
-        fault_tests.len()
-    ));
+    let setup = setup(asked)?;
+    let folder = site::clear(&asked.folder)?;
+    let (seed, all, began) = (asked.seed.unwrap_or_else(clock_ms), fault_tests.len(), Instant::now());
+    say(&format!("{all} fault tests, seed {seed}"));
 
-    let mut report = Report::new(seed);
-    let mut kept: Option<Site<'_>> = None;
-    for (at, fault_test) in fault_tests.iter().enumerate() {
-        let entry = run_one(*fault_test, &lan, &base, &mut kept, asked, seed);
+    let (mut entries, mut failed, mut kept) = (Vec::new(), Vec::new(), None);
+    for test in fault_tests {
+        let mut site = kept.take().map_or_else(|| test.open(&setup, &folder), Ok)?;
+        let began = Instant::now();
+        let result = test.run(&mut site, asked, seed);
         if stop::requested() {
             bail!(stop::Stopped);
         }
-        println!("{entry}");
-        let passed = entry.has_passed();
-        report.add(entry);
-        let is_last = at + 1 == fault_tests.len();
-        // After a failed test, the next one gets a new machine.
-        if (!passed || is_last)
-            && let Some(site) = kept.take()
-        {
-            site.close(passed && !asked.keep)?;
-        }
+        let (well, seconds) = (result.is_ok(), began.elapsed().as_secs_f64());
+        let Passed { line, figures } = result.unwrap_or_else(|error| {
+            site.print_last_lines();
+            failed.push(test.word());
+            Passed { line: format!("{error:#}"), figures: Value::Null }
+        });
+        println!("{test:18} {}, {seconds:.0} s: {line}", if well { "passed" } else { "FAILED" });
+        entries.push(
+            json!({ "story": test, "well": well, "seconds": seconds, "line": line, "figures": figures }),
+        );
+        // After a failed test, the next one gets a new site.
+        kept = well.then_some(site);
     }
-    drop(kept);
-    if !asked.keep {
-        base.remove()?;
-    }
-    report.total_s = began.elapsed().as_secs_f64();
-    let file = folder.join("report.json");
-    report.write(&file)?;
-    println!("{}", report.summary());
-    println!("look at: {}", file.display());
+    kept.filter(|_| !asked.keep).map(Site::remove_state).transpose()?;
+
+    let seconds = began.elapsed().as_secs_f64();
+    let summary = match failed.len() {
+        0 => format!("all {all} fault tests passed,"),
+        count => format!("{count} of {all} fault tests FAILED: {};", failed.join(", ")),
+    };
+    println!("{summary} {seconds:.0} s in all, seed {seed}");
+    let report = json!({ "seed": seed, "total_s": seconds, "stories": entries, "stand_ins": STAND_INS });
+    site::write_report(&folder, &report)?;
     println!("         {}/TEST/NAME.console, serve.log, muster.log", folder.display());
-    Ok(report.has_passed())
+    Ok(failed.is_empty())
 }
 
-/// Runs one test, with the machine of the test before it or with a new one.
-fn run_one<'a>(
-    fault_test: FaultTest,
-    lan: &'a Lan,
-    base: &Base,
-    kept: &mut Option<Site<'a>>,
-    asked: &Faults,
-    seed: u64,
-) -> Entry {
-    let began = Instant::now();
-    let mut run = || -> Result<Passed> {
-        let mut site = match kept.take() {
-            Some(site) => site,
-            None => Site::open(lan, base, fault_test.word(), fault_test.hardware())?,
-        };
-        let result = fault_test.run(&mut site, base, asked, seed);
-        if result.is_err() {
-            site.print_last_lines();
-        }
-        *kept = Some(site);
-        result
-    };
-    let result = run();
-    Entry::new(fault_test.word(), began.elapsed(), result)
+fn setup(asked: &Faults) -> Result<Setup> {
+    if asked.only.contains(&FaultTest::OwnSystem) {
+        return own_system::setup(&asked.inputs);
+    }
+    let declared = fleet::pick(fleet::read(&asked.inputs.config)?, &MACHINES.map(String::from))?;
+    let mut setup = Setup::new(&asked.inputs, declared)?;
+    setup.builds.push(parts::all(&asked.inputs.bin, Arch::X86_64, &setup.config, None)?);
+    Ok(setup)
 }
 
 fn picked(only: &[FaultTest]) -> Result<Vec<FaultTest>> {
@@ -168,10 +145,6 @@ fn picked(only: &[FaultTest]) -> Result<Vec<FaultTest>> {
     // It takes long, and only it needs an arm64 system.
     let by_default = |one: &FaultTest| only.is_empty() && *one != FaultTest::OwnSystem;
     Ok(FaultTest::ALL.iter().copied().filter(|one| by_default(one) || only.contains(one)).collect())
-}
-
-fn say(text: &str) {
-    println!("lab: {text}");
 }
 
 #[cfg(test)]

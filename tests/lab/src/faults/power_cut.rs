@@ -3,10 +3,11 @@
 //! never say `installed` while the root partition differs from the image. The first boot is by PXE, the others by UEFI HTTP.
 
 use super::disk::{ESP, ROOT_A, differs, marker};
-use super::site::{AGENT, LONG, Since, Site, passed};
+use super::machine::{AGENT, LONG, Since, passed};
 use super::{Passed, say};
 use crate::disk::Cut;
 use crate::machine::First;
+use crate::site::{Site, parts};
 use anyhow::{Context, Result, ensure};
 use muster_protocol::marker::{LENGTH, MarkerState, OFFSET};
 use serde_json::json;
@@ -38,21 +39,21 @@ const PLACES: [(bool, &str, Place); 6] = [
     (true, "mark", Place::Mark),
 ];
 
-pub(super) fn run_test(site: &mut Site<'_>, thorough: bool, seed: u64) -> Result<Passed> {
+pub(super) fn run_test(site: &mut Site, thorough: bool, seed: u64) -> Result<Passed> {
     let places: Vec<_> = PLACES.into_iter().filter(|(always, _, _)| *always || thorough).collect();
     let mut cuts = Vec::new();
     let began = site.now();
     for (at, (_, step, place)) in places.iter().copied().enumerate() {
         let seed = seed.wrapping_add(at as u64);
         set_trap(site, place)?;
-        site.machine.boot_by_http(at > 0);
+        site.machine_mut().boot_by_http(at > 0);
         let since = site.power_on()?;
-        site.hear(since, site.machine.spec().netboot_words(), LONG)?;
+        site.hear(since, site.machine().spec().netboot_words(), LONG)?;
         if matches!(place, Place::Mark) {
             cable_out(site, since)?;
         }
         wait_for_place(site, since, place).with_context(|| format!("power cut {} in `{step}`", at + 1))?;
-        let cut = site.machine.power_cut(seed)?.into_iter().next().unwrap_or_default();
+        let cut = site.machine_mut().power_cut(seed)?.into_iter().next().unwrap_or_default();
         let says =
             look(site).with_context(|| format!("after power cut {} in `{step}`, seed {seed}", at + 1))?;
         say(&format!(
@@ -67,7 +68,7 @@ pub(super) fn run_test(site: &mut Site<'_>, thorough: bool, seed: u64) -> Result
         }));
     }
     // From here on, it starts its own system although it asks the network at every start.
-    site.machine.try_first(First::Network);
+    site.machine_mut().try_first(First::Network);
     let last = site.power_on()?;
     let took = site.own_system(last)?;
     ensure!(look(site)? == "installed", "its own system runs from a disk that is not installed");
@@ -83,9 +84,9 @@ pub(super) fn run_test(site: &mut Site<'_>, thorough: bool, seed: u64) -> Result
 }
 
 /// Pulls the cable while the image is written, until the status says that the machine is silent.
-fn cable_out(site: &mut Site<'_>, since: Since) -> Result<()> {
+fn cable_out(site: &mut Site, since: Since) -> Result<()> {
     site.hear(since, "step write begins", LONG)?;
-    site.machine.cut_link(site.lan)?;
+    site.machine_mut().cut_link()?;
     say("the cable was pulled while the node image was written");
     let away = site.see("the status of a machine without a cable", AGENT, |_, seen| {
         seen.state.as_deref() == Some("silent")
@@ -93,16 +94,17 @@ fn cable_out(site: &mut Site<'_>, since: Since) -> Result<()> {
     let reason = away.reasons.first().cloned().unwrap_or_default();
     ensure!(reason.contains("not heard for"), "the status says: {}", away.reasons.join(", "));
     ensure!(site.orders()?.done == 0, "the install was over before the cable was out");
-    site.machine.plug_link(site.lan)
+    site.machine_mut().plug_link()
 }
 
 /// Returns what the marker says. Fails if it says `installed` and the root partition differs from the image.
-fn look(site: &Site<'_>) -> Result<&'static str> {
+fn look(site: &Site) -> Result<&'static str> {
     let disk = site.disk()?;
     match marker(disk)?.map(|marker| marker.state) {
         None => Ok("nothing"),
         Some(MarkerState::Installing) => Ok("installing"),
-        Some(MarkerState::Installed) => match differs(disk, &site.image)? {
+        Some(MarkerState::Installed) => match differs(disk, &parts::node_image(site.machine().spec().arch)?)?
+        {
             None => Ok("installed"),
             Some(at) => {
                 anyhow::bail!("the marker says installed, but the root is not the image from byte {at} on")
@@ -111,7 +113,7 @@ fn look(site: &Site<'_>) -> Result<&'static str> {
     }
 }
 
-fn set_trap(site: &Site<'_>, place: Place) -> Result<()> {
+fn set_trap(site: &Site, place: Place) -> Result<()> {
     let disk = site.disk()?;
     match place {
         Place::Table => disk.set_trap(0..u64::MAX, "EFI PART", 1),
@@ -122,7 +124,7 @@ fn set_trap(site: &Site<'_>, place: Place) -> Result<()> {
     }
 }
 
-fn wait_for_place(site: &Site<'_>, since: Since, place: Place) -> Result<()> {
+fn wait_for_place(site: &Site, since: Since, place: Place) -> Result<()> {
     match place {
         Place::BootEntry => site.hear(since, "step seed done", LONG).map(drop),
         Place::Table | Place::Image { .. } | Place::Esp { .. } | Place::Mark => {

@@ -3,9 +3,10 @@
 //! the root partitions.
 
 use super::disk::partition;
-use super::site::{Site, passed};
+use super::machine::passed;
 use super::{Passed, say};
 use crate::machine::First;
+use crate::site::Site;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
@@ -19,11 +20,11 @@ const CYCLES: [(First, bool); 5] = [
     (First::Disk, true),
 ];
 
-pub(super) fn run_test(site: &mut Site<'_>, thorough: bool, seed: u64) -> Result<Passed> {
+pub(super) fn run_test(site: &mut Site, thorough: bool, seed: u64) -> Result<Passed> {
     let cycles = if thorough { &CYCLES[..] } else { &CYCLES[..1] };
     site.be_installed()?;
     let starting = [0..1 << 20, partition(site.disk()?, 1)?.start..partition(site.disk()?, 3)?.end];
-    let writes = |site: &Site<'_>| -> Result<u64> {
+    let writes = |site: &Site| -> Result<u64> {
         let disk = site.disk()?;
         starting.iter().map(|range| disk.changes_in(range.clone())).sum()
     };
@@ -35,14 +36,14 @@ pub(super) fn run_test(site: &mut Site<'_>, thorough: bool, seed: u64) -> Result
         if !is_served {
             site.stop_serve()?;
         }
-        site.machine.try_first(*first);
+        site.machine_mut().try_first(*first);
         unflushed += site.disk()?.counters()?.bytes_unflushed;
         let since = site.power_cycle(seed.wrapping_add(cycle))?;
         let took = site.own_system(since).with_context(|| format!("power cycle {cycle}"))?;
         let written = writes(site)? - installed;
         ensure!(written == 0, "power cycle {cycle}: table, ESP or a root was written to {written} times");
         let asked =
-            site.machine.console().said_after(since.mark, site.machine.spec().netboot_words()).is_some();
+            site.machine().console().said_after(since.mark, site.machine().spec().netboot_words()).is_some();
         ensure!(
             asked == (*first == First::Network),
             "power cycle {cycle}: the firmware did not try {first:?} first"

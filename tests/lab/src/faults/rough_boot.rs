@@ -1,8 +1,9 @@
 //! Fault test `rough-boot`: a firewall drops port 4011, and then the cable is pulled while the firmware fetches the boot
 //! image. `muster node explain` must name both causes.
 
-use super::site::{AGENT, LONG, Site, passed};
+use super::machine::{AGENT, LONG, passed};
 use super::{Passed, say};
+use crate::site::Site;
 use crate::stop;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
@@ -13,10 +14,10 @@ const SOON_MS: u64 = 60_000;
 /// More than the firmware gets before the boot image.
 const SOME_BYTES: u64 = 1 << 20;
 
-pub(super) fn run_test(site: &mut Site<'_>) -> Result<Passed> {
+pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     let (failed_after_ms, port) = port_4011(site)?;
     let transfer = cable_in_firmware(site)?;
-    site.machine.power_cut(2)?;
+    site.machine_mut().power_cut(2)?;
     passed(
         format!("port 4011 blocked (explain: {port}), cable out during TFTP (explain: {transfer})"),
         json!({ "firmware_gave_up_after_ms": failed_after_ms, "explain_port": port, "explain_cable": transfer }),
@@ -25,7 +26,7 @@ pub(super) fn run_test(site: &mut Site<'_>) -> Result<Passed> {
 
 /// A firewall drops the port on which PXE firmware asks for its boot file. Returns after how many milliseconds the
 /// firmware gave up, and what `muster node explain` says.
-fn port_4011(site: &mut Site<'_>) -> Result<(u64, String)> {
+fn port_4011(site: &mut Site) -> Result<(u64, String)> {
     site.lan.drop_port(4011, true)?;
     let since = site.power_on()?;
     // The firmware prints this line when it sends its first DISCOVER.
@@ -41,26 +42,26 @@ fn port_4011(site: &mut Site<'_>) -> Result<(u64, String)> {
 
 /// Pulls the cable while the firmware fetches the boot image. The firmware tries PXE only once, so the machine must be
 /// switched off and on afterwards.
-fn cable_in_firmware(site: &mut Site<'_>) -> Result<String> {
+fn cable_in_firmware(site: &mut Site) -> Result<String> {
     let since = site.power_cycle(1)?;
-    let before = site.machine.received(site.lan)?;
+    let before = site.machine().received()?;
     site.hear(since, "Downloading NBP file", LONG)?;
-    while site.machine.received(site.lan)? < before + SOME_BYTES {
-        ensure!(site.machine.is_on(), "it went off");
+    while site.machine().received()? < before + SOME_BYTES {
+        ensure!(site.machine().is_on(), "it went off");
         stop::pause(Duration::from_millis(20))?;
     }
-    site.machine.cut_link(site.lan)?;
+    site.machine_mut().cut_link()?;
     say("the cable was pulled while the firmware fetched the boot image");
     site.hear(since, "PXE-E", LONG).context("the firmware never gave up")?;
     // The TFTP server waits half a minute for a silent client.
     let verdict = verdict(site, "broke off")?;
     let disk = site.disk()?.counters()?;
     ensure!(disk.changes == 0, "the disk was written to before any install: {disk:?}");
-    site.machine.plug_link(site.lan)?;
+    site.machine_mut().plug_link()?;
     Ok(verdict)
 }
 
-fn verdict(site: &Site<'_>, words: &str) -> Result<String> {
+fn verdict(site: &Site, words: &str) -> Result<String> {
     let explained = site.explained(words, AGENT)?;
     Ok(explained.lines().next().unwrap_or_default().to_owned())
 }

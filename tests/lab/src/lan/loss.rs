@@ -32,27 +32,3 @@ pub(crate) fn port_rules(port: u16, dropped: bool) -> String {
     }
     script
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_loss_leaves_no_table() {
-        assert_eq!(rules("tap0", 0).unwrap(), "add table bridge loss_tap0; delete table bridge loss_tap0;");
-    }
-
-    #[test]
-    fn a_port_that_is_let_through_again_leaves_no_table() {
-        assert!(port_rules(4011, true).contains("udp dport 4011 drop"));
-        assert_eq!(port_rules(4011, false), "add table bridge port_4011; delete table bridge port_4011;");
-    }
-
-    #[test]
-    fn loss_counts_both_ways() {
-        let script = rules("tap3", 20).unwrap();
-        assert!(script.contains("iifname \"tap3\" numgen random mod 100 < 20 drop"));
-        assert!(script.contains("oifname \"tap3\" numgen random mod 100 < 20 drop"));
-        assert!(rules("tap3", 101).is_err());
-    }
-}

@@ -12,10 +12,10 @@ mod time;
 pub use capture::{Capture, Depth};
 pub use foreign::Pxe;
 
-use crate::child::{Child, run};
-use crate::demo::parts;
+use crate::child::Child;
+use crate::site::parts;
 use anyhow::{Context, Result, ensure};
-use netns::{BRIDGE, Netns, Switch};
+use netns::{BRIDGE, Netns, Switch, said};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -39,9 +39,7 @@ pub struct Plan {
     /// Logs and the capture go here.
     pub folder: PathBuf,
     pub subnet: Subnet,
-    /// Starts a DHCP server that is not Muster's.
-    pub foreign_dhcp: bool,
-    /// That server also boots machines, to try a UKI without a provisioner.
+    /// The DHCP server also boots machines, to try a UKI without a provisioner.
     pub pxe: Option<Pxe>,
     pub capture: Option<Depth>,
     /// chronyd, for a time server at the provisioner's address.
@@ -54,7 +52,6 @@ impl Plan {
         Self {
             folder: folder.to_owned(),
             subnet: Subnet::default(),
-            foreign_dhcp: true,
             pxe: None,
             capture: Some(Depth::Sampled),
             chronyd: parts::chronyd(),
@@ -74,14 +71,31 @@ pub enum Place {
 }
 
 /// A port of the bridge, for one network card.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct Port {
+    hub: Netns,
     tap: String,
 }
 
 impl Port {
     pub(crate) fn tap(&self) -> &str {
         &self.tap
+    }
+
+    /// Plugs in or unplugs its cable.
+    pub fn link(&self, up: bool) -> Result<()> {
+        self.hub.ip(&["link", "set", &self.tap, if up { "up" } else { "down" }]).map(drop)
+    }
+
+    /// How many bytes the machine at this port has received.
+    pub fn received(&self) -> Result<u64> {
+        let counter = format!("/sys/class/net/{}/statistics/tx_bytes", self.tap);
+        said(self.hub.command("cat").arg(counter))?.trim().parse().context("reading a port's counter")
+    }
+
+    /// Drops this share of its packets, in each direction.
+    pub fn lose_packets(&self, percent: u8) -> Result<()> {
+        said(self.hub.command("nft").arg(loss::rules(&self.tap, percent)?)).map(drop)
     }
 }
 
@@ -130,9 +144,7 @@ impl Lan {
             let log = lan.folder.join("tcpdump.log");
             lan.capture = Some(Capture::start(lan.switch.hub(), BRIDGE, &file, &log, depth)?);
         }
-        if plan.foreign_dhcp {
-            lan.dnsmasq = Some(lan.start_dnsmasq(plan)?);
-        }
+        lan.dnsmasq = Some(lan.start_dnsmasq(plan)?);
         if let Some(program) = &plan.chronyd {
             lan.chronyd = Some(lan.start_chronyd(plan, program)?);
         }
@@ -169,36 +181,15 @@ impl Lan {
         self.switch.hub().ip(&["tuntap", "add", &tap, "mode", "tap"])?;
         self.switch.hub().ip(&["link", "set", &tap, "master", BRIDGE])?;
         self.switch.hub().ip(&["link", "set", &tap, "up"])?;
-        Ok(Port { tap })
-    }
-
-    /// Plugs in or unplugs the cable of a port.
-    pub fn link(&self, port: &Port, up: bool) -> Result<()> {
-        self.switch.hub().ip(&["link", "set", &port.tap, if up { "up" } else { "down" }]).map(drop)
-    }
-
-    /// How many bytes the machine at this port has received.
-    pub fn received(&self, port: &Port) -> Result<u64> {
-        let mut command = self.switch.hub().command("cat");
-        command.arg(format!("/sys/class/net/{}/statistics/tx_bytes", port.tap));
-        run(command)?.trim().parse().context("reading a port's counter")
-    }
-
-    /// Drops this share of a port's packets, in each direction.
-    pub fn lose_packets(&self, port: &Port, percent: u8) -> Result<()> {
-        let mut command = self.switch.hub().command("nft");
-        command.arg(loss::rules(&port.tap, percent)?);
-        run(command).map(drop)
+        Ok(Port { hub: self.switch.hub().clone(), tap })
     }
 
     /// Drops all packets to this UDP port, as a firewall between the machines would, or lets them through again.
     pub fn drop_port(&self, port: u16, dropped: bool) -> Result<()> {
-        let mut command = self.switch.hub().command("nft");
-        command.arg(loss::port_rules(port, dropped));
-        run(command).map(drop)
+        said(self.switch.hub().command("nft").arg(loss::port_rules(port, dropped))).map(drop)
     }
 
-    fn netns(&self, place: Place) -> &Netns {
+    pub(crate) fn netns(&self, place: Place) -> &Netns {
         match place {
             Place::Provisioner => &self.provisioner,
             Place::Foreign => &self.foreign,
@@ -232,19 +223,12 @@ impl Lan {
 
 impl Drop for Lan {
     fn drop(&mut self) {
-        for child in [self.dnsmasq.take(), self.chronyd.take()].into_iter().flatten() {
-            child.stop();
-        }
-        if let Some(capture) = self.capture.take() {
-            capture.stop();
-        }
         let _ = std::fs::remove_dir_all(&self.sockets);
     }
 }
 
 /// Whether a program listens on this UDP port.
 fn bound(host: &Netns, port: u16) -> bool {
-    let mut ss = host.command("ss");
-    ss.args(["-H", "-l", "-n", "-u", &format!("sport = {port}")]);
-    run(ss).is_ok_and(|text| !text.trim().is_empty())
+    said(host.command("ss").args(["-H", "-l", "-n", "-u", &format!("sport = {port}")]))
+        .is_ok_and(|text| !text.trim().is_empty())
 }

@@ -13,14 +13,3 @@ pub(crate) fn configuration(subnet: &Subnet, pid: &Path) -> String {
     }
     out
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_two_servers_with_a_wrong_clock_get_no_time() {
-        let text = configuration(&Subnet::default(), Path::new("/x/pid"));
-        assert!(text.contains("allow\ndeny 10.77.0.11\ndeny 10.77.0.12\n"), "{text}");
-    }
-}

@@ -37,6 +37,8 @@ pub struct Machine {
     wiring: Wiring,
     console: Console,
     qemu: Option<Child>,
+    /// QEMU runs here.
+    hub: netns::Netns,
     plugged: bool,
     echo: Option<Echo>,
 }
@@ -66,7 +68,12 @@ impl Machine {
             qmp: lan.sockets().join(format!("{}.qmp", spec.name)),
         };
         let console = Console::open(&folder.join(format!("{}.console", spec.name)))?;
-        Ok(Self { spec, folder, ports, disks, wiring, console, qemu: None, plugged: true, echo: None })
+        let hub = lan.netns(Place::Bridge).clone();
+        Ok(Self { hub, spec, folder, ports, disks, wiring, console, qemu: None, plugged: true, echo: None })
+    }
+
+    pub(crate) fn find<'a>(all: &'a mut [Self], name: &str) -> Result<&'a mut Self> {
+        all.iter_mut().find(|machine| machine.name() == name).with_context(|| format!("no machine `{name}`"))
     }
 
     pub fn name(&self) -> &str {
@@ -120,10 +127,15 @@ impl Machine {
         self.qemu.as_ref().is_some_and(|qemu| qemu.ended().is_none())
     }
 
+    /// Whether it is off although nobody has switched it off.
+    pub fn went_off(&self) -> bool {
+        self.qemu.is_some() && !self.is_on()
+    }
+
     /// Presses the power button of a machine that is off.
-    pub fn power_on(&mut self, lan: &Lan) -> Result<()> {
+    pub fn power_on(&mut self) -> Result<()> {
         ensure!(!self.is_on(), "{} is on already", self.spec.name);
-        let mut command = lan.exec_in(Place::Bridge, program(self.spec.arch));
+        let mut command = self.hub.command(program(self.spec.arch));
         command.args(arguments(&self.spec, &self.wiring, &accel::accel(self.spec.arch)));
         command.args(real_time_clock(self.spec.clock_error_s)?);
         let log = self.folder.join(format!("{}.qemu.log", self.spec.name));
@@ -174,22 +186,22 @@ impl Machine {
     }
 
     /// Unplugs the network cable. The machine sees that its link is down. It stays unplugged over power cycles.
-    pub fn cut_link(&mut self, lan: &Lan) -> Result<()> {
-        self.cable(lan, false)
+    pub fn cut_link(&mut self) -> Result<()> {
+        self.cable(false)
     }
 
-    pub fn plug_link(&mut self, lan: &Lan) -> Result<()> {
-        self.cable(lan, true)
+    pub fn plug_link(&mut self) -> Result<()> {
+        self.cable(true)
     }
 
     /// How many bytes have reached its network cards.
-    pub fn received(&self, lan: &Lan) -> Result<u64> {
-        self.ports.iter().map(|port| lan.received(port)).sum()
+    pub fn received(&self) -> Result<u64> {
+        self.ports.iter().map(Port::received).sum()
     }
 
     /// Drops this share of its packets, in each direction.
-    pub fn lose_packets(&self, lan: &Lan, percent: u8) -> Result<()> {
-        self.ports.iter().try_for_each(|port| lan.lose_packets(port, percent))
+    pub fn lose_packets(&self, percent: u8) -> Result<()> {
+        self.ports.iter().try_for_each(|port| port.lose_packets(percent))
     }
 
     /// Waits until the console shows this text, or has shown it already.
@@ -201,9 +213,9 @@ impl Machine {
         self.console.wait_after(mark, words, limit).with_context(|| self.spec.name.clone())
     }
 
-    fn cable(&mut self, lan: &Lan, up: bool) -> Result<()> {
+    fn cable(&mut self, up: bool) -> Result<()> {
         self.plugged = up;
-        self.ports.iter().try_for_each(|port| lan.link(port, up))?;
+        self.ports.iter().try_for_each(|port| port.link(up))?;
         if self.is_on() { self.set_link(up) } else { Ok(()) }
     }
 

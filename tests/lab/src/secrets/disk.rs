@@ -1,8 +1,8 @@
 //! Reads the data partition of a machine that is off: its files, and which blocks they use. It does so with debugfs, so
 //! nothing is mounted and nothing is written.
 
-use crate::child::run;
 use anyhow::{Context, Result};
+use netns::said;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -53,7 +53,7 @@ impl Data {
         copy.arg(format!("if={disk}")).arg(format!("of={}", scratch.display()));
         copy.args(["bs=4M", "conv=sparse", "iflag=skip_bytes,count_bytes", "status=none"]);
         copy.arg(format!("skip={}", self.start)).arg(format!("count={}", self.end - self.start));
-        let copied = run(copy);
+        let copied = said(&mut copy);
         let read = copied.and_then(|_| {
             let mut replay = Command::new("e2fsck");
             // Its exit code is ignored: it only says whether something was repaired.

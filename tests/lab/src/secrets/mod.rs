@@ -11,10 +11,13 @@
 //! capture, logs, the provisioner's state, and answers of `muster`. It does not find a secret that was compressed or
 //! split between two packets.
 
-use super::disk::Data;
-use super::needles::Needles;
+mod disk;
+mod needles;
+
 use crate::fleet::Declared;
 use anyhow::{Context, Result};
+use disk::Data;
+use needles::Needles;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,96 +1,111 @@
-//! Makes the lab's copy of `cluster.toml`, without what QEMU cannot do. A comment at its top lists the differences.
+//! Makes the lab's copy of `cluster.toml`.
 
+use crate::fleet::Declared;
 use anyhow::{Context, Result};
+use std::path::Path;
 use toml::{Table, Value};
 
-/// What differs from the operator's file.
-const HEAD: &str = "\
-# Made by `lab demo` from the file that is named below; the differences are:
-#   every machine has `os = \"muster\"` and `install = \"auto\"` (no DGX OS to keep here),
-#   `[kata] require = \"files\"` (no guest of QEMU without KVM has /dev/kvm),
-#   `[provisioner] clock = \"local\"` (the lab's time server has this host's clock, so that counts as right),
-#   only the machines of this run are listed.
-";
+/// k3s ends if one of three parts cannot renew its lease within 10 s, as in emulated machines.
+const LEASES: &[&str] =
+    &["leader-elect-lease-duration=60s", "leader-elect-renew-deadline=50s", "leader-elect-retry-period=5s"];
+const SLOW: [(&str, &[&str]); 4] = [
+    ("kube-controller-manager-arg", LEASES),
+    ("kube-scheduler-arg", LEASES),
+    ("kube-cloud-controller-manager-arg", LEASES),
+    // Three times k3s's own values: a busy server does not always answer etcd's leader within 5 s.
+    ("etcd-arg", &["heartbeat-interval=1500", "election-timeout=15000"]),
+];
 
-pub(crate) fn lab_copy(cluster_toml: &str, names: &[String]) -> Result<String> {
-    let mut table: Table = cluster_toml.parse().context("cluster.toml")?;
-    table.entry("kata").or_insert_with(|| Value::Table(Table::new()));
-    if let Some(Value::Table(kata)) = table.get_mut("kata") {
-        kata.insert("require".into(), "files".into());
+#[derive(Debug, Clone)]
+pub(crate) struct Config(Table);
+
+impl Config {
+    pub(crate) fn read(file: &Path) -> Result<Self> {
+        let what = || file.display().to_string();
+        Ok(Self(std::fs::read_to_string(file).with_context(what)?.parse().with_context(what)?))
     }
-    table.entry("provisioner").or_insert_with(|| Value::Table(Table::new()));
-    if let Some(Value::Table(provisioner)) = table.get_mut("provisioner") {
-        provisioner.insert("clock".into(), "local".into());
+
+    pub(crate) fn write(&self, file: &Path) -> Result<()> {
+        let text = format!("# The lab's copy. docs/lab.md lists what it changes.\n{}", self.0);
+        std::fs::write(file, text).with_context(|| file.display().to_string())
     }
-    if let Some(Value::Array(machines)) = table.get_mut("machine") {
-        machines.retain(|machine| {
-            let name = machine.get("name").and_then(Value::as_str).unwrap_or_default();
-            names.iter().any(|wanted| wanted == name)
-        });
-        for machine in machines.iter_mut().filter_map(Value::as_table_mut) {
-            machine.insert("os".into(), "muster".into());
-            machine.insert("install".into(), "auto".into());
-        }
+
+    /// Keeps only these machines, and leaves out what QEMU cannot do.
+    pub(super) fn for_lab(mut self, declared: &[Declared]) -> Result<Self> {
+        // Emulated machines have no /dev/kvm.
+        self.set("kata", "require", "files")?;
+        // The lab's time server has this computer's clock, so that counts as right.
+        self.set("provisioner", "clock", "local")?;
         // `ha` needs three servers.
-        let servers =
-            machines.iter().filter(|m| m.get("role").and_then(Value::as_str) == Some("server")).count();
-        if let (1, Some(Value::Table(cluster))) = (servers, table.get_mut("cluster")) {
-            cluster.insert("topology".into(), "single".into());
+        if declared.iter().filter(|machine| machine.role == "server").count() == 1 {
+            self.set("cluster", "topology", "single")?;
         }
+        let is_declared = |name: &Value| declared.iter().any(|machine| name.as_str() == Some(&machine.name));
+        let machines = self.machines()?;
+        machines.retain(|machine| machine.get("name").is_some_and(is_declared));
+        // Their disks are empty, so there is no system to keep.
+        for machine in machines.iter_mut().filter_map(Value::as_table_mut) {
+            machine.extend([("os".into(), "muster".into()), ("install".into(), "auto".into())]);
+        }
+        Ok(self)
     }
-    Ok(format!("{HEAD}{}", toml::to_string(&table).context("writing the lab's cluster.toml")?))
+
+    /// Adds longer leases and time limits to what the operator passes to k3s.
+    pub(crate) fn allow_slow_machines(&mut self) -> Result<()> {
+        let extra = table(table(&mut self.0, "k3s")?, "extra")?;
+        for (key, more) in SLOW {
+            let mut arguments = match extra.remove(key) {
+                Some(Value::Array(known)) => known,
+                other => other.into_iter().collect(),
+            };
+            arguments.extend(more.iter().copied().map(Value::from));
+            extra.insert(key.into(), arguments.into());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn machines(&mut self) -> Result<&mut Vec<Value>> {
+        self.0.get_mut("machine").and_then(Value::as_array_mut).context("cluster.toml has no machines")
+    }
+
+    pub(crate) fn get(&self, section: &str, key: &str) -> Option<&Value> {
+        self.0.get(section)?.get(key)
+    }
+
+    pub(crate) fn text(&self, section: &str, key: &str) -> Result<&str> {
+        let text = self.get(section, key).and_then(Value::as_str);
+        text.with_context(|| format!("cluster.toml: no `{key}` in [{section}]"))
+    }
+
+    pub(crate) fn set(&mut self, section: &str, key: &str, value: impl Into<Value>) -> Result<()> {
+        table(&mut self.0, section)?.insert(key.into(), value.into());
+        Ok(())
+    }
 }
 
-/// The version that the cluster asks for in `[k3s]` or `[kata]`; its files are in a folder of that name.
-pub(crate) fn version(cluster_toml: &str, section: &str) -> Result<String> {
-    let table: Table = cluster_toml.parse().context("cluster.toml")?;
-    let version = table.get(section).and_then(|section| section.get("version")).and_then(Value::as_str);
-    version.map(str::to_owned).with_context(|| format!("cluster.toml: no `version` in [{section}]"))
-}
-
-/// The same file with another version of k3s. It keeps the comment at its top.
-pub(crate) fn with_k3s(cluster_toml: &str, version: &str) -> Result<String> {
-    let mut table: Table = cluster_toml.parse().context("cluster.toml")?;
-    let k3s = table.get_mut("k3s").and_then(Value::as_table_mut).context("cluster.toml: no [k3s]")?;
-    k3s.insert("version".into(), version.into());
-    let head = cluster_toml.lines().take_while(|line| line.starts_with('#'));
-    let head: String = head.map(|line| format!("{line}\n")).collect();
-    Ok(format!("{head}{}", toml::to_string(&table).context("writing the lab's cluster.toml")?))
+fn table<'a>(parent: &'a mut Table, name: &str) -> Result<&'a mut Table> {
+    let entry = parent.entry(name).or_insert_with(|| Table::new().into());
+    entry.as_table_mut().with_context(|| format!("cluster.toml: `{name}` is no table"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fleet::declared;
-
-    const EXAMPLE: &str = include_str!("../../../../examples/cluster.toml");
 
     #[test]
-    fn the_copy_installs_everything_and_asks_for_no_kvm() {
-        let names: Vec<String> = declared(EXAMPLE).unwrap().into_iter().map(|machine| machine.name).collect();
-        let copy: Table = lab_copy(EXAMPLE, &names).unwrap().parse().unwrap();
-        assert_eq!(copy["kata"]["require"].as_str(), Some("files"));
-        assert_eq!(copy["cluster"]["topology"].as_str(), Some("ha"));
-        let machines = copy["machine"].as_array().unwrap();
-        assert_eq!(machines.len(), 7);
-        for machine in machines {
-            assert_eq!((machine["os"].as_str(), machine["install"].as_str()), (Some("muster"), Some("auto")));
-        }
+    fn the_copy_installs_the_chosen_machines_and_one_server_is_a_single_one() {
+        let example = Config(include_str!("../../../../examples/cluster.toml").parse().unwrap());
+        let chosen = [Declared::new("mini-pc-2", "", "server"), Declared::new("rtx-host", "", "worker")];
+        let mut copy = example.for_lab(&chosen).unwrap();
+        assert_eq!(copy.text("cluster", "topology").unwrap(), "single");
+        let systems: Vec<_> = copy.machines().unwrap().iter().map(|machine| machine["os"].as_str()).collect();
+        assert_eq!(systems, [Some("muster"); 2]);
     }
 
     #[test]
-    fn another_k3s_changes_nothing_else() {
-        let copy = lab_copy(EXAMPLE, &["mini-pc-1".into()]).unwrap();
-        let newer = with_k3s(&copy, "v1.99.0+k3s1").unwrap();
-        assert_eq!(version(&newer, "k3s").unwrap(), "v1.99.0+k3s1");
-        assert_eq!(with_k3s(&newer, &version(&copy, "k3s").unwrap()).unwrap(), copy);
-    }
-
-    #[test]
-    fn a_trial_with_one_server_is_a_single_one() {
-        let copy: Table =
-            lab_copy(EXAMPLE, &["mini-pc-2".into(), "rtx-host".into()]).unwrap().parse().unwrap();
-        assert_eq!(copy["cluster"]["topology"].as_str(), Some("single"));
-        assert_eq!(copy["machine"].as_array().unwrap().len(), 2);
+    fn what_the_operator_passes_to_k3s_stays() {
+        let mut config = Config("k3s.extra.kube-scheduler-arg = 'v=2'".parse().unwrap());
+        config.allow_slow_machines().unwrap();
+        assert_eq!(config.0["k3s"]["extra"]["kube-scheduler-arg"], [&["v=2"], LEASES].concat().into());
     }
 }

@@ -1,34 +1,34 @@
 //! Runs `muster` at the provisioner's place in the LAN, with the run's own state and configuration.
 
+use super::status::Answer;
 use crate::child::Child;
-use crate::demo::status::Answer;
-use crate::lan::{Lan, Place};
-use crate::stop;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
+use netns::Netns;
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 #[derive(Debug, Clone)]
-pub(crate) struct Muster<'a> {
-    pub(crate) lan: &'a Lan,
-    pub(crate) binary: PathBuf,
+pub(crate) struct Muster {
+    pub(super) netns: Netns,
+    binary: PathBuf,
     /// It has the state, the configuration and the logs.
     pub(crate) folder: PathBuf,
 }
 
-impl Muster<'_> {
+impl Muster {
     pub(crate) fn config(&self) -> PathBuf {
         self.folder.join("cluster.toml")
     }
 
-    /// Makes `muster` available to the commands of `shell`.
-    pub(crate) fn install(&self) -> Result<()> {
-        let place = self.programs();
-        std::fs::create_dir_all(&place).with_context(|| place.display().to_string())?;
-        std::os::unix::fs::symlink(&self.binary, place.join("muster")).context("linking `muster`")
+    /// Puts `muster` on the path of all commands at the provisioner.
+    pub(super) fn install(netns: &Netns, binary: &Path, folder: PathBuf) -> Result<Self> {
+        let new = Self { netns: netns.clone(), binary: binary.into(), folder };
+        std::fs::create_dir_all(new.programs())?;
+        std::os::unix::fs::symlink(binary, new.programs().join("muster")).context("linking `muster`")?;
+        Ok(new)
     }
 
     /// The first folder of the path.
@@ -36,29 +36,14 @@ impl Muster<'_> {
         self.folder.join("bin")
     }
 
-    /// Runs it to its end; its output goes to `muster.log`.
+    /// Runs `muster`, which must succeed. Its stderr goes to `muster.log`.
     pub(crate) fn run<S: AsRef<OsStr>>(&self, args: &[S], limit: Duration) -> Result<()> {
-        let mut command = self.command(&self.binary);
-        command.args(args);
-        self.to_success(&format!("muster {}", words(args)), command, limit)
-    }
-
-    /// Runs a shell command at the provisioner. It must succeed.
-    pub(crate) fn type_in(&self, line: &str, limit: Duration) -> Result<()> {
-        self.to_success(line, self.shell(line), limit)
-    }
-
-    fn to_success(&self, what: &str, command: Command, limit: Duration) -> Result<()> {
-        let (code, output) = self.to_end(what, command, limit)?;
+        let (code, output) = self.ask(args, limit)?;
         if code == Some(0) {
             return Ok(());
         }
-        let log = tail(&self.log(), 8);
-        bail!(
-            "`{what}` ended with {}: {}{log}",
-            code.map_or("a signal".into(), |c| format!("code {c}")),
-            output.trim()
-        )
+        let end = code.map_or("a signal".into(), |code| format!("code {code}"));
+        bail!("`muster {}` ended with {end}: {}{}", words(args), output.trim(), tail(&self.log(), 8))
     }
 
     /// Runs `muster`. Returns its exit code and stdout.
@@ -120,25 +105,11 @@ impl Muster<'_> {
     pub(crate) fn serve(&self) -> Result<Child> {
         let mut command = self.command(&self.binary);
         command.arg("serve");
-        Child::start("muster serve", command, &self.folder.join("serve.log"))
+        Child::start("muster serve", command, &self.serve_log())
     }
 
-    /// Waits until the provisioner itself answers.
-    pub(crate) fn wait_for_answer(&self, serve: &Child, limit: Duration) -> Result<()> {
-        let started = Instant::now();
-        loop {
-            let error = match self.status() {
-                Ok(answer) if answer.source == "provisioner" => return Ok(()),
-                Ok(answer) => anyhow::anyhow!("answered by `{}`", answer.source),
-                Err(error) => error,
-            };
-            ensure!(
-                serve.ended().is_none() && started.elapsed() < limit,
-                "`muster serve` does not answer: {error:#}{}",
-                tail(&self.folder.join("serve.log"), 8)
-            );
-            stop::pause(Duration::from_millis(300))?;
-        }
+    pub(crate) fn serve_log(&self) -> PathBuf {
+        self.folder.join("serve.log")
     }
 
     pub(crate) fn log(&self) -> PathBuf {
@@ -154,7 +125,7 @@ impl Muster<'_> {
 
     /// A program at the provisioner, with this run's own folders.
     pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        let mut command = self.lan.exec_in(Place::Provisioner, program);
+        let mut command = self.netns.command(program);
         command.envs(self.environment());
         command
     }
@@ -178,10 +149,7 @@ impl Muster<'_> {
 
 /// The last lines of a log, indented, for an error message.
 pub(crate) fn tail(file: &Path, lines: usize) -> String {
-    let text = std::fs::read_to_string(file).unwrap_or_default();
-    let all: Vec<&str> = text.lines().collect();
-    let last = &all[all.len().saturating_sub(lines)..];
-    last.iter().map(|line| format!("\n  {line}")).collect()
+    system_tests::provisioner::last_lines(file, lines).lines().map(|line| format!("\n  {line}")).collect()
 }
 
 fn words<S: AsRef<OsStr>>(args: &[S]) -> String {

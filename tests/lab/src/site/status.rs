@@ -1,7 +1,7 @@
-//! Parses `muster status -o json`, as far as the demo needs it. Every field may be missing: the checks decide whether
+//! Parses `muster status -o json`, as far as the lab needs it. Every field may be missing: the checks decide whether
 //! that is a fault.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -30,7 +30,6 @@ pub(crate) struct Machine {
     pub(crate) taints: Vec<String>,
     pub(crate) stages: Vec<Stage>,
     pub(crate) stand_ins: Vec<String>,
-    pub(crate) last_seen_unix_ms: Option<u64>,
     pub(crate) order: Option<Order>,
     /// What it goes through now: a join, a replacement, an upgrade.
     pub(crate) change: Option<Value>,
@@ -47,7 +46,6 @@ pub(crate) struct Order {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Class {
-    pub(crate) declared: Option<String>,
     pub(crate) detected: Option<String>,
 }
 
@@ -59,16 +57,18 @@ pub(crate) struct Step {
     pub(crate) total: u64,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct Stage {
     pub(crate) step: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) at_unix_ms: Option<u64>,
     pub(crate) ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) bytes: Option<u64>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct Etcd {
     pub(crate) members: Vec<Member>,
@@ -76,7 +76,7 @@ pub(crate) struct Etcd {
     pub(crate) cluster_id: Option<String>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct Member {
     pub(crate) name: Option<String>,
@@ -125,6 +125,10 @@ pub(crate) struct Node {
 }
 
 impl Answer {
+    pub(crate) fn is_ready(&self, name: &str) -> bool {
+        self.machine(name).is_some_and(Machine::is_ready)
+    }
+
     pub(crate) fn machine(&self, name: &str) -> Option<&Machine> {
         self.machines.iter().find(|machine| machine.name == name)
     }
@@ -133,6 +137,16 @@ impl Answer {
 impl Machine {
     pub(crate) fn is_ready(&self) -> bool {
         self.state.as_deref() == Some("ready")
+    }
+
+    /// Its address without the length of the prefix.
+    pub(crate) fn host(&self) -> Option<&str> {
+        self.address.as_deref()?.split('/').next()
+    }
+
+    /// The stages that began at this moment or later.
+    pub(crate) fn steps_since(&self, at_ms: u64) -> impl Iterator<Item = &str> {
+        self.stages.iter().filter(move |stage| stage.at_unix_ms >= Some(at_ms)).map(|stage| &*stage.step)
     }
 
     /// `None` if the evidence has an unknown form. The checks report that.
