@@ -1,7 +1,7 @@
 //! Fault test `hung-system`: the kernel of an installed machine stops. The watchdog of the chipset must restart
-//! the machine, and its own system must start again, although its firmware tries the network first.
+//! the machine, and it must go into its own system again.
 
-use super::machine::{LONG, passed};
+use super::machine::{LONG, SWITCHING, passed};
 use super::{Passed, say};
 use crate::clock_ms;
 use crate::site::Site;
@@ -21,7 +21,7 @@ const HANG: &str = "echo 0 >/proc/sys/kernel/panic; \
      (sleep 2; echo c >/proc/sysrq-trigger) >/dev/null 2>&1 </dev/null &";
 const STOPPED: &str = "Kernel panic";
 
-pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
+pub(super) fn run_test(site: &mut Site, thorough: bool) -> Result<Passed> {
     site.be_installed()?;
     let seen = site.see("its address", LONG, |_, seen| seen.address.is_some())?;
     let address = seen.address.unwrap_or_default();
@@ -34,11 +34,16 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     site.muster.ssh(&address, HANG)?;
     let stopped = site.hear(since, STOPPED, Duration::from_secs(60))?;
     say(&format!("its kernel has stopped; its watchdog is {}", watchdog.join(", ")));
-    let took = site.own_system(since).context("the watchdog did not restart a hung machine")?;
+    site.hear(since, SWITCHING, LONG).context("the watchdog did not restart a hung machine")?;
+    // The rest of this start is the same as in `power-cycles`.
+    if thorough {
+        site.own_system(since)?;
+    }
+    let took = (clock_ms() - since.ms) as f64 / 1000.0;
     let hung = (clock_ms() - stopped.at_ms) as f64 / 1000.0;
     passed(
         format!(
-            "restarted by its watchdog ({}), its own system was up {hung:.0} s after the kernel stopped",
+            "restarted by its watchdog ({}), it was in its own system {hung:.0} s after the kernel stopped",
             watchdog[0]
         ),
         json!({ "watchdog": watchdog, "seconds_since_the_stop": hung, "seconds": took }),

@@ -51,8 +51,8 @@ words!(
         RoughBoot = "rough-boot",
         PowerCut = "power-cut",
         Joins = "joins",
-        HungSystem = "hung-system",
         PowerCycles = "power-cycles",
+        HungSystem = "hung-system",
         Secrets = "secrets",
         OwnSystem = "own-system",
     }
@@ -75,11 +75,11 @@ impl FaultTest {
     fn run(self, site: &mut Site, asked: &Faults, seed: u64) -> Result<Passed> {
         let thorough = asked.thorough;
         match self {
-            Self::RoughBoot => rough_boot::run_test(site),
+            Self::RoughBoot => rough_boot::run_test(site, thorough),
             Self::PowerCut => power_cut::run_test(site, thorough, seed),
             Self::Joins => joins::run_test(site),
             Self::PowerCycles => power_cycles::run_test(site, thorough, seed),
-            Self::HungSystem => hung_system::run_test(site),
+            Self::HungSystem => hung_system::run_test(site, thorough),
             Self::Secrets => secrets::run_test(site),
             Self::OwnSystem => own_system::run_test(site, &asked.inputs.bin, seed),
         }

@@ -31,7 +31,7 @@ enum Place {
 
 /// In the order of the install's steps. `make soak` uses all, other runs only those with `true`.
 const PLACES: [(bool, &str, Place); 6] = [
-    (true, "partition", Place::Table),
+    (false, "partition", Place::Table),
     (false, "write", Place::Image { mib: 24 }),
     (true, "write", Place::Image { mib: 64 }),
     (false, "esp", Place::Esp { mib: 8 }),
@@ -48,7 +48,10 @@ pub(super) fn run_test(site: &mut Site, thorough: bool, seed: u64) -> Result<Pas
         set_trap(site, place)?;
         site.machine_mut().boot_by_http(at > 0);
         let since = site.power_on()?;
-        site.hear(since, site.machine().spec().netboot_words(), LONG)?;
+        // Later, the disk may have a boot loader already.
+        if at <= 1 {
+            site.hear(since, site.machine().spec().netboot_words(), LONG)?;
+        }
         if matches!(place, Place::Mark) {
             cable_out(site, since)?;
         }
@@ -70,6 +73,7 @@ pub(super) fn run_test(site: &mut Site, thorough: bool, seed: u64) -> Result<Pas
     // From here on, it starts its own system although it asks the network at every start.
     site.machine_mut().try_first(First::Network);
     let last = site.power_on()?;
+    site.hear(last, site.machine().spec().netboot_words(), LONG)?;
     let took = site.own_system(last)?;
     ensure!(look(site)? == "installed", "its own system runs from a disk that is not installed");
     let number = site.one_install()?;

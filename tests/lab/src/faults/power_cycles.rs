@@ -16,8 +16,8 @@ const CYCLES: [(First, bool); 5] = [
     (First::Disk, false),
     (First::Network, false),
     (First::Network, true),
-    (First::Network, true),
     (First::Disk, true),
+    (First::Network, true),
 ];
 
 pub(super) fn run_test(site: &mut Site, thorough: bool, seed: u64) -> Result<Passed> {

@@ -14,10 +14,9 @@ const SOON_MS: u64 = 60_000;
 /// More than the firmware gets before the boot image.
 const SOME_BYTES: u64 = 1 << 20;
 
-pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
+pub(super) fn run_test(site: &mut Site, thorough: bool) -> Result<Passed> {
     let (failed_after_ms, port) = port_4011(site)?;
-    let transfer = cable_in_firmware(site)?;
-    site.machine_mut().power_cut(2)?;
+    let transfer = cable_in_firmware(site, thorough)?;
     passed(
         format!("port 4011 blocked (explain: {port}), cable out during TFTP (explain: {transfer})"),
         json!({ "firmware_gave_up_after_ms": failed_after_ms, "explain_port": port, "explain_cable": transfer }),
@@ -40,9 +39,8 @@ fn port_4011(site: &mut Site) -> Result<(u64, String)> {
     Ok((took, verdict))
 }
 
-/// Pulls the cable while the firmware fetches the boot image. The firmware tries PXE only once, so the machine must be
-/// switched off and on afterwards.
-fn cable_in_firmware(site: &mut Site) -> Result<String> {
+/// Pulls the cable while the firmware fetches the boot image. The machine is off afterwards.
+fn cable_in_firmware(site: &mut Site, thorough: bool) -> Result<String> {
     let since = site.power_cycle(1)?;
     let before = site.machine().received()?;
     site.hear(since, "Downloading NBP file", LONG)?;
@@ -52,7 +50,11 @@ fn cable_in_firmware(site: &mut Site) -> Result<String> {
     }
     site.machine_mut().cut_link()?;
     say("the cable was pulled while the firmware fetched the boot image");
-    site.hear(since, "PXE-E", LONG).context("the firmware never gave up")?;
+    if thorough {
+        site.hear(since, "PXE-E", LONG).context("the firmware never gave up")?;
+    }
+    // Waiting firmware keeps a processor busy, and without a cable the provisioner sees no difference.
+    site.machine_mut().power_cut(2)?;
     // The TFTP server waits half a minute for a silent client.
     let verdict = verdict(site, "broke off")?;
     let disk = site.disk()?.counters()?;
