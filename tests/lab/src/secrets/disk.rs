@@ -49,21 +49,13 @@ impl Data {
     /// few seconds before the machine was switched off.
     pub(super) fn read_replayed(&self, path: &str, scratch: &Path) -> Result<Vec<u8>> {
         let (disk, _) = self.name.split_once('?').context("a disk's name")?;
-        let mut copy = Command::new("dd");
-        copy.arg(format!("if={disk}")).arg(format!("of={}", scratch.display()));
-        copy.args(["bs=4M", "conv=sparse", "iflag=skip_bytes,count_bytes", "status=none"]);
-        copy.arg(format!("skip={}", self.start)).arg(format!("count={}", self.end - self.start));
-        let copied = said(&mut copy);
+        let copied = said(Command::new("cp").args(["--sparse=always", disk]).arg(scratch));
         let read = copied.and_then(|_| {
-            let mut replay = Command::new("e2fsck");
+            let name = format!("{}?offset={}", scratch.display(), self.start);
             // Its exit code is ignored: it only says whether something was repaired.
-            replay
-                .args(["-y", "-E", "journal_only"])
-                .arg(scratch)
-                .stdout(Stdio::null())
-                .stderr(Stdio::null());
-            replay.status().context("starting e2fsck (package e2fsprogs)")?;
-            cat(&scratch.display().to_string(), path)
+            let replayed = Command::new("e2fsck").args(["-y", "-E", "journal_only", &name]).output();
+            replayed.context("starting e2fsck (package e2fsprogs)")?;
+            cat(&name, path)
         });
         let _ = std::fs::remove_file(scratch);
         read
