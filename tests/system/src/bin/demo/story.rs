@@ -47,7 +47,7 @@ pub(crate) fn tell(folder: &Path, hold: bool) {
 
     println!("\nThe DGX Sparks and the RTX host keep their system. Muster adds them over SSH:");
     site.adopt(folder);
-    screen.until(&site, "all machines are ready", |states| states.values().all(|state| state == "ready"));
+    screen.until_settled(&site, "all machines are ready");
     println!(
         "All {} machines are ready, {:.0} s after power-on.\n",
         screen.states.len(),
@@ -65,7 +65,7 @@ pub(crate) fn tell(folder: &Path, hold: bool) {
     });
     println!("Muster does not install a server again without being asked, because etcd still counts on it:");
     site.command(&["node", "reinstall", UNLUCKY, "--yes"]);
-    screen.until(&site, "it is back", |states| states.values().all(|state| state == "ready"));
+    screen.until_settled(&site, "it is back");
 
     println!("\nThe provisioner is switched off. The machines answer by themselves:");
     site.provisioner.stop();
@@ -123,6 +123,13 @@ struct Screen {
 }
 
 impl Screen {
+    /// A new server is ready some seconds before its join releases the lock. Until then, no other change can begin.
+    fn until_settled(&mut self, site: &Site, what: &str) {
+        self.until(site, what, |states| {
+            states.values().all(|state| state == "ready") && site.provisioner.lock().is_none()
+        });
+    }
+
     fn until(&mut self, site: &Site, what: &str, is_so: impl Fn(&BTreeMap<String, String>) -> bool) {
         let since = Instant::now();
         loop {
