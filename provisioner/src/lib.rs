@@ -8,15 +8,16 @@ pub mod config;
 /// The database, the keys and the files that machines download.
 pub mod store;
 
-/// The encrypted backup, and how a new provisioner is made from it.
-pub mod backup;
-
 /// Decides who gets which answer to a network boot. Pure.
 pub mod boot;
-/// Decides about admission, installs and etcd's members. Pure.
+/// The rules of the cluster: joins, replacements and upgrades. Pure.
 pub mod cluster;
 /// Answers every request. Owns the store, the configuration and the keys.
 pub mod core;
+/// Who a machine is, whether its disk may be written, and what it is told to run.
+pub mod machines;
+/// Backups of the provisioner, and what stops an old copy of it or a second one.
+pub mod recovery;
 
 /// Builds boot images, and packs node images.
 pub mod image;

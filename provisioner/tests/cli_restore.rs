@@ -3,7 +3,7 @@
 
 mod support;
 
-use muster::backup::Content;
+use muster::recovery::backup::Content;
 use muster::store::keys::{read_key, read_online, read_trust, signed_trust};
 use muster::store::rows::OPERATORS;
 use muster::store::state_dir::StateDir;

@@ -7,9 +7,9 @@ mod golden;
 mod samples;
 
 use golden::growing;
-use muster::backup::Content;
 use muster::cluster::phases::{JoinPhase, LeavePhase, ReplacePhase, UpgradePhase, Work};
 use muster::cluster::record::{Change, Cluster, NodeMarks, Record};
+use muster::recovery::backup::Content;
 use muster::store::rows::*;
 use muster::store::saved::SavedRow;
 use muster_protocol::class::Class;

@@ -6,7 +6,7 @@ mod api_support;
 mod service;
 mod support;
 
-use muster::core::events;
+use muster::store::events;
 use muster::store::state_dir::StateDir;
 use muster::store::{Store, StoreError};
 use service::{Home, config, text};

@@ -3,8 +3,9 @@
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, now_unix_ms, print};
+use crate::core::CoreError;
 use crate::core::recovery::renumber::renumber;
-use crate::core::{CoreError, events};
+use crate::store::events;
 use crate::store::keys::{read_offline_key, read_trust};
 use crate::store::rows::OPERATORS;
 use crate::store::state_dir::StateDir;

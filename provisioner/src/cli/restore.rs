@@ -2,8 +2,8 @@
 
 use super::exit::{Code, Failure};
 use super::{Common, credential, lan, now_unix_ms, print};
-use crate::backup::{Content, find, higher, restore};
 use crate::config::{self, meant::Config};
+use crate::recovery::backup::{Content, find, higher, restore};
 use crate::store::keys::read_offline_key;
 use crate::store::partial::Partial;
 use crate::store::rows::{ArtifactKind, ArtifactRow, MACHINES, MachineRow};

@@ -1,16 +1,7 @@
-//! The decisions about machines and the cluster: pure functions, with the time as an argument.
-
-/// Recognises machines, and decides whether their keys are admitted.
-pub mod admission;
-/// Chooses the disk that a machine is installed on.
-pub mod disks;
-/// Decides whether a machine boots, is installed, or waits.
-pub mod install_rules;
+//! The rules of the cluster: pure functions, with the time as an argument.
 
 /// What a new `cluster.toml` changes.
 pub mod edits;
-/// Makes the kubelet keep memory free.
-pub mod kubelet_memory;
 /// Which version of k3s may follow which.
 pub mod versions;
 

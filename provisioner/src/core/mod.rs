@@ -25,9 +25,6 @@ pub mod operator;
 /// Backups of the provisioner, and what stops an old copy of it or a second one.
 pub mod recovery;
 
-/// The last events of each machine.
-pub mod events;
-
 use crate::cluster::controller::{Controller, Event};
 use crate::config::meant::Config;
 use crate::store::rows::{AdmittedKey, COUNTERS, HOME, KEYS, KeyRow, MACHINES, MachineRow, OPERATORS};
@@ -91,7 +88,7 @@ pub enum CoreError {
     #[error("the system gives no random bytes")]
     Random,
     #[error("cannot make a backup")]
-    Backup(#[from] crate::backup::BackupError),
+    Backup(#[from] crate::recovery::backup::BackupError),
 }
 
 /// What `Core` is made from.

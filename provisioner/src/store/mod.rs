@@ -9,6 +9,8 @@
 pub mod artifacts;
 /// Names the ways in which the store can fail.
 mod error;
+/// The last events of each machine.
+pub mod events;
 /// Makes the keys, the trust file and the store for `muster init`.
 pub mod founding;
 /// The provisioner's and the operator's keys on disk.

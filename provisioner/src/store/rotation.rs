@@ -3,7 +3,7 @@
 use super::founding::{FoundingError, random};
 use super::keys::{KeyError, key_text, replace_private};
 use super::state_dir::StateDir;
-use crate::backup::higher;
+use crate::recovery::backup::higher;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::signed::{Delegation, Recipient, Signed, SignedBy, Trust};
 use muster_protocol::wire;

@@ -2,9 +2,9 @@
 
 use super::orders::newest_order;
 use crate::cluster::controller::Event;
-use crate::cluster::disks;
 use crate::config::meant::{MachineConfig, Replace};
 use crate::core::{Core, CoreError, Now};
+use crate::machines::disks;
 use crate::store::rows::OrderState;
 use muster_protocol::hello::Hello;
 use muster_protocol::ids::Role;

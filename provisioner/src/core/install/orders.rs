@@ -1,12 +1,13 @@
-//! Makes install orders, and records who claims and finishes them. `cluster::install_rules` decides about them.
+//! Makes install orders, and records who claims and finishes them. `machines::install_rules` decides about them.
 
 use crate::cluster::change::permission::{has_left, may_install};
 use crate::cluster::evidence::DeclaredServer;
-use crate::cluster::install_rules::{self, ClaimOutcome, Replacement};
 use crate::config::meant::MachineConfig;
 use crate::core::nodes::manifest::{Image, VALID_S};
 use crate::core::nodes::versions;
-use crate::core::{Core, CoreError, Now, Requester, events, machine_row, name_of};
+use crate::core::{Core, CoreError, Now, Requester, machine_row, name_of};
+use crate::machines::install_rules::{self, ClaimOutcome, Replacement};
+use crate::store::events;
 use crate::store::rows::{AdmissionMethod, AdmittedKey, MACHINES, ORDERS, OrderRow, OrderState, number_key};
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::class::{Class, DmiRule, classify};

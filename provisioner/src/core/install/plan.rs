@@ -1,12 +1,12 @@
 //! `muster plan`: what an install would do, the machine's disks with what is on them, and their plan IDs.
 
 use super::orders::newest_order;
-use crate::cluster::disks;
-use crate::cluster::install_rules::{self, NextStep, Situation};
 use crate::config::meant::{MachineConfig, Os};
 use crate::core::nodes::manifest::image;
 use crate::core::status::describe::not_adopted;
 use crate::core::{Core, CoreError, Now, machine_row};
+use crate::machines::disks;
+use crate::machines::install_rules::{self, NextStep, Situation};
 use crate::store::Read;
 use crate::store::rows::MachineRow;
 use muster_protocol::order::Wipe;

@@ -5,10 +5,10 @@
 
 use super::registries::registries;
 use super::versions;
-use crate::cluster::kubelet_memory::keep_free;
 use crate::config::meant::{Config, MachineConfig};
 use crate::core::install::orders::class_by_rule;
 use crate::core::{Core, CoreError, Now, admitted, machine_row};
+use crate::machines::kubelet_memory::keep_free;
 use crate::store::artifacts::latest;
 use crate::store::rows::{
     ArtifactFile, ArtifactKind, COUNTERS, CURRENT, CurrentRow, KeyRow, MachineRow, OPERATORS,

@@ -4,7 +4,8 @@
 
 use crate::config::meant::{Config, RegistryConfig};
 use crate::core::operator::{OperatorError, OperatorId};
-use crate::core::{Core, Now, Requester, events};
+use crate::core::{Core, Now, Requester};
+use crate::store::events;
 use crate::store::rows::{KEYS, LOGINS, LoginRow, SEALED_LOGINS};
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::keys::Fingerprint;

@@ -3,12 +3,12 @@
 use super::node_action::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
 use super::{OperatorError, OperatorId};
 use crate::cluster::controller::Request;
-use crate::cluster::disks;
 use crate::cluster::phases::Work;
 use crate::config::meant::{MachineConfig, Os};
 use crate::core::install::orders::installed_disk;
 use crate::core::nodes::manifest::image;
 use crate::core::{Core, CoreError, Now, machine_row};
+use crate::machines::disks;
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::keys::Fingerprint;
 use std::iter::successors;
@@ -78,7 +78,7 @@ impl Core {
         let image = image(&view, &self.config, machine, inventory.arch)?;
         image
             .map(|_| ())
-            .map_err(|missing| crate::cluster::install_rules::InstallRefused::NoImage { missing }.into())
+            .map_err(|missing| crate::machines::install_rules::InstallRefused::NoImage { missing }.into())
     }
 
     /// The disk that the machine with this name has. Nothing is known about the disks of another machine, which takes

@@ -1,17 +1,18 @@
 //! Carries out an operator's requests: approve a key, order an install, and the commands of `muster cluster`.
 //! Each is saved with the operator's key, and shown in the machine's events.
 
-use crate::cluster::admission::take_over;
 use crate::cluster::change::reachable;
 use crate::cluster::controller::{Event, Refusal};
-use crate::cluster::install_rules::{self, Situation};
 use crate::cluster::record::Cluster;
 use crate::config::faults::Faults;
 use crate::config::meant::Os;
 use crate::core::install::orders::{NewOrder, newest_order};
 use crate::core::nodes::manifest::image;
-use crate::core::{Core, CoreError, Now, admit, events, machine_row};
+use crate::core::{Core, CoreError, Now, admit, machine_row};
+use crate::machines::admission::take_over;
+use crate::machines::install_rules::{self, Situation};
 use crate::store::artifacts;
+use crate::store::events;
 use crate::store::rows::{
     ARTIFACTS, AdmissionMethod, AdmittedKey, ArtifactRow, KEYS, MACHINES, MachineRow, ORDERS, OrderState,
     number_key,

@@ -1,7 +1,8 @@
 //! The admission window: how long it is open does not depend on what happens to the wall clock.
 
 use crate::core::operator::{OperatorError, OperatorId};
-use crate::core::{Core, CoreError, Now, events};
+use crate::core::{Core, CoreError, Now};
+use crate::store::events;
 use crate::store::rows::{WINDOW, WindowRow};
 use crate::store::{Read, StoreError};
 

@@ -1,13 +1,14 @@
 //! Answers the first message of a booting machine: boot, install or wait.
 
-use crate::cluster::admission::{Admission, Candidate, Hardware, KnownMachines, OwnSystem, recognise};
 use crate::cluster::controller::Event;
-use crate::cluster::install_rules::{self, NextStep, Situation};
 use crate::config::meant::{MachineConfig, Os};
 use crate::core::install::orders::{NewOrder, close, newest_order, order_key};
 use crate::core::nodes::manifest::{files, image, roster_changed};
 use crate::core::nodes::versions;
-use crate::core::{Core, CoreError, Now, Requester, admit, events, machine_row, name_of};
+use crate::core::{Core, CoreError, Now, Requester, admit, machine_row, name_of};
+use crate::machines::admission::{Admission, Candidate, Hardware, KnownMachines, OwnSystem, recognise};
+use crate::machines::install_rules::{self, NextStep, Situation};
+use crate::store::events;
 use crate::store::rows::{AdmissionMethod, AdmittedKey, MACHINES, MachineRow, PendingKey, WINDOW};
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::class::{Class, classify};

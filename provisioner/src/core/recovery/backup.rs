@@ -1,10 +1,10 @@
 //! Makes a backup after changes and offers it to all nodes.
 
 use super::backup_report::{BackupFacts, BackupPart, MADE, in_one_line, warning};
-use crate::backup::Content;
 use crate::core::operator::OperatorError;
 use crate::core::power_on::boot_table::ServedFile;
 use crate::core::{Core, CoreError, Now};
+use crate::recovery::backup::Content;
 use crate::store::rows::{COUNTERS, MachineRow};
 use crate::store::saved::SavedRow;
 use crate::store::{Read, StoreError, artifacts, generation};

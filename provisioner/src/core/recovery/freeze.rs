@@ -4,7 +4,8 @@
 //! Installed machines still boot, and their reports are taken.
 
 use crate::core::operator::{OperatorError, OperatorId};
-use crate::core::{Core, CoreError, Now, events};
+use crate::core::{Core, CoreError, Now};
+use crate::store::events;
 use crate::store::rows::{COUNTERS, CURRENT, FROZEN, FrozenRow};
 use crate::store::{Read, highest};
 use muster_protocol::hello::HighestSeen;

@@ -10,13 +10,13 @@ use super::picture::{
 };
 use super::report::NEWER_AGENT;
 use super::timeline;
-use crate::cluster::admission::take_over;
 use crate::cluster::evidence::QUORUM_LOST;
 use crate::cluster::record::Cluster;
 use crate::config::meant::{MachineConfig, Os};
 use crate::config::read_network::networks_of_k3s;
 use crate::core::install::orders::newest_order;
 use crate::core::{Core, CoreError, Now, machine_row, macs_of};
+use crate::machines::admission::take_over;
 use crate::store::Read;
 use crate::store::rows::{BootTrace, MachineRow, OrderState, PendingKey, TIMELINES, WINDOW};
 use muster_protocol::class::{classify, fits};

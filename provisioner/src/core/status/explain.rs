@@ -2,7 +2,8 @@
 
 use super::picture::UnheardState;
 use crate::config::meant::{Dhcp, Os};
-use crate::core::{Core, CoreError, Now, events, machine_row, macs_of};
+use crate::core::{Core, CoreError, Now, machine_row, macs_of};
+use crate::store::events;
 use crate::store::rows::{BootTrace, EventRow, MachineRow};
 use muster_protocol::ids::NodeName;
 use serde::{Deserialize, Serialize};

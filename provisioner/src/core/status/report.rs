@@ -3,7 +3,8 @@
 use super::live::LiveStatus;
 use super::timeline;
 use crate::core::install::orders::close;
-use crate::core::{Core, CoreError, Now, Requester, events, machine_row, macs_of, name_of};
+use crate::core::{Core, CoreError, Now, Requester, machine_row, macs_of, name_of};
+use crate::store::events;
 use crate::store::rows::TIMELINES;
 use crate::store::{Read, StoreError};
 use muster_protocol::ids::NodeName;

@@ -2,8 +2,8 @@
 
 use super::sim::{Sim, World};
 use crate::cluster::controller::Request;
-use crate::core::events;
 use crate::core::operator::OperatorError;
+use crate::store::events;
 use muster_protocol::class::{Class, DmiRule};
 use muster_protocol::hello::{Answer, HighestSeen, wait};
 use muster_protocol::ids::{NodeName, Number};
@@ -310,7 +310,7 @@ fn a_disk_with_data_needs_the_plan_id_that_was_shown() {
     assert_eq!(world.wait_code(&machine), wait::DISK_NOT_EMPTY);
     let refused = world.core.install(world.now, world.person(), &name("s1"), None);
     assert!(matches!(refused, Err(OperatorError::Order(_))));
-    let plan = crate::cluster::disks::plan_of(&machine.inventory.disks[0]).unwrap();
+    let plan = crate::machines::disks::plan_of(&machine.inventory.disks[0]).unwrap();
     world.core.install(world.now, world.person(), &name("s1"), Some(plan)).unwrap();
     let order = world.order(&machine);
     assert_eq!(order.wipe, muster_protocol::order::Wipe::Plan(plan));

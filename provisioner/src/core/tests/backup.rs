@@ -1,10 +1,10 @@
 use super::sim::{Sim, World, open};
-use crate::backup::{Content, find, restore};
 use crate::cluster::phases::Work;
 use crate::cluster::record::{Change, Record};
 use crate::core::CoreError;
 use crate::core::recovery::backup_report::BackupPart;
 use crate::core::recovery::renumber::renumber;
+use crate::recovery::backup::{Content, find, restore};
 use crate::store::keys::{read_key, signed_trust};
 use crate::store::rows::{ARTIFACTS, FROZEN};
 use crate::store::state_dir::StateDir;

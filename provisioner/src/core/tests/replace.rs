@@ -234,7 +234,7 @@ fn a_node_whose_disk_another_system_took_is_erased_only_with_a_plan_id() {
     assert_eq!(servers.does(), None);
 
     let full = reason(&mut servers);
-    let plan = crate::cluster::disks::plan_of(&worker.inventory.disks[0]).unwrap();
+    let plan = crate::machines::disks::plan_of(&worker.inventory.disks[0]).unwrap();
     assert!(full.contains(&disk) && full.contains(&format!("muster node install w --wipe {plan}")), "{full}");
     let (now, person) = (servers.world.now, servers.world.person());
     servers.world.core.install(now, person, &"w".parse().unwrap(), Some(plan)).unwrap();

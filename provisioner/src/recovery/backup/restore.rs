@@ -1,8 +1,9 @@
 //! Makes a state directory from a backup. It can be interrupted at any moment and started again.
 
 use super::Content;
+use crate::core::CoreError;
 use crate::core::recovery::renumber::renumber;
-use crate::core::{CoreError, events};
+use crate::store::events;
 use crate::store::founding::{make_folder, make_folders};
 use crate::store::keys::{KeyError, read_trust, write_key, write_private};
 use crate::store::rows::{ARTIFACTS, ArtifactRow, COUNTERS, FROZEN, OPERATORS, WINDOW};

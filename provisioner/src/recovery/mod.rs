@@ -1,0 +1,4 @@
+//! Backups of the provisioner.
+
+/// The encrypted backup, and how a new provisioner is made from it.
+pub mod backup;
