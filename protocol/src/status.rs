@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 words!(
     /// The state of a machine, as its agent reports it. `muster status` has other words for machines that are
-    /// not heard (`provisioner/src/core/status/picture.rs`).
+    /// not heard (`provisioner/src/status/summary.rs`).
     State {
         Netbooted = "netbooted",
         Waiting = "waiting",

@@ -1,10 +1,12 @@
 //! The Muster provisioner: boots machines over the network, installs them, and joins them to the cluster.
 //!
-//! `serve` receives a request and passes it to `core`. `core` asks a pure function in `boot` or `cluster` for
+//! `serve` receives a request and passes it to `core`. `core` asks a pure function in `machines` or `cluster` for
 //! the decision, saves the result in `store`, and answers.
 
 /// Reads and checks `cluster.toml`.
 pub mod config;
+/// What all parts read: the store, the configuration and the keys.
+pub mod context;
 /// The database, the keys and the files that machines download.
 pub mod store;
 
@@ -12,7 +14,10 @@ pub mod store;
 pub mod boot;
 /// The rules of the cluster: joins, replacements and upgrades. Pure.
 pub mod cluster;
-/// Answers every request. Owns the store, the configuration and the keys.
+/// What is known about each machine, and how it is shown.
+pub mod status;
+
+/// Holds these parts, and orders the steps of each request.
 pub mod core;
 /// Who a machine is, whether its disk may be written, and what it is told to run.
 pub mod machines;

@@ -5,7 +5,7 @@
 //! `docs/boot.md` shows the exchange step by step.
 
 use super::{
-    firmware::{BootMethod, Firmware, FirmwareArch, recognise},
+    firmware::{BootMethod, Firmware, FirmwareArch},
     table::{BootFile, BootTable, PxeMode, System},
 };
 use muster_protocol::{
@@ -74,18 +74,31 @@ pub enum IgnoreReason {
     NoImage(Arch),
 }
 
-pub fn answer(packet: &Packet, port: Port, table: &BootTable, server: Ipv4Addr) -> Verdict {
-    match decide(packet, port, table, server) {
+/// `firmware` is what [`super::firmware::recognise`] found in the packet.
+pub fn answer(
+    packet: &Packet,
+    firmware: Option<Firmware>,
+    port: Port,
+    table: &BootTable,
+    server: Ipv4Addr,
+) -> Verdict {
+    match decide(packet, firmware, port, table, server) {
         Ok(reply) => Verdict::Reply(reply),
         Err(why) => Verdict::Ignore(why),
     }
 }
 
-fn decide(packet: &Packet, port: Port, table: &BootTable, server: Ipv4Addr) -> Result<Reply, IgnoreReason> {
+fn decide(
+    packet: &Packet,
+    firmware: Option<Firmware>,
+    port: Port,
+    table: &BootTable,
+    server: Ipv4Addr,
+) -> Result<Reply, IgnoreReason> {
     if packet.op != Op::Request {
         return Err(IgnoreReason::NotRequest);
     }
-    let firmware = recognise(&packet.options).ok_or(IgnoreReason::NotNetbooting)?;
+    let firmware = firmware.ok_or(IgnoreReason::NotNetbooting)?;
     if packet.mac.0[0] & 1 != 0 || packet.mac.0 == [0; 6] {
         return Err(IgnoreReason::BadMac(packet.mac));
     }

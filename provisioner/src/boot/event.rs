@@ -5,7 +5,7 @@
 
 use super::{
     answer::{IgnoreReason, Port, Verdict},
-    firmware::{Firmware, recognise},
+    firmware::Firmware,
 };
 use muster_protocol::{
     dhcp::{MessageType, Op, Packet, code},
@@ -117,8 +117,13 @@ impl fmt::Display for BootEventKind {
 }
 
 /// The events of a packet and its verdict. None for a client that does not boot over the network.
-pub fn boot_events(packet: &Packet, port: Port, verdict: &Verdict) -> Vec<BootEventKind> {
-    let (Op::Request, Some(firmware)) = (packet.op, recognise(&packet.options)) else { return Vec::new() };
+pub fn boot_events(
+    packet: &Packet,
+    firmware: Option<Firmware>,
+    port: Port,
+    verdict: &Verdict,
+) -> Vec<BootEventKind> {
+    let (Op::Request, Some(firmware)) = (packet.op, firmware) else { return Vec::new() };
     let heard = match (port, packet.options.message()) {
         (Port::Dhcp, Some(MessageType::Discover)) => Some(BootEventKind::DhcpDiscover { firmware }),
         (Port::Dhcp, Some(MessageType::Request)) => {

@@ -11,8 +11,8 @@ use super::node::not_declared;
 use super::node_change::pause;
 use super::ssh::Ssh;
 use super::{Common, print};
-use crate::core::status::picture::{MachinePart, Picture};
 use crate::serve::operator_api::Approve;
+use crate::status::summary::{MachinePart, MachineState, Picture};
 use anyhow::{Context, bail};
 use clap::Args;
 use muster_protocol::ids::{Arch, NodeName};
@@ -224,20 +224,20 @@ fn follow(client: &mut Client, name: &NodeName) -> Result<(), Failure> {
     let mut well = Instant::now();
     loop {
         let machine = machine(client, name)?;
-        if machine.state == State::Ready.word() {
+        if machine.state == MachineState::Reported(State::Ready) {
             print::note(&format!("{name} is ready"));
             return Ok(());
         }
         let now = match (&machine.step, machine.reasons.first()) {
             (Some(step), _) => step.step.clone(),
             (None, Some(reason)) => reason.clone(),
-            (None, None) => machine.state.clone(),
+            (None, None) => machine.state.to_string(),
         };
         if now != shown {
             print::note(&format!("{name}: {now}"));
             shown = now;
         }
-        if machine.state != State::Degraded.word() {
+        if machine.state != MachineState::Reported(State::Degraded) {
             well = Instant::now();
         }
         if well.elapsed() > DEGRADED {

@@ -6,7 +6,7 @@ use super::node_change::{confirm, lost_with_pods};
 use super::{Common, Output, print};
 use crate::cluster::edits::Edit;
 use crate::config;
-use crate::core::operator::apply::{Apply, ApplyPlan};
+use crate::core::apply::{Apply, ApplyPlan};
 use clap::Args;
 
 #[derive(Debug, Args)]

@@ -21,6 +21,8 @@ pub(super) struct Client {
     http: Http,
     credential: Credential,
     server: String,
+    /// Older online keys are refused.
+    delegation: u32,
 }
 
 impl Client {
@@ -33,7 +35,12 @@ impl Client {
         let delegation = credential.roster().map_or(0, |roster| roster.version.delegation);
         let config = client_config(&identity, &credential.trust, Expect::Provisioner(delegation))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(Self { runtime, http: Http::new(at, config), credential, server })
+        Ok(Self { runtime, http: Http::new(at, config), credential, server, delegation })
+    }
+
+    /// False once a newer online key is known: this client would still trust the old one.
+    pub(super) fn is_current(&self) -> bool {
+        self.credential.roster().is_none_or(|roster| roster.version.delegation <= self.delegation)
     }
 
     /// The provisioner's address.
@@ -46,7 +53,7 @@ impl Client {
     }
 
     pub(super) fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Failure> {
-        self.ask(Method::GET, path, Vec::new())
+        self.ask(Method::GET, path, Vec::new(), LIMIT)
     }
 
     /// Like `get`, for an answer that is a file.
@@ -60,17 +67,23 @@ impl Client {
         path: &str,
         body: &impl Serialize,
     ) -> Result<T, Failure> {
-        self.ask(Method::POST, path, serde_json::to_vec(body)?)
+        self.ask(Method::POST, path, serde_json::to_vec(body)?, LIMIT)
     }
 
     pub(super) fn delete<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Failure> {
-        self.ask(Method::DELETE, path, Vec::new())
+        self.ask(Method::DELETE, path, Vec::new(), LIMIT)
     }
 
-    fn ask<T: DeserializeOwned>(&mut self, method: Method, path: &str, body: Vec<u8>) -> Result<T, Failure> {
-        let response = self.request(method, path, body, LIMIT)?;
+    fn ask<T: DeserializeOwned>(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+        limit: Duration,
+    ) -> Result<T, Failure> {
+        let response = self.request(method, path, body, limit)?;
         let value = understand(response)?;
-        self.remember(LIMIT);
+        self.remember(limit);
         Ok(value)
     }
 
@@ -106,10 +119,7 @@ impl Client {
         path: &str,
         limit: Duration,
     ) -> Result<T, Failure> {
-        let response = self.request(Method::GET, path, Vec::new(), limit)?;
-        let value = understand(response)?;
-        self.remember(limit);
-        Ok(value)
+        self.ask(Method::GET, path, Vec::new(), limit)
     }
 
     /// Saves the address and the roster, for the case that this provisioner does not answer one day.

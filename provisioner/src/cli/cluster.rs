@@ -3,8 +3,8 @@
 use super::client::Client;
 use super::exit::{Code, Failure};
 use super::{Common, Output, print};
-use crate::core::status::picture::Picture;
 use crate::serve::operator_api::NodeRequest;
+use crate::status::summary::Picture;
 use crate::store::rows::EventRow;
 use clap::{Args, Subcommand};
 use muster_protocol::ids::NodeName;
@@ -122,7 +122,7 @@ fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
     if let Some(id) = &picture.etcd.cluster_id {
         text.push_str(&format!("etcd cluster id: {id}\n"));
     }
-    let member = |part: &crate::core::status::picture::EtcdMemberPart| {
+    let member = |part: &crate::status::summary::EtcdMemberPart| {
         let leads = picture.etcd.leader.as_deref() == Some(part.name.as_str());
         let what = if part.learner {
             "learner"

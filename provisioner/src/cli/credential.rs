@@ -5,7 +5,7 @@
 use super::Common;
 use super::exit::{Code, Failure};
 use crate::config;
-use crate::core::status::picture::Picture;
+use crate::status::summary::Picture;
 use crate::store::founding::random;
 use crate::store::keys::{key_text, read_key, read_trust, replace_private, write_key};
 use anyhow::Context;

@@ -5,10 +5,10 @@ use super::exit::{Code, Failure};
 use super::{Common, Output, image, now_unix_ms, print};
 use crate::config;
 use crate::config::meant::Config;
-use crate::core::install::missing::missing;
-use crate::core::recovery::backup_report::{BackupPart, of_stopped};
-use crate::core::status::picture::{API_VERSION, Picture};
 use crate::doctor::{Finding, Level, examine};
+use crate::machines::images::{Missing, missing};
+use crate::recovery::backup::report::{BackupPart, of_stopped};
+use crate::status::summary::{API_VERSION, Picture};
 use crate::store::Store;
 use crate::store::artifacts::Register;
 use crate::store::state_dir::StateDir;
@@ -76,10 +76,9 @@ fn images(common: &Common, config: &Config) -> Vec<Finding> {
     }
 }
 
-fn missing_image(check: &'static str, what: &str, names: &[NodeName]) -> Finding {
-    let (what, next) = split_hint(what, "muster image list");
+fn missing_image(check: &'static str, what: &Missing, names: &[NodeName]) -> Finding {
     let names: Vec<&str> = names.iter().map(NodeName::as_str).collect();
-    Finding::problem(check, format!("{what}, needed by {}", names.join(", ")), next)
+    Finding::problem(check, format!("{what}, needed by {}", names.join(", ")), what.hint())
 }
 
 /// Splits a text that ends with its hint in brackets.

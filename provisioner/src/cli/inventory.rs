@@ -9,7 +9,7 @@ use super::exit::{Code, Failure};
 use super::node::not_declared;
 use super::status::Timeouts;
 use super::{Common, now_unix_ms, print, status};
-use crate::core::status::picture::{MachinePart, Picture};
+use crate::status::summary::{MachinePart, Picture};
 use clap::Args;
 use muster_protocol::ids::NodeName;
 use serde_json::{Map, Value, json};
@@ -41,7 +41,7 @@ pub(super) fn run(common: &Common, args: &InventoryArgs) -> Result<(), Failure> 
 
 /// Asks the provisioner, then the LAN. If nobody answers, uses the last picture.
 fn newest(common: &Common) -> Result<Picture, Failure> {
-    let answer = status::picture(common, false, false, &TIMEOUTS);
+    let answer = status::picture(common, &TIMEOUTS);
     let nobody = match &answer {
         Ok(picture) => picture.is_silent(),
         Err(failure) => matches!(failure.code, Code::Failed | Code::TimedOut),
@@ -84,11 +84,12 @@ fn groups_of(machine: &MachinePart) -> Vec<String> {
         Some("worker") => groups.push("agent".into()),
         Some(_) | None => {}
     }
+    let state = machine.state.to_string();
     let kinds = [
         ("role", machine.role.as_ref()),
         ("class", class(machine)),
         ("arch", machine.architecture.as_ref()),
-        ("state", Some(&machine.state)),
+        ("state", Some(&state)),
     ];
     for (kind, word) in kinds {
         let harmless = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
@@ -108,7 +109,7 @@ fn vars(machine: &MachinePart, now_unix_ms: u64) -> Value {
     let list = |texts: &[String]| texts.iter().map(marked).collect::<Vec<_>>();
     let seen = machine.last_seen_unix_ms.map(|at| now_unix_ms.saturating_sub(at) / 1000);
     let mut vars = json!({
-        "muster_state": marked(&machine.state),
+        "muster_state": marked(&machine.state.to_string()),
         "muster_reasons": list(&machine.reasons),
         "muster_role": maybe(machine.role.as_ref()),
         "muster_class": maybe(class(machine)),
@@ -129,7 +130,7 @@ fn vars(machine: &MachinePart, now_unix_ms: u64) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::status::picture::{ClassPart, Versions};
+    use crate::status::summary::{ClassFit, ClassPart, Versions};
 
     fn machine(name: &str, role: &str, class: &str, state: &str) -> MachinePart {
         MachinePart {
@@ -190,10 +191,10 @@ mod tests {
             let machine = |name: &str| MachinePart {
                 name: name.into(),
                 role: words(),
-                class: ClassPart { declared: words(), detected: words(), fit: words() },
+                class: ClassPart { declared: words(), detected: words(), fit: words().map(ClassFit::Other) },
                 architecture: words(),
                 address: words(),
-                state: text.clone(),
+                state: text.as_str().into(),
                 reasons: vec![text.clone()],
                 key: words(),
                 taints: vec![text.clone()],

@@ -3,13 +3,13 @@
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, now_unix_ms, print};
-use crate::core::CoreError;
-use crate::core::recovery::renumber::renumber;
+use crate::recovery::renumber::renumber;
+use crate::recovery::rotation;
 use crate::store::events;
 use crate::store::keys::{read_offline_key, read_trust};
 use crate::store::rows::OPERATORS;
 use crate::store::state_dir::StateDir;
-use crate::store::{Read, Store, rotation};
+use crate::store::{Read, Store};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
@@ -51,11 +51,11 @@ pub(super) fn run(common: &Common, command: &KeyCommand) -> Result<(), Failure> 
     let now = now_unix_ms();
     let rotation = rotation::begin(&state, &trust, &root, &args.root_key, now / 1000)?;
     let number = rotation.number;
-    store.write(|tx| -> Result<(), CoreError> {
+    store.write(|tx| {
         tx.put(OPERATORS, "operators", &operators)?;
         renumber(tx, number)?;
         let what = format!("the online key was replaced (delegation {number})");
-        Ok(events::note(tx, now, events::CLUSTER, what, None)?)
+        events::note(tx, now, events::CLUSTER, what, None)
     })?;
     // Done last, so that an interrupted rotation does not look complete.
     rotation.finish(&state)?;

@@ -8,7 +8,7 @@ use super::client::Client;
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, lan};
-use crate::core::status::picture::Picture;
+use crate::status::summary::Picture;
 use anyhow::Context;
 use hyper::Method;
 use muster_identity::http::{Client as Http, RequestError, Response};

@@ -6,16 +6,14 @@ use super::exit::{Code, Failure};
 use super::node_change::{ChangeArgs, DrainArgs, RebootArgs, ReinstallArgs};
 use super::now_unix_ms;
 use super::{Common, Output, lan, node_change, plan, print};
-use crate::core::install::plan::PlanPart;
-use crate::core::operator::no_such_machine;
-use crate::core::status::explain::Explanation;
-use crate::core::status::picture::{MachinePart, Picture};
 use crate::serve::operator_api::{AcceptDisk, Approve, Install, Installed, UndeclaredPart};
+use crate::status::explain::Explanation;
+use crate::status::plan::PlanPart;
+use crate::status::summary::{MachinePart, Picture};
 use clap::{Args, Subcommand};
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::order::PlanId;
-use std::fmt::Display;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum NodeCommand {
@@ -177,7 +175,7 @@ fn list_machines(client: &mut Client, output: Output) -> Result<(), Failure> {
     for machine in &picture.machines {
         let seen = machine.last_seen_unix_ms.map_or_else(|| "never".into(), |at| print::ago(now, at));
         let key = machine.key.clone().unwrap_or_else(|| "-".into());
-        rows.push(vec![machine.name.clone(), machine.state.clone(), key, "admitted".into(), seen]);
+        rows.push(vec![machine.name.clone(), machine.state.to_string(), key, "admitted".into(), seen]);
         if machine.key.is_none() {
             rows.last_mut().into_iter().for_each(|row| row[3] = "-".into());
         }
@@ -189,14 +187,10 @@ fn list_machines(client: &mut Client, output: Output) -> Result<(), Failure> {
     Ok(print::out(&print::table(&["NAME", "STATE", "KEY", "", "SEEN"], &rows))?)
 }
 
-pub(super) fn not_declared(name: impl Display) -> Failure {
-    Failure::new(Code::NotFound, anyhow::anyhow!(no_such_machine(name)))
-}
-
 fn show(client: &mut Client, named: &NodeArgs) -> Result<(), Failure> {
     let picture: Picture = client.get("/v1/status")?;
     let machine = picture.machines.iter().find(|machine| machine.name == named.name.as_str());
-    let machine = machine.ok_or_else(|| not_declared(&named.name))?;
+    let machine = machine.ok_or_else(|| plan::not_declared(&named.name))?;
     if named.output == Output::Json {
         return Ok(print::json(machine)?);
     }
@@ -208,9 +202,16 @@ fn show(client: &mut Client, named: &NodeArgs) -> Result<(), Failure> {
 fn details(machine: &MachinePart, plan: Option<&PlanPart>) -> String {
     let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".into());
     let mut rows = vec![
-        ["state".to_string(), machine.state.clone()],
+        ["state".to_string(), machine.state.to_string()],
         ["role".into(), or(&machine.role)],
-        ["class".into(), format!("{} ({})", or(&machine.class.declared), or(&machine.class.fit))],
+        [
+            "class".into(),
+            format!(
+                "{} ({})",
+                or(&machine.class.declared),
+                or(&machine.class.fit.as_ref().map(ToString::to_string))
+            ),
+        ],
         ["address".into(), or(&machine.address)],
         ["key".into(), or(&machine.key)],
         ["agent".into(), or(&machine.versions.agent)],

@@ -4,8 +4,8 @@
 use super::client::Client;
 use super::exit::{Code, Failure};
 use super::{Common, print};
-use crate::core::operator::node_action::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
-use crate::core::status::picture::{ChangePart, MachinePart, Picture};
+use crate::core::node_action::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
+use crate::status::summary::{ChangePart, MachinePart, MachineState, Picture};
 use clap::Args;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
@@ -237,7 +237,7 @@ fn follow(client: &mut Client, name: &NodeName, action: NodeAction) -> Result<()
                 let now = match (&machine.change, machine.step) {
                     (Some(change), _) => change.why.clone(),
                     (None, Some(step)) => step.step,
-                    (None, None) => machine.state,
+                    (None, None) => machine.state.to_string(),
                 };
                 if machine.change.is_some() {
                     (last, changed) = (machine.change, Instant::now());
@@ -277,9 +277,9 @@ fn end(
     if last.is_some_and(|last| last.kind == "replace" && last.phase != "install") {
         return by_hand("reinstall");
     }
-    match state.parse() {
+    match state {
         // A GPU host without a driver is also back.
-        Ok(State::Ready | State::Degraded) => Some(Ok(state.clone())),
+        MachineState::Reported(State::Ready | State::Degraded) => Some(Ok(state.to_string())),
         _ if since > BACK => {
             let why = machine.reasons.first().map_or_else(String::new, |why| format!(": {why}"));
             Some(Err(format!(

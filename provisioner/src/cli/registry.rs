@@ -6,7 +6,7 @@ use super::client::Client;
 use super::exit::{Code, Failure};
 use super::{Common, print};
 use crate::config::text;
-use crate::core::nodes::registries::{RegistryPart, SetLogin};
+use crate::machines::registries::{RegistryPart, SetLogin};
 use crate::store::founding::random;
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};

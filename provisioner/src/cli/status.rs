@@ -4,13 +4,14 @@ use super::client::{self, Client};
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, Output, lan, now_unix_ms, print};
-use crate::core::status::picture::{MachinePart, Picture, UnheardState};
+use crate::status::summary::{ClassFit, EtcdMemberPart, MachinePart, MachineState, Picture, StatusSource};
 use clap::Args;
+use muster_protocol::class::Fit;
 use muster_protocol::status::State;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-/// If agents can be asked, too.
+/// How long to wait for the provisioner if the agents can be asked instead.
 const SOON: Duration = Duration::from_secs(3);
 const EVERY: Duration = Duration::from_secs(2);
 
@@ -36,13 +37,22 @@ pub(super) struct Timeouts {
 
 pub(super) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
     let full = args.output == Output::Json;
+    let mut client = None;
+    let mut ask = |timeouts: Timeouts| {
+        let provisioner = (!args.lan).then(|| from_provisioner(common, &mut client, &timeouts));
+        or_from_lan(common, provisioner, full, &timeouts)
+    };
     if !args.watch {
-        return show(&picture(common, args.lan, full, &patience(common)?)?, args.output);
+        let picture = ask(timeouts(common)?)?;
+        return match args.output {
+            Output::Json => Ok(print::json(&picture)?),
+            Output::Table => Ok(print::out(&text(&picture, now_unix_ms()))?),
+        };
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     let mut shown = String::new();
     loop {
-        match picture(common, args.lan, full, &patience(common)?) {
+        match ask(timeouts(common)?) {
             Ok(picture) if full => print::out(&format!("{}\n", serde_json::to_string(&picture)?))?,
             Ok(picture) => {
                 let text = text(&picture, now_unix_ms());
@@ -66,33 +76,40 @@ pub(super) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
 }
 
 /// Until the first nodes are known, only the provisioner can answer. It may be busy with their images.
-fn patience(common: &Common) -> Result<Timeouts, Failure> {
+fn timeouts(common: &Common) -> Result<Timeouts, Failure> {
     let others = Credential::load(common)?.roster().is_some_and(|roster| !roster.nodes.is_empty());
     Ok(Timeouts { provisioner: if others { SOON } else { client::LIMIT }, lan: lan::ROUNDS })
 }
 
-fn show(picture: &Picture, output: Output) -> Result<(), Failure> {
-    match output {
-        Output::Json => print::json(picture)?,
-        Output::Table => print::out(&text(picture, now_unix_ms()))?,
-    }
-    Ok(())
+/// Asks the provisioner, or the agents on the LAN if it does not answer.
+pub(super) fn picture(common: &Common, timeouts: &Timeouts) -> Result<Picture, Failure> {
+    or_from_lan(common, Some(from_provisioner(common, &mut None, timeouts)), false, timeouts)
 }
 
-/// Gets the picture from the provisioner or from the LAN. With `full`, each agent on the LAN is asked for its
-/// whole status. The picture is kept for the case that nobody answers.
-pub(super) fn picture(
+/// `kept` is the client of the last time, so that `--watch` needs only one TLS connection.
+fn from_provisioner(
     common: &Common,
-    only_lan: bool,
+    kept: &mut Option<Client>,
+    timeouts: &Timeouts,
+) -> Result<Picture, Failure> {
+    let ask = |mut client: Client| -> Result<_, Failure> {
+        Ok((client.get_soon("/v1/status", timeouts.provisioner)?, client))
+    };
+    // The old connection is broken if the provisioner has restarted.
+    let again = kept.take().filter(Client::is_current).and_then(|client| ask(client).ok());
+    let (picture, client) = again.map_or_else(|| ask(Client::new(common)?), Ok)?;
+    *kept = Some(client);
+    Ok(picture)
+}
+
+/// The provisioner's answer, or else that of the agents. With `full`, each agent is asked for its whole status. The
+/// result is kept for the case that nobody answers.
+fn or_from_lan(
+    common: &Common,
+    provisioner: Option<Result<Picture, Failure>>,
     full: bool,
     timeouts: &Timeouts,
 ) -> Result<Picture, Failure> {
-    let provisioner = match only_lan {
-        true => None,
-        false => Some(
-            Client::new(common).and_then(|mut client| client.get_soon("/v1/status", timeouts.provisioner)),
-        ),
-    };
     let credential = Credential::load(common)?;
     let roster = match provisioner {
         Some(Ok(picture)) => {
@@ -119,21 +136,15 @@ pub(super) fn picture(
 fn text(picture: &Picture, now_unix_ms: u64) -> String {
     let mut text = head(picture);
     let rows: Vec<Vec<String>> = picture.machines.iter().map(row).collect();
-    text.push_str(&paint(&print::table(
-        &["NAME", "ROLE", "CLASS", "ARCH", "ADDRESS", "STATE", "STEP", "WHY"],
-        &rows,
-    )));
+    let table = print::table(&["NAME", "ROLE", "CLASS", "ARCH", "ADDRESS", "STATE", "STEP", "WHY"], &rows);
+    let mut lines = table.lines();
+    text.extend(lines.next().map(|head| format!("{head}\n")));
+    text.extend(lines.zip(&picture.machines).map(|(line, machine)| paint(line, &machine.state) + "\n"));
     if !picture.etcd.members.is_empty() {
-        let member = |part: &crate::core::status::picture::EtcdMemberPart| {
-            let leads = picture.etcd.leader.as_deref() == Some(part.name.as_str());
-            let what = if leads {
-                " (leader)"
-            } else if part.learner {
-                " (learner)"
-            } else {
-                ""
-            };
-            format!("{}{what}", part.name)
+        let member = |part: &EtcdMemberPart| match &part.name {
+            name if picture.etcd.leader.as_ref() == Some(name) => format!("{name} (leader)"),
+            name if part.learner => format!("{name} (learner)"),
+            name => name.clone(),
         };
         let members: Vec<String> = picture.etcd.members.iter().map(member).collect();
         text.push_str(&format!("etcd: {}\n", print::clean(&members.join(", "))));
@@ -162,7 +173,7 @@ fn text(picture: &Picture, now_unix_ms: u64) -> String {
 fn head(picture: &Picture) -> String {
     let cluster = &picture.cluster;
     let mut text = format!("cluster {}", print::clean(&cluster.name));
-    if picture.source == "lan" {
+    if picture.source == StatusSource::Lan {
         text.push_str(", asked on the LAN, without the provisioner\n");
         return text;
     }
@@ -186,7 +197,7 @@ fn head(picture: &Picture) -> String {
 fn row(machine: &MachinePart) -> Vec<String> {
     let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".into());
     let class = match (&machine.class.declared, &machine.class.fit) {
-        (Some(declared), Some(fit)) if fit.contains("not detected") => format!("{declared}?"),
+        (Some(declared), Some(ClassFit::Fits(Fit::DeclaredOnly))) => format!("{declared}?"),
         (declared, _) => or(declared),
     };
     let step = machine.step.as_ref().map_or_else(String::new, |step| match step.total {
@@ -204,42 +215,28 @@ fn row(machine: &MachinePart) -> Vec<String> {
         class,
         or(&machine.architecture),
         or(&machine.address),
-        machine.state.clone(),
+        machine.state.to_string(),
         step,
         why,
     ]
 }
 
-/// Adds colours, which only repeat what the words say.
-fn paint(table: &str) -> String {
-    if !print::coloured() {
-        return table.into();
-    }
-    let colour = |line: &str| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let has = |word: &str| words.get(5).is_some_and(|state| *state == word);
-        if has(State::Ready.word()) {
-            "32"
-        } else if has(State::Failed.word()) || has(State::Degraded.word()) || has(UnheardState::Silent.word())
-        {
-            "31"
-        } else {
-            ""
-        }
+/// Colours a machine's line. The colour only repeats what the words say.
+fn paint(line: &str, state: &MachineState) -> String {
+    let code = match state {
+        MachineState::Reported(State::Ready) => 32,
+        MachineState::Reported(State::Failed | State::Degraded) | MachineState::Silent => 31,
+        _ => return line.into(),
     };
-    let painted = |line: &str| match colour(line) {
-        "" => format!("{line}\n"),
-        code => format!("\x1b[{code}m{line}\x1b[0m\n"),
-    };
-    table.lines().map(painted).collect()
+    if print::coloured() { format!("\x1b[{code}m{line}\x1b[0m") } else { line.into() }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::nodes::registries::RegistryPart;
-    use crate::core::recovery::backup_report::BackupPart;
-    use crate::core::status::picture::ClusterPart;
+    use crate::machines::registries::RegistryPart;
+    use crate::recovery::backup::report::BackupPart;
+    use crate::status::summary::ClusterPart;
     use muster_protocol::status::Progress;
 
     #[test]

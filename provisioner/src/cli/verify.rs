@@ -11,7 +11,7 @@ use super::exit::{Code, Failure};
 use super::kubernetes::{Access, Api};
 use super::status::{self, Timeouts};
 use super::{Common, Output, lan, print};
-use crate::core::status::picture::API_VERSION;
+use crate::status::summary::API_VERSION;
 use crate::store::founding;
 use clap::Args;
 use judge::{Check, Finding, Outcome, overall};
@@ -107,7 +107,7 @@ pub(super) fn run(common: &Common, args: &VerifyArgs) -> Result<(), Failure> {
 /// The stand-ins on each node. They only explain results, so it does not matter if nobody answers.
 fn stand_ins(common: &Common) -> StandIns {
     let timeouts = Timeouts { provisioner: Duration::from_secs(1), lan: lan::ROUNDS };
-    let machines = status::picture(common, false, false, &timeouts).map(|picture| picture.machines);
+    let machines = status::picture(common, &timeouts).map(|picture| picture.machines);
     machines.unwrap_or_default().into_iter().map(|machine| (machine.name, machine.stand_ins)).collect()
 }
 

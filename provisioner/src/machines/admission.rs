@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 pub struct Candidate<'a> {
     pub key: Fingerprint,
     pub macs: &'a [Mac],
-    pub hardware: Hardware<'a>,
+    pub serial: Option<&'a str>,
+    pub detected: Class,
     pub system: OwnSystem,
 }
 
@@ -23,18 +24,11 @@ pub struct Candidate<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OwnSystem {
     /// The boot image, and its disk has no install of this cluster.
-    None,
+    NotInstalled,
     /// The boot image, and its disk was installed for this cluster.
     Installed,
     /// A system that is not Muster's, with the agent beside it.
     Adopted,
-}
-
-/// What its inventory says.
-#[derive(Debug, Clone, Copy)]
-pub struct Hardware<'a> {
-    pub serial: Option<&'a str>,
-    pub detected: Class,
 }
 
 /// What is known when it calls.
@@ -54,6 +48,16 @@ pub enum Admission {
     /// The open window takes this key: save it, then it is admitted.
     ByWindow(NodeName),
     Refused(AdmissionRefusal),
+}
+
+impl Admission {
+    /// The declared machine it is about.
+    pub fn name(&self) -> Option<&NodeName> {
+        match self {
+            Self::Admitted(name) | Self::ByWindow(name) => Some(name),
+            Self::Refused(refusal) => refusal.name(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -184,21 +188,20 @@ fn unknown_key(candidate: &Candidate<'_>, machine: &MachineConfig, known: &Known
 fn own_hardware(candidate: &Candidate<'_>, machine: &MachineConfig) -> Option<AdmissionRefusal> {
     let name = machine.name.clone();
     match (machine.os, candidate.system) {
-        (Os::Keep, OwnSystem::None) => return Some(AdmissionRefusal::KeepsItsSystem { name }),
+        (Os::Keep, OwnSystem::NotInstalled) => return Some(AdmissionRefusal::KeepsItsSystem { name }),
         (Os::Muster, OwnSystem::Adopted) => return Some(AdmissionRefusal::ToBeInstalled { name }),
         // A machine that Muster has installed boots, whatever is declared now.
         (Os::Keep, OwnSystem::Installed | OwnSystem::Adopted)
-        | (Os::Muster, OwnSystem::None | OwnSystem::Installed) => {}
+        | (Os::Muster, OwnSystem::NotInstalled | OwnSystem::Installed) => {}
     }
-    let hardware = candidate.hardware;
-    // None is as wrong as another one: whoever pretends to be this machine could leave it out.
+    // A missing serial number is as wrong as another one: whoever pretends to be this machine could leave it out.
     if let Some(declared) =
-        machine.serial.as_ref().filter(|declared| hardware.serial != Some(declared.as_str()))
+        machine.serial.as_ref().filter(|declared| candidate.serial != Some(declared.as_str()))
     {
-        let reported = hardware.serial.map(Into::into);
+        let reported = candidate.serial.map(Into::into);
         return Some(AdmissionRefusal::OtherSerial { name, declared: declared.clone(), reported });
     }
-    fits(machine.class, hardware.detected).err().map(|wrong| AdmissionRefusal::WrongClass { name, wrong })
+    fits(machine.class, candidate.detected).err().map(|wrong| AdmissionRefusal::WrongClass { name, wrong })
 }
 
 #[cfg(test)]
@@ -259,7 +262,7 @@ mod tests {
         }
 
         fn ask(&self, key: Fingerprint, macs: &[Mac], serial: Option<&str>, detected: Class) -> Admission {
-            self.ask_with(OwnSystem::None, key, macs, serial, detected)
+            self.ask_with(OwnSystem::NotInstalled, key, macs, serial, detected)
         }
 
         fn ask_with(
@@ -275,7 +278,7 @@ mod tests {
                 admitted: &self.admitted,
                 window: self.window.as_deref(),
             };
-            recognise(&Candidate { key, macs, hardware: Hardware { serial, detected }, system }, &known)
+            recognise(&Candidate { key, macs, serial, detected, system }, &known)
         }
     }
 
@@ -350,13 +353,13 @@ mod tests {
         let mut world = World::new();
         world.window = Some(Vec::new());
         let spark = |world: &World, system| world.ask_with(system, key(1), &[mac(4)], None, Class::DgxSpark);
-        assert_eq!(code(spark(&world, OwnSystem::None)), wait::INSTALL_BY_HAND);
+        assert_eq!(code(spark(&world, OwnSystem::NotInstalled)), wait::INSTALL_BY_HAND);
         assert_eq!(spark(&world, OwnSystem::Adopted), Admission::ByWindow(name("spark")));
         world.admitted.insert(name("spark"), key(1));
         assert_eq!(spark(&world, OwnSystem::Adopted), Admission::Admitted(name("spark")));
         // Muster installed it when its configuration said so.
         assert_eq!(spark(&world, OwnSystem::Installed), Admission::Admitted(name("spark")));
-        assert_eq!(code(spark(&world, OwnSystem::None)), wait::INSTALL_BY_HAND);
+        assert_eq!(code(spark(&world, OwnSystem::NotInstalled)), wait::INSTALL_BY_HAND);
     }
 
     #[test]

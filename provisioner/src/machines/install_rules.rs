@@ -5,6 +5,7 @@
 //! person, a machine gets an order only once, and only for an empty disk.
 
 use super::disks::{self, NoDisk};
+use super::images::Missing;
 use crate::config::meant::{Install, MachineConfig};
 use crate::store::rows::{OrderRow, OrderState};
 use muster_protocol::hello::{MarkerSummary, Wait, wait};
@@ -24,9 +25,9 @@ pub struct Situation<'a> {
     /// The newest order of this machine.
     pub order: Option<&'a OrderRow>,
     /// The image that would be ordered now, or what is missing for one.
-    pub image: Result<Digest, &'a str>,
+    pub image: Result<Digest, &'a Missing>,
     /// What etcd's members say about writing this disk.
-    pub member: Result<(), &'a str>,
+    pub member: Result<(), &'a String>,
     pub replacement: Option<&'a Replacement>,
     pub now_unix: u64,
 }
@@ -80,8 +81,8 @@ impl Situation<'_> {
         }
         // Its agent asks again for some minutes. After a restart of the provisioner, the servers must report first.
         Some(match (self.member, self.image) {
-            (Err(why), _) => stop(wait::MEMBER_STILL_LISTED, why),
-            (Ok(()), Err(missing)) => stop(wait::NO_IMAGE, missing),
+            (Err(why), _) => stop(wait::MEMBER_STILL_LISTED, why.to_string()),
+            (Ok(()), Err(missing)) => stop(wait::NO_IMAGE, missing.with_hint()),
             (Ok(()), Ok(_)) => NextStep::Reinstall { disk: disk.clone(), replaces: marker.order },
         })
     }
@@ -94,7 +95,7 @@ impl Situation<'_> {
 
 pub fn next(now: &Situation<'_>) -> NextStep {
     if let Some(installed) = now.installed() {
-        // One that replaces an install ends with its replacement, also when that is cancelled.
+        // An order to overwrite an install counts only while the node is being replaced, not after a cancel.
         let is_wanted = |row: &&OrderRow| match now.replacement {
             Some(replacement) => row.order.number > replacement.fence,
             None => row.order.replaces.is_none(),
@@ -114,7 +115,7 @@ pub fn next(now: &Situation<'_>) -> NextStep {
         return stop(wait::NO_UEFI, "this firmware is not UEFI: it cannot boot from its disk");
     }
     if let Err(why) = now.member {
-        return stop(wait::MEMBER_STILL_LISTED, why);
+        return stop(wait::MEMBER_STILL_LISTED, why.to_string());
     }
     let name = &now.machine.name;
     // Older orders are about the machine that is replaced.
@@ -136,7 +137,7 @@ pub fn next(now: &Situation<'_>) -> NextStep {
     }
 }
 
-/// Nobody holds it yet: it may be replaced by one that fits better.
+/// Nobody has claimed this order yet, so a new one may replace it.
 fn open(now: &Situation<'_>, row: &OrderRow) -> NextStep {
     let disk = now.inventory.disks.iter().find(|disk| disk.id == row.order.disk);
     let current = now.image.ok().is_none_or(|image| image == row.order.image);
@@ -196,7 +197,7 @@ fn lost(now: &Situation<'_>, row: &OrderRow) -> String {
 fn unordered(now: &Situation<'_>) -> NextStep {
     let name = &now.machine.name;
     if let Err(missing) = now.image {
-        return stop(wait::NO_IMAGE, missing);
+        return stop(wait::NO_IMAGE, missing.with_hint());
     }
     let disk = match disks::choose(&now.machine.disk, &now.inventory.disks) {
         Ok(disk) => disk,
@@ -240,8 +241,8 @@ pub enum InstallRefused {
     Disk(#[from] NoDisk),
     #[error("{reason}")]
     NotEmpty { reason: String },
-    #[error("{missing}")]
-    NoImage { missing: String },
+    #[error("{}", .0.with_hint())]
+    NoImage(Missing),
     #[error("{why}: writing its disk would lose a member of etcd")]
     Member { why: String },
     #[error("its firmware is not UEFI: it could not boot from its disk")]
@@ -253,8 +254,8 @@ pub fn on_request(now: &Situation<'_>, plan: Option<PlanId>) -> Result<(DiskId, 
     if !now.inventory.firmware.uefi {
         return Err(InstallRefused::NoUefi);
     }
-    now.image.map_err(|missing| InstallRefused::NoImage { missing: missing.into() })?;
-    now.member.map_err(|why| InstallRefused::Member { why: why.into() })?;
+    now.image.map_err(|missing| InstallRefused::NoImage(missing.clone()))?;
+    now.member.map_err(|why| InstallRefused::Member { why: why.clone() })?;
     match plan {
         Some(plan) => {
             let disk = disks::by_plan(plan, &now.inventory.disks)?;

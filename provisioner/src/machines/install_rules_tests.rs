@@ -52,6 +52,10 @@ fn inventory(disks: Vec<Disk>) -> Inventory {
     }
 }
 
+fn still_listed() -> String {
+    "b still lists a".into()
+}
+
 fn number(n: u64) -> Number {
     Number { delegation: 1, generation: 0, n }
 }
@@ -89,8 +93,8 @@ struct World {
     inventory: Inventory,
     marker: Option<MarkerSummary>,
     order: Option<OrderRow>,
-    image: Result<Digest, &'static str>,
-    member: Result<(), &'static str>,
+    image: Result<Digest, Missing>,
+    member: Result<(), String>,
     replacement: Option<Replacement>,
 }
 
@@ -115,8 +119,8 @@ impl World {
             inventory: &self.inventory,
             marker: self.marker.as_ref(),
             order: self.order.as_ref(),
-            image: self.image,
-            member: self.member,
+            image: self.image.as_ref().copied(),
+            member: self.member.as_ref().copied(),
             replacement: self.replacement.as_ref(),
             now_unix: NOW,
         }
@@ -164,7 +168,7 @@ fn an_installed_disk_boots_even_when_nothing_else_is_known() {
         let mut world = World::new("auto", vec![disk("s", false)]);
         world.marker = Some(marker(4, true));
         world.order = order;
-        world.image = Err("none");
+        world.image = Err(Missing::Files);
         assert_eq!(world.next(), NextStep::Boot);
     }
 }
@@ -175,7 +179,7 @@ fn only_a_higher_order_reinstalls_an_installed_disk() {
     world.marker = Some(marker(4, true));
     world.order = Some(row(5, "s", plan("s"), OrderState::Open));
     assert_eq!(world.next(), NextStep::Give(number(5)));
-    world.member = Err("x still lists a");
+    world.member = Err(still_listed());
     assert_eq!(world.next(), NextStep::Boot, "etcd still counts on it");
 }
 
@@ -189,7 +193,7 @@ fn another_clusters_marker_is_not_ours() {
 #[test]
 fn a_server_still_listed_gets_no_order() {
     let mut world = World::new("auto", vec![disk("s", true)]);
-    world.member = Err("b still lists a");
+    world.member = Err(still_listed());
     assert_eq!(world.code(), wait::MEMBER_STILL_LISTED);
     world.order = Some(row(5, "s", Wipe::OnlyEmpty, held("s")));
     assert_eq!(world.code(), wait::MEMBER_STILL_LISTED);
@@ -201,7 +205,7 @@ fn a_held_order_is_given_again_until_it_is_done() {
     world.order = Some(row(5, "s", Wipe::OnlyEmpty, held("s")));
     world.marker = Some(marker(5, false));
     assert_eq!(world.next(), NextStep::Give(number(5)));
-    world.image = Err("images were removed meanwhile");
+    world.image = Err(Missing::Files);
     assert_eq!(world.next(), NextStep::Give(number(5)));
 }
 
@@ -264,7 +268,7 @@ fn an_order_of_a_replaced_key_is_not_given_to_the_new_one() {
 #[test]
 fn without_an_image_nothing_is_ordered() {
     let mut world = World::new("auto", vec![disk("s", true)]);
-    world.image = Err("no node image for x86_64");
+    world.image = Err(Missing::Files);
     assert_eq!(world.code(), wait::NO_IMAGE);
     assert!(matches!(on_request(&world.situation(), None), Err(InstallRefused::NoImage { .. })));
 }
@@ -303,7 +307,7 @@ fn a_replaced_machine_is_installed_once_on_its_old_disk() {
     let id = disk("s", false).id;
     world.replacement = Some(Replacement { fence: number(6), disk: Some(id.clone()) });
     assert_eq!(world.next(), NextStep::Reinstall { disk: id, replaces: number(4) });
-    world.member = Err("b still lists a");
+    world.member = Err(still_listed());
     assert_eq!(world.code(), wait::MEMBER_STILL_LISTED, "etcd still counts on it");
     world.member = Ok(());
     // The order that the replacement has made.

@@ -1,10 +1,38 @@
-//! Who a machine is, and whether its disk may be written.
+//! Who a machine is, whether its disk may be written, and what it is told to run.
+//!
+//! `admission`, `disks` and `install_rules` are pure. The other files read and write the store.
 
 /// Recognises machines, and decides whether their keys are admitted.
 pub mod admission;
+/// Why an operator's request about a machine is refused.
+pub mod error;
+/// Saves admitted keys, and those that wait for an operator.
+pub mod keys;
+/// What the store knows about each machine.
+pub mod known;
+/// The admission window, in which new machines are admitted without an operator.
+pub mod window;
+
+/// Who is answered at boot, and which files are served.
+pub mod boot_table;
 /// Chooses the disk that a machine is installed on.
 pub mod disks;
+/// Finds the files that a machine needs.
+pub mod images;
 /// Decides whether a machine boots, is installed, or waits.
 pub mod install_rules;
+/// Makes install orders, and records who claims and finishes them.
+pub mod orders;
+/// Checks a machine before it is installed anew.
+pub mod reinstall;
+
 /// Makes the kubelet keep memory free.
 pub mod kubelet_memory;
+/// Makes the manifest of each node, and the roster.
+pub mod manifest;
+/// The versions of k3s and Kata that each node is pinned to.
+pub mod pinned;
+/// Logins of container registries.
+pub mod registries;
+/// Relays k3s's sealed tokens.
+pub mod secrets;

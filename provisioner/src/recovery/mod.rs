@@ -1,4 +1,10 @@
-//! Backups of the provisioner.
+//! Backups of the provisioner, and what stops an old copy of it or a second one.
 
-/// The encrypted backup, and how a new provisioner is made from it.
+/// The encrypted backup that all nodes keep, and how a new provisioner is made from it.
 pub mod backup;
+/// Stops installs and joins if the store is an old copy or a second provisioner runs.
+pub mod freeze;
+/// Gives new numbers to unfinished orders and changes after a restore.
+pub mod renumber;
+/// Replaces the online key.
+pub mod rotation;

@@ -2,7 +2,8 @@
 
 use super::api::{Answer, OCTETS};
 use super::operator_api::failed;
-use crate::core::{Core, CoreError, Now, Requester};
+use crate::context::{Now, Requester};
+use crate::core::{Core, CoreError};
 use muster_protocol::hello::Hello;
 use muster_protocol::sync::{Claim, Report, SyncRequest};
 use muster_protocol::wire::{self, Undecodable, Wire};

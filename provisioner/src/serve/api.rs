@@ -6,7 +6,8 @@
 use super::places::{ConnectionSlot, ConnectionSlots};
 use super::shared::Shared;
 use super::{agent_api, operator_api};
-use crate::core::{Core, Now, Requester};
+use crate::context::{Now, Requester};
+use crate::core::Core;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
@@ -165,7 +166,7 @@ pub fn read(core: &mut Core, now: Now, path: &str) -> Result<Vec<u8>, String> {
         return Err(format!("there is no path `{path}`"));
     };
     let requester =
-        Requester { key: core.online().secret.public(), address: IpAddr::V4(Ipv4Addr::LOCALHOST) };
+        Requester { key: core.context().online.secret.public(), address: IpAddr::V4(Ipv4Addr::LOCALHOST) };
     let answer = operator_api::respond(core, now, &requester, route, segment, &[]);
     if answer.status == 200 { Ok(answer.body) } else { Err(format!("status {}", answer.status)) }
 }

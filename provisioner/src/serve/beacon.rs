@@ -240,7 +240,8 @@ async fn send_beacon(
     let bytes = match state.next_beacon() {
         Some(bytes) => Some(bytes),
         None => {
-            let reserved = shared.ask(move |core, _| state.reserve(core.store()).map(|()| state)).await;
+            let reserved =
+                shared.ask(move |core, _| state.reserve(&core.context().store).map(|()| state)).await;
             state = reserved.map_err(|_| BeaconError::Core)??;
             state.next_beacon()
         }

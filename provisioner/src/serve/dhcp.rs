@@ -8,6 +8,7 @@ use super::{
 use crate::boot::{
     answer::{Destination, IgnoreReason, Port, Reply, Verdict, answer},
     event::boot_events,
+    firmware::recognise,
     table::BootTable,
 };
 use muster_protocol::dhcp::Packet;
@@ -107,8 +108,9 @@ async fn respond(
         Ok(packet) => packet,
         Err(why) => return debug!(%peer, %why, "not a DHCP packet"),
     };
-    let verdict = answer(&packet, port, &table.borrow(), address);
-    let boot_events = boot_events(&packet, port, &verdict);
+    let firmware = recognise(&packet.options);
+    let verdict = answer(&packet, firmware, port, &table.borrow(), address);
+    let boot_events = boot_events(&packet, firmware, port, &verdict);
     match verdict {
         Verdict::Reply(reply) => match send(sockets, address, &reply, peer, port).await {
             Ok(()) => info!(mac = %packet.mac, %peer, file = %reply.file, ?port, "boot answer sent"),

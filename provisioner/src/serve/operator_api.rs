@@ -2,19 +2,21 @@
 //! hint.
 
 use super::api::{Answer, OCTETS};
+use crate::boot::seen::UndeclaredMachine;
 use crate::cluster::controller::Request;
-use crate::core::nodes::registries::SetLogin;
-use crate::core::operator::apply::Apply;
-use crate::core::operator::node_action::ActOnNode;
-use crate::core::operator::{OperatorError, OperatorId};
-use crate::core::{Core, CoreError, Now, Requester};
-use crate::store::events;
-use crate::store::rows::ArtifactRow;
-use muster_protocol::ids::NodeName;
+use crate::context::{Now, OperatorId, Requester};
+use crate::core::operator::OperatorError;
+use crate::core::{Core, CoreError};
+use crate::machines::{error::MachineError, images, keys, manifest::roster, registries};
+use crate::status::{explain::explain, plan::plan};
+use crate::store::{Read, events, rows::ARTIFACTS};
+use muster_protocol::ids::{Mac, NodeName};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::order::{PlanId, Wipe};
+use muster_protocol::wire;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::str::FromStr;
 use std::time::UNIX_EPOCH;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,64 +116,49 @@ pub(super) fn failed(error: &CoreError) -> Answer {
     problem(500, "the provisioner failed to answer; its log says why", None)
 }
 
-fn json<T: Serialize>(value: &T) -> Answer {
-    match serde_json::to_vec(value) {
-        Ok(body) => Answer { status: 200, content_type: "application/json", body },
-        Err(_) => problem(500, "the answer cannot be written as JSON", None),
-    }
-}
-
-fn refused(refusal: &OperatorError) -> Answer {
+fn refused(refusal: OperatorError) -> Answer {
     let status = match refusal {
-        OperatorError::NoSuchMachine(_) | OperatorError::NoSuchKey { .. } => 404,
-        OperatorError::WindowLength | OperatorError::Config(_) => 422,
-        OperatorError::KeyOfAnother { .. }
-        | OperatorError::Installed { .. }
-        | OperatorError::KeepsItsSystem(_)
-        | OperatorError::NotAdmitted(_)
-        | OperatorError::NoInventory(_)
-        | OperatorError::Order(_)
+        OperatorError::Machine(MachineError::NoSuchMachine(_) | MachineError::NoSuchKey { .. }) => 404,
+        OperatorError::Machine(MachineError::WindowLength) | OperatorError::Config(_) => 422,
+        OperatorError::Machine(MachineError::Store(error)) | OperatorError::Store(error) => {
+            return failed(&error.into());
+        }
+        OperatorError::Machine(_)
         | OperatorError::Cluster(_)
-        | OperatorError::Refused(_)
+        | OperatorError::OtherBase
+        | OperatorError::Edits(_)
         | OperatorError::Frozen(_)
         | OperatorError::NotFrozen
-        | OperatorError::NoWindow
-        | OperatorError::NoBackups => 409,
-        OperatorError::Core(error) => return failed(error),
+        | OperatorError::NoBackups
+        | OperatorError::Backup(_) => 409,
     };
     let text = refusal.to_string();
     let (title, hint) = text.split_once("\nhint: ").map_or((text.as_str(), None), |(a, b)| (a, Some(b)));
     problem(status, title, hint)
 }
 
-fn done<T: Serialize>(result: Result<T, OperatorError>) -> Answer {
-    match result {
-        Ok(value) => json(&value),
-        Err(refusal) => refused(&refusal),
+/// Lets `?` end a request with the answer for its error.
+impl<E: Into<OperatorError>> From<E> for Answer {
+    fn from(error: E) -> Self {
+        refused(error.into())
     }
 }
 
-fn told<T: Serialize>(result: Result<T, CoreError>) -> Answer {
-    match result {
-        Ok(value) => json(&value),
-        Err(error) => failed(&error),
+fn json(value: &impl Serialize) -> Answer {
+    match serde_json::to_vec(value) {
+        Ok(body) => Answer { status: 200, content_type: "application/json", body },
+        Err(_) => problem(500, "the answer cannot be written as JSON", None),
     }
 }
 
-/// Decodes the body, then calls `act`. If that fails, the answer says what is wrong with the body.
-fn with<T: DeserializeOwned>(body: &[u8], act: impl FnOnce(T) -> Answer) -> Answer {
-    match serde_json::from_slice(body) {
-        Ok(value) => act(value),
-        Err(error) => problem(400, &format!("the body cannot be read: {error}"), None),
-    }
+fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Answer> {
+    serde_json::from_slice(body)
+        .map_err(|error| problem(400, &format!("the body cannot be read: {error}"), None))
 }
 
-/// Parses the name in the path, then calls `act`.
-fn of(segment: Option<&str>, act: impl FnOnce(&NodeName) -> Answer) -> Answer {
-    match segment.unwrap_or_default().parse() {
-        Ok(name) => act(&name),
-        Err(error) => problem(404, &format!("{error}"), None),
-    }
+/// Parses the name or number in the path.
+fn parse<T: FromStr<Err: ToString>>(segment: Option<&str>) -> Result<T, Answer> {
+    T::from_str(segment.unwrap_or_default()).map_err(|error| problem(404, &error.to_string(), None))
 }
 
 pub(super) fn respond(
@@ -183,81 +170,63 @@ pub(super) fn respond(
     body: &[u8],
 ) -> Answer {
     let by = OperatorId { key: requester.fingerprint() };
-    match route {
-        Route::Status => told(core.picture(now)),
-        Route::Plan => told(core.plan(now)),
-        Route::Seen => json(&seen(core)),
-        Route::Boots => json(&core.boot_lines()),
-        Route::Roster => match core.roster_bytes() {
-            Ok(body) => Answer { status: 200, content_type: OCTETS, body },
-            Err(error) => failed(&error),
-        },
-        Route::ClusterEvents => {
-            told(core.store().view().and_then(|view| events::of(&view, events::CLUSTER)).map_err(Into::into))
-        }
-        Route::Explain => of(segment, |name| match core.explain(now, name) {
-            Ok(Some(explanation)) => json(&explanation),
-            Ok(None) => refused(&OperatorError::NoSuchMachine(name.clone())),
-            Err(error) => failed(&error),
-        }),
-        Route::Approve => of(segment, |name| {
-            with(body, |ask: Approve| done(core.approve(now, by, name, ask.key, ask.replace)))
-        }),
-        Route::AcceptDisk => of(segment, |name| {
-            with(body, |ask: AcceptDisk| done(core.accept_disk(now, by, name, ask.machine)))
-        }),
-        Route::Install => of(segment, |name| {
-            with(body, |ask: Install| {
-                done(core.install(now, by, name, ask.plan).map(|(number, wipe)| Installed {
-                    order: number.to_string(),
-                    wipe: match wipe {
-                        Wipe::OnlyEmpty => "empty".into(),
-                        Wipe::Plan(plan) => plan.to_string(),
-                    },
-                }))
-            })
-        }),
-        Route::Act => {
-            of(segment, |name| with(body, |ask: ActOnNode| done(core.act_on_node(now, by, name, &ask))))
-        }
-        Route::Apply => with(body, |ask: Apply| done(core.apply(now, by, &ask))),
-        Route::Command => match segment.unwrap_or_default().parse() {
-            Ok(number) => json(&core.command(number)),
-            Err(error) => problem(404, &format!("{error}"), None),
-        },
-        Route::OpenWindow => with(body, |ask: OpenWindow| done(core.open_window(now, by, ask.minutes))),
-        Route::CloseWindow => done(core.close_window(now, by)),
-        Route::Images => told(core.artifacts()),
-        Route::RegisterImage => with(body, |row: ArtifactRow| told(core.register(now, Some(by), &row))),
-        Route::Without => {
-            with(body, |ask: NodeRequest| done(core.request(now, by, &Request::Without(&ask.name))))
-        }
-        Route::Abandon => {
-            with(body, |ask: NodeRequest| done(core.request(now, by, &Request::Abandon(&ask.name))))
-        }
-        Route::Recovered => {
-            with(body, |ask: NodeRequest| done(core.request(now, by, &Request::Recovered(&ask.name))))
-        }
-        Route::Unlock => done(core.request(now, by, &Request::Unlock)),
-        Route::Thaw => done(core.cluster_thaw(now, by)),
-        Route::Registries => told(core.registry_logins().map_err(Into::into)),
-        Route::SetLogin => with(body, |ask: SetLogin| done(core.set_login(now, requester, &ask))),
-        Route::Backup => match core.backup(now) {
-            Ok(body) => Answer { status: 200, content_type: OCTETS, body },
-            Err(refusal) => refused(&refusal),
-        },
-    }
+    let file = |body| Answer { status: 200, content_type: OCTETS, body };
+    let node = || read(body).map(|ask: NodeRequest| ask.name);
+    let mut answer = || -> Result<Answer, Answer> {
+        let (cx, sources) = (core.context(), core.sources());
+        Ok(match route {
+            Route::Status => json(&sources.picture(now)?),
+            Route::Plan => json(&plan(&sources, now)?),
+            Route::Explain => json(&explain(&sources, now, &parse(segment)?)?),
+            Route::Seen => json(&Vec::from_iter(sources.observed.undeclared().iter().map(undeclared))),
+            Route::Boots => json(&sources.observed.boot_lines()),
+            Route::Roster => file(wire::encode(&cx.store.write(|tx| roster(cx, tx))?.signed)),
+            Route::ClusterEvents => json(&events::of(&cx.store.view()?, events::CLUSTER)?),
+            Route::Approve => {
+                let (name, Approve { key, replace }) = (parse(segment)?, read(body)?);
+                json(&core.approve(now, by, &name, key, replace)?)
+            }
+            Route::AcceptDisk => {
+                let (name, AcceptDisk { machine }) = (parse(segment)?, read(body)?);
+                json(&keys::accept_disk(cx, now, by, &name, machine)?)
+            }
+            Route::Install => {
+                let (number, wipe) = core.install(now, by, &parse(segment)?, read::<Install>(body)?.plan)?;
+                let wipe = match wipe {
+                    Wipe::OnlyEmpty => "empty".into(),
+                    Wipe::Plan(plan) => plan.to_string(),
+                };
+                json(&Installed { order: number.to_string(), wipe })
+            }
+            Route::Act => json(&core.act_on_node(now, by, &parse(segment)?, &read(body)?)?),
+            Route::Apply => json(&core.apply(now, by, &read(body)?)?),
+            Route::Command => json(&core.command(parse(segment)?)),
+            Route::OpenWindow => json(&core.open_window(now, by, read::<OpenWindow>(body)?.minutes)?),
+            Route::CloseWindow => json(&core.close_window(now, by)?),
+            Route::Images => {
+                let rows = cx.store.view()?.all(ARTIFACTS, "")?;
+                json(&Vec::from_iter(rows.into_iter().map(|(_, row)| row)))
+            }
+            Route::RegisterImage => json(&images::register(cx, now, Some(by), &read(body)?)?),
+            Route::Without => json(&core.request(now, by, &Request::Without(&node()?))?),
+            Route::Abandon => json(&core.request(now, by, &Request::Abandon(&node()?))?),
+            Route::Recovered => json(&core.request(now, by, &Request::Recovered(&node()?))?),
+            Route::Unlock => json(&core.request(now, by, &Request::Unlock)?),
+            Route::Thaw => json(&core.cluster_thaw(now, by)?),
+            Route::Registries => json(&registries::registry_logins(cx, &cx.store.view()?)?),
+            Route::SetLogin => json(&registries::set_login(cx, now, requester, &read(body)?)?),
+            Route::Backup => file(core.backup(now)?),
+        })
+    };
+    answer().unwrap_or_else(|refusal| refusal)
 }
 
-fn seen(core: &Core) -> Vec<UndeclaredPart> {
-    let unix_ms =
-        |at: std::time::SystemTime| at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
-    let part =
-        |(mac, machine): (muster_protocol::ids::Mac, crate::boot::seen::UndeclaredMachine)| UndeclaredPart {
-            mac: mac.to_string(),
-            firmware: machine.firmware.to_string(),
-            times: machine.times,
-            last_unix_ms: u64::try_from(unix_ms(machine.last)).unwrap_or(0),
-        };
-    core.undeclared().into_iter().map(part).collect()
+fn undeclared((mac, machine): &(Mac, UndeclaredMachine)) -> UndeclaredPart {
+    let unix_ms = machine.last.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
+    UndeclaredPart {
+        mac: mac.to_string(),
+        firmware: machine.firmware.to_string(),
+        times: machine.times,
+        last_unix_ms: u64::try_from(unix_ms).unwrap_or(0),
+    }
 }

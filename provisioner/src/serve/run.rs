@@ -11,14 +11,15 @@ use crate::boot::published::Published;
 use crate::boot::table::BootTable;
 use crate::config::ConfigError;
 use crate::config::meant::{Config, Dhcp};
+use crate::context::Context;
+use crate::core::apply::{InForceError, in_force};
 use crate::core::operator::OperatorError;
-use crate::core::operator::apply::{InForceError, in_force};
-use crate::core::power_on::boot_table::ServedFile;
-use crate::core::{Core, CoreError, CoreParts};
+use crate::core::{Core, CoreError};
 use crate::store::Store;
+use crate::store::artifacts::ServedFile;
 use crate::store::keys::{read_online, read_trust, signed_trust};
 use crate::store::state_dir::StateDir;
-use anyhow::Context;
+use anyhow::Context as _;
 use muster_identity::{Identity, server_config};
 use muster_protocol::ids::InstanceId;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -49,7 +50,7 @@ fn core_with(
     let signed_trust = signed_trust(state)?;
     let store = Store::open(&state.store())?;
     let config = config(&store, &trust.cluster_name)?;
-    let mut core = Core::open(CoreParts { store, config, trust, online, artifacts: state.artifacts() })?;
+    let mut core = Core::open(Context { store, config, trust, online, artifacts: state.artifacts() })?;
     match signed_trust {
         Some(signed) => core.make_backups(signed),
         None => tracing::warn!("no backups are made: {}", OperatorError::NoBackups),
@@ -124,9 +125,9 @@ pub fn run(file: Result<Config, ConfigError>, state: &StateDir) -> anyhow::Resul
     let unix_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
     let unix_ms = u64::try_from(unix_ms).unwrap_or(0);
     let core = core_with(state, |store, cluster| in_force(store, cluster, file, unix_ms))?;
-    let config = core.config().clone();
-    let identity = Identity::provisioner(core.trust().cluster, core.online())?;
-    let tls = server_config(&identity, core.trust())?;
+    let config = core.context().config.clone();
+    let identity = Identity::provisioner(core.context().trust.cluster, &core.context().online)?;
+    let tls = server_config(&identity, &core.context().trust)?;
     let (main, files) = (runtime()?, runtime()?);
     raise_descriptors();
     let ports = open(&config, &main, &files)?;
@@ -134,7 +135,7 @@ pub fn run(file: Result<Config, ConfigError>, state: &StateDir) -> anyhow::Resul
     warn_of_keys(state);
     let what = privileges::drop_to(config.provisioner.user.as_deref(), state.path())?;
     tracing::info!("{what}");
-    let trust = core.trust().clone();
+    let trust = core.context().trust.clone();
     let shared = Shared::new(core)?;
     let (events, boot_events) = events::queue();
     let (stop_sender, stop) = watch::channel(false);
@@ -172,7 +173,7 @@ pub fn run(file: Result<Config, ConfigError>, state: &StateDir) -> anyhow::Resul
 async fn prepare_beacon(core: &Core, ports: &Ports, config: &Config) -> anyhow::Result<BeaconState> {
     let mut instance = [0; 8];
     getrandom::fill(&mut instance).map_err(|_| CoreError::Random)?;
-    let (trust, online) = (core.trust().clone(), core.online().clone());
+    let (trust, online) = (core.context().trust.clone(), core.context().online.clone());
     let mut beacon_state = BeaconState::new(trust, online, InstanceId(instance), config.provisioner.api_port);
     match beacon::check_alone(&ports.beacon, &mut beacon_state).await {
         Ok(()) => {}
@@ -185,7 +186,7 @@ async fn prepare_beacon(core: &Core, ports: &Ports, config: &Config) -> anyhow::
             return Err(other.into());
         }
     }
-    beacon_state.reserve(core.store())?;
+    beacon_state.reserve(&core.context().store)?;
     Ok(beacon_state)
 }
 

@@ -1,7 +1,8 @@
 //! Gives one request at a time access to the core, on a thread that may wait for the disk.
 
 use crate::config::meant::Clock;
-use crate::core::{Core, CoreError, Now};
+use crate::context::Now;
+use crate::core::{Core, CoreError};
 use nix::time::{ClockId, clock_gettime};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,7 +20,7 @@ pub struct Shared {
 
 impl Shared {
     pub fn new(core: Core) -> Result<Self, CoreError> {
-        let clock = core.config().provisioner.clock;
+        let clock = core.context().config.provisioner.clock;
         let earliest = core.earliest()?;
         Ok(Self { core: Arc::new(Mutex::new(core)), started: uptime(), clock, earliest })
     }

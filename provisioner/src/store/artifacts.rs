@@ -14,6 +14,15 @@ use sha2::Digest as _;
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
+/// A file, and the name under which it is served.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ServedFile {
+    pub name: String,
+    pub path: PathBuf,
+    pub bytes: u64,
+    pub digest: Digest,
+}
+
 /// The path of the file with this digest, whether it exists or not.
 pub fn path(folder: &Path, digest: &Digest) -> PathBuf {
     folder.join(digest.to_string())

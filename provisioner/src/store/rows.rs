@@ -32,8 +32,8 @@ pub const TIMELINES: Table<Vec<StageRow>> = Table::new("timelines");
 pub const CURRENT: Table<CurrentRow> = Table::new("current");
 /// Key: [`number_key`] of the fence.
 pub const COMMANDS: Table<CommandRow> = Table::new("commands");
-/// Key: recipient's fingerprint and purpose. The encrypted box itself is in `signed`.
-pub const BOXES: Table<BoxRow> = Table::new("boxes");
+/// Key: recipient's fingerprint and purpose. The sealed secret itself is in `signed`.
+pub const SEALED_SECRETS: Table<SealedSecretRow> = Table::new("boxes");
 /// Key: what it is, such as `uki/x86_64` or `k3s/v1.36.3+k3s1/x86_64`.
 pub const ARTIFACTS: Table<ArtifactRow> = Table::new("artifacts");
 /// Key: `window`, `frozen`, `home`, `operators`.
@@ -109,6 +109,17 @@ pub struct MachineRow {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub moved_to: Option<Fingerprint>,
     pub last_seen_unix_ms: u64,
+}
+
+impl MachineRow {
+    /// The fingerprint of its admitted key.
+    pub fn key(&self) -> Option<Fingerprint> {
+        self.admitted.map(|admitted| admitted.key.fingerprint())
+    }
+
+    pub fn pending_key(&self, fingerprint: Fingerprint) -> Option<PublicKey> {
+        self.pending.iter().map(|pending| pending.key).find(|key| key.fingerprint() == fingerprint)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -209,7 +220,7 @@ pub struct CommandRow {
 pub type Commands = BTreeMap<Number, CommandRow>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BoxRow {
+pub struct SealedSecretRow {
     pub from: Fingerprint,
     pub at_unix_ms: u64,
 }

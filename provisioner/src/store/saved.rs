@@ -30,11 +30,15 @@ pub fn rows(view: &View) -> Result<Vec<SavedRow>, StoreError> {
     Ok(saved)
 }
 
-/// Writes such rows. Returns the name of a table that only a newer muster knows.
-pub fn insert(tx: &mut Tx, rows: &[SavedRow]) -> Result<Result<(), String>, StoreError> {
+/// The name of a table that only a newer muster knows.
+#[derive(Debug)]
+pub struct UnknownTable(pub String);
+
+/// Writes the rows of a backup.
+pub fn insert(tx: &mut Tx, rows: &[SavedRow]) -> Result<Result<(), UnknownTable>, StoreError> {
     for row in rows {
         let Some(table) = TABLES.iter().find(|table| **table == row.table) else {
-            return Ok(Err(row.table.clone()));
+            return Ok(Err(UnknownTable(row.table.clone())));
         };
         tx.changed = true;
         let mut table = tx.inner.open_table(TableDefinition::<&str, &[u8]>::new(table))?;

@@ -7,7 +7,8 @@ mod blank_machine;
 
 use blank_machine::{blank_machine, blank_status};
 use muster::config;
-use muster::core::{Core, CoreParts};
+use muster::context::Context;
+use muster::core::Core;
 use muster::serve::api;
 use muster::serve::shared::Shared;
 use muster::store::founding::create;
@@ -93,7 +94,7 @@ impl Served {
         let tls = server_config(&identity, &trust).unwrap();
         let config = config::parse("cluster.toml", &(cluster_toml("lab", "lo") + ONE + TWO)).unwrap();
         let artifacts = state.artifacts();
-        let core = Core::open(CoreParts { store, config, trust: trust.clone(), online, artifacts }).unwrap();
+        let core = Core::open(Context { store, config, trust: trust.clone(), online, artifacts }).unwrap();
         let shared = Shared::new(core).unwrap();
         let listener = api::open(0).unwrap();
         let at = SocketAddr::from(([127, 0, 0, 1], listener.local_addr().unwrap().port()));

@@ -1,6 +1,7 @@
 use super::*;
 use crate::boot::{
     event::{BootEventKind, boot_events},
+    firmware::recognise,
     table::DeclaredMachine,
 };
 use proptest::prelude::*;
@@ -12,6 +13,10 @@ const KEEPER: Mac = Mac([0x52, 0x54, 0, 0, 0, 0x22]);
 const QUIRKY: Mac = Mac([0x52, 0x54, 0, 0, 0, 0x31]);
 const INSTALLED: Mac = Mac([0x52, 0x54, 0, 0, 0, 0x12]);
 const STRANGER: Mac = Mac([0x52, 0x54, 0, 0, 0, 0x99]);
+
+fn answer(packet: &Packet, port: Port, table: &BootTable, server: Ipv4Addr) -> Verdict {
+    super::answer(packet, recognise(&packet.options), port, table, server)
+}
 
 fn table() -> BootTable {
     let ours = |image: Option<&str>| System::Muster { image: image.map(|name| BootFile::new(name).unwrap()) };
@@ -241,7 +246,9 @@ fn without_an_image_nothing_is_offered() {
 
 #[test]
 fn only_netbooting_clients_appear_in_the_timeline() {
-    let heard = |packet: &Packet, port| boot_events(packet, port, &answer(packet, port, &table(), SERVER));
+    let heard = |packet: &Packet, port| {
+        boot_events(packet, recognise(&packet.options), port, &answer(packet, port, &table(), SERVER))
+    };
     let firmware = Firmware { method: BootMethod::Pxe, arch: FirmwareArch::Uefi(Arch::X86_64) };
     assert_eq!(
         heard(&discover(X64, 7), Port::Dhcp),

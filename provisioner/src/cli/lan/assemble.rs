@@ -4,8 +4,8 @@ use super::Briefs;
 use crate::cli::credential::Credential;
 use crate::cli::now_unix_ms;
 use crate::cluster::evidence::QUORUM_LOST;
-use crate::core::status::picture::{
-    API_VERSION, ClusterPart, EtcdPart, MachinePart, Picture, UnheardState, Versions, stand_ins,
+use crate::status::summary::{
+    API_VERSION, ClusterPart, EtcdPart, MachinePart, MachineState, Picture, StatusSource, Versions, stand_ins,
 };
 use muster_protocol::ids::Role;
 use muster_protocol::lan::BriefStatus;
@@ -37,7 +37,7 @@ pub(super) fn assemble(
             }
             (None, Some((brief, from))) => from_brief(brief, *from),
             (None, None) => MachinePart {
-                state: UnheardState::Silent.to_string(),
+                state: MachineState::Silent,
                 reasons: vec!["did not answer on the LAN".into()],
                 address: member.address.map(|address| address.to_string()),
                 ..MachinePart::default()
@@ -57,7 +57,7 @@ pub(super) fn assemble(
         .max_by_key(|etcd| (etcd.voter, etcd.members.len()));
     Picture {
         api_version: API_VERSION.into(),
-        source: "lan".into(),
+        source: StatusSource::Lan,
         cluster: ClusterPart {
             name: credential.trust.cluster_name.clone(),
             id: credential.trust.cluster.to_string(),
@@ -85,7 +85,7 @@ fn quorum_is_lost(roster: &Roster, statuses: &BTreeMap<String, Status>) -> bool 
 fn from_brief(brief: &BriefStatus, from: SocketAddr) -> MachinePart {
     MachinePart {
         address: Some(brief.address.map_or_else(|| from.ip().to_string(), |address| address.to_string())),
-        state: brief.state.to_string(),
+        state: brief.state.as_str().into(),
         step: brief.step.clone().map(|step| Progress { step, done: 0, total: 0 }),
         reasons: brief.reason.clone().into_iter().collect(),
         taints: brief.taints.clone(),
@@ -115,9 +115,9 @@ mod tests {
         let from = SocketAddr::from(([10, 77, 0, 11], PORT));
         let briefs = Briefs::from([("one".to_string(), (brief, from))]);
         let picture = assemble(&credential, &roster, &briefs, &BTreeMap::new());
-        let states: Vec<&str> = picture.machines.iter().map(|machine| machine.state.as_str()).collect();
+        let states: Vec<_> = picture.machines.iter().map(|machine| machine.state.to_string()).collect();
         assert_eq!(states, ["ready", "silent"]);
-        assert_eq!(picture.source, "lan");
+        assert_eq!(picture.source, StatusSource::Lan);
     }
 
     #[test]

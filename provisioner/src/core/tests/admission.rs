@@ -3,6 +3,7 @@
 use super::sim::{Sim, World};
 use crate::cluster::controller::Request;
 use crate::core::operator::OperatorError;
+use crate::machines::error::MachineError;
 use crate::store::events;
 use muster_protocol::class::{Class, DmiRule};
 use muster_protocol::hello::{Answer, HighestSeen, wait};
@@ -38,7 +39,7 @@ fn an_order_tells_a_machine_the_class_that_only_a_rule_of_the_operator_gives() {
     machine.inventory.dmi.product = Some("NUC14SRK".into());
     assert_eq!(world.wait_code(&machine), wait::WRONG_CLASS);
     let (vendor, product) = ("ASUSTeK COMPUTER INC.".into(), "NUC".into());
-    world.core.config.hardware.push(DmiRule { class: Class::MiniPc, vendor, product });
+    world.core.cx.config.hardware.push(DmiRule { class: Class::MiniPc, vendor, product });
     let order = world.order(&machine);
     assert_eq!((order.class, order.detected), (Class::MiniPc, Some(Class::MiniPc)));
     assert_eq!(world.order(&Sim::new(2, 2)).detected, None, "it finds its class by itself");
@@ -58,9 +59,9 @@ fn a_key_that_never_asked_cannot_be_approved() {
     let mut world = World::new();
     let key = Sim::new(9, 1).key.public().fingerprint();
     let refused = world.core.approve(world.now, world.person(), &name("s1"), key, false);
-    assert!(matches!(refused, Err(OperatorError::NoSuchKey { .. })));
+    assert!(matches!(refused, Err(MachineError::NoSuchKey { .. })));
     let refused = world.core.approve(world.now, world.person(), &name("nobody"), key, false);
-    assert!(matches!(refused, Err(OperatorError::NoSuchMachine(_))));
+    assert!(matches!(refused, Err(MachineError::NoSuchMachine(_))));
 }
 
 #[test]
@@ -88,7 +89,7 @@ fn a_closed_or_expired_window_takes_nobody() {
     world.open_window();
     world.pass(31 * 60_000);
     assert_eq!(world.wait_code(&Sim::new(1, 1)), wait::NOT_ADMITTED);
-    assert!(matches!(world.core.close_window(world.now, world.person()), Err(OperatorError::NoWindow)));
+    assert!(matches!(world.core.close_window(world.now, world.person()), Err(MachineError::NoWindow)));
 }
 
 #[test]
@@ -117,7 +118,8 @@ fn a_second_key_for_an_admitted_machine_warns_and_stops_nothing() {
         assert_eq!(world.order(&admitted), order);
     }
     assert!(matches!(world.claim(&admitted, &order), ClaimAnswer::Held { .. }));
-    let reasons = |world: &World| world.core.picture(world.now).unwrap().machines[0].reasons.join(", ");
+    let reasons =
+        |world: &World| world.core.sources().picture(world.now).unwrap().machines[0].reasons.join(", ");
     let print = stranger.key.public().fingerprint().to_string();
     assert!(reasons(&world).contains(&print), "{}", reasons(&world));
     world.pass(200_000);
@@ -136,7 +138,7 @@ fn ten_claims_of_one_order_hold_it_once_and_ten_other_keys_get_nothing() {
     }
     let answers: Vec<ClaimAnswer> = (0..10).map(|_| world.claim(&machine, &order)).collect();
     assert!(answers.iter().all(|answer| matches!(answer, ClaimAnswer::Held { .. }) && *answer == answers[0]));
-    let view = world.core.store().view().unwrap();
+    let view = world.core.cx.store.view().unwrap();
     let held = events::of(&view, "s1").unwrap().iter().filter(|event| event.what.contains("is held")).count();
     assert_eq!(held, 1);
 }
@@ -236,7 +238,7 @@ fn an_old_copy_of_the_store_freezes_orders_and_cluster_steps() {
     ] {
         assert!(matches!(done, Err(OperatorError::Frozen(_))), "{done:?}");
     }
-    let picture = world.core.picture(world.now).unwrap();
+    let picture = world.core.sources().picture(world.now).unwrap();
     let why = picture.cluster.frozen.unwrap();
     assert!(why.contains("old copy") && why.contains("put the newest copy"), "{why}");
 }
@@ -275,7 +277,7 @@ fn high_numbers_of_anybody_but_a_server_are_told_once_and_stop_nothing() {
             assert!(matches!(world.hello(&Sim::new(2, 2)), Answer::Install(_)));
         }
     }
-    let events = events::of(&world.core.store().view().unwrap(), events::CLUSTER).unwrap();
+    let events = events::of(&world.core.cx.store.view().unwrap(), events::CLUSTER).unwrap();
     assert_eq!(events.iter().filter(|event| event.what.contains("is it an old copy?")).count(), 3);
 }
 
@@ -309,7 +311,7 @@ fn a_disk_with_data_needs_the_plan_id_that_was_shown() {
     contents.found = vec!["ext4".into()];
     assert_eq!(world.wait_code(&machine), wait::DISK_NOT_EMPTY);
     let refused = world.core.install(world.now, world.person(), &name("s1"), None);
-    assert!(matches!(refused, Err(OperatorError::Order(_))));
+    assert!(matches!(refused, Err(OperatorError::Machine(MachineError::Order(_)))));
     let plan = crate::machines::disks::plan_of(&machine.inventory.disks[0]).unwrap();
     world.core.install(world.now, world.person(), &name("s1"), Some(plan)).unwrap();
     let order = world.order(&machine);
@@ -351,7 +353,7 @@ fn a_lost_key_is_replaced_before_install_and_not_by_accident_after_it() {
     world.hello(&third);
     let print = third.key.public().fingerprint();
     let refused = world.core.approve(world.now, world.person(), &name("s1"), print, false);
-    assert!(matches!(refused, Err(OperatorError::Installed { .. })));
+    assert!(matches!(refused, Err(MachineError::Installed { .. })));
     world.core.approve(world.now, world.person(), &name("s1"), print, true).unwrap();
 }
 
@@ -364,13 +366,13 @@ fn a_flood_of_keys_does_not_push_out_one_that_is_alive() {
         world.hello(&Sim::new(seed, 1));
     }
     let print = machine.key.public().fingerprint();
-    let picture = world.core.picture(world.now).unwrap();
+    let picture = world.core.sources().picture(world.now).unwrap();
     assert_eq!(picture.machines[0].pending.len(), 8);
     assert!(picture.machines[0].pending.iter().any(|pending| pending.key == print.to_string()));
     world.pass(200_000);
     let late = Sim::new(99, 1);
     world.hello(&late);
-    let picture = world.core.picture(world.now).unwrap();
+    let picture = world.core.sources().picture(world.now).unwrap();
     let print = late.key.public().fingerprint().to_string();
     assert!(
         picture.machines[0].pending.iter().any(|pending| pending.key == print),

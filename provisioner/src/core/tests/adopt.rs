@@ -7,7 +7,7 @@ use super::sim::{Sim, World};
 use crate::boot::table::System;
 use crate::cluster::record::Cluster;
 use crate::config::meant::Os;
-use crate::core::operator::node_action::NodeAction;
+use crate::core::node_action::NodeAction;
 use crate::store::events;
 use muster_protocol::grant::{Action, CommandResult};
 use muster_protocol::hello::{Answer, wait};
@@ -18,7 +18,8 @@ use muster_protocol::sync::SyncRequest;
 /// A cluster, and a worker that keeps its system.
 fn scene() -> (Servers, Sim) {
     let mut servers = Servers::new();
-    let worker = servers.world.core.config.machines.iter_mut().find(|machine| machine.name.as_str() == "w");
+    let worker =
+        servers.world.core.cx.config.machines.iter_mut().find(|machine| machine.name.as_str() == "w");
     worker.unwrap().os = Os::Keep;
     let machine = Sim { adopted: true, ..Sim::new(4, 4) };
     (servers, machine)
@@ -28,7 +29,7 @@ fn scene() -> (Servers, Sim) {
 fn an_adopted_machine_gets_a_manifest_and_no_order() {
     let (mut servers, machine) = scene();
     let reasons = |servers: &Servers| {
-        let picture = servers.world.core.picture(servers.world.now).unwrap();
+        let picture = servers.world.core.sources().picture(servers.world.now).unwrap();
         picture.machines.into_iter().find(|part| part.name == "w").unwrap().reasons.join(", ")
     };
     assert!(reasons(&servers).contains("muster adopt w --ssh USER@HOST"));
@@ -53,7 +54,7 @@ fn an_adopted_machine_gets_a_manifest_and_no_order() {
 fn what_muster_has_installed_boots_though_its_class_keeps_its_system_now() {
     let mut servers = Servers::new();
     let machine = servers.world.installed(4);
-    servers.world.core.config.machines.iter_mut().for_each(|machine| machine.os = Os::Keep);
+    servers.world.core.cx.config.machines.iter_mut().for_each(|machine| machine.os = Os::Keep);
     assert_eq!(servers.world.hello(&machine), Answer::Boot);
     assert!(servers.world.sync(&machine, &machine.request("w", 1)).manifest.is_some());
 }
@@ -91,8 +92,8 @@ fn a_removed_machine_is_given_back_before_its_key_is_forgotten() {
     assert!(servers.order("w", &ask(NodeAction::Cancel)).is_err(), "it cannot be stopped half-way");
 
     let row = |servers: &Servers| {
-        let view = servers.world.core.store().view().unwrap();
-        crate::core::machine_row(&view, &"w".parse().unwrap()).unwrap()
+        let view = servers.world.core.cx.store.view().unwrap();
+        crate::machines::known::machine_row(&view, &"w".parse().unwrap()).unwrap()
     };
     assert!(row(&servers).admitted.is_some());
     let results = vec![CommandResult { fence, outcome: Ok("done".into()) }];
@@ -111,7 +112,7 @@ fn an_adopted_machine_is_given_back_before_muster_installs_it() {
     let (mut servers, machine) = scene();
     assert_eq!(servers.world.hello(&machine), Answer::Boot);
     servers.worker(&machine, 1, false);
-    servers.world.core.config.machines.iter_mut().for_each(|machine| machine.os = Os::Muster);
+    servers.world.core.cx.config.machines.iter_mut().for_each(|machine| machine.os = Os::Muster);
     let refused = servers.order("w", &ask(NodeAction::Reinstall)).unwrap_err().to_string();
     let plan = servers.follow_hint(&refused).unwrap();
     assert!(plan.keeps_system, "{refused}");
@@ -132,14 +133,14 @@ fn an_adopted_machine_with_a_new_disk_is_adopted_again_as_the_hint_says() {
     let refused = servers.world.core.approve(servers.world.now, person, &w, key, true).unwrap_err();
     // It has not reported since the restart, but its row says that it was adopted.
     servers.world = servers.world.restart();
-    servers.world.core.config.machines.iter_mut().for_each(|machine| machine.os = Os::Keep);
+    servers.world.core.cx.config.machines.iter_mut().for_each(|machine| machine.os = Os::Keep);
     servers.world.pass(40_000);
     servers.first_answers(Vec::new());
     assert!(servers.follow_hint(&refused.to_string()).unwrap().keeps_system);
     assert!(servers.deletes_a_node());
     servers.nodes = vec!["s1"];
     assert_eq!(servers.does(), None);
-    let events = events::of(&servers.world.core.store.view().unwrap(), events::CLUSTER).unwrap();
+    let events = events::of(&servers.world.core.cx.store.view().unwrap(), events::CLUSTER).unwrap();
     assert!(events.iter().any(|event| event.what.contains("run `muster-agent leave` on it")), "{events:?}");
     servers.world.core.approve(servers.world.now, person, &w, key, false).unwrap();
     assert_eq!(servers.world.hello(&new), Answer::Boot);
@@ -149,7 +150,7 @@ fn an_adopted_machine_with_a_new_disk_is_adopted_again_as_the_hint_says() {
 #[test]
 fn an_adopted_server_with_another_disk_does_not_begin_the_cluster_again() {
     let mut world = World::ready();
-    world.core.config.machines[0].os = Os::Keep;
+    world.core.cx.config.machines[0].os = Os::Keep;
     let (first, second) = (Sim { adopted: true, ..Sim::new(1, 1) }, Sim { adopted: true, ..Sim::new(9, 1) });
     assert_eq!(world.hello(&first), Answer::Boot);
     assert_eq!(world.wait_code(&second), wait::OTHER_KEY);

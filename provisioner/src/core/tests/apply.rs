@@ -7,10 +7,10 @@ use crate::cluster::edits::{Edit, When};
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::record::Change;
 use crate::config::{self, ConfigError};
-use crate::core::nodes::versions;
+use crate::core::Core;
+use crate::core::apply::{Apply, ApplyPlan, in_force};
 use crate::core::operator::OperatorError;
-use crate::core::operator::apply::{Apply, ApplyPlan, in_force};
-use crate::core::{Core, machine_row};
+use crate::machines::{known::machine_row, manifest::manifest, pinned};
 use crate::store::rows::{ArtifactKind, ArtifactRow};
 use crate::store::{Store, artifacts};
 use muster_protocol::ids::{Arch, NodeName, Number};
@@ -31,13 +31,13 @@ impl World {
     pub(super) fn register(&mut self, kind: ArtifactKind, version: &str) {
         let file = artifacts::put_bytes(&self.state.artifacts(), version.as_bytes(), "file", 0o755).unwrap();
         let row = ArtifactRow::new(kind, Arch::X86_64, version, vec![file], self.now.unix_ms);
-        self.core.register(self.now, None, &row).unwrap();
+        crate::machines::images::register(&self.core.cx, self.now, None, &row).unwrap();
     }
 
     pub(super) fn manifest(&self, name: &NodeName) -> Option<Manifest> {
-        let bytes = self.core.store.write(|tx| self.core.manifest(tx, self.now, name, Number::default()));
-        let (_, bytes) = bytes.unwrap().ok()?;
-        let signed: Signed<Manifest> = wire::decode(&bytes).unwrap();
+        let (cx, record) = (&self.core.cx, self.core.cluster.record());
+        let made = cx.store.write(|tx| manifest(cx, tx, self.now, record, name, Number::default()));
+        let signed = made.unwrap().ok()?.signed;
         Some(signed.verify(SignedBy::Online(&self.trust), &Recipient::default()).unwrap().into_inner())
     }
 
@@ -47,7 +47,7 @@ impl World {
         let mut add = |machine: &str, key: &str, value: &dyn std::fmt::Debug| {
             told.insert((machine.into(), key.into()), format!("{value:?}"));
         };
-        for machine in &core.config.machines {
+        for machine in &core.cx.config.machines {
             let name = machine.name.as_str();
             let Some(manifest) = self.manifest(&machine.name) else { continue };
             // Names all fields, so that a new one cannot be forgotten.
@@ -92,7 +92,7 @@ impl World {
             add(machine.node.as_str(), "machine", &());
             add(machine.node.as_str(), "mac", mac);
         }
-        let view = core.store.view().unwrap();
+        let view = core.cx.store.view().unwrap();
         for node in outdated(core) {
             let has = machine_row(&view, &node.node).unwrap().versions.unwrap();
             if has.k3s != node.to.k3s {
@@ -107,8 +107,8 @@ impl World {
 }
 
 fn outdated(core: &Core) -> Vec<Outdated> {
-    let installed = versions::installed(&core.store.view().unwrap(), &core.config).unwrap();
-    crate::cluster::versions::outdated(&core.config, core.cluster.record(), &installed, false).1
+    let installed = pinned::installed(&core.cx.store.view().unwrap(), &core.cx.config).unwrap();
+    crate::cluster::versions::outdated(&core.cx.config, core.cluster.record(), &installed, false).1
 }
 
 /// Each edit changes the result of the edits before it.
@@ -242,7 +242,7 @@ fn what_would_harm_a_running_cluster_is_refused_with_a_way_out() {
             assert!(refused.contains(why), "{new}: {refused}");
         }
     }
-    assert_eq!(world.core.config, config::parse("cluster.toml", TOML).unwrap());
+    assert_eq!(world.core.cx.config, config::parse("cluster.toml", TOML).unwrap());
 }
 
 #[test]

@@ -2,9 +2,9 @@ use super::sim::{Sim, World, open};
 use crate::cluster::phases::Work;
 use crate::cluster::record::{Change, Record};
 use crate::core::CoreError;
-use crate::core::recovery::backup_report::BackupPart;
-use crate::core::recovery::renumber::renumber;
+use crate::recovery::backup::report::BackupPart;
 use crate::recovery::backup::{Content, find, restore};
+use crate::recovery::renumber::renumber;
 use crate::store::keys::{read_key, signed_trust};
 use crate::store::rows::{ARTIFACTS, FROZEN};
 use crate::store::state_dir::StateDir;
@@ -80,7 +80,7 @@ fn nodes_are_offered_a_backup_after_a_change_and_at_most_once_a_minute() {
 fn told(world: &mut World) -> BackupPart {
     let now = world.pass(1_000);
     world.core.tick(now).unwrap();
-    world.core.picture(now).unwrap().cluster.backup.unwrap()
+    world.core.sources().picture(now).unwrap().cluster.backup.unwrap()
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn without_the_signed_trust_file_the_status_says_that_there_is_no_backup_and_why
 #[test]
 fn a_fresh_cluster_has_no_warning_and_the_age_of_its_backup_survives_a_restart() {
     let mut world = with_backups();
-    let fresh = world.core.picture(world.now).unwrap().cluster.backup.unwrap();
+    let fresh = world.core.sources().picture(world.now).unwrap().cluster.backup.unwrap();
     assert_eq!(fresh, BackupPart::default(), "before the first second has passed");
     let first = told(&mut world);
     assert_eq!((first.made_unix_ms, first.warning), (Some(world.now.unix_ms), None));
@@ -113,7 +113,7 @@ fn a_fresh_cluster_has_no_warning_and_the_age_of_its_backup_survives_a_restart()
     let mut world = world.restart();
     // Before anything is made anew.
     assert_eq!(
-        world.core.picture(world.now).unwrap().cluster.backup.unwrap().made_unix_ms,
+        world.core.sources().picture(world.now).unwrap().cluster.backup.unwrap().made_unix_ms,
         first.made_unix_ms
     );
     // A new one fails, because a file is in the place of its folder.
@@ -137,7 +137,7 @@ fn a_backup_that_is_too_long_for_the_nodes_is_named_after_an_hour() {
     // Random bytes, because others are compressed.
     let mut long = vec![0; MAX_BYTES];
     getrandom::fill(&mut long).unwrap();
-    world.core.store().write(|tx| tx.put_signed("long", &long)).unwrap();
+    world.core.cx.store.write(|tx| tx.put_signed("long", &long)).unwrap();
     world.pass(60_000);
     assert_eq!(told(&mut world).warning, None, "the last good one is not old");
     world.pass(3_600_000);
@@ -181,19 +181,20 @@ fn a_restored_provisioner_knows_its_machines_and_gives_only_new_numbers() {
     let mut machine = world.installed(1);
     let request = machine.request("s1", 1);
     let before = world.sync(&machine, &request);
-    machine.seen.roster = highest(&world.core.store().view().unwrap(), 1).unwrap();
+    machine.seen.roster = highest(&world.core.cx.store.view().unwrap(), 1).unwrap();
     let backup = opened(&mut world);
     // Numbers that are given after the backup, before the provisioner is lost.
     let after = world.installed(2);
-    let lost = highest(&world.core.store().view().unwrap(), 1).unwrap();
+    let lost = highest(&world.core.cx.store.view().unwrap(), 1).unwrap();
 
     let state = restored(&world, &backup, 77);
     world.core = open(&state, &world.trust, &state.store());
     world.state = state;
-    assert!(highest(&world.core.store().view().unwrap(), 1).unwrap() > lost);
-    assert!(world.core.operators().unwrap().iter().any(|operator| operator.name == "alice"));
-    assert!(world.core.operators().unwrap().iter().any(|operator| operator.name == "bob"));
-    assert!(world.core.store().view().unwrap().all(ARTIFACTS, "").unwrap().is_empty());
+    assert!(highest(&world.core.cx.store.view().unwrap(), 1).unwrap() > lost);
+    let operators = crate::machines::known::operators(&world.core.cx.store.view().unwrap()).unwrap();
+    assert!(operators.iter().any(|operator| operator.name == "alice"));
+    assert!(operators.iter().any(|operator| operator.name == "bob"));
+    assert!(world.core.cx.store.view().unwrap().all(ARTIFACTS, "").unwrap().is_empty());
 
     let mut request = machine.request("s1", 2);
     request.seen.roster = lost;
@@ -202,7 +203,7 @@ fn a_restored_provisioner_knows_its_machines_and_gives_only_new_numbers() {
     assert_eq!(reply.manifest, None, "without images there is nothing new for it");
     assert_eq!(world.hello(&machine), Answer::Boot);
     assert_eq!(world.hello(&after).clone(), Answer::Boot, "an installed disk boots, known or not");
-    assert_eq!(world.core.store().view().unwrap().get(FROZEN, "frozen").unwrap(), None);
+    assert_eq!(world.core.cx.store.view().unwrap().get(FROZEN, "frozen").unwrap(), None);
 
     let mut world = world.with_artifacts();
     world.open_window();
@@ -229,7 +230,7 @@ fn what_is_under_way_goes_on_after_the_online_key_was_replaced() {
     let fence = Number { delegation: 1, generation: 0, n: 1 };
     let change = Change::new("s1".parse().unwrap(), fence, Work::JOIN);
     let record = Record { change: Some(change), ..Record::default() };
-    let renewed = world.core.store().write(|tx| {
+    let renewed = world.core.cx.store.write(|tx| {
         tx.put_signed("membership", &wire::encode(&record))?;
         renumber(tx, 2)?;
         Ok::<_, CoreError>(wire::decode::<Record>(&tx.signed("membership")?.unwrap()).unwrap())

@@ -5,8 +5,8 @@ use super::replace::ask;
 use super::sim::{Sim, World};
 use crate::boot::table::{BootFile, System};
 use crate::cluster::phases::{ReplacePhase, Work};
-use crate::core::operator::node_action::NodeAction;
-use crate::core::power_on::boot_table::uki_name;
+use crate::core::node_action::NodeAction;
+use crate::machines::boot_table::uki_name;
 use muster_protocol::hello::Answer;
 use muster_protocol::ids::Mac;
 

@@ -3,7 +3,7 @@
 use super::sim::{TOML, World};
 use crate::cluster::marks;
 use crate::config;
-use crate::core::operator::apply::in_force;
+use crate::core::apply::in_force;
 use crate::store::Store;
 use crate::store::rows::{APPLIED, AppliedRow};
 use muster_protocol::ids::NodeName;
@@ -25,12 +25,12 @@ fn what_was_applied_stays_in_force_and_new_mistakes_are_refused() {
     store.write(|tx| tx.put(APPLIED, "config", &row)).unwrap();
 
     let mut world = World::new().with_artifacts();
-    world.core.config = in_force(&store, "lab", file(), 2).unwrap();
+    world.core.cx.config = in_force(&store, "lab", file(), 2).unwrap();
     world.open_window();
     world.installed(4);
     let shared = world.manifest(&"w".parse().unwrap()).unwrap().k3s.shared;
     assert_eq!(shared, [("disable".to_owned(), vec!["traefik".to_owned()])]);
-    let shown = world.core.picture(world.now).unwrap().cluster.unusable;
+    let shown = world.core.sources().picture(world.now).unwrap().cluster.unusable;
     assert!(shown.len() == 1 && shown[0].contains("`tls_san = k3s.lan` in k3s.extra"), "{shown:?}");
 
     let other = text.replace("[k3s]", "[network]\ndns = [\"10.77.0.1\"]\n[k3s]");
@@ -40,7 +40,7 @@ fn what_was_applied_stays_in_force_and_new_mistakes_are_refused() {
     assert!(refused.contains("k3s has no option `tls_sans`"), "{refused}");
     let mended = world.apply(&with_extra("disable = [\"traefik\"]"), false).unwrap().edits;
     assert_eq!((mended.len(), &*mended[0].from), (1, "tls_san = k3s.lan"));
-    assert!(world.core.picture(world.now).unwrap().cluster.unusable.is_empty());
+    assert!(world.core.sources().picture(world.now).unwrap().cluster.unusable.is_empty());
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn a_label_that_no_kubelet_may_set_goes_through_the_api_alone() {
     world.apply(&TOML.replace("role = \"worker\"", labels), false).unwrap();
     let name: NodeName = "w".parse().unwrap();
     assert_eq!(world.manifest(&name).unwrap().labels, [("rack".to_owned(), "1".to_owned())]);
-    let wanted = marks::of_nodes(&world.core.config, |_| true, |_| true);
+    let wanted = marks::of_nodes(&world.core.cx.config, |_| true, |_| true);
     let marks = wanted.iter().find(|marks| marks.node == name).unwrap();
     assert!(marks.labels.iter().any(|(key, _)| key == "node-role.kubernetes.io/worker"), "{marks:?}");
 }
@@ -85,8 +85,8 @@ fn a_dgx_spark_keeps_memory_free_unless_its_entry_says_otherwise() {
 #[test]
 fn the_status_names_the_networks_of_pods_and_services() {
     let mut world = World::new();
-    let networks = |world: &World| world.core.picture(world.now).unwrap().cluster.networks;
+    let networks = |world: &World| world.core.sources().picture(world.now).unwrap().cluster.networks;
     assert_eq!(networks(&world), ["10.42.0.0/16", "10.43.0.0/16"]);
-    world.core.config = config::parse("t", &with_extra("cluster-cidr = \"10.52.0.0/16\"")).unwrap();
+    world.core.cx.config = config::parse("t", &with_extra("cluster-cidr = \"10.52.0.0/16\"")).unwrap();
     assert_eq!(networks(&world), ["10.52.0.0/16", "10.43.0.0/16"]);
 }

@@ -1,6 +1,7 @@
 //! Tests running nodes, and what people see of them, with simulated machines.
 
 use super::sim::{Sim, World, ready_node};
+use crate::machines::keys::accept_disk;
 use muster_protocol::etcd::ServerReport;
 use muster_protocol::grant::Start;
 use muster_protocol::ids::Number;
@@ -42,7 +43,7 @@ fn a_node_learns_in_which_machine_its_disk_may_be() {
     let machine = world.installed(4);
     let print = Sim::new(9, 9).key.public().fingerprint();
     let person = world.person();
-    world.core.accept_disk(world.now, person, &"w".parse().unwrap(), print).unwrap();
+    accept_disk(&world.core.cx, world.now, person, &"w".parse().unwrap(), print).unwrap();
     let manifest = world.sync(&machine, &machine.request("w", 1)).manifest.unwrap();
     let manifest = manifest.verify(SignedBy::Online(&world.trust), &Recipient::default()).unwrap();
     assert_eq!(manifest.get().moved_to, Some(print));
@@ -107,7 +108,7 @@ fn whoever_only_said_hello_in_a_window_makes_no_cluster() {
             assert_eq!(ask(&mut world, machine, name, sequence), None);
         }
     }
-    let reasons = world.core.picture(world.now).unwrap().machines[0].reasons.join(", ");
+    let reasons = world.core.sources().picture(world.now).unwrap().machines[0].reasons.join(", ");
     let print = stranger.key.public().fingerprint();
     assert!(reasons.contains(&format!("muster node approve s1 {print}")), "{reasons}");
     // A person confirms that it is the right machine.
@@ -153,7 +154,7 @@ fn boxes_are_relayed_to_whom_they_are_for_and_no_secret_is_in_the_store() {
     let mut forged = other.request("s2", 5);
     forged.boxes = vec![request.boxes[2].clone()];
     world.sync(&other, &forged);
-    let rows = crate::store::dump(&world.core.store().view().unwrap()).unwrap();
+    let rows = crate::store::dump(&world.core.cx.store.view().unwrap()).unwrap();
     let file = std::fs::read(world.state.store()).unwrap();
     for needle in [&canary[..], b"hunter2"] {
         for haystack in [&rows, &file] {
@@ -196,24 +197,26 @@ fn the_picture_shows_states_stages_and_silence() {
     status.stages = vec![Stage { step: "claim".into(), started_ms: 9_500, ms: 20, bytes: None }];
     let report = Report { status, installed: None, log: Vec::new() };
     world.core.report(world.now, &machine.requester(), &report).unwrap();
-    let picture = world.core.picture(world.now).unwrap();
+    let picture = world.core.sources().picture(world.now).unwrap();
     let part = picture.machines.iter().find(|part| part.name == "s1").unwrap();
-    assert_eq!(part.state, "installing");
+    assert_eq!(part.state.to_string(), "installing");
     assert!(part.stages.iter().any(|stage| stage.step == "claim" && stage.ms == 20), "{:?}", part.stages);
-    assert_eq!(picture.machines[1].state, "unseen");
+    assert_eq!(picture.machines[1].state.to_string(), "unseen");
     let later = world.pass(40_000);
-    let picture = world.core.picture(later).unwrap();
-    assert_eq!(picture.machines[0].state, "silent");
+    let picture = world.core.sources().picture(later).unwrap();
+    assert_eq!(picture.machines[0].state.to_string(), "silent");
     // After an install, the same silence is a restart. Five minutes are too long for one.
-    let (machine, live) = (&world.core.config.machines[0].name.clone(), &mut world.core.live);
-    live.get_mut(machine).unwrap().restarts = true;
-    let state = |world: &World, now| world.core.picture(now).unwrap().machines[0].state.clone();
+    let (cx, name) = (&world.core.cx, "s1".parse().unwrap());
+    let view = cx.store.view().unwrap();
+    let live = world.core.observed.live_mut(&cx.config, &view, later, &machine.requester(), &name);
+    live.unwrap().unwrap().restarts = true;
+    let state = |world: &World, now| world.core.sources().picture(now).unwrap().machines[0].state.to_string();
     assert_eq!(state(&world, later), "starting");
     let much_later = world.pass(300_000);
     assert_eq!(state(&world, much_later), "silent");
     let json = serde_json::to_string(&picture).unwrap();
     assert!(json.contains("\"apiVersion\":\"muster/v1\""), "{json}");
-    assert_eq!(serde_json::from_str::<crate::core::status::picture::Picture>(&json).unwrap(), picture);
+    assert_eq!(serde_json::from_str::<crate::status::summary::Picture>(&json).unwrap(), picture);
 }
 
 /// The other servers may see a server's Node as ready before its own agent knows that it is a member.
@@ -228,7 +231,7 @@ fn a_stage_is_dated_by_the_agent_that_measured_it_however_early_its_result_is_se
         status.stages = stages;
         let report = Report { status, installed: None, log: Vec::new() };
         world.core.report(world.now, &machine.requester(), &report).unwrap();
-        let picture = world.core.picture(world.now).unwrap();
+        let picture = world.core.sources().picture(world.now).unwrap();
         let stages = picture.machines.into_iter().find(|part| part.name == "s1").unwrap().stages;
         stages.into_iter().find(|stage| stage.step == "joined")
     };

@@ -1,9 +1,9 @@
 //! Tests how the password of a private registry reaches the nodes.
 
 use super::sim::{Sim, TOML, World};
-use crate::core::Requester;
-use crate::core::nodes::registries::SetLogin;
-use crate::core::operator::apply::Apply;
+use crate::context::Requester;
+use crate::core::apply::Apply;
+use crate::machines::registries::{SetLogin, set_login};
 use crate::store::rows::SEALED_LOGINS;
 use crate::store::{self, Read};
 use muster_protocol::keys::SecretKey;
@@ -40,7 +40,7 @@ impl World {
         };
         let from = Requester { key: operator.public(), address: [10, 77, 0, 1].into() };
         let now = self.pass(100);
-        self.core.set_login(now, &from, &ask).map_err(|error| error.to_string())
+        set_login(&self.core.cx, now, &from, &ask).map_err(|error| error.to_string())
     }
 
     /// The login ID in the node's manifest, and the ID of the login that the node gets if it has none.
@@ -57,7 +57,7 @@ impl World {
 
 /// The encrypted logins that the provisioner keeps.
 fn kept(world: &World) -> Vec<Option<LoginId>> {
-    let logins = world.core.store().view().unwrap().all(SEALED_LOGINS, "").unwrap();
+    let logins = world.core.cx.store.view().unwrap().all(SEALED_LOGINS, "").unwrap();
     logins.into_iter().map(|(_, login)| Some(login.id)).collect()
 }
 
@@ -67,12 +67,12 @@ fn a_password_reaches_every_node_and_the_provisioner_never_sees_it() {
     let server = world.installed(1);
     assert!(world.log_in(1, &[&server]).unwrap_err().contains("no registry `ghcr.io`"));
     world.apply_registry("[registries.\"ghcr.io\"]\nusername = \"bot\"\n");
-    assert_eq!(world.core.registry_logins().unwrap()[0].login_unix_ms, None);
+    assert_eq!(world.core.sources().picture(world.now).unwrap().cluster.registries[0].login_unix_ms, None);
     assert_eq!(world.told_of_login(&server, "s1"), (None, None));
     world.log_in(1, &[&server]).unwrap();
     let first = Some(LoginId([1; 16]));
     assert_eq!(world.told_of_login(&server, "s1"), (first, first));
-    assert!(world.core.registry_logins().unwrap()[0].login_unix_ms.is_some());
+    assert!(world.core.sources().picture(world.now).unwrap().cluster.registries[0].login_unix_ms.is_some());
 
     // A node that is admitted later gets it from a server, and not from another worker.
     let (worker, other) = (world.installed(4), world.installed(2));
@@ -91,7 +91,7 @@ fn a_password_reaches_every_node_and_the_provisioner_never_sees_it() {
     world.log_in(2, &[&server, &worker]).unwrap();
     let second = Some(LoginId([2; 16]));
     assert_eq!(world.told_of_login(&worker, "w"), (second, second));
-    let stored = store::dump(&world.core.store().view().unwrap()).unwrap();
+    let stored = store::dump(&world.core.cx.store.view().unwrap()).unwrap();
     assert!(!stored.windows(PASSWORD.len()).any(|part| part == PASSWORD.as_bytes()));
     assert_eq!(kept(&world), [second, second], "the old ones are gone");
 

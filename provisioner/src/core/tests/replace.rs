@@ -6,8 +6,8 @@ use super::sim::{Sim, TOML};
 use crate::cluster::phases::{ReplacePhase, UpgradePhase, Work};
 use crate::cluster::record::Change;
 use crate::config::meant::Replace;
+use crate::core::node_action::{ActOnNode, CommandState, NodeAction, NodePlan};
 use crate::core::operator::OperatorError;
-use crate::core::operator::node_action::{ActOnNode, CommandState, NodeAction, NodePlan};
 use crate::store::rows::ArtifactKind;
 use muster_protocol::grant::{Action, CommandResult};
 use muster_protocol::hello::{Answer, wait};
@@ -277,7 +277,7 @@ fn a_server_that_dies_during_the_upgrade_of_another_one_is_replaced_as_the_hint_
     assert!(refused.contains("muster node cancel s2"), "{refused}");
     let uncordon: Number = servers.follow_hint(&refused).unwrap().command.unwrap().parse().unwrap();
     assert_eq!(servers.world.core.cluster.record().change, None);
-    let row = crate::core::machine_row(&servers.world.core.store.view().unwrap(), &s2).unwrap();
+    let row = crate::machines::known::machine_row(&servers.world.core.cx.store.view().unwrap(), &s2).unwrap();
     assert_eq!(row.versions, Some(to), "its k3s has started with them");
     for _ in 0..30 {
         servers.world.pass(3_000);
@@ -309,7 +309,7 @@ fn a_worker_with_a_new_empty_disk_needs_no_command_if_its_entry_says_so() {
     while servers.does().is_some() {}
     let installed = worker.marker.take().unwrap();
     assert_eq!(servers.world.wait_code(&worker), wait::INSTALL_BY_HAND);
-    servers.world.core.config.machines.iter_mut().for_each(|machine| machine.replace = Replace::Auto);
+    servers.world.core.cx.config.machines.iter_mut().for_each(|machine| machine.replace = Replace::Auto);
     assert_eq!(servers.world.wait_code(&worker), wait::MEMBER_STILL_LISTED, "its Node is there");
     // Its own disk was only slow to appear, and another one is empty.
     let blank = worker.marker.replace(installed);

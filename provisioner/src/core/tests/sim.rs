@@ -5,8 +5,9 @@
 mod blank_machine;
 
 use crate::config;
-use crate::core::operator::OperatorId;
-use crate::core::{Core, CoreParts, Now, Requester};
+use crate::context::OperatorId;
+use crate::context::{Context, Now, Requester};
+use crate::core::Core;
 use crate::store::founding::create;
 use crate::store::keys::read_online;
 use crate::store::rows::{ArtifactKind, ArtifactRow};
@@ -135,7 +136,7 @@ impl World {
                 kernel_release: Some("6.12".into()),
                 ..ArtifactRow::new(kind, Arch::X86_64, version, vec![file], self.now.unix_ms)
             };
-            self.core.register(self.now, None, &row).unwrap();
+            crate::machines::images::register(&self.core.cx, self.now, None, &row).unwrap();
         }
         self
     }
@@ -194,7 +195,7 @@ impl World {
 }
 
 pub(super) fn open(state: &StateDir, trust: &Trust, store: &Path) -> Core {
-    Core::open(CoreParts {
+    Core::open(Context {
         store: Store::open(store).unwrap(),
         config: config::parse("cluster.toml", TOML).unwrap(),
         trust: trust.clone(),

@@ -5,8 +5,12 @@
 
 /// Finds the nodes' copies on the LAN.
 pub mod find;
+/// Says how old the last backup is, and warns.
+pub mod report;
 /// Makes a state directory from a backup.
 pub mod restore;
+/// Makes a backup after changes, and offers it to the nodes.
+pub mod schedule;
 
 use crate::store::saved::{self, SavedRow};
 use crate::store::{StoreError, View};
@@ -49,6 +53,10 @@ impl std::fmt::Debug for Content {
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
+    #[error(
+        "`trust.signed` is missing in keys/ of the state directory\nhint: put a copy of it back and restart muster; without one, move the state directory away and run muster restore, which brings it back"
+    )]
+    NoTrust,
     #[error("the store")]
     Store(#[from] StoreError),
     #[error("cannot compress it")]

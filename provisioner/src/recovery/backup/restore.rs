@@ -1,8 +1,7 @@
 //! Makes a state directory from a backup. It can be interrupted at any moment and started again.
 
 use super::Content;
-use crate::core::CoreError;
-use crate::core::recovery::renumber::renumber;
+use crate::recovery::renumber::renumber;
 use crate::store::events;
 use crate::store::founding::{make_folder, make_folders};
 use crate::store::keys::{KeyError, read_trust, write_key, write_private};
@@ -22,7 +21,7 @@ use std::path::{Path, PathBuf};
 /// The name of the trust file until everything else is written. The last step renames it, and
 /// completes the state directory.
 const UNFINISHED: &str = ".restoring";
-/// How the event of a restore begins.
+/// How the event of a restore begins. Stored events have only a text, so `is_done` looks for these words.
 const RESTORED: &str = "restored from backup";
 
 #[derive(Debug, thiserror::Error)]
@@ -37,8 +36,6 @@ pub enum RestoreError {
     Newer { table: String },
     #[error("the backup's online key is not this cluster's")]
     Online(#[source] VerifyError),
-    #[error(transparent)]
-    Core(#[from] CoreError),
     #[error(transparent)]
     Key(#[from] KeyError),
     #[error(transparent)]
@@ -94,7 +91,7 @@ pub fn restore(
     write_private(&state.delegation(), &wire::encode(&content.delegation))?;
     write_private(&state.signed_trust(), &wire::encode(&backup.signed_trust))?;
     let images = Store::create(&state.store())?.write(|tx| {
-        if let Err(table) = saved::insert(tx, &content.rows)? {
+        if let Err(saved::UnknownTable(table)) = saved::insert(tx, &content.rows)? {
             return Err(RestoreError::Newer { table });
         }
         let images = renew(tx, operator, delegation, generation)?;
@@ -135,9 +132,7 @@ fn renew(
         tx.put(OPERATORS, "operators", &operators)?;
     }
     let images = tx.all(ARTIFACTS, "")?;
-    for (key, _) in &images {
-        tx.delete(ARTIFACTS, key)?;
-    }
+    tx.delete_all(ARTIFACTS, "")?;
     Ok(images.into_iter().map(|(_, row)| row).collect())
 }
 

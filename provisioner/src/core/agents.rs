@@ -1,0 +1,292 @@
+//! Answers the requests of agents: hello, claim and report from the boot image, and sync from running nodes.
+
+use super::transaction::Transaction;
+use super::{Core, CoreError};
+use crate::cluster::controller::{Event, ForNode};
+use crate::cluster::evidence::LastReport;
+use crate::config::meant::Os;
+use crate::context::{Now, Requester};
+use crate::machines::admission::Admission;
+use crate::machines::keys::{self, is_server};
+use crate::machines::known::{name_of, note_hardware, note_seen};
+use crate::machines::manifest::{NoManifest, adopt, manifest, roster};
+use crate::machines::orders::{self, InstallCase, InstallTarget};
+use crate::machines::registries::{keep_login, logins_for};
+use crate::machines::{reinstall, secrets};
+use crate::status::observed::NEWER_AGENT;
+use crate::store::rows::CommandRow;
+use crate::store::{StoreError, Tx, events};
+use muster_protocol::etcd::{NodeSeen, ServerReport};
+use muster_protocol::grant::{Command, Grant};
+use muster_protocol::hello::{Answer, Hello, Wait, wait};
+use muster_protocol::ids::{NodeName, Number, Role};
+use muster_protocol::keys::Fingerprint;
+use muster_protocol::signed::Clock;
+use muster_protocol::status::Status;
+use muster_protocol::sync::{Claim, ClaimAnswer, Report, ReportReply, SyncReply, SyncRequest};
+use std::sync::Arc;
+
+/// A node that has nothing to do reports again after this.
+const WAIT_MS: u32 = 5_000;
+
+impl Core {
+    /// Answers the first message of a booting machine: boot, install or wait. A disk that was installed for this cluster
+    /// is never told to wait.
+    pub fn hello(&mut self, now: Now, requester: &Requester, hello: &Hello) -> Result<Answer, CoreError> {
+        self.observed.note_agent(now, requester, hello.mac);
+        let marker = hello.marker.filter(|marker| marker.cluster == self.cx.trust.cluster);
+        let installed = marker.filter(|marker| marker.installed).map(|marker| marker.order);
+        self.write(now, |step| {
+            let cx = step.cx;
+            step.window.expire(step.tx, now)?;
+            let window = step.window.current(step.tx, now)?;
+            let who = keys::identify(cx, step.tx, now, requester, hello, window)?;
+            if let Some(name) = who.name() {
+                step.observed.note_name(requester.fingerprint(), name);
+                let server = matches!(who, Admission::Admitted(_)) && is_server(&cx.config, step.tx, name)?;
+                let numbers = (&hello.seen, marker.map(|marker| marker.order));
+                step.alarms.compare_numbers(cx, step.tx, now, name, server, numbers)?;
+            }
+            let answer = match &who {
+                Admission::Refused(refusal) => Answer::Wait(refusal.wait()),
+                Admission::Admitted(name) | Admission::ByWindow(name) => {
+                    admitted_hello(step, requester, hello, name, installed)?
+                }
+            };
+            let (answer, wait) = match answer {
+                Answer::Wait(_) if installed.is_some() => (Answer::Boot, None),
+                Answer::Wait(wait) => (Answer::Wait(wait.clone()), Some(wait)),
+                Answer::Boot | Answer::Install(_) => (answer, None),
+            };
+            if let Some(name) = who.name()
+                && let Some(live) = step.observed.live_mut(&cx.config, step.tx, now, requester, name)?
+            {
+                live.restarts = matches!(answer, Answer::Boot);
+                live.note_hello(requester, now, hello.uptime_ms, wait);
+            }
+            Ok(answer)
+        })
+    }
+
+    pub fn claim(&mut self, now: Now, from: &Requester, claim: &Claim) -> Result<ClaimAnswer, CoreError> {
+        self.write(now, |step| match step.frozen()? {
+            Some(why) => Ok(ClaimAnswer::Refused { reason: why.to_string() }),
+            None => Ok(orders::claim(step.cx, step.tx, now, step.cluster, from, claim)?),
+        })
+    }
+
+    /// Takes progress from the boot image. If the key is not admitted, the progress is only shown.
+    pub fn report(&mut self, now: Now, from: &Requester, report: &Report) -> Result<ReportReply, CoreError> {
+        let Self { cx, observed, .. } = self;
+        cx.store.write(|tx| {
+            if let Some(name) = observed.name(tx, from)? {
+                observed.note_status(&cx.config, tx, now, from, &name, &report.status)?;
+            }
+            let Some(name) = name_of(tx, &from.key)? else { return Ok(()) };
+            if let Some(number) = report.installed {
+                if let Some(live) = observed.live_mut(&cx.config, tx, now, from, &name)? {
+                    live.restarts = true;
+                }
+                orders::close(tx, now, cx.trust.cluster, &name, from.fingerprint(), number)?;
+            }
+            let mut last = report.log.iter().rev().take(20).rev();
+            last.try_for_each(|line| {
+                events::note(tx, now.unix_ms, name.as_str(), format!("log: {line}"), None)
+            })
+        })?;
+        Ok(ReportReply { next_ms: next_ms(&report.status) })
+    }
+
+    /// An agent sent what only a newer muster can read. Nothing changes for its machine, but the status shows it.
+    pub fn note_newer_agent(&mut self, now: Now, requester: &Requester) -> Result<&'static str, CoreError> {
+        let view = self.cx.store.view()?;
+        if let Some(name) = self.observed.name(&view, requester)?
+            && let Some(live) = self.observed.live_mut(&self.cx.config, &view, now, requester, &name)?
+        {
+            live.note_newer_agent(requester, now);
+        }
+        Ok(NEWER_AGENT)
+    }
+
+    /// Answers the regular report of a running node, with new manifests, grants and commands.
+    pub fn sync(
+        &mut self,
+        now: Now,
+        from: &Requester,
+        request: &SyncRequest,
+    ) -> Result<SyncReply, CoreError> {
+        let Some(name) = name_of(&self.cx.store.view()?, &from.key)? else {
+            self.write(now, |step| unadmitted_sync(step, from, request))?;
+            // It is only told when to ask again.
+            return Ok(SyncReply { next_ms: WAIT_MS, ..SyncReply::default() });
+        };
+        self.backups.note_copy(&name, request.backup);
+        let server = self.write(now, |step| admitted_sync(step, from, request, &name))?;
+        Ok(self.cx.store.write(|tx| self.reply(tx, now, from.fingerprint(), &name, request, server))?)
+    }
+
+    fn reply(
+        &self,
+        tx: &mut Tx,
+        now: Now,
+        key: Fingerprint,
+        name: &NodeName,
+        request: &SyncRequest,
+        server: bool,
+    ) -> Result<SyncReply, StoreError> {
+        let (cx, seen) = (&self.cx, &request.seen);
+        let nonce = request.clock_nonce.filter(|_| now.clock);
+        let mut reply = SyncReply {
+            next_ms: next_ms(&request.status),
+            clock: nonce.map(|nonce| cx.sign(&Clock { unix_ms: now.unix_ms, nonce })),
+            node: self.seen_by_servers(now, name),
+            ..SyncReply::default()
+        };
+        if self.alarms.frozen(tx, now)?.is_some() {
+            return Ok(reply);
+        }
+        reply.backup = self.backups.offered();
+        reply.backup_is_current = Some(self.backups.report(tx, now)?.warning.is_none());
+        let manifest = manifest(cx, tx, now, self.cluster.record(), name, seen.manifest)?;
+        reply.manifest = manifest.ok().and_then(|manifest| manifest.newer_than(seen.manifest));
+        reply.roster = roster(cx, tx)?.newer_than(seen.roster);
+        let ForNode { grant, commands } = self.cluster.answer(&cx.moment(tx, now)?, name);
+        reply.grant = grant.map(|(fence, start)| cx.sign(&Grant { fence, node: name.clone(), key, start }));
+        for (fence, CommandRow { node, action, expires_at }) in commands {
+            reply.commands.push(cx.sign(&Command { fence, node, key, action, expires_at }));
+        }
+        if request.lacks_logins {
+            reply.logins = logins_for(tx, &cx.config, key)?;
+        }
+        // A k3s that runs has its tokens on disk, so they need not be sent again.
+        if request.status.evidence.k3s.as_ref().is_none_or(|k3s| k3s.unit != "active") {
+            reply.boxes = secrets::for_node(tx, key, server)?;
+        }
+        Ok(reply)
+    }
+
+    /// This machine's Node, from the newest report of a server that lists it.
+    fn seen_by_servers(&self, now: Now, name: &NodeName) -> Option<NodeSeen> {
+        let fresh =
+            self.cluster.servers().values().filter(|heard| now.mono_ms.saturating_sub(heard.at_ms) <= 30_000);
+        let mut fresh: Vec<_> = fresh.collect();
+        fresh.sort_by_key(|heard| std::cmp::Reverse(heard.at_ms));
+        fresh.iter().find_map(|heard| heard.report.nodes.iter().find(|node| node.name == *name)).cloned()
+    }
+}
+
+/// Saves what the machine says, then finds out what it may do. `installed` is the order of its finished install.
+fn admitted_hello(
+    step: &mut Transaction<'_>,
+    requester: &Requester,
+    hello: &Hello,
+    name: &NodeName,
+    installed: Option<Number>,
+) -> Result<Answer, StoreError> {
+    let (cx, now, key) = (step.cx, step.now, requester.fingerprint());
+    note_seen(step.tx, now, requester, name, |row| {
+        note_hardware(row, hello);
+        row.installed |= installed.is_some();
+    })?;
+    if let Some(number) = installed {
+        orders::close(step.tx, now, cx.trust.cluster, name, key, number)?;
+    }
+    step.handle(Event::Boots { node: name, installed, adopted: hello.adopted })?;
+    if let Some(why) = step.frozen()? {
+        return Ok(Answer::Wait(Wait { code: wait::FROZEN, reason: why.to_string() }));
+    }
+    let Some(machine) = cx.config.machine(name) else {
+        let reason = NoManifest::NotDeclared(name.clone()).to_string();
+        return Ok(Answer::Wait(Wait { code: wait::NOT_DECLARED, reason }));
+    };
+    if hello.adopted {
+        return adopt(step.tx, &cx.config, step.cluster.record(), machine, hello.inventory.arch);
+    }
+    if machine.os == Os::Keep {
+        // Muster installed it before `os` was changed to "keep".
+        return Ok(Answer::Boot);
+    }
+    if reinstall::is_automatic(step.tx, machine, hello)? {
+        step.handle(Event::LostDisk(name))?;
+    }
+    let target = InstallTarget { machine, key, inventory: &hello.inventory, marker: hello.marker.as_ref() };
+    let answer = InstallCase::read(cx, step.tx, now, step.cluster, target)?.answer(step.tx)?;
+    if let Answer::Install(_) = answer {
+        step.handle(Event::Ordered(name))?;
+    }
+    Ok(answer)
+}
+
+/// Saves the report and gives it to the controller. Tells whether the node counts as a server.
+fn admitted_sync(
+    step: &mut Transaction<'_>,
+    requester: &Requester,
+    request: &SyncRequest,
+    name: &NodeName,
+) -> Result<bool, CoreError> {
+    let (cx, now, tx) = (step.cx, step.now, &mut *step.tx);
+    step.observed.note_status(&cx.config, tx, now, requester, name, &request.status)?;
+    note_seen(tx, now, requester, name, |row| {
+        row.installed |= request.installed.is_some();
+        row.adopted = request.status.adopted;
+    })?;
+    if let Some(number) = request.installed {
+        orders::close(tx, now, cx.trust.cluster, name, requester.fingerprint(), number)?;
+    }
+    let server = is_server(&cx.config, tx, name)?;
+    if server {
+        request.boxes.iter().try_for_each(|sealed| secrets::keep(cx, tx, now, requester, name, sealed))?;
+        request.logins.iter().try_for_each(|login| keep_login(cx, tx, requester, login))?;
+    } else if !request.boxes.is_empty() {
+        let what = "its sealed secrets were not relayed: only installed servers make tokens";
+        events::note(tx, now.unix_ms, name.as_str(), what, None)?;
+    }
+    step.alarms.compare_numbers(cx, tx, now, name, server, (&request.seen, request.installed))?;
+    let is_worker = cx.config.machine(name).is_some_and(|machine| machine.role == Role::Worker);
+    let report = match is_worker {
+        true => {
+            let k3s = request.status.evidence.k3s.as_ref();
+            let unit = k3s.map_or_else(String::new, |k3s| k3s.unit.clone());
+            let k3s_version = k3s.map(|k3s| k3s.version.clone());
+            Some(ServerReport { unit, k3s_version, ..ServerReport::blank() })
+        }
+        false => request.server.clone().filter(|_| server),
+    };
+    let facts = (report.is_some() && !is_worker).then(|| step.facts()).transpose()?;
+    let heard = report.map(|report| {
+        Arc::new(LastReport {
+            at_ms: now.mono_ms,
+            key: requester.fingerprint(),
+            report,
+            wants_grant: request.wants_grant,
+            held: request.held,
+            prepared: request.prepared.clone(),
+            installation: request.installed.unwrap_or_default(),
+            seen_fence: request.seen.fence,
+        })
+    });
+    let results = &request.results;
+    step.handle(Event::Report { node: name, results, heard, facts: facts.as_ref() })?;
+    Ok(server)
+}
+
+fn unadmitted_sync(
+    step: &mut Transaction<'_>,
+    requester: &Requester,
+    request: &SyncRequest,
+) -> Result<(), StoreError> {
+    let (cx, now, tx) = (step.cx, step.now, &mut *step.tx);
+    let claimed = request.status.node.clone().filter(|name| cx.config.machine(name).is_some());
+    let Some(name) = claimed.or(step.observed.name(tx, requester)?) else { return Ok(()) };
+    step.alarms.compare_numbers(cx, tx, now, &name, false, (&request.seen, request.installed))?;
+    if let Some(mac) = cx.config.machine(&name).and_then(|machine| machine.macs.first()) {
+        let why = "it runs, but its key is not admitted here";
+        keys::note_pending(tx, now, requester, &name, (*mac, request.status.detected), why)?;
+    }
+    step.observed.note_name(requester.fingerprint(), &name);
+    step.observed.note_status(&cx.config, tx, now, requester, &name, &request.status)
+}
+
+fn next_ms(status: &Status) -> u32 {
+    if status.step.is_some() { 1_000 } else { WAIT_MS }
+}

@@ -1,0 +1,147 @@
+//! The configuration that is in force: the `cluster.toml` that was applied last. Only `muster apply` changes it.
+
+use super::Core;
+use super::operator::OperatorError;
+use crate::cluster::controller::Event;
+use crate::cluster::edits::{self, Edit, When};
+use crate::cluster::phases::UpgradePhase;
+use crate::config::meant::Config;
+use crate::config::{self, ConfigError};
+use crate::context::{Now, OperatorId};
+use crate::machines::images::{Missing, missing_files};
+use crate::machines::{pinned, registries};
+use crate::store::rows::{APPLIED, AppliedRow};
+use crate::store::{Read, Store, StoreError, events};
+use muster_protocol::ids::{Digest, NodeName};
+use muster_protocol::status::LocalVolume;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Apply {
+    /// The whole `cluster.toml`.
+    pub text: String,
+    /// Only tell what would change.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// Upgrades evict also pods that no controller starts again.
+    #[serde(default)]
+    pub force: bool,
+    /// The plan that the operator agreed to was made for this configuration. Refused if another one is in force.
+    #[serde(default)]
+    pub base: Option<Digest>,
+}
+
+/// What changes, or would.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApplyPlan {
+    pub edits: Vec<Edit>,
+    /// The configuration in force, before the change.
+    pub base: Digest,
+    /// Pods that lose what they keep in `emptyDir` volumes, because upgrades move them away.
+    #[serde(default)]
+    pub empty_dirs: Vec<LocalVolume>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum InForceError {
+    #[error(transparent)]
+    File(#[from] ConfigError),
+    #[error(
+        "cluster.toml is for the cluster `{file}`, but `muster init` made the keys of `{keys}`\nhint: write name = \"{keys}\" there; or move the state directory away and run muster init again"
+    )]
+    OtherName { file: NodeName, keys: String },
+    #[error("the configuration that was applied last cannot be read\nhint: start the muster that applied it")]
+    Applied(#[source] config::faults::Faults),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// The configuration in force when `muster serve` starts. The first start takes the whole file, later ones only its
+/// `[provisioner]` section, which is about this computer. `cluster` is the name in the trust file.
+pub fn in_force(
+    store: &Store,
+    cluster: &str,
+    file: Result<Config, ConfigError>,
+    unix_ms: u64,
+) -> Result<Config, InForceError> {
+    let Some(applied) = store.view()?.get(APPLIED, "config")? else {
+        let config = file?.usable("cluster.toml", &[]).map_err(ConfigError::Faulty)?;
+        // From then on the name could not be changed back.
+        if config.name.as_str() != cluster {
+            return Err(InForceError::OtherName { file: config.name, keys: cluster.into() });
+        }
+        let text = config.text.clone();
+        store.write(|tx| tx.put(APPLIED, "config", &AppliedRow { text, at_unix_ms: unix_ms, by: None }))?;
+        return Ok(config);
+    };
+    let config = config::parse("the applied cluster.toml", &applied.text).map_err(InForceError::Applied)?;
+    for unusable in &config.unusable {
+        tracing::warn!("{unusable}");
+    }
+    let file = match file {
+        Ok(file) => file,
+        Err(error) => {
+            tracing::warn!("cluster.toml is not used, the configuration that was applied last is: {error}");
+            return Ok(config);
+        }
+    };
+    let provisioner = file.provisioner.clone();
+    let file = Config { provisioner: config.provisioner.clone(), ..file };
+    if !edits::edits(&config, &file).is_empty() {
+        tracing::warn!("cluster.toml has changes that are not applied (hint: muster apply --plan)");
+    }
+    Ok(Config { provisioner, ..config })
+}
+
+fn digest(view: &impl Read) -> Result<Digest, StoreError> {
+    let text = view.get(APPLIED, "config")?.map_or_else(String::new, |row| row.text);
+    Ok(Digest::of(text.as_bytes()))
+}
+
+impl Core {
+    /// Compares a new configuration with the one in force, and takes it unless this is a dry run.
+    pub fn apply(&mut self, now: Now, by: OperatorId, ask: &Apply) -> Result<ApplyPlan, OperatorError> {
+        let (old, view) = (&self.cx.config, self.cx.store.view()?);
+        let new = config::parse("cluster.toml", &ask.text)?.usable("cluster.toml", &old.unusable)?;
+        self.not_frozen(now)?;
+        let edits = edits::edits(old, &new);
+        let upgrades = edits.iter().any(|edit| matches!(edit.when, When::Upgrade | When::Downtime));
+        // The pods of the only server stay.
+        let only = new.servers().next().filter(|_| new.servers().count() == 1).map(|server| &server.name);
+        let names: BTreeSet<_> = old.machines.iter().map(|machine| &machine.name).collect();
+        let drained = names.into_iter().filter(|name| upgrades && Some(*name) != only);
+        let drained = drained.filter_map(|name| self.observed.status(name));
+        let empty_dirs = drained.flat_map(|status| status.empty_dirs.clone()).collect();
+        let plan = ApplyPlan { edits, base: digest(&view)?, empty_dirs };
+        if ask.base.is_some_and(|base| base != plan.base) {
+            return Err(OperatorError::OtherBase);
+        }
+        let mut installed = pinned::installed(&view, old)?;
+        for change in self.cluster.record().changes() {
+            let to = change.upgrade_from(UpgradePhase::Switch);
+            installed.extend(to.map(|to| (change.node.clone(), to.clone())));
+        }
+        let mut refusals = edits::refusals(old, &new, &installed);
+        refusals.extend(missing_files(&view, &new)?.iter().map(Missing::with_hint));
+        if !refusals.is_empty() {
+            return Err(OperatorError::Edits(refusals));
+        }
+        if ask.dry_run {
+            return Ok(plan);
+        }
+        self.write(now, |step| {
+            let row = AppliedRow { text: ask.text.clone(), at_unix_ms: now.unix_ms, by: Some(by.key) };
+            step.tx.put(APPLIED, "config", &row)?;
+            registries::forget_old(step.tx, &new)?;
+            pinned::pin_all(step.tx, &step.cx.config)?;
+            pinned::force(step.tx, ask.force)?;
+            let what = format!("a new cluster.toml is applied: {} changes", plan.edits.len());
+            events::note(step.tx, now.unix_ms, events::CLUSTER, what, Some(by.key))?;
+            step.handle(Event::Configured { new: &new, force: ask.force })
+        })?;
+        // That section is read from the file when `muster serve` starts.
+        self.cx.config = Config { provisioner: self.cx.config.provisioner.clone(), ..new };
+        Ok(plan)
+    }
+}

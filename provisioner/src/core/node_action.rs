@@ -1,0 +1,175 @@
+//! Replaces, removes, drains and restarts nodes when an operator orders it. The cluster's controller decides about it.
+
+use super::Core;
+use super::operator::{OperatorError, admit_key};
+use crate::cluster::controller::Request;
+use crate::cluster::phases::Work;
+use crate::config::meant::MachineConfig;
+use crate::context::{Now, OperatorId};
+use crate::machines::error::declared;
+use crate::machines::known::machine_row;
+use crate::machines::reinstall::{can_install, lost_disk};
+use crate::store::{StoreError, View};
+use muster_protocol::ids::{NodeName, Number, Role};
+use muster_protocol::keys::Fingerprint;
+use muster_protocol::status::LocalVolume;
+use serde::{Deserialize, Serialize};
+use std::iter::successors;
+
+/// What an operator wants to happen to a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NodeAction {
+    Reinstall,
+    Remove,
+    Drain,
+    Uncordon,
+    Reboot,
+    /// End a replacement, removal or upgrade.
+    Cancel,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ActOnNode {
+    pub action: NodeAction,
+    /// The key of the machine that takes over this name, as its console shows it.
+    #[serde(default)]
+    pub key: Option<Fingerprint>,
+    /// Evict also pods that no controller starts again.
+    #[serde(default)]
+    pub force: bool,
+    /// Only say what would happen.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// What happens to a node, or would.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodePlan {
+    pub role: String,
+    pub steps: Vec<String>,
+    /// The machine keeps its own system: only what Muster and k3s have put on it is lost.
+    pub keeps_system: bool,
+    /// Name, model, serial number and size of the disk whose data is lost, as the machine reported them last.
+    /// `None`: unknown, or no disk is lost.
+    pub disk: Option<String>,
+    /// Local volumes that are lost. `None`: the node is silent, so nobody knows.
+    pub volumes: Option<Vec<LocalVolume>>,
+    /// Pods that lose what they keep in `emptyDir` volumes, because they are moved away.
+    pub empty_dirs: Vec<LocalVolume>,
+    /// The command that was given to a node, where that is all.
+    pub command: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CommandState {
+    Pending,
+    Done,
+    Failed,
+    /// It was dropped because nobody answered, or this provisioner restarted since.
+    Unanswered,
+}
+
+/// What became of a command.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct CommandPart {
+    pub state: CommandState,
+    /// Its output, or why it failed.
+    pub text: String,
+}
+
+impl Core {
+    pub fn act_on_node(
+        &mut self,
+        now: Now,
+        by: OperatorId,
+        name: &NodeName,
+        ask: &ActOnNode,
+    ) -> Result<NodePlan, OperatorError> {
+        let machine = declared(&self.cx.config, name)?;
+        self.not_frozen(now)?;
+        let view = self.cx.store.view()?;
+        let row = machine_row(&view, name)?;
+        let force = ask.force;
+        let request = match ask.action {
+            NodeAction::Reinstall => {
+                let marker = row.marker.filter(|marker| marker.installed);
+                Request::Replace { node: name, force, installed: marker.map(|marker| marker.order) }
+            }
+            NodeAction::Remove => Request::Remove { node: name, force, adopted: row.adopted },
+            NodeAction::Drain => Request::Drain { node: name, force },
+            NodeAction::Uncordon => Request::Uncordon(name),
+            NodeAction::Reboot => Request::Reboot(name),
+            NodeAction::Cancel => Request::Cancel(name),
+        };
+        self.cluster.may(&self.cx.moment(&view, now)?, &request)?;
+        let plan = self.node_plan(&view, machine, ask)?;
+        if ask.action == NodeAction::Reinstall {
+            can_install(&self.cx.config, &view, machine, ask.key)?;
+        }
+        if ask.dry_run {
+            return Ok(plan);
+        }
+        self.write(now, |step| {
+            if let Some(key) = ask.key.filter(|_| ask.action == NodeAction::Reinstall) {
+                admit_key(step, by, name, key)?;
+            }
+            let command = step.save(Some(by.key), step.cluster.request(&step.moment()?, &request)?)?;
+            Ok(NodePlan { command: command.map(|fence| fence.to_string()), ..plan })
+        })
+    }
+
+    fn node_plan(
+        &self,
+        view: &View,
+        machine: &MachineConfig,
+        ask: &ActOnNode,
+    ) -> Result<NodePlan, StoreError> {
+        let (name, action) = (&machine.name, ask.action);
+        let status = self.observed.status(name);
+        let keeps_system = action == NodeAction::Remove && machine_row(view, name)?.adopted;
+        let volumes = status.filter(|status| status.data_free.is_some()).map(|status| status.volumes.clone());
+        let is_drained = matches!(action, NodeAction::Reinstall | NodeAction::Remove | NodeAction::Drain);
+        let empty_dirs =
+            status.filter(|_| is_drained).map(|status| status.empty_dirs.clone()).unwrap_or_default();
+        let steps: Vec<String> = match action {
+            NodeAction::Reinstall if self.cluster.waits_for_install(name) => {
+                vec!["it has left the cluster already: it restarts and is installed".into()]
+            }
+            NodeAction::Reinstall | NodeAction::Remove => {
+                let is_worker = machine.role == Role::Worker;
+                let first = match action {
+                    NodeAction::Remove => Work::remove(keeps_system),
+                    _ => Work::replace(false),
+                };
+                let phases = successors(Some(first), |work| work.next(is_worker));
+                // A worker skips the first phase, which checks the quorum.
+                let mut steps: Vec<_> =
+                    phases.skip(usize::from(is_worker)).map(|work| work.doing().to_owned()).collect();
+                steps.dedup();
+                steps
+            }
+            NodeAction::Drain => vec!["its pods are evicted".into()],
+            NodeAction::Uncordon => vec!["new pods may start on it".into()],
+            NodeAction::Reboot => vec!["the machine restarts".into()],
+            NodeAction::Cancel => Vec::new(),
+        };
+        let is_lost = matches!(action, NodeAction::Reinstall | NodeAction::Remove);
+        let volumes = if is_lost { volumes } else { Some(Vec::new()) };
+        let disk = if is_lost { lost_disk(&self.cx, view, machine, ask.key)? } else { None };
+        let role = machine.role.to_string();
+        Ok(NodePlan { role, steps, keeps_system, disk, volumes, empty_dirs, command: None })
+    }
+
+    pub fn command(&self, number: Number) -> CommandPart {
+        let (state, text) = match self.cluster.outcome(number) {
+            Some(Ok(text)) => (CommandState::Done, text.clone()),
+            Some(Err(why)) => (CommandState::Failed, why.clone()),
+            None if self.cluster.is_pending(number) => (CommandState::Pending, String::new()),
+            None => (CommandState::Unanswered, String::new()),
+        };
+        CommandPart { state, text }
+    }
+}

@@ -1,0 +1,136 @@
+//! Carries out an operator's requests: approve a key, order an install, and the commands of `muster cluster`.
+//! Each is saved with the operator's key, and shown in the machine's events.
+
+use super::Core;
+use super::transaction::Transaction;
+use crate::cluster::controller::{Event, Refusal, Request};
+use crate::config::faults::Faults;
+use crate::config::meant::Os;
+use crate::context::{Now, OperatorId};
+use crate::machines::error::{MachineError, declared};
+use crate::machines::keys;
+use crate::machines::known::machine_row;
+use crate::machines::orders::{InstallCase, InstallTarget};
+use crate::recovery::backup::BackupError;
+use crate::recovery::backup::report::failure_text;
+use crate::recovery::freeze::{Frozen, thaw};
+use crate::store::StoreError;
+use crate::store::rows::WindowRow;
+use muster_protocol::ids::{NodeName, Number};
+use muster_protocol::keys::Fingerprint;
+use muster_protocol::order::{PlanId, Wipe};
+
+/// Why an operator's request is not done.
+#[derive(Debug, thiserror::Error)]
+pub enum OperatorError {
+    #[error(transparent)]
+    Machine(#[from] MachineError),
+    #[error("{0}")]
+    Cluster(#[from] Refusal),
+    #[error("{0}")]
+    Config(#[from] Faults),
+    #[error(
+        "somebody applied another configuration in the meantime\nhint: muster apply shows the new difference"
+    )]
+    OtherBase,
+    /// One text for each change of `cluster.toml` that cannot be made.
+    #[error("{}", .0.join("\n"))]
+    Edits(Vec<String>),
+    #[error("nothing is handed out now: {0}")]
+    Frozen(Frozen),
+    #[error("nothing is frozen because of an old copy of the store")]
+    NotFrozen,
+    #[error("{}", BackupError::NoTrust)]
+    NoBackups,
+    #[error("{}", failure_text(.0))]
+    Backup(BackupError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl Core {
+    /// Asks the cluster's controller for something. Returns the number of the command that was given.
+    pub fn request(
+        &mut self,
+        now: Now,
+        by: OperatorId,
+        request: &Request<'_>,
+    ) -> Result<Option<Number>, OperatorError> {
+        self.not_frozen(now)?;
+        self.write(now, |step| Ok(step.save(Some(by.key), step.cluster.request(&step.moment()?, request)?)?))
+    }
+
+    /// The operator compared this fingerprint on the machine's console.
+    pub fn approve(
+        &mut self,
+        now: Now,
+        by: OperatorId,
+        name: &NodeName,
+        key: Fingerprint,
+        replace: bool,
+    ) -> Result<(), MachineError> {
+        self.write(now, |step| {
+            keys::may_replace(step.tx, step.cluster, &step.moment()?, name, key, replace)?;
+            admit_key(step, by, name, key)
+        })
+    }
+
+    /// Orders an install, whatever order there was before.
+    pub fn install(
+        &mut self,
+        now: Now,
+        by: OperatorId,
+        name: &NodeName,
+        plan: Option<PlanId>,
+    ) -> Result<(Number, Wipe), OperatorError> {
+        let machine = declared(&self.cx.config, name)?;
+        if machine.os == Os::Keep {
+            return Err(MachineError::KeepsItsSystem(name.clone()).into());
+        }
+        self.not_frozen(now)?;
+        self.cx.store.write(|tx| {
+            let row = machine_row(tx, name)?;
+            let key = row.key().ok_or_else(|| MachineError::NotAdmitted(name.clone()))?;
+            let inventory = row.inventory.as_ref().ok_or_else(|| MachineError::NoInventory(name.clone()))?;
+            let target = InstallTarget { machine, key, inventory, marker: row.marker.as_ref() };
+            Ok(InstallCase::read(&self.cx, tx, now, &self.cluster, target)?.order(tx, by, plan)?)
+        })
+    }
+
+    pub fn open_window(&mut self, now: Now, by: OperatorId, minutes: u64) -> Result<WindowRow, MachineError> {
+        self.window.open(&self.cx.store, now, by, minutes)
+    }
+
+    pub fn close_window(&mut self, now: Now, by: OperatorId) -> Result<(), MachineError> {
+        self.window.close(&self.cx.store, now, by)
+    }
+
+    pub fn cluster_thaw(&mut self, now: Now, by: OperatorId) -> Result<(), OperatorError> {
+        self.cx.store.write(|tx| thaw(tx, now, by))?.then_some(()).ok_or(OperatorError::NotFrozen)
+    }
+
+    pub fn backup(&mut self, now: Now) -> Result<Vec<u8>, OperatorError> {
+        self.not_frozen(now)?;
+        self.backups.make(&self.cx, now).map_err(|error| match error {
+            BackupError::NoTrust => OperatorError::NoBackups,
+            error => OperatorError::Backup(error),
+        })
+    }
+
+    /// Nothing may be decided on what an old copy of the store knows.
+    pub(super) fn not_frozen(&self, now: Now) -> Result<(), OperatorError> {
+        self.alarms.frozen(&self.cx.store.view()?, now)?.map_or(Ok(()), |why| Err(OperatorError::Frozen(why)))
+    }
+}
+
+/// Admits a key in place of the one before, and forgets what the old one has reported.
+pub(super) fn admit_key(
+    step: &mut Transaction<'_>,
+    by: OperatorId,
+    name: &NodeName,
+    key: Fingerprint,
+) -> Result<(), MachineError> {
+    keys::approve(step.cx, step.tx, step.now, step.cluster.record(), by, name, key)?;
+    step.observed.forget(name);
+    Ok(step.handle(Event::NewKey(name))?)
+}

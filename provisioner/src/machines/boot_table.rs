@@ -1,0 +1,110 @@
+//! Who is answered at boot and with what, and which files are served under which names.
+
+use super::known::machine_row;
+use super::orders::newest_order;
+use crate::boot::table::{BootFile, BootTable, DeclaredMachine, PxeMode, System};
+use crate::cluster::phases::Work;
+use crate::cluster::record::{Cluster, Record};
+use crate::config::meant::{Os, Quirk};
+use crate::context::Context;
+use crate::store::artifacts::{self, ServedFile, latest};
+use crate::store::rows::{ARTIFACTS, ArtifactFile, ArtifactKind};
+use crate::store::{Read, StoreError};
+use muster_protocol::hello::MarkerSummary;
+use muster_protocol::ids::{Arch, Digest, NodeName};
+
+pub fn boot_table(cx: &Context, record: &Record) -> Result<BootTable, StoreError> {
+    let view = cx.store.view()?;
+    let rows = view.all(ARTIFACTS, ArtifactKind::Uki.word())?;
+    let ukis: Vec<Digest> = rows.iter().filter_map(|(_, row)| Some(row.files.first()?.digest)).collect();
+    let mut table = BootTable::default();
+    for machine in &cx.config.machines {
+        let system = match machine.os {
+            Os::Keep => System::Keep,
+            Os::Muster => system(cx, record, &view, &machine.name, &ukis)?,
+        };
+        let pxe_mode = match machine.quirks.contains(&Quirk::PxeBypass) {
+            true => PxeMode::Bypass,
+            false => PxeMode::Binl,
+        };
+        let http = !machine.quirks.contains(&Quirk::NoHttp);
+        let declared = DeclaredMachine { node: machine.name.clone(), system, pxe_mode, http };
+        table.machines.extend(machine.macs.iter().map(|mac| (*mac, declared.clone())));
+    }
+    for arch in Arch::ALL {
+        if latest(&view, ArtifactKind::Uki, *arch, None)?.is_some()
+            && let Ok(file) = BootFile::new(&current_name(*arch))
+        {
+            table.images.insert(*arch, file);
+        }
+    }
+    Ok(table)
+}
+
+/// An installed machine gets the very image that its marker records. If that is gone, it gets none, so that its firmware
+/// goes on to the disk: another image may have another kernel, for which the disk has no modules. A machine that is to be
+/// installed anew gets the newest one: its own may be what does not start.
+fn system(
+    cx: &Context,
+    record: &Record,
+    view: &impl Read,
+    name: &NodeName,
+    ukis: &[Digest],
+) -> Result<System, StoreError> {
+    let is_ours = |marker: &MarkerSummary| marker.installed && marker.cluster == cx.trust.cluster;
+    let Some(marker) = machine_row(view, name)?.marker.filter(is_ours) else {
+        return Ok(System::Muster { image: None });
+    };
+    let change = record.change_of(name);
+    let is_to_install =
+        change.is_some_and(|change| change.waits_for_install() && marker.order < change.fence);
+    if ukis.contains(&marker.uki) && !is_to_install {
+        return Ok(System::Muster { image: BootFile::new(&uki_name(&marker.uki)).ok() });
+    }
+    let is_ordered =
+        newest_order(view, name)?.is_some_and(|row| row.order.number > marker.order && row.state.is_open());
+    // Its cluster was given up with its disk.
+    let is_to_begin = matches!(record.cluster, Cluster::None);
+    let is_replaced = change.is_some_and(|change| matches!(change.work, Work::Replace { .. }));
+    Ok(match is_replaced || is_ordered || is_to_begin {
+        // Its disk may be dead.
+        true => System::Muster { image: None },
+        false => System::Keep,
+    })
+}
+
+/// Every registered file by digest, and boot files by their names.
+pub fn served(cx: &Context) -> Result<Vec<ServedFile>, StoreError> {
+    let view = cx.store.view()?;
+    let mut served = Vec::new();
+    let mut add = |name: String, file: &ArtifactFile| {
+        let path = artifacts::path(&cx.artifacts, &file.digest);
+        served.push(ServedFile { name, path, bytes: file.bytes, digest: file.digest });
+    };
+    for (_, row) in view.all(ARTIFACTS, "")? {
+        for file in &row.files {
+            add(file.digest.to_string(), file);
+        }
+        if let (ArtifactKind::Uki, Some(file)) = (row.kind, row.files.first()) {
+            add(uki_name(&file.digest), file);
+        }
+    }
+    for arch in Arch::ALL {
+        if let Some(row) = latest(&view, ArtifactKind::Uki, *arch, None)?
+            && let Some(file) = row.files.first()
+        {
+            add(current_name(*arch), file);
+        }
+    }
+    Ok(served)
+}
+
+/// What a machine boots that has nothing of its own.
+fn current_name(arch: Arch) -> String {
+    format!("boot-{arch}.efi")
+}
+
+pub fn uki_name(digest: &Digest) -> String {
+    let hex = digest.to_string();
+    format!("uki-{}.efi", hex.get(..32).unwrap_or_default())
+}

@@ -1,0 +1,60 @@
+//! Why an operator's request about a machine is refused.
+
+use super::install_rules::InstallRefused;
+use crate::config::meant::{Config, MachineConfig};
+use crate::store::StoreError;
+use muster_protocol::ids::NodeName;
+use muster_protocol::keys::Fingerprint;
+use std::fmt::Display;
+
+#[derive(Debug, thiserror::Error)]
+pub enum MachineError {
+    #[error("{}", no_such_machine(.0))]
+    NoSuchMachine(NodeName),
+    #[error("key {key} has not asked to be `{name}`\nhint: muster node show {name} lists the keys that have")]
+    NoSuchKey { name: NodeName, key: Fingerprint },
+    #[error("key {key} is admitted as `{other}` already")]
+    KeyOfAnother { key: Fingerprint, other: NodeName },
+    #[error("`{name}` is installed under key {admitted}\nhint: {hint}")]
+    Installed { name: NodeName, admitted: Fingerprint, hint: String },
+    #[error(
+        "`{0}` keeps its own system: nothing is installed on it\nhint: muster adopt {0} --ssh USER@HOST; or write os = \"muster\" in cluster.toml and muster apply, to give that system up"
+    )]
+    KeepsItsSystem(NodeName),
+    #[error("`{0}` is not admitted yet\nhint: muster node approve {0} FINGERPRINT")]
+    NotAdmitted(NodeName),
+    #[error("the hardware of `{0}` is not known yet\nhint: it must boot from the network once")]
+    NoInventory(NodeName),
+    #[error("{0}")]
+    Order(#[from] InstallRefused),
+    #[error(
+        "Kubernetes still has the Node of the old `{name}`, and refuses another key for it\nhint: {hint}"
+    )]
+    OldNode { name: NodeName, hint: String },
+    #[error("`{0}` began to make the cluster with another key\nhint: muster cluster init --abandon {0}")]
+    BeganCluster(NodeName),
+    #[error(
+        "`{0}` still runs its own system, and would only start that again\nhint: muster node remove {0} gives it back; then boot it from the network"
+    )]
+    StillAdopted(NodeName),
+    #[error(
+        "the applied cluster.toml has no registry `{host}` with the user `{username}`\nhint: add it to [registries], then run muster apply"
+    )]
+    NoSuchRegistry { host: String, username: String },
+    #[error("a window can be open for 1 minute to 24 hours")]
+    WindowLength,
+    #[error("no window is open")]
+    NoWindow,
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+pub fn no_such_machine(name: impl Display) -> String {
+    format!(
+        "the applied cluster.toml has no machine `{name}`\nhint: if you have added it, run muster apply; muster node list shows all"
+    )
+}
+
+pub fn declared<'a>(config: &'a Config, name: &NodeName) -> Result<&'a MachineConfig, MachineError> {
+    config.machine(name).ok_or_else(|| MachineError::NoSuchMachine(name.clone()))
+}

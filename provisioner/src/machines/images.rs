@@ -1,0 +1,149 @@
+//! Finds the registered files that a machine needs, or says which one is missing.
+
+use super::known::machine_row;
+use super::pinned;
+use crate::cluster::versions::wanted;
+use crate::config::meant::{Config, MachineConfig, Os, archs_of};
+use crate::context::{Context, Now, OperatorId};
+use crate::store::artifacts::{self, Register, latest};
+use crate::store::rows::{ArtifactFile, ArtifactKind, ArtifactRow};
+use crate::store::{Read, StoreError, events};
+use muster_protocol::ids::{Arch, Digest, NodeName};
+use muster_protocol::manifest::{Kata, Versions};
+use std::collections::BTreeSet;
+
+/// What a machine's disk would be written from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Image {
+    pub index: Digest,
+    pub uki: ArtifactFile,
+    pub loader: ArtifactFile,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum Missing {
+    #[error("the {what} for {arch} is not registered")]
+    Image { what: &'static str, arch: Arch },
+    #[error(
+        "the boot image has kernel {kernel}, the node image has modules for {modules}: they must be the same"
+    )]
+    Modules { kernel: String, modules: String },
+    #[error("a registered image has no files")]
+    Files,
+    /// During an upgrade, some nodes still need a version that `cluster.toml` no longer declares.
+    #[error("{what} {version} for {arch} is not registered")]
+    Release { what: &'static str, version: String, arch: Arch, is_declared: bool },
+}
+
+impl Missing {
+    /// The command that helps.
+    pub fn hint(&self) -> String {
+        match self {
+            Self::Image { arch, .. } => format!("muster image build --arch {arch}"),
+            Self::Modules { .. } => "muster image build".into(),
+            Self::Files => "muster image build again".into(),
+            Self::Release { is_declared: true, .. } => "muster fetch".into(),
+            Self::Release { what, version, .. } => {
+                format!("muster fetch --{} {version}", what.to_lowercase())
+            }
+        }
+    }
+
+    pub fn with_hint(&self) -> String {
+        format!("{self} (hint: {})", self.hint())
+    }
+}
+
+/// Everything an install of this machine needs, or the first thing that is missing.
+pub fn image(
+    view: &impl Read,
+    config: &Config,
+    machine: &MachineConfig,
+    arch: Arch,
+) -> Result<Result<Image, Missing>, StoreError> {
+    let missing = |what| Ok(Err(Missing::Image { what, arch }));
+    let Some(uki) = latest(view, ArtifactKind::Uki, arch, None)? else { return missing("boot image") };
+    let Some(loader) = latest(view, ArtifactKind::Loader, arch, None)? else { return missing("boot loader") };
+    let Some(node) = latest(view, ArtifactKind::NodeImage, arch, None)? else { return missing("node image") };
+    if uki.kernel_release != node.kernel_release {
+        let release = |row: ArtifactRow| row.kernel_release.unwrap_or_else(|| "unknown".into());
+        return Ok(Err(Missing::Modules { kernel: release(uki), modules: release(node) }));
+    }
+    let versions = pinned::of_install(view, config, machine)?;
+    if let Err(missing) = files(view, config, machine, arch, &versions)? {
+        return Ok(Err(missing));
+    }
+    Ok(match (node.file("index"), uki.files.first(), loader.files.first()) {
+        (Some(index), Some(uki), Some(loader)) => {
+            Ok(Image { index: index.digest, uki: uki.clone(), loader: loader.clone() })
+        }
+        (_, _, _) => Err(Missing::Files),
+    })
+}
+
+/// The releases of k3s and, if the machine runs sandboxes, of Kata.
+pub fn files(
+    view: &impl Read,
+    config: &Config,
+    machine: &MachineConfig,
+    arch: Arch,
+    versions: &Versions,
+) -> Result<Result<(ArtifactRow, Option<Kata>), Missing>, StoreError> {
+    let missing = |what, version: &str, declared: &str| {
+        Ok(Err(Missing::Release { what, version: version.into(), arch, is_declared: version == declared }))
+    };
+    let Some(k3s) = latest(view, ArtifactKind::K3s, arch, Some(&versions.k3s))? else {
+        return missing("k3s", &versions.k3s, &config.k3s.version);
+    };
+    let (Some(wanted), Some(version)) = (config.kata_of(machine), &versions.kata) else {
+        return Ok(Ok((k3s, None)));
+    };
+    let row = latest(view, ArtifactKind::Kata, arch, Some(version))?;
+    let Some((row, archive)) = row.as_ref().and_then(|row| Some((row, row.files.first()?))) else {
+        return missing("Kata", version, &wanted.version);
+    };
+    let kata = Kata {
+        version: version.clone(),
+        archive: archive.digest,
+        archive_bytes: archive.bytes,
+        require: wanted.require,
+        stand_in: row.stand_in.clone(),
+    };
+    Ok(Ok((k3s, Some(kata))))
+}
+
+/// The first thing that is missing for each kind of machine, and for whom.
+pub fn missing(register: &Register, config: &Config) -> Result<Vec<(Missing, Vec<NodeName>)>, StoreError> {
+    let mut all: Vec<(Missing, Vec<NodeName>)> = Vec::new();
+    for machine in config.machines.iter().filter(|machine| machine.os == Os::Muster) {
+        // Until a generic machine has reported its hardware, either architecture may be right.
+        let images = archs_of(machine.class).iter().map(|arch| image(register, config, machine, *arch));
+        let images = images.collect::<Result<Vec<_>, _>>()?;
+        let Some(Err(what)) = images.into_iter().min_by_key(Result::is_err) else { continue };
+        match all.iter_mut().find(|(known, _)| *known == what) {
+            Some((_, names)) => names.push(machine.name.clone()),
+            None => all.push((what, vec![machine.name.clone()])),
+        }
+    }
+    Ok(all)
+}
+
+/// What installed nodes would have to download, and is not here.
+pub fn missing_files(view: &impl Read, new: &Config) -> Result<BTreeSet<Missing>, StoreError> {
+    let mut missing = BTreeSet::new();
+    for machine in &new.machines {
+        let row = machine_row(view, &machine.name)?;
+        let Some(inventory) = row.inventory.filter(|_| row.installed) else { continue };
+        let wanted = wanted(new, machine);
+        missing.extend(files(view, new, machine, inventory.arch, &wanted)?.err());
+    }
+    Ok(missing)
+}
+
+pub fn register(cx: &Context, now: Now, by: Option<OperatorId>, row: &ArtifactRow) -> Result<(), StoreError> {
+    cx.store.write(|tx| {
+        artifacts::register(tx, &cx.artifacts, row)?;
+        let what = format!("{} {} for {} registered", row.kind, row.version, row.arch);
+        events::note(tx, now.unix_ms, events::CLUSTER, what, by.map(|person| person.key))
+    })
+}

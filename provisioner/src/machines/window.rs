@@ -1,0 +1,69 @@
+//! The admission window: how long it is open does not depend on what happens to the wall clock.
+
+use super::error::MachineError;
+use crate::context::{Now, OperatorId};
+use crate::store::rows::{WINDOW, WindowRow};
+use crate::store::{Read, Store, StoreError, Tx, events};
+
+#[derive(Debug, Default)]
+pub struct AdmissionWindow {
+    /// When the window in the store ends, on the monotonic clock.
+    ends_ms: Option<u64>,
+}
+
+impl AdmissionWindow {
+    pub fn open(
+        &mut self,
+        store: &Store,
+        now: Now,
+        by: OperatorId,
+        minutes: u64,
+    ) -> Result<WindowRow, MachineError> {
+        if !(1..=24 * 60).contains(&minutes) {
+            return Err(MachineError::WindowLength);
+        }
+        let window = WindowRow {
+            opened_unix_ms: now.unix_ms,
+            until_unix_ms: now.unix_ms + minutes * 60_000,
+            by: by.key,
+            taken: Vec::new(),
+        };
+        store.write(|tx| -> Result<(), StoreError> {
+            tx.put(WINDOW, "window", &window)?;
+            let what = format!("admission window opened for {minutes} min");
+            events::note(tx, now.unix_ms, events::CLUSTER, what, Some(by.key))
+        })?;
+        self.ends_ms = Some(now.mono_ms + minutes * 60_000);
+        Ok(window)
+    }
+
+    pub fn close(&mut self, store: &Store, now: Now, by: OperatorId) -> Result<(), MachineError> {
+        store.write(|tx| self.expire(tx, now))?;
+        store.write(|tx| {
+            // This also closes a window whose end is unknown because the clock is not synchronised yet.
+            tx.get(WINDOW, "window")?.ok_or(MachineError::NoWindow)?;
+            tx.delete(WINDOW, "window")?;
+            Ok(events::note(tx, now.unix_ms, events::CLUSTER, "admission window closed", Some(by.key))?)
+        })
+    }
+
+    /// Deletes a window that is over, so that no change of the clock can open it again.
+    pub fn expire(&mut self, tx: &mut Tx, now: Now) -> Result<(), StoreError> {
+        let Some(window) = tx.get(WINDOW, "window")? else { return Ok(()) };
+        // If it was opened before this process started, only a clock that is right tells how much of it is left.
+        if self.ends_ms.is_none() && now.clock {
+            self.ends_ms = Some(now.mono_ms + window.until_unix_ms.saturating_sub(now.unix_ms));
+        }
+        if self.ends_ms.is_some_and(|ends_ms| now.mono_ms >= ends_ms) {
+            tx.delete(WINDOW, "window")?;
+            events::note(tx, now.unix_ms, events::CLUSTER, "admission window is over", None)?;
+        }
+        Ok(())
+    }
+
+    /// The window, if it is open now.
+    pub fn current(&self, view: &impl Read, now: Now) -> Result<Option<WindowRow>, StoreError> {
+        let is_open = self.ends_ms.is_some_and(|ends_ms| now.mono_ms < ends_ms);
+        Ok(view.get(WINDOW, "window")?.filter(|_| is_open))
+    }
+}

@@ -1,0 +1,102 @@
+//! Stops installs, joins and changes of the cluster if this store is an old copy, or if another provisioner
+//! of this cluster runs.
+//!
+//! Installed machines still boot, and their reports are taken.
+
+use crate::context::{Context, Now, OperatorId};
+use crate::store::rows::{COUNTERS, CURRENT, FROZEN, FrozenRow};
+use crate::store::{Read, StoreError, Tx, events, highest};
+use muster_protocol::hello::HighestSeen;
+use muster_protocol::ids::{NodeName, Number};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+/// Nothing else brings back what the old copy does not know.
+const NEWEST: &str = "hint: stop muster serve and put the newest copy of store.redb back; if there is none, muster cluster thaw";
+/// Another provisioner counts as alive this long after its last proof.
+const SECOND_MS: u64 = 10_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Frozen {
+    #[error("another provisioner of this cluster is alive at {0}: stop one of the two")]
+    SecondProvisioner(IpAddr),
+    #[error(
+        "{from} has seen number {heard}, this store had given {own} at most: it is an old copy ({NEWEST})"
+    )]
+    OldCopy { from: String, heard: Number, own: Number },
+}
+
+#[derive(Debug, Default)]
+pub struct Alarms {
+    /// Nodes that said that this store is an old copy, and were not believed.
+    warned: BTreeSet<NodeName>,
+    second: Option<(u64, IpAddr)>,
+}
+
+impl Alarms {
+    /// A live provisioner of this cluster proved itself from there.
+    pub fn second_provisioner(&mut self, now: Now, from: IpAddr) {
+        if self.second.is_none_or(|(at, _)| now.mono_ms.saturating_sub(at) > SECOND_MS) {
+            tracing::error!(%from, "another provisioner of this cluster is alive: no orders, no cluster steps until one is gone");
+        }
+        self.second = Some((now.mono_ms, from));
+    }
+
+    /// Why nothing may be handed out; `None` when all is well.
+    pub fn frozen(&self, view: &impl Read, now: Now) -> Result<Option<Frozen>, StoreError> {
+        if let Some((_, from)) = self.second.filter(|(at, _)| now.mono_ms.saturating_sub(*at) <= SECOND_MS) {
+            return Ok(Some(Frozen::SecondProvisioner(from)));
+        }
+        let frozen = view.get(FROZEN, "frozen")?.filter(|frozen| !frozen.thawed);
+        Ok(frozen.map(|FrozenRow { from, heard, own, .. }| Frozen::OldCopy { from, heard, own }))
+    }
+
+    /// Compares the numbers that a node has seen, and that of its install, with those that this store has given. A node
+    /// cannot prove them. A server is believed, because it holds the cluster's secrets and could do worse than lie. What
+    /// other nodes say only leads to a warning.
+    pub fn compare_numbers(
+        &mut self,
+        cx: &Context,
+        tx: &mut Tx,
+        now: Now,
+        name: &NodeName,
+        server: bool,
+        (seen, install): (&HighestSeen, Option<Number>),
+    ) -> Result<(), StoreError> {
+        let heard = seen.newest().max(install.unwrap_or_default());
+        let delegation = cx.online.number;
+        let own = highest(tx, delegation)?;
+        if heard <= own && seen.delegation <= delegation {
+            return Ok(());
+        }
+        let known = tx.get(FROZEN, "frozen")?;
+        let thawed = known.as_ref().is_some_and(|known| known.thawed && known.from == name.as_str());
+        let says = format!("{name} says it has seen number {heard}, this store has given {own} at most");
+        if !server || thawed {
+            if self.warned.insert(name.clone()) {
+                let what = format!("{says}: is it an old copy? ({NEWEST})");
+                events::note(tx, now.unix_ms, events::CLUSTER, what, None)?;
+            }
+            return Ok(());
+        }
+        if known.is_some_and(|known| !known.thawed) {
+            return Ok(());
+        }
+        events::note(tx, now.unix_ms, events::CLUSTER, format!("{says}: frozen"), None)?;
+        let frozen = FrozenRow { at_unix_ms: now.unix_ms, heard, own, from: name.to_string(), thawed: false };
+        tx.put(FROZEN, "frozen", &frozen)
+    }
+}
+
+/// An operator says that there is no newer copy: this store goes on with numbers above all that the node had seen.
+/// Tells whether it was frozen.
+pub fn thaw(tx: &mut Tx, now: Now, by: OperatorId) -> Result<bool, StoreError> {
+    let Some(frozen) = tx.get(FROZEN, "frozen")?.filter(|frozen| !frozen.thawed) else { return Ok(false) };
+    tx.put(COUNTERS, "generation", &u64::from(frozen.heard.generation.saturating_add(1)))?;
+    // Manifests and the roster get new numbers, or no node would take them.
+    tx.delete_all(CURRENT, "")?;
+    // The row stays, so that the same node does not freeze the store again.
+    tx.put(FROZEN, "frozen", &FrozenRow { thawed: true, ..frozen })?;
+    events::note(tx, now.unix_ms, events::CLUSTER, "thawed by hand", Some(by.key))?;
+    Ok(true)
+}

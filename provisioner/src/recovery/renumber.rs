@@ -1,0 +1,29 @@
+//! After a restore or a new online key, machines refuse the old numbers. So unfinished orders and changes get
+//! new ones here.
+
+use crate::cluster::phases::Work;
+use crate::cluster::record::{Change, Record};
+use crate::store::rows::{COMMANDS, ORDERS, OrderState};
+use crate::store::{Read, StoreError, Tx};
+use muster_protocol::wire;
+
+pub fn renumber(tx: &mut Tx, delegation: u32) -> Result<(), StoreError> {
+    // Each is given again if it is still needed.
+    tx.delete_all(COMMANDS, "")?;
+    // An expired order that nobody has begun is replaced by a new one.
+    for (key, mut row) in tx.all(ORDERS, "")? {
+        if row.state == OrderState::Open {
+            row.order.expires_at = 0;
+            tx.put(ORDERS, &key, &row)?;
+        }
+    }
+    if let Some(mut record) = tx.decoded::<Record>("membership")? {
+        // Grants carry the number of a join. A replacement needs its old one: only later orders belong to it.
+        let grants = |change: &&mut Change| matches!(change.work, Work::Init { .. } | Work::Join { .. });
+        if let Some(change) = record.change.as_mut().filter(grants) {
+            change.fence = tx.next_number(delegation)?;
+            tx.put_signed("membership", &wire::encode(&record))?;
+        }
+    }
+    Ok(())
+}

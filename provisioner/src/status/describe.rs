@@ -1,0 +1,293 @@
+//! Finds the state of the cluster and of each machine for `muster status`.
+//!
+//! An agent that is heard reports its own state. This file adds `unseen`, `starting` and `silent` for the
+//! others. docs/commands.md explains all states.
+
+use super::live::{LiveStatus, SILENT_MS};
+use super::observed::{NEWER_AGENT, Observed};
+use super::summary::{
+    API_VERSION, AdmissionPart, ChangePart, ClassFit, ClassPart, ClusterPart, EtcdPart, MachinePart,
+    MachineState, OrderPart, PendingPart, Picture, StatusSource, stand_ins,
+};
+use super::timeline;
+use crate::cluster::controller::Controller;
+use crate::cluster::evidence::QUORUM_LOST;
+use crate::cluster::phases::Work;
+use crate::cluster::record::Cluster;
+use crate::config::meant::{MachineConfig, Os};
+use crate::config::read_network::networks_of_k3s;
+use crate::context::{Context, Now};
+use crate::machines::admission::take_over;
+use crate::machines::keys::is_server;
+use crate::machines::known::machine_row;
+use crate::machines::orders::newest_order;
+use crate::machines::registries::registry_logins;
+use crate::machines::window::AdmissionWindow;
+use crate::recovery::backup::schedule::Backups;
+use crate::recovery::freeze::Alarms;
+use crate::store::rows::{BootTrace, MachineRow, OrderState, PendingKey, TIMELINES};
+use crate::store::{Read, StoreError};
+use muster_protocol::class::{classify, fits};
+use muster_protocol::etcd::GateRecord;
+use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::status::{State, Status};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// A key that asked within this time still claims its name; the time is saved once a minute.
+const CLAIMS_MS: u64 = 120_000;
+/// The slowest known machines need half of this from power-on, or from a restart, to the first word of the agent.
+const STARTING_MS: u64 = 300_000;
+
+/// Everything that the status is read from.
+pub struct Sources<'a> {
+    pub cx: &'a Context,
+    pub cluster: &'a Controller,
+    pub observed: &'a Observed,
+    pub window: &'a AdmissionWindow,
+    pub alarms: &'a Alarms,
+    pub backups: &'a Backups,
+}
+
+impl Sources<'_> {
+    pub fn picture(&self, now: Now) -> Result<Picture, StoreError> {
+        let view = self.cx.store.view()?;
+        let mut machines = Vec::new();
+        for machine in &self.cx.config.machines {
+            let row = machine_row(&view, &machine.name)?;
+            let mut part = self.machine_part(now, machine, &row);
+            let status = self.observed.status(&machine.name);
+            let runs = status.is_some_and(Status::is_of_a_node);
+            if let Some(admitted) = row.admitted
+                && machine.role == Role::Server
+                && runs
+                && !is_server(&self.cx.config, &view, &machine.name)?
+            {
+                part.reasons.push(format!(
+                    "its key was admitted by a window, and no install under an order is known: it takes no part in the cluster (hint: muster node approve {} {})",
+                    machine.name,
+                    admitted.key.fingerprint()
+                ));
+            }
+            part.stages = view.get(TIMELINES, machine.name.as_str())?.unwrap_or_default();
+            part.order = newest_order(&view, &machine.name)?.map(|row| OrderPart {
+                number: row.order.number.to_string(),
+                state: order_word(&row.state).into(),
+                disk: row.order.disk.serial.or(row.order.disk.wwn).unwrap_or_default(),
+            });
+            machines.push(part);
+        }
+        let window = self.window.current(&view, now)?;
+        Ok(Picture {
+            api_version: API_VERSION.into(),
+            source: StatusSource::Provisioner,
+            cluster: ClusterPart {
+                name: self.cx.config.name.to_string(),
+                id: self.cx.trust.cluster.to_string(),
+                topology: self.cx.config.topology.word().into(),
+                state: cluster_word(&self.cluster.record().cluster).into(),
+                lock: self.cluster.record().change.as_ref().map(|change| change.node.to_string()),
+                frozen: self.alarms.frozen(&view, now)?.map(|why| why.to_string()),
+                unusable: self.cx.config.unusable.iter().map(ToString::to_string).collect(),
+                k3s: self.cx.config.k3s.version.clone(),
+                networks: networks_of_k3s(&self.cx.config.k3s.extra)
+                    .map(|(_, written)| written.into())
+                    .collect(),
+                registries: registry_logins(self.cx, &view)?,
+                backup: Some(self.backups.report(&view, now)?),
+            },
+            admission: AdmissionPart {
+                open: window.is_some(),
+                until_unix_ms: window.as_ref().map(|window| window.until_unix_ms),
+                taken: window
+                    .iter()
+                    .flat_map(|window| window.taken.iter().map(ToString::to_string))
+                    .collect(),
+            },
+            etcd: self.etcd_part(now),
+            stand_ins: stand_ins(&machines),
+            machines,
+        })
+    }
+
+    fn machine_part(&self, now: Now, machine: &MachineConfig, row: &MachineRow) -> MachinePart {
+        let live = self.observed.live(&machine.name);
+        let detected = row.inventory.as_ref().map(|inventory| classify(inventory, &self.cx.config.hardware));
+        let mut part = MachinePart {
+            name: machine.name.to_string(),
+            role: Some(machine.role.to_string()),
+            class: ClassPart {
+                declared: Some(machine.class.to_string()),
+                detected: detected.map(|class| class.to_string()),
+                fit: detected.map(|class| match fits(machine.class, class) {
+                    Ok(fit) => ClassFit::Fits(fit),
+                    Err(wrong) => ClassFit::Other(wrong.to_string()),
+                }),
+            },
+            architecture: row.inventory.as_ref().map(|inventory| inventory.arch.to_string()),
+            address: machine
+                .address
+                .map(|cidr| cidr.address)
+                .or(row.address)
+                .map(|address| address.to_string()),
+            macs: machine.macs.iter().map(ToString::to_string).collect(),
+            keeps_system: machine.os == Os::Keep,
+            is_admitted: row.admitted.is_some(),
+            state: MachineState::Unseen,
+            key: row.admitted.map(|admitted| admitted.key.fingerprint().to_string()),
+            pending: row
+                .pending
+                .iter()
+                .map(|pending| PendingPart {
+                    key: pending.key.fingerprint().to_string(),
+                    mac: pending.mac.to_string(),
+                    detected: pending.detected.to_string(),
+                    last_unix_ms: pending.last_unix_ms,
+                })
+                .collect(),
+            taints: machine.taints.clone(),
+            labels: machine.labels.iter().cloned().collect(),
+            last_seen_unix_ms: Some(row.last_seen_unix_ms).filter(|at| *at > 0),
+            ..MachinePart::default()
+        };
+        if let Some(live) = live {
+            self.add_live(now, &mut part, live);
+        } else if part.last_seen_unix_ms.is_some() {
+            part.state = MachineState::Silent;
+            part.reasons.push("not heard since this provisioner started".into());
+        }
+        if machine.os == Os::Keep && row.admitted.is_none() && row.pending.is_empty() {
+            part.reasons = vec![not_adopted(&machine.name)];
+        }
+        let trace = self.observed.trace(machine, row);
+        let is_unheard = matches!(part.state, MachineState::Silent | MachineState::Unseen);
+        if is_unheard && is_starting(now.unix_ms, trace, live) {
+            part.state = MachineState::Starting;
+            part.reasons = vec!["its agent is not running yet".into()];
+        }
+        let claims = |pending: &&PendingKey| now.unix_ms.saturating_sub(pending.last_unix_ms) < CLAIMS_MS;
+        if let Some(other) = row.pending.iter().filter(|_| row.admitted.is_some()).find(claims) {
+            let key = other.key.fingerprint();
+            part.reasons.push(format!(
+                "another machine asks for this name with key {key} (hint: if it takes its place, {})",
+                take_over(machine, key)
+            ));
+        }
+        part.change = self.change_part(&machine.name);
+        let work = self.cluster.record().change_of(&machine.name).map(|change| &change.work);
+        let joins = matches!(work, Some(Work::Init { .. } | Work::Join { .. }));
+        let leaves = part.change.as_ref().filter(|_| !joins);
+        if let Some(change) = leaves {
+            part.reasons.insert(0, format!("{}: {}", change.phase, change.why));
+        }
+        // Why k3s does not start is of interest once the installed system runs.
+        let runs = matches!(
+            part.state,
+            MachineState::Reported(State::Installed | State::Joining | State::Ready | State::Degraded)
+        );
+        if runs
+            && leaves.is_none()
+            && let Some(why) = self.cluster.waiting().get(&machine.name)
+        {
+            part.reasons.push(why.clone());
+        }
+        if self.cluster.quorum().is_lost(now.mono_ms) && self.has_member(now, &machine.name) {
+            part.reasons.insert(0, QUORUM_LOST.into());
+        }
+        // An agent often repeats the reason that the provisioner gave it.
+        let mut seen = BTreeSet::new();
+        part.reasons.retain(|reason| seen.insert(reason.clone()));
+        part
+    }
+
+    /// It reports, and is one of several members of etcd.
+    fn has_member(&self, now: Now, name: &NodeName) -> bool {
+        let heard = self
+            .cluster
+            .servers()
+            .get(name)
+            .filter(|heard| now.mono_ms.saturating_sub(heard.at_ms) <= SILENT_MS);
+        let record = heard.map(|heard| &heard.report.record);
+        matches!(record, Some(GateRecord::Member { .. })) && self.cx.config.servers().count() > 1
+    }
+
+    fn change_part(&self, name: &NodeName) -> Option<ChangePart> {
+        let change = self.cluster.record().change_of(name)?;
+        let (kind, phase) = change.work.names();
+        let why = self.cluster.waiting().get(name).cloned();
+        let why = why.unwrap_or_else(|| change.work.doing().into());
+        Some(ChangePart { kind: kind.into(), phase: phase.into(), why })
+    }
+
+    fn add_live(&self, now: Now, part: &mut MachinePart, live: &LiveStatus) {
+        part.last_seen_unix_ms = Some(live.heard_unix_ms);
+        part.key = part.key.take().or(Some(live.key.to_string()));
+        let told = live.hello.as_ref().and_then(|hello| hello.wait.as_ref());
+        match &live.status {
+            Some(status) => {
+                part.add_status(status);
+                // The hello is older than a status of the installed system.
+                if !status.is_of_a_node() {
+                    part.reasons.extend(told.map(|wait| wait.reason.clone()));
+                }
+            }
+            None => {
+                part.state = MachineState::Reported(told.map_or(State::Netbooted, |_| State::Waiting));
+                part.reasons.extend(told.map(|wait| wait.reason.clone()));
+            }
+        }
+        if live.newer_agent {
+            part.reasons.insert(0, NEWER_AGENT.into());
+        }
+        if let Some(ms) = live.silent_for(now.mono_ms) {
+            part.reasons.insert(0, format!("not heard for {} s; it was {}", ms / 1000, part.state));
+            part.state = MachineState::Silent;
+            part.step = None;
+        }
+    }
+
+    fn etcd_part(&self, now: Now) -> EtcdPart {
+        let fresh =
+            self.cluster.servers().values().filter(|heard| now.mono_ms.saturating_sub(heard.at_ms) <= 30_000);
+        let best = fresh
+            .filter_map(|heard| Some((heard.at_ms, heard.report.own.as_ref()?)))
+            .filter_map(|(at, own)| Some((own.learner, Reverse(at), own, own.members.as_ref().ok()?)))
+            .min_by_key(|(learner, at, _, _)| (*learner, *at));
+        match best {
+            Some((_, _, own, members)) => {
+                EtcdPart::of(members, own.leader, own.identity.map(|identity| identity.cluster_id))
+            }
+            None => EtcdPart::default(),
+        }
+    }
+}
+
+/// What is to be done with a machine that keeps its system.
+pub fn not_adopted(name: &NodeName) -> String {
+    format!("it keeps its own system and is not adopted yet (hint: muster adopt {name} --ssh USER@HOST)")
+}
+
+/// A machine without a word from its agent is starting if it announced a restart or its firmware loads a boot file.
+fn is_starting(unix_ms: u64, trace: Option<&BootTrace>, live: Option<&LiveStatus>) -> bool {
+    let announced = live.filter(|live| live.restarts).map(|live| live.heard_unix_ms);
+    let last_heard = live.map_or(0, |live| live.heard_unix_ms);
+    let firmware = trace.and_then(timeline::newest).filter(|at| *at > last_heard);
+    announced.max(firmware).is_some_and(|since| unix_ms.saturating_sub(since) < STARTING_MS)
+}
+
+fn order_word(state: &OrderState) -> &'static str {
+    match state {
+        OrderState::Open => "open",
+        OrderState::Held { .. } => "held",
+        OrderState::Done { .. } => "done",
+        OrderState::Superseded { .. } => "superseded",
+    }
+}
+
+fn cluster_word(cluster: &Cluster) -> &'static str {
+    match cluster {
+        Cluster::None => "none",
+        Cluster::Initialising { .. } => "initialising",
+        Cluster::Up { .. } => "up",
+    }
+}

@@ -1,0 +1,269 @@
+//! Finds out why a machine did not boot, from its DHCP and TFTP requests and from its agent's reports.
+
+use super::describe::Sources;
+use super::summary::MachineState;
+use crate::boot::table::System;
+use crate::config::meant::{Dhcp, Os};
+use crate::context::Now;
+use crate::machines::boot_table::boot_table;
+use crate::machines::error::{MachineError, declared};
+use crate::machines::known::machine_row;
+use crate::store::events;
+use crate::store::rows::{BootTrace, EventRow, MachineRow};
+use muster_protocol::ids::NodeName;
+use serde::{Deserialize, Serialize};
+
+/// An answer to "why".
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Explanation {
+    pub name: String,
+    /// The furthest that it came, and what that means.
+    pub verdict: String,
+    /// What to look at next.
+    pub next: Vec<String>,
+    pub events: Vec<EventRow>,
+}
+
+/// What is known about the machine.
+#[derive(Debug, Clone, Copy)]
+pub struct BootFacts<'a> {
+    pub name: &'a NodeName,
+    pub os: Os,
+    /// It is installed, and gets no boot answer, because its own image is gone.
+    pub boots_disk: bool,
+    pub dhcp: Dhcp,
+    pub trace: Option<&'a BootTrace>,
+    pub row: &'a MachineRow,
+    /// Unix milliseconds of the last word of its agent to this process.
+    pub agent: Option<u64>,
+    /// What it was told or says itself.
+    pub reasons: &'a [String],
+    pub state: &'a MachineState,
+}
+
+/// Verdict and next steps.
+pub fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
+    let step =
+        |verdict: &str, next: &[&str]| (verdict.to_string(), next.iter().map(ToString::to_string).collect());
+    if facts.os == Os::Keep && facts.agent.is_none() {
+        // Muster does not boot it, so what its firmware asks for says nothing.
+        return match facts.row.admitted {
+            None => step(
+                "it keeps its own system and is not adopted yet",
+                &[
+                    &format!("muster adopt {} --ssh USER@HOST adds it to the cluster", facts.name),
+                    "os = \"muster\" in cluster.toml would replace its system instead",
+                ],
+            ),
+            Some(_) => step(
+                "it keeps its own system, and its agent was not heard since this provisioner started",
+                &[
+                    "is it switched on, and its cable plugged in?",
+                    "`systemctl status muster-agent` on it says what its agent does",
+                ],
+            ),
+        };
+    }
+    let trace = facts.trace;
+    let after_file = trace.and_then(|trace| trace.file_done.as_ref()).map(|done| done.at_unix_ms);
+    let spoke = facts.agent.is_some_and(|at| after_file.is_none_or(|file| at >= file));
+    let may_be_off = matches!(facts.state, MachineState::Silent | MachineState::Starting);
+    if spoke || (facts.agent.is_some() && !may_be_off) {
+        let verdict = format!("its agent speaks: it is {}", facts.state);
+        let next =
+            if facts.reasons.is_empty() { vec!["nothing is missing".into()] } else { facts.reasons.to_vec() };
+        return (verdict, next);
+    }
+    let Some(trace) = trace.filter(|trace| **trace != BootTrace::default()) else {
+        if facts.row.last_seen_unix_ms > 0 {
+            return step(
+                "it was known before, but nothing was heard of it since this provisioner started",
+                &["is it switched on, and its cable plugged in?"],
+            );
+        }
+        return step(
+            "nothing was heard from its MAC addresses",
+            &[
+                "is it switched on, its cable plugged in, and network boot (PXE) on in its firmware?",
+                "are its MAC addresses in cluster.toml right, and applied with `muster apply`? `muster node list --seen` shows what else asks",
+                "DHCP snooping or another VLAN would hide it, too",
+            ],
+        );
+    };
+    // The boot server's own reasons say more than a guess.
+    let unanswered = |(verdict, next): (String, Vec<String>)| match trace.ignored.is_empty() {
+        true => (verdict, next),
+        false => (verdict, trace.ignored.keys().cloned().collect()),
+    };
+    if let Some(done) = &trace.file_done {
+        if trace.hello.is_some_and(|at| at >= done.at_unix_ms) {
+            return step(
+                "the boot image ran and its agent spoke, then fell silent",
+                &[
+                    "look at the machine's console: the agent's last words stay for 30 s",
+                    "is the cable still plugged in?",
+                ],
+            );
+        }
+        return step(
+            "the boot file was sent whole, but the agent did not speak",
+            &[
+                "Secure Boot may have refused it: the firmware then shows its menu or the next boot entry",
+                "a kernel without a driver for this network card, or a panic: look at the console",
+                "an agent of another cluster's image finds no beacon that it believes: was the image built with this state directory's trust?",
+            ],
+        );
+    }
+    if let Some((_, why)) = &trace.file_failed {
+        if trace.file_start.is_none() {
+            return step("it asked for a boot file and did not get it", &[why]);
+        }
+        let mut answer = step(
+            "the boot file was begun and broke off",
+            &["packet loss or a bad cable; a firewall that drops UDP after the first packets"],
+        );
+        answer.1.insert(0, why.clone());
+        return answer;
+    }
+    if trace.file_start.is_some() {
+        return step(
+            "the boot file is being sent, or the machine went away in the middle",
+            &["wait a minute and ask again"],
+        );
+    }
+    if trace.ack_4011.is_some() {
+        return step(
+            "it was told its boot file, but did not ask for it",
+            &[
+                "a firewall in front of port 69/udp (TFTP), on this host or between",
+                "`nft list ruleset` on this host",
+            ],
+        );
+    }
+    if trace.request_4011.is_some() {
+        return unanswered(step(
+            "it asked on port 4011 and was not answered",
+            &["see the log of `muster serve` for the reason"],
+        ));
+    }
+    if trace.offer.is_some() {
+        let mut next = vec!["a firewall in front of port 4011/udp, on this host or between"];
+        if facts.dhcp == Dhcp::Proxy {
+            next.insert(0, "no other DHCP server gave it an address: proxy mode needs one on the LAN");
+        }
+        return step("it was offered a boot, but did not ask on port 4011", &next);
+    }
+    if facts.boots_disk {
+        return step(
+            "its boot image is no longer here, so it is to start from its disk",
+            &[&format!("if that disk is dead: muster node reinstall {}", facts.name)],
+        );
+    }
+    if trace.discover.is_some() {
+        return unanswered(step(
+            "it asked for an address (DISCOVER) and was not answered by muster",
+            &[
+                "see the log of `muster serve` for the reason",
+                "DHCP snooping may drop answers from this port of the switch",
+            ],
+        ));
+    }
+    step(
+        "only packets that muster ignores came from it",
+        &["it asks for an address, but not for a network boot: is PXE on in its firmware?"],
+    )
+}
+
+pub fn explain(sources: &Sources<'_>, now: Now, name: &NodeName) -> Result<Explanation, MachineError> {
+    let Sources { cx, cluster, observed, .. } = *sources;
+    let machine = declared(&cx.config, name)?;
+    let view = cx.store.view()?;
+    let row = machine_row(&view, name)?;
+    let table = boot_table(cx, cluster.record())?;
+    let no_answer = table.machines.values().any(|found| found.node == *name && found.system == System::Keep);
+    let picture = sources.picture(now)?;
+    let part = picture.machines.into_iter().find(|part| part.name == name.as_str()).unwrap_or_default();
+    let facts = BootFacts {
+        name,
+        os: machine.os,
+        boots_disk: machine.os == Os::Muster && no_answer,
+        dhcp: cx.config.provisioner.dhcp,
+        trace: observed.trace(machine, &row),
+        row: &row,
+        agent: observed.live(name).map(|live| live.heard_unix_ms),
+        reasons: &part.reasons,
+        state: &part.state,
+    };
+    let (verdict, next) = infer(&facts);
+    let events = events::of(&view, name.as_str())?;
+    Ok(Explanation { name: name.to_string(), verdict, next, events })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::boot::answer::IgnoreReason;
+    use crate::store::rows::FileDone;
+    use muster_protocol::ids::Arch;
+
+    fn verdict(trace: BootTrace) -> String {
+        told(Os::Muster, false, &trace)
+    }
+
+    fn told(os: Os, boots_disk: bool, trace: &BootTrace) -> String {
+        let (row, name) = (MachineRow::default(), "dgx-spark-1".parse().unwrap());
+        let facts = BootFacts {
+            name: &name,
+            os,
+            boots_disk,
+            dhcp: Dhcp::Proxy,
+            trace: Some(trace),
+            row: &row,
+            agent: None,
+            reasons: &[],
+            state: &MachineState::Unseen,
+        };
+        let (verdict, next) = infer(&facts);
+        format!("{verdict} | {}", next.join(" | "))
+    }
+
+    #[test]
+    fn a_machine_that_keeps_its_system_is_to_be_adopted_whatever_its_firmware_asks_for() {
+        let discover = BootTrace { discover: Some(1), ..BootTrace::default() };
+        let text = told(Os::Keep, false, &discover);
+        assert!(text.contains("muster adopt dgx-spark-1 --ssh USER@HOST"), "{text}");
+        let text = told(Os::Muster, true, &discover);
+        assert!(text.contains("muster node reinstall dgx-spark-1"), "{text}");
+    }
+
+    #[test]
+    fn a_missing_boot_image_is_named_with_the_command_that_makes_it() {
+        let why = IgnoreReason::NoImage(Arch::X86_64).to_string();
+        let trace = BootTrace { discover: Some(1), ignored: [(why, 4)].into(), ..BootTrace::default() };
+        let text = verdict(trace);
+        assert!(text.ends_with("| there is no boot image for x86_64 (hint: muster image build)"), "{text}");
+    }
+
+    #[test]
+    fn each_furthest_point_has_its_own_reason() {
+        let discover = BootTrace { discover: Some(1), ..BootTrace::default() };
+        let offer = BootTrace { offer: Some(2), ..discover.clone() };
+        let ack = BootTrace { request_4011: Some(3), ack_4011: Some(4), ..offer.clone() };
+        let done = FileDone { at_unix_ms: 9, name: "boot".into(), bytes: 1, ms: 5 };
+        let sent = BootTrace { file_start: Some(5), file_done: Some(done), ..ack.clone() };
+        let spoke = BootTrace { hello: Some(10), ..sent.clone() };
+        let refused = BootTrace { file_failed: Some((5, "x.efi: why".into())), ..ack.clone() };
+        for (trace, word) in [
+            (refused, "it asked for a boot file and did not get it | x.efi: why"),
+            (BootTrace::default(), "nothing was heard"),
+            (discover, "snooping"),
+            (offer, "4011/udp"),
+            (ack, "69/udp"),
+            (sent, "Secure Boot"),
+            (spoke, "fell silent"),
+        ] {
+            let text = verdict(trace);
+            assert!(text.contains(word), "{word}: {text}");
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! What is kept in memory about each machine: its last status, and when its kernel started.
+
+use crate::context::{Now, Requester};
+use muster_protocol::hello::Wait;
+use muster_protocol::keys::Fingerprint;
+use muster_protocol::status::Status;
+
+/// A machine that says nothing for this long is silent, whatever it said last.
+pub const SILENT_MS: u64 = 30_000;
+
+#[derive(Debug, Clone)]
+pub struct LiveStatus {
+    pub key: Fingerprint,
+    pub heard_mono_ms: u64,
+    pub heard_unix_ms: u64,
+    pub hello: Option<HelloSeen>,
+    pub status: Option<Status>,
+    /// When the kernel of the status's boot started, by our clock; the earliest estimate is the best one, because
+    /// every delay on the way makes it later.
+    pub kernel_unix_ms: u64,
+    /// It is on its way from the boot image to its installed system.
+    pub restarts: bool,
+    /// Its agent's last message needs a newer muster.
+    pub newer_agent: bool,
+}
+
+/// The answers to a machine's hellos.
+#[derive(Debug, Clone)]
+pub struct HelloSeen {
+    pub first_unix_ms: u64,
+    /// When it first was told anything but to wait.
+    pub let_go_unix_ms: Option<u64>,
+    pub kernel_unix_ms: u64,
+    pub wait: Option<Wait>,
+}
+
+impl LiveStatus {
+    pub fn new(requester: &Requester, now: Now) -> Self {
+        Self {
+            key: requester.fingerprint(),
+            heard_mono_ms: now.mono_ms,
+            heard_unix_ms: now.unix_ms,
+            hello: None,
+            status: None,
+            kernel_unix_ms: 0,
+            restarts: false,
+            newer_agent: false,
+        }
+    }
+
+    fn heard(&mut self, requester: &Requester, now: Now) {
+        self.key = requester.fingerprint();
+        self.heard_mono_ms = now.mono_ms;
+        self.heard_unix_ms = now.unix_ms;
+        self.newer_agent = false;
+    }
+
+    pub fn note_newer_agent(&mut self, requester: &Requester, now: Now) {
+        self.heard(requester, now);
+        self.newer_agent = true;
+    }
+
+    pub fn note_hello(&mut self, requester: &Requester, now: Now, uptime_ms: u64, wait: Option<Wait>) {
+        self.heard(requester, now);
+        let kernel_unix_ms = now.unix_ms.saturating_sub(uptime_ms);
+        let let_go = wait.is_none().then_some(now.unix_ms);
+        match &mut self.hello {
+            // The same boot, give or take what the network adds.
+            Some(seen) if seen.kernel_unix_ms.abs_diff(kernel_unix_ms) < 5_000 => {
+                seen.let_go_unix_ms = seen.let_go_unix_ms.or(let_go);
+                seen.wait = wait;
+            }
+            Some(_) | None => {
+                self.hello = Some(HelloSeen {
+                    first_unix_ms: now.unix_ms,
+                    let_go_unix_ms: let_go,
+                    kernel_unix_ms,
+                    wait,
+                });
+            }
+        }
+    }
+
+    /// A status is taken when it is newer than the last of its boot. Tells whether it was.
+    pub fn note_status(&mut self, requester: &Requester, now: Now, status: &Status) -> bool {
+        let before = self.status.as_ref().map(|last| (last.boot, last.sequence));
+        let same_key = self.key == requester.fingerprint();
+        self.heard(requester, now);
+        if same_key
+            && before.is_some_and(|(boot, sequence)| boot == status.boot && sequence >= status.sequence)
+        {
+            return false;
+        }
+        let kernel = now.unix_ms.saturating_sub(status.uptime_ms);
+        let known = before.is_some_and(|(boot, _)| boot == status.boot).then_some(self.kernel_unix_ms);
+        self.kernel_unix_ms = known.map_or(kernel, |known| known.min(kernel));
+        self.restarts &= !status.is_of_a_node();
+        self.status = Some(status.clone());
+        true
+    }
+
+    pub fn silent_for(&self, mono_ms: u64) -> Option<u64> {
+        let silent = mono_ms.saturating_sub(self.heard_mono_ms);
+        (silent > SILENT_MS).then_some(silent)
+    }
+}

@@ -1,0 +1,18 @@
+//! What is known about each machine, and how `muster status` and `muster node explain` show it.
+
+/// Keeps the last packets of all boots for `muster support-bundle`.
+pub mod boot_log;
+/// Finds the state of each machine for `muster status`.
+pub mod describe;
+/// Finds out why a machine did not boot.
+pub mod explain;
+/// The last status of each machine, in memory.
+pub mod live;
+/// Owns what was seen of the machines since the provisioner started.
+pub mod observed;
+/// Says what an install would do, for `muster plan`.
+pub mod plan;
+/// The data that `muster status` shows.
+pub mod summary;
+/// When each stage of each boot began.
+pub mod timeline;

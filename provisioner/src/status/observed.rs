@@ -1,0 +1,145 @@
+//! What the provisioner has seen of the machines since it started: their boots, hellos and reports.
+
+use super::boot_log::{BootLine, BootLog};
+use super::live::LiveStatus;
+use super::timeline::{self, Traces};
+use crate::boot::event::{BootEvent, BootEventKind};
+use crate::boot::seen::{UndeclaredMachine, UndeclaredMachines};
+use crate::config::meant::{Config, MachineConfig};
+use crate::context::{Now, Requester};
+use crate::machines::known::{machine_row, name_of};
+use crate::store::rows::{BootTrace, MachineRow, TIMELINES};
+use crate::store::{Read, Store, StoreError, Tx};
+use muster_protocol::ids::{Mac, NodeName};
+use muster_protocol::keys::Fingerprint;
+use muster_protocol::status::Status;
+use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
+
+pub const NEWER_AGENT: &str = "its agent is newer than this muster: update muster";
+/// Unadmitted keys whose names are remembered; the rest must say hello again.
+const NAMED: usize = 4096;
+
+#[derive(Default)]
+pub struct Observed {
+    live: BTreeMap<NodeName, LiveStatus>,
+    /// Which machine an unadmitted key said it is; for its reports.
+    named: BTreeMap<Fingerprint, NodeName>,
+    traces: Traces,
+    boot_log: BootLog,
+    undeclared: UndeclaredMachines,
+}
+
+impl Observed {
+    /// Only the trace of each machine's last network boot survives a restart.
+    pub fn load(view: &impl Read) -> Result<Self, StoreError> {
+        Ok(Self { traces: Traces::load(view)?, ..Self::default() })
+    }
+
+    pub fn save(&mut self, store: &Store) -> Result<(), StoreError> {
+        self.traces.save(store)
+    }
+
+    pub fn live(&self, name: &NodeName) -> Option<&LiveStatus> {
+        self.live.get(name)
+    }
+
+    /// What the machine's agent reported last.
+    pub fn status(&self, name: &NodeName) -> Option<&Status> {
+        self.live(name)?.status.as_ref()
+    }
+
+    /// The last network boot from any MAC address by which the machine is declared or was seen.
+    pub fn trace(&self, machine: &MachineConfig, row: &MachineRow) -> Option<&BootTrace> {
+        let seen = row.inventory.iter().flat_map(|inventory| inventory.nics.iter().map(|nic| nic.mac));
+        self.traces.of(&machine.macs.iter().copied().chain(seen).collect::<Vec<_>>())
+    }
+
+    /// The last boots, packet by packet.
+    pub fn boot_lines(&self) -> Vec<BootLine> {
+        self.boot_log.lines()
+    }
+
+    /// Machines that netboot here and are not declared, newest first.
+    pub fn undeclared(&self) -> Vec<(Mac, UndeclaredMachine)> {
+        self.undeclared.list()
+    }
+
+    /// The machine that this key is admitted for, or else the one that it said it is.
+    pub fn name(&self, view: &impl Read, requester: &Requester) -> Result<Option<NodeName>, StoreError> {
+        Ok(name_of(view, &requester.key)?.or_else(|| self.named.get(&requester.fingerprint()).cloned()))
+    }
+
+    pub fn note_name(&mut self, key: Fingerprint, name: &NodeName) {
+        if self.named.len() >= NAMED && !self.named.contains_key(&key) {
+            self.named.clear();
+        }
+        self.named.insert(key, name.clone());
+    }
+
+    /// What DHCP, TFTP or HTTP saw.
+    pub fn note_boot(&mut self, config: &Config, event: &BootEvent) {
+        self.boot_log.note(event);
+        let unix_ms = event.at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
+        let declared = |mac: &Mac| config.machines.iter().any(|machine| machine.macs.contains(mac));
+        if let (Some(mac), BootEventKind::DhcpDiscover { firmware }) = (event.mac, &event.what)
+            && !declared(&mac)
+        {
+            self.undeclared.note(event.at, mac, *firmware);
+        }
+        if event.mac.as_ref().is_none_or(declared) {
+            self.traces.note(u64::try_from(unix_ms).unwrap_or(0), event.mac, event.peer, &event.what);
+        }
+    }
+
+    /// The agent of the machine with this MAC address runs.
+    pub fn note_agent(&mut self, now: Now, requester: &Requester, mac: Mac) {
+        self.traces.learn(requester.address, mac);
+        self.traces.note_hello(now.unix_ms, mac);
+    }
+
+    /// Keeps the status in memory and its stages in the store.
+    pub fn note_status(
+        &mut self,
+        config: &Config,
+        tx: &mut Tx,
+        now: Now,
+        requester: &Requester,
+        name: &NodeName,
+        status: &Status,
+    ) -> Result<(), StoreError> {
+        let Some(live) = self.live_mut(config, tx, now, requester, name)? else { return Ok(()) };
+        if !live.note_status(requester, now, status) {
+            return Ok(());
+        }
+        let (kernel, hello, boot) = (live.kernel_unix_ms, live.hello.clone(), status.boot.to_string());
+        let mut rows = tx.get(TIMELINES, name.as_str())?.unwrap_or_default();
+        let mut changed = timeline::add(&mut rows, &boot, kernel, &status.stages);
+        if let Some(machine) = config.machine(name).filter(|_| !status.is_of_a_node()) {
+            let trace = self.trace(machine, &machine_row(tx, name)?);
+            let first = status.stages.iter().map(|stage| stage.started_ms).min();
+            changed |= timeline::add_netboot(&mut rows, &boot, kernel, trace, hello.as_ref(), first);
+        }
+        if changed { tx.put(TIMELINES, name.as_str(), &rows) } else { Ok(()) }
+    }
+
+    /// The machine's entry, if this key may change it. Once a key is admitted for the name, no other one may.
+    pub fn live_mut(
+        &mut self,
+        config: &Config,
+        view: &impl Read,
+        now: Now,
+        requester: &Requester,
+        name: &NodeName,
+    ) -> Result<Option<&mut LiveStatus>, StoreError> {
+        let is_other = machine_row(view, name)?.admitted.is_some_and(|known| known.key != requester.key);
+        if is_other || config.machine(name).is_none() {
+            return Ok(None);
+        }
+        Ok(Some(self.live.entry(name.clone()).or_insert_with(|| LiveStatus::new(requester, now))))
+    }
+
+    pub fn forget(&mut self, name: &NodeName) {
+        self.live.remove(name);
+    }
+}

@@ -1,0 +1,115 @@
+//! `muster plan`: what an install would do, the machine's disks with what is on them, and their plan IDs.
+
+use super::describe::{Sources, not_adopted};
+use crate::config::meant::{MachineConfig, Os};
+use crate::context::Now;
+use crate::machines::disks;
+use crate::machines::install_rules::{self, NextStep};
+use crate::machines::known::machine_row;
+use crate::machines::orders::{InstallCase, InstallTarget};
+use crate::store::rows::MachineRow;
+use crate::store::{Read, StoreError};
+use muster_protocol::order::Wipe;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct PlanPart {
+    pub name: String,
+    pub role: String,
+    pub class: String,
+    /// What happens at its next hello, in words.
+    pub next: String,
+    pub disks: Vec<DiskPart>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct DiskPart {
+    pub name: String,
+    pub model: Option<String>,
+    pub serial: Option<String>,
+    pub wwn: Option<String>,
+    pub size_bytes: u64,
+    pub removable: bool,
+    /// `None`: not looked at.
+    pub empty: Option<bool>,
+    pub found: Vec<String>,
+    /// Confirms this disk with what is on it now.
+    pub plan_id: Option<String>,
+    /// The rule in cluster.toml means this one.
+    pub chosen: bool,
+}
+
+pub fn plan(sources: &Sources<'_>, now: Now) -> Result<Vec<PlanPart>, StoreError> {
+    let view = sources.cx.store.view()?;
+    let mut parts = Vec::new();
+    for machine in &sources.cx.config.machines {
+        let row = machine_row(&view, &machine.name)?;
+        parts.push(PlanPart {
+            name: machine.name.to_string(),
+            role: machine.role.to_string(),
+            class: machine.class.to_string(),
+            next: next_step(sources, now, &view, machine, &row)?,
+            disks: disk_parts(machine, &row),
+        });
+    }
+    Ok(parts)
+}
+
+fn next_step(
+    sources: &Sources<'_>,
+    now: Now,
+    view: &impl Read,
+    machine: &MachineConfig,
+    row: &MachineRow,
+) -> Result<String, StoreError> {
+    if machine.os == Os::Keep && row.admitted.is_some() {
+        return Ok("keeps its own system".into());
+    }
+    if machine.os == Os::Keep && row.pending.is_empty() {
+        return Ok(not_adopted(&machine.name));
+    }
+    let (Some(key), Some(inventory)) = (row.key(), row.inventory.as_ref()) else {
+        return Ok(match row.pending.last() {
+            Some(pending) => format!("waits for approval of key {}", pending.key.fingerprint()),
+            None => "not seen yet".into(),
+        });
+    };
+    if let Some(why) = sources.alarms.frozen(view, now)? {
+        return Ok(format!("nothing: {why}"));
+    }
+    let target = InstallTarget { machine, key, inventory, marker: row.marker.as_ref() };
+    let case = InstallCase::read(sources.cx, view, now, sources.cluster, target)?;
+    Ok(match install_rules::next(&case.situation()) {
+        NextStep::Boot => "boots from its disk".into(),
+        NextStep::Give(number) => format!("installs by order {number}"),
+        NextStep::Issue { disk, wipe } => {
+            let disk = disk.serial.or(disk.wwn).unwrap_or_default();
+            match wipe {
+                Wipe::OnlyEmpty => format!("is ordered to install on the empty disk {disk}"),
+                Wipe::Plan(plan) => format!("is ordered to install on {disk} by plan {plan}"),
+            }
+        }
+        NextStep::Reinstall { disk, .. } => {
+            format!("is installed anew on {}", disk.serial.or(disk.wwn).unwrap_or_default())
+        }
+        NextStep::Wait(wait) => format!("waits: {}", wait.reason),
+    })
+}
+
+fn disk_parts(machine: &MachineConfig, row: &MachineRow) -> Vec<DiskPart> {
+    let Some(inventory) = &row.inventory else { return Vec::new() };
+    let chosen = disks::choose(&machine.disk, &inventory.disks).ok().map(|disk| disk.id.clone());
+    let part = |disk: &muster_protocol::inventory::Disk| DiskPart {
+        name: disk.name.clone(),
+        model: disk.model.clone(),
+        serial: disk.id.serial.clone(),
+        wwn: disk.id.wwn.clone(),
+        size_bytes: disk.id.size_bytes,
+        removable: disk.removable,
+        empty: disk.contents.as_ref().map(|contents| contents.empty),
+        found: disk.contents.as_ref().map(|contents| contents.found.clone()).unwrap_or_default(),
+        plan_id: disks::plan_of(disk).map(|plan| plan.to_string()),
+        chosen: chosen.as_ref() == Some(&disk.id),
+    };
+    inventory.disks.iter().map(part).collect()
+}

@@ -1,0 +1,334 @@
+//! The data that `muster status` shows. The provisioner makes it, or `muster` itself from the nodes' answers
+//! on the LAN.
+
+use crate::machines::registries::RegistryPart;
+use crate::recovery::backup::report::BackupPart;
+use crate::store::rows::StageRow;
+use muster_protocol::class::Fit;
+use muster_protocol::etcd::EtcdMember;
+use muster_protocol::status::{Evidence, Progress, State, Status};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Picture {
+    #[serde(rename = "apiVersion")]
+    pub api_version: String,
+    pub source: StatusSource,
+    pub cluster: ClusterPart,
+    pub admission: AdmissionPart,
+    pub machines: Vec<MachinePart>,
+    pub etcd: EtcdPart,
+    /// What is not the real thing somewhere, in words.
+    pub stand_ins: Vec<String>,
+}
+
+pub const API_VERSION: &str = "muster/v1";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StatusSource {
+    #[default]
+    Provisioner,
+    Lan,
+    /// From a newer muster.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// One word in JSON and on the screen.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MachineState {
+    /// Its agent was never heard.
+    #[default]
+    Unseen,
+    /// It restarts, or loads its boot file.
+    Starting,
+    Silent,
+    #[serde(untagged)]
+    Reported(State),
+    /// From a newer agent or provisioner. It is only shown.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// Reads the word that an agent sends.
+impl From<&str> for MachineState {
+    fn from(word: &str) -> Self {
+        word.parse().map_or_else(|_| Self::Other(word.into()), Self::Reported)
+    }
+}
+
+impl fmt::Display for MachineState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum ClassFit {
+    Fits(Fit),
+    /// Why the hardware does not fit the class, or a word of a newer provisioner.
+    Other(String),
+}
+
+impl fmt::Display for ClassFit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterPart {
+    pub name: String,
+    pub id: String,
+    pub topology: String,
+    /// `none`, `initialising` or `up`.
+    pub state: String,
+    /// Who makes or joins the cluster now.
+    pub lock: Option<String>,
+    /// Why nothing is handed out.
+    pub frozen: Option<String>,
+    /// Values of `cluster.toml` that the nodes cannot use.
+    pub unusable: Vec<String>,
+    pub k3s: String,
+    /// The networks of pods and Services.
+    pub networks: Vec<String>,
+    /// Registries of container images that want a login.
+    pub registries: Vec<RegistryPart>,
+    /// Only the provisioner knows it.
+    pub backup: Option<BackupPart>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AdmissionPart {
+    pub open: bool,
+    pub until_unix_ms: Option<u64>,
+    pub taken: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClassPart {
+    pub declared: Option<String>,
+    pub detected: Option<String>,
+    pub fit: Option<ClassFit>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MachinePart {
+    pub name: String,
+    pub role: Option<String>,
+    pub class: ClassPart,
+    pub architecture: Option<String>,
+    /// As declared: by these the machine is recognised.
+    pub macs: Vec<String>,
+    /// As declared: Muster never installs it.
+    pub keeps_system: bool,
+    pub address: Option<String>,
+    pub state: MachineState,
+    pub step: Option<Progress>,
+    pub reasons: Vec<String>,
+    pub key: Option<String>,
+    /// `key` was admitted.
+    pub is_admitted: bool,
+    /// Keys that asked for this name and wait for a person.
+    pub pending: Vec<PendingPart>,
+    pub order: Option<OrderPart>,
+    /// What it goes through now.
+    pub change: Option<ChangePart>,
+    pub evidence: Evidence,
+    pub taints: Vec<String>,
+    pub labels: BTreeMap<String, String>,
+    pub stages: Vec<StageRow>,
+    pub stand_ins: Vec<String>,
+    /// Its NVIDIA GPUs and their driver, in words. The evidence has the details.
+    pub gpu: Option<String>,
+    pub versions: Versions,
+    pub last_seen_unix_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Versions {
+    pub agent: Option<String>,
+    pub kernel: Option<String>,
+    pub k3s: Option<String>,
+    pub kata: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct PendingPart {
+    pub key: String,
+    pub mac: String,
+    pub detected: String,
+    pub last_unix_ms: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ChangePart {
+    /// `init`, `join`, `replace`, `remove` or `upgrade`.
+    pub kind: String,
+    pub phase: String,
+    /// What is done now, or what it waits for.
+    pub why: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct OrderPart {
+    pub number: String,
+    pub state: String,
+    pub disk: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EtcdPart {
+    pub members: Vec<EtcdMemberPart>,
+    /// The leader's member name.
+    pub leader: Option<String>,
+    /// Decimal, as text: it is larger than what JSON numbers hold exactly.
+    pub cluster_id: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct EtcdMemberPart {
+    pub name: String,
+    /// Decimal, as text.
+    pub id: String,
+    pub learner: bool,
+}
+
+impl Picture {
+    /// Nobody on the LAN answered.
+    pub fn is_silent(&self) -> bool {
+        self.source == StatusSource::Lan && self.machines.iter().all(MachinePart::is_silent)
+    }
+
+    /// What the LAN leaves out and does not change, as it was known last.
+    pub fn complete(&mut self, last: Self) {
+        let mut last: BTreeMap<String, MachinePart> =
+            last.machines.into_iter().map(|machine| (machine.name.clone(), machine)).collect();
+        for machine in &mut self.machines {
+            let Some(last) = last.remove(&machine.name) else { continue };
+            if machine.class == ClassPart::default() {
+                machine.class = last.class;
+            }
+            machine.architecture = machine.architecture.take().or(last.architecture);
+            machine.gpu = machine.gpu.take().or(last.gpu);
+            machine.address = machine.address.take().or(last.address);
+            machine.last_seen_unix_ms = machine.last_seen_unix_ms.or(last.last_seen_unix_ms);
+        }
+    }
+}
+
+impl EtcdPart {
+    pub fn of(members: &[EtcdMember], leader: Option<u64>, cluster_id: Option<u64>) -> Self {
+        let name = |member: &EtcdMember| {
+            member.name.clone().unwrap_or_else(|| format!("{:x} (not started)", member.id))
+        };
+        let parts = members.iter().map(|member| EtcdMemberPart {
+            name: name(member),
+            id: member.id.to_string(),
+            learner: member.learner,
+        });
+        Self {
+            members: parts.collect(),
+            leader: members.iter().find(|member| Some(member.id) == leader).map(name),
+            cluster_id: cluster_id.map(|id| id.to_string()),
+        }
+    }
+}
+
+impl MachinePart {
+    pub fn is_silent(&self) -> bool {
+        self.state == MachineState::Silent
+    }
+
+    /// What the machine's own agent says of it.
+    pub fn add_status(&mut self, status: &Status) {
+        self.state = status.state.as_str().into();
+        self.step = status.step.clone();
+        self.reasons.extend(status.reasons.iter().cloned());
+        self.architecture = Some(status.arch.to_string());
+        if let Some(address) = status.address {
+            self.address = Some(address.to_string());
+        }
+        self.class.detected = Some(status.detected.to_string());
+        self.class.fit = status.fit.map(ClassFit::Fits).or(self.class.fit.take());
+        self.evidence = status.evidence.clone();
+        self.stand_ins = status.stand_ins.clone();
+        self.gpu = status.evidence.gpu.as_ref().map(ToString::to_string);
+        self.versions = Versions {
+            agent: Some(status.agent_version.clone()),
+            kernel: Some(status.kernel.clone()),
+            k3s: status.evidence.k3s.as_ref().map(|k3s| k3s.version.clone()),
+            kata: status.evidence.kata.as_ref().map(|kata| kata.version.clone()),
+        };
+    }
+}
+
+/// The stand-ins of all machines, each once.
+pub(crate) fn stand_ins(machines: &[MachinePart]) -> Vec<String> {
+    let all: BTreeSet<&String> = machines.iter().flat_map(|machine| &machine.stand_ins).collect();
+    all.into_iter().cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn states_are_plain_words_in_json_and_unknown_ones_are_kept() {
+        for (word, state) in [
+            ("silent", MachineState::Silent),
+            ("ready", MachineState::Reported(State::Ready)),
+            ("asleep", MachineState::Other("asleep".into())),
+        ] {
+            assert_eq!(serde_json::from_value::<MachineState>(word.into()).unwrap(), state);
+            assert_eq!(serde_json::to_value(&state).unwrap(), word);
+            assert_eq!(state.to_string(), word);
+        }
+        for (word, fit) in [
+            ("declared, not detected", ClassFit::Fits(Fit::DeclaredOnly)),
+            ("no", ClassFit::Other("no".into())),
+        ] {
+            assert_eq!(serde_json::from_value::<ClassFit>(word.into()).unwrap(), fit);
+            assert_eq!(fit.to_string(), word);
+        }
+    }
+
+    #[test]
+    fn what_the_lan_leaves_out_is_as_it_was_known_last() {
+        let class = |word: &str| ClassPart { declared: Some(word.into()), ..ClassPart::default() };
+        let machine = |name: &str| MachinePart { name: name.into(), ..MachinePart::default() };
+        let picture = |machines| Picture { machines, ..Picture::default() };
+        let known = |name: &str| MachinePart {
+            class: class("mini-pc"),
+            architecture: Some("x86_64".into()),
+            gpu: Some("NVIDIA GB10, driver 580.95.05".into()),
+            address: Some("10.77.0.11".into()),
+            last_seen_unix_ms: Some(5),
+            state: "ready".into(),
+            ..machine(name)
+        };
+        let answered = MachinePart {
+            class: class("generic"),
+            address: Some("10.77.0.99".into()),
+            last_seen_unix_ms: Some(9),
+            ..machine("two")
+        };
+        let mut seen = picture(vec![machine("one"), answered.clone(), machine("three")]);
+        seen.complete(picture(vec![known("two"), known("one")]));
+        let one = MachinePart { state: MachineState::Unseen, ..known("one") };
+        let two = MachinePart { architecture: one.architecture.clone(), gpu: one.gpu.clone(), ..answered };
+        assert_eq!(seen.machines, [one, two, machine("three")]);
+    }
+}
