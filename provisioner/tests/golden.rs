@@ -9,7 +9,7 @@ mod samples;
 use golden::growing;
 use muster::backup::Content;
 use muster::cluster::phases::{JoinPhase, LeavePhase, ReplacePhase, UpgradePhase, Work};
-use muster::cluster::record::{Change, Cluster, NodeMarks, Record};
+use muster::cluster::record::{Change, Cluster, LabelsAndTaints, Record};
 use muster::store::rows::*;
 use muster::store::saved::SavedRow;
 use muster_protocol::class::Class;
@@ -49,7 +49,7 @@ fn the_record_of_the_cluster_is_read_with_and_without_new_fields() {
     let leaves = Work::Replace { phase: ReplacePhase::Leave(LeavePhase::Member), by_itself: false };
     let replaced = Change { failed: Some("no answer".into()), force: true, ..of(leaves) };
     let upgraded = of(Work::Upgrade { phase: UpgradePhase::Switch, to: versions() });
-    let dropped = NodeMarks {
+    let dropped = LabelsAndTaints {
         node: node(),
         labels: vec![("a".into(), "b".into())],
         taints: vec!["c=d:NoExecute".into()],

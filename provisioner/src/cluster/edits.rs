@@ -1,6 +1,6 @@
 //! What a new `cluster.toml` would change. `muster apply --plan` shows it, and `muster apply` does it.
 
-use super::marks::taint_key;
+use super::labels::taint_key;
 use super::versions;
 use crate::config::meant::{
     Config, DiskRule, KataConfig, MachineConfig, NetworkConfig, ProvisionerConfig, Quirk, RegistryConfig,

@@ -57,7 +57,7 @@ pub struct ClusterView<'a> {
     /// In the order of `cluster.toml`.
     pub declared: &'a [DeclaredServer],
     /// Since this process started.
-    pub heard: &'a Reports,
+    pub reports: &'a Reports,
     pub quorum: QuorumWatch,
     /// The newest number that this provisioner's store has handed out.
     pub newest: Number,
@@ -67,8 +67,8 @@ pub struct ClusterView<'a> {
 
 impl<'a> ClusterView<'a> {
     pub fn fresh(&self, name: &NodeName) -> Option<&'a LastReport> {
-        let heard = self.heard.get(name).map(Arc::as_ref);
-        heard.filter(|heard| self.now_ms.saturating_sub(heard.at_ms) <= FRESH_MS)
+        let latest = self.reports.get(name).map(Arc::as_ref);
+        latest.filter(|latest| self.now_ms.saturating_sub(latest.at_ms) <= FRESH_MS)
     }
 
     pub fn server(&self, name: &str) -> Option<&'a DeclaredServer> {
@@ -86,10 +86,10 @@ pub fn never_heard_hint(view: &ClusterView<'_>, name: &NodeName) -> String {
 
 /// A node that has seen a higher fence than the store has given: the store is an old copy, put back by hand.
 pub fn old_store(view: &ClusterView<'_>) -> Option<String> {
-    let (name, heard) = view.heard.iter().find(|(_, heard)| heard.seen_fence > view.newest)?;
+    let (name, latest) = view.reports.iter().find(|(_, latest)| latest.seen_fence > view.newest)?;
     Some(format!(
         "{name} has seen number {}, this store has given {} at most: it is an old copy, nothing is changed",
-        heard.seen_fence, view.newest
+        latest.seen_fence, view.newest
     ))
 }
 
@@ -249,16 +249,16 @@ fn no_list(view: &ClusterView<'_>) -> &'static str {
     if fresh.peek().is_none() {
         return "no server has reported for 5 s (hint: are they on, and is the network up?)";
     }
-    match fresh.any(|heard| heard.report.own.as_ref().is_some_and(|own| own.leader.is_some())) {
+    match fresh.any(|latest| latest.report.own.as_ref().is_some_and(|own| own.leader.is_some())) {
         true => "etcd lists no members at the moment (hint: wait a minute)",
         false => "etcd has no leader at the moment (hint: wait a minute, and start servers that are off)",
     }
 }
 
 fn own_member<'a>(view: &ClusterView<'a>, server: &DeclaredServer) -> Result<&'a OwnMember, String> {
-    let heard =
+    let latest =
         view.fresh(&server.name).ok_or_else(|| format!("{} has not reported for 5 s", server.name))?;
-    heard.report.own.as_ref().ok_or_else(|| format!("etcd on {} does not answer", server.name))
+    latest.report.own.as_ref().ok_or_else(|| format!("etcd on {} does not answer", server.name))
 }
 
 /// With more than one voter each must have been connected to all others for 5 s.
@@ -282,9 +282,9 @@ fn connected(
 /// Any answer with another CA, from anywhere, stops everything: somebody made a second cluster. What a server said before it
 /// fell silent does not count: the others can see that cluster, too.
 fn other_cluster(view: &ClusterView<'_>, identity: ClusterIdentity) -> Result<(), String> {
-    for name in view.heard.keys() {
-        let Some(heard) = view.fresh(name) else { continue };
-        let outside = heard.report.outside.iter().find(|seen| seen.ca.is_some_and(|ca| ca != identity.ca));
+    for name in view.reports.keys() {
+        let Some(latest) = view.fresh(name) else { continue };
+        let outside = latest.report.outside.iter().find(|seen| seen.ca.is_some_and(|ca| ca != identity.ca));
         if let Some(seen) = outside {
             return Err(format!("{name} sees another cluster at {}: nothing is changed", seen.address));
         }
@@ -295,7 +295,7 @@ fn other_cluster(view: &ClusterView<'_>, identity: ClusterIdentity) -> Result<()
 /// The clocks of `name` and all voters are known and within a second of the provisioner's.
 pub fn clocks(view: &ClusterView<'_>, names: impl Iterator<Item = NodeName>) -> Result<(), String> {
     for name in names {
-        let offset = view.fresh(&name).and_then(|heard| heard.report.clock_offset_ms);
+        let offset = view.fresh(&name).and_then(|latest| latest.report.clock_offset_ms);
         match offset {
             None => {
                 return Err(format!(

@@ -7,17 +7,17 @@
 use super::change::reachable::WORKER_FRESH_MS;
 use super::change::{Next, Step, init, join, replace, upgrade};
 use super::evidence::{ClusterView, LastReport, Reports, old_store};
+use super::maintenance::subject;
 use super::phases::{JoinPhase, LeavePhase, Work};
 use super::record::{Change, Cluster, Record};
 use super::repair::recovered;
-use super::upkeep::subject;
 use muster_protocol::etcd::ClusterIdentity;
 use muster_protocol::grant::{Action, Start};
 use muster_protocol::ids::{NodeName, Number};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Numbers for what begins. They are saved together with it.
+/// Hands out the fences of new changes. The newest one is saved together with its change.
 #[derive(Debug, Clone, Copy)]
 pub struct Numbers {
     /// The newest one that was given.
@@ -51,9 +51,9 @@ impl Decision {
     }
 }
 
-pub fn decide(record: &Record, view: &ClusterView<'_>, fresh: &mut Numbers) -> Decision {
+pub fn decide(record: &Record, view: &ClusterView<'_>, numbers: &mut Numbers) -> Decision {
     let mut next = record.clone();
-    // The clock was ahead then: no snapshot could be late enough for as long.
+    // If the clock was ahead at the last change, no snapshot would count as newer until that time has come.
     next.changed_at = next.changed_at.min(view.now_unix);
     let mut decision = Decision::default();
     if let Some(why) = old_store(view) {
@@ -61,11 +61,11 @@ pub fn decide(record: &Record, view: &ClusterView<'_>, fresh: &mut Numbers) -> D
         return decision;
     }
     match &record.cluster {
-        Cluster::None => init::begin(&mut next, view, fresh, &mut decision),
+        Cluster::None => init::begin(&mut next, view, numbers, &mut decision),
         Cluster::Initialising { .. } => initialise(&mut next, view, &mut decision),
         Cluster::Up { identity } => match &record.change {
-            None => join::begin(&mut next, *identity, view, fresh, &mut decision),
-            Some(_) => follow(&mut next, *identity, view, fresh, &mut decision),
+            None => join::begin(&mut next, *identity, view, numbers, &mut decision),
+            Some(_) => follow(&mut next, *identity, view, numbers, &mut decision),
         },
     }
     if let Some(joins) = next.change.as_ref().filter(|change| matches!(change.work, Work::Join { .. })) {
@@ -81,11 +81,16 @@ pub fn decide(record: &Record, view: &ClusterView<'_>, fresh: &mut Numbers) -> D
     decision
 }
 
-/// Replaces, removes and upgrades workers. `heard` has their last reports. Their commands are added to the decision about servers.
-pub fn decide_workers(record: &mut Record, view: &ClusterView<'_>, heard: &Reports, decision: &mut Decision) {
+/// Replaces, removes and upgrades workers. `reports` has their last reports. Their commands are added to the decision about servers.
+pub fn decide_workers(
+    record: &mut Record,
+    view: &ClusterView<'_>,
+    reports: &Reports,
+    decision: &mut Decision,
+) {
     let mut left = Vec::new();
     for mut change in std::mem::take(&mut record.workers) {
-        let last = heard.get(&change.node).map(Arc::as_ref);
+        let last = reports.get(&change.node).map(Arc::as_ref);
         let Step { work, next } = match &change.work {
             Work::Upgrade { phase, to } => upgrade::next_worker(&change, (*phase, to), view, last),
             Work::Init { .. } | Work::Join { .. } | Work::Replace { .. } | Work::Remove { .. } => {
@@ -106,8 +111,8 @@ pub fn decide_workers(record: &mut Record, view: &ClusterView<'_>, heard: &Repor
         left.push(change);
     }
     record.workers = left;
-    let fresh = heard.iter().map(|(name, heard)| (name, heard.as_ref()));
-    let fresh = fresh.filter(|(_, heard)| view.now_ms.saturating_sub(heard.at_ms) <= WORKER_FRESH_MS);
+    let fresh = reports.iter().map(|(name, latest)| (name, latest.as_ref()));
+    let fresh = fresh.filter(|(_, latest)| view.now_ms.saturating_sub(latest.at_ms) <= WORKER_FRESH_MS);
     release(record, fresh, decision);
     decision.commands.retain(|(to, action)| !is_pending(view, to, action));
 }
@@ -116,7 +121,8 @@ pub fn decide_workers(record: &mut Record, view: &ClusterView<'_>, heard: &Repor
 /// until they are installed anew.
 fn keep_stopped(record: &Record, view: &ClusterView<'_>, decision: &mut Decision) {
     for server in view.declared.iter().filter(|server| record.change_of(&server.name).is_none()) {
-        let Some(heard) = view.fresh(&server.name).filter(|heard| record.has_old_data(&server.name, heard))
+        let Some(latest) =
+            view.fresh(&server.name).filter(|latest| record.has_old_data(&server.name, latest))
         else {
             continue;
         };
@@ -128,7 +134,7 @@ fn keep_stopped(record: &Record, view: &ClusterView<'_>, decision: &mut Decision
         }
         let why = "it has the data from before the recovery, so k3s stays stopped";
         decision.wait(&server.name, format!("{why} (hint: muster node reinstall {})", server.name));
-        if !heard.held {
+        if !latest.held {
             decision.commands.push((server.name.clone(), Action::StopK3s));
         }
     }
@@ -137,17 +143,18 @@ fn keep_stopped(record: &Record, view: &ClusterView<'_>, decision: &mut Decision
 /// k3s that was stopped for a change that is over, or was ended by a person, starts again.
 fn release<'a>(
     record: &Record,
-    heard: impl Iterator<Item = (&'a NodeName, &'a LastReport)>,
+    reports: impl Iterator<Item = (&'a NodeName, &'a LastReport)>,
     decision: &mut Decision,
 ) {
-    let may_start = |name: &NodeName, heard: &LastReport| heard.held && !record.has_old_data(name, heard);
-    for (name, _) in heard.filter(|(name, heard)| may_start(name, heard) && record.change_of(name).is_none())
+    let may_start = |name: &NodeName, latest: &LastReport| latest.held && !record.has_old_data(name, latest);
+    for (name, _) in
+        reports.filter(|(name, latest)| may_start(name, latest) && record.change_of(name).is_none())
     {
         decision.commands.push((name.clone(), Action::StartK3s));
     }
 }
 
-/// It was given and not answered yet. One snapshot at a time is enough.
+/// Whether such a command was given and is not answered yet. One snapshot at a time is enough.
 fn is_pending(view: &ClusterView<'_>, to: &NodeName, action: &Action) -> bool {
     view.pending.values().any(|pending| match (&pending.action, action) {
         (Action::Snapshot { .. }, Action::Snapshot { .. }) => true,
@@ -184,12 +191,12 @@ fn initialise(next: &mut Record, view: &ClusterView<'_>, decision: &mut Decision
     }
 }
 
-/// Somebody holds the lock.
+/// Continues the change that holds the lock.
 fn follow(
     next: &mut Record,
     identity: ClusterIdentity,
     view: &ClusterView<'_>,
-    fresh: &mut Numbers,
+    numbers: &mut Numbers,
     decision: &mut Decision,
 ) {
     let Some(mut change) = next.change.clone() else { return };
@@ -200,7 +207,7 @@ fn follow(
         Work::Upgrade { .. } => format!("{} is being upgraded", change.node),
     };
     for server in view.declared.iter().filter(|server| server.name != change.node) {
-        if view.fresh(&server.name).is_some_and(|heard| heard.wants_grant) {
+        if view.fresh(&server.name).is_some_and(|latest| latest.wants_grant) {
             decision.wait(&server.name, busy.clone());
         }
     }
@@ -225,7 +232,7 @@ fn follow(
         Next::Command(to, action) => command(&change, to, action, decision),
         Next::Grant(start) => decision.grants.push((change.node, change.fence, start)),
         Next::Join => {
-            let fence = fresh.number();
+            let fence = numbers.number();
             decision.events.push(format!("{} may join (fence {fence})", change.node));
             next.change = Some(Change::new(change.node, fence, Work::JOIN));
         }

@@ -22,7 +22,9 @@ pub mod change;
 /// Combines the servers' reports into one view of etcd.
 pub mod evidence;
 /// Finds labels and taints that are no longer declared.
-pub mod marks;
+pub mod labels;
+/// Keeps labels, taints and add-ons as declared.
+pub mod maintenance;
 /// Allows one change of etcd's members at a time.
 pub mod membership;
 /// The kinds of changes, and the phases of each.
@@ -31,5 +33,3 @@ pub mod phases;
 pub mod record;
 /// Repairs of the cluster that only an operator may order.
 pub mod repair;
-/// Keeps labels, taints and add-ons as declared.
-pub mod upkeep;

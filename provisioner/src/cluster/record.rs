@@ -25,7 +25,7 @@ pub struct Record {
     pub workers: Vec<Change>,
     /// Labels and taints that `cluster.toml` no longer has, until they are removed from their Nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub dropped: Vec<NodeMarks>,
+    pub dropped: Vec<LabelsAndTaints>,
     /// Servers that were lost when the cluster was recovered without them. They must not run with their old data: together
     /// they could be the old cluster. Each stays here until it joins again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -34,7 +34,7 @@ pub struct Record {
 
 /// Labels and taints of one Node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeMarks {
+pub struct LabelsAndTaints {
     pub node: NodeName,
     pub labels: Vec<(String, String)>,
     /// As `key=value:Effect`.
@@ -75,9 +75,9 @@ pub enum Cluster {
 
 impl Record {
     /// Whether this server was lost, and runs or could start with the data from then. One that asks to join does neither.
-    pub fn has_old_data(&self, name: &NodeName, heard: &LastReport) -> bool {
-        let is_member = matches!(heard.report.record, GateRecord::Member { .. });
-        self.lost.contains(name) && is_member && !heard.wants_grant
+    pub fn has_old_data(&self, name: &NodeName, latest: &LastReport) -> bool {
+        let is_member = matches!(latest.report.record, GateRecord::Member { .. });
+        self.lost.contains(name) && is_member && !latest.wants_grant
     }
 
     /// The versions that this node gets in its upgrade.

@@ -6,7 +6,7 @@ use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::NodeName;
 
 /// Only a server that was silent for so long can have lost its disk.
-const DARK_MS: u64 = 15_000;
+const SILENT_MS: u64 = 15_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManualError {
@@ -47,7 +47,7 @@ pub enum ManualError {
 }
 
 /// `muster cluster init --without NAME`: nothing need wait for an answer of this server. Once the cluster is up it only
-/// means that a join need not have heard it; a listed member is always asked.
+/// means that a join does not wait for its first report; a listed member is always asked.
 pub fn without(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, ManualError> {
     declared(view, name)?;
     match &record.cluster {
@@ -69,11 +69,11 @@ pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Resu
     match &record.cluster {
         Cluster::Up { .. } if view.declared.len() > 1 => return Err(ManualError::AlreadyUp(name.clone())),
         Cluster::Up { .. } => {
-            // One that was never heard may report in a moment, because the provisioner has just started.
-            let last = view.heard.get(name);
-            let is_dark = view.now_ms.saturating_sub(last.map_or(0, |last| last.at_ms)) > DARK_MS;
+            // A server without a report may report in a moment, because the provisioner has just started.
+            let last = view.reports.get(name);
+            let is_silent = view.now_ms.saturating_sub(last.map_or(0, |last| last.at_ms)) > SILENT_MS;
             let has_data = last.is_none_or(|last| !last.report.data.is_empty() || last.report.own.is_some());
-            return if has_data && !is_dark {
+            return if has_data && !is_silent {
                 Err(ManualError::StillHasData(name.clone()))
             } else {
                 Ok(Record::default())
@@ -86,10 +86,10 @@ pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Resu
         Cluster::Initialising { .. } => {}
     }
     for server in view.declared.iter().filter(|server| server.name != *name) {
-        let blank = view.heard.get(&server.name).is_some_and(|heard| {
-            heard.report.data.is_empty()
-                && heard.report.record == GateRecord::Fresh
-                && heard.report.own.is_none()
+        let blank = view.reports.get(&server.name).is_some_and(|latest| {
+            latest.report.data.is_empty()
+                && latest.report.record == GateRecord::Fresh
+                && latest.report.own.is_none()
         });
         if !blank && !record.without.contains(&server.name) {
             return Err(ManualError::MayHoldData(server.name.clone()));
@@ -106,7 +106,7 @@ pub fn recovered(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Re
     if let Cluster::Initialising { node, .. } = &record.cluster {
         return Err(ManualError::IsTheFirst(node.clone()));
     }
-    let own = view.fresh(name).and_then(|heard| heard.report.own.as_ref());
+    let own = view.fresh(name).and_then(|latest| latest.report.own.as_ref());
     let own = own.filter(|own| own.healthy && !own.learner && own.leader.is_some());
     let found = own.and_then(|own| Some((own.member_id, own.identity?, own.members.as_ref().ok()?)));
     let Some((member_id, identity, members)) = found else {
@@ -123,14 +123,14 @@ pub fn recovered(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Re
     Ok(Record { cluster, change: None, changed_at: view.now_unix, lost, ..record.clone() })
 }
 
-/// A server beside this one whose etcd has a quorum, by its own word or as another one sees it.
+/// A server beside this one whose etcd has a quorum, by its own report or as another one sees it.
 fn other_quorum(view: &ClusterView<'_>, name: &NodeName) -> Option<String> {
     let me = view.server(name.as_str())?.address;
-    let heard = || view.declared.iter().filter_map(move |server| Some((server, view.fresh(&server.name)?)));
-    let own = heard().find(|(server, heard)| {
-        server.name != *name && heard.report.own.as_ref().is_some_and(|own| own.members.is_ok())
+    let reports = || view.declared.iter().filter_map(move |server| Some((server, view.fresh(&server.name)?)));
+    let own = reports().find(|(server, latest)| {
+        server.name != *name && latest.report.own.as_ref().is_some_and(|own| own.members.is_ok())
     });
-    let seen = heard().flat_map(|(_, heard)| &heard.report.outside);
+    let seen = reports().flat_map(|(_, latest)| &latest.report.outside);
     let seen = seen.filter(|seen| seen.address != me && seen.members.is_ok()).map(|seen| {
         let server = view.declared.iter().find(|server| server.address == seen.address);
         server.map_or_else(|| seen.address.to_string(), |server| server.name.to_string())
@@ -138,7 +138,7 @@ fn other_quorum(view: &ClusterView<'_>, name: &NodeName) -> Option<String> {
     own.map(|(server, _)| server.name.to_string()).into_iter().chain(seen).next()
 }
 
-/// `muster cluster unlock`: a person says that the holder will not go on. The caller forgets what was heard of the holder,
+/// `muster cluster unlock`: a person says that the holder will not go on. The caller forgets the holder's last report,
 /// so that the next join waits until it has reported anew what is on its disk: its grant may still be there.
 pub fn unlock(record: &Record) -> Result<Record, ManualError> {
     match (&record.change, &record.cluster) {

@@ -2,9 +2,9 @@
 
 use crate::cluster::controller::{Controller, Event, Facts, Moment, Request, ToSave, Unsaved};
 use crate::cluster::evidence::ClusterView;
-use crate::cluster::marks;
-use crate::cluster::record::{NodeMarks, Record};
-use crate::cluster::upkeep::{self, Addon};
+use crate::cluster::labels;
+use crate::cluster::maintenance::{self, Addon};
+use crate::cluster::record::{LabelsAndTaints, Record};
 use crate::config::meant::MachineConfig;
 use crate::core::nodes::manifest::roster_changed;
 use crate::core::nodes::versions;
@@ -130,19 +130,19 @@ impl Core {
         let mut nonce = [0; 16];
         getrandom::fill(&mut nonce).map_err(|_| CoreError::Random)?;
         let view = self.store.view()?;
-        let (marks, addons) = self.wanted();
+        let (labels, addons) = self.wanted();
         Ok(Facts {
             frozen: self.frozen(now)?,
             nonce,
             versions: versions::installed(&view, &self.config)?,
             force: versions::is_forced(&view)?,
-            marks,
+            labels,
             addons,
         })
     }
 
     /// What Nodes and cluster should carry.
-    fn wanted(&self) -> (Vec<NodeMarks>, Vec<Addon>) {
+    fn wanted(&self) -> (Vec<LabelsAndTaints>, Vec<Addon>) {
         let evidence =
             |machine: &MachineConfig| Some(&self.live.get(&machine.name)?.status.as_ref()?.evidence);
         // A Node that was joined by hand has the name, but no Kata: pods for sandboxes must not get there.
@@ -156,10 +156,10 @@ impl Core {
         };
         let machines = &self.config.machines;
         let runs_sandboxes = |machine: &MachineConfig| self.config.kata_of(machine).is_some();
-        let gpu = machines.iter().any(has_gpu).then_some(upkeep::DEVICE_PLUGIN);
-        let kata = machines.iter().any(runs_sandboxes).then_some(upkeep::RUNTIME_CLASS);
-        let dns = (self.config.servers().count() > 1).then_some(upkeep::DNS_REPLICAS);
-        let marks = marks::of_nodes(&self.config, has_kata, has_gpu);
-        (marks, kata.into_iter().chain(dns).chain(gpu).collect())
+        let gpu = machines.iter().any(has_gpu).then_some(maintenance::DEVICE_PLUGIN);
+        let kata = machines.iter().any(runs_sandboxes).then_some(maintenance::RUNTIME_CLASS);
+        let dns = (self.config.servers().count() > 1).then_some(maintenance::DNS_REPLICAS);
+        let labels = labels::of_nodes(&self.config, has_kata, has_gpu);
+        (labels, kata.into_iter().chain(dns).chain(gpu).collect())
     }
 }

@@ -10,7 +10,7 @@ use muster_protocol::grant::Start;
 use muster_protocol::ids::{NodeName, Number};
 
 /// No cluster yet: every declared server must have answered that it holds no data, or a person vouched for it.
-pub fn begin(next: &mut Record, view: &ClusterView<'_>, fresh: &mut Numbers, decision: &mut Decision) {
+pub fn begin(next: &mut Record, view: &ClusterView<'_>, numbers: &mut Numbers, decision: &mut Decision) {
     let must_answer = || view.declared.iter().filter(|server| !next.without.contains(&server.name));
     let Some(first) = must_answer().next() else { return };
     let obstacle = must_answer().find_map(|server| blank(view, server).err());
@@ -19,22 +19,22 @@ pub fn begin(next: &mut Record, view: &ClusterView<'_>, fresh: &mut Numbers, dec
             .for_each(|server| decision.wait(&server.name, format!("the cluster is not made yet: {why}")));
         return;
     }
-    let Some(installation) = view.heard.get(&first.name).map(|heard| heard.installation) else { return };
-    let (node, nonce, fence) = (first.name.clone(), fresh.nonce, fresh.number());
+    let Some(installation) = view.reports.get(&first.name).map(|latest| latest.installation) else { return };
+    let (node, nonce, fence) = (first.name.clone(), numbers.nonce, numbers.number());
     decision.events.push(format!("every server answered that it holds no data: {node} makes the cluster"));
     next.change = Some(Change::new(node.clone(), fence, Work::INIT));
     next.cluster = Cluster::Initialising { node, nonce, installation };
     // The grant follows with the next decision, from the saved record.
 }
 
-/// It answered since this provisioner started, and neither its disk nor anything it sees is a cluster.
+/// Checks that the server has reported, has no cluster on its disk, and sees none on the network.
 fn blank(view: &ClusterView<'_>, server: &DeclaredServer) -> Result<(), String> {
     let name = &server.name;
-    let heard = view
-        .heard
+    let latest = view
+        .reports
         .get(name)
         .ok_or_else(|| format!("{name} has not answered ({})", never_heard_hint(view, name)))?;
-    let report = &heard.report;
+    let report = &latest.report;
     if !report.data.is_empty() {
         return Err(format!("{name} already holds k3s data"));
     }
@@ -64,34 +64,34 @@ pub struct First<'a> {
 
 pub fn next(first: First<'_>, view: &ClusterView<'_>) -> Next {
     let First { node, nonce, installation } = first;
-    let Some(heard) = view.fresh(node) else {
+    let Some(latest) = view.fresh(node) else {
         return Next::Wait("it is making the cluster but does not report".into());
     };
-    let may_start = match &heard.report.record {
-        GateRecord::Fresh => heard.report.data.is_empty(),
+    let may_start = match &latest.report.record {
+        GateRecord::Fresh => latest.report.data.is_empty(),
         GateRecord::Initialising { nonce: on_disk } => *on_disk == nonce,
         // The gate writes `Member` once it sees itself as a voter, which on this disk only this init could make it.
         GateRecord::Member { .. } => true,
         GateRecord::Joining { .. } => false,
     };
-    // A blank disk may be a new one: the order under which it was installed tells.
-    if !may_start || heard.installation != installation {
+    // A blank disk may be a replacement. Then it was installed under another order.
+    if !may_start || latest.installation != installation {
         return Next::Wait(format!(
             "the disk on which {node} began the cluster is gone or was changed (hint: muster cluster init --abandon {node})"
         ));
     }
-    match initialised(view, node, heard) {
+    match initialised(view, node, latest) {
         Some(identity) => Next::Made(identity),
-        None if heard.wants_grant => Next::Grant(Start::Init { nonce, installation }),
+        None if latest.wants_grant => Next::Grant(Start::Init { nonce, installation }),
         None => Next::Continue,
     }
 }
 
 /// Voter, leader, API ready, Node Ready, and alone.
-fn initialised(view: &ClusterView<'_>, node: &NodeName, heard: &LastReport) -> Option<ClusterIdentity> {
-    let own = heard.report.own.as_ref()?;
+fn initialised(view: &ClusterView<'_>, node: &NodeName, latest: &LastReport) -> Option<ClusterIdentity> {
+    let own = latest.report.own.as_ref()?;
     let alone = matches!(own.members.as_deref(), Ok([only]) if only.id == own.member_id && is_same(only, view.server(node.as_str())?));
-    let node_ready = heard.report.nodes.iter().any(|seen| seen.name == *node && seen.ready);
+    let node_ready = latest.report.nodes.iter().any(|seen| seen.name == *node && seen.ready);
     let done =
         !own.learner && own.leader == Some(own.member_id) && own.healthy && own.ready && alone && node_ready;
     own.identity.filter(|_| done)

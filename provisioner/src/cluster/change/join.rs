@@ -11,21 +11,21 @@ use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::grant::{Action, Start};
 use muster_protocol::ids::{NodeName, Number};
 
-/// A joiner that was not heard for so long has no part in what the voters listed within the last five seconds.
-const DARK_MS: u64 = 15_000;
-/// A snapshot older than this is no way back.
+/// After so long a silence of the joiner, all fresh member lists are newer than its last report.
+const SILENT_MS: u64 = 15_000;
+/// A change needs a snapshot that is at most this old.
 const SNAPSHOT_LIMIT_S: u64 = 3600;
 
-/// Nothing is under way: the first declared server that is no member and wants to start may be next.
+/// Gives the free lock to the first declared server that asks to join, if nothing is in the way.
 pub fn begin(
     next: &mut Record,
     identity: ClusterIdentity,
     view: &ClusterView<'_>,
-    fresh: &mut Numbers,
+    numbers: &mut Numbers,
     decision: &mut Decision,
 ) {
     let asks = |server: &&DeclaredServer| {
-        view.fresh(&server.name).is_some_and(|heard| needs_grant(heard, server, None))
+        view.fresh(&server.name).is_some_and(|latest| needs_grant(latest, server, None))
     };
     let wanting: Vec<&DeclaredServer> = view.declared.iter().filter(asks).collect();
     // After a restore the record may know nothing of a join that was under way: the joiner's own disk does.
@@ -38,11 +38,12 @@ pub fn begin(
     if !wanting.iter().any(|server| server.name == joiner.name) {
         return;
     }
-    // A store put back by hand is known by what the nodes have seen; so each is heard once before anything new begins.
+    // The store may be an old copy. Only the nodes can tell, by reporting a higher fence than the store knows.
+    // So no join begins before every server has reported once.
     let silent = view
         .declared
         .iter()
-        .find(|server| !view.heard.contains_key(&server.name) && !next.without.contains(&server.name));
+        .find(|server| !view.reports.contains_key(&server.name) && !next.without.contains(&server.name));
     if let Some(server) = silent {
         let why = format!(
             "{} has not reported since the provisioner started ({})",
@@ -53,7 +54,7 @@ pub fn begin(
     }
     match may_lock(next, identity, view, joiner) {
         Ok(()) => {
-            let fence = fresh.number();
+            let fence = numbers.number();
             let holder = joiner.name.clone();
             decision.events.push(format!("{holder} may join (fence {fence})"));
             next.change = Some(Change::new(holder, fence, Work::JOIN));
@@ -66,14 +67,17 @@ pub fn begin(
     }
 }
 
-/// Its gate wrote down a join that has not ended: while its disk is seen, or as long as nothing says that it got a WAL. Or it
-/// holds a grant of a lock that this record knows nothing of.
+/// Whether this server may be in the middle of a join that the record does not know. There are three cases:
+/// - it reports that it is joining;
+/// - it is silent, and was joining without a WAL at its last report, so it may still add itself to etcd;
+/// - it holds a grant that it has not used yet.
 fn unfinished(view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
-    let joining = |heard: &LastReport| matches!(heard.report.record, GateRecord::Joining { .. });
-    let last = view.heard.get(&server.name);
+    let joining = |latest: &LastReport| matches!(latest.report.record, GateRecord::Joining { .. });
+    let last = view.reports.get(&server.name);
     view.fresh(&server.name).is_some_and(joining)
-        || last
-            .is_some_and(|heard| joining(heard) && !heard.report.data.wal || heard.report.granted.is_some())
+        || last.is_some_and(|latest| {
+            joining(latest) && !latest.report.data.wal || latest.report.granted.is_some()
+        })
 }
 
 pub enum JoinBlocked {
@@ -87,8 +91,8 @@ impl From<String> for JoinBlocked {
     }
 }
 
-/// The join gate before a lock is given. Under the lock the change has begun: then `follow` asks again, without what the
-/// joiner itself has changed.
+/// Whether this server may get the lock for its join. Before each grant, [`next`] checks again, but ignores the
+/// joiner's own membership.
 pub fn may_lock(
     record: &Record,
     identity: ClusterIdentity,
@@ -120,7 +124,7 @@ pub fn has_snapshot(record: &Record, view: &ClusterView<'_>, servers: &[Declared
     snapshots.max().is_some_and(good)
 }
 
-/// The joiner itself: it reports, its disk fits, and all clocks are close.
+/// Checks the joiner: it reports, its disk fits, and all clocks are close.
 fn joiner_may<'a>(
     identity: ClusterIdentity,
     view: &ClusterView<'a>,
@@ -128,16 +132,16 @@ fn joiner_may<'a>(
     agreed: &Agreed,
     fence: Option<Number>,
 ) -> Result<&'a LastReport, String> {
-    let heard =
+    let latest =
         view.fresh(&joiner.name).ok_or_else(|| format!("{} has not reported for 5 s", joiner.name))?;
-    own_data(heard, identity, fence)?;
+    own_data(latest, identity, fence)?;
     clocks(view, agreed.voters.iter().map(|voter| voter.name.clone()).chain([joiner.name.clone()]))?;
-    Ok(heard)
+    Ok(latest)
 }
 
-/// The joiner's disk is blank, of this very join, or of this cluster; anything else is a person's business.
-fn own_data(heard: &LastReport, identity: ClusterIdentity, fence: Option<Number>) -> Result<(), String> {
-    let report = &heard.report;
+/// The joiner's disk is blank, of this very join, or of this cluster; anything else needs an operator.
+fn own_data(latest: &LastReport, identity: ClusterIdentity, fence: Option<Number>) -> Result<(), String> {
+    let report = &latest.report;
     if report.data.state_db {
         return Err("its disk holds a SQLite cluster: back it up and remove server/db by hand".into());
     }
@@ -154,12 +158,12 @@ fn own_data(heard: &LastReport, identity: ClusterIdentity, fence: Option<Number>
     }
 }
 
-/// Named by the change that it has to be younger than: k3s adds node and time itself.
+/// The snapshot's name has the time of the last change. k3s appends the node and the present time.
 pub fn snapshot(record: &Record) -> Action {
     Action::Snapshot { name: format!("muster-{}", record.changed_at) }
 }
 
-/// It holds the lock: help it to its end, or see that it is gone.
+/// What the joiner that holds the lock needs next. The lock is released when it is a voter, or was evicted.
 pub fn next(
     change: &Change,
     last: JoinPhase,
@@ -187,7 +191,7 @@ pub fn next(
     }
     let next = match joiner_may(identity, view, joiner, &seen, Some(change.fence)) {
         Err(why) => Next::Wait(why),
-        Ok(heard) if needs_grant(heard, joiner, Some(change.fence)) => {
+        Ok(latest) if needs_grant(latest, joiner, Some(change.fence)) => {
             let voters = seen.voters.iter().filter(|voter| voter.name != joiner.name);
             let voters = voters.map(|voter| (voter.name.clone(), voter.address)).collect();
             Next::Grant(Start::Join { identity, voters })
@@ -197,52 +201,52 @@ pub fn next(
     step(last.max(phase), next)
 }
 
-/// It asks; or its etcd came up with the data of an attempt that was evicted meanwhile, and will never be healthy: only a
-/// newer fence takes it out of there.
-fn needs_grant(heard: &LastReport, server: &DeclaredServer, fence: Option<Number>) -> bool {
-    let stuck = match &heard.report.record {
+/// Whether the server asks for a grant, or is stuck: its etcd runs with the data of an evicted attempt and will never
+/// be healthy. Only a grant with a newer fence makes its gate start over.
+fn needs_grant(latest: &LastReport, server: &DeclaredServer, fence: Option<Number>) -> bool {
+    let stuck = match &latest.report.record {
         GateRecord::Joining { fence: on_disk } => {
-            fence.is_none_or(|fence| *on_disk < fence) && evicted(heard, server)
+            fence.is_none_or(|fence| *on_disk < fence) && evicted(latest, server)
         }
         GateRecord::Fresh | GateRecord::Initialising { .. } | GateRecord::Member { .. } => false,
     };
-    heard.wants_grant || stuck
+    latest.wants_grant || stuck
 }
 
 /// All list the same voters, the joiner among them, and it serves: Node Ready and /readyz.
 fn joined(identity: ClusterIdentity, view: &ClusterView<'_>, joiner: &DeclaredServer) -> bool {
     let Ok(seen) = agreed(view, identity, None) else { return false };
-    let Some(heard) = view.fresh(&joiner.name) else { return false };
-    let ready = heard.report.own.as_ref().is_some_and(|own| own.ready);
-    let node_ready = heard.report.nodes.iter().any(|node| node.name == joiner.name && node.ready);
+    let Some(latest) = view.fresh(&joiner.name) else { return false };
+    let ready = latest.report.own.as_ref().is_some_and(|own| own.ready);
+    let node_ready = latest.report.nodes.iter().any(|node| node.name == joiner.name && node.ready);
     ready && node_ready && seen.voters.iter().any(|voter| voter.name == joiner.name)
 }
 
-/// It was listed and no longer is. A disk with data cannot join anew under the same fence, so another may begin. One that
-/// never started, or that was replaced since, keeps the lock and tries again under it: a grant may still be on its way to it.
+/// Whether a joiner that no voter lists was evicted, and so loses the lock: a disk with data cannot join again under
+/// the same fence. A joiner without data keeps the lock and tries again, because a grant may still be on its way.
 ///
-/// The voters' lists may be older than what the joiner did last. So a joiner that reports must itself have read a list after
-/// it had its data; one that is dark must have been so for longer than any report is believed.
+/// The voters' lists may be stale. So the joiner must itself have read a list without it after it got its data, or
+/// have been silent for [`SILENT_MS`].
 fn gone(view: &ClusterView<'_>, joiner: &DeclaredServer, fence: Number, last: JoinPhase) -> bool {
     match (last == JoinPhase::Started, view.fresh(&joiner.name)) {
-        (true, Some(heard)) => !heard.report.data.is_empty() && unlisted(heard, joiner),
-        (true, None) => view.heard.get(&joiner.name).is_some_and(|heard| {
-            !heard.report.data.is_empty() && view.now_ms.saturating_sub(heard.at_ms) > DARK_MS
+        (true, Some(latest)) => !latest.report.data.is_empty() && unlisted(latest, joiner),
+        (true, None) => view.reports.get(&joiner.name).is_some_and(|latest| {
+            !latest.report.data.is_empty() && view.now_ms.saturating_sub(latest.at_ms) > SILENT_MS
         }),
-        (false, Some(heard)) => {
-            heard.report.record == GateRecord::Joining { fence } && evicted(heard, joiner)
+        (false, Some(latest)) => {
+            latest.report.record == GateRecord::Joining { fence } && evicted(latest, joiner)
         }
         (false, None) => false,
     }
 }
 
 /// Its disk has a WAL, so it was added once; and a list that it read afterwards does not hold it any more.
-fn evicted(heard: &LastReport, server: &DeclaredServer) -> bool {
-    heard.report.data.wal && unlisted(heard, server)
+fn evicted(latest: &LastReport, server: &DeclaredServer) -> bool {
+    latest.report.data.wal && unlisted(latest, server)
 }
 
-fn unlisted(heard: &LastReport, server: &DeclaredServer) -> bool {
-    heard.report.outside.iter().any(|seen| {
+fn unlisted(latest: &LastReport, server: &DeclaredServer) -> bool {
+    latest.report.outside.iter().any(|seen| {
         seen.members.as_ref().is_ok_and(|list| !list.iter().any(|member| is_same(member, server)))
     })
 }

@@ -97,7 +97,7 @@ pub fn may_install(record: &Record, view: &ClusterView<'_>, server: &DeclaredSer
         Cluster::Up { .. } => {
             let mut asked = 0;
             for other in view.declared.iter().filter(|other| other.name != server.name) {
-                let own = view.fresh(&other.name).and_then(|heard| heard.report.own.as_ref());
+                let own = view.fresh(&other.name).and_then(|latest| latest.report.own.as_ref());
                 let Some(Ok(members)) = own.map(|own| &own.members) else { continue };
                 asked += 1;
                 if members.iter().any(|member| is_same(member, server)) {

@@ -5,7 +5,7 @@ use muster_protocol::etcd::NodeSeen;
 use muster_protocol::ids::{NodeName, Number};
 
 /// Only a machine that was silent for so long can count as switched off.
-const DARK_MS: u64 = 15_000;
+const SILENT_MS: u64 = 15_000;
 /// A worker reports every five seconds, or less often when the provisioner is busy.
 pub const WORKER_FRESH_MS: u64 = 15_000;
 
@@ -23,11 +23,11 @@ pub enum Life {
 }
 
 impl Life {
-    pub(super) fn of(heard: &LastReport) -> Self {
-        Self::Runs { held: heard.held, installation: heard.installation }
+    pub(super) fn of(latest: &LastReport) -> Self {
+        Self::Runs { held: latest.held, installation: latest.installation }
     }
 
-    /// Orders and fences are numbers of the same row: an install that was ordered during this change has a higher one.
+    /// Orders and fences come from the same counter: an install that was ordered during this change has a higher one.
     pub(super) fn is_new(self, fence: Number) -> bool {
         matches!(self, Self::Runs { installation, .. } if installation > fence)
     }
@@ -35,29 +35,29 @@ impl Life {
 
 /// A server counts as off when neither its agent nor its k3s answers anybody.
 pub(super) fn life(view: &ClusterView<'_>, server: &DeclaredServer, others: &Others) -> Life {
-    if let Some(heard) = view.fresh(&server.name) {
-        return Life::of(heard);
+    if let Some(latest) = view.fresh(&server.name) {
+        return Life::of(latest);
     }
-    let last = view.heard.get(&server.name).map_or(0, |heard| heard.at_ms);
+    let last = view.reports.get(&server.name).map_or(0, |latest| latest.at_ms);
     let is_closed = |other: &DeclaredServer| {
-        view.fresh(&other.name).is_some_and(|heard| {
+        view.fresh(&other.name).is_some_and(|latest| {
             let mut seen =
-                heard.report.outside.iter().filter(|seen| seen.address == server.address).peekable();
+                latest.report.outside.iter().filter(|seen| seen.address == server.address).peekable();
             seen.peek().is_some() && seen.all(|seen| !seen.peer_port && seen.ca.is_none())
         })
     };
-    let is_dark = view.now_ms.saturating_sub(last) > DARK_MS;
-    if is_dark && others.well.iter().all(is_closed) { Life::Off } else { Life::Unclear }
+    let is_silent = view.now_ms.saturating_sub(last) > SILENT_MS;
+    if is_silent && others.well.iter().all(is_closed) { Life::Off } else { Life::Unclear }
 }
 
 /// A worker counts as off when its agent is silent and Kubernetes, too, has lost it. Otherwise only the provisioner may have
 /// lost it, and its pods run.
-pub(super) fn worker_life(view: &ClusterView<'_>, node: &NodeName, heard: Option<&LastReport>) -> Life {
-    let silent_ms = view.now_ms.saturating_sub(heard.map_or(0, |heard| heard.at_ms));
+pub(super) fn worker_life(view: &ClusterView<'_>, node: &NodeName, latest: Option<&LastReport>) -> Life {
+    let silent_ms = view.now_ms.saturating_sub(latest.map_or(0, |latest| latest.at_ms));
     let may_run = || helper(view, None).is_none_or(|(_, nodes)| is_ready(nodes, node));
-    match heard {
-        Some(heard) if silent_ms <= WORKER_FRESH_MS => Life::of(heard),
-        Some(_) | None if silent_ms <= 2 * DARK_MS || may_run() => Life::Unclear,
+    match latest {
+        Some(latest) if silent_ms <= WORKER_FRESH_MS => Life::of(latest),
+        Some(_) | None if silent_ms <= 2 * SILENT_MS || may_run() => Life::Unclear,
         Some(_) | None => Life::Off,
     }
 }
@@ -68,7 +68,7 @@ pub type Helper<'a> = Option<(&'a NodeName, &'a [NodeSeen])>;
 pub fn helper<'a>(view: &ClusterView<'a>, except: Option<&NodeName>) -> Helper<'a> {
     let others = view.declared.iter().filter(|server| Some(&server.name) != except);
     others.into_iter().find_map(|server| {
-        let report = &view.fresh(&server.name).filter(|heard| !heard.held)?.report;
+        let report = &view.fresh(&server.name).filter(|latest| !latest.held)?.report;
         let ready = report.own.as_ref().is_some_and(|own| own.ready && !own.learner);
         (ready && !report.nodes.is_empty()).then_some((&server.name, report.nodes.as_slice()))
     })

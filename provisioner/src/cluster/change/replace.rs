@@ -19,11 +19,11 @@ const SETTLE_S: u64 = 10;
 /// Its k3s was stopped, and then the others lost their quorum. With its vote they may have one again, so it starts, and the
 /// change begins anew.
 fn give_back(change: &Change, view: &ClusterView<'_>, server: &DeclaredServer) -> Option<Step> {
-    let is_held = view.fresh(&server.name).is_some_and(|heard| heard.held);
+    let is_held = view.fresh(&server.name).is_some_and(|latest| latest.held);
     let others = view.declared.iter().filter(|other| other.name != server.name);
     let mut others = others.filter_map(|other| view.fresh(&other.name)).peekable();
     let is_lost = others.peek().is_some()
-        && others.all(|heard| heard.report.own.as_ref().is_none_or(|own| !own.healthy));
+        && others.all(|latest| latest.report.own.as_ref().is_none_or(|own| !own.healthy));
     let may_vote = change.work.leaves().is_some_and(|phase| phase <= LeavePhase::Member);
     let work = change.work.clone().back_to(LeavePhase::Check);
     let next = Next::Command(server.name.clone(), Action::StartK3s);
@@ -75,9 +75,9 @@ pub fn next(
     advance(change, to_do, false)
 }
 
-/// What a worker needs next. `heard` is its last report.
-pub fn next_worker(change: &Change, view: &ClusterView<'_>, heard: Option<&LastReport>) -> Step {
-    let (life, helper) = (worker_life(view, &change.node, heard), helper(view, None));
+/// What a worker needs next. `latest` is its last report.
+pub fn next_worker(change: &Change, view: &ClusterView<'_>, latest: Option<&LastReport>) -> Step {
+    let (life, helper) = (worker_life(view, &change.node, latest), helper(view, None));
     let to_do = match (change.work.leaves(), &change.work) {
         // Nothing of this is about a worker.
         (Some(LeavePhase::Check | LeavePhase::Snapshot | LeavePhase::Leader | LeavePhase::Member), _) => {
@@ -249,7 +249,7 @@ fn install_server(
         return Err(not_installed(change, life));
     }
     may_start(&change.node, life)?;
-    if !view.fresh(&server.name).is_some_and(|heard| heard.wants_grant) {
+    if !view.fresh(&server.name).is_some_and(|latest| latest.wants_grant) {
         return Err(Next::Wait("it is installed and prepares k3s".into()));
     }
     // Its old system may have come back for a moment, and made it again.

@@ -36,7 +36,7 @@ pub fn begin(
     workers: &Reports,
     outdated: &[Outdated],
     workers_at_once: usize,
-    fresh: &mut Numbers,
+    numbers: &mut Numbers,
     decision: &mut Decision,
 ) {
     let Cluster::Up { identity } = record.cluster else { return };
@@ -48,7 +48,7 @@ pub fn begin(
     if let Some(next) = server {
         if record.change.is_none() {
             match may_begin(identity, view, &next.node) {
-                Ok(()) => record.change = Some(start(next, fresh, decision)),
+                Ok(()) => record.change = Some(start(next, numbers, decision)),
                 Err(why) => {
                     let why = format!("its upgrade to k3s {} waits: {why}", next.to.k3s);
                     decision.waiting.entry(next.node.clone()).or_insert(why);
@@ -66,14 +66,14 @@ pub fn begin(
         matches!(worker_life(view, &next.node, workers.get(&next.node).map(Arc::as_ref)), Life::Runs { .. })
     };
     for next in outdated.iter().filter(runs).take(workers_at_once.max(1)) {
-        let change = start(next, fresh, decision);
+        let change = start(next, numbers, decision);
         record.workers.push(change);
     }
 }
 
-fn start(next: &Outdated, fresh: &mut Numbers, decision: &mut Decision) -> Change {
+fn start(next: &Outdated, numbers: &mut Numbers, decision: &mut Decision) -> Change {
     decision.events.push(format!("{} is upgraded to {}", next.node, words(&next.to)));
-    let change = Change::new(next.node.clone(), fresh.number(), Work::upgrade(next.to.clone()));
+    let change = Change::new(next.node.clone(), numbers.number(), Work::upgrade(next.to.clone()));
     Change { force: next.force, ..change }
 }
 
@@ -87,7 +87,7 @@ pub(super) fn words(versions: &Versions) -> String {
 /// Every member is well, and nobody waits to join.
 fn may_begin(identity: ClusterIdentity, view: &ClusterView<'_>, node: &NodeName) -> Result<(), String> {
     let joins =
-        view.declared.iter().find(|other| view.fresh(&other.name).is_some_and(|heard| heard.wants_grant));
+        view.declared.iter().find(|other| view.fresh(&other.name).is_some_and(|latest| latest.wants_grant));
     if let Some(other) = joins {
         return Err(format!("{} joins first", other.name));
     }
@@ -136,8 +136,8 @@ pub fn next(
         let what = format!("{} is no member of etcd any more, so its upgrade is over", change.node);
         return advance(change, Err(Next::Done(what)), false);
     }
-    let (heard, helper) = (view.fresh(&server.name), helper(view, None));
-    let on_node = || on_node(change, (phase, to), heard, helper);
+    let (latest, helper) = (view.fresh(&server.name), helper(view, None));
+    let on_node = || on_node(change, (phase, to), latest, helper);
     let to_do = match (phase, is_only(view)) {
         (UpgradePhase::Check, _) => check(identity, view, server).map_err(Next::Wait),
         (UpgradePhase::Snapshot, _) => snapshot(record, identity, view),
@@ -156,16 +156,16 @@ pub fn next(
     advance(change, to_do, false)
 }
 
-/// What a worker needs next. `heard` is its last report.
+/// What a worker needs next. `latest` is its last report.
 pub fn next_worker(
     change: &Change,
     work: (UpgradePhase, &Versions),
     view: &ClusterView<'_>,
-    heard: Option<&LastReport>,
+    latest: Option<&LastReport>,
 ) -> Step {
-    let heard =
-        heard.filter(|heard| matches!(worker_life(view, &change.node, Some(heard)), Life::Runs { .. }));
-    advance(change, on_node(change, work, heard, helper(view, None)), true)
+    let latest =
+        latest.filter(|latest| matches!(worker_life(view, &change.node, Some(latest)), Life::Runs { .. }));
+    advance(change, on_node(change, work, latest, helper(view, None)), true)
 }
 
 fn snapshot(record: &Record, identity: ClusterIdentity, view: &ClusterView<'_>) -> Result<(), Next> {
@@ -176,24 +176,24 @@ fn snapshot(record: &Record, identity: ClusterIdentity, view: &ClusterView<'_>) 
     }
 }
 
-/// The phases that are the same for servers and workers. `heard` is a report of this moment.
+/// The phases that are the same for servers and workers. `latest` is a report of this moment.
 fn on_node(
     change: &Change,
     (phase, to): (UpgradePhase, &Versions),
-    heard: Option<&LastReport>,
+    latest: Option<&LastReport>,
     helper: Helper<'_>,
 ) -> Result<(), Next> {
     let node = &change.node;
-    let Some(heard) = heard else {
+    let Some(latest) = latest else {
         return Err(Next::Wait(format!("{node} does not report; its upgrade goes on when it does")));
     };
     match phase {
-        UpgradePhase::Fetch if heard.prepared.as_ref() != Some(to) => {
+        UpgradePhase::Fetch if latest.prepared.as_ref() != Some(to) => {
             Err(Next::Wait(format!("it downloads {}", words(to))))
         }
-        UpgradePhase::Drain => drain(change, Life::of(heard), helper),
+        UpgradePhase::Drain => drain(change, Life::of(latest), helper),
         UpgradePhase::Switch => Err(Next::Command(node.clone(), Action::SwitchVersions { to: to.clone() })),
-        UpgradePhase::Ready => is_ready(node, to, heard, helper),
+        UpgradePhase::Ready => is_ready(node, to, latest, helper),
         UpgradePhase::Uncordon => {
             let (by, _) = helper.ok_or_else(no_api)?;
             Err(Next::Command(by.clone(), Action::Uncordon { node: node.clone() }))
@@ -207,21 +207,21 @@ fn on_node(
 }
 
 /// Its Node stays Ready for a while after k3s has stopped. The version on it is that of the kubelet that runs now.
-fn is_ready(node: &NodeName, to: &Versions, heard: &LastReport, helper: Helper<'_>) -> Result<(), Next> {
+fn is_ready(node: &NodeName, to: &Versions, latest: &LastReport, helper: Helper<'_>) -> Result<(), Next> {
     let wait = |why: String| {
         Err(Next::Wait(format!(
             "k3s {} was started on {node}, and {why} (hint: muster node show {node})",
             to.k3s
         )))
     };
-    if heard.report.unit != "active" {
-        return wait(format!("is {}", heard.report.unit));
+    if latest.report.unit != "active" {
+        return wait(format!("is {}", latest.report.unit));
     }
-    if heard.report.own.as_ref().is_some_and(|own| own.learner || !own.healthy || !own.ready) {
+    if latest.report.own.as_ref().is_some_and(|own| own.learner || !own.healthy || !own.ready) {
         return wait("its API server is not ready".into());
     }
     // A k3s that somebody built may report another version than the one under which it is registered.
-    let version = heard.report.k3s_version.as_ref().unwrap_or(&to.k3s);
+    let version = latest.report.k3s_version.as_ref().unwrap_or(&to.k3s);
     let (_, nodes) = helper.ok_or_else(no_api)?;
     match nodes.iter().find(|seen| seen.name == *node) {
         Some(seen) if seen.ready && seen.kubelet_version == *version => Ok(()),

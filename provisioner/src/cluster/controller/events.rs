@@ -3,11 +3,11 @@
 use super::{Controller, Moment, Unsaved};
 use crate::cluster::change::{answers, upgrade};
 use crate::cluster::evidence::{ClusterView, LastReport};
-use crate::cluster::marks;
+use crate::cluster::labels;
+use crate::cluster::maintenance::{self, Addon};
 use crate::cluster::membership::{Decision, Numbers, decide, decide_workers};
 use crate::cluster::phases::{UpgradePhase, Work};
-use crate::cluster::record::{Change, Cluster, NodeMarks, Record};
-use crate::cluster::upkeep::{self, Addon};
+use crate::cluster::record::{Change, Cluster, LabelsAndTaints, Record};
 use crate::cluster::versions;
 use crate::config::meant::Config;
 use muster_protocol::grant::CommandResult;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// Results that are kept for whoever gave the command.
 const OUTCOMES: usize = 64;
-/// A server that was not heard for so long may have died in the middle of a command.
+/// A server that has not reported for so long may have died in the middle of a command.
 const SILENT_MS: u64 = 30_000;
 /// What an agent of another release says of an add-on. It stays so until the server is installed anew.
 const OTHER_RELEASE: &str = "is not built into this agent";
@@ -27,12 +27,12 @@ const OTHER_RELEASE_MS: u64 = 3_600_000;
 
 #[derive(Debug)]
 pub enum Event<'a> {
-    /// A node reports. `heard` is missing if its key is not trusted to speak for a server. With `facts`, it is decided what
+    /// A node reports. `latest` is missing if its key is not trusted to speak for a server. With `facts`, it is decided what
     /// comes next: after each report of a server.
     Report {
         node: &'a NodeName,
         results: &'a [CommandResult],
-        heard: Option<Arc<LastReport>>,
+        latest: Option<Arc<LastReport>>,
         facts: Option<&'a Facts>,
     },
     /// A machine starts its boot image. `installed` is the order under which its disk was installed.
@@ -61,7 +61,7 @@ pub struct Facts {
     /// Upgrades evict also pods that no controller starts again.
     pub force: bool,
     /// What Nodes and cluster should carry.
-    pub marks: Vec<NodeMarks>,
+    pub labels: Vec<LabelsAndTaints>,
     pub addons: Vec<Addon>,
 }
 
@@ -69,10 +69,10 @@ impl Controller {
     pub fn handle(&self, moment: &Moment<'_>, event: Event<'_>) -> Unsaved {
         let mut unsaved = Unsaved::after(self, moment);
         match event {
-            Event::Report { node, results, heard, facts } => {
+            Event::Report { node, results, latest, facts } => {
                 results.iter().for_each(|result| unsaved.answered(moment, node, result));
-                if let Some(heard) = heard {
-                    unsaved.hear(moment, node, heard);
+                if let Some(latest) = latest {
+                    unsaved.keep_report(moment, node, latest);
                 }
                 if let Some(facts) = facts {
                     unsaved.decide(moment, facts);
@@ -91,8 +91,8 @@ impl Controller {
             Event::Configured { new, force } => {
                 let record = &mut unsaved.next.record;
                 redirect(record, new, force);
-                let all = |config| marks::of_nodes(config, |_| true, |_| true);
-                marks::note_dropped(record, &all(moment.config), &all(new));
+                let all = |config| labels::of_nodes(config, |_| true, |_| true);
+                labels::note_dropped(record, &all(moment.config), &all(new));
             }
             Event::Tick(facts) => unsaved.decide(moment, facts),
         }
@@ -108,7 +108,7 @@ impl Unsaved {
         let Some(action) = known.map(|row| row.action.clone()) else { return };
         self.next.commands.remove(fence);
         self.to_save.commands.insert(*fence, None);
-        let word = upkeep::kind(&action).word;
+        let word = maintenance::kind(&action).word;
         self.note(
             Some(node),
             match outcome {
@@ -120,11 +120,11 @@ impl Unsaved {
         answers::answered(&mut next.record, node, &action, outcome);
         match outcome {
             Ok(_) => {
-                next.record.applied.extend(upkeep::applied(&action));
-                marks::note_removed(&mut next.record, &action);
+                next.record.applied.extend(maintenance::applied(&action));
+                labels::note_removed(&mut next.record, &action);
             }
             Err(why) if why.contains(OTHER_RELEASE) => {
-                next.tried.insert(upkeep::subject(node, &action), moment.now_ms + OTHER_RELEASE_MS);
+                next.tried.insert(maintenance::subject(node, &action), moment.now_ms + OTHER_RELEASE_MS);
             }
             Err(_) => {}
         }
@@ -134,16 +134,16 @@ impl Unsaved {
         }
     }
 
-    fn hear(&mut self, moment: &Moment<'_>, node: &NodeName, heard: Arc<LastReport>) {
+    fn keep_report(&mut self, moment: &Moment<'_>, node: &NodeName, latest: Arc<LastReport>) {
         let next = &mut self.next;
         match moment.config.machine(node).map(|machine| machine.role) {
             Some(Role::Server) => {
-                let report = &heard.report;
+                let report = &latest.report;
                 next.quorum =
                     next.quorum.after(moment.now_ms, &report.record, report.own.as_ref(), &report.outside);
-                next.servers.insert(node.clone(), heard);
+                next.servers.insert(node.clone(), latest);
             }
-            Some(Role::Worker) => drop(next.workers.insert(node.clone(), heard)),
+            Some(Role::Worker) => drop(next.workers.insert(node.clone(), latest)),
             None => {}
         }
     }
@@ -154,7 +154,7 @@ impl Unsaved {
             self.end_commands(|row| row.node == *node);
             self.next.workers.remove(node);
         }
-        // If it is being replaced for an empty disk, that was another disk, and its own one took some seconds to appear.
+        // A slow disk may have looked lost at the last boot. If it is back, the automatic replacement ends.
         let has_its_disk = |change: &mut Change| {
             matches!(change.work, Work::Replace { by_itself: true, .. })
                 && change.node == *node
@@ -166,7 +166,7 @@ impl Unsaved {
         }
         let change = self.next.record.change_of(node);
         if change.is_some_and(Change::waits_for_install) {
-            // What its old system said last is over.
+            // The last report of its old system no longer counts.
             self.next.servers.remove(node);
         }
     }
@@ -186,7 +186,7 @@ impl Unsaved {
             now_ms: moment.now_ms,
             now_unix: moment.now_unix,
             declared: &servers,
-            heard: &state.servers,
+            reports: &state.servers,
             quorum: state.quorum,
             newest: moment.newest,
             pending: &state.commands,
@@ -204,9 +204,9 @@ impl Unsaved {
 
         let Decision { record: _, grants, mut commands, waiting, events } = decision;
         let recently = |subject: &str| state.tried.contains_key(subject);
-        commands.retain(|(to, action)| !recently(&upkeep::subject(to, action)));
+        commands.retain(|(to, action)| !recently(&maintenance::subject(to, action)));
         if commands.is_empty() {
-            commands.extend(upkeep::next(&record, &view, &facts.marks, &facts.addons, &recently));
+            commands.extend(maintenance::next(&record, &view, &facts.labels, &facts.addons, &recently));
         }
         let was_removed = |change: &&Change| {
             matches!(change.work, Work::Remove { .. }) && record.change_of(&change.node).is_none()
@@ -220,9 +220,9 @@ impl Unsaved {
             self.next.workers.remove(node);
         }
         for (node, action) in commands {
-            let again_ms = moment.now_ms + upkeep::kind(&action).again_ms;
-            self.next.tried.insert(upkeep::subject(&node, &action), again_ms);
-            let word = upkeep::kind(&action).word;
+            let again_ms = moment.now_ms + maintenance::kind(&action).again_ms;
+            self.next.tried.insert(maintenance::subject(&node, &action), again_ms);
+            let word = maintenance::kind(&action).word;
             let fence = self.command(moment, node.clone(), action);
             self.note(Some(&node), format!("command {fence} ({word})"));
         }
@@ -232,14 +232,14 @@ impl Unsaved {
     /// Servers that are silent may have died in the middle of a command.
     fn expire(&mut self, moment: &Moment<'_>) {
         let silent = self.next.servers.iter();
-        let silent = silent.filter(|(_, heard)| moment.now_ms.saturating_sub(heard.at_ms) > SILENT_MS);
+        let silent = silent.filter(|(_, latest)| moment.now_ms.saturating_sub(latest.at_ms) > SILENT_MS);
         let silent: Vec<NodeName> = silent.map(|(name, _)| name.clone()).collect();
         let over = self.end_commands(|row| {
             row.expires_at < moment.now_unix
-                || upkeep::kind(&row.action).is_for_any_server && silent.contains(&row.node)
+                || maintenance::kind(&row.action).is_for_any_server && silent.contains(&row.node)
         });
         for (fence, row) in over {
-            let word = upkeep::kind(&row.action).word;
+            let word = maintenance::kind(&row.action).word;
             self.note(Some(&row.node), format!("command {fence} ({word}) was not answered in time"));
         }
     }

@@ -15,8 +15,8 @@ pub use requests::{Refusal, Request};
 use super::change::answers::is_about;
 use super::change::permission;
 use super::evidence::{ClusterView, DeclaredServer, Reports};
+use super::maintenance;
 use super::record::Record;
-use super::upkeep;
 use crate::config::meant::Config;
 use crate::store::rows::{CommandRow, Commands};
 use muster_protocol::grant::{Action, Start};
@@ -130,7 +130,7 @@ impl Unsaved {
     /// One that was not answered in time is dropped, and given anew if it is still due.
     fn command(&mut self, moment: &Moment<'_>, node: NodeName, action: Action) -> Number {
         let fence = self.number();
-        let expires_at = moment.now_unix + upkeep::kind(&action).valid_s;
+        let expires_at = moment.now_unix + maintenance::kind(&action).valid_s;
         let row = CommandRow { node, action, expires_at };
         self.to_save.commands.insert(fence, Some(row.clone()));
         self.next.commands.insert(fence, row);
@@ -195,7 +195,7 @@ impl Controller {
             now_ms: moment.now_ms,
             now_unix: moment.now_unix,
             declared: &moment.servers(),
-            heard: &self.servers,
+            reports: &self.servers,
             quorum: self.quorum,
             newest: moment.newest,
             pending: &self.commands,

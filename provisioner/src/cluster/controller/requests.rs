@@ -3,10 +3,10 @@
 use super::{Controller, Moment, Unsaved};
 use crate::cluster::change::{permission, reachable};
 use crate::cluster::evidence::DeclaredServer;
+use crate::cluster::maintenance;
 use crate::cluster::phases::{RemovePhase, ReplacePhase, UpgradePhase, Work};
 use crate::cluster::record::{Change, Cluster, Record};
 use crate::cluster::repair::{self, ManualError};
-use crate::cluster::upkeep;
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number, Role};
 
@@ -198,8 +198,8 @@ impl Unsaved {
         self.next.waiting.clear();
     }
 
-    /// The grant of the server that changes may still lie on its disk. So nobody is next until it has told, or a person vouches
-    /// for it.
+    /// Ends the commands of the lock's holder, and forgets its last report. Its disk may still hold a grant, so no other
+    /// server joins until it has reported again, or an operator has excepted it with `--without`.
     fn release(&mut self, except: Option<&NodeName>) {
         let Some(node) = self.next.record.change.as_ref().map(|change| change.node.clone()) else { return };
         self.end_change_of(&node);
@@ -273,7 +273,7 @@ impl Unsaved {
     }
 
     fn command_by_hand(&mut self, moment: &Moment<'_>, about: &NodeName, to: NodeName, action: Action) {
-        let word = upkeep::kind(&action).word;
+        let word = maintenance::kind(&action).word;
         let fence = self.command(moment, to, action);
         self.command = Some(fence);
         self.note(Some(about), format!("command {fence} ({word}) for {about}"));

@@ -181,7 +181,7 @@ fn content(
             any_version,
         },
         kata,
-        // The API gets all of them (`upkeep`). Agents of the first release write what is here into k3s's configuration.
+        // The API gets all of them (`maintenance`). Agents of the first release write what is here into k3s's configuration.
         labels: machine.labels.iter().filter(|(key, _)| kubelet_may_set(key)).cloned().collect(),
         taints: machine.taints.clone(),
         authorized_keys: config.authorized_keys.clone(),

@@ -81,7 +81,7 @@ impl Core {
             })
         });
         let results = &request.results;
-        self.happens(now, Event::Report { node: &name, results, heard, facts: facts.as_ref() })?;
+        self.happens(now, Event::Report { node: &name, results, latest: heard, facts: facts.as_ref() })?;
         self.reply(now, requester, &name, request, server)
     }
 

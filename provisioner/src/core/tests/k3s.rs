@@ -1,7 +1,7 @@
 //! Values of `cluster.toml` with which k3s would not start.
 
 use super::sim::{TOML, World};
-use crate::cluster::marks;
+use crate::cluster::labels;
 use crate::config;
 use crate::core::operator::apply::in_force;
 use crate::store::Store;
@@ -53,7 +53,7 @@ fn a_label_that_no_kubelet_may_set_goes_through_the_api_alone() {
     world.apply(&TOML.replace("role = \"worker\"", labels), false).unwrap();
     let name: NodeName = "w".parse().unwrap();
     assert_eq!(world.manifest(&name).unwrap().labels, [("rack".to_owned(), "1".to_owned())]);
-    let wanted = marks::of_nodes(&world.core.config, |_| true, |_| true);
+    let wanted = labels::of_nodes(&world.core.config, |_| true, |_| true);
     let marks = wanted.iter().find(|marks| marks.node == name).unwrap();
     assert!(marks.labels.iter().any(|(key, _)| key == "node-role.kubernetes.io/worker"), "{marks:?}");
 }

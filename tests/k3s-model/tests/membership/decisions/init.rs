@@ -27,7 +27,7 @@ fn if_all_are_blank_only_the_first_gets_a_grant_and_only_after_the_record_is_sav
 
 /// With each of these, the third server is not blank.
 const OBSTACLES: &[Obstacle] = &[
-    ("silence", |s| drop(s.heard.remove(&name(3))), "mini-pc-3 has not answered"),
+    ("silence", |s| drop(s.reports.remove(&name(3))), "mini-pc-3 has not answered"),
     ("a WAL", |s| s.report(3).data.wal = true, "mini-pc-3 already holds k3s data"),
     ("a tombstone", |s| s.report(3).data.tombstone = true, "mini-pc-3 already holds k3s data"),
     ("SQLite", |s| s.report(3).data.state_db = true, "mini-pc-3 already holds k3s data"),
@@ -49,7 +49,7 @@ const OBSTACLES: &[Obstacle] = &[
     ),
     (
         "an old copy of the store",
-        |s| s.heard(3).seen_fence = Number { n: NEWEST.n + 1, ..NEWEST },
+        |s| s.latest(3).seen_fence = Number { n: NEWEST.n + 1, ..NEWEST },
         "it is an old copy",
     ),
 ];
@@ -69,7 +69,7 @@ fn each_obstacle_alone_keeps_the_cluster_from_being_made() {
 #[test]
 fn a_person_may_allow_the_init_without_a_server_that_cannot_answer() {
     let mut scene = Scene::blank();
-    scene.heard.remove(&name(3));
+    scene.reports.remove(&name(3));
     scene.record.without.push(name(3));
     assert!(matches!(scene.next().cluster, Cluster::Initialising { .. }));
 }
@@ -77,7 +77,7 @@ fn a_person_may_allow_the_init_without_a_server_that_cannot_answer() {
 #[test]
 fn only_the_disk_that_began_the_init_continues_it() {
     let lost: &[Change] = &[
-        ("a disk of another order", |s| s.heard(1).installation = Number { n: FENCE.n + 1, ..FENCE }),
+        ("a disk of another order", |s| s.latest(1).installation = Number { n: FENCE.n + 1, ..FENCE }),
         ("unknown data", |s| s.report(1).data.wal = true),
         ("another init", |s| s.report(1).record = GateRecord::Initialising { nonce: [1; 16] }),
         ("a join", |s| s.report(1).record = GateRecord::Joining { fence: FENCE }),
@@ -96,7 +96,7 @@ fn only_the_disk_that_began_the_init_continues_it() {
 #[test]
 fn the_others_wait_for_a_first_server_that_is_silent() {
     let mut scene = Scene::initialising();
-    scene.heard.remove(&name(1));
+    scene.reports.remove(&name(1));
     let decision = scene.decide();
     assert_eq!((decision.record, decision.grants.len()), (None, 0));
     assert!(decision.waiting[&name(2)].contains("mini-pc-1 is making the cluster"));

@@ -17,7 +17,7 @@ use muster_protocol::etcd::{ClusterIdentity, EtcdMember, GateRecord, ServerRepor
 use muster_protocol::grant::{Action, Start};
 use muster_protocol::ids::Number;
 use scene::{
-    FENCE, IDENTITY, NEWEST, NOW_MS, NOW_UNIX, OTHER, Obstacle, STRANGER, Scene, address, blank, heard,
+    FENCE, IDENTITY, NEWEST, NOW_MS, NOW_UNIX, OTHER, Obstacle, STRANGER, Scene, address, blank, latest,
     learner, member, name, node_seen, outside, unstarted,
 };
 
@@ -63,7 +63,7 @@ const OBSTACLES: &[Obstacle] = &[
     ),
     // At the voters.
     ("a voter without etcd", |s| s.report(2).own = None, "etcd on mini-pc-2 does not answer"),
-    ("a voter of 6 s ago", |s| s.heard(2).at_ms = NOW_MS - 6_000, "mini-pc-2 has not reported for 5 s"),
+    ("a voter of 6 s ago", |s| s.latest(2).at_ms = NOW_MS - 6_000, "mini-pc-2 has not reported for 5 s"),
     ("an unhealthy voter", |s| s.own(2).healthy = false, "etcd on mini-pc-2 is not healthy"),
     ("one that calls itself a learner", |s| s.own(2).learner = true, "does not see itself as the voter"),
     ("one with another id", |s| s.own(2).member_id = 8, "does not see itself as the voter"),
@@ -101,7 +101,7 @@ const OBSTACLES: &[Obstacle] = &[
     ("no snapshot since the last change", |s| s.record.changed_at = NOW_UNIX, "a snapshot is taken"),
     (
         "the store is an old copy",
-        |s| s.heard(1).seen_fence = Number { n: NEWEST.n + 1, ..NEWEST },
+        |s| s.latest(1).seen_fence = Number { n: NEWEST.n + 1, ..NEWEST },
         "old copy",
     ),
 ];
@@ -134,7 +134,7 @@ fn a_missing_snapshot_is_ordered_from_the_leader_once() {
 fn a_server_that_has_never_reported_prevents_a_join() {
     let mut scene = Scene::new();
     scene.all_list(&[member(1)]);
-    scene.heard.remove(&name(2));
+    scene.reports.remove(&name(2));
     let decision = scene.decide();
     assert_eq!(scene.next().change, None);
     assert!(
@@ -150,16 +150,16 @@ fn a_server_with_a_grant_that_the_record_does_not_know_joins_first_and_alone() {
     let mut scene = Scene::new();
     scene.all_list(&[member(1)]);
     *scene.report(2) = ServerReport::blank();
-    scene.heard(2).wants_grant = true;
-    scene.heard(3).wants_grant = true;
+    scene.latest(2).wants_grant = true;
+    scene.latest(3).wants_grant = true;
     let holder = |scene: &Scene| scene.next().change.map(|lock| lock.node);
     assert_eq!(holder(&scene), Some(name(2)), "the first that asks");
     scene.report(3).granted = Some(FENCE);
     assert_eq!(holder(&scene), Some(name(3)), "it gets a newer one");
-    scene.heard(3).wants_grant = false;
+    scene.latest(3).wants_grant = false;
     assert_eq!(holder(&scene), None, "it is about to start");
     assert_eq!(scene.decide().waiting[&name(2)], "mini-pc-3 joins first");
-    scene.heard(3).at_ms = NOW_MS - 60_000;
+    scene.latest(3).at_ms = NOW_MS - 60_000;
     assert_eq!(holder(&scene), None, "also when it has been silent since");
 }
 
@@ -189,9 +189,9 @@ fn a_server_keeps_the_lock_until_all_list_it_as_a_voter_and_it_is_ready() {
     votes.own(1).connected = vec![2];
     votes.assert_locked("a voter that the first does not hear");
     votes.own(1).connected = vec![2, 3];
-    votes.heard(3).at_ms = NOW_MS - 6_000;
+    votes.latest(3).at_ms = NOW_MS - 6_000;
     votes.assert_locked("a voter that fell silent");
-    votes.heard(3).at_ms = NOW_MS;
+    votes.latest(3).at_ms = NOW_MS;
 
     let decision = votes.decide();
     assert_eq!(decision.events, ["mini-pc-3 is a voter; the lock is released"]);
@@ -215,7 +215,7 @@ fn a_listed_server_that_has_not_started_gets_its_grant_again() {
     scene.also_listed(learner(3));
     scene.third_runs(true);
     scene.own(3).members = Ok(vec![member(3)]);
-    scene.heard(3).wants_grant = true;
+    scene.latest(3).wants_grant = true;
     assert_eq!(scene.decide().grants.len(), 1, "{:?}", scene.decide().waiting);
 }
 
@@ -233,23 +233,23 @@ fn a_joiner_that_started_and_was_evicted_loses_the_lock() {
     // Even if it is silent now: its disk was last seen with a WAL, which cannot join again under this fence.
     let mut silent = Scene::joining(JoinPhase::Started);
     silent.third_runs(true);
-    silent.heard(3).at_ms = NOW_MS - 60_000;
+    silent.latest(3).at_ms = NOW_MS - 60_000;
     let decision = silent.decide();
     assert_eq!(decision.events, ["mini-pc-3 is gone from every list; the lock is released"]);
     assert_eq!(decision.record.unwrap().change, None);
-    // A disk that was replaced since then can join, so it keeps the lock. So does a server that was not heard yet.
+    // A disk that was replaced since then can join, so it keeps the lock. So does a server that has not reported yet.
     let mut replaced = Scene::joining(JoinPhase::Started);
     replaced.assert_locked("a disk without data");
-    replaced.heard.remove(&name(3));
-    replaced.assert_locked("not heard since the provisioner started");
+    replaced.reports.remove(&name(3));
+    replaced.assert_locked("no report since the provisioner started");
     // Or it was added again after the voters reported. It has read a newer list itself.
     let mut again = Scene::joining(JoinPhase::Started);
     again.third_runs(true);
     again.report(3).outside = vec![outside(1, IDENTITY.ca, &[member(1), member(2), learner(3)])];
     again.assert_locked("added anew");
-    again.heard(3).at_ms = NOW_MS - 6_000;
+    again.latest(3).at_ms = NOW_MS - 6_000;
     again.assert_locked("silent, but only for a short time");
-    again.heard(3).at_ms = NOW_MS;
+    again.latest(3).at_ms = NOW_MS;
     again.report(3).outside = vec![outside(1, IDENTITY.ca, &[member(1), member(2)])];
     assert_eq!(again.next().change, None, "it has read that it is gone");
     // No report said that it was listed, but its disk has a WAL under this fence, and a voter's list is without it.
@@ -276,8 +276,8 @@ fn a_joiner_that_never_started_keeps_the_lock_and_tries_again_under_it() {
 fn a_join_that_only_the_disk_knows_is_completed_before_another_begins() {
     let mut scene = Scene::new();
     scene.all_list(&[member(1)]);
-    scene.heard.insert(name(2), heard(2, blank()).into());
-    scene.heard(2).wants_grant = true;
+    scene.reports.insert(name(2), latest(2, blank()).into());
+    scene.latest(2).wants_grant = true;
     scene.report(3).record = GateRecord::Joining { fence: FENCE };
     assert_eq!(scene.next().change.unwrap().node, name(3));
     assert!(scene.decide().waiting[&name(2)].contains("mini-pc-3 joins first"));

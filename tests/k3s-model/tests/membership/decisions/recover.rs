@@ -23,7 +23,7 @@ impl Scene {
         scene.own(1).identity = Some(RESTORED);
         scene.report(1).record =
             GateRecord::Member { identity: RESTORED, name: "mini-pc-1-1a2b3c4d".into(), address: address(1) };
-        (2..=3).for_each(|n| scene.heard(n).at_ms = NOW_MS - 60_000);
+        (2..=3).for_each(|n| scene.latest(n).at_ms = NOW_MS - 60_000);
         scene
     }
 
@@ -63,10 +63,10 @@ fn a_recovery_is_refused_if_the_old_cluster_may_still_run() {
     let not_healthy = ManualError::NotHealthy(name(1));
     assert_eq!(refused(|scene| scene.report(1).own = None), not_healthy);
     assert_eq!(refused(|scene| scene.own(1).members = Err("no leader".into())), not_healthy);
-    assert_eq!(refused(|scene| scene.heard(1).at_ms -= 6_000), not_healthy);
+    assert_eq!(refused(|scene| scene.latest(1).at_ms -= 6_000), not_healthy);
     let both = |scene: &mut Scene| scene.own(1).members = Ok(vec![member(1), member(2)]);
     assert_eq!(refused(both), ManualError::NotAlone(name(1)));
-    let old = |scene: &mut Scene| scene.heard(2).at_ms = NOW_MS;
+    let old = |scene: &mut Scene| scene.latest(2).at_ms = NOW_MS;
     assert_eq!(refused(old), ManualError::OldQuorum("mini-pc-2".into()));
     let seen = |scene: &mut Scene| scene.report(1).outside = vec![outside(3, IDENTITY.ca, &[member(3)])];
     assert_eq!(refused(seen), ManualError::OldQuorum("mini-pc-3".into()));
@@ -87,7 +87,7 @@ fn an_old_majority_comes_back(mut scene: Scene) {
     for n in 2..=3 {
         *scene.report(n) = voter(n);
         scene.own(n).members = Ok((1..=3).map(member).collect());
-        (scene.heard(n).at_ms, scene.heard(n).wants_grant) = (NOW_MS, false);
+        (scene.latest(n).at_ms, scene.latest(n).wants_grant) = (NOW_MS, false);
     }
     let stop = |n| (name(n), Action::StopK3s);
     let decision = scene.decide();
@@ -100,7 +100,7 @@ fn an_old_majority_comes_back(mut scene: Scene) {
         });
     }
     for n in 2..=3 {
-        scene.heard(n).held = true;
+        scene.latest(n).held = true;
         scene.report(n).own = None;
     }
     assert_eq!(scene.decide().commands, []);
@@ -118,9 +118,9 @@ fn a_lost_server_that_is_recovered_later_runs_until_a_person_confirms_it() {
     scene.record = scene.recovered().unwrap();
     *scene.report(2) = voter(2);
     scene.own(2).members = Ok(vec![member(2)]);
-    scene.heard(2).at_ms = NOW_MS;
+    scene.latest(2).at_ms = NOW_MS;
     assert_eq!(scene.decide().commands, [(name(2), Action::StopK3s)], "the first one still runs");
-    scene.heard(1).at_ms = NOW_MS - 60_000;
+    scene.latest(1).at_ms = NOW_MS - 60_000;
     let decision = scene.decide();
     assert_eq!(decision.commands, []);
     assert!(decision.waiting[&name(2)].contains("hint: muster cluster recovered mini-pc-2"));
@@ -135,15 +135,15 @@ fn a_cluster_of_one_is_given_up_when_its_disk_is_lost() {
     let ask =
         |scene: &Scene, count| scene.with_servers(count, |record, view| abandon(record, view, &name(1)));
     assert_eq!(ask(&scene, 1), Err(ManualError::StillHasData(name(1))));
-    scene.heard(1).at_ms = NOW_MS - 10_000;
+    scene.latest(1).at_ms = NOW_MS - 10_000;
     assert_eq!(ask(&scene, 1), Err(ManualError::StillHasData(name(1))), "it may only restart");
     let lost: [fn(&mut Scene); 3] = [
         |scene| *scene.report(1) = blank(),
-        |scene| scene.heard(1).at_ms = NOW_MS - 20_000,
-        |scene| scene.heard.clear(),
+        |scene| scene.latest(1).at_ms = NOW_MS - 20_000,
+        |scene| scene.reports.clear(),
     ];
     for change in lost {
-        let mut scene = Scene { record: scene.record.clone(), heard: scene.heard.clone() };
+        let mut scene = Scene { record: scene.record.clone(), reports: scene.reports.clone() };
         change(&mut scene);
         assert_eq!(ask(&scene, 1), Ok(Record::default()), "add-ons are applied again");
         assert_eq!(ask(&scene, 3), Err(ManualError::AlreadyUp(name(1))), "others may have the data");

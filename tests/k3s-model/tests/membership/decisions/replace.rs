@@ -34,13 +34,13 @@ impl Scene {
     }
 
     fn third_is_held(&mut self) {
-        self.heard(3).held = true;
+        self.latest(3).held = true;
         self.report(3).own = None;
     }
 
     /// The third does not report, and none of its ports answers the others.
     fn third_is_dead(&mut self) {
-        self.heard(3).at_ms = NOW_MS - 60_000;
+        self.latest(3).at_ms = NOW_MS - 60_000;
         for n in 1..=2 {
             let closed = OtherMember { peer_port: false, ca: None, ..outside(3, super::OTHER.ca, &[]) };
             self.report(n).outside = vec![closed];
@@ -66,7 +66,7 @@ impl Scene {
             now_ms: NOW_MS,
             now_unix: NOW_UNIX,
             declared: &declared,
-            heard: &self.heard,
+            reports: &self.reports,
             quorum: QuorumWatch::default(),
             newest: FENCE,
             pending: &BTreeMap::new(),
@@ -127,7 +127,7 @@ fn a_server_that_the_others_need_is_not_stopped_and_a_stopped_one_starts_again()
         let mut scene = Scene::replacing(leaves(phase));
         scene.third_is_held();
         scene.own(1).healthy = false;
-        scene.heard(2).at_ms = NOW_MS - 60_000;
+        scene.latest(2).at_ms = NOW_MS - 60_000;
         assert_eq!(scene.does(), (leaves(Check), vec![Action::StartK3s]));
     }
     // It is no longer a member, so starting it would not help.
@@ -149,9 +149,9 @@ fn what_takes_a_server_away_is_held_back_while_the_others_need_it() {
     let gets = |scene: &Scene| {
         let commands = [(FENCE, stop.clone()), (NEWEST, remove.clone())];
         let mut controller = Controller::new(scene.record.clone(), commands.into());
-        for (node, heard) in &scene.heard {
-            let (heard, facts) = (Some(heard.clone()), None);
-            let unsaved = controller.handle(&moment, Event::Report { node, results: &[], heard, facts });
+        for (node, latest) in &scene.reports {
+            let (latest, facts) = (Some(latest.clone()), None);
+            let unsaved = controller.handle(&moment, Event::Report { node, results: &[], latest, facts });
             unsaved.saved(&mut controller);
         }
         [1, 3].map(|n| controller.answer(&moment, &name(n)).commands)
@@ -186,7 +186,7 @@ fn a_server_that_was_lost_before_a_recovery_stays_stopped_when_the_recovered_one
     scene.third_is_held();
     scene.record.lost = vec![name(3)];
     scene.own(1).healthy = false;
-    scene.heard(2).at_ms = NOW_MS - 60_000;
+    scene.latest(2).at_ms = NOW_MS - 60_000;
     assert_eq!(scene.does(), (leaves(Stop), vec![]));
 }
 

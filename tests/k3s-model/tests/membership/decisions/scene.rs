@@ -33,20 +33,20 @@ pub(crate) type Obstacle = (&'static str, fn(&mut Scene), &'static str);
 /// Three declared servers. The first two are healthy voters. The third is blank and asks for a grant.
 pub(crate) struct Scene {
     pub(crate) record: Record,
-    pub(crate) heard: Reports,
+    pub(crate) reports: Reports,
 }
 
 impl Scene {
     pub(crate) fn new() -> Self {
         let list = vec![member(1), member(2)];
-        let heard =
-            (1..=3).map(|n| (name(n), heard(n, if n < 3 { voter(n) } else { blank() }).into())).collect();
+        let reports =
+            (1..=3).map(|n| (name(n), latest(n, if n < 3 { voter(n) } else { blank() }).into())).collect();
         let record = Record {
             cluster: Cluster::Up { identity: IDENTITY },
             changed_at: CHANGED_AT,
             ..Record::default()
         };
-        let mut scene = Self { record, heard };
+        let mut scene = Self { record, reports };
         scene.all_list(&list);
         scene
     }
@@ -61,8 +61,8 @@ impl Scene {
 
     /// No cluster yet: all three are blank and ask for a grant.
     pub(crate) fn blank() -> Self {
-        let asks = |n| LastReport { wants_grant: true, ..heard(n, blank()) };
-        Self { record: Record::default(), heard: (1..=3).map(|n| (name(n), asks(n).into())).collect() }
+        let asks = |n| LastReport { wants_grant: true, ..latest(n, blank()) };
+        Self { record: Record::default(), reports: (1..=3).map(|n| (name(n), asks(n).into())).collect() }
     }
 
     /// The first may make the cluster.
@@ -80,12 +80,12 @@ impl Scene {
         report.nodes = vec![node_seen(1, true)];
     }
 
-    pub(crate) fn heard(&mut self, n: u8) -> &mut LastReport {
-        Arc::make_mut(self.heard.get_mut(&name(n)).unwrap())
+    pub(crate) fn latest(&mut self, n: u8) -> &mut LastReport {
+        Arc::make_mut(self.reports.get_mut(&name(n)).unwrap())
     }
 
     pub(crate) fn report(&mut self, n: u8) -> &mut ServerReport {
-        &mut self.heard(n).report
+        &mut self.latest(n).report
     }
 
     pub(crate) fn own(&mut self, n: u8) -> &mut OwnMember {
@@ -111,7 +111,7 @@ impl Scene {
         let report = self.report(3);
         report.data.wal = true;
         report.own = Some(OwnMember { learner, members: Ok(all), connected: vec![1, 2], ..own(3) });
-        self.heard(3).wants_grant = false;
+        self.latest(3).wants_grant = false;
     }
 
     /// Calls `look` with the cluster, of which the first `servers` are declared.
@@ -122,7 +122,7 @@ impl Scene {
             now_ms: NOW_MS,
             now_unix: NOW_UNIX,
             declared: &declared,
-            heard: &self.heard,
+            reports: &self.reports,
             quorum: QuorumWatch::default(),
             newest: NEWEST,
             pending: &BTreeMap::new(),
@@ -204,7 +204,7 @@ pub(crate) fn voter(n: u8) -> ServerReport {
     }
 }
 
-pub(crate) fn heard(n: u8, report: ServerReport) -> LastReport {
+pub(crate) fn latest(n: u8, report: ServerReport) -> LastReport {
     LastReport {
         at_ms: NOW_MS,
         key: Fingerprint([n; 10]),

@@ -1,6 +1,6 @@
 //! Tests upgrades: which node is next, what is done in each phase, and what stops an upgrade.
 
-use super::scene::{FENCE, NUMBERS, Obstacle, Scene, heard, member, name, node_seen};
+use super::scene::{FENCE, NUMBERS, Obstacle, Scene, latest, member, name, node_seen};
 use muster::cluster::change::upgrade::{Outdated, begin};
 use muster::cluster::evidence::LastReport;
 use muster::cluster::membership::{Decision, decide_workers};
@@ -25,7 +25,7 @@ fn outdated(nodes: &[u8]) -> Vec<Outdated> {
 /// The last report of a worker.
 fn worker(n: u8) -> LastReport {
     let report = ServerReport { unit: "active".into(), ..ServerReport::blank() };
-    LastReport { wants_grant: false, prepared: Some(to()), ..heard(n, report) }
+    LastReport { wants_grant: false, prepared: Some(to()), ..latest(n, report) }
 }
 
 impl Scene {
@@ -106,8 +106,8 @@ fn servers_come_first_and_one_at_a_time() {
 fn no_upgrade_begins_while_a_server_is_unhealthy_or_joins() {
     let obstacles: [Obstacle; 3] = [
         ("unhealthy", |scene| scene.own(3).healthy = false, "mini-pc-3 is not healthy"),
-        ("silent", |scene| scene.heard(3).at_ms = 0, "mini-pc-3 has not reported"),
-        ("blank", |scene| scene.heard(3).wants_grant = true, "mini-pc-3 joins first"),
+        ("silent", |scene| scene.latest(3).at_ms = 0, "mini-pc-3 has not reported"),
+        ("blank", |scene| scene.latest(3).wants_grant = true, "mini-pc-3 joins first"),
     ];
     for (what, change, why) in obstacles {
         let mut scene = Scene::three_voters();
@@ -124,7 +124,7 @@ fn a_server_changes_its_version_after_its_files_are_downloaded_and_its_pods_are_
     (1..=3).for_each(|n| scene.own(n).leader = Some(2));
     let (phase, commands, why) = scene.goes_on();
     assert!(phase == "fetch" && commands.is_empty() && why.contains("downloads k3s v1.37.0"), "{why}");
-    scene.heard(2).prepared = Some(to());
+    scene.latest(2).prepared = Some(to());
     let drain = Action::Drain { node: name(2), force: false };
     assert_eq!(scene.goes_on().1, [(name(1), drain)]);
     scene.is_at(UpgradePhase::Leader);
@@ -144,7 +144,7 @@ fn a_server_is_not_restarted_while_the_others_need_it() {
 #[test]
 fn an_unhealthy_server_is_upgraded_too() {
     let mut scene = Scene::upgrading(UpgradePhase::Fetch);
-    scene.heard(2).prepared = Some(to());
+    scene.latest(2).prepared = Some(to());
     scene.own(2).healthy = false;
     (1..=3).for_each(|n| scene.report(n).nodes[1].ready = false);
     assert_eq!(scene.goes_on().1, [(name(2), Action::SwitchVersions { to: to() })]);

@@ -86,7 +86,7 @@ enum Message {
     Report {
         from: usize,
         sequence: u64,
-        heard: Box<LastReport>,
+        latest: Box<LastReport>,
         results: Vec<CommandResult>,
     },
     /// The answer to the report with this sequence.
@@ -221,7 +221,7 @@ impl History {
         }
         let node = &mut self.nodes[at];
         node.next_report = self.now + 1_000 + self.random.below(2_000);
-        let heard = Box::new(LastReport {
+        let latest = Box::new(LastReport {
             at_ms: self.now,
             key: Fingerprint([0; 10]),
             report,
@@ -232,7 +232,7 @@ impl History {
             seen_fence: self.seen[at].max(node.kept.fence),
         });
         let results = node.results.iter().map(|(_, result)| result.clone()).collect();
-        let message = Message::Report { from: at, sequence: node.sequence, heard, results };
+        let message = Message::Report { from: at, sequence: node.sequence, latest, results };
         if self.reaches_provisioner[at] {
             // The answer brings the node's manifest, and the node downloads the files in it.
             if let Some(version) = self.provisioner.version_of(&node.server.name)
@@ -261,10 +261,10 @@ impl History {
         self.wire = later;
         for (_, message) in due {
             match message {
-                Message::Report { from, sequence, mut heard, results } => {
+                Message::Report { from, sequence, mut latest, results } => {
                     if self.provisioner.alive {
-                        heard.at_ms = self.now;
-                        self.turn(from, sequence, (*heard, &results), with_faults)?;
+                        latest.at_ms = self.now;
+                        self.turn(from, sequence, (*latest, &results), with_faults)?;
                     }
                 }
                 Message::Answer { to, sequence, sent: ForNode { grant, commands } } => {

@@ -5,9 +5,9 @@ use super::node::Node;
 use muster::cluster::change::permission::may_install;
 use muster::cluster::controller::{Controller, Event, Facts, ForNode, Moment, Request, ToSave};
 use muster::cluster::evidence::{LastReport, old_store};
+use muster::cluster::maintenance::DNS_REPLICAS;
 use muster::cluster::phases::{JoinPhase, Work};
 use muster::cluster::record::Record;
-use muster::cluster::upkeep::DNS_REPLICAS;
 use muster::cluster::versions::{of_new_node, wanted};
 use muster::config;
 use muster::config::meant::Config;
@@ -153,7 +153,7 @@ impl Provisioner {
         &mut self,
         node: &NodeName,
         sequence: u64,
-        (heard, results): (LastReport, &[CommandResult]),
+        (latest, results): (LastReport, &[CommandResult]),
         random: u64,
         crash: bool,
     ) -> ForNode {
@@ -163,13 +163,13 @@ impl Provisioner {
             return ForNode::default();
         }
         *last = sequence;
-        let now = heard.at_ms;
+        let now = latest.at_ms;
         let before = (self.bug == ProvisionerBug::SendBeforeSave).then(|| self.store.clone());
         let is_server = self.config.servers().any(|server| server.name == *node);
         let facts = is_server.then(|| self.facts(random));
         self.happens(
             now,
-            Event::Report { node, results, heard: Some(Arc::new(heard)), facts: facts.as_ref() },
+            Event::Report { node, results, latest: Some(Arc::new(latest)), facts: facts.as_ref() },
         );
         if self.bug == ProvisionerBug::ReleasesEarly
             && self.store.record.change.as_ref().is_some_and(|change| is_listed(&change.work))

@@ -5,7 +5,7 @@
 //! applied when its content has changed, or when its object is gone.
 
 use super::evidence::ClusterView;
-use super::record::{Cluster, NodeMarks, Record};
+use super::record::{Cluster, LabelsAndTaints, Record};
 use muster_protocol::etcd::{NodeSeen, ServerReport};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{Digest, NodeName};
@@ -55,7 +55,7 @@ pub fn applied(action: &Action) -> Option<(String, Digest)> {
 pub fn next(
     record: &Record,
     view: &ClusterView<'_>,
-    wanted: &[NodeMarks],
+    wanted: &[LabelsAndTaints],
     addons: &[Addon],
     recently: &dyn Fn(&str) -> bool,
 ) -> Option<(NodeName, Action)> {
@@ -145,7 +145,7 @@ pub fn kind(action: &Action) -> CommandKind {
     CommandKind { word, again_ms, valid_s, is_for_any_server }
 }
 
-fn differs(seen: &NodeSeen, wanted: &NodeMarks) -> bool {
+fn differs(seen: &NodeSeen, wanted: &LabelsAndTaints) -> bool {
     wanted.labels.iter().any(|label| !seen.labels.contains(label))
         || wanted.taints.iter().any(|taint| !seen.taints.contains(taint))
 }
@@ -177,8 +177,8 @@ mod tests {
         Record { cluster: Cluster::Up { identity }, ..Record::default() }
     }
 
-    fn gpu() -> NodeMarks {
-        NodeMarks {
+    fn gpu() -> LabelsAndTaints {
+        LabelsAndTaints {
             node: name("gpu"),
             labels: vec![("class".into(), "rtx".into())],
             taints: vec!["gpu=present:NoSchedule".into()],
@@ -226,7 +226,7 @@ mod tests {
             runtime_classes: classes.map(|names| names.iter().map(|name| (*name).into()).collect()),
             ..ServerReport::blank()
         };
-        let heard = LastReport {
+        let latest = LastReport {
             at_ms: 1000,
             key: Fingerprint([0; 10]),
             report,
@@ -236,13 +236,13 @@ mod tests {
             installation: Number::default(),
             seen_fence: Number::default(),
         };
-        let heard = BTreeMap::from([(name("s1"), heard.into())]);
+        let reports = BTreeMap::from([(name("s1"), latest.into())]);
         let declared = [DeclaredServer { name: name("s1"), address: Ipv4Addr::new(10, 0, 0, 1) }];
         let view = ClusterView {
             now_ms: 2000,
             now_unix: 0,
             declared: &declared,
-            heard: &heard,
+            reports: &reports,
             quorum: QuorumWatch::default(),
             newest: Number::default(),
             pending: &BTreeMap::new(),
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn what_is_no_longer_declared_is_removed_from_a_node_that_is_right() {
-        let old = NodeMarks {
+        let old = LabelsAndTaints {
             node: name("gpu"),
             labels: vec![("a".into(), "1".into())],
             taints: vec!["b:NoExecute".into()],
