@@ -3,6 +3,7 @@
 //! Only facts. The provisioner decides what they mean (docs/cluster.md).
 
 use crate::ids::{Digest, NodeName, Number};
+use crate::status::AgentError;
 use alloc::{string::String, vec::Vec};
 use core::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
@@ -124,7 +125,7 @@ pub struct OwnMember {
     /// `/readyz` answered "ok".
     pub ready: bool,
     /// The linearizable list from `/db/info`; `Err` has etcd's own message.
-    pub members: Result<Vec<EtcdMember>, String>,
+    pub members: Result<Vec<EtcdMember>, AgentError>,
     /// Peers that `etcd_network_active_peers` showed as connected twice, at least 5 s apart.
     #[serde(with = "crate::text")]
     pub connected: Vec<u64>,
@@ -138,7 +139,7 @@ pub struct OtherMember {
     pub peer_port: bool,
     /// The CA that port 6443 shows; `None` if it does not answer.
     pub ca: Option<Digest>,
-    pub members: Result<Vec<EtcdMember>, String>,
+    pub members: Result<Vec<EtcdMember>, AgentError>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

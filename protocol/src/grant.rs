@@ -5,6 +5,7 @@ use crate::ids::{NodeName, Number};
 use crate::keys::Fingerprint;
 use crate::manifest::Versions;
 use crate::signed::{Kind, Statement};
+use crate::status::AgentError;
 use crate::wire::{Growing, Wire};
 use alloc::{string::String, vec::Vec};
 use core::net::Ipv4Addr;
@@ -143,5 +144,5 @@ impl Statement for Command {
 pub struct CommandResult {
     pub fence: Number,
     /// Its output or its error, at most 2 KiB.
-    pub outcome: Result<String, String>,
+    pub outcome: Result<String, AgentError>,
 }

@@ -1,24 +1,58 @@
-//! An error's message can end with a line `hint: ...`, which says what to do. This puts it into the one line of a status.
+//! A message can have a hint, which says what to do. As text, an error has it in a last line `hint: ...`, and the one
+//! line of a status has it in brackets. Only this file takes such texts apart.
 
+use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::error::Error;
 
+const OWN_LINE: &str = "\nhint: ";
+const BRACKET: &str = " (hint: ";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hinted {
+    pub message: String,
+    pub hint: Option<String>,
+}
+
+impl Hinted {
+    /// The message and the hint of this error, without its causes.
+    pub fn of_error(error: &dyn Error) -> Self {
+        let text = error.to_string();
+        let (message, hint) = text.split_once(OWN_LINE).unzip();
+        Self { message: message.unwrap_or(&text).into(), hint: hint.map(Into::into) }
+    }
+
+    /// Reads what [`one_line`](Self::one_line) wrote.
+    pub fn of_line(text: &str) -> Self {
+        let (message, hint) = text.split_once(BRACKET).unzip();
+        let hint = hint.map(|hint| hint.strip_suffix(')').unwrap_or(hint).into());
+        Self { message: message.unwrap_or(text).into(), hint }
+    }
+
+    /// The form for a status.
+    pub fn one_line(self) -> String {
+        self.message + &self.hint.map(|hint| format!("{BRACKET}{hint})")).unwrap_or_default()
+    }
+
+    /// The form for an error.
+    pub fn two_lines(self) -> String {
+        self.message + &self.hint.map(|hint| format!("{OWN_LINE}{hint}")).unwrap_or_default()
+    }
+}
+
+/// The messages of an error and its causes as one text, and all their hints.
+pub fn with_causes(error: &(dyn Error + 'static)) -> (String, Vec<String>) {
+    let causes = core::iter::successors(Some(error), |error| (**error).source());
+    let mut causes: Vec<Hinted> = causes.map(|cause| Hinted::of_error(cause)).collect();
+    // A transparent error has the same text as its source.
+    causes.dedup_by(|cause, error| cause.message == error.message);
+    let messages: Vec<&str> = causes.iter().map(|cause| cause.message.as_str()).collect();
+    (messages.join(": "), causes.into_iter().filter_map(|cause| cause.hint).collect())
+}
+
 /// The messages of an error and its causes, and the first hint at the end. `otherwise` is the hint if there is none.
 pub fn in_one_line(error: &(dyn Error + 'static), otherwise: Option<&str>) -> String {
-    let (mut texts, mut hint) = (Vec::<String>::new(), None);
-    for cause in core::iter::successors(Some(error), |error| (**error).source()) {
-        let text = cause.to_string();
-        let (what, next) = text.split_once("\nhint: ").map_or((&*text, None), |(a, b)| (a, Some(b)));
-        // A transparent error has the same text as its source.
-        if texts.last().is_none_or(|last| last != what) {
-            texts.push(what.into());
-        }
-        hint = hint.or(next.map(ToString::to_string));
-    }
-    let text = texts.join(": ");
-    match hint.as_deref().or(otherwise) {
-        Some(hint) => text + " (hint: " + hint + ")",
-        None => text,
-    }
+    let (message, hints) = with_causes(error);
+    Hinted { message, hint: hints.into_iter().next().or(otherwise.map(Into::into)) }.one_line()
 }

@@ -15,14 +15,15 @@ use muster_protocol::signed::{
 use muster_protocol::status::Status;
 use muster_protocol::wire;
 use samples::{CLUSTER, manifest, node_key, online, order, status, trust};
+use std::error::Error;
 
 fn me() -> (NodeName, PublicKey) {
     ("mini-pc-1".parse().unwrap(), node_key().public())
 }
 
-fn verify<T: Statement>(bytes: &[u8], by: SignedBy<'_>, to: &Recipient<'_>) -> Result<T, String> {
-    let signed: Signed<T> = wire::decode(bytes).map_err(|e| e.to_string())?;
-    signed.verify(by, to).map(|v| v.into_inner()).map_err(|e| e.to_string())
+fn verify<T: Statement>(bytes: &[u8], by: SignedBy<'_>, to: &Recipient<'_>) -> Result<T, Box<dyn Error>> {
+    let signed: Signed<T> = wire::decode(bytes)?;
+    Ok(signed.verify(by, to)?.into_inner())
 }
 
 /// Every single-bit flip and every truncation of a statement's bytes.
@@ -205,6 +206,6 @@ fn signatures_of_weak_keys_are_refused() {
     }
 }
 
-fn verify_status(bytes: &[u8], key: &PublicKey) -> Result<Status, String> {
+fn verify_status(bytes: &[u8], key: &PublicKey) -> Result<Status, Box<dyn Error>> {
     verify::<Status>(bytes, SignedBy::Key(CLUSTER, key), &Recipient::default())
 }

@@ -99,7 +99,7 @@ impl CommandLog {
         self.running = self.running.filter(|running| *running != fence);
         let outcome = match outcome {
             Ok(text) => Ok(cut(text)),
-            Err(text) => Err(cut(text)),
+            Err(text) => Err(cut(text).into()),
         };
         self.results.insert(fence, CommandResult { fence, outcome });
     }

@@ -64,7 +64,7 @@ impl Bundle {
     }
 
     /// Adds the content of an answer, or the reason why there is none.
-    pub fn answer(&mut self, name: &str, answer: Result<Value, String>) {
+    pub fn answer(&mut self, name: &str, answer: anyhow::Result<Value>) {
         match answer {
             Ok(value) => self.json(name, &value),
             Err(why) => self.missing(name, &why),
@@ -77,7 +77,7 @@ impl Bundle {
     }
 
     pub fn missing(&mut self, name: &str, why: &dyn std::fmt::Display) {
-        self.missing.push(format!("{name}: {why}\n"));
+        self.missing.push(format!("{name}: {why:#}\n"));
     }
 
     /// Writes the whole archive or nothing. Only its owner can read it.

@@ -5,6 +5,7 @@ use super::exit::Failure;
 use super::{Common, print};
 use crate::serve::operator_api::OpenWindow;
 use crate::store::rows::WindowRow;
+use anyhow::Context;
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
@@ -23,13 +24,13 @@ pub(super) struct OpenArgs {
 }
 
 /// Reads `30m`, `2h`, or `90` (minutes).
-pub(super) fn minutes(text: &str) -> Result<u64, String> {
+pub(super) fn minutes(text: &str) -> anyhow::Result<u64> {
     let (number, factor) = match text.strip_suffix('h') {
         Some(hours) => (hours, 60),
         None => (text.strip_suffix('m').unwrap_or(text), 1),
     };
-    let number: u64 = number.parse().map_err(|_| format!("`{text}` is not a time such as 30m or 2h"))?;
-    number.checked_mul(factor).ok_or_else(|| format!("`{text}` is too long"))
+    let number: u64 = number.parse().with_context(|| format!("`{text}` is not a time such as 30m or 2h"))?;
+    number.checked_mul(factor).with_context(|| format!("`{text}` is too long"))
 }
 
 pub(super) fn run(common: &Common, command: &AdmissionCommand) -> Result<(), Failure> {
@@ -58,7 +59,7 @@ mod tests {
 
     #[test]
     fn a_time_is_minutes_or_hours() {
-        assert_eq!((minutes("30m"), minutes("2h"), minutes("90")), (Ok(30), Ok(120), Ok(90)));
+        assert_eq!(["30m", "2h", "90"].map(|text| minutes(text).unwrap()), [30, 120, 90]);
         assert!(
             minutes("soon").is_err() && minutes("30 m").is_err() && minutes("18446744073709551615h").is_err()
         );

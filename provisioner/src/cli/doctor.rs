@@ -13,6 +13,7 @@ use crate::store::Store;
 use crate::store::artifacts::Register;
 use crate::store::state_dir::StateDir;
 use clap::Args;
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::NodeName;
 use serde::Serialize;
 
@@ -61,11 +62,7 @@ fn images(common: &Common, config: &Config) -> Vec<Finding> {
     const CHECK: &str = "images";
     let rows = match image::registered(common) {
         Ok(rows) => rows,
-        Err(failure) => {
-            let why = failure.error.map(|error| format!("{error:#}")).unwrap_or_default();
-            let why = why.lines().next().unwrap_or_default().to_string();
-            return vec![Finding::warning(CHECK, format!("not checked: {why}"), "muster image list")];
-        }
+        Err(failure) => return vec![not_checked(CHECK, failure, "muster image list")],
     };
     match missing(&Register::of(&rows), config) {
         Ok(all) if all.is_empty() => {
@@ -77,15 +74,15 @@ fn images(common: &Common, config: &Config) -> Vec<Finding> {
 }
 
 fn missing_image(check: &'static str, what: &str, names: &[NodeName]) -> Finding {
-    let (what, next) = split_hint(what, "muster image list");
+    let Hinted { message: what, hint } = Hinted::of_line(what);
+    let next = hint.as_deref().unwrap_or("muster image list");
     let names: Vec<&str> = names.iter().map(NodeName::as_str).collect();
     Finding::problem(check, format!("{what}, needed by {}", names.join(", ")), next)
 }
 
-/// Splits a text that ends with its hint in brackets.
-fn split_hint<'a>(text: &'a str, otherwise: &'a str) -> (&'a str, &'a str) {
-    let (what, hint) = text.split_once(" (hint: ").unwrap_or((text, otherwise));
-    (what, hint.strip_suffix(')').unwrap_or(hint))
+fn not_checked(check: &'static str, failure: Failure, next: &str) -> Finding {
+    let why = format!("{:#}", failure.into_error());
+    Finding::warning(check, format!("not checked: {}", why.lines().next().unwrap_or_default()), next)
 }
 
 /// `None` if the provisioner is older and says nothing about its backups.
@@ -99,18 +96,15 @@ fn backup(common: &Common, state: &StateDir) -> Option<Finding> {
     };
     match part {
         Ok(part) => part.map(|part| judge_backup(&part, now_unix_ms())),
-        Err(failure) => {
-            let why = failure.error.map(|error| format!("{error:#}")).unwrap_or_default();
-            let why = format!("not checked: {}", why.lines().next().unwrap_or_default());
-            Some(Finding::warning("backup", why, "muster status"))
-        }
+        Err(failure) => Some(not_checked("backup", failure, "muster status")),
     }
 }
 
 fn judge_backup(part: &BackupPart, now_unix_ms: u64) -> Finding {
     match &part.warning {
         Some(warning) => {
-            let (what, next) = split_hint(warning, "muster status");
+            let Hinted { message: what, hint } = Hinted::of_line(warning);
+            let next = hint.as_deref().unwrap_or("muster status");
             Finding::warning("backup", what, next)
         }
         None => Finding::ok("backup", part.describe(now_unix_ms)),

@@ -2,6 +2,7 @@
 //! not signed, 5 not in time, 6 done and something was found.
 
 use super::print;
+use muster_protocol::hint;
 use std::process::ExitCode;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +45,10 @@ impl Failure {
         Self { code: Code::Findings, error: None }
     }
 
+    pub(super) fn into_error(self) -> anyhow::Error {
+        self.error.unwrap_or_else(|| anyhow::anyhow!("failed"))
+    }
+
     /// Prints the error, if there is one, and returns the exit code.
     pub fn report(&self) -> ExitCode {
         if self.say() { ExitCode::from(self.code.number()) } else { ExitCode::SUCCESS }
@@ -58,18 +63,8 @@ impl Failure {
             if broken.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe) {
                 return false;
             }
-            let (mut texts, mut hints) = (Vec::<String>::new(), Vec::new());
-            for cause in error.chain() {
-                let text = cause.to_string();
-                let (what, hint) =
-                    text.split_once("\nhint: ").map_or((text.as_str(), None), |(a, b)| (a, Some(b)));
-                // A transparent error has the same text as its source.
-                if texts.last().is_none_or(|last| last != what) {
-                    texts.push(what.into());
-                    hints.extend(hint.map(ToString::to_string));
-                }
-            }
-            print::error(&texts.join(": "), &hints);
+            let (message, hints) = hint::with_causes(error.as_ref());
+            print::error(&message, &hints);
         }
         true
     }

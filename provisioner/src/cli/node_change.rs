@@ -231,7 +231,7 @@ fn follow(client: &mut Client, name: &NodeName, action: NodeAction) -> Result<()
                 let machine = picture.machines.into_iter().find(|machine| machine.name == name.as_str());
                 let Some(machine) = machine else { return Ok(()) };
                 if let Some(end) = end(&machine, action, last.as_ref(), changed.elapsed()) {
-                    print::note(&format!("{name} is {}", end.map_err(|why| anyhow::anyhow!(why))?));
+                    print::note(&format!("{name} is {}", end?));
                     return Ok(());
                 }
                 let now = match (&machine.change, machine.step) {
@@ -253,6 +253,16 @@ fn follow(client: &mut Client, name: &NodeName, action: NodeAction) -> Result<()
     }
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Unfinished {
+    #[error("somebody has ended the change of {name}\nhint: muster node {command} {name} begins it again")]
+    Cancelled { name: String, command: &'static str },
+    #[error(
+        "the change of {name} is over, but it is not back; it is {state}\nhint: muster node explain {name}"
+    )]
+    NotBack { name: String, state: String },
+}
+
 /// The final state of the machine, once it is certain. `last` is the last known change, and
 /// `since` is the time since then.
 fn end(
@@ -260,13 +270,9 @@ fn end(
     action: NodeAction,
     last: Option<&ChangePart>,
     since: Duration,
-) -> Option<Result<String, String>> {
+) -> Option<Result<String, Unfinished>> {
     let (name, state) = (&machine.name, &machine.state);
-    let by_hand = |word: &str| {
-        Some(Err(format!(
-            "somebody has ended the change of {name}\nhint: muster node {word} {name} begins it again"
-        )))
-    };
+    let by_hand = |command| Some(Err(Unfinished::Cancelled { name: name.clone(), command }));
     if machine.change.is_some() {
         return None;
     }
@@ -282,9 +288,7 @@ fn end(
         Ok(State::Ready | State::Degraded) => Some(Ok(state.clone())),
         _ if since > BACK => {
             let why = machine.reasons.first().map_or_else(String::new, |why| format!(": {why}"));
-            Some(Err(format!(
-                "the change of {name} is over, but it is not back; it is {state}{why}\nhint: muster node explain {name}"
-            )))
+            Some(Err(Unfinished::NotBack { name: name.clone(), state: format!("{state}{why}") }))
         }
         _ => None,
     }
@@ -308,7 +312,7 @@ mod tests {
         let (waits, installs) = (change("replace", "restart"), change("replace", "install"));
         let under_way = MachinePart { change: Some(waits.clone()), ..machine("silent") };
         assert_eq!(after(&under_way, &waits, 999), None);
-        assert!(after(&machine("silent"), &waits, 1).unwrap().unwrap_err().contains("ended the change"));
+        assert!(matches!(after(&machine("silent"), &waits, 1), Some(Err(Unfinished::Cancelled { .. }))));
         assert_eq!(after(&machine("joining"), &installs, 1), None);
         assert_eq!(after(&machine("ready"), &installs, 1), Some(Ok("ready".into())));
         assert!(after(&machine("silent"), &change("join", "begun"), 999).unwrap().is_err());

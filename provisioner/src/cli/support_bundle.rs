@@ -33,9 +33,9 @@ pub(super) struct BundleArgs {
 /// Longer than any boot.
 const LONGEST: u64 = 24 * 60;
 
-fn minutes(text: &str) -> Result<u64, String> {
+fn minutes(text: &str) -> anyhow::Result<u64> {
     let minutes = admission::minutes(text)?;
-    if minutes <= LONGEST { Ok(minutes) } else { Err("at most 24h can be recorded".into()) }
+    if minutes <= LONGEST { Ok(minutes) } else { anyhow::bail!("at most 24h can be recorded") }
 }
 
 /// The agent needs some time to read its journal.
@@ -116,12 +116,12 @@ fn add_all(bundle: &mut Bundle, common: &Common, args: &BundleArgs, config: &Con
 }
 
 /// The running provisioner, or its store if none runs.
-enum Source {
+enum Provisioner {
     Service(Box<Client>),
     Store(Box<Core>),
 }
 
-impl Source {
+impl Provisioner {
     fn open(common: &Common, config: &Config) -> Result<Self, Failure> {
         match core(config.clone(), &StateDir::new(&common.state)) {
             Ok(core) => Ok(Self::Store(Box::new(core))),
@@ -129,24 +129,20 @@ impl Source {
         }
     }
 
-    fn get(&mut self, path: &str) -> Result<Value, String> {
+    fn get(&mut self, path: &str) -> anyhow::Result<Value> {
         match self {
-            Self::Service(client) => client.get(path).map_err(|failure| said(&failure)),
+            Self::Service(client) => client.get(path).map_err(Failure::into_error),
             Self::Store(core) => {
                 let now = Now { mono_ms: 0, unix_ms: now_unix_ms(), clock: false };
-                let body = api::read(core, now, path)?;
-                serde_json::from_slice(&body).map_err(|error| error.to_string())
+                let body = api::read(core, now, path).map_err(anyhow::Error::msg)?;
+                Ok(serde_json::from_slice(&body)?)
             }
         }
     }
 }
 
-fn said(failure: &Failure) -> String {
-    failure.error.as_ref().map_or_else(|| "failed".into(), |error| format!("{error:#}"))
-}
-
 fn add_provisioner(bundle: &mut Bundle, common: &Common, config: &Config) {
-    let opened = Source::open(common, config).map_err(|failure| said(&failure));
+    let opened = Provisioner::open(common, config).map_err(Failure::into_error);
     // If it does not answer, it is not asked again, because each question may take long.
     let asked = opened.and_then(|mut source| source.get("/v1/status").map(|status| (source, status)));
     let (mut source, status) = match asked {

@@ -2,18 +2,17 @@
 //!
 //! What a server says about itself counts if it is at most [`FRESH_MS`] old.
 
+use super::reasons::Wait;
 use crate::store::rows::Commands;
 use muster_protocol::etcd::{ClusterIdentity, EtcdMember, OwnMember, ServerReport};
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::manifest::Versions;
-use muster_protocol::quorum::{LOST_MS, QuorumWatch};
+use muster_protocol::quorum::QuorumWatch;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// What to say when most servers may be lost for good. Never say it after one bad moment.
-pub const QUORUM_LOST: &str = "etcd has had no quorum for five minutes (hint: start the other servers; if they are lost for good, run muster-agent recover on one that is left)";
 /// Older answers decide nothing.
 pub const FRESH_MS: u64 = 5_000;
 /// A change is made only between clocks this close; k3s itself refuses files 3 s from the future.
@@ -76,21 +75,10 @@ impl<'a> ClusterView<'a> {
     }
 }
 
-/// What to do about a server that was never heard. A provisioner that has just started has only not heard it yet.
-pub fn never_heard_hint(view: &ClusterView<'_>, name: &NodeName) -> String {
-    match view.now_ms < LOST_MS {
-        true => "hint: is it on?".into(),
-        false => format!("hint: muster cluster init --without {name}, if it cannot"),
-    }
-}
-
 /// A node that has seen a higher fence than the store has given: the store is an old copy, put back by hand.
-pub fn old_store(view: &ClusterView<'_>) -> Option<String> {
+pub fn old_store(view: &ClusterView<'_>) -> Option<Wait> {
     let (name, latest) = view.reports.iter().find(|(_, latest)| latest.seen_fence > view.newest)?;
-    Some(format!(
-        "{name} has seen number {}, this store has given {} at most: it is an old copy, nothing is changed",
-        latest.seen_fence, view.newest
-    ))
+    Some(Wait::OldStore(name.clone(), latest.seen_fence, view.newest))
 }
 
 /// Every listed member agrees with every other.
@@ -113,13 +101,13 @@ pub fn is_same(member: &EtcdMember, server: &DeclaredServer) -> bool {
     member.node() == Some(server.name.as_str()) || member.peer == Some(server.address)
 }
 
-/// Asks every listed member. `except` is the joiner under its own fence: its half-made membership is not held against
-/// it. The error says what a person would look at.
+/// Checks that all listed members are healthy voters that agree. `except` is the joiner that holds the lock: its
+/// unfinished membership is ignored.
 pub fn agreed(
     view: &ClusterView<'_>,
     identity: ClusterIdentity,
     except: Option<&DeclaredServer>,
-) -> Result<Agreed, String> {
+) -> Result<Agreed, Wait> {
     other_cluster(view, identity)?;
     let members = lists(view, except)?;
     let mut leaders = Vec::new();
@@ -129,38 +117,36 @@ pub fn agreed(
             continue;
         }
         let Some(node) = member.node() else {
-            return Err(format!("member {:x} is listed but has not started", member.id));
+            return Err(Wait::MemberNotStarted(member.id));
         };
         if member.learner {
-            return Err(format!("{node} is still a learner"));
+            return Err(Wait::Learner(node.into()));
         }
         let Some(server) = view.server(node) else {
-            return Err(format!("{node} is listed but not declared as a server"));
+            return Err(Wait::MemberNotDeclared(node.into()));
         };
         let own = own_member(view, server)?;
-        let identity_here = own.identity.ok_or_else(|| format!("{node} does not know its cluster yet"))?;
-        if identity_here != identity {
-            return Err(format!(
-                "{node} is in another cluster than the recorded one: nothing is changed (hint: muster cluster recovered {node}, if muster-agent recover ran there)"
-            ));
+        let name = || server.name.clone();
+        if own.identity.ok_or_else(|| Wait::KnowsNoCluster(name()))? != identity {
+            return Err(Wait::InOtherCluster(name()));
         }
         if own.learner || own.member_id != member.id {
-            return Err(format!("{node} does not see itself as the voter that is listed"));
+            return Err(Wait::NotTheListedVoter(name()));
         }
         if !own.healthy {
-            return Err(format!("etcd on {node} is not healthy"));
+            return Err(Wait::EtcdUnhealthy(name()));
         }
-        leaders.push(own.leader.ok_or_else(|| format!("{node} knows no leader"))?);
+        leaders.push(own.leader.ok_or_else(|| Wait::KnowsNoLeader(name()))?);
         voters.push(server.clone());
     }
     connected(view, &members, &voters)?;
     let leader = leaders.first().copied().filter(|first| leaders.iter().all(|other| other == first));
-    let leader = leader.ok_or("the members name different leaders")?;
+    let leader = leader.ok_or(Wait::LeadersDiffer)?;
     let leader = members
         .iter()
         .find(|member| member.id == leader)
         .and_then(|member| view.server(member.node()?))
-        .ok_or("the leader is not among the listed members")?;
+        .ok_or(Wait::LeaderNotListed)?;
     Ok(Agreed { leader: leader.name.clone(), members, voters })
 }
 
@@ -176,17 +162,13 @@ pub struct Others {
 
 impl Others {
     /// Whether they have a quorum although the other server counts as failed.
-    pub fn are_enough(&self) -> Result<(), String> {
+    pub fn are_enough(&self) -> Result<(), Wait> {
         let voters = self.members.iter().filter(|member| !member.learner).count();
         let (well, needed) = (self.well.len(), voters / 2 + 1);
         if well >= needed {
             return Ok(());
         }
-        let names: Vec<&str> = self.well.iter().map(|server| server.name.as_str()).collect();
-        Err(format!(
-            "without it, {well} of {voters} etcd voters would be healthy ({}), and {needed} are needed",
-            if names.is_empty() { "none".into() } else { names.join(", ") }
-        ))
+        Err(Wait::TooFewVoters(self.well.iter().map(|server| server.name.clone()).collect(), voters, needed))
     }
 }
 
@@ -195,7 +177,7 @@ pub fn others(
     view: &ClusterView<'_>,
     identity: ClusterIdentity,
     without: &DeclaredServer,
-) -> Result<Others, String> {
+) -> Result<Others, Wait> {
     other_cluster(view, identity)?;
     let members = lists(view, Some(without))?;
     let mut found: Vec<(&DeclaredServer, Option<u64>)> = Vec::new();
@@ -215,7 +197,7 @@ pub fn others(
 }
 
 /// The one list that every fresh server with an answer gives; none or two is an error.
-fn lists(view: &ClusterView<'_>, except: Option<&DeclaredServer>) -> Result<Vec<EtcdMember>, String> {
+fn lists(view: &ClusterView<'_>, except: Option<&DeclaredServer>) -> Result<Vec<EtcdMember>, Wait> {
     let mut found: Option<(&NodeName, Vec<EtcdMember>)> = None;
     for server in view.declared {
         if except.is_some_and(|joiner| joiner.name == server.name) {
@@ -231,48 +213,43 @@ fn lists(view: &ClusterView<'_>, except: Option<&DeclaredServer>) -> Result<Vec<
         match &found {
             None => found = Some((&server.name, members)),
             Some((_, known)) if *known == members => {}
-            Some((other, _)) => return Err(format!("{} and {other} list different members", server.name)),
+            Some((other, _)) => return Err(Wait::ListsDiffer(server.name.clone(), (*other).clone())),
         }
     }
     match found {
         Some((_, members)) if !members.is_empty() => Ok(members),
-        Some(_) | None => Err(no_list(view).into()),
+        Some(_) | None => Err(no_list(view)),
     }
 }
 
 /// Why no server gives a member list.
-fn no_list(view: &ClusterView<'_>) -> &'static str {
+fn no_list(view: &ClusterView<'_>) -> Wait {
     if view.quorum.is_lost(view.now_ms) {
-        return QUORUM_LOST;
+        return Wait::QuorumLost;
     }
     let mut fresh = view.declared.iter().filter_map(|server| view.fresh(&server.name)).peekable();
     if fresh.peek().is_none() {
-        return "no server has reported for 5 s (hint: are they on, and is the network up?)";
+        return Wait::NoReports;
     }
     match fresh.any(|latest| latest.report.own.as_ref().is_some_and(|own| own.leader.is_some())) {
-        true => "etcd lists no members at the moment (hint: wait a minute)",
-        false => "etcd has no leader at the moment (hint: wait a minute, and start servers that are off)",
+        true => Wait::NoMemberList,
+        false => Wait::NoLeader,
     }
 }
 
-fn own_member<'a>(view: &ClusterView<'a>, server: &DeclaredServer) -> Result<&'a OwnMember, String> {
-    let latest =
-        view.fresh(&server.name).ok_or_else(|| format!("{} has not reported for 5 s", server.name))?;
-    latest.report.own.as_ref().ok_or_else(|| format!("etcd on {} does not answer", server.name))
+fn own_member<'a>(view: &ClusterView<'a>, server: &DeclaredServer) -> Result<&'a OwnMember, Wait> {
+    let latest = view.fresh(&server.name).ok_or_else(|| Wait::StaleReport(server.name.clone()))?;
+    latest.report.own.as_ref().ok_or_else(|| Wait::EtcdSilent(server.name.clone()))
 }
 
 /// With more than one voter each must have been connected to all others for 5 s.
-fn connected(
-    view: &ClusterView<'_>,
-    members: &[EtcdMember],
-    voters: &[DeclaredServer],
-) -> Result<(), String> {
+fn connected(view: &ClusterView<'_>, members: &[EtcdMember], voters: &[DeclaredServer]) -> Result<(), Wait> {
     for server in voters {
         let own = own_member(view, server)?;
         for other in voters.iter().filter(|other| other.name != server.name) {
             let id = members.iter().find(|member| is_same(member, other)).map(|member| member.id);
             if !id.is_some_and(|id| own.connected.contains(&id)) {
-                return Err(format!("{} is not connected to {} for 5 s", server.name, other.name));
+                return Err(Wait::NotConnected(server.name.clone(), other.name.clone()));
             }
         }
     }
@@ -281,31 +258,24 @@ fn connected(
 
 /// Any answer with another CA, from anywhere, stops everything: somebody made a second cluster. What a server said before it
 /// fell silent does not count: the others can see that cluster, too.
-fn other_cluster(view: &ClusterView<'_>, identity: ClusterIdentity) -> Result<(), String> {
+fn other_cluster(view: &ClusterView<'_>, identity: ClusterIdentity) -> Result<(), Wait> {
     for name in view.reports.keys() {
         let Some(latest) = view.fresh(name) else { continue };
         let outside = latest.report.outside.iter().find(|seen| seen.ca.is_some_and(|ca| ca != identity.ca));
         if let Some(seen) = outside {
-            return Err(format!("{name} sees another cluster at {}: nothing is changed", seen.address));
+            return Err(Wait::SeesOtherCluster(name.clone(), seen.address));
         }
     }
     Ok(())
 }
 
 /// The clocks of `name` and all voters are known and within a second of the provisioner's.
-pub fn clocks(view: &ClusterView<'_>, names: impl Iterator<Item = NodeName>) -> Result<(), String> {
+pub fn clocks(view: &ClusterView<'_>, names: impl Iterator<Item = NodeName>) -> Result<(), Wait> {
     for name in names {
         let offset = view.fresh(&name).and_then(|latest| latest.report.clock_offset_ms);
         match offset {
-            None => {
-                return Err(format!(
-                    "the clock of {name} is not known yet (hint: the provisioner vouches for no time until its own \
-                     clock is synchronised, or `[provisioner] clock = \"local\"` says that it is right)"
-                ));
-            }
-            Some(ms) if ms.abs() > CLOCK_LIMIT_MS => {
-                return Err(format!("the clock of {name} is off by {ms} ms"));
-            }
+            None => return Err(Wait::ClockUnknown(name)),
+            Some(ms) if ms.abs() > CLOCK_LIMIT_MS => return Err(Wait::ClockOff(name, ms)),
             Some(_) => {}
         }
     }

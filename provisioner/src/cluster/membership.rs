@@ -9,6 +9,7 @@ use super::change::{Next, Step, init, join, replace, upgrade};
 use super::evidence::{ClusterView, LastReport, Reports, old_store};
 use super::maintenance::subject;
 use super::phases::{JoinPhase, LeavePhase, Work};
+use super::reasons::Wait;
 use super::record::{Change, Cluster, Record};
 use super::repair::recovered;
 use muster_protocol::etcd::ClusterIdentity;
@@ -40,14 +41,14 @@ pub struct Decision {
     pub grants: Vec<(NodeName, Number, Start)>,
     pub commands: Vec<(NodeName, Action)>,
     /// Why a server that would start may not, for status and `explain`.
-    pub waiting: BTreeMap<NodeName, String>,
+    pub waiting: BTreeMap<NodeName, Wait>,
     /// What changed, in words, for the event log.
     pub events: Vec<String>,
 }
 
 impl Decision {
-    pub(super) fn wait(&mut self, name: &NodeName, why: impl Into<String>) {
-        self.waiting.insert(name.clone(), why.into());
+    pub(super) fn wait(&mut self, name: &NodeName, why: Wait) {
+        self.waiting.insert(name.clone(), why);
     }
 }
 
@@ -128,12 +129,10 @@ fn keep_stopped(record: &Record, view: &ClusterView<'_>, decision: &mut Decision
         };
         // The recovered server was lost as well, and then this one was recovered.
         if recovered(record, view, &server.name).is_ok() {
-            let why = "it was made the only server";
-            decision.wait(&server.name, format!("{why} (hint: muster cluster recovered {})", server.name));
+            decision.wait(&server.name, Wait::RecoveryUnconfirmed(server.name.clone()));
             continue;
         }
-        let why = "it has the data from before the recovery, so k3s stays stopped";
-        decision.wait(&server.name, format!("{why} (hint: muster node reinstall {})", server.name));
+        decision.wait(&server.name, Wait::HasOldData(server.name.clone()));
         if !latest.held {
             decision.commands.push((server.name.clone(), Action::StopK3s));
         }
@@ -163,7 +162,7 @@ fn is_pending(view: &ClusterView<'_>, to: &NodeName, action: &Action) -> bool {
 }
 
 fn command(change: &Change, to: NodeName, action: Action, decision: &mut Decision) {
-    let why = change.failed.clone().unwrap_or_else(|| change.work.doing().into());
+    let why = change.failed.clone().map_or_else(|| Wait::Command(change.work.clone()), Wait::CommandFailed);
     decision.wait(&change.node, why);
     decision.commands.push((to, action));
 }
@@ -176,7 +175,7 @@ fn initialise(next: &mut Record, view: &ClusterView<'_>, decision: &mut Decision
     };
     let (first, fence) = (init::First { node, nonce: *nonce, installation: *installation }, change.fence);
     for other in view.declared.iter().filter(|server| server.name != *node) {
-        decision.wait(&other.name, format!("{node} is making the cluster"));
+        decision.wait(&other.name, Wait::Initialising(node.clone()));
     }
     match init::next(first, view) {
         Next::Wait(why) => decision.wait(node, why),
@@ -200,20 +199,13 @@ fn follow(
     decision: &mut Decision,
 ) {
     let Some(mut change) = next.change.clone() else { return };
-    let busy = match change.work {
-        Work::Init { .. } | Work::Join { .. } => format!("{} is joining", change.node),
-        Work::Replace { .. } => format!("{} is being replaced", change.node),
-        Work::Remove { .. } => format!("{} is being removed", change.node),
-        Work::Upgrade { .. } => format!("{} is being upgraded", change.node),
-    };
     for server in view.declared.iter().filter(|server| server.name != change.node) {
         if view.fresh(&server.name).is_some_and(|latest| latest.wants_grant) {
-            decision.wait(&server.name, busy.clone());
+            decision.wait(&server.name, Wait::Locked(change.node.clone(), change.work.clone()));
         }
     }
     let Some(server) = view.server(change.node.as_str()) else {
-        decision
-            .wait(&change.node, "it holds the lock but is no longer declared (hint: muster cluster unlock)");
+        decision.wait(&change.node, Wait::HolderNotDeclared);
         return;
     };
     let step = match &change.work {

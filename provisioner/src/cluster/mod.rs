@@ -29,6 +29,8 @@ pub mod maintenance;
 pub mod membership;
 /// The kinds of changes, and the phases of each.
 pub mod phases;
+/// Why a node waits or a request is refused, with the texts and hints.
+pub mod reasons;
 /// What is saved about the cluster and its changes.
 pub mod record;
 /// Repairs of the cluster that only an operator may order.

@@ -5,6 +5,7 @@ use super::phases::{UpgradePhase, Work};
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::ids::{Digest, NodeName, Number};
 use muster_protocol::manifest::Versions;
+use muster_protocol::status::AgentError;
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -106,7 +107,7 @@ pub struct Change {
     pub work: Work,
     /// Why the last command of this phase failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failed: Option<String>,
+    pub failed: Option<AgentError>,
     /// Evict also pods that no controller starts again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,

@@ -1,6 +1,7 @@
 //! Repairs of the cluster that only an operator may order: the commands of `muster cluster`.
 
 use super::evidence::ClusterView;
+use super::reasons::Refusal;
 use super::record::{Cluster, Record};
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::NodeName;
@@ -8,50 +9,12 @@ use muster_protocol::ids::NodeName;
 /// Only a server that was silent for so long can have lost its disk.
 const SILENT_MS: u64 = 15_000;
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ManualError {
-    #[error("`{0}` is not a declared server")]
-    NotAServer(NodeName),
-    #[error(
-        "the cluster is already made, and other servers may still have its data\nhint: muster node reinstall {0} replaces this server; if that is refused, muster status says what is missing"
-    )]
-    AlreadyUp(NodeName),
-    #[error("`{0}` still runs with its data, so the cluster is not lost\nhint: muster node explain {0}")]
-    StillHasData(NodeName),
-    #[error(
-        "etcd on `{0}` is not healthy yet\nhint: wait a minute and repeat; muster status says what is missing"
-    )]
-    NotHealthy(NodeName),
-    #[error(
-        "`{0}` is not the only member of its etcd: the cluster has a quorum, and nothing is to be recovered\nhint: muster cluster status"
-    )]
-    NotAlone(NodeName),
-    #[error(
-        "the old cluster still has a quorum: {0} belongs to it\nhint: switch {0} off, and repeat; then muster node reinstall installs it anew"
-    )]
-    OldQuorum(String),
-    #[error("no cluster is being made")]
-    NotInitialising,
-    #[error(
-        "`{0}` is the machine that is making the cluster\nhint: muster cluster init --abandon {0}, if its disk is lost"
-    )]
-    IsTheFirst(NodeName),
-    #[error("`{0}` is not the machine that is making the cluster")]
-    NotTheFirst(NodeName),
-    #[error(
-        "`{0}` has not answered that it holds no data; only when every other server has may an init be abandoned"
-    )]
-    MayHoldData(NodeName),
-    #[error("nothing holds the lock")]
-    NotLocked,
-}
-
 /// `muster cluster init --without NAME`: nothing need wait for an answer of this server. Once the cluster is up it only
 /// means that a join does not wait for its first report; a listed member is always asked.
-pub fn without(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, ManualError> {
+pub fn without(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, Refusal> {
     declared(view, name)?;
     match &record.cluster {
-        Cluster::Initialising { node, .. } if node == name => Err(ManualError::IsTheFirst(name.clone())),
+        Cluster::Initialising { node, .. } if node == name => Err(Refusal::IsTheFirst(name.clone())),
         Cluster::None | Cluster::Initialising { .. } | Cluster::Up { .. } => {
             let mut next = record.clone();
             if !next.without.contains(name) {
@@ -64,24 +27,24 @@ pub fn without(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Resu
 
 /// `muster cluster init --abandon NODE`: the disk of an init died. Every other server must have answered "no data". Or the disk
 /// of the only server died, and the cluster with it: then everything begins anew.
-pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, ManualError> {
+pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, Refusal> {
     declared(view, name)?;
     match &record.cluster {
-        Cluster::Up { .. } if view.declared.len() > 1 => return Err(ManualError::AlreadyUp(name.clone())),
+        Cluster::Up { .. } if view.declared.len() > 1 => return Err(Refusal::AlreadyUp(name.clone())),
         Cluster::Up { .. } => {
             // A server without a report may report in a moment, because the provisioner has just started.
             let last = view.reports.get(name);
             let is_silent = view.now_ms.saturating_sub(last.map_or(0, |last| last.at_ms)) > SILENT_MS;
             let has_data = last.is_none_or(|last| !last.report.data.is_empty() || last.report.own.is_some());
             return if has_data && !is_silent {
-                Err(ManualError::StillHasData(name.clone()))
+                Err(Refusal::StillHasData(name.clone()))
             } else {
                 Ok(Record::default())
             };
         }
-        Cluster::None => return Err(ManualError::NotInitialising),
+        Cluster::None => return Err(Refusal::NotInitialising),
         Cluster::Initialising { node, .. } if node != name => {
-            return Err(ManualError::NotTheFirst(name.clone()));
+            return Err(Refusal::NotTheFirst(name.clone()));
         }
         Cluster::Initialising { .. } => {}
     }
@@ -92,7 +55,7 @@ pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Resu
                 && latest.report.own.is_none()
         });
         if !blank && !record.without.contains(&server.name) {
-            return Err(ManualError::MayHoldData(server.name.clone()));
+            return Err(Refusal::MayHoldData(server.name.clone()));
         }
     }
     Ok(Record { cluster: Cluster::None, change: None, ..record.clone() })
@@ -101,22 +64,22 @@ pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Resu
 /// `muster cluster recovered NAME`: most servers were lost, and this one was made the only member of etcd on the machine itself
 /// (`muster-agent recover`). Its cluster counts from now on, and servers with the old data stay stopped until they are installed
 /// anew.
-pub fn recovered(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, ManualError> {
+pub fn recovered(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, Refusal> {
     declared(view, name)?;
     if let Cluster::Initialising { node, .. } = &record.cluster {
-        return Err(ManualError::IsTheFirst(node.clone()));
+        return Err(Refusal::IsTheFirst(node.clone()));
     }
     let own = view.fresh(name).and_then(|latest| latest.report.own.as_ref());
     let own = own.filter(|own| own.healthy && !own.learner && own.leader.is_some());
     let found = own.and_then(|own| Some((own.member_id, own.identity?, own.members.as_ref().ok()?)));
     let Some((member_id, identity, members)) = found else {
-        return Err(ManualError::NotHealthy(name.clone()));
+        return Err(Refusal::NotHealthy(name.clone()));
     };
     if members.len() != 1 || members[0].id != member_id {
-        return Err(ManualError::NotAlone(name.clone()));
+        return Err(Refusal::NotAlone(name.clone()));
     }
     if let Some(other) = other_quorum(view, name) {
-        return Err(ManualError::OldQuorum(other));
+        return Err(Refusal::OldQuorum(other));
     }
     let others = view.declared.iter().map(|server| server.name.clone()).filter(|other| other != name);
     let (cluster, lost) = (Cluster::Up { identity }, others.collect());
@@ -140,14 +103,14 @@ fn other_quorum(view: &ClusterView<'_>, name: &NodeName) -> Option<String> {
 
 /// `muster cluster unlock`: a person says that the holder will not go on. The caller forgets the holder's last report,
 /// so that the next join waits until it has reported anew what is on its disk: its grant may still be there.
-pub fn unlock(record: &Record) -> Result<Record, ManualError> {
+pub fn unlock(record: &Record) -> Result<Record, Refusal> {
     match (&record.change, &record.cluster) {
-        (None, _) => Err(ManualError::NotLocked),
-        (Some(change), Cluster::Initialising { .. }) => Err(ManualError::IsTheFirst(change.node.clone())),
+        (None, _) => Err(Refusal::NotLocked),
+        (Some(change), Cluster::Initialising { .. }) => Err(Refusal::IsTheFirst(change.node.clone())),
         (Some(_), Cluster::None | Cluster::Up { .. }) => Ok(Record { change: None, ..record.clone() }),
     }
 }
 
-fn declared(view: &ClusterView<'_>, name: &NodeName) -> Result<(), ManualError> {
-    view.server(name.as_str()).map(|_| ()).ok_or_else(|| ManualError::NotAServer(name.clone()))
+fn declared(view: &ClusterView<'_>, name: &NodeName) -> Result<(), Refusal> {
+    view.server(name.as_str()).map(|_| ()).ok_or_else(|| Refusal::NotAServer(name.clone()))
 }

@@ -2,6 +2,7 @@
 
 use super::change::upgrade::Outdated;
 use super::phases::UpgradePhase;
+use super::reasons::Refusal;
 use super::record::Record;
 use crate::config::meant::{Config, MachineConfig};
 use muster_protocol::ids::NodeName;
@@ -71,22 +72,20 @@ impl Release {
     }
 }
 
-/// k3s goes forward, one minor version at a time. The error says what helps.
-pub fn may_follow(has: &str, wanted: &str) -> Result<(), String> {
+/// k3s goes forward, one minor version at a time.
+pub fn may_follow(has: &str, wanted: &str) -> Result<(), Refusal> {
     if has == wanted {
         return Ok(());
     }
     let (Some(old), Some(new)) = (Release::parse(has), Release::parse(wanted)) else {
-        return Err(format!("`{has}` and `{wanted}` cannot be compared"));
+        return Err(Refusal::Incomparable(has.into(), wanted.into()));
     };
     if new < old {
-        return Err(format!("it has k3s {has}, and k3s cannot go back to {wanted}"));
+        return Err(Refusal::Downgrade(has.into(), wanted.into()));
     }
     if new.major != old.major || new.minor > old.minor + 1 {
         let between = format!("v{}.{}", old.major, old.minor + 1);
-        return Err(format!(
-            "from k3s {has} to {wanted}, {between} would be skipped\nhint: apply a release of {between} first"
-        ));
+        return Err(Refusal::SkipsMinor(has.into(), wanted.into(), between));
     }
     Ok(())
 }
@@ -108,14 +107,12 @@ mod tests {
         for good in [HAS, "v1.36.3+k3s2", "v1.36.10+k3s1", "v1.37.0-rc1+k3s1", "v1.37.2+k3s1"] {
             assert_eq!(may_follow(HAS, good), Ok(()), "{good}");
         }
-        for (back, text) in
-            [("v1.36.2+k3s9", "go back"), ("v1.35.9+k3s1", "go back"), ("v1.36.3-rc2+k3s1", "go back")]
-        {
-            assert!(may_follow(HAS, back).unwrap_err().contains(text), "{back}");
+        for back in ["v1.36.2+k3s9", "v1.35.9+k3s1", "v1.36.3-rc2+k3s1"] {
+            assert_eq!(may_follow(HAS, back), Err(Refusal::Downgrade(HAS.into(), back.into())));
         }
         for skips in ["v1.38.0+k3s1", "v2.0.0+k3s1"] {
             let why = may_follow(HAS, skips).unwrap_err();
-            assert!(why.contains("v1.37 would be skipped\nhint: "), "{why}");
+            assert_eq!(why, Refusal::SkipsMinor(HAS.into(), skips.into(), "v1.37".into()));
         }
         assert!(may_follow("v1.36.3-rc9+k3s1", HAS).is_ok(), "a release follows its candidates");
     }

@@ -18,6 +18,7 @@ use crate::config::meant::{Clock, Config, Dhcp};
 use crate::serve::ports::{self, PortError};
 use crate::serve::privileges::OWN_USER;
 use crate::store::state_dir::StateDir;
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{Cidr, Mac, NodeName};
 use muster_protocol::words;
 use nix::sys::statvfs::statvfs;
@@ -147,13 +148,13 @@ fn judge_ports(failed: &[PortError]) -> Finding {
     }
     let (mut texts, mut hints) = (Vec::new(), Vec::new());
     for error in others {
-        let text = error.to_string();
-        let (what, hint) = text.split_once("\nhint: ").unwrap_or((&text, "see `ss -lntup`"));
-        if !texts.iter().any(|known| known == what) {
-            texts.push(what.to_string());
+        let Hinted { message, hint } = Hinted::of_error(error);
+        let hint = hint.unwrap_or_else(|| "see `ss -lntup`".into());
+        if !texts.contains(&message) {
+            texts.push(message);
         }
-        if !hints.iter().any(|known| known == hint) {
-            hints.push(hint.to_string());
+        if !hints.contains(&hint) {
+            hints.push(hint);
         }
     }
     Finding::problem("ports", texts.join("; "), hints.join("; "))

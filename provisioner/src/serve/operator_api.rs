@@ -9,6 +9,7 @@ use crate::core::operator::node_action::ActOnNode;
 use crate::core::operator::{OperatorError, OperatorId};
 use crate::core::{Core, CoreError, Now, Requester, events};
 use crate::store::rows::ArtifactRow;
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::order::{PlanId, Wipe};
@@ -138,9 +139,8 @@ fn refused(refusal: &OperatorError) -> Answer {
         | OperatorError::NoBackups => 409,
         OperatorError::Core(error) => return failed(error),
     };
-    let text = refusal.to_string();
-    let (title, hint) = text.split_once("\nhint: ").map_or((text.as_str(), None), |(a, b)| (a, Some(b)));
-    problem(status, title, hint)
+    let Hinted { message, hint } = Hinted::of_error(refusal);
+    problem(status, &message, hint.as_deref())
 }
 
 fn done<T: Serialize>(result: Result<T, OperatorError>) -> Answer {

@@ -4,6 +4,7 @@
 //! minute old (if this machine's clock is synchronised). The answer is never larger than the question. It is
 //! sent after a random delay that grows with the number of nodes, so that they do not all answer at once.
 
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{ClusterId, NodeName, Number};
 use muster_protocol::keys::{PublicKey, SecretKey};
 use muster_protocol::lan::{BriefStatus, EtcdBrief, MAX_PACKET, Packet, Question, window};
@@ -185,8 +186,7 @@ fn brief(status: &Status, nonce: [u8; 16]) -> Option<(NodeName, BriefStatus)> {
 
 /// Leaves the hint out first, because half a command would be a wrong one.
 fn shorten(reason: &str, most: usize) -> String {
-    let without_hint = reason.split(" (hint: ").next().filter(|_| reason.len() > most);
-    cut(without_hint.unwrap_or(reason), most)
+    if reason.len() > most { cut(&Hinted::of_line(reason).message, most) } else { reason.into() }
 }
 
 fn cut(text: &str, most: usize) -> String {

@@ -131,7 +131,7 @@ impl Prober {
             leader: status.leader,
             healthy: ok(health).is_some_and(|body| parse::healthy(&body)),
             ready,
-            members: list(members),
+            members: list(members).map_err(Into::into),
             connected,
         };
         LocalAnswers { member: Some(member), nodes, runtime_classes }
@@ -289,6 +289,7 @@ async fn one_outside(
     };
     let cacerts = Ask::get(at(address, API), "/cacerts").short().tls(&anyone);
     let (peer_port, cacerts, members) = tokio::join!(peer_port, cacerts, members);
+    let members = members.map_err(Into::into);
     OtherMember { address, peer_port, ca: ok(cacerts).map(|body| Digest::of(&body)), members }
 }
 

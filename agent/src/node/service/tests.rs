@@ -213,7 +213,7 @@ async fn a_member_s_list_counts_while_it_has_a_quorum() {
     let [Ok([one, two]), Err(why)] = lists[..] else { panic!("{lists:?}") };
     assert_eq!((one.id, one.node(), one.learner), (443_629_905_751_424_238, Some("mini-pc-1"), false));
     assert_eq!((two.node(), two.peer, two.learner), (None, Some(Ipv4Addr::LOCALHOST), true));
-    assert!(why.contains("no quorum"), "{why}");
+    assert!(why.0.contains("no quorum"), "{why}");
 }
 
 #[tokio::test]

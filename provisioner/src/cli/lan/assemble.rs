@@ -3,7 +3,7 @@
 use super::Briefs;
 use crate::cli::credential::Credential;
 use crate::cli::now_unix_ms;
-use crate::cluster::evidence::QUORUM_LOST;
+use crate::cluster::reasons::Wait;
 use crate::core::status::picture::{
     API_VERSION, ClusterPart, EtcdPart, MachinePart, Picture, UnheardState, Versions, stand_ins,
 };
@@ -44,7 +44,7 @@ pub(super) fn assemble(
             },
         };
         if quorum_is_lost && part.evidence.no_quorum_ms.is_some() {
-            part.reasons.insert(0, QUORUM_LOST.into());
+            part.reasons.insert(0, Wait::QuorumLost.to_string());
         }
         part.role = Some(member.role.to_string());
         part.key = Some(member.key.fingerprint().to_string());

@@ -4,9 +4,10 @@ use crate::cluster::phases::{LeavePhase, RemovePhase, ReplacePhase, UpgradePhase
 use crate::cluster::record::{Change, Record};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::NodeName;
+use muster_protocol::status::AgentError;
 
 /// Notes the result of a command. `by` is the node that ran it.
-pub fn answered(record: &mut Record, by: &NodeName, action: &Action, outcome: &Result<String, String>) {
+pub fn answered(record: &mut Record, by: &NodeName, action: &Action, outcome: &Result<String, AgentError>) {
     let node = match action {
         Action::Drain { node, .. } | Action::Uncordon { node } | Action::DeleteNode { node } => Some(node),
         Action::StopK3s | Action::SwitchVersions { .. } | Action::Reboot { .. } | Action::Leave => Some(by),

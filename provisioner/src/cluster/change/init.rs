@@ -1,9 +1,10 @@
 //! Init: the first server makes the cluster, once ever.
 
 use super::Next;
-use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, is_same, never_heard_hint};
+use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, is_same};
 use crate::cluster::membership::{Decision, Numbers};
 use crate::cluster::phases::Work;
+use crate::cluster::reasons::{NotBlank, Wait};
 use crate::cluster::record::{Change, Cluster, Record};
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::grant::Start;
@@ -15,8 +16,7 @@ pub fn begin(next: &mut Record, view: &ClusterView<'_>, numbers: &mut Numbers, d
     let Some(first) = must_answer().next() else { return };
     let obstacle = must_answer().find_map(|server| blank(view, server).err());
     if let Some(why) = obstacle {
-        must_answer()
-            .for_each(|server| decision.wait(&server.name, format!("the cluster is not made yet: {why}")));
+        must_answer().for_each(|server| decision.wait(&server.name, Wait::NotMade(why.clone())));
         return;
     }
     let Some(installation) = view.reports.get(&first.name).map(|latest| latest.installation) else { return };
@@ -28,27 +28,26 @@ pub fn begin(next: &mut Record, view: &ClusterView<'_>, numbers: &mut Numbers, d
 }
 
 /// Checks that the server has reported, has no cluster on its disk, and sees none on the network.
-fn blank(view: &ClusterView<'_>, server: &DeclaredServer) -> Result<(), String> {
-    let name = &server.name;
-    let latest = view
-        .reports
-        .get(name)
-        .ok_or_else(|| format!("{name} has not answered ({})", never_heard_hint(view, name)))?;
+fn blank(view: &ClusterView<'_>, server: &DeclaredServer) -> Result<(), NotBlank> {
+    let name = server.name.clone();
+    let Some(latest) = view.reports.get(&name) else {
+        return Err(NotBlank::NeverReported(name, view.now_ms));
+    };
     let report = &latest.report;
     if !report.data.is_empty() {
-        return Err(format!("{name} already holds k3s data"));
+        return Err(NotBlank::HasData(name));
     }
     if report.record != GateRecord::Fresh {
-        return Err(format!("{name} was started for a cluster before"));
+        return Err(NotBlank::StartedBefore(name));
     }
     if report.granted.is_some() {
-        return Err(format!("{name} holds a grant that it has not used yet"));
+        return Err(NotBlank::HasGrant(name));
     }
     if report.own.is_some() {
-        return Err(format!("k3s answers on {name}"));
+        return Err(NotBlank::RunsK3s(name));
     }
     match report.outside.iter().find(|seen| seen.ca.is_some()) {
-        Some(seen) => Err(format!("{name} sees a cluster at {}", seen.address)),
+        Some(seen) => Err(NotBlank::SeesCluster(name, seen.address)),
         None => Ok(()),
     }
 }
@@ -64,9 +63,7 @@ pub struct First<'a> {
 
 pub fn next(first: First<'_>, view: &ClusterView<'_>) -> Next {
     let First { node, nonce, installation } = first;
-    let Some(latest) = view.fresh(node) else {
-        return Next::Wait("it is making the cluster but does not report".into());
-    };
+    let Some(latest) = view.fresh(node) else { return Next::Wait(Wait::FirstIsSilent) };
     let may_start = match &latest.report.record {
         GateRecord::Fresh => latest.report.data.is_empty(),
         GateRecord::Initialising { nonce: on_disk } => *on_disk == nonce,
@@ -76,9 +73,7 @@ pub fn next(first: First<'_>, view: &ClusterView<'_>) -> Next {
     };
     // A blank disk may be a replacement. Then it was installed under another order.
     if !may_start || latest.installation != installation {
-        return Next::Wait(format!(
-            "the disk on which {node} began the cluster is gone or was changed (hint: muster cluster init --abandon {node})"
-        ));
+        return Next::Wait(Wait::FirstDiskGone(node.clone()));
     }
     match initialised(view, node, latest) {
         Some(identity) => Next::Made(identity),

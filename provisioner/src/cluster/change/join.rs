@@ -1,11 +1,10 @@
 //! Join: a server with a blank disk becomes a voter of the cluster.
 
 use super::{Next, Step};
-use crate::cluster::evidence::{
-    Agreed, ClusterView, DeclaredServer, LastReport, agreed, clocks, is_same, never_heard_hint,
-};
+use crate::cluster::evidence::{Agreed, ClusterView, DeclaredServer, LastReport, agreed, clocks, is_same};
 use crate::cluster::membership::{Decision, Numbers};
 use crate::cluster::phases::{JoinPhase, Work};
+use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Record};
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::grant::{Action, Start};
@@ -33,7 +32,7 @@ pub fn begin(
         view.declared.iter().find(|server| unfinished(view, server) && !next.without.contains(&server.name));
     let Some(joiner) = unfinished.or(wanting.first().copied()) else { return };
     for other in wanting.iter().filter(|other| other.name != joiner.name) {
-        decision.wait(&other.name, format!("{} joins first", joiner.name));
+        decision.wait(&other.name, Wait::JoinsFirst(joiner.name.clone()));
     }
     if !wanting.iter().any(|server| server.name == joiner.name) {
         return;
@@ -45,12 +44,7 @@ pub fn begin(
         .iter()
         .find(|server| !view.reports.contains_key(&server.name) && !next.without.contains(&server.name));
     if let Some(server) = silent {
-        let why = format!(
-            "{} has not reported since the provisioner started ({})",
-            server.name,
-            never_heard_hint(view, &server.name)
-        );
-        return decision.wait(&joiner.name, why);
+        return decision.wait(&joiner.name, Wait::NeverReported(server.name.clone(), view.now_ms));
     }
     match may_lock(next, identity, view, joiner) {
         Ok(()) => {
@@ -60,7 +54,7 @@ pub fn begin(
             next.change = Some(Change::new(holder, fence, Work::JOIN));
         }
         Err(JoinBlocked::NeedsSnapshot(leader)) => {
-            decision.wait(&joiner.name, "a snapshot is taken before the member list changes");
+            decision.wait(&joiner.name, Wait::Snapshot);
             decision.commands.push((leader, snapshot(next)));
         }
         Err(JoinBlocked::Because(why)) => decision.wait(&joiner.name, why),
@@ -81,14 +75,8 @@ fn unfinished(view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
 }
 
 pub enum JoinBlocked {
-    Because(String),
+    Because(Wait),
     NeedsSnapshot(NodeName),
-}
-
-impl From<String> for JoinBlocked {
-    fn from(why: String) -> Self {
-        Self::Because(why)
-    }
 }
 
 /// Whether this server may get the lock for its join. Before each grant, [`next`] checks again, but ignores the
@@ -99,14 +87,11 @@ pub fn may_lock(
     view: &ClusterView<'_>,
     joiner: &DeclaredServer,
 ) -> Result<(), JoinBlocked> {
-    let agreed = agreed(view, identity, None)?;
+    let agreed = agreed(view, identity, None).map_err(JoinBlocked::Because)?;
     if let Some(member) = agreed.lists(joiner) {
-        return Err(JoinBlocked::Because(format!(
-            "an old member {:x} of {} is still listed",
-            member.id, joiner.name
-        )));
+        return Err(JoinBlocked::Because(Wait::OldMemberListed(joiner.name.clone(), member.id)));
     }
-    joiner_may(identity, view, joiner, &agreed, None)?;
+    joiner_may(identity, view, joiner, &agreed, None).map_err(JoinBlocked::Because)?;
     if has_snapshot(record, view, &agreed.voters) {
         Ok(())
     } else {
@@ -131,30 +116,29 @@ fn joiner_may<'a>(
     joiner: &DeclaredServer,
     agreed: &Agreed,
     fence: Option<Number>,
-) -> Result<&'a LastReport, String> {
-    let latest =
-        view.fresh(&joiner.name).ok_or_else(|| format!("{} has not reported for 5 s", joiner.name))?;
+) -> Result<&'a LastReport, Wait> {
+    let latest = view.fresh(&joiner.name).ok_or_else(|| Wait::StaleReport(joiner.name.clone()))?;
     own_data(latest, identity, fence)?;
     clocks(view, agreed.voters.iter().map(|voter| voter.name.clone()).chain([joiner.name.clone()]))?;
     Ok(latest)
 }
 
 /// The joiner's disk is blank, of this very join, or of this cluster; anything else needs an operator.
-fn own_data(latest: &LastReport, identity: ClusterIdentity, fence: Option<Number>) -> Result<(), String> {
+fn own_data(latest: &LastReport, identity: ClusterIdentity, fence: Option<Number>) -> Result<(), Wait> {
     let report = &latest.report;
     if report.data.state_db {
-        return Err("its disk holds a SQLite cluster: back it up and remove server/db by hand".into());
+        return Err(Wait::DiskHasSqlite);
     }
     match &report.record {
         GateRecord::Fresh if report.data.is_empty() => Ok(()),
-        GateRecord::Fresh => Err("its disk holds k3s data that muster did not make".into()),
+        GateRecord::Fresh => Err(Wait::DiskHasForeignData),
         GateRecord::Joining { fence: on_disk } if Some(*on_disk) == fence || fence.is_none() => Ok(()),
         // The provisioner's number is the newer one: the gate moves the old attempt's data aside.
         GateRecord::Joining { fence: on_disk } if fence.is_some_and(|mine| *on_disk < mine) => Ok(()),
-        GateRecord::Joining { .. } => Err("its disk carries a newer fence than this provisioner gave".into()),
+        GateRecord::Joining { .. } => Err(Wait::DiskHasNewerFence),
         GateRecord::Member { identity: on_disk, .. } if *on_disk == identity => Ok(()),
-        GateRecord::Member { .. } => Err("its disk is a member of another cluster".into()),
-        GateRecord::Initialising { .. } => Err("its disk began a cluster of its own".into()),
+        GateRecord::Member { .. } => Err(Wait::DiskInOtherCluster),
+        GateRecord::Initialising { .. } => Err(Wait::DiskBeganCluster),
     }
 }
 

@@ -20,6 +20,7 @@ pub mod replace;
 pub mod upgrade;
 
 use super::phases::Work;
+use super::reasons::{Wait, releases};
 use super::record::Change;
 use muster_protocol::etcd::ClusterIdentity;
 use muster_protocol::grant::{Action, Start};
@@ -29,7 +30,7 @@ use muster_protocol::ids::NodeName;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
     /// Nothing can be done now, for this reason.
-    Wait(String),
+    Wait(Wait),
     /// The node goes on by itself.
     Continue,
     /// Give a node's agent this command.
@@ -66,6 +67,6 @@ fn done(change: &Change) -> String {
         Work::Init { .. } | Work::Join { .. } => format!("{node} has joined"),
         Work::Replace { .. } => format!("{node} is replaced"),
         Work::Remove { .. } => format!("{node} is removed from the cluster"),
-        Work::Upgrade { to, .. } => format!("{node} runs {}", upgrade::words(to)),
+        Work::Upgrade { to, .. } => format!("{node} runs {}", releases(to)),
     }
 }

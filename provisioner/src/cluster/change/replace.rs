@@ -8,6 +8,7 @@ use super::reachable::{Helper, Life, helper, is_ready, life, worker_life};
 use super::{Next, Step, advance};
 use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, Others, is_same, others};
 use crate::cluster::phases::{LeavePhase, RemovePhase, ReplacePhase, Work};
+use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Record};
 use muster_protocol::etcd::ClusterIdentity;
 use muster_protocol::grant::Action;
@@ -65,7 +66,7 @@ pub fn next(
         (Some(LeavePhase::Node), _) => stay_stopped(&change.node, life).and_then(|()| {
             delete_node(change, helper)?;
             let settled = view.now_unix >= record.changed_at.saturating_add(SETTLE_S);
-            if settled { Ok(()) } else { Err(Next::Wait("its removal settles".into())) }
+            if settled { Ok(()) } else { Err(Next::Wait(Wait::RemovalSettles)) }
         }),
         (None, Work::Replace { phase: ReplacePhase::Install, .. }) => {
             install_server(change, record, identity, view, (server, life))
@@ -94,7 +95,7 @@ pub fn next_worker(change: &Change, view: &ClusterView<'_>, latest: Option<&Last
     advance(change, to_do, true)
 }
 
-/// It has left the cluster.
+/// The phases after the node has left the cluster.
 fn afterwards(change: &Change, work: &Work, life: Life) -> Result<(), Next> {
     match work {
         Work::Replace { .. } => restart(change, life),
@@ -105,43 +106,33 @@ fn afterwards(change: &Change, work: &Work, life: Life) -> Result<(), Next> {
     }
 }
 
-pub(super) fn no_api() -> Next {
-    Next::Wait("no server's Kubernetes API answers".into())
-}
-
-/// On the disk of a server that stays.
+/// Has a snapshot taken on a server that stays.
 fn snapshot(record: &Record, view: &ClusterView<'_>, others: &Others) -> Result<(), Next> {
     if join::has_snapshot(record, view, &others.well) {
         return Ok(());
     }
-    let Some(server) = others.well.first() else { return Err(no_api()) };
+    let Some(server) = others.well.first() else { return Err(Next::Wait(Wait::NoApi)) };
     Err(Next::Command(server.name.clone(), join::snapshot(record)))
 }
 
 /// Ends with the command's result (see [`answered`](super::answers::answered)), or at once where no kubelet could stop the pods.
 pub(super) fn drain(change: &Change, life: Life, helper: Helper<'_>) -> Result<(), Next> {
-    let Some((by, nodes)) = helper else { return Err(no_api()) };
+    let Some((by, nodes)) = helper else { return Err(Next::Wait(Wait::NoApi)) };
     match life {
         Life::Runs { .. } if is_ready(nodes, &change.node) => {
             let drain = Action::Drain { node: change.node.clone(), force: change.force };
             Err(Next::Command(by.clone(), drain))
         }
         Life::Runs { .. } | Life::Off => Ok(()),
-        Life::Unclear => Err(unclear(&change.node)),
+        Life::Unclear => Err(Next::Wait(Wait::MayStillRun(change.node.clone()))),
     }
-}
-
-fn unclear(node: &NodeName) -> Next {
-    Next::Wait(format!(
-        "{node} does not report, but may still run (hint: switch it off, or wait until it reports)"
-    ))
 }
 
 /// etcd would choose a new leader itself, but only after some seconds without one.
 pub(super) fn leader(view: &ClusterView<'_>, server: &DeclaredServer, others: &Others) -> Result<(), Next> {
     let listed = others.members.iter().find(|member| is_same(member, server)).map(|member| member.id);
     if others.leader.is_none() {
-        return Err(Next::Wait("the servers do not agree on etcd's leader".into()));
+        return Err(Next::Wait(Wait::NoAgreedLeader));
     }
     if others.leader != listed {
         return Ok(());
@@ -149,7 +140,7 @@ pub(super) fn leader(view: &ClusterView<'_>, server: &DeclaredServer, others: &O
     let to = others.members.iter().find(|member| others.well.iter().any(|well| is_same(member, well)));
     match (to, view.fresh(&server.name)) {
         (Some(to), Some(_)) => Err(Next::Command(server.name.clone(), Action::MoveLeader { to: to.id })),
-        (_, _) => Err(Next::Wait("etcd chooses another leader".into())),
+        (_, _) => Err(Next::Wait(Wait::Election)),
     }
 }
 
@@ -157,7 +148,7 @@ fn stop(node: &NodeName, life: Life) -> Result<(), Next> {
     match life {
         Life::Runs { held: true, .. } | Life::Off => Ok(()),
         Life::Runs { held: false, .. } => Err(Next::Command(node.clone(), Action::StopK3s)),
-        Life::Unclear => Err(unclear(node)),
+        Life::Unclear => Err(Next::Wait(Wait::MayStillRun(node.clone()))),
     }
 }
 
@@ -173,13 +164,13 @@ fn stay_stopped(node: &NodeName, life: Life) -> Result<(), Next> {
 fn member(server: &DeclaredServer, others: &Others) -> Result<(), Next> {
     let Some(member) = others.members.iter().find(|member| is_same(member, server)) else { return Ok(()) };
     others.are_enough().map_err(Next::Wait)?;
-    let Some(by) = others.well.first() else { return Err(no_api()) };
+    let Some(by) = others.well.first() else { return Err(Next::Wait(Wait::NoApi)) };
     let remove = Action::RemoveMember { id: member.id, name: member.name.clone(), peer: member.peer };
     Err(Next::Command(by.name.clone(), remove))
 }
 
 fn delete_node(change: &Change, helper: Helper<'_>) -> Result<(), Next> {
-    let Some((by, nodes)) = helper else { return Err(no_api()) };
+    let Some((by, nodes)) = helper else { return Err(Next::Wait(Wait::NoApi)) };
     match nodes.iter().any(|seen| seen.name == change.node) {
         true => Err(Next::Command(by.clone(), Action::DeleteNode { node: change.node.clone() })),
         false => Ok(()),
@@ -190,7 +181,7 @@ fn delete_node(change: &Change, helper: Helper<'_>) -> Result<(), Next> {
 fn uninstall(node: &NodeName, life: Life) -> Result<(), Next> {
     match life {
         Life::Runs { .. } => Err(Next::Command(node.clone(), Action::Leave)),
-        Life::Unclear => Err(Next::Wait(format!("{node} does not report"))),
+        Life::Unclear => Err(Next::Wait(Wait::Silent(node.clone()))),
         Life::Off => Err(Next::Done(format!(
             "{node} is removed from the cluster; run `muster-agent leave` on it when it is back"
         ))),
@@ -205,18 +196,15 @@ fn restart(change: &Change, life: Life) -> Result<(), Next> {
         Life::Runs { held: true, .. } => {
             Err(Next::Command(change.node.clone(), Action::Reboot { reinstall: true }))
         }
-        Life::Unclear => Err(Next::Wait("it restarts".into())),
-        Life::Off => Err(Next::Wait("it is installed when it boots from the network".into())),
+        Life::Unclear => Err(Next::Wait(Wait::Restarts)),
+        Life::Off => Err(Next::Wait(Wait::NetworkBoot)),
     }
 }
 
 fn not_installed(change: &Change, life: Life) -> Next {
-    let node = &change.node;
     Next::Wait(match life {
-        Life::Runs { .. } => format!(
-            "its old system runs again, so the install failed (hint: muster node explain {node}; muster node reinstall {node} tries again)"
-        ),
-        Life::Unclear | Life::Off => "it is being installed".into(),
+        Life::Runs { .. } => Wait::InstallFailed(change.node.clone()),
+        Life::Unclear | Life::Off => Wait::Installing,
     })
 }
 
@@ -233,8 +221,8 @@ fn install_worker(change: &Change, life: Life, helper: Helper<'_>) -> Result<(),
         return Err(not_installed(change, life));
     }
     may_start(&change.node, life)?;
-    let Some((_, nodes)) = helper else { return Err(no_api()) };
-    if is_ready(nodes, &change.node) { Ok(()) } else { Err(Next::Wait("it is installed and joins".into())) }
+    let Some((_, nodes)) = helper else { return Err(Next::Wait(Wait::NoApi)) };
+    if is_ready(nodes, &change.node) { Ok(()) } else { Err(Next::Wait(Wait::WorkerJoins)) }
 }
 
 /// The lock goes over to the join of the new disk.
@@ -250,7 +238,7 @@ fn install_server(
     }
     may_start(&change.node, life)?;
     if !view.fresh(&server.name).is_some_and(|latest| latest.wants_grant) {
-        return Err(Next::Wait("it is installed and prepares k3s".into()));
+        return Err(Next::Wait(Wait::PreparesK3s));
     }
     // Its old system may have come back for a moment, and made it again.
     delete_node(change, helper(view, Some(&change.node)))?;

@@ -4,13 +4,14 @@
 //! etcd. A node that does not come back stops everything after it, until it is ready.
 
 use super::reachable::{Helper, Life, helper, worker_life};
-use super::replace::{drain, leader, no_api};
+use super::replace::{drain, leader};
 use super::{Next, Step, advance, join};
 use crate::cluster::evidence::{
     ClusterView, DeclaredServer, LastReport, Reports, agreed, is_same, old_store, others,
 };
 use crate::cluster::membership::{Decision, Numbers};
 use crate::cluster::phases::{UpgradePhase, Work};
+use crate::cluster::reasons::{NotBack, Wait, releases};
 use crate::cluster::record::{Change, Cluster, Record};
 use muster_protocol::etcd::ClusterIdentity;
 use muster_protocol::grant::Action;
@@ -50,7 +51,7 @@ pub fn begin(
             match may_begin(identity, view, &next.node) {
                 Ok(()) => record.change = Some(start(next, numbers, decision)),
                 Err(why) => {
-                    let why = format!("its upgrade to k3s {} waits: {why}", next.to.k3s);
+                    let why = Wait::Upgrade(next.to.k3s.clone(), Box::new(why));
                     decision.waiting.entry(next.node.clone()).or_insert(why);
                 }
             }
@@ -72,28 +73,21 @@ pub fn begin(
 }
 
 fn start(next: &Outdated, numbers: &mut Numbers, decision: &mut Decision) -> Change {
-    decision.events.push(format!("{} is upgraded to {}", next.node, words(&next.to)));
+    decision.events.push(format!("{} is upgraded to {}", next.node, releases(&next.to)));
     let change = Change::new(next.node.clone(), numbers.number(), Work::upgrade(next.to.clone()));
     Change { force: next.force, ..change }
 }
 
-pub(super) fn words(versions: &Versions) -> String {
-    match &versions.kata {
-        Some(kata) => format!("k3s {} and Kata {kata}", versions.k3s),
-        None => format!("k3s {}", versions.k3s),
-    }
-}
-
 /// Every member is well, and nobody waits to join.
-fn may_begin(identity: ClusterIdentity, view: &ClusterView<'_>, node: &NodeName) -> Result<(), String> {
+fn may_begin(identity: ClusterIdentity, view: &ClusterView<'_>, node: &NodeName) -> Result<(), Wait> {
     let joins =
         view.declared.iter().find(|other| view.fresh(&other.name).is_some_and(|latest| latest.wants_grant));
     if let Some(other) = joins {
-        return Err(format!("{} joins first", other.name));
+        return Err(Wait::JoinsFirst(other.name.clone()));
     }
-    let server = view.server(node.as_str()).ok_or_else(|| format!("{node} is not a declared server"))?;
+    let server = view.server(node.as_str()).ok_or_else(|| Wait::NotAServer(node.clone()))?;
     if agreed(view, identity, None)?.lists(server).is_none() {
-        return Err("it has not joined the cluster".into());
+        return Err(Wait::NotJoined);
     }
     check(identity, view, server)
 }
@@ -104,17 +98,13 @@ fn has_left(identity: ClusterIdentity, view: &ClusterView<'_>, server: &Declared
     members.is_ok_and(|members| !members.iter().any(|member| is_same(member, server)))
 }
 
-fn check(identity: ClusterIdentity, view: &ClusterView<'_>, server: &DeclaredServer) -> Result<(), String> {
+fn check(identity: ClusterIdentity, view: &ClusterView<'_>, server: &DeclaredServer) -> Result<(), Wait> {
     agreed(view, identity, None)?;
     may_stop(identity, view, server)
 }
 
 /// The others have a quorum without it. It may itself be broken, and wait for a better version.
-fn may_stop(
-    identity: ClusterIdentity,
-    view: &ClusterView<'_>,
-    server: &DeclaredServer,
-) -> Result<(), String> {
+fn may_stop(identity: ClusterIdentity, view: &ClusterView<'_>, server: &DeclaredServer) -> Result<(), Wait> {
     // The operator was asked whether a single server may be down for a while.
     if is_only(view) { Ok(()) } else { others(view, identity, server)?.are_enough() }
 }
@@ -184,18 +174,16 @@ fn on_node(
     helper: Helper<'_>,
 ) -> Result<(), Next> {
     let node = &change.node;
-    let Some(latest) = latest else {
-        return Err(Next::Wait(format!("{node} does not report; its upgrade goes on when it does")));
-    };
+    let Some(latest) = latest else { return Err(Next::Wait(Wait::SilentInUpgrade(node.clone()))) };
     match phase {
         UpgradePhase::Fetch if latest.prepared.as_ref() != Some(to) => {
-            Err(Next::Wait(format!("it downloads {}", words(to))))
+            Err(Next::Wait(Wait::Downloads(to.clone())))
         }
         UpgradePhase::Drain => drain(change, Life::of(latest), helper),
         UpgradePhase::Switch => Err(Next::Command(node.clone(), Action::SwitchVersions { to: to.clone() })),
         UpgradePhase::Ready => is_ready(node, to, latest, helper),
         UpgradePhase::Uncordon => {
-            let (by, _) = helper.ok_or_else(no_api)?;
+            let (by, _) = helper.ok_or(Next::Wait(Wait::NoApi))?;
             Err(Next::Command(by.clone(), Action::Uncordon { node: node.clone() }))
         }
         UpgradePhase::Fetch
@@ -208,27 +196,22 @@ fn on_node(
 
 /// Its Node stays Ready for a while after k3s has stopped. The version on it is that of the kubelet that runs now.
 fn is_ready(node: &NodeName, to: &Versions, latest: &LastReport, helper: Helper<'_>) -> Result<(), Next> {
-    let wait = |why: String| {
-        Err(Next::Wait(format!(
-            "k3s {} was started on {node}, and {why} (hint: muster node show {node})",
-            to.k3s
-        )))
-    };
+    let wait = |why| Err(Next::Wait(Wait::Upgraded(node.clone(), to.k3s.clone(), why)));
     if latest.report.unit != "active" {
-        return wait(format!("is {}", latest.report.unit));
+        return wait(NotBack::Unit(latest.report.unit.clone()));
     }
     if latest.report.own.as_ref().is_some_and(|own| own.learner || !own.healthy || !own.ready) {
-        return wait("its API server is not ready".into());
+        return wait(NotBack::ApiNotReady);
     }
     // A k3s that somebody built may report another version than the one under which it is registered.
     let version = latest.report.k3s_version.as_ref().unwrap_or(&to.k3s);
-    let (_, nodes) = helper.ok_or_else(no_api)?;
+    let (_, nodes) = helper.ok_or(Next::Wait(Wait::NoApi))?;
     match nodes.iter().find(|seen| seen.name == *node) {
         Some(seen) if seen.ready && seen.kubelet_version == *version => Ok(()),
         Some(seen) if seen.kubelet_version != *version => {
-            wait(format!("its Node still shows {}", seen.kubelet_version))
+            wait(NotBack::OldKubelet(seen.kubelet_version.clone()))
         }
-        Some(_) => wait("its Node is not Ready".into()),
-        None => wait("it has no Node".into()),
+        Some(_) => wait(NotBack::NodeNotReady),
+        None => wait(NotBack::NoNode),
     }
 }

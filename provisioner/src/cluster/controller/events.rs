@@ -7,6 +7,7 @@ use crate::cluster::labels;
 use crate::cluster::maintenance::{self, Addon};
 use crate::cluster::membership::{Decision, Numbers, decide, decide_workers};
 use crate::cluster::phases::{UpgradePhase, Work};
+use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Cluster, LabelsAndTaints, Record};
 use crate::cluster::versions;
 use crate::config::meant::Config;
@@ -20,9 +21,8 @@ use std::sync::Arc;
 const OUTCOMES: usize = 64;
 /// A server that has not reported for so long may have died in the middle of a command.
 const SILENT_MS: u64 = 30_000;
-/// What an agent of another release says of an add-on. It stays so until the server is installed anew.
-const OTHER_RELEASE: &str = "is not built into this agent";
-/// Then the add-on is tried again after this. Otherwise the events of that server would soon be about nothing else.
+/// An agent of another release refuses an add-on until its server is installed anew. It is asked only this often, so
+/// that the refusals do not fill the event log.
 const OTHER_RELEASE_MS: u64 = 3_600_000;
 
 #[derive(Debug)]
@@ -123,7 +123,7 @@ impl Unsaved {
                 next.record.applied.extend(maintenance::applied(&action));
                 labels::note_removed(&mut next.record, &action);
             }
-            Err(why) if why.contains(OTHER_RELEASE) => {
+            Err(why) if why.is_unknown_addon() => {
                 next.tried.insert(maintenance::subject(node, &action), moment.now_ms + OTHER_RELEASE_MS);
             }
             Err(_) => {}
@@ -175,7 +175,8 @@ impl Unsaved {
     fn decide(&mut self, moment: &Moment<'_>, facts: &Facts) {
         let servers = moment.servers();
         if let Some(why) = &facts.frozen {
-            self.next.waiting = servers.into_iter().map(|server| (server.name, why.clone())).collect();
+            self.next.waiting =
+                servers.into_iter().map(|server| (server.name, Wait::Frozen(why.clone()))).collect();
             self.next.grants.clear();
             return;
         }

@@ -10,12 +10,13 @@ mod events;
 mod requests;
 
 pub use events::{Event, Facts};
-pub use requests::{Refusal, Request};
+pub use requests::Request;
 
 use super::change::answers::is_about;
 use super::change::permission;
 use super::evidence::{ClusterView, DeclaredServer, Reports};
 use super::maintenance;
+use super::reasons::Wait;
 use super::record::Record;
 use crate::config::meant::Config;
 use crate::store::rows::{CommandRow, Commands};
@@ -23,6 +24,7 @@ use muster_protocol::grant::{Action, Start};
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::manifest::Versions;
 use muster_protocol::quorum::QuorumWatch;
+use muster_protocol::status::AgentError;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, Default)]
@@ -38,12 +40,12 @@ pub struct Controller {
     /// Who may start k3s, under which fence, and how.
     grants: Vec<(NodeName, Number, Start)>,
     /// Why nodes wait.
-    waiting: BTreeMap<NodeName, String>,
+    waiting: BTreeMap<NodeName, Wait>,
     /// Until when a command about something is not given again, on the monotonic clock: one that fails, or whose result
     /// nobody sees, is not repeated with every report.
     tried: BTreeMap<String, u64>,
     /// The results of the last commands, for whoever gave them.
-    outcomes: BTreeMap<Number, Result<String, String>>,
+    outcomes: BTreeMap<Number, Result<String, AgentError>>,
     /// The server that was restarted last, and until when no other one is.
     rebooted: Option<(NodeName, u64)>,
 }
@@ -167,7 +169,7 @@ impl Controller {
     }
 
     /// Why a node waits.
-    pub fn waiting(&self) -> &BTreeMap<NodeName, String> {
+    pub fn waiting(&self) -> &BTreeMap<NodeName, Wait> {
         &self.waiting
     }
 
@@ -180,7 +182,7 @@ impl Controller {
     }
 
     /// The result of a command that was given lately.
-    pub fn outcome(&self, command: Number) -> Option<&Result<String, String>> {
+    pub fn outcome(&self, command: Number) -> Option<&Result<String, AgentError>> {
         self.outcomes.get(&command)
     }
 

@@ -5,8 +5,9 @@ use crate::cluster::change::{permission, reachable};
 use crate::cluster::evidence::DeclaredServer;
 use crate::cluster::maintenance;
 use crate::cluster::phases::{RemovePhase, ReplacePhase, UpgradePhase, Work};
+use crate::cluster::reasons::Refusal;
 use crate::cluster::record::{Change, Cluster, Record};
-use crate::cluster::repair::{self, ManualError};
+use crate::cluster::repair;
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number, Role};
 
@@ -47,21 +48,6 @@ pub enum Request<'a> {
     Unlock,
 }
 
-/// What is in the way, and what helps.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    #[error(transparent)]
-    Cluster(#[from] ManualError),
-    #[error("{0}")]
-    Because(String),
-}
-
-impl From<String> for Refusal {
-    fn from(why: String) -> Self {
-        Self::Because(why)
-    }
-}
-
 impl Controller {
     /// Whether it may be asked for now.
     pub fn may(&self, moment: &Moment<'_>, request: &Request<'_>) -> Result<(), Refusal> {
@@ -80,14 +66,14 @@ impl Controller {
         match server.filter(|_| is_about_etcd) {
             Some(server) => self.may_begin(moment, &server),
             None if matches!(self.record.cluster, Cluster::Up { .. }) => Ok(()),
-            None => Err(permission::no_cluster(name).into()),
+            None => Err(Refusal::NoCluster(name.clone())),
         }
     }
 
     fn may_begin(&self, moment: &Moment<'_>, server: &DeclaredServer) -> Result<(), Refusal> {
         let mut record = self.record.clone();
         end_upgrade(&mut record, &server.name);
-        Ok(self.with_view(moment, |view| permission::may_begin(&record, view, server))?)
+        self.with_view(moment, |view| permission::may_begin(&record, view, server))
     }
 
     /// Its replacement may be ordered again, for example after an install that failed.
@@ -103,11 +89,7 @@ impl Controller {
         if leaves && (matches!(change.work, Work::Upgrade { .. }) || permission::is_own_join(change, node)) {
             return Ok(());
         }
-        Err(Refusal::Because(format!(
-            "`{node}` is in the middle of a change: {}\nhint: muster status --watch shows how it goes on; {} ends it",
-            change.work.doing(),
-            permission::way_out(change)
-        )))
+        Err(Refusal::Changing(node.clone(), change.work.clone()))
     }
 
     pub fn request(&self, moment: &Moment<'_>, request: &Request<'_>) -> Result<Unsaved, Refusal> {
@@ -165,7 +147,7 @@ impl Controller {
     /// A server whose Kubernetes API works.
     fn helper(&self, moment: &Moment<'_>) -> Result<NodeName, Refusal> {
         let helper = self.with_view(moment, |view| reachable::helper(view, None).map(|(by, _)| by.clone()));
-        helper.ok_or_else(|| Refusal::Because("no server's Kubernetes API answers".into()))
+        helper.ok_or(Refusal::NoApi)
     }
 }
 
@@ -228,15 +210,9 @@ impl Unsaved {
     fn cancel(&mut self, before: &Controller, moment: &Moment<'_>, node: &NodeName) -> Result<(), Refusal> {
         let change = before.record.change_of(node);
         let change = change.filter(|change| !matches!(change.work, Work::Init { .. } | Work::Join { .. }));
-        let Some(change) = change else {
-            return Err(Refusal::Because(format!(
-                "`{node}` is not being replaced, removed or upgraded\nhint: muster cluster unlock ends the join of a server"
-            )));
-        };
+        let Some(change) = change else { return Err(Refusal::NothingToCancel(node.clone())) };
         if matches!(change.work, Work::Remove { phase: RemovePhase::Uninstall, .. }) {
-            return Err(Refusal::Because(format!(
-                "`{node}` has left the cluster, and its agent removes itself\nhint: muster adopt {node} --ssh USER@HOST adds it again afterwards"
-            )));
+            return Err(Refusal::Uninstalls(node.clone()));
         }
         // It keeps the versions with which its k3s has started.
         self.to_save
@@ -262,9 +238,7 @@ impl Unsaved {
         if moment.config.servers().any(|server| server.name == *node) {
             let other = self.next.rebooted.as_ref();
             if let Some((other, _)) = other.filter(|(other, until)| other != node && moment.now_ms < *until) {
-                return Err(Refusal::Because(format!(
-                    "`{other}` restarts, and one server may be down at a time\nhint: wait until muster status says that it is ready"
-                )));
+                return Err(Refusal::OtherRestarts(other.clone()));
             }
             self.next.rebooted = Some((node.clone(), moment.now_ms + REBOOT_MS));
         }

@@ -50,11 +50,12 @@ impl Core {
 
     /// What etcd's members say about writing this machine's disk.
     pub(in crate::core) fn member_gate(&self, now: Now, machine: &MachineConfig) -> Result<(), String> {
-        has_left(self.cluster.record(), &machine.name)?;
+        has_left(self.cluster.record(), &machine.name).map_err(|why| why.to_string())?;
         match (machine.role, machine.address) {
             (Role::Server, Some(cidr)) => {
                 let server = DeclaredServer { name: machine.name.clone(), address: cidr.address };
                 self.with_view(now, |view| may_install(self.cluster.record(), view, &server))
+                    .map_err(|why| why.to_string())
             }
             (Role::Server, None) | (Role::Worker, _) => Ok(()),
         }

@@ -140,7 +140,7 @@ impl Core {
     pub fn command(&self, number: Number) -> CommandPart {
         let (state, text) = match self.cluster.outcome(number) {
             Some(Ok(text)) => (CommandState::Done, text.clone()),
-            Some(Err(why)) => (CommandState::Failed, why.clone()),
+            Some(Err(why)) => (CommandState::Failed, why.to_string()),
             None if self.cluster.is_pending(number) => (CommandState::Pending, String::new()),
             None => (CommandState::Unanswered, String::new()),
         };

@@ -3,8 +3,9 @@
 
 use crate::cluster::admission::take_over;
 use crate::cluster::change::reachable;
-use crate::cluster::controller::{Event, Refusal};
+use crate::cluster::controller::Event;
 use crate::cluster::install_rules::{self, Situation};
+use crate::cluster::reasons::Refusal;
 use crate::cluster::record::Cluster;
 use crate::config::faults::Faults;
 use crate::config::meant::Os;

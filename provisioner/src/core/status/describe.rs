@@ -11,7 +11,7 @@ use super::picture::{
 use super::report::NEWER_AGENT;
 use super::timeline;
 use crate::cluster::admission::take_over;
-use crate::cluster::evidence::QUORUM_LOST;
+use crate::cluster::reasons::Wait;
 use crate::cluster::record::Cluster;
 use crate::config::meant::{MachineConfig, Os};
 use crate::config::read_network::networks_of_k3s;
@@ -170,10 +170,10 @@ impl Core {
             && leaves.is_none()
             && let Some(why) = self.cluster.waiting().get(&machine.name)
         {
-            part.reasons.push(why.clone());
+            part.reasons.push(why.to_string());
         }
         if self.cluster.quorum().is_lost(now.mono_ms) && self.has_member(now, &machine.name) {
-            part.reasons.insert(0, QUORUM_LOST.into());
+            part.reasons.insert(0, Wait::QuorumLost.to_string());
         }
         // An agent's own reason is often the very words that it was told.
         let mut seen = BTreeSet::new();
@@ -195,7 +195,7 @@ impl Core {
     fn change_part(&self, name: &NodeName) -> Option<ChangePart> {
         let change = self.cluster.record().change_of(name)?;
         let (kind, phase) = change.work.names();
-        let why = self.cluster.waiting().get(name).cloned();
+        let why = self.cluster.waiting().get(name).map(Wait::to_string);
         let why = why.unwrap_or_else(|| change.work.doing().into());
         Some(ChangePart { kind: kind.into(), phase: phase.into(), why })
     }

@@ -83,7 +83,7 @@ fn act(world: &mut World, worker: &Sim, order: &Order, says: &Says, sequence: u6
             request.status = status;
             (request.installed, request.wants_grant) = (Some(number), true);
             request.server = Some(ServerReport::blank());
-            request.results = vec![CommandResult { fence: number, outcome: Err(long) }];
+            request.results = vec![CommandResult { fence: number, outcome: Err(long.into()) }];
             let reply = world.sync(&peer, &request);
             assert!(reply.grant.is_none() && reply.commands.is_empty() && reply.boxes.is_empty());
         }

@@ -2,7 +2,7 @@
 //! be found.
 
 use crate::simulation::faults::{Fault, Menu};
-use crate::simulation::history::{History, Outcome, Plan};
+use crate::simulation::history::{Broken, History, Outcome, Plan};
 use crate::simulation::invariants::Violation;
 use crate::simulation::node::GateBug;
 use crate::simulation::phases::{PhaseFault, who};
@@ -17,15 +17,6 @@ fn count() -> u64 {
     std::env::var("MUSTER_HISTORIES").ok().and_then(|n| n.parse().ok()).unwrap_or(4_000)
 }
 
-fn run(plan: Plan) -> Result<Outcome, String> {
-    History::new(plan).run().map_err(|broken| {
-        format!(
-            "seed {}: at {} ms {}\nfaults: {:?}",
-            plan.seed, broken.at_ms, broken.violation, broken.faults
-        )
-    })
-}
-
 #[test]
 fn no_history_breaks_an_invariant_and_repaired_ones_end_with_three_voters() {
     let (next, count) = (AtomicU64::new(0), count());
@@ -37,8 +28,10 @@ fn no_history_breaks_an_invariant_and_repaired_ones_end_with_three_voters() {
             }
             let plan = Plan::of(seed);
             let is_whole = |o: &Outcome| o.voters == 3 && o.up && o.lock_free && o.up_to_date;
-            let why = match run(plan) {
-                Err(why) => why,
+            let why = match History::new(plan).run() {
+                Err(Broken { at_ms, violation, faults }) => {
+                    format!("seed {seed}: at {at_ms} ms {violation}\nfaults: {faults:?}")
+                }
                 Ok(outcome) if plan.quiet_ms > 0 && !is_whole(&outcome) => {
                     format!("seed {seed}: it did not recover: {outcome:?}")
                 }
@@ -61,7 +54,7 @@ fn a_server_that_has_left_may_be_stopped_although_the_others_have_no_quorum() {
     for seed in 0..60 {
         let menu = Menu { disks: false, copies: false, replace: true, upgrade: false };
         let plan = Plan { script: Some(SCRIPT), menu, quiet_ms: 500_000, ..Plan::of(seed) };
-        let outcome = run(plan).unwrap();
+        let outcome = History::new(plan).run().unwrap_or_else(|broken| panic!("seed {seed}: {broken:?}"));
         assert!(outcome.voters == 3 && outcome.lock_free, "seed {seed}: {outcome:?}");
     }
 }

@@ -1,9 +1,11 @@
 //! Tests how the first server makes the cluster, only once: what prevents it, who gets the grant, and when it is done.
 
 use super::scene::{
-    Change, FENCE, IDENTITY, NEWEST, OTHER, Obstacle, Scene, member, name, node_seen, outside, own,
+    Change, FENCE, IDENTITY, NEWEST, NOW_MS, OTHER, Obstacle, Scene, TOO_NEW, address, member, name,
+    node_seen, outside, own,
 };
 use muster::cluster::phases::Work;
+use muster::cluster::reasons::{NotBlank, Wait};
 use muster::cluster::record::Cluster;
 use muster_protocol::etcd::{EtcdMember, GateRecord};
 use muster_protocol::grant::Start;
@@ -25,44 +27,43 @@ fn if_all_are_blank_only_the_first_gets_a_grant_and_only_after_the_record_is_sav
     assert_eq!(decision.record, None, "asked again it is the same init");
 }
 
-/// With each of these, the third server is not blank.
-const OBSTACLES: &[Obstacle] = &[
-    ("silence", |s| drop(s.reports.remove(&name(3))), "mini-pc-3 has not answered"),
-    ("a WAL", |s| s.report(3).data.wal = true, "mini-pc-3 already holds k3s data"),
-    ("a tombstone", |s| s.report(3).data.tombstone = true, "mini-pc-3 already holds k3s data"),
-    ("SQLite", |s| s.report(3).data.state_db = true, "mini-pc-3 already holds k3s data"),
-    (
-        "an earlier start",
-        |s| s.report(3).record = GateRecord::Joining { fence: FENCE },
-        "mini-pc-3 was started for a cluster before",
-    ),
-    (
-        "a grant of another time",
-        |s| s.report(3).granted = Some(FENCE),
-        "mini-pc-3 holds a grant that it has not used yet",
-    ),
-    ("a running etcd", |s| s.report(3).own = Some(own(3)), "k3s answers on mini-pc-3"),
-    (
-        "a cluster somewhere",
-        |s| s.report(3).outside.push(outside(99, OTHER.ca, &[])),
-        "mini-pc-3 sees a cluster at 10.77.0.99",
-    ),
-    (
-        "an old copy of the store",
-        |s| s.latest(3).seen_fence = Number { n: NEWEST.n + 1, ..NEWEST },
-        "it is an old copy",
-    ),
-];
-
 #[test]
 fn each_obstacle_alone_keeps_the_cluster_from_being_made() {
-    for (what, breaks, words) in OBSTACLES {
+    // With each of these, the third server is not blank.
+    let third = |why: fn(_) -> NotBlank| Wait::NotMade(why(name(3)));
+    let obstacles: &[Obstacle] = &[
+        (
+            "silence",
+            |s| drop(s.reports.remove(&name(3))),
+            third(|node| NotBlank::NeverReported(node, NOW_MS)),
+        ),
+        ("a WAL", |s| s.report(3).data.wal = true, third(NotBlank::HasData)),
+        ("a tombstone", |s| s.report(3).data.tombstone = true, third(NotBlank::HasData)),
+        ("SQLite", |s| s.report(3).data.state_db = true, third(NotBlank::HasData)),
+        (
+            "an earlier start",
+            |s| s.report(3).record = GateRecord::Joining { fence: FENCE },
+            third(NotBlank::StartedBefore),
+        ),
+        ("a grant of another time", |s| s.report(3).granted = Some(FENCE), third(NotBlank::HasGrant)),
+        ("a running etcd", |s| s.report(3).own = Some(own(3)), third(NotBlank::RunsK3s)),
+        (
+            "a cluster somewhere",
+            |s| s.report(3).outside.push(outside(99, OTHER.ca, &[])),
+            third(|node| NotBlank::SeesCluster(node, address(99))),
+        ),
+        (
+            "an old copy of the store",
+            |s| s.latest(3).seen_fence = TOO_NEW,
+            Wait::OldStore(name(3), TOO_NEW, NEWEST),
+        ),
+    ];
+    for (what, breaks, why) in obstacles {
         let mut scene = Scene::blank();
         breaks(&mut scene);
         let decision = scene.decide();
         assert_eq!((decision.record, decision.grants.len()), (None, 0), "{what}");
-        let why = decision.waiting.get(&name(1));
-        assert!(why.is_some_and(|why| why.contains(words)), "{what}: {why:?}");
+        assert_eq!(decision.waiting.get(&name(1)), Some(why), "{what}");
     }
 }
 
@@ -87,8 +88,7 @@ fn only_the_disk_that_began_the_init_continues_it() {
         breaks(&mut scene);
         let decision = scene.decide();
         assert_eq!((decision.record, decision.grants.len()), (None, 0), "{what}");
-        let why = &decision.waiting[&name(1)];
-        assert!(why.contains("hint: muster cluster init --abandon mini-pc-1"), "{what}: {why}");
+        assert_eq!(decision.waiting[&name(1)], Wait::FirstDiskGone(name(1)), "{what}");
     }
 }
 
@@ -99,7 +99,7 @@ fn the_others_wait_for_a_first_server_that_is_silent() {
     scene.reports.remove(&name(1));
     let decision = scene.decide();
     assert_eq!((decision.record, decision.grants.len()), (None, 0));
-    assert!(decision.waiting[&name(2)].contains("mini-pc-1 is making the cluster"));
+    assert_eq!(decision.waiting[&name(2)], Wait::Initialising(name(1)));
 }
 
 #[test]

@@ -13,12 +13,12 @@ mod scene;
 mod upgrade;
 
 use muster::cluster::phases::{JoinPhase, Work};
+use muster::cluster::reasons::Wait;
 use muster_protocol::etcd::{ClusterIdentity, EtcdMember, GateRecord, ServerReport};
 use muster_protocol::grant::{Action, Start};
-use muster_protocol::ids::Number;
 use scene::{
-    FENCE, IDENTITY, NEWEST, NOW_MS, NOW_UNIX, OTHER, Obstacle, STRANGER, Scene, address, blank, latest,
-    learner, member, name, node_seen, outside, unstarted,
+    FENCE, IDENTITY, NEWEST, NOW_MS, NOW_UNIX, OTHER, Obstacle, STRANGER, Scene, TOO_NEW, address, blank,
+    latest, learner, member, name, node_seen, outside, unstarted,
 };
 
 #[test]
@@ -34,88 +34,91 @@ fn a_server_that_asks_gets_the_lock_first_and_its_grant_only_after_the_record_is
     assert_eq!(scene.decide().grants, [(name(3), lock.fence, join)]);
 }
 
-const OBSTACLES: &[Obstacle] = &[
-    // Obstacles in the member list.
-    (
-        "a started learner",
-        |s| s.also_listed(EtcdMember { peer: Some(address(STRANGER)), ..learner(9) }),
-        "still a learner",
-    ),
-    ("an unstarted stranger", |s| s.also_listed(unstarted(STRANGER)), "is listed but has not started"),
-    ("a started stranger", |s| s.also_listed(member(STRANGER)), "is listed but not declared"),
-    (
-        "it is listed by name",
-        |s| s.also_listed(EtcdMember { peer: None, ..member(3) }),
-        "etcd on mini-pc-3 does not answer",
-    ),
-    ("it is listed by address", |s| s.also_listed(unstarted(3)), "is listed but has not started"),
-    ("two lists", |s| s.own(2).members = Ok(vec![member(2)]), "list different members"),
-    ("no list", |s| (1..=2).for_each(|n| s.own(n).members = Err("busy".into())), "etcd lists no members"),
-    (
-        "no list and no leader",
-        |s| {
-            (1..=2).for_each(|n| {
-                s.own(n).members = Err("no leader".into());
-                s.own(n).leader = None;
-            });
-        },
-        "etcd has no leader at the moment",
-    ),
-    // At the voters.
-    ("a voter without etcd", |s| s.report(2).own = None, "etcd on mini-pc-2 does not answer"),
-    ("a voter of 6 s ago", |s| s.latest(2).at_ms = NOW_MS - 6_000, "mini-pc-2 has not reported for 5 s"),
-    ("an unhealthy voter", |s| s.own(2).healthy = false, "etcd on mini-pc-2 is not healthy"),
-    ("one that calls itself a learner", |s| s.own(2).learner = true, "does not see itself as the voter"),
-    ("one with another id", |s| s.own(2).member_id = 8, "does not see itself as the voter"),
-    ("no leader", |s| s.own(2).leader = None, "mini-pc-2 knows no leader"),
-    ("two leaders", |s| s.own(2).leader = Some(2), "different leaders"),
-    ("voters apart", |s| s.own(2).connected.clear(), "mini-pc-2 is not connected to mini-pc-1"),
-    (
-        "another cluster's id",
-        |s| s.own(2).identity = Some(ClusterIdentity { cluster_id: 8, ..IDENTITY }),
-        "in another cluster",
-    ),
-    (
-        "another CA somewhere",
-        |s| s.report(3).outside.push(outside(STRANGER, OTHER.ca, &[])),
-        "sees another cluster",
-    ),
-    // At the joining server.
-    ("SQLite", |s| s.report(3).data.state_db = true, "SQLite"),
-    ("unknown data", |s| s.report(3).data.wal = true, "did not make"),
-    (
-        "another cluster's disk",
-        |s| {
-            s.report(3).record = GateRecord::Member { identity: OTHER, name: "x".into(), address: address(3) }
-        },
-        "member of another cluster",
-    ),
-    (
-        "a cluster of its own",
-        |s| s.report(3).record = GateRecord::Initialising { nonce: [1; 16] },
-        "began a cluster of its own",
-    ),
-    // At any server.
-    ("an unknown clock", |s| s.report(3).clock_offset_ms = None, "clock of mini-pc-3 is not known"),
-    ("a voter's clock", |s| s.report(1).clock_offset_ms = Some(-1_001), "clock of mini-pc-1 is off"),
-    ("no snapshot since the last change", |s| s.record.changed_at = NOW_UNIX, "a snapshot is taken"),
-    (
-        "the store is an old copy",
-        |s| s.latest(1).seen_fence = Number { n: NEWEST.n + 1, ..NEWEST },
-        "old copy",
-    ),
-];
-
 #[test]
 fn each_obstacle_alone_prevents_a_join_and_is_named() {
-    for (what, breaks, words) in OBSTACLES {
+    let obstacles: &[Obstacle] = &[
+        // Obstacles in the member list.
+        (
+            "a started learner",
+            |s| s.also_listed(EtcdMember { peer: Some(address(STRANGER)), ..learner(9) }),
+            Wait::Learner("mini-pc-9".into()),
+        ),
+        ("an unstarted stranger", |s| s.also_listed(unstarted(STRANGER)), Wait::MemberNotStarted(99)),
+        (
+            "a started stranger",
+            |s| s.also_listed(member(STRANGER)),
+            Wait::MemberNotDeclared("mini-pc-99".into()),
+        ),
+        (
+            "it is listed by name",
+            |s| s.also_listed(EtcdMember { peer: None, ..member(3) }),
+            Wait::EtcdSilent(name(3)),
+        ),
+        ("it is listed by address", |s| s.also_listed(unstarted(3)), Wait::MemberNotStarted(3)),
+        ("two lists", |s| s.own(2).members = Ok(vec![member(2)]), Wait::ListsDiffer(name(2), name(1))),
+        ("no list", |s| (1..=2).for_each(|n| s.own(n).members = Err("busy".into())), Wait::NoMemberList),
+        (
+            "no list and no leader",
+            |s| {
+                (1..=2).for_each(|n| {
+                    s.own(n).members = Err("no leader".into());
+                    s.own(n).leader = None;
+                });
+            },
+            Wait::NoLeader,
+        ),
+        // At the voters.
+        ("a voter without etcd", |s| s.report(2).own = None, Wait::EtcdSilent(name(2))),
+        ("a voter of 6 s ago", |s| s.latest(2).at_ms = NOW_MS - 6_000, Wait::StaleReport(name(2))),
+        ("an unhealthy voter", |s| s.own(2).healthy = false, Wait::EtcdUnhealthy(name(2))),
+        ("one that calls itself a learner", |s| s.own(2).learner = true, Wait::NotTheListedVoter(name(2))),
+        ("one with another id", |s| s.own(2).member_id = 8, Wait::NotTheListedVoter(name(2))),
+        ("no leader", |s| s.own(2).leader = None, Wait::KnowsNoLeader(name(2))),
+        ("two leaders", |s| s.own(2).leader = Some(2), Wait::LeadersDiffer),
+        ("voters apart", |s| s.own(2).connected.clear(), Wait::NotConnected(name(2), name(1))),
+        (
+            "another cluster's id",
+            |s| s.own(2).identity = Some(ClusterIdentity { cluster_id: 8, ..IDENTITY }),
+            Wait::InOtherCluster(name(2)),
+        ),
+        (
+            "another CA somewhere",
+            |s| s.report(3).outside.push(outside(STRANGER, OTHER.ca, &[])),
+            Wait::SeesOtherCluster(name(3), address(STRANGER)),
+        ),
+        // At the joining server.
+        ("SQLite", |s| s.report(3).data.state_db = true, Wait::DiskHasSqlite),
+        ("unknown data", |s| s.report(3).data.wal = true, Wait::DiskHasForeignData),
+        (
+            "another cluster's disk",
+            |s| {
+                s.report(3).record =
+                    GateRecord::Member { identity: OTHER, name: "x".into(), address: address(3) }
+            },
+            Wait::DiskInOtherCluster,
+        ),
+        (
+            "a cluster of its own",
+            |s| s.report(3).record = GateRecord::Initialising { nonce: [1; 16] },
+            Wait::DiskBeganCluster,
+        ),
+        // At any server.
+        ("an unknown clock", |s| s.report(3).clock_offset_ms = None, Wait::ClockUnknown(name(3))),
+        ("a voter's clock", |s| s.report(1).clock_offset_ms = Some(-1_001), Wait::ClockOff(name(1), -1_001)),
+        ("no snapshot since the last change", |s| s.record.changed_at = NOW_UNIX, Wait::Snapshot),
+        (
+            "the store is an old copy",
+            |s| s.latest(1).seen_fence = TOO_NEW,
+            Wait::OldStore(name(1), TOO_NEW, NEWEST),
+        ),
+    ];
+    for (what, breaks, why) in obstacles {
         let mut scene = Scene::new();
         breaks(&mut scene);
         let decision = scene.decide();
         assert_eq!(scene.next().change, None, "{what}");
         assert!(decision.grants.is_empty(), "{what}");
-        let why = decision.waiting.get(&name(3));
-        assert!(why.is_some_and(|why| why.contains(words)), "{what}: {why:?}");
+        assert_eq!(decision.waiting.get(&name(3)), Some(why), "{what}");
     }
 }
 
@@ -137,11 +140,7 @@ fn a_server_that_has_never_reported_prevents_a_join() {
     scene.reports.remove(&name(2));
     let decision = scene.decide();
     assert_eq!(scene.next().change, None);
-    assert!(
-        decision.waiting[&name(3)].contains("mini-pc-2 has not reported since"),
-        "{:?}",
-        decision.waiting
-    );
+    assert_eq!(decision.waiting[&name(3)], Wait::NeverReported(name(2), NOW_MS));
 }
 
 /// A store that was restored from a copy does not know the locks it gave since. The node that holds such a grant does.
@@ -158,7 +157,7 @@ fn a_server_with_a_grant_that_the_record_does_not_know_joins_first_and_alone() {
     assert_eq!(holder(&scene), Some(name(3)), "it gets a newer one");
     scene.latest(3).wants_grant = false;
     assert_eq!(holder(&scene), None, "it is about to start");
-    assert_eq!(scene.decide().waiting[&name(2)], "mini-pc-3 joins first");
+    assert_eq!(scene.decide().waiting[&name(2)], Wait::JoinsFirst(name(3)));
     scene.latest(3).at_ms = NOW_MS - 60_000;
     assert_eq!(holder(&scene), None, "also when it has been silent since");
 }
@@ -280,5 +279,5 @@ fn a_join_that_only_the_disk_knows_is_completed_before_another_begins() {
     scene.latest(2).wants_grant = true;
     scene.report(3).record = GateRecord::Joining { fence: FENCE };
     assert_eq!(scene.next().change.unwrap().node, name(3));
-    assert!(scene.decide().waiting[&name(2)].contains("mini-pc-3 joins first"));
+    assert_eq!(scene.decide().waiting[&name(2)], Wait::JoinsFirst(name(3)));
 }

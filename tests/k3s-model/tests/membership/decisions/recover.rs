@@ -6,8 +6,9 @@ use super::scene::{
 use muster::cluster::change::permission::may_install;
 use muster::cluster::evidence::ClusterView;
 use muster::cluster::phases::Work;
+use muster::cluster::reasons::{Refusal, Wait};
 use muster::cluster::record::{Change, Cluster, Record};
-use muster::cluster::repair::{ManualError, abandon, recovered};
+use muster::cluster::repair::{abandon, recovered};
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::grant::Action;
 
@@ -31,7 +32,7 @@ impl Scene {
         self.seen(count, |view| look(&self.record, view))
     }
 
-    fn recovered(&self) -> Result<Record, ManualError> {
+    fn recovered(&self) -> Result<Record, Refusal> {
         self.with_servers(3, |record, view| recovered(record, view, &name(1)))
     }
 }
@@ -60,16 +61,16 @@ fn a_recovery_is_refused_if_the_old_cluster_may_still_run() {
         change(&mut scene);
         scene.recovered().unwrap_err()
     };
-    let not_healthy = ManualError::NotHealthy(name(1));
+    let not_healthy = Refusal::NotHealthy(name(1));
     assert_eq!(refused(|scene| scene.report(1).own = None), not_healthy);
     assert_eq!(refused(|scene| scene.own(1).members = Err("no leader".into())), not_healthy);
     assert_eq!(refused(|scene| scene.latest(1).at_ms -= 6_000), not_healthy);
     let both = |scene: &mut Scene| scene.own(1).members = Ok(vec![member(1), member(2)]);
-    assert_eq!(refused(both), ManualError::NotAlone(name(1)));
+    assert_eq!(refused(both), Refusal::NotAlone(name(1)));
     let old = |scene: &mut Scene| scene.latest(2).at_ms = NOW_MS;
-    assert_eq!(refused(old), ManualError::OldQuorum("mini-pc-2".into()));
+    assert_eq!(refused(old), Refusal::OldQuorum("mini-pc-2".into()));
     let seen = |scene: &mut Scene| scene.report(1).outside = vec![outside(3, IDENTITY.ca, &[member(3)])];
-    assert_eq!(refused(seen), ManualError::OldQuorum("mini-pc-3".into()));
+    assert_eq!(refused(seen), Refusal::OldQuorum("mini-pc-3".into()));
 }
 
 /// With a snapshot, the recovered cluster has a new id. Without one, it keeps the old one.
@@ -92,7 +93,7 @@ fn an_old_majority_comes_back(mut scene: Scene) {
     let stop = |n| (name(n), Action::StopK3s);
     let decision = scene.decide();
     assert_eq!(decision.commands, [stop(2), stop(3)]);
-    assert!(decision.waiting[&name(2)].contains("hint: muster node reinstall mini-pc-2"));
+    assert_eq!(decision.waiting[&name(2)], Wait::HasOldData(name(2)));
     for n in 2..=3 {
         scene.with_servers(3, |record, view| {
             let is_needed = muster::cluster::change::permission::is_needed(record, view, &name(n));
@@ -123,7 +124,7 @@ fn a_lost_server_that_is_recovered_later_runs_until_a_person_confirms_it() {
     scene.latest(1).at_ms = NOW_MS - 60_000;
     let decision = scene.decide();
     assert_eq!(decision.commands, []);
-    assert!(decision.waiting[&name(2)].contains("hint: muster cluster recovered mini-pc-2"));
+    assert_eq!(decision.waiting[&name(2)], Wait::RecoveryUnconfirmed(name(2)));
     let record = scene.with_servers(3, |record, view| recovered(record, view, &name(2))).unwrap();
     assert_eq!(record.lost, [name(1), name(3)]);
 }
@@ -134,9 +135,9 @@ fn a_cluster_of_one_is_given_up_when_its_disk_is_lost() {
     scene.record.applied.insert("addon".into(), OTHER.ca);
     let ask =
         |scene: &Scene, count| scene.with_servers(count, |record, view| abandon(record, view, &name(1)));
-    assert_eq!(ask(&scene, 1), Err(ManualError::StillHasData(name(1))));
+    assert_eq!(ask(&scene, 1), Err(Refusal::StillHasData(name(1))));
     scene.latest(1).at_ms = NOW_MS - 10_000;
-    assert_eq!(ask(&scene, 1), Err(ManualError::StillHasData(name(1))), "it may only restart");
+    assert_eq!(ask(&scene, 1), Err(Refusal::StillHasData(name(1))), "it may only restart");
     let lost: [fn(&mut Scene); 3] = [
         |scene| *scene.report(1) = blank(),
         |scene| scene.latest(1).at_ms = NOW_MS - 20_000,
@@ -146,9 +147,9 @@ fn a_cluster_of_one_is_given_up_when_its_disk_is_lost() {
         let mut scene = Scene { record: scene.record.clone(), reports: scene.reports.clone() };
         change(&mut scene);
         assert_eq!(ask(&scene, 1), Ok(Record::default()), "add-ons are applied again");
-        assert_eq!(ask(&scene, 3), Err(ManualError::AlreadyUp(name(1))), "others may have the data");
+        assert_eq!(ask(&scene, 3), Err(Refusal::AlreadyUp(name(1))), "others may have the data");
     }
     // The machine with the new disk waits, and says how to give up the cluster.
     let why = scene.with_servers(1, |record, view| may_install(record, view, &view.declared[0]).unwrap_err());
-    assert!(why.contains("muster cluster init --abandon mini-pc-1"), "{why}");
+    assert_eq!(why, Wait::OnlyServer(name(1)));
 }

@@ -9,13 +9,12 @@ use muster::cluster::controller::{Controller, Event, Moment};
 use muster::cluster::evidence::{ClusterView, DeclaredServer};
 use muster::cluster::phases::LeavePhase::{self, Check, Drain, Leader, Member, Node, Snapshot, Stop};
 use muster::cluster::phases::{ReplacePhase, Work};
+use muster::cluster::reasons::{Refusal, Wait};
 use muster::cluster::record::{Change, Record};
 use muster::store::rows::CommandRow;
 use muster_protocol::etcd::{OtherMember, SnapshotTaken};
 use muster_protocol::grant::Action;
 use muster_protocol::manifest::Versions;
-use muster_protocol::quorum::QuorumWatch;
-use std::collections::BTreeMap;
 
 /// A replaced server that has come so far.
 fn leaves(phase: LeavePhase) -> Work {
@@ -61,17 +60,7 @@ impl Scene {
     }
 
     fn view<R>(&self, look: impl FnOnce(&Record, &ClusterView<'_>, &DeclaredServer) -> R) -> R {
-        let declared = [1, 2, 3].map(|n| DeclaredServer { name: name(n), address: address(n) });
-        let view = ClusterView {
-            now_ms: NOW_MS,
-            now_unix: NOW_UNIX,
-            declared: &declared,
-            reports: &self.reports,
-            quorum: QuorumWatch::default(),
-            newest: FENCE,
-            pending: &BTreeMap::new(),
-        };
-        look(&self.record, &view, &declared[2])
+        self.seen(3, |view| look(&self.record, view, &view.declared[2]))
     }
 }
 
@@ -120,7 +109,7 @@ fn a_server_that_the_others_need_is_not_stopped_and_a_stopped_one_starts_again()
         let mut scene = Scene::replacing(leaves(phase));
         scene.own(2).healthy = false;
         assert_eq!(scene.does(), (leaves(phase), vec![]));
-        assert!(scene.decide().waiting[&name(3)].contains("1 of 3 etcd voters"));
+        assert_eq!(scene.decide().waiting[&name(3)], Wait::TooFewVoters(vec![name(1)], 3, 2));
         assert!(scene.view(|record, view, server| is_needed(record, view, &server.name)));
     }
     for phase in [Stop, Member] {
@@ -212,21 +201,17 @@ fn a_dead_server_that_saw_another_cluster_is_removed() {
 }
 
 #[test]
-fn a_refused_replacement_names_the_next_command() {
+fn a_refused_replacement_says_what_is_in_the_way() {
     let refused = |scene: &Scene| scene.view(may_begin).unwrap_err();
-    let mut scene = Scene::replacing(leaves(Drain));
-    assert!(refused(&scene).contains("muster node cancel mini-pc-3"));
-    let versions = Versions { k3s: String::new(), kata: None };
-    scene.record.change.as_mut().unwrap().work = Work::upgrade(versions);
-    assert!(refused(&scene).contains("muster node cancel mini-pc-3"));
-    scene.record.change.as_mut().unwrap().work = Work::JOIN;
-    assert!(refused(&scene).contains("muster cluster unlock"));
+    for work in [leaves(Drain), Work::upgrade(Versions { k3s: String::new(), kata: None }), Work::JOIN] {
+        assert_eq!(refused(&Scene::replacing(work.clone())), Refusal::Locked(name(3), work));
+    }
     let mut failed = Scene::replacing(Work::JOIN);
     failed.third_is_dead();
     assert_eq!(failed.view(may_begin), Ok(()), "a server whose disk dies while it joins can be replaced");
+    let mut scene = Scene::replacing(Work::JOIN);
     scene.record.change = None;
     assert_eq!(scene.view(may_begin), Ok(()));
     scene.own(2).healthy = false;
-    let why = refused(&scene);
-    assert!(why.contains("1 of 3 etcd voters would be healthy") && why.contains("hint: "), "{why}");
+    assert_eq!(refused(&scene), Refusal::OthersUnhealthy(Wait::TooFewVoters(vec![name(1)], 3, 2)));
 }

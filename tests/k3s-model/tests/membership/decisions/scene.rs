@@ -3,6 +3,7 @@
 use muster::cluster::evidence::{ClusterView, DeclaredServer, LastReport, Reports};
 use muster::cluster::membership::{Decision, Numbers, decide};
 use muster::cluster::phases::{JoinPhase, Work};
+use muster::cluster::reasons::Wait;
 use muster::cluster::record::{self, Cluster, Record};
 use muster_protocol::etcd::{
     ClusterIdentity, DataFacts, EtcdMember, GateRecord, NodeSeen, OtherMember, OwnMember, ServerReport,
@@ -22,13 +23,14 @@ pub(crate) const NOW_UNIX: u64 = 1_800_000_000;
 pub(crate) const CHANGED_AT: u64 = NOW_UNIX - 60;
 pub(crate) const FENCE: Number = Number { delegation: 1, generation: 0, n: 30 };
 pub(crate) const NEWEST: Number = Number { n: 40, ..FENCE };
+pub(crate) const TOO_NEW: Number = Number { n: 41, ..FENCE };
 /// The number of a member that belongs to no declared machine.
 pub(crate) const STRANGER: u8 = 99;
 
 /// A description, and the change that it describes.
 pub(crate) type Change = (&'static str, fn(&mut Scene));
-/// The same, with a part of the message that it causes.
-pub(crate) type Obstacle = (&'static str, fn(&mut Scene), &'static str);
+/// The same, with the reason that it causes.
+pub(crate) type Obstacle = (&'static str, fn(&mut Scene), Wait);
 
 /// Three declared servers. The first two are healthy voters. The third is blank and asks for a grant.
 pub(crate) struct Scene {

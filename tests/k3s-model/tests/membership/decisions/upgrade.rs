@@ -5,6 +5,7 @@ use muster::cluster::change::upgrade::{Outdated, begin};
 use muster::cluster::evidence::LastReport;
 use muster::cluster::membership::{Decision, decide_workers};
 use muster::cluster::phases::{UpgradePhase, Work};
+use muster::cluster::reasons::{NotBack, Wait};
 use muster::cluster::record::Change;
 use muster_protocol::etcd::ServerReport;
 use muster_protocol::grant::Action;
@@ -67,11 +68,11 @@ impl Scene {
     }
 
     /// Decides until the phase no longer changes. Returns it, the commands, and why the upgrade waits.
-    fn goes_on(&mut self) -> (&'static str, Vec<(NodeName, Action)>, String) {
+    fn goes_on(&mut self) -> (&'static str, Vec<(NodeName, Action)>, Option<Wait>) {
         for _ in 0..12 {
             let decision = self.decide();
             let Some(record) = decision.record else {
-                let why = decision.waiting.get(&name(2)).cloned().unwrap_or_default();
+                let why = decision.waiting.get(&name(2)).cloned();
                 let change = self.record.change.as_ref().unwrap();
                 return (change.work.names().1, decision.commands, why);
             };
@@ -105,16 +106,16 @@ fn servers_come_first_and_one_at_a_time() {
 #[test]
 fn no_upgrade_begins_while_a_server_is_unhealthy_or_joins() {
     let obstacles: [Obstacle; 3] = [
-        ("unhealthy", |scene| scene.own(3).healthy = false, "mini-pc-3 is not healthy"),
-        ("silent", |scene| scene.latest(3).at_ms = 0, "mini-pc-3 has not reported"),
-        ("blank", |scene| scene.latest(3).wants_grant = true, "mini-pc-3 joins first"),
+        ("unhealthy", |scene| scene.own(3).healthy = false, Wait::EtcdUnhealthy(name(3))),
+        ("silent", |scene| scene.latest(3).at_ms = 0, Wait::StaleReport(name(3))),
+        ("blank", |scene| scene.latest(3).wants_grant = true, Wait::JoinsFirst(name(3))),
     ];
     for (what, change, why) in obstacles {
         let mut scene = Scene::three_voters();
         change(&mut scene);
         let decision = scene.begins(&[1, 4], 1);
         assert!(scene.under_way().is_empty(), "{what}");
-        assert!(decision.waiting[&name(1)].contains(why), "{what}: {:?}", decision.waiting);
+        assert_eq!(decision.waiting[&name(1)], Wait::Upgrade(to().k3s, why.into()), "{what}");
     }
 }
 
@@ -122,8 +123,7 @@ fn no_upgrade_begins_while_a_server_is_unhealthy_or_joins() {
 fn a_server_changes_its_version_after_its_files_are_downloaded_and_its_pods_are_moved() {
     let mut scene = Scene::upgrading(UpgradePhase::Check);
     (1..=3).for_each(|n| scene.own(n).leader = Some(2));
-    let (phase, commands, why) = scene.goes_on();
-    assert!(phase == "fetch" && commands.is_empty() && why.contains("downloads k3s v1.37.0"), "{why}");
+    assert_eq!(scene.goes_on(), ("fetch", vec![], Some(Wait::Downloads(to()))));
     scene.latest(2).prepared = Some(to());
     let drain = Action::Drain { node: name(2), force: false };
     assert_eq!(scene.goes_on().1, [(name(1), drain)]);
@@ -137,8 +137,7 @@ fn a_server_changes_its_version_after_its_files_are_downloaded_and_its_pods_are_
 fn a_server_is_not_restarted_while_the_others_need_it() {
     let mut scene = Scene::upgrading(UpgradePhase::Switch);
     scene.own(3).healthy = false;
-    let (phase, commands, why) = scene.goes_on();
-    assert!(phase == "switch" && commands.is_empty() && why.contains("1 of 3 etcd voters"), "{why}");
+    assert_eq!(scene.goes_on(), ("switch", vec![], Some(Wait::TooFewVoters(vec![name(1)], 3, 2))));
 }
 
 #[test]
@@ -157,7 +156,7 @@ fn a_server_that_is_no_member_joins_before_it_is_upgraded() {
     scene.own(3).members = Ok(vec![member(1), member(2)]);
     let decision = scene.begins(&[3], 1);
     assert!(scene.under_way().is_empty());
-    assert!(decision.waiting[&name(3)].contains("it has not joined the cluster"), "{:?}", decision.waiting);
+    assert_eq!(decision.waiting[&name(3)], Wait::Upgrade(to().k3s, Wait::NotJoined.into()));
     // Somebody removes the member during the upgrade.
     let mut scene = Scene::upgrading(UpgradePhase::Ready);
     (1..=3).for_each(|n| scene.own(n).members = Ok(vec![member(1), member(3)]));
@@ -175,12 +174,12 @@ fn a_server_that_does_not_become_ready_holds_up_all_others_and_says_why() {
         }
     };
     shows(&mut scene, "v1.36.3+k3s1", true);
-    let (_, _, why) = scene.goes_on();
-    assert!(why.contains("its Node still shows v1.36.3+k3s1"), "{why}");
+    let waits = |why| Some(Wait::Upgraded(name(2), to().k3s, why));
+    assert_eq!(scene.goes_on().2, waits(NotBack::OldKubelet("v1.36.3+k3s1".into())));
     shows(&mut scene, "v1.37.0+k3s1", false);
-    assert!(scene.goes_on().2.contains("its Node is not Ready"));
+    assert_eq!(scene.goes_on().2, waits(NotBack::NodeNotReady));
     scene.report(2).unit = "activating".into();
-    assert!(scene.goes_on().2.contains("is activating (hint: muster node show mini-pc-2)"));
+    assert_eq!(scene.goes_on().2, waits(NotBack::Unit("activating".into())));
     scene.begins(&[3, 4], 1);
     assert_eq!(scene.under_way(), [name(2)]);
 

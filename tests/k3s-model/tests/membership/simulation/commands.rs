@@ -9,6 +9,7 @@ use k3s_model::world::{ActionRefused, World};
 use muster::store::rows::CommandRow;
 use muster_protocol::grant::{Action, CommandResult};
 use muster_protocol::ids::Number;
+use muster_protocol::status::AgentError;
 
 /// From a restart until the boot image has asked the provisioner.
 const BOOT_MS: u64 = 5_000;
@@ -40,9 +41,9 @@ impl History {
         }
     }
 
-    fn carry_out(&mut self, to: usize, action: &Action) -> Result<(), String> {
+    fn carry_out(&mut self, to: usize, action: &Action) -> Result<(), AgentError> {
         let (machine, now) = (self.nodes[to].machine, self.now);
-        let refused = |why: ActionRefused| format!("{why:?}");
+        let refused = |why: ActionRefused| AgentError(format!("{why:?}"));
         let is_ready = self.world.is_ready(machine);
         match action {
             Action::Snapshot { .. } if is_ready => self.nodes[to].snapshot = Some(now / 1000),

@@ -247,7 +247,7 @@ impl Node {
                     members: match world.member_list_as_seen_by(*machine) {
                         Ok(list) if reached => Ok(list.iter().map(member).collect()),
                         Ok(_) => Err("no answer".into()),
-                        Err(refused) => Err(refused.text().to_string()),
+                        Err(refused) => Err(refused.text().into()),
                     },
                 }
             });
