@@ -7,24 +7,17 @@ use std::process::ExitCode;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
-    Failed,
-    Usage,
-    NotFound,
-    Denied,
-    TimedOut,
-    Findings,
+    Failed = 1,
+    Usage = 2,
+    NotFound = 3,
+    Denied = 4,
+    TimedOut = 5,
+    Findings = 6,
 }
 
 impl Code {
-    fn number(self) -> u8 {
-        match self {
-            Self::Failed => 1,
-            Self::Usage => 2,
-            Self::NotFound => 3,
-            Self::Denied => 4,
-            Self::TimedOut => 5,
-            Self::Findings => 6,
-        }
+    pub(super) fn because(self, message: impl Into<String>) -> Failure {
+        Failure::new(self, anyhow::Error::msg(message.into()))
     }
 }
 
@@ -51,7 +44,7 @@ impl Failure {
 
     /// Prints the error, if there is one, and returns the exit code.
     pub fn report(&self) -> ExitCode {
-        if self.say() { ExitCode::from(self.code.number()) } else { ExitCode::SUCCESS }
+        if self.say() { ExitCode::from(self.code as u8) } else { ExitCode::SUCCESS }
     }
 
     /// Prints each cause once, and then the hints. Returns whether this is a failure.

@@ -3,14 +3,14 @@
 mod merge;
 
 use super::exit::{Code, Failure};
-use super::kubernetes::{Access, Server};
+use super::kubernetes::Access;
 use super::{Common, print};
 use crate::config::text;
 use crate::store::keys::{KeyError, write_private};
 use anyhow::Context;
 use clap::Args;
 pub(super) use merge::merge;
-use merge::{Entry, current_context};
+use merge::{ListEntry, current_context};
 use muster_identity::http::Client as Http;
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -34,24 +34,16 @@ pub(super) struct KubeconfigArgs {
 
 pub(super) fn run(common: &Common, args: &KubeconfigArgs) -> Result<(), Failure> {
     let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
-    let (path, old) = match &args.output {
-        Some(path) => (path.clone(), Zeroizing::default()),
-        None => {
-            let path = match args.merge.clone().flatten() {
-                Some(path) => path,
-                None => default_path(variable("KUBECONFIG"), variable("HOME")).context(
-                    "neither KUBECONFIG nor HOME is set\nhint: `--output FILE` names the file to write",
-                )?,
-            };
-            let old = read(&path)?;
-            (path, old)
-        }
-    };
+    let path = args.output.clone().or(args.merge.clone().flatten());
+    let path = path.or_else(|| default_path(variable("KUBECONFIG"), variable("HOME")));
+    let path =
+        path.context("neither KUBECONFIG nor HOME is set\nhint: `--output FILE` names the file to write")?;
+    let old = if args.output.is_some() { Zeroizing::default() } else { read(&path)? };
     let access = Access::ask(common)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let states = runtime.block_on(ask_servers(&access))?;
     let ready: Vec<&str> =
-        states.iter().filter(|(_, why)| why.is_none()).map(|(server, _)| server.name.as_str()).collect();
+        states.iter().filter(|(_, why)| why.is_none()).map(|(server, _)| server.as_str()).collect();
     let current = choose(&access, current_context(&old).as_deref(), &ready);
     let text = merge(&old, &entries(&access), &current)
         .with_context(|| format!("cannot change `{}`", path.display()))
@@ -59,15 +51,12 @@ pub(super) fn run(common: &Common, args: &KubeconfigArgs) -> Result<(), Failure>
     replace(&path, text.as_bytes())?;
     for (server, why) in &states {
         if let Some(why) = why {
-            print::note(&format!("{} does not answer: {why}", server.name));
+            print::note(&format!("{server} does not answer: {why}"));
         }
     }
     print::note(&format!("`{}` has a context for each server; kubectl uses {current}", path.display()));
     if ready.is_empty() {
-        let error = anyhow::anyhow!(
-            "no API server answers now\nhint: `muster status` says why; run this command again when a server is ready"
-        );
-        return Err(Failure::new(Code::TimedOut, error));
+        return Err(Code::TimedOut.because("no API server answers now\nhint: `muster status` says why; run this command again when a server is ready"));
     }
     Ok(())
 }
@@ -90,11 +79,11 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Zeroizing<String>> {
 
 /// All servers, each with the reason if it is not ready. A server whose certificate does not name its
 /// address is not ready either.
-async fn ask_servers(access: &Access) -> anyhow::Result<Vec<(Server, Option<String>)>> {
+async fn ask_servers(access: &Access) -> anyhow::Result<Vec<(String, Option<String>)>> {
     let config = access.admin.tls()?;
     let mut asked = JoinSet::new();
-    for server in access.servers.clone() {
-        let mut http = Http::new(server.api, config.clone());
+    for (server, api) in access.servers.clone() {
+        let mut http = Http::new(api, config.clone());
         asked.spawn(async move {
             let why = match http.get("/readyz", READY).await {
                 Ok(answer) if answer.status == 200 => None,
@@ -105,7 +94,7 @@ async fn ask_servers(access: &Access) -> anyhow::Result<Vec<(Server, Option<Stri
         });
     }
     let mut states = asked.join_all().await;
-    states.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
+    states.sort();
     Ok(states)
 }
 
@@ -116,15 +105,15 @@ fn context_name(access: &Access, server: &str) -> String {
 /// Chooses the current context. It does not change if its server still answers.
 fn choose(access: &Access, now: Option<&str>, ready: &[&str]) -> String {
     let ready: Vec<String> = ready.iter().map(|server| context_name(access, server)).collect();
-    let first = || access.servers.first().map(|server| context_name(access, &server.name));
+    let first = || access.servers.first().map(|(server, _)| context_name(access, server));
     let stays = ready.iter().find(|name| Some(name.as_str()) == now);
     stays.or(ready.first()).cloned().or_else(first).unwrap_or_default()
 }
 
-fn entries(access: &Access) -> Vec<Entry> {
+fn entries(access: &Access) -> Vec<ListEntry> {
     let admin = &access.admin;
     let user = format!("{}-admin", access.cluster);
-    let mut entries = vec![Entry {
+    let mut entries = vec![ListEntry {
         list: "users",
         name: user.clone(),
         rest: format!(
@@ -132,14 +121,14 @@ fn entries(access: &Access) -> Vec<Entry> {
             admin.certificate, *admin.key
         ),
     }];
-    for server in &access.servers {
-        let name = context_name(access, &server.name);
+    for (server, api) in &access.servers {
+        let name = context_name(access, server);
         let (cluster, user) = (merge::scalar(&name), merge::scalar(&user));
         let context = format!("  context:\n    cluster: {cluster}\n    user: {user}\n");
-        let url = format!("https://{}", server.api);
-        let server = format!("  cluster:\n    certificate-authority-data: {}\n    server: {url}\n", admin.ca);
-        entries.push(Entry { list: "clusters", name: name.clone(), rest: server });
-        entries.push(Entry { list: "contexts", name, rest: context });
+        let server =
+            format!("  cluster:\n    certificate-authority-data: {}\n    server: https://{api}\n", admin.ca);
+        entries.push(ListEntry { list: "clusters", name: name.clone(), rest: server });
+        entries.push(ListEntry { list: "contexts", name, rest: context });
     }
     entries
 }
@@ -155,9 +144,7 @@ fn replace(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
         let made = builder.recursive(true).mode(0o700).create(folder);
         made.with_context(|| format!("cannot make `{}`", folder.display()))?;
     }
-    let mut lock = path.clone().into_os_string();
-    lock.push(".lock");
-    let lock = PathBuf::from(lock);
+    let lock = path.with_added_extension("lock");
     match write_private(&lock, bytes) {
         Err(KeyError::Unwritable { source, .. }) if source.kind() == ErrorKind::AlreadyExists => {
             anyhow::bail!(
@@ -179,20 +166,18 @@ fn replace(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::kubernetes::fake;
-    use serde_json::json;
+    use crate::cli::kubernetes::fake::{Fake, off};
     use std::os::unix::fs::PermissionsExt;
 
     #[tokio::test]
     async fn the_current_context_is_a_server_that_answers() {
-        let (mut access, _) = fake::start(json!({}), json!({}), |_| json!({})).await;
-        let off = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        access.servers.insert(0, Server { name: "off".into(), api: off });
+        let mut access = Fake::default().serve("127.0.0.1");
+        access.servers.insert(0, off());
         let states = ask_servers(&access).await.unwrap();
         assert!(states[0].1.is_some() && states[1].1.is_none(), "{states:?}");
         let text = merge("", &entries(&access), &choose(&access, Some("lab-off"), &["one"])).unwrap();
         assert_eq!(current_context(&text).as_deref(), Some("lab-one"));
-        assert!(text.contains(&format!("server: https://{}\n", access.servers[1].api)), "{text}");
+        assert!(text.contains(&format!("server: https://{}\n", access.servers[1].1)), "{text}");
         assert_eq!(text.matches("client-key-data").count(), 1, "all contexts share one user");
     }
 
@@ -202,12 +187,8 @@ mod tests {
         if !netns::able(&["kubectl"]) {
             return;
         }
-        let nodes = json!({"kind": "NodeList", "apiVersion": "v1", "items": [
-            {"kind": "Node", "apiVersion": "v1", "metadata": {"name": "mini-pc-1"}},
-        ]});
-        let (mut access, _) = fake::start(nodes, json!({}), |_| json!({})).await;
-        let off = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        access.servers.insert(0, Server { name: "off".into(), api: off });
+        let mut access = Fake::default().serve("127.0.0.1");
+        access.servers.insert(0, off());
         let folder = tempfile::tempdir().unwrap();
         let (home, file) = (folder.path().to_path_buf(), folder.path().join("config"));
         let kubectl = move |arguments: &'static [&'static str]| {
@@ -224,13 +205,13 @@ mod tests {
         let contexts = kubectl(&["config", "get-contexts", "-o", "name"]).await.unwrap();
         assert_eq!(contexts.lines().collect::<Vec<_>>(), ["lab-off", "lab-one", "work"]);
         assert_eq!(kubectl(&["config", "current-context"]).await.unwrap().trim(), "lab-one");
-        assert_eq!(kubectl(&["get", "nodes", "-o", "name"]).await.unwrap().trim(), "node/mini-pc-1");
+        assert_eq!(kubectl(&["get", "--raw", "/readyz"]).await.unwrap().trim(), "\"ok\"");
     }
 
     #[tokio::test]
     async fn a_current_server_that_still_answers_stays() {
-        let (mut access, _) = fake::start(json!({}), json!({}), |_| json!({})).await;
-        access.servers.push(Server { name: "two".into(), api: access.servers[0].api });
+        let mut access = Fake::default().serve("127.0.0.1");
+        access.servers.push(("two".into(), access.servers[0].1));
         assert_eq!(choose(&access, Some("lab-two"), &["one", "two"]), "lab-two");
         assert_eq!(choose(&access, Some("work"), &["one", "two"]), "lab-one");
         assert_eq!(choose(&access, Some("work"), &[]), "lab-one", "there has to be one");

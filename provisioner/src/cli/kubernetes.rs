@@ -10,6 +10,7 @@ use super::exit::{Code, Failure};
 use super::{Common, lan};
 use crate::core::status::picture::Picture;
 use anyhow::Context;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::Method;
 use muster_identity::http::{Client as Http, RequestError, Response};
 use muster_protocol::ids::Role;
@@ -40,17 +41,11 @@ pub(super) struct Admin {
     port: u16,
 }
 
-/// A server of the cluster and where its API is.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Server {
-    pub(super) name: String,
-    pub(super) api: SocketAddr,
-}
-
 /// Everything that is needed to use the cluster.
 pub(super) struct Access {
     pub(super) cluster: String,
-    pub(super) servers: Vec<Server>,
+    /// The name of each server, and where its API is.
+    pub(super) servers: Vec<(String, SocketAddr)>,
     pub(super) admin: Admin,
 }
 
@@ -64,7 +59,10 @@ impl Access {
             Ok(answer) => {
                 let text = Zeroizing::new(String::from_utf8(answer.body)?);
                 let admin = Admin::read(&text).context("a server's kubeconfig cannot be used")?;
-                return Ok(Self::new(&credential.trust.cluster_name, &servers, admin));
+                let server =
+                    |member: &&Member| Some((member.name.to_string(), (member.address?, admin.port).into()));
+                let servers = servers.iter().filter_map(server).collect();
+                return Ok(Self { cluster: credential.trust.cluster_name.clone(), servers, admin });
             }
             Err(refusals) => refusals,
         };
@@ -74,23 +72,13 @@ impl Access {
             Ok(answer) => format!("{name}: {}", String::from_utf8_lossy(&answer.body).trim()),
             Err(error) => format!("{name}: {error}"),
         };
-        let (code, why) = match refusals.is_empty() {
+        let why: Vec<String> = refusals.into_iter().map(why).collect();
+        let (code, why) = match why.is_empty() {
             true => (Code::NotFound, "no server is admitted yet".into()),
-            false => {
-                let why: Vec<String> = refusals.into_iter().map(why).collect();
-                (if denied { Code::Denied } else { Code::Failed }, why.join("; "))
-            }
+            false => (if denied { Code::Denied } else { Code::Failed }, why.join("; ")),
         };
         let hint = "hint: `muster status` shows whether a server is ready";
-        Err(Failure::new(code, anyhow::anyhow!("no server gives access to the cluster: {why}\n{hint}")))
-    }
-
-    fn new(cluster: &str, servers: &[&Member], admin: Admin) -> Self {
-        let server = |member: &&Member| {
-            let api = SocketAddr::new(member.address?.into(), admin.port);
-            Some(Server { name: member.name.to_string(), api })
-        };
-        Self { cluster: cluster.into(), servers: servers.iter().filter_map(server).collect(), admin }
+        Err(code.because(format!("no server gives access to the cluster: {why}\n{hint}")))
     }
 }
 
@@ -128,6 +116,7 @@ impl Admin {
 
     /// Trusts only this cluster's servers. Their certificates must name the address that is connected to.
     pub(super) fn tls(&self) -> anyhow::Result<Arc<ClientConfig>> {
+        let unbase64 = |text: &str| BASE64_STANDARD.decode(text).context("the credential is not base64");
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(&unbase64(&self.ca)?) {
             roots.add(certificate?)?;
@@ -142,13 +131,6 @@ impl Admin {
             .with_client_auth_cert(chain, key)?;
         Ok(Arc::new(config))
     }
-}
-
-/// A PEM section is base64 between two lines, so the PEM reader decodes any base64.
-fn unbase64(text: &str) -> anyhow::Result<Vec<u8>> {
-    let section = Zeroizing::new(format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"));
-    let bytes = CertificateDer::from_pem_slice(section.as_bytes()).context("the credential is not base64")?;
-    Ok(bytes.to_vec())
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -167,40 +149,31 @@ impl ApiError {
     }
 
     fn is_temporary(&self) -> bool {
-        match self {
-            Self::Silent(_) => true,
-            Self::Refused { status, .. } => *status == 429 || *status >= 500,
-            Self::NoServers => false,
-        }
+        matches!(self, Self::Silent(_) | Self::Refused { status: 429 | 500.., .. })
     }
 }
 
 /// A client for all API servers. It stays with one as long as that one answers.
 pub(super) struct Api {
     servers: Vec<Http>,
-    current: usize,
-    retry_until: Option<Instant>,
+    /// Until then, requests are repeated if no server answers or the cluster is busy.
+    pub(super) retry_until: Option<Instant>,
 }
 
 impl Api {
     pub(super) fn new(access: &Access) -> anyhow::Result<Self> {
         let config = access.admin.tls()?;
-        let servers = access.servers.iter().map(|server| Http::new(server.api, config.clone())).collect();
-        Ok(Self { servers, current: 0, retry_until: None })
-    }
-
-    /// Repeats requests until then if no server answers or the cluster is busy.
-    pub(super) fn retry_until(&mut self, end: Option<Instant>) {
-        self.retry_until = end;
+        let servers = access.servers.iter().map(|(_, api)| Http::new(*api, config.clone())).collect();
+        Ok(Self { servers, retry_until: None })
     }
 
     pub(super) async fn get(&mut self, path: &str) -> Result<Value, ApiError> {
-        self.call(Method::GET, path, None).await
+        self.call(Method::GET, path, &Value::Null).await
     }
 
     /// Creates an object. If it exists already, an earlier try has made it and the answer was lost.
     pub(super) async fn create(&mut self, path: &str, object: &Value) -> Result<Value, ApiError> {
-        match self.call(Method::POST, path, Some(object)).await {
+        match self.call(Method::POST, path, object).await {
             Err(error) if error.is(409) => {
                 let name = object["metadata"]["name"].as_str().unwrap_or_default();
                 self.get(&format!("{path}/{name}")).await
@@ -209,115 +182,65 @@ impl Api {
         }
     }
 
-    pub(super) async fn merge(&mut self, path: &str, patch: &Value) -> Result<Value, ApiError> {
-        self.call(Method::PATCH, path, Some(patch)).await
-    }
-
-    pub(super) async fn replace(&mut self, path: &str, object: &Value) -> Result<Value, ApiError> {
-        self.call(Method::PUT, path, Some(object)).await
-    }
-
-    /// Does nothing if there is no such object.
-    pub(super) async fn delete(&mut self, path: &str) -> Result<(), ApiError> {
-        match self.call(Method::DELETE, path, None).await {
-            Err(error) if !error.is(404) => Err(error),
-            _gone => Ok(()),
-        }
-    }
-
-    async fn call(&mut self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, ApiError> {
+    pub(super) async fn call(&mut self, method: Method, path: &str, body: &Value) -> Result<Value, ApiError> {
         loop {
-            match self.try_each(&method, path, body).await {
-                Err(error)
-                    if error.is_temporary() && self.retry_until.is_some_and(|end| Instant::now() < end) =>
-                {
-                    tracing::debug!(%error, "asked again");
-                    tokio::time::sleep(PAUSE).await;
-                }
+            let answer = self.try_each(&method, path, body).await;
+            let has_time = self.retry_until.is_some_and(|end| Instant::now() < end);
+            match answer {
+                Err(error) if error.is_temporary() && has_time => tracing::debug!(%error, "asked again"),
                 answer => return answer,
             }
+            tokio::time::sleep(PAUSE).await;
         }
     }
 
-    async fn try_each(
-        &mut self,
-        method: &Method,
-        path: &str,
-        body: Option<&Value>,
-    ) -> Result<Value, ApiError> {
-        let kind = match *method {
-            Method::PATCH => "application/merge-patch+json",
-            _ => "application/json",
-        };
-        let mut silent = None;
-        for _server in 0..self.servers.len() {
-            let bytes = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
-            let server = &mut self.servers[self.current];
-            match server.request(method.clone(), path, kind, bytes, LIMIT).await {
-                Ok(answer) => {
-                    let value: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-                    if answer.status < 300 {
+    async fn try_each(&mut self, method: &Method, path: &str, body: &Value) -> Result<Value, ApiError> {
+        let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
+        let mut failure = ApiError::NoServers;
+        for _ in 0..self.servers.len() {
+            match self.servers[0].request(method.clone(), path, kind, body.clone(), LIMIT).await {
+                Ok(Response { status, body, .. }) => {
+                    let value: Value = serde_json::from_slice(&body).unwrap_or_default();
+                    if status < 300 {
                         return Ok(value);
                     }
-                    let message = value["message"].as_str().map(ToString::to_string);
-                    return Err(ApiError::Refused {
-                        request: format!("{method} {path}"),
-                        status: answer.status,
-                        message: message.unwrap_or_else(|| format!("status {}", answer.status)),
-                    });
+                    let message = value["message"].as_str().map_or(format!("status {status}"), Into::into);
+                    return Err(ApiError::Refused { request: format!("{method} {path}"), status, message });
                 }
-                Err(error) => silent = Some(error),
+                Err(error) => failure = ApiError::Silent(error),
             }
-            self.current = (self.current + 1) % self.servers.len();
+            self.servers.rotate_left(1);
         }
-        Err(silent.map_or(ApiError::NoServers, ApiError::Silent))
+        Err(failure)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::fake::{Fake, off};
     use super::*;
-    use serde_json::json;
-
-    async fn server() -> (Access, fake::Shared) {
-        fake::start(json!({"items": []}), json!({}), |_| json!({})).await
-    }
 
     #[tokio::test]
     async fn the_credential_of_k3s_yaml_opens_the_api() {
-        let (access, _) = server().await;
-        let mut api = Api::new(&access).unwrap();
-        assert_eq!(api.get("/api/v1/nodes").await.unwrap(), json!({"items": []}));
+        let mut api = Api::new(&Fake::default().serve("127.0.0.1")).unwrap();
+        assert_eq!(api.get("/readyz").await.unwrap(), "ok");
         assert!(api.get("/x").await.unwrap_err().is(404));
-        api.delete("/api/v1/namespaces/x").await.unwrap();
     }
 
     #[tokio::test]
     async fn a_server_whose_certificate_does_not_name_its_address_is_not_used() {
-        let (mut access, _) = server().await;
-        // The same server at another address: it listens on one address only, so this one forwards to it.
-        let other = tokio::net::TcpListener::bind("127.0.0.2:0").await.unwrap();
-        let to = access.servers[0].api;
-        access.servers[0].api = other.local_addr().unwrap();
-        tokio::spawn(async move {
-            let (mut stream, _) = other.accept().await.unwrap();
-            let mut server = tokio::net::TcpStream::connect(to).await.unwrap();
-            let _ended = tokio::io::copy_bidirectional(&mut stream, &mut server).await;
-        });
-        let error = Api::new(&access).unwrap().get("/readyz").await.unwrap_err();
-        assert!(format!("{:#}", anyhow::Error::new(error)).contains("127.0.0.2"));
+        let error = Api::new(&Fake::default().serve("127.0.0.2")).unwrap().get("/readyz").await.unwrap_err();
+        assert!(format!("{:#}", anyhow::Error::new(error)).contains("not valid for name \"127.0.0.2\""));
     }
 
     #[tokio::test]
     async fn the_next_server_is_asked_if_one_is_off() {
-        let (mut access, _) = server().await;
-        let off = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        access.servers.insert(0, Server { name: "off".into(), api: off });
-        let mut api = Api::new(&access).unwrap();
-        assert!(api.get("/api/v1/nodes").await.is_ok());
+        let mut access = Fake::default().serve("127.0.0.1");
+        access.servers.insert(0, off());
+        assert!(Api::new(&access).unwrap().get("/readyz").await.is_ok());
         access.servers.pop();
-        let mut api = Api::new(&access).unwrap();
-        assert!(matches!(api.get("/api/v1/nodes").await, Err(ApiError::Silent(_))));
+        assert!(matches!(Api::new(&access).unwrap().get("/readyz").await, Err(ApiError::Silent(_))));
     }
 
     #[test]

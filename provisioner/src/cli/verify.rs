@@ -1,6 +1,5 @@
 //! `muster verify`: checks the cluster from inside, with pods on every node.
 
-mod checks;
 mod cleanup;
 mod judge;
 mod plan;
@@ -13,11 +12,12 @@ use super::status::{self, Timeouts};
 use super::{Common, Output, lan, print};
 use crate::core::status::picture::API_VERSION;
 use crate::store::founding;
+use anyhow::Context;
 use clap::Args;
-use judge::{Check, Finding, Outcome, overall};
+use judge::{CHECKS, Check, CheckResult, Outcome, overall};
 use plan::StandIns;
 use pods::{PREFIX, Run};
-use run::{Done, Limits, RunError, run as run_checks};
+use run::{Limits, RunError, Verifier};
 use serde::Serialize;
 use std::future::pending;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(super) struct VerifyArgs {
 }
 
 /// Reads `90s`, `3m`, or `90` (seconds).
-fn seconds(text: &str) -> Result<u64, String> {
+fn seconds(text: &str) -> anyhow::Result<u64> {
     let (number, factor) = match text.strip_suffix('m') {
         Some(minutes) => (minutes, 60),
         None => (text.strip_suffix('s').unwrap_or(text), 1),
@@ -41,22 +41,22 @@ fn seconds(text: &str) -> Result<u64, String> {
     let number: Option<u64> = number.parse().ok().and_then(|number: u64| number.checked_mul(factor));
     number
         .filter(|seconds| (30..=3600).contains(seconds))
-        .ok_or_else(|| format!("`{text}` is not a time between 30s and 60m"))
+        .with_context(|| format!("`{text}` is not a time between 30s and 60m"))
 }
 
 /// What `-o json` prints.
 #[derive(Debug, Serialize)]
-struct Report<'a> {
+struct Verified<'a> {
     #[serde(rename = "apiVersion")]
     api_version: &'static str,
     cluster: &'a str,
     result: Outcome,
-    checks: &'a [Finding],
+    checks: &'a [CheckResult],
 }
 
 pub(super) fn run(common: &Common, args: &VerifyArgs) -> Result<(), Failure> {
     let access = Access::ask(common)?;
-    let mut api = Api::new(&access)?;
+    let api = Api::new(&access)?;
     let run = Run {
         namespace: format!("{PREFIX}{}", random::<4>()?),
         token: random::<16>()?,
@@ -72,29 +72,21 @@ pub(super) fn run(common: &Common, args: &VerifyArgs) -> Result<(), Failure> {
     let stand_ins = stand_ins(common);
     print::note("starting a few small pods on every node");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let Done { findings, left } = runtime.block_on(run_checks(&mut api, &run, &stand_ins, &limits, stopped));
-    for namespace in left {
+    let mut verifier = Verifier::new(api, run, limits);
+    let findings = runtime.block_on(verifier.verify(&stand_ins, stopped));
+    for namespace in verifier.left {
         print::note(&format!(
             "the namespace `{namespace}` may still be there; the next `muster verify` deletes it"
         ));
     }
-    let findings = findings.map_err(|error| {
-        let code = match error {
-            RunError::Api(_) | RunError::NoAccount(_) => Code::TimedOut,
-            RunError::Interrupted => Code::Failed,
-        };
-        Failure::new(code, error)
+    let findings = findings.map_err(|error| match error {
+        RunError::Api(_) | RunError::NoAccount(_) => Failure::new(Code::TimedOut, error),
+        RunError::Interrupted => Failure::new(Code::Failed, error),
     })?;
     let result = overall(&findings);
+    let report = Verified { api_version: API_VERSION, cluster: &access.cluster, result, checks: &findings };
     match args.output {
-        Output::Json => {
-            print::json(&Report {
-                api_version: API_VERSION,
-                cluster: &access.cluster,
-                result,
-                checks: &findings,
-            })?;
-        }
+        Output::Json => print::json(&report)?,
         Output::Table => print::out(&text(&findings))?,
     }
     match result {
@@ -131,9 +123,9 @@ async fn stopped() {
 }
 
 /// A table with a row for each node, then the reasons for everything that did not pass.
-fn text(findings: &[Finding]) -> String {
-    let mut checks = vec![Check::Pod, Check::Dns, Check::Network, Check::Service, Check::Kata];
-    checks.extend(findings.iter().any(|finding| finding.check == Check::Gpu).then_some(Check::Gpu));
+fn text(findings: &[CheckResult]) -> String {
+    let mut checks = CHECKS.map(|(check, _)| check).to_vec();
+    checks.retain(|check| *check != Check::Gpu || findings.iter().any(|one| one.check == Check::Gpu));
     let mut nodes: Vec<&str> = findings.iter().map(|finding| finding.node.as_str()).collect();
     nodes.dedup();
     let cell = |node: &str, check: Check| {
@@ -159,7 +151,7 @@ fn text(findings: &[Finding]) -> String {
 }
 
 /// Lists each reason once, with its nodes.
-fn reasons<'a>(findings: &[Finding], nodes: &[&'a str]) -> Vec<(String, Vec<&'a str>)> {
+fn reasons<'a>(findings: &[CheckResult], nodes: &[&'a str]) -> Vec<(String, Vec<&'a str>)> {
     let mut reasons: Vec<(String, Vec<&str>)> = Vec::new();
     for node in nodes {
         let open = findings.iter().filter(|one| one.node == *node && one.result != Outcome::Passed);
@@ -186,8 +178,8 @@ fn add<'a>(groups: &mut Vec<(String, Vec<&'a str>)>, key: String, value: &'a str
 mod tests {
     use super::*;
 
-    fn findings() -> Vec<Finding> {
-        let finding = |node: &str, check, result, detail: &str| Finding {
+    fn findings() -> Vec<CheckResult> {
+        let finding = |node: &str, check, result, detail: &str| CheckResult {
             node: node.into(),
             check,
             result,
@@ -220,7 +212,7 @@ c: pod, kata not checked: not Ready
     /// Other programs depend on this form.
     #[test]
     fn the_json_has_this_form() {
-        let report = Report {
+        let report = Verified {
             api_version: API_VERSION,
             cluster: "lab",
             result: Outcome::Failed,
@@ -232,7 +224,7 @@ c: pod, kata not checked: not Ready
 
     #[test]
     fn a_timeout_is_seconds_or_minutes() {
-        assert_eq!((seconds("90s"), seconds("3m"), seconds("90")), (Ok(90), Ok(180), Ok(90)));
+        assert_eq!(["90s", "3m", "90"].map(|text| seconds(text).unwrap()), [90, 180, 90]);
         for bad in ["", "m", "29s", "2h", "99999999999999999999m", "18446744073709551615m"] {
             assert!(seconds(bad).is_err(), "{bad}");
         }

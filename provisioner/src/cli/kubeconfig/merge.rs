@@ -5,6 +5,7 @@
 //! should, and nothing is written if it does not.
 
 use crate::config::text::invisible;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use yaml_rust2::{Yaml, YamlLoader};
 
@@ -17,15 +18,20 @@ kind: Config
 preferences: {}
 users:
 ";
-const LISTS: [&str; 3] = ["clusters", "contexts", "users"];
 
 /// An entry of a list: which list, its name, and its lines.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::cli) struct Entry {
+pub(in crate::cli) struct ListEntry {
     pub(super) list: &'static str,
     pub(super) name: String,
     /// The lines after `name:`, with an indent of two.
     pub(super) rest: String,
+}
+
+impl ListEntry {
+    fn replaces(&self, item: &Yaml) -> bool {
+        item["name"].as_str() == Some(&self.name)
+    }
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,7 +50,7 @@ pub(super) fn current_context(text: &str) -> Option<String> {
 }
 
 /// Adds the entries, replaces those with the same names, and sets the current context.
-pub(in crate::cli) fn merge(old: &str, entries: &[Entry], current: &str) -> Result<String, MergeError> {
+pub(in crate::cli) fn merge(old: &str, entries: &[ListEntry], current: &str) -> Result<String, MergeError> {
     let old = if old.trim().is_empty() { EMPTY } else { old };
     let before = parse(old)?;
     let mut lines: Vec<String> = old.split_inclusive('\n').map(ToString::to_string).collect();
@@ -52,7 +58,7 @@ pub(in crate::cli) fn merge(old: &str, entries: &[Entry], current: &str) -> Resu
         last.push('\n');
     }
     for entry in entries {
-        put(&mut lines, entry)?;
+        put(&mut lines, entry);
     }
     let line = format!("current-context: {}\n", scalar(current));
     match section(&lines, "current-context") {
@@ -60,9 +66,10 @@ pub(in crate::cli) fn merge(old: &str, entries: &[Entry], current: &str) -> Resu
         None => lines.push(line),
     }
     let text = lines.concat();
-    let after = parse(&text).map_err(|_| MergeError::Layout)?;
-    check(&before, &after, entries, current)?;
-    Ok(text)
+    match (parse(&text).ok().and_then(top_level), expected(before, entries, current)) {
+        (Some(after), Some(expected)) if after == expected => Ok(text),
+        _ => Err(MergeError::Layout),
+    }
 }
 
 fn parse(text: &str) -> Result<Yaml, MergeError> {
@@ -78,11 +85,11 @@ fn parse(text: &str) -> Result<Yaml, MergeError> {
     }
 }
 
-fn put(lines: &mut Vec<String>, entry: &Entry) -> Result<(), MergeError> {
+fn put(lines: &mut Vec<String>, entry: &ListEntry) {
     let Some(found) = section(lines, entry.list) else {
         lines.push(format!("{}:\n", entry.list));
         lines.push(block("", entry));
-        return Ok(());
+        return;
     };
     let items = items(lines, &found);
     let Some(first) = items.first() else {
@@ -90,21 +97,17 @@ fn put(lines: &mut Vec<String>, entry: &Entry) -> Result<(), MergeError> {
         // the check at the end fails.
         lines[found.start] = format!("{}:\n", entry.list);
         lines.insert(found.start + 1, block("", entry));
-        return Ok(());
+        return;
     };
     let indent = lines[first.start].split('-').next().unwrap_or_default().to_string();
     let is_named = |item: &&Range<usize>| {
-        let item = YamlLoader::load_from_str(&lines[(*item).clone()].concat()).ok();
-        item.is_some_and(|item| {
-            item.first().is_some_and(|item| item[0]["name"].as_str() == Some(&entry.name))
-        })
+        parse_item(&lines[(*item).clone()].concat()).is_some_and(|item| entry.replaces(&item))
     };
     let place = match items.iter().find(is_named) {
         Some(same) => same.clone(),
         None => items.last().map_or(found.end..found.end, |last| last.end..last.end),
     };
     lines.splice(place, [block(&indent, entry)]);
-    Ok(())
 }
 
 /// The lines of a key at the top level.
@@ -138,7 +141,7 @@ fn items(lines: &[String], section: &Range<usize>) -> Vec<Range<usize>> {
     starts.iter().zip(ends).map(range).collect()
 }
 
-fn block(indent: &str, entry: &Entry) -> String {
+fn block(indent: &str, entry: &ListEntry) -> String {
     let lines = format!("- name: {}\n{}", scalar(&entry.name), entry.rest);
     lines.split_inclusive('\n').map(|line| format!("{indent}{line}")).collect()
 }
@@ -151,40 +154,28 @@ pub(super) fn scalar(text: &str) -> String {
     if plain { text.into() } else { serde_json::Value::from(text).to_string() }
 }
 
-/// Checks that each of our entries is there once, and that everything else has the same meaning as before.
-fn check(before: &Yaml, after: &Yaml, entries: &[Entry], current: &str) -> Result<(), MergeError> {
-    let others = |document: &Yaml, list: &'static str| -> Vec<Yaml> {
-        let ours = |item: &Yaml| {
-            let name = item["name"].as_str();
-            entries.iter().any(|entry| entry.list == list && Some(entry.name.as_str()) == name)
-        };
-        document[list].as_vec().into_iter().flatten().filter(|item| !ours(item)).cloned().collect()
-    };
-    let rest = |document: &Yaml| -> Vec<(Yaml, Yaml)> {
-        let special =
-            |key: &Yaml| key.as_str().is_some_and(|key| key == "current-context" || LISTS.contains(&key));
-        let pairs = document.as_hash().into_iter().flatten().filter(|(key, _)| !special(key));
-        pairs.map(|(key, value)| (key.clone(), value.clone())).collect()
-    };
-    let written = |entry: &Entry| {
-        let expected = YamlLoader::load_from_str(&block("", entry)).ok();
-        let expected = expected.as_ref().and_then(|list| list.first()?.as_vec()?.first());
-        let same: Vec<&Yaml> = after[entry.list]
-            .as_vec()
-            .into_iter()
-            .flatten()
-            .filter(|item| item["name"].as_str() == Some(&entry.name))
-            .collect();
-        same.len() == 1 && same.first().copied() == expected
-    };
-    let fits = LISTS.iter().all(|list| {
-        let was_list =
-            before[*list].as_vec().is_some() || before[*list].is_null() || before[*list].is_badvalue();
-        was_list && others(before, list) == others(after, list)
-    }) && rest(before) == rest(after)
-        && entries.iter().all(written)
-        && after["current-context"].as_str() == Some(current);
-    if fits { Ok(()) } else { Err(MergeError::Layout) }
+fn parse_item(text: &str) -> Option<Yaml> {
+    YamlLoader::load_from_str(text).ok()?.pop()?.into_iter().next()
+}
+
+fn top_level(document: Yaml) -> Option<BTreeMap<Yaml, Yaml>> {
+    Some(document.into_hash()?.into_iter().collect())
+}
+
+/// Makes the same change on the parsed file: each of our entries is there once, and everything else is as before.
+fn expected(before: Yaml, entries: &[ListEntry], current: &str) -> Option<BTreeMap<Yaml, Yaml>> {
+    let text = |text: &str| Yaml::String(text.into());
+    let mut document = top_level(before)?;
+    for entry in entries {
+        let list = document.remove(&text(entry.list)).filter(|list| !list.is_null());
+        let mut list = list.map_or(Some(Vec::new()), Yaml::into_vec)?;
+        let at = list.iter().position(|item| entry.replaces(item)).unwrap_or(list.len());
+        list.retain(|item| !entry.replaces(item));
+        list.insert(at, parse_item(&block("", entry))?);
+        document.insert(text(entry.list), Yaml::Array(list));
+    }
+    document.insert(text("current-context"), text(current));
+    Some(document)
 }
 
 #[cfg(test)]
@@ -192,8 +183,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn entries(url: &str) -> Vec<Entry> {
-        let entry = |list, rest: &str| Entry { list, name: "lab-one".into(), rest: rest.into() };
+    fn entries(url: &str) -> Vec<ListEntry> {
+        let entry = |list, rest: &str| ListEntry { list, name: "lab-one".into(), rest: rest.into() };
         vec![
             entry("clusters", &format!("  cluster:\n    server: {url}\n")),
             entry("contexts", "  context:\n    cluster: lab-one\n    user: lab-one\n"),
@@ -250,15 +241,7 @@ users:
     fn files_without_entries_and_indented_lists_work() {
         let empty =
             "apiVersion: v1\nclusters: null\ncontexts: []\ncurrent-context: \"\"\nkind: Config\nusers: null";
-        let indented = MINE.replace("\n- ", "\n  - ").replace("\n  name", "\n    name");
-        let indented = indented
-            .replace("\n  user:", "\n    user:")
-            .replace("\n    cluster: work\n    user: \"me\"", "\n      cluster: work\n      user: \"me\"");
-        let indented = indented
-            .replace("\n    server", "\n      server")
-            .replace("\n    exec", "\n      exec")
-            .replace("\n      args", "\n        args")
-            .replace("\n      command", "\n        command");
+        let indented = MINE.replace("\n ", "\n   ").replace("\n- ", "\n  - ");
         for old in ["", "\n", empty, "kind: Config\n", &indented] {
             let merged = merge(old, &entries("https://10.0.0.1:6443"), "lab-one");
             let merged = merged.unwrap_or_else(|error| panic!("{error}:\n{old}"));
@@ -291,7 +274,7 @@ users:
             }
             if let Ok(merged) = merge(&old, &entries("https://10.0.0.1:6443"), "lab-one") {
                 let (before, after) = (parse(&old).unwrap(), parse(&merged).unwrap());
-                for list in LISTS {
+                for list in ["clusters", "contexts", "users"] {
                     for item in before[list].as_vec().into_iter().flatten() {
                         prop_assert!(after[list].as_vec().unwrap().contains(item));
                     }

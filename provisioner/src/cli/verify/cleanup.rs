@@ -1,9 +1,10 @@
 //! Finds and deletes the namespaces of this run and of killed ones.
 
-use super::plan::{items, text};
+use super::plan::{has_condition, items, name, text};
 use super::pods::{MANAGED_BY, PREFIX};
 use super::run::{Limits, NAMESPACES};
 use crate::cli::kubernetes::{Api, ApiError};
+use hyper::Method;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -14,11 +15,8 @@ pub(super) async fn namespaces(api: &mut Api) -> Result<Vec<(String, String)>, A
     let (label, value) = MANAGED_BY;
     let list = api.get(&format!("{NAMESPACES}?labelSelector={label}%3D{value}")).await?;
     // These namespaces may be deleted. So their label is checked here again, not only by the server.
-    let ours = |item: &&Value| {
-        text(&item["metadata"]["name"]).starts_with(PREFIX) && item["metadata"]["labels"][label] == value
-    };
-    let version =
-        |item: &Value| (text(&item["metadata"]["name"]), text(&item["metadata"]["resourceVersion"]));
+    let ours = |item: &&Value| name(item).starts_with(PREFIX) && item["metadata"]["labels"][label] == value;
+    let version = |item: &Value| (name(item), text(&item["metadata"]["resourceVersion"]));
     Ok(items(&list).iter().filter(ours).map(version).collect())
 }
 
@@ -59,11 +57,10 @@ pub(super) async fn remove(
 
 async fn delete(api: &mut Api, path: &str, mut namespace: Value) -> Result<(), ApiError> {
     if namespace["metadata"]["deletionTimestamp"].is_null() {
-        return api.delete(path).await;
-    }
-    if is_only_held_by_another_api(&namespace) {
+        api.call(Method::DELETE, path, &Value::Null).await?;
+    } else if is_only_held_by_another_api(&namespace) {
         namespace["spec"]["finalizers"] = json!([]);
-        api.replace(&format!("{path}/finalize"), &namespace).await?;
+        api.call(Method::PUT, &format!("{path}/finalize"), &namespace).await?;
     }
     Ok(())
 }
@@ -72,10 +69,7 @@ async fn delete(api: &mut Api, path: &str, mut namespace: Value) -> Result<(), A
 /// does not delete it while one of its APIs does not answer, for example because the metrics server
 /// was on a node that is off.
 fn is_only_held_by_another_api(namespace: &Value) -> bool {
-    let conditions = namespace["status"]["conditions"].as_array();
-    let is = |name: &str, status: &str| {
-        conditions.into_iter().flatten().any(|one| one["type"] == name && one["status"] == status)
-    };
+    let is = |kind, status| has_condition(namespace, kind, status);
     is("NamespaceDeletionDiscoveryFailure", "True")
         && is("NamespaceDeletionContentFailure", "False")
         && is("NamespaceContentRemaining", "False")

@@ -1,7 +1,10 @@
 //! Decides from the states of the pods which checks have passed. Pure.
 
-use super::plan::{GPU, Node, is_ready, items, text};
-use super::pods::{KERNEL_CODE, pod_name};
+use super::plan::{GPU, Node, is_ready, items, name, text};
+use super::pods::KERNEL_CODE;
+use Check::{Dns, Gpu, Kata, Network, Pod, Service};
+use Outcome::{Failed, Passed, Skipped};
+use Progress::Ended;
 use muster_protocol::words;
 use serde::Serialize;
 use serde_json::Value;
@@ -20,17 +23,17 @@ words!(
     }
 );
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Outcome {
+    Skipped,
     Passed,
     Failed,
-    Skipped,
 }
 
 /// One check on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct Finding {
+pub(super) struct CheckResult {
     pub(super) node: String,
     pub(super) check: Check,
     pub(super) result: Outcome,
@@ -51,6 +54,7 @@ pub(super) enum Progress {
 }
 
 impl Progress {
+    /// The scheduler names the missing resource only in its message.
     pub(super) fn waits_for_gpu(&self) -> bool {
         matches!(self, Self::Waiting(why) if why.contains(&format!("Insufficient {GPU}")))
     }
@@ -59,7 +63,7 @@ impl Progress {
 pub(super) type Pods = BTreeMap<String, Progress>;
 
 pub(super) fn pods(list: &Value) -> Pods {
-    items(list).iter().map(|pod| (text(&pod["metadata"]["name"]), progress(pod))).collect()
+    items(list).iter().map(|pod| (name(pod), progress(pod))).collect()
 }
 
 fn progress(pod: &Value) -> Progress {
@@ -69,14 +73,14 @@ fn progress(pod: &Value) -> Progress {
     if ended.is_object() {
         let message =
             [&ended["message"], &ended["reason"]].map(text).into_iter().find(|text| !text.is_empty());
-        return Progress::Ended {
+        return Ended {
             code: ended["exitCode"].as_i64().unwrap_or(-1),
             message: message.unwrap_or_default().trim().into(),
         };
     }
     // The kubelet refused it, or its time was over, before there was a container.
     if status["phase"] == "Failed" {
-        return Progress::Ended { code: -1, message: sentence(status) };
+        return Ended { code: -1, message: sentence(status) };
     }
     let address = status["podIP"].as_str().and_then(|address| address.parse().ok());
     if let (true, Some(address)) = (state["running"].is_object(), address) {
@@ -123,25 +127,8 @@ pub(super) fn no_dns(list: &Value) -> Option<String> {
     })
 }
 
-/// Why a pod has no result.
-fn why(pod: Option<&Progress>, warning: Option<&String>) -> (Outcome, String) {
-    match pod {
-        Some(Progress::NoImage) => (Outcome::Skipped, "the node has no busybox image".into()),
-        Some(Progress::Ended { code: -1, message }) => {
-            (Outcome::Failed, format!("the pod failed: {message}"))
-        }
-        Some(Progress::Ended { code, message }) => {
-            (Outcome::Failed, format!("the pod ended with code {code}: {message}"))
-        }
-        Some(Progress::Runs(_)) => (Outcome::Failed, "the pod did not end in time".into()),
-        Some(Progress::Waiting(reason)) => {
-            let reason = warning.unwrap_or(reason);
-            (Outcome::Failed, format!("the pod did not start in time: {reason}"))
-        }
-        None => (Outcome::Failed, "the pod was not made in time".into()),
-    }
-}
-
+/// What a run has seen of its pods.
+#[derive(Default)]
 pub(super) struct Seen {
     /// The web pods at the time when the other pods were started.
     pub(super) web: Pods,
@@ -150,116 +137,92 @@ pub(super) struct Seen {
     pub(super) no_dns: Option<String>,
 }
 
-pub(super) fn judge(nodes: &[Node], seen: &Seen) -> Vec<Finding> {
-    nodes.iter().enumerate().flat_map(|(number, node)| judge_node(nodes, number, node, seen)).collect()
-}
+impl Seen {
+    /// The nodes whose web pod runs, with its address.
+    pub(super) fn webs<'a>(&self, nodes: &'a [Node]) -> Vec<(&'a Node, IpAddr)> {
+        let runs = |node: &'a Node| match self.web.get(&node.pod("web")) {
+            Some(Progress::Runs(address)) if node.image.is_ok() => Some((node, *address)),
+            _ => None,
+        };
+        nodes.iter().filter_map(runs).collect()
+    }
 
-fn judge_node(nodes: &[Node], number: usize, node: &Node, seen: &Seen) -> Vec<Finding> {
-    let finding = |check, (result, detail)| Finding { node: node.name.clone(), check, result, detail };
-    let image = match &node.image {
-        Ok(image) => image,
-        Err(why) => {
-            let skipped = |check| finding(check, (Outcome::Skipped, why.clone()));
-            return [Check::Pod, Check::Dns, Check::Network, Check::Service, Check::Kata].map(skipped).into();
-        }
-    };
-    let explain = |name: &str, pods: &Pods| why(pods.get(name), seen.warnings.get(name));
-    let web = pod_name("web", number);
-    let runs = |number: usize| {
-        nodes[number].image.is_ok()
-            && matches!(seen.web.get(&pod_name("web", number)), Some(Progress::Runs(_)))
-    };
-    let mut findings = Vec::new();
-    if runs(number) {
-        findings.push(finding(Check::Pod, (Outcome::Passed, image.clone())));
-        let ask = pod_name("ask", number);
-        let message = match seen.pods.get(&ask) {
-            Some(Progress::Ended { code: 0, message }) if message.lines().any(|line| line == "end") => {
-                Ok(message)
+    /// Why a pod has no result.
+    fn why(&self, pods: &Pods, name: &str) -> (Outcome, String) {
+        match pods.get(name) {
+            Some(Progress::NoImage) => (Skipped, "the node has no busybox image".into()),
+            Some(Ended { code: -1, message }) => (Failed, format!("the pod failed: {message}")),
+            Some(Ended { code, message }) => (Failed, format!("the pod ended with code {code}: {message}")),
+            Some(Progress::Runs(_)) => (Failed, "the pod did not end in time".into()),
+            Some(Progress::Waiting(reason)) => {
+                let reason = self.warnings.get(name).unwrap_or(reason);
+                (Failed, format!("the pod did not start in time: {reason}"))
             }
-            _ => Err(explain(&ask, &seen.pods)),
-        };
-        let peers: Vec<usize> = (0..nodes.len()).filter(|other| *other != number && runs(*other)).collect();
-        let said = |word: &str, failure: &str| match &message {
-            Ok(message) if message.lines().any(|line| line == word) => (Outcome::Passed, String::new()),
-            Ok(_) => (Outcome::Failed, failure.into()),
-            Err(why) => why.clone(),
-        };
-        let dns = seen.no_dns.as_deref().unwrap_or("the pod cannot resolve `kubernetes.default`");
-        findings.push(finding(Check::Dns, said("dns", dns)));
-        findings.push(finding(Check::Network, network(nodes, &peers, &message)));
-        findings.push(finding(Check::Service, said("service", "the pod cannot reach a Service's address")));
-    } else {
-        let (result, detail) = explain(&web, &seen.web);
-        findings.push(finding(Check::Pod, (result, detail)));
-        for check in [Check::Dns, Check::Network, Check::Service] {
-            findings.push(finding(check, (Outcome::Skipped, "no pod runs on this node".into())));
+            None => (Failed, "the pod was not made in time".into()),
         }
     }
-    findings.push(finding(Check::Kata, kata(node, &pod_name("kata", number), seen)));
-    if node.has_gpu {
-        findings.push(finding(Check::Gpu, gpu(&pod_name("gpu", number), seen)));
+}
+
+/// Every check, and the kind of pod that answers it.
+pub(super) const CHECKS: [(Check, &str); 6] =
+    [(Pod, "web"), (Dns, "ask"), (Network, "ask"), (Service, "ask"), (Kata, "kata"), (Gpu, "gpu")];
+
+pub(super) fn judge(nodes: &[Node], seen: &Seen) -> Vec<CheckResult> {
+    let webs: Vec<&Node> = seen.webs(nodes).into_iter().map(|(node, _)| node).collect();
+    let mut findings = Vec::new();
+    for node in nodes {
+        let has_gpu = node.has_gpu && node.image.is_ok();
+        for (check, app) in CHECKS.into_iter().filter(|(check, _)| *check != Gpu || has_gpu) {
+            let (result, detail) = verdict(check, node, &node.pod(app), &webs, seen);
+            findings.push(CheckResult { node: node.name.clone(), check, result, detail });
+        }
     }
     findings
 }
 
-fn network(
-    nodes: &[Node],
-    peers: &[usize],
-    message: &Result<&String, (Outcome, String)>,
-) -> (Outcome, String) {
-    if peers.is_empty() {
-        return (Outcome::Skipped, "there is no pod on another node".into());
-    }
-    let message = match message {
-        Ok(message) => message,
-        Err(why) => return why.clone(),
+/// The rules of all checks. The first one that fits decides.
+fn verdict(check: Check, node: &Node, name: &str, webs: &[&Node], seen: &Seen) -> (Outcome, String) {
+    let image = match (&node.image, &node.kata, check) {
+        (Err(why), _, _) | (_, Err(why), Kata) => return (Skipped, why.to_string()),
+        (Ok(image), _, _) => image,
     };
-    let reached: Vec<usize> =
-        message.lines().filter_map(|line| line.strip_prefix("peer ")?.parse().ok()).collect();
-    let missing: Vec<&str> =
-        peers.iter().filter(|peer| !reached.contains(peer)).map(|peer| nodes[*peer].name.as_str()).collect();
-    match missing.is_empty() {
-        true => (Outcome::Passed, format!("reached pods on {} other nodes", peers.len())),
-        false => (Outcome::Failed, format!("cannot reach pods on {}", missing.join(", "))),
-    }
-}
+    let pod = seen.pods.get(name);
+    let (code, said) = match pod {
+        Some(Ended { code, message }) => (Some(*code), message.as_str()),
+        _ => (None, ""),
+    };
+    let says = |word: &str| said.lines().any(|line| line == word);
+    let missed = webs.iter().filter(|peer| **peer != node && !says(&format!("peer {}", peer.number)));
+    let missed: Vec<&str> = missed.map(|peer| peer.name.as_str()).collect();
+    let no_dns = seen.no_dns.as_deref().unwrap_or("the pod cannot resolve `kubernetes.default`");
+    match check {
+        Pod if webs.contains(&node) => (Passed, image.clone()),
+        Pod => seen.why(&seen.web, name),
 
-fn kata(node: &Node, pod: &str, seen: &Seen) -> (Outcome, String) {
-    if let Err(why) = &node.kata {
-        return (Outcome::Skipped, why.clone());
-    }
-    match seen.pods.get(pod) {
-        Some(Progress::Ended { code: KERNEL_CODE, message }) if *message == node.kernel => {
-            (Outcome::Failed, format!("the pod runs on the host's kernel {message}"))
-        }
-        Some(Progress::Ended { code: KERNEL_CODE, message }) if !message.is_empty() => {
-            (Outcome::Passed, format!("kernel {message}, the host has {}", node.kernel))
-        }
-        other => why(other, seen.warnings.get(pod)),
-    }
-}
+        Dns | Network | Service if !webs.contains(&node) => (Skipped, "no pod runs on this node".into()),
+        Network if webs.len() == 1 => (Skipped, "there is no pod on another node".into()),
+        Dns | Network | Service if code != Some(0) || !says("end") => seen.why(&seen.pods, name),
+        Dns | Service if says(check.word()) => (Passed, String::new()),
+        Dns => (Failed, no_dns.into()),
+        Service => (Failed, "the pod cannot reach a Service's address".into()),
+        Network if missed.is_empty() => (Passed, format!("reached pods on {} other nodes", webs.len() - 1)),
+        Network => (Failed, format!("cannot reach pods on {}", missed.join(", "))),
 
-fn gpu(pod: &str, seen: &Seen) -> (Outcome, String) {
-    match seen.pods.get(pod) {
-        Some(pod) if pod.waits_for_gpu() => (Outcome::Skipped, "other pods use all GPUs of the node".into()),
-        Some(Progress::Ended { code: 0, message }) if message.contains("opened") => {
-            (Outcome::Passed, message.clone())
+        Kata if code != Some(KERNEL_CODE) || said.is_empty() => seen.why(&seen.pods, name),
+        Kata if said == node.kernel => (Failed, format!("the pod runs on the host's kernel {said}")),
+        Kata => (Passed, format!("kernel {said}, the host has {}", node.kernel)),
+
+        Gpu if pod.is_some_and(Progress::waits_for_gpu) => {
+            (Skipped, "other pods use all GPUs of the node".into())
         }
-        other => why(other, seen.warnings.get(pod)),
+        Gpu if code == Some(0) && said.contains("opened") => (Passed, said.into()),
+        Gpu => seen.why(&seen.pods, name),
     }
 }
 
 /// Passed if at least one check has passed and none has failed.
-pub(super) fn overall(findings: &[Finding]) -> Outcome {
-    let any = |result| findings.iter().any(|finding| finding.result == result);
-    if any(Outcome::Failed) {
-        Outcome::Failed
-    } else if any(Outcome::Passed) {
-        Outcome::Passed
-    } else {
-        Outcome::Skipped
-    }
+pub(super) fn overall(findings: &[CheckResult]) -> Outcome {
+    findings.iter().map(|finding| finding.result).max().unwrap_or(Skipped)
 }
 
 #[cfg(test)]
@@ -267,14 +230,9 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn node(name: &str) -> Node {
-        Node {
-            name: name.into(),
-            kernel: "6.18.0".into(),
-            image: Ok("busybox:1".into()),
-            kata: Ok("kata".into()),
-            has_gpu: false,
-        }
+    fn node(number: usize) -> Node {
+        let (name, kernel) = (["a", "b", "c"][number].into(), "6.18.0".into());
+        Node { number, name, kernel, image: Ok("busybox:1".into()), kata: Ok("kata".into()), has_gpu: false }
     }
 
     fn runs(number: u8) -> Progress {
@@ -282,15 +240,15 @@ mod tests {
     }
 
     fn ended(code: i64, message: &str) -> Progress {
-        Progress::Ended { code, message: message.into() }
+        Ended { code, message: message.into() }
     }
 
     /// Three nodes. `ask` and `kata` are the results of the first node's pods.
     fn first(ask: Progress, kata: Progress) -> BTreeMap<Check, (Outcome, String)> {
-        let web = (0..3).map(|number| (pod_name("web", number.into()), runs(number))).collect();
+        let web = (0..3).map(|number| (format!("web-{number}"), runs(number))).collect();
         let pods = Pods::from([("ask-0".into(), ask), ("kata-0".into(), kata)]);
         let warnings = BTreeMap::from([("kata-0".into(), "FailedCreatePodSandBox: no /dev/kvm".into())]);
-        let findings = judge(&["a", "b", "c"].map(node), &Seen { web, pods, warnings, no_dns: None });
+        let findings = judge(&[0, 1, 2].map(node), &Seen { web, pods, warnings, no_dns: None });
         let mine = findings.into_iter().filter(|finding| finding.node == "a");
         mine.map(|finding| (finding.check, (finding.result, finding.detail))).collect()
     }
@@ -298,24 +256,22 @@ mod tests {
     #[test]
     fn only_what_the_pod_says_counts() {
         let all = first(ended(0, "peer 2\ndns\npeer 1\nservice\nend"), ended(42, "6.12.47"));
-        assert!(all.values().all(|(result, _)| *result == Outcome::Passed), "{all:?}");
+        assert!(all.values().all(|(result, _)| *result == Passed), "{all:?}");
         let some = first(ended(0, "peer 2\nend"), ended(42, "6.18.0"));
-        assert_eq!(some[&Check::Network], (Outcome::Failed, "cannot reach pods on b".into()));
-        for check in [Check::Dns, Check::Service, Check::Kata] {
-            assert_eq!(some[&check].0, Outcome::Failed, "{check:?}");
+        assert_eq!(some[&Network], (Failed, "cannot reach pods on b".into()));
+        for check in [Dns, Service, Kata] {
+            assert_eq!(some[&check].0, Failed, "{check:?}");
         }
         let cut = first(ended(0, "peer 2\ndns\npeer 1\nservice"), ended(42, ""));
-        assert!(
-            [Check::Dns, Check::Network, Check::Kata].iter().all(|check| cut[check].0 == Outcome::Failed)
-        );
+        assert!([Dns, Network, Kata].iter().all(|check| cut[check].0 == Failed));
         let crashed = first(ended(127, "sh: busybox: not found"), ended(0, "6.12.47"));
-        assert!(crashed[&Check::Dns].1.contains("code 127: sh: busybox: not found"), "{crashed:?}");
+        assert!(crashed[&Dns].1.contains("code 127: sh: busybox: not found"), "{crashed:?}");
     }
 
     #[test]
     fn a_sandbox_that_cannot_start_is_explained_by_its_event() {
-        let kata = &first(ended(0, "end"), Progress::Waiting("ContainerCreating".into()))[&Check::Kata];
-        assert_eq!(kata.0, Outcome::Failed);
+        let kata = &first(ended(0, "end"), Progress::Waiting("ContainerCreating".into()))[&Kata];
+        assert_eq!(kata.0, Failed);
         assert!(kata.1.ends_with("FailedCreatePodSandBox: no /dev/kvm"), "{kata:?}");
     }
 
@@ -323,15 +279,15 @@ mod tests {
     fn a_gpu_in_use_is_no_fault() {
         let judged = |pod: Progress| {
             let pods = Pods::from([("gpu-0".into(), pod)]);
-            let seen = Seen { web: Pods::new(), pods, warnings: BTreeMap::new(), no_dns: None };
-            let findings = judge(&[Node { has_gpu: true, ..node("a") }], &seen);
-            findings.into_iter().find(|finding| finding.check == Check::Gpu).unwrap().result
+            let seen = Seen { pods, ..Seen::default() };
+            let findings = judge(&[Node { has_gpu: true, ..node(0) }], &seen);
+            findings.into_iter().find(|finding| finding.check == Gpu).unwrap().result
         };
         let busy = "Unschedulable: 0/2 nodes are available: 1 Insufficient nvidia.com/gpu.";
-        assert_eq!(judged(Progress::Waiting(busy.into())), Outcome::Skipped);
-        assert_eq!(judged(ended(0, "opened /dev/nvidia0")), Outcome::Passed);
-        assert_eq!(judged(ended(1, "sh: can't open /dev/nvidia0: Input/output error")), Outcome::Failed);
-        assert_eq!(judged(Progress::Waiting("ContainerCreating".into())), Outcome::Failed);
+        assert_eq!(judged(Progress::Waiting(busy.into())), Skipped);
+        assert_eq!(judged(ended(0, "opened /dev/nvidia0")), Passed);
+        assert_eq!(judged(ended(1, "sh: can't open /dev/nvidia0: Input/output error")), Failed);
+        assert_eq!(judged(Progress::Waiting("ContainerCreating".into())), Failed);
     }
 
     #[test]
@@ -371,10 +327,10 @@ mod tests {
 
     #[test]
     fn nothing_checked_is_not_passed() {
-        let finding = |result| Finding { node: "a".into(), check: Check::Pod, result, detail: String::new() };
+        let finding = |result| CheckResult { node: "a".into(), check: Pod, result, detail: String::new() };
         let all = |results: &[Outcome]| overall(&results.iter().copied().map(finding).collect::<Vec<_>>());
-        assert_eq!(all(&[]), Outcome::Skipped);
-        assert_eq!(all(&[Outcome::Skipped, Outcome::Passed]), Outcome::Passed);
-        assert_eq!(all(&[Outcome::Failed, Outcome::Passed]), Outcome::Failed);
+        assert_eq!(all(&[]), Skipped);
+        assert_eq!(all(&[Skipped, Passed]), Passed);
+        assert_eq!(all(&[Failed, Passed]), Failed);
     }
 }

@@ -9,19 +9,43 @@ const KATA: &str = "kata-qemu-runtime-rs";
 /// The resource that NVIDIA's device plugin offers.
 pub(super) const GPU: &str = "nvidia.com/gpu";
 
-const NOT_READY: &str = "the node is not Ready";
+/// Why a check cannot run on a node.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Skip {
+    #[error("the node is not Ready")]
+    NotReady,
+    #[error("a stand-in runs no pods ({0})")]
+    K3sStandIn(String),
+    #[error("no node has a busybox image; k3s's airgap images contain one")]
+    NoImage,
+    #[error("a stand-in starts no guest ({0})")]
+    KataStandIn(String),
+    #[error("the cluster has no RuntimeClass for Kata")]
+    NoClass,
+    #[error("the node has no Kata")]
+    NoKata,
+}
 
 /// What the checks need to know about a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Node {
+    /// Its position among all nodes. Its pods are named after it.
+    pub(super) number: usize,
     pub(super) name: String,
     pub(super) kernel: String,
     /// An image with busybox, or why no pod can run here.
-    pub(super) image: Result<String, String>,
+    pub(super) image: Result<String, Skip>,
     /// The RuntimeClass for Kata, or why there is none for this node.
-    pub(super) kata: Result<String, String>,
+    pub(super) kata: Result<String, Skip>,
     /// Whether pods can get a GPU here.
     pub(super) has_gpu: bool,
+}
+
+impl Node {
+    /// The name of this node's pod of a kind.
+    pub(super) fn pod(&self, app: &str) -> String {
+        format!("{app}-{}", self.number)
+    }
 }
 
 /// The stand-ins on each node, in the words of its agent.
@@ -29,47 +53,42 @@ pub(super) type StandIns = BTreeMap<String, Vec<String>>;
 
 /// `nodes` and `classes` are the API's lists of Nodes and RuntimeClasses.
 pub(super) fn plan(nodes: &Value, classes: &Value, stand_ins: &StandIns) -> Vec<Node> {
-    let nodes = items(nodes);
+    let mut nodes = items(nodes).to_vec();
+    nodes.sort_by_key(name);
     // A node lists its 50 largest images, and busybox is small. k3s's images are the same on all nodes.
     let common = nodes.iter().find_map(busybox);
-    let node = |node: &Value| {
-        let name = text(&node["metadata"]["name"]);
+    let node = |(number, node): (usize, &Value)| {
+        let name = name(node);
         let stand_in = |part: &str| {
             let mut all = stand_ins.get(&name).into_iter().flatten();
             all.find(|words| words.to_ascii_lowercase().contains(part)).cloned()
         };
         let image = match busybox(node).or_else(|| common.clone()) {
-            _ if !is_ready(node) => Err(NOT_READY.into()),
+            _ if !is_ready(node) => Err(Skip::NotReady),
             Some(image) => Ok(image),
-            None => Err(match stand_in("k3s") {
-                Some(words) => format!("a stand-in runs no pods ({words})"),
-                None => "no node has a busybox image; k3s's airgap images contain one".into(),
-            }),
+            None => Err(stand_in("k3s").map_or(Skip::NoImage, Skip::K3sStandIn)),
         };
-        let kata = match (stand_in("kata"), &image) {
-            (_, Err(why)) => Err(why.clone()),
-            (Some(words), _) => Err(format!("a stand-in starts no guest ({words})")),
-            (None, Ok(_)) => kata_class(node, classes),
-        };
+        let kata = stand_in("kata").map(Skip::KataStandIn).map_or_else(|| kata_class(node, classes), Err);
         // As text, because it may come with a suffix such as `k`.
         let gpus = text(&node["status"]["allocatable"][GPU]);
-        let has_gpu = image.is_ok() && !matches!(&*gpus, "" | "0");
-        Node { kernel: text(&node["status"]["nodeInfo"]["kernelVersion"]), name, image, kata, has_gpu }
+        let has_gpu = !matches!(&*gpus, "" | "0");
+        Node {
+            number,
+            kernel: text(&node["status"]["nodeInfo"]["kernelVersion"]),
+            name,
+            image,
+            kata,
+            has_gpu,
+        }
     };
-    let mut planned: Vec<Node> = nodes.iter().map(node).collect();
-    planned.sort_by(|one, other| one.name.cmp(&other.name));
-    planned
+    nodes.iter().enumerate().map(node).collect()
 }
 
 /// Leaves out the nodes that are not Ready any more. A node that was switched off stays Ready for 40 s.
 pub(super) fn leave_out(nodes: &mut [Node], now: &Value) {
-    let is_lost = |node: &Node| {
-        let now = items(now).iter().find(|now| now["metadata"]["name"] == node.name.as_str());
-        node.image.is_ok() && now.is_some_and(|now| !is_ready(now))
-    };
-    for node in nodes.iter_mut().filter(|node| is_lost(node)) {
-        (node.image, node.kata) = (Err(NOT_READY.into()), Err(NOT_READY.into()));
-        node.has_gpu = false;
+    let lost: Vec<String> = items(now).iter().filter(|node| !is_ready(node)).map(name).collect();
+    for node in nodes.iter_mut().filter(|node| node.image.is_ok() && lost.contains(&node.name)) {
+        node.image = Err(Skip::NotReady);
     }
 }
 
@@ -81,10 +100,18 @@ pub(super) fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().into()
 }
 
+pub(super) fn name(object: &Value) -> String {
+    text(&object["metadata"]["name"])
+}
+
+pub(super) fn has_condition(object: &Value, kind: &str, status: &str) -> bool {
+    let conditions = object["status"]["conditions"].as_array();
+    conditions.into_iter().flatten().any(|one| one["type"] == kind && one["status"] == status)
+}
+
 /// Works for nodes and pods.
 pub(super) fn is_ready(object: &Value) -> bool {
-    let conditions = object["status"]["conditions"].as_array();
-    conditions.into_iter().flatten().any(|one| one["type"] == "Ready" && one["status"] == "True")
+    has_condition(object, "Ready", "True")
 }
 
 /// The name of a busybox image on this node. A tag is preferred: it is the same on all architectures.
@@ -96,32 +123,29 @@ fn busybox(node: &Value) -> Option<String> {
         let repository = repository.split(':').next().unwrap_or_default();
         repository == "busybox" || repository.ends_with("-busybox")
     };
-    let mut found: Vec<&str> = names.filter_map(Value::as_str).filter(is_busybox).collect();
-    found.sort_by_key(|name| name.contains('@'));
-    found.first().map(ToString::to_string)
+    names.filter_map(Value::as_str).filter(is_busybox).min_by_key(|name| name.contains('@')).map(Into::into)
 }
 
-fn kata_class(node: &Value, classes: &Value) -> Result<String, String> {
+fn kata_class(node: &Value, classes: &Value) -> Result<String, Skip> {
     let is_kata = |class: &&Value| class["handler"].as_str().is_some_and(|handler| handler.contains("kata"));
     let mut classes: Vec<&Value> = items(classes).iter().filter(is_kata).collect();
     if classes.is_empty() {
-        return Err("the cluster has no RuntimeClass for Kata".into());
+        return Err(Skip::NoClass);
     }
     classes.sort_by_key(|class| class["metadata"]["name"] != KATA);
     let labels = &node["metadata"]["labels"];
     let handlers = node["status"]["runtimeHandlers"].as_array();
-    let fits = |class: &&&Value| {
+    let fits = |class: &&Value| {
         let mut selector = class["scheduling"]["nodeSelector"].as_object().into_iter().flatten();
         // Kubernetes before 1.30 does not list handlers.
         selector.all(|(key, value)| labels[key] == *value)
             && handlers.is_none_or(|all| all.iter().any(|handler| handler["name"] == class["handler"]))
     };
-    let class = classes.iter().find(fits).ok_or("the node has no Kata")?;
-    Ok(text(&class["metadata"]["name"]))
+    classes.into_iter().find(fits).map(name).ok_or(Skip::NoKata)
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use serde_json::json;
 
@@ -136,11 +160,11 @@ mod tests {
         node
     }
 
-    fn server() -> Value {
+    pub(in crate::cli) fn server() -> Value {
         recorded(include_str!("../../../tests/fixtures/k3s/node-server.json"))
     }
 
-    fn worker() -> Value {
+    pub(in crate::cli) fn worker() -> Value {
         recorded(include_str!("../../../tests/fixtures/k3s/node-worker.json"))
     }
 
@@ -157,13 +181,10 @@ mod tests {
     fn a_recorded_node_is_understood() {
         let classes = classes(json!({"kubernetes.io/os": "linux"}));
         let planned = plan(&list(&[worker(), server()]), &classes, &StandIns::new());
-        assert_eq!(
-            planned.iter().map(|node| node.name.as_str()).collect::<Vec<_>>(),
-            ["mini-pc-1", "mini-pc-4"]
-        );
+        assert_eq!([&planned[0].name, &planned[1].name], ["mini-pc-1", "mini-pc-4"]);
         assert_eq!(planned[0].kernel, "6.18.0");
         assert_eq!(planned[0].image.as_deref(), Ok("docker.io/rancher/mirrored-library-busybox:1.37.0"));
-        assert_eq!(planned[0].kata, Err("the node has no Kata".into()), "containerd knows no handler for it");
+        assert_eq!(planned[0].kata, Err(Skip::NoKata), "containerd knows no handler for it");
         assert_eq!(planned[1].kata.as_deref(), Ok("kata"), "the class whose handler the node has");
     }
 
@@ -185,20 +206,20 @@ mod tests {
         let mut down = worker();
         let ready = down["status"]["conditions"].as_array_mut().unwrap().iter_mut();
         ready.last().unwrap()["status"] = "Unknown".into();
-        assert_eq!(one(down.clone(), &StandIns::new()).image, Err(NOT_READY.into()));
+        assert_eq!(one(down.clone(), &StandIns::new()).image, Err(Skip::NotReady));
         let mut planned = plan(&list(&[server(), worker()]), &json!({}), &StandIns::new());
         leave_out(&mut planned, &list(&[server(), down]));
         assert!(planned[0].image.is_ok() && planned[1].image.is_err(), "it was switched off a moment ago");
         let mut bare = worker();
         bare["status"]["images"] = Value::Null;
-        assert!(one(bare.clone(), &StandIns::new()).image.unwrap_err().contains("busybox"));
+        assert_eq!(one(bare.clone(), &StandIns::new()).image, Err(Skip::NoImage));
         let told = |words: &str| StandIns::from([("mini-pc-4".to_string(), vec![words.to_string()])]);
         let kata = one(worker(), &told("Kata 4.1: placeholder"));
-        assert!(kata.image.is_ok() && kata.kata.unwrap_err().contains("placeholder"));
-        assert!(one(bare, &told("k3s: stand-in")).image.unwrap_err().contains("runs no pods"));
+        assert!(kata.image.is_ok() && matches!(kata.kata, Err(Skip::KataStandIn(_))));
+        assert!(matches!(one(bare, &told("k3s: stand-in")).image, Err(Skip::K3sStandIn(_))));
         assert!(one(worker(), &told("class mini-pc: declared, not detected")).kata.is_ok());
         let none = plan(&list(&[worker()]), &json!({"items": []}), &StandIns::new());
-        assert!(none[0].kata.as_ref().unwrap_err().contains("RuntimeClass"));
+        assert_eq!(none[0].kata, Err(Skip::NoClass));
         let elsewhere = plan(&list(&[worker()]), &classes(json!({"x": "y"})), &StandIns::new());
         assert!(elsewhere[0].kata.is_err(), "the class is for other nodes");
     }

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 /// The label of our namespaces.
 pub(super) const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "muster-verify");
 pub(super) const PREFIX: &str = "muster-verify-";
-pub(super) const PORT: u16 = 8080;
+const PORT: u16 = 8080;
 
 const WEB: &str = r#"echo "$TOKEN" >/www/index.html && exec busybox httpd -f -p 8080 -h /www"#;
 
@@ -20,7 +20,7 @@ const WEB: &str = r#"echo "$TOKEN" >/www/index.html && exec busybox httpd -f -p 
 ///
 /// Versions of busybox differ in the exit code and layout of `nslookup`, so only the address counts. `wget
 /// -T` crashes in 1.35, so the time is limited from outside.
-pub(super) const ASK: &str = r#"
+const ASK: &str = r#"
 exec >/dev/termination-log
 page() {
   until [ "$(busybox wget -q -O - "http://$1:8080/" 2>&1)" = "$TOKEN" ]; do busybox sleep 1; done
@@ -95,58 +95,43 @@ impl Run {
         })
     }
 
-    pub(super) fn web(&self, number: usize, node: &Node, image: &str) -> Value {
-        self.pod("web", number, node, image, WEB, &json!([{"name": "TOKEN", "value": self.token}]))
+    /// The pods that a node starts with: the web page, and those that need no other pod.
+    pub(super) fn first_pods(&self, node: &Node) -> Vec<Value> {
+        let mut pods = vec![self.pod("web", node, WEB, &json!([{"name": "TOKEN", "value": self.token}]))];
+        if let Ok(class) = &node.kata {
+            let mut pod = self.pod("kata", node, KERNEL, &json!([]));
+            pod["spec"]["runtimeClassName"] = class.as_str().into();
+            pods.push(pod);
+        }
+        if node.has_gpu {
+            let mut pod = self.pod("gpu", node, OPEN, &json!([]));
+            pod["spec"]["runtimeClassName"] = "nvidia".into();
+            pod["spec"]["containers"][0]["resources"]["limits"] = json!({GPU: "1"});
+            pods.push(pod);
+        }
+        pods
     }
 
-    /// `peers` are the web pods of the other nodes, by the nodes' numbers.
-    pub(super) fn ask(
-        &self,
-        number: usize,
-        node: &Node,
-        image: &str,
-        service: &str,
-        peers: &[(usize, IpAddr)],
-    ) -> Value {
-        let peers: Vec<String> = peers.iter().map(|(number, at)| format!("{number}={at}")).collect();
+    /// `webs` has the addresses of all web pods that run.
+    pub(super) fn ask(&self, node: &Node, service: &str, webs: &[(&Node, IpAddr)]) -> Value {
+        let peers = webs.iter().filter(|(peer, _)| *peer != node);
+        let peers: Vec<String> = peers.map(|(peer, at)| format!("{}={at}", peer.number)).collect();
         let variables = json!([
             {"name": "TOKEN", "value": self.token},
             {"name": "SERVICE", "value": service},
             {"name": "PEERS", "value": peers.join(" ")},
             {"name": "SECONDS_LEFT", "value": (self.seconds / 5).to_string()},
         ]);
-        self.pod("ask", number, node, image, ASK, &variables)
+        self.pod("ask", node, ASK, &variables)
     }
 
-    pub(super) fn kata(&self, number: usize, node: &Node, image: &str, class: &str) -> Value {
-        let mut pod = self.pod("kata", number, node, image, KERNEL, &json!([]));
-        pod["spec"]["runtimeClassName"] = class.into();
-        pod
-    }
-
-    /// A pod that gets one GPU of this node.
-    pub(super) fn gpu(&self, number: usize, node: &Node, image: &str) -> Value {
-        let mut pod = self.pod("gpu", number, node, image, OPEN, &json!([]));
-        pod["spec"]["runtimeClassName"] = "nvidia".into();
-        pod["spec"]["containers"][0]["resources"]["limits"] = json!({GPU: "1"});
-        pod
-    }
-
-    fn pod(
-        &self,
-        app: &str,
-        number: usize,
-        node: &Node,
-        image: &str,
-        script: &str,
-        variables: &Value,
-    ) -> Value {
+    fn pod(&self, app: &str, node: &Node, script: &str, variables: &Value) -> Value {
         // Like the pods of a DaemonSet: the scheduler decides, but only this node fits.
         let this_node = json!({"key": "metadata.name", "operator": "In", "values": [node.name]});
         json!({
             "apiVersion": "v1",
             "kind": "Pod",
-            "metadata": {"name": pod_name(app, number), "labels": {"app": app}},
+            "metadata": {"name": node.pod(app), "labels": {"app": app}},
             "spec": {
                 "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {
                     "nodeSelectorTerms": [{"matchFields": [this_node]}],
@@ -159,7 +144,7 @@ impl Run {
                 "enableServiceLinks": false,
                 "containers": [{
                     "name": app,
-                    "image": image,
+                    "image": node.image.as_ref().ok(),
                     "imagePullPolicy": "Never",
                     "command": ["sh", "-c", script],
                     "env": variables,
@@ -177,10 +162,6 @@ impl Run {
             },
         })
     }
-}
-
-pub(super) fn pod_name(app: &str, number: usize) -> String {
-    format!("{app}-{number}")
 }
 
 #[cfg(test)]
