@@ -167,11 +167,14 @@ impl Core {
 
     /// This machine's Node, from the newest report of a server that lists it.
     fn seen_by_servers(&self, now: Now, name: &NodeName) -> Option<NodeSeen> {
-        let fresh =
-            self.cluster.servers().values().filter(|heard| now.mono_ms.saturating_sub(heard.at_ms) <= 30_000);
+        let fresh = self
+            .cluster
+            .servers()
+            .values()
+            .filter(|latest| now.mono_ms.saturating_sub(latest.at_ms) <= 30_000);
         let mut fresh: Vec<_> = fresh.collect();
-        fresh.sort_by_key(|heard| std::cmp::Reverse(heard.at_ms));
-        fresh.iter().find_map(|heard| heard.report.nodes.iter().find(|node| node.name == *name)).cloned()
+        fresh.sort_by_key(|latest| std::cmp::Reverse(latest.at_ms));
+        fresh.iter().find_map(|latest| latest.report.nodes.iter().find(|node| node.name == *name)).cloned()
     }
 }
 
@@ -253,7 +256,7 @@ fn admitted_sync(
         false => request.server.clone().filter(|_| server),
     };
     let facts = (report.is_some() && !is_worker).then(|| step.facts()).transpose()?;
-    let heard = report.map(|report| {
+    let latest = report.map(|report| {
         Arc::new(LastReport {
             at_ms: now.mono_ms,
             key: requester.fingerprint(),
@@ -266,7 +269,7 @@ fn admitted_sync(
         })
     });
     let results = &request.results;
-    step.handle(Event::Report { node: name, results, heard, facts: facts.as_ref() })?;
+    step.handle(Event::Report { node: name, results, latest, facts: facts.as_ref() })?;
     Ok(server)
 }
 

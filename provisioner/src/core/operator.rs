@@ -3,7 +3,8 @@
 
 use super::Core;
 use super::transaction::Transaction;
-use crate::cluster::controller::{Event, Refusal, Request};
+use crate::cluster::controller::{Event, Request};
+use crate::cluster::reasons::Refusal;
 use crate::config::faults::Faults;
 use crate::config::meant::Os;
 use crate::context::{Now, OperatorId};

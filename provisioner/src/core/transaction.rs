@@ -2,7 +2,7 @@
 
 use super::{Core, CoreError};
 use crate::cluster::controller::{Controller, Event, Facts, Moment, ToSave, Unsaved};
-use crate::cluster::{marks, upkeep};
+use crate::cluster::{labels, maintenance};
 use crate::config::meant::MachineConfig;
 use crate::context::{Context, Now};
 use crate::machines::known::update;
@@ -110,15 +110,15 @@ impl<'a> Transaction<'a> {
         };
         let machines = &config.machines;
         let runs_sandboxes = |machine: &MachineConfig| config.kata_of(machine).is_some();
-        let gpu = machines.iter().any(has_gpu).then_some(upkeep::DEVICE_PLUGIN);
-        let kata = machines.iter().any(runs_sandboxes).then_some(upkeep::RUNTIME_CLASS);
-        let dns = (config.servers().count() > 1).then_some(upkeep::DNS_REPLICAS);
+        let gpu = machines.iter().any(has_gpu).then_some(maintenance::DEVICE_PLUGIN);
+        let kata = machines.iter().any(runs_sandboxes).then_some(maintenance::RUNTIME_CLASS);
+        let dns = (config.servers().count() > 1).then_some(maintenance::DNS_REPLICAS);
         Ok(Facts {
             frozen: self.frozen()?.map(|why| why.to_string()),
             nonce,
             versions: pinned::installed(self.tx, config)?,
             force: pinned::is_forced(self.tx)?,
-            marks: marks::of_nodes(config, has_kata, has_gpu),
+            labels: labels::of_nodes(config, has_kata, has_gpu),
             addons: kata.into_iter().chain(dns).chain(gpu).collect(),
         })
     }

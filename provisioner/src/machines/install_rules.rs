@@ -6,6 +6,7 @@
 
 use super::disks::{self, NoDisk};
 use super::images::Missing;
+use crate::cluster::reasons;
 use crate::config::meant::{Install, MachineConfig};
 use crate::store::rows::{OrderRow, OrderState};
 use muster_protocol::hello::{MarkerSummary, Wait, wait};
@@ -27,7 +28,7 @@ pub struct Situation<'a> {
     /// The image that would be ordered now, or what is missing for one.
     pub image: Result<Digest, &'a Missing>,
     /// What etcd's members say about writing this disk.
-    pub member: Result<(), &'a String>,
+    pub member: Result<(), &'a reasons::Wait>,
     pub replacement: Option<&'a Replacement>,
     pub now_unix: u64,
 }
@@ -244,7 +245,7 @@ pub enum InstallRefused {
     #[error("{}", .0.with_hint())]
     NoImage(Missing),
     #[error("{why}: writing its disk would lose a member of etcd")]
-    Member { why: String },
+    Member { why: reasons::Wait },
     #[error("its firmware is not UEFI: it could not boot from its disk")]
     NoUefi,
 }

@@ -52,8 +52,8 @@ fn inventory(disks: Vec<Disk>) -> Inventory {
     }
 }
 
-fn still_listed() -> String {
-    "b still lists a".into()
+fn still_listed() -> reasons::Wait {
+    reasons::Wait::StillListed("a".parse().unwrap(), "b".parse().unwrap())
 }
 
 fn number(n: u64) -> Number {
@@ -94,7 +94,7 @@ struct World {
     marker: Option<MarkerSummary>,
     order: Option<OrderRow>,
     image: Result<Digest, Missing>,
-    member: Result<(), String>,
+    member: Result<(), reasons::Wait>,
     replacement: Option<Replacement>,
 }
 

@@ -8,6 +8,7 @@ use super::manifest::{NoManifest, Numbered, VALID_S, class_by_rule, manifest, ro
 use super::pinned;
 use crate::cluster::change::permission::{has_left, may_install};
 use crate::cluster::controller::{Controller, Moment};
+use crate::cluster::reasons;
 use crate::config::meant::MachineConfig;
 use crate::context::{Context, Now, OperatorId, Requester};
 use crate::store::rows::{ORDERS, OrderRow, OrderState, number_key};
@@ -37,7 +38,7 @@ pub struct InstallCase<'a> {
     target: InstallTarget<'a>,
     order: Option<OrderRow>,
     image: Result<Image, Missing>,
-    member: Result<(), String>,
+    member: Result<(), reasons::Wait>,
     replacement: Option<Replacement>,
 }
 
@@ -150,7 +151,7 @@ impl<'a> InstallCase<'a> {
 }
 
 /// Whether the cluster can do without what is on this machine's disk.
-fn may_write_disk(cluster: &Controller, moment: &Moment<'_>, name: &NodeName) -> Result<(), String> {
+fn may_write_disk(cluster: &Controller, moment: &Moment<'_>, name: &NodeName) -> Result<(), reasons::Wait> {
     has_left(cluster.record(), name)?;
     match moment.servers().iter().find(|server| server.name == *name) {
         Some(server) => cluster.with_view(moment, |view| may_install(cluster.record(), view, server)),

@@ -10,6 +10,7 @@ use crate::core::{Core, CoreError};
 use crate::machines::{error::MachineError, images, keys, manifest::roster, registries};
 use crate::status::{explain::explain, plan::plan};
 use crate::store::{Read, events, rows::ARTIFACTS};
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{Mac, NodeName};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::order::{PlanId, Wipe};
@@ -132,9 +133,8 @@ fn refused(refusal: OperatorError) -> Answer {
         | OperatorError::NoBackups
         | OperatorError::Backup(_) => 409,
     };
-    let text = refusal.to_string();
-    let (title, hint) = text.split_once("\nhint: ").map_or((text.as_str(), None), |(a, b)| (a, Some(b)));
-    problem(status, title, hint)
+    let Hinted { message, hint } = Hinted::of_error(&refusal);
+    problem(status, &message, hint.as_deref())
 }
 
 /// Lets `?` end a request with the answer for its error.

@@ -11,8 +11,8 @@ use super::summary::{
 };
 use super::timeline;
 use crate::cluster::controller::Controller;
-use crate::cluster::evidence::QUORUM_LOST;
 use crate::cluster::phases::Work;
+use crate::cluster::reasons::Wait;
 use crate::cluster::record::Cluster;
 use crate::config::meant::{MachineConfig, Os};
 use crate::config::read_network::networks_of_k3s;
@@ -189,10 +189,10 @@ impl Sources<'_> {
             && leaves.is_none()
             && let Some(why) = self.cluster.waiting().get(&machine.name)
         {
-            part.reasons.push(why.clone());
+            part.reasons.push(why.to_string());
         }
         if self.cluster.quorum().is_lost(now.mono_ms) && self.has_member(now, &machine.name) {
-            part.reasons.insert(0, QUORUM_LOST.into());
+            part.reasons.insert(0, Wait::QuorumLost.to_string());
         }
         // An agent often repeats the reason that the provisioner gave it.
         let mut seen = BTreeSet::new();
@@ -214,7 +214,7 @@ impl Sources<'_> {
     fn change_part(&self, name: &NodeName) -> Option<ChangePart> {
         let change = self.cluster.record().change_of(name)?;
         let (kind, phase) = change.work.names();
-        let why = self.cluster.waiting().get(name).cloned();
+        let why = self.cluster.waiting().get(name).map(Wait::to_string);
         let why = why.unwrap_or_else(|| change.work.doing().into());
         Some(ChangePart { kind: kind.into(), phase: phase.into(), why })
     }

@@ -58,7 +58,7 @@ pub enum MachineState {
 /// Reads the word that an agent sends.
 impl From<&str> for MachineState {
     fn from(word: &str) -> Self {
-        word.parse().map_or_else(|_| Self::Other(word.into()), Self::Reported)
+        serde_json::from_value(word.into()).unwrap_or_else(|_| Self::Other(word.into()))
     }
 }
 

@@ -10,19 +10,21 @@ mod events;
 mod requests;
 
 pub use events::{Event, Facts};
-pub use requests::{Refusal, Request};
+pub use requests::Request;
 
 use super::change::answers::is_about;
 use super::change::permission;
 use super::evidence::{ClusterView, DeclaredServer, Reports};
+use super::maintenance;
+use super::reasons::Wait;
 use super::record::Record;
-use super::upkeep;
 use crate::config::meant::Config;
 use crate::store::rows::{CommandRow, Commands};
 use muster_protocol::grant::{Action, Start};
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::manifest::Versions;
 use muster_protocol::quorum::QuorumWatch;
+use muster_protocol::status::AgentError;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, Default)]
@@ -38,12 +40,12 @@ pub struct Controller {
     /// Who may start k3s, under which fence, and how.
     grants: Vec<(NodeName, Number, Start)>,
     /// Why nodes wait.
-    waiting: BTreeMap<NodeName, String>,
+    waiting: BTreeMap<NodeName, Wait>,
     /// Until when a command about something is not given again, on the monotonic clock: one that fails, or whose result
     /// nobody sees, is not repeated with every report.
     tried: BTreeMap<String, u64>,
     /// The results of the last commands, for whoever gave them.
-    outcomes: BTreeMap<Number, Result<String, String>>,
+    outcomes: BTreeMap<Number, Result<String, AgentError>>,
     /// The server that was restarted last, and until when no other one is.
     rebooted: Option<(NodeName, u64)>,
 }
@@ -130,7 +132,7 @@ impl Unsaved {
     /// One that was not answered in time is dropped, and given anew if it is still due.
     fn command(&mut self, moment: &Moment<'_>, node: NodeName, action: Action) -> Number {
         let fence = self.number();
-        let expires_at = moment.now_unix + upkeep::kind(&action).valid_s;
+        let expires_at = moment.now_unix + maintenance::kind(&action).valid_s;
         let row = CommandRow { node, action, expires_at };
         self.to_save.commands.insert(fence, Some(row.clone()));
         self.next.commands.insert(fence, row);
@@ -167,7 +169,7 @@ impl Controller {
     }
 
     /// Why a node waits.
-    pub fn waiting(&self) -> &BTreeMap<NodeName, String> {
+    pub fn waiting(&self) -> &BTreeMap<NodeName, Wait> {
         &self.waiting
     }
 
@@ -180,7 +182,7 @@ impl Controller {
     }
 
     /// The result of a command that was given lately.
-    pub fn outcome(&self, command: Number) -> Option<&Result<String, String>> {
+    pub fn outcome(&self, command: Number) -> Option<&Result<String, AgentError>> {
         self.outcomes.get(&command)
     }
 
@@ -195,7 +197,7 @@ impl Controller {
             now_ms: moment.now_ms,
             now_unix: moment.now_unix,
             declared: &moment.servers(),
-            heard: &self.servers,
+            reports: &self.servers,
             quorum: self.quorum,
             newest: moment.newest,
             pending: &self.commands,
