@@ -23,12 +23,6 @@ pub enum Port {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
-    Reply(Reply),
-    Ignore(IgnoreReason),
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {
     pub packet: Packet,
     pub to: Destination,
@@ -76,19 +70,6 @@ pub enum IgnoreReason {
 
 /// `firmware` is what [`super::firmware::recognise`] found in the packet.
 pub fn answer(
-    packet: &Packet,
-    firmware: Option<Firmware>,
-    port: Port,
-    table: &BootTable,
-    server: Ipv4Addr,
-) -> Verdict {
-    match decide(packet, firmware, port, table, server) {
-        Ok(reply) => Verdict::Reply(reply),
-        Err(why) => Verdict::Ignore(why),
-    }
-}
-
-fn decide(
     packet: &Packet,
     firmware: Option<Firmware>,
     port: Port,

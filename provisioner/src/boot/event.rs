@@ -4,7 +4,7 @@
 //! have both, and agents report theirs.
 
 use super::{
-    answer::{IgnoreReason, Port, Verdict},
+    answer::{IgnoreReason, Port, Reply},
     firmware::Firmware,
 };
 use muster_protocol::{
@@ -121,7 +121,7 @@ pub fn boot_events(
     packet: &Packet,
     firmware: Option<Firmware>,
     port: Port,
-    verdict: &Verdict,
+    verdict: &Result<Reply, IgnoreReason>,
 ) -> Vec<BootEventKind> {
     let (Op::Request, Some(firmware)) = (packet.op, firmware) else { return Vec::new() };
     let heard = match (port, packet.options.message()) {
@@ -134,13 +134,13 @@ pub fn boot_events(
         (Port::Dhcp | Port::Boot, _) => None,
     };
     let done = match verdict {
-        Verdict::Reply(reply) => Some(match port {
+        Ok(reply) => Some(match port {
             Port::Dhcp => BootEventKind::DhcpOffer { file: reply.file.to_string() },
             Port::Boot => BootEventKind::Ack4011 { file: reply.file.to_string() },
         }),
         // The client takes its address from the other server, as usual. `heard` has this event already.
-        Verdict::Ignore(IgnoreReason::NotOurs(_)) => None,
-        Verdict::Ignore(why) => Some(BootEventKind::Ignored { why: *why }),
+        Err(IgnoreReason::NotOurs(_)) => None,
+        Err(why) => Some(BootEventKind::Ignored { why: *why }),
     };
     heard.into_iter().chain(done).collect()
 }

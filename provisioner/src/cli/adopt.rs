@@ -7,8 +7,8 @@
 use super::client::Client;
 use super::exit::{Code, Failure};
 use super::image::parts;
-use super::node::not_declared;
 use super::node_change::pause;
+use super::plan::not_declared;
 use super::ssh::Ssh;
 use super::{Common, print};
 use crate::serve::operator_api::Approve;

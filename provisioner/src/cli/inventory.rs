@@ -6,7 +6,7 @@
 
 use super::credential::Credential;
 use super::exit::{Code, Failure};
-use super::node::not_declared;
+use super::plan::not_declared;
 use super::status::Timeouts;
 use super::{Common, now_unix_ms, print, status};
 use crate::status::summary::{MachinePart, Picture};

@@ -6,7 +6,7 @@ use super::{
     link::{LOOK, index, look, master, udp},
 };
 use crate::boot::{
-    answer::{Destination, IgnoreReason, Port, Reply, Verdict, answer},
+    answer::{Destination, IgnoreReason, Port, Reply, answer},
     event::boot_events,
     firmware::recognise,
     table::BootTable,
@@ -112,15 +112,15 @@ async fn respond(
     let verdict = answer(&packet, firmware, port, &table.borrow(), address);
     let boot_events = boot_events(&packet, firmware, port, &verdict);
     match verdict {
-        Verdict::Reply(reply) => match send(sockets, address, &reply, peer, port).await {
+        Ok(reply) => match send(sockets, address, &reply, peer, port).await {
             Ok(()) => info!(mac = %packet.mac, %peer, file = %reply.file, ?port, "boot answer sent"),
             Err(error) => warn!(mac = %packet.mac, %peer, %error, "boot answer not sent"),
         },
         // A person can help these.
-        Verdict::Ignore(why @ (IgnoreReason::NoImage(_) | IgnoreReason::NoUefi)) => {
+        Err(why @ (IgnoreReason::NoImage(_) | IgnoreReason::NoUefi)) => {
             warn!(mac = %packet.mac, %peer, %why, "no boot answer")
         }
-        Verdict::Ignore(why) => debug!(mac = %packet.mac, %peer, %why, "no boot answer"),
+        Err(why) => debug!(mac = %packet.mac, %peer, %why, "no boot answer"),
     }
     for what in boot_events {
         events.send(Some(packet.mac), peer.ip(), what);

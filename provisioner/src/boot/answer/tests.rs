@@ -14,7 +14,7 @@ const QUIRKY: Mac = Mac([0x52, 0x54, 0, 0, 0, 0x31]);
 const INSTALLED: Mac = Mac([0x52, 0x54, 0, 0, 0, 0x12]);
 const STRANGER: Mac = Mac([0x52, 0x54, 0, 0, 0, 0x99]);
 
-fn answer(packet: &Packet, port: Port, table: &BootTable, server: Ipv4Addr) -> Verdict {
+fn answer(packet: &Packet, port: Port, table: &BootTable, server: Ipv4Addr) -> Result<Reply, IgnoreReason> {
     super::answer(packet, recognise(&packet.options), port, table, server)
 }
 
@@ -66,17 +66,11 @@ fn request4011(mac: Mac, arch: u8) -> Packet {
 }
 
 fn replied(packet: &Packet, port: Port) -> Reply {
-    match answer(packet, port, &table(), SERVER) {
-        Verdict::Reply(reply) => reply,
-        Verdict::Ignore(why) => panic!("ignored: {why}"),
-    }
+    answer(packet, port, &table(), SERVER).unwrap()
 }
 
 fn ignored(packet: &Packet, port: Port) -> IgnoreReason {
-    match answer(packet, port, &table(), SERVER) {
-        Verdict::Reply(reply) => panic!("answered: {reply:?}"),
-        Verdict::Ignore(why) => why,
-    }
+    answer(packet, port, &table(), SERVER).unwrap_err()
 }
 
 #[test]
@@ -153,8 +147,8 @@ fn firmware_that_fails_with_http_boots_by_pxe() {
     let mut table = table();
     table.machines.get_mut(&X64).unwrap().http = false;
     let http = ask(X64, MessageType::Discover, b"HTTPClient:Arch:00016:UNDI:003000", 16);
-    assert_eq!(answer(&http, Port::Dhcp, &table, SERVER), Verdict::Ignore(IgnoreReason::NoHttp));
-    assert!(matches!(answer(&discover(X64, 7), Port::Dhcp, &table, SERVER), Verdict::Reply(_)));
+    assert_eq!(answer(&http, Port::Dhcp, &table, SERVER), Err(IgnoreReason::NoHttp));
+    assert!(answer(&discover(X64, 7), Port::Dhcp, &table, SERVER).is_ok());
 }
 
 #[test]
@@ -241,7 +235,7 @@ fn everybody_else_is_ignored_with_a_reason() {
 fn without_an_image_nothing_is_offered() {
     let table = BootTable { images: Default::default(), ..table() };
     let verdict = answer(&discover(X64, 7), Port::Dhcp, &table, SERVER);
-    assert_eq!(verdict, Verdict::Ignore(IgnoreReason::NoImage(Arch::X86_64)));
+    assert_eq!(verdict, Err(IgnoreReason::NoImage(Arch::X86_64)));
 }
 
 #[test]
@@ -298,7 +292,7 @@ proptest! {
             bytes[at] = byte;
         }
         let Ok(packet) = Packet::decode(&bytes) else { return Ok(()) };
-        if let Verdict::Reply(reply) = answer(&packet, port, &table(), SERVER) {
+        if let Ok(reply) = answer(&packet, port, &table(), SERVER) {
             prop_assert!(recognise(&packet.options).is_some());
             prop_assert!([X64, ARM64, QUIRKY, INSTALLED].contains(&packet.mac));
             prop_assert!(reply.packet.yiaddr.is_unspecified());

@@ -11,7 +11,7 @@ use crate::store::{Read, StoreError, generation};
 use muster_protocol::backup::BackupOffer;
 use muster_protocol::ids::{Digest, NodeName, Number};
 use muster_protocol::signed::{Signed, Trust};
-use muster_protocol::wire::Growing;
+use muster_protocol::wire::{Form, Growing};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
