@@ -379,3 +379,17 @@ fn a_flood_of_keys_does_not_push_out_one_that_is_alive() {
         "those that went away make room"
     );
 }
+
+#[test]
+fn a_request_that_fails_changes_neither_the_store_nor_the_controller() {
+    let mut world = World::ready();
+    let stored = |world: &World| crate::store::dump(&world.core.cx.store.view().unwrap()).unwrap();
+    let before = (stored(&world), world.core.cluster.record().clone());
+    let failed = world.core.write(world.now, |step| -> Result<(), OperatorError> {
+        step.save(None, step.cluster.request(&step.moment()?, &Request::Without(&name("s2")))?)?;
+        assert_ne!(*step.cluster.record(), before.1);
+        Err(OperatorError::OtherBase)
+    });
+    assert!(matches!(failed, Err(OperatorError::OtherBase)), "{failed:?}");
+    assert_eq!((stored(&world), world.core.cluster.record().clone()), before);
+}
