@@ -1,7 +1,7 @@
 //! What every part of the provisioner reads, and what comes with each request: the time, and who asks.
 
 use crate::cluster::controller::Moment;
-use crate::config::meant::Config;
+use crate::config::checked::Config;
 use crate::store::{Read, Store, StoreError, highest};
 use muster_protocol::keys::{Fingerprint, PublicKey};
 use muster_protocol::signed::{OnlineKey, Signed, Statement, Trust};

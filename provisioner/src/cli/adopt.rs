@@ -12,7 +12,7 @@ use super::plan::not_declared;
 use super::ssh::Ssh;
 use super::{Common, print};
 use crate::serve::operator_api::Approve;
-use crate::status::summary::{MachinePart, MachineState, Picture};
+use crate::status::summary::{ClusterStatus, MachinePart, MachineState};
 use anyhow::{Context, bail};
 use clap::Args;
 use muster_protocol::ids::{Arch, NodeName};
@@ -70,7 +70,7 @@ pub(super) fn run(common: &Common, args: &AdoptArgs) -> Result<(), Failure> {
 
     print::note(&format!("sending the agent for {} to {}", host.arch, ssh.target()));
     let trust = wire::encode(&client.credential().trust);
-    let networks = networks(&client.get::<Picture>("/v1/status")?.cluster.networks);
+    let networks = networks(&client.get::<ClusterStatus>("/v1/status")?.cluster.networks);
     let options = [provisioner(client.at(), host.operator), networks, args.yes.then(|| "--yes".into())];
     run_agent(&ssh, host.is_root, &agent, &trust, &options.into_iter().flatten().collect::<Vec<_>>())?;
 
@@ -108,8 +108,8 @@ fn run_agent(ssh: &Ssh, is_root: bool, agent: &[u8], trust: &[u8], options: &[St
 }
 
 fn machine(client: &mut Client, name: &NodeName) -> Result<MachinePart, Failure> {
-    let picture: Picture = client.get("/v1/status")?;
-    let machine = picture.machines.into_iter().find(|machine| machine.name == name.as_str());
+    let status: ClusterStatus = client.get("/v1/status")?;
+    let machine = status.machines.into_iter().find(|machine| machine.name == name.as_str());
     machine.ok_or_else(|| not_declared(name))
 }
 

@@ -3,7 +3,7 @@
 use super::exit::Failure;
 use super::{Common, print};
 use crate::config;
-use crate::config::meant::{Config, MachineConfig, Os};
+use crate::config::checked::{Config, MachineConfig, Os};
 use crate::config::read_network::network_of_k3s;
 use crate::serve::link;
 use muster_protocol::k3s::plain;

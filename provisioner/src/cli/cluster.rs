@@ -4,7 +4,7 @@ use super::client::Client;
 use super::exit::{Code, Failure};
 use super::{Common, Output, print};
 use crate::serve::operator_api::NodeRequest;
-use crate::status::summary::Picture;
+use crate::status::summary::ClusterStatus;
 use crate::store::rows::EventRow;
 use clap::{Args, Subcommand};
 use muster_protocol::ids::NodeName;
@@ -104,13 +104,13 @@ fn confirmed(client: &Client, confirm: &Confirm) -> Result<(), Failure> {
 }
 
 fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
-    let picture: Picture = client.get("/v1/status")?;
+    let status: ClusterStatus = client.get("/v1/status")?;
     let events: Vec<EventRow> = client.get("/v1/events")?;
     if output == Output::Json {
-        let value = serde_json::json!({ "cluster": picture.cluster, "etcd": picture.etcd, "events": events });
+        let value = serde_json::json!({ "cluster": status.cluster, "etcd": status.etcd, "events": events });
         return Ok(print::json(&value)?);
     }
-    let cluster = &picture.cluster;
+    let cluster = &status.cluster;
     let mut text = format!("cluster {} ({}): {}\n", cluster.name, cluster.topology, cluster.state);
     text.push_str(&match &cluster.lock {
         Some(holder) => format!("lock: {}\n", print::clean(holder)),
@@ -119,11 +119,11 @@ fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
     if let Some(why) = &cluster.frozen {
         text.push_str(&format!("frozen, nothing is handed out: {}\n", print::clean(why)));
     }
-    if let Some(id) = &picture.etcd.cluster_id {
+    if let Some(id) = &status.etcd.cluster_id {
         text.push_str(&format!("etcd cluster id: {id}\n"));
     }
     let member = |part: &crate::status::summary::EtcdMemberPart| {
-        let leads = picture.etcd.leader.as_deref() == Some(part.name.as_str());
+        let leads = status.etcd.leader.as_deref() == Some(part.name.as_str());
         let what = if part.learner {
             "learner"
         } else if leads {
@@ -133,7 +133,7 @@ fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
         };
         vec![part.name.clone(), part.id.clone(), what.into()]
     };
-    let members: Vec<Vec<String>> = picture.etcd.members.iter().map(member).collect();
+    let members: Vec<Vec<String>> = status.etcd.members.iter().map(member).collect();
     if !members.is_empty() {
         text.push_str(&print::table(&["MEMBER", "ID", ""], &members));
     }

@@ -5,7 +5,7 @@
 use super::Common;
 use super::exit::{Code, Failure};
 use crate::config;
-use crate::status::summary::Picture;
+use crate::status::summary::ClusterStatus;
 use crate::store::founding::random;
 use crate::store::keys::{key_text, read_key, read_trust, replace_private, write_key};
 use anyhow::Context;
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 const NO_KEY: &str =
     "hint: run this as root on the provisioner, or copy the folder ~/.local/state/muster from there";
-/// The last picture that `muster status` or `muster inventory` received.
+/// The last status that `muster status` or `muster inventory` received.
 const LAST: &str = "status.json";
 
 pub(super) struct Credential {
@@ -169,19 +169,19 @@ impl Credential {
         self.verify_roster(&std::fs::read(self.folder.join("roster")).ok()?)
     }
 
-    /// Keeps the picture for the case that nobody answers, without its history and evidence.
-    pub(super) fn remember_picture(&self, picture: &Picture) {
-        let mut picture = picture.clone();
-        for machine in &mut picture.machines {
+    /// Keeps the status for the case that nobody answers, without its history and evidence.
+    pub(super) fn remember_status(&self, status: &ClusterStatus) {
+        let mut status = status.clone();
+        for machine in &mut status.machines {
             machine.stages.clear();
             machine.evidence = Evidence::default();
         }
-        if let Ok(json) = serde_json::to_vec(&picture) {
+        if let Ok(json) = serde_json::to_vec(&status) {
             replace(&self.folder.join(LAST), &json);
         }
     }
 
-    pub(super) fn last_picture(&self) -> Option<Picture> {
+    pub(super) fn last_status(&self) -> Option<ClusterStatus> {
         serde_json::from_slice(&std::fs::read(self.folder.join(LAST)).ok()?).ok()
     }
 

@@ -4,11 +4,11 @@ use super::client::Client;
 use super::exit::{Code, Failure};
 use super::{Common, Output, image, now_unix_ms, print};
 use crate::config;
-use crate::config::meant::Config;
+use crate::config::checked::Config;
 use crate::doctor::{Finding, Level, examine};
 use crate::machines::images::{Missing, missing};
 use crate::recovery::backup::report::{BackupPart, of_stopped};
-use crate::status::summary::{API_VERSION, Picture};
+use crate::status::summary::{API_VERSION, ClusterStatus};
 use crate::store::Store;
 use crate::store::artifacts::Register;
 use crate::store::state_dir::StateDir;
@@ -89,8 +89,8 @@ fn backup(common: &Common, state: &StateDir) -> Option<Finding> {
         Ok(store) => of_stopped(&store, state).map(Some).map_err(Failure::from),
         // A provisioner uses the store.
         Err(_) => Client::new(common)
-            .and_then(|mut client| client.get::<Picture>("/v1/status"))
-            .map(|picture| picture.cluster.backup),
+            .and_then(|mut client| client.get::<ClusterStatus>("/v1/status"))
+            .map(|status| status.cluster.backup),
     };
     match part {
         Ok(part) => part.map(|part| judge_backup(&part, now_unix_ms())),

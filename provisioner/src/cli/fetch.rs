@@ -5,7 +5,7 @@ mod progress;
 
 use super::exit::{Code, Failure};
 use super::{Common, image, now_unix_ms, print};
-use crate::config::{self, meant::Config};
+use crate::config::{self, checked::Config};
 use crate::fetch::download::{Meter, download};
 use crate::fetch::plan::{self, Digests, Location, Release, ReleaseFile};
 use crate::fetch::source::Source;

@@ -3,7 +3,7 @@
 use super::exit::{Code, Failure};
 use super::{Common, credential, print};
 use crate::config;
-use crate::config::meant::Config;
+use crate::config::checked::Config;
 use crate::doctor::{Finding, check_user, judge_clock};
 use crate::store::founding::{create, is_free, random};
 use crate::store::keys::{read_key, read_trust};

@@ -9,7 +9,7 @@ use super::exit::{Code, Failure};
 use super::plan::not_declared;
 use super::status::Timeouts;
 use super::{Common, now_unix_ms, print, status};
-use crate::status::summary::{MachinePart, Picture};
+use crate::status::summary::{ClusterStatus, MachinePart};
 use clap::Args;
 use muster_protocol::ids::NodeName;
 use serde_json::{Map, Value, json};
@@ -39,14 +39,14 @@ pub(super) fn run(common: &Common, args: &InventoryArgs) -> Result<(), Failure> 
     Ok(print::json(vars.ok_or_else(|| not_declared(name))?)?)
 }
 
-/// Asks the provisioner, then the LAN. If nobody answers, uses the last picture.
-fn newest(common: &Common) -> Result<Picture, Failure> {
-    let answer = status::picture(common, &TIMEOUTS);
+/// Asks the provisioner, then the LAN. If nobody answers, uses the last status.
+fn newest(common: &Common) -> Result<ClusterStatus, Failure> {
+    let answer = status::get(common, &TIMEOUTS);
     let nobody = match &answer {
-        Ok(picture) => picture.is_silent(),
+        Ok(status) => status.is_silent(),
         Err(failure) => matches!(failure.code, Code::Failed | Code::TimedOut),
     };
-    match Credential::load(common)?.last_picture().filter(|_| nobody) {
+    match Credential::load(common)?.last_status().filter(|_| nobody) {
         Some(last) => {
             print::note("neither the provisioner nor the agents answer: this is the last known state");
             Ok(last)
@@ -55,12 +55,12 @@ fn newest(common: &Common) -> Result<Picture, Failure> {
     }
 }
 
-fn inventory(picture: &Picture, now_unix_ms: u64) -> Value {
+fn inventory(status: &ClusterStatus, now_unix_ms: u64) -> Value {
     let always = ["muster", "server", "agent"].map(|group| (group.to_string(), Vec::new()));
     let mut groups = BTreeMap::<String, Vec<&str>>::from(always);
     let mut hostvars = Map::new();
     // A host's name cannot be marked as unsafe, so it must be valid.
-    for machine in picture.machines.iter().filter(|machine| machine.name.parse::<NodeName>().is_ok()) {
+    for machine in status.machines.iter().filter(|machine| machine.name.parse::<NodeName>().is_ok()) {
         for group in groups_of(machine) {
             groups.entry(group).or_default().push(&machine.name);
         }
@@ -142,8 +142,8 @@ mod tests {
         }
     }
 
-    fn picture(machines: Vec<MachinePart>) -> Picture {
-        Picture { machines, ..Picture::default() }
+    fn status(machines: Vec<MachinePart>) -> ClusterStatus {
+        ClusterStatus { machines, ..ClusterStatus::default() }
     }
 
     #[test]
@@ -151,7 +151,7 @@ mod tests {
         let mut one = machine("mini-pc-1", "server", "mini-pc", "ready");
         one.architecture = Some("x86_64".into());
         let two = machine("dgx-spark-1", "worker", "dgx-spark", "unseen");
-        let inventory = inventory(&picture(vec![one, two]), 0);
+        let inventory = inventory(&status(vec![one, two]), 0);
         let hosts = |group: &str| inventory[group]["hosts"].clone();
         assert_eq!(hosts("muster"), json!(["mini-pc-1", "dgx-spark-1"]));
         for group in ["server", "role_server", "class_mini_pc", "arch_x86_64", "state_ready"] {
@@ -170,7 +170,7 @@ mod tests {
         one.address = Some("10.77.0.11".into());
         one.versions = Versions { k3s: Some("v1.36.3+k3s1".into()), ..Versions::default() };
         one.last_seen_unix_ms = Some(5_000);
-        let inventory = inventory(&picture(vec![one, machine("two", "worker", "generic", "unseen")]), 65_999);
+        let inventory = inventory(&status(vec![one, machine("two", "worker", "generic", "unseen")]), 65_999);
         let vars = &inventory["_meta"]["hostvars"];
         let first = &vars["mini-pc-1"];
         assert_eq!(first["ansible_host"]["__ansible_unsafe"], "10.77.0.11");
@@ -201,7 +201,7 @@ mod tests {
                 versions: Versions { agent: words(), kernel: words(), k3s: words(), kata: words() },
                 ..MachinePart::default()
             };
-            let inventory = inventory(&picture(vec![machine("one"), machine(&text)]), 0);
+            let inventory = inventory(&status(vec![machine("one"), machine(&text)]), 0);
             let hostvars = inventory["_meta"]["hostvars"].as_object().unwrap();
             assert_eq!(hostvars.keys().collect::<Vec<_>>(), ["one"], "no host has such a name");
             assert_eq!(hostvars["one"]["muster_reasons"][0]["__ansible_unsafe"], text.as_str());

@@ -1,12 +1,12 @@
 //! Asks the agents over the LAN, without the provisioner. One signed UDP question goes to all of them, and is
 //! repeated for those that do not answer. Each answer is checked with the node's key in the roster.
 
-/// Makes the picture for `muster status` from the answers.
+/// Makes the cluster's status from the answers.
 mod assemble;
 
 use super::credential::Credential;
 use super::now_unix_ms;
-use crate::status::summary::Picture;
+use crate::status::summary::ClusterStatus;
 use crate::store::founding::random;
 use assemble::assemble;
 use muster_identity::http::{Client as Http, RequestError, Response};
@@ -31,12 +31,12 @@ pub(super) const ROUNDS: &[Duration] =
 /// How long to wait for an answer over TLS. The agent has it ready.
 pub(super) const FULL: Duration = Duration::from_secs(3);
 
-pub(super) fn picture(
+pub(super) fn status(
     credential: &Credential,
     roster: &Roster,
     full: bool,
     rounds: &[Duration],
-) -> anyhow::Result<Picture> {
+) -> anyhow::Result<ClusterStatus> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let briefs = runtime.block_on(ask(credential, roster, rounds))?;
     let statuses = runtime.block_on(ask_all(credential, roster, to_ask(roster, &briefs, full)))?;
@@ -180,7 +180,7 @@ async fn ask_all(
 ) -> anyhow::Result<BTreeMap<String, Status>> {
     let members = members(roster);
     let answers = ask_each(credential, nodes.into_iter(), "/status")?.join_all().await;
-    let status = |(name, answer): (String, Answer)| {
+    let status = |(name, answer): (String, AgentResponse)| {
         let response = answer.ok().filter(|response| response.status == 200)?;
         let signed: Signed<Status> = wire::decode(&response.body).ok()?;
         let by = SignedBy::Key(credential.trust.cluster, &members.get(name.as_str())?.key);
@@ -189,14 +189,14 @@ async fn ask_all(
     Ok(answers.into_iter().filter_map(status).collect())
 }
 
-type Answer = Result<Response, RequestError>;
+type AgentResponse = Result<Response, RequestError>;
 
 /// Asks the agents of these nodes at the same time.
 fn ask_each<'a>(
     credential: &Credential,
     nodes: impl Iterator<Item = (&'a Member, SocketAddr)>,
     path: &'static str,
-) -> anyhow::Result<JoinSet<(String, Answer)>> {
+) -> anyhow::Result<JoinSet<(String, AgentResponse)>> {
     let identity = Identity::operator(credential.trust.cluster, &credential.key)?;
     let mut asked = JoinSet::new();
     for (member, at) in nodes {
@@ -213,7 +213,7 @@ pub(super) fn get_first(
     credential: &Credential,
     members: &[&Member],
     path: &'static str,
-) -> anyhow::Result<Result<Response, Vec<(String, Answer)>>> {
+) -> anyhow::Result<Result<Response, Vec<(String, AgentResponse)>>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let nodes = members.iter().filter_map(|member| Some((*member, (member.address?, PORT).into())));

@@ -9,7 +9,7 @@ use super::{Common, Output, lan, node_change, plan, print};
 use crate::serve::operator_api::{AcceptDisk, Approve, Install, Installed, UndeclaredPart};
 use crate::status::explain::Explanation;
 use crate::status::plan::PlanPart;
-use crate::status::summary::{MachinePart, Picture};
+use crate::status::summary::{ClusterStatus, MachinePart};
 use clap::{Args, Subcommand};
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
@@ -166,13 +166,13 @@ fn seen(client: &mut Client, output: Output) -> Result<(), Failure> {
 }
 
 fn list_machines(client: &mut Client, output: Output) -> Result<(), Failure> {
-    let picture: Picture = client.get("/v1/status")?;
+    let status: ClusterStatus = client.get("/v1/status")?;
     if output == Output::Json {
-        return Ok(print::json(&picture.machines)?);
+        return Ok(print::json(&status.machines)?);
     }
     let now = now_unix_ms();
     let mut rows = Vec::new();
-    for machine in &picture.machines {
+    for machine in &status.machines {
         let seen = machine.last_seen_unix_ms.map_or_else(|| "never".into(), |at| print::ago(now, at));
         let key = machine.key.clone().unwrap_or_else(|| "-".into());
         rows.push(vec![machine.name.clone(), machine.state.to_string(), key, "admitted".into(), seen]);
@@ -188,8 +188,8 @@ fn list_machines(client: &mut Client, output: Output) -> Result<(), Failure> {
 }
 
 fn show(client: &mut Client, named: &NodeArgs) -> Result<(), Failure> {
-    let picture: Picture = client.get("/v1/status")?;
-    let machine = picture.machines.iter().find(|machine| machine.name == named.name.as_str());
+    let status: ClusterStatus = client.get("/v1/status")?;
+    let machine = status.machines.iter().find(|machine| machine.name == named.name.as_str());
     let machine = machine.ok_or_else(|| plan::not_declared(&named.name))?;
     if named.output == Output::Json {
         return Ok(print::json(machine)?);

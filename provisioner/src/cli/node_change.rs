@@ -5,7 +5,7 @@ use super::client::Client;
 use super::exit::{Code, Failure};
 use super::{Common, print};
 use crate::core::node_action::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
-use crate::status::summary::{ChangePart, MachinePart, MachineState, Picture};
+use crate::status::summary::{ChangePart, ClusterStatus, MachinePart, MachineState};
 use clap::Args;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
@@ -220,15 +220,15 @@ pub(super) fn confirm(yes: bool) -> Result<(), Failure> {
 fn follow(client: &mut Client, name: &NodeName, action: NodeAction) -> Result<(), Failure> {
     let (mut shown, mut last, mut changed) = (String::new(), None, Instant::now());
     loop {
-        let now = match client.get::<Picture>("/v1/status") {
+        let now = match client.get::<ClusterStatus>("/v1/status") {
             // A provisioner that restarts continues the change. Much may have happened meanwhile.
             Err(failure) if matches!(failure.code, Code::Failed | Code::TimedOut) => {
                 (last, changed) = (None, Instant::now());
                 "the provisioner does not answer (hint: is `muster serve` running?)".into()
             }
             Err(failure) => return Err(failure),
-            Ok(picture) => {
-                let machine = picture.machines.into_iter().find(|machine| machine.name == name.as_str());
+            Ok(status) => {
+                let machine = status.machines.into_iter().find(|machine| machine.name == name.as_str());
                 let Some(machine) = machine else { return Ok(()) };
                 if let Some(end) = end(&machine, action, last.as_ref(), changed.elapsed()) {
                     print::note(&format!("{name} is {}", end?));

@@ -2,7 +2,7 @@
 
 use super::exit::{Code, Failure};
 use super::{Common, credential, lan, now_unix_ms, print};
-use crate::config::{self, meant::Config};
+use crate::config::{self, checked::Config};
 use crate::recovery::backup::{Content, find, higher, restore};
 use crate::store::keys::read_offline_key;
 use crate::store::partial::Partial;

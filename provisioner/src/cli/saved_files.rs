@@ -2,7 +2,7 @@
 //! that names the cause.
 
 use super::{kubeconfig, registry};
-use crate::config::{self, meant::Config};
+use crate::config::{self, checked::Config};
 use std::path::Path;
 use yaml_rust2::YamlLoader;
 

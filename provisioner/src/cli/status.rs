@@ -4,7 +4,9 @@ use super::client::{self, Client};
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, Output, lan, now_unix_ms, print};
-use crate::status::summary::{ClassFit, EtcdMemberPart, MachinePart, MachineState, Picture, StatusSource};
+use crate::status::summary::{
+    ClassFit, ClusterStatus, EtcdMemberPart, MachinePart, MachineState, StatusSource,
+};
 use clap::Args;
 use muster_protocol::class::Fit;
 use muster_protocol::status::State;
@@ -43,19 +45,19 @@ pub(super) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
         or_from_lan(common, provisioner, full, &timeouts)
     };
     if !args.watch {
-        let picture = ask(timeouts(common)?)?;
+        let status = ask(timeouts(common)?)?;
         return match args.output {
-            Output::Json => Ok(print::json(&picture)?),
-            Output::Table => Ok(print::out(&text(&picture, now_unix_ms()))?),
+            Output::Json => Ok(print::json(&status)?),
+            Output::Table => Ok(print::out(&text(&status, now_unix_ms()))?),
         };
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     let mut shown = String::new();
     loop {
         match ask(timeouts(common)?) {
-            Ok(picture) if full => print::out(&format!("{}\n", serde_json::to_string(&picture)?))?,
-            Ok(picture) => {
-                let text = text(&picture, now_unix_ms());
+            Ok(status) if full => print::out(&format!("{}\n", serde_json::to_string(&status)?))?,
+            Ok(status) => {
+                let text = text(&status, now_unix_ms());
                 if std::io::stdout().is_terminal() {
                     print::out(&format!("\x1b[H\x1b[2J{text}"))?;
                 } else if text != shown {
@@ -82,7 +84,7 @@ fn timeouts(common: &Common) -> Result<Timeouts, Failure> {
 }
 
 /// Asks the provisioner, or the agents on the LAN if it does not answer.
-pub(super) fn picture(common: &Common, timeouts: &Timeouts) -> Result<Picture, Failure> {
+pub(super) fn get(common: &Common, timeouts: &Timeouts) -> Result<ClusterStatus, Failure> {
     or_from_lan(common, Some(from_provisioner(common, &mut None, timeouts)), false, timeouts)
 }
 
@@ -91,30 +93,30 @@ fn from_provisioner(
     common: &Common,
     kept: &mut Option<Client>,
     timeouts: &Timeouts,
-) -> Result<Picture, Failure> {
+) -> Result<ClusterStatus, Failure> {
     let ask = |mut client: Client| -> Result<_, Failure> {
         Ok((client.get_soon("/v1/status", timeouts.provisioner)?, client))
     };
     // The old connection is broken if the provisioner has restarted.
     let again = kept.take().filter(Client::is_current).and_then(|client| ask(client).ok());
-    let (picture, client) = again.map_or_else(|| ask(Client::new(common)?), Ok)?;
+    let (status, client) = again.map_or_else(|| ask(Client::new(common)?), Ok)?;
     *kept = Some(client);
-    Ok(picture)
+    Ok(status)
 }
 
 /// The provisioner's answer, or else that of the agents. With `full`, each agent is asked for its whole status. The
 /// result is kept for the case that nobody answers.
 fn or_from_lan(
     common: &Common,
-    provisioner: Option<Result<Picture, Failure>>,
+    provisioner: Option<Result<ClusterStatus, Failure>>,
     full: bool,
     timeouts: &Timeouts,
-) -> Result<Picture, Failure> {
+) -> Result<ClusterStatus, Failure> {
     let credential = Credential::load(common)?;
     let roster = match provisioner {
-        Some(Ok(picture)) => {
-            credential.remember_picture(&picture);
-            return Ok(picture);
+        Some(Ok(status)) => {
+            credential.remember_status(&status);
+            return Ok(status);
         }
         Some(Err(failure)) if failure.code != Code::Failed && failure.code != Code::TimedOut => {
             return Err(failure);
@@ -123,57 +125,57 @@ fn or_from_lan(
         Some(Err(failure)) => credential.roster().filter(|roster| !roster.nodes.is_empty()).ok_or(failure)?,
         None => credential.known_roster()?,
     };
-    let mut picture = lan::picture(&credential, &roster, full, timeouts.lan)?;
-    if let Some(last) = credential.last_picture() {
-        picture.complete(last);
+    let mut status = lan::status(&credential, &roster, full, timeouts.lan)?;
+    if let Some(last) = credential.last_status() {
+        status.complete(last);
     }
-    if !picture.is_silent() {
-        credential.remember_picture(&picture);
+    if !status.is_silent() {
+        credential.remember_status(&status);
     }
-    Ok(picture)
+    Ok(status)
 }
 
-fn text(picture: &Picture, now_unix_ms: u64) -> String {
-    let mut text = head(picture);
-    let rows: Vec<Vec<String>> = picture.machines.iter().map(row).collect();
+fn text(status: &ClusterStatus, now_unix_ms: u64) -> String {
+    let mut text = head(status);
+    let rows: Vec<Vec<String>> = status.machines.iter().map(row).collect();
     let table = print::table(&["NAME", "ROLE", "CLASS", "ARCH", "ADDRESS", "STATE", "STEP", "WHY"], &rows);
     let mut lines = table.lines();
     text.extend(lines.next().map(|head| format!("{head}\n")));
-    text.extend(lines.zip(&picture.machines).map(|(line, machine)| paint(line, &machine.state) + "\n"));
-    if !picture.etcd.members.is_empty() {
+    text.extend(lines.zip(&status.machines).map(|(line, machine)| paint(line, &machine.state) + "\n"));
+    if !status.etcd.members.is_empty() {
         let member = |part: &EtcdMemberPart| match &part.name {
-            name if picture.etcd.leader.as_ref() == Some(name) => format!("{name} (leader)"),
+            name if status.etcd.leader.as_ref() == Some(name) => format!("{name} (leader)"),
             name if part.learner => format!("{name} (learner)"),
             name => name.clone(),
         };
-        let members: Vec<String> = picture.etcd.members.iter().map(member).collect();
+        let members: Vec<String> = status.etcd.members.iter().map(member).collect();
         text.push_str(&format!("etcd: {}\n", print::clean(&members.join(", "))));
     }
-    for machine in &picture.machines {
+    for machine in &status.machines {
         if let Some(gpu) = &machine.gpu {
             text.push_str(&format!("gpu of {}: {}\n", print::clean(&machine.name), print::clean(gpu)));
         }
     }
-    if let Some(backup) = &picture.cluster.backup {
+    if let Some(backup) = &status.cluster.backup {
         if backup.made_unix_ms.is_some() || backup.warning.is_none() {
             text.push_str(&format!("backup: {}\n", backup.describe(now_unix_ms)));
         }
         text.extend(backup.warning.iter().map(|warning| format!("{}\n", print::clean(warning))));
     }
-    for registry in picture.cluster.registries.iter().filter(|registry| registry.login_unix_ms.is_none()) {
+    for registry in status.cluster.registries.iter().filter(|registry| registry.login_unix_ms.is_none()) {
         let host = print::clean(&registry.host);
         text.push_str(&format!("no password for {host} (hint: muster registry login {host})\n"));
     }
-    for stand_in in &picture.stand_ins {
+    for stand_in in &status.stand_ins {
         text.push_str(&format!("stand-in: {}\n", print::clean(stand_in)));
     }
     text
 }
 
-fn head(picture: &Picture) -> String {
-    let cluster = &picture.cluster;
+fn head(status: &ClusterStatus) -> String {
+    let cluster = &status.cluster;
     let mut text = format!("cluster {}", print::clean(&cluster.name));
-    if picture.source == StatusSource::Lan {
+    if status.source == StatusSource::Lan {
         text.push_str(", asked on the LAN, without the provisioner\n");
         return text;
     }
@@ -188,7 +190,7 @@ fn head(picture: &Picture) -> String {
     for unusable in &cluster.unusable {
         text.push_str(&format!("warning: {}\n", print::clean(unusable)));
     }
-    if let Some(until) = picture.admission.until_unix_ms.filter(|_| picture.admission.open) {
+    if let Some(until) = status.admission.until_unix_ms.filter(|_| status.admission.open) {
         text.push_str(&format!("admission window open until {} UTC\n", print::date(until)));
     }
     text
@@ -264,8 +266,8 @@ mod tests {
             registries: vec![RegistryPart { host: "ghcr.io".into(), ..RegistryPart::default() }],
             ..ClusterPart::default()
         };
-        let picture = Picture { cluster, machines: vec![machine, gpu], ..Picture::default() };
-        let text = text(&picture, 0);
+        let status = ClusterStatus { cluster, machines: vec![machine, gpu], ..ClusterStatus::default() };
+        let text = text(&status, 0);
         assert!(text.starts_with("cluster lab (ha): none\nwarning: `tls_san = x` in k3s.extra\n"), "{text}");
         assert!(text.contains("write 25 %  first (+1)"), "{text}");
         assert!(text.contains("degraded") && text.contains("the GPU has no driver"), "{text}");
@@ -279,7 +281,7 @@ mod tests {
         let shown = |made_unix_ms, warning: Option<&str>| {
             let backup = BackupPart { made_unix_ms, copies: Some(3), warning: warning.map(Into::into) };
             let cluster = ClusterPart { backup: Some(backup), ..ClusterPart::default() };
-            let text = text(&Picture { cluster, ..Picture::default() }, 7 * 3_600_000);
+            let text = text(&ClusterStatus { cluster, ..ClusterStatus::default() }, 7 * 3_600_000);
             text.lines().skip(2).map(ToString::to_string).collect::<Vec<_>>()
         };
         assert_eq!(shown(Some(0), None), ["backup: 7 h old, on 3 nodes"]);

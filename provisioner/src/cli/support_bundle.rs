@@ -7,12 +7,12 @@ use super::exit::Failure;
 use super::{Common, admission, doctor, lan, now_unix_ms, print};
 use crate::bundle::{Bundle, capture, config as config_file, test_place};
 use crate::config;
-use crate::config::meant::Config;
+use crate::config::checked::Config;
 use crate::context::Now;
 use crate::core::Core;
 use crate::serve::{api, run::core};
 use crate::status::boot_log::BootLine;
-use crate::status::summary::{MachinePart, Picture};
+use crate::status::summary::{ClusterStatus, MachinePart};
 use crate::store::state_dir::StateDir;
 use clap::Args;
 use muster_protocol::roster::Member;
@@ -181,12 +181,12 @@ fn boots(lines: &[BootLine]) -> String {
 }
 
 fn add_nodes(bundle: &mut Bundle, common: &Common) -> anyhow::Result<()> {
-    let credential = Credential::load(common).map_err(|failure| anyhow::Error::msg(said(&failure)))?;
+    let credential = Credential::load(common).map_err(Failure::into_error)?;
     let roster = credential.known_roster()?;
-    let picture: Picture = lan::picture(&credential, &roster, true, lan::ROUNDS)?;
-    bundle.json("lan.json", &picture);
+    let status: ClusterStatus = lan::status(&credential, &roster, true, lan::ROUNDS)?;
+    bundle.json("lan.json", &status);
     let silent = |member: &&Member| {
-        let part = picture.machines.iter().find(|part| part.name == member.name.as_str());
+        let part = status.machines.iter().find(|part| part.name == member.name.as_str());
         part.is_none_or(MachinePart::is_silent)
     };
     for member in roster.nodes.iter().filter(|member| !silent(member)) {

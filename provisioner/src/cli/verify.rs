@@ -99,7 +99,7 @@ pub(super) fn run(common: &Common, args: &VerifyArgs) -> Result<(), Failure> {
 /// The stand-ins on each node. They only explain results, so it does not matter if nobody answers.
 fn stand_ins(common: &Common) -> StandIns {
     let timeouts = Timeouts { provisioner: Duration::from_secs(1), lan: lan::ROUNDS };
-    let machines = status::picture(common, &timeouts).map(|picture| picture.machines);
+    let machines = status::get(common, &timeouts).map(|status| status.machines);
     machines.unwrap_or_default().into_iter().map(|machine| (machine.name, machine.stand_ins)).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use super::labels::taint_key;
 use super::versions;
-use crate::config::meant::{
+use crate::config::checked::{
     Config, DiskRule, KataConfig, MachineConfig, NetworkConfig, ProvisionerConfig, Quirk, RegistryConfig,
     Topology, Unusable,
 };

@@ -1,7 +1,7 @@
 //! The labels and taints of each Node. Those that `cluster.toml` had and has no longer are removed once.
 
 use super::record::{LabelsAndTaints, Record};
-use crate::config::meant::{Config, MachineConfig};
+use crate::config::checked::{Config, MachineConfig};
 use muster_protocol::grant::Action;
 use muster_protocol::manifest::{GPU_LABEL, SANDBOX_LABEL};
 

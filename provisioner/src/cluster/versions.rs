@@ -4,7 +4,7 @@ use super::change::upgrade::Outdated;
 use super::phases::UpgradePhase;
 use super::reasons::Refusal;
 use super::record::Record;
-use crate::config::meant::{Config, MachineConfig};
+use crate::config::checked::{Config, MachineConfig};
 use muster_protocol::ids::NodeName;
 use muster_protocol::manifest::Versions;
 use std::collections::BTreeMap;

@@ -1,13 +1,13 @@
 //! Reads `cluster.toml` strictly. First reports all wrong keys and types, and once these are right, all wrong
 //! values, each with its place and what to write instead.
 //!
-//! The file as it is written ([`wire`]) and the configuration that it means ([`meant`]) are two types. The
+//! The file as it is written ([`wire`]) and the configuration that it means ([`checked`]) are two types. The
 //! rest of the program sees only the second. docs/configuration.md and examples/cluster.toml show every key.
 
+/// The configuration after every check.
+pub mod checked;
 /// Mistakes in the file, and how they are shown.
 pub mod faults;
-/// The configuration after every check.
-pub mod meant;
 /// Checks the sections of the file.
 mod read;
 /// Checks what is passed through to k3s.
@@ -27,8 +27,8 @@ pub mod text;
 /// The file as it is written.
 pub mod wire;
 
+use checked::Config;
 use faults::Faults;
-use meant::Config;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]

@@ -1,8 +1,8 @@
 //! Checks the sections of `cluster.toml` and makes the configuration from them. Collects all mistakes, so
 //! that one run shows them all.
 
+use super::checked::{Clock, Config, Dhcp, K3sConfig, KataConfig, ProvisionerConfig, Topology, Unusable};
 use super::faults::{Fault, did_you_mean};
-use super::meant::{Clock, Config, Dhcp, K3sConfig, KataConfig, ProvisionerConfig, Topology, Unusable};
 use super::wire;
 use super::{read_extra, read_machine, read_network, read_registry, read_ssh, shape};
 use muster_protocol::class::{Class, DmiRule};

@@ -1,7 +1,7 @@
 //! Checks `[k3s] extra` by k3s's own rules.
 
+use super::checked::Unusable;
 use super::faults::{did_you_mean, nearest};
-use super::meant::Unusable;
 use super::read::Reader;
 use muster_protocol::k3s::options::{self, Kind, Unfit, argument_name};
 use muster_protocol::k3s::plain;
@@ -107,7 +107,7 @@ fn values(text: &str, key: &str, value: &Spanned<toml::Value>) -> Option<Vec<Str
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{meant::Config, parse};
+    use crate::config::{checked::Config, parse};
 
     const SOUND: &str = include_str!("../../tests/fixtures/config/sound.toml");
     const VERSION: &str = "version = \"v1.36.3+k3s1\"\n";

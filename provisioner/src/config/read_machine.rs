@@ -1,9 +1,9 @@
 //! Checks the `[[machine]]` entries, and adds the defaults of their class, such as the taint of GPU hosts.
 
-use super::faults::Fault;
-use super::meant::{
+use super::checked::{
     DiskBus, DiskRule, GPU_TAINT, Install, MachineConfig, NetworkConfig, Os, Quirk, Replace, Unusable,
 };
+use super::faults::Fault;
 use super::read::Reader;
 use super::wire;
 use muster_protocol::class::Class;

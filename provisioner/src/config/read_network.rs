@@ -1,6 +1,6 @@
 //! Checks the `[network]` section, and finds addresses at which the nodes reach nobody.
 
-use super::meant::NetworkConfig;
+use super::checked::NetworkConfig;
 use super::read::Reader;
 use super::read_extra::setting;
 use super::wire;
@@ -39,7 +39,7 @@ fn pool(reader: &mut Reader<'_>, text: &Spanned<String>) -> Option<(Ipv4Addr, Ip
 type Extra = [(String, Vec<String>)];
 
 /// An address or a network in the file.
-struct Place<'a> {
+struct WrittenRange<'a> {
     key: &'static str,
     text: &'a Spanned<String>,
     value: String,
@@ -55,7 +55,7 @@ pub(super) fn addresses(reader: &mut Reader<'_>, file: &wire::File, extra: &Extr
         if let Some(why) = no_host(address, &[]) {
             reader.cannot_work(text, (key, text.get_ref()), why, "choose a free address of your network");
         }
-        places.push(Place { key, text, value: format!("{}/{prefix}", range.first), range });
+        places.push(WrittenRange { key, text, value: format!("{}/{prefix}", range.first), range });
     }
     let lans: Vec<Range> = places.iter().map(|place| place.range).collect();
     for (key, text, hint) in others(file) {
@@ -64,7 +64,7 @@ pub(super) fn addresses(reader: &mut Reader<'_>, file: &wire::File, extra: &Extr
         if let Some(why) = no_host(address, &lans) {
             reader.cannot_work(text, (key, written), why, hint);
         }
-        places.push(Place { key, text, value: address.to_string(), range: Range::of(address, 32) });
+        places.push(WrittenRange { key, text, value: address.to_string(), range: Range::of(address, 32) });
     }
     in_k3s_networks(reader, &places, extra);
     k3s_networks(reader, file, extra);
@@ -104,7 +104,7 @@ fn no_host(address: Ipv4Addr, lans: &[Range]) -> Option<String> {
 }
 
 /// k3s routes these addresses to pods and Services, so the node would lose its own network.
-fn in_k3s_networks(reader: &mut Reader<'_>, places: &[Place<'_>], extra: &Extra) {
+fn in_k3s_networks(reader: &mut Reader<'_>, places: &[WrittenRange<'_>], extra: &Extra) {
     for (option, what, free) in [
         (PODS, "pods", [[10, 52, 0, 0], [172, 28, 0, 0]]),
         (SERVICES, "Services", [[10, 53, 0, 0], [172, 29, 0, 0]]),
@@ -120,7 +120,7 @@ fn in_k3s_networks(reader: &mut Reader<'_>, places: &[Place<'_>], extra: &Extra)
         };
         let mut found: Vec<Range> = Vec::new();
         for (network, written) in ranges(extra, option) {
-            for Place { key, text, value, range } in places {
+            for WrittenRange { key, text, value, range } in places {
                 // One message about a LAN is enough.
                 if network.overlaps(range) && !found.iter().any(|found| found.overlaps(range)) {
                     let why = format!("k3s uses {written} for {what}, so nodes reach no other machine there");

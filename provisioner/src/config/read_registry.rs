@@ -1,6 +1,6 @@
 //! Checks the `[registries]` sections.
 
-use super::meant::RegistryConfig;
+use super::checked::RegistryConfig;
 use super::read::Reader;
 use super::wire;
 use std::collections::BTreeMap;

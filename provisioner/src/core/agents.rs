@@ -4,7 +4,7 @@ use super::transaction::Transaction;
 use super::{Core, CoreError};
 use crate::cluster::controller::{Event, ForNode};
 use crate::cluster::evidence::LastReport;
-use crate::config::meant::Os;
+use crate::config::checked::Os;
 use crate::context::{Now, Requester};
 use crate::machines::admission::Admission;
 use crate::machines::keys::{self, is_server};

@@ -5,7 +5,7 @@ use super::operator::OperatorError;
 use crate::cluster::controller::Event;
 use crate::cluster::edits::{self, Edit, When};
 use crate::cluster::phases::UpgradePhase;
-use crate::config::meant::Config;
+use crate::config::checked::Config;
 use crate::config::{self, ConfigError};
 use crate::context::{Now, OperatorId};
 use crate::machines::images::{Missing, missing_files};

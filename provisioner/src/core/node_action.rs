@@ -4,7 +4,7 @@ use super::Core;
 use super::operator::{OperatorError, admit_key};
 use crate::cluster::controller::Request;
 use crate::cluster::phases::Work;
-use crate::config::meant::MachineConfig;
+use crate::config::checked::MachineConfig;
 use crate::context::{Now, OperatorId};
 use crate::machines::error::declared;
 use crate::machines::known::machine_row;

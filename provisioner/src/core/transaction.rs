@@ -3,7 +3,7 @@
 use super::{Core, CoreError};
 use crate::cluster::controller::{Controller, Event, Facts, Moment, ToSave, Unsaved};
 use crate::cluster::{labels, maintenance};
-use crate::config::meant::MachineConfig;
+use crate::config::checked::MachineConfig;
 use crate::context::{Context, Now};
 use crate::machines::known::update;
 use crate::machines::window::AdmissionWindow;
@@ -66,7 +66,8 @@ impl<'a> Transaction<'a> {
         unsaved: Unsaved,
     ) -> Result<Option<Number>, StoreError> {
         let (tx, now) = (&mut *self.tx, self.now);
-        let ToSave { newest, record, commands, versions, removed, forget_boxes, events } = unsaved.to_save();
+        let ToSave { newest, record, commands, versions, removed, forget_secrets, events } =
+            unsaved.to_save();
         if tx.get(COUNTERS, "n")?.unwrap_or(0) < newest.n {
             tx.put(COUNTERS, "n", &newest.n)?;
         }
@@ -83,7 +84,7 @@ impl<'a> Transaction<'a> {
             update(tx, node, |row| row.versions = Some(versions.clone()))?;
         }
         removed.iter().try_for_each(|node| keys::forget(tx, node))?;
-        if *forget_boxes {
+        if *forget_secrets {
             tx.delete_all(SEALED_SECRETS, "")?;
         }
         for (about, what) in events {

@@ -14,7 +14,7 @@ mod offers;
 /// Sends and receives Ethernet frames.
 pub mod packet;
 
-use crate::config::meant::{Clock, Config, Dhcp};
+use crate::config::checked::{Clock, Config, Dhcp};
 use crate::serve::ports::{self, PortError};
 use crate::serve::privileges::OWN_USER;
 use crate::store::state_dir::StateDir;

@@ -1,6 +1,6 @@
 //! Lists the release files that the machines in `cluster.toml` need.
 
-use crate::config::meant::{Config, MachineConfig};
+use crate::config::checked::{Config, MachineConfig};
 use crate::image::k3s;
 use crate::store::rows::ArtifactKind;
 use muster_protocol::ids::{Arch, Digest};

@@ -3,7 +3,7 @@
 //! An admitted key decides which machine it is. MAC addresses only tell for which machine a new key asks. A
 //! person admits it, or an open admission window does so once.
 
-use crate::config::meant::{MachineConfig, Os};
+use crate::config::checked::{MachineConfig, Os};
 use muster_protocol::class::{Class, WrongClass, fits};
 use muster_protocol::hello::{Wait, wait};
 use muster_protocol::ids::{Mac, NodeName};

@@ -5,7 +5,7 @@ use super::orders::newest_order;
 use crate::boot::table::{BootFile, BootTable, DeclaredMachine, PxeMode, System};
 use crate::cluster::phases::Work;
 use crate::cluster::record::{Cluster, Record};
-use crate::config::meant::{Os, Quirk};
+use crate::config::checked::{Os, Quirk};
 use crate::context::Context;
 use crate::store::artifacts::{self, ServedFile, latest};
 use crate::store::rows::{ARTIFACTS, ArtifactFile, ArtifactKind};

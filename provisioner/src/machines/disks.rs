@@ -2,7 +2,7 @@
 //!
 //! Disks are identified by WWN or serial number and size, never by a name such as `sda`.
 
-use crate::config::meant::{DiskBus, DiskRule, MIN_DISK_BYTES};
+use crate::config::checked::{DiskBus, DiskRule, MIN_DISK_BYTES};
 use muster_protocol::inventory::{Bus, Disk, DiskId};
 use muster_protocol::order::PlanId;
 

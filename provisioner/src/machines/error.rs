@@ -1,7 +1,7 @@
 //! Why an operator's request about a machine is refused.
 
 use super::install_rules::InstallRefused;
-use crate::config::meant::{Config, MachineConfig};
+use crate::config::checked::{Config, MachineConfig};
 use crate::store::StoreError;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;

@@ -3,7 +3,7 @@
 use super::known::machine_row;
 use super::pinned;
 use crate::cluster::versions::wanted;
-use crate::config::meant::{Config, MachineConfig, Os, archs_of};
+use crate::config::checked::{Config, MachineConfig, Os, archs_of};
 use crate::context::{Context, Now, OperatorId};
 use crate::store::artifacts::{self, Register, latest};
 use crate::store::rows::{ArtifactFile, ArtifactKind, ArtifactRow};

@@ -7,7 +7,7 @@
 use super::disks::{self, NoDisk};
 use super::images::Missing;
 use crate::cluster::reasons;
-use crate::config::meant::{Install, MachineConfig};
+use crate::config::checked::{Install, MachineConfig};
 use crate::store::rows::{OrderRow, OrderState};
 use muster_protocol::hello::{MarkerSummary, Wait, wait};
 use muster_protocol::ids::{ClusterId, Digest, Number};

@@ -7,7 +7,7 @@ use super::orders;
 use crate::cluster::change::reachable;
 use crate::cluster::controller::{Controller, Moment};
 use crate::cluster::record::{Cluster, Record};
-use crate::config::meant::{Config, Os};
+use crate::config::checked::{Config, Os};
 use crate::context::{Context, Now, OperatorId, Requester};
 use crate::store::rows::{
     AdmissionMethod, AdmittedKey, KEYS, KeyRow, MACHINES, ORDERS, OrderState, PendingKey, WINDOW, WindowRow,

@@ -9,7 +9,7 @@ use super::kubelet_memory::keep_free;
 use super::pinned;
 use super::registries::registries;
 use crate::cluster::record::Record;
-use crate::config::meant::{Config, MachineConfig};
+use crate::config::checked::{Config, MachineConfig};
 use crate::context::{Context, Now};
 use crate::store::rows::{ArtifactFile, CURRENT, CurrentRow, KEYS, KeyRow};
 use crate::store::{Read, StoreError, Tx};

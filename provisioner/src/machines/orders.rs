@@ -9,7 +9,7 @@ use super::pinned;
 use crate::cluster::change::permission::{has_left, may_install};
 use crate::cluster::controller::{Controller, Moment};
 use crate::cluster::reasons;
-use crate::config::meant::MachineConfig;
+use crate::config::checked::MachineConfig;
 use crate::context::{Context, Now, OperatorId, Requester};
 use crate::store::rows::{ORDERS, OrderRow, OrderState, number_key};
 use crate::store::{Read, StoreError, Tx, events};

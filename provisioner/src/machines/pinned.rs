@@ -3,7 +3,7 @@
 use super::known::{machine_row, update};
 use crate::cluster::record::Record;
 use crate::cluster::versions::{of_new_node, wanted};
-use crate::config::meant::{Config, MachineConfig};
+use crate::config::checked::{Config, MachineConfig};
 use crate::store::rows::{COUNTERS, MachineRow};
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::ids::NodeName;

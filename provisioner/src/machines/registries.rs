@@ -3,7 +3,7 @@
 //! An operator's command encrypts a password for all admitted nodes. For a node that is admitted later, a server does it.
 
 use super::error::MachineError;
-use crate::config::meant::{Config, RegistryConfig};
+use crate::config::checked::{Config, RegistryConfig};
 use crate::context::{Context, Now, Requester};
 use crate::store::rows::{KEYS, LOGINS, LoginRow, SEALED_LOGINS};
 use crate::store::{Read, StoreError, Tx, events};

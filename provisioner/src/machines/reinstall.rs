@@ -6,7 +6,7 @@ use super::images::image;
 use super::install_rules::InstallRefused;
 use super::known::machine_row;
 use super::orders::{installed_disk, newest_order};
-use crate::config::meant::{Config, MachineConfig, Os, Replace};
+use crate::config::checked::{Config, MachineConfig, Os, Replace};
 use crate::context::Context;
 use crate::store::rows::OrderState;
 use crate::store::{Read, StoreError};

@@ -175,7 +175,7 @@ pub(super) fn respond(
     let mut answer = || -> Result<Answer, Answer> {
         let (cx, sources) = (core.context(), core.sources());
         Ok(match route {
-            Route::Status => json(&sources.picture(now)?),
+            Route::Status => json(&sources.status(now)?),
             Route::Plan => json(&plan(&sources, now)?),
             Route::Explain => json(&explain(&sources, now, &parse(segment)?)?),
             Route::Seen => json(&Vec::from_iter(sources.observed.undeclared().iter().map(undeclared))),

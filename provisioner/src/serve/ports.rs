@@ -1,7 +1,7 @@
 //! Finds out which program holds a port, for the error message when one of ours is taken.
 
 use super::link::udp;
-use crate::config::meant::{Dhcp, ProvisionerConfig};
+use crate::config::checked::{Dhcp, ProvisionerConfig};
 use muster_protocol::words;
 use nix::errno::Errno;
 use socket2::{Domain, Protocol, Socket, Type};

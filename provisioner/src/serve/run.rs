@@ -10,7 +10,7 @@ use crate::boot::event::BootEvent;
 use crate::boot::published::Published;
 use crate::boot::table::BootTable;
 use crate::config::ConfigError;
-use crate::config::meant::{Config, Dhcp};
+use crate::config::checked::{Config, Dhcp};
 use crate::context::Context;
 use crate::core::apply::{InForceError, in_force};
 use crate::core::operator::OperatorError;

@@ -1,6 +1,6 @@
 //! Gives one request at a time access to the core, on a thread that may wait for the disk.
 
-use crate::config::meant::Clock;
+use crate::config::checked::Clock;
 use crate::context::Now;
 use crate::core::{Core, CoreError};
 use nix::time::{ClockId, clock_gettime};

@@ -6,15 +6,15 @@
 use super::live::{LiveStatus, SILENT_MS};
 use super::observed::{NEWER_AGENT, Observed};
 use super::summary::{
-    API_VERSION, AdmissionPart, ChangePart, ClassFit, ClassPart, ClusterPart, EtcdPart, MachinePart,
-    MachineState, OrderPart, PendingPart, Picture, StatusSource, stand_ins,
+    API_VERSION, AdmissionPart, ChangePart, ClassFit, ClassPart, ClusterPart, ClusterStatus, EtcdPart,
+    MachinePart, MachineState, OrderPart, PendingPart, StatusSource, stand_ins,
 };
 use super::timeline;
 use crate::cluster::controller::Controller;
 use crate::cluster::phases::Work;
 use crate::cluster::reasons::Wait;
 use crate::cluster::record::Cluster;
-use crate::config::meant::{MachineConfig, Os};
+use crate::config::checked::{MachineConfig, Os};
 use crate::config::read_network::networks_of_k3s;
 use crate::context::{Context, Now};
 use crate::machines::admission::take_over;
@@ -50,7 +50,7 @@ pub struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    pub fn picture(&self, now: Now) -> Result<Picture, StoreError> {
+    pub fn status(&self, now: Now) -> Result<ClusterStatus, StoreError> {
         let view = self.cx.store.view()?;
         let mut machines = Vec::new();
         for machine in &self.cx.config.machines {
@@ -78,7 +78,7 @@ impl Sources<'_> {
             machines.push(part);
         }
         let window = self.window.current(&view, now)?;
-        Ok(Picture {
+        Ok(ClusterStatus {
             api_version: API_VERSION.into(),
             source: StatusSource::Provisioner,
             cluster: ClusterPart {

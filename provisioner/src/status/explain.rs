@@ -3,7 +3,7 @@
 use super::describe::Sources;
 use super::summary::MachineState;
 use crate::boot::table::System;
-use crate::config::meant::{Dhcp, Os};
+use crate::config::checked::{Dhcp, Os};
 use crate::context::Now;
 use crate::machines::boot_table::boot_table;
 use crate::machines::error::{MachineError, declared};
@@ -181,8 +181,8 @@ pub fn explain(sources: &Sources<'_>, now: Now, name: &NodeName) -> Result<Expla
     let row = machine_row(&view, name)?;
     let table = boot_table(cx, cluster.record())?;
     let no_answer = table.machines.values().any(|found| found.node == *name && found.system == System::Keep);
-    let picture = sources.picture(now)?;
-    let part = picture.machines.into_iter().find(|part| part.name == name.as_str()).unwrap_or_default();
+    let status = sources.status(now)?;
+    let part = status.machines.into_iter().find(|part| part.name == name.as_str()).unwrap_or_default();
     let facts = BootFacts {
         name,
         os: machine.os,

@@ -5,7 +5,7 @@ use super::live::LiveStatus;
 use super::timeline::{self, Traces};
 use crate::boot::event::{BootEvent, BootEventKind};
 use crate::boot::seen::{UndeclaredMachine, UndeclaredMachines};
-use crate::config::meant::{Config, MachineConfig};
+use crate::config::checked::{Config, MachineConfig};
 use crate::context::{Now, Requester};
 use crate::machines::known::{machine_row, name_of};
 use crate::store::rows::{BootTrace, MachineRow, TIMELINES};

@@ -1,7 +1,7 @@
 //! `muster plan`: what an install would do, the machine's disks with what is on them, and their plan IDs.
 
 use super::describe::{Sources, not_adopted};
-use crate::config::meant::{MachineConfig, Os};
+use crate::config::checked::{MachineConfig, Os};
 use crate::context::Now;
 use crate::machines::disks;
 use crate::machines::install_rules::{self, NextStep};

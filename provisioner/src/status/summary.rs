@@ -13,7 +13,7 @@ use std::fmt;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Picture {
+pub struct ClusterStatus {
     #[serde(rename = "apiVersion")]
     pub api_version: String,
     pub source: StatusSource,
@@ -206,7 +206,7 @@ pub struct EtcdMemberPart {
     pub learner: bool,
 }
 
-impl Picture {
+impl ClusterStatus {
     /// Nobody on the LAN answered.
     pub fn is_silent(&self) -> bool {
         self.source == StatusSource::Lan && self.machines.iter().all(MachinePart::is_silent)
@@ -309,7 +309,7 @@ mod tests {
     fn what_the_lan_leaves_out_is_as_it_was_known_last() {
         let class = |word: &str| ClassPart { declared: Some(word.into()), ..ClassPart::default() };
         let machine = |name: &str| MachinePart { name: name.into(), ..MachinePart::default() };
-        let picture = |machines| Picture { machines, ..Picture::default() };
+        let status = |machines| ClusterStatus { machines, ..ClusterStatus::default() };
         let known = |name: &str| MachinePart {
             class: class("mini-pc"),
             architecture: Some("x86_64".into()),
@@ -325,8 +325,8 @@ mod tests {
             last_seen_unix_ms: Some(9),
             ..machine("two")
         };
-        let mut seen = picture(vec![machine("one"), answered.clone(), machine("three")]);
-        seen.complete(picture(vec![known("two"), known("one")]));
+        let mut seen = status(vec![machine("one"), answered.clone(), machine("three")]);
+        seen.complete(status(vec![known("two"), known("one")]));
         let one = MachinePart { state: MachineState::Unseen, ..known("one") };
         let two = MachinePart { architecture: one.architecture.clone(), gpu: one.gpu.clone(), ..answered };
         assert_eq!(seen.machines, [one, two, machine("three")]);

@@ -2,7 +2,7 @@
 
 use super::{BuildArgs, k3s, parts};
 use crate::cli::{now_unix_ms, print};
-use crate::config::meant::{Config, Os};
+use crate::config::checked::{Config, Os};
 use crate::image::{base, compose, pack};
 use crate::store::artifacts::{self, put_bytes, put_file};
 use crate::store::keys::read_trust;

@@ -1,11 +1,12 @@
-//! Makes the picture for `muster status` from the answers of the agents.
+//! Makes the cluster's status from the answers of the agents.
 
 use super::Briefs;
 use crate::cli::credential::Credential;
 use crate::cli::now_unix_ms;
 use crate::cluster::reasons::Wait;
 use crate::status::summary::{
-    API_VERSION, ClusterPart, EtcdPart, MachinePart, MachineState, Picture, StatusSource, Versions, stand_ins,
+    API_VERSION, ClusterPart, ClusterStatus, EtcdPart, MachinePart, MachineState, StatusSource, Versions,
+    stand_ins,
 };
 use muster_protocol::ids::Role;
 use muster_protocol::lan::BriefStatus;
@@ -20,7 +21,7 @@ pub(super) fn assemble(
     roster: &Roster,
     briefs: &Briefs,
     statuses: &BTreeMap<String, Status>,
-) -> Picture {
+) -> ClusterStatus {
     let mut machines = Vec::new();
     let quorum_is_lost = quorum_is_lost(roster, statuses);
     for member in &roster.nodes {
@@ -55,7 +56,7 @@ pub(super) fn assemble(
         .values()
         .filter_map(|status| status.evidence.etcd.as_ref())
         .max_by_key(|etcd| (etcd.voter, etcd.members.len()));
-    Picture {
+    ClusterStatus {
         api_version: API_VERSION.into(),
         source: StatusSource::Lan,
         cluster: ClusterPart {
@@ -66,7 +67,7 @@ pub(super) fn assemble(
         etcd: etcd.map(|etcd| EtcdPart::of(&etcd.members, etcd.leader, etcd.cluster_id)).unwrap_or_default(),
         stand_ins: stand_ins(&machines),
         machines,
-        ..Picture::default()
+        ..ClusterStatus::default()
     }
 }
 
@@ -114,10 +115,10 @@ mod tests {
             verify_answer(&credential, &members(&roster), &[NONCE], &answer("one", &key(1), NONCE)).unwrap();
         let from = SocketAddr::from(([10, 77, 0, 11], PORT));
         let briefs = Briefs::from([("one".to_string(), (brief, from))]);
-        let picture = assemble(&credential, &roster, &briefs, &BTreeMap::new());
-        let states: Vec<_> = picture.machines.iter().map(|machine| machine.state.to_string()).collect();
+        let status = assemble(&credential, &roster, &briefs, &BTreeMap::new());
+        let states: Vec<_> = status.machines.iter().map(|machine| machine.state.to_string()).collect();
         assert_eq!(states, ["ready", "silent"]);
-        assert_eq!(picture.source, StatusSource::Lan);
+        assert_eq!(status.source, StatusSource::Lan);
     }
 
     #[test]
@@ -135,8 +136,8 @@ mod tests {
                 (name.to_string(), status)
             };
             let statuses = answers.iter().map(status).collect();
-            let picture = assemble(&credential, &roster, &Briefs::new(), &statuses);
-            picture.machines.into_iter().flat_map(|machine| machine.reasons).collect::<Vec<_>>().join("\n")
+            let status = assemble(&credential, &roster, &Briefs::new(), &statuses);
+            status.machines.into_iter().flat_map(|machine| machine.reasons).collect::<Vec<_>>().join("\n")
         };
         assert!(reasons(&[("one", Some(300_000))]).contains("run muster-agent recover"));
         for answers in [
@@ -158,8 +159,8 @@ mod tests {
             let brief = verify_answer(&credential, &members(&roster), &[NONCE], &bytes).unwrap();
             (name.to_string(), (brief, SocketAddr::from(([10, 77, 0, 11], PORT))))
         });
-        let picture = assemble(&credential, &roster, &Briefs::from(briefs), &BTreeMap::new());
-        assert_eq!(picture.stand_ins, ["kata: stand-in"], "the same text of two nodes is one line");
-        assert!(picture.machines.iter().all(|machine| machine.stand_ins == ["kata: stand-in"]));
+        let status = assemble(&credential, &roster, &Briefs::from(briefs), &BTreeMap::new());
+        assert_eq!(status.stand_ins, ["kata: stand-in"], "the same text of two nodes is one line");
+        assert!(status.machines.iter().all(|machine| machine.stand_ins == ["kata: stand-in"]));
     }
 }

@@ -10,7 +10,7 @@ use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Cluster, LabelsAndTaints, Record};
 use crate::cluster::versions;
-use crate::config::meant::Config;
+use crate::config::checked::Config;
 use muster_protocol::grant::CommandResult;
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::manifest::Versions;

@@ -18,7 +18,7 @@ use super::evidence::{ClusterView, DeclaredServer, Reports};
 use super::maintenance;
 use super::reasons::Wait;
 use super::record::Record;
-use crate::config::meant::Config;
+use crate::config::checked::Config;
 use crate::store::rows::{CommandRow, Commands};
 use muster_protocol::grant::{Action, Start};
 use muster_protocol::ids::{NodeName, Number};
@@ -83,7 +83,7 @@ pub struct ToSave {
     /// These were removed from the cluster: their keys get nothing any more.
     pub removed: Vec<NodeName>,
     /// Tokens of an init that is abandoned must not reach the next one.
-    pub forget_boxes: bool,
+    pub forget_secrets: bool,
     /// For the event log. Without a name, it is about the cluster.
     pub events: Vec<(Option<NodeName>, String)>,
 }

@@ -173,7 +173,7 @@ impl Unsaved {
 
     /// A person's change of the record. The next decision begins with it.
     fn by_hand(&mut self, record: Record, what: String) {
-        self.to_save.forget_boxes = record.cluster == Cluster::None;
+        self.to_save.forget_secrets = record.cluster == Cluster::None;
         self.note(None, what);
         self.next.record = record;
         self.next.grants.clear();

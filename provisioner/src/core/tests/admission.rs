@@ -119,7 +119,7 @@ fn a_second_key_for_an_admitted_machine_warns_and_stops_nothing() {
     }
     assert!(matches!(world.claim(&admitted, &order), ClaimAnswer::Held { .. }));
     let reasons =
-        |world: &World| world.core.sources().picture(world.now).unwrap().machines[0].reasons.join(", ");
+        |world: &World| world.core.sources().status(world.now).unwrap().machines[0].reasons.join(", ");
     let print = stranger.key.public().fingerprint().to_string();
     assert!(reasons(&world).contains(&print), "{}", reasons(&world));
     world.pass(200_000);
@@ -238,8 +238,8 @@ fn an_old_copy_of_the_store_freezes_orders_and_cluster_steps() {
     ] {
         assert!(matches!(done, Err(OperatorError::Frozen(_))), "{done:?}");
     }
-    let picture = world.core.sources().picture(world.now).unwrap();
-    let why = picture.cluster.frozen.unwrap();
+    let status = world.core.sources().status(world.now).unwrap();
+    let why = status.cluster.frozen.unwrap();
     assert!(why.contains("old copy") && why.contains("put the newest copy"), "{why}");
 }
 
@@ -366,16 +366,16 @@ fn a_flood_of_keys_does_not_push_out_one_that_is_alive() {
         world.hello(&Sim::new(seed, 1));
     }
     let print = machine.key.public().fingerprint();
-    let picture = world.core.sources().picture(world.now).unwrap();
-    assert_eq!(picture.machines[0].pending.len(), 8);
-    assert!(picture.machines[0].pending.iter().any(|pending| pending.key == print.to_string()));
+    let status = world.core.sources().status(world.now).unwrap();
+    assert_eq!(status.machines[0].pending.len(), 8);
+    assert!(status.machines[0].pending.iter().any(|pending| pending.key == print.to_string()));
     world.pass(200_000);
     let late = Sim::new(99, 1);
     world.hello(&late);
-    let picture = world.core.sources().picture(world.now).unwrap();
+    let status = world.core.sources().status(world.now).unwrap();
     let print = late.key.public().fingerprint().to_string();
     assert!(
-        picture.machines[0].pending.iter().any(|pending| pending.key == print),
+        status.machines[0].pending.iter().any(|pending| pending.key == print),
         "those that went away make room"
     );
 }

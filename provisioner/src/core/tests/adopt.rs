@@ -6,7 +6,7 @@ use super::replace::ask;
 use super::sim::{Sim, World};
 use crate::boot::table::System;
 use crate::cluster::record::Cluster;
-use crate::config::meant::Os;
+use crate::config::checked::Os;
 use crate::core::node_action::NodeAction;
 use crate::store::events;
 use muster_protocol::grant::{Action, CommandResult};
@@ -29,8 +29,8 @@ fn scene() -> (Servers, Sim) {
 fn an_adopted_machine_gets_a_manifest_and_no_order() {
     let (mut servers, machine) = scene();
     let reasons = |servers: &Servers| {
-        let picture = servers.world.core.sources().picture(servers.world.now).unwrap();
-        picture.machines.into_iter().find(|part| part.name == "w").unwrap().reasons.join(", ")
+        let status = servers.world.core.sources().status(servers.world.now).unwrap();
+        status.machines.into_iter().find(|part| part.name == "w").unwrap().reasons.join(", ")
     };
     assert!(reasons(&servers).contains("muster adopt w --ssh USER@HOST"));
     assert_eq!(servers.world.hello(&machine), Answer::Boot, "the window takes its key");

@@ -15,8 +15,7 @@ use crate::store::rows::{ArtifactKind, ArtifactRow};
 use crate::store::{Store, artifacts};
 use muster_protocol::ids::{Arch, NodeName, Number};
 use muster_protocol::manifest::{K3s, Manifest, Network};
-use muster_protocol::signed::{Recipient, Signed, SignedBy};
-use muster_protocol::wire;
+use muster_protocol::signed::{Recipient, SignedBy};
 use std::collections::BTreeMap;
 
 /// What each machine gets, by the keys of `cluster.toml`.

@@ -80,7 +80,7 @@ fn nodes_are_offered_a_backup_after_a_change_and_at_most_once_a_minute() {
 fn told(world: &mut World) -> BackupPart {
     let now = world.pass(1_000);
     world.core.tick(now).unwrap();
-    world.core.sources().picture(now).unwrap().cluster.backup.unwrap()
+    world.core.sources().status(now).unwrap().cluster.backup.unwrap()
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn without_the_signed_trust_file_the_status_says_that_there_is_no_backup_and_why
 #[test]
 fn a_fresh_cluster_has_no_warning_and_the_age_of_its_backup_survives_a_restart() {
     let mut world = with_backups();
-    let fresh = world.core.sources().picture(world.now).unwrap().cluster.backup.unwrap();
+    let fresh = world.core.sources().status(world.now).unwrap().cluster.backup.unwrap();
     assert_eq!(fresh, BackupPart::default(), "before the first second has passed");
     let first = told(&mut world);
     assert_eq!((first.made_unix_ms, first.warning), (Some(world.now.unix_ms), None));
@@ -113,7 +113,7 @@ fn a_fresh_cluster_has_no_warning_and_the_age_of_its_backup_survives_a_restart()
     let mut world = world.restart();
     // Before anything is made anew.
     assert_eq!(
-        world.core.sources().picture(world.now).unwrap().cluster.backup.unwrap().made_unix_ms,
+        world.core.sources().status(world.now).unwrap().cluster.backup.unwrap().made_unix_ms,
         first.made_unix_ms
     );
     // A new one fails, because a file is in the place of its folder.

@@ -115,7 +115,7 @@ proptest! {
         let before = mine(&world);
         for (says, sequence) in all.iter().zip(1..) {
             act(&mut world, &worker, &order, says, sequence);
-            prop_assert_eq!(world.core.sources().picture(world.now).unwrap().cluster.frozen, None);
+            prop_assert_eq!(world.core.sources().status(world.now).unwrap().cluster.frozen, None);
         }
         prop_assert_eq!(mine(&world), before);
         prop_assert_eq!(world.hello(&first), Answer::Boot);

@@ -30,7 +30,7 @@ fn what_was_applied_stays_in_force_and_new_mistakes_are_refused() {
     world.installed(4);
     let shared = world.manifest(&"w".parse().unwrap()).unwrap().k3s.shared;
     assert_eq!(shared, [("disable".to_owned(), vec!["traefik".to_owned()])]);
-    let shown = world.core.sources().picture(world.now).unwrap().cluster.unusable;
+    let shown = world.core.sources().status(world.now).unwrap().cluster.unusable;
     assert!(shown.len() == 1 && shown[0].contains("`tls_san = k3s.lan` in k3s.extra"), "{shown:?}");
 
     let other = text.replace("[k3s]", "[network]\ndns = [\"10.77.0.1\"]\n[k3s]");
@@ -40,7 +40,7 @@ fn what_was_applied_stays_in_force_and_new_mistakes_are_refused() {
     assert!(refused.contains("k3s has no option `tls_sans`"), "{refused}");
     let mended = world.apply(&with_extra("disable = [\"traefik\"]"), false).unwrap().edits;
     assert_eq!((mended.len(), &*mended[0].from), (1, "tls_san = k3s.lan"));
-    assert!(world.core.sources().picture(world.now).unwrap().cluster.unusable.is_empty());
+    assert!(world.core.sources().status(world.now).unwrap().cluster.unusable.is_empty());
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_dgx_spark_keeps_memory_free_unless_its_entry_says_otherwise() {
 #[test]
 fn the_status_names_the_networks_of_pods_and_services() {
     let mut world = World::new();
-    let networks = |world: &World| world.core.sources().picture(world.now).unwrap().cluster.networks;
+    let networks = |world: &World| world.core.sources().status(world.now).unwrap().cluster.networks;
     assert_eq!(networks(&world), ["10.42.0.0/16", "10.43.0.0/16"]);
     world.core.cx.config = config::parse("t", &with_extra("cluster-cidr = \"10.52.0.0/16\"")).unwrap();
     assert_eq!(networks(&world), ["10.52.0.0/16", "10.43.0.0/16"]);

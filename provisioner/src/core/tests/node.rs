@@ -108,7 +108,7 @@ fn whoever_only_said_hello_in_a_window_makes_no_cluster() {
             assert_eq!(ask(&mut world, machine, name, sequence), None);
         }
     }
-    let reasons = world.core.sources().picture(world.now).unwrap().machines[0].reasons.join(", ");
+    let reasons = world.core.sources().status(world.now).unwrap().machines[0].reasons.join(", ");
     let print = stranger.key.public().fingerprint();
     assert!(reasons.contains(&format!("muster node approve s1 {print}")), "{reasons}");
     // A person confirms that it is the right machine.
@@ -188,7 +188,7 @@ impl rand_core::TryRng for Counter {
 impl rand_core::TryCryptoRng for Counter {}
 
 #[test]
-fn the_picture_shows_states_stages_and_silence() {
+fn the_status_shows_states_stages_and_silence() {
     let mut world = World::ready();
     let machine = Sim::new(1, 1);
     world.order(&machine);
@@ -197,26 +197,26 @@ fn the_picture_shows_states_stages_and_silence() {
     status.stages = vec![Stage { step: "claim".into(), started_ms: 9_500, ms: 20, bytes: None }];
     let report = Report { status, installed: None, log: Vec::new() };
     world.core.report(world.now, &machine.requester(), &report).unwrap();
-    let picture = world.core.sources().picture(world.now).unwrap();
-    let part = picture.machines.iter().find(|part| part.name == "s1").unwrap();
+    let status = world.core.sources().status(world.now).unwrap();
+    let part = status.machines.iter().find(|part| part.name == "s1").unwrap();
     assert_eq!(part.state.to_string(), "installing");
     assert!(part.stages.iter().any(|stage| stage.step == "claim" && stage.ms == 20), "{:?}", part.stages);
-    assert_eq!(picture.machines[1].state.to_string(), "unseen");
+    assert_eq!(status.machines[1].state.to_string(), "unseen");
     let later = world.pass(40_000);
-    let picture = world.core.sources().picture(later).unwrap();
-    assert_eq!(picture.machines[0].state.to_string(), "silent");
+    let status = world.core.sources().status(later).unwrap();
+    assert_eq!(status.machines[0].state.to_string(), "silent");
     // After an install, the same silence is a restart. Five minutes are too long for one.
     let (cx, name) = (&world.core.cx, "s1".parse().unwrap());
     let view = cx.store.view().unwrap();
     let live = world.core.observed.live_mut(&cx.config, &view, later, &machine.requester(), &name);
     live.unwrap().unwrap().restarts = true;
-    let state = |world: &World, now| world.core.sources().picture(now).unwrap().machines[0].state.to_string();
+    let state = |world: &World, now| world.core.sources().status(now).unwrap().machines[0].state.to_string();
     assert_eq!(state(&world, later), "starting");
     let much_later = world.pass(300_000);
     assert_eq!(state(&world, much_later), "silent");
-    let json = serde_json::to_string(&picture).unwrap();
+    let json = serde_json::to_string(&status).unwrap();
     assert!(json.contains("\"apiVersion\":\"muster/v1\""), "{json}");
-    assert_eq!(serde_json::from_str::<crate::status::summary::Picture>(&json).unwrap(), picture);
+    assert_eq!(serde_json::from_str::<crate::status::summary::ClusterStatus>(&json).unwrap(), status);
 }
 
 /// The other servers may see a server's Node as ready before its own agent knows that it is a member.
@@ -231,8 +231,8 @@ fn a_stage_is_dated_by_the_agent_that_measured_it_however_early_its_result_is_se
         status.stages = stages;
         let report = Report { status, installed: None, log: Vec::new() };
         world.core.report(world.now, &machine.requester(), &report).unwrap();
-        let picture = world.core.sources().picture(world.now).unwrap();
-        let stages = picture.machines.into_iter().find(|part| part.name == "s1").unwrap().stages;
+        let status = world.core.sources().status(world.now).unwrap();
+        let stages = status.machines.into_iter().find(|part| part.name == "s1").unwrap().stages;
         stages.into_iter().find(|stage| stage.step == "joined")
     };
     assert_eq!(joined(1, vec![]), None);

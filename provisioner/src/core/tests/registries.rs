@@ -67,12 +67,12 @@ fn a_password_reaches_every_node_and_the_provisioner_never_sees_it() {
     let server = world.installed(1);
     assert!(world.log_in(1, &[&server]).unwrap_err().contains("no registry `ghcr.io`"));
     world.apply_registry("[registries.\"ghcr.io\"]\nusername = \"bot\"\n");
-    assert_eq!(world.core.sources().picture(world.now).unwrap().cluster.registries[0].login_unix_ms, None);
+    assert_eq!(world.core.sources().status(world.now).unwrap().cluster.registries[0].login_unix_ms, None);
     assert_eq!(world.told_of_login(&server, "s1"), (None, None));
     world.log_in(1, &[&server]).unwrap();
     let first = Some(LoginId([1; 16]));
     assert_eq!(world.told_of_login(&server, "s1"), (first, first));
-    assert!(world.core.sources().picture(world.now).unwrap().cluster.registries[0].login_unix_ms.is_some());
+    assert!(world.core.sources().status(world.now).unwrap().cluster.registries[0].login_unix_ms.is_some());
 
     // A node that is admitted later gets it from a server, and not from another worker.
     let (worker, other) = (world.installed(4), world.installed(2));

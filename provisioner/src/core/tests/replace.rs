@@ -5,7 +5,7 @@ use super::cluster::Servers;
 use super::sim::{Sim, TOML};
 use crate::cluster::phases::{ReplacePhase, UpgradePhase, Work};
 use crate::cluster::record::Change;
-use crate::config::meant::Replace;
+use crate::config::checked::Replace;
 use crate::core::node_action::{ActOnNode, CommandState, NodeAction, NodePlan};
 use crate::core::operator::OperatorError;
 use crate::store::rows::ArtifactKind;

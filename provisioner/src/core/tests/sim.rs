@@ -121,7 +121,7 @@ impl World {
     }
 
     /// Registers everything an install needs.
-    pub(super) fn with_artifacts(mut self) -> Self {
+    pub(super) fn with_artifacts(self) -> Self {
         let folder = self.state.artifacts();
         let kinds = [
             (ArtifactKind::Uki, "boot.efi", "1"),

@@ -30,7 +30,7 @@ const AT_ONCE: usize = 128;
 pub const MAX_ANSWERS: usize = 1024;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Unusable {
+pub enum UnusableCopy {
     #[error("it cannot be downloaded")]
     Download(#[from] io::Error),
     #[error("it is not a backup of muster")]
@@ -51,7 +51,7 @@ pub struct Downloads {
     /// The newest backup, and which node had it.
     pub newest: Option<(IpAddr, OpenedBackup)>,
     /// Why the others could not be used.
-    pub unusable: Vec<(IpAddr, Unusable)>,
+    pub unusable: Vec<(IpAddr, UnusableCopy)>,
 }
 
 /// Asks all these addresses, which may include broadcast addresses. An answer from an address
@@ -115,7 +115,7 @@ pub async fn newest(claims: &BTreeMap<IpAddr, Claim>, recovery: &SecretKey) -> D
             None => return found,
         };
         running.remove(&from);
-        match copy.map_err(Unusable::from).and_then(|bytes| open(&bytes, recovery)) {
+        match copy.map_err(UnusableCopy::from).and_then(|bytes| open(&bytes, recovery)) {
             Ok(backup) if best.is_none_or(|best| best < backup.number) => found.newest = Some((from, backup)),
             Ok(_) => {}
             Err(why) => found.unusable.push((from, why)),
@@ -123,7 +123,7 @@ pub async fn newest(claims: &BTreeMap<IpAddr, Claim>, recovery: &SecretKey) -> D
     }
 }
 
-pub fn open(bytes: &[u8], recovery: &SecretKey) -> Result<OpenedBackup, Unusable> {
+pub fn open(bytes: &[u8], recovery: &SecretKey) -> Result<OpenedBackup, UnusableCopy> {
     Ok(wire::decode::<Backup>(bytes)?.open(recovery)?)
 }
 

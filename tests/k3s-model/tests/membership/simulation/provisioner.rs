@@ -10,7 +10,7 @@ use muster::cluster::phases::{JoinPhase, Work};
 use muster::cluster::record::Record;
 use muster::cluster::versions::{of_new_node, wanted};
 use muster::config;
-use muster::config::meant::Config;
+use muster::config::checked::Config;
 use muster::store::rows::Commands;
 use muster_protocol::grant::{Action, CommandResult, Start};
 use muster_protocol::ids::{NodeName, Number};
