@@ -31,16 +31,30 @@ macro_rules! hex_id {
             }
         }
 
+        $crate::hex::text_or_bytes!($name, $len);
+    };
+}
+pub(crate) use hex_id;
+
+/// Serializes a byte array as its `Display` text in JSON and TOML, and as raw bytes in postcard.
+macro_rules! text_or_bytes {
+    ($name:ident, $len:literal) => {
         impl serde::Serialize for $name {
             fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                if serializer.is_human_readable() { serializer.collect_str(self) } else { $crate::hex::ArrayBytes(self.0).serialize(serializer) }
+                if serializer.is_human_readable() {
+                    serializer.collect_str(self)
+                } else {
+                    $crate::hex::ArrayBytes(self.0).serialize(serializer)
+                }
             }
         }
 
         impl<'de> serde::Deserialize<'de> for $name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 if deserializer.is_human_readable() {
-                    <alloc::string::String as serde::Deserialize>::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+                    <alloc::string::String as serde::Deserialize>::deserialize(deserializer)?
+                        .parse()
+                        .map_err(serde::de::Error::custom)
                 } else {
                     $crate::hex::ArrayBytes::<$len>::deserialize(deserializer).map(|bytes| Self(bytes.0))
                 }
@@ -48,7 +62,7 @@ macro_rules! hex_id {
         }
     };
 }
-pub(crate) use hex_id;
+pub(crate) use text_or_bytes;
 
 pub(crate) fn write(bytes: &[u8]) -> String {
     use fmt::Write;

@@ -44,7 +44,7 @@ impl Hinted {
 /// The messages of an error and its causes as one text, and all their hints.
 pub fn with_causes(error: &(dyn Error + 'static)) -> (String, Vec<String>) {
     let causes = core::iter::successors(Some(error), |error| (**error).source());
-    let mut causes: Vec<Hinted> = causes.map(|cause| Hinted::of_error(cause)).collect();
+    let mut causes: Vec<Hinted> = causes.map(Hinted::of_error).collect();
     // A transparent error has the same text as its source.
     causes.dedup_by(|cause, error| cause.message == error.message);
     let messages: Vec<&str> = causes.iter().map(|cause| cause.message.as_str()).collect();

@@ -1,12 +1,12 @@
 //! Keys. One seed gives a node's signing key and its encryption key; the fingerprint covers both.
 
-use crate::hex::hex_id;
+use crate::hex::{self, hex_id, text_or_bytes};
 use crate::ids::BadId;
 use alloc::string::String;
 use core::{fmt, str::FromStr};
 use ed25519_dalek::{Signer, SigningKey};
 use hkdf::Hkdf;
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
@@ -91,25 +91,7 @@ impl FromStr for Fingerprint {
     }
 }
 
-impl Serialize for Fingerprint {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if serializer.is_human_readable() {
-            serializer.collect_str(self)
-        } else {
-            self.0.serialize(serializer)
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for Fingerprint {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        if deserializer.is_human_readable() {
-            String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
-        } else {
-            <[u8; 10]>::deserialize(deserializer).map(Self)
-        }
-    }
-}
+text_or_bytes!(Fingerprint, 10);
 
 /// The secret half of a [`PublicKey`]. Both keys are derived from one seed, which never leaves its machine.
 #[derive(Clone)]
@@ -135,13 +117,7 @@ impl SecretKey {
 
     /// k3s's node password: 32 hexadecimal characters. A reinstall with this key keeps it, so k3s accepts the node.
     pub fn node_password(&self) -> Zeroizing<String> {
-        use core::fmt::Write;
-        let mut text = Zeroizing::new(String::with_capacity(32));
-        for byte in self.derive::<16>(b"muster node password 1").iter() {
-            // Writing to a String cannot fail.
-            let _ok = write!(text, "{byte:02x}");
-        }
-        text
+        Zeroizing::new(hex::write(&*self.derive::<16>(b"muster node password 1")))
     }
 
     pub(crate) fn sign(&self, message: &[u8]) -> [u8; 64] {

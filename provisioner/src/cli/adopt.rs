@@ -9,7 +9,7 @@ use super::exit::{Code, Failure};
 use super::image::parts;
 use super::node::not_declared;
 use super::node_change::pause;
-use super::ssh::Ssh;
+use super::ssh::Remote;
 use super::{Common, print};
 use crate::core::status::picture::{MachinePart, Picture};
 use crate::serve::operator_api::Approve;
@@ -57,12 +57,9 @@ pub(super) fn run(common: &Common, args: &AdoptArgs) -> Result<(), Failure> {
     let declared = machine(&mut client, name)?;
     if !declared.keeps_system {
         let hint = format!("hint: write os = \"keep\" for {name} in cluster.toml, then muster apply");
-        return Err(Failure::new(
-            Code::Usage,
-            anyhow::anyhow!("`{name}` is to run Muster's own system\n{hint}"),
-        ));
+        return Err(Code::Usage.because(format!("`{name}` is to run Muster's own system\n{hint}")));
     }
-    let ssh = Ssh::new(&args.ssh, args.port)?;
+    let ssh = Remote::new(&args.ssh, args.port)?;
     let host = Host::ask(&ssh)?;
     host.is_declared_as(&declared, ssh.target())?;
     let agent = parts::agent(args.parts.as_deref(), host.arch)?;
@@ -80,7 +77,13 @@ pub(super) fn run(common: &Common, args: &AdoptArgs) -> Result<(), Failure> {
 }
 
 /// Runs `muster-agent adopt` on the machine. Nothing of it stays there if it fails.
-fn run_agent(ssh: &Ssh, is_root: bool, agent: &[u8], trust: &[u8], options: &[String]) -> anyhow::Result<()> {
+fn run_agent(
+    ssh: &Remote,
+    is_root: bool,
+    agent: &[u8],
+    trust: &[u8],
+    options: &[String],
+) -> anyhow::Result<()> {
     // A user can write to /tmp, but programs may be forbidden there. They must be allowed in /var/lib, where the agent
     // will be.
     let (sent, run) = (format!("/tmp/muster-{}", ssh.id()), format!("/var/lib/muster-{}", ssh.id()));
@@ -124,7 +127,7 @@ struct Host {
 }
 
 impl Host {
-    fn ask(ssh: &Ssh) -> anyhow::Result<Self> {
+    fn ask(ssh: &Remote) -> anyhow::Result<Self> {
         // Some virtual interfaces have no address that can be read.
         Self::read(&ssh.output(
             "id -u; uname -m; echo $SSH_CONNECTION; cat /sys/class/net/*/address 2>/dev/null; true",
@@ -173,7 +176,7 @@ fn networks(written: &[String]) -> Option<String> {
 }
 
 /// Asks the agent for its fingerprint over SSH, so that nobody has to compare it.
-fn key(ssh: &Ssh) -> anyhow::Result<Fingerprint> {
+fn key(ssh: &Remote) -> anyhow::Result<Fingerprint> {
     let until = Instant::now() + CALL;
     loop {
         // The service writes its status a moment after it has started.
@@ -191,7 +194,7 @@ fn key(ssh: &Ssh) -> anyhow::Result<Fingerprint> {
 }
 
 /// Approves this key as soon as the machine has sent it to the provisioner.
-fn admit(client: &mut Client, ssh: &Ssh, name: &NodeName, key: Fingerprint) -> Result<(), Failure> {
+fn admit(client: &mut Client, ssh: &Remote, name: &NodeName, key: Fingerprint) -> Result<(), Failure> {
     let until = Instant::now() + CALL;
     loop {
         let machine = machine(client, name)?;
@@ -208,10 +211,7 @@ fn admit(client: &mut Client, ssh: &Ssh, name: &NodeName, key: Fingerprint) -> R
         }
         if Instant::now() > until {
             let target = ssh.target();
-            let why = anyhow::anyhow!(
-                "the agent on {target} has not reached the provisioner\nhint: `systemctl status muster-agent` there says why; a firewall must let 7480/udp in and 7480/tcp out"
-            );
-            return Err(Failure::new(Code::TimedOut, why));
+            return Err(Code::TimedOut.because(format!("the agent on {target} has not reached the provisioner\nhint: `systemctl status muster-agent` there says why; a firewall must let 7480/udp in and 7480/tcp out")));
         }
         pause();
     }
@@ -245,10 +245,7 @@ fn follow(client: &mut Client, name: &NodeName) -> Result<(), Failure> {
             return Err(Failure::findings());
         }
         if Instant::now() > until {
-            let why = anyhow::anyhow!(
-                "{name} is adopted, but not ready yet: {shown}\nhint: this continues by itself; muster status --watch shows the progress"
-            );
-            return Err(Failure::new(Code::TimedOut, why));
+            return Err(Code::TimedOut.because(format!("{name} is adopted, but not ready yet: {shown}\nhint: this continues by itself; muster status --watch shows the progress")));
         }
         pause();
     }
@@ -311,7 +308,7 @@ mod tests {
             |shell: &&&str| std::process::Command::new(shell).args(["-c", "true"]).status().is_ok();
         for shell in ["bash", "dash", "fish", "tcsh", "zsh"].iter().filter(is_there) {
             std::fs::write(path("shell"), shell).unwrap();
-            let ssh = Ssh::with(path("ssh").into(), "spark", None).unwrap();
+            let ssh = Remote::with(path("ssh").into(), "spark", None).unwrap();
             assert_eq!(ssh.output("id -u; echo a  b").unwrap(), "0\na b\n", "{shell}");
             for (is_root, code) in [(true, 0), (false, 3)] {
                 let agent =

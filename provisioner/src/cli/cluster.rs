@@ -64,29 +64,18 @@ pub(super) struct Confirm {
 
 pub(super) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failure> {
     let mut client = Client::new(common)?;
-    match command {
-        ClusterCommand::Status { output } => status(&mut client, *output),
-        ClusterCommand::Init(init) => {
-            confirmed(&client, &init.confirm)?;
-            match (&init.way.without, &init.way.abandon) {
-                (Some(name), _) => client.post("/v1/cluster/without", &NodeRequest { name: name.clone() }),
-                (None, Some(name)) => client.post("/v1/cluster/abandon", &NodeRequest { name: name.clone() }),
-                (None, None) => Ok(()),
-            }
-        }
-        ClusterCommand::Recovered { name, confirm } => {
-            confirmed(&client, confirm)?;
-            client.post("/v1/cluster/recovered", &NodeRequest { name: name.clone() })
-        }
-        ClusterCommand::Unlock { confirm } => {
-            confirmed(&client, confirm)?;
-            client.post("/v1/cluster/unlock", &())
-        }
-        ClusterCommand::Thaw { confirm } => {
-            confirmed(&client, confirm)?;
-            client.post("/v1/cluster/thaw", &())
-        }
-    }
+    let (confirm, route, name) = match command {
+        ClusterCommand::Status { output } => return status(&mut client, *output),
+        ClusterCommand::Init(InitArgs { way, confirm }) => match &way.without {
+            Some(name) => (confirm, "/v1/cluster/without", Some(name)),
+            None => (confirm, "/v1/cluster/abandon", way.abandon.as_ref()),
+        },
+        ClusterCommand::Recovered { name, confirm } => (confirm, "/v1/cluster/recovered", Some(name)),
+        ClusterCommand::Unlock { confirm } => (confirm, "/v1/cluster/unlock", None),
+        ClusterCommand::Thaw { confirm } => (confirm, "/v1/cluster/thaw", None),
+    };
+    confirmed(&client, confirm)?;
+    client.post(route, &name.map(|name| NodeRequest { name: name.clone() }))
 }
 
 /// Checks the cluster's name, which is given by option or typed.
@@ -99,8 +88,7 @@ fn confirmed(client: &Client, confirm: &Confirm) -> Result<(), Failure> {
     if typed == *name {
         return Ok(());
     }
-    let error = anyhow::anyhow!("not confirmed\nhint: --confirm with the cluster's name");
-    Err(Failure::new(Code::Usage, error))
+    Err(Code::Usage.because("not confirmed\nhint: --confirm with the cluster's name"))
 }
 
 fn status(client: &mut Client, output: Output) -> Result<(), Failure> {

@@ -50,9 +50,8 @@ pub(super) fn create(folder: &Path, key: &SecretKey) -> anyhow::Result<()> {
     Ok(write_key(&folder.join("operator.key"), key)?)
 }
 
-fn make_folder(folder: &Path) -> anyhow::Result<()> {
-    use std::os::unix::fs::DirBuilderExt;
-    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
+pub(super) fn make_folder(folder: &Path) -> anyhow::Result<()> {
+    let made = crate::store::founding::make_folder(folder);
     made.with_context(|| format!("cannot make `{}`", folder.display()))
 }
 
@@ -107,17 +106,13 @@ fn cluster_name(common: &Common) -> Result<String, Failure> {
     names.sort();
     match names.as_slice() {
         [one] => Ok(one.clone()),
-        [] => Err(Failure::new(
-            Code::Denied,
-            anyhow::anyhow!("there is no operator key in `{}`\n{NO_KEY}", home.display()),
-        )),
-        several => Err(Failure::new(
-            Code::Usage,
-            anyhow::anyhow!(
-                "there are credentials of several clusters ({})\nhint: choose one with --cluster NAME",
-                several.join(", ")
-            ),
-        )),
+        [] => {
+            Err(Code::Denied.because(format!("there is no operator key in `{}`\n{NO_KEY}", home.display())))
+        }
+        several => Err(Code::Usage.because(format!(
+            "there are credentials of several clusters ({})\nhint: choose one with --cluster NAME",
+            several.join(", ")
+        ))),
     }
 }
 

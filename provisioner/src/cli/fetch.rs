@@ -62,10 +62,7 @@ pub(super) fn run(common: &Common, args: &FetchArgs) -> Result<(), Failure> {
         return Ok(print::out(&(plan::urls(&releases, mirror.as_deref()).join("\n") + "\n"))?);
     }
     if releases.is_empty() {
-        return Err(Failure::new(
-            Code::Usage,
-            anyhow::anyhow!("no declared machine has this architecture\nhint: leave out --arch"),
-        ));
+        return Err(Code::Usage.because("no declared machine has this architecture\nhint: leave out --arch"));
     }
     let state = StateDir::new(&common.state);
     // Checked before gigabytes are downloaded for a store that does not exist.
@@ -138,7 +135,7 @@ fn refuse_old_digests(releases: &[Release], registered: &[ArtifactRow]) -> anyho
 
 /// All files of these releases, with their published digests.
 fn jobs<'a>(releases: &'a [Release], source: &Source, failures: &mut Vec<Failure>) -> Vec<Job<'a>> {
-    let mut published = Published { source, lists: BTreeMap::new() };
+    let mut published = DigestLists { source, lists: BTreeMap::new() };
     let mut jobs = Vec::new();
     for (number, release) in releases.iter().enumerate() {
         for file in &release.files {
@@ -156,12 +153,12 @@ fn jobs<'a>(releases: &'a [Release], source: &Source, failures: &mut Vec<Failure
 }
 
 /// Reads each list of digests only once.
-struct Published<'a> {
+struct DigestLists<'a> {
     source: &'a Source,
     lists: BTreeMap<&'a Location, Vec<u8>>,
 }
 
-impl<'a> Published<'a> {
+impl<'a> DigestLists<'a> {
     fn digest(&mut self, digests: &'a Digests, name: &str) -> anyhow::Result<Digest> {
         let (location, find): (_, fn(&str, &[u8], &str) -> _) = match digests {
             Digests::Given(digest) => return Ok(*digest),

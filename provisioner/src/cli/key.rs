@@ -41,10 +41,7 @@ pub(super) fn run(common: &Common, command: &KeyCommand) -> Result<(), Failure> 
         let own = Credential::load(common)?.key.public();
         operators.retain(|operator| operator.key == own);
         if operators.is_empty() {
-            let error = anyhow::anyhow!(
-                "your operator key is not one of this cluster's, so nobody could command it any more\nhint: run this as the person who ran `muster restore` or `muster init`"
-            );
-            return Err(Failure::new(Code::Denied, error));
+            return Err(Code::Denied.because("your operator key is not one of this cluster's, so nobody could command it any more\nhint: run this as the person who ran `muster restore` or `muster init`"));
         }
     }
     let now = now_unix_ms();

@@ -4,7 +4,7 @@ mod merge;
 
 use super::exit::{Code, Failure};
 use super::kubernetes::Access;
-use super::{Common, print};
+use super::{Common, credential, print};
 use crate::config::text;
 use crate::store::keys::{KeyError, write_private};
 use anyhow::Context;
@@ -136,13 +136,10 @@ fn entries(access: &Access) -> Vec<ListEntry> {
 /// Replaces the whole file. The new one is first written to `FILE.lock`: kubectl changes
 /// nothing while that exists.
 fn replace(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
-    use std::os::unix::fs::DirBuilderExt;
     // If it is a link, the file behind it is replaced.
     let path = path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
     if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
-        let mut builder = std::fs::DirBuilder::new();
-        let made = builder.recursive(true).mode(0o700).create(folder);
-        made.with_context(|| format!("cannot make `{}`", folder.display()))?;
+        credential::make_folder(folder)?;
     }
     let lock = path.with_added_extension("lock");
     match write_private(&lock, bytes) {

@@ -76,17 +76,20 @@ fn change(
 ) -> Result<(), Failure> {
     let ChangeArgs { name, wait, force, yes } = args;
     let mut client = Client::new(common)?;
-    let path = format!("/v1/nodes/{name}/act");
-    let ask = ActOnNode { action, key, force: *force, dry_run: true };
-    let plan: NodePlan = client.post(&path, &ask)?;
-    print::note(&describe(name, action, &plan));
-    confirm(*yes)?;
-    let _plan: NodePlan = client.post(&path, &ActOnNode { dry_run: false, ..ask })?;
+    order(&mut client, name, ActOnNode { action, key, force: *force, dry_run: true }, *yes)?;
     if *wait {
         return follow(&mut client, name, action);
     }
     print::note(&format!("{name}: started. muster status --watch shows the progress"));
     Ok(())
+}
+
+/// Shows the plan of a dry run, and orders it when the operator has confirmed.
+fn order(client: &mut Client, name: &NodeName, ask: ActOnNode, yes: bool) -> Result<NodePlan, Failure> {
+    let path = format!("/v1/nodes/{name}/act");
+    print::note(&describe(name, ask.action, &client.post(&path, &ask)?));
+    confirm(yes)?;
+    client.post(&path, &ActOnNode { dry_run: false, ..ask })
 }
 
 pub(super) fn drain(common: &Common, args: &DrainArgs) -> Result<(), Failure> {
@@ -115,13 +118,8 @@ pub(super) fn cancel(common: &Common, name: &NodeName) -> Result<(), Failure> {
 
 pub(super) fn reboot(common: &Common, args: &RebootArgs) -> Result<(), Failure> {
     let RebootArgs { name, yes } = args;
-    let mut client = Client::new(common)?;
-    let path = format!("/v1/nodes/{name}/act");
     let ask = ActOnNode { action: NodeAction::Reboot, key: None, force: false, dry_run: true };
-    let plan: NodePlan = client.post(&path, &ask)?;
-    print::note(&describe(name, ask.action, &plan));
-    confirm(*yes)?;
-    let _plan: NodePlan = client.post(&path, &ActOnNode { dry_run: false, ..ask })?;
+    order(&mut Client::new(common)?, name, ask, *yes)?;
     print::note(&format!("{name} restarts"));
     Ok(())
 }
@@ -137,10 +135,7 @@ fn command(common: &Common, name: &NodeName, action: NodeAction, force: bool) ->
         match part.state {
             CommandState::Pending if Instant::now() < until => pause(),
             CommandState::Pending | CommandState::Unanswered => {
-                let late = anyhow::anyhow!(
-                    "command {number} was not answered in time\nhint: muster cluster status shows whether the servers are well"
-                );
-                return Err(Failure::new(Code::TimedOut, late));
+                return Err(Code::TimedOut.because(format!("command {number} was not answered in time\nhint: muster cluster status shows whether the servers are well")));
             }
             CommandState::Done => {
                 print::note(&part.text);
@@ -204,16 +199,10 @@ fn list(volumes: &[LocalVolume]) -> String {
 }
 
 pub(super) fn confirm(yes: bool) -> Result<(), Failure> {
-    if yes {
+    if yes || matches!(&*print::answer("Go on? [y/N] ")?, "y" | "Y" | "yes") {
         return Ok(());
     }
-    if matches!(&*print::answer("Go on? [y/N] ")?, "y" | "Y" | "yes") {
-        return Ok(());
-    }
-    Err(Failure::new(
-        Code::Usage,
-        anyhow::anyhow!("not confirmed\nhint: --yes answers the question in scripts"),
-    ))
+    Err(Code::Usage.because("not confirmed\nhint: --yes answers the question in scripts"))
 }
 
 /// Shows each new phase until the change is over.

@@ -36,19 +36,13 @@ pub(super) fn run(common: &Common, command: &RegistryCommand) -> Result<(), Fail
     let mut client = Client::new(common)?;
     let registries: Vec<RegistryPart> = client.get("/v1/registries")?;
     let Some(registry) = registries.into_iter().find(|registry| registry.host == *host) else {
-        let error = anyhow::anyhow!(
-            "the applied cluster.toml has no user for the registry `{host}`\nhint: write [registries.\"{host}\"] with `username = \"...\"`, then run muster apply"
-        );
-        return Err(Failure::new(Code::NotFound, error));
+        return Err(Code::NotFound.because(format!("the applied cluster.toml has no user for the registry `{host}`\nhint: write [registries.\"{host}\"] with `username = \"...\"`, then run muster apply")));
     };
     let roster = client.get_bytes("/v1/roster")?;
     let credential = client.credential();
     let roster = credential.verify_roster(&roster).context("the provisioner's roster is not valid")?;
     if !roster.nodes.iter().any(|node| node.role == Role::Server) {
-        let error = anyhow::anyhow!(
-            "no server is admitted yet, and only servers can pass the password on to later nodes\nhint: run this again when `muster status` shows a server that installs"
-        );
-        return Err(Failure::new(Code::Failed, error));
+        return Err(Code::Failed.because("no server is admitted yet, and only servers can pass the password on to later nodes\nhint: run this again when `muster status` shows a server that installs"));
     }
     let login = Login {
         id: LoginId(random()?),

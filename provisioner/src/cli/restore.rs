@@ -67,8 +67,8 @@ hint: if it is broken, move that folder away and run this again",
     let operator = Operator { name: credential::person(), key: key.public() };
     // If the clock says that the backup is from the future, the clock is wrong.
     let age = (now.max(content.made_unix_ms) / 1000).saturating_sub(trust.build_epoch);
-    let heard: Vec<u32> = seen.iter().map(|number| number.generation).collect();
-    let generation = higher(backup.number.generation, &heard, age);
+    let generations: Vec<u32> = seen.iter().map(|number| number.generation).collect();
+    let generation = higher(backup.number.generation, &generations, age);
     let images = restore::restore(&state, &backup, &content, &operator, generation, now)?;
     let machines = Store::open(&state.store())?.view()?.all(MACHINES, "")?;
     let machines: Vec<MachineRow> = machines.into_iter().map(|(_, row)| row).collect();
@@ -108,10 +108,7 @@ fn ask(nodes: &[Ipv4Addr], recovery: &SecretKey) -> Result<(OpenedBackup, Vec<Nu
         broadcasts.chain([Ipv4Addr::BROADCAST]).chain(nodes.iter().copied()).collect();
     let claims = find::ask(&addresses).context("cannot ask the nodes")?;
     if claims.is_empty() {
-        let error = anyhow::anyhow!(
-            "no node on this network has a backup\nhint: --node ADDRESS asks one node, --from FILE takes a file of `muster backup`"
-        );
-        return Err(Failure::new(Code::NotFound, error));
+        return Err(Code::NotFound.because("no node on this network has a backup\nhint: --node ADDRESS asks one node, --from FILE takes a file of `muster backup`"));
     }
     if claims.len() >= find::MAX_ANSWERS {
         print::note(&format!(
@@ -128,10 +125,9 @@ fn ask(nodes: &[Ipv4Addr], recovery: &SecretKey) -> Result<(OpenedBackup, Vec<Nu
         print::note(&format!("{} more backups are not used", unusable.len() - SHOWN));
     }
     let Some((from, backup)) = newest else {
-        let error = anyhow::anyhow!(
-            "no backup that the nodes have can be used\nhint: is this the recovery key of this cluster?"
-        );
-        return Err(Failure::new(Code::Denied, error));
+        return Err(Code::Denied.because(
+            "no backup that the nodes have can be used\nhint: is this the recovery key of this cluster?",
+        ));
     };
     print::note(&format!("{} nodes answered; the newest backup is from {from}", claims.len()));
     Ok((backup, claims.values().map(|claim| claim.seen).collect()))

@@ -4,6 +4,7 @@
 //! The machine's login shell may be any, and may print a greeting.
 
 use anyhow::{Context, bail, ensure};
+use muster_protocol::text::AsText;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
 use std::io::{IsTerminal, Write};
@@ -11,7 +12,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-pub(super) struct Ssh {
+pub(super) struct Remote {
     program: OsString,
     target: String,
     port: Option<u16>,
@@ -21,15 +22,13 @@ pub(super) struct Ssh {
     id: String,
 }
 
-impl Ssh {
+impl Remote {
     pub(super) fn new(target: &str, port: Option<u16>) -> anyhow::Result<Self> {
         Self::with("ssh".into(), target, port)
     }
 
     pub(super) fn with(program: OsString, target: &str, port: Option<u16>) -> anyhow::Result<Self> {
-        let mut name = [0; 8];
-        getrandom::fill(&mut name).context("the system gives no random bytes")?;
-        let id: String = name.iter().map(|byte| format!("{byte:02x}")).collect();
+        let id = crate::store::founding::random::<8>()?.to_text();
         let folder = std::env::temp_dir().join(format!("muster-ssh-{id}"));
         DirBuilder::new()
             .mode(0o700)
@@ -120,7 +119,7 @@ fn line(shell: &str, script: &str) -> String {
     format!("exec {shell} -c '{script}'")
 }
 
-impl Drop for Ssh {
+impl Drop for Remote {
     fn drop(&mut self) {
         let mut end = self.command(&["-O", "exit"]);
         // There is no connection to close if the first call failed.

@@ -180,7 +180,7 @@ fn boots(lines: &[BootLine]) -> String {
 }
 
 fn add_nodes(bundle: &mut Bundle, common: &Common) -> anyhow::Result<()> {
-    let credential = Credential::load(common).map_err(|failure| anyhow::Error::msg(said(&failure)))?;
+    let credential = Credential::load(common).map_err(Failure::into_error)?;
     let roster = credential.known_roster()?;
     let picture: Picture = lan::picture(&credential, &roster, true, lan::ROUNDS)?;
     bundle.json("lan.json", &picture);

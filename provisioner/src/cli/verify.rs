@@ -11,10 +11,11 @@ use super::kubernetes::{Access, Api};
 use super::status::{self, Timeouts};
 use super::{Common, Output, lan, print};
 use crate::core::status::picture::API_VERSION;
-use crate::store::founding;
+use crate::store::founding::random;
 use anyhow::Context;
 use clap::Args;
 use judge::{CHECKS, Check, CheckResult, Outcome, overall};
+use muster_protocol::text::AsText;
 use plan::StandIns;
 use pods::{PREFIX, Run};
 use run::{Limits, RunError, Verifier};
@@ -58,8 +59,8 @@ pub(super) fn run(common: &Common, args: &VerifyArgs) -> Result<(), Failure> {
     let access = Access::ask(common)?;
     let api = Api::new(&access)?;
     let run = Run {
-        namespace: format!("{PREFIX}{}", random::<4>()?),
-        token: random::<16>()?,
+        namespace: format!("{PREFIX}{}", random::<4>()?.to_text()),
+        token: random::<16>()?.to_text(),
         seconds: args.timeout,
     };
     let limits = Limits {
@@ -91,8 +92,8 @@ pub(super) fn run(common: &Common, args: &VerifyArgs) -> Result<(), Failure> {
     }
     match result {
         Outcome::Passed => Ok(()),
-        Outcome::Failed => Err(Failure::new(Code::Failed, anyhow::anyhow!("a check failed"))),
-        Outcome::Skipped => Err(Failure::new(Code::Failed, anyhow::anyhow!("no check could run"))),
+        Outcome::Failed => Err(Code::Failed.because("a check failed")),
+        Outcome::Skipped => Err(Code::Failed.because("no check could run")),
     }
 }
 
@@ -101,10 +102,6 @@ fn stand_ins(common: &Common) -> StandIns {
     let timeouts = Timeouts { provisioner: Duration::from_secs(1), lan: lan::ROUNDS };
     let machines = status::picture(common, false, false, &timeouts).map(|picture| picture.machines);
     machines.unwrap_or_default().into_iter().map(|machine| (machine.name, machine.stand_ins)).collect()
-}
-
-fn random<const N: usize>() -> anyhow::Result<String> {
-    Ok(founding::random::<N>()?.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 /// Waits for a signal that ends this program.

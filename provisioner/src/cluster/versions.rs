@@ -47,7 +47,7 @@ pub fn outdated(
 
 /// The parts of `v1.36.3-rc1+k3s2`. They compare as the releases follow each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Release {
+struct K3sVersion {
     major: u32,
     minor: u32,
     patch: u32,
@@ -56,7 +56,7 @@ struct Release {
     build: u32,
 }
 
-impl Release {
+impl K3sVersion {
     fn parse(version: &str) -> Option<Self> {
         let (core, build) = version.strip_prefix('v')?.split_once('+')?;
         let (core, candidate) = core.split_once('-').map_or((core, None), |(core, rest)| (core, Some(rest)));
@@ -77,7 +77,7 @@ pub fn may_follow(has: &str, wanted: &str) -> Result<(), Refusal> {
     if has == wanted {
         return Ok(());
     }
-    let (Some(old), Some(new)) = (Release::parse(has), Release::parse(wanted)) else {
+    let (Some(old), Some(new)) = (K3sVersion::parse(has), K3sVersion::parse(wanted)) else {
         return Err(Refusal::Incomparable(has.into(), wanted.into()));
     };
     if new < old {
@@ -93,7 +93,7 @@ pub fn may_follow(has: &str, wanted: &str) -> Result<(), Refusal> {
 /// What a node that is installed now gets: never a newer k3s than any server has, so that an upgrade reaches it in its turn.
 /// `servers` are the other servers.
 pub fn of_new_node(wanted: Versions, servers: impl Iterator<Item = Versions>) -> Versions {
-    let oldest = servers.map(|versions| versions.k3s).min_by_key(|k3s| Release::parse(k3s));
+    let oldest = servers.map(|versions| versions.k3s).min_by_key(|k3s| K3sVersion::parse(k3s));
     Versions { k3s: oldest.unwrap_or(wanted.k3s), kata: wanted.kata }
 }
 

@@ -9,7 +9,7 @@ use nix::net::if_::InterfaceFlags;
 const CHECK: &str = "interface";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Link {
+pub(super) struct LinkFacts {
     pub(super) name: String,
     pub(super) up: bool,
     /// Whether the cable is plugged in and the other end is on.
@@ -19,20 +19,20 @@ pub(super) struct Link {
     pub(super) addresses: Vec<Cidr>,
 }
 
-impl Link {
+impl LinkFacts {
     pub(super) fn works(&self) -> bool {
         self.up && self.carrier && !self.addresses.is_empty()
     }
 }
 
-pub(super) fn links() -> Vec<Link> {
-    let mut links: Vec<Link> = Vec::new();
+pub(super) fn links() -> Vec<LinkFacts> {
+    let mut links: Vec<LinkFacts> = Vec::new();
     for entry in getifaddrs().into_iter().flatten() {
         let ip = |storage: Option<nix::sys::socket::SockaddrStorage>| Some(storage?.as_sockaddr_in()?.ip());
         let address = ip(entry.address).zip(ip(entry.netmask)).map(|(own, mask)| Cidr::from_mask(own, mask));
         match links.iter_mut().find(|link| link.name == entry.interface_name) {
             Some(link) => link.addresses.extend(address),
-            None => links.push(Link {
+            None => links.push(LinkFacts {
                 up: entry.flags.contains(InterfaceFlags::IFF_UP),
                 carrier: entry.flags.contains(InterfaceFlags::IFF_RUNNING),
                 master: master(&entry.interface_name),
@@ -44,7 +44,7 @@ pub(super) fn links() -> Vec<Link> {
     links
 }
 
-pub(super) fn judge(interface: &str, links: &[Link], fixed: &[FixedAddress]) -> Finding {
+pub(super) fn judge(interface: &str, links: &[LinkFacts], fixed: &[FixedAddress]) -> Finding {
     let Some(link) = links.iter().find(|link| link.name == interface) else {
         let others: Vec<&str> =
             links.iter().map(|link| link.name.as_str()).filter(|name| *name != "lo").collect();
@@ -97,9 +97,9 @@ mod tests {
     use super::*;
     use crate::doctor::Level;
 
-    fn link(up: bool, carrier: bool, address: &str) -> Link {
+    fn link(up: bool, carrier: bool, address: &str) -> LinkFacts {
         let addresses = address.parse().into_iter().collect();
-        Link { name: "eth0".into(), up, carrier, master: None, addresses }
+        LinkFacts { name: "eth0".into(), up, carrier, master: None, addresses }
     }
 
     #[test]
@@ -122,7 +122,7 @@ mod tests {
             assert!(finding.result == Level::Problem && finding.what.contains(words), "{finding:?}");
             assert!(finding.next.is_some());
         }
-        let port = Link { master: Some("br0".into()), ..link(true, true, "") };
+        let port = LinkFacts { master: Some("br0".into()), ..link(true, true, "") };
         let finding = judge("eth0", &[port], &[]);
         assert_eq!(finding.next.as_deref(), Some("write interface = \"br0\" into cluster.toml"));
         let finding = judge("eth1", &[link(true, true, "")], &[]);

@@ -109,7 +109,7 @@ fn judge_space(state: &StateDir, free: u64) -> Finding {
 }
 
 /// Looks for used addresses and for other servers at the same time, because both take seconds.
-fn look_around(link: &interface::Link, fixed: &[FixedAddress], proxy: bool) -> Vec<Finding> {
+fn look_around(link: &interface::LinkFacts, fixed: &[FixedAddress], proxy: bool) -> Vec<Finding> {
     let near =
         |machine: &&FixedAddress| link.addresses.iter().any(|own| own.contains(machine.address.address));
     let wanted: Vec<Ipv4Addr> = fixed.iter().filter(near).map(|machine| machine.address.address).collect();
@@ -140,7 +140,7 @@ fn not_checked(check: &'static str, error: &std::io::Error) -> Finding {
 }
 
 fn judge_ports(failed: &[PortError]) -> Finding {
-    let ours = |error: &&PortError| matches!(error, PortError::Taken { holder, .. } if holder.starts_with("`muster`"));
+    let ours = |error: &&PortError| matches!(error, PortError::Taken { holder: Some((name, _)), .. } if name == "muster");
     let (serving, others): (Vec<_>, Vec<_>) = failed.iter().partition(ours);
     if others.is_empty() {
         let who = if serving.is_empty() { "free" } else { "held by `muster serve`" };
@@ -237,16 +237,16 @@ mod tests {
         );
     }
 
-    fn taken(port: u16, holder: &str) -> PortError {
-        PortError::Taken { kind: PortKind::Udp, port, holder: holder.into() }
+    fn taken(port: u16, name: &str, pid: u32) -> PortError {
+        PortError::Taken { kind: PortKind::Udp, port, holder: Some((name.into(), pid)) }
     }
 
     #[test]
     fn our_own_service_may_hold_the_ports_and_nobody_else() {
         assert_eq!(judge_ports(&[]).what, "all ports are free");
-        let ours = taken(67, "`muster` (process 7)");
+        let ours = taken(67, "muster", 7);
         assert_eq!(judge_ports(&[ours]).result, Level::Ok);
-        let finding = judge_ports(&[taken(67, "`muster` (process 7)"), taken(69, "`in.tftpd` (process 8)")]);
+        let finding = judge_ports(&[taken(67, "muster", 7), taken(69, "in.tftpd", 8)]);
         assert_eq!(finding.result, Level::Problem);
         assert_eq!(finding.what, "port 69/udp is taken by `in.tftpd` (process 8)");
         assert!(finding.next.is_some_and(|next| next.starts_with("stop that program")));

@@ -16,7 +16,7 @@ pub enum Source {
     Folder(PathBuf),
 }
 
-pub struct Content {
+pub struct Opened {
     /// The first byte. 0 if the source cannot begin later.
     pub start: u64,
     /// The size of the whole file, if the source names it.
@@ -148,7 +148,7 @@ impl Source {
     }
 
     /// Opens the file at this byte, or at an earlier one.
-    pub fn open(&self, location: &Location, from: u64) -> Result<Content, SourceError> {
+    pub fn open(&self, location: &Location, from: u64) -> Result<Opened, SourceError> {
         match self {
             Self::Web { web, mirror } => get(web, location.url(mirror.as_deref()), from),
             Self::Folder(folder) => {
@@ -165,7 +165,7 @@ impl Source {
                 let total = file.metadata().map_err(read)?.len();
                 // If it is shorter than what we have, it is another file.
                 let start = file.seek(SeekFrom::Start(if from > total { 0 } else { from })).map_err(read)?;
-                Ok(Content { start, total: Some(total), reader: Box::new(file) })
+                Ok(Opened { start, total: Some(total), reader: Box::new(file) })
             }
         }
     }
@@ -185,7 +185,7 @@ fn found(folder: &Path, location: &Location) -> Option<PathBuf> {
     [location.path(), location.name()].map(|name| folder.join(name)).into_iter().find(|path| path.is_file())
 }
 
-fn get(web: &Web, url: String, from: u64) -> Result<Content, SourceError> {
+fn get(web: &Web, url: String, from: u64) -> Result<Opened, SourceError> {
     let response = match web.get(&url, from) {
         Ok(response) => response,
         Err(source) => return Err(SourceError::Web { url, source: Box::new(source) }),
@@ -207,12 +207,12 @@ fn get(web: &Web, url: String, from: u64) -> Result<Content, SourceError> {
         }
         // There are no more bytes: the file is complete, or it is another one.
         StatusCode::RANGE_NOT_SATISFIABLE => {
-            return Ok(Content { start: from, total: Some(from), reader: Box::new(io::empty()) });
+            return Ok(Opened { start: from, total: Some(from), reader: Box::new(io::empty()) });
         }
         StatusCode::NOT_FOUND => return Err(SourceError::Missing { url }),
         status => return Err(SourceError::Status { url, status: status.as_u16() }),
     };
-    Ok(Content { start, total, reader: Box::new(response.into_body().into_reader()) })
+    Ok(Opened { start, total, reader: Box::new(response.into_body().into_reader()) })
 }
 
 /// Reads `bytes 100-199/200`. The total may be `*`, which means unknown.

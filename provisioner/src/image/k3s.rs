@@ -18,7 +18,7 @@ pub fn program(arch: Arch) -> &'static str {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum K3sFile {
     /// The path on the node, below `/var/lib/muster/k3s/VERSION`.
     At(String),
     /// A part of the release that this node does not need.
@@ -28,23 +28,27 @@ pub enum Place {
 }
 
 /// `path` is relative to the folder, `program` is the name of this architecture's program in it.
-pub fn place(path: &str, program: &str, arch: Arch) -> Place {
+pub fn place(path: &str, program: &str, arch: Arch) -> K3sFile {
     const ARCHIVES: &str = "k3s-airgap-images-";
     const PROGRAMS: &[&str] = &["k3s", "k3s-arm64", "k3s-armhf", "k3s-s390x", "k3s-riscv64"];
     if path == program {
-        return Place::At("k3s".into());
+        return K3sFile::At("k3s".into());
     }
     if path.starts_with("images/") {
-        return Place::At(path.into());
+        return K3sFile::At(path.into());
     }
     if let Some((of, _)) = path.strip_prefix(ARCHIVES).and_then(|rest| rest.split_once(".tar")) {
-        return if of == upstream_arch(arch) { Place::At(format!("images/{path}")) } else { Place::Nowhere };
+        return if of == upstream_arch(arch) {
+            K3sFile::At(format!("images/{path}"))
+        } else {
+            K3sFile::Nowhere
+        };
     }
     let sums = path.starts_with("sha256sum-") && path.ends_with(".txt");
     if sums || path == "k3s-images.txt" || PROGRAMS.contains(&path) {
-        return Place::Nowhere;
+        return K3sFile::Nowhere;
     }
-    Place::Unknown
+    K3sFile::Unknown
 }
 
 #[cfg(test)]
@@ -53,18 +57,22 @@ mod tests {
 
     #[test]
     fn the_files_of_a_release_are_sorted_by_architecture() {
-        let at = |path: &str| Place::At(path.into());
+        let at = |path: &str| K3sFile::At(path.into());
         let (x86, arm) = (Arch::X86_64, Arch::Aarch64);
         for (path, for_x86, for_arm) in [
-            ("k3s", at("k3s"), Place::Nowhere),
-            ("k3s-arm64", Place::Nowhere, at("k3s")),
-            ("k3s-airgap-images-amd64.tar.zst", at("images/k3s-airgap-images-amd64.tar.zst"), Place::Nowhere),
-            ("k3s-airgap-images-arm64.tar", Place::Nowhere, at("images/k3s-airgap-images-arm64.tar")),
+            ("k3s", at("k3s"), K3sFile::Nowhere),
+            ("k3s-arm64", K3sFile::Nowhere, at("k3s")),
+            (
+                "k3s-airgap-images-amd64.tar.zst",
+                at("images/k3s-airgap-images-amd64.tar.zst"),
+                K3sFile::Nowhere,
+            ),
+            ("k3s-airgap-images-arm64.tar", K3sFile::Nowhere, at("images/k3s-airgap-images-arm64.tar")),
             ("images/own.tar", at("images/own.tar"), at("images/own.tar")),
-            ("sha256sum-amd64.txt", Place::Nowhere, Place::Nowhere),
-            ("k3s-images.txt", Place::Nowhere, Place::Nowhere),
-            ("own.tar", Place::Unknown, Place::Unknown),
-            ("etc/config.yaml", Place::Unknown, Place::Unknown),
+            ("sha256sum-amd64.txt", K3sFile::Nowhere, K3sFile::Nowhere),
+            ("k3s-images.txt", K3sFile::Nowhere, K3sFile::Nowhere),
+            ("own.tar", K3sFile::Unknown, K3sFile::Unknown),
+            ("etc/config.yaml", K3sFile::Unknown, K3sFile::Unknown),
         ] {
             assert_eq!(place(path, program(x86), x86), for_x86, "{path}");
             assert_eq!(place(path, program(arm), arm), for_arm, "{path}");

@@ -15,9 +15,10 @@ words!(PortKind { Tcp = "tcp", Udp = "udp" });
 #[derive(Debug, thiserror::Error)]
 pub enum PortError {
     #[error(
-        "port {port}/{kind} is taken by {holder}\nhint: stop that program, or configure it not to use this interface"
+        "port {port}/{kind} is taken by {}\nhint: stop that program, or configure it not to use this interface",
+        holder.as_ref().map_or("another program".into(), |(name, pid)| format!("`{name}` (process {pid})"))
     )]
-    Taken { kind: PortKind, port: u16, holder: String },
+    Taken { kind: PortKind, port: u16, holder: Option<(String, u32)> },
     #[error(
         "port {port}/{kind} may not be opened by this user\nhint: run as root; rights are given up once the ports are open"
     )]
@@ -33,8 +34,7 @@ pub enum PortError {
 pub fn explain(kind: PortKind, port: u16, source: io::Error) -> PortError {
     match source.kind() {
         io::ErrorKind::AddrInUse => {
-            let holder = holder(Path::new("/proc"), kind, port);
-            PortError::Taken { kind, port, holder: holder.unwrap_or_else(|| "another program".into()) }
+            PortError::Taken { kind, port, holder: holder(Path::new("/proc"), kind, port) }
         }
         io::ErrorKind::PermissionDenied => PortError::NotAllowed { kind, port },
         _ if source.raw_os_error().map(Errno::from_raw) == Some(Errno::ENODEV) => PortError::NoInterface,
@@ -65,8 +65,8 @@ fn tcp(interface: Option<&str>, port: u16) -> io::Result<()> {
     socket.listen(1)
 }
 
-/// The program that holds a port, such as `dnsmasq (process 812)`, from the tables below `proc`.
-fn holder(proc: &Path, kind: PortKind, port: u16) -> Option<String> {
+/// The name and process ID of the program that holds a port, from the tables below `proc`.
+fn holder(proc: &Path, kind: PortKind, port: u16) -> Option<(String, u32)> {
     let tables = [kind.word().to_string(), format!("{}6", kind.word())];
     let inodes: Vec<String> = tables
         .iter()
@@ -79,7 +79,7 @@ fn holder(proc: &Path, kind: PortKind, port: u16) -> Option<String> {
         let mut links = sockets.filter_map(|fd| fs::read_link(fd.path()).ok());
         links.find(|link| inodes.iter().any(|inode| link.to_str() == Some(&format!("socket:[{inode}]"))))?;
         let name = fs::read_to_string(entry.path().join("comm")).unwrap_or_default();
-        Some(format!("`{}` (process {pid})", name.trim()))
+        Some((name.trim().into(), pid))
     })
 }
 
@@ -103,7 +103,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let found = holder(Path::new("/proc"), PortKind::Tcp, port).unwrap();
-        assert!(found.contains(&format!("process {}", std::process::id())), "{found}");
+        assert_eq!(found.1, std::process::id());
         let again = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap_err();
         let text = explain(PortKind::Tcp, port, again).to_string();
         assert!(text.contains("is taken by"), "{text}");

@@ -5,6 +5,7 @@
 
 use alloc::{format, string::String, vec::Vec};
 use core::fmt;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
@@ -23,7 +24,7 @@ impl MemberId {
         if let Some(s) = added_at_s {
             text.push_str(&format!("{s}"));
         }
-        Self(first_u64(&sha1(text.as_bytes())))
+        Self(id_of(text.as_bytes()))
     }
 }
 
@@ -33,7 +34,7 @@ impl ClusterId {
         let mut sorted: Vec<u64> = members.iter().map(|m| m.0).collect();
         sorted.sort_unstable();
         let bytes: Vec<u8> = sorted.iter().flat_map(|id| id.to_be_bytes()).collect();
-        Self(first_u64(&sha1(&bytes)))
+        Self(id_of(&bytes))
     }
 }
 
@@ -70,58 +71,14 @@ impl fmt::Debug for CaHash {
     }
 }
 
-fn first_u64(hash: &[u8; 20]) -> u64 {
-    hash[..8].iter().fold(0, |n, b| (n << 8) | u64::from(*b))
-}
-
-/// SHA-1 (RFC 3174), because etcd makes the IDs with it.
-fn sha1(message: &[u8]) -> [u8; 20] {
-    let mut data = message.to_vec();
-    data.push(0x80);
-    while data.len() % 64 != 56 {
-        data.push(0);
-    }
-    data.extend_from_slice(&((message.len() as u64) * 8).to_be_bytes());
-    let mut h: [u32; 5] = [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476, 0xc3d2_e1f0];
-    for block in data.chunks_exact(64) {
-        let mut w = [0u32; 80];
-        for (word, bytes) in w.iter_mut().zip(block.chunks_exact(4)) {
-            *word = bytes.iter().fold(0, |n, b| (n << 8) | u32::from(*b));
-        }
-        for i in 16..80 {
-            w[i] = (w[i - 3] ^ w[i - 8] ^ w[i - 14] ^ w[i - 16]).rotate_left(1);
-        }
-        let [mut a, mut b, mut c, mut d, mut e] = h;
-        for (i, word) in w.iter().enumerate() {
-            let (f, k) = match i / 20 {
-                0 => ((b & c) | (!b & d), 0x5a82_7999),
-                1 => (b ^ c ^ d, 0x6ed9_eba1),
-                2 => ((b & c) | (b & d) | (c & d), 0x8f1b_bcdc),
-                _ => (b ^ c ^ d, 0xca62_c1d6),
-            };
-            let next = a.rotate_left(5).wrapping_add(f).wrapping_add(e).wrapping_add(k).wrapping_add(*word);
-            (e, d, c, b, a) = (d, c, b.rotate_left(30), a, next);
-        }
-        for (sum, part) in h.iter_mut().zip([a, b, c, d, e]) {
-            *sum = sum.wrapping_add(part);
-        }
-    }
-    let mut out = [0; 20];
-    for (bytes, word) in out.chunks_exact_mut(4).zip(h) {
-        bytes.copy_from_slice(&word.to_be_bytes());
-    }
-    out
+/// etcd takes the first eight bytes of the SHA-1.
+fn id_of(bytes: &[u8]) -> u64 {
+    digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref()[..8].iter().fold(0, |n, b| (n << 8) | u64::from(*b))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sha1_agrees_with_its_rfc() {
-        let hash = sha1(b"abc");
-        assert_eq!(first_u64(&hash), 0xa999_3e36_4706_816a);
-    }
 
     /// As in timelines/split-by-cluster-init.txt.
     #[test]

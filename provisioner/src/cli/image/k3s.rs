@@ -3,7 +3,7 @@
 use super::BuildArgs;
 use super::make::{elf_arch, stand_in};
 use crate::cli::now_unix_ms;
-use crate::image::k3s::{Place, place, program};
+use crate::image::k3s::{K3sFile, place, program};
 use crate::store::artifacts::put_file;
 use crate::store::rows::{ArtifactFile, ArtifactKind, ArtifactRow};
 use anyhow::Context;
@@ -114,10 +114,10 @@ impl Folder<'_> {
             let text = below.to_str();
             let text = text.with_context(|| format!("`{}` has a name that is not UTF-8", path.display()))?;
             let to = match place(text, self.program, self.arch) {
-                Place::At(to) => to,
-                Place::Nowhere => continue,
-                Place::Unknown if self.as_it_is => text.into(),
-                Place::Unknown => anyhow::bail!(
+                K3sFile::At(to) => to,
+                K3sFile::Nowhere => continue,
+                K3sFile::Unknown if self.as_it_is => text.into(),
+                K3sFile::Unknown => anyhow::bail!(
                     "k3s does not use the file `{}`\nhint: archives with container images belong into `{}`; --any-version takes the folder as it is",
                     path.display(),
                     self.source.join("images").display()

@@ -127,7 +127,7 @@ fn archs_of_name(asked: Option<Arch>, file: &Path) -> Vec<Arch> {
 
 /// The manifest that `images/node/build.sh` writes.
 #[derive(Debug, Default, Deserialize)]
-struct Manifest {
+struct NodeImageManifest {
     arch: Option<Arch>,
     kernel_release: Option<String>,
     version: Option<String>,
@@ -135,11 +135,11 @@ struct Manifest {
 
 fn node_image(build: &BuildArgs, image: &Path, folder: &Path) -> anyhow::Result<ArtifactRow> {
     let beside = image.with_file_name("manifest.json");
-    let manifest: Manifest = match std::fs::read(&beside) {
+    let manifest: NodeImageManifest = match std::fs::read(&beside) {
         Ok(text) => {
             serde_json::from_slice(&text).with_context(|| format!("cannot read `{}`", beside.display()))?
         }
-        Err(_) => Manifest::default(),
+        Err(_) => NodeImageManifest::default(),
     };
     let hint = "or manifest.json beside the image";
     let arch = build.arch.or(manifest.arch);

@@ -269,8 +269,7 @@ impl Node {
     fn own(&self, world: &World, now: u64) -> Option<OwnMember> {
         let health = world.health(self.machine)?;
         let status = world.status(self.machine);
-        let members =
-            world.member_list_as_seen_by(self.machine).map_err(|refused| refused.text().to_string());
+        let members = world.member_list_as_seen_by(self.machine).map_err(|refused| refused.text().into());
         let members = members.map(|list| list.iter().map(member).collect());
         let connected =
             world.active_peers(self.machine).into_iter().filter(|(_, since)| now >= since + 5_000);
