@@ -28,13 +28,16 @@ pub(super) fn run(common: &Common, args: &BackupArgs) -> Result<(), Failure> {
 }
 
 /// The old file stays until the new one is complete.
-fn write(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
+pub(super) fn write(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    // `persist` takes only the last name, and would turn `usb/` into a file `usb`.
+    if file.as_os_str().as_encoded_bytes().ends_with(b"/") {
+        return Err(std::io::ErrorKind::NotADirectory.into());
+    }
     let folder = file.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."));
-    // Otherwise the folder would be made here, and not on the USB stick that is missing.
-    std::fs::metadata(folder)?;
-    let mut partial = Partial::create(folder)?;
+    // This fails if the folder is missing. Otherwise it would be made here, and not on the missing USB stick.
+    let mut partial = Partial::create(&folder.canonicalize()?)?;
     partial.write_all(bytes)?;
-    partial.persist(&std::path::absolute(file)?)
+    partial.persist(file)
 }
 
 #[cfg(test)]

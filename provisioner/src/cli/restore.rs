@@ -5,7 +5,6 @@ use super::{Common, credential, lan, now_unix_ms, print};
 use crate::backup::{Content, find, higher, restore};
 use crate::config::{self, meant::Config};
 use crate::store::keys::read_offline_key;
-use crate::store::partial::Partial;
 use crate::store::rows::{ArtifactKind, ArtifactRow, MACHINES, MachineRow};
 use crate::store::state_dir::StateDir;
 use crate::store::{Read, Store};
@@ -16,7 +15,7 @@ use muster_protocol::ids::Number;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::roster::Operator;
 use std::collections::BTreeSet;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
@@ -145,12 +144,8 @@ fn write_config(path: &Path, text: &str) -> anyhow::Result<String> {
         Err(error) if error.kind() == ErrorKind::NotFound => (path.to_path_buf(), String::new()),
         Err(error) => return Err(error).with_context(cannot),
     };
-    let folder = at.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."));
-    let written = Partial::create(folder).and_then(|mut file| {
-        file.write_all(text.as_bytes())?;
-        file.persist(&std::path::absolute(&at)?)
-    });
-    written.with_context(cannot)?;
+    at.parent().map_or(Ok(()), std::fs::create_dir_all).with_context(cannot)?;
+    super::backup::write(&at, text.as_bytes()).with_context(cannot)?;
     Ok(format!("{}{note}", at.display()))
 }
 

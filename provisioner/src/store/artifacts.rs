@@ -4,6 +4,7 @@
 //! Older artifacts stay as long as a machine needs them.
 
 use super::partial::Partial;
+use super::regular::Folder;
 use super::rows::{
     APPLIED, ARTIFACTS, ArtifactFile, ArtifactKind, ArtifactRow, MACHINES, MachineRow, ORDERS,
 };
@@ -115,10 +116,11 @@ fn remove_old(tx: &mut Tx, folder: &Path, kind: ArtifactKind, arch: Arch) -> Res
     }
     let left = tx.all(ARTIFACTS, "")?;
     let is_left = |digest: &Digest| left.iter().any(|(_, row)| has_file(row, digest));
+    let opened = Folder::open(folder).map_err(failed(folder))?;
     for digest in files.iter().filter(|digest| !is_left(digest)) {
         let path = path(folder, digest);
         // The register is not saved yet. If that fails, the next call removes the row again.
-        match std::fs::remove_file(&path) {
+        match std::fs::remove_file(opened.pin(&path)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(&path)(error)),
             Ok(()) | Err(_) => {}
         }

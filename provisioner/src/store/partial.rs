@@ -4,7 +4,7 @@
 //! has left.
 
 use super::artifacts;
-use super::regular::{self, Unexpected};
+use super::regular::{self, Folder, Unexpected};
 use muster_protocol::ids::Digest;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Seek, Write};
@@ -17,6 +17,7 @@ const RESUMABLE: &str = ".download-";
 /// Removed when dropped, unless it was renamed or can be resumed.
 #[derive(Debug)]
 pub struct Partial {
+    folder: Folder,
     file: File,
     path: PathBuf,
     resumable: bool,
@@ -26,12 +27,12 @@ impl Partial {
     /// Makes a new file in this folder. Files of dead writers are removed first, because
     /// they can have gigabytes.
     pub fn create(folder: &Path) -> io::Result<Self> {
-        std::fs::create_dir_all(folder)?;
         sweep(folder, |name| name.starts_with(PREFIX))?;
         loop {
             // Without the process ID: it is the same in all containers that share the folder.
             let path = folder.join(format!("{PREFIX}{:016x}", random()?));
-            let partial = Self { file: File::create_new(&path)?, path, resumable: false };
+            let folder = Folder::open(folder)?;
+            let partial = Self { file: File::create_new(folder.pin(&path))?, folder, path, resumable: false };
             match partial.file.try_lock() {
                 // Between the two steps above, another process may have taken this file
                 // for one of a dead writer.
@@ -47,11 +48,12 @@ impl Partial {
     /// Opens the file with this name, with what an earlier run has written, or a new one. It
     /// stays when it is dropped. A file that may be somebody else's is refused.
     pub fn resume(folder: &Path, name: &str) -> io::Result<Self> {
-        std::fs::create_dir_all(folder)?;
         let path = folder.join(format!("{RESUMABLE}{name}"));
+        let folder = Folder::open(folder)?;
         loop {
             let options = &mut OpenOptions::new();
-            let mut file = regular::open(options.read(true).write(true).create(true).truncate(false), &path)?;
+            let mut file =
+                folder.open_file(options.read(true).write(true).create(true).truncate(false), &path)?;
             if file.metadata()?.nlink() > 1 {
                 return Err(Unexpected { path, what: "a file with a second name elsewhere" }.into());
             }
@@ -59,17 +61,16 @@ impl Partial {
                 return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another muster is writing it"));
             }
             // Between the two steps above, another run may have completed and renamed it.
-            let found = std::fs::symlink_metadata(&path);
+            let found = std::fs::symlink_metadata(folder.pin(&path));
             if found.is_ok_and(|found| found.ino() == file.metadata().map_or(0, |file| file.ino())) {
                 file.seek(io::SeekFrom::End(0))?;
-                return Ok(Self { file, path, resumable: true });
+                return Ok(Self { folder, file, path, resumable: true });
             }
         }
     }
 
     /// Removes the files that can be resumed and have other names, unless somebody writes them.
     pub fn forget_others(folder: &Path, names: &[String]) -> io::Result<()> {
-        std::fs::create_dir_all(folder)?;
         sweep(folder, |file| {
             file.strip_prefix(RESUMABLE).is_some_and(|name| !names.iter().any(|kept| kept == name))
         })
@@ -101,14 +102,14 @@ impl Partial {
         written
     }
 
-    /// Flushes the file, makes it readable for all, and renames it. An existing file is replaced.
+    /// Flushes the file, makes it readable for all, and renames it within its folder. An existing file is replaced.
     pub fn persist(mut self, complete: &Path) -> io::Result<()> {
         // The user who serves it may not be the one who registered it. So the umask must not matter.
         self.file.set_permissions(PermissionsExt::from_mode(0o644))?;
         let flushed = self.file.sync_all();
         self.give_up_if_full(flushed)?;
-        std::fs::rename(&self.path, complete)?;
-        File::open(complete.parent().unwrap_or(Path::new(".")))?.sync_all()
+        std::fs::rename(self.folder.pin(&self.path), self.folder.pin(complete))?;
+        File::open(self.folder.pinned())?.sync_all()
     }
 }
 
@@ -126,7 +127,7 @@ impl Write for Partial {
 impl Drop for Partial {
     fn drop(&mut self) {
         if !self.resumable {
-            let _renamed = std::fs::remove_file(&self.path);
+            let _renamed = std::fs::remove_file(self.folder.pin(&self.path));
         }
     }
 }
@@ -141,7 +142,8 @@ fn random() -> io::Result<u64> {
 }
 
 fn sweep(folder: &Path, which: impl Fn(&str) -> bool) -> io::Result<()> {
-    for entry in std::fs::read_dir(folder)? {
+    let folder = Folder::open(folder)?;
+    for entry in std::fs::read_dir(folder.pinned())? {
         let entry = entry?;
         if which(&entry.file_name().to_string_lossy())
             && let Ok(file) = regular::open(OpenOptions::new().read(true), &entry.path())
@@ -226,6 +228,36 @@ mod tests {
             assert_eq!(std::fs::read_to_string(&target).unwrap(), "root:secret");
             std::fs::remove_file(&planted).unwrap();
         }
+    }
+
+    #[test]
+    fn a_link_in_place_of_the_folder_leads_only_where_its_planter_could_write() {
+        if !nix::unistd::geteuid().is_root() {
+            return println!("SKIP: only root can give files away");
+        }
+        let (state, other) = (tempdir().unwrap(), tempdir().unwrap());
+        let folder = state.path().join("artifacts");
+        std::os::unix::fs::symlink(other.path(), &folder).unwrap();
+        let give = |path: &Path| std::os::unix::fs::chown(path, Some(65_534), None).unwrap();
+        assert!(Partial::resume(&folder, "old").is_ok(), "only root can have made this link");
+        give(state.path());
+        let error = Partial::resume(&folder, "x").unwrap_err().to_string();
+        assert!(error.contains(&format!("`rm {}`", folder.display())), "{error}");
+        assert!(Partial::create(&folder).is_err() && Partial::forget_others(&folder, &[]).is_err());
+        assert_eq!(names(other.path()), 1);
+        give(other.path());
+        assert!(Partial::resume(&folder, "x").is_ok(), "the service's own folder on a larger disk");
+    }
+
+    #[test]
+    fn a_folder_that_is_swapped_for_a_link_during_a_download_still_gets_the_file() {
+        let (state, other) = (tempdir().unwrap(), tempdir().unwrap());
+        let [folder, moved] = ["artifacts", "moved"].map(|name| state.path().join(name));
+        let partial = Partial::resume(&folder, "x").unwrap();
+        std::fs::rename(&folder, &moved).unwrap();
+        std::os::unix::fs::symlink(other.path(), &folder).unwrap();
+        partial.persist(&folder.join("x")).unwrap();
+        assert!(moved.join("x").exists() && names(other.path()) == 0);
     }
 
     /// Without a writer, opening it would wait for ever.
