@@ -3,12 +3,13 @@
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, now_unix_ms, print};
-use crate::core::recovery::renumber::renumber;
-use crate::core::{CoreError, events};
+use crate::recovery::renumber::renumber;
+use crate::recovery::rotation;
+use crate::store::events;
 use crate::store::keys::{read_offline_key, read_trust};
 use crate::store::rows::OPERATORS;
 use crate::store::state_dir::StateDir;
-use crate::store::{Read, Store, rotation};
+use crate::store::{Read, Store};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
@@ -41,20 +42,17 @@ pub(super) fn run(common: &Common, command: &KeyCommand) -> Result<(), Failure> 
         let own = Credential::load(common)?.key.public();
         operators.retain(|operator| operator.key == own);
         if operators.is_empty() {
-            let error = anyhow::anyhow!(
-                "your operator key is not one of this cluster's, so nobody could command it any more\nhint: run this as the person who ran `muster restore` or `muster init`"
-            );
-            return Err(Failure::new(Code::Denied, error));
+            return Err(Code::Denied.because("your operator key is not one of this cluster's, so nobody could command it any more\nhint: run this as the person who ran `muster restore` or `muster init`"));
         }
     }
     let now = now_unix_ms();
     let rotation = rotation::begin(&state, &trust, &root, &args.root_key, now / 1000)?;
     let number = rotation.number;
-    store.write(|tx| -> Result<(), CoreError> {
+    store.write(|tx| {
         tx.put(OPERATORS, "operators", &operators)?;
         renumber(tx, number)?;
         let what = format!("the online key was replaced (delegation {number})");
-        Ok(events::note(tx, now, events::CLUSTER, what, None)?)
+        events::note(tx, now, events::CLUSTER, what, None)
     })?;
     // Done last, so that an interrupted rotation does not look complete.
     rotation.finish(&state)?;

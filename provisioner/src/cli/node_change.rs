@@ -4,8 +4,8 @@
 use super::client::Client;
 use super::exit::{Code, Failure};
 use super::{Common, print};
-use crate::core::operator::node_action::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
-use crate::core::status::picture::{ChangePart, MachinePart, Picture};
+use crate::core::node_action::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
+use crate::status::summary::{ChangePart, ClusterStatus, MachinePart, MachineState};
 use clap::Args;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
@@ -76,17 +76,20 @@ fn change(
 ) -> Result<(), Failure> {
     let ChangeArgs { name, wait, force, yes } = args;
     let mut client = Client::new(common)?;
-    let path = format!("/v1/nodes/{name}/act");
-    let ask = ActOnNode { action, key, force: *force, dry_run: true };
-    let plan: NodePlan = client.post(&path, &ask)?;
-    print::note(&describe(name, action, &plan));
-    confirm(*yes)?;
-    let _plan: NodePlan = client.post(&path, &ActOnNode { dry_run: false, ..ask })?;
+    order(&mut client, name, ActOnNode { action, key, force: *force, dry_run: true }, *yes)?;
     if *wait {
         return follow(&mut client, name, action);
     }
     print::note(&format!("{name}: started. muster status --watch shows the progress"));
     Ok(())
+}
+
+/// Shows the plan of a dry run, and orders it when the operator has confirmed.
+fn order(client: &mut Client, name: &NodeName, ask: ActOnNode, yes: bool) -> Result<NodePlan, Failure> {
+    let path = format!("/v1/nodes/{name}/act");
+    print::note(&describe(name, ask.action, &client.post(&path, &ask)?));
+    confirm(yes)?;
+    client.post(&path, &ActOnNode { dry_run: false, ..ask })
 }
 
 pub(super) fn drain(common: &Common, args: &DrainArgs) -> Result<(), Failure> {
@@ -115,13 +118,8 @@ pub(super) fn cancel(common: &Common, name: &NodeName) -> Result<(), Failure> {
 
 pub(super) fn reboot(common: &Common, args: &RebootArgs) -> Result<(), Failure> {
     let RebootArgs { name, yes } = args;
-    let mut client = Client::new(common)?;
-    let path = format!("/v1/nodes/{name}/act");
     let ask = ActOnNode { action: NodeAction::Reboot, key: None, force: false, dry_run: true };
-    let plan: NodePlan = client.post(&path, &ask)?;
-    print::note(&describe(name, ask.action, &plan));
-    confirm(*yes)?;
-    let _plan: NodePlan = client.post(&path, &ActOnNode { dry_run: false, ..ask })?;
+    order(&mut Client::new(common)?, name, ask, *yes)?;
     print::note(&format!("{name} restarts"));
     Ok(())
 }
@@ -137,10 +135,7 @@ fn command(common: &Common, name: &NodeName, action: NodeAction, force: bool) ->
         match part.state {
             CommandState::Pending if Instant::now() < until => pause(),
             CommandState::Pending | CommandState::Unanswered => {
-                let late = anyhow::anyhow!(
-                    "command {number} was not answered in time\nhint: muster cluster status shows whether the servers are well"
-                );
-                return Err(Failure::new(Code::TimedOut, late));
+                return Err(Code::TimedOut.because(format!("command {number} was not answered in time\nhint: muster cluster status shows whether the servers are well")));
             }
             CommandState::Done => {
                 print::note(&part.text);
@@ -204,40 +199,34 @@ fn list(volumes: &[LocalVolume]) -> String {
 }
 
 pub(super) fn confirm(yes: bool) -> Result<(), Failure> {
-    if yes {
+    if yes || matches!(&*print::answer("Go on? [y/N] ")?, "y" | "Y" | "yes") {
         return Ok(());
     }
-    if matches!(&*print::answer("Go on? [y/N] ")?, "y" | "Y" | "yes") {
-        return Ok(());
-    }
-    Err(Failure::new(
-        Code::Usage,
-        anyhow::anyhow!("not confirmed\nhint: --yes answers the question in scripts"),
-    ))
+    Err(Code::Usage.because("not confirmed\nhint: --yes answers the question in scripts"))
 }
 
 /// Shows each new phase until the change is over.
 fn follow(client: &mut Client, name: &NodeName, action: NodeAction) -> Result<(), Failure> {
     let (mut shown, mut last, mut changed) = (String::new(), None, Instant::now());
     loop {
-        let now = match client.get::<Picture>("/v1/status") {
+        let now = match client.get::<ClusterStatus>("/v1/status") {
             // A provisioner that restarts continues the change. Much may have happened meanwhile.
             Err(failure) if matches!(failure.code, Code::Failed | Code::TimedOut) => {
                 (last, changed) = (None, Instant::now());
                 "the provisioner does not answer (hint: is `muster serve` running?)".into()
             }
             Err(failure) => return Err(failure),
-            Ok(picture) => {
-                let machine = picture.machines.into_iter().find(|machine| machine.name == name.as_str());
+            Ok(status) => {
+                let machine = status.machines.into_iter().find(|machine| machine.name == name.as_str());
                 let Some(machine) = machine else { return Ok(()) };
                 if let Some(end) = end(&machine, action, last.as_ref(), changed.elapsed()) {
-                    print::note(&format!("{name} is {}", end.map_err(|why| anyhow::anyhow!(why))?));
+                    print::note(&format!("{name} is {}", end?));
                     return Ok(());
                 }
                 let now = match (&machine.change, machine.step) {
                     (Some(change), _) => change.why.clone(),
                     (None, Some(step)) => step.step,
-                    (None, None) => machine.state,
+                    (None, None) => machine.state.to_string(),
                 };
                 if machine.change.is_some() {
                     (last, changed) = (machine.change, Instant::now());
@@ -253,6 +242,16 @@ fn follow(client: &mut Client, name: &NodeName, action: NodeAction) -> Result<()
     }
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Unfinished {
+    #[error("somebody has ended the change of {name}\nhint: muster node {command} {name} begins it again")]
+    Cancelled { name: String, command: &'static str },
+    #[error(
+        "the change of {name} is over, but it is not back; it is {state}\nhint: muster node explain {name}"
+    )]
+    NotBack { name: String, state: String },
+}
+
 /// The final state of the machine, once it is certain. `last` is the last known change, and
 /// `since` is the time since then.
 fn end(
@@ -260,13 +259,9 @@ fn end(
     action: NodeAction,
     last: Option<&ChangePart>,
     since: Duration,
-) -> Option<Result<String, String>> {
+) -> Option<Result<String, Unfinished>> {
     let (name, state) = (&machine.name, &machine.state);
-    let by_hand = |word: &str| {
-        Some(Err(format!(
-            "somebody has ended the change of {name}\nhint: muster node {word} {name} begins it again"
-        )))
-    };
+    let by_hand = |command| Some(Err(Unfinished::Cancelled { name: name.clone(), command }));
     if machine.change.is_some() {
         return None;
     }
@@ -277,14 +272,12 @@ fn end(
     if last.is_some_and(|last| last.kind == "replace" && last.phase != "install") {
         return by_hand("reinstall");
     }
-    match state.parse() {
+    match state {
         // A GPU host without a driver is also back.
-        Ok(State::Ready | State::Degraded) => Some(Ok(state.clone())),
+        MachineState::Reported(State::Ready | State::Degraded) => Some(Ok(state.to_string())),
         _ if since > BACK => {
             let why = machine.reasons.first().map_or_else(String::new, |why| format!(": {why}"));
-            Some(Err(format!(
-                "the change of {name} is over, but it is not back; it is {state}{why}\nhint: muster node explain {name}"
-            )))
+            Some(Err(Unfinished::NotBack { name: name.clone(), state: format!("{state}{why}") }))
         }
         _ => None,
     }
@@ -308,7 +301,7 @@ mod tests {
         let (waits, installs) = (change("replace", "restart"), change("replace", "install"));
         let under_way = MachinePart { change: Some(waits.clone()), ..machine("silent") };
         assert_eq!(after(&under_way, &waits, 999), None);
-        assert!(after(&machine("silent"), &waits, 1).unwrap().unwrap_err().contains("ended the change"));
+        assert!(matches!(after(&machine("silent"), &waits, 1), Some(Err(Unfinished::Cancelled { .. }))));
         assert_eq!(after(&machine("joining"), &installs, 1), None);
         assert_eq!(after(&machine("ready"), &installs, 1), Some(Ok("ready".into())));
         assert!(after(&machine("silent"), &change("join", "begun"), 999).unwrap().is_err());

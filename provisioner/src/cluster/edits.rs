@@ -1,8 +1,8 @@
 //! What a new `cluster.toml` would change. `muster apply --plan` shows it, and `muster apply` does it.
 
-use super::marks::taint_key;
+use super::labels::taint_key;
 use super::versions;
-use crate::config::meant::{
+use crate::config::checked::{
     Config, DiskRule, KataConfig, MachineConfig, NetworkConfig, ProvisionerConfig, Quirk, RegistryConfig,
     Topology, Unusable,
 };

@@ -14,10 +14,11 @@ mod offers;
 /// Sends and receives Ethernet frames.
 pub mod packet;
 
-use crate::config::meant::{Clock, Config, Dhcp};
+use crate::config::checked::{Clock, Config, Dhcp};
 use crate::serve::ports::{self, PortError};
 use crate::serve::privileges::OWN_USER;
 use crate::store::state_dir::StateDir;
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{Cidr, Mac, NodeName};
 use muster_protocol::words;
 use nix::sys::statvfs::statvfs;
@@ -108,7 +109,7 @@ fn judge_space(state: &StateDir, free: u64) -> Finding {
 }
 
 /// Looks for used addresses and for other servers at the same time, because both take seconds.
-fn look_around(link: &interface::Link, fixed: &[FixedAddress], proxy: bool) -> Vec<Finding> {
+fn look_around(link: &interface::LinkFacts, fixed: &[FixedAddress], proxy: bool) -> Vec<Finding> {
     let near =
         |machine: &&FixedAddress| link.addresses.iter().any(|own| own.contains(machine.address.address));
     let wanted: Vec<Ipv4Addr> = fixed.iter().filter(near).map(|machine| machine.address.address).collect();
@@ -139,7 +140,7 @@ fn not_checked(check: &'static str, error: &std::io::Error) -> Finding {
 }
 
 fn judge_ports(failed: &[PortError]) -> Finding {
-    let ours = |error: &&PortError| matches!(error, PortError::Taken { holder, .. } if holder.starts_with("`muster`"));
+    let ours = |error: &&PortError| matches!(error, PortError::Taken { holder: Some((name, _)), .. } if name == "muster");
     let (serving, others): (Vec<_>, Vec<_>) = failed.iter().partition(ours);
     if others.is_empty() {
         let who = if serving.is_empty() { "free" } else { "held by `muster serve`" };
@@ -147,13 +148,13 @@ fn judge_ports(failed: &[PortError]) -> Finding {
     }
     let (mut texts, mut hints) = (Vec::new(), Vec::new());
     for error in others {
-        let text = error.to_string();
-        let (what, hint) = text.split_once("\nhint: ").unwrap_or((&text, "see `ss -lntup`"));
-        if !texts.iter().any(|known| known == what) {
-            texts.push(what.to_string());
+        let Hinted { message, hint } = Hinted::of_error(error);
+        let hint = hint.unwrap_or_else(|| "see `ss -lntup`".into());
+        if !texts.contains(&message) {
+            texts.push(message);
         }
-        if !hints.iter().any(|known| known == hint) {
-            hints.push(hint.to_string());
+        if !hints.contains(&hint) {
+            hints.push(hint);
         }
     }
     Finding::problem("ports", texts.join("; "), hints.join("; "))
@@ -236,16 +237,16 @@ mod tests {
         );
     }
 
-    fn taken(port: u16, holder: &str) -> PortError {
-        PortError::Taken { kind: PortKind::Udp, port, holder: holder.into() }
+    fn taken(port: u16, name: &str, pid: u32) -> PortError {
+        PortError::Taken { kind: PortKind::Udp, port, holder: Some((name.into(), pid)) }
     }
 
     #[test]
     fn our_own_service_may_hold_the_ports_and_nobody_else() {
         assert_eq!(judge_ports(&[]).what, "all ports are free");
-        let ours = taken(67, "`muster` (process 7)");
+        let ours = taken(67, "muster", 7);
         assert_eq!(judge_ports(&[ours]).result, Level::Ok);
-        let finding = judge_ports(&[taken(67, "`muster` (process 7)"), taken(69, "`in.tftpd` (process 8)")]);
+        let finding = judge_ports(&[taken(67, "muster", 7), taken(69, "in.tftpd", 8)]);
         assert_eq!(finding.result, Level::Problem);
         assert_eq!(finding.what, "port 69/udp is taken by `in.tftpd` (process 8)");
         assert!(finding.next.is_some_and(|next| next.starts_with("stop that program")));

@@ -1,6 +1,7 @@
 use super::*;
 use crate::boot::{
     event::{BootEventKind, boot_events},
+    firmware::recognise,
     table::DeclaredMachine,
 };
 use proptest::prelude::*;
@@ -12,6 +13,10 @@ const KEEPER: Mac = Mac([0x52, 0x54, 0, 0, 0, 0x22]);
 const QUIRKY: Mac = Mac([0x52, 0x54, 0, 0, 0, 0x31]);
 const INSTALLED: Mac = Mac([0x52, 0x54, 0, 0, 0, 0x12]);
 const STRANGER: Mac = Mac([0x52, 0x54, 0, 0, 0, 0x99]);
+
+fn answer(packet: &Packet, port: Port, table: &BootTable, server: Ipv4Addr) -> Result<Reply, IgnoreReason> {
+    super::answer(packet, recognise(&packet.options), port, table, server)
+}
 
 fn table() -> BootTable {
     let ours = |image: Option<&str>| System::Muster { image: image.map(|name| BootFile::new(name).unwrap()) };
@@ -61,17 +66,11 @@ fn request4011(mac: Mac, arch: u8) -> Packet {
 }
 
 fn replied(packet: &Packet, port: Port) -> Reply {
-    match answer(packet, port, &table(), SERVER) {
-        Verdict::Reply(reply) => reply,
-        Verdict::Ignore(why) => panic!("ignored: {why}"),
-    }
+    answer(packet, port, &table(), SERVER).unwrap()
 }
 
 fn ignored(packet: &Packet, port: Port) -> IgnoreReason {
-    match answer(packet, port, &table(), SERVER) {
-        Verdict::Reply(reply) => panic!("answered: {reply:?}"),
-        Verdict::Ignore(why) => why,
-    }
+    answer(packet, port, &table(), SERVER).unwrap_err()
 }
 
 #[test]
@@ -148,8 +147,8 @@ fn firmware_that_fails_with_http_boots_by_pxe() {
     let mut table = table();
     table.machines.get_mut(&X64).unwrap().http = false;
     let http = ask(X64, MessageType::Discover, b"HTTPClient:Arch:00016:UNDI:003000", 16);
-    assert_eq!(answer(&http, Port::Dhcp, &table, SERVER), Verdict::Ignore(IgnoreReason::NoHttp));
-    assert!(matches!(answer(&discover(X64, 7), Port::Dhcp, &table, SERVER), Verdict::Reply(_)));
+    assert_eq!(answer(&http, Port::Dhcp, &table, SERVER), Err(IgnoreReason::NoHttp));
+    assert!(answer(&discover(X64, 7), Port::Dhcp, &table, SERVER).is_ok());
 }
 
 #[test]
@@ -236,12 +235,14 @@ fn everybody_else_is_ignored_with_a_reason() {
 fn without_an_image_nothing_is_offered() {
     let table = BootTable { images: Default::default(), ..table() };
     let verdict = answer(&discover(X64, 7), Port::Dhcp, &table, SERVER);
-    assert_eq!(verdict, Verdict::Ignore(IgnoreReason::NoImage(Arch::X86_64)));
+    assert_eq!(verdict, Err(IgnoreReason::NoImage(Arch::X86_64)));
 }
 
 #[test]
 fn only_netbooting_clients_appear_in_the_timeline() {
-    let heard = |packet: &Packet, port| boot_events(packet, port, &answer(packet, port, &table(), SERVER));
+    let heard = |packet: &Packet, port| {
+        boot_events(packet, recognise(&packet.options), port, &answer(packet, port, &table(), SERVER))
+    };
     let firmware = Firmware { method: BootMethod::Pxe, arch: FirmwareArch::Uefi(Arch::X86_64) };
     assert_eq!(
         heard(&discover(X64, 7), Port::Dhcp),
@@ -291,7 +292,7 @@ proptest! {
             bytes[at] = byte;
         }
         let Ok(packet) = Packet::decode(&bytes) else { return Ok(()) };
-        if let Verdict::Reply(reply) = answer(&packet, port, &table(), SERVER) {
+        if let Ok(reply) = answer(&packet, port, &table(), SERVER) {
             prop_assert!(recognise(&packet.options).is_some());
             prop_assert!([X64, ARM64, QUIRKY, INSTALLED].contains(&packet.mac));
             prop_assert!(reply.packet.yiaddr.is_unspecified());
