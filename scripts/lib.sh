@@ -13,7 +13,8 @@ umask 022
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
 # All files in images get this time stamp. Images are named by their content, which must not depend on the build's date.
-export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-1767225600} # 2026-01-01T00:00:00Z
+# It is not exported: cargo would compile nearly everything again after each plain `cargo build`.
+SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-1767225600} # 2026-01-01T00:00:00Z
 
 say() {
     printf '%s: %s\n' "$(basename "$0" .sh)" "$*" >&2
@@ -80,7 +81,7 @@ debian_mirror() { # debian|debian-security
 has_library_source() { [ -d "$(/usr/bin/rustc --print sysroot 2>/dev/null)/lib/rustlib/src/rust/library" ]; }
 
 # Debian 13's mmdebstrap makes a shell write to a file descriptor, and dash knows only those up to 9. So ours are closed.
-mmdebstrap() { command mmdebstrap "$@" 8>&- 9>&-; }
+mmdebstrap() { SOURCE_DATE_EPOCH=$SOURCE_DATE_EPOCH command mmdebstrap "$@" 8>&- 9>&-; }
 
 # Prints a hash of stdin that is short enough for a folder name.
 short_hash() { sha256sum | cut -c1-16; }
@@ -193,7 +194,7 @@ debian_package() { # ROOT NAME ARCH FOLDER
         cat
     } >"$1/DEBIAN/control"
     find "$1" -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +
-    dpkg-deb --root-owner-group -Zzstd -z9 --build "$1" "$4/$2_${version}_$3.deb" >&2
+    SOURCE_DATE_EPOCH=$SOURCE_DATE_EPOCH dpkg-deb --root-owner-group -Zzstd -z9 --build "$1" "$4/$2_${version}_$3.deb" >&2
 }
 
 # Installs programs from PyPI into a folder of the cache, if other versions are there. Needs no root.
