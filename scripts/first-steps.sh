@@ -13,13 +13,11 @@ package=$(ls target/packages/muster_*_amd64.deb) || die "no package in target/pa
 scripts/setup.sh images demo
 MUSTER_MACHINE=$(tests/system/machine.sh)
 export MUSTER_MACHINE
-# `make soak` has built them for the lab.
-for arch in x86_64 aarch64; do
-    [ -x "target/programs/k3s-standin-$arch" ] || scripts/build-static.sh lab "$arch" standin
-done
-releases=$(images/lab/releases.sh)
 say "compiling the machines"
-cargo build --quiet --locked --workspace --bin newcomer --bin boot-machine --bin muster-agent
+cargo build --quiet --locked --workspace --bins --examples
+mkdir -p target/programs
+strip -o target/programs/k3s-standin-x86_64 "${CARGO_TARGET_DIR:-target}/debug/k3s-standin"
+releases=$(images/lab/releases.sh)
 
 # A Debian as its installer leaves it, without any recommended package.
 clean_debian() { # SUITE
@@ -67,7 +65,7 @@ for system in "$@"; do
     if [ "$system" = cargo ]; then
         suite=trixie
         say "cargo install --git"
-        # Without `--debug`, it is optimised for 20 minutes.
+        # Without `--debug`, it is optimised for many minutes.
         cargo install --debug --quiet --locked --git "file://$repo" --target-dir target --root "${downloads%/*}" muster
         cp "${downloads%/*}/bin/muster" "$downloads"
     fi

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
 # Puts the stand-ins for k3s and Kata Containers into a folder with the same paths and file names as their releases on
 # GitHub, and with digests. `muster fetch` can download from it. Prints the folder.
+#
+# The files of k3s for arm64 have the program for x86-64, too: they are only downloaded.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../../scripts/lib.sh"
 
-k3s=$("$repo/images/lab/k3s-standin.sh")
+k3s=$(MUSTER_LAB_ARCHITECTURES=x86_64 "$repo/images/lab/k3s-standin.sh")
 kata=$("$repo/images/lab/kata.sh")
 kata_version=$(basename "$kata")
 folder=$repo/target/releases
@@ -37,8 +39,8 @@ for arch in x86_64 aarch64; do
     [ "$arch" = aarch64 ] || program=k3s
     images=k3s-airgap-images-$debian.tar.zst
     archive=kata-static-$kata_version-$debian.tar.zst
-    one_program "$k3s/$arch" >"$k3s_assets/$program"
-    tar -C "$k3s/$arch" -c STAND-IN | zstd -q >"$k3s_assets/$images"
+    one_program "$k3s/x86_64" >"$k3s_assets/$program"
+    tar -C "$k3s/x86_64" -c STAND-IN | zstd -q >"$k3s_assets/$images"
     (cd "$k3s_assets" && sha256sum "$program" "$images" >"sha256sum-$debian.txt")
     cp "$kata/$arch/kata.tar.zst" "$kata_assets/$archive"
     assets+=("{\"name\": \"$archive\", \"digest\": \"sha256:$(sha256sum <"$kata_assets/$archive" | cut -d' ' -f1)\"}")
