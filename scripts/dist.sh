@@ -21,18 +21,28 @@ done
 scripts/setup.sh "${groups[@]}"
 dist=$repo/target/dist
 rm -rf "$dist"
+mkdir -p "$dist"
+images() {
+    # They use the processors that the compiler leaves idle: the last step of each program takes minutes on one.
+    renice -n 19 $BASHPID >/dev/null
+    for arch in x86_64 aarch64; do
+        [[ $asked = *" $arch "* ]] || continue
+        node=$(images/node/build.sh "$arch")
+        cp -r "$(images/netboot/build.sh "$arch")" "$dist/netboot-$arch"
+        mkdir "$dist/node-$arch"
+        cp "$node/manifest.json" "$dist/node-$arch/"
+        zstd -q -T0 -9 "$node/root.erofs" -o "$dist/node-$arch/root.erofs.zst"
+    done
+}
+beside images images
 for arch in x86_64 aarch64; do
     programs=(agent)
     if [[ $asked = *" $arch "* ]]; then programs+=(provisioner); fi
     scripts/build-static.sh "$arch" "${programs[@]}"
     scripts/agent-package.sh "$arch" "$dist/muster-agent-$arch" "$dist"
-    if [ ${#programs[@]} = 1 ]; then continue; fi
-    cp -r "$(images/netboot/build.sh "$arch")" "$dist/netboot-$arch"
-    node=$(images/node/build.sh "$arch")
-    mkdir "$dist/node-$arch"
-    cp "$node/manifest.json" "$dist/node-$arch/"
-    zstd -q -T0 -9 "$node/root.erofs" -o "$dist/node-$arch/root.erofs.zst"
 done
+say "waiting for the images (log: target/images.log)"
+joined images
 install -m 755 scripts/install.sh "$dist/"
 cd "$dist"
 find . -type f ! -name SHA256SUMS -printf '%P\n' | sort | xargs -d '\n' sha256sum >"$dist.sums"

@@ -37,6 +37,31 @@ logged() { # LOG COMMAND...
     exec 8>&-
 }
 
+# Runs a command in the background, with its output in target/NAME.log. It has its own process group (set -m), so that all
+# of it ends with this script.
+declare -A background=()
+beside() { # NAME COMMAND...
+    local name=$1
+    shift
+    mkdir -p "$repo/target"
+    trap end_background EXIT
+    set -m
+    "$@" </dev/null >"$repo/target/$name.log" 2>&1 &
+    background[$name]=$!
+    set +m
+}
+joined() { # NAME: waits for it, shows what it printed, and fails if it has failed
+    local code=0
+    wait "${background[$1]}" || code=$?
+    cat "$repo/target/$1.log" >&2
+    return $code
+}
+end_background() {
+    local job
+    # Only those that run: the number of one that has ended may belong to another program by now.
+    for job in $(jobs -pr); do kill -- -"$job" || true; done
+}
+
 die() {
     say "$1"
     if [ $# -gt 1 ]; then printf 'hint: %s\n' "$2" >&2; fi

@@ -11,16 +11,12 @@ scripts/setup.sh build images foreign lab
 machine=$(uname -m)
 
 # The nodes' systems are made in the background, while programs are compiled below. Both take about as long, because the
-# arm64 image is made through qemu-user. The background has its own process group (set -m), so that all of it ends when
-# something here fails.
-set -m
-{
+# arm64 image is made through qemu-user.
+systems() {
     for arch in "${lab_architectures[@]}"; do images/node/build.sh "$arch"; done
     tests/system/machine.sh
-} >/dev/null &
-beside=$!
-set +m
-trap 'kill -- -"$beside" 2>/dev/null || true' EXIT
+}
+beside lab-systems systems
 
 if [ -z "${MUSTER_BUILT:-}" ]; then cargo build --quiet --locked --workspace --bins; fi
 mkdir -p target/programs
@@ -32,8 +28,7 @@ for arch in "${lab_architectures[@]}"; do
     [ "$arch" = "$machine" ] || scripts/build-static.sh lab "$arch" agent standin
     images/netboot/build.sh "$arch" >/dev/null
 done
-wait "$beside"
-trap - EXIT
+joined lab-systems
 images/lab/k3s-standin.sh
 images/lab/kata.sh
 images/lab/chrony.sh >/dev/null

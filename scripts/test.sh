@@ -7,39 +7,13 @@
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
-all=(fmt lint deny unit bare ops demo firmware)
+all=(fmt lint deny bare ops unit demo firmware)
 tiers=("$@")
 [ $# -gt 0 ] || tiers=("${all[@]}")
 passed=0 skipped=0
 asked() { case " ${tiers[*]} " in *" $1 "*) ;; *) return 1 ;; esac; }
 tier() { printf '\n=== %s: %s\n' "$1" "$2" >&2; }
 skip() { skipped=$((skipped + 1)); say "SKIPPED tier $1: $2"; }
-
-# Two jobs run beside the others, because most tests wait: the machine in QEMU needs one processor for many minutes. First its
-# agent is compiled, then it starts as soon as the tests are compiled. A job that fails is shown when its tier comes.
-declare -A jobs=()
-beside() { # NAME COMMAND...
-    local name=$1
-    shift
-    mkdir -p target
-    set -m
-    "$@" >"target/$name.log" 2>&1 &
-    jobs[$name]=$!
-    set +m
-}
-joined() { # NAME: shows what it printed, and fails if it has failed
-    local code=0
-    wait "${jobs[$1]}" || code=$?
-    unset "jobs[$1]"
-    cat "target/$1.log"
-    return $code
-}
-end_jobs() {
-    local job
-    # Only those that run: the number of one that has ended may belong to another program by now.
-    for job in $(jobs -pr); do kill -- -"$job"; done
-}
-trap end_jobs EXIT
 
 # A test that cannot run prints a line that begins with SKIP. After `setup.sh`, every test can run.
 no_skips() {
@@ -78,6 +52,15 @@ borrow_crates
 export PATH=$cache/tools/bin:$PATH
 # `make soak` starts arm64 machines, too. Their parts take longer to build than all others.
 export MUSTER_LAB_ARCHITECTURES=x86_64
+
+# No processor is to be idle. So what needs nothing else begins now, and the machine in QEMU runs beside the unit tests, most
+# of which wait. A job that fails is shown when its tier comes.
+systems() { images/node/build.sh "$(uname -m)" && tests/system/machine.sh; }
+if asked unit; then
+    beside systems systems
+    beside build cargo nextest run --workspace --locked --no-run --cargo-quiet
+fi
+if asked ops; then beside ops tests/ops/run.sh; fi
 if asked firmware; then beside agent scripts/build-static.sh lab x86_64 agent; fi
 for name in "${tiers[@]}"; do
     started=$SECONDS
@@ -110,13 +93,14 @@ for name in "${tiers[@]}"; do
         ;;
     unit)
         tier unit "unit, property, golden and namespace tests"
+        joined build
+        joined systems
         K3S_STANDIN_ETCD=$(real_etcd)
         MUSTER_CONTAINERD=$(real_containerd)
         MUSTER_MACHINE=$(tests/system/machine.sh)
         MUSTER_NODE_IMAGE=$(images/node/build.sh "$(uname -m)")/root.erofs
         export K3S_STANDIN_ETCD MUSTER_CONTAINERD MUSTER_MACHINE MUSTER_NODE_IMAGE
         PATH=$(dirname "$(scripts/kubectl.sh)"):$PATH
-        cargo nextest run --workspace --locked --no-run --cargo-quiet
         keep_crates
         # Tests have time limits. Their writes would wait for everything that the build has written.
         sync
@@ -128,7 +112,7 @@ for name in "${tiers[@]}"; do
         ;;
     ops)
         tier ops "alerts, sandbox images and Ansible roles, with the real tools"
-        tests/ops/run.sh
+        joined ops
         ;;
     demo)
         tier demo "seven container machines, from power-on to ready; a server loses its disk"
@@ -136,7 +120,7 @@ for name in "${tiers[@]}"; do
         ;;
     firmware)
         tier firmware "a machine with real firmware in QEMU joins a cluster of containers, through power cuts"
-        if [ -n "${jobs[firmware]:-}" ]; then joined firmware; else scripts/faults.sh; fi
+        if [ -n "${background[firmware]:-}" ]; then joined firmware; else scripts/faults.sh; fi
         ;;
     *) die "unknown tier \`$name\`" "${all[*]}, or quick" ;;
     esac

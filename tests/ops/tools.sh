@@ -17,7 +17,8 @@ servers="victoria-metrics promtool prometheus-alertmanager kubectl containerd do
 lock ops-tools
 
 venv=$cache/ops/python
-python_programs "$venv" "${python_tools[@]}"
+# Ansible starts Python for each task. One that was compiled here, as by pyenv, is slower than Debian's.
+PATH=/usr/bin:$PATH python_programs "$venv" "${python_tools[@]}"
 
 "$repo/scripts/debian13.sh" update
 # shellcheck disable=SC2086 # words, one package each
