@@ -3,6 +3,8 @@
 //! This program writes the files into the state directory. A running provisioner only
 //! adds them to its register.
 
+/// Tells what a given file is.
+mod inspect;
 /// Registers a folder with k3s.
 mod k3s;
 /// Makes and registers the images and archives.

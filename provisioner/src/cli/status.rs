@@ -98,8 +98,11 @@ fn from_provisioner(
         Ok((client.get_soon("/v1/status", timeouts.provisioner)?, client))
     };
     // The old connection is broken if the provisioner has restarted.
-    let again = kept.take().filter(Client::is_current).and_then(|client| ask(client).ok());
-    let (status, client) = again.map_or_else(|| ask(Client::new(common)?), Ok)?;
+    let (status, client) = match kept.take().filter(Client::is_current).map(ask) {
+        Some(Ok(answered)) => answered,
+        Some(Err(silent @ Failure { code: Code::TimedOut, .. })) => return Err(silent),
+        Some(Err(_)) | None => ask(Client::new(common)?)?,
+    };
     *kept = Some(client);
     Ok(status)
 }

@@ -2,6 +2,7 @@
 
 mod cleanup;
 mod judge;
+mod limits;
 mod plan;
 mod pods;
 mod run;
@@ -15,10 +16,11 @@ use crate::store::founding::random;
 use anyhow::Context;
 use clap::Args;
 use judge::{CHECKS, Check, CheckResult, Outcome, overall};
+use limits::Limits;
 use muster_protocol::text::AsText;
 use plan::StandIns;
 use pods::{PREFIX, Run};
-use run::{Limits, RunError, Verifier};
+use run::{RunError, Verifier};
 use serde::Serialize;
 use std::future::pending;
 use std::time::Duration;

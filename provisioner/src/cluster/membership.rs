@@ -6,6 +6,7 @@
 
 use super::change::reachable::WORKER_FRESH_MS;
 use super::change::{Next, Step, init, join, replace, upgrade};
+use super::decision::{Decision, Numbers};
 use super::evidence::{ClusterView, LastReport, Reports, old_store};
 use super::maintenance::subject;
 use super::phases::{JoinPhase, LeavePhase, Work};
@@ -15,42 +16,7 @@ use super::repair::recovered;
 use muster_protocol::etcd::ClusterIdentity;
 use muster_protocol::grant::{Action, Start};
 use muster_protocol::ids::{NodeName, Number};
-use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// Hands out the fences of new changes. The newest one is saved together with its change.
-#[derive(Debug, Clone, Copy)]
-pub struct Numbers {
-    /// The newest one that was given.
-    pub newest: Number,
-    /// Random bytes, for the case that a cluster begins.
-    pub nonce: [u8; 16],
-}
-
-impl Numbers {
-    pub fn number(&mut self) -> Number {
-        self.newest.n += 1;
-        self.newest
-    }
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Decision {
-    /// To be saved before anything below is done.
-    pub record: Option<Record>,
-    pub grants: Vec<(NodeName, Number, Start)>,
-    pub commands: Vec<(NodeName, Action)>,
-    /// Why a server that would start may not, for status and `explain`.
-    pub waiting: BTreeMap<NodeName, Wait>,
-    /// What changed, in words, for the event log.
-    pub events: Vec<String>,
-}
-
-impl Decision {
-    pub(super) fn wait(&mut self, name: &NodeName, why: Wait) {
-        self.waiting.insert(name.clone(), why);
-    }
-}
 
 pub fn decide(record: &Record, view: &ClusterView<'_>, numbers: &mut Numbers) -> Decision {
     let mut next = record.clone();

@@ -18,6 +18,9 @@ pub mod labels;
 pub mod maintenance;
 /// Allows one change of etcd's members at a time.
 pub mod membership;
+
+/// What one round of decisions gives.
+pub mod decision;
 /// The kinds of changes, and the phases of each.
 pub mod phases;
 /// Why a node waits or a request is refused, with the texts and hints.

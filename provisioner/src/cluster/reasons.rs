@@ -259,9 +259,13 @@ mod tests {
         let a = || -> NodeName { "a".parse().unwrap() };
         let refusal = Hinted::of_error(&Refusal::OthersUnhealthy(Wait::TooFewVoters(vec![a()], 3, 2)));
         assert_eq!(refusal.message, "without it, 1 of 3 etcd voters would be healthy (a), and 2 are needed");
+        assert!(refusal.hint.unwrap().starts_with("repair the other servers first"));
+        assert!(Wait::OnlyServer(a()).to_string().contains("muster cluster init --abandon a"));
         for (reason, end) in [
             (&Refusal::Locked(a(), Work::JOIN) as &dyn fmt::Display, "end it with muster cluster unlock"),
             (&Refusal::Locked(a(), Work::replace(false)), "end it with muster node cancel a"),
+            (&Wait::HasOldData(a()), " (hint: muster node reinstall a)"),
+            (&Wait::RecoveryUnconfirmed(a()), " (hint: muster cluster recovered a)"),
             (&Wait::FirstDiskGone(a()), " (hint: muster cluster init --abandon a)"),
             (&Wait::NotMade(NotBlank::NeverReported(a(), 299_999)), "a has not answered (hint: is it on?)"),
             (&Wait::NeverReported(a(), 300_000), " (hint: muster cluster init --without a, if it cannot)"),

@@ -175,14 +175,16 @@ impl Machine {
         command
     }
 
-    /// Runs it to its end. The error is its message.
-    pub fn recover(&self, options: &[&str]) -> Result<(), String> {
-        said(&mut self.recovery(options))
+    /// Runs it to its end. It must succeed.
+    pub fn recover(&self, options: &[&str]) {
+        must(&mut self.recovery(options));
     }
 
     /// Runs the real command, which must refuse at once. Returns its message.
     pub fn cannot_recover(&self, options: &[&str]) -> String {
-        said(self.inside("/run/muster/bin/muster-agent").arg("recover").args(options)).unwrap_err()
+        let done = self.inside("/run/muster/bin/muster-agent").arg("recover").args(options).output().unwrap();
+        assert!(!done.status.success(), "it has recovered");
+        String::from_utf8_lossy(&done.stderr).into_owned()
     }
 
     /// k3s takes a snapshot of etcd on this server. Returns its path there.
@@ -227,13 +229,6 @@ impl Machine {
     pub fn rename(&self, from: &str, to: &str) {
         fs::rename(self.path(from), self.path(to)).unwrap();
     }
-}
-
-/// The error is what the program wrote to stderr.
-fn said(command: &mut Command) -> Result<(), String> {
-    let output = command.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    if output.status.success() { Ok(()) } else { Err(said) }
 }
 
 /// Asks for an order, claims it, and makes the machine's files again. Returns the order's number, or `None` if the

@@ -1,7 +1,7 @@
 //! Registers the files of a k3s folder, for each architecture.
 
 use super::BuildArgs;
-use super::make::{elf_arch, stand_in};
+use super::inspect::{STAND_IN, elf_arch, stand_in};
 use crate::cli::now_unix_ms;
 use crate::image::k3s::{K3sFile, place, program};
 use crate::store::artifacts::put_file;
@@ -108,7 +108,7 @@ impl Folder<'_> {
                 self.add(&below, files)?;
                 continue;
             }
-            if !metadata.is_file() || name == super::make::STAND_IN {
+            if !metadata.is_file() || name == STAND_IN {
                 continue;
             }
             let text = below.to_str();

@@ -1,5 +1,6 @@
 //! Makes the images that were asked for, and writes their files into the state directory.
 
+use super::inspect::{elf_arch, stand_in};
 use super::{BuildArgs, k3s, parts};
 use crate::cli::{now_unix_ms, print};
 use crate::config::checked::{Config, Os};
@@ -104,15 +105,6 @@ fn boot_image(
     Ok([of(ArtifactKind::Uki, uki), of(ArtifactKind::Loader, loader)])
 }
 
-/// The machine that an ELF program is for (`e_machine`).
-pub(super) fn elf_arch(program: &[u8]) -> Option<Arch> {
-    match (program.get(..4)?, program.get(18..20)?) {
-        (b"\x7fELF", [62, 0]) => Some(Arch::X86_64),
-        (b"\x7fELF", [183, 0]) => Some(Arch::Aarch64),
-        _ => None,
-    }
-}
-
 /// Kata's archives have Go's names for the architectures in their names.
 fn archs_of_name(asked: Option<Arch>, file: &Path) -> Vec<Arch> {
     let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -170,26 +162,4 @@ fn node_image(build: &BuildArgs, image: &Path, folder: &Path) -> anyhow::Result<
         kernel_release: Some(release),
         ..ArtifactRow::new(ArtifactKind::NodeImage, arch, &version, vec![index, blob], now_unix_ms())
     })
-}
-
-/// A file that says what is a stand-in.
-pub(super) const STAND_IN: &str = "STAND-IN";
-
-/// A stand-in is registered only with `--stand-in`.
-pub(super) fn stand_in(build: &BuildArgs, folder: Option<&Path>) -> anyhow::Result<Option<String>> {
-    if let Some(Some(words)) = &build.stand_in {
-        return Ok(Some(words.clone()));
-    }
-    let Some(path) = folder.map(|folder| folder.join(STAND_IN)).filter(|path| path.exists()) else {
-        return Ok(None);
-    };
-    let mut text = String::new();
-    std::fs::File::open(&path)?.take(1000).read_to_string(&mut text)?;
-    let words = text.trim();
-    anyhow::ensure!(
-        build.stand_in.is_some(),
-        "`{}` says that this is not the real thing: {words}\nhint: `muster fetch` downloads k3s and Kata; --stand-in takes this one all the same",
-        path.display()
-    );
-    Ok(Some(words.to_string()).filter(|words| !words.is_empty()))
 }

@@ -1,13 +1,15 @@
 //! Finds and deletes the namespaces of this run and of killed ones.
 
+use super::limits::Limits;
 use super::plan::{has_condition, items, name, text};
 use super::pods::{MANAGED_BY, PREFIX};
-use super::run::{Limits, NAMESPACES};
 use crate::cli::kubernetes::{Api, ApiError};
 use hyper::Method;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+
+pub(super) const NAMESPACES: &str = "/api/v1/namespaces";
 
 /// The namespaces of all runs, each with its version. A run that is alive changes the
 /// version with every heartbeat.

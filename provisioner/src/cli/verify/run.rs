@@ -1,7 +1,8 @@
 //! Runs the checks: makes a namespace with pods on every node, waits for their results, and always removes it again.
 
-use super::cleanup::{namespaces, remove};
+use super::cleanup::{NAMESPACES, namespaces, remove};
 use super::judge::{CheckResult, Outcome, Pods, Progress, Seen, judge, no_dns, overall, pods, warnings};
+use super::limits::Limits;
 use super::plan::{Node, StandIns, leave_out, plan, text};
 use super::pods::Run;
 use crate::cli::kubernetes::{Api, ApiError};
@@ -14,22 +15,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 const NODES: &str = "/api/v1/nodes";
 /// The pods of the cluster's DNS servers, whatever program they run.
 const DNS: &str = "/api/v1/namespaces/kube-system/pods?labelSelector=k8s-app%3Dkube-dns";
-pub(super) const NAMESPACES: &str = "/api/v1/namespaces";
-
-/// How long each part may take.
-#[derive(Debug, Clone)]
-pub(super) struct Limits {
-    /// For all checks together.
-    pub(super) checks: Duration,
-    /// Then for removing the namespace.
-    pub(super) cleanup: Duration,
-    /// For a namespace to appear if its request was interrupted.
-    pub(super) late: Duration,
-    /// The pause between two looks at the pods.
-    pub(super) poll: Duration,
-    /// How often a run shows that it is alive.
-    pub(super) heartbeat: Duration,
-}
 
 /// A namespace without so many heartbeats belongs to a run that was killed.
 const MISSED: u32 = 6;

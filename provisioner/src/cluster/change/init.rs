@@ -1,8 +1,8 @@
 //! Init: the first server makes the cluster, once ever.
 
 use super::Next;
+use crate::cluster::decision::{Decision, Numbers};
 use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, is_same};
-use crate::cluster::membership::{Decision, Numbers};
 use crate::cluster::phases::Work;
 use crate::cluster::reasons::{NotBlank, Wait};
 use crate::cluster::record::{Change, Cluster, Record};

@@ -1,8 +1,8 @@
 //! Join: a server with a blank disk becomes a voter of the cluster.
 
 use super::{Next, Step};
+use crate::cluster::decision::{Decision, Numbers};
 use crate::cluster::evidence::{Agreed, ClusterView, DeclaredServer, LastReport, agreed, clocks, is_same};
-use crate::cluster::membership::{Decision, Numbers};
 use crate::cluster::phases::{JoinPhase, Work};
 use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Record};

@@ -6,10 +6,10 @@
 use super::reachable::{Helper, Life, helper, worker_life};
 use super::replace::{drain, leader};
 use super::{Next, Step, advance, join};
+use crate::cluster::decision::{Decision, Numbers};
 use crate::cluster::evidence::{
     ClusterView, DeclaredServer, LastReport, Reports, agreed, is_same, old_store, others,
 };
-use crate::cluster::membership::{Decision, Numbers};
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::reasons::{NotBack, Wait, releases};
 use crate::cluster::record::{Change, Cluster, Record};

@@ -2,10 +2,11 @@
 
 use super::{Controller, Moment, Unsaved};
 use crate::cluster::change::{answers, upgrade};
+use crate::cluster::decision::{Decision, Numbers};
 use crate::cluster::evidence::{ClusterView, LastReport};
 use crate::cluster::labels;
 use crate::cluster::maintenance::{self, Addon};
-use crate::cluster::membership::{Decision, Numbers, decide, decide_workers};
+use crate::cluster::membership::{decide, decide_workers};
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Cluster, LabelsAndTaints, Record};

@@ -20,10 +20,11 @@ pub fn hostname() -> String {
 }
 
 /// Without a default route k3s does not start, whatever addresses it is given (k3s: docs/installation/airgap.md).
-pub fn must_have_default_route() -> Result<(), String> {
+pub fn must_have_default_route() -> anyhow::Result<()> {
     const TABLE: &str = "/proc/net/route";
     let table = std::fs::read_to_string(TABLE).unwrap_or_default();
-    if has_default_route(&table) { Ok(()) } else { Err(format!("no default routes found in \"{TABLE}\"")) }
+    anyhow::ensure!(has_default_route(&table), "no default routes found in \"{TABLE}\"");
+    Ok(())
 }
 
 /// The second column is the destination.

@@ -12,22 +12,18 @@ const PERIOD: Duration = Duration::from_millis(500);
 const SAY_EACH: u32 = 10;
 
 /// `Test()` in k3s: this server must be a voter, and listed with its name and peer URL.
-async fn test(k3s: &K3s) -> Result<(), String> {
-    let status = k3s.gateway.status().await.map_err(|e| e.to_string())?;
-    if status.learner {
-        return Err(texts::STILL_LEARNER.to_owned());
-    }
-    if status.leader.is_none() {
-        return Err(texts::NO_LEADER.to_owned());
-    }
-    let members = k3s.gateway.members(Duration::from_secs(2)).await.map_err(|e| e.to_string())?;
+async fn test(k3s: &K3s) -> anyhow::Result<()> {
+    let status = k3s.gateway.status().await?;
+    anyhow::ensure!(!status.learner, texts::STILL_LEARNER);
+    anyhow::ensure!(status.leader.is_some(), texts::NO_LEADER);
+    let members = k3s.gateway.members(Duration::from_secs(2)).await?;
     let name = k3s.member_name.borrow().clone();
     let me = Member { name: &name, ip: &k3s.ip, metrics_on_node_ip: false, debug: false };
     if members.iter().any(|m| m.name == name && m.peer_url() == me.peer_url()) {
         return Ok(());
     }
     let found: Vec<String> = members.iter().map(|m| format!("{}={}", m.name, m.peer_url())).collect();
-    Err(format!(
+    Err(anyhow::anyhow!(
         "this server is not a member of the etcd cluster. Found [{}], expect: {name}={}",
         found.join(" "),
         me.peer_url()

@@ -125,7 +125,7 @@ async fn prepare(settings: &Settings, paths: &Paths) -> Result<Begun, End> {
         return Err(End::Fatal("the stand-in has no external datastore".to_owned()));
     }
     let node = settings.node_name.clone().unwrap_or_else(machine::hostname);
-    machine::must_have_default_route().map_err(End::Fatal)?;
+    machine::must_have_default_route().map_err(|why| End::Fatal(why.to_string()))?;
     let ip = settings.node_ip.clone().or_else(|| machine::default_ip().map(|ip| ip.to_string()));
     let ip = ip.ok_or_else(|| End::Fatal("this machine has no address".to_owned()))?;
     let (server_password, agent_password) =

@@ -1,7 +1,8 @@
 //! Makes the reports of three declared servers, which tests then change.
 
+use muster::cluster::decision::{Decision, Numbers};
 use muster::cluster::evidence::{ClusterView, DeclaredServer, LastReport, Reports};
-use muster::cluster::membership::{Decision, Numbers, decide};
+use muster::cluster::membership::decide;
 use muster::cluster::phases::{JoinPhase, Work};
 use muster::cluster::reasons::Wait;
 use muster::cluster::record::{self, Cluster, Record};

@@ -2,8 +2,9 @@
 
 use super::scene::{FENCE, NUMBERS, Obstacle, Scene, latest, member, name, node_seen};
 use muster::cluster::change::upgrade::{Outdated, begin};
+use muster::cluster::decision::Decision;
 use muster::cluster::evidence::LastReport;
-use muster::cluster::membership::{Decision, decide_workers};
+use muster::cluster::membership::decide_workers;
 use muster::cluster::phases::{UpgradePhase, Work};
 use muster::cluster::reasons::{NotBack, Wait};
 use muster::cluster::record::Change;

@@ -27,7 +27,7 @@ fn a_cluster_that_lost_its_quorum_goes_on_with_one_server() {
     let told = lab.machine(1).cannot_recover(&["--confirm", "other"]);
     assert!(told.contains("not confirmed") && told.contains("hint: "), "{told}");
     the_power_fails_during_the_recovery(&mut lab);
-    lab.machine(1).recover(&["--confirm", CLUSTER]).unwrap();
+    lab.machine(1).recover(&["--confirm", CLUSTER]);
     lab.wait("the first server is the only one", |lab| lab.voters(&[1]));
     lab.wait("the provisioner knows", |lab| lab.provisioner.try_run(&RECOVERED));
     assert!(has_value(&lab), "what was acknowledged is still there");
@@ -61,7 +61,7 @@ fn a_damaged_database_is_replaced_by_a_snapshot() {
     let starts = lab.starts(1);
     lab.power_on(1);
     lab.wait("k3s fails", |lab| lab.starts(1) > starts);
-    lab.machine(1).recover(&["--snapshot", &snapshot, "--confirm", CLUSTER]).unwrap();
+    lab.machine(1).recover(&["--snapshot", &snapshot, "--confirm", CLUSTER]);
     lab.wait("it is the only server again", |lab| lab.voters(&[1]));
     assert_ne!(lab.own(1).unwrap().identity, before);
     lab.wait("the provisioner knows", |lab| lab.provisioner.try_run(&RECOVERED));
