@@ -3,7 +3,7 @@
 //! Every client proves in the handshake that it belongs to this cluster. The table below says which role may
 //! use which path. One function of the core makes each answer, and saves before it returns.
 
-use super::places::{ConnectionSlot, ConnectionSlots};
+use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::shared::Shared;
 use super::{agent_api, operator_api};
 use crate::core::{Core, Now, Requester};

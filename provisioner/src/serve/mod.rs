@@ -9,6 +9,8 @@ pub mod api;
 pub mod beacon;
 /// Boot files and artifacts over HTTP.
 pub mod boot_http;
+/// Chooses which connection ends when a server is full.
+mod connection_slots;
 /// ProxyDHCP on 67 and 4011.
 pub mod dhcp;
 /// Passes what the boot servers saw to the core.
@@ -21,8 +23,6 @@ pub mod link;
 pub mod notify;
 /// The requests of operators.
 pub mod operator_api;
-/// Limits the number of connections.
-mod places;
 /// Finds out which program holds a port.
 pub mod ports;
 /// Gives up root's rights once the ports are open.

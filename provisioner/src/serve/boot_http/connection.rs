@@ -9,7 +9,7 @@ use crate::{
         event::BootEventKind,
         published::{NotServed, Opened, Published},
     },
-    serve::{events::Events, places::ConnectionSlot},
+    serve::{events::Events, connection_slots::ConnectionSlot},
 };
 use nix::{
     errno::Errno,

@@ -14,7 +14,7 @@ pub mod response;
 use super::{
     events::Events,
     link::{LOOK, index, look},
-    places::ConnectionSlots,
+    connection_slots::ConnectionSlots,
 };
 use crate::boot::published::Published;
 use connection::{FileServer, serve};
