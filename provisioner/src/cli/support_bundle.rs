@@ -134,7 +134,7 @@ impl Source {
             Self::Service(client) => client.get(path).map_err(|failure| said(&failure)),
             Self::Store(core) => {
                 let now = Now { mono_ms: 0, unix_ms: now_unix_ms(), clock: false };
-                let body = api::read(core, now, path)?;
+                let body = api::read(core, now, path).map_err(|error| error.to_string())?;
                 serde_json::from_slice(&body).map_err(|error| error.to_string())
             }
         }

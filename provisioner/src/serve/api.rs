@@ -7,22 +7,24 @@ use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::shared::Shared;
 use super::{agent_api, operator_api};
 use crate::core::{Core, Now, Requester};
+use anyhow::{Context, anyhow, bail, ensure};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use muster_identity::{Peer, PeerRole, peer_of};
+use muster_protocol::keys::PublicKey;
 use muster_protocol::signed::Trust;
 use muster_protocol::sync::MAX_BODY;
-use std::convert::Infallible;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Mutex, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio_rustls::TlsAcceptor;
 
@@ -160,14 +162,15 @@ fn respond(
 
 /// What an operator's GET request for this path would return. For commands that open the store themselves
 /// because no provisioner runs.
-pub fn read(core: &mut Core, now: Now, path: &str) -> Result<Vec<u8>, String> {
+pub fn read(core: &mut Core, now: Now, path: &str) -> anyhow::Result<Vec<u8>> {
     let RouteMatch::Route(Route::Operator(route), segment) = find("GET", path) else {
-        return Err(format!("there is no path `{path}`"));
+        bail!("there is no path `{path}`");
     };
     let requester =
         Requester { key: core.online().secret.public(), address: IpAddr::V4(Ipv4Addr::LOCALHOST) };
     let answer = operator_api::respond(core, now, &requester, route, segment, &[]);
-    if answer.status == 200 { Ok(answer.body) } else { Err(format!("status {}", answer.status)) }
+    ensure!(answer.status == 200, "status {}", answer.status);
+    Ok(answer.body)
 }
 
 /// Opens the TCP port on all addresses: operators also come from this host and from elsewhere.
@@ -188,7 +191,9 @@ struct ApiContext {
     trust: Arc<Trust>,
     tls: TlsAcceptor,
     stop: watch::Receiver<bool>,
-    unadmitted: Arc<Semaphore>,
+    unadmitted: Arc<Mutex<()>>,
+    /// One lock for each admitted key that has sent a request.
+    key_locks: Arc<Mutex<BTreeMap<PublicKey, Arc<Mutex<()>>>>>,
 }
 
 impl ApiContext {
@@ -200,7 +205,7 @@ impl ApiContext {
         act: impl FnOnce(&mut Core, Now) -> R + Send + 'static,
     ) -> Result<R, JoinError> {
         let known = client.known.load(Ordering::Relaxed);
-        let _one = if known { None } else { self.unadmitted.acquire().await.ok() };
+        let _one = if known { None } else { Some(self.unadmitted.lock().await) };
         let key = client.peer.key;
         let (done, known) = self
             .shared
@@ -225,10 +230,9 @@ pub async fn run(
     mut stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
-    let unadmitted = Arc::new(Semaphore::new(1));
-    let context =
-        ApiContext { shared, trust: Arc::new(trust), tls: tls.into(), stop: stop.clone(), unadmitted };
-    let slots = ConnectionSlots::default();
+    let (trust, (unadmitted, key_locks)) = (Arc::new(trust), Default::default());
+    let context = ApiContext { shared, trust, tls: tls.into(), stop: stop.clone(), unadmitted, key_locks };
+    let mut slots = ConnectionSlots::default();
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -240,9 +244,9 @@ pub async fn run(
                         continue;
                     }
                     if connections.len() + 1 >= CONNECTIONS {
-                        slots.free_one();
+                        slots.evict();
                     }
-                    connections.spawn(serve(context.clone(), stream, from, slots.take(from.ip())));
+                    connections.spawn(serve(context.clone(), stream, slots.take(from)));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "accepting failed");
@@ -259,17 +263,16 @@ pub async fn run(
     Ok(())
 }
 
-async fn serve(context: ApiContext, stream: TcpStream, from: SocketAddr, slot: ConnectionSlot) {
+async fn serve(context: ApiContext, stream: TcpStream, slot: Arc<ConnectionSlot>) {
     let mut stop = context.stop.clone();
-    let slot = Arc::new(slot);
     let served = tokio::select! {
-        served = connection(context, stream, from, Arc::clone(&slot)) => served,
-        () = slot.lost() => Err("closed to make room for others".into()),
+        served = connection(context, stream, Arc::clone(&slot)) => served,
+        () = slot.evicted() => Err(anyhow!("closed to make room for others")),
         // This also ends handshakes that are not finished.
         () = grace_is_over(&mut stop) => Ok(()),
     };
     if let Err(why) = served {
-        tracing::debug!(%from, why, "connection ended");
+        tracing::debug!(from = %slot.peer, %why, "connection ended");
     }
 }
 
@@ -281,7 +284,7 @@ async fn grace_is_over(stop: &mut watch::Receiver<bool>) {
 
 async fn stopped(stop: &mut watch::Receiver<bool>) {
     // It also stops if the sender was dropped.
-    let _told = stop.wait_for(|stop| *stop).await.is_ok();
+    let _stopped = stop.wait_for(|stop| *stop).await.is_ok();
 }
 
 /// Sends small answers at once, and ends the connection if the client does not take them.
@@ -292,29 +295,22 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
 
 struct ApiClient {
     peer: Peer,
-    from: IpAddr,
     slot: Arc<ConnectionSlot>,
     /// Whether its key is admitted, or an operator's.
     known: AtomicBool,
 }
 
-async fn connection(
-    context: ApiContext,
-    stream: TcpStream,
-    from: SocketAddr,
-    slot: Arc<ConnectionSlot>,
-) -> Result<(), String> {
-    prepare(&stream).map_err(|error| error.to_string())?;
+async fn connection(context: ApiContext, stream: TcpStream, slot: Arc<ConnectionSlot>) -> anyhow::Result<()> {
+    prepare(&stream)?;
     let handshake = tokio::time::timeout(HANDSHAKE, context.tls.accept(stream)).await;
-    let stream =
-        handshake.map_err(|_| "no handshake in time".to_string())?.map_err(|error| error.to_string())?;
-    let peer = peer_of(stream.get_ref().1, &context.trust).map_err(|error| error.to_string())?;
+    let stream = handshake.context("no handshake in time")??;
+    let peer = peer_of(stream.get_ref().1, &context.trust)?;
     let mut stop = context.stop.clone();
-    let known = AtomicBool::new(false);
-    let client = Arc::new(ApiClient { peer, from: from.ip(), slot, known });
+    let client = Arc::new(ApiClient { peer, slot, known: AtomicBool::new(false) });
     {
-        let _turn = client.slot.turn(None).await;
-        context.ask(&client, |_, _| ()).await.map_err(|error| error.to_string())?;
+        // Finds out whether the key is admitted.
+        let _turn = client.slot.address_lock.lock().await;
+        context.ask(&client, |_, _| ()).await?;
     }
     let service = service_fn(move |request| {
         let (context, client) = (context.clone(), Arc::clone(&client));
@@ -322,7 +318,7 @@ async fn connection(
             client.slot.set_idle(false);
             let response = answer(&context, &client, request).await;
             client.slot.set_idle(true);
-            Ok::<_, Infallible>(response)
+            response
         }
     });
     let connection = hyper::server::conn::http1::Builder::new()
@@ -333,19 +329,24 @@ async fn connection(
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
     tokio::select! {
-        ended = connection.as_mut() => return ended.map_err(|error| error.to_string()),
+        ended = connection.as_mut() => return Ok(ended?),
         () = stopped(&mut stop) => connection.as_mut().graceful_shutdown(),
     }
-    connection.await.map_err(|error| error.to_string())
+    Ok(connection.await?)
 }
 
 async fn answer(
     context: &ApiContext,
     client: &ApiClient,
     request: Request<Incoming>,
-) -> Response<Full<Bytes>> {
+) -> hyper::http::Result<Response<Full<Bytes>>> {
     let known = client.known.load(Ordering::Relaxed);
-    let _turn = client.slot.turn(client.peer.key.filter(|_| known)).await;
+    // One request at a time for each admitted key. Other keys cost nothing, so there the address counts.
+    let lock = match client.peer.key.filter(|_| known) {
+        Some(key) => Arc::clone(context.key_locks.lock().await.entry(key).or_default()),
+        None => Arc::clone(&client.slot.address_lock),
+    };
+    let _turn = lock.lock().await;
     let (most, patience) = if known { (MAX_BODY, BODY) } else { (UNADMITTED_BODY, UNADMITTED_PATIENCE) };
     let (head, body) = request.into_parts();
     let (method, path): (Method, String) = (head.method, head.uri.path().to_string());
@@ -353,22 +354,18 @@ async fn answer(
         Err(_) => problem(408, "the body did not come in time"),
         Ok(Err(_)) => problem(413, &format!("the body is longer than {} KiB, or broke off", most >> 10)),
         Ok(Ok(body)) => {
-            let (body, told, peer, from) = (body.to_bytes(), path.clone(), client.peer, client.from);
+            let (body, logged, peer, from) =
+                (body.to_bytes(), path.clone(), client.peer, client.slot.peer.ip());
             let asked = context
                 .ask(client, move |core, now| respond(core, now, peer, from, method.as_str(), &path, &body));
             asked.await.unwrap_or_else(|error| {
-                tracing::error!(%error, path = told, "answering a request failed: this is a fault of muster");
+                tracing::error!(%error, path = logged, "answering a request failed: this is a fault of muster");
                 problem(500, "answering failed")
             })
         }
     };
-    let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = Response::new(Full::new(Bytes::from(answer.body)));
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert("content-type", hyper::header::HeaderValue::from_static(answer.content_type));
-    response
+    let head = Response::builder().status(answer.status).header("content-type", answer.content_type);
+    head.body(answer.body.into())
 }
 
 #[cfg(test)]

@@ -12,10 +12,11 @@ use std::{
     path::Path,
     time::Duration,
 };
+use tracing::{info, warn};
 
 /// An interface that can carry IPv4.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Link {
+pub struct LinkState {
     pub index: u32,
     pub address: Ipv4Addr,
     pub mtu: u32,
@@ -39,7 +40,7 @@ pub fn master(interface: &str) -> Option<String> {
 }
 
 /// The interface as it is now. `None` while it does not exist or has no IPv4 address.
-pub fn look(interface: &str) -> Option<Link> {
+pub fn look(interface: &str) -> Option<LinkState> {
     let index = if_nametoindex(interface).ok()?;
     let address = getifaddrs()
         .ok()?
@@ -50,7 +51,44 @@ pub fn look(interface: &str) -> Option<Link> {
         // Prefer an address that others can reach: without DHCP, the interface may
         // also have a link-local one.
         .min_by_key(Ipv4Addr::is_link_local)?;
-    Some(Link { index, address, mtu: mtu(interface).unwrap_or(1500) })
+    Some(LinkState { index, address, mtu: mtu(interface).unwrap_or(1500) })
+}
+
+/// A server's port on the interface. It is opened before root's rights are dropped.
+#[derive(Debug)]
+pub struct InterfacePort<S> {
+    pub(super) interface: String,
+    pub(super) socket: S,
+    port: u16,
+    index: u32,
+    listen: fn(&str, u16) -> io::Result<S>,
+}
+
+impl<S> InterfacePort<S> {
+    pub(super) fn open(
+        interface: &str,
+        port: u16,
+        listen: fn(&str, u16) -> io::Result<S>,
+    ) -> io::Result<Self> {
+        let index = index(interface);
+        Ok(Self { interface: interface.into(), socket: listen(interface, port)?, port, index, listen })
+    }
+
+    /// Looks at the interface, and opens the port again if the interface was replaced.
+    pub(super) fn refresh(&mut self) -> Option<LinkState> {
+        let (interface, port) = (&self.interface, self.port);
+        let link = look(interface)?;
+        if link.index != self.index {
+            match (self.listen)(interface, port) {
+                Ok(socket) => {
+                    info!(interface, "interface came back: port {port} opened again");
+                    (self.socket, self.index) = (socket, link.index);
+                }
+                Err(error) => warn!(interface, %error, "cannot open port {port} again"),
+            }
+        }
+        Some(link)
+    }
 }
 
 /// The networks in which an interface has an address. Their hosts can be reached without a router.

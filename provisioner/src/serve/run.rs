@@ -62,8 +62,8 @@ struct Ports {
     api: TcpListener,
     beacon: beacon::Socket,
     dhcp: Option<dhcp::Sockets>,
-    tftp: tftp::Listener,
-    http: boot_http::Listener,
+    tftp: tftp::TftpPort,
+    http: boot_http::HttpPort,
 }
 
 fn opened<T>(kind: PortKind, port: u16, result: io::Result<T>) -> Result<T, PortError> {
@@ -192,7 +192,7 @@ async fn prepare_beacon(core: &Core, ports: &Ports, config: &Config) -> anyhow::
 /// Serves files from a thread of its own, because sendfile(2) waits for the disk.
 fn files_thread(
     runtime: Runtime,
-    listener: boot_http::Listener,
+    listener: boot_http::HttpPort,
     published: Published,
     events: events::Events,
     mut stop: watch::Receiver<bool>,

@@ -1,27 +1,21 @@
 //! Serves one connection: reads requests and sends files, until one side ends it.
 
 use super::{
-    request::{Head, LARGEST, Method, Request, Target, read},
-    response::{Response, Status, refusal, respond},
+    request::{FileRequest, LARGEST, Target, read},
+    response::{FileResponse, refusal, respond},
 };
 use crate::{
     boot::{
         event::BootEventKind,
         published::{NotServed, Opened, Published},
     },
-    serve::{events::Events, connection_slots::ConnectionSlot},
+    serve::{connection_slots::ConnectionSlot, events::Events},
 };
-use nix::{
-    errno::Errno,
-    sys::{
-        sendfile::sendfile,
-        socket::{MsgFlags, send},
-    },
-};
+use hyper::{Method, StatusCode};
+use nix::{errno::Errno, sys::sendfile::sendfile};
 use std::{
     io,
     net::SocketAddr,
-    os::fd::AsRawFd,
     time::{Duration, Instant},
 };
 use tokio::{
@@ -49,7 +43,7 @@ pub(super) async fn serve(
         slot.set_idle(true);
         let head = timeout(FOR_A_HEAD, next_head(stream, &mut bytes)).await;
         slot.set_idle(false);
-        let head = head.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        let head = head??;
         let (response, opened, name) = match &head {
             None => return Ok(()),
             Some(Ok(request)) => decide(request, peer, &served),
@@ -74,16 +68,15 @@ pub(super) async fn serve(
 async fn next_head(
     stream: &mut TcpStream,
     bytes: &mut Vec<u8>,
-) -> io::Result<Option<Result<Request, Status>>> {
+) -> io::Result<Option<Result<FileRequest, StatusCode>>> {
     loop {
         match read(bytes) {
-            Head::Whole { request, length } => {
+            Ok(Some((request, length))) => {
                 bytes.drain(..length);
                 return Ok(Some(Ok(request)));
             }
-            Head::Bad => return Ok(Some(Err(Status::BadRequest))),
-            Head::Large => return Ok(Some(Err(Status::HeadTooLarge))),
-            Head::Partial => {}
+            Err(status) => return Ok(Some(Err(status))),
+            Ok(None) => {}
         }
         bytes.reserve(1024);
         // The parser sets this limit: a head of the largest size is complete, bad or too large.
@@ -94,12 +87,16 @@ async fn next_head(
     }
 }
 
-fn decide(request: &Request, peer: SocketAddr, served: &FileServer) -> (Response, Option<Opened>, String) {
-    if request.method == Method::Other {
-        return (refusal(Status::NotAllowed, request.close), None, String::new());
+fn decide(
+    request: &FileRequest,
+    peer: SocketAddr,
+    served: &FileServer,
+) -> (FileResponse, Option<Opened>, String) {
+    if !matches!(request.method, Method::GET | Method::HEAD) {
+        return (refusal(StatusCode::METHOD_NOT_ALLOWED, request.close), None, String::new());
     }
     let name = match &request.target {
-        None => return (refusal(Status::NotFound, request.close), None, String::new()),
+        None => return (refusal(StatusCode::NOT_FOUND, request.close), None, String::new()),
         Some(Target::Boot(name)) => name.clone(),
         Some(Target::Artifact(digest)) => digest.to_string(),
     };
@@ -111,10 +108,10 @@ fn decide(request: &Request, peer: SocketAddr, served: &FileServer) -> (Response
         served.events.send(None, peer.ip(), BootEventKind::refused(name.as_bytes(), &why.to_string()));
     }
     let status = match why {
-        NotServed::Unknown => Status::NotFound,
+        NotServed::Unknown => StatusCode::NOT_FOUND,
         NotServed::Open { .. } | NotServed::Changed { .. } => {
             warn!(name, %why, "file not served");
-            Status::Trouble
+            StatusCode::SERVICE_UNAVAILABLE
         }
     };
     (refusal(status, request.close), None, name)
@@ -124,7 +121,7 @@ async fn answer(
     stream: &mut TcpStream,
     peer: SocketAddr,
     served: &FileServer,
-    response: Response,
+    response: FileResponse,
     opened: Option<Opened>,
     name: String,
 ) -> io::Result<()> {
@@ -139,7 +136,7 @@ async fn answer(
     }
     let began = Instant::now();
     let sent = async {
-        write_head(stream, response.head.as_bytes(), count > 0).await?;
+        within(stream.write_all(response.head.as_bytes())).await?;
         send_file(stream, &opened, first, count).await
     }
     .await;
@@ -153,19 +150,6 @@ async fn answer(
         Err(error) => report(BootEventKind::HttpFailed { name, why: error.to_string() }),
     }
     sent
-}
-
-/// Sends the head. `MSG_MORE` holds it back for a moment, so that it shares a packet with the
-/// first bytes of the file.
-async fn write_head(stream: &mut TcpStream, mut head: &[u8], more: bool) -> io::Result<()> {
-    let more = if more { MsgFlags::from_bits_retain(libc::MSG_MORE) } else { MsgFlags::empty() };
-    let flags = MsgFlags::MSG_NOSIGNAL | more;
-    while !head.is_empty() {
-        let sent = within(stream.async_io(Interest::WRITABLE, || Ok(send(stream.as_raw_fd(), head, flags)?)))
-            .await?;
-        head = &head[sent..];
-    }
-    Ok(())
 }
 
 async fn send_file(stream: &TcpStream, opened: &Opened, first: u64, count: u64) -> io::Result<()> {
@@ -190,7 +174,7 @@ async fn send_file(stream: &TcpStream, opened: &Opened, first: u64, count: u64) 
 
 /// Fails if there is no progress in time. A client that takes nothing for so long is gone.
 async fn within<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    timeout(WITHOUT_PROGRESS, work).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+    timeout(WITHOUT_PROGRESS, work).await?
 }
 
 /// For a whole head, counted from the last answer or from the start.

@@ -2,7 +2,7 @@
 //! secret.
 //!
 //! It answers GET and HEAD with at most 16 KiB of headers, and sends files with sendfile(2). It uses neither
-//! redirects nor chunked encoding.
+//! redirects nor chunked encoding. It does not use hyper, which cannot call sendfile(2).
 
 /// Serves one connection.
 mod connection;
@@ -12,9 +12,9 @@ pub mod request;
 pub mod response;
 
 use super::{
-    events::Events,
-    link::{LOOK, index, look},
     connection_slots::ConnectionSlots,
+    events::Events,
+    link::{InterfacePort, LOOK},
 };
 use crate::boot::published::Published;
 use connection::{FileServer, serve};
@@ -25,24 +25,18 @@ use std::{
     time::Duration,
 };
 use tokio::{net::TcpListener, task::JoinSet, time::interval};
-use tracing::{debug, info, warn};
+use tracing::debug;
 
-/// Port 80. It is opened before root's rights are dropped.
-#[derive(Debug)]
-pub struct Listener {
-    interface: String,
-    index: u32,
-    socket: TcpListener,
-}
+pub type HttpPort = InterfacePort<TcpListener>;
 
 /// Opens port 80 on `interface`; must run inside a tokio runtime.
-pub fn open(interface: &str) -> io::Result<Listener> {
-    Ok(Listener { interface: interface.into(), index: index(interface), socket: listen(interface)? })
+pub fn open(interface: &str) -> io::Result<HttpPort> {
+    InterfacePort::open(interface, 80, listen)
 }
 
 /// Serves for ever; dropping the future ends all connections.
-pub async fn run(mut listener: Listener, published: Published, events: Events) -> io::Result<()> {
-    let slots = ConnectionSlots::default();
+pub async fn run(mut listener: HttpPort, published: Published, events: Events) -> io::Result<()> {
+    let mut slots = ConnectionSlots::default();
     let mut connections = JoinSet::new();
     let mut looks = interval(LOOK);
     loop {
@@ -51,9 +45,9 @@ pub async fn run(mut listener: Listener, published: Published, events: Events) -
                 accepted = listener.socket.accept(), if connections.len() < MOST => break accepted,
                 Some(_) = connections.join_next() => {}
                 _ = looks.tick() => {
-                    listener = refresh(listener);
+                    listener.refresh();
                     if connections.len() >= MOST {
-                        slots.free_one();
+                        slots.evict();
                     }
                 }
             }
@@ -61,14 +55,14 @@ pub async fn run(mut listener: Listener, published: Published, events: Events) -
         match accepted {
             Ok((mut stream, peer)) => {
                 if connections.len() + 1 >= MOST {
-                    slots.free_one();
+                    slots.evict();
                 }
                 let served = FileServer { published: published.clone(), events: events.clone() };
-                let slot = slots.take(peer.ip());
+                let slot = slots.take(peer);
                 connections.spawn(async move {
                     let ended = tokio::select! {
                         ended = serve(&mut stream, peer, served, &slot) => ended,
-                        () = slot.lost() => Err(io::Error::other("closed to make room for others")),
+                        () = slot.evicted() => Err(io::Error::other("closed to make room for others")),
                     };
                     if let Err(error) = ended {
                         debug!(%peer, %error, "connection ended");
@@ -81,32 +75,18 @@ pub async fn run(mut listener: Listener, published: Published, events: Events) -
                 debug!(%error, "accepting failed");
                 // Out of file descriptors, or the interface is down: wait before the next try.
                 looks.tick().await;
-                listener = refresh(listener);
+                listener.refresh();
             }
         }
     }
 }
 
-fn refresh(mut listener: Listener) -> Listener {
-    let Some(link) = look(&listener.interface) else { return listener };
-    if link.index != listener.index {
-        match listen(&listener.interface) {
-            Ok(socket) => {
-                (listener.socket, listener.index) = (socket, link.index);
-                info!(interface = listener.interface, "interface came back: port 80 opened again");
-            }
-            Err(error) => warn!(interface = listener.interface, %error, "cannot open port 80 again"),
-        }
-    }
-    listener
-}
-
-fn listen(interface: &str) -> io::Result<TcpListener> {
+fn listen(interface: &str, port: u16) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))?;
     // Connections of the last run may still be closing. They must not block the port.
     socket.set_reuse_address(true)?;
     socket.bind_device(Some(interface.as_bytes()))?;
-    socket.bind(&SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 80).into())?;
+    socket.bind(&SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port).into())?;
     socket.listen(128)?;
     TcpListener::from_std(socket.into())
 }

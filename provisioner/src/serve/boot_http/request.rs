@@ -1,26 +1,20 @@
 //! Reads the head of an HTTP request (RFC 9112), as far as a file server needs it.
 
+use hyper::{Method, StatusCode};
 use muster_protocol::ids::Digest;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Request {
+pub struct FileRequest {
     pub method: Method,
     /// `None`: there is no such path.
     pub target: Option<Target>,
     pub range: Option<Range>,
-    /// The digests that the client already has, or `*`.
-    pub if_none_match: IfNoneMatch,
+    /// The list of versions that the client already has, or `*`.
+    pub if_none_match: String,
     /// The version in `If-Range`. The range counts only if the file is still this version.
     pub if_range: Option<String>,
     /// The connection ends after the answer.
     pub close: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Method {
-    Get,
-    Head,
-    Other,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,50 +32,26 @@ pub enum Range {
     Last(u64),
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum IfNoneMatch {
-    #[default]
-    Unknown,
-    Anything,
-    OneOf(Vec<Digest>),
-}
-
-/// What was received so far.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Head {
-    /// The head is not complete.
-    Partial,
-    /// A complete head, and its length.
-    Whole { request: Request, length: usize },
-    /// Not HTTP/1.x.
-    Bad,
-    /// Too large.
-    Large,
-}
-
-pub fn read(bytes: &[u8]) -> Head {
+/// Returns the request and the length of its head, or `None` while the head is not complete.
+pub fn read(bytes: &[u8]) -> Result<Option<(FileRequest, usize)>, StatusCode> {
     let mut headers = [httparse::EMPTY_HEADER; MOST_HEADERS];
     let mut parsed = httparse::Request::new(&mut headers);
     let length = match parsed.parse(bytes) {
-        Ok(httparse::Status::Complete(length)) if length > LARGEST => return Head::Large,
+        Ok(httparse::Status::Complete(length)) if length > LARGEST => return Err(TOO_LARGE),
         Ok(httparse::Status::Complete(length)) => length,
-        Ok(httparse::Status::Partial) if bytes.len() >= LARGEST => return Head::Large,
-        Ok(httparse::Status::Partial) => return Head::Partial,
-        Err(httparse::Error::TooManyHeaders) => return Head::Large,
-        Err(_) => return Head::Bad,
+        Ok(httparse::Status::Partial) if bytes.len() >= LARGEST => return Err(TOO_LARGE),
+        Ok(httparse::Status::Partial) => return Ok(None),
+        Err(httparse::Error::TooManyHeaders) => return Err(TOO_LARGE),
+        Err(_) => return Err(StatusCode::BAD_REQUEST),
     };
     let (Some(method), Some(path), Some(version)) = (parsed.method, parsed.path, parsed.version) else {
-        return Head::Bad;
+        return Err(StatusCode::BAD_REQUEST);
     };
-    let mut request = Request {
-        method: match method {
-            "GET" => Method::Get,
-            "HEAD" => Method::Head,
-            _ => Method::Other,
-        },
+    let mut request = FileRequest {
+        method: method.parse().map_err(|_| StatusCode::BAD_REQUEST)?,
         target: target(path),
         range: None,
-        if_none_match: IfNoneMatch::Unknown,
+        if_none_match: String::new(),
         if_range: None,
         close: version == 0,
     };
@@ -92,7 +62,7 @@ pub fn read(bytes: &[u8]) -> Head {
         if is("range") {
             request.range = range(value);
         } else if is("if-none-match") {
-            request.if_none_match = if_none_match(value);
+            request.if_none_match = value.into();
         } else if is("if-range") {
             request.if_range = Some(value.trim().into());
         } else if is("connection") {
@@ -103,7 +73,7 @@ pub fn read(bytes: &[u8]) -> Head {
             request.close = true;
         }
     }
-    Head::Whole { request, length }
+    Ok(Some((request, length)))
 }
 
 fn target(path: &str) -> Option<Target> {
@@ -132,20 +102,9 @@ fn range(value: &str) -> Option<Range> {
     }
 }
 
-fn if_none_match(value: &str) -> IfNoneMatch {
-    if value.trim() == "*" {
-        return IfNoneMatch::Anything;
-    }
-    let tag = |part: &str| {
-        let part = part.trim();
-        // Weak comparison (RFC 9110 §8.8.3.2).
-        part.strip_prefix("W/").unwrap_or(part).strip_prefix('"')?.strip_suffix('"')?.parse().ok()
-    };
-    IfNoneMatch::OneOf(value.split(',').filter_map(tag).collect())
-}
-
 /// A longer head is answered with status 431.
 pub const LARGEST: usize = 16 * 1024;
+const TOO_LARGE: StatusCode = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
 const MOST_HEADERS: usize = 64;
 
 #[cfg(test)]
@@ -153,14 +112,10 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn whole(head: &str) -> Request {
-        match read(head.as_bytes()) {
-            Head::Whole { request, length } => {
-                assert_eq!(length, head.len());
-                request
-            }
-            other => panic!("{other:?} for {head:?}"),
-        }
+    fn whole(head: &str) -> FileRequest {
+        let (request, length) = read(head.as_bytes()).unwrap().unwrap();
+        assert_eq!(length, head.len());
+        request
     }
 
     fn get(path: &str) -> Option<Target> {
@@ -172,7 +127,7 @@ mod tests {
         let request = whole(
             "HEAD /boot/boot-x86_64.efi HTTP/1.1\r\nHost: 10.77.0.1\r\nUser-Agent: UefiHttpBoot/1.0\r\n\r\n",
         );
-        assert_eq!(request.method, Method::Head);
+        assert_eq!(request.method, Method::HEAD);
         assert_eq!(request.target, Some(Target::Boot("boot-x86_64.efi".into())));
         assert!(!request.close);
     }
@@ -230,24 +185,24 @@ mod tests {
 
     #[test]
     fn a_large_head_is_told_from_a_bad_one() {
-        assert_eq!(read(b""), Head::Partial);
-        assert_eq!(read(b"GET / HTTP/1.1\r\nHost"), Head::Partial);
-        assert_eq!(read(b"\0\x01\x02"), Head::Bad);
-        assert_eq!(read(b"GET / HTTP/2.0\r\n\r\n"), Head::Bad);
+        assert_eq!(read(b""), Ok(None));
+        assert_eq!(read(b"GET / HTTP/1.1\r\nHost"), Ok(None));
+        assert_eq!(read(b"\0\x01\x02"), Err(StatusCode::BAD_REQUEST));
+        assert_eq!(read(b"GET / HTTP/2.0\r\n\r\n"), Err(StatusCode::BAD_REQUEST));
         let long = format!("GET / HTTP/1.1\r\nX: {}", "a".repeat(LARGEST));
-        assert_eq!(read(long.as_bytes()), Head::Large);
+        assert_eq!(read(long.as_bytes()), Err(TOO_LARGE));
         let ended = format!("{long}\r\n\r\n");
-        assert_eq!(read(ended.as_bytes()), Head::Large);
+        assert_eq!(read(ended.as_bytes()), Err(TOO_LARGE));
         let many = format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(65));
-        assert_eq!(read(many.as_bytes()), Head::Large);
+        assert_eq!(read(many.as_bytes()), Err(TOO_LARGE));
     }
 
     proptest! {
         #[test]
         fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), tail in "\\PC{0,80}") {
-            read(&bytes);
-            read(format!("GET /{tail} HTTP/1.1\r\nRange: {tail}\r\nIf-None-Match: {tail}\r\n\r\n").as_bytes());
-            read(format!("GET http://{tail} HTTP/1.1\r\nRange: bytes={tail}\r\n\r\n").as_bytes());
+            let _ = read(&bytes);
+            let _ = read(format!("GET /{tail} HTTP/1.1\r\nRange: {tail}\r\nIf-None-Match: {tail}\r\n\r\n").as_bytes());
+            let _ = read(format!("GET http://{tail} HTTP/1.1\r\nRange: bytes={tail}\r\n\r\n").as_bytes());
         }
     }
 }

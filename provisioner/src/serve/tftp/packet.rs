@@ -4,7 +4,7 @@
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Packet<'a> {
-    Read(Request<'a>),
+    Read(ReadRequest<'a>),
     Write,
     Data,
     Ack(u16),
@@ -14,7 +14,7 @@ pub enum Packet<'a> {
 
 /// A read request, with the options we know.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Request<'a> {
+pub struct ReadRequest<'a> {
     pub name: &'a [u8],
     pub mode: Mode,
     /// RFC 2348.
@@ -50,7 +50,7 @@ pub enum Malformed {
 
 /// Error codes (RFC 1350 §5, RFC 2347).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum ErrorCode {
     NotDefined = 0,
     NotFound = 1,
     AccessViolation = 2,
@@ -76,8 +76,8 @@ pub fn decode(bytes: &[u8]) -> Result<Packet<'_>, Malformed> {
     }
 }
 
-pub fn error(fault: Fault, text: &str) -> Vec<u8> {
-    let mut bytes = vec![0, 5, 0, fault as u8];
+pub fn error(code: ErrorCode, text: &str) -> Vec<u8> {
+    let mut bytes = vec![0, 5, 0, code as u8];
     bytes.extend_from_slice(text.as_bytes());
     bytes.push(0);
     bytes
@@ -106,14 +106,14 @@ pub fn number(block: u64) -> u16 {
     u16::try_from(block & 0xffff).unwrap_or_default()
 }
 
-fn request(bytes: &[u8]) -> Result<Request<'_>, Malformed> {
+fn request(bytes: &[u8]) -> Result<ReadRequest<'_>, Malformed> {
     let (name, rest) = take_text(bytes)?;
     if name.len() > LONGEST_NAME {
         return Err(Malformed::LongName(name.len()));
     }
     let (mode, mut rest) = take_text(rest)?;
     let mode = if mode.eq_ignore_ascii_case(b"octet") { Mode::Octet } else { Mode::Other };
-    let mut request = Request { name, mode, ..Request::default() };
+    let mut request = ReadRequest { name, mode, ..ReadRequest::default() };
     for count in 0.. {
         // Some clients send padding after the last option. An option without a value is ignored.
         if rest.is_empty() || rest[0] == 0 {
@@ -165,7 +165,7 @@ mod tests {
         bytes
     }
 
-    fn read<'a>(bytes: &'a [u8]) -> Request<'a> {
+    fn read<'a>(bytes: &'a [u8]) -> ReadRequest<'a> {
         match decode(bytes) {
             Ok(Packet::Read(request)) => request,
             other => panic!("not a read request: {other:?}"),
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn edk2s_request_is_read() {
         let bytes = rrq(&[b"boot.efi", b"octet", b"tsize", b"0", b"blksize", b"1468", b"windowsize", b"4"]);
-        let expected = Request {
+        let expected = ReadRequest {
             name: b"boot.efi",
             mode: Mode::Octet,
             blksize: Some(1468),

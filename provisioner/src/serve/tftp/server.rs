@@ -1,400 +1,233 @@
-//! Waits for sockets and timers, passes packets to the transfers and sends what they ask for.
+//! Answers requests on port 69: refuses them, or starts a thread for the transfer.
 
-use super::{
-    Listener,
-    batch::{Batch, Window},
-    deadlines::{Alarm, Deadlines},
-    mapped::{Mapped, Maps},
-    outcome::ended,
-    packet::{Fault, Mode, Packet, Request, decode, error},
-    receive::{IncomingRequest, listen},
-    terms::{agree, largest_block},
-    transfer::{End, Input, Output, Transfer},
-};
-use crate::{
-    boot::{
-        event::BootEventKind,
-        published::{NotServed, Published},
-    },
-    serve::{
-        events::Events,
-        link::{LOOK, LocalNetworks, look, udp_at},
-    },
-};
-use nix::{
-    errno::Errno,
-    sys::{
-        epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout},
-        eventfd::EventFd,
-        socket::{MsgFlags, SockaddrIn, recvfrom, sendto},
-    },
-};
-use std::{
-    cmp::Reverse,
-    collections::HashMap,
-    io,
-    net::{IpAddr, Ipv4Addr, SocketAddrV4, UdpSocket},
-    os::fd::{AsFd, AsRawFd},
-    rc::Rc,
-    time::Instant,
-};
+use super::TftpPort;
+use super::blocks::BlockSender;
+use super::packet::{ErrorCode, Malformed, Mode, Packet, ReadRequest, decode, error};
+use super::session::{Session, lock, run_to_end};
+use super::terms::{agree, largest_block};
+use super::transfer::{End, Transfer};
+use crate::boot::event::BootEventKind;
+use crate::boot::published::{NotServed, Opened, Published};
+use crate::serve::link::{LOOK, LocalNetworks, udp_at};
+use crate::serve::{connection_slots::ConnectionSlots, events::Events};
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg};
+use std::collections::HashMap;
+use std::io::{self, IoSliceMut, PipeReader};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::os::fd::{AsFd, AsRawFd};
+use std::sync::{Arc, Mutex, Weak};
+use std::thread::{self, JoinHandle};
+use std::time::Instant;
 use tracing::{debug, info, warn};
 
-pub(super) struct Server {
-    listener: Listener,
+pub(super) struct TftpServer {
+    port: TftpPort,
     largest_block: u16,
-    local_networks: LocalNetworks,
-    next_look: Instant,
     published: Published,
     events: Events,
-    epoll: Epoll,
-    sessions: HashMap<u64, Session>,
-    /// The newest transfer of each client port.
-    peers: HashMap<SocketAddrV4, u64>,
-    deadlines: Deadlines,
-    alarm: Alarm,
-    batch: Batch,
-    maps: Maps,
-    next_key: u64,
+    slots: ConnectionSlots,
+    /// The transfer of each client port.
+    threads: HashMap<SocketAddr, SessionThread>,
 }
 
-/// A transfer with its socket, its file and its times.
-struct Session {
-    transfer: Transfer,
-    socket: UdpSocket,
-    peer: SocketAddrV4,
-    name: String,
-    size: u64,
-    file: Rc<Mapped>,
-    began: Instant,
-    /// Whether the start was reported. That happens when the client has first acknowledged something.
-    start_reported: bool,
-    /// The time of this transfer's entry in the deadlines.
-    promised: Instant,
+struct SessionThread {
+    /// Weak, so that socket and file are closed as soon as the transfer ends.
+    session: Weak<Mutex<Session>>,
+    thread: JoinHandle<()>,
 }
 
-impl Server {
-    pub(super) fn new(listener: Listener, published: Published, events: Events) -> io::Result<Self> {
-        Ok(Self {
-            listener,
-            largest_block: 512,
-            local_networks: LocalNetworks::default(),
-            next_look: Instant::now(),
-            published,
-            events,
-            epoll: Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?,
-            sessions: HashMap::new(),
-            peers: HashMap::new(),
-            deadlines: Deadlines::default(),
-            alarm: Alarm::new()?,
-            batch: Batch::default(),
-            maps: Maps::default(),
-            next_key: FIRST_KEY,
-        })
+impl TftpServer {
+    pub(super) fn new(port: TftpPort, published: Published, events: Events) -> Self {
+        let (slots, threads) = Default::default();
+        Self { port, largest_block: 512, published, events, slots, threads }
     }
 
-    /// Serves until `stop` is readable.
-    pub(super) fn run(mut self, stop: &EventFd) -> io::Result<()> {
-        self.watch(&self.listener.socket, LISTENER)?;
-        self.watch(&self.alarm, ALARM)?;
-        self.watch(stop, STOP)?;
-        let mut ready = [EpollEvent::empty(); 64];
-        loop {
-            let now = Instant::now();
-            self.look(now);
-            self.expire(now);
-            let next = self.deadlines.next().map_or(self.next_look, |next| next.min(self.next_look));
-            self.alarm.set(next, now)?;
-            let count = match self.epoll.wait(&mut ready, EpollTimeout::NONE) {
-                Ok(count) => count,
-                Err(Errno::EINTR) => continue,
-                Err(errno) => return Err(errno.into()),
-            };
-            let now = Instant::now();
-            for event in &ready[..count] {
-                match event.data() {
-                    STOP => return Ok(()),
-                    LISTENER => self.requests(now),
-                    ALARM => self.alarm.clear()?,
-                    key => drop(self.serve(now, key)),
+    /// Serves until the other end of `stop` is closed.
+    pub(super) fn run(mut self, stop: &PipeReader) -> io::Result<()> {
+        let (mut next_look, mut local_networks) = (Instant::now(), LocalNetworks::default());
+        let mut buffer = [0; LONGEST_REQUEST];
+        let ended = loop {
+            let mut ready =
+                [stop.as_fd(), self.port.socket.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+            match poll(&mut ready, LOOK.as_millis() as u16) {
+                Ok(_) if ready[0].any() == Some(true) => break Ok(()),
+                Ok(_) | Err(Errno::EINTR) => {}
+                Err(errno) => break Err(errno.into()),
+            }
+            if Instant::now() >= next_look {
+                next_look = Instant::now() + LOOK;
+                self.forget_ended();
+                if let Some(link) = self.port.refresh() {
+                    self.largest_block = largest_block(link.mtu);
+                    local_networks = LocalNetworks::of(&self.port.interface);
                 }
             }
-        }
-    }
-
-    fn watch(&self, what: impl AsFd, key: u64) -> io::Result<()> {
-        Ok(self.epoll.add(what, EpollEvent::new(EpollFlags::EPOLLIN, key))?)
-    }
-
-    /// Reads the interface's MTU and networks. Opens port 69 again if the interface was replaced.
-    fn look(&mut self, now: Instant) {
-        if now < self.next_look {
-            return;
-        }
-        self.next_look = now + LOOK;
-        let interface = &self.listener.interface;
-        let Some(link) = look(interface) else { return };
-        self.largest_block = largest_block(link.mtu);
-        self.local_networks = LocalNetworks::of(interface);
-        if link.index == self.listener.index {
-            return;
-        }
-        match listen(interface).and_then(|socket| self.watch(&socket, LISTENER).map(|()| socket)) {
-            Ok(socket) => {
-                info!(interface, "interface came back: port 69 opened again");
-                // Closing the old socket removes it from the epoll.
-                (self.listener.socket, self.listener.index) = (socket, link.index);
+            let Some((length, peer, local)) = self.receive(&mut buffer) else { continue };
+            // A client behind a router did not boot from this network. Its address is probably forged, so
+            // that our answers hit somebody else.
+            if local_networks.contains(*peer.ip()) {
+                self.answer(&buffer[..length], peer, local);
+            } else {
+                debug!(%peer, "a request from another network");
             }
-            Err(error) => warn!(interface, %error, "cannot open port 69 again"),
-        }
-    }
-
-    fn requests(&mut self, now: Instant) {
-        let mut buffer = [0; LARGEST];
-        // Not until the socket is empty: a flood of requests must not starve the transfers.
-        for _ in 0..32 {
-            match self.listener.receive(&mut buffer) {
-                // A client behind a router did not boot from this network. Its address is probably forged, so
-                // that our answers hit somebody else.
-                Ok(Some(asked)) if !self.local_networks.contains(*asked.peer.ip()) => {
-                    debug!(peer = %asked.peer, "a request from another network");
-                }
-                Ok(Some(asked)) => self.answer(now, &asked),
-                Ok(None) => {}
-                Err(Errno::EAGAIN) => return,
-                Err(errno) => return debug!(%errno, "receiving on port 69 failed"),
-            }
-        }
-    }
-
-    fn answer(&mut self, now: Instant, asked: &IncomingRequest) {
-        let peer = asked.peer;
-        let Some(request) = self.listener.decode_or_refuse(asked) else { return };
-        if let Some(key) = self.peers.get(&peer).copied() {
-            // First handle what the client has sent to its last transfer, such as the final acknowledgement.
-            for _ in 0..8 {
-                if !self.serve(now, key) {
-                    break;
-                }
-            }
-        }
-        if let Some(key) = self.peers.get(&peer).copied() {
-            if self.sessions.get(&key).is_some_and(|session| session.transfer.is_active(now)) {
-                return debug!(%peer, "a late copy of a request");
-            }
-            self.finish(key, None);
-        }
-        self.begin(now, &request, asked);
-    }
-
-    fn begin(&mut self, now: Instant, request: &Request, asked: &IncomingRequest) {
-        let peer = asked.peer;
-        if request.mode != Mode::Octet {
-            return self.refuse(peer, request.name, Fault::NotDefined, "only octet mode is served");
-        }
-        let name = self.published.meant_by(request.name);
-        let opened = name.ok_or(NotServed::Unknown).and_then(|name| Ok((self.published.open(&name)?, name)));
-        let (opened, name) = match opened {
-            Ok(both) => both,
-            Err(why) => return self.refuse(peer, request.name, fault_of(&why), &why.to_string()),
         };
-        if self.sessions.len() >= MOST_SESSIONS && !self.evict() {
-            warn!(%peer, name, "too many transfers");
-            return self.listener.refuse(peer, Fault::NotDefined, "busy, ask again");
+        self.threads.into_values().for_each(|thread| thread.stop(End::Cancelled));
+        ended
+    }
+
+    /// Returns a datagram's length, its sender, and which of our addresses it was sent to.
+    fn receive(&self, buffer: &mut [u8]) -> Option<(usize, SocketAddrV4, Ipv4Addr)> {
+        let (mut parts, mut control) = ([IoSliceMut::new(buffer)], nix::cmsg_space!(libc::in_pktinfo));
+        let fd = self.port.socket.as_raw_fd();
+        let received = recvmsg::<SockaddrIn>(fd, &mut parts, Some(&mut control), MsgFlags::empty()).ok()?;
+        let ControlMessageOwned::Ipv4PacketInfo(info) = received.cmsgs().ok()?.next()? else { return None };
+        let (peer, local) = (received.address?, info.ipi_spec_dst.s_addr);
+        // A broadcast must be ignored (RFC 1123 §4.2.3.4), and nobody can be reached at port 0.
+        let is_valid = local == info.ipi_addr.s_addr && peer.port() != 0;
+        is_valid.then(|| (received.bytes, peer.into(), u32::from_be(local).into()))
+    }
+
+    fn answer(&mut self, bytes: &[u8], peer: SocketAddrV4, local: Ipv4Addr) {
+        let (code, text) = match decode(bytes) {
+            Ok(Packet::Read(request)) => return self.answer_read(&request, peer, local),
+            Ok(Packet::Write) => (ErrorCode::AccessViolation, "read only"),
+            Ok(Packet::Data | Packet::Ack(_) | Packet::Oack) => {
+                (ErrorCode::UnknownTransfer, "no such transfer here")
+            }
+            // An error is never answered with an error.
+            Ok(Packet::Error { .. }) => return,
+            Err(Malformed::LongName(_)) => (ErrorCode::NotFound, "no such file"),
+            Err(why) => {
+                debug!(%peer, %why, "not a TFTP request");
+                (ErrorCode::IllegalOperation, "not a request")
+            }
+        };
+        self.refuse(peer, code, text);
+    }
+
+    fn answer_read(&mut self, request: &ReadRequest, peer: SocketAddrV4, local: Ipv4Addr) {
+        if self.threads.get(&peer.into()).is_some_and(SessionThread::is_active) {
+            return debug!(%peer, "a late copy of a request");
         }
-        let size = opened.size;
-        let terms = agree(request, size, self.largest_block);
-        let key = self.next_key;
-        let (socket, file) =
-            match self.transfer_socket(asked.local, key).and_then(|s| Ok((s, self.maps.of(&opened)?))) {
-                Ok(both) => both,
-                Err(error) => {
-                    warn!(%peer, name, %error, "no socket or no room for a transfer");
-                    return self.listener.refuse(peer, Fault::NotDefined, "busy, ask again");
+        if let Some(earlier) = self.threads.remove(&peer.into()) {
+            earlier.stop(End::AskedAgain);
+        }
+        if request.mode != Mode::Octet {
+            return self.refuse_file(peer, request, ErrorCode::NotDefined, "only octet mode is served");
+        }
+        let name = self.published.meant_by(request.name).ok_or(NotServed::Unknown);
+        match name.and_then(|name| Ok((self.published.open(&name)?, name))) {
+            Ok((file, name)) => {
+                if let Err(error) = self.start(request, file, &name, peer, local) {
+                    warn!(%peer, name, %error, "cannot start a transfer");
+                    self.refuse(peer, ErrorCode::NotDefined, "busy, ask again");
                 }
-            };
-        self.next_key += 1;
-        debug!(%peer, name, block = terms.block, window = terms.window, "transfer asked for");
-        let transfer = Transfer::new(now, size, terms);
-        let promised = transfer.next_deadline();
-        let session =
-            Session { transfer, socket, peer, name, size, file, began: now, start_reported: false, promised };
-        self.deadlines.promise(promised, key);
-        self.sessions.insert(key, session);
-        self.peers.insert(peer, key);
-        self.act(key);
+            }
+            Err(why @ NotServed::Unknown) => {
+                self.refuse_file(peer, request, ErrorCode::NotFound, &why.to_string())
+            }
+            Err(why) => self.refuse_file(peer, request, ErrorCode::NotDefined, &why.to_string()),
+        }
     }
 
-    fn refuse(&self, peer: SocketAddrV4, name: &[u8], fault: Fault, why: &str) {
-        let what = BootEventKind::refused(name, why);
-        info!(%peer, "{what}");
-        // The reason may name a path on this computer.
-        let text = if fault == Fault::NotFound { "no such file" } else { "not served" };
-        self.listener.refuse(peer, fault, text);
-        self.report(peer, what);
-    }
-
-    /// A socket with a port of its own, at the address the client asked.
-    fn transfer_socket(&self, local: Ipv4Addr, key: u64) -> io::Result<UdpSocket> {
-        let socket = udp_at(&self.listener.interface, SocketAddrV4::new(local, 0))?;
+    fn start(
+        &mut self,
+        request: &ReadRequest,
+        file: Opened,
+        name: &str,
+        peer: SocketAddrV4,
+        local: Ipv4Addr,
+    ) -> io::Result<()> {
+        self.forget_ended();
+        if self.threads.len() >= MOST_TRANSFERS {
+            let evicted = self.slots.evict().and_then(|peer| self.threads.remove(&peer));
+            evicted.ok_or_else(|| io::Error::other("too many transfers"))?.stop(End::Evicted);
+        }
+        // The answer must come from the address that was asked.
+        let socket = udp_at(&self.port.interface, SocketAddrV4::new(local, 0))?;
+        socket.set_nonblocking(false)?;
         // Room for a few windows of 64; the kernel gives what its limits allow.
         socket.set_send_buffer_size(1 << 20)?;
-        let socket = UdpSocket::from(socket);
-        self.watch(&socket, key)?;
-        Ok(socket)
+        let (began, size) = (Instant::now(), file.size);
+        let terms = agree(request, size, self.largest_block);
+        debug!(%peer, name, block = terms.block, window = terms.window, "transfer asked for");
+        let shared = Arc::new(Mutex::new(Session {
+            blocks: BlockSender::new(file, terms.block),
+            transfer: Transfer::new(began, size, terms),
+            socket: Arc::new(socket.into()),
+            peer,
+            name: name.into(),
+            size,
+            began,
+            slot: self.slots.take(peer.into()),
+            events: self.events.clone(),
+        }));
+        let session = Arc::downgrade(&shared);
+        let builder = thread::Builder::new().name("tftp".into()).stack_size(STACK_BYTES);
+        let thread = builder.spawn(move || run_to_end(&shared))?;
+        self.threads.insert(peer.into(), SessionThread { session, thread });
+        Ok(())
     }
 
-    /// Handles one packet that has arrived for a transfer. Returns whether there was one. More packets
-    /// wake the thread again. With a window of one block there are none, so a second look would only
-    /// cost a call for each block.
-    fn serve(&mut self, now: Instant, key: u64) -> bool {
-        let mut buffer = [0; 600];
-        let Some(session) = self.sessions.get_mut(&key) else { return false };
-        let (length, from) = match recvfrom::<SockaddrIn>(session.socket.as_raw_fd(), &mut buffer) {
-            Ok((length, Some(from))) => (length, SocketAddrV4::new(from.ip(), from.port())),
-            Ok((_, None)) => return true,
-            Err(Errno::EAGAIN) => return false,
-            Err(errno) => {
-                debug!(%errno, "receiving for a transfer failed");
-                return false;
-            }
-        };
-        let packet = decode(&buffer[..length]);
-        if from != session.peer {
-            // RFC 1350 §4: a packet from another port is answered with an error, and the transfer goes on.
-            if !matches!(packet, Ok(Packet::Error { .. })) {
-                debug!(%from, peer = %session.peer, "a packet from the wrong port");
-                let bytes = error(Fault::UnknownTransfer, "not your transfer");
-                let to = SockaddrIn::from(from);
-                let _ = sendto(session.socket.as_raw_fd(), &bytes, &to, MsgFlags::MSG_DONTWAIT);
-            }
-            return true;
-        }
-        let input = match packet {
-            Ok(Packet::Ack(number)) => Input::Ack(number),
-            Ok(Packet::Error { code, text }) => {
-                debug!(peer = %session.peer, code, text = %String::from_utf8_lossy(text), "client's error");
-                Input::Error { code }
-            }
-            Ok(Packet::Read(_) | Packet::Write | Packet::Data | Packet::Oack) | Err(_) => return true,
-        };
-        session.transfer.handle(now, input);
-        self.act(key);
-        true
+    fn forget_ended(&mut self) {
+        self.threads.retain(|_, transfer| !transfer.thread.is_finished());
     }
 
-    fn expire(&mut self, now: Instant) {
-        while let Some((at, key)) = self.deadlines.take_due(now) {
-            let Some(session) = self.sessions.get_mut(&key) else { continue };
-            // This entry is outdated: the transfer has got an earlier one.
-            if session.promised != at {
-                continue;
-            }
-            session.transfer.expire(now);
-            session.promised = session.transfer.next_deadline();
-            self.deadlines.promise(session.promised, key);
-            self.act(key);
-        }
+    fn refuse_file(&self, peer: SocketAddrV4, request: &ReadRequest, code: ErrorCode, why: &str) {
+        let what = BootEventKind::refused(request.name, why);
+        info!(%peer, "{what}");
+        // The client does not get the reason, which may name a path on this computer.
+        self.refuse(peer, code, if code == ErrorCode::NotFound { "no such file" } else { "not served" });
+        self.events.send(None, (*peer.ip()).into(), what);
     }
 
-    /// Sends what a transfer wants to send, and removes it when it has ended.
-    fn act(&mut self, key: u64) {
-        let mut end = None;
-        let Some(session) = self.sessions.get_mut(&key) else { return };
-        while let Some(output) = session.transfer.poll_output() {
-            let to = SockaddrIn::from(session.peer);
-            match output {
-                Output::Oack => {
-                    let bytes = session.transfer.terms().oack.as_deref().unwrap_or_default();
-                    // If it is lost or cannot be sent, the timer sends it again.
-                    let _ = sendto(session.socket.as_raw_fd(), bytes, &to, MsgFlags::MSG_DONTWAIT);
-                }
-                Output::Blocks { first, count } => {
-                    let block = session.transfer.terms().block;
-                    let window = Window { file: &session.file, block, first, count };
-                    if let Err(error) = self.batch.send(&session.socket, &to, window) {
-                        warn!(name = session.name, peer = %session.peer, %error, "cannot send");
-                        end = Some(Err(error));
-                    }
-                }
-                Output::End(how) => end = Some(Ok(how)),
-            }
-        }
-        if session.transfer.next_deadline() < session.promised {
-            session.promised = session.transfer.next_deadline();
-            self.deadlines.promise(session.promised, key);
-        }
-        if session.transfer.proven() && !session.start_reported {
-            session.start_reported = true;
-            let (peer, name) = (session.peer, session.name.clone());
-            self.report(peer, BootEventKind::TftpStart { name });
-        }
-        if let Some(end) = end {
-            self.finish(key, Some(end));
-        }
-    }
-
-    /// Removes a transfer and reports how it ended. `None`: the client has begun another one.
-    fn finish(&mut self, key: u64, end: Option<io::Result<End>>) {
-        let Some(Session { peer, name, size, began, start_reported, .. }) = self.sessions.remove(&key) else {
-            return;
-        };
-        if self.peers.get(&peer) == Some(&key) {
-            self.peers.remove(&peer);
-        }
-        let what = match end {
-            Some(end) => ended(end, name, size, began.elapsed()),
-            // The client repeated its request before it acknowledged anything. Nothing was lost.
-            None if !start_reported => return debug!(%peer, name, "asked again"),
-            None => BootEventKind::TftpFailed { name, why: "the client began again".into() },
-        };
-        match &what {
-            BootEventKind::TftpDone { name, bytes, ms } => info!(%peer, name, bytes, ms, "file sent"),
-            what => info!(%peer, ?what, "transfer ended"),
-        }
-        self.report(peer, what);
-    }
-
-    /// Ends a transfer to make room for another one. It takes one of the address that has the most: one
-    /// without any acknowledgement if there is one, and of these the oldest. A machine needs one or two, so
-    /// an address that has no more only loses transfers without an acknowledgement.
-    fn evict(&mut self) -> bool {
-        let mut counts: HashMap<Ipv4Addr, usize> = HashMap::new();
-        for session in self.sessions.values() {
-            *counts.entry(*session.peer.ip()).or_default() += 1;
-        }
-        let all = self.sessions.iter().map(|(key, session)| {
-            let count = counts.get(session.peer.ip()).copied().unwrap_or(0);
-            (count, !session.transfer.proven(), Reverse(session.began), *key)
-        });
-        let victim = all.filter(|(count, silent, _, _)| *silent || *count > FEW).max();
-        let Some((_, _, _, key)) = victim else { return false };
-        self.finish(key, Some(Ok(End::Evicted)));
-        true
-    }
-
-    fn report(&self, peer: SocketAddrV4, what: BootEventKind) {
-        self.events.send(None, IpAddr::V4(*peer.ip()), what);
+    fn refuse(&self, peer: SocketAddrV4, code: ErrorCode, text: &str) {
+        // If this packet is lost, the client asks again.
+        let _ = self.port.socket.send_to(&error(code, text), peer);
     }
 }
 
-fn fault_of(why: &NotServed) -> Fault {
-    match why {
-        NotServed::Unknown => Fault::NotFound,
-        NotServed::Open { .. } | NotServed::Changed { .. } => Fault::NotDefined,
+impl SessionThread {
+    fn is_active(&self) -> bool {
+        self.session.upgrade().is_some_and(|session| lock(&session).is_active())
+    }
+
+    /// Waits for the thread, so that a flood of requests cannot start threads faster than they end.
+    fn stop(self, why: End) {
+        if let Some(session) = self.session.upgrade() {
+            lock(&session).stop(why);
+        }
+        // A panic has been printed already.
+        let _ = self.thread.join();
     }
 }
 
-const LISTENER: u64 = 0;
-const STOP: u64 = 1;
-const ALARM: u64 = 2;
-const FIRST_KEY: u64 = 16;
-/// Each transfer has its own socket.
-const MOST_SESSIONS: usize = 512;
-/// Transfers that one machine may need at a time.
-const FEW: usize = 2;
-/// A request is never longer than Ethernet's MTU.
-const LARGEST: usize = 1500;
+/// Each has a thread, a socket and a buffer of up to 46 KiB.
+const MOST_TRANSFERS: usize = 512;
+const STACK_BYTES: usize = 256 << 10;
+/// Ethernet's MTU.
+const LONGEST_REQUEST: usize = 1500;
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+    use crate::serve::{events::queue, tftp::listen};
+    use nix::time::{ClockId, clock_gettime};
+    use std::time::Duration;
+
+    #[test]
+    fn a_server_without_transfers_uses_no_cpu_time() {
+        let (stopped, stop) = io::pipe().unwrap();
+        let running = thread::spawn(move || {
+            let port = TftpPort::open("lo", 0, listen).unwrap();
+            TftpServer::new(port, Published::default(), queue().0).run(&stopped).unwrap();
+            Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap())
+        });
+        poll(&mut [], 500u16).unwrap();
+        drop(stop);
+        let used = running.join().unwrap();
+        assert!(used < Duration::from_millis(50), "{used:?} of 500 ms");
+    }
+}

@@ -1,6 +1,6 @@
 //! Agrees with the client on block size and window before the first block (RFC 2347, 2348, 2349, 7440).
 
-use super::packet::{Request, oack};
+use super::packet::{ReadRequest, oack};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Terms {
@@ -16,7 +16,7 @@ pub struct Terms {
 ///
 /// `timeout` (RFC 2349) is never acknowledged: the client keeps its own, and our
 /// timers follow the round trip.
-pub fn agree(request: &Request, size: u64, largest: u16) -> Terms {
+pub fn agree(request: &ReadRequest, size: u64, largest: u16) -> Terms {
     let block = request.blksize.map(|wanted| wanted.min(largest));
     // tftp-hpa fails above 64, and 64 fill any link of a LAN.
     let window = request.windowsize.map(|wanted| wanted.min(MOST_WINDOW));
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     fn terms(blksize: Option<u16>, windowsize: Option<u16>, tsize: bool) -> Terms {
-        agree(&Request { blksize, windowsize, tsize, ..Request::default() }, 30_000_000, 1468)
+        agree(&ReadRequest { blksize, windowsize, tsize, ..ReadRequest::default() }, 30_000_000, 1468)
     }
 
     #[test]
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn an_empty_file_is_not_announced() {
-        let request = Request { tsize: true, blksize: Some(512), ..Request::default() };
+        let request = ReadRequest { tsize: true, blksize: Some(512), ..ReadRequest::default() };
         assert_eq!(agree(&request, 0, 1468).oack, Some(b"\0\x06blksize\x00512\0".into()));
     }
 

@@ -1,5 +1,5 @@
 //! Sends one file to one client: decides what to send, when to send it again, and when the transfer is over.
-//! Pure: `server` has the sockets and the file.
+//! Pure: `session` has the socket and the file.
 //!
 //! It has more rules than RFC 1350 and 7440. Until the client has acknowledged something, it gets one packet
 //! at a time, and three at most. So a forged request causes no stream of data. Afterwards the timers follow
@@ -33,7 +33,7 @@ pub struct Transfer {
     doubtful: Option<Duration>,
     progress: Instant,
     deadline: Instant,
-    output: Option<Output>,
+    output: Option<TransferOutput>,
     over: bool,
 }
 
@@ -63,14 +63,14 @@ struct Round {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Input {
+pub enum TransferInput {
     Ack(u16),
     Error { code: u16 },
 }
 
 /// What the server must do now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Output {
+pub enum TransferOutput {
     Oack,
     /// Blocks `first` to `first + count - 1`.
     Blocks {
@@ -100,6 +100,10 @@ pub enum End {
     },
     /// Others needed room, and its address had the most transfers.
     Evicted,
+    /// The client has sent a new request from the same port.
+    AskedAgain,
+    /// The server stops, or cannot send.
+    Cancelled,
 }
 
 impl Transfer {
@@ -108,8 +112,8 @@ impl Transfer {
         // If the size is a multiple of the block size, the last block is empty.
         let last = size / u64::from(terms.block.max(1)) + 1;
         let (stage, end, output) = match terms.oack {
-            Some(_) => (Stage::Offered, 0, Output::Oack),
-            None => (Stage::Unproven, 1, Output::Blocks { first: 1, count: 1 }),
+            Some(_) => (Stage::Offered, 0, TransferOutput::Oack),
+            None => (Stage::Unproven, 1, TransferOutput::Blocks { first: 1, count: 1 }),
         };
         Self {
             terms,
@@ -139,27 +143,29 @@ impl Transfer {
         self.stage == Stage::Proven && !self.over && now.duration_since(self.progress) < ACTIVE
     }
 
+    pub fn is_over(&self) -> bool {
+        self.over
+    }
+
+    /// Whether the client has acknowledged something, so that its address is not forged.
     pub fn proven(&self) -> bool {
         self.stage == Stage::Proven
     }
 
-    pub fn handle(&mut self, now: Instant, input: Input) {
+    pub fn handle(&mut self, now: Instant, input: TransferInput) {
         if self.over {
             return;
         }
         match input {
-            Input::Error { code } if self.stage == Stage::Offered => {
-                // After an option acknowledgement, an error means that the client has the size and wants no
-                // more. EDK2 sends code 8, other ROMs 0.
-                let _ = code;
-                self.end(End::Probe);
-            }
-            Input::Error { code } => self.end(End::Aborted { code }),
-            Input::Ack(number) => self.acknowledged(now, number),
+            // After an option acknowledgement, an error means that the client has the size and wants no
+            // more. EDK2 sends code 8, other ROMs 0.
+            TransferInput::Error { .. } if self.stage == Stage::Offered => self.end(End::Probe),
+            TransferInput::Error { code } => self.end(End::Aborted { code }),
+            TransferInput::Ack(number) => self.acknowledged(now, number),
         }
     }
 
-    pub fn poll_output(&mut self) -> Option<Output> {
+    pub fn poll_output(&mut self) -> Option<TransferOutput> {
         self.output.take()
     }
 
@@ -179,8 +185,8 @@ impl Transfer {
                 };
                 self.deadline = now + *patience;
                 self.output = Some(match self.stage {
-                    Stage::Offered => Output::Oack,
-                    Stage::Unproven | Stage::Proven => Output::Blocks { first: 1, count: 1 },
+                    Stage::Offered => TransferOutput::Oack,
+                    Stage::Unproven | Stage::Proven => TransferOutput::Blocks { first: 1, count: 1 },
                 });
             }
             Stage::Proven if now.duration_since(self.progress) >= LONGEST_SILENCE => {
@@ -206,12 +212,8 @@ impl Transfer {
                 self.prove(now, waited);
                 self.send_window(now);
             }
-            (Stage::Offered, _) => {}
-            (Stage::Unproven | Stage::Proven, 0) => {
-                if self.stage == Stage::Proven {
-                    self.repeated(now, waited);
-                }
-            }
+            (Stage::Offered, _) | (Stage::Unproven, 0) => {}
+            (Stage::Proven, 0) => self.repeated(now, waited),
             (Stage::Unproven | Stage::Proven, ahead) if ahead <= under_way => {
                 self.arrived += ahead;
                 self.progress = now;
@@ -323,12 +325,14 @@ impl Transfer {
         self.highest = self.highest.max(end);
         self.deadline = now + self.trip.patience(self.repeats);
         let count = u16::try_from(end + 1 - first).unwrap_or(self.terms.window);
-        self.output = Some(Output::Blocks { first, count });
+        self.output = Some(TransferOutput::Blocks { first, count });
     }
 
-    fn end(&mut self, end: End) {
-        self.over = true;
-        self.output = Some(Output::End(end));
+    /// Only the first end counts.
+    pub fn end(&mut self, end: End) {
+        if !self.over {
+            (self.over, self.output) = (true, Some(TransferOutput::End(end)));
+        }
     }
 }
 

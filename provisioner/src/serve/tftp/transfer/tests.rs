@@ -6,8 +6,8 @@ fn terms(block: u16, window: u16, oack: bool) -> Terms {
     Terms { block, window, oack: oack.then(Vec::new) }
 }
 
-fn blocks(first: u64, count: u16) -> Option<Output> {
-    Some(Output::Blocks { first, count })
+fn blocks(first: u64, count: u16) -> Option<TransferOutput> {
+    Some(TransferOutput::Blocks { first, count })
 }
 
 const MS: Duration = Duration::from_millis(1);
@@ -17,8 +17,8 @@ fn lockstep_sends_one_block_for_each_acknowledgement() {
     let now = Instant::now();
     let mut transfer = Transfer::new(now, 1024, terms(512, 1, false));
     assert_eq!(transfer.poll_output(), blocks(1, 1));
-    for (ack, next) in [(1, blocks(2, 1)), (2, blocks(3, 1)), (3, Some(Output::End(End::Complete)))] {
-        transfer.handle(now + MS, Input::Ack(ack));
+    for (ack, next) in [(1, blocks(2, 1)), (2, blocks(3, 1)), (3, Some(TransferOutput::End(End::Complete)))] {
+        transfer.handle(now + MS, TransferInput::Ack(ack));
         assert_eq!(transfer.poll_output(), next);
         assert_eq!(transfer.poll_output(), None);
     }
@@ -29,18 +29,18 @@ fn an_empty_file_is_one_empty_block() {
     let now = Instant::now();
     let mut transfer = Transfer::new(now, 0, terms(512, 1, false));
     assert_eq!(transfer.poll_output(), blocks(1, 1));
-    transfer.handle(now, Input::Ack(1));
-    assert_eq!(transfer.poll_output(), Some(Output::End(End::Complete)));
+    transfer.handle(now, TransferInput::Ack(1));
+    assert_eq!(transfer.poll_output(), Some(TransferOutput::End(End::Complete)));
 }
 
 #[test]
 fn a_size_probe_is_a_success() {
     let now = Instant::now();
     let mut transfer = Transfer::new(now, 99, terms(1468, 4, true));
-    assert_eq!(transfer.poll_output(), Some(Output::Oack));
-    transfer.handle(now, Input::Error { code: 8 });
-    assert_eq!(transfer.poll_output(), Some(Output::End(End::Probe)));
-    transfer.handle(now, Input::Ack(0));
+    assert_eq!(transfer.poll_output(), Some(TransferOutput::Oack));
+    transfer.handle(now, TransferInput::Error { code: 8 });
+    assert_eq!(transfer.poll_output(), Some(TransferOutput::End(End::Probe)));
+    transfer.handle(now, TransferInput::Ack(0));
     transfer.expire(now + Duration::from_secs(60));
     assert_eq!(transfer.poll_output(), None, "nothing after the end");
 }
@@ -53,9 +53,9 @@ fn a_forged_request_draws_three_packets_at_most() {
         let (mut packets, mut ended) = (0, None);
         for _ in 0..100 {
             match transfer.poll_output() {
-                Some(Output::Oack | Output::Blocks { count: 1, .. }) => packets += 1,
-                Some(Output::Blocks { .. }) => panic!("a stream before the first acknowledgement"),
-                Some(Output::End(end)) => ended = Some(end),
+                Some(TransferOutput::Oack | TransferOutput::Blocks { count: 1, .. }) => packets += 1,
+                Some(TransferOutput::Blocks { .. }) => panic!("a stream before the first acknowledgement"),
+                Some(TransferOutput::End(end)) => ended = Some(end),
                 None => {}
             }
             now = transfer.next_deadline().max(now + MS);
@@ -70,10 +70,10 @@ fn thirty_seconds_without_progress_end_it() {
     let start = Instant::now();
     let mut now = start;
     let mut transfer = Transfer::new(now, 1 << 20, terms(512, 1, false));
-    transfer.handle(now, Input::Ack(1));
+    transfer.handle(now, TransferInput::Ack(1));
     let mut end = None;
     while end.is_none() {
-        if let Some(Output::End(why)) = transfer.poll_output() {
+        if let Some(TransferOutput::End(why)) = transfer.poll_output() {
             end = Some(why);
         }
         let next = transfer.next_deadline();
@@ -81,7 +81,7 @@ fn thirty_seconds_without_progress_end_it() {
         now = next;
         transfer.expire(now);
         // Packets without progress do not keep the transfer alive.
-        transfer.handle(now, Input::Ack(1));
+        transfer.handle(now, TransferInput::Ack(1));
     }
     assert_eq!(end, Some(End::Silent { arrived: 1, of: 2049 }));
     let took = now - start;
@@ -93,10 +93,10 @@ fn a_repeated_acknowledgement_means_nothing_in_lockstep() {
     let now = Instant::now();
     let mut transfer = Transfer::new(now, 5000, terms(512, 1, false));
     transfer.poll_output();
-    transfer.handle(now + MS, Input::Ack(1));
+    transfer.handle(now + MS, TransferInput::Ack(1));
     assert_eq!(transfer.poll_output(), blocks(2, 1));
     for late in 1..50 {
-        transfer.handle(now + MS * late, Input::Ack(1));
+        transfer.handle(now + MS * late, TransferInput::Ack(1));
         assert_eq!(transfer.poll_output(), None);
     }
 }
@@ -106,7 +106,7 @@ fn a_timer_that_was_too_short_gets_longer() {
     let start = Instant::now();
     let mut transfer = Transfer::new(start, 1 << 20, terms(512, 1, false));
     transfer.poll_output();
-    transfer.handle(start + MS, Input::Ack(1));
+    transfer.handle(start + MS, TransferInput::Ack(1));
     // The client suddenly takes 20 ms. So blocks are sent twice, and the client acknowledges both copies.
     let mut now = start + MS;
     let mut needless = 0;
@@ -120,9 +120,9 @@ fn a_timer_that_was_too_short_gets_longer() {
         }
         needless += copies;
         now = answered;
-        transfer.handle(now, Input::Ack(block));
+        transfer.handle(now, TransferInput::Ack(block));
         for _ in 0..copies {
-            transfer.handle(now, Input::Ack(block));
+            transfer.handle(now, TransferInput::Ack(block));
         }
     }
     assert!(needless <= 6, "{needless} needless repetitions in 40 blocks");
@@ -134,13 +134,13 @@ fn acknowledgements_of_other_blocks_mean_nothing() {
     let mut transfer = Transfer::new(now, 1 << 20, terms(512, 4, true));
     transfer.poll_output();
     for stray in [1, 4, 65535] {
-        transfer.handle(now, Input::Ack(stray));
+        transfer.handle(now, TransferInput::Ack(stray));
         assert_eq!(transfer.poll_output(), None);
     }
-    transfer.handle(now, Input::Ack(0));
+    transfer.handle(now, TransferInput::Ack(0));
     assert_eq!(transfer.poll_output(), blocks(1, 4));
     for stray in [5, 100, 65535] {
-        transfer.handle(now + MS, Input::Ack(stray));
+        transfer.handle(now + MS, TransferInput::Ack(stray));
         assert_eq!(transfer.poll_output(), None);
     }
 }
@@ -150,13 +150,13 @@ fn a_gap_in_a_window_is_mended_once() {
     let now = Instant::now();
     let mut transfer = Transfer::new(now, 1 << 20, terms(512, 8, true));
     transfer.poll_output();
-    transfer.handle(now + MS * 4, Input::Ack(0));
+    transfer.handle(now + MS * 4, TransferInput::Ack(0));
     assert_eq!(transfer.poll_output(), blocks(1, 8));
     // Block 4 was lost: the client says so for each block behind it, as EDK2 does.
-    transfer.handle(now + MS * 8, Input::Ack(3));
+    transfer.handle(now + MS * 8, TransferInput::Ack(3));
     assert_eq!(transfer.poll_output(), blocks(4, 8));
     for _ in 0..4 {
-        transfer.handle(now + MS * 8, Input::Ack(3));
+        transfer.handle(now + MS * 8, TransferInput::Ack(3));
         assert_eq!(transfer.poll_output(), None);
     }
 }
@@ -166,12 +166,12 @@ fn a_client_that_acknowledges_each_block_is_not_flooded() {
     let now = Instant::now();
     let mut transfer = Transfer::new(now, 1 << 20, terms(512, 8, true));
     transfer.poll_output();
-    transfer.handle(now + MS * 4, Input::Ack(0));
+    transfer.handle(now + MS * 4, TransferInput::Ack(0));
     transfer.poll_output();
     let mut sent = 0;
     for block in 1..=100 {
-        transfer.handle(now + MS * 5, Input::Ack(block));
-        if let Some(Output::Blocks { count, .. }) = transfer.poll_output() {
+        transfer.handle(now + MS * 5, TransferInput::Ack(block));
+        if let Some(TransferOutput::Blocks { count, .. }) = transfer.poll_output() {
             sent += u32::from(count);
         }
     }
@@ -184,12 +184,12 @@ fn a_gap_at_the_start_of_a_window_is_mended_without_the_timer() {
     let now = Instant::now();
     let mut transfer = Transfer::new(now, 1 << 20, terms(512, 8, true));
     transfer.poll_output();
-    transfer.handle(now + MS * 4, Input::Ack(0));
+    transfer.handle(now + MS * 4, TransferInput::Ack(0));
     transfer.poll_output();
     // A copy made by the network comes at once. An acknowledgement for a gap comes a round trip later.
-    transfer.handle(now + MS * 4, Input::Ack(0));
+    transfer.handle(now + MS * 4, TransferInput::Ack(0));
     assert_eq!(transfer.poll_output(), None);
-    transfer.handle(now + MS * 8, Input::Ack(0));
+    transfer.handle(now + MS * 8, TransferInput::Ack(0));
     assert_eq!(transfer.poll_output(), blocks(1, 8));
 }
 
@@ -199,17 +199,17 @@ fn numbers_roll_over_behind_65535() {
     let size = 70_000 * 8;
     let mut transfer = Transfer::new(now, size, terms(8, 64, true));
     transfer.poll_output();
-    transfer.handle(now, Input::Ack(0));
+    transfer.handle(now, TransferInput::Ack(0));
     let mut got = 0;
-    while let Some(Output::Blocks { first, count }) = transfer.poll_output() {
+    while let Some(TransferOutput::Blocks { first, count }) = transfer.poll_output() {
         assert_eq!(first, got + 1);
         got += u64::from(count);
-        transfer.handle(now, Input::Ack(number(got)));
+        transfer.handle(now, TransferInput::Ack(number(got)));
         if got == 70_001 {
             break;
         }
     }
-    assert_eq!(transfer.poll_output(), Some(Output::End(End::Complete)));
+    assert_eq!(transfer.poll_output(), Some(TransferOutput::End(End::Complete)));
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn only_a_client_that_makes_progress_is_active() {
     let now = Instant::now();
     let mut transfer = Transfer::new(now, 1 << 20, terms(512, 1, false));
     assert!(!transfer.is_active(now));
-    transfer.handle(now, Input::Ack(1));
+    transfer.handle(now, TransferInput::Ack(1));
     assert!(transfer.is_active(now + MS * 900));
     assert!(!transfer.is_active(now + MS * 1100));
 }

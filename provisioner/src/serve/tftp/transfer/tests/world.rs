@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 fn one_needless_repetition_does_not_bring_the_next() {
     // A client as slow as EDK2 without KVM, which once takes longer than the timer waits. It acknowledges
     // each block that it already has. On OVMF, this went on for the rest of the file.
-    let mut world = World::new(400, 4, true, Habit::EachUnexpected);
+    let mut world = SimulatedLan::new(400, 4, true, Habit::EachUnexpected);
     let (mut turn, mut slow) = (0, true);
     world.run(|| {
         turn += 1;
@@ -26,7 +26,7 @@ fn loss_costs_round_trips_and_not_seconds() {
         for (seed, window) in [1u16, 4, 16, 64].into_iter().cycle().enumerate().take(24) {
             // 4 MiB at 1468 bytes, 300 µs there and back; the seeds are fixed.
             let habit = habits[seed % 3];
-            let mut world = World::new(2857, window, window > 1, habit);
+            let mut world = SimulatedLan::new(2857, window, window > 1, habit);
             let mut state = 0x1234_5678_9abc_def1_u64.rotate_left(seed as u32);
             let start = world.now;
             world.run(|| {
@@ -57,7 +57,7 @@ enum Habit {
 }
 
 /// A simulated network with a client.
-struct World {
+struct SimulatedLan {
     now: Instant,
     transfer: Transfer,
     habit: Habit,
@@ -74,7 +74,7 @@ struct World {
     heard: bool,
 }
 
-impl World {
+impl SimulatedLan {
     fn new(blocks: u64, window: u16, oack: bool, habit: Habit) -> Self {
         let now = Instant::now();
         let transfer = Transfer::new(now, (blocks - 1) * 512, terms(512, window, oack));
@@ -100,9 +100,9 @@ impl World {
         for _ in 0..200_000 {
             while let Some(output) = self.transfer.poll_output() {
                 match output {
-                    Output::Oack => self.send(0, 1, &mut fate),
-                    Output::Blocks { first, count } => self.send(first, count, &mut fate),
-                    Output::End(end) => self.end = Some(end),
+                    TransferOutput::Oack => self.send(0, 1, &mut fate),
+                    TransferOutput::Blocks { first, count } => self.send(first, count, &mut fate),
+                    TransferOutput::End(end) => self.end = Some(end),
                 }
             }
             let arrival = |queue: Option<Instant>| queue.unwrap_or(self.now + Duration::from_secs(99));
@@ -131,7 +131,7 @@ impl World {
                 self.now = self.now.max(ack);
                 let at = self.to_server.iter().position(|(at, _)| *at == ack).unwrap();
                 let (_, number) = self.to_server.remove(at).unwrap();
-                self.transfer.handle(self.now, Input::Ack(number));
+                self.transfer.handle(self.now, TransferInput::Ack(number));
             } else {
                 self.now = self.now.max(timer);
                 self.transfer.expire(self.now);
@@ -215,7 +215,7 @@ proptest! {
         fates in prop::collection::vec((0..100u8, 0..4000u32), 997),
     ) {
         let window = if oack { window } else { 1 };
-        let mut world = World::new(blocks, window, oack, habit);
+        let mut world = SimulatedLan::new(blocks, window, oack, habit);
         let mut turn = 0;
         world.run(|| {
             turn += 1;
@@ -237,7 +237,7 @@ proptest! {
         window in prop::sample::select(vec![1u16, 4, 16, 64]),
         blocks in 1..300u64,
     ) {
-        let mut world = World::new(blocks, window, window > 1, Habit::Windows);
+        let mut world = SimulatedLan::new(blocks, window, window > 1, Habit::Windows);
         world.run(|| vec![Duration::from_micros(300), Duration::from_micros(301)]);
         prop_assert_eq!(world.end, Some(End::Complete));
         prop_assert!(world.sent <= blocks + u64::from(window > 1), "{} for {blocks}", world.sent);
