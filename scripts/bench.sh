@@ -24,15 +24,15 @@ for arch in x86_64 aarch64; do
 done
 row "boot image x86_64" target/boot-x86_64.efi 32
 row "boot image aarch64" target/boot-aarch64.efi 40
-# Here, so that a bench that does not compile is an error and not a missed budget.
-cargo bench --quiet --locked --package muster --bench netboot --bench fleet --no-run
-cargo bench --quiet --locked --package muster-agent --bench install_write --no-run
-say "TFTP, TFTP with loss, and HTTP beside dnsmasq, tftpd-hpa, atftpd and nginx of Debian sid"
-cargo bench --locked --package muster --bench netboot || missed=1
-say "a fleet: status over the LAN, memory, 200 machines at once"
-MUSTER_NETBOOT=$(images/netboot/build.sh "$(uname -m)") cargo bench --locked --package muster --bench fleet || missed=1
-say "install write, beside the shell's own pipeline"
-cargo bench --locked --package muster-agent --bench install_write || missed=1
+# The benches share the unoptimised build of the tests. It is made here, so that a bench that does not compile is an
+# error and not a missed budget.
+cargo build --quiet --locked --workspace --bench serve --bench install_write --bin lab
+bench() { cargo bench --quiet --locked --workspace --profile dev --bench "$1" || missed=1; }
+say "TFTP and HTTP beside these servers of Debian sid; status over the LAN; memory"
+cat "$(tests/bench/peers.sh)/versions"
+bench serve
+say "install write, beside the shell's own pipeline; only zstd and SHA-256 are optimised, so this is a lower bound"
+bench install_write
 report=target/demo/report.json
 if [ -f "$report" ]; then
     python3 - "$report" <<'END' || missed=1
@@ -52,7 +52,6 @@ else
     say "no $report: \`make lab\` writes one, with the times of twenty questions to its guests"
 fi
 say "one machine from power-on to \`waiting\`, three times"
-cargo build --quiet --locked --package muster-lab --bin lab
 median=$("${CARGO_TARGET_DIR:-target}/debug/lab" waiting --bin "$dist" --runs 3 | tee >(cat >&2) | sed -n 's/^median \([0-9.]*\) s$/\1/p')
 awk -v seen="${median:-999}" 'BEGIN {
     printf "power-on to waiting, median      %6.1f s   budget 25 s   %s\n", seen, seen <= 25 ? "met" : "MISSED"

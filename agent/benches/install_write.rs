@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Instant;
 
-const LIMIT: usize = 512 << 20;
+const LIMIT: usize = 128 << 20;
 const ROUNDS: usize = 3;
 const BUDGET: f64 = 0.9;
 

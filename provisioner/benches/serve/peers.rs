@@ -1,184 +1,173 @@
-//! Starts the servers: ours in a process of its own, and others from Debian sid.
+//! Compares `muster serve` with the servers of `tests/bench/peers.sh`.
+//!
+//! All serve the same file of 64 MiB to the same clients. They take turns, each for a fixed time, and the median of
+//! the turns counts. Clients and servers share the processors, so ratios say more than speeds.
 
-use super::{
-    account::Account,
-    support::{Folder, Host},
-};
-use muster::{
-    boot::{published::Published, table::BootTable},
-    serve::{boot_http, dhcp, events, tftp},
-};
+use crate::support::home::{Home, config};
+use crate::support::lan::{Host, Lan, Running, SERVER};
+use crate::support::{noise, read_head, tftp::Client};
+use crate::{BOOT_FILE, at_least, dist, percentile};
+use muster::store::artifacts;
 use muster_protocol::ids::Digest;
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::{Child, Command, ExitCode, Stdio},
-    time::{Duration, Instant},
-};
-use tokio::sync::watch;
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpStream};
+use std::os::unix::fs::PermissionsExt;
+use std::time::{Duration, Instant};
+use std::{fs, process::Command};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Server {
-    Muster,
-    Dnsmasq,
-    TftpdHpa,
-    Atftpd,
-    Nginx,
-}
+const TFTP_PEERS: &[&str] = &[
+    "dnsmasq -k -p0 --user=root --conf-file=/dev/null --pid-file --interface=eth0 --bind-interfaces \
+     --enable-tftp --quiet-tftp --tftp-max=200 --tftp-root=ROOT",
+    "in.tftpd -L -4 -u root -s ROOT",
+    "atftpd --daemon --no-fork --user root.root --maxthread 200 --no-multicast ROOT",
+];
+const NGINX: &str = "nginx -e /dev/null -c ROOT/nginx.conf";
+const NGINX_CONFIG: &str = "daemon off; worker_processes 1; pid ROOT/nginx.pid; user root;
+    events { worker_connections 512; }
+    http {
+        access_log off; sendfile on; tcp_nopush on; keepalive_timeout 65;
+        client_body_temp_path ROOT/a; proxy_temp_path ROOT/b; fastcgi_temp_path ROOT/c;
+        uwsgi_temp_path ROOT/d; scgi_temp_path ROOT/e;
+        server { listen 80; location /boot/ { alias ROOT/; } }
+    }";
+/// Many short turns, because a computer's speed changes from one second to the next.
+const SHORT_TURNS: &[Duration] = &[Duration::from_millis(400); 9];
+/// The others wait a second for each lost packet.
+const LONG_TURN: &[Duration] = &[Duration::from_secs(4)];
 
-/// A running server. Dropping it ends it.
-pub(super) struct Running {
-    process: Child,
-    account: Account,
-}
-
-/// Downloads the other servers, and returns their folder.
-pub(super) fn fetch() -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/bench/peers.sh");
-    let output = Command::new(script).stderr(Stdio::inherit()).output().unwrap();
-    assert!(output.status.success(), "no peers, no comparison");
-    String::from_utf8(output.stdout).unwrap().trim().into()
-}
-
-impl Server {
-    pub(super) const TFTP: &'static [Self] = &[Self::Muster, Self::Dnsmasq, Self::TftpdHpa, Self::Atftpd];
-    pub(super) const HTTP: &'static [Self] = &[Self::Muster, Self::Nginx];
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Muster => "muster",
-            Self::Dnsmasq => "dnsmasq",
-            Self::TftpdHpa => "tftpd-hpa",
-            Self::Atftpd => "atftpd",
-            Self::Nginx => "nginx",
-        }
+pub(super) fn tftp(mut lan: Lan) -> bool {
+    let comparison = Comparison::start(&mut lan, TFTP_PEERS, 69);
+    let mut met = true;
+    for (window, limit) in [(1, 0.95), (4, 0.95), (16, 1.0), (64, 1.0)] {
+        let (ours, best) =
+            comparison.run(&format!("TFTP, window {window}"), Load::Tftp { window }, 1, SHORT_TURNS);
+        met &= at_least("  times the best other", ours / best, limit);
     }
+    comparison.run("TFTP, window 1, 50 clients", Load::Tftp { window: 1 }, 50, LONG_TURN);
+    met
+}
 
-    /// Starts the server on `host`, and waits until it listens.
-    pub(super) fn start(self, host: &Host, peers: &Path, folder: &Folder) -> Running {
-        let root = folder.path("").display().to_string();
-        let theirs = |words: &[&str]| {
-            let mut command = host.command(&peers.join("run").display().to_string());
-            command.args(words);
-            command
+pub(super) fn loss(mut lan: Lan) -> bool {
+    let comparison = Comparison::start(&mut lan, TFTP_PEERS, 69);
+    let mut met = true;
+    for (percent, window) in [(1, 1), (1, 16), (5, 1), (5, 16)] {
+        lan.lose(percent);
+        let what = format!("TFTP, {percent} % lost both ways, window {window}");
+        let (ours, best) = comparison.run(&what, Load::Tftp { window }, 1, LONG_TURN);
+        met &= at_least("  times the best other", ours / best, 5.0);
+    }
+    met
+}
+
+pub(super) fn http(mut lan: Lan) -> bool {
+    let comparison = Comparison::start(&mut lan, &[NGINX], 80);
+    let mut met = true;
+    for clients in [1, 7, 50] {
+        let (ours, nginx) =
+            comparison.run(&format!("HTTP, {clients} at once"), Load::Http, clients, SHORT_TURNS);
+        met &= at_least("  times nginx", ours / nginx, 0.8) & at_least("  Gbit/s", ours * 8.0 / 1000.0, 10.0);
+    }
+    met
+}
+
+struct Comparison {
+    /// Ours is the first.
+    servers: Vec<Contender>,
+    client: Host,
+    _home: Home,
+}
+
+struct Contender {
+    name: &'static str,
+    address: Ipv4Addr,
+    /// Dropping the host also ends the server's children.
+    _running: (Running, Host),
+}
+
+impl Comparison {
+    fn start(lan: &mut Lan, peers: &[&'static str], port: u16) -> Self {
+        let programs =
+            netns::must(&mut Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/bench/peers.sh")));
+        let (home, file) = (Home::new(&config("bench")), noise(64 << 20, 0));
+        home.register_images(&file);
+        let root = home.path("peers").display().to_string();
+        let link = format!("{root}/{BOOT_FILE}");
+        fs::create_dir(&root).unwrap();
+        fs::hard_link(artifacts::path(&home.state().artifacts(), &Digest::of(&file)), &link).unwrap();
+        fs::set_permissions(link, fs::Permissions::from_mode(0o644)).unwrap();
+        fs::write(format!("{root}/nginx.conf"), NGINX_CONFIG.replace("ROOT", &root)).unwrap();
+        let mut host_at = |address: Ipv4Addr| {
+            let host = lan.host(Some(&format!("{address}/24")));
+            lan.offload(&host);
+            host
         };
-        let mut command = match self {
-            Self::Muster => {
-                let mut command = host.command(&std::env::current_exe().unwrap().display().to_string());
-                command.args(["serve", "eth0", &root]);
-                command
-            }
-            Self::Dnsmasq => theirs(&[
-                "dnsmasq",
-                "-k",
-                "-p0",
-                "--user=root",
-                "--conf-file=/dev/null",
-                "--pid-file",
-                "--interface=eth0",
-                "--bind-interfaces",
-                "--enable-tftp",
-                "--quiet-tftp",
-                "--tftp-max=200",
-                &format!("--tftp-root={root}"),
-            ]),
-            Self::TftpdHpa => theirs(&["in.tftpd", "-L", "-u", "root", "-a", "10.77.0.1:69", "-s", &root]),
-            Self::Atftpd => theirs(&[
-                "atftpd",
-                "--daemon",
-                "--no-fork",
-                "--user",
-                "root.root",
-                "--maxthread",
-                "200",
-                "--no-multicast",
-                "--bind-address",
-                "10.77.0.1",
-                &root,
-            ]),
-            Self::Nginx => {
-                let configuration = folder.path("nginx.conf");
-                fs::write(&configuration, nginx_configuration(&root)).unwrap();
-                theirs(&["nginx", "-e", "/dev/null", "-c", &configuration.display().to_string()])
-            }
-        };
-        let process =
-            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        let account = Account::of(process.id());
-        let mut running = Running { process, account };
-        let (kind, port) = if self == Self::Nginx { ("-Hltn", ":80 ") } else { ("-Hlun", ":69 ") };
-        let deadline = Instant::now() + Duration::from_secs(20);
-        loop {
-            let listening = host.command("ss").arg(kind).output().unwrap().stdout;
-            if String::from_utf8_lossy(&listening).contains(port) {
-                return running;
-            }
-            let ended = running.process.try_wait().unwrap();
-            assert!(
-                ended.is_none() && Instant::now() < deadline,
-                "{} does not listen: {ended:?}",
-                self.name()
-            );
+        let host = host_at(SERVER);
+        let ours = home.serve_with(host.command(&dist("muster")));
+        let mut servers = vec![Contender { name: "muster", address: SERVER, _running: (ours, host) }];
+        for (line, number) in peers.iter().zip(2..) {
+            let (name, address) = (line.split(' ').next().unwrap(), Ipv4Addr::new(10, 77, 0, number));
+            let (host, line) = (host_at(address), line.replace("ROOT", &root));
+            let running = host.start(&format!("{}/run", programs.trim()), &Vec::from_iter(line.split(' ')));
+            host.wait_for_port(port);
+            servers.push(Contender { name, address, _running: (running, host) });
         }
+        Self { servers, client: host_at(Ipv4Addr::new(10, 77, 0, 50)), _home: home }
+    }
+
+    /// Prints the speed of each server. Returns ours and that of the best other one, in MB/s.
+    fn run(&self, what: &str, load: Load, clients: usize, turns: &[Duration]) -> (f64, f64) {
+        let mut speeds = vec![Vec::new(); self.servers.len()];
+        for turn in turns {
+            for (server, speeds) in self.servers.iter().zip(&mut speeds) {
+                let (address, began) = (server.address, Instant::now());
+                let until = began + *turn;
+                let start = |_| self.client.run(move || load.download(address, until));
+                let running: Vec<_> = (0..clients).map(start).collect();
+                let bytes: usize = running.into_iter().map(|client| client.join().unwrap()).sum();
+                speeds.push(bytes as f64 / 1e6 / began.elapsed().as_secs_f64());
+            }
+        }
+        let medians: Vec<f64> = speeds.into_iter().map(|speeds| percentile(speeds, 50)).collect();
+        let shown =
+            self.servers.iter().zip(&medians).map(|(server, speed)| format!("{} {speed:.2}", server.name));
+        println!("{what}, MB/s: {}", Vec::from_iter(shown).join(", "));
+        (medians[0], percentile(medians[1..].into(), 100))
     }
 }
 
-impl Running {
-    /// The processor time of the server, its threads and its children so far.
-    pub(super) fn cpu(&self) -> Duration {
-        self.account.cpu()
-    }
+#[derive(Clone, Copy)]
+pub(super) enum Load {
+    Tftp { window: u16 },
+    Http,
 }
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        // nginx's main process ends its workers on SIGTERM, but not on SIGKILL.
-        let asked = Command::new("kill").arg(self.process.id().to_string()).status();
-        let deadline = Instant::now() + Duration::from_secs(3);
-        while asked.is_ok() && Instant::now() < deadline {
-            if self.process.try_wait().is_ok_and(|ended| ended.is_some()) {
-                return;
+impl Load {
+    /// Downloads the boot file again and again. Returns how many bytes have arrived.
+    pub(super) fn download(self, server: Ipv4Addr, until: Instant) -> usize {
+        let mut bytes = 0;
+        while Instant::now() < until {
+            match self {
+                Self::Tftp { window } => {
+                    let options = [("blksize", "1468"), ("windowsize", &window.to_string())];
+                    let options = if window == 1 { &options[..1] } else { &options };
+                    Client::new(server, 0)
+                        .download(BOOT_FILE, options, Some(until), |block, _| bytes += block.len());
+                }
+                Self::Http => bytes += download_by_http(server, until),
             }
-            std::thread::yield_now();
         }
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        bytes
     }
 }
 
-fn nginx_configuration(root: &str) -> String {
-    format!(
-        "daemon off; worker_processes 1; pid {root}/nginx.pid; user root;
-        events {{ worker_connections 512; }}
-        http {{
-            access_log off; sendfile on; tcp_nopush on; keepalive_timeout 65;
-            client_body_temp_path {root}/a; proxy_temp_path {root}/b; fastcgi_temp_path {root}/c;
-            uwsgi_temp_path {root}/d; scgi_temp_path {root}/e;
-            server {{ listen 80; location /boot/ {{ alias {root}/; }} }}
-        }}"
-    )
-}
-
-/// Runs our servers until the process is ended.
-pub(super) fn serve_ours(interface: &str, folder: &Path) -> ExitCode {
-    let published = Published::default();
-    let path = folder.join("file.efi");
-    let size = fs::metadata(&path).unwrap().len();
-    published.publish("file.efi", &path, size, Digest::of(b"not looked at here"));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let ended = runtime.block_on(async {
-        let (events, mut heard) = events::queue();
-        let (_table, tables) = watch::channel(BootTable::default());
-        let dhcp_sockets = dhcp::open(interface).unwrap();
-        let http_socket = boot_http::open(interface).unwrap();
-        let tftp_socket = tftp::open(interface).unwrap();
-        tokio::select! {
-            end = dhcp::run(dhcp_sockets, tables, events.clone()) => end,
-            end = boot_http::run(http_socket, published.clone(), events.clone()) => end,
-            end = tftp::run(tftp_socket, published, events) => end,
-            () = async { while heard.recv().await.is_some() {} } => Ok(()),
-        }
-    });
-    eprintln!("ended: {ended:?}");
-    ExitCode::FAILURE
+fn download_by_http(server: Ipv4Addr, until: Instant) -> usize {
+    let mut stream = TcpStream::connect((server, 80)).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    let request = format!("GET /boot/{BOOT_FILE} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).unwrap();
+    let head = read_head(&mut stream).unwrap();
+    assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
+    let mut buffer = vec![0; 256 << 10];
+    let reads = std::iter::repeat_with(|| stream.read(&mut buffer).unwrap());
+    reads.take_while(|bytes| *bytes > 0 && Instant::now() < until).sum()
 }

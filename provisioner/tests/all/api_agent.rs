@@ -1,9 +1,6 @@
 //! Tests the API for agents, over TLS.
-#![allow(clippy::unwrap_used, reason = "a test ends where its expectation does")]
 
-mod api_support;
-
-use api_support::{LIMIT, Served, ask, claim, hello, order_for, status};
+use crate::support::api::{LIMIT, Served, ask, claim, hello, order_for, status};
 use http_body_util::{BodyExt, Full};
 use hyper::{
     Request,

@@ -1,9 +1,6 @@
 //! Tests the API for operators, over TLS.
-#![allow(clippy::unwrap_used, reason = "a test ends where its expectation does")]
 
-mod api_support;
-
-use api_support::{LIMIT, Served, ask, hello};
+use crate::support::api::{LIMIT, Served, ask, hello};
 use muster_protocol::hello::Answer;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::roster::Roster;

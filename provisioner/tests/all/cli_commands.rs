@@ -1,62 +1,30 @@
 //! Tests the real program: exit codes, messages, and what goes to stdout and stderr.
-#![allow(clippy::unwrap_used, reason = "a test ends where its expectation does")]
 
+use crate::support::home::{EXAMPLE, Home};
+use crate::support::text;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
-use tempfile::{TempDir, tempdir};
+use std::process::{Command, Stdio};
+use tempfile::tempdir;
 
 const KEY: &str =
     "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGxhYmxhYmxhYmxhYmxhYmxhYmxhYmxhYmxhYmxhYmxh ann@laptop";
 
-struct Home(TempDir);
-
-impl Home {
-    fn new() -> Self {
-        let folder = tempdir().unwrap();
-        let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/cluster.toml");
-        std::fs::copy(example, folder.path().join("cluster.toml")).unwrap();
-        Self(folder)
-    }
-
-    fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
-        command
-            .args(args)
-            .current_dir(self.0.path())
-            .env_clear()
-            .env("MUSTER_STATE", self.0.path().join("state"))
-            .env("XDG_STATE_HOME", self.0.path().join("xdg"))
-            // A port on which nobody listens, so that nothing outside the test answers.
-            .env("MUSTER_SERVER", "127.0.0.1:1");
-        command
-    }
-
-    fn run(&self, args: &[&str]) -> (i32, String, String) {
-        let Output { status, stdout, stderr } = self.command(args).output().unwrap();
-        let text = |bytes| String::from_utf8(bytes).unwrap();
-        (status.code().unwrap(), text(stdout), text(stderr))
-    }
-}
-
 #[test]
 fn check_accepts_the_example_and_shows_every_fault_of_another() {
-    let home = Home::new();
+    let home = Home::before_init(EXAMPLE);
     let (code, out, err) = home.run(&["check"]);
     assert!(code == 0 && err.contains("\nnote: ") && err.contains("wireguard-native"), "{err}");
     assert!(err.starts_with("warning: nobody can log in to `mini-pc-1`"), "{err}");
     assert!(out.contains("7 machines, 3 of them servers"), "{out}");
-    let text = std::fs::read_to_string(home.0.path().join("cluster.toml")).unwrap();
+    let text = std::fs::read_to_string(home.path("cluster.toml")).unwrap();
     let chosen = text.replace("disable = [\"traefik\"]", "flannel-backend = \"vxlan\"");
     let chosen = chosen.replace("authorized_keys = []", &format!("authorized_keys = [\"{KEY}\"]"));
-    std::fs::write(home.0.path().join("cluster.toml"), chosen).unwrap();
+    std::fs::write(home.path("cluster.toml"), chosen).unwrap();
     let (code, _, err) = home.run(&["check"]);
     assert_eq!((code, err.as_str()), (0, ""), "there is nothing left to choose");
-    std::fs::write(
-        home.0.path().join("cluster.toml"),
-        text.replace("role = \"worker\"", "rolle = \"worker\""),
-    )
-    .unwrap();
+    std::fs::write(home.path("cluster.toml"), text.replace("role = \"worker\"", "rolle = \"worker\""))
+        .unwrap();
     let (code, out, err) = home.run(&["check"]);
     assert_eq!((code, out.as_str()), (1, ""));
     assert!(
@@ -69,8 +37,8 @@ fn check_accepts_the_example_and_shows_every_fault_of_another() {
 
 #[test]
 fn check_warns_of_an_address_that_may_be_given_away_or_leads_nowhere() {
-    let home = Home::new();
-    let file = home.0.path().join("cluster.toml");
+    let home = Home::before_init(EXAMPLE);
+    let file = home.path("cluster.toml");
     let text = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, text.replace("10.77.0.100-10.77.0.199", "10.77.0.12 - 10.77.0.99")).unwrap();
     let (code, _, err) = home.run(&["check"]);
@@ -93,21 +61,24 @@ fn check_warns_of_an_address_that_may_be_given_away_or_leads_nowhere() {
 
 #[test]
 fn a_missing_configuration_says_where_it_was_looked_for() {
-    let home = Home::new();
-    std::fs::remove_file(home.0.path().join("cluster.toml")).unwrap();
+    let home = Home::before_init(EXAMPLE);
+    let check = || home.command(&["check"]).env_remove("MUSTER_CONFIG").output().unwrap();
+    assert!(check().status.success(), "it is in the current folder");
+    std::fs::remove_file(home.path("cluster.toml")).unwrap();
     if Path::new("/etc/muster/cluster.toml").exists() {
         eprintln!("SKIP: this host has /etc/muster/cluster.toml");
         return;
     }
-    let (code, _, err) = home.run(&["check"]);
-    assert_eq!(code, 1);
+    let output = check();
+    let err = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(1));
     assert!(err.contains("/etc/muster") && err.contains("hint: "), "{err}");
 }
 
 #[test]
 fn init_makes_private_keys_once() {
     use std::os::unix::fs::PermissionsExt;
-    let home = Home::new();
+    let home = Home::before_init(EXAMPLE);
     let (code, out, err) = home.run(&["init"]);
     assert_eq!(code, 0, "{err}");
     assert_eq!(out.trim().len(), 32, "the cluster's id is the data: {out}");
@@ -121,27 +92,27 @@ fn init_makes_private_keys_once() {
         "state/keys/recovery.key",
         "xdg/muster/sharpi/operator.key",
     ] {
-        let mode = std::fs::metadata(home.0.path().join(file)).unwrap().permissions().mode();
+        let mode = std::fs::metadata(home.path(file)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{file}");
-        let key = std::fs::read_to_string(home.0.path().join(file)).unwrap();
+        let key = std::fs::read_to_string(home.path(file)).unwrap();
         assert!(!err.contains(key.trim()) && !out.contains(key.trim()), "{file} is shown");
     }
-    let before = std::fs::read(home.0.path().join("state/trust")).unwrap();
+    let before = std::fs::read(home.path("state/trust")).unwrap();
     let (code, _, err) = home.run(&["init"]);
     assert_eq!(code, 1);
     assert!(err.contains("already"), "{err}");
-    std::fs::remove_dir_all(home.0.path().join("xdg")).unwrap();
+    std::fs::remove_dir_all(home.path("xdg")).unwrap();
     let (code, _, err) = home.run(&["init"]);
     assert_eq!(code, 1);
     assert!(err.contains("left as it is"), "{err}");
-    assert_eq!(std::fs::read(home.0.path().join("state/trust")).unwrap(), before);
+    assert_eq!(std::fs::read(home.path("state/trust")).unwrap(), before);
 }
 
 #[test]
 fn an_init_that_was_killed_near_its_end_is_finished_by_the_next_one() {
-    let home = Home::new();
+    let home = Home::before_init(EXAMPLE);
     let (_, cluster, _) = home.run(&["init"]);
-    let credential = home.0.path().join("xdg/muster/sharpi");
+    let credential = home.path("xdg/muster/sharpi");
     let trust = std::fs::read(credential.join("trust")).unwrap();
     for file in ["trust", "server"] {
         std::fs::remove_file(credential.join(file)).unwrap();
@@ -159,7 +130,7 @@ fn an_init_that_was_killed_near_its_end_is_finished_by_the_next_one() {
 
 #[test]
 fn exit_codes_tell_what_kind_of_failure_it_was() {
-    let home = Home::new();
+    let home = Home::before_init(EXAMPLE);
     assert_eq!(home.run(&["no-such-command"]).0, 2);
     assert_eq!(home.run(&["node", "show", "NOT_A_NAME"]).0, 2);
     assert_eq!(home.run(&["admission", "open", "--for", "soon"]).0, 2);
@@ -183,14 +154,13 @@ fn exit_codes_tell_what_kind_of_failure_it_was() {
 
 #[test]
 fn the_inventory_shows_the_last_known_state_if_nobody_answers() {
-    let home = Home::new();
-    assert_eq!(home.run(&["init"]).0, 0);
+    let home = Home::new(EXAMPLE);
     let (code, out, err) = home.run(&["inventory"]);
     assert_eq!((code, out.as_str()), (1, ""), "nothing was ever seen");
     assert!(err.contains("does not answer") && err.contains("\nhint: "), "{err}");
     // An older release may have saved less, a newer one more.
     let last = r#"{"new": 1, "machines": [{"name": "one", "role": "worker", "last_seen_unix_ms": 1000}]}"#;
-    std::fs::write(home.0.path().join("xdg/muster/sharpi/status.json"), last).unwrap();
+    std::fs::write(home.path("xdg/muster/sharpi/status.json"), last).unwrap();
     let (code, out, err) = home.run(&["inventory", "--list"]);
     assert_eq!(code, 0, "{err}");
     assert!(err.contains("this is the last known state"), "{err}");
@@ -213,8 +183,7 @@ fn the_inventory_shows_the_last_known_state_if_nobody_answers() {
 
 #[test]
 fn watching_goes_on_when_nobody_answers() {
-    let home = Home::new();
-    assert_eq!(home.run(&["init"]).0, 0);
+    let home = Home::new(EXAMPLE);
     let mut watch = home.command(&["status", "--watch"]);
     let mut watch = watch.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let said = BufReader::new(watch.stderr.take().unwrap()).lines().map_while(Result::ok);
@@ -226,7 +195,7 @@ fn watching_goes_on_when_nobody_answers() {
 
 #[test]
 fn a_closed_pipe_is_success() {
-    let home = Home::new();
+    let home = Home::before_init(EXAMPLE);
     let mut child = home.command(&["check"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
     let output = child.wait_with_output().unwrap();
@@ -236,9 +205,8 @@ fn a_closed_pipe_is_success() {
 
 #[test]
 fn kata_and_k3s_are_registered_with_a_note_about_stand_ins() {
-    let home = Home::new();
-    assert_eq!(home.run(&["init"]).0, 0);
-    let k3s = home.0.path().join("k3s");
+    let home = Home::new(EXAMPLE);
+    let k3s = home.path("k3s");
     std::fs::create_dir_all(&k3s).unwrap();
     std::fs::write(k3s.join("k3s"), "#!/bin/sh\n").unwrap();
     std::fs::write(k3s.join("etcd"), "x").unwrap();
@@ -248,7 +216,7 @@ fn kata_and_k3s_are_registered_with_a_note_about_stand_ins() {
     assert!(err.contains("k3s is a stand-in") && err.contains("--stand-in"), "{err}");
     let (code, _, err) = home.run(&["image", "build", "--k3s", k3s.to_str().unwrap(), "--stand-in"]);
     assert_eq!((code, err.as_str()), (0, ""));
-    let archive = home.0.path().join("kata-static-arm64.tar.zst");
+    let archive = home.path("kata-static-arm64.tar.zst");
     std::fs::write(&archive, "not really").unwrap();
     assert_eq!(home.run(&["image", "build", "--kata", archive.to_str().unwrap()]).0, 0);
     let (code, out, _) = home.run(&["image", "list", "-o", "json"]);
@@ -264,7 +232,7 @@ fn kata_and_k3s_are_registered_with_a_note_about_stand_ins() {
     assert!(
         rows.iter().any(|row| row["kind"] == "kata" && row["arch"] == "aarch64" && row["version"] == "4.1.0")
     );
-    let agent = home.0.path().join("agent");
+    let agent = home.path("agent");
     std::fs::write(&agent, "#!/bin/sh\n").unwrap();
     let (code, _, err) =
         home.run(&["image", "build", "--netboot", "nowhere", "--agent", agent.to_str().unwrap()]);
@@ -274,9 +242,8 @@ fn kata_and_k3s_are_registered_with_a_note_about_stand_ins() {
 
 #[test]
 fn a_downloaded_k3s_is_sorted_into_place_and_made_executable() {
-    let home = Home::new();
-    assert_eq!(home.run(&["init"]).0, 0);
-    let folder = home.0.path().join("downloads");
+    let home = Home::new(EXAMPLE);
+    let folder = home.path("downloads");
     std::fs::create_dir_all(&folder).unwrap();
     let elf = |machine: u8| {
         let mut head = vec![0; 64];

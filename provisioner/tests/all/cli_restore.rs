@@ -1,12 +1,11 @@
 //! Tests `muster restore` and `muster key rotate` with the real program.
-#![allow(clippy::unwrap_used, reason = "a test ends where its expectation does")]
 
-mod support;
-
+use crate::support::block_on;
+use crate::support::home::{BINARY, EXAMPLE, Home};
+use crate::support::lan::{Host, Lan};
 use muster::backup::Content;
 use muster::store::keys::{read_key, read_online, read_trust, signed_trust};
 use muster::store::rows::OPERATORS;
-use muster::store::state_dir::StateDir;
 use muster::store::{Read, Store, generation};
 use muster_identity::{Identity, server_config};
 use muster_protocol::ids::Number;
@@ -16,62 +15,21 @@ use muster_protocol::roster::{Operator, Roster};
 use muster_protocol::signed::{Signed, Trust};
 use muster_protocol::wire;
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use support::{Host, Lan, able, must};
-use tempfile::{TempDir, tempdir};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::oneshot;
 
-struct Home(TempDir);
-
 impl Home {
-    /// Makes a cluster.
-    fn new() -> Self {
-        let home = Self(tempdir().unwrap());
-        let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/cluster.toml");
-        std::fs::copy(example, home.path("cluster.toml")).unwrap();
-        home.must(&["init"]);
+    /// Makes a cluster, and takes the root key and the recovery key out of its state.
+    fn with_offline_keys() -> Self {
+        let home = Self::new(EXAMPLE);
         for key in ["root", "recovery"] {
             std::fs::rename(home.state().key(key), home.path(key)).unwrap();
         }
         home
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
-    }
-
-    fn state(&self) -> StateDir {
-        StateDir::new(self.path("state"))
-    }
-
-    fn command(&self, program: &str) -> Command {
-        self.at_home(Command::new(program))
-    }
-
-    fn at_home(&self, mut command: Command) -> Command {
-        command
-            .current_dir(self.0.path())
-            .env("MUSTER_STATE", self.path("state"))
-            .env("MUSTER_CONFIG", self.path("cluster.toml"))
-            .env("XDG_STATE_HOME", self.path("xdg"));
-        command
-    }
-
-    fn run(&self, args: &[&str]) -> (i32, String) {
-        let Output { status, stderr, .. } =
-            self.command(env!("CARGO_BIN_EXE_muster")).args(args).output().unwrap();
-        (status.code().unwrap(), String::from_utf8(stderr).unwrap())
-    }
-
-    fn must(&self, args: &[&str]) -> String {
-        let (code, said) = self.run(args);
-        assert_eq!(code, 0, "{args:?}: {said}");
-        said
     }
 
     /// Runs this again and again, and kills it a little later each time, until it finishes.
@@ -79,9 +37,9 @@ impl Home {
     fn must_despite_kills(&self, args: &[&str]) -> String {
         let (mut kills, mut after_ms) = (0, 5);
         while after_ms < 60_000 {
-            let mut command = self.command("timeout");
+            let mut command = self.prepare(Command::new("timeout"));
             let after = format!("{}.{:03}", after_ms / 1000, after_ms % 1000);
-            command.args(["-s", "KILL", &after, env!("CARGO_BIN_EXE_muster")]).args(args);
+            command.args(["-s", "KILL", &after, BINARY]).args(args);
             let Output { status, stderr, .. } = command.output().unwrap();
             let said = String::from_utf8(stderr).unwrap();
             if status.success() {
@@ -97,7 +55,7 @@ impl Home {
 
     /// Writes the same as `muster backup`, into the file `name`.
     fn back_up(&self, name: &str, signed: &Signed<Trust>) {
-        let (state, trust) = (self.state(), read_trust(&self.state().trust()).unwrap());
+        let (state, trust) = (self.state(), self.trust());
         let online = read_online(&state, &trust).unwrap();
         let store = Store::open(&state.store()).unwrap();
         let text = std::fs::read_to_string(self.path("cluster.toml")).unwrap();
@@ -118,8 +76,8 @@ const RESTORE: [&str; 5] = ["restore", "--recovery-key", "recovery", "--from", "
 
 #[test]
 fn a_restore_that_is_killed_at_any_moment_can_be_run_again() {
-    let home = Home::new();
-    let trust = read_trust(&home.state().trust()).unwrap();
+    let home = Home::with_offline_keys();
+    let trust = home.trust();
     home.back_up("backup", &signed_trust(&home.state()).unwrap().unwrap());
     home.lose_everything();
     let said = home.must_despite_kills(&RESTORE);
@@ -140,15 +98,15 @@ fn a_restore_that_is_killed_at_any_moment_can_be_run_again() {
     drop((view, store));
     assert!(home.must(&RESTORE).contains("was restored already"));
     home.must(&["key", "rotate", "--root-key", "root"]);
-    let (code, said) = home.run(&RESTORE);
+    let (code, _, said) = home.run(&RESTORE);
     assert_eq!(code, 1, "it would bring the old key back");
     assert!(said.contains("is not empty") && said.contains("\nhint: "), "{said}");
 }
 
 #[test]
 fn a_backup_of_somebody_else_or_for_another_key_is_refused() {
-    let home = Home::new();
-    let trust = read_trust(&home.state().trust()).unwrap();
+    let home = Home::with_offline_keys();
+    let trust = home.trust();
     // Anybody can read the public half of the recovery key in a boot image, and encrypt for it.
     let forger = SecretKey::from_seed([5; 32]);
     home.back_up("backup", &Signed::by_key(trust.cluster, &forger, &trust));
@@ -161,7 +119,7 @@ fn a_backup_of_somebody_else_or_for_another_key_is_refused() {
         ("recovery", "nothing", "cannot read `nothing`"),
         ("noise", "backup", "is not 64 hexadecimal digits"),
     ] {
-        let (code, said) = home.run(&["restore", "--recovery-key", key, "--from", file]);
+        let (code, _, said) = home.run(&["restore", "--recovery-key", key, "--from", file]);
         assert_eq!(code, 1, "{said}");
         assert!(said.contains(why), "{said}");
     }
@@ -171,19 +129,14 @@ fn a_backup_of_somebody_else_or_for_another_key_is_refused() {
 /// One host with 120 addresses says at each of them that it has the newest backup, and then never sends it.
 #[test]
 fn a_liar_with_many_addresses_cannot_hold_up_a_restore() {
-    if !able(&[]) {
-        return;
-    }
-    let home = Home::new();
+    let Some(mut lan) = Lan::with(&[]) else { return };
+    let home = Home::with_offline_keys();
     home.back_up("backup", &signed_trust(&home.state()).unwrap().unwrap());
     home.lose_everything();
-    let mut lan = Lan::new();
     let (provisioner, node) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.11/24")));
     let liar = lan.host(None);
     let many: Vec<Ipv4Addr> = (100..220).map(|n| Ipv4Addr::new(10, 77, 0, n)).collect();
-    for address in &many {
-        must(liar.command("ip").args(["addr", "add", &format!("{address}/24"), "dev", "eth0"]));
-    }
+    liar.add_addresses(many.clone());
     let number = |generation| Number { delegation: 1, generation, n: 1 };
     let copy = std::fs::read(home.path("backup")).unwrap();
     let _servers = [
@@ -192,7 +145,7 @@ fn a_liar_with_many_addresses_cannot_hold_up_a_restore() {
     ];
 
     let began = Instant::now();
-    let mut restore = home.at_home(provisioner.command(env!("CARGO_BIN_EXE_muster")));
+    let mut restore = home.prepare(provisioner.command(BINARY));
     let output = restore.args(["restore", "--recovery-key", "recovery"]).output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{said}");
@@ -213,8 +166,7 @@ fn has_backup(
     let (stop, stopped) = oneshot::channel::<()>();
     let (ready, is_ready) = std::sync::mpsc::channel();
     drop(host.run(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async move {
+        block_on(async move {
             let answer = wire::encode(&Packet::HasBackup { backup, seen: backup });
             let heard = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).await.unwrap();
             let files = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 7482)).await.unwrap();
@@ -252,14 +204,14 @@ fn has_backup(
 
 #[test]
 fn the_online_key_is_replaced_with_the_root_key_only() {
-    let home = Home::new();
-    let trust = read_trust(&home.state().trust()).unwrap();
+    let home = Home::with_offline_keys();
+    let trust = home.trust();
     let before = read_online(&home.state(), &trust).unwrap().number;
-    let (code, said) = home.run(&["key", "rotate", "--root-key", "recovery"]);
+    let (code, _, said) = home.run(&["key", "rotate", "--root-key", "recovery"]);
     assert_eq!(code, 1);
     assert!(said.contains("`recovery` is not this cluster's root key"), "{said}");
     let store = Store::open(&home.state().store()).unwrap();
-    let (code, said) = home.run(&["key", "rotate", "--root-key", "root"]);
+    let (code, _, said) = home.run(&["key", "rotate", "--root-key", "root"]);
     assert!(code == 1 && said.contains("stop it first"), "{said}");
     let operators = |store: &Store| store.view().unwrap().get(OPERATORS, "operators").unwrap().unwrap();
     let other = Operator { name: "thief".into(), key: SecretKey::from_seed([5; 32]).public() };
@@ -276,8 +228,8 @@ fn the_online_key_is_replaced_with_the_root_key_only() {
 /// The thief of the old key answers, but this computer knows that there is a new one.
 #[test]
 fn an_operator_says_nothing_to_a_provisioner_whose_online_key_was_replaced() {
-    let home = Home::new();
-    let trust = read_trust(&home.state().trust()).unwrap();
+    let home = Home::with_offline_keys();
+    let trust = home.trust();
     let old = read_online(&home.state(), &trust).unwrap();
     home.must(&["key", "rotate", "--root-key", "root"]);
     let new = read_online(&home.state(), &trust).unwrap();
@@ -293,7 +245,7 @@ fn an_operator_says_nothing_to_a_provisioner_whose_online_key_was_replaced() {
         let (mut stream, _) = thief.accept().unwrap();
         rustls::ServerConnection::new(tls).unwrap().complete_io(&mut stream)
     });
-    let (_, said) = home.run(&["admission", "close", "--server", &at]);
+    let (_, _, said) = home.run(&["admission", "close", "--server", &at]);
     assert!(said.contains("older than 2"), "{said}");
     assert!(met.join().unwrap().is_err(), "it learned who asks");
 }

@@ -1,30 +1,23 @@
 //! Tests `muster serve` on a LAN of network namespaces: when it refuses to start, what a kill
 //! leaves, and how it ends.
-#![allow(clippy::unwrap_used, reason = "a test ends where its expectation does")]
 
-mod api_support;
-#[path = "support/pxe.rs"]
-mod pxe;
-#[path = "support/service.rs"]
-mod service;
-mod support;
-
-use api_support::hello;
+use crate::support::api::hello;
+use crate::support::home::{BINARY, Home, ask, config};
+use crate::support::lan::{Host, Lan};
+use crate::support::pxe::{self, Rom};
+use crate::support::{text, wait_until};
 use muster_protocol::dhcp::MessageType;
 use muster_protocol::hello::Answer;
 use muster_protocol::ids::Mac;
 use muster_protocol::order::Order;
 use muster_protocol::signed::{Recipient, SignedBy, Trust};
 use muster_protocol::sync::{Claim, ClaimAnswer};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-use pxe::Rom;
-use service::{BINARY, Home, ask, config, text};
+use netns::must;
+use nix::sys::signal::Signal;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
-use std::time::{Duration, Instant};
-use support::{Folder, Host, Lan};
+use std::time::Duration;
 
 fn order(from: &Host, trust: &Trust) -> Order {
     let answer: Answer = ask(from, trust, "/agent/hello", &hello(1, 1));
@@ -32,29 +25,17 @@ fn order(from: &Host, trust: &Trust) -> Order {
     order.verify(SignedBy::Online(trust), &Recipient::default()).unwrap().into_inner()
 }
 
-/// Registers an artifact of every kind, so that orders can be made.
-fn register(home: &Home, folder: &Folder) {
-    let state = muster::store::state_dir::StateDir::new(home.root.join("state"));
-    let store = muster::store::Store::open(&state.store()).unwrap();
-    api_support::register_all(&store, &state);
-    let _kept = folder;
-}
-
 #[test]
 fn one_store_has_one_provisioner_and_a_taken_port_names_its_holder() {
     let Some(mut lan) = Lan::with(&[]) else { return };
-    let folder = Folder::new();
     let host = lan.host(Some("10.77.0.1/24"));
-    let home = Home::new(&folder, "a", &config("lab"));
+    let home = Home::new(&config("lab"));
     let service = home.serve(&host);
     let second = home.on(&host, &["serve"]);
     assert_eq!(second.status.code(), Some(1));
     let said = text(&second.stderr);
-    assert!(
-        said.contains("is in use by process") && said.contains(&service.child.id().to_string()),
-        "{said}"
-    );
-    let other = Home::new(&folder, "b", &config("other"));
+    assert!(said.contains("is in use by process") && said.contains(&service.id().to_string()), "{said}");
+    let other = Home::new(&config("other"));
     let taken = other.on(&host, &["serve"]);
     assert_eq!(taken.status.code(), Some(1));
     let said = text(&taken.stderr);
@@ -67,12 +48,9 @@ fn one_store_has_one_provisioner_and_a_taken_port_names_its_holder() {
 #[test]
 fn the_state_of_the_first_release_opens_and_status_names_its_machines() {
     let Some(mut lan) = Lan::with(&[]) else { return };
-    let folder = Folder::new();
     let host = lan.host(Some("10.77.0.1/24"));
-    let home = Home { root: folder.path("old") };
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/samples/e636d78/muster");
-    support::must(host.command("cp").arg("-r").arg(samples).arg(&home.root));
-    support::must(host.command("chmod").args(["-R", "go="]).arg(&home.root));
+    let home = Home::copy_of(&samples);
     let _service = home.serve(&host);
     let status = home.status(&host);
     assert_eq!(status["source"], "provisioner");
@@ -86,16 +64,14 @@ fn the_state_of_the_first_release_opens_and_status_names_its_machines() {
 #[test]
 fn a_provisioner_that_stands_still_for_some_seconds_is_waited_for() {
     let Some(mut lan) = Lan::with(&[]) else { return };
-    let folder = Folder::new();
     let host = lan.host(Some("10.77.0.1/24"));
-    let home = Home::new(&folder, "a", &config("lab"));
+    let home = Home::new(&config("lab"));
     let service = home.serve(&host);
-    let pid = Pid::from_raw(i32::try_from(service.child.id()).unwrap());
-    kill(pid, Signal::SIGSTOP).unwrap();
+    service.signal(Signal::SIGSTOP);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let _timeout = nix::poll::poll(&mut [], 4000_u16);
-            kill(pid, Signal::SIGCONT).unwrap();
+            service.signal(Signal::SIGCONT);
         });
         assert_eq!(home.status(&host)["source"], "provisioner");
     });
@@ -104,19 +80,18 @@ fn a_provisioner_that_stands_still_for_some_seconds_is_waited_for() {
 #[test]
 fn a_provisioner_without_an_address_starts_and_answers_once_it_has_one() {
     let Some(mut lan) = Lan::with(&[]) else { return };
-    let folder = Folder::new();
     let (host, machine) = (lan.host(None), lan.host(Some("10.77.0.11/24")));
-    let home = Home::new(&folder, "a", &config("lab"));
-    register(&home, &folder);
+    let home = Home::new(&config("lab"));
+    home.register_images(b"boot");
     let _service = home.serve(&host);
-    support::must(host.command("ip").args(["addr", "add", "10.77.0.1/24", "dev", "eth0"]));
+    must(host.command("ip").args(["addr", "add", "10.77.0.1/24", "dev", "eth0"]));
     let discover = Rom::edk2(Mac([2, 0, 0, 0, 0, 1])).packet(MessageType::Discover);
-    let log = || std::fs::read_to_string(home.root.join("log")).unwrap();
+    let log = || std::fs::read_to_string(home.path("log")).unwrap();
     assert!(pxe::offer(&machine, &discover, Ipv4Addr::new(10, 77, 0, 1)).is_some(), "{}", log());
 
     // Somebody makes a bridge for virtual machines. The port in it loses its address.
     for change in ["link add br0 type bridge", "link set eth0 master br0", "addr flush dev eth0"] {
-        support::must(host.command("ip").args(change.split(' ')));
+        must(host.command("ip").args(change.split(' ')));
     }
     let replies = || pxe::broadcast(&machine, vec![discover.encode()], Duration::from_secs(1));
     assert!((0..60).any(|_| replies().is_empty() && log().contains("belongs to")), "{}", log());
@@ -130,10 +105,9 @@ fn a_provisioner_without_an_address_starts_and_answers_once_it_has_one() {
 #[test]
 fn a_copied_provisioner_does_not_start_beside_the_first() {
     let Some(mut lan) = Lan::with(&[]) else { return };
-    let folder = Folder::new();
     let (host, elsewhere) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
-    let home = Home::new(&folder, "a", &config("lab"));
-    let copy = home.copy(&folder, "b");
+    let home = Home::new(&config("lab"));
+    let copy = Home::copy_of(&home.path(""));
     let _service = home.serve(&host);
     let refused = copy.on(&elsewhere, &["serve"]);
     assert_eq!(refused.status.code(), Some(1));
@@ -144,37 +118,27 @@ fn a_copied_provisioner_does_not_start_beside_the_first() {
 #[test]
 fn two_provisioners_that_meet_later_both_hand_out_nothing_until_one_is_gone() {
     let Some(mut lan) = Lan::with(&[]) else { return };
-    let folder = Folder::new();
     let (host, elsewhere) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
-    let home = Home::new(&folder, "a", &config("lab"));
-    let copy = home.copy(&folder, "b");
-    let bridge = |args: &[&str]| support::must(lan.command("ip").args(args));
+    let home = Home::new(&config("lab"));
+    let copy = Home::copy_of(&home.path(""));
+    let bridge = |args: &[&str]| must(lan.command("ip").args(args));
     // The second host is not connected while it starts.
     bridge(&["link", "set", "h2", "nomaster"]);
     let (first, second) = (home.serve(&host), copy.serve(&elsewhere));
     bridge(&["link", "set", "h2", "master", "br0"]);
-    let deadline = Instant::now() + Duration::from_secs(120);
     let frozen = |home: &Home, host: &Host| !home.status(host)["cluster"]["frozen"].is_null();
-    while !(frozen(&home, &host) && frozen(&copy, &elsewhere)) {
-        assert!(Instant::now() < deadline, "they did not notice each other");
-    }
+    wait_until("they notice each other", || frozen(&home, &host) && frozen(&copy, &elsewhere));
     drop(second);
-    while frozen(&home, &host) {
-        assert!(
-            Instant::now() < deadline + Duration::from_secs(120),
-            "it did not notice that the other is gone"
-        );
-    }
+    wait_until("it notices that the other is gone", || !frozen(&home, &host));
     drop(first);
 }
 
 #[test]
 fn a_kill_at_any_moment_loses_nothing_that_was_answered() {
     let Some(mut lan) = Lan::with(&[]) else { return };
-    let folder = Folder::new();
     let (host, machine) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.11/24")));
-    let home = Home::new(&folder, "a", &config("lab"));
-    register(&home, &folder);
+    let home = Home::new(&config("lab"));
+    home.register_images(b"boot");
     let trust = home.trust();
     let mut service = home.serve(&host);
     assert!(home.on(&host, &["admission", "open", "--for", "30m"]).status.success());
@@ -182,7 +146,7 @@ fn a_kill_at_any_moment_loses_nothing_that_was_answered() {
     let claim = Claim { order: first.number, disk: first.disk.clone() };
     let mut held = None;
     for round in 0..6 {
-        service.kill_9();
+        drop(service);
         service = home.serve(&host);
         assert_eq!(order(&machine, &trust), first, "round {round}");
         let answer: ClaimAnswer = ask(&machine, &trust, "/agent/v1/claim", &claim);
@@ -193,39 +157,38 @@ fn a_kill_at_any_moment_loses_nothing_that_was_answered() {
     assert_eq!(status["admission"]["open"], true, "the window is remembered, too");
     assert_eq!(status["machines"][0]["order"]["state"], "held");
     // And an operator's computer knows the last state.
-    service.kill_9();
+    drop(service);
     let inventory = home.on(&host, &["inventory"]);
     assert!(text(&inventory.stderr).contains("this is the last known state"), "{}", text(&inventory.stderr));
     let inventory: serde_json::Value = serde_json::from_slice(&inventory.stdout).unwrap();
     assert_eq!(inventory["server"]["hosts"][0], "one");
     assert_eq!(inventory["class_mini_pc"]["hosts"][0], "one");
-    let kept = std::fs::metadata(home.root.join("xdg/muster/lab/status.json")).unwrap();
+    let kept = std::fs::metadata(home.path("xdg/muster/lab/status.json")).unwrap();
     assert_eq!(kept.permissions().mode() & 0o777, 0o600);
 }
 
 #[test]
 fn rights_are_given_up_and_another_user_can_be_named() {
     let Some(mut lan) = Lan::with(&[]) else { return };
-    let folder = Folder::new();
     let host = lan.host(Some("10.77.0.1/24"));
     // Only the capability to open low ports: bit 10.
     const LOW_PORTS: &str = "0000000000000400";
-    let home = Home::new(&folder, "a", &config("lab"));
+    let home = Home::new(&config("lab"));
     let service = home.serve(&host);
     assert_eq!(service.proc_status("CapEff"), LOW_PORTS);
     assert_eq!(service.proc_status("NoNewPrivs"), "1");
     drop(service);
     let config = config("lab").replace("clock = \"local\"", "clock = \"local\"\nuser = \"nobody\"");
-    let home = Home::new(&folder, "b", &config);
-    open_way(&home.root);
+    let home = Home::new(&config);
+    open_way(&home);
     let service = home.serve(&host);
     let uid = service.proc_status("Uid");
     assert!(!uid.split_whitespace().any(|id| id == "0"), "{uid}");
     assert_eq!(service.proc_status("CapEff"), LOW_PORTS);
-    let owner = |key: &str| std::fs::metadata(home.root.join("state/keys").join(key)).unwrap().uid();
+    let owner = |key: &str| std::fs::metadata(home.path("state/keys").join(key)).unwrap().uid();
     assert_eq!(["root.key", "recovery.key"].map(owner), [0, 0], "it cannot read them");
     assert_ne!(owner("online.key"), 0);
-    let log = std::fs::read_to_string(home.root.join("log")).unwrap();
+    let log = std::fs::read_to_string(home.path("log")).unwrap();
     assert!(log.contains("(hint: mv ") && log.contains("keys/recovery.key /media/"), "{log}");
     assert!(home.on(&host, &["admission", "open", "--for", "5m"]).status.success(), "it can write its store");
     assert_eq!(service.terminate().0, Some(0));
@@ -234,17 +197,16 @@ fn rights_are_given_up_and_another_user_can_be_named() {
 #[test]
 fn a_user_called_muster_is_taken_unless_another_is_named() {
     let Some(mut lan) = Lan::with(&["unshare"]) else { return };
-    let folder = Folder::new();
     let host = lan.host(Some("10.77.0.1/24"));
-    let home = Home::new(&folder, "a", &config("lab"));
-    open_way(&home.root);
+    let home = Home::new(&config("lab"));
+    open_way(&home);
     // Only this process sees that user.
-    std::fs::write(folder.path("passwd"), "root:x:0:0::/:\nmuster:x:4711:4711::/:\n").unwrap();
+    std::fs::write(home.path("passwd"), "root:x:0:0::/:\nmuster:x:4711:4711::/:\n").unwrap();
     let mut muster = host.command("unshare");
     let seen = r#"mount --bind "$0" /etc/passwd && exec "$@""#;
     muster
         .args(["--mount", "--propagation", "private", "sh", "-c", seen])
-        .arg(folder.path("passwd"))
+        .arg(home.path("passwd"))
         .arg(BINARY);
     assert!(home.serve_with(muster).proc_status("Uid").starts_with("4711"));
 }
@@ -252,32 +214,23 @@ fn a_user_called_muster_is_taken_unless_another_is_named() {
 #[test]
 fn a_running_provisioner_is_told_of_new_images_and_serves_them_at_once() {
     let Some(mut lan) = Lan::with(&["curl"]) else { return };
-    let folder = Folder::new();
     let (host, machine) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.11/24")));
-    let home = Home::new(&folder, "a", &config("lab"));
+    let home = Home::new(&config("lab"));
     let _service = home.serve(&host);
-    std::fs::create_dir_all(folder.path("k3s")).unwrap();
-    std::fs::write(folder.path("k3s/k3s"), "#!/bin/sh\n").unwrap();
-    let built = home.on(&host, &["image", "build", "--k3s", folder.path("k3s").to_str().unwrap()]);
+    std::fs::create_dir_all(home.path("k3s")).unwrap();
+    std::fs::write(home.path("k3s/k3s"), "#!/bin/sh\n").unwrap();
+    let built = home.on(&host, &["image", "build", "--k3s", home.path("k3s").to_str().unwrap()]);
     assert!(built.status.success(), "{}", text(&built.stderr));
     let listed = home.on(&host, &["image", "list", "-o", "json"]);
     let rows: serde_json::Value = serde_json::from_slice(&listed.stdout).unwrap();
     let digest = rows[0]["files"][0]["digest"].as_str().unwrap().to_string();
-    let deadline = Instant::now() + Duration::from_secs(120);
-    loop {
-        let mut curl = machine.command("curl");
-        let got = curl.args(["-sf", &format!("http://10.77.0.1/artifact/{digest}")]).output().unwrap();
-        if got.status.success() {
-            assert_eq!(text(&got.stdout), "#!/bin/sh\n");
-            break;
-        }
-        assert!(Instant::now() < deadline, "it is not served");
-    }
+    let mut curl = machine.command("curl");
+    curl.args(["-sf", &format!("http://10.77.0.1/artifact/{digest}")]);
+    wait_until("it is served", || curl.output().unwrap().status.success());
+    assert_eq!(must(&mut curl), "#!/bin/sh\n");
 }
 
-/// The folders above the state directory may be closed to other users.
-fn open_way(path: &Path) {
-    for folder in [path, path.parent().unwrap()] {
-        std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o755)).unwrap();
-    }
+/// The folder above the state directory may be closed to other users.
+fn open_way(home: &Home) {
+    std::fs::set_permissions(home.path(""), std::fs::Permissions::from_mode(0o755)).unwrap();
 }

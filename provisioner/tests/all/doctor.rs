@@ -1,17 +1,10 @@
 //! Tests `muster doctor` on a LAN with a real DHCP server: it names each problem, and takes
 //! no address from anybody.
-#![allow(clippy::unwrap_used, reason = "a test ends where its expectation does")]
 
-mod api_support;
-#[path = "support/service.rs"]
-mod service;
-mod support;
-
-use muster::store::Store;
-use muster::store::state_dir::StateDir;
+use crate::support::home::{Home, config};
+use crate::support::lan::{Folder, Host, Lan, dnsmasq};
+use crate::support::text;
 use serde_json::Value;
-use service::{Home, config, text};
-use support::{Folder, Host, Lan, dnsmasq};
 
 /// Returns the exit code, and the result and the text of each check.
 fn doctor(home: &Home, host: &Host) -> (i32, impl Fn(&str) -> (String, String)) {
@@ -28,19 +21,14 @@ fn doctor(home: &Home, host: &Host) -> (i32, impl Fn(&str) -> (String, String)) 
     (output.status.code().unwrap(), of)
 }
 
-fn with_images(home: &Home) {
-    let state = StateDir::new(home.root.join("state"));
-    api_support::register_all(&Store::open(&state.store()).unwrap(), &state);
-}
-
 #[test]
 fn a_lan_that_is_ready_has_no_problem_with_and_without_the_service() {
     let Some(mut lan) = Lan::with(&["dnsmasq", "ss"]) else { return };
     let (ours, other) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
     let folder = Folder::new();
     let _router = dnsmasq(&other, &folder, &["--dhcp-range=10.77.0.100,10.77.0.199,1h"]);
-    let home = Home::new(&folder, "home", &config("lab"));
-    with_images(&home);
+    let home = Home::new(&config("lab"));
+    home.register_images(b"boot");
     let (code, of) = doctor(&home, &ours);
     for check in ["interface", "ports", "clock", "firewall", "dhcp", "boot-servers", "addresses", "images"] {
         assert_eq!(of(check).0, "ok", "{check}: {}", of(check).1);
@@ -71,16 +59,8 @@ fn each_fault_of_a_lan_is_named() {
     // The DHCP range contains the address of machine `one`, and the router answers network boots, too.
     let options = ["--dhcp-range=10.77.0.10,10.77.0.99,1h", "--dhcp-boot=pxelinux.0"];
     let _router = dnsmasq(&other, &folder, &options);
-    let home = Home::new(&folder, "home", &config("lab"));
-    let (hold, held) = std::sync::mpsc::channel::<()>();
-    let (ready, is_ready) = std::sync::mpsc::channel();
-    let tftpd = ours.run(move || {
-        let socket = std::net::UdpSocket::bind("0.0.0.0:69").unwrap();
-        ready.send(()).unwrap();
-        let _end = held.recv();
-        drop(socket);
-    });
-    is_ready.recv().unwrap();
+    let home = Home::new(&config("lab"));
+    let _tftpd = ours.call(|| std::net::UdpSocket::bind("0.0.0.0:69").unwrap());
 
     let (code, of) = doctor(&home, &ours);
     assert_eq!(code, 1);
@@ -93,8 +73,6 @@ fn each_fault_of_a_lan_is_named() {
         let (result, what) = of(check);
         assert!(result == "problem" && what.contains(&words), "{check}: {result}: {what}");
     }
-    drop(hold);
-    tftpd.join().unwrap();
 }
 
 /// The kernel's name for this process.
@@ -110,7 +88,7 @@ fn a_second_boot_server_and_a_taken_address_are_found_without_any_dhcp_server() 
     let folder = Folder::new();
     let proxy = ["--dhcp-range=10.77.0.0,proxy", "--pxe-service=X86-64_EFI,other,other.efi"];
     let _rival = dnsmasq(&other, &folder, &proxy);
-    let home = Home::new(&folder, "home", &config("lab"));
+    let home = Home::new(&config("lab"));
     let (code, of) = doctor(&home, &ours);
     assert_eq!((code, of("dhcp").0), (1, "problem".into()));
     let (result, what) = of("boot-servers");

@@ -1,17 +1,14 @@
 //! Tests `muster fetch` with the file names, digests and redirects of the real releases.
-#![allow(clippy::unwrap_used, reason = "a test ends where its expectation does")]
 
-mod releases;
-
+use crate::support::home::{BINARY, Home};
+use crate::support::noise;
+use crate::support::releases::{GitHub, K3S, KATA, KATA_DATA};
 use muster_protocol::ids::Digest;
-use releases::{GitHub, K3S, KATA, KATA_DATA, noise};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
-use tempfile::{TempDir, tempdir};
 
-const BINARY: &str = env!("CARGO_BIN_EXE_muster");
 const CONFIG: &str = r#"
 [cluster]
 name = "home"
@@ -39,18 +36,15 @@ mac = ["52:54:00:00:00:12"]
 
 /// A new provisioner, and a simulated GitHub behind a proxy.
 struct Site {
-    folder: TempDir,
+    home: Home,
     github: GitHub,
 }
 
 impl Site {
     fn new(config: &str) -> Self {
-        let (folder, github) = (tempdir().unwrap(), GitHub::start());
-        std::fs::write(folder.path().join("cluster.toml"), config).unwrap();
-        std::fs::write(folder.path().join("ca.pem"), &github.certificate).unwrap();
-        let site = Self { folder, github };
-        site.must(&["init"]);
-        site
+        let (home, github) = (Home::new(config), GitHub::start());
+        std::fs::write(home.path("ca.pem"), &github.certificate).unwrap();
+        Self { home, github }
     }
 
     fn command(&self, args: &[&str]) -> Command {
@@ -60,20 +54,14 @@ impl Site {
     }
 
     fn program(&self, program: &str) -> Command {
-        let mut command = Command::new(program);
-        let path = |name| self.folder.path().join(name);
-        command.current_dir(self.folder.path()).env_clear();
-        command.env("MUSTER_STATE", path("state")).env("XDG_STATE_HOME", path("xdg"));
-        command.env("MUSTER_SERVER", "127.0.0.1:1");
-        command.env("HTTPS_PROXY", &self.github.proxy).env("SSL_CERT_FILE", path("ca.pem"));
+        let mut command = self.home.prepare(Command::new(program));
+        command.env("HTTPS_PROXY", &self.github.proxy).env("SSL_CERT_FILE", self.home.path("ca.pem"));
         command
     }
 
     /// Runs the command, which must succeed, and returns its stdout.
     fn must(&self, args: &[&str]) -> String {
-        let Output { status, stdout, stderr } = self.command(args).output().unwrap();
-        assert!(status.success(), "{args:?}: {}", String::from_utf8_lossy(&stderr));
-        String::from_utf8(stdout).unwrap()
+        netns::must(&mut self.command(args))
     }
 
     /// Runs the command, which must fail, and returns its stderr.
@@ -100,7 +88,7 @@ impl Site {
     }
 
     fn artifacts(&self) -> PathBuf {
-        self.folder.path().join("state/artifacts")
+        self.home.path("state/artifacts")
     }
 }
 
@@ -240,7 +228,7 @@ fn a_mirror_and_a_folder_have_the_same_paths_as_github() {
     assert!(String::from_utf8(fetch("mirror.test").stderr).unwrap().contains("--from DIR"));
 
     // In folders, as `wget --force-directories` makes them, and all in one folder.
-    let (tree, flat) = (site.folder.path().join("tree"), site.folder.path().join("flat"));
+    let (tree, flat) = (site.home.path("tree"), site.home.path("flat"));
     for url in site.must(&["fetch", "--list"]).lines() {
         let path = url.splitn(4, '/').last().unwrap();
         let bytes = site.github.state.lock().unwrap().files[path].clone();
@@ -265,13 +253,13 @@ fn a_mirror_and_a_folder_have_the_same_paths_as_github() {
     let archive = std::fs::read(flat.join("kata-static-4.1.0-amd64.tar.zst")).unwrap();
     let kata = format!("version = \"4.1.0\"\nsha256 = {{ x86_64 = \"{}\" }}", Digest::of(&archive));
     let config = CONFIG.replace("version = \"4.1.0\"", &kata);
-    std::fs::write(site.folder.path().join("cluster.toml"), &config).unwrap();
+    std::fs::write(site.home.path("cluster.toml"), &config).unwrap();
     site.must(&from_flat);
     let newer = config.replace("4.1.0", "4.2.0");
-    std::fs::write(site.folder.path().join("cluster.toml"), newer).unwrap();
+    std::fs::write(site.home.path("cluster.toml"), newer).unwrap();
     let error = site.refused(&from_flat);
     assert!(error.contains("the digest of Kata 4.1.0, not of 4.2.0\nhint: "), "{error}");
-    std::fs::write(site.folder.path().join("cluster.toml"), config).unwrap();
+    std::fs::write(site.home.path("cluster.toml"), config).unwrap();
     std::fs::write(flat.join("k3s"), "another").unwrap();
     std::fs::remove_dir_all(site.artifacts()).unwrap();
     let error = site.refused(&from_flat);

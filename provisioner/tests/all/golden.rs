@@ -1,12 +1,10 @@
 //! Checks that the rows of old stores can still be read (docs/formats.md).
-#![allow(clippy::unwrap_used, reason = "a test ends where its expectation does")]
 
-#[path = "../../protocol/tests/support/golden.rs"]
-mod golden;
-#[path = "../../protocol/tests/samples/mod.rs"]
-mod samples;
+#[path = "../../../protocol/tests/support/golden.rs"]
+mod files;
 
-use golden::growing;
+use crate::samples::*;
+use files::growing;
 use muster::backup::Content;
 use muster::cluster::phases::{JoinPhase, LeavePhase, ReplacePhase, UpgradePhase, Work};
 use muster::cluster::record::{Change, Cluster, NodeMarks, Record};
@@ -17,7 +15,6 @@ use muster_protocol::grant::Command;
 use muster_protocol::ids::{Arch, Digest, Mac};
 use muster_protocol::registry::LoginId;
 use muster_protocol::wire::Wire;
-use samples::*;
 
 /// Its one key is no field; see the golden tests' helper.
 const KEY: &str = "data";
@@ -157,7 +154,7 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
 
 #[test]
 fn every_key_of_cluster_toml_that_was_applied_once_is_read() {
-    let text = include_str!("../../tests/samples/e636d78/more/cluster.toml");
+    let text = include_str!("../../../tests/samples/e636d78/more/cluster.toml");
     muster::config::parse("cluster.toml", text).unwrap();
 }
 

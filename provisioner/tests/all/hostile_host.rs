@@ -1,36 +1,28 @@
 //! Tests that one host with 64 addresses, which takes all that it can get, does not
 //! keep a machine from booting, being installed, and joining.
-#![allow(clippy::unwrap_used, reason = "a test ends where its expectation does")]
 
-mod api_support;
-#[path = "support/service.rs"]
-mod service;
-mod support;
-#[path = "support/tftp.rs"]
-mod tftp;
-
-use api_support::{hello, register_all, status};
-use muster::store::rows::{ArtifactKind, ArtifactRow};
-use muster::store::{Store, artifacts, state_dir::StateDir};
+use crate::support::api::{hello, status};
+use crate::support::home::{BINARY, Home, ask, config};
+use crate::support::lan::{Lan, SERVER};
+use crate::support::tftp::{self, ack, read_request};
+use crate::support::{block_on, noise, wait_until};
 use muster_identity::{Expect, Identity, client_config};
 use muster_protocol::etcd::ServerReport;
 use muster_protocol::hello::Answer;
-use muster_protocol::ids::{Arch, Number};
+use muster_protocol::ids::Number;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::signed::{Recipient, SignedBy, Trust};
 use muster_protocol::status::State;
 use muster_protocol::sync::{Claim, ClaimAnswer, Report, ReportReply, SyncReply, SyncRequest};
 use muster_protocol::wire;
+use netns::must;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rustls::{ClientConfig, pki_types::ServerName};
-use service::{BINARY, Home, ask, config};
 use std::{
     net::Ipv4Addr,
     sync::Arc,
     time::{Duration, Instant},
 };
-use support::{Folder, Lan, able, must, noise};
-use tftp::{ack, read_request};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpSocket, TcpStream, UdpSocket},
@@ -39,29 +31,23 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-const SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 const ADDRESSES: u16 = 64;
 /// For all requests of the machine together. Without the other host they take a tenth of a second, and 10 s
 /// if it has to wait until the API closes silent connections. Nothing in between would be right on every computer.
 const DEADLINE: Duration = Duration::from_secs(9);
-const MOST_MIB: u64 = 256;
+const MOST_MIB: f64 = 256.0;
 
 #[test]
 fn a_host_with_64_addresses_keeps_no_machine_from_booting() {
-    if !able(&["curl", "ss"]) {
-        return;
-    }
+    let Some(mut lan) = Lan::with(&["curl", "ss"]) else { return };
     let (soft, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, soft.max(most.min(16_384)), most).unwrap();
-    let (mut lan, folder) = (Lan::new(), Folder::new());
     let (host, machine) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.11/24")));
     let hostile = lan.host(None);
-    for n in 0..ADDRESSES {
-        must(hostile.command("ip").args(["addr", "add", &format!("{}/24", address(n)), "dev", "eth0"]));
-    }
-    let home = Home::new(&folder, "a", &config("lab"));
-    let boot = noise(4 << 20);
-    register(&home, &boot);
+    hostile.add_addresses((0..ADDRESSES).map(address));
+    let home = Home::new(&config("lab"));
+    let boot = noise(4 << 20, 0);
+    home.register_images(&boot);
     let trust = home.trust();
     // With the usual limit of a service.
     let mut muster = host.command("sh");
@@ -71,31 +57,31 @@ fn a_host_with_64_addresses_keeps_no_machine_from_booting() {
 
     let (go_on, next) = oneshot::channel::<()>();
     let ((flood_on, full), (stop, stopped)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
-    let attacked = trust.clone();
+    let (attacked, large_hello) = (trust.clone(), large_hello());
     let attack = hostile.run(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async move {
+        block_on(async move {
             take_transfers();
             let _ = next.await;
             take_connections();
             let _ = full.await;
-            keep_busy(&attacked);
+            keep_busy(&attacked, &large_hello);
             let _ = stopped.await;
         });
     });
     // Each transfer has a socket of its own, at the address that was asked.
     let transfers = || must(host.command("ss").arg("-Huan")).matches(" 10.77.0.1%eth0:").count();
-    wait_for(512, transfers);
+    wait_until("all transfers are taken", || transfers() >= 512);
     drop(go_on);
     // And nearly all of 1536 connections to the API and 384 downloads.
-    wait_for(2_400, || std::fs::read_dir(format!("/proc/{}/fd", service.child.id())).unwrap().count());
+    let descriptors = || std::fs::read_dir(format!("/proc/{}/fd", service.id())).unwrap().count();
+    wait_until("all connections are taken", || descriptors() >= 2_400);
     drop(flood_on);
 
     let began = Instant::now();
     let options = &[("blksize", "1468"), ("windowsize", "4")];
     assert!(tftp::get(&machine, SERVER, "boot-x86_64.efi", options) == boot);
     println!("boot file by TFTP: {:?}", began.elapsed());
-    let to = folder.path("by-http");
+    let to = home.path("by-http");
     let mut curl = machine.command("curl");
     must(curl.args(["-sS", "--fail", "-o"]).arg(&to).arg("http://10.77.0.1/boot/boot-x86_64.efi"));
     assert!(std::fs::read(to).unwrap() == boot);
@@ -117,36 +103,15 @@ fn a_host_with_64_addresses_keeps_no_machine_from_booting() {
     assert!(first.roster.is_some() && second.grant.is_some(), "{first:?} {second:?}");
     println!("and join: {:?}", began.elapsed());
     assert!(began.elapsed() < DEADLINE, "{:?}", began.elapsed());
-    let most = service.proc_status("VmHWM");
-    println!("most memory: {most}");
-    assert!(most.trim_end_matches(" kB").trim().parse::<u64>().unwrap() < MOST_MIB << 10, "{most}");
+    let most = service.memory_mib("VmHWM");
+    println!("most memory: {most:.0} MiB");
+    assert!(most < MOST_MIB, "{most}");
     drop(stop);
     attack.join().unwrap();
 }
 
-fn wait_for(most: usize, taken: impl Fn() -> usize) {
-    let began = Instant::now();
-    while taken() < most {
-        assert!(began.elapsed().as_secs() < 60, "{} of {most}", taken());
-        std::thread::park_timeout(Duration::from_millis(50));
-    }
-}
-
 fn address(n: u16) -> Ipv4Addr {
     Ipv4Addr::from_bits(Ipv4Addr::new(10, 77, 0, 100).to_bits() + u32::from(n))
-}
-
-/// Registers what orders need, and a boot file with this content.
-fn register(home: &Home, boot: &[u8]) {
-    let state = StateDir::new(home.root.join("state"));
-    let store = Store::open(&state.store()).unwrap();
-    register_all(&store, &state);
-    let file = artifacts::put_bytes(&state.artifacts(), boot, "boot.efi", 0o644).unwrap();
-    let row = ArtifactRow {
-        kernel_release: Some("6.12".into()),
-        ..ArtifactRow::new(ArtifactKind::Uki, Arch::X86_64, "2", vec![file], 2)
-    };
-    store.write(|tx| artifacts::register(tx, &state.artifacts(), &row)).unwrap();
 }
 
 /// Of a server without data.
@@ -172,17 +137,21 @@ fn take_connections() {
     for n in 0..ADDRESSES {
         let from = address(n);
         (0..8).for_each(|_| {
-            drop(tokio::spawn(dawdle(from, 80, b"GET /boot/boot-x86_64.efi HTTP/1.1\r\nHost: x\r\n\r\n")))
+            drop(tokio::spawn(hold_connection(
+                from,
+                80,
+                b"GET /boot/boot-x86_64.efi HTTP/1.1\r\nHost: x\r\n\r\n",
+            )))
         });
-        (0..24).for_each(|_| drop(tokio::spawn(dawdle(from, 7480, b""))));
+        (0..24).for_each(|_| drop(tokio::spawn(hold_connection(from, 7480, b""))));
     }
 }
 
 /// Opens 8 connections from each address that send as much as they may to the API, and sends packets to every
 /// port, until the runtime ends. Starts last, because it also keeps this host's own processor busy.
-fn keep_busy(trust: &Trust) {
+fn keep_busy(trust: &Trust, hello: &Arc<[u8]>) {
     for n in 0..ADDRESSES {
-        (0..8).for_each(|_| drop(tokio::spawn(pester(address(n), trust.clone()))));
+        (0..8).for_each(|_| drop(tokio::spawn(repeat_hello(address(n), trust.clone(), hello.clone()))));
         tokio::spawn(flood(address(n)));
     }
 }
@@ -196,7 +165,7 @@ async fn connect(from: Ipv4Addr, port: u16) -> std::io::Result<TcpStream> {
 }
 
 /// Keeps a connection open, and opens the next one when it is closed.
-async fn dawdle(from: Ipv4Addr, port: u16, says: &'static [u8]) {
+async fn hold_connection(from: Ipv4Addr, port: u16, says: &'static [u8]) {
     loop {
         if let Ok(mut stream) = connect(from, port).await
             && stream.write_all(says).await.is_ok()
@@ -211,11 +180,8 @@ async fn dawdle(from: Ipv4Addr, port: u16, says: &'static [u8]) {
     }
 }
 
-/// Sends hellos as a machine that is not in cluster.toml, with as many network cards as possible.
-async fn pester(from: Ipv4Addr, trust: Trust) {
-    let key = SecretKey::from_seed([from.octets()[3]; 32]);
-    let identity = Identity::agent(trust.cluster, &key).unwrap();
-    let config: Arc<ClientConfig> = client_config(&identity, &trust, Expect::Provisioner(0)).unwrap();
+/// The request of a machine that is not in cluster.toml, with as many network cards as possible.
+fn large_hello() -> Arc<[u8]> {
     let mut hello = hello(2, 99);
     let nics = vec![hello.inventory.nics[0].clone(); 50];
     while wire::encode(&hello).len() < 110 << 10 {
@@ -224,13 +190,19 @@ async fn pester(from: Ipv4Addr, trust: Trust) {
     let hello = wire::encode(&hello);
     assert!((100 << 10..128 << 10).contains(&hello.len()), "{}", hello.len());
     let head = format!("POST /agent/hello HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", hello.len());
+    [head.into_bytes(), hello].concat().into()
+}
+
+async fn repeat_hello(from: Ipv4Addr, trust: Trust, hello: Arc<[u8]>) {
+    let key = SecretKey::from_seed([from.octets()[3]; 32]);
+    let identity = Identity::agent(trust.cluster, &key).unwrap();
+    let config: Arc<ClientConfig> = client_config(&identity, &trust, Expect::Provisioner(0)).unwrap();
     loop {
         if let Ok(stream) = connect(from, 7480).await
             && let name = ServerName::IpAddress(std::net::IpAddr::V4(SERVER).into())
             && let Ok(mut stream) = TlsConnector::from(config.clone()).connect(name, stream).await
         {
-            while stream.write_all(head.as_bytes()).await.is_ok()
-                && stream.write_all(&hello).await.is_ok()
+            while stream.write_all(&hello).await.is_ok()
                 && stream.read(&mut [0; 4096]).await.is_ok_and(|read| read > 0)
             {}
         }

@@ -1,10 +1,8 @@
 //! Tests the DHCP proxy on a LAN with another DHCP server: who is answered, and that others get no answer.
-#![allow(clippy::unwrap_used, reason = "a test ends where its expectation does")]
 
-#[path = "support/pxe.rs"]
-mod pxe;
-mod support;
-
+use crate::support::lan::{Folder, Lan, SERVER, dnsmasq, kept};
+use crate::support::noise;
+use crate::support::pxe::{self, Rom};
 use muster::boot::{
     answer::IgnoreReason,
     event::BootEventKind,
@@ -16,15 +14,12 @@ use muster_protocol::{
     dhcp::{MessageType, Packet, code},
     ids::{Arch, Mac},
 };
-use pxe::Rom;
+use netns::must;
 use std::{
     net::Ipv4Addr,
     process::{Command, Stdio},
     time::Duration,
 };
-use support::{Lan, kept};
-
-const SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 
 fn table(machines: &[(Mac, PxeMode)]) -> BootTable {
     let declared = |(n, (mac, path)): (usize, &(Mac, PxeMode))| {
@@ -46,8 +41,8 @@ fn a_declared_machine_is_answered_by_broadcast_and_on_4011() {
     let Some(mut lan) = Lan::with(&["dnsmasq", "ss"]) else { return };
     let (ours, other) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
     let client = lan.host(Some("10.77.0.150/24"));
-    let folder = support::Folder::new();
-    let _other = support::dnsmasq(&other, &folder, &["--dhcp-range=10.77.0.100,10.77.0.199,1h"]);
+    let folder = Folder::new();
+    let _other = dnsmasq(&other, &folder, &["--dhcp-range=10.77.0.100,10.77.0.199,1h"]);
     let mut servers = ours.serve(table(&[(client.mac, PxeMode::Binl)]), &Published::default());
 
     let rom = Rom::edk2(client.mac);
@@ -96,7 +91,7 @@ fn bad_packets_do_not_end_the_server() {
     assert_eq!(before.options.bytes(code::VENDOR), Some(&[6, 1, 8, 255][..]));
 
     // 10,000 changed packets (fixed seed), some of them longer than this link allows.
-    let luck = support::noise(10_000 * 16);
+    let luck = noise(10_000 * 16, 0);
     let mutants = luck.chunks(16).map(|luck| {
         let mut bytes = discover.encode();
         for change in luck[..12].chunks(3) {
@@ -125,8 +120,8 @@ fn other_clients_get_no_answer_for_thirty_seconds() {
     let (ours, other) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
     let (laptop, gadget) = (lan.host(None), lan.host(None));
     let (stranger, keeper, declared) = (lan.host(None), lan.host(None), lan.host(None));
-    let folder = support::Folder::new();
-    let _other = support::dnsmasq(&other, &folder, &["--dhcp-range=10.77.0.100,10.77.0.199,1h"]);
+    let folder = Folder::new();
+    let _other = dnsmasq(&other, &folder, &["--dhcp-range=10.77.0.100,10.77.0.199,1h"]);
     let mut table =
         table(&[(declared.mac, PxeMode::Binl), (laptop.mac, PxeMode::Binl), (keeper.mac, PxeMode::Binl)]);
     // A declared machine whose running system asks for an address does not boot over the network, either.
@@ -167,7 +162,7 @@ fn other_clients_get_no_answer_for_thirty_seconds() {
 
     let read = |filter: &str| {
         let mut tcpdump = Command::new("tcpdump");
-        support::must(tcpdump.args(["-n", "-e", "-r"]).arg(&capture).arg(filter))
+        must(tcpdump.args(["-n", "-e", "-r"]).arg(&capture).arg(filter))
     };
     assert_eq!(read(&format!("udp and ether src {}", ours.mac)), "", "silence; see {}", capture.display());
     let heard = read("udp dst port 67");

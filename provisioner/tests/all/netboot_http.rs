@@ -1,18 +1,15 @@
 //! Tests the HTTP server with requests as firmware and agents send them, and with invalid ones.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod support;
-
+use crate::support::lan::{Folder, Host, Lan, SERVER, Servers};
+use crate::support::{noise, read_head};
 use muster::boot::{event::BootEventKind, published::Published, table::BootTable};
 use muster_protocol::ids::Digest;
+use netns::must;
 use std::{
     io::{Read, Write},
-    net::{Ipv4Addr, Shutdown, TcpStream},
+    net::{Shutdown, TcpStream},
     time::Duration,
 };
-use support::{Folder, Host, Lan, Servers, must};
-
-const SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 
 /// The fields are dropped in this order: the servers must end before their namespaces.
 struct Room {
@@ -60,20 +57,11 @@ fn firmware_asks_the_size_and_then_for_the_file_on_one_connection() {
         let ask = |method: &str| {
             format!("{method} /boot/boot-x86_64.efi HTTP/1.1\r\nHost: 10.77.0.1\r\nUser-Agent: UefiHttpBoot/1.0\r\n\r\n")
         };
-        let head = |stream: &mut TcpStream| {
-            let mut head = Vec::new();
-            while !head.ends_with(b"\r\n\r\n") {
-                let mut byte = [0];
-                stream.read_exact(&mut byte).unwrap();
-                head.push(byte[0]);
-            }
-            String::from_utf8(head).unwrap()
-        };
         stream.write_all(ask("HEAD").as_bytes()).unwrap();
-        let first = head(&mut stream);
+        let first = read_head(&mut stream).unwrap();
         assert!(first.contains("Content-Type: application/efi\r\nContent-Length: 3000001\r\n"), "{first}");
         stream.write_all(ask("GET").as_bytes()).unwrap();
-        assert_eq!(head(&mut stream), first);
+        assert_eq!(read_head(&mut stream).unwrap(), first);
         let mut file = vec![0; 3_000_001];
         stream.read_exact(&mut file).unwrap();
         file
@@ -87,7 +75,7 @@ fn firmware_asks_the_size_and_then_for_the_file_on_one_connection() {
 fn ranges_give_their_bytes_at_any_offset() {
     let Some(room) = room(&["curl"]) else { return };
     let url = format!("http://10.77.0.1/artifact/{}", room.digest);
-    let luck = support::noise(200 * 4);
+    let luck = noise(200 * 4, 0);
     // 200 ranges in one run of curl, each into a file of its own.
     let mut curl = room.client.command("curl");
     curl.args(["-sS", "--fail"]);
@@ -171,21 +159,13 @@ fn ten_thousand_requests_in_a_row_are_answered_in_order() {
 #[test]
 fn five_hundred_slow_clients_do_not_keep_fifty_from_their_file() {
     let Some(room) = room(&["curl"]) else { return };
-    let (sender, opened) = std::sync::mpsc::channel();
-    let (stop, stopped) = std::sync::mpsc::channel::<()>();
-    let dawdlers = room.client.run(move || {
-        let streams: Vec<_> = (0..500)
-            .map(|_| {
-                let mut stream = TcpStream::connect((SERVER, 80)).unwrap();
-                stream.write_all(b"GET /boot/boot-x86_64.efi HT").unwrap();
-                stream
-            })
-            .collect();
-        sender.send(()).unwrap();
-        let _ = stopped.recv();
-        drop(streams);
+    let _slow_clients = room.client.call(|| {
+        [(); 500].map(|()| {
+            let mut stream = TcpStream::connect((SERVER, 80)).unwrap();
+            stream.write_all(b"GET /boot/boot-x86_64.efi HT").unwrap();
+            stream
+        })
     });
-    opened.recv().unwrap();
     let running: Vec<_> = (0..50)
         .map(|n| {
             let to = room.folder.path(&format!("fifty-{n}"));
@@ -198,6 +178,4 @@ fn five_hundred_slow_clients_do_not_keep_fifty_from_their_file() {
         assert!(child.wait().unwrap().success());
         assert!(std::fs::read(to).unwrap() == room.bytes);
     }
-    drop(stop);
-    dawdlers.join().unwrap();
 }

@@ -1,21 +1,15 @@
 //! Tests the TFTP server with other programs' clients and with our own, on good and bad networks.
-#![allow(clippy::unwrap_used, reason = "a test ends where its expectation does")]
 
-mod support;
-#[path = "support/tftp.rs"]
-mod tftp;
-
+use crate::support::lan::{Folder, Host, Lan, SERVER, Servers};
+use crate::support::tftp::{Client, Said, ack, read_request};
 use muster::boot::{event::BootEventKind, published::Published, table::BootTable};
+use netns::must;
 use std::{
-    net::{Ipv4Addr, UdpSocket},
+    net::UdpSocket,
     path::Path,
     process::Command,
     time::{Duration, Instant},
 };
-use support::{Folder, Host, Lan, Servers, must};
-use tftp::{Client, Said, ack, read_request};
-
-const SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 
 /// The fields are dropped in this order: the servers must end before their namespaces.
 struct Room {
@@ -83,12 +77,11 @@ fn files_of_every_odd_size_arrive_with_every_client() {
 }
 
 #[test]
-fn forty_mebibytes_at_block_size_512_roll_over_and_arrive() {
+fn a_file_of_more_than_65535_blocks_arrives() {
     let Some(room) = room(&["tftp", "atftp", "curl"]) else { return };
-    let bytes = room.folder.publish(&room.published, "big", 40 << 20);
+    let bytes = room.folder.publish(&room.published, "big", 66_000 * 512);
     for client in [HPA, ATFTP, CURL] {
-        let took = fetch(&room, "big", &bytes, client);
-        println!("{}: 40 MiB at block size 512 in {took:.1?}", client.0);
+        fetch(&room, "big", &bytes, client);
     }
 }
 
@@ -110,22 +103,19 @@ fn files_arrive_where_packets_are_lost_both_ways() {
     {
         let bytes = room.folder.publish(&room.published, name, mebibytes << 20);
         room.lan.lose(percent);
-        for client in clients {
-            let took = fetch(&room, name, &bytes, *client);
-            println!("{}: {mebibytes} MiB at {percent} % loss in {took:.1?}", client.0);
-        }
         // Not with atftp: if its acknowledgement of our options is lost, it treats
         // their repetition as an error.
         for window in windows {
-            let began = Instant::now();
             let options = [("blksize", "1468"), ("windowsize", *window)];
-            let got = room.client.run(move || Client::new(SERVER, 0).get(name, &options, |_, _| {}));
-            assert!(got.join().unwrap() == bytes, "window {window}");
-            println!(
-                "our client, window {window}: {mebibytes} MiB at {percent} % loss in {:.1?}",
-                began.elapsed()
-            );
+            let got = room.client.call(move || Client::new(SERVER, 0).get(name, &options));
+            assert!(got == bytes, "window {window}");
         }
+        // Side by side, because they mostly wait.
+        std::thread::scope(|scope| {
+            for client in clients {
+                scope.spawn(|| fetch(&room, name, &bytes, *client));
+            }
+        });
     }
 }
 
@@ -159,12 +149,35 @@ fn edk2_asks_the_size_hangs_up_and_asks_again_from_the_same_port() {
             assert_eq!(granted[0], ("tsize".to_string(), "1000000".to_string()));
             client.say(b"\0\x05\0\x08User aborted the transfer\0", from);
         }
-        client.get("boot.efi", &options, |_, _| {})
+        client.get("boot.efi", &options)
     });
     assert!(got.join().unwrap() == bytes);
     room.servers.wait_for(|event| matches!(event.what, BootEventKind::TftpDone { .. }));
     let told = room.servers.told();
     assert!(!told.iter().any(|what| matches!(what, BootEventKind::TftpFailed { .. })), "{told:?}");
+}
+
+#[test]
+fn a_late_copy_of_a_request_is_ignored_and_a_request_right_after_the_end_is_served() {
+    let Some(room) = room(&[]) else { return };
+    room.folder.publish(&room.published, "two-blocks", 600);
+    room.client.call(|| {
+        let (client, request) = (Client::new(SERVER, 0), read_request(b"two-blocks", &[]));
+        let next = |wanted: fn(&Said) -> bool| {
+            std::iter::from_fn(|| client.hear()).find(|(said, _)| wanted(said)).unwrap().1
+        };
+        for _ in 0..20 {
+            client.ask(&request);
+            let server = next(|said| matches!(said, Said::Data { block: 1, .. }));
+            client.say(&ack(1), server);
+            client.ask(&request);
+            // Port 69 answers in order. So after this refusal, it has seen the copy.
+            client.ask(b"nonsense");
+            next(|said| matches!(said, Said::Error { .. }));
+            assert_eq!(next(|said| matches!(said, Said::Data { block: 2, .. })), server);
+            client.say(&ack(2), server);
+        }
+    });
 }
 
 #[test]
@@ -184,7 +197,7 @@ fn blocks_fit_the_wire_whatever_is_asked() {
                     wanted.extend(windowsize.map(|value| ("windowsize", value)));
                     wanted.extend(tsize.map(|value| ("tsize", value)));
                     wanted.push(("timeout", timeout));
-                    let got = room.client.run(move || Client::new(SERVER, 0).get(name, &wanted, |_, _| {}));
+                    let got = room.client.run(move || Client::new(SERVER, 0).get(name, &wanted));
                     assert!(got.join().unwrap() == *expected, "{blksize} {windowsize:?} {tsize:?} {timeout}");
                     cases += 1;
                 }
@@ -208,8 +221,9 @@ fn a_packet_from_the_wrong_port_gets_an_error_and_the_transfer_goes_on() {
     let bytes = room.folder.publish(&room.published, "tid", 1_500_000);
     let (got, told) = room.client.call(|| {
         let stranger = Client::new(SERVER, 0);
-        let mut told = 0;
-        let got = Client::new(SERVER, 0).get("tid", &[("blksize", "1468")], |_, server| {
+        let (mut got, mut told) = (Vec::new(), 0);
+        Client::new(SERVER, 0).download("tid", &[("blksize", "1468")], None, |block, server| {
+            got.extend_from_slice(block);
             // From another port, an error is ignored, and an acknowledgement is answered with error 5.
             stranger.say(b"\0\x05\0\0bye\0", server);
             stranger.say(&ack(1), server);

@@ -1,19 +1,14 @@
 //! Tests that `muster support-bundle` writes no secrets into the archive, in no usual encoding.
-#![allow(clippy::unwrap_used, reason = "a test ends where its expectation does")]
 
-mod api_support;
-#[path = "support/service.rs"]
-mod service;
-mod support;
-
+use crate::support::home::{Home, config};
+use crate::support::lan::{Folder, Lan};
+use crate::support::{noise, text};
 use muster::core::events;
-use muster::store::state_dir::StateDir;
 use muster::store::{Store, StoreError};
-use service::{Home, config, text};
+use netns::must;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
-use support::{Folder, Lan};
 
 /// Has passwords where people write them: in an option of k3s, and in a comment.
 const SECRETIVE: &str = r#"
@@ -72,9 +67,9 @@ fn the_search_finds_each_encoding() {
 
 /// Adds secrets that are not there by themselves, and returns all of them by name.
 fn secrets(home: &Home) -> BTreeMap<String, Vec<u8>> {
-    let state = StateDir::new(home.root.join("state"));
+    let state = home.state();
     let mut secrets = BTreeMap::new();
-    let operator = home.root.join("xdg/muster/lab/operator.key");
+    let operator = home.path("xdg/muster/lab/operator.key");
     let keys = ["root", "recovery", "online"].map(|name| state.key(name));
     for file in keys.into_iter().chain([operator]) {
         let seed: String = std::fs::read_to_string(&file).unwrap().trim().into();
@@ -82,7 +77,7 @@ fn secrets(home: &Home) -> BTreeMap<String, Vec<u8>> {
             seed.as_bytes().chunks(2).map(|pair| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16));
         secrets.insert(file.display().to_string(), digits.map(Result::unwrap).collect());
     }
-    let sealed = support::noise(200);
+    let sealed = noise(200, 0);
     let forgotten = "forgotten-file-Hunter2-Hunter2";
     let token = format!("K10{}::server:{}", "5e".repeat(32), "0123456789abcdef".repeat(2));
     std::fs::write(state.path().join("notes.txt"), forgotten).unwrap();
@@ -112,7 +107,7 @@ fn no_secret_is_in_a_bundle_with_and_without_the_service() {
     let Some(mut lan) = Lan::with(&[]) else { return };
     let folder = Folder::new();
     let host = lan.host(Some("10.77.0.1/24"));
-    let home = Home::new(&folder, "home", &(config("lab") + SECRETIVE));
+    let home = Home::new(&(config("lab") + SECRETIVE));
     let secrets = secrets(&home);
     let make = |name: &str| {
         let archive = folder.path(name);
@@ -158,18 +153,17 @@ fn packets_of_a_boot_are_recorded() {
     let packets = (0..30).map(|_| host.call(record)).find(|packets| packets.len() > 24).unwrap();
     let file = folder.path("boots.pcap");
     std::fs::write(&file, packets).unwrap();
-    let read = support::must(std::process::Command::new("tcpdump").args(["-n", "-e", "-r"]).arg(&file));
+    let read = must(std::process::Command::new("tcpdump").args(["-n", "-e", "-r"]).arg(&file));
     assert!(read.contains(&machine.mac.to_string()) && read.contains("BOOTP/DHCP, Request"), "{read}");
 }
 
 #[test]
 fn a_place_that_cannot_be_written_is_refused_before_anything_is_collected() {
     let folder = Folder::new();
-    let home = Home::new(&folder, "home", &config("lab"));
-    for place in [folder.path("missing/bundle.tar.zst"), folder.path("home")] {
-        let mut command = home.command(std::process::Command::new(service::BINARY));
+    let home = Home::new(&config("lab"));
+    for place in [folder.path("missing/bundle.tar.zst"), home.path("state")] {
         let output =
-            command.args(["support-bundle", "--capture", "5m", "--output"]).arg(&place).output().unwrap();
+            home.command(&["support-bundle", "--capture", "5m", "--output"]).arg(&place).output().unwrap();
         let said = text(&output.stderr);
         assert!(output.status.code() == Some(1) && said.contains("hint: name "), "{said}");
         assert!(!said.contains("recording"), "{said}");

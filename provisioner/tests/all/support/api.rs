@@ -1,8 +1,7 @@
 //! Runs a provisioner's API on a loopback port, and connects machines and operators over
 //! TLS, each with its own key.
-#![allow(dead_code, reason = "each test file uses its part")]
 
-#[path = "../../../protocol/tests/support/blank_machine.rs"]
+#[path = "../../../../protocol/tests/support/blank_machine.rs"]
 mod blank_machine;
 
 use blank_machine::{blank_machine, blank_status};
@@ -70,7 +69,7 @@ mac = ["02:00:00:00:00:02"]
 "#;
 
 pub(crate) struct Served {
-    pub(crate) folder: TempDir,
+    _folder: TempDir,
     pub(crate) trust: Trust,
     pub(crate) operator: SecretKey,
     pub(crate) at: SocketAddr,
@@ -88,7 +87,7 @@ impl Served {
         let trust = create(&state, "lab", alice, 1_000_000).unwrap();
         let online = read_online(&state, &trust).unwrap();
         let store = Store::open(&state.store()).unwrap();
-        register_all(&store, &state);
+        register_all(&store, &state, b"boot");
         let identity = Identity::provisioner(trust.cluster, &online).unwrap();
         let tls = server_config(&identity, &trust).unwrap();
         let config = config::parse("cluster.toml", &(cluster_toml("lab", "lo") + ONE + TWO)).unwrap();
@@ -99,7 +98,7 @@ impl Served {
         let at = SocketAddr::from(([127, 0, 0, 1], listener.local_addr().unwrap().port()));
         let (stop, told) = watch::channel(false);
         let running = tokio::spawn(api::run(listener, tls, trust.clone(), shared.clone(), told));
-        Self { folder, trust, operator, at, shared, stop, running }
+        Self { _folder: folder, trust, operator, at, shared, stop, running }
     }
 
     /// Stops it and waits for the end.
@@ -133,14 +132,15 @@ impl Served {
     }
 }
 
-pub(crate) fn register_all(store: &Store, state: &StateDir) {
+pub(crate) fn register_all(store: &Store, state: &StateDir, boot_file: &[u8]) {
     for (kind, file) in [
         (ArtifactKind::Uki, "boot.efi"),
         (ArtifactKind::Loader, "loader.efi"),
         (ArtifactKind::NodeImage, "index"),
         (ArtifactKind::K3s, "k3s"),
     ] {
-        let file = artifacts::put_bytes(&state.artifacts(), file.as_bytes(), file, 0o755).unwrap();
+        let bytes = if kind == ArtifactKind::Uki { boot_file } else { file.as_bytes() };
+        let file = artifacts::put_bytes(&state.artifacts(), bytes, file, 0o755).unwrap();
         let version = if kind == ArtifactKind::K3s { "v1.36.3+k3s1" } else { "1" };
         let row = ArtifactRow {
             kernel_release: Some("6.12".into()),

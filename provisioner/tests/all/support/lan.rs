@@ -2,8 +2,8 @@
 //! our servers on one of them.
 //!
 //! Needs root and iproute2, ethtool, nftables.
-#![allow(dead_code, unreachable_pub, reason = "each test file uses its own part")]
 
+use super::{block_on, noise, wait_until};
 use muster::{
     boot::{
         event::{BootEvent, BootEventKind},
@@ -13,9 +13,10 @@ use muster::{
     serve::{boot_http, dhcp, events, tftp},
 };
 use muster_protocol::ids::{Digest, Mac};
-use netns::{Netns, Switch};
+use netns::{Netns, Switch, must};
+use nix::sys::signal::{Signal, kill};
 use std::{
-    io::Write,
+    net::Ipv4Addr,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::mpsc,
@@ -25,37 +26,27 @@ use std::{
 use tempfile::TempDir;
 use tokio::sync::{mpsc::Receiver, oneshot, watch};
 
-/// Whether tests with namespaces can run here. Prints the reason if not.
-pub fn able(tools: &[&str]) -> bool {
-    netns::able(&[&["ethtool", "nft"], tools].concat())
-}
-
-/// Runs a command to its end. Panics with its output if it fails.
-pub fn must(command: &mut Command) -> String {
-    netns::must(command)
-}
+pub(crate) const SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 
 /// A bridge in a namespace of its own. Declare it first, so that it is dropped last.
-pub struct Lan {
+pub(crate) struct Lan {
     switch: Switch,
     hosts: u32,
 }
 
 impl Lan {
     /// `None` if tests with namespaces cannot run here, or if one of these tools is missing.
-    pub fn with(tools: &[&str]) -> Option<Self> {
-        able(tools).then(Self::new)
-    }
-
-    pub fn new() -> Self {
-        let switch = Switch::new().unwrap();
-        quiet(switch.hub());
-        Self { switch, hosts: 0 }
+    pub(crate) fn with(tools: &[&str]) -> Option<Self> {
+        netns::able(&[&["ethtool", "nft"], tools].concat()).then(|| {
+            let switch = Switch::new().unwrap();
+            quiet(switch.hub());
+            Self { switch, hosts: 0 }
+        })
     }
 
     /// Makes a host with `eth0` on the bridge. Checksums and segmentation are done in software: DHCP clients
     /// that read raw packets need it, and a lost packet is then a single one.
-    pub fn host(&mut self, address: Option<&str>) -> Host {
+    pub(crate) fn host(&mut self, address: Option<&str>) -> Host {
         self.hosts += 1;
         let port = format!("h{}", self.hosts);
         let netns = self.switch.host(&port).unwrap();
@@ -67,7 +58,7 @@ impl Lan {
     }
 
     /// Replaces the host's interface by a new one, as when a USB adapter is unplugged and plugged in again.
-    pub fn replug(&self, host: &Host, address: &str) {
+    pub(crate) fn replug(&self, host: &Host, address: &str) {
         host.netns.ip(&["link", "del", "eth0"]).unwrap();
         self.plug(host, Some(address));
     }
@@ -82,17 +73,16 @@ impl Lan {
         }
     }
 
-    /// Lets the cards of these hosts combine, checksum and segment TCP packets, as real ones do. The kernel
+    /// Lets the card of this host combine, checksum and segment TCP packets, as real ones do. The kernel
     /// segments UDP, because not every card can do it.
-    pub fn offload(&self, hosts: &[&Host]) {
-        for host in hosts {
-            let cards = ["tx", "on", "rx", "on", "tso", "on", "gso", "on", "tx-udp-segmentation", "off"];
-            self.switch.offload(&host.netns, &host.port, &cards).unwrap();
-        }
+    #[allow(dead_code, reason = "for the bench")]
+    pub(crate) fn offload(&self, host: &Host) {
+        let card = ["tx", "on", "rx", "on", "tso", "on", "gso", "on", "tx-udp-segmentation", "off"];
+        self.switch.offload(&host.netns, &host.port, &card).unwrap();
     }
 
     /// From now on, so many percent of the UDP packets are lost in each direction.
-    pub fn lose(&self, percent: u32) {
+    pub(crate) fn lose(&self, percent: u32) {
         let rules = format!(
             "flush ruleset
              table bridge loss {{
@@ -103,65 +93,72 @@ impl Lan {
              }}
             "
         );
-        let mut nft = self.command("nft");
-        let mut nft = nft.args(["-f", "-"]).stdin(Stdio::piped()).spawn().unwrap();
-        nft.stdin.take().unwrap().write_all(rules.as_bytes()).unwrap();
-        assert!(nft.wait().unwrap().success(), "nft takes the rules");
+        must(self.command("nft").arg(rules));
     }
 
     /// A command in the bridge's namespace, to record packets.
-    pub fn command(&self, program: &str) -> Command {
+    pub(crate) fn command(&self, program: &str) -> Command {
         self.switch.hub().command(program)
     }
 }
 
 /// Turns IPv6 off, because its own packets would be in every recording.
 fn quiet(netns: &Netns) {
-    for which in ["all", "default"] {
-        let mut sysctl = netns.command("sysctl");
-        let _ = sysctl.args(["-q", "-w", &format!("net.ipv6.conf.{which}.disable_ipv6=1")]).status();
-    }
+    let settings = ["all", "default"].map(|which| format!("net.ipv6.conf.{which}.disable_ipv6=1"));
+    let _ = netns.command("sysctl").arg("-qw").args(settings).status();
 }
 
 /// A machine on the LAN.
 #[derive(Clone)]
-pub struct Host {
+pub(crate) struct Host {
     netns: Netns,
     port: String,
-    pub mac: Mac,
+    pub(crate) mac: Mac,
 }
 
 impl Host {
-    pub fn command(&self, program: &str) -> Command {
+    pub(crate) fn command(&self, program: &str) -> Command {
         self.netns.command(program)
     }
 
     /// Starts a program that runs until the result is dropped.
-    pub fn start(&self, program: &str, arguments: &[&str]) -> Running {
-        let mut command = self.command(program);
-        Running::of(command.args(arguments).stdout(Stdio::null()).stderr(Stdio::null()))
+    pub(crate) fn start(&self, program: &str, arguments: &[&str]) -> Running {
+        Running::of(self.command(program).args(arguments).stderr(Stdio::null()))
+    }
+
+    pub(crate) fn wait_for_port(&self, port: u16) {
+        let is_open = || must(self.command("ss").arg("-Hltun")).contains(&format!(":{port} "));
+        wait_until(&format!("port {port} is open"), is_open);
+    }
+
+    pub(crate) fn add_addresses(&self, addresses: impl IntoIterator<Item = Ipv4Addr>) {
+        let script = r#"printf 'addr add %s/24 dev eth0\n' "$@" | ip -batch -"#;
+        let addresses = addresses.into_iter().map(|address| address.to_string());
+        must(self.command("sh").args(["-c", script, "sh"]).args(addresses));
     }
 
     /// Runs `work` on a thread in this host's namespace.
-    pub fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> thread::JoinHandle<T> {
+    pub(crate) fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> thread::JoinHandle<T> {
         self.netns.run(work)
     }
 
     /// The same, and waits for its end.
-    pub fn call<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+    pub(crate) fn call<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         self.run(work).join().unwrap()
     }
 
     /// Starts all boot servers on this host.
-    pub fn serve(&self, table: BootTable, published: &Published) -> Servers {
+    pub(crate) fn serve(&self, table: BootTable, published: &Published) -> Servers {
         let (events, heard) = events::queue();
         let (stop, stopped) = oneshot::channel::<()>();
         let (ready, is_ready) = mpsc::channel();
         let published = published.clone();
-        let (sender, tables) = watch::channel(table);
+        let (_, tables) = watch::channel(table);
         let thread = self.run(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            runtime.block_on(async move {
+            block_on(async move {
                 let dhcp_sockets = dhcp::open("eth0").unwrap();
                 let tftp_socket = tftp::open("eth0").unwrap();
                 let http_socket = boot_http::open("eth0").unwrap();
@@ -175,27 +172,25 @@ impl Host {
             });
         });
         is_ready.recv().unwrap();
-        Servers { heard, table: sender, stop: Some(stop), thread: Some(thread) }
+        Servers { heard, stop: Some(stop), thread: Some(thread) }
     }
 }
 
 /// Our servers. Dropping them ends them, and a panic in them fails the test.
-pub struct Servers {
+pub(crate) struct Servers {
     heard: Receiver<BootEvent>,
-    pub table: watch::Sender<BootTable>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<thread::JoinHandle<()>>,
 }
 
 impl Servers {
     /// Waits for an event. Panics after a minute, and prints the events that came instead.
-    pub fn wait_for(&mut self, mut wanted: impl FnMut(&BootEvent) -> bool) -> BootEvent {
+    pub(crate) fn wait_for(&mut self, mut wanted: impl FnMut(&BootEvent) -> bool) -> BootEvent {
         let deadline = Instant::now() + Duration::from_secs(60);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let mut others = Vec::new();
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            match runtime.block_on(async { tokio::time::timeout(left, self.heard.recv()).await }) {
+            match block_on(async { tokio::time::timeout(left, self.heard.recv()).await }) {
                 Ok(Some(event)) if wanted(&event) => return event,
                 Ok(Some(event)) => others.push(event),
                 Ok(None) | Err(_) => panic!("not among {others:#?}"),
@@ -204,12 +199,8 @@ impl Servers {
     }
 
     /// All events so far.
-    pub fn told(&mut self) -> Vec<BootEventKind> {
-        let mut told = Vec::new();
-        while let Ok(event) = self.heard.try_recv() {
-            told.push(event.what);
-        }
-        told
+    pub(crate) fn told(&mut self) -> Vec<BootEventKind> {
+        std::iter::from_fn(|| self.heard.try_recv().ok()).map(|event| event.what).collect()
     }
 }
 
@@ -224,16 +215,36 @@ impl Drop for Servers {
     }
 }
 
-/// A program that ends when this is dropped.
-pub struct Running(Child);
+/// A program that gets SIGKILL when this is dropped.
+pub(crate) struct Running(Child);
 
 impl Running {
-    pub fn of(command: &mut Command) -> Self {
-        Self(command.stdin(Stdio::null()).spawn().unwrap())
+    pub(crate) fn of(command: &mut Command) -> Self {
+        Self(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
     }
 
-    pub fn id(&self) -> u32 {
+    pub(crate) fn id(&self) -> u32 {
         self.0.id()
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill(nix::unistd::Pid::from_raw(self.id().cast_signed()), signal).unwrap();
+    }
+
+    /// Returns the exit code after SIGTERM, and how long it took.
+    pub(crate) fn terminate(mut self) -> (Option<i32>, Duration) {
+        let started = Instant::now();
+        self.signal(Signal::SIGTERM);
+        (self.0.wait().unwrap().code(), started.elapsed())
+    }
+
+    pub(crate) fn proc_status(&self, key: &str) -> String {
+        let text = std::fs::read_to_string(format!("/proc/{}/status", self.id())).unwrap();
+        text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':')).unwrap().trim().into()
+    }
+
+    pub(crate) fn memory_mib(&self, key: &str) -> f64 {
+        self.proc_status(key).trim_end_matches(" kB").parse::<f64>().unwrap() / 1024.0
     }
 }
 
@@ -245,36 +256,29 @@ impl Drop for Running {
 }
 
 /// Starts another DHCP server, with its leases in `folder`. `options` say which addresses it gives.
-pub fn dnsmasq(host: &Host, folder: &Folder, options: &[&str]) -> Running {
+pub(crate) fn dnsmasq(host: &Host, folder: &Folder, options: &[&str]) -> Running {
     let leases = format!("--dhcp-leasefile={}", folder.path("leases").display());
     let quiet = ["-k", "-p0", "--interface=eth0", "--bind-interfaces", "--dhcp-authoritative", "--no-ping"];
     let running = host.start("dnsmasq", &[&quiet[..], &["--pid-file", &leases], options].concat());
-    // It is ready when it has opened port 67.
-    let up = || must(host.command("ss").args(["-Hlun"])).contains(":67 ");
-    for _ in 0..500 {
-        if up() {
-            return running;
-        }
-        thread::yield_now();
-    }
-    panic!("dnsmasq does not listen");
+    host.wait_for_port(67);
+    running
 }
 
 /// A folder that is deleted when this is dropped.
-pub struct Folder(TempDir);
+pub(crate) struct Folder(TempDir);
 
 impl Folder {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
     /// Writes a file of pseudo-random bytes, and publishes it under its name.
-    pub fn publish(&self, published: &Published, name: &str, size: usize) -> Vec<u8> {
-        let bytes = noise(size);
+    pub(crate) fn publish(&self, published: &Published, name: &str, size: usize) -> Vec<u8> {
+        let bytes = noise(size, 0);
         let path = self.path(name);
         std::fs::write(&path, &bytes).unwrap();
         published.publish(name, &path, size as u64, Digest::of(&bytes));
@@ -282,22 +286,8 @@ impl Folder {
     }
 }
 
-/// Pseudo-random bytes with a fixed seed (xorshift), so that no two blocks are equal.
-pub fn noise(size: usize) -> Vec<u8> {
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut bytes = Vec::with_capacity(size + 8);
-    while bytes.len() < size {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        bytes.extend_from_slice(&state.to_le_bytes());
-    }
-    bytes.truncate(size);
-    bytes
-}
-
 /// The path of a file that is kept after the test, so that a person can look at it.
-pub fn kept(name: &str) -> PathBuf {
+pub(crate) fn kept(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("netboot");
     std::fs::create_dir_all(&folder).unwrap();
     folder.join(name)

@@ -1,7 +1,6 @@
 //! Acts like the PXE client of a firmware: sends broadcasts from port 68, then asks on port 4011.
-#![allow(dead_code, unreachable_pub, reason = "each test file uses its own part")]
 
-use crate::support::Host;
+use super::lan::Host;
 use muster_protocol::{
     dhcp::{MessageType, Op, Packet, code},
     ids::Mac,
@@ -15,19 +14,19 @@ use std::{
 
 /// The properties of a client's ROM.
 #[derive(Debug, Clone)]
-pub struct Rom {
-    pub mac: Mac,
-    pub class: &'static [u8],
-    pub architecture: &'static [u8],
-    pub guid: bool,
+pub(crate) struct Rom {
+    pub(crate) mac: Mac,
+    pub(crate) class: &'static [u8],
+    pub(crate) architecture: &'static [u8],
+    pub(crate) guid: bool,
 }
 
 impl Rom {
-    pub fn edk2(mac: Mac) -> Self {
+    pub(crate) fn edk2(mac: Mac) -> Self {
         Self { mac, class: b"PXEClient:Arch:00007:UNDI:003016", architecture: &[0, 7], guid: true }
     }
 
-    pub fn packet(&self, message: MessageType) -> Packet {
+    pub(crate) fn packet(&self, message: MessageType) -> Packet {
         let mut packet = Packet::new(Op::Request, 0x1234_5678, self.mac);
         packet.broadcast = true;
         packet
@@ -47,7 +46,7 @@ impl Rom {
 
 /// Sends `packets` by broadcast. Returns the replies that arrive at port 68 within
 /// `time`, each with its sender.
-pub fn broadcast(host: &Host, packets: Vec<Vec<u8>>, time: Duration) -> Vec<(SocketAddr, Packet)> {
+pub(crate) fn broadcast(host: &Host, packets: Vec<Vec<u8>>, time: Duration) -> Vec<(SocketAddr, Packet)> {
     host.call(move || {
         let socket = socket(68);
         for packet in packets {
@@ -58,13 +57,13 @@ pub fn broadcast(host: &Host, packets: Vec<Vec<u8>>, time: Duration) -> Vec<(Soc
 }
 
 /// Sends `packet` by broadcast until a reply comes from port 67 of `server`.
-pub fn offer(host: &Host, packet: &Packet, server: Ipv4Addr) -> Option<Packet> {
+pub(crate) fn offer(host: &Host, packet: &Packet, server: Ipv4Addr) -> Option<Packet> {
     let bytes = packet.encode();
     host.call(move || first_from(&socket(68), (server, 67).into(), &bytes, (Ipv4Addr::BROADCAST, 67).into()))
 }
 
 /// Asks `server` on port 4011 from `port`, as a client that has its address.
-pub fn ask_4011(host: &Host, packet: &Packet, server: Ipv4Addr, port: u16) -> Option<Packet> {
+pub(crate) fn ask_4011(host: &Host, packet: &Packet, server: Ipv4Addr, port: u16) -> Option<Packet> {
     let bytes = packet.encode();
     host.call(move || first_from(&socket(port), (server, 4011).into(), &bytes, (server, 4011).into()))
 }

@@ -1,10 +1,11 @@
 //! Simulates GitHub for `muster fetch`: HTTPS behind a proxy, redirects to another host,
 //! ranges, and errors on request.
 
+use super::{noise, read_head};
 use muster_protocol::ids::Digest;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -19,21 +20,21 @@ pub(crate) const KATA_DATA: &str = "repos/kata-containers/kata-containers/releas
 /// What is published, and which errors happen.
 #[derive(Default)]
 pub(crate) struct State {
-    pub files: BTreeMap<String, Vec<u8>>,
+    pub(crate) files: BTreeMap<String, Vec<u8>>,
     /// Connections end after this many bytes of these files, once for each entry.
-    pub cuts: Vec<(String, usize)>,
+    pub(crate) cuts: Vec<(String, usize)>,
     /// The pause between two pieces of 16 KiB.
-    pub pause: Duration,
+    pub(crate) pause: Duration,
     /// `host path from-byte`, for every file that was sent.
-    pub sent: Vec<String>,
+    pub(crate) sent: Vec<String>,
     /// The number of `CONNECT` requests.
-    pub proxied: usize,
+    pub(crate) proxied: usize,
 }
 
 pub(crate) struct GitHub {
-    pub state: Arc<Mutex<State>>,
-    pub proxy: String,
-    pub certificate: String,
+    pub(crate) state: Arc<Mutex<State>>,
+    pub(crate) proxy: String,
+    pub(crate) certificate: String,
 }
 
 impl GitHub {
@@ -89,25 +90,9 @@ fn published() -> BTreeMap<String, Vec<u8>> {
     files
 }
 
-pub(crate) fn noise(length: usize, seed: u64) -> Vec<u8> {
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64 ^ seed;
-    let next = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 56) as u8
-    };
-    std::iter::repeat_with(next).take(length).collect()
-}
-
 /// Answers `CONNECT` like a proxy, and then like the host that it names.
 fn connection(mut stream: TcpStream, state: &Mutex<State>, tls: Arc<rustls::ServerConfig>) -> io::Result<()> {
-    // Byte by byte, because everything after the empty line belongs to TLS.
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        let mut byte = [0];
-        stream.read_exact(&mut byte)?;
-        head.push(byte[0]);
-    }
-    let head = String::from_utf8_lossy(&head).into_owned();
+    let head = read_head(&mut stream)?;
     let host = head.strip_prefix("CONNECT ").and_then(|rest| rest.split(':').next()).unwrap_or_default();
     assert!(HOSTS.contains(&host), "asked for {head}");
     state.lock().unwrap().proxied += 1;

@@ -1,51 +1,47 @@
 //! A TFTP client that follows the RFCs, or does what a test wants.
-#![allow(dead_code, unreachable_pub, reason = "each test file uses its own part")]
 
-use crate::support::Host;
-use socket2::{Domain, Protocol, Socket, Type};
+use super::lan::Host;
 use std::{
     io::ErrorKind,
-    net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket},
-    time::Duration,
+    net::{Ipv4Addr, SocketAddr, UdpSocket},
+    time::{Duration, Instant},
 };
 
 /// A packet from the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Said {
+pub(crate) enum Said {
     Data { block: u16, bytes: Vec<u8> },
     Oack(Vec<(String, String)>),
     Error { code: u16, text: String },
 }
 
 /// A client's socket.
-pub struct Client {
-    pub socket: UdpSocket,
-    pub server: Ipv4Addr,
+pub(crate) struct Client {
+    pub(crate) socket: UdpSocket,
+    pub(crate) server: Ipv4Addr,
 }
 
 impl Client {
     /// Must run on a host's thread. Port 0 means any port.
-    pub fn new(server: Ipv4Addr, port: u16) -> Self {
-        let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP)).unwrap();
-        socket.set_reuse_address(true).unwrap();
-        socket.bind(&SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port).into()).unwrap();
-        let socket = UdpSocket::from(socket);
+    pub(crate) fn new(server: Ipv4Addr, port: u16) -> Self {
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap();
+        socket2::SockRef::from(&socket).set_recv_buffer_size(1 << 20).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         Self { socket, server }
     }
 
     /// Sends to port 69.
-    pub fn ask(&self, bytes: &[u8]) {
+    pub(crate) fn ask(&self, bytes: &[u8]) {
         self.socket.send_to(bytes, (self.server, 69)).unwrap();
     }
 
-    pub fn say(&self, bytes: &[u8], to: SocketAddr) {
+    pub(crate) fn say(&self, bytes: &[u8], to: SocketAddr) {
         self.socket.send_to(bytes, to).unwrap();
     }
 
     /// The next packet, or `None` after the time-out.
-    pub fn hear(&self) -> Option<(Said, SocketAddr)> {
-        let mut buffer = vec![0; 70_000];
+    pub(crate) fn hear(&self) -> Option<(Said, SocketAddr)> {
+        let mut buffer = [0; 2048];
         match self.socket.recv_from(&mut buffer) {
             Ok((length, from)) => Some((said(&buffer[..length]), from)),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => None,
@@ -53,27 +49,34 @@ impl Client {
         }
     }
 
-    /// Fetches a file. Calls `between` before each acknowledgement. Lost packets are
-    /// requested again after a second.
-    pub fn get(
+    pub(crate) fn get(&self, name: &str, options: &[(&str, &str)]) -> Vec<u8> {
+        let mut file = Vec::new();
+        self.download(name, options, None, |block, _| file.extend_from_slice(block));
+        file
+    }
+
+    /// Passes each block and the server's port to `take`, until the file ends or the time `until` has come.
+    /// Asks again after a second of silence. Allocates nothing for a block, because the bench uses it, too.
+    pub(crate) fn download(
         &self,
         name: &str,
         options: &[(&str, &str)],
-        mut between: impl FnMut(&Self, SocketAddr),
-    ) -> Vec<u8> {
+        until: Option<Instant>,
+        mut take: impl FnMut(&[u8], SocketAddr),
+    ) {
         self.socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
         let request = read_request(name.as_bytes(), options);
         self.ask(&request);
         let (mut block_size, mut window, mut in_window) = (512, 1, 0);
-        let (mut file, mut expected, mut server, mut silences) = (Vec::new(), 1u64, None, 0);
-        let number = |block: u64| u16::try_from(block & 0xffff).unwrap();
-        loop {
-            let Some((said, from)) = self.hear() else {
-                silences += 1;
+        let (mut arrived, mut server, mut silences) = (0_u16, None, 0);
+        let mut buffer = [0; 70_000];
+        while in_window > 0 || until.is_none_or(|until| Instant::now() < until) {
+            let Ok((length, from)) = self.socket.recv_from(&mut buffer) else {
+                (silences, in_window) = (silences + 1, 0);
                 assert!(silences < 60, "the server fell silent");
                 match server {
                     None => self.ask(&request),
-                    Some(server) => self.say(&ack(number(expected - 1)), server),
+                    Some(server) => self.say(&ack(arrived), server),
                 }
                 continue;
             };
@@ -83,53 +86,51 @@ impl Client {
             if *server.get_or_insert(from) != from {
                 continue;
             }
-            match said {
-                Said::Oack(granted) => {
-                    for (name, value) in granted {
-                        match name.as_str() {
-                            "blksize" => block_size = value.parse().unwrap(),
-                            "windowsize" => window = value.parse().unwrap(),
-                            _ => {}
-                        }
+            let ahead = u16::from_be_bytes([buffer[2], buffer[3]]).wrapping_sub(arrived).cast_signed();
+            let acknowledge = match buffer[1] {
+                DATA if ahead == 1 => {
+                    (arrived, in_window) = (arrived.wrapping_add(1), in_window + 1);
+                    take(&buffer[4..length], from);
+                    if length - 4 < block_size {
+                        return self.say(&ack(arrived), from);
                     }
-                    if expected == 1 {
-                        self.say(&ack(0), from);
-                    }
+                    in_window == window
                 }
-                Said::Data { block, bytes } if block == number(expected) => {
-                    expected += 1;
-                    in_window += 1;
-                    file.extend_from_slice(&bytes);
-                    let last = bytes.len() < block_size;
-                    if in_window == window || last {
-                        in_window = 0;
-                        between(self, from);
-                        self.say(&ack(number(expected - 1)), from);
-                    }
-                    if last {
-                        return file;
-                    }
+                // A block that comes again is acknowledged again. A gap is reported once.
+                DATA => ahead <= 0 || in_window > 0,
+                _ => {
+                    let said = said(&buffer[..length]);
+                    let Said::Oack(granted) = said else { panic!("{said:?}") };
+                    let value = |option| granted.iter().find(|(name, _)| name == option)?.1.parse().ok();
+                    (block_size, window) =
+                        (value("blksize").unwrap_or(512), value("windowsize").unwrap_or(1));
+                    arrived == 0
                 }
-                Said::Data { block, .. } => {
-                    // A gap is reported once. A block that comes again is acknowledged again.
-                    let old = number(expected).wrapping_sub(block) < 1 << 15;
-                    if old || std::mem::take(&mut in_window) > 0 {
-                        in_window = 0;
-                        self.say(&ack(number(expected - 1)), from);
-                    }
-                }
-                Said::Error { code, text } => panic!("error {code}: {text}"),
+            };
+            if acknowledge {
+                in_window = 0;
+                self.say(&ack(arrived), from);
             }
+        }
+        if let Some(server) = server {
+            self.say(b"\0\x05\0\0time is up\0", server);
         }
     }
 }
 
+const DATA: u8 = 3;
+
 /// Fetches a file on a host's thread.
-pub fn get(host: &Host, server: Ipv4Addr, name: &'static str, options: &'static [(&str, &str)]) -> Vec<u8> {
-    host.call(move || Client::new(server, 0).get(name, options, |_, _| {}))
+pub(crate) fn get(
+    host: &Host,
+    server: Ipv4Addr,
+    name: &'static str,
+    options: &'static [(&str, &str)],
+) -> Vec<u8> {
+    host.call(move || Client::new(server, 0).get(name, options))
 }
 
-pub fn read_request(name: &[u8], options: &[(&str, &str)]) -> Vec<u8> {
+pub(crate) fn read_request(name: &[u8], options: &[(&str, &str)]) -> Vec<u8> {
     let mut bytes = vec![0, 1];
     bytes.extend_from_slice(name);
     bytes.extend_from_slice(b"\0octet\0");
@@ -142,7 +143,7 @@ pub fn read_request(name: &[u8], options: &[(&str, &str)]) -> Vec<u8> {
     bytes
 }
 
-pub fn ack(block: u16) -> [u8; 4] {
+pub(crate) fn ack(block: u16) -> [u8; 4] {
     let [high, low] = block.to_be_bytes();
     [0, 4, high, low]
 }
@@ -150,7 +151,7 @@ pub fn ack(block: u16) -> [u8; 4] {
 fn said(bytes: &[u8]) -> Said {
     let number = u16::from_be_bytes([bytes[2], bytes[3]]);
     match bytes[1] {
-        3 => Said::Data { block: number, bytes: bytes[4..].into() },
+        DATA => Said::Data { block: number, bytes: bytes[4..].into() },
         5 => Said::Error {
             code: number,
             text: String::from_utf8_lossy(&bytes[4..]).trim_end_matches('\0').into(),

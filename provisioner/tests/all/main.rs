@@ -1,0 +1,19 @@
+//! The provisioner's integration tests. They are one program, because linking each takes long.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod api_agent;
+mod api_operator;
+mod cli_commands;
+mod cli_restore;
+mod cli_serve;
+mod doctor;
+mod fetch;
+mod golden;
+mod hostile_host;
+mod netboot_dhcp;
+mod netboot_http;
+mod netboot_tftp;
+#[path = "../../../protocol/tests/samples/mod.rs"]
+mod samples;
+mod support;
+mod support_bundle;
