@@ -46,43 +46,43 @@ const UNADMITTED_BODY: usize = 128 << 10;
 const UNADMITTED_PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Route {
+enum ApiRoute {
     Agent(agent_api::Route),
     Operator(operator_api::Route),
 }
 
 /// Method, path with `*` for one segment, route. Only node keys may use the agents' routes, and
 /// only operators the others.
-const ROUTES: &[(&str, &str, Route)] = &[
-    ("POST", "/agent/hello", Route::Agent(agent_api::Route::Hello)),
-    ("POST", "/agent/v1/claim", Route::Agent(agent_api::Route::Claim)),
-    ("POST", "/agent/v1/report", Route::Agent(agent_api::Route::Report)),
-    ("POST", "/agent/v1/sync", Route::Agent(agent_api::Route::Sync)),
-    ("GET", "/v1/status", Route::Operator(operator_api::Route::Status)),
-    ("GET", "/v1/plan", Route::Operator(operator_api::Route::Plan)),
-    ("GET", "/v1/seen", Route::Operator(operator_api::Route::Seen)),
-    ("GET", "/v1/boots", Route::Operator(operator_api::Route::Boots)),
-    ("GET", "/v1/roster", Route::Operator(operator_api::Route::Roster)),
-    ("GET", "/v1/events", Route::Operator(operator_api::Route::ClusterEvents)),
-    ("GET", "/v1/nodes/*/explain", Route::Operator(operator_api::Route::Explain)),
-    ("POST", "/v1/nodes/*/approve", Route::Operator(operator_api::Route::Approve)),
-    ("POST", "/v1/nodes/*/accept-disk", Route::Operator(operator_api::Route::AcceptDisk)),
-    ("POST", "/v1/nodes/*/install", Route::Operator(operator_api::Route::Install)),
-    ("POST", "/v1/apply", Route::Operator(operator_api::Route::Apply)),
-    ("GET", "/v1/commands/*", Route::Operator(operator_api::Route::Command)),
-    ("POST", "/v1/nodes/*/act", Route::Operator(operator_api::Route::Act)),
-    ("POST", "/v1/admission", Route::Operator(operator_api::Route::OpenWindow)),
-    ("DELETE", "/v1/admission", Route::Operator(operator_api::Route::CloseWindow)),
-    ("GET", "/v1/images", Route::Operator(operator_api::Route::Images)),
-    ("POST", "/v1/images", Route::Operator(operator_api::Route::RegisterImage)),
-    ("POST", "/v1/cluster/without", Route::Operator(operator_api::Route::Without)),
-    ("POST", "/v1/cluster/abandon", Route::Operator(operator_api::Route::Abandon)),
-    ("POST", "/v1/cluster/recovered", Route::Operator(operator_api::Route::Recovered)),
-    ("POST", "/v1/cluster/unlock", Route::Operator(operator_api::Route::Unlock)),
-    ("POST", "/v1/cluster/thaw", Route::Operator(operator_api::Route::Thaw)),
-    ("GET", "/v1/backup", Route::Operator(operator_api::Route::Backup)),
-    ("GET", "/v1/registries", Route::Operator(operator_api::Route::Registries)),
-    ("POST", "/v1/registries", Route::Operator(operator_api::Route::SetLogin)),
+const ROUTES: &[(&str, &str, ApiRoute)] = &[
+    ("POST", "/agent/hello", ApiRoute::Agent(agent_api::Route::Hello)),
+    ("POST", "/agent/v1/claim", ApiRoute::Agent(agent_api::Route::Claim)),
+    ("POST", "/agent/v1/report", ApiRoute::Agent(agent_api::Route::Report)),
+    ("POST", "/agent/v1/sync", ApiRoute::Agent(agent_api::Route::Sync)),
+    ("GET", "/v1/status", ApiRoute::Operator(operator_api::Route::Status)),
+    ("GET", "/v1/plan", ApiRoute::Operator(operator_api::Route::Plan)),
+    ("GET", "/v1/seen", ApiRoute::Operator(operator_api::Route::Seen)),
+    ("GET", "/v1/boots", ApiRoute::Operator(operator_api::Route::Boots)),
+    ("GET", "/v1/roster", ApiRoute::Operator(operator_api::Route::Roster)),
+    ("GET", "/v1/events", ApiRoute::Operator(operator_api::Route::ClusterEvents)),
+    ("GET", "/v1/nodes/*/explain", ApiRoute::Operator(operator_api::Route::Explain)),
+    ("POST", "/v1/nodes/*/approve", ApiRoute::Operator(operator_api::Route::Approve)),
+    ("POST", "/v1/nodes/*/accept-disk", ApiRoute::Operator(operator_api::Route::AcceptDisk)),
+    ("POST", "/v1/nodes/*/install", ApiRoute::Operator(operator_api::Route::Install)),
+    ("POST", "/v1/apply", ApiRoute::Operator(operator_api::Route::Apply)),
+    ("GET", "/v1/commands/*", ApiRoute::Operator(operator_api::Route::Command)),
+    ("POST", "/v1/nodes/*/act", ApiRoute::Operator(operator_api::Route::Act)),
+    ("POST", "/v1/admission", ApiRoute::Operator(operator_api::Route::OpenWindow)),
+    ("DELETE", "/v1/admission", ApiRoute::Operator(operator_api::Route::CloseWindow)),
+    ("GET", "/v1/images", ApiRoute::Operator(operator_api::Route::Images)),
+    ("POST", "/v1/images", ApiRoute::Operator(operator_api::Route::RegisterImage)),
+    ("POST", "/v1/cluster/without", ApiRoute::Operator(operator_api::Route::Without)),
+    ("POST", "/v1/cluster/abandon", ApiRoute::Operator(operator_api::Route::Abandon)),
+    ("POST", "/v1/cluster/recovered", ApiRoute::Operator(operator_api::Route::Recovered)),
+    ("POST", "/v1/cluster/unlock", ApiRoute::Operator(operator_api::Route::Unlock)),
+    ("POST", "/v1/cluster/thaw", ApiRoute::Operator(operator_api::Route::Thaw)),
+    ("GET", "/v1/backup", ApiRoute::Operator(operator_api::Route::Backup)),
+    ("GET", "/v1/registries", ApiRoute::Operator(operator_api::Route::Registries)),
+    ("POST", "/v1/registries", ApiRoute::Operator(operator_api::Route::SetLogin)),
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,7 +100,7 @@ fn problem(status: u16, title: &str) -> Answer {
 }
 
 enum RouteMatch<'a> {
-    Route(Route, Option<&'a str>),
+    Route(ApiRoute, Option<&'a str>),
     OtherMethod,
     Nothing,
 }
@@ -150,20 +150,20 @@ fn respond(
     let Some(key) = peer.key else { return problem(403, "this API is not for provisioners") };
     let requester = Requester { key, address: from };
     match (route, peer.role) {
-        (Route::Agent(route), PeerRole::Agent) => agent_api::respond(core, now, &requester, route, body),
-        (Route::Operator(route), PeerRole::Operator) => match core.is_operator(&key) {
+        (ApiRoute::Agent(route), PeerRole::Agent) => agent_api::respond(core, now, &requester, route, body),
+        (ApiRoute::Operator(route), PeerRole::Operator) => match core.is_operator(&key) {
             Ok(true) => operator_api::respond(core, now, &requester, route, segment, body),
             Ok(false) => problem(403, "this operator key is not known here"),
             Err(error) => operator_api::failed(&error),
         },
-        (Route::Agent(_) | Route::Operator(_), _) => problem(403, "this path is not for your role"),
+        (ApiRoute::Agent(_) | ApiRoute::Operator(_), _) => problem(403, "this path is not for your role"),
     }
 }
 
 /// What an operator's GET request for this path would return. For commands that open the store themselves
 /// because no provisioner runs.
 pub fn read(core: &mut Core, now: Now, path: &str) -> anyhow::Result<Vec<u8>> {
-    let RouteMatch::Route(Route::Operator(route), segment) = find("GET", path) else {
+    let RouteMatch::Route(ApiRoute::Operator(route), segment) = find("GET", path) else {
         bail!("there is no path `{path}`");
     };
     let requester =
@@ -376,7 +376,7 @@ mod tests {
     fn a_path_is_found_with_its_segment_and_nothing_near_it_is() {
         assert!(matches!(
             find("POST", "/v1/nodes/a/approve"),
-            RouteMatch::Route(Route::Operator(operator_api::Route::Approve), Some("a"))
+            RouteMatch::Route(ApiRoute::Operator(operator_api::Route::Approve), Some("a"))
         ));
         assert!(matches!(find("GET", "/v1/nodes/a/approve"), RouteMatch::OtherMethod));
         for path in ["/v1/nodes//approve", "/v1/nodes/a/b/approve", "/v1/status/", "/agent/hello/x", "", "/"]

@@ -9,11 +9,14 @@ use super::transfer::{End, Transfer};
 use crate::boot::event::BootEventKind;
 use crate::boot::published::{NotServed, Opened, Published};
 use crate::serve::link::{LOOK, LocalNetworks, udp_at};
-use crate::serve::{connection_slots::ConnectionSlots, events::Events};
+use crate::serve::{
+    connection_slots::{ConnectionSlot, ConnectionSlots},
+    events::Events,
+};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg};
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::io::{self, IoSliceMut, PipeReader};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::{AsFd, AsRawFd};
@@ -30,18 +33,21 @@ pub(super) struct TftpServer {
     slots: ConnectionSlots,
     /// The transfer of each client port.
     threads: HashMap<SocketAddr, SessionThread>,
+    /// Threads that were told to end, the oldest first.
+    ending: VecDeque<JoinHandle<()>>,
 }
 
 struct SessionThread {
     /// Weak, so that socket and file are closed as soon as the transfer ends.
     session: Weak<Mutex<Session>>,
     thread: JoinHandle<()>,
+    _slot: Arc<ConnectionSlot>,
 }
 
 impl TftpServer {
     pub(super) fn new(port: TftpPort, published: Published, events: Events) -> Self {
-        let (slots, threads) = Default::default();
-        Self { port, largest_block: 512, published, events, slots, threads }
+        let (slots, threads, ending) = Default::default();
+        Self { port, largest_block: 512, published, events, slots, threads, ending }
     }
 
     /// Serves until the other end of `stop` is closed.
@@ -73,7 +79,10 @@ impl TftpServer {
                 debug!(%peer, "a request from another network");
             }
         };
-        self.threads.into_values().for_each(|thread| thread.stop(End::Cancelled));
+        Vec::from_iter(self.threads.keys().copied())
+            .into_iter()
+            .for_each(|peer| self.stop(peer, End::Cancelled));
+        self.ending.into_iter().for_each(|thread| drop(thread.join()));
         ended
     }
 
@@ -108,12 +117,11 @@ impl TftpServer {
     }
 
     fn answer_read(&mut self, request: &ReadRequest, peer: SocketAddrV4, local: Ipv4Addr) {
-        if self.threads.get(&peer.into()).is_some_and(SessionThread::is_active) {
+        let earlier = self.threads.get(&peer.into()).and_then(|thread| thread.session.upgrade());
+        if earlier.is_some_and(|session| lock(&session).is_active()) {
             return debug!(%peer, "a late copy of a request");
         }
-        if let Some(earlier) = self.threads.remove(&peer.into()) {
-            earlier.stop(End::AskedAgain);
-        }
+        self.stop(peer.into(), End::AskedAgain);
         if request.mode != Mode::Octet {
             return self.refuse_file(peer, request, ErrorCode::NotDefined, "only octet mode is served");
         }
@@ -142,8 +150,8 @@ impl TftpServer {
     ) -> io::Result<()> {
         self.forget_ended();
         if self.threads.len() >= MOST_TRANSFERS {
-            let evicted = self.slots.evict().and_then(|peer| self.threads.remove(&peer));
-            evicted.ok_or_else(|| io::Error::other("too many transfers"))?.stop(End::Evicted);
+            let evicted = self.slots.evict().ok_or_else(|| io::Error::other("too many transfers"))?;
+            self.stop(evicted, End::Evicted);
         }
         // The answer must come from the address that was asked.
         let socket = udp_at(&self.port.interface, SocketAddrV4::new(local, 0))?;
@@ -153,6 +161,7 @@ impl TftpServer {
         let (began, size) = (Instant::now(), file.size);
         let terms = agree(request, size, self.largest_block);
         debug!(%peer, name, block = terms.block, window = terms.window, "transfer asked for");
+        let slot = self.slots.take(peer.into());
         let shared = Arc::new(Mutex::new(Session {
             blocks: BlockSender::new(file, terms.block),
             transfer: Transfer::new(began, size, terms),
@@ -161,17 +170,31 @@ impl TftpServer {
             name: name.into(),
             size,
             began,
-            slot: self.slots.take(peer.into()),
+            slot: Arc::downgrade(&slot),
             events: self.events.clone(),
         }));
         let session = Arc::downgrade(&shared);
         let builder = thread::Builder::new().name("tftp".into()).stack_size(STACK_BYTES);
         let thread = builder.spawn(move || run_to_end(&shared))?;
-        self.threads.insert(peer.into(), SessionThread { session, thread });
+        self.threads.insert(peer.into(), SessionThread { session, thread, _slot: slot });
         Ok(())
     }
 
+    fn stop(&mut self, peer: SocketAddr, why: End) {
+        let Some(SessionThread { session, thread, .. }) = self.threads.remove(&peer) else { return };
+        if let Some(session) = session.upgrade() {
+            lock(&session).stop(why);
+        }
+        // A flood of requests must not start threads faster than they end. But on a busy computer, waiting for
+        // each one would hold up port 69.
+        self.ending.push_back(thread);
+        if self.ending.len() > MOST_ENDING {
+            let _ = self.ending.pop_front().map(JoinHandle::join);
+        }
+    }
+
     fn forget_ended(&mut self) {
+        self.ending.retain(|thread| !thread.is_finished());
         self.threads.retain(|_, transfer| !transfer.thread.is_finished());
     }
 
@@ -189,23 +212,9 @@ impl TftpServer {
     }
 }
 
-impl SessionThread {
-    fn is_active(&self) -> bool {
-        self.session.upgrade().is_some_and(|session| lock(&session).is_active())
-    }
-
-    /// Waits for the thread, so that a flood of requests cannot start threads faster than they end.
-    fn stop(self, why: End) {
-        if let Some(session) = self.session.upgrade() {
-            lock(&session).stop(why);
-        }
-        // A panic has been printed already.
-        let _ = self.thread.join();
-    }
-}
-
 /// Each has a thread, a socket and a buffer of up to 46 KiB.
 const MOST_TRANSFERS: usize = 512;
+const MOST_ENDING: usize = 128;
 const STACK_BYTES: usize = 256 << 10;
 /// Ethernet's MTU.
 const LONGEST_REQUEST: usize = 1500;

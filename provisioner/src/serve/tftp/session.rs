@@ -5,11 +5,12 @@ use super::packet::{ErrorCode, Packet, decode, error};
 use super::transfer::{End, Transfer, TransferInput, TransferOutput};
 use crate::boot::event::BootEventKind;
 use crate::serve::{connection_slots::ConnectionSlot, events::Events};
+use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::socket::{MsgFlags, Shutdown, SockaddrIn, recvmsg, sendto, shutdown};
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddrV4, UdpSocket};
-use std::os::fd::AsRawFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::os::fd::{AsFd, AsRawFd};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tracing::{debug, info, warn};
 
@@ -23,7 +24,8 @@ pub(super) struct Session {
     pub(super) name: String,
     pub(super) size: u64,
     pub(super) began: Instant,
-    pub(super) slot: Arc<ConnectionSlot>,
+    /// Weak, so that the slot of a stopped transfer is free before its thread has ended.
+    pub(super) slot: Weak<ConnectionSlot>,
     pub(super) events: Events,
 }
 
@@ -31,20 +33,25 @@ pub(super) fn lock(session: &Mutex<Session>) -> MutexGuard<'_, Session> {
     session.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The thread of a transfer.
+/// The thread of a transfer. It waits for a packet without taking it from the socket. So whoever holds the lock can
+/// see all that the client has sent.
 pub(super) fn run_to_end(session: &Mutex<Session>) {
     let socket = Arc::clone(&lock(session).socket);
-    let mut timeout = Duration::ZERO;
+    let (mut timeout_ms, mut precise_waits) = (0, 0_u32);
     loop {
         let Some(wait) = lock(session).step() else { return };
-        // In whole milliseconds, so that the socket's timeout seldom has to be set again.
-        let wait = Duration::from_millis(wait.as_millis().clamp(1, 1000) as u64);
-        if wait != timeout && socket.set_read_timeout(Some(wait)).is_ok() {
-            timeout = wait;
-        }
-        // The packet stays in the socket until the lock is held. So whoever holds the lock can see all that
-        // the client has sent.
-        let _packet_or_timeout = socket.peek(&mut [0]);
+        let ms = wait.as_millis().clamp(1, 1000) as u16;
+        // The socket's timeout costs nearly nothing, but ends up to two kernel ticks late. That of poll(2) is
+        // precise, but slows every block down. So it is used only for a while after a loss.
+        let arrived = if precise_waits > 0 {
+            poll(&mut [PollFd::new(socket.as_fd(), PollFlags::POLLIN)], ms) == Ok(1)
+        } else {
+            if ms != timeout_ms && socket.set_read_timeout(Some(Duration::from_millis(ms.into()))).is_ok() {
+                timeout_ms = ms;
+            }
+            socket.peek(&mut [0]).is_ok()
+        };
+        precise_waits = if arrived { precise_waits.saturating_sub(1) } else { PRECISE_WAITS };
     }
 }
 
@@ -98,8 +105,8 @@ impl Session {
             }
         }
         if self.transfer.proven() && !was_proven {
-            self.slot.set_idle(false);
-            self.events.send(None, self.slot.peer.ip(), BootEventKind::TftpStart { name: self.name.clone() });
+            self.slot.upgrade().inspect(|slot| slot.set_idle(false));
+            self.events.send(None, (*peer.ip()).into(), BootEventKind::TftpStart { name: self.name.clone() });
         }
     }
 
@@ -150,6 +157,8 @@ impl Session {
             BootEventKind::TftpDone { name, bytes, ms } => info!(%peer, name, bytes, ms, "file sent"),
             what => info!(%peer, ?what, "transfer ended"),
         }
-        self.events.send(None, self.slot.peer.ip(), what);
+        self.events.send(None, (*peer.ip()).into(), what);
     }
 }
+
+const PRECISE_WAITS: u32 = 256;
