@@ -32,6 +32,8 @@ const NGINX_CONFIG: &str = "daemon off; worker_processes 1; pid ROOT/nginx.pid; 
     }";
 /// Many short turns, because a computer's speed changes from one second to the next.
 const SHORT_TURNS: &[Duration] = &[Duration::from_millis(400); 9];
+/// Fifty connections need some time to reach their speed.
+const HTTP_TURNS: &[Duration] = &[Duration::from_millis(1500); 5];
 /// The others wait a second for each lost packet.
 const LONG_TURN: &[Duration] = &[Duration::from_secs(4)];
 
@@ -64,7 +66,7 @@ pub(super) fn http(mut lan: Lan) -> bool {
     let mut met = true;
     for clients in [1, 7, 50] {
         let (ours, nginx) =
-            comparison.run(&format!("HTTP, {clients} at once"), Load::Http, clients, SHORT_TURNS);
+            comparison.run(&format!("HTTP, {clients} at once"), Load::Http, clients, HTTP_TURNS);
         met &= at_least("  times nginx", ours / nginx, 0.8) & at_least("  Gbit/s", ours * 8.0 / 1000.0, 10.0);
     }
     met
