@@ -192,7 +192,7 @@ struct ApiContext {
     tls: TlsAcceptor,
     stop: watch::Receiver<bool>,
     unadmitted: Arc<Mutex<()>>,
-    /// One lock for each admitted key that has sent a request.
+    /// One lock for each admitted key that has connected.
     key_locks: Arc<Mutex<BTreeMap<PublicKey, Arc<Mutex<()>>>>>,
 }
 
@@ -205,8 +205,13 @@ impl ApiContext {
         act: impl FnOnce(&mut Core, Now) -> R + Send + 'static,
     ) -> Result<R, JoinError> {
         let known = client.known.load(Ordering::Relaxed);
-        let _one = if known { None } else { Some(self.unadmitted.lock().await) };
         let key = client.peer.key;
+        // A new connection is not known yet. If its key was admitted last time, it does not queue with strangers.
+        let queue = {
+            let key_locks = self.key_locks.lock().await;
+            Arc::clone(key.and_then(|key| key_locks.get(&key)).unwrap_or(&self.unadmitted))
+        };
+        let _one = if known { None } else { Some(queue.lock().await) };
         let (done, known) = self
             .shared
             .ask(move |core, now| {
@@ -217,6 +222,11 @@ impl ApiContext {
             })
             .await?;
         client.known.store(known, Ordering::Relaxed);
+        match key {
+            Some(key) if known => _ = self.key_locks.lock().await.entry(key).or_default(),
+            Some(key) => _ = self.key_locks.lock().await.remove(&key),
+            None => {}
+        }
         Ok(done)
     }
 }
@@ -369,28 +379,4 @@ async fn answer(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_path_is_found_with_its_segment_and_nothing_near_it_is() {
-        assert!(matches!(
-            find("POST", "/v1/nodes/a/approve"),
-            RouteMatch::Route(ApiRoute::Operator(operator_api::Route::Approve), Some("a"))
-        ));
-        assert!(matches!(find("GET", "/v1/nodes/a/approve"), RouteMatch::OtherMethod));
-        for path in ["/v1/nodes//approve", "/v1/nodes/a/b/approve", "/v1/status/", "/agent/hello/x", "", "/"]
-        {
-            assert!(matches!(find("POST", path), RouteMatch::Nothing), "{path}");
-        }
-    }
-
-    #[tokio::test]
-    async fn a_client_that_does_not_read_its_answer_is_disconnected() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (stream, _) = listener.accept().await.unwrap();
-        prepare(&stream).unwrap();
-        assert_eq!(socket2::SockRef::from(&stream).tcp_user_timeout().unwrap(), Some(ANSWER));
-    }
-}
+mod tests;
