@@ -124,8 +124,8 @@ impl Caller {
     }
 }
 
-/// How many of 20 other clients are answered before this one, which asks last.
-async fn answered_before(mut caller: Caller, crowd: Vec<Caller>, served: &Served) -> usize {
+/// How many of 20 other clients are answered before this request, which comes last.
+async fn answered_before(request: impl Future, crowd: Vec<Caller>, served: &Served) -> usize {
     // The core is kept busy until all have asked.
     let (end, wait) = std::sync::mpsc::channel::<()>();
     let (begins, begun) = tokio::sync::oneshot::channel();
@@ -150,7 +150,7 @@ async fn answered_before(mut caller: Caller, crowd: Vec<Caller>, served: &Served
     for _ in 0..10_000 {
         tokio::task::yield_now().await;
     }
-    tokio::join!(caller.say_hello(), async {
+    tokio::join!(request, async {
         for _ in 0..10_000 {
             tokio::task::yield_now().await;
         }
@@ -169,16 +169,29 @@ async fn many_clients_do_not_delay_others() {
     // First an admitted machine, while 20 that are not admitted ask from an address each. Then one that is not admitted,
     // while the others share an address. Then the same, while an admitted machine asks from 20 addresses.
     for (seed, shared_address, shared_key) in [(1, None, None), (2, Some(100), None), (3, None, Some(1))] {
-        let caller = Caller::new(&served, &key(seed), 2).await;
+        let mut caller = Caller::new(&served, &key(seed), 2).await;
         let mut crowd = Vec::new();
         for n in 100..120 {
             let (key, address) = (key(shared_key.unwrap_or(n)), shared_address.unwrap_or(n));
             crowd.push(Caller::new(&served, &key, address).await);
         }
-        let before = answered_before(caller, crowd, &served).await;
+        let before = answered_before(caller.say_hello(), crowd, &served).await;
         // Without turns, all 20 come first. With them, some still do, because answers arrive in groups.
         assert!(before < 10, "{before} of 20 came before {seed}");
     }
+    served.stop().await;
+}
+
+#[tokio::test]
+async fn an_admitted_machine_that_connects_again_does_not_wait_behind_strangers() {
+    let served = Served::start().await;
+    order_for(&served, &key(1), 1).await;
+    let mut crowd = Vec::new();
+    for n in 100..120 {
+        crowd.push(Caller::new(&served, &key(n), n).await);
+    }
+    let before = answered_before(Caller::new(&served, &key(1), 2), crowd, &served).await;
+    assert!(before < 15, "{before} of 20 came first");
     served.stop().await;
 }
 

@@ -147,12 +147,15 @@ fn take_connections() {
     }
 }
 
-/// Opens 8 connections from each address that send as much as they may to the API, and sends packets to every
-/// port, until the runtime ends. Starts last, because it also keeps this host's own processor busy.
+/// Sends packets to every port from each address, and as much as it may to the API on 32 connections, until the
+/// runtime ends. With hundreds of such connections, the test would measure TLS in an unoptimised build. Starts
+/// last, because it also keeps this host's own processor busy.
 fn keep_busy(trust: &Trust, hello: &Arc<[u8]>) {
     for n in 0..ADDRESSES {
-        (0..8).for_each(|_| drop(tokio::spawn(repeat_hello(address(n), trust.clone(), hello.clone()))));
         tokio::spawn(flood(address(n)));
+    }
+    for n in 0..32 {
+        tokio::spawn(repeat_hello(address(n / 4), trust.clone(), hello.clone()));
     }
 }
 
