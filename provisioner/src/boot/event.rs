@@ -4,8 +4,8 @@
 //! have both, and agents report theirs.
 
 use super::{
-    answer::{IgnoreReason, Port, Verdict},
-    firmware::{Firmware, recognise},
+    answer::{IgnoreReason, Port, Reply},
+    firmware::Firmware,
 };
 use muster_protocol::{
     dhcp::{MessageType, Op, Packet, code},
@@ -117,8 +117,13 @@ impl fmt::Display for BootEventKind {
 }
 
 /// The events of a packet and its verdict. None for a client that does not boot over the network.
-pub fn boot_events(packet: &Packet, port: Port, verdict: &Verdict) -> Vec<BootEventKind> {
-    let (Op::Request, Some(firmware)) = (packet.op, recognise(&packet.options)) else { return Vec::new() };
+pub fn boot_events(
+    packet: &Packet,
+    firmware: Option<Firmware>,
+    port: Port,
+    verdict: &Result<Reply, IgnoreReason>,
+) -> Vec<BootEventKind> {
+    let (Op::Request, Some(firmware)) = (packet.op, firmware) else { return Vec::new() };
     let heard = match (port, packet.options.message()) {
         (Port::Dhcp, Some(MessageType::Discover)) => Some(BootEventKind::DhcpDiscover { firmware }),
         (Port::Dhcp, Some(MessageType::Request)) => {
@@ -129,13 +134,13 @@ pub fn boot_events(packet: &Packet, port: Port, verdict: &Verdict) -> Vec<BootEv
         (Port::Dhcp | Port::Boot, _) => None,
     };
     let done = match verdict {
-        Verdict::Reply(reply) => Some(match port {
+        Ok(reply) => Some(match port {
             Port::Dhcp => BootEventKind::DhcpOffer { file: reply.file.to_string() },
             Port::Boot => BootEventKind::Ack4011 { file: reply.file.to_string() },
         }),
         // The client takes its address from the other server, as usual. `heard` has this event already.
-        Verdict::Ignore(IgnoreReason::NotOurs(_)) => None,
-        Verdict::Ignore(why) => Some(BootEventKind::Ignored { why: *why }),
+        Err(IgnoreReason::NotOurs(_)) => None,
+        Err(why) => Some(BootEventKind::Ignored { why: *why }),
     };
     heard.into_iter().chain(done).collect()
 }

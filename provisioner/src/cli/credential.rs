@@ -5,7 +5,7 @@
 use super::Common;
 use super::exit::{Code, Failure};
 use crate::config;
-use crate::core::status::picture::Picture;
+use crate::status::summary::ClusterStatus;
 use crate::store::founding::random;
 use crate::store::keys::{key_text, read_key, read_trust, replace_private, write_key};
 use anyhow::Context;
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 const NO_KEY: &str =
     "hint: run this as root on the provisioner, or copy the folder ~/.local/state/muster from there";
-/// The last picture that `muster status` or `muster inventory` received.
+/// The last status that `muster status` or `muster inventory` received.
 const LAST: &str = "status.json";
 
 pub(super) struct Credential {
@@ -50,9 +50,8 @@ pub(super) fn create(folder: &Path, key: &SecretKey) -> anyhow::Result<()> {
     Ok(write_key(&folder.join("operator.key"), key)?)
 }
 
-fn make_folder(folder: &Path) -> anyhow::Result<()> {
-    use std::os::unix::fs::DirBuilderExt;
-    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
+pub(super) fn make_folder(folder: &Path) -> anyhow::Result<()> {
+    let made = crate::store::founding::make_folder(folder);
     made.with_context(|| format!("cannot make `{}`", folder.display()))
 }
 
@@ -107,17 +106,13 @@ fn cluster_name(common: &Common) -> Result<String, Failure> {
     names.sort();
     match names.as_slice() {
         [one] => Ok(one.clone()),
-        [] => Err(Failure::new(
-            Code::Denied,
-            anyhow::anyhow!("there is no operator key in `{}`\n{NO_KEY}", home.display()),
-        )),
-        several => Err(Failure::new(
-            Code::Usage,
-            anyhow::anyhow!(
-                "there are credentials of several clusters ({})\nhint: choose one with --cluster NAME",
-                several.join(", ")
-            ),
-        )),
+        [] => {
+            Err(Code::Denied.because(format!("there is no operator key in `{}`\n{NO_KEY}", home.display())))
+        }
+        several => Err(Code::Usage.because(format!(
+            "there are credentials of several clusters ({})\nhint: choose one with --cluster NAME",
+            several.join(", ")
+        ))),
     }
 }
 
@@ -169,19 +164,19 @@ impl Credential {
         self.verify_roster(&std::fs::read(self.folder.join("roster")).ok()?)
     }
 
-    /// Keeps the picture for the case that nobody answers, without its history and evidence.
-    pub(super) fn remember_picture(&self, picture: &Picture) {
-        let mut picture = picture.clone();
-        for machine in &mut picture.machines {
+    /// Keeps the status for the case that nobody answers, without its history and evidence.
+    pub(super) fn remember_status(&self, status: &ClusterStatus) {
+        let mut status = status.clone();
+        for machine in &mut status.machines {
             machine.stages.clear();
             machine.evidence = Evidence::default();
         }
-        if let Ok(json) = serde_json::to_vec(&picture) {
+        if let Ok(json) = serde_json::to_vec(&status) {
             replace(&self.folder.join(LAST), &json);
         }
     }
 
-    pub(super) fn last_picture(&self) -> Option<Picture> {
+    pub(super) fn last_status(&self) -> Option<ClusterStatus> {
         serde_json::from_slice(&std::fs::read(self.folder.join(LAST)).ok()?).ok()
     }
 

@@ -2,10 +2,9 @@
 
 use super::exit::{Code, Failure};
 use super::{Common, credential, lan, now_unix_ms, print};
-use crate::backup::{Content, find, higher, restore};
-use crate::config::{self, meant::Config};
+use crate::config::{self, checked::Config};
+use crate::recovery::backup::{Content, find, higher, restore};
 use crate::store::keys::read_offline_key;
-use crate::store::partial::Partial;
 use crate::store::rows::{ArtifactKind, ArtifactRow, MACHINES, MachineRow};
 use crate::store::state_dir::StateDir;
 use crate::store::{Read, Store};
@@ -16,7 +15,7 @@ use muster_protocol::ids::Number;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::roster::Operator;
 use std::collections::BTreeSet;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
@@ -67,8 +66,8 @@ hint: if it is broken, move that folder away and run this again",
     let operator = Operator { name: credential::person(), key: key.public() };
     // If the clock says that the backup is from the future, the clock is wrong.
     let age = (now.max(content.made_unix_ms) / 1000).saturating_sub(trust.build_epoch);
-    let heard: Vec<u32> = seen.iter().map(|number| number.generation).collect();
-    let generation = higher(backup.number.generation, &heard, age);
+    let generations: Vec<u32> = seen.iter().map(|number| number.generation).collect();
+    let generation = higher(backup.number.generation, &generations, age);
     let images = restore::restore(&state, &backup, &content, &operator, generation, now)?;
     let machines = Store::open(&state.store())?.view()?.all(MACHINES, "")?;
     let machines: Vec<MachineRow> = machines.into_iter().map(|(_, row)| row).collect();
@@ -108,10 +107,7 @@ fn ask(nodes: &[Ipv4Addr], recovery: &SecretKey) -> Result<(OpenedBackup, Vec<Nu
         broadcasts.chain([Ipv4Addr::BROADCAST]).chain(nodes.iter().copied()).collect();
     let claims = find::ask(&addresses).context("cannot ask the nodes")?;
     if claims.is_empty() {
-        let error = anyhow::anyhow!(
-            "no node on this network has a backup\nhint: --node ADDRESS asks one node, --from FILE takes a file of `muster backup`"
-        );
-        return Err(Failure::new(Code::NotFound, error));
+        return Err(Code::NotFound.because("no node on this network has a backup\nhint: --node ADDRESS asks one node, --from FILE takes a file of `muster backup`"));
     }
     if claims.len() >= find::MAX_ANSWERS {
         print::note(&format!(
@@ -128,10 +124,9 @@ fn ask(nodes: &[Ipv4Addr], recovery: &SecretKey) -> Result<(OpenedBackup, Vec<Nu
         print::note(&format!("{} more backups are not used", unusable.len() - SHOWN));
     }
     let Some((from, backup)) = newest else {
-        let error = anyhow::anyhow!(
-            "no backup that the nodes have can be used\nhint: is this the recovery key of this cluster?"
-        );
-        return Err(Failure::new(Code::Denied, error));
+        return Err(Code::Denied.because(
+            "no backup that the nodes have can be used\nhint: is this the recovery key of this cluster?",
+        ));
     };
     print::note(&format!("{} nodes answered; the newest backup is from {from}", claims.len()));
     Ok((backup, claims.values().map(|claim| claim.seen).collect()))
@@ -149,12 +144,8 @@ fn write_config(path: &Path, text: &str) -> anyhow::Result<String> {
         Err(error) if error.kind() == ErrorKind::NotFound => (path.to_path_buf(), String::new()),
         Err(error) => return Err(error).with_context(cannot),
     };
-    let folder = at.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."));
-    let written = Partial::create(folder).and_then(|mut file| {
-        file.write_all(text.as_bytes())?;
-        file.persist(&std::path::absolute(&at)?)
-    });
-    written.with_context(cannot)?;
+    at.parent().map_or(Ok(()), std::fs::create_dir_all).with_context(cannot)?;
+    super::backup::write(&at, text.as_bytes()).with_context(cannot)?;
     Ok(format!("{}{note}", at.display()))
 }
 

@@ -5,6 +5,7 @@ use super::phases::{UpgradePhase, Work};
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::ids::{Digest, NodeName, Number};
 use muster_protocol::manifest::Versions;
+use muster_protocol::status::AgentError;
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -25,7 +26,7 @@ pub struct Record {
     pub workers: Vec<Change>,
     /// Labels and taints that `cluster.toml` no longer has, until they are removed from their Nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub dropped: Vec<NodeMarks>,
+    pub dropped: Vec<LabelsAndTaints>,
     /// Servers that were lost when the cluster was recovered without them. They must not run with their old data: together
     /// they could be the old cluster. Each stays here until it joins again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -34,7 +35,7 @@ pub struct Record {
 
 /// Labels and taints of one Node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeMarks {
+pub struct LabelsAndTaints {
     pub node: NodeName,
     pub labels: Vec<(String, String)>,
     /// As `key=value:Effect`.
@@ -75,9 +76,9 @@ pub enum Cluster {
 
 impl Record {
     /// Whether this server was lost, and runs or could start with the data from then. One that asks to join does neither.
-    pub fn has_old_data(&self, name: &NodeName, heard: &LastReport) -> bool {
-        let is_member = matches!(heard.report.record, GateRecord::Member { .. });
-        self.lost.contains(name) && is_member && !heard.wants_grant
+    pub fn has_old_data(&self, name: &NodeName, latest: &LastReport) -> bool {
+        let is_member = matches!(latest.report.record, GateRecord::Member { .. });
+        self.lost.contains(name) && is_member && !latest.wants_grant
     }
 
     /// The versions that this node gets in its upgrade.
@@ -106,7 +107,7 @@ pub struct Change {
     pub work: Work,
     /// Why the last command of this phase failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failed: Option<String>,
+    pub failed: Option<AgentError>,
     /// Evict also pods that no controller starts again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,

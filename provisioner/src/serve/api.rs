@@ -3,10 +3,12 @@
 //! Every client proves in the handshake that it belongs to this cluster. The table below says which role may
 //! use which path. One function of the core makes each answer, and saves before it returns.
 
+use super::agent_api::{self, AgentRoute};
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
+use super::operator_api::{self, OperatorRoute};
 use super::shared::Shared;
-use super::{agent_api, operator_api};
-use crate::core::{Core, Now, Requester};
+use crate::context::{Now, Requester};
+use crate::core::Core;
 use anyhow::{Context, anyhow, bail, ensure};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
@@ -47,42 +49,42 @@ const UNADMITTED_PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ApiRoute {
-    Agent(agent_api::Route),
-    Operator(operator_api::Route),
+    Agent(AgentRoute),
+    Operator(OperatorRoute),
 }
 
 /// Method, path with `*` for one segment, route. Only node keys may use the agents' routes, and
 /// only operators the others.
 const ROUTES: &[(&str, &str, ApiRoute)] = &[
-    ("POST", "/agent/hello", ApiRoute::Agent(agent_api::Route::Hello)),
-    ("POST", "/agent/v1/claim", ApiRoute::Agent(agent_api::Route::Claim)),
-    ("POST", "/agent/v1/report", ApiRoute::Agent(agent_api::Route::Report)),
-    ("POST", "/agent/v1/sync", ApiRoute::Agent(agent_api::Route::Sync)),
-    ("GET", "/v1/status", ApiRoute::Operator(operator_api::Route::Status)),
-    ("GET", "/v1/plan", ApiRoute::Operator(operator_api::Route::Plan)),
-    ("GET", "/v1/seen", ApiRoute::Operator(operator_api::Route::Seen)),
-    ("GET", "/v1/boots", ApiRoute::Operator(operator_api::Route::Boots)),
-    ("GET", "/v1/roster", ApiRoute::Operator(operator_api::Route::Roster)),
-    ("GET", "/v1/events", ApiRoute::Operator(operator_api::Route::ClusterEvents)),
-    ("GET", "/v1/nodes/*/explain", ApiRoute::Operator(operator_api::Route::Explain)),
-    ("POST", "/v1/nodes/*/approve", ApiRoute::Operator(operator_api::Route::Approve)),
-    ("POST", "/v1/nodes/*/accept-disk", ApiRoute::Operator(operator_api::Route::AcceptDisk)),
-    ("POST", "/v1/nodes/*/install", ApiRoute::Operator(operator_api::Route::Install)),
-    ("POST", "/v1/apply", ApiRoute::Operator(operator_api::Route::Apply)),
-    ("GET", "/v1/commands/*", ApiRoute::Operator(operator_api::Route::Command)),
-    ("POST", "/v1/nodes/*/act", ApiRoute::Operator(operator_api::Route::Act)),
-    ("POST", "/v1/admission", ApiRoute::Operator(operator_api::Route::OpenWindow)),
-    ("DELETE", "/v1/admission", ApiRoute::Operator(operator_api::Route::CloseWindow)),
-    ("GET", "/v1/images", ApiRoute::Operator(operator_api::Route::Images)),
-    ("POST", "/v1/images", ApiRoute::Operator(operator_api::Route::RegisterImage)),
-    ("POST", "/v1/cluster/without", ApiRoute::Operator(operator_api::Route::Without)),
-    ("POST", "/v1/cluster/abandon", ApiRoute::Operator(operator_api::Route::Abandon)),
-    ("POST", "/v1/cluster/recovered", ApiRoute::Operator(operator_api::Route::Recovered)),
-    ("POST", "/v1/cluster/unlock", ApiRoute::Operator(operator_api::Route::Unlock)),
-    ("POST", "/v1/cluster/thaw", ApiRoute::Operator(operator_api::Route::Thaw)),
-    ("GET", "/v1/backup", ApiRoute::Operator(operator_api::Route::Backup)),
-    ("GET", "/v1/registries", ApiRoute::Operator(operator_api::Route::Registries)),
-    ("POST", "/v1/registries", ApiRoute::Operator(operator_api::Route::SetLogin)),
+    ("POST", "/agent/hello", ApiRoute::Agent(AgentRoute::Hello)),
+    ("POST", "/agent/v1/claim", ApiRoute::Agent(AgentRoute::Claim)),
+    ("POST", "/agent/v1/report", ApiRoute::Agent(AgentRoute::Report)),
+    ("POST", "/agent/v1/sync", ApiRoute::Agent(AgentRoute::Sync)),
+    ("GET", "/v1/status", ApiRoute::Operator(OperatorRoute::Status)),
+    ("GET", "/v1/plan", ApiRoute::Operator(OperatorRoute::Plan)),
+    ("GET", "/v1/seen", ApiRoute::Operator(OperatorRoute::Seen)),
+    ("GET", "/v1/boots", ApiRoute::Operator(OperatorRoute::Boots)),
+    ("GET", "/v1/roster", ApiRoute::Operator(OperatorRoute::Roster)),
+    ("GET", "/v1/events", ApiRoute::Operator(OperatorRoute::ClusterEvents)),
+    ("GET", "/v1/nodes/*/explain", ApiRoute::Operator(OperatorRoute::Explain)),
+    ("POST", "/v1/nodes/*/approve", ApiRoute::Operator(OperatorRoute::Approve)),
+    ("POST", "/v1/nodes/*/accept-disk", ApiRoute::Operator(OperatorRoute::AcceptDisk)),
+    ("POST", "/v1/nodes/*/install", ApiRoute::Operator(OperatorRoute::Install)),
+    ("POST", "/v1/apply", ApiRoute::Operator(OperatorRoute::Apply)),
+    ("GET", "/v1/commands/*", ApiRoute::Operator(OperatorRoute::Command)),
+    ("POST", "/v1/nodes/*/act", ApiRoute::Operator(OperatorRoute::Act)),
+    ("POST", "/v1/admission", ApiRoute::Operator(OperatorRoute::OpenWindow)),
+    ("DELETE", "/v1/admission", ApiRoute::Operator(OperatorRoute::CloseWindow)),
+    ("GET", "/v1/images", ApiRoute::Operator(OperatorRoute::Images)),
+    ("POST", "/v1/images", ApiRoute::Operator(OperatorRoute::RegisterImage)),
+    ("POST", "/v1/cluster/without", ApiRoute::Operator(OperatorRoute::Without)),
+    ("POST", "/v1/cluster/abandon", ApiRoute::Operator(OperatorRoute::Abandon)),
+    ("POST", "/v1/cluster/recovered", ApiRoute::Operator(OperatorRoute::Recovered)),
+    ("POST", "/v1/cluster/unlock", ApiRoute::Operator(OperatorRoute::Unlock)),
+    ("POST", "/v1/cluster/thaw", ApiRoute::Operator(OperatorRoute::Thaw)),
+    ("GET", "/v1/backup", ApiRoute::Operator(OperatorRoute::Backup)),
+    ("GET", "/v1/registries", ApiRoute::Operator(OperatorRoute::Registries)),
+    ("POST", "/v1/registries", ApiRoute::Operator(OperatorRoute::SetLogin)),
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -167,7 +169,7 @@ pub fn read(core: &mut Core, now: Now, path: &str) -> anyhow::Result<Vec<u8>> {
         bail!("there is no path `{path}`");
     };
     let requester =
-        Requester { key: core.online().secret.public(), address: IpAddr::V4(Ipv4Addr::LOCALHOST) };
+        Requester { key: core.context().online.secret.public(), address: IpAddr::V4(Ipv4Addr::LOCALHOST) };
     let answer = operator_api::respond(core, now, &requester, route, segment, &[]);
     ensure!(answer.status == 200, "status {}", answer.status);
     Ok(answer.body)

@@ -4,6 +4,7 @@
 //! Older artifacts stay as long as a machine needs them.
 
 use super::partial::Partial;
+use super::regular::Folder;
 use super::rows::{
     APPLIED, ARTIFACTS, ArtifactFile, ArtifactKind, ArtifactRow, MACHINES, MachineRow, ORDERS,
 };
@@ -13,6 +14,15 @@ use muster_protocol::wire::{Form, Growing};
 use sha2::Digest as _;
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
+
+/// A file, and the name under which it is served.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ServedFile {
+    pub name: String,
+    pub path: PathBuf,
+    pub bytes: u64,
+    pub digest: Digest,
+}
 
 /// The path of the file with this digest, whether it exists or not.
 pub fn path(folder: &Path, digest: &Digest) -> PathBuf {
@@ -115,10 +125,11 @@ fn remove_old(tx: &mut Tx, folder: &Path, kind: ArtifactKind, arch: Arch) -> Res
     }
     let left = tx.all(ARTIFACTS, "")?;
     let is_left = |digest: &Digest| left.iter().any(|(_, row)| has_file(row, digest));
+    let opened = Folder::open(folder).map_err(failed(folder))?;
     for digest in files.iter().filter(|digest| !is_left(digest)) {
         let path = path(folder, digest);
         // The register is not saved yet. If that fails, the next call removes the row again.
-        match std::fs::remove_file(&path) {
+        match std::fs::remove_file(opened.pin(&path)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(&path)(error)),
             Ok(()) | Err(_) => {}
         }

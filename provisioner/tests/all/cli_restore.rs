@@ -3,7 +3,7 @@
 use crate::support::block_on;
 use crate::support::home::{BINARY, EXAMPLE, Home};
 use crate::support::lan::{Host, Lan};
-use muster::backup::Content;
+use muster::recovery::backup::Content;
 use muster::store::keys::{read_key, read_online, read_trust, signed_trust};
 use muster::store::rows::OPERATORS;
 use muster::store::{Read, Store, generation};

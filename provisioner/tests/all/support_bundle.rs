@@ -3,7 +3,7 @@
 use crate::support::home::{Home, config};
 use crate::support::lan::{Folder, Lan};
 use crate::support::{noise, text};
-use muster::core::events;
+use muster::store::events;
 use muster::store::{Store, StoreError};
 use netns::must;
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@ use super::*;
 fn a_path_is_found_with_its_segment_and_nothing_near_it_is() {
     assert!(matches!(
         find("POST", "/v1/nodes/a/approve"),
-        RouteMatch::Route(ApiRoute::Operator(operator_api::Route::Approve), Some("a"))
+        RouteMatch::Route(ApiRoute::Operator(OperatorRoute::Approve), Some("a"))
     ));
     assert!(matches!(find("GET", "/v1/nodes/a/approve"), RouteMatch::OtherMethod));
     for path in ["/v1/nodes//approve", "/v1/nodes/a/b/approve", "/v1/status/", "/agent/hello/x", "", "/"] {
