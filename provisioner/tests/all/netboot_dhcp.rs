@@ -71,7 +71,7 @@ fn a_declared_machine_is_answered_by_broadcast_and_on_4011() {
     homeless.options.set_address(code::SERVER_ID, SERVER);
     let bytes = homeless.encode();
     let replies = client.call(move || {
-        let socket = std::net::UdpSocket::bind("0.0.0.0:68").unwrap();
+        let socket = pxe::socket(68);
         socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         socket.send_to(&bytes, (SERVER, 4011)).unwrap();
         let mut buffer = [0; 1000];

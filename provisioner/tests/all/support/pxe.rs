@@ -81,7 +81,7 @@ fn first_from(socket: &UdpSocket, from: SocketAddr, ask: &[u8], to: SocketAddr) 
     })
 }
 
-fn socket(port: u16) -> UdpSocket {
+pub(crate) fn socket(port: u16) -> UdpSocket {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP)).unwrap();
     socket.set_broadcast(true).unwrap();
     socket.set_reuse_address(true).unwrap();
