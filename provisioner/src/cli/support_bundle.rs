@@ -135,7 +135,7 @@ impl Provisioner {
             Self::Service(client) => client.get(path).map_err(Failure::into_error),
             Self::Store(core) => {
                 let now = Now { mono_ms: 0, unix_ms: now_unix_ms(), clock: false };
-                let body = api::read(core, now, path).map_err(anyhow::Error::msg)?;
+                let body = api::read(core, now, path)?;
                 Ok(serde_json::from_slice(&body)?)
             }
         }

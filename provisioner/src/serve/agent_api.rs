@@ -9,19 +9,25 @@ use muster_protocol::sync::{Claim, Report, SyncRequest};
 use muster_protocol::wire::{self, Undecodable, Wire};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Route {
+pub(super) enum AgentRoute {
     Hello,
     Claim,
     Report,
     Sync,
 }
 
-pub(super) fn respond(core: &mut Core, now: Now, requester: &Requester, route: Route, body: &[u8]) -> Answer {
+pub(super) fn respond(
+    core: &mut Core,
+    now: Now,
+    requester: &Requester,
+    route: AgentRoute,
+    body: &[u8],
+) -> Answer {
     let answered = match route {
-        Route::Hello => ask(body, |hello: Hello| core.hello(now, requester, &hello)),
-        Route::Claim => ask(body, |claim: Claim| core.claim(now, requester, &claim)),
-        Route::Report => ask(body, |report: Report| core.report(now, requester, &report)),
-        Route::Sync => ask(body, |request: SyncRequest| core.sync(now, requester, &request)),
+        AgentRoute::Hello => ask(body, |hello: Hello| core.hello(now, requester, &hello)),
+        AgentRoute::Claim => ask(body, |claim: Claim| core.claim(now, requester, &claim)),
+        AgentRoute::Report => ask(body, |report: Report| core.report(now, requester, &report)),
+        AgentRoute::Sync => ask(body, |request: SyncRequest| core.sync(now, requester, &request)),
     };
     let why = match answered {
         Ok(answer) => return answer,

@@ -3,27 +3,30 @@
 //! Every client proves in the handshake that it belongs to this cluster. The table below says which role may
 //! use which path. One function of the core makes each answer, and saves before it returns.
 
-use super::places::{ConnectionSlot, ConnectionSlots};
+use super::agent_api::{self, AgentRoute};
+use super::connection_slots::{ConnectionSlot, ConnectionSlots};
+use super::operator_api::{self, OperatorRoute};
 use super::shared::Shared;
-use super::{agent_api, operator_api};
 use crate::context::{Now, Requester};
 use crate::core::Core;
+use anyhow::{Context, anyhow, bail, ensure};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use muster_identity::{Peer, PeerRole, peer_of};
+use muster_protocol::keys::PublicKey;
 use muster_protocol::signed::Trust;
 use muster_protocol::sync::MAX_BODY;
-use std::convert::Infallible;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Mutex, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio_rustls::TlsAcceptor;
 
@@ -45,43 +48,43 @@ const UNADMITTED_BODY: usize = 128 << 10;
 const UNADMITTED_PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Route {
-    Agent(agent_api::Route),
-    Operator(operator_api::Route),
+enum ApiRoute {
+    Agent(AgentRoute),
+    Operator(OperatorRoute),
 }
 
 /// Method, path with `*` for one segment, route. Only node keys may use the agents' routes, and
 /// only operators the others.
-const ROUTES: &[(&str, &str, Route)] = &[
-    ("POST", "/agent/hello", Route::Agent(agent_api::Route::Hello)),
-    ("POST", "/agent/v1/claim", Route::Agent(agent_api::Route::Claim)),
-    ("POST", "/agent/v1/report", Route::Agent(agent_api::Route::Report)),
-    ("POST", "/agent/v1/sync", Route::Agent(agent_api::Route::Sync)),
-    ("GET", "/v1/status", Route::Operator(operator_api::Route::Status)),
-    ("GET", "/v1/plan", Route::Operator(operator_api::Route::Plan)),
-    ("GET", "/v1/seen", Route::Operator(operator_api::Route::Seen)),
-    ("GET", "/v1/boots", Route::Operator(operator_api::Route::Boots)),
-    ("GET", "/v1/roster", Route::Operator(operator_api::Route::Roster)),
-    ("GET", "/v1/events", Route::Operator(operator_api::Route::ClusterEvents)),
-    ("GET", "/v1/nodes/*/explain", Route::Operator(operator_api::Route::Explain)),
-    ("POST", "/v1/nodes/*/approve", Route::Operator(operator_api::Route::Approve)),
-    ("POST", "/v1/nodes/*/accept-disk", Route::Operator(operator_api::Route::AcceptDisk)),
-    ("POST", "/v1/nodes/*/install", Route::Operator(operator_api::Route::Install)),
-    ("POST", "/v1/apply", Route::Operator(operator_api::Route::Apply)),
-    ("GET", "/v1/commands/*", Route::Operator(operator_api::Route::Command)),
-    ("POST", "/v1/nodes/*/act", Route::Operator(operator_api::Route::Act)),
-    ("POST", "/v1/admission", Route::Operator(operator_api::Route::OpenWindow)),
-    ("DELETE", "/v1/admission", Route::Operator(operator_api::Route::CloseWindow)),
-    ("GET", "/v1/images", Route::Operator(operator_api::Route::Images)),
-    ("POST", "/v1/images", Route::Operator(operator_api::Route::RegisterImage)),
-    ("POST", "/v1/cluster/without", Route::Operator(operator_api::Route::Without)),
-    ("POST", "/v1/cluster/abandon", Route::Operator(operator_api::Route::Abandon)),
-    ("POST", "/v1/cluster/recovered", Route::Operator(operator_api::Route::Recovered)),
-    ("POST", "/v1/cluster/unlock", Route::Operator(operator_api::Route::Unlock)),
-    ("POST", "/v1/cluster/thaw", Route::Operator(operator_api::Route::Thaw)),
-    ("GET", "/v1/backup", Route::Operator(operator_api::Route::Backup)),
-    ("GET", "/v1/registries", Route::Operator(operator_api::Route::Registries)),
-    ("POST", "/v1/registries", Route::Operator(operator_api::Route::SetLogin)),
+const ROUTES: &[(&str, &str, ApiRoute)] = &[
+    ("POST", "/agent/hello", ApiRoute::Agent(AgentRoute::Hello)),
+    ("POST", "/agent/v1/claim", ApiRoute::Agent(AgentRoute::Claim)),
+    ("POST", "/agent/v1/report", ApiRoute::Agent(AgentRoute::Report)),
+    ("POST", "/agent/v1/sync", ApiRoute::Agent(AgentRoute::Sync)),
+    ("GET", "/v1/status", ApiRoute::Operator(OperatorRoute::Status)),
+    ("GET", "/v1/plan", ApiRoute::Operator(OperatorRoute::Plan)),
+    ("GET", "/v1/seen", ApiRoute::Operator(OperatorRoute::Seen)),
+    ("GET", "/v1/boots", ApiRoute::Operator(OperatorRoute::Boots)),
+    ("GET", "/v1/roster", ApiRoute::Operator(OperatorRoute::Roster)),
+    ("GET", "/v1/events", ApiRoute::Operator(OperatorRoute::ClusterEvents)),
+    ("GET", "/v1/nodes/*/explain", ApiRoute::Operator(OperatorRoute::Explain)),
+    ("POST", "/v1/nodes/*/approve", ApiRoute::Operator(OperatorRoute::Approve)),
+    ("POST", "/v1/nodes/*/accept-disk", ApiRoute::Operator(OperatorRoute::AcceptDisk)),
+    ("POST", "/v1/nodes/*/install", ApiRoute::Operator(OperatorRoute::Install)),
+    ("POST", "/v1/apply", ApiRoute::Operator(OperatorRoute::Apply)),
+    ("GET", "/v1/commands/*", ApiRoute::Operator(OperatorRoute::Command)),
+    ("POST", "/v1/nodes/*/act", ApiRoute::Operator(OperatorRoute::Act)),
+    ("POST", "/v1/admission", ApiRoute::Operator(OperatorRoute::OpenWindow)),
+    ("DELETE", "/v1/admission", ApiRoute::Operator(OperatorRoute::CloseWindow)),
+    ("GET", "/v1/images", ApiRoute::Operator(OperatorRoute::Images)),
+    ("POST", "/v1/images", ApiRoute::Operator(OperatorRoute::RegisterImage)),
+    ("POST", "/v1/cluster/without", ApiRoute::Operator(OperatorRoute::Without)),
+    ("POST", "/v1/cluster/abandon", ApiRoute::Operator(OperatorRoute::Abandon)),
+    ("POST", "/v1/cluster/recovered", ApiRoute::Operator(OperatorRoute::Recovered)),
+    ("POST", "/v1/cluster/unlock", ApiRoute::Operator(OperatorRoute::Unlock)),
+    ("POST", "/v1/cluster/thaw", ApiRoute::Operator(OperatorRoute::Thaw)),
+    ("GET", "/v1/backup", ApiRoute::Operator(OperatorRoute::Backup)),
+    ("GET", "/v1/registries", ApiRoute::Operator(OperatorRoute::Registries)),
+    ("POST", "/v1/registries", ApiRoute::Operator(OperatorRoute::SetLogin)),
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,7 +102,7 @@ fn problem(status: u16, title: &str) -> Answer {
 }
 
 enum RouteMatch<'a> {
-    Route(Route, Option<&'a str>),
+    Route(ApiRoute, Option<&'a str>),
     OtherMethod,
     Nothing,
 }
@@ -149,26 +152,27 @@ fn respond(
     let Some(key) = peer.key else { return problem(403, "this API is not for provisioners") };
     let requester = Requester { key, address: from };
     match (route, peer.role) {
-        (Route::Agent(route), PeerRole::Agent) => agent_api::respond(core, now, &requester, route, body),
-        (Route::Operator(route), PeerRole::Operator) => match core.is_operator(&key) {
+        (ApiRoute::Agent(route), PeerRole::Agent) => agent_api::respond(core, now, &requester, route, body),
+        (ApiRoute::Operator(route), PeerRole::Operator) => match core.is_operator(&key) {
             Ok(true) => operator_api::respond(core, now, &requester, route, segment, body),
             Ok(false) => problem(403, "this operator key is not known here"),
             Err(error) => operator_api::failed(&error),
         },
-        (Route::Agent(_) | Route::Operator(_), _) => problem(403, "this path is not for your role"),
+        (ApiRoute::Agent(_) | ApiRoute::Operator(_), _) => problem(403, "this path is not for your role"),
     }
 }
 
 /// What an operator's GET request for this path would return. For commands that open the store themselves
 /// because no provisioner runs.
-pub fn read(core: &mut Core, now: Now, path: &str) -> Result<Vec<u8>, String> {
-    let RouteMatch::Route(Route::Operator(route), segment) = find("GET", path) else {
-        return Err(format!("there is no path `{path}`"));
+pub fn read(core: &mut Core, now: Now, path: &str) -> anyhow::Result<Vec<u8>> {
+    let RouteMatch::Route(ApiRoute::Operator(route), segment) = find("GET", path) else {
+        bail!("there is no path `{path}`");
     };
     let requester =
         Requester { key: core.context().online.secret.public(), address: IpAddr::V4(Ipv4Addr::LOCALHOST) };
     let answer = operator_api::respond(core, now, &requester, route, segment, &[]);
-    if answer.status == 200 { Ok(answer.body) } else { Err(format!("status {}", answer.status)) }
+    ensure!(answer.status == 200, "status {}", answer.status);
+    Ok(answer.body)
 }
 
 /// Opens the TCP port on all addresses: operators also come from this host and from elsewhere.
@@ -189,7 +193,9 @@ struct ApiContext {
     trust: Arc<Trust>,
     tls: TlsAcceptor,
     stop: watch::Receiver<bool>,
-    unadmitted: Arc<Semaphore>,
+    unadmitted: Arc<Mutex<()>>,
+    /// One lock for each admitted key that has connected.
+    key_locks: Arc<Mutex<BTreeMap<PublicKey, Arc<Mutex<()>>>>>,
 }
 
 impl ApiContext {
@@ -201,8 +207,13 @@ impl ApiContext {
         act: impl FnOnce(&mut Core, Now) -> R + Send + 'static,
     ) -> Result<R, JoinError> {
         let known = client.known.load(Ordering::Relaxed);
-        let _one = if known { None } else { self.unadmitted.acquire().await.ok() };
         let key = client.peer.key;
+        // A new connection is not known yet. If its key was admitted last time, it does not queue with strangers.
+        let queue = {
+            let key_locks = self.key_locks.lock().await;
+            Arc::clone(key.and_then(|key| key_locks.get(&key)).unwrap_or(&self.unadmitted))
+        };
+        let _one = if known { None } else { Some(queue.lock().await) };
         let (done, known) = self
             .shared
             .ask(move |core, now| {
@@ -213,6 +224,11 @@ impl ApiContext {
             })
             .await?;
         client.known.store(known, Ordering::Relaxed);
+        match key {
+            Some(key) if known => _ = self.key_locks.lock().await.entry(key).or_default(),
+            Some(key) => _ = self.key_locks.lock().await.remove(&key),
+            None => {}
+        }
         Ok(done)
     }
 }
@@ -226,10 +242,9 @@ pub async fn run(
     mut stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
-    let unadmitted = Arc::new(Semaphore::new(1));
-    let context =
-        ApiContext { shared, trust: Arc::new(trust), tls: tls.into(), stop: stop.clone(), unadmitted };
-    let slots = ConnectionSlots::default();
+    let (trust, (unadmitted, key_locks)) = (Arc::new(trust), Default::default());
+    let context = ApiContext { shared, trust, tls: tls.into(), stop: stop.clone(), unadmitted, key_locks };
+    let mut slots = ConnectionSlots::default();
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -241,9 +256,9 @@ pub async fn run(
                         continue;
                     }
                     if connections.len() + 1 >= CONNECTIONS {
-                        slots.free_one();
+                        slots.evict();
                     }
-                    connections.spawn(serve(context.clone(), stream, from, slots.take(from.ip())));
+                    connections.spawn(serve(context.clone(), stream, slots.take(from)));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "accepting failed");
@@ -260,17 +275,16 @@ pub async fn run(
     Ok(())
 }
 
-async fn serve(context: ApiContext, stream: TcpStream, from: SocketAddr, slot: ConnectionSlot) {
+async fn serve(context: ApiContext, stream: TcpStream, slot: Arc<ConnectionSlot>) {
     let mut stop = context.stop.clone();
-    let slot = Arc::new(slot);
     let served = tokio::select! {
-        served = connection(context, stream, from, Arc::clone(&slot)) => served,
-        () = slot.lost() => Err("closed to make room for others".into()),
+        served = connection(context, stream, Arc::clone(&slot)) => served,
+        () = slot.evicted() => Err(anyhow!("closed to make room for others")),
         // This also ends handshakes that are not finished.
         () = grace_is_over(&mut stop) => Ok(()),
     };
     if let Err(why) = served {
-        tracing::debug!(%from, why, "connection ended");
+        tracing::debug!(from = %slot.peer, %why, "connection ended");
     }
 }
 
@@ -282,7 +296,7 @@ async fn grace_is_over(stop: &mut watch::Receiver<bool>) {
 
 async fn stopped(stop: &mut watch::Receiver<bool>) {
     // It also stops if the sender was dropped.
-    let _told = stop.wait_for(|stop| *stop).await.is_ok();
+    let _stopped = stop.wait_for(|stop| *stop).await.is_ok();
 }
 
 /// Sends small answers at once, and ends the connection if the client does not take them.
@@ -293,29 +307,22 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
 
 struct ApiClient {
     peer: Peer,
-    from: IpAddr,
     slot: Arc<ConnectionSlot>,
     /// Whether its key is admitted, or an operator's.
     known: AtomicBool,
 }
 
-async fn connection(
-    context: ApiContext,
-    stream: TcpStream,
-    from: SocketAddr,
-    slot: Arc<ConnectionSlot>,
-) -> Result<(), String> {
-    prepare(&stream).map_err(|error| error.to_string())?;
+async fn connection(context: ApiContext, stream: TcpStream, slot: Arc<ConnectionSlot>) -> anyhow::Result<()> {
+    prepare(&stream)?;
     let handshake = tokio::time::timeout(HANDSHAKE, context.tls.accept(stream)).await;
-    let stream =
-        handshake.map_err(|_| "no handshake in time".to_string())?.map_err(|error| error.to_string())?;
-    let peer = peer_of(stream.get_ref().1, &context.trust).map_err(|error| error.to_string())?;
+    let stream = handshake.context("no handshake in time")??;
+    let peer = peer_of(stream.get_ref().1, &context.trust)?;
     let mut stop = context.stop.clone();
-    let known = AtomicBool::new(false);
-    let client = Arc::new(ApiClient { peer, from: from.ip(), slot, known });
+    let client = Arc::new(ApiClient { peer, slot, known: AtomicBool::new(false) });
     {
-        let _turn = client.slot.turn(None).await;
-        context.ask(&client, |_, _| ()).await.map_err(|error| error.to_string())?;
+        // Finds out whether the key is admitted.
+        let _turn = client.slot.address_lock.lock().await;
+        context.ask(&client, |_, _| ()).await?;
     }
     let service = service_fn(move |request| {
         let (context, client) = (context.clone(), Arc::clone(&client));
@@ -323,7 +330,7 @@ async fn connection(
             client.slot.set_idle(false);
             let response = answer(&context, &client, request).await;
             client.slot.set_idle(true);
-            Ok::<_, Infallible>(response)
+            response
         }
     });
     let connection = hyper::server::conn::http1::Builder::new()
@@ -334,19 +341,24 @@ async fn connection(
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
     tokio::select! {
-        ended = connection.as_mut() => return ended.map_err(|error| error.to_string()),
+        ended = connection.as_mut() => return Ok(ended?),
         () = stopped(&mut stop) => connection.as_mut().graceful_shutdown(),
     }
-    connection.await.map_err(|error| error.to_string())
+    Ok(connection.await?)
 }
 
 async fn answer(
     context: &ApiContext,
     client: &ApiClient,
     request: Request<Incoming>,
-) -> Response<Full<Bytes>> {
+) -> hyper::http::Result<Response<Full<Bytes>>> {
     let known = client.known.load(Ordering::Relaxed);
-    let _turn = client.slot.turn(client.peer.key.filter(|_| known)).await;
+    // One request at a time for each admitted key. Other keys cost nothing, so there the address counts.
+    let lock = match client.peer.key.filter(|_| known) {
+        Some(key) => Arc::clone(context.key_locks.lock().await.entry(key).or_default()),
+        None => Arc::clone(&client.slot.address_lock),
+    };
+    let _turn = lock.lock().await;
     let (most, patience) = if known { (MAX_BODY, BODY) } else { (UNADMITTED_BODY, UNADMITTED_PATIENCE) };
     let (head, body) = request.into_parts();
     let (method, path): (Method, String) = (head.method, head.uri.path().to_string());
@@ -354,47 +366,19 @@ async fn answer(
         Err(_) => problem(408, "the body did not come in time"),
         Ok(Err(_)) => problem(413, &format!("the body is longer than {} KiB, or broke off", most >> 10)),
         Ok(Ok(body)) => {
-            let (body, told, peer, from) = (body.to_bytes(), path.clone(), client.peer, client.from);
+            let (body, logged, peer, from) =
+                (body.to_bytes(), path.clone(), client.peer, client.slot.peer.ip());
             let asked = context
                 .ask(client, move |core, now| respond(core, now, peer, from, method.as_str(), &path, &body));
             asked.await.unwrap_or_else(|error| {
-                tracing::error!(%error, path = told, "answering a request failed: this is a fault of muster");
+                tracing::error!(%error, path = logged, "answering a request failed: this is a fault of muster");
                 problem(500, "answering failed")
             })
         }
     };
-    let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = Response::new(Full::new(Bytes::from(answer.body)));
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert("content-type", hyper::header::HeaderValue::from_static(answer.content_type));
-    response
+    let head = Response::builder().status(answer.status).header("content-type", answer.content_type);
+    head.body(answer.body.into())
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_path_is_found_with_its_segment_and_nothing_near_it_is() {
-        assert!(matches!(
-            find("POST", "/v1/nodes/a/approve"),
-            RouteMatch::Route(Route::Operator(operator_api::Route::Approve), Some("a"))
-        ));
-        assert!(matches!(find("GET", "/v1/nodes/a/approve"), RouteMatch::OtherMethod));
-        for path in ["/v1/nodes//approve", "/v1/nodes/a/b/approve", "/v1/status/", "/agent/hello/x", "", "/"]
-        {
-            assert!(matches!(find("POST", path), RouteMatch::Nothing), "{path}");
-        }
-    }
-
-    #[tokio::test]
-    async fn a_client_that_does_not_read_its_answer_is_disconnected() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (stream, _) = listener.accept().await.unwrap();
-        prepare(&stream).unwrap();
-        assert_eq!(socket2::SockRef::from(&stream).tcp_user_timeout().unwrap(), Some(ANSWER));
-    }
-}
+mod tests;

@@ -1,0 +1,98 @@
+//! Tests `muster doctor` on a LAN with a real DHCP server: it names each problem, and takes
+//! no address from anybody.
+
+use crate::support::home::{Home, config};
+use crate::support::lan::{Folder, Host, Lan, dnsmasq};
+use crate::support::text;
+use serde_json::Value;
+
+/// Returns the exit code, and the result and the text of each check.
+fn doctor(home: &Home, host: &Host) -> (i32, impl Fn(&str) -> (String, String)) {
+    let output = home.on(host, &["doctor", "-o", "json"]);
+    let report: Value =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", text(&output.stderr)));
+    let of = move |check: &str| {
+        let checks = report["checks"].as_array().unwrap();
+        let found =
+            checks.iter().find(|finding| finding["check"] == check).unwrap_or_else(|| panic!("{report}"));
+        let word = |key: &str| found[key].as_str().unwrap().to_string();
+        (word("result"), word("what"))
+    };
+    (output.status.code().unwrap(), of)
+}
+
+#[test]
+fn a_lan_that_is_ready_has_no_problem_with_and_without_the_service() {
+    let Some(mut lan) = Lan::with(&["dnsmasq", "ss"]) else { return };
+    let (ours, other) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
+    let folder = Folder::new();
+    let _router = dnsmasq(&other, &folder, &["--dhcp-range=10.77.0.100,10.77.0.199,1h"]);
+    let home = Home::new(&config("lab"));
+    home.register_images(b"boot");
+    let (code, of) = doctor(&home, &ours);
+    for check in ["interface", "ports", "clock", "firewall", "dhcp", "boot-servers", "addresses", "images"] {
+        assert_eq!(of(check).0, "ok", "{check}: {}", of(check).1);
+    }
+    assert_eq!(of("backup"), ("ok".into(), "none yet".into()), "the service makes it");
+    assert_eq!((code, of("keys").0), (0, "warning".into()), "the keys are still here");
+    assert_eq!(of("ports").1, "all ports are free");
+    assert_eq!(of("dhcp").1, "10.77.0.2 hands out addresses");
+
+    let _service = home.serve(&ours);
+    let (code, of) = doctor(&home, &ours);
+    assert_eq!((code, of("ports").1), (0, "all ports are held by `muster serve`".into()));
+    assert_eq!(
+        (of("boot-servers").0, of("images").0),
+        ("ok".into(), "ok".into()),
+        "the service stays silent"
+    );
+    assert_eq!(of("backup"), ("ok".into(), "less than an hour old".into()));
+    let leases = std::fs::read_to_string(folder.path("leases")).unwrap_or_default();
+    assert_eq!(leases, "", "no address was taken");
+}
+
+#[test]
+fn each_fault_of_a_lan_is_named() {
+    let Some(mut lan) = Lan::with(&["dnsmasq", "ss"]) else { return };
+    let (ours, other) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
+    let folder = Folder::new();
+    // The DHCP range contains the address of machine `one`, and the router answers network boots, too.
+    let options = ["--dhcp-range=10.77.0.10,10.77.0.99,1h", "--dhcp-boot=pxelinux.0"];
+    let _router = dnsmasq(&other, &folder, &options);
+    let home = Home::new(&config("lab"));
+    let _tftpd = ours.call(|| std::net::UdpSocket::bind("0.0.0.0:69").unwrap());
+
+    let (code, of) = doctor(&home, &ours);
+    assert_eq!(code, 1);
+    for (check, words) in [
+        ("ports", format!("port 69/udp is taken by `{}", comm())),
+        ("dhcp", "10.77.0.2 hands out 10.77.0.11, which is the fixed address of `one`".into()),
+        ("boot-servers", "10.77.0.2 answers network boots with `pxelinux.0`".into()),
+        ("images", "the boot image for x86_64 is not registered, needed by one".into()),
+    ] {
+        let (result, what) = of(check);
+        assert!(result == "problem" && what.contains(&words), "{check}: {result}: {what}");
+    }
+}
+
+/// The kernel's name for this process.
+fn comm() -> String {
+    std::fs::read_to_string("/proc/self/comm").unwrap().trim().to_string()
+}
+
+#[test]
+fn a_second_boot_server_and_a_taken_address_are_found_without_any_dhcp_server() {
+    let Some(mut lan) = Lan::with(&["dnsmasq", "ss"]) else { return };
+    let (ours, other) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
+    let printer = lan.host(Some("10.77.0.11/24"));
+    let folder = Folder::new();
+    let proxy = ["--dhcp-range=10.77.0.0,proxy", "--pxe-service=X86-64_EFI,other,other.efi"];
+    let _rival = dnsmasq(&other, &folder, &proxy);
+    let home = Home::new(&config("lab"));
+    let (code, of) = doctor(&home, &ours);
+    assert_eq!((code, of("dhcp").0), (1, "problem".into()));
+    let (result, what) = of("boot-servers");
+    assert!(result == "problem" && what.starts_with("10.77.0.2 answers network boots"), "{what}");
+    let (result, what) = of("addresses");
+    assert!(result == "problem" && what.contains(&printer.mac.to_string()), "{what}");
+}

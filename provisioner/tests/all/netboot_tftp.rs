@@ -1,0 +1,378 @@
+//! Tests the TFTP server with other programs' clients and with our own, on good and bad networks.
+
+use crate::support::lan::{Folder, Host, Lan, SERVER, Servers};
+use crate::support::tftp::{Client, Said, ack, read_request};
+use muster::boot::{event::BootEventKind, published::Published, table::BootTable};
+use netns::must;
+use std::{
+    net::UdpSocket,
+    path::Path,
+    process::Command,
+    time::{Duration, Instant},
+};
+
+/// The fields are dropped in this order: the servers must end before their namespaces.
+struct Room {
+    servers: Servers,
+    published: Published,
+    folder: Folder,
+    ours: Host,
+    client: Host,
+    lan: Lan,
+}
+
+fn room(tools: &[&str]) -> Option<Room> {
+    let mut lan = Lan::with(tools)?;
+    let (ours, client) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.50/24")));
+    let (published, folder) = (Published::default(), Folder::new());
+    let servers = ours.serve(BootTable::default(), &published);
+    Some(Room { servers, published, folder, ours, client, lan })
+}
+
+/// The name of another client, and a command that fetches the file `$1` to the path `$2`.
+type Fetcher = (&'static str, &'static str);
+
+const HPA: Fetcher = ("tftp-hpa", r#"tftp -m binary 10.77.0.1 -c get "$1" "$2""#);
+const ATFTP: Fetcher = ("atftp", r#"atftp -g -r "$1" -l "$2" --option "blksize 512" 10.77.0.1"#);
+const ATFTP_WINDOWS: Fetcher = (
+    "atftp, window 16",
+    r#"atftp -g -r "$1" -l "$2" --option "blksize 1468" --option "windowsize 16" 10.77.0.1"#,
+);
+const CURL: Fetcher = ("curl", r#"curl -sS --fail --tftp-blksize 512 -o "$2" "tftp://10.77.0.1/$1""#);
+const CURL_PLAIN: Fetcher =
+    ("curl plain", r#"curl -sS --fail --tftp-no-options -o "$2" "tftp://10.77.0.1/$1""#);
+
+fn command(host: &Host, fetcher: Fetcher, name: &str, to: &Path) -> Command {
+    let mut command = host.command("sh");
+    command.args(["-c", fetcher.1, "sh", name]).arg(to);
+    command
+}
+
+/// Fetches with one client, compares the file, and returns the time.
+fn fetch(room: &Room, name: &str, bytes: &[u8], client: Fetcher) -> Duration {
+    let to = room.folder.path(&format!("got-{}", client.0.replace([' ', ','], "-")));
+    let began = Instant::now();
+    must(&mut command(&room.client, client, name, &to));
+    let took = began.elapsed();
+    // curl writes no file if it is empty.
+    let got = std::fs::read(&to).unwrap_or_default();
+    assert!(got == bytes, "{}: {} of {} bytes, or others", client.0, got.len(), bytes.len());
+    let _ = std::fs::remove_file(&to);
+    took
+}
+
+#[test]
+fn files_of_every_odd_size_arrive_with_every_client() {
+    let Some(mut room) = room(&["tftp", "atftp", "curl"]) else { return };
+    for size in [0, 1, 511, 512, 513, 100_000] {
+        let name = format!("size-{size}");
+        let bytes = room.folder.publish(&room.published, &name, size);
+        for client in [HPA, ATFTP, ATFTP_WINDOWS, CURL, CURL_PLAIN] {
+            fetch(&room, &name, &bytes, client);
+            room.servers.wait_for(
+                |event| matches!(&event.what, BootEventKind::TftpDone { name: done, bytes, .. } if *done == name && *bytes == size as u64),
+            );
+        }
+    }
+}
+
+#[test]
+fn a_file_of_more_than_65535_blocks_arrives() {
+    let Some(room) = room(&["tftp", "atftp", "curl"]) else { return };
+    let bytes = room.folder.publish(&room.published, "big", 66_000 * 512);
+    for client in [HPA, ATFTP, CURL] {
+        fetch(&room, "big", &bytes, client);
+    }
+}
+
+#[test]
+fn a_megabyte_in_lockstep_takes_no_three_seconds() {
+    // shim asks like this: 512 bytes, no options.
+    let Some(room) = room(&["tftp"]) else { return };
+    let bytes = room.folder.publish(&room.published, "shim", 1 << 20);
+    // A busy computer is slow at times. A server that waits for a timer before each block always is.
+    let is_fast = (0..10).any(|_| fetch(&room, "shim", &bytes, HPA) < Duration::from_secs(3));
+    assert!(is_fast);
+}
+
+#[test]
+fn files_arrive_where_packets_are_lost_both_ways() {
+    let Some(room) = room(&["tftp", "curl"]) else { return };
+    for (name, percent, mebibytes, clients, windows) in
+        [("lossy", 5, 4, &[HPA, CURL][..], &["4", "16", "64"][..]), ("lossier", 20, 1, &[HPA], &["16"])]
+    {
+        let bytes = room.folder.publish(&room.published, name, mebibytes << 20);
+        room.lan.lose(percent);
+        // Not with atftp: if its acknowledgement of our options is lost, it treats
+        // their repetition as an error.
+        for window in windows {
+            let options = [("blksize", "1468"), ("windowsize", *window)];
+            let got = room.client.call(move || Client::new(SERVER, 0).get(name, &options));
+            assert!(got == bytes, "window {window}");
+        }
+        // Side by side, because they mostly wait.
+        std::thread::scope(|scope| {
+            for client in clients {
+                scope.spawn(|| fetch(&room, name, &bytes, *client));
+            }
+        });
+    }
+}
+
+#[test]
+fn fifty_clients_at_once_all_get_their_file() {
+    let Some(room) = room(&["tftp"]) else { return };
+    let bytes = room.folder.publish(&room.published, "fifty", 1 << 20);
+    let running: Vec<_> = (0..50)
+        .map(|n| {
+            let to = room.folder.path(&format!("fifty-{n}"));
+            (command(&room.client, HPA, "fifty", &to).spawn().unwrap(), to)
+        })
+        .collect();
+    for (mut child, to) in running {
+        assert!(child.wait().unwrap().success());
+        assert!(std::fs::read(to).unwrap() == bytes);
+    }
+}
+
+#[test]
+fn edk2_asks_the_size_hangs_up_and_asks_again_from_the_same_port() {
+    let Some(mut room) = room(&[]) else { return };
+    let bytes = room.folder.publish(&room.published, "boot.efi", 1_000_000);
+    let got = room.client.run(|| {
+        let client = Client::new(SERVER, 1798);
+        let options = [("tsize", "0"), ("blksize", "1468"), ("windowsize", "4")];
+        for _ in 0..20 {
+            client.ask(&read_request(b"boot.efi", &options));
+            let (said, from) = client.hear().expect("an option acknowledgement");
+            let Said::Oack(granted) = said else { panic!("{said:?}") };
+            assert_eq!(granted[0], ("tsize".to_string(), "1000000".to_string()));
+            client.say(b"\0\x05\0\x08User aborted the transfer\0", from);
+        }
+        client.get("boot.efi", &options)
+    });
+    assert!(got.join().unwrap() == bytes);
+    room.servers.wait_for(|event| matches!(event.what, BootEventKind::TftpDone { .. }));
+    let told = room.servers.told();
+    assert!(!told.iter().any(|what| matches!(what, BootEventKind::TftpFailed { .. })), "{told:?}");
+}
+
+#[test]
+fn a_late_copy_of_a_request_is_ignored_and_a_request_right_after_the_end_is_served() {
+    let Some(room) = room(&[]) else { return };
+    room.folder.publish(&room.published, "two-blocks", 600);
+    room.client.call(|| {
+        let (client, request) = (Client::new(SERVER, 0), read_request(b"two-blocks", &[]));
+        let next = |wanted: fn(&Said) -> bool| {
+            std::iter::from_fn(|| client.hear()).find(|(said, _)| wanted(said)).unwrap().1
+        };
+        for _ in 0..20 {
+            client.ask(&request);
+            let server = next(|said| matches!(said, Said::Data { block: 1, .. }));
+            client.say(&ack(1), server);
+            client.ask(&request);
+            // Port 69 answers in order. So after this refusal, it has seen the copy.
+            client.ask(b"nonsense");
+            next(|said| matches!(said, Said::Error { .. }));
+            assert_eq!(next(|said| matches!(said, Said::Data { block: 2, .. })), server);
+            client.say(&ack(2), server);
+        }
+    });
+}
+
+#[test]
+fn blocks_fit_the_wire_whatever_is_asked() {
+    let Some(room) = room(&[]) else { return };
+    let bytes = room.folder.publish(&room.published, "matrix", 300_000);
+    // 37,501 blocks, one at a time, would show no more than 1,000.
+    let few_bytes = room.folder.publish(&room.published, "matrix8", 8_000);
+    let mut cases = 0;
+    for blksize in ["8", "512", "1024", "1428", "1468", "8192", "65464"] {
+        for windowsize in [None, Some("1"), Some("4"), Some("16"), Some("64"), Some("65535")] {
+            for tsize in [None, Some("0")] {
+                for timeout in ["1", "255"] {
+                    let (name, expected) =
+                        if blksize == "8" { ("matrix8", &few_bytes) } else { ("matrix", &bytes) };
+                    let mut wanted = vec![("blksize", blksize)];
+                    wanted.extend(windowsize.map(|value| ("windowsize", value)));
+                    wanted.extend(tsize.map(|value| ("tsize", value)));
+                    wanted.push(("timeout", timeout));
+                    let got = room.client.run(move || Client::new(SERVER, 0).get(name, &wanted));
+                    assert!(got.join().unwrap() == *expected, "{blksize} {windowsize:?} {tsize:?} {timeout}");
+                    cases += 1;
+                }
+            }
+        }
+    }
+    assert_eq!(cases, 168);
+    // An interface with jumbo frames still sends no block that is too large for a ROM with 1500 bytes.
+    must(room.ours.command("ip").args(["link", "set", "eth0", "mtu", "9000"]));
+    let largest = room.client.run(|| {
+        let client = Client::new(SERVER, 0);
+        client.ask(&read_request(b"matrix", &[("blksize", "65464")]));
+        client.hear().expect("an answer").0
+    });
+    assert_eq!(largest.join().unwrap(), Said::Oack(vec![("blksize".into(), "1468".into())]));
+}
+
+#[test]
+fn a_packet_from_the_wrong_port_gets_an_error_and_the_transfer_goes_on() {
+    let Some(room) = room(&[]) else { return };
+    let bytes = room.folder.publish(&room.published, "tid", 1_500_000);
+    let (got, told) = room.client.call(|| {
+        let stranger = Client::new(SERVER, 0);
+        let (mut got, mut told) = (Vec::new(), 0);
+        Client::new(SERVER, 0).download("tid", &[("blksize", "1468")], None, |block, server| {
+            got.extend_from_slice(block);
+            // From another port, an error is ignored, and an acknowledgement is answered with error 5.
+            stranger.say(b"\0\x05\0\0bye\0", server);
+            stranger.say(&ack(1), server);
+            let (said, from) = stranger.hear().expect("an answer to the stranger");
+            assert!(matches!(said, Said::Error { code: 5, .. }) && from == server, "{said:?}");
+            told += 1;
+        });
+        (got, told)
+    });
+    assert!(got == bytes);
+    assert!(told >= 1000, "{told} injections");
+}
+
+#[test]
+fn what_is_not_published_is_not_served() {
+    let Some(room) = room(&[]) else { return };
+    room.folder.publish(&room.published, "boot.efi", 1000);
+    let answers = room.client.call(|| {
+        let mut names: Vec<Vec<u8>> = Vec::new();
+        let targets =
+            ["etc/passwd", "etc/shadow", "proc/self/environ", "dev/zero", "boot.efi", "windows\\win.ini"];
+        let ways = r"/ // ../ ../../../../ /../ ./ .// ..\ ..\..\ \
+                C:\ C:/ \\10.77.0.1\ %2e%2e/ %252e%252e/ ..%2f ..%c0%af ..;/ ....// file:/// ~/";
+        for target in targets {
+            names.extend(ways.split_whitespace().map(|way| format!("{way}{target}").into_bytes()));
+        }
+        for odd in [
+            &b""[..],
+            b".",
+            b"..",
+            b"/",
+            b"*",
+            b"boot.ef?",
+            b"BOOT.EFI",
+            b"boot.efi ",
+            b"boot.efi/",
+            b"\xff\xfe",
+            b"boot.efi\r\n",
+            b"$(id)",
+            b"`id`",
+            b"|id",
+            b"boot.efi%00",
+        ] {
+            names.push(odd.into());
+        }
+        for length in [255, 256, 1000] {
+            names.push(vec![b'a'; length]);
+        }
+        assert!(names.len() >= 100);
+        let client = Client::new(SERVER, 0);
+        names
+            .into_iter()
+            .map(|name| {
+                client.ask(&read_request(&name, &[]));
+                let answer = client.hear().expect("a refusal").0;
+                (String::from_utf8_lossy(&name).into_owned(), answer)
+            })
+            .collect::<Vec<_>>()
+    });
+    for (name, answer) in answers {
+        assert!(matches!(answer, Said::Error { code: 1 | 2, .. }), "{name}: {answer:?}");
+    }
+}
+
+#[test]
+fn a_rom_that_adds_bytes_of_the_dhcp_packet_to_the_name_gets_its_file() {
+    let Some(mut room) = room(&[]) else { return };
+    room.folder.publish(&room.published, "boot.efi", 100);
+    let answers = room.client.call(|| {
+        [&b"boot.efia\x11"[..], b"boot.efi\xff", b"other.efi\xff"].map(|name| {
+            let client = Client::new(SERVER, 0);
+            client.ask(&read_request(name, &[]));
+            client.hear().expect("an answer").0
+        })
+    });
+    assert!(
+        matches!(answers, [Said::Data { .. }, Said::Data { .. }, Said::Error { code: 1, .. }]),
+        "{answers:?}"
+    );
+    room.servers.wait_for(
+        |event| matches!(&event.what, BootEventKind::FileRefused { name, .. } if name == r"other.efi\xff"),
+    );
+}
+
+#[test]
+fn writes_and_unknown_operations_are_refused() {
+    let Some(room) = room(&["curl"]) else { return };
+    let codes = room.client.call(|| {
+        let client = Client::new(SERVER, 0);
+        let mut codes = Vec::new();
+        for bytes in [
+            &b"\0\x02new\0octet\0"[..],
+            b"\0\x02boot.efi\0netascii\0tsize\x005\0",
+            b"\0\x07x",
+            b"\xff\xffx",
+            b"\0\x01boot.efi",
+            b"\0\x01",
+            b"\0\x03\0\x01data",
+            b"\0\x04\0\x01",
+            b"\0\x01a\0netascii\0",
+        ] {
+            client.ask(bytes);
+            match client.hear().expect("an error").0 {
+                Said::Error { code, .. } => codes.push(code),
+                other => panic!("{other:?}"),
+            }
+        }
+        // Packets that are too short, and errors, are never answered.
+        client.socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+        client.ask(b"\0\x05\0\x01no\0");
+        assert_eq!(client.hear(), None);
+        codes
+    });
+    assert_eq!(codes, [2, 2, 4, 4, 4, 4, 5, 5, 0]);
+    let upload = room.folder.path("upload");
+    std::fs::write(&upload, b"x").unwrap();
+    let mut curl = room.client.command("curl");
+    let curl = curl.arg("-sS").arg("-T").arg(&upload).arg("tftp://10.77.0.1/new").output().unwrap();
+    assert!(!curl.status.success());
+}
+
+#[test]
+fn a_client_that_never_acknowledges_gets_three_packets() {
+    let Some(room) = room(&[]) else { return };
+    room.folder.publish(&room.published, "forged", 1 << 20);
+    let packets = room.client.call(|| {
+        let client = Client::new(SERVER, 0);
+        client.ask(&read_request(b"forged", &[("blksize", "1468"), ("windowsize", "64")]));
+        let first = std::iter::from_fn(|| client.hear()).take(3).count();
+        client.socket.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
+        first + std::iter::from_fn(|| client.hear()).count()
+    });
+    assert_eq!(packets, 3);
+}
+
+#[test]
+fn a_request_that_names_a_source_in_another_network_is_not_answered() {
+    let Some(room) = room(&[]) else { return };
+    room.folder.publish(&room.published, "forged", 1 << 20);
+    must(room.client.command("ip").args(["addr", "add", "192.0.2.9/32", "dev", "eth0"]));
+    must(room.ours.command("ip").args(["route", "add", "192.0.2.0/24", "via", "10.77.0.50"]));
+    let answered = room.client.run(|| {
+        let from = |source: &str, patience| {
+            let client = Client { socket: UdpSocket::bind((source, 0)).unwrap(), server: SERVER };
+            client.socket.set_read_timeout(Some(Duration::from_secs(patience))).unwrap();
+            client.ask(&read_request(b"forged", &[]));
+            client.hear().is_some()
+        };
+        (from("192.0.2.9", 1), from("10.77.0.50", 60))
+    });
+    assert_eq!(answered.join().unwrap(), (false, true));
+}
