@@ -1,11 +1,10 @@
 //! The agent's command line, for systemd, technicians and tests.
 
-use crate::adopt;
-use crate::detect;
 use crate::node::STATUS;
-use crate::node::gate::recover;
-use crate::node::service::Options;
+use crate::node::k3s::gate::recover;
+use crate::node::run::service::Options;
 use crate::state::{Root, StateError};
+use crate::{adopt, detect};
 use muster_protocol::class::{Class, classify};
 use muster_protocol::inventory::Inventory;
 use muster_protocol::k3s::networks::{PODS, SERVICES};

@@ -77,7 +77,7 @@ pub fn switch_link(path: &Path, target: &Path) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::testing::scratch;
+    use crate::testing::scratch;
 
     #[test]
     fn a_link_is_switched_by_rename_and_only_when_it_differs() {

@@ -38,3 +38,6 @@ pub mod log;
 
 /// The command line.
 pub mod cli;
+
+#[cfg(test)]
+mod testing;

@@ -1,10 +1,9 @@
 //! Boots the machine if this is PID 1. Otherwise runs one command.
 
-use muster_agent::adopt;
 use muster_agent::cli::{self, Command, HELP};
 use muster_agent::init::{self, coldplug};
 use muster_agent::log::Log;
-use muster_agent::node;
+use muster_agent::{adopt, node};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -45,7 +44,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::Recover(options) => {
             Log::to_stderr().install();
-            node::gate::recover::recover(&options)?;
+            node::k3s::gate::recover::recover(&options)?;
         }
         Command::Node(options) => {
             Log::to_stderr().install();

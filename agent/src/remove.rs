@@ -81,7 +81,7 @@ fn empty(mut folder: Dir, path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::testing::{has_own_mounts, mount_at, scratch};
+    use crate::testing::{has_own_mounts, mount_at, scratch};
     use nix::mount::umount;
     use std::fs;
     use std::os::unix::fs::symlink;

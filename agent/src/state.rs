@@ -308,7 +308,7 @@ pub fn uptime_ms() -> u64 {
 mod tests {
     use super::*;
     use crate::durable::make_folder;
-    use crate::node::testing::{Cluster, Newer, scratch};
+    use crate::testing::{Cluster, Newer, scratch};
     use std::os::unix::fs::MetadataExt;
 
     #[test]

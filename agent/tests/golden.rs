@@ -7,7 +7,7 @@ mod golden;
 mod samples;
 
 use golden::growing;
-use muster_agent::node::gate::record::GateState;
+use muster_agent::node::k3s::gate::record::GateState;
 use muster_agent::node::kata::unpack::{self, Contents, Unpacked};
 use muster_agent::state::Numbers;
 use muster_protocol::etcd::GateRecord;

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use muster_agent::install::fetch::{FetchError, Source};
-use muster_agent::node::fetch::Fetcher;
+use muster_agent::node::artifacts::download::Fetcher;
 use muster_agent::node::kata::{files_hold, install};
 use muster_agent::state::Root;
 use muster_protocol::ids::Digest;

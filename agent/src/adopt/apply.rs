@@ -1,9 +1,9 @@
 //! Makes the planned files and starts the node's service. What is there already is left alone, so it can be repeated.
 
-use super::journal::{Journal, is_replaced};
-use super::plan::{AGENT, Content, NewFile, Plan, SERVICE};
-use super::system::{SystemdError, systemctl};
+use super::changes::{AGENT, Content, NewFile, Plan, SERVICE};
 use crate::durable::{make_folder, switch_link, write_whole};
+use crate::node::adopted::journal::{Journal, is_replaced};
+use crate::node::adopted::system::{SystemdError, systemctl};
 use crate::state::{BOOT, KEY, Root, StateError};
 use muster_protocol::keys::SecretKey;
 use std::fs;
@@ -76,16 +76,16 @@ fn copy(root: &Root, program: &Path) -> Result<bool, ApplyError> {
 }
 
 fn same(one: &Path, other: &Path) -> io::Result<bool> {
-    let digest = |path: &Path| crate::node::fetch::digest_of(path);
+    let digest = |path: &Path| crate::node::artifacts::download::digest_of(path);
     Ok(digest(one)? == digest(other)?)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::changes::{UNIT, plan};
     use super::super::facts::MachineFacts;
-    use super::super::plan::{UNIT, plan};
     use super::*;
-    use crate::node::testing::{Cluster, scratch};
+    use crate::testing::{Cluster, scratch};
 
     #[test]
     fn a_second_run_changes_nothing_and_a_new_program_is_taken() {

@@ -1,7 +1,7 @@
 //! Looks at what decides whether this machine can be adopted. Changes nothing.
 
-use super::journal::Journal;
 use super::preflight::TRACES;
+use crate::node::adopted::journal::Journal;
 use crate::state::{MANIFEST, Root, StateError};
 use muster_protocol::signed::Trust;
 
@@ -58,7 +58,7 @@ pub fn look(root: &Root) -> Result<MachineFacts, StateError> {
         has_systemd: root.exists("/run/systemd/system"),
         has_cgroup2: root.exists("/sys/fs/cgroup/cgroup.controllers"),
         system: system_name(&text("/etc/os-release")),
-        free_bytes: crate::node::health::free(root),
+        free_bytes: crate::node::run::health::free(root),
         traces: TRACES
             .iter()
             .flat_map(|trace| trace.paths)
@@ -121,7 +121,7 @@ fn firewall(root: &Root, ufw: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::testing::scratch;
+    use crate::testing::scratch;
 
     #[test]
     fn listening_ports_are_read_and_connections_are_not() {

@@ -1,13 +1,14 @@
 //! The first contact of an adopted machine: finds the provisioner, waits until its key is admitted, and gets its
 //! manifest. Then the node service goes on as on any other node.
 
-use super::boot::{self, port_towards};
-use super::journal::Journal;
 use crate::detect;
 use crate::init::report::{BootInfo, CurrentState, memory_available, status};
 use crate::net::find::{Beacons, ConnectionAttempts, Found};
-use crate::node::accept::first_manifest;
-use crate::node::{STATUS, accept, notify::notify, unix_ms};
+use crate::node::adopted::boot_record::{self, port_towards};
+use crate::node::adopted::journal::Journal;
+use crate::node::notify::notify;
+use crate::node::run::accept::{self, first_manifest};
+use crate::node::{STATUS, unix_ms};
 use crate::state::{BootRecord, Root, uptime_ms};
 use crate::talk::Provisioner;
 use anyhow::{Context, bail};
@@ -95,12 +96,12 @@ impl Joiner<'_> {
         loop {
             let IpAddr::V4(at) = found.api.ip() else { bail!("it has no IPv4 address") };
             let port = port_towards(&[at]).context("this machine has no address on that network")?;
-            let hello = boot::hello(&self.inventory, self.root.numbers()?.seen(), port.mac);
+            let hello = boot_record::hello(&self.inventory, self.root.numbers()?.seen(), port.mac);
             match provisioner.hello(&hello).await? {
                 Answer::Boot => {
-                    let record = boot::record(Some(port), &self.inventory, Some(found.api), found.http.port());
+                    let record = boot_record::record(Some(port), &self.inventory, Some(found.api), found.http.port());
                     if self.take_manifest(&mut provisioner, &record).await? {
-                        boot::save(self.root, &record)?;
+                        boot_record::save(self.root, &record)?;
                         return Ok(record);
                     }
                     self.tell("the provisioner has no manifest for this machine yet");
@@ -141,7 +142,7 @@ impl Joiner<'_> {
             tracing::info!("{why}");
             self.told = Some(why.into());
         }
-        let record = boot::record(None, &self.inventory, None, 80);
+        let record = boot_record::record(None, &self.inventory, None, 80);
         if let Ok(json) = serde_json::to_vec(&self.status(&record, why)) {
             // An error does no harm: the next attempt writes it again.
             let _lost = self.root.publish(STATUS, &json);

@@ -6,37 +6,22 @@
 
 /// Makes the planned files and starts the service.
 pub mod apply;
-/// The machine's address, and the record of its boot.
-pub(crate) mod boot;
+/// Everything that is going to change.
+pub mod changes;
 /// Looks at the machine.
 pub mod facts;
-/// The block in `/etc/hosts`.
-pub mod hosts;
 /// The first contact with the provisioner.
 mod join;
-/// What was changed.
-pub mod journal;
-/// Undoes everything.
-pub mod leave;
-/// Unmounts what pods used.
-mod mounts;
-/// Everything that is going to change.
-pub mod plan;
-/// Ends the processes of pods.
-pub(crate) mod pods;
 /// Decides whether the machine can be adopted.
 pub mod preflight;
-/// Removes k3s's network and firewall rules.
-mod rules;
-/// Calls the machine's own tools.
-mod system;
 
-use crate::node::gate::record::DB;
+use crate::node::adopted::journal::{JOURNAL, Journal};
+use crate::node::adopted::{boot_record, leave, system};
+use crate::node::k3s::gate::record::DB;
 use crate::node::notify::notify;
 use crate::state::{BOOT, MANIFEST, Root, TRUST};
 use anyhow::{Context, bail};
 use facts::{MachineFacts, Membership};
-use journal::{JOURNAL, Journal};
 use muster_protocol::signed::Trust;
 use muster_protocol::wire;
 use std::io::{BufRead, IsTerminal, Write};
@@ -78,8 +63,8 @@ pub fn adopt(options: &Options) -> anyhow::Result<()> {
         leave::by_hand(root)?;
         facts = look(root, &trust)?;
     }
-    let plan = plan::plan(&facts, &trust, *provisioner, |path| root.exists(path));
-    eprintln!("{}", plan::describe(&plan, &facts, &trust, &options.networks));
+    let plan = changes::plan(&facts, &trust, *provisioner, |path| root.exists(path));
+    eprintln!("{}", changes::describe(&plan, &facts, &trust, &options.networks));
     if options.only_plan {
         return Ok(());
     }
@@ -186,7 +171,7 @@ pub(crate) async fn before_service(root: &Root, given: Option<SocketAddr>) -> an
         join::join(root, &journal, given).await?;
     } else if !root.exists(BOOT) {
         let inventory = crate::detect::inventory(root.as_path());
-        boot::save(root, &boot::record(None, &inventory, given.or(journal.provisioner), 80))?;
+        boot_record::save(root, &boot_record::record(None, &inventory, given.or(journal.provisioner), 80))?;
     }
     Ok(true)
 }
@@ -213,7 +198,7 @@ pub(crate) async fn end_service(root: &Root) -> anyhow::Result<()> {
     tokio::task::spawn_blocking(move || {
         leave::finish(&root)?;
         // Otherwise systemd could start it again. This also ends `systemctl`, so there may be no answer.
-        let _ended = system::systemctl(&root, &["stop", "--no-block", plan::SERVICE]);
+        let _ended = system::systemctl(&root, &["stop", "--no-block", changes::SERVICE]);
         Ok(())
     })
     .await?

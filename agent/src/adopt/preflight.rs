@@ -134,9 +134,9 @@ fn is_known(id: &str, version: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::super::facts::SystemName;
-    use super::super::journal::Journal;
     use super::*;
-    use crate::node::testing::Cluster;
+    use crate::node::adopted::journal::Journal;
+    use crate::testing::Cluster;
     use muster_protocol::ids::ClusterId;
 
     fn spark() -> MachineFacts {

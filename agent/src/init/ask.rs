@@ -3,11 +3,10 @@
 //! A machine whose disk can boot stops asking after a time limit and boots. Any other machine asks for ever.
 
 use super::decide::{self, Next};
-use super::disks;
 use super::machine::Machine;
 use super::network::Net;
 use super::ports::{Port, port_to};
-use super::survey;
+use super::{inventory, own_disk};
 use crate::net::find::{ConnectionAttempts, Found};
 use crate::state::uptime_ms;
 use crate::talk::Provisioner;
@@ -244,12 +243,12 @@ fn disks_changed(machine: &mut Machine) -> bool {
     machine.coldplug.pass();
     let Ok(trust) = machine.trust() else { return false };
     let cluster = trust.cluster;
-    let new = survey::refresh(machine, Path::new("/"));
+    let new = inventory::refresh(machine, Path::new("/"));
     if !new {
         return false;
     }
-    let own_disk = disks::choose(disks::markers(Path::new("/")), cluster);
-    let name = |own_disk: &Option<disks::OwnDisk>| {
+    let own_disk = own_disk::choose(own_disk::markers(Path::new("/")), cluster);
+    let name = |own_disk: &Option<own_disk::OwnDisk>| {
         own_disk.as_ref().map(|own_disk| (own_disk.name.clone(), own_disk.marker.order))
     };
     if name(&own_disk) != name(&machine.own_disk) {
@@ -266,7 +265,7 @@ mod tests {
     use crate::init::ports::Address;
     use crate::log::Log;
     use crate::net::find::Beacons;
-    use crate::node::testing::{Cluster, loopback};
+    use crate::testing::{Cluster, loopback};
     use muster_protocol::beacon::{Beacon, BeaconMessage, PORT};
     use muster_protocol::ids::{Cidr, InstanceId, Mac};
     use muster_protocol::wire;

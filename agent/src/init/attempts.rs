@@ -33,7 +33,7 @@ mod tests {
     use super::*;
     use crate::install::choose::DiskRefusal;
     use crate::install::run::{Cause, Step};
-    use crate::node::testing::Cluster;
+    use crate::testing::Cluster;
 
     #[test]
     fn what_may_pass_is_tried_three_times_and_what_may_not_once() {

@@ -3,8 +3,8 @@
 //! The root file system is read-only. `/var` is the data partition.
 //! Other writable paths are bind mounts from it.
 
-use super::disks::{DATA_ROOT, SLOTS};
 use super::machine::Machine;
+use super::own_disk::{DATA_ROOT, SLOTS};
 use super::ports::is_port_certain;
 use super::timeline::timed;
 use super::{end, handover, skeleton};
@@ -213,7 +213,7 @@ fn empty(folder: &Path, device: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::testing::{a_marker, a_slot};
+    use crate::testing::{a_marker, a_slot};
     use muster_protocol::marker::Slot;
 
     fn marker(good: bool, tries_left: u8) -> Marker {

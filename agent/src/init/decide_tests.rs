@@ -1,5 +1,5 @@
 use super::*;
-use crate::node::testing::{Cluster, Newer, a_marker, a_slot, online_key};
+use crate::testing::{Cluster, Newer, a_marker, a_slot, online_key};
 use muster_protocol::hello::Wait;
 use muster_protocol::ids::{ClusterId, Digest};
 use muster_protocol::inventory::DiskId;

@@ -5,7 +5,7 @@
 
 use super::machine::Machine;
 use super::ports::{Address, Port, port_to};
-use crate::init::disks::OwnDisk;
+use crate::init::own_disk::OwnDisk;
 use crate::state::{BootRecord, BootedSlot};
 use anyhow::Context;
 use muster_protocol::ids::{Mac, NodeName};

@@ -4,8 +4,8 @@
 use super::machine::Machine;
 use super::ports::port_to;
 use crate::detect::disks;
+use crate::install::env::{Caller, MachineEnv};
 use crate::install::failed::Failed;
-use crate::install::machine::{Caller, MachineEnv};
 use crate::install::plan::Sizes;
 use crate::install::run::{Event, Job, run};
 use crate::net::find::Found;
@@ -44,7 +44,7 @@ pub(super) fn install(
     machine.failure = None;
     machine.show(State::Installing, None);
     let (trust, key) = (machine.trust()?.clone(), machine.key()?.secret.clone());
-    let (arch, now) = (machine.inventory()?.arch, Some(super::clock::now(&trust)));
+    let (arch, now) = (machine.inventory()?.arch, Some(super::earliest_time::now(&trust)));
     let background = machine.background.take().context("the network was not started")?;
     let (sender, messages) = mpsc::unbounded_channel();
 

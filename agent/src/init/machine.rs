@@ -4,13 +4,13 @@ use super::attempts::Attempts;
 use super::background::Background;
 use super::coldplug::Coldplug;
 use super::decide::MachineFacts;
-use super::disks::OwnDisk;
+use super::earliest_time;
 use super::key::{KeyStorage, NodeKey};
 use super::network::Net;
+use super::own_disk::{self, OwnDisk};
 use super::ports::Port;
 use super::report::{self, CurrentState};
 use super::timeline::{Timeline, timed};
-use super::{clock, disks};
 use crate::console::{ConsoleStatus, block};
 use crate::install::bootentry::{self, Outcome};
 use crate::install::efivars::{self, Efivars};
@@ -107,7 +107,7 @@ impl Machine {
 
     /// The files of the node on the data partition of the installed disk.
     pub(super) fn data_root() -> Root {
-        Root::new(disks::DATA_ROOT)
+        Root::new(own_disk::DATA_ROOT)
     }
 
     pub(super) fn class(&self) -> Class {
@@ -148,7 +148,7 @@ impl Machine {
             kernel: &self.kernel,
             given_up: self.attempts.given_up(),
             delegation: self.numbers.delegation,
-            now: clock::now(trust),
+            now: earliest_time::now(trust),
         })
     }
 

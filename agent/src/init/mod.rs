@@ -13,14 +13,14 @@ pub mod timeline;
 
 /// The thread that runs tokio.
 mod background;
-/// The clock is never earlier than the build time of the image.
-pub mod clock;
 /// Loads the drivers of all devices.
 pub mod coldplug;
-/// Finds the disk that this cluster installed.
-mod disks;
+/// The clock is never earlier than the build time of the image.
+pub mod earliest_time;
 /// Checks the data partition before it is mounted.
 mod fsck;
+/// Detects the hardware and what is on the disks.
+mod inventory;
 /// The node key.
 mod key;
 /// Which boot loader started this kernel.
@@ -31,10 +31,10 @@ mod modules;
 mod mounts;
 /// Gives every port with a link an address.
 mod network;
+/// Finds the disk that this cluster installed.
+mod own_disk;
 /// Decides which port gets which address (pure).
 mod ports;
-/// Detects the hardware and what is on the disks.
-mod survey;
 
 /// Finds the provisioner and asks it what to do.
 mod ask;
@@ -166,7 +166,7 @@ fn end_boot(machine: &mut Machine, end: BootOutcome) -> anyhow::Result<()> {
                     // The operator who gives it needs to see what is on the disk.
                     own_disk.release()?;
                 }
-                survey::look(machine, std::path::Path::new("/"));
+                inventory::look(machine, std::path::Path::new("/"));
                 Ok(())
             }
         },

@@ -1,12 +1,12 @@
 //! The boot as a table: the order of the phases, and what happens when one fails.
 
 use super::background::Background;
-use super::disks::{OwnDisk, is_settled, markers};
 use super::machine::Machine;
 use super::network::Net;
+use super::own_disk::{OwnDisk, is_settled, markers};
 use super::ports::Setup;
 use super::timeline::timed;
-use super::{clock, coldplug, decide, end, key, loader, mounts, survey};
+use super::{coldplug, decide, earliest_time, end, inventory, key, loader, mounts};
 use crate::install::bootentry::Variables;
 use crate::install::efivars::Efivars;
 use crate::state::{boot_id, uptime_ms};
@@ -207,7 +207,7 @@ fn disks(machine: &mut Machine) -> anyhow::Result<()> {
 }
 
 fn detect(machine: &mut Machine) -> anyhow::Result<()> {
-    survey::refresh(machine, Path::new("/"));
+    inventory::refresh(machine, Path::new("/"));
     let class = machine.class();
     let Inventory { arch, dmi, cpu, memory_bytes, disks, nics, pci, firmware, kvm: _ } =
         machine.inventory()?;
@@ -225,13 +225,13 @@ fn detect(machine: &mut Machine) -> anyhow::Result<()> {
         // The operator who gives it needs to see what is on it.
         own_disk.release()?;
     }
-    survey::look(machine, Path::new("/"));
+    inventory::look(machine, Path::new("/"));
     Ok(())
 }
 
 /// Runs twice: files get their time stamps from the clock, and the node's own disk may know a later time than the image.
 fn earliest_time(machine: &mut Machine) -> anyhow::Result<()> {
-    clock::floor(machine.trust()?, &Machine::data_root())
+    earliest_time::floor(machine.trust()?, &Machine::data_root())
 }
 
 fn node_key(machine: &mut Machine) -> anyhow::Result<()> {

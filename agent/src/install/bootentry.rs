@@ -170,7 +170,7 @@ fn number_of(name: &str) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::testing::{a_marker, blank_machine};
+    use crate::testing::{a_marker, blank_machine};
     use muster_protocol::ids::{ClusterId, Mac, Number};
     use proptest::prelude::*;
 

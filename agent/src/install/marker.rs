@@ -57,7 +57,7 @@ fn newest(copies: &[Option<Marker>; 2]) -> Option<&Marker> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::testing::a_marker;
+    use crate::testing::a_marker;
     use muster_protocol::marker::MarkerState;
 
     /// A small disk on which some blocks cannot be read until they are written again.

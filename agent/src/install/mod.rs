@@ -59,4 +59,4 @@ pub mod blockdev;
 /// The interface of a disk, which tests implement, too.
 pub mod disk;
 /// Connects the installer to the real machine.
-pub mod machine;
+pub mod env;

@@ -3,7 +3,7 @@
 //! The node key is the only secret that the installer writes to the disk. Only root can read it.
 
 use super::claim::ClaimedOrder;
-use crate::node::files::authorized_keys;
+use crate::node::run::host_files::authorized_keys;
 use muster_protocol::ids::Digest;
 use muster_protocol::keys::{PublicKey, SecretKey};
 use muster_protocol::signed::Trust;

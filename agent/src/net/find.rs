@@ -155,7 +155,7 @@ async fn open(provisioner: Result<Provisioner, TalkError>) -> Result<Provisioner
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::testing::{Cluster, ROOT, online_key};
+    use crate::testing::{Cluster, ROOT, online_key};
     use muster_protocol::beacon::Beacon;
     use muster_protocol::ids::ClusterId;
     use muster_protocol::signed::Signed;

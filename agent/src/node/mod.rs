@@ -5,95 +5,30 @@
 
 use crate::state::{BOOT, Root};
 use anyhow::Context;
+use k3s::gate;
+use run::service;
 use tokio::runtime::Runtime;
 
-/// Downloads large files from the provisioner.
-pub mod fetch;
-/// Folders that hold one version of a program.
-pub mod versions;
+/// The service's loop, and the commands of the provisioner.
+pub mod run;
 
+/// What differs on a machine that keeps its own system.
+pub(crate) mod adopted;
+/// k3s's files, tokens and unit, and the gate.
+pub mod k3s;
 /// Installs Kata Containers.
 pub mod kata;
-/// Installs k3s's files.
-pub mod place;
+/// Facts for the status, and the ports that serve it.
+pub mod report;
 
-/// Decides whether k3s may start, and how.
-pub mod gate;
-/// Logins and mirrors of container registries.
-mod registries;
-/// Parses a k3s token.
-pub mod token;
-/// Stores k3s's tokens, encrypted.
-pub mod tokens;
-/// Starts and watches k3s's systemd unit.
-pub mod units;
-
-/// Commands that take a node out of the cluster.
-mod changes;
-/// Accepts each signed command of the provisioner once.
-mod command_log;
-/// Carries out these commands.
-pub mod commands;
-/// Keeps k3s stopped while the node is being replaced.
-pub mod hold;
-/// Queries k3s and etcd.
-pub mod probe;
-/// Asks a new k3s for its version.
-mod program;
-/// Deletes what old versions of k3s have unpacked.
-mod unpacked;
-/// Switches to other versions of k3s and Kata.
-mod upgrade;
-
-/// Verifies and saves what the provisioner sends.
-pub mod accept;
-/// Decides whether this server has become an etcd member.
-pub mod member;
-
-/// Keeps a copy of the provisioner's backup.
-pub mod backup;
-/// Marks the booted slot as good.
-pub mod bless;
-/// When k3s's certificates end.
-mod certificates;
-/// Compares the clock with the provisioner's.
-pub mod clock;
-/// Writes hosts, resolv.conf and SSH keys.
-pub mod files;
-/// GPUs, their driver and memory.
-mod gpu;
-/// Builds the node's status.
-pub mod health;
-/// Answers `muster status` and serves metrics.
-pub mod lan;
+/// Downloads, and the folders of versions.
+pub mod artifacts;
+/// What stays the same during a boot.
+pub(crate) mod boot_info;
 /// systemd's notification protocol.
-pub mod notify;
+pub(crate) mod notify;
 
-/// The machine and its boot.
-pub mod machine;
-/// Observes k3s, etcd, the disk and the gate.
-mod observe;
-/// Installs everything that k3s needs before its first start.
-pub mod prepare;
-/// The node's current problems.
-mod problems;
-/// Decides what the node does next.
-mod round;
-/// The service's loop.
-pub mod service;
-/// Exchanges reports and replies with the provisioner.
-mod sync;
-/// When each stage of this boot began and how long it took.
-mod timeline;
-/// Local volumes of pods, and their sizes.
-mod volumes;
-/// Retries of failed steps.
-mod waits;
-
-pub use service::STATUS;
-
-#[cfg(test)]
-pub(crate) mod testing;
+pub use run::service::STATUS;
 
 /// `muster-agent node`. Runs until SIGTERM.
 pub fn run(options: service::Options) -> anyhow::Result<()> {

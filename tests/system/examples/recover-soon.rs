@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use muster_agent::cli::{Command, parse};
-use muster_agent::node::gate::recover::{Patience, recover_with};
+use muster_agent::node::k3s::gate::recover::{Patience, recover_with};
 use std::time::Duration;
 
 fn main() -> anyhow::Result<()> {

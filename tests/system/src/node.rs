@@ -11,7 +11,7 @@ use crate::provisioner::Provisioner;
 use blank_machine::blank_machine;
 use muster_agent::install::claim::{check_key, claim, verify_answer};
 use muster_agent::install::seed::{Content, seeds};
-use muster_agent::node::gate::record::GateState;
+use muster_agent::node::k3s::gate::record::GateState;
 use muster_agent::state::{BOOT, BootRecord, Root};
 use muster_agent::talk;
 use muster_protocol::class::Class;

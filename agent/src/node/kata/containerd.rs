@@ -56,7 +56,7 @@ fn minor(version: &str) -> Option<(u32, u32)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::testing::scratch;
+    use crate::testing::scratch;
 
     const K3S: &str = "v1.36.3+k3s1";
 

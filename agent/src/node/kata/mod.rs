@@ -10,8 +10,8 @@ mod containerd;
 pub mod unpack;
 
 use crate::durable::make_folder;
-use crate::node::fetch::{FetchError, Fetcher, digest_of};
-use crate::node::versions::{Version, VersionError};
+use crate::node::artifacts::download::{FetchError, Fetcher, digest_of};
+use crate::node::artifacts::versions::{Version, VersionError};
 use crate::state::{Root, StateError};
 use containerd::CONTAINERD;
 use muster_protocol::manifest::Kata;
@@ -173,8 +173,8 @@ pub(crate) mod testing {
 mod tests {
     use super::testing::{tar, zst};
     use super::*;
-    use crate::node::fetch::tests::MemoryArtifacts;
-    use crate::node::testing::scratch;
+    use crate::node::artifacts::download::tests::MemoryArtifacts;
+    use crate::testing::scratch;
     use muster_protocol::ids::Digest;
     use muster_protocol::manifest::KataRequire;
     use std::collections::BTreeMap;

@@ -74,7 +74,8 @@ impl Contents {
                     let fits = path
                         .symlink_metadata()
                         .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o7777 == *mode);
-                    fits && crate::node::fetch::digest_of(&path).is_ok_and(|found| found == *digest)
+                    fits && crate::node::artifacts::download::digest_of(&path)
+                        .is_ok_and(|found| found == *digest)
                 }
             }
         })
@@ -237,7 +238,7 @@ impl<R: BufRead> Read for Frames<R> {
 mod tests {
     use super::*;
     use crate::node::kata::testing::{header, tar, zst};
-    use crate::node::testing::scratch;
+    use crate::testing::scratch;
 
     fn run(entries: &[(&str, char, &str)], folder: &Path) -> Result<(), UnpackError> {
         run_tar(&tar(entries), folder)

@@ -1,6 +1,6 @@
 //! Simulates random histories of init, join, replace and upgrade.
 //!
-//! Real code: `muster::cluster::membership::decide` and `muster_agent::node::gate::decide`. Simulated: k3s and etcd (by
+//! Real code: `muster::cluster::membership::decide` and `muster_agent::node::k3s::gate::decide`. Simulated: k3s and etcd (by
 //! `k3s-model`, which the stand-in uses too), systemd's restart after five seconds, the network between agents and
 //! provisioner, disks and their loss. The same seed always gives the same history.
 

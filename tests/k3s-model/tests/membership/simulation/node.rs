@@ -5,8 +5,8 @@ use k3s_model::ids::CaHash;
 use k3s_model::token::Token;
 use k3s_model::world::{Server as Machine, World};
 use muster::cluster::evidence::DeclaredServer;
-use muster_agent::node::gate::decide::{Allowed, ServerFacts, StartMode, decide};
-use muster_agent::node::gate::record::{DatastoreFiles, GateState};
+use muster_agent::node::k3s::gate::decide::{Allowed, ServerFacts, StartMode, decide};
+use muster_agent::node::k3s::gate::record::{DatastoreFiles, GateState};
 use muster_protocol::etcd::{
     ClusterIdentity, DataFacts, EtcdMember, GateRecord, NodeSeen, OtherMember, OwnMember, ServerReport,
     SnapshotTaken,

@@ -6,7 +6,7 @@ use super::{Lab, config, question};
 use crate::lan::address;
 use crate::machine::name;
 use crate::provisioner::Provisioner;
-use muster_agent::node::gate::GRANT;
+use muster_agent::node::k3s::gate::GRANT;
 use muster_protocol::status::State;
 use std::fs;
 use std::path::{Path, PathBuf};

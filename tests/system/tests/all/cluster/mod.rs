@@ -35,7 +35,7 @@ use crate::node::{Node, role};
 use crate::programs;
 use crate::provisioner::{CLUSTER, Provisioner};
 use muster_agent::node::STATUS;
-use muster_agent::node::probe::Prober;
+use muster_agent::node::report::probe::Prober;
 use muster_protocol::etcd::{EtcdMember, GateRecord, OwnMember};
 use muster_protocol::ids::Role;
 use muster_protocol::status::{State, Status};

@@ -6,7 +6,7 @@ use crate::lan::address;
 use crate::machine::name;
 use crate::node::Node;
 use crate::programs::etcd;
-use muster_agent::node::backup::BACKUP;
+use muster_agent::node::run::backup::BACKUP;
 use muster_identity::http::Client;
 use muster_identity::{Expect, Identity, client_config};
 use muster_protocol::backup::Backup;

@@ -5,7 +5,7 @@ use super::writer::Writer;
 use crate::downloads;
 use crate::machine::name;
 use crate::programs;
-use muster_agent::node::hold;
+use muster_agent::node::k3s::hold;
 
 const OLD: &str = "v1.36.3+k3s1";
 const NEW: &str = "v1.37.0+k3s1";

@@ -1,7 +1,7 @@
 //! Asks etcd on every server all the time, independently of agent and provisioner, and records what must never happen.
 
 use crate::machine::Machine;
-use muster_agent::node::probe::Prober;
+use muster_agent::node::report::probe::Prober;
 use muster_agent::state::uptime_ms;
 use muster_protocol::etcd::{ClusterIdentity, EtcdMember, OwnMember};
 use std::collections::{BTreeMap, BTreeSet};

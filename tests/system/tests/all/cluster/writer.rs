@@ -3,7 +3,7 @@
 
 use super::Lab;
 use crate::lan::address;
-use muster_agent::node::probe::ask::{Answer, Ask, any_certificate};
+use muster_agent::node::report::probe::client::{Answer, Ask, any_certificate};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};

@@ -1,0 +1,257 @@
+//! Everything that adopting changes on this machine, before anything is changed. Pure.
+
+use super::facts::{MachineFacts, Membership};
+use crate::node::adopted::hosts::HOSTS;
+use crate::node::adopted::journal::Journal;
+use crate::state::{HOME, TRUST};
+use muster_protocol::signed::Trust;
+use muster_protocol::wire;
+use std::fmt::Write;
+use std::net::SocketAddr;
+
+/// The agent's own program. On machines that Muster boots, the boot image puts it into memory.
+pub const AGENT: &str = "/var/lib/muster/bin/muster-agent";
+const BOOTED_AGENT: &str = "/run/muster/bin/muster-agent";
+pub const SERVICE: &str = "muster-agent.service";
+pub const UNIT: &str = "/etc/systemd/system/muster-agent.service";
+/// What `systemctl enable` would make.
+pub const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/muster-agent.service";
+
+/// The same units as in the node image.
+const UNITS: [(&str, &str); 3] = [
+    (
+        "/etc/systemd/system/k3s.service",
+        include_str!("../../../images/node/root/etc/systemd/system/k3s.service"),
+    ),
+    (
+        "/etc/systemd/system/k3s-agent.service",
+        include_str!("../../../images/node/root/etc/systemd/system/k3s-agent.service"),
+    ),
+    (UNIT, include_str!("../../../images/node/root/etc/systemd/system/muster-agent.service")),
+];
+
+const K3S: &str = "/var/lib/muster/k3s/current/k3s";
+/// Tools that k3s contains. One that the machine already has stays as it is.
+const TOOLS: [&str; 3] = ["kubectl", "crictl", "ctr"];
+
+/// Whether a link into the agent's folder belongs there.
+pub(crate) fn is_link(path: &str) -> bool {
+    let program = path.strip_prefix("/usr/local/bin/");
+    path == "/opt/kata" || program.is_some_and(|name| name == "k3s" || TOOLS.contains(&name))
+}
+
+/// What k3s, the kubelet and the agent make while they run.
+const LATER: &[&str] = &[
+    HOSTS,
+    "/etc/rancher/k3s",
+    "/etc/rancher/node",
+    "/var/lib/rancher/k3s",
+    "/var/lib/kubelet",
+    "/var/lib/cni/flannel",
+    "/var/lib/cni/networks/cbr0",
+    "/var/lib/cni/results",
+    "/var/log/pods",
+    "/var/log/containers",
+    "/usr/libexec/kubernetes",
+    "/run/k3s",
+    "/run/flannel",
+    "/run/kata-containers",
+    "/run/muster",
+    "/run/modules-load.d/50-muster-kata.conf",
+    // kubectl's cache, where a service has no home.
+    "/.kube",
+];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewFile {
+    pub path: String,
+    pub content: Content,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Content {
+    Text(Vec<u8>),
+    Link(&'static str),
+    /// This very program.
+    Program,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Plan {
+    /// To be saved before anything else is done.
+    pub journal: Journal,
+    /// In this order. The last one makes the service start at boot.
+    pub files: Vec<NewFile>,
+}
+
+/// `exists` tells whether there is anything at a path.
+pub fn plan(
+    facts: &MachineFacts,
+    trust: &Trust,
+    provisioner: Option<SocketAddr>,
+    exists: impl Fn(&str) -> bool,
+) -> Plan {
+    let mut journal = match &facts.membership {
+        Membership::Adopted { journal, .. } => journal.clone(),
+        Membership::None | Membership::Installed => Journal::default(),
+    };
+    journal.provisioner = provisioner.or(journal.provisioner);
+    let file = |path: &str, content| NewFile { path: path.into(), content };
+    let mut files = vec![
+        file(TRUST, Content::Text(wire::encode(trust))),
+        file(AGENT, Content::Program),
+        file("/usr/local/bin/k3s", Content::Link(K3S)),
+        file("/opt/kata", Content::Link("/var/lib/muster/kata/current")),
+    ];
+    for tool in TOOLS {
+        let link = format!("/usr/local/bin/{tool}");
+        let is_taken = exists(&link) || exists(&format!("/usr/bin/{tool}"));
+        if !is_taken || journal.has_created(&link) {
+            files.push(file(&link, Content::Link(K3S)));
+        }
+    }
+    files.extend(UNITS.map(|(path, text)| file(path, Content::Text(unit(text).into_bytes()))));
+    files.push(file(ENABLED, Content::Link(UNIT)));
+    let paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).chain(LATER.iter().copied()).collect();
+    journal.note(&paths, exists);
+    Plan { journal, files }
+}
+
+/// Without the comments at its head, which are about the node image.
+fn unit(text: &str) -> String {
+    let start = text.find("[Unit]").unwrap_or(0);
+    format!("# Written by muster-agent adopt.\n{}", text[start..].replace(BOOTED_AGENT, AGENT))
+}
+
+/// The plan, for the person who is asked.
+pub fn describe(plan: &Plan, facts: &MachineFacts, trust: &Trust, networks: &[String]) -> String {
+    let mut text = format!(
+        "{} joins the cluster `{}` and keeps its system.\n\nNew:\n",
+        or(&facts.system.pretty, "This machine"),
+        trust.cluster_name
+    );
+    // Writing to a String has no error path.
+    let mut line = |path: &str, what: &str| {
+        let _ok = writeln!(text, "  {path:<42} {what}");
+    };
+    line(HOME, "the agent with its key; k3s and Kata Containers");
+    for NewFile { path, content } in plan.files.iter().filter(|file| !file.path.starts_with(HOME)) {
+        match content {
+            Content::Link(to) => line(path, &format!("-> {to}")),
+            Content::Text(_) | Content::Program => line(path, "a systemd unit"),
+        }
+    }
+    for path in LATER.iter().filter(|path| **path != HOSTS && !path.starts_with("/run")) {
+        if plan.journal.has_created(path) {
+            line(path, "made by k3s");
+        }
+    }
+    text.push_str("\nChanged:\n");
+    let _ok = writeln!(text, "  {HOSTS:<42} a marked block with the names of the servers");
+    text.push_str(
+        "\nStarted now and at every boot: muster-agent.service. It downloads and starts k3s.\n\
+         Not changed: host name, network, firewall, clock, SSH keys and all other programs.\n\
+         `muster-agent leave` or `muster node remove` undoes all of this.\n",
+    );
+    if let Some(firewall) = facts.firewall {
+        let _ok = writeln!(
+            text,
+            "\nThe firewall {firewall} is on. The node needs these ports open on the LAN: 7480/udp (finds the provisioner), \
+             7481/tcp and udp (status), 7482/tcp (metrics), 10250/tcp and 8472/udp (Kubernetes; 51820/udp instead of 8472 \
+             with wireguard-native), and forwarding for {}.",
+            networks.join(" and ")
+        );
+    }
+    text
+}
+
+fn or<'a>(text: &'a str, other: &'a str) -> &'a str {
+    if text.is_empty() { other } else { text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Cluster;
+
+    const DEBIAN: &[&str] = &[
+        "/etc",
+        "/etc/hosts",
+        "/etc/systemd",
+        "/etc/systemd/system",
+        "/etc/systemd/system/multi-user.target.wants",
+        "/usr",
+        "/usr/local",
+        "/usr/local/bin",
+        "/usr/libexec",
+        "/opt",
+        "/var",
+        "/var/lib",
+        "/var/log",
+        "/run",
+    ];
+
+    fn planned(more: &[&str], facts: &MachineFacts) -> Plan {
+        let exists = |path: &str| DEBIAN.contains(&path) || more.contains(&path);
+        plan(facts, &Cluster::new().trust, None, exists)
+    }
+
+    #[test]
+    fn everything_new_is_in_the_journal_and_nothing_that_was_there() {
+        let Plan { journal, files } = planned(&[], &MachineFacts::default());
+        for file in &files {
+            assert!(journal.has_created(&file.path), "{}", file.path);
+        }
+        for path in LATER.iter().filter(|path| **path != HOSTS) {
+            assert!(journal.has_created(path), "{path}");
+        }
+        for path in DEBIAN {
+            assert!(!journal.has_created(path), "{path}");
+        }
+        assert_eq!(files.last().unwrap().path, ENABLED);
+    }
+
+    #[test]
+    fn a_tool_that_the_machine_has_stays() {
+        let plan = planned(&["/usr/bin/ctr", "/usr/local/bin/kubectl"], &MachineFacts::default());
+        let has = |path: &str| plan.files.iter().any(|file| file.path == path);
+        assert!(has("/usr/local/bin/crictl") && !has("/usr/local/bin/ctr") && !has("/usr/local/bin/kubectl"));
+        assert!(!plan.journal.has_created("/usr/local/bin/kubectl"));
+    }
+
+    #[test]
+    fn a_second_plan_is_the_same() {
+        let first = planned(&[], &MachineFacts::default());
+        let made: Vec<&str> =
+            first.files.iter().map(|file| file.path.as_str()).chain(LATER.iter().copied()).collect();
+        let membership = Membership::Adopted { journal: first.journal.clone(), cluster: None };
+        assert_eq!(planned(&made, &MachineFacts { membership, ..MachineFacts::default() }), first);
+    }
+
+    #[test]
+    fn the_units_are_those_of_the_node_image_with_another_path_to_the_agent() {
+        for (path, text) in UNITS {
+            let unit = unit(text);
+            assert!(unit.contains(AGENT) && !unit.contains("/run/muster/bin"), "{path}: {unit}");
+        }
+    }
+
+    #[test]
+    fn a_person_reads_what_happens() {
+        let facts = MachineFacts { firewall: Some("ufw"), ..MachineFacts::default() };
+        let networks = ["10.52.0.0/16".into(), "10.53.0.0/16".into()];
+        let text = describe(&planned(&[], &facts), &facts, &Cluster::new().trust, &networks);
+        for part in [
+            "This machine joins the cluster `",
+            "/opt/kata",
+            "/etc/hosts",
+            "/var/lib/kubelet",
+            "ufw is on",
+            "7482/tcp",
+            "forwarding for 10.52.0.0/16 and 10.53.0.0/16",
+        ] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+        assert!(!text.contains("/run/"), "{text}");
+    }
+}

@@ -1,0 +1,117 @@
+//! What adopting has changed on this machine. It is written before the first change, so that every step can be
+//! repeated, and all of them can be undone.
+
+use crate::adopt::changes::is_link;
+use crate::state::{HOME, Root, StateError};
+use muster_protocol::wire::{Growing, Wire};
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+
+pub const JOURNAL: &str = "/var/lib/muster/adopted";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Journal {
+    /// Files and folders of Muster or k3s alone, which did not exist before. Leaving removes them with their content.
+    pub created: Vec<String>,
+    /// Folders around them that did not exist either. Only empty ones are removed: others may have used them since.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub folders: Vec<String>,
+    /// Where to look for the provisioner when its beacons do not arrive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub provisioner: Option<SocketAddr>,
+    /// Leaving has begun. It can only be completed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub leaving: bool,
+}
+
+impl Wire for Journal {
+    type Form = Growing;
+}
+
+impl Journal {
+    /// `None` if this machine was not adopted.
+    pub fn load(root: &Root) -> Result<Option<Self>, StateError> {
+        root.load(JOURNAL)
+    }
+
+    pub fn save(&self, root: &Root) -> Result<(), StateError> {
+        root.save(JOURNAL, self)
+    }
+
+    /// Notes which of these paths do not exist yet.
+    pub fn note(&mut self, paths: &[&str], exists: impl Fn(&str) -> bool) {
+        // Without a journal, only an attempt that was cut off can have made the agent's folder.
+        let is_new = |path: &str| path == HOME || !exists(path);
+        for path in [HOME].iter().chain(paths) {
+            if self.has_created(path) || !is_new(path) {
+                continue;
+            }
+            self.created.push((*path).into());
+            for folder in parts(path).filter(|part| part != path && !exists(part)) {
+                if !self.folders.iter().any(|known| known == folder) {
+                    self.folders.push(folder.into());
+                }
+            }
+        }
+    }
+
+    /// Whether this path, or a folder that it is in, is Muster's or k3s's alone.
+    pub fn has_created(&self, path: &str) -> bool {
+        parts(path).any(|part| self.created.iter().any(|created| created == part))
+    }
+}
+
+/// Whether the owner has put something else where a link of ours was. It is left alone.
+pub(crate) fn is_replaced(root: &Root, path: &str) -> bool {
+    let is_ours = || std::fs::read_link(root.path(path)).is_ok_and(|to| to.starts_with(HOME));
+    is_link(path) && root.exists(path) && !is_ours()
+}
+
+/// `/a/b/c` → `/a`, `/a/b`, `/a/b/c`.
+fn parts(path: &str) -> impl Iterator<Item = &str> {
+    let ends = path.match_indices('/').map(|(at, _)| at).filter(|at| *at > 0).chain([path.len()]);
+    ends.map(|end| &path[..end])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{sample, scratch};
+
+    #[test]
+    fn new_files_are_noted_apart_from_the_folders_around_them() {
+        let there = ["/etc", "/usr", "/usr/local", "/usr/local/bin", "/etc/rancher", "/var", "/var/lib"];
+        let mut journal = Journal::default();
+        let paths = ["/etc/rancher/k3s", "/usr/local/bin/k3s", "/var/lib/rancher/k3s", "/var/lib/rancher/x"];
+        journal.note(&paths, |path| there.contains(&path));
+        assert_eq!(journal.created, [&[HOME][..], &paths].concat());
+        assert_eq!(journal.folders, ["/var/lib/rancher"]);
+        assert!(journal.has_created("/etc/rancher/k3s/x") && !journal.has_created("/etc/rancher"));
+        let before = journal.clone();
+        journal.note(&["/etc/rancher/k3s"], |_| true);
+        assert_eq!(journal, before, "what we have made since is still ours");
+    }
+
+    #[test]
+    fn a_machine_that_the_first_release_adopted_can_be_given_back() {
+        let journal = Journal::load(&sample("more")).unwrap().unwrap();
+        assert_eq!(journal.created.len(), 5);
+        assert!(journal.has_created("/usr/local/bin/k3s") && !journal.leaving);
+        assert_eq!(journal.folders, ["/etc/rancher", "/var/lib/rancher"]);
+        assert_eq!(journal.provisioner, Some(([10, 77, 0, 1], 7480).into()));
+    }
+
+    #[test]
+    fn a_journal_is_read_as_it_was_written() {
+        let root = scratch();
+        assert_eq!(Journal::load(&root).unwrap(), None);
+        let journal = Journal {
+            created: vec![HOME.into()],
+            folders: vec!["/opt".into()],
+            provisioner: Some(([10, 0, 0, 1], 7480).into()),
+            leaving: true,
+        };
+        journal.save(&root).unwrap();
+        assert_eq!(Journal::load(&root).unwrap(), Some(journal));
+    }
+}

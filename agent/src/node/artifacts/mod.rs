@@ -1,0 +1,6 @@
+//! How k3s and Kata get onto the disk.
+
+/// Downloads large files from the provisioner.
+pub mod download;
+/// Folders that hold one version of a program.
+pub mod versions;

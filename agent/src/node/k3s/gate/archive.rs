@@ -1,0 +1,233 @@
+//! Moves old datastores aside before a join, copies one before a recovery, and deletes the oldest of them.
+
+use super::record::DB;
+use crate::remove::remove_tree;
+use crate::state::{Root, StateError};
+use muster_protocol::ids::Number;
+use std::fs;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+/// How many old datastores are kept. Each failed join can leave a worthless one, so the last good one
+/// survives two failed joins. More would take too much space: each can have 2 GiB.
+pub(super) const KEPT: usize = 3;
+
+/// Renames the whole datastore, so that k3s does not find it, and deletes all but the newest [`KEPT`]. If
+/// deleting fails, the join goes on, and the next call tries again.
+pub(super) fn move_aside(root: &Root, fence: Number) -> Result<(), StateError> {
+    let db = root.path(DB);
+    let path = db.with_file_name(free_name(root, fence));
+    let moved = fs::rename(&db, &path).and_then(|()| crate::durable::sync_parent(&db));
+    moved.map_err(|source| StateError::Write { path, source })?;
+    delete_surplus(root);
+    Ok(())
+}
+
+/// A name for the next old datastore under this fence.
+pub(super) fn free_name(root: &Root, fence: Number) -> String {
+    let known = asides(root);
+    let again = known.iter().filter(|aside| aside.fence == fence).map(|aside| aside.again + 1).max();
+    Aside { fence, again: again.unwrap_or(1) }.name()
+}
+
+/// Copies etcd's files into this folder beside the datastore. The folder is there only when it is complete.
+pub(super) fn copy_aside(root: &Root, name: &str) -> Result<(), StateError> {
+    let db = root.path(DB);
+    let (half, path) = (db.with_file_name("db-copy.part"), db.with_file_name(name));
+    let copied = remove_tree(&half)
+        .and_then(|()| copy_folder(&db.join("etcd"), &half.join("etcd")))
+        .and_then(|()| replace(&half, &path));
+    copied.map_err(|source| StateError::Write { path, source })?;
+    delete_surplus(root);
+    Ok(())
+}
+
+/// Puts etcd's files back from the copy, which stays.
+pub(super) fn copy_back(root: &Root, name: &str) -> Result<(), StateError> {
+    let db = root.path(DB);
+    let (half, path) = (db.join("etcd.part"), db.join("etcd"));
+    let copied = remove_tree(&half)
+        .and_then(|()| copy_folder(&db.with_file_name(name).join("etcd"), &half))
+        .and_then(|()| remove_tree(&path))
+        .and_then(|()| replace(&half, &path));
+    copied.map_err(|source| StateError::Write { path, source })
+}
+
+fn replace(half: &Path, path: &Path) -> io::Result<()> {
+    nix::unistd::sync();
+    fs::rename(half, path)?;
+    crate::durable::sync_parent(path)
+}
+
+fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().mode(0o700).recursive(true).create(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let target = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy_folder(&entry.path(), &target)?;
+        } else {
+            fs::copy(entry.path(), target)?;
+        }
+    }
+    Ok(())
+}
+
+/// The bytes in a folder.
+pub(super) fn size(folder: &Path) -> u64 {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let one = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(facts) if facts.is_dir() => size(&entry.path()),
+        Ok(facts) => facts.len(),
+        Err(_) => 0,
+    };
+    entries.map(one).sum()
+}
+
+fn delete_surplus(root: &Root) {
+    for old in surplus(asides(root)) {
+        let path = root.path(DB).with_file_name(old.name());
+        if let Err(error) = remove_tree(&path) {
+            tracing::warn!(path = %path.display(), %error, "cannot delete an old datastore; it is no longer needed");
+        }
+    }
+}
+
+/// The name of an old datastore: `db-before-<fence>`, followed by `-2`, `-3` … if one grant moved several.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Aside {
+    fence: Number,
+    again: u32,
+}
+
+const PREFIX: &str = "db-before-";
+
+impl Aside {
+    fn name(self) -> String {
+        match self.again {
+            1 => format!("{PREFIX}{}", self.fence),
+            again => format!("{PREFIX}{}-{again}", self.fence),
+        }
+    }
+
+    /// Accepts only names made by [`Self::name`]. Other folders belong to somebody else.
+    fn parse(name: &str) -> Option<Self> {
+        let (fence, again) = match name.strip_prefix(PREFIX)?.split_once('-') {
+            Some((fence, again)) => (fence, again.parse().ok()?),
+            None => (name.strip_prefix(PREFIX)?, 1),
+        };
+        Some(Self { fence: fence.parse().ok()?, again }).filter(|aside| aside.name() == name)
+    }
+}
+
+/// All but the newest [`KEPT`]. They are compared by number, because the clock may have been wrong.
+fn surplus(mut asides: Vec<Aside>) -> Vec<Aside> {
+    asides.sort();
+    asides.truncate(asides.len().saturating_sub(KEPT));
+    asides
+}
+
+fn asides(root: &Root) -> Vec<Aside> {
+    let Some(Ok(entries)) = root.path(DB).parent().map(fs::read_dir) else { return Vec::new() };
+    let named = |entry: fs::DirEntry| {
+        // We never make links.
+        let folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
+        Aside::parse(entry.file_name().to_str()?).filter(|_| folder)
+    };
+    entries.flatten().filter_map(named).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::record::read_datastore;
+    use super::*;
+    use crate::testing::{Cluster, Scratch, scratch};
+
+    fn fill(root: &Scratch, mark: &str) {
+        fs::create_dir_all(root.path(DB).join("etcd/member/wal")).unwrap();
+        fs::write(root.path(DB).join("mark"), mark).unwrap();
+    }
+
+    fn marks(root: &Scratch) -> Vec<String> {
+        let mut asides = asides(root);
+        asides.sort();
+        let mark = |aside: Aside| root.path(DB).with_file_name(aside.name()).join("mark");
+        asides.into_iter().map(|aside| fs::read_to_string(mark(aside)).unwrap()).collect()
+    }
+
+    #[test]
+    fn data_is_moved_whole_and_never_over_an_earlier_one() {
+        let root = scratch();
+        for round in ["a", "b", "c"] {
+            fill(&root, round);
+            move_aside(&root, Cluster::number(7)).unwrap();
+            assert!(read_datastore(&root).data.is_empty());
+        }
+        assert_eq!(marks(&root), ["a", "b", "c"]);
+    }
+
+    #[test]
+    fn the_newest_stay_and_the_only_one_always_does() {
+        let root = scratch();
+        // Numbers above ten, so that comparing as text would fail. One grant moves several.
+        for (fence, mark) in [(8, "a"), (9, "b"), (10, "c"), (10, "d"), (10, "e"), (11, "f")] {
+            fill(&root, mark);
+            move_aside(&root, Cluster::number(fence)).unwrap();
+            assert_eq!(marks(&root).last().map(String::as_str), Some(mark));
+        }
+        assert_eq!(marks(&root), ["d", "e", "f"]);
+        assert_eq!(surplus(vec![Aside { fence: Cluster::number(1), again: 1 }]), []);
+        // Free names are not reused, because they would sort before older ones.
+        fill(&root, "g");
+        move_aside(&root, Cluster::number(10)).unwrap();
+        assert_eq!(marks(&root), ["e", "g", "f"]);
+    }
+
+    #[test]
+    fn a_copy_is_whole_and_can_be_put_back_twice() {
+        let root = scratch();
+        fill(&root, "x");
+        let wal = root.path(DB).join("etcd/member/wal/0.wal");
+        fs::write(&wal, "old").unwrap();
+        let name = free_name(&root, Cluster::number(7));
+        // What a power cut has left of an earlier try.
+        let half = root.path(DB).with_file_name("db-copy.part/etcd/other");
+        fs::create_dir_all(&half).unwrap();
+        copy_aside(&root, &name).unwrap();
+        assert!(!root.path(DB).with_file_name(&name).join("etcd/other").exists());
+        assert_ne!(free_name(&root, Cluster::number(7)), name);
+        for _ in 0..2 {
+            fs::write(&wal, "new").unwrap();
+            fs::write(root.path(DB).join("etcd/name"), "new").unwrap();
+            copy_back(&root, &name).unwrap();
+            assert_eq!(fs::read_to_string(&wal).unwrap(), "old");
+            assert!(!root.path(DB).join("etcd/name").exists());
+            remove_tree(&root.path(DB).join("etcd")).unwrap();
+            copy_back(&root, &name).unwrap();
+        }
+        assert_eq!(size(&root.path(DB).join("etcd")), 3);
+    }
+
+    #[test]
+    fn what_somebody_else_put_there_is_left_alone() {
+        let root = scratch();
+        let server = root.path(DB).parent().unwrap().to_path_buf();
+        let foreign = [
+            "db-before-christmas",
+            "db-before-1.0",
+            "db-before-01.0.1",
+            "db-before-1.0.1-1",
+            "etcd-backup-1",
+        ];
+        for name in foreign {
+            fs::create_dir_all(server.join(name)).unwrap();
+        }
+        for fence in 1..=5 {
+            fill(&root, "x");
+            move_aside(&root, Cluster::number(fence)).unwrap();
+        }
+        assert!(foreign.iter().all(|name| server.join(name).is_dir()));
+        assert_eq!(marks(&root).len(), KEPT);
+    }
+}

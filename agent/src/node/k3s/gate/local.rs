@@ -1,0 +1,116 @@
+//! Reads and verifies everything that the gate needs from the disk.
+
+use super::decide::{Allowed, ServerFacts, StartMode, decide};
+use super::dropin::no_drop_in;
+use super::record::{GateState, read_datastore};
+use super::refusal::GateRefusal;
+use super::{GRANT, GateError, recover};
+use crate::node::k3s::token_store::{Tokens, server_keys};
+use crate::state::{BOOT, KEY, MANIFEST, Root, StateError, TRUST};
+use muster_protocol::etcd::GateRecord;
+use muster_protocol::grant::Grant;
+use muster_protocol::ids::Number;
+use muster_protocol::keys::{Fingerprint, PublicKey, SecretKey};
+use muster_protocol::manifest::Manifest;
+use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust, Verified};
+use std::net::Ipv4Addr;
+
+/// Everything the gate reads from disk, verified.
+pub struct LocalState {
+    pub trust: Trust,
+    pub key: SecretKey,
+    pub manifest: Verified<Manifest>,
+    /// The keys of the servers in the roster. Empty without a roster.
+    pub servers: Vec<PublicKey>,
+    pub saved: GateState,
+    /// The order by which this disk was installed, from the marker.
+    pub installation: Number,
+    /// The key in the firmware, if it is another one than this disk's.
+    firmware_key: Option<Fingerprint>,
+}
+
+impl LocalState {
+    pub fn read(root: &Root) -> Result<Self, StateError> {
+        let missing = |path: &str, hint| StateError::Missing { path: root.path(path), hint };
+        let seeded = "the installer writes this file; run muster node reinstall NAME";
+        let trust = root.trust()?.ok_or_else(|| missing(TRUST, seeded))?;
+        let key = root.key()?.ok_or_else(|| missing(KEY, seeded))?;
+        let manifest = root.manifest(&trust, &key.public())?.ok_or_else(|| missing(MANIFEST, seeded))?;
+        let servers = root.roster(&trust)?.map(|roster| server_keys(roster.get())).unwrap_or_default();
+        let boot = root.boot(&root.path(BOOT))?;
+        let firmware_key = boot.as_ref().and_then(|boot| boot.firmware_key);
+        let installation = boot.and_then(|boot| boot.order).unwrap_or_default();
+        let saved = GateState::load(root)?;
+        Ok(Self { trust, key, manifest, servers, saved, installation, firmware_key })
+    }
+
+    /// An old disk in another machine would make that machine this node's double. So an operator must have moved it there.
+    pub fn is_in_its_machine(&self) -> Result<(), GateRefusal> {
+        let manifest = self.manifest.get();
+        match self.firmware_key.filter(|machine| manifest.moved_to != Some(*machine)) {
+            Some(machine) => Err(GateRefusal::OtherMachine { node: manifest.node.clone(), machine }),
+            None => Ok(()),
+        }
+    }
+
+    pub fn tokens<'a>(&'a self, root: &'a Root) -> Tokens<'a> {
+        Tokens { root, trust: &self.trust, key: &self.key, servers: &self.servers }
+    }
+
+    pub(super) fn address(&self) -> Result<Ipv4Addr, GateError> {
+        let manifest = self.manifest.get();
+        let address = manifest.network.address.map(|cidr| cidr.address);
+        address.ok_or_else(|| GateError::NoAddress { node: manifest.node.clone() })
+    }
+
+    fn server_facts(&self) -> Result<ServerFacts<'_>, GateError> {
+        let name = &self.manifest.get().node;
+        Ok(ServerFacts { name, address: self.address()?, installation: self.installation })
+    }
+
+    /// The current grant, if it is for this node and not older than the newest accepted one.
+    fn grant(&self, root: &Root) -> Result<Option<Verified<Grant>>, GateError> {
+        let Some(signed) = root.load::<Signed<Grant>>(GRANT)? else { return Ok(None) };
+        let numbers = root.numbers()?;
+        let me = (&self.manifest.get().node, self.key.public().fingerprint());
+        let recipient = Recipient {
+            me: Some(me),
+            accepted: numbers.grant,
+            delegation: numbers.delegation,
+            ..Recipient::default()
+        };
+        signed.verify(SignedBy::Online(&self.trust), &recipient).map(Some).map_err(GateError::BadGrant)
+    }
+
+    /// The fence of a grant that lets k3s start, or that the gate has used since `known` was read. The grant
+    /// is read before the record, because the gate saves the record before it removes the grant.
+    pub fn granted(&self, root: &Root, known: &GateRecord) -> Option<Number> {
+        let grant = self.grant(root).ok().flatten();
+        let saved = GateState::load(root).ok()?;
+        let me = self.server_facts().ok()?;
+        if let Some(grant) = grant
+            && let Ok(Allowed { mode: StartMode::Init { .. } | StartMode::Join { .. }, to_save }) =
+                decide(me, &read_datastore(root), &saved, Some(grant.get()))
+        {
+            return Some(to_save.fence);
+        }
+        let begun = matches!(saved.record, GateRecord::Initialising { .. } | GateRecord::Joining { .. });
+        (begun && saved.record != *known).then_some(saved.fence)
+    }
+
+    /// The gate's decision, without writing anything. The node service checks it before it starts k3s.
+    pub fn preview(&self, root: &Root) -> Result<Allowed, GateError> {
+        no_drop_in(root)?;
+        if recover::has_begun(root) {
+            return Err(GateRefusal::Recovering.into());
+        }
+        let grant = self.grant(root);
+        let believed = grant.as_ref().ok().and_then(Option::as_ref).map(Verified::get);
+        match (decide(self.server_facts()?, &read_datastore(root), &self.saved, believed), grant) {
+            (Ok(allowed), _) => Ok(allowed),
+            // A valid grant might have allowed the start, so report what is wrong with this one.
+            (Err(refusal), Err(bad)) if refusal.wants_grant() => Err(bad),
+            (Err(refusal), _) => Err(refusal.into()),
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! `muster-agent k3s-gate`, which runs before every start of k3s (`ExecStartPre`).
+//! If it fails, k3s does not start.
+//!
+//! It reads disk, record and grant and calls [`decide`]. If k3s may start, it saves the new record and writes
+//! k3s's configuration, tokens and node password.
+
+/// Moves old datastores aside.
+mod archive;
+#[cfg(test)]
+mod combinations;
+/// Writes k3s's `config.yaml`.
+pub mod config;
+/// The decision.
+pub mod decide;
+/// Checks the files in `config.yaml.d`.
+mod dropin;
+/// Reads everything that the gate needs from the disk.
+mod local;
+/// The gate's own record, and the facts about k3s's datastore.
+pub mod record;
+/// Makes this server the only one, after the others are lost.
+pub mod recover;
+/// Why k3s may not start.
+pub mod refusal;
+/// Logins and mirrors of container registries.
+pub(crate) mod registries;
+#[cfg(test)]
+mod testing;
+
+use crate::node::adopted::boot_record::port_with;
+use crate::node::k3s::gate::registries::Registries;
+use crate::node::k3s::hold;
+use crate::node::k3s::token::{Malformed, Token, token_hash};
+use crate::node::k3s::token_store::{K3S_AGENT_TOKEN, K3S_TOKEN, TokenError, Tokens, system_rng};
+use crate::node::report::probe::Prober;
+use crate::node::report::probe::client::AskError;
+use crate::state::{Root, StateError};
+pub use local::LocalState;
+
+use archive::move_aside;
+use config::{AGENT_TOKEN, CONFIG, Datastore, TOKEN, TokenFiles, fall_back};
+use decide::StartMode;
+use dropin::no_drop_in;
+use muster_protocol::etcd::{ClusterIdentity, GateRecord};
+use muster_protocol::ids::{Digest, NodeName, Role};
+use muster_protocol::sealed::Secret;
+use muster_protocol::signed::VerifyError;
+use record::GateState;
+use refusal::GateRefusal;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
+/// The node service writes the grant from the provisioner here.
+pub const GRANT: &str = "/run/muster/grant";
+/// The CA whose hash is in k3s's tokens.
+const K3S_CA: &str = "/var/lib/rancher/k3s/server/tls/server-ca.crt";
+const NODE_PASSWORD: &str = "/etc/rancher/node/password";
+
+#[derive(Debug, thiserror::Error)]
+pub enum GateError {
+    #[error(transparent)]
+    State(#[from] StateError),
+    #[error(
+        "k3s was stopped because this node is being replaced\nhint: muster status shows how far that is; muster node cancel ends it"
+    )]
+    Held,
+    #[error("k3s may not start")]
+    Refused(#[from] GateRefusal),
+    #[error("the grant in {GRANT} is not valid")]
+    BadGrant(#[source] VerifyError),
+    #[error("k3s may not start without its token")]
+    Token(#[from] TokenError),
+    #[error("a server needs a static address\nhint: set `address` for {node} in cluster.toml")]
+    NoAddress { node: NodeName },
+    #[error(
+        "none of the granted voters answered with the cluster's CA: {}\nhint: wait; the next start of k3s tries again with the same grant",
+        tried.join("; ")
+    )]
+    NoVoter { tried: Vec<String> },
+    #[error(
+        "`{key}` in {} would override the k3s gate\nhint: remove it; set roles, names and addresses in cluster.toml",
+        path.display()
+    )]
+    DropIn { path: PathBuf, key: &'static str },
+    #[error("joining needs a full token with the CA's hash, but this one is only a password")]
+    BareToken,
+    #[error(
+        "the clock is wrong: it says {now} (Unix time), but this image was built at {epoch}\nhint: wait until NTP or the provisioner has set the clock"
+    )]
+    Clock { now: u64, epoch: u64 },
+    #[error("cannot connect to the voters")]
+    Ask(#[from] AskError),
+}
+
+/// Runs the gate. `now` is the Unix time in seconds.
+pub async fn pass(
+    root: &Root,
+    local: LocalState,
+    worker_address: Option<Ipv4Addr>,
+    now: u64,
+) -> Result<(), GateError> {
+    let epoch = local.trust.build_epoch;
+    if now < epoch {
+        return Err(GateError::Clock { now, epoch });
+    }
+    if hold::is_held(root) {
+        return Err(GateError::Held);
+    }
+    local.is_in_its_machine()?;
+    match local.manifest.get().role {
+        Role::Server => server(root, local).await,
+        Role::Worker => worker(root, &local, worker_address),
+    }
+}
+
+async fn server(root: &Root, local: LocalState) -> Result<(), GateError> {
+    let allowed = local.preview(root)?;
+    let manifest = local.manifest.get();
+    let address = local.address()?;
+    let tokens = local.tokens(root);
+
+    // Do everything that can fail before anything is written.
+    let (datastore, server_token, agent_token) = match &allowed.mode {
+        StartMode::Init { .. } => {
+            tokens.make(local.saved.record == GateRecord::Fresh, &mut system_rng())?;
+            (Datastore::Init, tokens.open(Secret::ServerToken)?, tokens.open(Secret::AgentToken)?)
+        }
+        StartMode::Join { identity, voters, .. } => {
+            let token = tokens.open(Secret::ServerToken)?;
+            let voter = first_fitting(root, identity, voters, &token).await?;
+            (Datastore::Join(voter), token, tokens.open(Secret::AgentToken)?)
+        }
+        StartMode::Resume => {
+            let server = fall_back(&manifest.k3s.servers, &manifest.node, &allowed.to_save.peers);
+            let (server_token, agent_token) = member_tokens(root, &tokens)?;
+            (Datastore::Resume(server), server_token, agent_token)
+        }
+    };
+    let yaml = config::server(manifest, address, datastore, &TokenFiles::below(root));
+
+    // Move the data before saving the record. The other way round, a power cut in between would leave old
+    // data with a new record.
+    if let StartMode::Join { move_aside: true, .. } = allowed.mode {
+        move_aside(root, allowed.to_save.fence)?;
+    }
+    if allowed.to_save != local.saved {
+        allowed.to_save.save(root)?;
+    }
+    write_server(root, &local, &yaml, (&server_token, &agent_token))?;
+    // A grant is good for one start. If k3s writes no WAL, the next start needs the grant from the
+    // provisioner again.
+    root.remove(GRANT)?;
+    Ok(())
+}
+
+/// Writes what k3s needs to start as the member that is on the disk.
+fn write_member(root: &Root, local: &LocalState, datastore: Datastore) -> Result<(), GateError> {
+    let (server_token, agent_token) = member_tokens(root, &local.tokens(root))?;
+    let yaml = config::server(local.manifest.get(), local.address()?, datastore, &TokenFiles::below(root));
+    write_server(root, local, &yaml, (&server_token, &agent_token))
+}
+
+fn write_server(
+    root: &Root,
+    local: &LocalState,
+    yaml: &str,
+    (server_token, agent_token): (&Token, &Token),
+) -> Result<(), GateError> {
+    root.write(TOKEN, server_token.text().as_bytes(), 0o600)?;
+    root.write(AGENT_TOKEN, agent_token.password().as_bytes(), 0o600)?;
+    common(root, local, local.address().ok(), yaml)
+}
+
+fn worker(root: &Root, local: &LocalState, address: Option<Ipv4Addr>) -> Result<(), GateError> {
+    no_drop_in(root)?;
+    let manifest = local.manifest.get();
+    let token = local.tokens(root).open(Secret::AgentToken)?;
+    let address = manifest.network.address.map(|cidr| cidr.address).or(address);
+    let yaml = config::worker(manifest, address, &TokenFiles::below(root));
+    if !local.saved.started {
+        GateState { started: true, ..local.saved.clone() }.save(root)?;
+    }
+    root.write(TOKEN, token.text().as_bytes(), 0o600)?;
+    common(root, local, address, &yaml)
+}
+
+fn common(root: &Root, local: &LocalState, address: Option<Ipv4Addr>, yaml: &str) -> Result<(), GateError> {
+    // On `lo`, nobody else would reach the pods.
+    let port = address.and_then(port_with).filter(|port| port.name != "lo");
+    let flannel = port.map(|port| config::flannel(local.manifest.get(), &port.name)).unwrap_or_default();
+    // The node password must stay the same after a reinstall. Otherwise k3s answers "Node password rejected".
+    root.write_if_other(NODE_PASSWORD, local.key.node_password().as_bytes(), 0o600)?;
+    root.write_if_other(CONFIG, format!("{yaml}{flannel}").as_bytes(), 0o600)?;
+    for key in config::left_out(local.manifest.get()) {
+        tracing::warn!(key, "k3s could not start with this setting of [k3s] extra, so it is left out");
+    }
+    Registries::new(root, local).write()?;
+    Ok(())
+}
+
+/// The first granted voter that has the granted CA. The CA's hash must match our token.
+async fn first_fitting(
+    root: &Root,
+    identity: &ClusterIdentity,
+    voters: &[(NodeName, Ipv4Addr)],
+    token: &Token,
+) -> Result<Ipv4Addr, GateError> {
+    let have = token.ca().ok_or(GateError::BareToken)?;
+    let prober = Prober::new(root.clone())?;
+    let mut tried = Vec::new();
+    for (name, address) in voters {
+        match prober.cacerts(*address).await {
+            Ok(cacerts) if Digest::of(&cacerts) == identity.ca => {
+                return match token_hash(&cacerts) {
+                    Some(want) if want == have => Ok(*address),
+                    Some(want) => Err(TokenError::OtherCa { have, want }.into()),
+                    None => Err(TokenError::Malformed(Malformed).into()),
+                };
+            }
+            Ok(cacerts) => tried.push(format!("{name} ({address}) has CA {}", Digest::of(&cacerts))),
+            Err(why) => tried.push(format!("{name}: {why}")),
+        }
+    }
+    Err(GateError::NoVoter { tried })
+}
+
+/// A member's tokens. k3s's own copy comes first, because `k3s token rotate` changes only that. Without a good copy,
+/// the sealed token counts, and without that any copy.
+fn member_tokens(root: &Root, tokens: &Tokens<'_>) -> Result<(Token, Token), TokenError> {
+    let ca = root.read(K3S_CA).ok().flatten().and_then(|ca| token_hash(&ca));
+    let one = |secret, path| {
+        let copy = k3s_copy(root, path);
+        match copy {
+            // The copy of an earlier cluster has another CA, and one that was half written does not end with its line.
+            Some((token, true)) if ca.is_some() && token.ca() == ca => Ok(token),
+            copy => tokens.open(secret).or_else(|error| copy.map(|(token, _)| token).ok_or(error)),
+        }
+    };
+    Ok((one(Secret::ServerToken, K3S_TOKEN)?, one(Secret::AgentToken, K3S_AGENT_TOKEN)?))
+}
+
+/// The token in a file of k3s, and whether the file is complete.
+fn k3s_copy(root: &Root, path: &str) -> Option<(Token, bool)> {
+    let bytes = zeroize::Zeroizing::new(root.read(path).ok()??);
+    let token = Token::parse(std::str::from_utf8(&bytes).ok()?).ok()?;
+    Some((token, bytes.ends_with(b"\n")))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,424 @@
+//! `muster-agent recover`: the way back when most servers are lost for good. This server becomes the only member of
+//! etcd, with the data on its disk or with a snapshot, by k3s's own `--cluster-reset`. If the others still have a quorum,
+//! that makes a second cluster, so it first looks for one for two minutes.
+//!
+//! A file marks the recovery from its first step to its last. While it is there, the gate refuses k3s, and the same
+//! command begins again from the copy of the database that it made first. So it may be killed at any point.
+
+/// Looks for a quorum before anything is changed.
+mod watch;
+
+use super::archive::{copy_aside, copy_back, free_name, size};
+use super::config::Datastore;
+use super::record::{DB, DatastoreFiles, GateState, read_datastore};
+use super::{LocalState, write_member};
+use crate::node::k3s::{hold, units};
+use crate::node::report::probe::{Prober, others};
+use crate::node::run::health;
+use crate::node::run::observe::{K3S, unit};
+use crate::node::runtime;
+use crate::state::{Root, uptime_ms};
+use anyhow::{Context, bail, ensure};
+use muster_protocol::etcd::{GateRecord, OtherMember, OwnMember};
+use muster_protocol::ids::{NodeName, Number, Role};
+use muster_protocol::quorum::sees_quorum;
+use muster_protocol::wire::{Growing, Wire};
+use serde::{Deserialize, Serialize};
+use std::io::{BufRead, IsTerminal, Write};
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+pub use watch::Patience;
+use watch::{PATIENCE, Steps};
+
+const RECOVERY: &str = "/var/lib/muster/gate/recovery";
+/// k3s refuses a second reset while this file is there. It is written before the reset, so it does not prove success.
+const RESET_FLAG: &str = "/var/lib/rancher/k3s/server/db/reset-flag";
+
+const INTERRUPTED: &str = "interrupted\nhint: run this command again";
+
+/// The options of `muster-agent recover`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Options {
+    pub root: Root,
+    /// Restore this snapshot instead of the data on the disk.
+    pub snapshot: Option<PathBuf>,
+    /// The cluster's name, as a confirmation.
+    pub confirm: Option<String>,
+}
+
+/// A recovery that has begun.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Recovery {
+    /// The folder in `server/` that gets the copy of the database. It is there only when the copy is complete.
+    copy: String,
+    #[serde(default)]
+    snapshot: Option<PathBuf>,
+}
+
+impl Wire for Recovery {
+    type Form = Growing;
+}
+
+/// Whether a recovery has begun and not ended.
+pub(super) fn has_begun(root: &Root) -> bool {
+    root.exists(RECOVERY)
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum NotRecoverable {
+    #[error("this is a worker, and it has no database\nhint: run this command on a server")]
+    Worker,
+    #[error(
+        "there is no database of a cluster member on this server\nhint: run this command on a server that still has its disk"
+    )]
+    NoData,
+    #[error(
+        "this server had not finished joining, so its database may be incomplete\nhint: run this command on another server"
+    )]
+    NeverJoined,
+    #[error(
+        "the cluster has a quorum, so there is nothing to recover, and nothing was changed\nhint: on the provisioner, run muster cluster status"
+    )]
+    HasQuorum,
+    #[error(
+        "the other servers have a quorum without this one, so nothing was changed\nhint: on the provisioner, run muster node reinstall {0}"
+    )]
+    OthersHaveQuorum(NodeName),
+}
+
+/// Whether this server may become the only member.
+fn may_recover(
+    node: &NodeName,
+    disk: &DatastoreFiles,
+    saved: &GateState,
+    own: Option<&OwnMember>,
+    outside: &[OtherMember],
+) -> Result<(), NotRecoverable> {
+    if sees_quorum(own, &[]) {
+        return Err(NotRecoverable::HasQuorum);
+    }
+    if sees_quorum(None, outside) {
+        return Err(NotRecoverable::OthersHaveQuorum(node.clone()));
+    }
+    if !disk.data.wal || disk.wal_is_empty || disk.data.tombstone || disk.data.state_db {
+        return Err(NotRecoverable::NoData);
+    }
+    match saved.record {
+        GateRecord::Member { .. } => Ok(()),
+        // An earlier recovery leaves a record like that until etcd is healthy. A join names the cluster that it is for.
+        GateRecord::Joining { .. } if saved.expected.is_none() => Ok(()),
+        GateRecord::Joining { .. } | GateRecord::Initialising { .. } => Err(NotRecoverable::NeverJoined),
+        GateRecord::Fresh => Err(NotRecoverable::NoData),
+    }
+}
+
+/// The gate's record for a member whose new name and cluster are not known yet. The node service completes it when etcd
+/// is healthy.
+fn after_reset(saved: &GateState) -> GateState {
+    let record = GateRecord::Joining { fence: saved.fence };
+    GateState { record, expected: None, peers: Vec::new(), ..saved.clone() }
+}
+
+/// Watches for a quorum, asks, watches again, and does everything.
+pub fn recover(options: &Options) -> anyhow::Result<()> {
+    recover_with(options, PATIENCE)
+}
+
+/// The same for tests of whole clusters, which cannot wait for minutes.
+pub fn recover_with(options: &Options, patience: Patience) -> anyhow::Result<()> {
+    let root = &options.root;
+    let local = LocalState::read(root).context("reading this node's files")?;
+    ensure!(local.manifest.get().role == Role::Server, NotRecoverable::Worker);
+    local.is_in_its_machine()?;
+    let begun = root.load(RECOVERY)?;
+    let plan = plan(options, begun.as_ref(), local.saved.fence)?;
+    let (prober, started) = (Prober::new(root.clone())?, Instant::now());
+    let mut attempt = Attempt { options, started, prober, local, begun, plan };
+    runtime()?.block_on(async {
+        // Most mistakes are found at once.
+        attempt.look().await?;
+        if let Some(given) = &options.confirm {
+            check_name(given, attempt.cluster())?;
+        }
+        attempt.check_space()?;
+        eprintln!(
+            "Looking for a quorum for {0} s, and after your answer for {0} s more. Until then, nothing is changed, and Ctrl-C ends this.",
+            patience.watch.as_secs()
+        );
+        watch::run(&mut attempt, patience).await
+    })
+}
+
+/// What is to be done, if nothing is in the way.
+fn plan(options: &Options, begun: Option<&Recovery>, fence: Number) -> anyhow::Result<Recovery> {
+    let snapshot = match &options.snapshot {
+        Some(file) => Some(file.canonicalize().with_context(|| format!("cannot find {}", file.display()))?),
+        None => begun.and_then(|begun| begun.snapshot.clone()),
+    };
+    let copy = match begun {
+        Some(begun) => begun.copy.clone(),
+        None => free_name(&options.root, fence),
+    };
+    Ok(Recovery { copy, snapshot })
+}
+
+/// One run of the command.
+struct Attempt<'a> {
+    options: &'a Options,
+    started: Instant,
+    /// Kept between looks with its connections, because a busy server may need seconds for a new one.
+    prober: Prober,
+    local: LocalState,
+    /// An earlier run that has not ended.
+    begun: Option<Recovery>,
+    plan: Recovery,
+}
+
+impl Attempt<'_> {
+    fn cluster(&self) -> &str {
+        &self.local.manifest.get().cluster_name
+    }
+
+    /// Where the copy of the database is kept.
+    fn kept(&self) -> PathBuf {
+        self.options.root.path(DB).with_file_name(&self.plan.copy)
+    }
+
+    fn check_space(&self) -> anyhow::Result<()> {
+        let root = &self.options.root;
+        let needed = if self.kept().exists() { 0 } else { 2 * size(&root.path(DB).join("etcd")) };
+        ensure!(
+            health::free(root).is_none_or(|free| free > needed),
+            "a copy of the database needs {} MiB of free space in {}\nhint: delete old snapshots or copies there",
+            needed >> 20,
+            root.path(DB).with_file_name("").display()
+        );
+        Ok(())
+    }
+}
+
+impl Steps for Attempt<'_> {
+    fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    async fn pause(&mut self, pause: Duration) {
+        tokio::time::sleep(pause).await;
+    }
+
+    async fn look(&mut self) -> anyhow::Result<()> {
+        let root = &self.options.root;
+        // The node service may have changed its files since the last look.
+        self.local = LocalState::read(root).context("reading this node's files")?;
+        let begun: Option<Recovery> = root.load(RECOVERY)?;
+        ensure!(begun == self.begun, "another `muster-agent recover` runs on this server\nhint: wait for it");
+        let (manifest, saved) = (self.local.manifest.get(), &self.local.saved);
+        let known =
+            manifest.k3s.servers.iter().map(|(_, address)| *address).chain(saved.peers.iter().copied());
+        let outside = self.prober.outside(uptime_ms(), others(known, &[], self.local.address()?));
+        let (own, outside) = tokio::join!(self.prober.own(uptime_ms()), outside);
+        match (
+            &begun,
+            may_recover(&manifest.node, &read_datastore(root), saved, own.member.as_ref(), &outside),
+        ) {
+            // The database may be half written, but there is a copy of it.
+            (Some(_), Err(NotRecoverable::NoData)) | (_, Ok(())) => Ok(()),
+            (Some(_), Err(NotRecoverable::HasQuorum)) => {
+                bail!(
+                    "k3s still resets its database for the last run of this command\nhint: run it again in a minute"
+                )
+            }
+            (_, Err(why)) => Err(why.into()),
+        }
+    }
+
+    fn tell(&mut self, watched: Duration) {
+        eprintln!("  no quorum after {} s", watched.as_secs());
+    }
+
+    fn ask(&mut self) -> anyhow::Result<()> {
+        let data = match &self.plan.snapshot {
+            Some(file) => format!("the snapshot {}", file.display()),
+            None => "the data on its disk".into(),
+        };
+        eprintln!(
+            "{node} becomes the only server of cluster {cluster}, with {data}:\n  \
+             1. k3s is stopped here; pods keep running\n  \
+             2. its database is copied to {}\n  \
+             3. k3s forgets the other servers\n  \
+             4. k3s starts again\n\
+             Only do this if the other servers are lost for good. Switch them off first: they must be installed anew.\n\
+             What was written after this data is lost.",
+            self.kept().display(),
+            node = self.local.manifest.get().node,
+            cluster = self.cluster(),
+        );
+        confirm(self.options.confirm.as_deref(), self.cluster())
+    }
+
+    async fn carry_out(&mut self) -> anyhow::Result<()> {
+        carry_out(&self.options.root, &self.local, &self.plan).await?;
+        eprintln!(
+            "k3s starts. Now run on the provisioner: muster cluster recovered {0}\n\
+             Then bring back the other servers, one after the other: muster node reinstall NAME",
+            self.local.manifest.get().node
+        );
+        Ok(())
+    }
+}
+
+/// Each step can be repeated.
+async fn carry_out(root: &Root, local: &LocalState, recovery: &Recovery) -> anyhow::Result<()> {
+    let unit = unit(Role::Server);
+    let is_copied = root.path(DB).with_file_name(&recovery.copy).exists();
+    // Without this, Ctrl-C could end the process between the next two steps: k3s would run, but never start again.
+    let mut interrupt = signal(SignalKind::interrupt()).context("watching for Ctrl-C")?;
+    // From here on the gate refuses k3s.
+    root.save(RECOVERY, recovery)?;
+    let why = if is_copied { INTERRUPTED } else { "interrupted, and nothing was changed" };
+    let stop = async { units::stop(unit).await.context("stopping k3s") };
+    // Only when k3s is down is the database at rest.
+    let copied = match unless_interrupted(&mut interrupt, why, stop).await {
+        Ok(()) if is_copied => copy_back(root, &recovery.copy).map_err(Into::into),
+        Ok(()) => copy_aside(root, &recovery.copy).map_err(Into::into),
+        Err(why) => Err(why),
+    };
+    if let Err(error) = copied {
+        if !is_copied {
+            // Nothing has changed yet. The old cluster may go on when another server comes back.
+            root.remove(RECOVERY)?;
+            units::start(unit).await.context("starting k3s again")?;
+        }
+        return Err(error);
+    }
+    // The node service may see the new member while k3s resets it. So the record must allow a new name before that.
+    after_reset(&GateState::load(root)?).save(root)?;
+    write_member(root, local, Datastore::Resume(None))?;
+    root.remove(RESET_FLAG)?;
+    unless_interrupted(&mut interrupt, INTERRUPTED, reset(root, recovery)).await?;
+    hold::release(root)?;
+    root.remove(RECOVERY)?;
+    units::start(unit).await.context("starting k3s")
+}
+
+async fn unless_interrupted(
+    interrupt: &mut Signal,
+    why: &'static str,
+    work: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    tokio::select! {
+        // Ctrl-C also ends the programs that `work` waits for. That must not look like their own fault.
+        biased;
+        _ = interrupt.recv() => bail!(why),
+        done = work => done,
+    }
+}
+
+async fn reset(root: &Root, recovery: &Recovery) -> anyhow::Result<()> {
+    let mut command = tokio::process::Command::new(root.path(K3S));
+    command.args(["server", "--cluster-reset"]).stdin(Stdio::null()).kill_on_drop(true);
+    if let Some(snapshot) = &recovery.snapshot {
+        command.arg(format!("--cluster-reset-restore-path={}", snapshot.display()));
+    }
+    let done = command.status().await.context("starting k3s server --cluster-reset")?;
+    if !done.success() {
+        bail!(
+            "`k3s server --cluster-reset` failed ({done}); its messages are above\nhint: run this command again; --snapshot FILE restores a snapshot from {}/snapshots",
+            root.path(DB).display()
+        );
+    }
+    Ok(())
+}
+
+fn confirm(given: Option<&str>, cluster: &str) -> anyhow::Result<()> {
+    let mut typed = given.unwrap_or_default().to_owned();
+    if given.is_none() && std::io::stdin().is_terminal() {
+        eprint!("Type the cluster's name to go on: ");
+        std::io::stderr().flush()?;
+        std::io::stdin().lock().read_line(&mut typed)?;
+    }
+    check_name(&typed, cluster)
+}
+
+fn check_name(given: &str, cluster: &str) -> anyhow::Result<()> {
+    ensure!(
+        given.trim() == cluster,
+        "not confirmed, and nothing was changed\nhint: --confirm with the cluster's name"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{at, empty, identity, member, saved, tombstone, wal};
+    use super::*;
+    use crate::testing::{Cluster, sample, scratch};
+
+    fn own(has_quorum: bool) -> OwnMember {
+        OwnMember {
+            identity: Some(identity()),
+            member_id: 2,
+            learner: false,
+            leader: has_quorum.then_some(1),
+            healthy: has_quorum,
+            ready: has_quorum,
+            members: if has_quorum { Ok(Vec::new()) } else { Err("no leader".into()) },
+            connected: Vec::new(),
+        }
+    }
+
+    fn other(has_quorum: bool) -> OtherMember {
+        let members = own(has_quorum).members;
+        OtherMember { address: Cluster::address(1), peer_port: true, ca: None, members }
+    }
+
+    #[test]
+    fn only_a_member_without_any_quorum_may_become_the_only_server() {
+        let ask = |disk: &DatastoreFiles, record, own: Option<OwnMember>, others: &[OtherMember]| {
+            may_recover(&Cluster::name(2), disk, &saved(5, record), own.as_ref(), others)
+        };
+        assert_eq!(ask(&wal(), member(), None, &[]), Ok(()));
+        assert_eq!(ask(&wal(), member(), Some(own(false)), &[other(false)]), Ok(()));
+        assert_eq!(ask(&wal(), member(), Some(own(true)), &[]), Err(NotRecoverable::HasQuorum));
+        let slow = OwnMember { leader: Some(1), ..own(false) };
+        assert_eq!(ask(&wal(), member(), Some(slow), &[]), Err(NotRecoverable::HasQuorum), "it has a leader");
+        let others = Err(NotRecoverable::OthersHaveQuorum(Cluster::name(2)));
+        assert_eq!(ask(&wal(), member(), Some(own(false)), &[other(false), other(true)]), others);
+        assert_eq!(ask(&empty(), member(), None, &[other(true)]), others, "this one may be installed anew");
+        for disk in [empty(), tombstone(), DatastoreFiles { wal_is_empty: true, ..wal() }] {
+            assert_eq!(ask(&disk, member(), None, &[]), Err(NotRecoverable::NoData));
+        }
+        assert_eq!(ask(&wal(), GateRecord::Fresh, None, &[]), Err(NotRecoverable::NoData));
+    }
+
+    #[test]
+    fn a_recovery_that_the_first_release_began_goes_on_with_its_copy() {
+        let root = sample("more");
+        assert!(has_begun(&root));
+        let begun: Recovery = root.load(RECOVERY).unwrap().unwrap();
+        let options = Options { root: (*scratch()).clone(), snapshot: None, confirm: None };
+        let plan = plan(&options, Some(&begun), Cluster::number(20)).unwrap();
+        assert_eq!((&*plan.copy, plan.snapshot.is_some()), ("db-before-1.0.14", true));
+    }
+
+    #[test]
+    fn a_join_that_has_not_ended_is_no_recovery() {
+        let joining = saved(5, GateRecord::Joining { fence: Cluster::number(5) });
+        let joining = GateState { expected: Some(identity()), ..joining };
+        let ask = |saved: &GateState| may_recover(&Cluster::name(2), &wal(), saved, None, &[]);
+        assert_eq!(ask(&joining), Err(NotRecoverable::NeverJoined));
+        assert_eq!(ask(&after_reset(&saved(5, member()))), Ok(()), "a recovery may be repeated");
+    }
+
+    #[test]
+    fn after_a_reset_k3s_starts_as_a_member_with_a_new_name() {
+        let renamed = DatastoreFiles { member_name: Some("mini-pc-2-ffffffff".into()), ..wal() };
+        assert!(at(2, &renamed, &saved(5, member()), None).is_err());
+        let allowed = at(2, &renamed, &after_reset(&saved(5, member())), None).unwrap();
+        assert_eq!(allowed.mode, super::super::decide::StartMode::Resume);
+        let other = DatastoreFiles { member_name: Some("mini-pc-3-ffffffff".into()), ..wal() };
+        assert!(at(2, &other, &after_reset(&saved(5, member())), None).is_err());
+    }
+}

@@ -1,0 +1,27 @@
+//! k3s on this node: its files, tokens and unit, and the gate through which it starts.
+
+/// When k3s's certificates end.
+pub(crate) mod certificates;
+/// Decides whether k3s may start, and how.
+pub mod gate;
+/// Keeps k3s stopped while the node is being replaced.
+pub mod hold;
+/// Starts and watches k3s's systemd unit.
+pub(crate) mod units;
+
+/// Installs k3s's files.
+pub(crate) mod files;
+/// Asks a new k3s for its version.
+pub(crate) mod program;
+/// Deletes what old versions of k3s have unpacked.
+pub(crate) mod unpacked;
+
+/// Parses a k3s token.
+pub mod token;
+/// Stores k3s's tokens, encrypted.
+pub mod token_store;
+
+/// Ends the processes of pods.
+pub(crate) mod pods;
+/// Unmounts what pods used.
+pub(crate) mod unmount;

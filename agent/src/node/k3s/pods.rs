@@ -1,0 +1,147 @@
+//! Ends the processes of k3s's pods. k3s leaves them behind when it stops.
+
+use super::unmount::resolve;
+use crate::state::Root;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// k3s, containerd and its shims run from here, and Kata's from its own folder. Not from all of `/var/lib/rancher/k3s`:
+/// it can be a link to a disk on which the owner has programs, too.
+const PROGRAMS: [&str; 3] = ["/var/lib/rancher/k3s/data", "/var/lib/muster/k3s", "/var/lib/muster/kata"];
+/// A killed process that waits for a disk ends later.
+const END: Duration = Duration::from_secs(30);
+
+/// These processes do not end.
+#[derive(Debug, thiserror::Error)]
+#[error("these processes of k3s do not end: {0:?}\nhint: they may wait for a disk or for a file server")]
+pub struct StillAlive(Vec<i32>);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Process {
+    pid: i32,
+    parent: i32,
+    program: PathBuf,
+    /// Its root folder is not that of this machine, so its program's path means another file.
+    is_in_container: bool,
+}
+
+/// The processes of k3s and of its pods.
+pub(crate) fn left(root: &Root) -> BTreeSet<i32> {
+    let folders: Vec<PathBuf> = PROGRAMS.iter().map(|folder| resolve(&root.path(folder))).collect();
+    to_kill(&processes(), &folders)
+}
+
+/// The programs of all processes outside containers.
+pub(crate) fn programs() -> Vec<PathBuf> {
+    let outside = processes().into_iter().filter(|process| !process.is_in_container);
+    outside.map(|process| process.program).collect()
+}
+
+pub(crate) fn kill_all(root: &Root) -> Result<(), StillAlive> {
+    let end = Instant::now() + END;
+    loop {
+        let left = left(root);
+        if left.is_empty() {
+            return Ok(());
+        }
+        if Instant::now() > end {
+            return Err(StillAlive(left.into_iter().collect()));
+        }
+        for pid in left {
+            // It may have ended meanwhile.
+            let _gone = kill(Pid::from_raw(pid), Signal::SIGKILL);
+        }
+        pause();
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the end of another program's children is no event here")]
+fn pause() {
+    std::thread::sleep(Duration::from_millis(50));
+}
+
+/// What runs from these folders, and everything that it has started. A k3s in somebody else's container stays.
+fn to_kill(all: &[Process], folders: &[PathBuf]) -> BTreeSet<i32> {
+    let is_k3s = |process: &&Process| {
+        !process.is_in_container && folders.iter().any(|folder| process.program.starts_with(folder))
+    };
+    let mut found: BTreeSet<i32> = all.iter().filter(is_k3s).map(|process| process.pid).collect();
+    loop {
+        let children =
+            all.iter().filter(|process| found.contains(&process.parent)).map(|process| process.pid);
+        let more: BTreeSet<i32> = children.filter(|pid| !found.contains(pid)).collect();
+        if more.is_empty() {
+            return found;
+        }
+        found.extend(more);
+    }
+}
+
+fn processes() -> Vec<Process> {
+    let folder = |path: PathBuf| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    let own = folder("/".into());
+    let process = |entry: fs::DirEntry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
+        // The name before the last bracket can contain anything.
+        let mut rest = stat.rsplit_once(')')?.1.split_whitespace();
+        let (state, parent) = (rest.next()?, rest.next()?.parse().ok()?);
+        let program = fs::read_link(entry.path().join("exe")).unwrap_or_default();
+        let is_in_container = folder(entry.path().join("root")) != own;
+        // A zombie has ended. It is only listed until its parent has read its exit status.
+        (state != "Z").then_some(Process { pid, parent, program, is_in_container })
+    };
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(process).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::scratch;
+
+    #[test]
+    fn containers_are_killed_with_their_shim_and_the_agent_is_not() {
+        let process = |pid, parent, program: &str| Process {
+            pid,
+            parent,
+            program: program.into(),
+            is_in_container: false,
+        };
+        let inside = |process| Process { is_in_container: true, ..process };
+        let all = [
+            process(1, 0, "/usr/lib/systemd/systemd"),
+            process(50, 1, "/var/lib/muster/bin/muster-agent"),
+            process(60, 1, "/usr/bin/dockerd"),
+            process(61, 60, "/usr/bin/containerd-shim-runc-v2"),
+            process(70, 1, "/var/lib/rancher/k3s/data/0123/bin/containerd-shim-runc-v2"),
+            inside(process(71, 70, "/pause")),
+            process(72, 70, "/usr/bin/nginx"),
+            process(73, 72, "/usr/bin/nginx"),
+            process(80, 1, "/var/lib/muster/kata/4.1.0/runtime-rs/bin/containerd-shim-kata-v2"),
+            // Somebody's own k3s in a container of LXD.
+            inside(process(90, 1, "/var/lib/rancher/k3s/data/0123/bin/k3s")),
+            inside(process(91, 90, "/usr/bin/nginx")),
+        ];
+        let folders = PROGRAMS.map(PathBuf::from);
+        assert_eq!(to_kill(&all, &folders), BTreeSet::from([70, 71, 72, 73, 80]));
+    }
+
+    #[test]
+    fn pods_are_found_where_var_is_a_link() {
+        let root = scratch();
+        let shim = "/var/lib/rancher/k3s/data/0123/bin/containerd-shim-runc-v2";
+        fs::create_dir_all(root.path("/data/var")).unwrap();
+        std::os::unix::fs::symlink("data/var", root.path("/var")).unwrap();
+        root.write(shim, &fs::read("/bin/sleep").unwrap(), 0o755).unwrap();
+        let mut pod = std::process::Command::new(root.path(shim)).arg("60").spawn().unwrap();
+        let found = left(&root);
+        pod.kill().unwrap();
+        pod.wait().unwrap();
+        assert_eq!(found, BTreeSet::from([pod.id() as i32]));
+    }
+}

@@ -1,0 +1,106 @@
+//! Asks a new k3s program for its version before it is used.
+
+use crate::node::report::probe::parse::k3s_version;
+use muster_protocol::manifest::K3s;
+use std::io::{self, Read};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// Emulated machines need several seconds.
+const LIMIT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, thiserror::Error)]
+pub enum ProgramError {
+    #[error(
+        "the registered k3s is {found}, but cluster.toml says {wanted}\nhint: on the provisioner, run muster fetch; for a k3s of your own, muster image build --k3s DIR --any-version"
+    )]
+    OtherVersion { found: String, wanted: String },
+    #[error(
+        "the registered k3s does not tell its version\nhint: on the provisioner, run muster fetch; for a k3s of your own, muster image build --k3s DIR --any-version"
+    )]
+    NoVersion(#[source] io::Error),
+}
+
+/// A stand-in does not need to answer.
+pub(super) fn check_version(program: &Path, wanted: &K3s) -> Result<(), ProgramError> {
+    if wanted.any_version {
+        return Ok(());
+    }
+    match version(program, LIMIT) {
+        Ok(found) if found == wanted.version => Ok(()),
+        Ok(found) => Err(ProgramError::OtherVersion { found, wanted: wanted.version.clone() }),
+        Err(_) if wanted.stand_in.is_some() => Ok(()),
+        Err(error) => Err(ProgramError::NoVersion(error)),
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "polls another process, which has no event to wait for")]
+fn version(program: &Path, limit: Duration) -> io::Result<String> {
+    let end = Instant::now() + limit;
+    let mut command = Command::new(program);
+    command.arg("--version").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut child = loop {
+        match command.spawn() {
+            // Another thread was starting a program while this one was being written.
+            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy && Instant::now() < end => {
+                sleep(Duration::from_millis(20));
+            }
+            started => break started?,
+        }
+    };
+    while child.try_wait()?.is_none() {
+        if Instant::now() >= end {
+            child.kill()?;
+            child.wait()?;
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time"));
+        }
+        sleep(Duration::from_millis(20));
+    }
+    let mut text = Vec::new();
+    if let Some(stdout) = child.stdout.take() {
+        stdout.take(4096).read_to_end(&mut text)?;
+    }
+    k3s_version(&String::from_utf8_lossy(&text)).ok_or_else(|| io::Error::other("`k3s --version` names none"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Cluster, scratch};
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn only_the_declared_version_passes_and_a_stand_in_may_be_silent() {
+        let root = scratch();
+        let program = root.path("/k3s");
+        let declared = K3s { any_version: false, ..Cluster::new().manifest(1).k3s };
+        let stand_in = K3s { stand_in: Some("a script".into()), ..declared.clone() };
+        let check = |script: &str, wanted: &K3s| {
+            fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
+            fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+            check_version(&program, wanted)
+        };
+        let says = |version: &str| format!("echo 'k3s version {version} (abc)'; echo go");
+        check(&says("v1.36.3+k3s1"), &declared).unwrap();
+        let other = check(&says("v1.35.0+k3s1"), &declared).unwrap_err().to_string();
+        assert!(other.starts_with("the registered k3s is v1.35.0+k3s1, but"), "{other}");
+        assert!(matches!(check("exit 0", &declared), Err(ProgramError::NoVersion(_))));
+        check("exit 0", &stand_in).unwrap();
+        assert!(check(&says("v1.35.0+k3s1"), &stand_in).is_err());
+        fs::write(&program, "no program").unwrap();
+        assert!(matches!(check_version(&program, &declared), Err(ProgramError::NoVersion(_))));
+    }
+
+    #[test]
+    fn a_program_that_hangs_is_ended() {
+        let root = scratch();
+        let program = root.path("/k3s");
+        fs::write(&program, "#!/bin/sh\nexec sleep 600\n").unwrap();
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+        let error = version(&program, Duration::from_millis(300)).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+    }
+}

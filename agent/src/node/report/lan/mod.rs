@@ -1,0 +1,185 @@
+//! Answers requests from the LAN, even when the provisioner and the API server are down.
+//!
+//! Port 7481 answers operators in the roster: a short status over UDP; full status, inventory, metrics, log
+//! and, on a server, the kubeconfig over TLS. Over TLS it also answers the provisioner, but without log and
+//! kubeconfig. Port 7482 serves metrics to everybody.
+//!
+//! Everybody may also ask for the provisioner's backup, which only the recovery key opens: whether there is
+//! one on 7481/udp, and the file on 7482.
+
+/// Decides whether and how to answer a question over UDP.
+pub mod answer;
+/// Serves metrics over plain HTTP.
+pub mod http;
+/// Reads the newest lines of the log.
+mod journalctl;
+/// Writes the metrics as Prometheus text.
+pub mod metrics;
+/// Serves status, inventory and kubeconfig over TLS.
+pub mod tls;
+/// The UDP socket.
+pub mod udp;
+
+use crate::node::report::lan::metrics::Extra;
+use crate::state::Root;
+use hyper::body::Bytes;
+use muster_protocol::ids::{ClusterId, Number};
+use muster_protocol::inventory::Inventory;
+use muster_protocol::keys::SecretKey;
+use muster_protocol::lan::PORT;
+use muster_protocol::roster::Roster;
+use muster_protocol::signed::Trust;
+use muster_protocol::status::Status;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+/// When to open a failed port again.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// The ports that cannot be served, and why.
+pub type FailedPorts = BTreeMap<&'static str, String>;
+
+/// Serves all ports for ever. A port that fails is reported and opened again.
+pub async fn serve(shared: Arc<SharedStatus>, tell: watch::Sender<FailedPorts>) {
+    tokio::join!(
+        keep("7481/udp", &tell, || short_questions(&shared)),
+        keep("7481/tcp", &tell, || full_answers(&shared)),
+        keep("7482/tcp", &tell, || plain_metrics(&shared)),
+    );
+}
+
+async fn keep<F>(port: &'static str, tell: &watch::Sender<FailedPorts>, serve: impl Fn() -> F)
+where
+    F: Future<Output = anyhow::Result<Infallible>>,
+{
+    loop {
+        let Err(why) = serve().await;
+        let why = format!("cannot serve port {port}: {why:#}");
+        tell.send_modify(|failed| drop(failed.insert(port, why)));
+        tokio::time::sleep(RETRY_DELAY).await;
+        tell.send_modify(|failed| drop(failed.remove(port)));
+    }
+}
+
+async fn short_questions(shared: &Arc<SharedStatus>) -> anyhow::Result<Infallible> {
+    let socket = udp::listen(Ipv4Addr::UNSPECIFIED)?;
+    Err(udp::run(socket, shared.clone()).await.into())
+}
+
+async fn full_answers(shared: &Arc<SharedStatus>) -> anyhow::Result<Infallible> {
+    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
+    Err(tls::run(listener, tls::acceptor(shared)?, shared.clone()).await.into())
+}
+
+async fn plain_metrics(shared: &Arc<SharedStatus>) -> anyhow::Result<Infallible> {
+    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, http::PORT)).await?;
+    Err(http::run(listener, shared.clone()).await.into())
+}
+
+/// The data for the LAN. The service updates it after each round, and all listeners read it.
+pub struct SharedStatus {
+    pub root: Root,
+    pub trust: Trust,
+    pub key: SecretKey,
+    pub inventory: Inventory,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    status: Option<Status>,
+    metrics: Option<Bytes>,
+    roster: Option<Roster>,
+    backup: Option<(Number, PathBuf)>,
+    /// The backup while it is being sent. All connections share one copy in memory.
+    sending: Option<Weak<[u8]>>,
+    /// The highest number that this node has accepted.
+    newest: Number,
+}
+
+impl SharedStatus {
+    pub fn new(root: Root, trust: Trust, key: SecretKey, inventory: Inventory) -> Self {
+        Self { root, trust, key, inventory, inner: Mutex::default() }
+    }
+
+    pub fn cluster(&self) -> ClusterId {
+        self.trust.cluster
+    }
+
+    pub fn publish(&self, status: Status, extra: &Extra) {
+        let metrics = metrics::text(&status, extra).into();
+        self.with(|inner| (inner.status, inner.metrics) = (Some(status), Some(metrics)));
+    }
+
+    pub fn set_roster(&self, roster: Roster) {
+        self.with(|inner| inner.roster = Some(roster));
+    }
+
+    pub fn status(&self) -> Option<Status> {
+        self.with(|inner| inner.status.clone())
+    }
+
+    pub fn metrics(&self) -> Option<Bytes> {
+        self.with(|inner| inner.metrics.clone())
+    }
+
+    pub fn roster(&self) -> Option<Roster> {
+        self.with(|inner| inner.roster.clone())
+    }
+
+    /// The number and the file of the provisioner's backup.
+    pub fn set_backup(&self, backup: Option<(Number, PathBuf)>) {
+        self.with(|inner| (inner.backup, inner.sending) = (backup, None));
+    }
+
+    pub fn set_newest(&self, newest: Number) {
+        self.with(|inner| inner.newest = newest);
+    }
+
+    /// The provisioner's backup.
+    pub fn backup(&self) -> Option<Bytes> {
+        self.with(|inner| {
+            let bytes: Arc<[u8]> = match inner.sending.as_ref().and_then(Weak::upgrade) {
+                Some(bytes) => bytes,
+                None => std::fs::read(&inner.backup.as_ref()?.1).ok()?.into(),
+            };
+            inner.sending = Some(Arc::downgrade(&bytes));
+            Some(Bytes::from_owner(bytes))
+        })
+    }
+
+    /// The numbers of the provisioner's backup, and of the newest statement that this node has accepted.
+    pub fn backup_numbers(&self) -> Option<(Number, Number)> {
+        self.with(|inner| Some((inner.backup.as_ref()?.0, inner.newest)))
+    }
+
+    fn with<T>(&self, work: impl FnOnce(&mut Inner) -> T) -> T {
+        // Values are only replaced as a whole, so they are valid even after a panic in another thread.
+        work(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_that_cannot_be_served_is_told() {
+        let (tell, mut told) = watch::channel(FailedPorts::new());
+        let taken = keep("7482/tcp", &tell, || async { anyhow::bail!("address in use") });
+        let told = tokio::time::timeout(Duration::from_secs(5), async {
+            tokio::select! {
+                () = taken => panic!("it is tried for ever"),
+                _ = told.changed() => told.borrow().clone(),
+            }
+        });
+        let why = "cannot serve port 7482/tcp: address in use";
+        assert_eq!(told.await.unwrap(), BTreeMap::from([("7482/tcp", why.into())]));
+    }
+}

@@ -1,0 +1,282 @@
+//! Serves `/status`, `/inventory`, `/metrics` and `/log` over TLS on port 7481 to
+//! operators in the roster and to the provisioner.
+//!
+//! `/kubeconfig` is for operators only. It has the credential of the cluster's admin, which the provisioner
+//! must not get.
+
+use crate::node::report::lan::metrics::PROMETHEUS;
+use crate::node::report::lan::{SharedStatus, journalctl};
+use crate::state::Root;
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use muster_identity::{Identity, IdentityError, Peer, PeerRole, peer_of, server_config};
+use muster_protocol::roster::Roster;
+use muster_protocol::signed::Signed;
+use muster_protocol::wire;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio_rustls::TlsAcceptor;
+
+/// Written by k3s on servers, with the credential of the cluster's admin.
+const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
+/// The maximum number of connections. Others wait.
+const MAX_CONNECTIONS: usize = 16;
+const HANDSHAKE: Duration = Duration::from_secs(5);
+/// The maximum duration of a connection.
+const LIFE: Duration = Duration::from_secs(60);
+
+pub fn acceptor(shared: &SharedStatus) -> Result<TlsAcceptor, IdentityError> {
+    let identity = Identity::agent(shared.cluster(), &shared.key)?;
+    Ok(TlsAcceptor::from(server_config(&identity, &shared.trust)?))
+}
+
+/// Serves requests until the listener fails.
+pub async fn run(listener: TcpListener, acceptor: TlsAcceptor, shared: Arc<SharedStatus>) -> io::Error {
+    let mut connections = JoinSet::new();
+    loop {
+        while connections.try_join_next().is_some() {}
+        if connections.len() >= MAX_CONNECTIONS {
+            connections.join_next().await;
+        }
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                let (acceptor, shared) = (acceptor.clone(), shared.clone());
+                connections.spawn(async move {
+                    let ended = tokio::time::timeout(LIFE, serve(stream, acceptor, shared)).await;
+                    if let Ok(Err(why)) = ended {
+                        tracing::debug!(%why, "a connection on 7481 ended");
+                    }
+                });
+            }
+            Err(error) if is_temporary(&error) => tokio::time::sleep(Duration::from_millis(100)).await,
+            Err(error) => return error,
+        }
+    }
+}
+
+/// Whether an error of `accept` is temporary, so that the listener still works.
+pub(super) fn is_temporary(error: &io::Error) -> bool {
+    let full = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM];
+    matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
+        || error.raw_os_error().is_some_and(|code| full.contains(&code))
+}
+
+async fn serve(stream: TcpStream, acceptor: TlsAcceptor, shared: Arc<SharedStatus>) -> Result<(), String> {
+    let stream = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await;
+    let stream = stream.map_err(|_| "the handshake took too long")?.map_err(|error| error.to_string())?;
+    let peer = peer_of(stream.get_ref().1, &shared.trust).map_err(|bad| bad.to_string())?;
+    let service = service_fn(move |request: Request<Incoming>| {
+        let shared = shared.clone();
+        async move { Ok::<_, Infallible>(answer(&shared, peer, request.method(), request.uri().path()).await) }
+    });
+    http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HANDSHAKE)
+        .max_buf_size(16 << 10)
+        .serve_connection(TokioIo::new(stream), service)
+        .await
+        .map_err(|error| error.to_string())
+}
+
+/// Whether this peer gets answers.
+fn may_ask(peer: Peer, roster: Option<&Roster>) -> bool {
+    match peer.role {
+        // Refuse an online key that was replaced.
+        PeerRole::Provisioner => roster.is_none_or(|roster| peer.delegation >= roster.version.delegation),
+        PeerRole::Operator => roster
+            .is_some_and(|roster| roster.operators.iter().any(|operator| Some(operator.key) == peer.key)),
+        PeerRole::Agent => false,
+    }
+}
+
+async fn answer(shared: &SharedStatus, peer: Peer, method: &Method, path: &str) -> Response<Full<Bytes>> {
+    const WIRE: &str = "application/octet-stream";
+    if !may_ask(peer, shared.roster().as_ref()) {
+        return text(StatusCode::FORBIDDEN, "only operators in the roster get answers\n");
+    }
+    if method != Method::GET {
+        return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is allowed\n");
+    }
+    if path == "/kubeconfig" {
+        return kubeconfig(&shared.root, peer);
+    }
+    let (Some(status), Some(metrics)) = (shared.status(), shared.metrics()) else {
+        return text(StatusCode::SERVICE_UNAVAILABLE, "no status yet; try again in a few seconds\n");
+    };
+    match path {
+        "/status" => body(wire::encode(&Signed::by_key(shared.cluster(), &shared.key, &status)), WIRE),
+        "/inventory" => body(wire::encode(&shared.inventory), WIRE),
+        "/metrics" => body(metrics, PROMETHEUS),
+        // The provisioner needs none, and a stolen one should not get any.
+        "/log" if peer.role != PeerRole::Operator => {
+            text(StatusCode::FORBIDDEN, "only operators may read the log\n")
+        }
+        "/log" => match journalctl::newest().await {
+            Some(lines) => body(lines, "text/plain; charset=utf-8"),
+            None => text(StatusCode::SERVICE_UNAVAILABLE, "this node has no journal\n"),
+        },
+        _unknown => {
+            text(StatusCode::NOT_FOUND, "not found; try /status, /inventory, /metrics, /log or /kubeconfig\n")
+        }
+    }
+}
+
+/// The file is read for each request, because k3s renews the certificate in it.
+fn kubeconfig(root: &Root, peer: Peer) -> Response<Full<Bytes>> {
+    if peer.role != PeerRole::Operator {
+        return text(StatusCode::FORBIDDEN, "only operators get the kubeconfig\n");
+    }
+    match root.read(KUBECONFIG) {
+        Ok(Some(file)) => {
+            let operator = peer.key.map(|key| key.fingerprint().to_string());
+            tracing::info!(operator, "an operator got the kubeconfig");
+            body(file, "application/yaml")
+        }
+        Ok(None) => text(
+            StatusCode::NOT_FOUND,
+            "there is no kubeconfig: this node is not a server, or k3s has not started yet\n",
+        ),
+        Err(error) => {
+            tracing::error!(%error, "the kubeconfig cannot be read");
+            text(StatusCode::INTERNAL_SERVER_ERROR, "the kubeconfig cannot be read; see the agent's log\n")
+        }
+    }
+}
+
+pub(super) fn body(bytes: impl Into<Bytes>, kind: &'static str) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(bytes.into()));
+    response.headers_mut().insert("content-type", hyper::header::HeaderValue::from_static(kind));
+    response
+}
+
+pub(super) fn text(status: StatusCode, text: &'static str) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(Bytes::from_static(text.as_bytes())));
+    *response.status_mut() = status;
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::detect;
+    use crate::node::report::lan::metrics::Extra;
+    use crate::testing::{Cluster, a_status, scratch};
+    use muster_identity::http::Client;
+    use muster_identity::{Expect, client_config};
+    use muster_protocol::inventory::Inventory;
+    use muster_protocol::keys::SecretKey;
+    use muster_protocol::signed::{Recipient, SignedBy};
+    use muster_protocol::status::Status;
+    use std::net::SocketAddr;
+
+    async fn node() -> (SocketAddr, tokio::task::JoinHandle<io::Error>) {
+        node_with(&scratch()).await
+    }
+
+    async fn node_with(root: &Root) -> (SocketAddr, tokio::task::JoinHandle<io::Error>) {
+        let cluster = Cluster::new();
+        let inventory = detect::inventory(root.as_path());
+        let shared = SharedStatus::new(root.clone(), cluster.trust.clone(), cluster.node(1), inventory);
+        shared.publish(a_status(1), &Extra::default());
+        shared.set_roster(cluster.roster());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let at = listener.local_addr().unwrap();
+        let acceptor = acceptor(&shared).unwrap();
+        (at, tokio::spawn(run(listener, acceptor, Arc::new(shared))))
+    }
+
+    fn client(at: SocketAddr, identity: &Identity) -> Client {
+        let cluster = Cluster::new();
+        let expect = Expect::Node(cluster.node(1).public());
+        Client::new(at, client_config(identity, &cluster.trust, expect).unwrap())
+    }
+
+    async fn get(client: &mut Client, path: &str) -> (u16, Vec<u8>) {
+        let answer = client.get(path, Duration::from_secs(60)).await.unwrap();
+        (answer.status, answer.body)
+    }
+
+    #[tokio::test]
+    async fn an_operator_gets_signed_status_inventory_and_metrics() {
+        let cluster = Cluster::new();
+        let (at, server) = node().await;
+        let mut client = client(at, &Identity::operator(cluster.trust.cluster, &cluster.operator()).unwrap());
+        let (code, body) = get(&mut client, "/status").await;
+        assert_eq!(code, 200);
+        let signed: Signed<Status> = wire::decode(&body).unwrap();
+        let key = cluster.node(1).public();
+        let status =
+            signed.verify(SignedBy::Key(cluster.trust.cluster, &key), &Recipient::default()).unwrap();
+        assert_eq!(status.get(), &a_status(1));
+        assert!(wire::decode::<Inventory>(&get(&mut client, "/inventory").await.1).is_ok());
+        let (code, body) = get(&mut client, "/metrics").await;
+        assert_eq!(code, 200);
+        assert!(String::from_utf8(body).unwrap().contains("muster_node_state"));
+        assert_eq!(get(&mut client, "/etc/passwd").await.0, 404);
+        server.abort();
+    }
+
+    #[test]
+    fn a_provisioner_whose_online_key_was_replaced_learns_nothing() {
+        let roster = Cluster::new().roster();
+        let provisioner = |delegation| Peer { role: PeerRole::Provisioner, key: None, delegation };
+        assert!(may_ask(provisioner(1), Some(&roster)));
+        assert!(!may_ask(provisioner(0), Some(&roster)));
+    }
+
+    #[tokio::test]
+    async fn the_provisioner_reads_the_status_and_no_log() {
+        let cluster = Cluster::new();
+        let (at, server) = node().await;
+        let identity = Identity::provisioner(cluster.trust.cluster, &cluster.online).unwrap();
+        let mut client = client(at, &identity);
+        assert_eq!(get(&mut client, "/status").await.0, 200);
+        assert_eq!(get(&mut client, "/log").await.0, 403);
+        server.abort();
+    }
+
+    #[tokio::test]
+    async fn agents_and_strange_operators_learn_nothing() {
+        let cluster = Cluster::new();
+        let (at, server) = node().await;
+        for identity in [
+            Identity::agent(cluster.trust.cluster, &cluster.node(2)),
+            Identity::operator(cluster.trust.cluster, &SecretKey::from_seed([88; 32])),
+        ] {
+            let mut client = client(at, &identity.unwrap());
+            for path in ["/status", "/inventory", "/metrics", "/log", "/kubeconfig", "/x"] {
+                assert_eq!(get(&mut client, path).await.0, 403);
+            }
+        }
+        server.abort();
+    }
+    #[tokio::test]
+    async fn an_operator_gets_the_kubeconfig_as_it_is_now_and_the_provisioner_never_does() {
+        let cluster = Cluster::new();
+        let root = scratch();
+        let (at, server) = node_with(&root).await;
+        let id = cluster.trust.cluster;
+        let mut operator = client(at, &Identity::operator(id, &cluster.operator()).unwrap());
+        let mut provisioner = client(at, &Identity::provisioner(id, &cluster.online).unwrap());
+        assert_eq!(get(&mut operator, "/kubeconfig").await.0, 404, "k3s has not started");
+        for secret in ["first", "renewed"] {
+            let file = root.path(KUBECONFIG);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, secret).unwrap();
+            assert_eq!(get(&mut operator, "/kubeconfig").await, (200, secret.into()));
+            let (code, body) = get(&mut provisioner, "/kubeconfig").await;
+            assert_eq!(code, 403);
+            assert!(!String::from_utf8(body).unwrap().contains(secret));
+        }
+        assert_eq!(get(&mut provisioner, "/status").await.0, 200, "it is known here, and may ask the rest");
+        server.abort();
+    }
+}

@@ -1,0 +1,13 @@
+//! Collects the facts that a node reports, and serves them on the LAN.
+
+/// GPUs, their driver and memory.
+pub(crate) mod nvidia_smi;
+/// Queries k3s and etcd.
+pub mod probe;
+/// When each stage of this boot began and how long it took.
+pub(crate) mod stages;
+/// Local volumes of pods, and their sizes.
+pub(crate) mod volumes;
+
+/// Answers `muster status` and serves metrics.
+pub(crate) mod lan;

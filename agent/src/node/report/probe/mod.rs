@@ -1,0 +1,363 @@
+//! Queries k3s and etcd: everything on this node, and what can be seen from outside on other servers.
+
+/// Sends single requests.
+pub mod client;
+/// Parses the answers.
+pub mod parse;
+mod peers;
+
+use client::{Answer, Ask, AskError, Client, any_certificate, signed_by};
+use muster_protocol::etcd::{ClusterIdentity, EtcdMember, NodeSeen, OtherMember, OwnMember, SnapshotTaken};
+use muster_protocol::ids::{Digest, NodeName};
+use peers::Peers;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::UNIX_EPOCH;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::state::Root;
+
+const API: u16 = 6443;
+const BALANCER: u16 = 6444;
+const PEER: u16 = 2380;
+const METRICS: u16 = 2381;
+const GATEWAY: u16 = 2382;
+const K3S: &str = "/var/lib/rancher/k3s";
+const RUNTIME_CLASSES: &str = "/apis/node.k8s.io/v1/runtimeclasses";
+const SNAPSHOTS: &str = "/var/lib/rancher/k3s/server/db/snapshots";
+
+/// The CA that signs the other side's certificate, and our own certificate and key. All below [`K3S`].
+type Files = [&'static str; 3];
+type Contents = [Vec<u8>; 3];
+const ETCD: Files =
+    ["server/tls/etcd/server-ca.crt", "server/tls/etcd/client.crt", "server/tls/etcd/client.key"];
+const PEERS: Files = [
+    "server/tls/etcd/peer-ca.crt",
+    "server/tls/etcd/peer-server-client.crt",
+    "server/tls/etcd/peer-server-client.key",
+];
+const ADMIN: Files =
+    ["server/tls/server-ca.crt", "server/tls/client-admin.crt", "server/tls/client-admin.key"];
+const KUBELET: Files = ["agent/server-ca.crt", "agent/client-kubelet.crt", "agent/client-kubelet.key"];
+
+/// How often a node without a certificate checks etcd's peer ports, because etcd logs each such connection.
+const UNCERTIFIED_MS: u64 = 10_000;
+/// How often RuntimeClasses are read. The provisioner waits longer than this before it adds a missing one
+/// again, so that it does not act on an old answer.
+const CLASSES_MS: u64 = 30_000;
+
+/// What k3s and etcd on this node answered in one round.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LocalAnswers {
+    pub member: Option<OwnMember>,
+    /// `None` if the API server did not list them.
+    pub nodes: Option<Vec<NodeSeen>>,
+    /// `None` if the API server did not list them.
+    pub runtime_classes: Option<Vec<String>>,
+}
+
+/// Which lists to read from the API server in this round.
+#[derive(Debug, Clone, Copy)]
+struct Due {
+    nodes: bool,
+    classes: bool,
+}
+
+/// The answers of the API server.
+#[derive(Debug, Default)]
+struct Api {
+    ready: bool,
+    nodes: Option<Vec<NodeSeen>>,
+    runtime_classes: Option<Vec<String>>,
+}
+
+/// Queries k3s and etcd.
+pub struct Prober {
+    root: Root,
+    any_certificate: Arc<Client>,
+    /// The clients with a certificate, each with the contents of its files.
+    clients: Mutex<BTreeMap<Files, (Contents, Arc<Client>)>>,
+    peers: Peers,
+    nodes_due_ms: u64,
+    classes_due_ms: u64,
+    /// When each peer port was checked without a certificate, and whether it was open.
+    peer_ports: BTreeMap<Ipv4Addr, (u64, bool)>,
+}
+
+impl Prober {
+    pub fn new(root: Root) -> Result<Self, AskError> {
+        Ok(Self {
+            root,
+            any_certificate: Arc::new(any_certificate(None)?),
+            clients: Mutex::default(),
+            peers: Peers::default(),
+            nodes_due_ms: 0,
+            classes_due_ms: 0,
+            peer_ports: BTreeMap::new(),
+        })
+    }
+
+    /// The state of our own etcd member. The requests run in parallel, and each has a short limit.
+    pub async fn own(&mut self, now_ms: u64) -> LocalAnswers {
+        let due = Due { nodes: now_ms >= self.nodes_due_ms, classes: now_ms >= self.classes_due_ms };
+        let began = Instant::now();
+        self.peers.ask(now_ms);
+        let (health, cacerts, members, status, api) = tokio::join!(
+            Ask::get(loopback(METRICS), "/health").plain(),
+            Ask::get(loopback(API), "/cacerts").tls(&self.any_certificate),
+            Ask::get(loopback(API), "/db/info").tls(&self.any_certificate),
+            self.etcd("/v3/maintenance/status", "{}", false),
+            self.api(due),
+        );
+        let Api { ready, nodes, runtime_classes } = api;
+        if let Some(nodes) = &nodes {
+            // Read a long list less often. Changes of etcd's members do not depend on it.
+            self.nodes_due_ms = now_ms + (nodes.len() as u64) * 50;
+        }
+        if runtime_classes.is_some() {
+            self.classes_due_ms = now_ms + CLASSES_MS;
+        }
+        let connected = self.peers.connected(began).await;
+        let status = status.ok().and_then(|answer| parse::etcd_status(&answer.body));
+        let Some(status) = status else { return LocalAnswers { member: None, nodes, runtime_classes } };
+        let ca = ok(cacerts).map(|body| Digest::of(&body));
+        let identity = ca.map(|ca| ClusterIdentity { ca, cluster_id: status.cluster_id });
+        let member = OwnMember {
+            identity,
+            member_id: status.member_id,
+            learner: status.learner,
+            leader: status.leader,
+            healthy: ok(health).is_some_and(|body| parse::healthy(&body)),
+            ready,
+            members: list(members),
+            connected,
+        };
+        LocalAnswers { member: Some(member), nodes, runtime_classes }
+    }
+
+    /// The state of other servers, seen from outside. Never send secrets here: a worker can get a certificate
+    /// for any address from k3s's CA.
+    pub fn outside(
+        &self,
+        now_ms: u64,
+        others: BTreeSet<Ipv4Addr>,
+    ) -> impl Future<Output = Vec<OtherMember>> + use<> {
+        let (anyone, peers) = (self.any_certificate.clone(), self.client(PEERS));
+        let known = |address: &Ipv4Addr| {
+            let (at_ms, found) = self.peer_ports.get(address)?;
+            (now_ms.saturating_sub(*at_ms) < UNCERTIFIED_MS && peers.is_none()).then_some(*found)
+        };
+        let others: Vec<_> = others.into_iter().map(|address| (address, known(&address))).collect();
+        async move {
+            // There are few other servers, so query them all at once.
+            let mut asked = JoinSet::new();
+            for (address, known) in others {
+                asked.spawn(one_outside(address, anyone.clone(), peers.clone(), known));
+            }
+            let mut found: Vec<_> = asked.join_all().await;
+            found.sort_by_key(|outside| outside.address);
+            found
+        }
+    }
+
+    /// Remembers the results, so that a node without a certificate does not fill the logs of other servers.
+    pub fn note(&mut self, now_ms: u64, found: &[OtherMember]) {
+        for outside in found {
+            let entry = self.peer_ports.entry(outside.address).or_insert((0, false));
+            if now_ms.saturating_sub(entry.0) >= UNCERTIFIED_MS {
+                *entry = (now_ms, outside.peer_port);
+            }
+        }
+    }
+
+    /// Whether a worker's load balancer reaches a server, and the worker's Node object, read with the
+    /// kubelet's certificate.
+    pub async fn worker(&self, node: &NodeName) -> (bool, Option<NodeSeen>) {
+        let answer = Ask::get(loopback(BALANCER), "/ping").tls(&self.any_certificate).await;
+        if ok(answer).is_none_or(|body| body != b"pong") {
+            return (false, None);
+        }
+        let Some(kubelet) = self.client(KUBELET) else { return (true, None) };
+        let answer = Ask::get(loopback(BALANCER), &format!("/api/v1/nodes/{node}")).tls(&kubelet).await;
+        (true, ok(answer).and_then(|body| parse::nodes(&body)).and_then(|mut nodes| nodes.pop()))
+    }
+
+    pub async fn cacerts(&self, address: Ipv4Addr) -> Result<Vec<u8>, String> {
+        let answer = Ask::get(at(address, API), "/cacerts").short().tls(&self.any_certificate).await;
+        match answer {
+            Ok(Answer { status: 200, body }) => Ok(body),
+            Ok(Answer { status, .. }) => Err(format!("HTTP {status}")),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Sends a request that may change something to etcd.
+    pub async fn gateway(&self, path: &str, json: &str) -> Result<Answer, AskError> {
+        self.etcd(path, json, true).await
+    }
+
+    /// Sends a request to etcd's JSON gateway, with etcd's client certificate.
+    async fn etcd(&self, path: &str, json: &str, changes: bool) -> Result<Answer, AskError> {
+        let client = self.client(ETCD).ok_or(AskError::Setup)?;
+        Ask { json: Some(json), changes, ..Ask::get(loopback(GATEWAY), path) }.tls(&client).await
+    }
+
+    /// Reads `/readyz`, the Nodes and the RuntimeClasses with k3s's admin certificate. Running `kubectl`
+    /// every few seconds would need far more CPU time.
+    async fn api(&self, due: Due) -> Api {
+        let Some(admin) = self.client(ADMIN) else { return Api::default() };
+        let ready = Ask::get(loopback(API), "/readyz").tls(&admin).await;
+        let ready = matches!(ready, Ok(Answer { status: 200, .. }));
+        let list = async |path: &str, due: bool| match ready && due {
+            true => ok(Ask::get(loopback(API), path).tls(&admin).await),
+            false => None,
+        };
+        let (nodes, runtime_classes) =
+            tokio::join!(list("/api/v1/nodes", due.nodes), list(RUNTIME_CLASSES, due.classes));
+        Api {
+            ready,
+            nodes: nodes.and_then(|body| parse::nodes(&body)),
+            runtime_classes: runtime_classes.and_then(|body| parse::names(&body)),
+        }
+    }
+
+    /// The client with these files, or a new one if k3s has replaced them. `None` if there are none.
+    fn client(&self, files: Files) -> Option<Arc<Client>> {
+        let read = |file| self.root.read(&format!("{K3S}/{file}")).ok().flatten();
+        let [Some(ca), Some(certificate), Some(key)] = files.map(read) else { return None };
+        let contents = [ca, certificate, key];
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((old, client)) = clients.get(&files)
+            && *old == contents
+        {
+            return Some(client.clone());
+        }
+        let [ca, certificate, key] = &contents;
+        let client = Arc::new(signed_by(ca, Some((certificate, key))).ok()?);
+        clients.insert(files, (contents, client.clone()));
+        Some(client)
+    }
+
+    /// The newest snapshot in k3s's folder.
+    pub fn newest_snapshot(&self) -> Option<SnapshotTaken> {
+        let entries = std::fs::read_dir(self.root.path(SNAPSHOTS)).ok()?;
+        let taken = |entry: std::fs::DirEntry| {
+            let facts = entry.metadata().ok().filter(|facts| facts.is_file())?;
+            let unix = facts.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs();
+            // etcd uses the suffix `.part` until a snapshot is complete.
+            let name = entry.file_name().into_string().ok().filter(|name| !name.ends_with(".part"))?;
+            Some(SnapshotTaken { name, unix })
+        };
+        entries.flatten().filter_map(taken).max_by_key(|snapshot| snapshot.unix)
+    }
+}
+
+/// The addresses that a server checks from outside: all members and all declared servers except itself.
+pub fn others(
+    declared: impl Iterator<Item = Ipv4Addr>,
+    listed: &[EtcdMember],
+    me: Ipv4Addr,
+) -> BTreeSet<Ipv4Addr> {
+    let listed = listed.iter().filter_map(|member| member.peer);
+    declared.chain(listed).filter(|address| *address != me).collect()
+}
+
+/// `peers` has our own member's certificate, and accepts only etcd members, because only they have certificates
+/// of etcd's peer CA.
+async fn one_outside(
+    address: Ipv4Addr,
+    anyone: Arc<Client>,
+    peers: Option<Arc<Client>>,
+    known: Option<bool>,
+) -> OtherMember {
+    let members = async {
+        let Some(peers) = &peers else {
+            return Err("not checked, because this node is no etcd member yet".into());
+        };
+        let list = tokio::time::timeout(client::LIMIT, member_list(address, peers)).await;
+        list.unwrap_or_else(|_| Err("no answer in time".into()))
+    };
+    let peer_port = async {
+        match known {
+            Some(found) => found,
+            None => {
+                Ask::get(at(address, PEER), "/version").speaks_tls(peers.as_ref().unwrap_or(&anyone)).await
+            }
+        }
+    };
+    let cacerts = Ask::get(at(address, API), "/cacerts").short().tls(&anyone);
+    let (peer_port, cacerts, members) = tokio::join!(peer_port, cacerts, members);
+    OtherMember { address, peer_port, ca: ok(cacerts).map(|body| Digest::of(&body)), members }
+}
+
+/// The member list of another member, confirmed by a quorum. `/members` alone may be outdated.
+/// `/downgrade/enabled` is a linearizable read, so that member has all changes afterwards.
+async fn member_list(address: Ipv4Addr, peers: &Client) -> Result<Vec<EtcdMember>, String> {
+    let ask = async |path| {
+        let answer = Ask::get(at(address, PEER), path).short().tls(peers).await;
+        answer.map_err(|error| error.to_string())
+    };
+    let Answer { status, .. } = ask("/downgrade/enabled").await?;
+    if status != 200 {
+        return Err(format!("etcd has no quorum there: HTTP {status}"));
+    }
+    let Answer { status, body } = ask("/members").await?;
+    // `/db/info` has the same list in a field named `members`.
+    parse::db_info(status, &[b"{\"members\":", body.as_slice(), b"}"].concat())
+}
+
+fn list(answer: Result<Answer, AskError>) -> Result<Vec<EtcdMember>, String> {
+    match answer {
+        Ok(answer) => parse::db_info(answer.status, &answer.body),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+fn ok(answer: Result<Answer, AskError>) -> Option<Vec<u8>> {
+    answer.ok().filter(|answer| answer.status == 200).map(|answer| answer.body)
+}
+
+fn loopback(port: u16) -> SocketAddr {
+    at(Ipv4Addr::LOCALHOST, port)
+}
+
+fn at(address: Ipv4Addr, port: u16) -> SocketAddr {
+    SocketAddr::new(IpAddr::V4(address), port)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Cluster, scratch};
+
+    #[test]
+    fn a_server_looks_at_listed_and_declared_ones_but_not_at_itself() {
+        let listed = [EtcdMember { id: 1, name: None, peer: Some(Cluster::address(9)), learner: true }];
+        let declared = (1..=3).map(Cluster::address);
+        let found: Vec<_> = others(declared, &listed, Cluster::address(2)).into_iter().collect();
+        assert_eq!(found, [1, 3, 9].map(Cluster::address));
+    }
+
+    #[test]
+    fn a_snapshot_that_is_still_written_does_not_count() {
+        let root = scratch();
+        let write = |name: &str| root.write(&format!("{SNAPSHOTS}/{name}"), b"x", 0o600).unwrap();
+        write("before-join-mini-pc-1-1800000000.part");
+        assert_eq!(Prober::new(root.clone()).unwrap().newest_snapshot(), None);
+        write("before-join-mini-pc-1-1800000000");
+        let newest = Prober::new(root.clone()).unwrap().newest_snapshot().unwrap();
+        assert_eq!(newest.name, "before-join-mini-pc-1-1800000000");
+    }
+
+    #[tokio::test]
+    async fn without_k3s_there_is_no_member_and_no_error() {
+        let root = scratch();
+        let mut prober = Prober::new(root.clone()).unwrap();
+        let local = tokio::task::LocalSet::new();
+        let seen = local.run_until(prober.own(0)).await;
+        assert_eq!(seen.nodes, None);
+        assert_eq!(prober.newest_snapshot(), None);
+    }
+}

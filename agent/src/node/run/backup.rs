@@ -1,0 +1,175 @@
+//! Keeps a copy of the provisioner's newest backup. Only the recovery key opens it, so any node may have it.
+
+use crate::install::fetch::{FetchError, Http, Source};
+use crate::node::report::lan::SharedStatus;
+use crate::state::{Root, StateError};
+use muster_protocol::backup::{Backup, BackupOffer, MAX_BYTES};
+use muster_protocol::ids::Number;
+use muster_protocol::signed::{Trust, VerifyError};
+use muster_protocol::wire::{self, Undecodable};
+use std::net::SocketAddr;
+use tokio::task::JoinHandle;
+
+pub const BACKUP: &str = "/var/lib/muster/backup";
+
+/// The pause after a failed download.
+const RETRY_MS: u64 = 60_000;
+
+#[derive(Debug, thiserror::Error)]
+pub enum CopyError {
+    #[error("cannot download it")]
+    Fetch(#[from] FetchError),
+    #[error("it cannot be decoded")]
+    Undecodable(#[from] Undecodable),
+    #[error("it is not valid")]
+    Refused(#[from] VerifyError),
+    #[error("it has number {have}, but {kept} is kept already")]
+    Older { have: Number, kept: Number },
+    #[error(transparent)]
+    State(#[from] StateError),
+}
+
+/// The copy on the disk, and the download of a newer one.
+#[derive(Debug, Default)]
+pub(super) struct BackupCopy {
+    pub(super) kept: Option<Number>,
+    /// Whether the provisioner makes backups and some node copies them, as it said last.
+    pub(super) is_current: Option<bool>,
+    pub(super) download: Option<JoinHandle<Result<Number, CopyError>>>,
+    /// The uptime before which no download starts.
+    next_ms: u64,
+}
+
+impl BackupCopy {
+    /// Reads the copy on the disk. A damaged one counts as none.
+    pub(super) fn load(root: &Root, trust: &Trust, shared: &SharedStatus) -> Self {
+        let read = root.load::<Backup>(BACKUP).unwrap_or_else(|error| {
+            tracing::warn!(%error, "the copy of the provisioner's backup cannot be used");
+            None
+        });
+        let kept = read.and_then(|backup| backup.check(trust, 0).ok());
+        shared.set_backup(kept.map(|number| (number, root.path(BACKUP))));
+        if let Ok(numbers) = root.numbers() {
+            shared.set_newest(numbers.seen().newest());
+        }
+        Self { kept, ..Self::default() }
+    }
+
+    /// Starts the download of an offered backup that is newer than the copy.
+    pub(super) fn offered(
+        &mut self,
+        offer: BackupOffer,
+        from: Option<SocketAddr>,
+        root: &Root,
+        trust: &Trust,
+        now_ms: u64,
+    ) {
+        let kept = self.kept;
+        let Some(from) = from.filter(|_| Some(offer.number) > kept) else { return };
+        if self.download.is_some() || now_ms < self.next_ms {
+            return;
+        }
+        let (root, trust) = (root.clone(), trust.clone());
+        self.download =
+            Some(tokio::task::spawn_blocking(move || copy(&root, &trust, kept, offer, &mut Http::new(from))));
+    }
+
+    pub(super) fn ended(
+        &mut self,
+        done: Result<Number, CopyError>,
+        root: &Root,
+        shared: &SharedStatus,
+        now_ms: u64,
+    ) {
+        match done {
+            Ok(number) => {
+                tracing::info!(%number, "copied the provisioner's backup");
+                self.kept = Some(number);
+                shared.set_backup(Some((number, root.path(BACKUP))));
+            }
+            Err(error) => {
+                let error = anyhow::Error::from(error);
+                tracing::warn!("cannot copy the provisioner's backup: {error:#}");
+                self.next_ms = now_ms + RETRY_MS;
+            }
+        }
+    }
+}
+
+/// Downloads a backup and puts it in the place of the old copy, which stays until then.
+fn copy(
+    root: &Root,
+    trust: &Trust,
+    kept: Option<Number>,
+    offer: BackupOffer,
+    source: &mut dyn Source,
+) -> Result<Number, CopyError> {
+    let bytes = source.whole(&offer.digest, MAX_BYTES as u64)?;
+    let have = wire::decode::<Backup>(&bytes)?.check(trust, root.numbers()?.delegation)?;
+    if let Some(kept) = kept.filter(|kept| *kept >= have) {
+        return Err(CopyError::Older { have, kept });
+    }
+    root.write(BACKUP, &bytes, 0o600)?;
+    Ok(have)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::detect;
+    use crate::node::k3s::token_store::system_rng;
+    use crate::testing::{Cluster, scratch};
+    use muster_protocol::ids::Digest;
+    use muster_protocol::signed::{OnlineKey, Signed};
+    use std::os::unix::fs::PermissionsExt;
+
+    /// A provisioner that has this one file.
+    struct File(Vec<u8>);
+
+    impl Source for File {
+        fn part(&mut self, digest: &Digest, _: u64, _: &mut [u8]) -> Result<(), FetchError> {
+            Err(FetchError::Status { digest: *digest, status: 404 })
+        }
+
+        fn whole(&mut self, _: &Digest, _: u64) -> Result<Vec<u8>, FetchError> {
+            Ok(self.0.clone())
+        }
+    }
+
+    fn backup(cluster: &Cluster, online: &OnlineKey, n: u64) -> File {
+        let trust = Signed::by_key(cluster.trust.cluster, &Cluster::recovery(), &cluster.trust);
+        let number = Number { delegation: online.number, generation: 0, n };
+        let backup = Backup::seal(&cluster.trust, trust, online, number, b"store", &mut system_rng());
+        File(wire::encode(&backup.unwrap()))
+    }
+
+    #[test]
+    fn the_newest_copy_of_this_cluster_is_kept_and_nothing_else_replaces_it() {
+        let (cluster, root) = (Cluster::new(), scratch());
+        let shared = SharedStatus::new(
+            root.clone(),
+            cluster.trust.clone(),
+            cluster.node(4),
+            detect::inventory(root.as_path()),
+        );
+        let load = || BackupCopy::load(&root, &cluster.trust, &shared).kept;
+        let offer = BackupOffer { number: Cluster::number(9), digest: Digest([0; 32]) };
+        let take = |mut file: File| copy(&root, &cluster.trust, load(), offer, &mut file);
+        assert_eq!((load(), shared.backup()), (None, None));
+        assert_eq!(take(backup(&cluster, &cluster.online, 3)).unwrap(), Cluster::number(3));
+        let kept = root.read(BACKUP).unwrap().unwrap();
+        assert_eq!(std::fs::metadata(root.path(BACKUP)).unwrap().permissions().mode() & 0o777, 0o600);
+
+        let older = take(backup(&cluster, &cluster.online, 2));
+        assert!(matches!(older, Err(CopyError::Older { .. })), "{older:?}");
+        let stranger = OnlineKey { secret: cluster.node(9), ..cluster.online.clone() };
+        let forged = take(backup(&cluster, &stranger, 4));
+        assert!(matches!(forged, Err(CopyError::Refused(_))), "{forged:?}");
+        assert!(matches!(take(File(kept[..kept.len() / 2].to_vec())), Err(CopyError::Undecodable(_))));
+        assert_eq!(load(), Some(Cluster::number(3)));
+        assert_eq!(shared.backup().unwrap(), kept, "everybody on the LAN may have it");
+
+        root.write(BACKUP, &kept[1..], 0o600).unwrap();
+        assert_eq!(load(), None, "a damaged copy is fetched again");
+    }
+}

@@ -1,0 +1,226 @@
+//! Accepts each signed command of the provisioner once.
+//!
+//! The number of a command is saved before it runs, so no command runs twice. Its result is reported until
+//! the provisioner stops sending the command.
+
+use crate::node::k3s::gate::LocalState;
+use crate::state::{Numbers, Root, SEEN, StateError};
+use muster_protocol::grant::{Command, CommandResult};
+use muster_protocol::ids::{NodeName, Number};
+use muster_protocol::keys::Fingerprint;
+use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust, Verified, VerifyError};
+use std::collections::BTreeMap;
+
+/// The maximum length of the text in a result.
+pub(super) const MAX_TEXT: usize = 2048;
+
+/// The running command, and the results that are still reported.
+#[derive(Debug, Default)]
+pub(super) struct CommandLog {
+    running: Option<Number>,
+    results: BTreeMap<Number, CommandResult>,
+}
+
+/// What to do with a received command.
+#[derive(Debug, PartialEq, Eq)]
+enum CommandCheck {
+    Run(Verified<Command>),
+    /// It is running, or its result is being reported.
+    Known,
+    /// It, or a newer one, was started before this service restarted. Its result is unknown.
+    Unknown(Number),
+    Refused(VerifyError),
+}
+
+impl CommandLog {
+    /// Verifies a command and decides what to do with it.
+    fn check(
+        &self,
+        signed: &Signed<Command>,
+        trust: &Trust,
+        numbers: &Numbers,
+        me: (&NodeName, Fingerprint),
+        now: Option<u64>,
+    ) -> CommandCheck {
+        let to = Recipient { me: Some(me), delegation: numbers.delegation, now, ..Recipient::default() };
+        let verified = match signed.verify(SignedBy::Online(trust), &to) {
+            Ok(verified) => verified,
+            Err(refused) => return CommandCheck::Refused(refused),
+        };
+        let fence = verified.get().fence;
+        if self.running == Some(fence) || self.results.contains_key(&fence) {
+            return CommandCheck::Known;
+        }
+        match numbers.command {
+            Some(last) if fence <= last.number => CommandCheck::Unknown(fence),
+            Some(_) | None => CommandCheck::Run(verified),
+        }
+    }
+
+    /// Begins the oldest new command of a reply, unless another one is running. The provisioner sends the
+    /// others again. `now` is the Unix time, if the clock can be right.
+    pub(super) fn next(
+        &mut self,
+        root: &Root,
+        local: &LocalState,
+        sent: &[Signed<Command>],
+        now: Option<u64>,
+    ) -> Result<Option<Command>, StateError> {
+        let numbers = root.numbers()?;
+        let me = (&local.manifest.get().node, local.key.public().fingerprint());
+        let mut new = Vec::new();
+        for signed in sent {
+            match self.check(signed, &local.trust, &numbers, me, now) {
+                CommandCheck::Run(command) => new.push(command),
+                CommandCheck::Known => {}
+                CommandCheck::Unknown(fence) => {
+                    let why = "the agent restarted while this command ran, so its result is unknown";
+                    self.finished(fence, Err(why.into()));
+                }
+                CommandCheck::Refused(why) => tracing::warn!(%why, "ignoring an invalid command"),
+            }
+        }
+        let oldest = new.into_iter().min_by_key(|command| command.get().fence);
+        let Some(command) = oldest.filter(|_| !self.is_busy()) else { return Ok(None) };
+        self.begin(root, &command)?;
+        Ok(Some(command.into_inner()))
+    }
+
+    /// Saves that this command starts now.
+    fn begin(&mut self, root: &Root, command: &Verified<Command>) -> Result<(), StateError> {
+        let numbers = root.numbers()?;
+        let delegation = numbers.delegation.max(command.delegation());
+        root.save(SEEN, &Numbers { command: command.accepted(), delegation, ..numbers })?;
+        self.running = Some(command.get().fence);
+        Ok(())
+    }
+
+    pub(super) fn finished(&mut self, fence: Number, outcome: Result<String, String>) {
+        self.running = self.running.filter(|running| *running != fence);
+        let outcome = match outcome {
+            Ok(text) => Ok(cut(text)),
+            Err(text) => Err(cut(text)),
+        };
+        self.results.insert(fence, CommandResult { fence, outcome });
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.running.is_some()
+    }
+
+    pub(super) fn results(&self) -> Vec<CommandResult> {
+        self.results.values().cloned().collect()
+    }
+
+    /// Forgets reported results of commands that the provisioner no longer sends.
+    pub(super) fn forget_reported(
+        &mut self,
+        reported: &[CommandResult],
+        sent: &[Signed<Command>],
+        trust: &Trust,
+    ) {
+        let fence = |signed: &Signed<Command>| {
+            let verified = signed.verify(SignedBy::Online(trust), &Recipient::default()).ok()?;
+            Some(verified.get().fence)
+        };
+        let still_sent: Vec<Number> = sent.iter().filter_map(fence).collect();
+        for result in reported {
+            if !still_sent.contains(&result.fence) {
+                self.results.remove(&result.fence);
+            }
+        }
+    }
+}
+
+fn cut(mut text: String) -> String {
+    text.truncate(text.floor_char_boundary(MAX_TEXT));
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Cluster, node, scratch};
+    use muster_protocol::grant::Action;
+
+    fn command(n: u64) -> Command {
+        Command {
+            fence: Cluster::number(n),
+            node: Cluster::name(1),
+            key: Cluster::new().node(1).public().fingerprint(),
+            action: Action::Snapshot { name: "before-join".into() },
+            expires_at: 1_000,
+        }
+    }
+
+    fn check(command_log: &CommandLog, root: &Root, command: &Command, now: u64) -> CommandCheck {
+        let cluster = Cluster::new();
+        let numbers = root.numbers().unwrap();
+        let name = Cluster::name(1);
+        let me = (&name, cluster.node(1).public().fingerprint());
+        command_log.check(&cluster.sign(command), &cluster.trust, &numbers, me, Some(now))
+    }
+
+    #[test]
+    fn a_command_runs_once_and_is_told_until_it_is_not_asked_again() {
+        let root = scratch();
+        let mut command_log = CommandLog::default();
+        let CommandCheck::Run(verified) = check(&command_log, &root, &command(5), 10) else {
+            panic!("should run")
+        };
+        command_log.begin(&root, &verified).unwrap();
+        assert_eq!(check(&command_log, &root, &command(5), 10), CommandCheck::Known);
+        command_log.finished(Cluster::number(5), Ok("done".into()));
+        assert_eq!(check(&command_log, &root, &command(5), 10), CommandCheck::Known);
+        let told = command_log.results();
+        let cluster = Cluster::new();
+        command_log.forget_reported(&told, &[cluster.sign(&command(5))], &cluster.trust);
+        assert_eq!(command_log.results(), told);
+        command_log.forget_reported(&told, &[], &cluster.trust);
+        assert!(command_log.results().is_empty());
+    }
+
+    #[test]
+    fn a_begun_command_is_not_run_again_by_a_new_process() {
+        let root = scratch();
+        let mut command_log = CommandLog::default();
+        let CommandCheck::Run(verified) = check(&command_log, &root, &command(5), 10) else {
+            panic!("should run")
+        };
+        command_log.begin(&root, &verified).unwrap();
+        let after_crash = CommandLog::default();
+        assert_eq!(check(&after_crash, &root, &command(5), 10), CommandCheck::Unknown(Cluster::number(5)));
+        assert_eq!(check(&after_crash, &root, &command(4), 10), CommandCheck::Unknown(Cluster::number(4)));
+        assert!(matches!(check(&after_crash, &root, &command(6), 10), CommandCheck::Run(_)));
+    }
+
+    #[test]
+    fn the_oldest_new_command_runs_first_and_one_at_a_time() {
+        let cluster = Cluster::new();
+        let root = node(&cluster, 1);
+        let local = LocalState::read(&root).unwrap();
+        let sent = [6, 5].map(|n| cluster.sign(&command(n)));
+        let mut command_log = CommandLog::default();
+        let mut next = |finished: Option<u64>| {
+            finished.into_iter().for_each(|n| command_log.finished(Cluster::number(n), Ok("done".into())));
+            command_log.next(&root, &local, &sent, Some(10)).unwrap().map(|command| command.fence.n)
+        };
+        assert_eq!([next(None), next(None)], [Some(5), None], "the second one waits");
+        assert_eq!([next(Some(5)), next(Some(6))], [Some(6), None], "each runs once");
+    }
+
+    #[test]
+    fn an_expired_or_foreign_command_is_refused() {
+        let root = scratch();
+        let command_log = CommandLog::default();
+        assert!(matches!(
+            check(&command_log, &root, &command(5), 1_001),
+            CommandCheck::Refused(VerifyError::Expired { .. })
+        ));
+        let other = Command { node: Cluster::name(2), ..command(5) };
+        assert!(matches!(
+            check(&command_log, &root, &other, 10),
+            CommandCheck::Refused(VerifyError::OtherNode { .. })
+        ));
+    }
+}

@@ -1,0 +1,320 @@
+//! Builds the node's status. Pure, except that it reads the free memory and disk space, and the clock.
+
+use crate::net::arp;
+use crate::node::boot_info::MachineInfo;
+use crate::node::k3s::certificates;
+use crate::node::k3s::gate::LocalState;
+use crate::node::run::round::{Memory, Seen};
+use crate::node::unix_ms;
+use crate::state::Root;
+use muster_protocol::class::{Fit, fits};
+use muster_protocol::manifest::{KataRequire, Manifest};
+use muster_protocol::ready::judge;
+use muster_protocol::status::{EtcdSeen, Evidence, K3sSeen, KataSeen, State, Status};
+
+fn evidence(local: &LocalState, seen: &Seen, memory: &Memory, now_ms: u64) -> Evidence {
+    let manifest = local.manifest.get();
+    let k3s = local.saved.started.then(|| K3sSeen {
+        version: memory.k3s_version.clone().unwrap_or_else(|| manifest.k3s.version.clone()),
+        unit: seen.unit.active.clone(),
+        restarts: seen.unit.restarts,
+        started_ms: seen.unit.since_ms,
+    });
+    let etcd = seen.own.as_ref().map(|own| EtcdSeen {
+        voter: !own.learner,
+        leader: own.leader,
+        member_id: own.member_id,
+        cluster_id: own.identity.map(|identity| identity.cluster_id),
+        ca: own.identity.map(|identity| identity.ca),
+        ready: own.ready,
+        members: own.members.clone().unwrap_or_default(),
+    });
+    let kata = seen.kata.clone().filter(|_| manifest.kata.is_some());
+    let in_place_ms = memory.timeline.kata_in_place_ms.unwrap_or(0);
+    let here = seen.nodes.iter().find(|node| node.name == manifest.node);
+    Evidence {
+        k3s,
+        etcd,
+        kata: kata.map(|kata| KataSeen { files: memory.has_kata_files, in_place_ms, ..kata }),
+        node: here.or(seen.node_elsewhere.as_ref()).cloned(),
+        no_quorum_ms: memory.quorum.missing_ms(now_ms),
+        balancer: seen.balancer,
+        gpu: seen.gpu.clone(),
+    }
+}
+
+pub(super) fn status(
+    root: &Root,
+    machine: &MachineInfo,
+    local: &LocalState,
+    seen: &Seen,
+    memory: &mut Memory,
+    now_ms: u64,
+) -> Status {
+    let manifest = local.manifest.get();
+    let evidence = evidence(local, seen, memory, now_ms);
+    let (mut state, mut reasons) = judge(manifest, &evidence, memory.was_ready);
+    let problems = &memory.problems;
+    if state == State::Ready {
+        // Even a ready node reports changes that it refused.
+        reasons = problems.lines(|about| matches!(about, "manifest" | "roster" | "registries"));
+    } else {
+        let away = problems.lines(|about| about == "provisioner");
+        // Before k3s was started, the node needs the provisioner, so that comes first.
+        let (first, last) = if local.saved.started { (vec![], away) } else { (away, vec![]) };
+        reasons = [first, problems.lines(|about| about != "provisioner"), reasons, last].concat();
+    }
+    if let Some(problem) =
+        seen.certificates_end.and_then(|end| certificates::problem(end, manifest, unix_ms() / 1000))
+    {
+        reasons.push(problem);
+        if state == State::Ready {
+            state = State::Degraded;
+        }
+    }
+    let address = manifest.network.address.map(|cidr| cidr.address);
+    if let (Some(address), Some(other)) = (address, machine.boot.clash) {
+        reasons.insert(0, arp::clash(address, other));
+    }
+    let fit = fits(manifest.class, manifest.detected.unwrap_or(machine.boot.detected)).ok();
+    let (memory_total, memory_available) = free_memory(root);
+    Status {
+        node: Some(manifest.node.clone()),
+        key: manifest.key,
+        boot: machine.boot.boot,
+        sequence: memory.next_sequence(now_ms),
+        uptime_ms: now_ms,
+        state: state.into(),
+        step: None,
+        reasons,
+        arch: machine.arch,
+        declared: Some(manifest.class),
+        detected: machine.boot.detected,
+        fit,
+        role: Some(manifest.role),
+        address: address.or(machine.address()),
+        agent_version: env!("CARGO_PKG_VERSION").into(),
+        kernel: machine.boot.kernel_release.clone(),
+        image: machine.boot.slot.as_ref().map(|slot| slot.image),
+        adopted: machine.boot.adopted,
+        manifest: Some(manifest.number),
+        evidence,
+        stand_ins: stand_ins(manifest, fit),
+        memory_total,
+        memory_available,
+        data_free: free(root),
+        volumes: seen.disk_use.volumes.clone(),
+        empty_dirs: seen.disk_use.empty_dirs.clone(),
+        stages: memory.timeline.stages().to_vec(),
+    }
+}
+
+/// Everything on this node that is a stand-in.
+fn stand_ins(manifest: &Manifest, fit: Option<Fit>) -> Vec<String> {
+    let mut found: Vec<String> = manifest.k3s.stand_in.iter().map(|words| which_part("k3s", words)).collect();
+    if let Some(kata) = &manifest.kata {
+        found.extend(kata.stand_in.iter().map(|words| which_part("kata", words)));
+        match kata.require {
+            KataRequire::Files => {
+                found.push("kata: files only, no guest is started (kata.require = \"files\")".into())
+            }
+            KataRequire::Kvm => {}
+        }
+    }
+    match fit {
+        Some(Fit::DeclaredOnly) => found.push(format!("class {}: declared, not detected", manifest.class)),
+        Some(Fit::Detected) | None => {}
+    }
+    found
+}
+
+/// Adds the name of the part, unless the description already has it.
+fn which_part(part: &str, words: &str) -> String {
+    match words.to_ascii_lowercase().contains(part) {
+        true => words.into(),
+        false => format!("{part}: {words}"),
+    }
+}
+
+/// Total and available memory in bytes, from `/proc/meminfo`.
+fn free_memory(root: &Root) -> (u64, u64) {
+    let text = root.read("/proc/meminfo").ok().flatten().unwrap_or_default();
+    let text = String::from_utf8_lossy(&text);
+    let field = |name: &str| {
+        let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+        line.split_whitespace().next()?.parse::<u64>().ok().map(|kib| kib * 1024)
+    };
+    (field("MemTotal").unwrap_or(0), field("MemAvailable").unwrap_or(0))
+}
+
+/// Free bytes below `/var`.
+pub(crate) fn free(root: &Root) -> Option<u64> {
+    let facts = nix::sys::statvfs::statvfs(&root.path("/var")).ok()?;
+    // These are u32 or u64, depending on the architecture.
+    #[allow(clippy::useless_conversion, reason = "these types differ between libcs")]
+    let (blocks, size) = (u64::from(facts.blocks_available()), u64::from(facts.fragment_size()));
+    Some(blocks.saturating_mul(size))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::k3s::units::UnitState;
+    use crate::state::BootRecord;
+    use crate::testing::{Cluster, a_boot, node};
+    use muster_protocol::etcd::NodeSeen;
+    use muster_protocol::ids::{Arch, Mac};
+
+    fn ready_worker() -> Seen {
+        Seen {
+            unit: UnitState { active: "active".into(), since_ms: Some(9), ..UnitState::default() },
+            kata: Some(KataSeen {
+                version: "4.1.0".into(),
+                files: false,
+                kvm: false,
+                in_place_ms: 0,
+                handler: true,
+            }),
+            node_elsewhere: Some(NodeSeen {
+                kubelet_version: "v1.36.3".into(),
+                ..NodeSeen::blank(Cluster::name(4))
+            }),
+            balancer: Some(true),
+            ..Seen::default()
+        }
+    }
+
+    fn memory(problems: &[(&'static str, &str)]) -> Memory {
+        let mut memory = Memory { has_kata_files: true, ..Memory::default() };
+        problems.iter().for_each(|(about, text)| memory.problems.update(about, Some((*text).into())));
+        memory
+    }
+
+    /// The status of a worker that has started k3s before, or not.
+    fn run(started: bool, seen: &Seen, mut memory: Memory) -> Status {
+        let root = node(&Cluster::new(), 4);
+        root.write("/proc/meminfo", b"MemTotal: 2048 kB\nMemFree: 1 kB\nMemAvailable:    1024 kB\n", 0o644)
+            .unwrap();
+        let mut local = LocalState::read(&root).unwrap();
+        local.saved.started = started;
+        let machine = MachineInfo { boot: a_boot(), arch: Arch::X86_64 };
+        status(&root, &machine, &local, seen, &mut memory, 5)
+    }
+
+    #[test]
+    fn a_ready_node_has_no_reasons_whatever_troubled_it() {
+        let status = run(true, &ready_worker(), memory(&[("gate", "there is no token here yet")]));
+        assert_eq!((status.state, status.reasons.len()), (State::Ready.into(), 0));
+        assert_eq!((status.memory_total, status.memory_available), (2 << 20, 1 << 20));
+        assert!(status.data_free.is_some());
+    }
+
+    #[test]
+    fn a_node_whose_certificates_end_soon_is_degraded() {
+        let status_with = |days: u64| {
+            let certificates_end = Some(unix_ms() / 1000 + days * 86_400);
+            run(true, &Seen { certificates_end, ..ready_worker() }, memory(&[]))
+        };
+        assert_eq!(status_with(100).state, State::Ready);
+        let status = status_with(30);
+        assert_eq!(status.state, State::Degraded);
+        assert!(status.reasons[0].ends_with("(hint: muster node reboot mini-pc-4)"), "{:?}", status.reasons);
+    }
+
+    #[test]
+    fn a_node_stays_ready_while_it_downloads_another_kata() {
+        let mut seen = ready_worker();
+        seen.kata.as_mut().unwrap().version = "4.0.0".into();
+        let status = run(true, &seen, Memory { was_ready: true, ..memory(&[]) });
+        assert_eq!((status.state, status.reasons.len()), (State::Ready.into(), 0));
+    }
+
+    #[test]
+    fn a_ready_node_tells_what_it_did_not_take() {
+        let refused = "the new manifest needs a newer agent";
+        let status = run(true, &ready_worker(), memory(&[("manifest", refused)]));
+        assert!(status.state == State::Ready, "{}", status.state);
+        assert_eq!(status.reasons, [refused]);
+    }
+
+    #[test]
+    fn a_ready_node_tells_who_else_has_its_address() {
+        let cluster = Cluster::new();
+        let root = node(&cluster, 1);
+        let local = LocalState::read(&root).unwrap();
+        let boot = BootRecord { clash: Some(Mac([2, 0, 0, 0, 0, 9])), ..a_boot() };
+        let machine = MachineInfo { boot, arch: Arch::X86_64 };
+        let status = status(&root, &machine, &local, &Seen::default(), &mut memory(&[]), 5);
+        assert!(
+            status.reasons[0].contains("10.99.0.11 was already used by 02:00:00:00:00:09"),
+            "{:?}",
+            status.reasons
+        );
+    }
+
+    #[test]
+    fn troubles_come_before_the_judge_s_reasons() {
+        let status = run(false, &ready_worker(), memory(&[("gate", "there is no token here yet")]));
+        assert_eq!(status.state, State::Installed);
+        assert_eq!(status.reasons[0], "there is no token here yet");
+        assert_eq!(status.reasons[1], "k3s has not started yet");
+    }
+
+    #[test]
+    fn an_absent_provisioner_is_told_last_once_k3s_runs_without_it() {
+        let away = || memory(&[("provisioner", "nobody answers")]);
+        let joining = Seen { balancer: Some(false), ..ready_worker() };
+        assert_eq!(run(true, &joining, away()).reasons[1..], ["nobody answers"]);
+        assert_eq!(run(false, &joining, away()).reasons[0], "nobody answers");
+    }
+
+    #[test]
+    fn what_was_ready_is_degraded_not_joining() {
+        let seen = Seen { balancer: Some(false), ..ready_worker() };
+        let was_ready = Memory { was_ready: true, ..memory(&[]) };
+        assert_eq!(run(true, &seen, was_ready).state, State::Degraded);
+        assert_eq!(run(true, &seen, memory(&[])).state, State::Joining);
+    }
+
+    #[test]
+    fn a_taint_that_nobody_declared_is_shown_and_no_fault() {
+        let mut seen = ready_worker();
+        seen.node_elsewhere.as_mut().unwrap().taints = vec!["maintenance=now:NoSchedule".into()];
+        for was_ready in [true, false] {
+            let status = run(true, &seen, Memory { was_ready, ..memory(&[]) });
+            assert_eq!((status.state, status.reasons.len()), (State::Ready.into(), 0));
+            assert_eq!(status.evidence.node.unwrap().taints, ["maintenance=now:NoSchedule"]);
+        }
+    }
+
+    #[test]
+    fn a_declared_taint_that_is_missing_or_has_another_value_is_a_fault() {
+        let mut manifest = Cluster::new().manifest(4);
+        manifest.taints = vec!["nvidia.com/gpu=present:NoSchedule".into()];
+        let mut evidence = run(true, &ready_worker(), memory(&[])).evidence;
+        for taints in [vec![], vec!["nvidia.com/gpu=absent:NoSchedule".to_owned()]] {
+            evidence.node.as_mut().unwrap().taints = taints;
+            let (state, reasons) = judge(&manifest, &evidence, true);
+            assert_eq!(state, State::Degraded);
+            assert_eq!(reasons, ["taint nvidia.com/gpu=present:NoSchedule is missing on its Node object"]);
+        }
+    }
+
+    #[test]
+    fn a_stand_in_is_told_for_the_part_that_it_is() {
+        let mut manifest = Cluster::new().manifest(4);
+        manifest.kata.as_mut().unwrap().stand_in = Some("placeholder files".into());
+        let told = stand_ins(&manifest, None);
+        assert_eq!(told[0], "kata: placeholder files");
+        assert!(told.iter().all(|words| !words.contains("k3s")), "k3s is the real one: {told:?}");
+        manifest.k3s.stand_in = Some("K3s v1.36.3: over Debian's etcd".into());
+        assert_eq!(stand_ins(&manifest, None)[0], "K3s v1.36.3: over Debian's etcd");
+    }
+
+    #[test]
+    fn whatever_is_not_real_is_listed() {
+        let stand_ins = run(true, &ready_worker(), memory(&[])).stand_ins;
+        assert!(stand_ins.iter().any(|text| text.contains("declared, not detected")), "{stand_ins:?}");
+        assert!(stand_ins.iter().any(|text| text.contains("kata.require")), "{stand_ins:?}");
+    }
+}

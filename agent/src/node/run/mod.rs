@@ -1,0 +1,42 @@
+//! The node's service: it observes the node, decides, acts, and reports to the provisioner. Start reading at [`service`].
+
+/// The service's loop.
+pub mod service;
+
+/// Builds the node's status.
+pub(crate) mod health;
+/// Decides whether this server has become an etcd member.
+mod member;
+/// Observes k3s, etcd, the disk and the gate.
+mod observe;
+/// The node's current problems.
+mod problems;
+/// Decides what the node does next.
+mod round;
+
+/// Verifies and saves what the provisioner sends.
+pub(crate) mod accept;
+/// Keeps a copy of the provisioner's backup.
+pub mod backup;
+/// Compares the clock with the provisioner's.
+pub(crate) mod time_sync;
+/// Exchanges reports and replies with the provisioner.
+mod uplink;
+
+/// Writes hosts, resolv.conf and SSH keys.
+pub(crate) mod host_files;
+/// Installs everything that k3s needs before its first start.
+mod prepare;
+/// Retries of failed steps.
+mod retries;
+/// Marks the booted slot as good.
+mod slot;
+
+/// Accepts each signed command of the provisioner once.
+mod command_log;
+/// Carries out these commands.
+mod commands;
+/// Commands that take a node out of the cluster.
+mod removal;
+/// Switches to other versions of k3s and Kata.
+mod upgrade;

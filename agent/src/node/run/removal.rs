@@ -1,0 +1,230 @@
+//! Commands that take a node out of the cluster: its pods, its place in etcd, its Node object, and k3s itself.
+//!
+//! A healthy server runs those about Kubernetes and etcd. The node itself runs those about k3s's unit and the machine.
+
+use crate::adopt;
+use crate::node::k3s::units::{self, UnitError};
+use crate::node::k3s::{hold, pods};
+use crate::node::report::probe::client::Answer;
+use crate::node::report::probe::{Prober, parse};
+use crate::node::run::commands::{CommandContext, call};
+use crate::node::run::problems::chain;
+use crate::node::run::slot::{self, BlessError};
+use crate::state::Root;
+use muster_protocol::etcd::EtcdMember;
+use muster_protocol::ids::NodeName;
+use std::net::Ipv4Addr;
+
+/// Evicting the pods of a node may take so long.
+const DRAIN_S: u64 = 300;
+/// k3s removes a member of etcd before it lets go of the Node. It waits up to 45 s for a lease.
+const DELETE_S: u64 = 120;
+
+/// Cordons a node and evicts its pods.
+pub(super) async fn drain(context: &CommandContext, node: &NodeName, force: bool) -> Result<String, String> {
+    let timeout = format!("--timeout={DRAIN_S}s");
+    let mut arguments =
+        vec!["kubectl", "drain", node.as_str(), "--ignore-daemonsets", "--delete-emptydir-data", &timeout];
+    if force {
+        arguments.push("--force");
+    }
+    match call(&context.k3s(), &arguments, None, DRAIN_S + 10).await {
+        Ok(said) => Ok(said),
+        Err(why) => {
+            let budgets =
+                call(&context.k3s(), &["kubectl", "get", "pdb", "-A", "-o", "json"], None, 20).await;
+            let blocking = budgets.map(|json| blocking_budgets(&json)).unwrap_or_default();
+            match blocking.as_slice() {
+                [] => Err(why),
+                names => Err(format!("PodDisruptionBudget {} allows no eviction: {why}", names.join(", "))),
+            }
+        }
+    }
+}
+
+/// Those that would be violated by one more eviction, as `namespace/name`.
+fn blocking_budgets(json: &str) -> Vec<String> {
+    let Ok(list) = serde_json::from_str::<serde_json::Value>(json) else { return Vec::new() };
+    let blocks = |budget: &&serde_json::Value| {
+        let status = &budget["status"];
+        status["disruptionsAllowed"] == 0 && status["expectedPods"].as_u64().is_some_and(|pods| pods > 0)
+    };
+    let name = |budget: &serde_json::Value| {
+        let text = |key: &str| budget["metadata"][key].as_str().unwrap_or_default().to_owned();
+        format!("{}/{}", text("namespace"), text("name"))
+    };
+    list["items"].as_array().into_iter().flatten().filter(blocks).map(name).collect()
+}
+
+pub(super) async fn uncordon(context: &CommandContext, node: &NodeName) -> Result<String, String> {
+    call(&context.k3s(), &["kubectl", "uncordon", node.as_str()], None, 30).await
+}
+
+pub(super) async fn delete_node(context: &CommandContext, node: &NodeName) -> Result<String, String> {
+    let timeout = format!("--timeout={DELETE_S}s");
+    let arguments = ["kubectl", "delete", "node", node.as_str(), "--ignore-not-found", &timeout];
+    call(&context.k3s(), &arguments, None, DELETE_S + 10).await
+}
+
+pub(super) async fn move_leader(context: &CommandContext, to: u64) -> Result<String, String> {
+    let ask = format!("{{\"targetID\":\"{to}\"}}");
+    etcd(context, "/v3/maintenance/transfer-leadership", &ask).await?;
+    Ok(format!("member {to:x} leads"))
+}
+
+/// Reads the list again first: the member must still be the one that was meant.
+pub(super) async fn remove_member(
+    context: &CommandContext,
+    id: u64,
+    name: Option<&str>,
+    peer: Option<Ipv4Addr>,
+) -> Result<String, String> {
+    let list = etcd(context, "/v3/cluster/member/list", "{\"linearizable\":true}").await?;
+    match check_member(&parse::db_info(list.status, &list.body)?, id, name, peer)? {
+        false => Ok("it is in the list no more".into()),
+        true => {
+            etcd(context, "/v3/cluster/member/remove", &format!("{{\"ID\":\"{id}\"}}")).await?;
+            Ok(format!("member {id:x} is removed"))
+        }
+    }
+}
+
+/// Whether the member is still there. An error if another one has its ID.
+fn check_member(
+    list: &[EtcdMember],
+    id: u64,
+    name: Option<&str>,
+    peer: Option<Ipv4Addr>,
+) -> Result<bool, String> {
+    match list.iter().find(|member| member.id == id) {
+        None => Ok(false),
+        Some(member) if member.name.as_deref() == name && member.peer == peer => Ok(true),
+        Some(member) => Err(format!("member {id:x} is {member:?} now")),
+    }
+}
+
+async fn etcd(context: &CommandContext, path: &str, ask: &str) -> Result<Answer, String> {
+    let prober = Prober::new(context.root.clone()).map_err(|error| error.to_string())?;
+    let answer = prober.gateway(path, ask).await.map_err(|error| format!("etcd: {error}"))?;
+    match answer.status {
+        200 => Ok(answer),
+        status => Err(format!("etcd: {}", parse::refusal(status, &answer.body))),
+    }
+}
+
+/// Stops k3s and its pods on a node that leaves the cluster or is installed anew.
+///
+/// The gate refuses from now on; then k3s is stopped. Its unit leaves the pods running. Kubernetes starts them on other
+/// nodes as soon as this one is deleted, and two copies must not write to one volume.
+pub(super) async fn stop_with_pods(
+    root: &Root,
+    stop: impl Future<Output = Result<(), UnitError>>,
+) -> Result<String, String> {
+    hold::hold(root).map_err(|error| error.to_string())?;
+    stop.await.map_err(|error| error.to_string())?;
+    let root = root.clone();
+    let killed = tokio::task::spawn_blocking(move || pods::kill_all(&root)).await;
+    killed.map_err(|error| error.to_string())?.map_err(|error| chain(&error).join(": "))?;
+    Ok("k3s and its pods are stopped".into())
+}
+
+/// The node service starts k3s in its next round.
+pub(super) fn start_k3s(context: &CommandContext) -> Result<String, String> {
+    hold::release(&context.root).map_err(|error| error.to_string())?;
+    Ok("k3s may start".into())
+}
+
+/// Removes Muster from an adopted machine. The agent removes itself after it has reported this result.
+pub(super) async fn leave(context: &CommandContext) -> Result<String, String> {
+    if !adopt::is_adopted(&context.root) {
+        return Err("this machine's system was installed by Muster: there is nothing to give back".into());
+    }
+    adopt::undo(&context.root).await?;
+    Ok("its own system is as it was".into())
+}
+
+pub(super) async fn reboot(context: &CommandContext, reinstall: bool) -> Result<String, String> {
+    if reinstall && adopt::is_adopted(&context.root) {
+        return Err("this machine keeps its own system, and would only start that again".into());
+    }
+    if reinstall && let Some(slot) = context.slot.clone() {
+        let cluster = context.cluster;
+        let marked = tokio::task::spawn_blocking(move || slot::expect_reinstall(cluster, &slot)).await;
+        let marked = marked.unwrap_or(Err(BlessError::Stopped));
+        marked.map_err(|error| error.to_string())?;
+    }
+    units::reboot(&context.root).await.map_err(|error| error.to_string())?;
+    Ok("it restarts".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Cluster, scratch};
+    use muster_protocol::ids::ClusterId;
+    use std::os::unix::process::ExitStatusExt;
+
+    #[test]
+    fn only_a_budget_that_allows_no_eviction_is_named() {
+        let budget = |name: &str, allowed: u64, pods: u64| {
+            serde_json::json!({"metadata": {"namespace": "db", "name": name},
+                "status": {"disruptionsAllowed": allowed, "expectedPods": pods}})
+        };
+        let items = [budget("free", 1, 3), budget("unused", 0, 0), budget("full", 0, 3)];
+        assert_eq!(blocking_budgets(&serde_json::json!({"items": items}).to_string()), ["db/full"]);
+        assert!(blocking_budgets("error: no such resource").is_empty());
+    }
+
+    #[test]
+    fn a_member_is_removed_only_as_the_one_that_was_meant() {
+        let member = |name: &str, peer| EtcdMember {
+            id: 7,
+            name: Some(name.into()),
+            peer: Some(Cluster::address(peer)),
+            learner: false,
+        };
+        let check = |list: &[EtcdMember]| check_member(list, 7, Some("a-1"), Some(Cluster::address(1)));
+        assert_eq!(check(&[member("a-1", 1)]), Ok(true));
+        assert_eq!(check(&[]), Ok(false));
+        assert!(check(&[member("a-2", 1)]).is_err());
+        assert!(check(&[member("a-1", 2)]).is_err());
+    }
+
+    #[tokio::test]
+    async fn an_adopted_machine_does_not_restart_to_be_installed() {
+        let root = scratch();
+        root.write("/var/lib/muster/adopted", b"", 0o600).unwrap();
+        let (cluster, own) = (ClusterId([9; 16]), tokio::sync::watch::channel(None).1);
+        let context = CommandContext { root: root.clone(), unit: "k3s", cluster, slot: None, own };
+        assert!(reboot(&context, true).await.unwrap_err().contains("keeps its own system"));
+    }
+
+    #[tokio::test]
+    async fn pods_end_with_k3s_and_not_before() {
+        let root = scratch();
+        let shim = "/var/lib/rancher/k3s/data/0123/bin/containerd-shim-runc-v2";
+        root.write(shim, &std::fs::read("/bin/sleep").unwrap(), 0o755).unwrap();
+        let mut pod = std::process::Command::new(root.path(shim)).arg("600").spawn().unwrap();
+        let failed = async { Err(UnitError::Failed { what: "stop".into(), said: "no".into() }) };
+        assert!(stop_with_pods(&root, failed).await.is_err());
+        assert!(pod.try_wait().unwrap().is_none(), "k3s still runs, and would start it again");
+        let stopped = async {
+            assert!(hold::is_held(&root), "or systemd would start k3s again");
+            Ok(())
+        };
+        stop_with_pods(&root, stopped).await.unwrap();
+        assert_eq!(pod.wait().unwrap().signal(), Some(9));
+    }
+
+    #[test]
+    fn a_held_k3s_stays_held_until_it_is_released() {
+        let root = scratch();
+        assert!(!hold::is_held(&root));
+        hold::hold(&root).unwrap();
+        hold::hold(&root).unwrap();
+        assert!(hold::is_held(&root));
+        hold::release(&root).unwrap();
+        hold::release(&root).unwrap();
+        assert!(!hold::is_held(&root));
+    }
+}

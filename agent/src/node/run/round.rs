@@ -1,0 +1,293 @@
+//! Decides what this node does next. Pure: the service observes the node, calls [`next`] and carries out the
+//! actions.
+//!
+//! A new kind of action needs a variant of [`Action`], its condition in [`next`], and its execution in
+//! `Service::carry_out`.
+
+use crate::node::k3s::gate::LocalState;
+use crate::node::k3s::gate::record::{DatastoreFiles, GateState};
+use crate::node::k3s::units::UnitState;
+use crate::node::report::stages::Timeline;
+use crate::node::report::volumes::DiskUse;
+use crate::node::run::member::{self, MemberFacts};
+use crate::node::run::prepare::{PrepareError, Prepared};
+use crate::node::run::problems::{Problems, chain};
+use crate::node::run::retries::Retries;
+use muster_protocol::etcd::{
+    DataFacts, EtcdMember, GateRecord, NodeSeen, OtherMember, OwnMember, SnapshotTaken,
+};
+use muster_protocol::gpu::GpuSeen;
+use muster_protocol::ids::Role;
+use muster_protocol::quorum::QuorumWatch;
+use muster_protocol::status::{KataSeen, State, Status};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+/// k3s's first start waits at most this long for a clock that was checked.
+const CLOCK_MS: u64 = 15_000;
+/// Even if restarts renew no certificates, there is only one a day.
+const DAY_MS: u64 = 86_400_000;
+/// The pause between rounds while the node is changing.
+const WORKING: Duration = Duration::from_secs(1);
+/// Servers report more often,
+/// because the provisioner needs reports that are at most 5 s old to change etcd's members.
+const WORKER: Duration = Duration::from_secs(5);
+const SERVER: Duration = Duration::from_secs(3);
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Save the gate's record, because this server became a member or its peers changed.
+    SaveRecord(GateState),
+    /// Add the CA's hash to the tokens, after k3s has made the CA on the first server.
+    CompleteTokens,
+    /// Save the stages of this boot.
+    SaveTimeline,
+    /// Install the files of Kata and k3s in the background.
+    Install,
+    RestartK3s(&'static str),
+    /// Remove a grant that k3s did not need, so that its next start does not use it.
+    RemoveGrant,
+    StartK3s,
+    /// Record the stage `joined`, which began with the start of k3s.
+    Joined {
+        started_ms: u64,
+    },
+}
+
+/// What was observed. Lists that cannot be read in every round are kept from earlier ones.
+#[derive(Debug, Default)]
+pub(super) struct Seen {
+    pub(super) unit: UnitState,
+    /// Whether the gate would let k3s start. `None` while k3s runs.
+    pub(super) gate: Option<Result<(), Refused>>,
+    /// When k3s's certificates end, as Unix time.
+    pub(super) certificates_end: Option<u64>,
+    /// A restart of k3s would renew them, the gate allows it, and it is this node's turn.
+    pub(super) may_renew: bool,
+    /// A command stopped k3s, and the gate refuses to start it.
+    pub(super) is_held: bool,
+    pub(super) disk_use: DiskUse,
+    pub(super) gpu: Option<GpuSeen>,
+    /// There is a grant for the gate.
+    pub(super) has_grant: bool,
+    pub(super) has_k3s: bool,
+    /// Kata's state, if it is installed.
+    pub(super) kata: Option<KataSeen>,
+    pub(super) is_installing: bool,
+    /// NTP or the provisioner confirmed the clock.
+    pub(super) clock_is_right: bool,
+    pub(super) address: Option<Ipv4Addr>,
+    /// The server's datastore. `None` on workers, and if the gate's record cannot be read.
+    pub(super) disk: Option<DatastoreFiles>,
+    /// Read before any member list (see `record::record_and_data`).
+    pub(super) before: Option<(GateRecord, DataFacts)>,
+    pub(super) own: Option<OwnMember>,
+    pub(super) outside: Vec<OtherMember>,
+    pub(super) newest_snapshot: Option<SnapshotTaken>,
+    /// Whether the worker's load balancer reaches a server.
+    pub(super) balancer: Option<bool>,
+    /// The Nodes in Kubernetes.
+    pub(super) nodes: Vec<NodeSeen>,
+    /// The RuntimeClasses in Kubernetes, if known.
+    pub(super) runtime_classes: Option<Vec<String>>,
+    /// This node's Node object, read through the load balancer or received from the provisioner.
+    pub(super) node_elsewhere: Option<NodeSeen>,
+}
+
+/// Why the gate would not let k3s start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Refused {
+    pub(super) why: String,
+    /// A grant from the provisioner would help.
+    pub(super) wants_grant: bool,
+}
+
+/// What is remembered between rounds.
+#[derive(Debug, Default)]
+pub(super) struct Memory {
+    /// The uptime when the service started.
+    pub(super) started_ms: u64,
+    pub(super) timeline: Timeline,
+    pub(super) problems: Problems,
+    /// The answer of `k3s --version`.
+    pub(super) k3s_version: Option<String>,
+    /// The files of the current manifest are installed.
+    pub(super) has_files: bool,
+    /// All files of Kata were verified once.
+    pub(super) has_kata_files: bool,
+    pub(super) install_at_ms: u64,
+    pub(super) retries: Retries,
+    pub(super) tokens_complete: bool,
+    pub(super) wants_grant: bool,
+    /// Other members no longer list this server, but its datastore still belongs to a member.
+    pub(super) is_removed: bool,
+    pub(super) quorum: QuorumWatch,
+    /// The gate's record in the last report that the provisioner answered.
+    pub(super) acknowledged: Option<GateRecord>,
+    /// The pause between reports that the provisioner asked for.
+    pub(super) pause: Option<Duration>,
+    pub(super) was_ready: bool,
+    pub(super) sequence: u64,
+}
+
+/// Decides the actions of one round, in the order in which they are carried out.
+pub(super) fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms: u64) -> Vec<Action> {
+    let mut actions = Vec::new();
+    if let Some(disk) = &seen.disk {
+        membership(local, seen, disk, memory, now_ms, &mut actions);
+    }
+    if seen.kata.is_some() && memory.timeline.kata_in_place_ms.is_none() {
+        memory.timeline.kata_in_place_ms = Some(now_ms);
+        actions.push(Action::SaveTimeline);
+    }
+    if !memory.has_files && !seen.is_installing && now_ms >= memory.install_at_ms {
+        actions.push(Action::Install);
+    }
+
+    let is_active = seen.unit.active == "active";
+    let is_stopped = seen.unit.is_down() || seen.unit.will_restart;
+    // If k3s ran here before, it can start without the provisioner.
+    let is_installed = memory.has_files || (local.saved.started && seen.has_k3s);
+    let gate_wants_grant = matches!(&seen.gate, Some(Err(refused)) if refused.wants_grant);
+    memory.wants_grant =
+        is_installed && ((is_stopped && gate_wants_grant) || (memory.is_removed && !seen.has_grant));
+    memory.wants_grant &= !seen.is_held;
+    if seen.has_grant && memory.is_removed && !is_stopped {
+        actions.push(Action::RestartK3s("to join again"));
+    } else if seen.has_grant && is_active {
+        actions.push(Action::RemoveGrant);
+    }
+
+    if is_active && seen.may_renew && seen.clock_is_right && can_be_missed(local, seen, now_ms) {
+        actions.push(Action::RestartK3s("to renew its certificates"));
+    }
+    if is_active {
+        memory.problems.update("gate", None);
+    } else if is_installed
+        && seen.unit.is_down()
+        && let Some(gate) = &seen.gate
+    {
+        memory.problems.update("gate", gate.as_ref().err().map(|refused| refused.why.clone()));
+        // Certificates made with a wrong clock stay wrong. But without any time source, k3s must start.
+        let clock_is_checked = seen.clock_is_right || now_ms.saturating_sub(memory.started_ms) >= CLOCK_MS;
+        // Two servers that were removed could form their old cluster again. So they wait for a grant to join anew.
+        let is_cut_off = memory.is_removed && !seen.has_grant;
+        if gate.is_ok() && clock_is_checked && !is_cut_off {
+            actions.push(Action::StartK3s);
+        }
+    }
+
+    let is_voter = seen.own.as_ref().is_some_and(|own| !own.learner && own.ready);
+    if (is_voter || seen.balancer == Some(true))
+        && !memory.timeline.has("joined")
+        && let Some(started_ms) = memory.timeline.started_k3s_ms
+    {
+        actions.push(Action::Joined { started_ms });
+    }
+    actions
+}
+
+/// k3s has run for a day, and etcd has a quorum without this server. Only a person may stop the API of a single server.
+fn can_be_missed(local: &LocalState, seen: &Seen, now_ms: u64) -> bool {
+    let is_there = |own: &OwnMember, other: &EtcdMember| {
+        !other.learner && (other.id == own.member_id || own.connected.contains(&other.id))
+    };
+    let all_are_there = |own: &OwnMember| {
+        let members = own.members.as_deref().unwrap_or_default();
+        own.ready && members.len() > 2 && members.iter().all(|other| is_there(own, other))
+    };
+    seen.unit.since_ms.is_some_and(|since| now_ms.saturating_sub(since) > DAY_MS)
+        && match local.manifest.get().role {
+            Role::Server => seen.own.as_ref().is_some_and(all_are_there),
+            Role::Worker => true,
+        }
+}
+
+/// Decides whether this server became an etcd member, or was removed.
+fn membership(
+    local: &LocalState,
+    seen: &Seen,
+    disk: &DatastoreFiles,
+    memory: &mut Memory,
+    now_ms: u64,
+    actions: &mut Vec<Action>,
+) {
+    memory.quorum = memory.quorum.after(now_ms, &local.saved.record, seen.own.as_ref(), &seen.outside);
+    let address = seen.address.unwrap_or(Ipv4Addr::UNSPECIFIED);
+    memory.is_removed = member::is_removed(&local.saved, disk, &seen.outside, address);
+    let text = "this server was removed from the cluster; it needs a new grant";
+    memory.problems.update("member", memory.is_removed.then(|| text.into()));
+    let Some(own) = &seen.own else { return };
+    let node = &local.manifest.get().node;
+    let facts = MemberFacts { node, address, disk, own, acknowledged: memory.acknowledged.as_ref() };
+    let new = member::next(&local.saved, facts);
+    let is_member = matches!(new, Ok(Some(_))) || matches!(local.saved.record, GateRecord::Member { .. });
+    match new {
+        Ok(Some(new)) => actions.push(Action::SaveRecord(new)),
+        Ok(None) => memory.problems.update("record", None),
+        Err(why) => memory.problems.update("record", Some(why)),
+    }
+    if is_member && !memory.tokens_complete {
+        actions.push(Action::CompleteTokens);
+    }
+}
+
+impl Memory {
+    /// Notes how the installation of the current manifest's files ended. Returns a line for the console.
+    pub(super) fn installed(&mut self, done: &Result<Prepared, PrepareError>, now_ms: u64) -> Option<String> {
+        match done {
+            Ok(prepared) => {
+                self.problems.update("files", None);
+                self.retries = Retries::default();
+                self.has_files = true;
+                self.has_kata_files |= prepared.kata.is_some();
+                self.problems.update("version", prepared.waiting.first().cloned());
+                None
+            }
+            Err(error) => {
+                let retry = self.retries.failed(error.step(), &chain(error));
+                self.problems.error("files", error);
+                self.install_at_ms = now_ms + u64::try_from(retry.pause.as_millis()).unwrap_or(u64::MAX);
+                retry.line
+            }
+        }
+    }
+
+    /// Retries a failed installation at once, because the provisioner answers again.
+    pub(super) fn retry_now(&mut self) {
+        if self.retries.reset() {
+            self.install_at_ms = 0;
+        }
+    }
+
+    /// Installs the files of a new manifest.
+    pub(super) fn install_again(&mut self) {
+        self.has_files = false;
+        self.k3s_version = None;
+        self.retry_now();
+    }
+
+    /// Rises during a boot, even if the service restarts, because it is at least the uptime in milliseconds.
+    pub(super) fn next_sequence(&mut self, uptime_ms: u64) -> u64 {
+        self.sequence = uptime_ms.max(self.sequence + 1);
+        self.sequence
+    }
+
+    /// The pause until the next round, which `took` so long. It is short while the node is changing, unless the machine
+    /// is so slow that the rounds themselves would keep it busy.
+    pub(super) fn pause(&self, role: Role, status: &Status, is_busy: bool, took: Duration) -> Duration {
+        let longest = match role {
+            Role::Server => SERVER,
+            Role::Worker => WORKER,
+        };
+        let is_settled =
+            [State::Ready, State::Degraded, State::Failed].iter().any(|state| status.state == *state);
+        if !is_settled || status.step.is_some() || is_busy {
+            return (took * 3).clamp(WORKING, longest);
+        }
+        self.pause.unwrap_or(longest).clamp(Duration::from_millis(500), longest)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,392 @@
+//! `muster-agent node`: a loop that observes the node, carries out the actions that `round::next` decides, and
+//! reports to the provisioner.
+//!
+//! Slow work (installing files, commands, requests to the provisioner) runs in tasks beside the loop,
+//! one of each kind.
+
+/// Reports to the provisioner and handles its replies.
+mod exchange;
+
+use crate::node::adopted::boot_record;
+use crate::node::boot_info::MachineInfo;
+use crate::node::k3s::gate::registries::Registries;
+use crate::node::k3s::gate::{GRANT, LocalState};
+use crate::node::k3s::{certificates, units};
+use crate::node::notify::notify;
+use crate::node::report::lan::metrics::Extra;
+use crate::node::report::lan::{self, SharedStatus};
+use crate::node::report::nvidia_smi::Gpus;
+use crate::node::report::probe::Prober;
+use crate::node::report::stages::{Timeline, begins};
+use crate::node::report::volumes::Volumes;
+use crate::node::run::accept::may_replace;
+use crate::node::run::backup::BackupCopy;
+use crate::node::run::command_log::CommandLog;
+use crate::node::run::health::status;
+use crate::node::run::observe::{ask_gate, unit};
+use crate::node::run::prepare::{Meter, PrepareError, Prepared, prepare};
+use crate::node::run::round::{Action, Memory, Seen, next};
+use crate::node::run::time_sync::Samples;
+use crate::node::run::uplink::{Uplink, listen_for_beacons};
+use crate::node::run::{host_files, slot};
+use crate::node::{kata, unix_ms};
+use crate::state::{BOOT, Root, uptime_ms};
+use crate::{adopt, console, detect};
+use anyhow::Context;
+use muster_identity::clock::is_synchronised;
+use muster_protocol::etcd::OwnMember;
+use muster_protocol::ids::Number;
+use muster_protocol::inventory::Inventory;
+use muster_protocol::signed::Trust;
+use muster_protocol::status::{State, Status};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+/// The node's status as JSON, for `muster-agent status`.
+pub const STATUS: &str = "/run/muster/status";
+
+/// How long a machine that leaves the cluster tries to report that it is done.
+const REPORT: Duration = Duration::from_secs(60);
+
+/// The options of the command line.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Options {
+    pub root: Root,
+    pub boot: Option<PathBuf>,
+    /// The first provisioner to try, for networks without broadcasts and for tests.
+    pub provisioner: Option<SocketAddr>,
+}
+
+pub(super) struct Service {
+    root: Root,
+    pub(super) local: LocalState,
+    machine: MachineInfo,
+    shared: Arc<SharedStatus>,
+    prober: Prober,
+    seen: Seen,
+    memory: Memory,
+    pub(super) clocks: Samples,
+    uplink: Uplink,
+    command_log: CommandLog,
+    running: Option<JoinHandle<(Number, Result<String, String>)>>,
+    /// The newest state of this server's etcd, for commands that take long.
+    own: watch::Sender<Option<OwnMember>>,
+    /// The running command changes the versions of k3s and Kata.
+    is_switching: bool,
+    meter: Meter,
+    volumes: Volumes,
+    gpus: Gpus,
+    /// Installs the files of the manifest with this number.
+    installing: Option<JoinHandle<(Number, Result<Prepared, PrepareError>)>>,
+    backup: BackupCopy,
+    leaving: Option<Leaving>,
+    /// The hardware of an adopted machine, until the provisioner knows it. Others report it from the boot image.
+    untold: Option<Inventory>,
+}
+
+/// Runs until the service is stopped.
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    if !adopt::before_service(&options.root, options.provisioner).await? {
+        return Ok(());
+    }
+    let (mut service, trust) = start(&options).await?;
+    let mut heard = listen_for_beacons(trust);
+    let (tell_lan, lan) = watch::channel(BTreeMap::new());
+    let lan_task = tokio::spawn(lan::serve(service.shared.clone(), tell_lan));
+    let mut stop = signal(SignalKind::terminate()).context("watching for SIGTERM")?;
+    let mut blessing = None;
+    let mut told_ready = false;
+    let mut next = Instant::now();
+    loop {
+        tokio::select! {
+            _ = stop.recv() => break,
+            () = tokio::time::sleep_until(next) => {
+                let failed = lan.borrow().values().cloned().collect::<Vec<String>>().join("; ");
+                service.memory.problems.update("lan", Some(failed).filter(|failed| !failed.is_empty()));
+                let pause = service.round().await;
+                next = Instant::now() + pause;
+                if !told_ready {
+                    told_ready = true;
+                    let started_ms = service.memory.started_ms;
+                    service.memory.timeline.add(&service.root, "node", started_ms, uptime_ms());
+                    notify("READY=1\n");
+                    blessing = service.bless();
+                }
+                notify(&format!("STATUS={}\nWATCHDOG=1\n", service.headline()));
+            }
+            Some(found) = heard.recv() => service.uplink.heard(found, &service.root, &service.local),
+            (found, Ok(_)) = service.uplink.attempts.next() => {
+                if service.uplink.found(found) {
+                    service.memory.retry_now();
+                }
+            }
+            exchange = ended(&mut service.uplink.asking) => {
+                if let Some(exchange) = exchange && service.answered(exchange) {
+                    next = Instant::now();
+                }
+            }
+            done = ended(&mut service.installing) => {
+                if let Some((manifest, done)) = done {
+                    service.installed(manifest, &done);
+                    next = Instant::now();
+                }
+            }
+            done = ended(&mut service.running) => {
+                if std::mem::take(&mut service.is_switching) {
+                    // Looks again at which versions are in use.
+                    service.memory.install_again();
+                }
+                if let Some((fence, outcome)) = done {
+                    if let Some(leaving) = service.leaving.as_mut().filter(|leaving| leaving.fence == fence) {
+                        leaving.done = outcome.is_ok().then(Instant::now);
+                    }
+                    service.command_log.finished(fence, outcome);
+                    next = Instant::now();
+                }
+            }
+            done = ended(&mut service.backup.download) => {
+                if let Some(done) = done {
+                    service.backup.ended(done, &service.root, &service.shared, uptime_ms());
+                }
+            }
+            done = ended(&mut blessing) => {
+                if let Some(Err(error)) = done {
+                    service.memory.problems.error("slot", &error);
+                }
+            }
+        }
+        if service.leaving.is_some_and(|leaving| leaving.is_over()) {
+            adopt::end_service(&service.root).await?;
+            break;
+        }
+    }
+    notify("STOPPING=1\n");
+    lan_task.abort();
+    Ok(())
+}
+
+/// A command removes Muster from this adopted machine. Until the provisioner knows the result, this service reports,
+/// and does nothing else.
+#[derive(Debug, Clone, Copy)]
+struct Leaving {
+    fence: Number,
+    done: Option<Instant>,
+    is_reported: bool,
+}
+
+impl Leaving {
+    /// If the provisioner does not answer, the agent goes without its knowledge.
+    fn is_over(self) -> bool {
+        self.done.is_some_and(|done| self.is_reported || done.elapsed() > REPORT)
+    }
+}
+
+/// Waits for a task and returns its value, or `None` if it panicked. Without a task, waits for ever.
+async fn ended<T>(task: &mut Option<JoinHandle<T>>) -> Option<T> {
+    let Some(handle) = task else { return std::future::pending().await };
+    let value = handle.await;
+    *task = None;
+    value.inspect_err(|error| tracing::error!(%error, "bug: a task of the service panicked")).ok()
+}
+
+async fn start(options: &Options) -> anyhow::Result<(Service, Trust)> {
+    let started_ms = uptime_ms();
+    let root = options.root.clone();
+    begins(&root, "node");
+    let inventory = detect::inventory(root.as_path());
+    let local = LocalState::read(&root).context("reading this node's files")?;
+    let path = options.boot.clone().unwrap_or_else(|| root.path(BOOT));
+    let machine = MachineInfo::read(&root, &path, &inventory).context("reading the boot record")?;
+    let roster = root.roster(&local.trust).context("reading the roster")?.map(|roster| roster.into_inner());
+    host_files::write(&root, local.manifest.get(), machine.address()).context("writing hosts and keys")?;
+    if local.manifest.get().kata.is_some() {
+        kata::load_modules(&root).await;
+    }
+    let gpus = Gpus::new(&inventory.pci);
+    let untold = machine.boot.adopted.then(|| inventory.clone());
+    let shared = Arc::new(SharedStatus::new(root.clone(), local.trust.clone(), local.key.clone(), inventory));
+    if let Some(roster) = roster {
+        shared.set_roster(roster);
+    }
+    let trust = local.trust.clone();
+    tracing::info!(node = %local.manifest.get().node, role = %local.manifest.get().role, "node service starts");
+    let service = Service {
+        prober: Prober::new(root.clone()).context("setting up probes")?,
+        seen: Seen::default(),
+        memory: Memory { started_ms, timeline: Timeline::load(&root, &machine.boot), ..Memory::default() },
+        clocks: Samples::default(),
+        uplink: Uplink::new(options.provisioner.or(machine.boot.provisioner), machine.boot.http_port),
+        command_log: CommandLog::default(),
+        running: None,
+        own: watch::Sender::default(),
+        is_switching: false,
+        meter: Meter::default(),
+        volumes: Volumes::default(),
+        gpus,
+        installing: None,
+        backup: BackupCopy::load(&root, &local.trust, &shared),
+        leaving: None,
+        untold,
+        root,
+        local,
+        machine,
+        shared,
+    };
+    Ok((service, trust))
+}
+
+impl Service {
+    /// Observes the node, takes the next actions, publishes the status and reports to the provisioner.
+    /// Returns the pause until the next round.
+    async fn round(&mut self) -> Duration {
+        let began = Instant::now();
+        if self.machine.boot.adopted {
+            let wrong = boot_record::refresh(&self.root, &mut self.machine, self.local.manifest.get());
+            self.memory.problems.update("address", wrong);
+        }
+        let declared = self.local.manifest.get().network.address.map(|cidr| cidr.address);
+        self.seen.address = declared.or(self.machine.address());
+        self.seen.observe(&self.root, &mut self.local, &mut self.prober, &mut self.memory).await;
+        self.own.send_replace(self.seen.own.clone());
+        self.seen.is_installing = self.installing.is_some();
+        self.seen.clock_is_right = self.clocks.are_right();
+        let (now_ms, manifest) = (uptime_ms(), self.local.manifest.get());
+        self.memory.problems.check("clock file", self.clocks.save(&self.root, now_ms));
+        self.seen.certificates_end = certificates::end(&self.root, manifest.role);
+        let is_turn = |end| certificates::is_turn(end, manifest, unix_ms() / 1000);
+        self.seen.may_renew =
+            self.seen.certificates_end.is_some_and(is_turn) && ask_gate(&self.root, &self.local).is_ok();
+        self.seen.disk_use = self.volumes.look(&self.root, now_ms);
+        self.seen.gpu = self.gpus.look(&self.root, now_ms);
+        let registries = Registries::new(&self.root, &self.local).problem(self.seen.unit.active == "active");
+        match registries {
+            Ok(problem) => self.memory.problems.update("registries", problem),
+            Err(error) => self.memory.problems.error("registries", &error),
+        }
+        if self.leaving.is_none() {
+            for action in next(&self.local, &self.seen, &mut self.memory, now_ms) {
+                self.carry_out(action, now_ms).await;
+            }
+        }
+        let status = self.status();
+        let is_busy = self.command_log.is_busy();
+        let pause = self.memory.pause(self.local.manifest.get().role, &status, is_busy, began.elapsed());
+        if let Ok(json) = serde_json::to_vec(&status) {
+            // An error does no harm: the next round writes the file again.
+            let _lost = self.root.publish(STATUS, &json);
+        }
+        let extra = Extra {
+            clock_synchronized: is_synchronised(),
+            clock_offset_ms: self.clocks.best(now_ms).map(|best| best.offset_ms),
+            certificates_end: self.seen.certificates_end,
+            runs_sandboxes: self.local.manifest.get().kata.is_some(),
+            backup_is_current: self.backup.is_current,
+        };
+        self.shared.publish(status.clone(), &extra);
+        self.report(status);
+        pause
+    }
+
+    async fn carry_out(&mut self, action: Action, now_ms: u64) {
+        let unit = unit(self.local.manifest.get().role);
+        let Memory { timeline, problems, .. } = &mut self.memory;
+        match action {
+            Action::SaveRecord(next) => {
+                if problems.check("record", next.save(&self.root)).is_some() {
+                    if next.record != self.local.saved.record {
+                        tracing::info!("this node is a member of the cluster");
+                    }
+                    self.local.saved = next;
+                }
+            }
+            Action::CompleteTokens => {
+                let done = self.local.tokens(&self.root).complete_from_k3s();
+                self.memory.tokens_complete = problems.check("token", done).is_some();
+            }
+            Action::SaveTimeline => timeline.save(&self.root),
+            Action::Install => {
+                let (root, manifest) = (self.root.clone(), self.local.manifest.get().clone());
+                let artifacts = self.uplink.artifacts();
+                let (may_replace, meter) = (may_replace(&self.local.saved), self.meter.clone());
+                self.installing = Some(tokio::task::spawn_blocking(move || {
+                    (manifest.number, prepare(&root, &manifest, artifacts, may_replace, &meter))
+                }));
+            }
+            Action::RestartK3s(why) => {
+                tracing::info!(unit, "restarting k3s {why}");
+                problems.check("systemd", units::restart(unit).await);
+                self.seen.unit.process = None;
+            }
+            Action::RemoveGrant => drop(problems.check("grant", self.root.remove(GRANT))),
+            Action::StartK3s => {
+                tracing::info!(unit, "starting");
+                if timeline.started_k3s_ms.is_none() {
+                    begins(&self.root, "joined");
+                }
+                if problems.check("systemd", units::start(unit).await).is_some() {
+                    timeline.started_k3s_ms.get_or_insert(now_ms);
+                    timeline.save(&self.root);
+                }
+            }
+            Action::Joined { started_ms } => {
+                begins(&self.root, "ready");
+                timeline.add(&self.root, "joined", started_ms, now_ms);
+            }
+        }
+    }
+
+    fn installed(&mut self, manifest: Number, done: &Result<Prepared, PrepareError>) {
+        if manifest != self.local.manifest.get().number {
+            tracing::info!("there is a newer manifest; preparing its files");
+            return;
+        }
+        if let Ok(Prepared { kata, k3s, .. }) = done {
+            for (step, span) in kata.iter().map(|kata| ("kata", kata)).chain([("k3s", k3s)]) {
+                self.memory.timeline.add(&self.root, step, span.started_ms, span.ended_ms);
+            }
+        }
+        if let Some(line) = self.memory.installed(done, uptime_ms()) {
+            console::say(self.root.as_path(), &line);
+        }
+    }
+
+    fn bless(&self) -> Option<JoinHandle<Result<(), slot::BlessError>>> {
+        let slot = self.machine.boot.slot.clone()?;
+        let cluster = self.local.trust.cluster;
+        Some(tokio::task::spawn_blocking(move || slot::bless(cluster, &slot)))
+    }
+
+    /// The line that `systemctl status` shows.
+    fn headline(&self) -> String {
+        let status = self.shared.status();
+        let line = status.map(|status| match status.reasons.first() {
+            Some(reason) => format!("{}: {reason}", status.state),
+            None => status.state.to_string(),
+        });
+        line.unwrap_or_else(|| "starting".into()).replace('\n', " ")
+    }
+
+    fn status(&mut self) -> Status {
+        let (memory, now_ms) = (&mut self.memory, uptime_ms());
+        memory.has_kata_files |= self.meter.has_kata();
+        let mut status = status(&self.root, &self.machine, &self.local, &self.seen, memory, now_ms);
+        status.step = self.meter.read();
+        if status.state == State::Ready && !memory.was_ready {
+            memory.was_ready = true;
+            let since = memory.timeline.end_of("joined").unwrap_or(now_ms);
+            memory.timeline.add(&self.root, "ready", since, now_ms);
+            status.stages = memory.timeline.stages().to_vec();
+        }
+        status
+    }
+}
+
+#[cfg(test)]
+mod tests;

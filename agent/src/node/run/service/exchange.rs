@@ -1,0 +1,135 @@
+//! Reports to the provisioner, and handles its replies.
+
+use super::{Leaving, Service};
+use crate::adopt;
+use crate::node::adopted::boot_record;
+use crate::node::k3s::gate::registries::Registries;
+use crate::node::k3s::pods;
+use crate::node::run::accept;
+use crate::node::run::commands::{self, CommandContext};
+use crate::node::run::observe::unit;
+use crate::node::run::uplink::{Exchange, server_report};
+use crate::node::unix_ms;
+use crate::state::uptime_ms;
+use muster_protocol::grant::{self, Command};
+use muster_protocol::status::Status;
+use muster_protocol::sync::{SyncReply, SyncRequest};
+use std::time::Duration;
+
+impl Service {
+    /// Sends a report, unless a request is under way or no provisioner is known.
+    pub(super) fn report(&mut self, status: Status) {
+        if !self.uplink.is_free() {
+            return;
+        }
+        let (root, local, memory) = (&self.root, &self.local, &mut self.memory);
+        let seen = match root.numbers() {
+            Ok(numbers) => numbers.seen(),
+            Err(error) => return memory.problems.error("numbers", &error),
+        };
+        let registries = Registries::new(root, local);
+        let (boxes, logins, recipients) = match self.shared.roster() {
+            // Other nodes get tokens after this server's own ones are complete.
+            Some(roster) if memory.tokens_complete => {
+                let sealed = self.uplink.boxes(root, local, &roster, uptime_ms());
+                let (boxes, recipients) = sealed.unwrap_or_else(|error| {
+                    memory.problems.error("token", &error);
+                    Default::default()
+                });
+                let logins = registries.for_others(&roster, &recipients);
+                (boxes, memory.problems.check("logins", logins).unwrap_or_default(), recipients)
+            }
+            Some(_) | None => Default::default(),
+        };
+        self.shared.set_newest(seen.newest());
+        let mut nonce = [0; 16];
+        let request = SyncRequest {
+            status,
+            seen,
+            installed: self.machine.boot.order,
+            server: server_report(root, local, &self.seen, memory, self.clocks.offset_ms),
+            wants_grant: memory.wants_grant,
+            // Then Kubernetes starts its pods elsewhere.
+            held: self.seen.is_held && self.seen.unit.is_down() && pods::left(root).is_empty(),
+            prepared: memory.has_files.then(|| local.manifest.get().versions()),
+            results: self.command_log.results(),
+            boxes,
+            lacks_logins: registries.lacking().is_ok_and(|lacking| !lacking.is_empty()),
+            logins,
+            backup: Some(self.backup.kept.unwrap_or_default()),
+            clock_nonce: getrandom::fill(&mut nonce).is_ok().then_some(nonce),
+        };
+        let mac = self.machine.boot.mac;
+        let hello = self.untold.as_ref().map(|inventory| boot_record::hello(inventory, seen, mac));
+        if let Err(error) = self.uplink.send(hello, request, recipients, local) {
+            memory.problems.error("provisioner", &error);
+        }
+    }
+
+    /// Handles the end of a request. Returns whether the next round should start at once.
+    pub(super) fn answered(&mut self, exchange: Exchange) -> bool {
+        let (problems, was_away) = (&mut self.memory.problems, self.uplink.failures > 0);
+        let ended = self.uplink.ended(exchange, &self.local.trust, uptime_ms());
+        let Some((request, reply, clock)) = problems.check("provisioner", ended) else { return false };
+        self.untold = None;
+        if let Some(sample) = clock {
+            let (runs, adopted) = (!self.seen.unit.is_down(), self.machine.boot.adopted);
+            problems.update("clock", self.clocks.compare(sample, runs, adopted).err());
+        }
+        if was_away {
+            self.memory.retry_now();
+        }
+        self.memory.acknowledged = request.server.map(|server| server.record);
+        self.memory.pause = Some(Duration::from_millis(reply.next_ms.into()));
+        self.seen.node_elsewhere = reply.node.clone().or(self.seen.node_elsewhere.take());
+        self.command_log.forget_reported(&request.results, &reply.commands, &self.local.trust);
+        if let Some(leaving) = &mut self.leaving {
+            leaving.is_reported |= request.results.iter().any(|result| result.fence == leaving.fence);
+        }
+        self.backup.is_current = reply.backup_is_current.or(self.backup.is_current);
+        if let Some(offer) = reply.backup {
+            let from = self.uplink.artifacts();
+            self.backup.offered(offer, from, &self.root, &self.local.trust, uptime_ms());
+        }
+        let now = Some(unix_ms() / 1000).filter(|now| *now >= self.local.trust.build_epoch);
+        let (local, memory) = (&mut self.local, &mut self.memory);
+        let changed = accept::reply(&self.root, &self.machine, local, memory, &self.shared, &reply, now);
+        self.run_command(&reply, now);
+        changed
+    }
+
+    /// Runs the oldest new command of a reply.
+    pub(super) fn run_command(&mut self, reply: &SyncReply, now: Option<u64>) {
+        let nodes = self.seen.nodes.clone();
+        let context = CommandContext {
+            root: self.root.clone(),
+            unit: unit(self.local.manifest.get().role),
+            cluster: self.local.trust.cluster,
+            slot: self.machine.boot.slot.clone(),
+            own: self.own.subscribe(),
+        };
+        match self.command_log.next(&self.root, &self.local, &reply.commands, now) {
+            Ok(Some(Command { fence, action, .. })) => {
+                tracing::info!(%fence, "running a command");
+                self.is_switching = matches!(action, grant::Action::SwitchVersions { .. });
+                let mut installing = None;
+                if action == grant::Action::Leave && adopt::is_adopted(&self.root) {
+                    self.leaving = Some(Leaving { fence, done: None, is_reported: false });
+                    // The wait for the install can take minutes, and this service could be restarted meanwhile.
+                    self.memory.problems.check("leaving", adopt::begin_leaving(&self.root));
+                    installing = self.installing.take();
+                }
+                let work = async move {
+                    if let Some(installing) = installing {
+                        // It would go on writing what is being removed. How it ends does not matter.
+                        let _ended = installing.await;
+                    }
+                    (fence, commands::run(&context, &action, &nodes).await)
+                };
+                self.running = Some(tokio::spawn(work));
+            }
+            Ok(None) => {}
+            Err(error) => self.memory.problems.error("numbers", &error),
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Marks the booted slot as good, as systemd-bless-boot does, because this service runs on it. The mark is in
+//! the marker on the disk and not in a file name on the ESP, because a power cut while renaming on FAT can
+//! lose the file (`docs/decisions/0007-a-uki-without-a-counter.md`).
+
+use crate::install::blockdev::BlockDevice;
+use crate::install::marker::read_marker;
+use crate::state::BootedSlot;
+use muster_protocol::ids::ClusterId;
+use muster_protocol::marker::{Marker, NotWritten};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+#[derive(Debug, thiserror::Error)]
+pub enum BlessError {
+    #[error("cannot read or write the marker on {}", disk.display())]
+    Marker { disk: PathBuf, source: io::Error },
+    #[error(transparent)]
+    NotWritten(#[from] NotWritten),
+    #[error("{} has no marker with the booted slot", disk.display())]
+    NoMarker { disk: PathBuf },
+    #[error("writing the marker was interrupted")]
+    Stopped,
+}
+
+/// Marks the slot as good, unless it already is. A reinstall that was announced did not happen, or is over.
+pub fn bless(cluster: ClusterId, booted: &BootedSlot) -> Result<(), BlessError> {
+    change(cluster, booted, |marker| with_good_slot(marker, booted.index))
+}
+
+/// The next boot waits longer for an answer of the provisioner, because a reinstall was ordered.
+pub fn expect_reinstall(cluster: ClusterId, booted: &BootedSlot) -> Result<(), BlessError> {
+    change(cluster, booted, |marker| {
+        let next = Marker { reinstall_pending: true, sequence: marker.sequence + 1, ..marker.clone() };
+        (!marker.reinstall_pending).then_some(next)
+    })
+}
+
+fn change(
+    cluster: ClusterId,
+    booted: &BootedSlot,
+    next: impl FnOnce(&Marker) -> Option<Marker>,
+) -> Result<(), BlessError> {
+    let disk = &booted.disk;
+    let failed = |source| BlessError::Marker { disk: disk.clone(), source };
+    let marker =
+        BlockDevice::read_only(disk, 512).and_then(|mut disk| read_marker(&mut disk)).map_err(failed)?;
+    let marker = marker.filter(|marker| marker.cluster == cluster);
+    let missing = || BlessError::NoMarker { disk: disk.clone() };
+    let marker = marker.ok_or_else(missing)?;
+    marker.slots.get(booted.index).and_then(Option::as_ref).ok_or_else(missing)?;
+    let Some(next) = next(&marker) else { return Ok(()) };
+    // The installer's exclusive open would fail, because this disk's partitions are mounted.
+    let copy = next.to_copy()?;
+    let file = File::options().write(true).open(disk).map_err(failed)?;
+    file.write_all_at(&copy, next.offset()).and_then(|()| file.sync_all()).map_err(failed)
+}
+
+/// The marker to write, or `None` if nothing has to change.
+fn with_good_slot(marker: &Marker, index: usize) -> Option<Marker> {
+    let mut next = marker.clone();
+    let slot = next.slots.get_mut(index)?.as_mut()?;
+    if slot.good && !marker.reinstall_pending {
+        return None;
+    }
+    slot.good = true;
+    next.reinstall_pending = false;
+    next.sequence += 1;
+    Some(next)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{a_marker, scratch};
+    use muster_protocol::ids::Digest;
+
+    #[test]
+    fn the_booted_slot_is_marked_good_once() {
+        let next = with_good_slot(&a_marker(), 0).unwrap();
+        assert_eq!(next.sequence, 2);
+        assert!(next.slots[0].as_ref().unwrap().good);
+        assert_eq!(with_good_slot(&next, 0), None);
+        assert_eq!(with_good_slot(&a_marker(), 1), None);
+        assert_eq!(with_good_slot(&a_marker(), 7), None);
+    }
+
+    #[test]
+    fn a_disk_without_our_marker_is_left_alone() {
+        let root = scratch();
+        std::fs::write(root.path("/disk"), vec![0; 4 << 20]).unwrap();
+        let booted = BootedSlot { disk: root.path("/disk"), index: 0, image: Digest([1; 32]) };
+        let refused = bless(ClusterId([9; 16]), &booted);
+        assert!(matches!(refused, Err(BlessError::NoMarker { .. })), "{refused:?}");
+        let copy = a_marker().to_copy().unwrap();
+        let disk = File::options().write(true).open(root.path("/disk")).unwrap();
+        disk.write_all_at(&copy, a_marker().offset()).unwrap();
+        let other_cluster = bless(ClusterId([1; 16]), &booted);
+        assert!(matches!(other_cluster, Err(BlessError::NoMarker { .. })));
+        bless(ClusterId([9; 16]), &booted).unwrap();
+        let mut disk = BlockDevice::read_only(&root.path("/disk"), 512).unwrap();
+        assert!(read_marker(&mut disk).unwrap().unwrap().slots[0].as_ref().unwrap().good);
+        let pending = || {
+            let mut disk = BlockDevice::read_only(&root.path("/disk"), 512).unwrap();
+            read_marker(&mut disk).unwrap().unwrap().reinstall_pending
+        };
+        expect_reinstall(ClusterId([9; 16]), &booted).unwrap();
+        assert!(pending());
+        bless(ClusterId([9; 16]), &booted).unwrap();
+        assert!(!pending(), "the old system runs again: later boots do not wait");
+    }
+}

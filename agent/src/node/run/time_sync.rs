@@ -1,0 +1,207 @@
+//! Compares the node's clock with the provisioner's signed time, and sets it if NTP does not work.
+//!
+//! Without NTP, a clock can start up to a second wrong and then drifts. The clocks of etcd's members should
+//! differ by less than a second.
+
+use crate::node::unix_ms;
+use crate::state::{Root, StateError};
+use muster_identity::clock::is_synchronised;
+use std::collections::VecDeque;
+
+/// An empty file. Its time stamp is the last time that was surely right. PID 1 starts with it if the machine's own clock is
+/// behind.
+pub const LAST_RIGHT: &str = "/var/lib/muster/clock";
+const WRITE_EVERY_MS: u64 = 3_600_000;
+
+/// How many measurements are kept. The one with the shortest round trip is the most exact.
+const SAMPLES: usize = 8;
+const FRESH_MS: u64 = 120_000;
+/// Smaller differences are not corrected.
+const WORTH_MS: i64 = 250;
+/// The maximum step back while k3s runs. This little does not disturb its certificates and leases.
+const BACK_MS: i64 = 5000;
+
+/// A measurement. The error is at most half the round trip.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Sample {
+    /// The uptime when it was taken.
+    pub at_ms: u64,
+    /// Positive if our clock is behind the provisioner's, negative if it is ahead.
+    pub offset_ms: i64,
+    pub round_trip_ms: u64,
+}
+
+impl Sample {
+    /// `said_ms` is the provisioner's time, `received_ms` ours when the answer arrived.
+    pub fn new(said_ms: u64, round_trip_ms: u64, received_ms: u64, at_ms: u64) -> Option<Self> {
+        let there = i64::try_from(said_ms.checked_add(round_trip_ms / 2)?).ok()?;
+        let offset_ms = there.checked_sub(i64::try_from(received_ms).ok()?)?;
+        Some(Self { at_ms, offset_ms, round_trip_ms })
+    }
+}
+
+/// The newest measurements, and what the last one showed.
+#[derive(Debug, Default)]
+pub struct Samples {
+    newest: VecDeque<Sample>,
+    /// The clock agreed with the provisioner's at least once in this boot.
+    agreed: bool,
+    /// How far the provisioner's clock was ahead of ours. `None` if that is unknown.
+    pub offset_ms: Option<i64>,
+    write_at_ms: u64,
+}
+
+impl Samples {
+    /// Notes on the disk now and then that the clock is right.
+    pub fn save(&mut self, root: &Root, now_ms: u64) -> Result<(), StateError> {
+        if !self.are_right() || now_ms < self.write_at_ms {
+            return Ok(());
+        }
+        self.write_at_ms = now_ms + WRITE_EVERY_MS;
+        root.write(LAST_RIGHT, b"", 0o600)
+    }
+
+    /// Whether NTP or the provisioner confirmed the clock.
+    pub fn are_right(&self) -> bool {
+        self.agreed || is_synchronised()
+    }
+
+    /// Adds a measurement and corrects the clock if necessary. An error is shown to the operator. The clock of an
+    /// adopted machine is not ours to set.
+    pub fn compare(&mut self, sample: Sample, k3s_runs: bool, adopted: bool) -> Result<(), String> {
+        self.note(sample);
+        let Some(best) = self.best(sample.at_ms) else { return Ok(()) };
+        self.offset_ms = Some(best.offset_ms);
+        match correction(best, is_synchronised(), k3s_runs) {
+            Correction::Leave => self.agreed = true,
+            Correction::TooFarAhead(ms) => {
+                return Err(format!(
+                    "the clock is {ms} ms ahead and cannot be set while k3s runs (hint: configure a working NTP server, or reboot this node)"
+                ));
+            }
+            Correction::By(ms) if adopted => {
+                return Err(format!(
+                    "the clock is {} ms {} (hint: switch NTP on, such as by timedatectl set-ntp true)",
+                    ms.unsigned_abs(),
+                    if ms > 0 { "behind" } else { "ahead" }
+                ));
+            }
+            Correction::By(ms) => {
+                crate::clock::set(unix_ms().saturating_add_signed(ms))
+                    .map_err(|error| format!("cannot set the clock: {error}"))?;
+                tracing::info!(ms, "clock set from the provisioner, because NTP does not work");
+                // Unknown until the next measurement.
+                self.newest.clear();
+                self.offset_ms = None;
+            }
+        }
+        Ok(())
+    }
+
+    fn note(&mut self, sample: Sample) {
+        if self.newest.len() == SAMPLES {
+            self.newest.pop_front();
+        }
+        self.newest.push_back(sample);
+    }
+
+    /// The recent measurement with the shortest round trip.
+    pub fn best(&self, now_ms: u64) -> Option<Sample> {
+        let fresh = |sample: &&Sample| now_ms.saturating_sub(sample.at_ms) <= FRESH_MS;
+        self.newest.iter().filter(fresh).min_by_key(|sample| sample.round_trip_ms).copied()
+    }
+}
+
+/// How to correct the clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Correction {
+    /// Not at all: it is right, or NTP sets it.
+    Leave,
+    /// By this many milliseconds.
+    By(i64),
+    /// Not at all: k3s runs, and the step back would be too large.
+    TooFarAhead(i64),
+}
+
+pub fn correction(best: Sample, synchronised: bool, k3s_runs: bool) -> Correction {
+    let Sample { offset_ms, round_trip_ms, .. } = best;
+    // Below half the round trip, the clock may already be right.
+    let doubt = i64::try_from(round_trip_ms / 2).unwrap_or(i64::MAX);
+    if synchronised || offset_ms.saturating_abs() < WORTH_MS || offset_ms.saturating_abs() <= doubt {
+        return Correction::Leave;
+    }
+    if k3s_runs && offset_ms < -BACK_MS {
+        return Correction::TooFarAhead(offset_ms.saturating_abs());
+    }
+    Correction::By(offset_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::scratch;
+
+    fn sample(offset_ms: i64, round_trip_ms: u64) -> Sample {
+        Sample { at_ms: 1000, offset_ms, round_trip_ms }
+    }
+
+    #[test]
+    fn a_clock_that_is_right_leaves_its_time_on_the_disk_once_an_hour() {
+        let root = scratch();
+        let mut samples = Samples { agreed: true, ..Samples::default() };
+        for (now_ms, writes) in [(5, true), (WRITE_EVERY_MS, false), (WRITE_EVERY_MS + 5, true)] {
+            samples.save(&root, now_ms).unwrap();
+            assert_eq!(root.exists(LAST_RIGHT), writes, "{now_ms}");
+            root.remove(LAST_RIGHT).unwrap();
+        }
+    }
+
+    #[test]
+    fn the_offset_takes_half_the_way_into_account() {
+        let sample = Sample::new(10_000, 100, 10_000, 0).unwrap();
+        assert_eq!(sample.offset_ms, 50);
+        assert_eq!(Sample::new(10_000, 0, 12_000, 0).unwrap().offset_ms, -2000);
+        assert_eq!(Sample::new(u64::MAX, 9, 0, 0), None);
+        assert_eq!(Sample::new(0, 0, u64::MAX, 0), None);
+    }
+
+    #[test]
+    fn the_quickest_fresh_exchange_counts() {
+        let mut samples = Samples::default();
+        for (at_ms, round_trip_ms) in [(0, 1), (200_000, 900), (210_000, 40), (220_000, 500)] {
+            samples.note(Sample { at_ms, offset_ms: 0, round_trip_ms });
+        }
+        assert_eq!(samples.best(221_000).unwrap().round_trip_ms, 40);
+        assert_eq!(samples.best(340_001), None, "all are too old");
+        (0..20).for_each(|n| samples.note(Sample { at_ms: n, offset_ms: 0, round_trip_ms: n }));
+        assert_eq!(samples.best(20).unwrap().round_trip_ms, 12, "only the newest are kept");
+    }
+
+    #[test]
+    fn a_clock_that_nobody_keeps_is_set_when_it_is_surely_wrong() {
+        assert_eq!(correction(sample(1344, 20), false, true), Correction::By(1344));
+        assert_eq!(correction(sample(-1344, 20), false, true), Correction::By(-1344));
+        assert_eq!(correction(sample(1344, 20), true, false), Correction::Leave, "an NTP source keeps it");
+        assert_eq!(correction(sample(200, 20), false, false), Correction::Leave, "too little");
+        assert_eq!(
+            correction(sample(1344, 2688), false, false),
+            Correction::Leave,
+            "it may as well be right"
+        );
+    }
+
+    #[test]
+    fn the_clock_of_an_adopted_machine_is_not_set() {
+        let mut samples = Samples::default();
+        let told = samples.compare(sample(90_000, 20), false, true);
+        assert!(is_synchronised() || told.unwrap_err().contains("90000 ms behind"));
+    }
+
+    #[test]
+    fn k3s_is_not_taken_far_back_in_time() {
+        assert_eq!(correction(sample(-60_000, 20), false, true), Correction::TooFarAhead(60_000));
+        assert_eq!(correction(sample(-60_000, 20), false, false), Correction::By(-60_000));
+        assert_eq!(correction(sample(60_000, 20), false, true), Correction::By(60_000));
+        assert_eq!(correction(sample(i64::MIN, 20), false, true), Correction::TooFarAhead(i64::MAX));
+    }
+}

@@ -1,0 +1,235 @@
+//! Finds the provisioner, sends it this node's reports and receives its replies, one request at a time.
+
+use crate::net::find::{Beacons, ConnectionAttempts, Found};
+use crate::node::k3s::gate::LocalState;
+use crate::node::k3s::token_store::{TokenError, system_rng};
+use crate::node::run::accept;
+use crate::node::run::round::{Memory, Seen};
+use crate::node::run::time_sync::Sample;
+use crate::node::unix_ms;
+use crate::state::Root;
+use crate::talk::{Provisioner, TalkError};
+use muster_protocol::etcd::ServerReport;
+use muster_protocol::hello::Hello;
+use muster_protocol::ids::Role;
+use muster_protocol::keys::Fingerprint;
+use muster_protocol::roster::Roster;
+use muster_protocol::sealed::SealedBox;
+use muster_protocol::signed::{Signed, Trust};
+use muster_protocol::sync::{SyncReply, SyncRequest};
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+/// After this many failed requests, the service looks for another provisioner.
+const MAX_FAILURES: u32 = 3;
+/// Sealed tokens are sent again after this time, in case the provisioner has lost them.
+const BOXES_AGAIN_MS: u64 = 600_000;
+/// The maximum number of recipients in one request, to limit its size.
+const MAX_RECIPIENTS: usize = 64;
+/// With more RuntimeClasses than this, none are reported, to limit the size of the request.
+const MAX_CLASSES: usize = 256;
+
+/// The connection to the provisioner.
+#[derive(Default)]
+pub(super) struct Uplink {
+    pub(super) at: Option<SocketAddr>,
+    http_port: u16,
+    pub(super) failures: u32,
+    pub(super) attempts: ConnectionAttempts,
+    talk: Option<Provisioner>,
+    /// The newest delegation that this node has accepted. `talk` refuses older ones.
+    delegation: u32,
+    pub(super) asking: Option<JoinHandle<Exchange>>,
+    /// The uptime when tokens for each recipient were last sent.
+    boxes: BTreeMap<Fingerprint, u64>,
+}
+
+/// A request that ended, and the connection.
+pub(super) struct Exchange {
+    talk: Provisioner,
+    request: SyncRequest,
+    /// The nodes whose tokens were in the request.
+    recipients: Vec<Fingerprint>,
+    reply: Result<SyncReply, TalkError>,
+    round_trip: Duration,
+    /// The Unix time when the reply arrived.
+    received_ms: u64,
+}
+
+impl Uplink {
+    pub(super) fn new(at: Option<SocketAddr>, http_port: u16) -> Self {
+        Self { at, http_port, ..Self::default() }
+    }
+
+    /// Whether this provisioner is better than the current one: there is none, it does not answer, or its online key
+    /// was replaced, for example because the provisioner was stolen.
+    fn needs(&self, found: &Found) -> bool {
+        self.failures >= MAX_FAILURES || self.at.is_none() || found.delegation > self.delegation
+    }
+
+    /// Handles a beacon. Connects to its sender if that provisioner is needed.
+    pub(super) fn heard(&mut self, found: Found, root: &Root, local: &LocalState) {
+        let known = root.numbers().map_or(0, |numbers| numbers.delegation);
+        self.delegation = self.delegation.max(known);
+        if self.needs(&found) {
+            // The owner of a replaced key can repeat the new beacon. So the sender must have the key that signed it.
+            self.attempts.begin(found, &local.trust, known.max(found.delegation), &local.key);
+        }
+    }
+
+    /// Uses a provisioner that has proved its identity. Returns whether it has another address.
+    pub(super) fn found(&mut self, found: Found) -> bool {
+        if !self.needs(&found) {
+            return false;
+        }
+        self.http_port = found.http.port();
+        let is_new = self.at.replace(found.api) != Some(found.api);
+        if is_new {
+            tracing::info!(at = %found.api, "found a provisioner");
+            self.talk = None;
+        }
+        is_new
+    }
+
+    /// The provisioner's port for artifacts.
+    pub(super) fn artifacts(&self) -> Option<SocketAddr> {
+        self.at.map(|at| SocketAddr::new(at.ip(), self.http_port))
+    }
+
+    /// Whether a provisioner is known and no request is under way.
+    pub(super) fn is_free(&self) -> bool {
+        self.at.is_some() && self.asking.is_none()
+    }
+
+    /// `hello` goes first. Its answer is of no use to a node that runs.
+    pub(super) fn send(
+        &mut self,
+        hello: Option<Hello>,
+        request: SyncRequest,
+        recipients: Vec<Fingerprint>,
+        local: &LocalState,
+    ) -> Result<(), TalkError> {
+        let Some(at) = self.at else { return Ok(()) };
+        if request.seen.delegation != self.delegation {
+            // The old connection would accept the replaced key again.
+            (self.delegation, self.talk) = (request.seen.delegation, None);
+        }
+        let mut talk = match self.talk.take() {
+            Some(talk) => talk,
+            None => Provisioner::new(at, &local.trust, request.seen.delegation, &local.key)?,
+        };
+        self.asking = Some(tokio::spawn(async move {
+            if let Some(hello) = &hello
+                && let Err(error) = talk.hello(hello).await
+            {
+                tracing::debug!(%error, "no answer to hello");
+            }
+            let asked = Instant::now();
+            let reply = talk.sync(&request).await;
+            // Take the time here, because the loop may handle the reply later.
+            let (round_trip, received_ms) = (asked.elapsed(), unix_ms());
+            Exchange { talk, request, recipients, reply, round_trip, received_ms }
+        }));
+        Ok(())
+    }
+
+    /// Notes how a request ended. Returns it with the reply and a measurement of the clock.
+    pub(super) fn ended(
+        &mut self,
+        exchange: Exchange,
+        trust: &Trust,
+        now_ms: u64,
+    ) -> Result<(SyncRequest, SyncReply, Option<Sample>), TalkError> {
+        let Exchange { talk, request, recipients, reply, round_trip, received_ms } = exchange;
+        if self.at == Some(talk.at()) {
+            self.talk = Some(talk);
+        }
+        let reply = reply.inspect_err(|_| self.failures += 1)?;
+        self.failures = 0;
+        self.boxes.extend(recipients.into_iter().map(|print| (print, now_ms)));
+        let said = request.clock_nonce.zip(reply.clock.as_ref());
+        let said =
+            said.and_then(|(nonce, clock)| accept::clock(trust, request.seen.delegation, nonce, clock));
+        let round_trip = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
+        let clock = said.and_then(|said| Sample::new(said, round_trip, received_ms, now_ms));
+        Ok((request, reply, clock))
+    }
+
+    /// This server's tokens, sealed to other nodes, and their recipients.
+    pub(super) fn boxes(
+        &self,
+        root: &Root,
+        local: &LocalState,
+        roster: &Roster,
+        now_ms: u64,
+    ) -> Result<(Vec<Signed<SealedBox>>, Vec<Fingerprint>), TokenError> {
+        let me = local.key.public().fingerprint();
+        let due = |print: &Fingerprint| {
+            self.boxes.get(print).is_none_or(|at| now_ms.saturating_sub(*at) >= BOXES_AGAIN_MS)
+        };
+        let nodes = roster.nodes.iter().map(|node| node.key.fingerprint());
+        let recipients: Vec<_> = std::iter::once(local.trust.recovery.fingerprint())
+            .chain(nodes)
+            .filter(|print| *print != me && due(print))
+            .take(MAX_RECIPIENTS)
+            .collect();
+        if recipients.is_empty() {
+            return Ok((Vec::new(), recipients));
+        }
+        let wanted = |print| recipients.contains(&print);
+        let boxes = local.tokens(root).for_others(roster, &wanted, &mut system_rng())?;
+        Ok((boxes, recipients))
+    }
+}
+
+/// What a server tells the provisioner about etcd and Kubernetes.
+pub(super) fn server_report(
+    root: &Root,
+    local: &LocalState,
+    seen: &Seen,
+    memory: &Memory,
+    clock_offset_ms: Option<i64>,
+) -> Option<ServerReport> {
+    if local.manifest.get().role != Role::Server {
+        return None;
+    }
+    let (record, data) = seen.before.clone()?;
+    Some(ServerReport {
+        data,
+        granted: local.granted(root, &record),
+        record,
+        unit: seen.unit.active.clone(),
+        own: seen.own.clone(),
+        outside: seen.outside.clone(),
+        newest_snapshot: seen.newest_snapshot.clone(),
+        clock_offset_ms,
+        k3s_version: memory.k3s_version.clone(),
+        nodes: seen.nodes.clone(),
+        runtime_classes: seen.runtime_classes.clone().filter(|names| names.len() <= MAX_CLASSES),
+    })
+}
+
+/// Receives beacons in the background. If the port is taken, only the provisioner found by PID 1 is used.
+pub(super) fn listen_for_beacons(trust: Trust) -> mpsc::Receiver<Found> {
+    let (tell, heard) = mpsc::channel(4);
+    let beacons = match Beacons::listen(Ipv4Addr::UNSPECIFIED) {
+        Ok(beacons) => beacons,
+        Err(error) => {
+            tracing::warn!(%error, "cannot listen for a provisioner on 7480/udp");
+            return heard;
+        }
+    };
+    tokio::spawn(async move {
+        // Ends when the receiver is dropped.
+        while let Ok(found) = beacons.next(&trust, 0).await {
+            if tell.send(found).await.is_err() {
+                return;
+            }
+        }
+    });
+    heard
+}
