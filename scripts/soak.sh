@@ -17,7 +17,7 @@ cargo test --locked "${fast[@]}" --package k3s-model --test membership histories
 say "faults in the controller, which the histories must find"
 tests/k3s-model/faults.sh
 say "$MUSTER_CUTS installs with random power cuts"
-cargo test --locked "${fast[@]}" --package muster-agent --test install_powercut
+cargo test --locked "${fast[@]}" --package muster-agent --test all install::powercut
 say "a server is replaced, with each fault in each phase"
 K3S_STANDIN_ETCD=$(real_etcd)
 export K3S_STANDIN_ETCD

@@ -3,8 +3,6 @@
 //!
 //! `MUSTER_BLESS=1` writes the expected files again. Check the difference with `git diff`.
 
-#![allow(clippy::unwrap_used, reason = "a test stops where its setup fails")]
-
 use muster_protocol::class::Class;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,6 @@
 //! Kills the installation of Kata with SIGKILL at many moments. The next run must complete it, and the run after that
 //! must change nothing.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use muster_agent::install::fetch::{FetchError, Source};
 use muster_agent::node::artifacts::download::Fetcher;
 use muster_agent::node::kata::{files_hold, install};
@@ -47,7 +45,7 @@ fn an_installation_killed_at_any_moment_is_completed_by_the_next_run() {
         fs::write(dir.join("archive"), archive(dir)).unwrap();
         fs::copy(dir.join("archive"), root.join("archive")).unwrap();
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "an_installation_killed_at_any_moment_is_completed_by_the_next_run"])
+            .args(["--exact", "kata::an_installation_killed_at_any_moment_is_completed_by_the_next_run"])
             .env(CHILD, &root)
             .stdout(Stdio::null())
             .spawn()

@@ -1,12 +1,8 @@
 //! Checks that a disk with an old marker is erased only while no other system has taken it.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod install_support;
-
-use install_support::disk::{Kept, MemoryDisk, Random};
-use install_support::lab::Lab;
-use install_support::{CLUSTER, DISK_BYTES, SMALL, World, marker, noise, number};
+use super::disk::{Kept, MemoryDisk, Random};
+use super::lab::Lab;
+use super::world::{CLUSTER, DISK_BYTES, SMALL, World, marker, noise, number};
 use muster_agent::install::gpt;
 use muster_agent::install::marker::{read_marker, write_both};
 use muster_agent::install::plan::{Plan, plan};

@@ -5,13 +5,9 @@
 //! Provisioner, firmware, PID 1 and mke2fs are replaced by simple ones. `scripts/faults.sh --only power-cut`
 //! does the same with a whole machine in QEMU.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod install_support;
-
-use install_support::disk::{Kept, MemoryDisk, Random};
-use install_support::lab::{Lab, OrderState};
-use install_support::{CLUSTER, World, noise, number};
+use super::disk::{Kept, MemoryDisk, Random};
+use super::lab::{Lab, OrderState};
+use super::world::{CLUSTER, World, noise, number};
 use muster_agent::install::marker::{read_marker, write_both};
 use muster_agent::install::survey::survey;
 use muster_agent::install::{esp, gpt, mkdata, plan};

@@ -1,8 +1,6 @@
 //! Tests the DHCP client, ARP, netlink and beacons on a veth pair in a network namespace, with dnsmasq at the other
 //! end. Needs root, `unshare`, `ip` and `dnsmasq`. Without them the tests say so and pass.
 
-#![allow(clippy::unwrap_used, reason = "a test stops where its setup fails")]
-
 use muster_agent::net::arp;
 use muster_agent::net::dhcp::{self, Event};
 use muster_agent::net::find::Beacons;
@@ -37,14 +35,15 @@ fn inside(test: &str) -> bool {
         eprintln!("SKIP: needs root, unshare, ip and dnsmasq");
         return false;
     }
-    let status = Command::new("unshare")
+    let output = Command::new("unshare")
         .args(["--net", "--"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture", "--test-threads=1"])
+        .args(["--exact", &format!("network::{test}"), "--nocapture", "--test-threads=1"])
         .env(INSIDE, "1")
-        .status()
+        .output()
         .unwrap();
-    assert!(status.success(), "the run inside the namespace failed");
+    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains("1 passed"), "{said}");
     false
 }
 

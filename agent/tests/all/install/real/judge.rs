@@ -1,8 +1,8 @@
 //! Checks an installed disk with `sfdisk`, `fsck.fat`, `e2fsck` and other tools.
 
-use crate::install_support::{CLUSTER, World};
-use crate::tools::tool;
-use crate::whole::DISK_BYTES;
+use super::tools::tool;
+use super::whole::DISK_BYTES;
+use crate::install::world::{CLUSTER, World};
 use muster_agent::install::blockdev::BlockDevice;
 use muster_agent::install::disk::Disk;
 use muster_agent::install::marker::read_marker;

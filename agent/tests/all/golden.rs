@@ -1,12 +1,11 @@
 //! What an agent keeps on its node's disk is read by every later one (docs/formats.md).
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../../protocol/tests/support/golden.rs"]
-mod golden;
-#[path = "../../protocol/tests/samples/mod.rs"]
+#[path = "../../../protocol/tests/support/golden.rs"]
+mod formats;
+#[path = "../../../protocol/tests/samples/mod.rs"]
 mod samples;
 
-use golden::growing;
+use formats::growing;
 use muster_agent::node::k3s::gate::record::GateState;
 use muster_agent::node::kata::unpack::{self, Contents, Unpacked};
 use muster_agent::state::Numbers;

@@ -1,7 +1,7 @@
 //! Stands in for everything around the installer, from the claim to the reboot.
 
 use super::disk::MemoryDisk;
-use super::{World, candidate};
+use super::world::{World, candidate};
 use muster_agent::install::bootentry::Variables;
 use muster_agent::install::choose::Candidate;
 use muster_agent::install::disk::Disk;

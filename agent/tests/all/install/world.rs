@@ -1,11 +1,6 @@
-//! Runs the real installer with a provisioner, a firmware and a disk that are only in memory.
-#![allow(dead_code, unreachable_pub, reason = "each test binary uses only a part of this")]
+//! An order, an image and boot files that are small enough for thousands of installs.
 
-pub mod disk;
-/// Stands in for everything around the installer.
-pub mod lab;
-
-use disk::Random;
+use super::disk::Random;
 use muster_agent::install::choose::Candidate;
 use muster_agent::install::plan::{Plan, Sizes, plan};
 use muster_protocol::class::Class;

@@ -1,7 +1,7 @@
 //! Tests block devices, firmware variables and the survey of a disk with real files and tools.
 
-use crate::install_support::CLUSTER;
-use crate::tools::{Loop, losetup_works, tool};
+use super::tools::{Loop, losetup_works, tool};
+use crate::install::world::CLUSTER;
 use muster_agent::install::blockdev::BlockDevice;
 use muster_agent::install::bootentry::Variables;
 use muster_agent::install::busy::in_use;

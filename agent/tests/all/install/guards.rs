@@ -1,12 +1,8 @@
 //! Checks that the installer refuses disks that it must not erase, names the reason, and writes nothing.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod install_support;
-
-use install_support::disk::{Kept, MemoryDisk, Random};
-use install_support::lab::{Lab, OrderState};
-use install_support::{CLUSTER, DISK_BYTES, SMALL, World, candidate, disk_id, marker, noise, number};
+use super::disk::{Kept, MemoryDisk, Random};
+use super::lab::{Lab, OrderState};
+use super::world::{CLUSTER, DISK_BYTES, SMALL, World, candidate, disk_id, marker, noise, number};
 use muster_agent::install::choose::Candidate;
 use muster_agent::install::claim::{ClaimError, verify_answer};
 use muster_agent::install::gpt;

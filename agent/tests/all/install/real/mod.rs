@@ -2,11 +2,6 @@
 //!
 //! Tests on loop devices need root. Without it they are skipped, and say so.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-#[path = "../install_support/mod.rs"]
-mod install_support;
-
 /// Checks an installed disk with other tools.
 mod judge;
 /// Runs other tools, and makes loop devices.

@@ -1,8 +1,8 @@
 //! Tests whole installs, on a file and on loop devices with blocks of 512 and 4096 bytes.
 
-use crate::install_support::{self, World, disk_id, image, noise};
-use crate::judge::judge;
-use crate::tools::{Loop, losetup_works};
+use super::judge::judge;
+use super::tools::{Loop, losetup_works};
+use crate::install::world::{self, World, disk_id, image, noise};
 use muster_agent::install::blockdev::BlockDevice;
 use muster_agent::install::bootentry::Variables;
 use muster_agent::install::choose::Candidate;
@@ -191,7 +191,7 @@ impl Env for OnFile<'_> {
     }
 
     fn disks(&mut self) -> Vec<Candidate> {
-        vec![install_support::candidate("disk", self.world.order.disk.clone())]
+        vec![world::candidate("disk", self.world.order.disk.clone())]
     }
 
     fn open(&mut self, _candidate: &Candidate) -> io::Result<Box<dyn Disk>> {

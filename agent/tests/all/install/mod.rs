@@ -1,0 +1,10 @@
+//! Runs the real installer. Except in [`real`], provisioner, firmware and disk are only in memory.
+
+mod guards;
+mod powercut;
+mod real;
+mod taken;
+
+mod disk;
+mod lab;
+mod world;

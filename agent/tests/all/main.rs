@@ -1,0 +1,10 @@
+//! The agent's integration tests. They are one program, so that they are compiled and linked once.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(unreachable_pub, reason = "a test program exports nothing")]
+
+mod detect;
+mod golden;
+mod install;
+mod kata;
+mod network;
