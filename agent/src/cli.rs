@@ -1,9 +1,8 @@
 //! The agent's command line, for systemd, technicians and tests.
 
-use crate::node::STATUS;
 use crate::node::k3s::gate::recover;
-use crate::node::run::service::Options;
-use crate::state::{Root, StateError};
+use crate::node::run::service::ServiceOptions;
+use crate::state::{Root, STATUS, StateError};
 use crate::{adopt, detect};
 use muster_protocol::class::{Class, classify};
 use muster_protocol::inventory::Inventory;
@@ -43,10 +42,10 @@ As PID 1 of the boot image, the agent takes no arguments.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command {
     Detect { root: PathBuf },
-    Adopt(adopt::Options),
+    Adopt(adopt::AdoptOptions),
     Leave { root: Root, yes: bool },
-    Recover(recover::Options),
-    Node(Options),
+    Recover(recover::RecoverOptions),
+    Node(ServiceOptions),
     K3sGate { root: Root },
     Status { root: Root },
     Version,
@@ -94,13 +93,13 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, l
         Some("detect") => Ok(Command::Detect { root: root.unwrap_or_else(|| "/".into()) }),
         Some("adopt") => {
             let root = node_root(root);
-            Ok(Command::Adopt(adopt::Options { root, trust, provisioner, networks, only_plan, yes }))
+            Ok(Command::Adopt(adopt::AdoptOptions { root, trust, provisioner, networks, only_plan, yes }))
         }
         Some("leave") => Ok(Command::Leave { root: node_root(root), yes }),
         Some("recover") => {
-            Ok(Command::Recover(recover::Options { root: node_root(root), snapshot, confirm }))
+            Ok(Command::Recover(recover::RecoverOptions { root: node_root(root), snapshot, confirm }))
         }
-        Some("node") => Ok(Command::Node(Options { root: node_root(root), boot, provisioner })),
+        Some("node") => Ok(Command::Node(ServiceOptions { root: node_root(root), boot, provisioner })),
         Some("k3s-gate") => Ok(Command::K3sGate { root: node_root(root) }),
         Some("status") => Ok(Command::Status { root: node_root(root) }),
         Some("version") => Ok(Command::Version),
@@ -147,24 +146,24 @@ pub fn detected(root: &std::path::Path) -> Result<String, serde_json::Error> {
 mod tests {
     use super::*;
 
-    fn parsed(line: &str) -> Result<Command, String> {
-        parse(line.split_whitespace().map(Into::into)).map_err(|error| error.to_string())
+    fn parsed(line: &str) -> Option<Command> {
+        parse(line.split_whitespace().map(Into::into)).ok()
     }
 
     #[test]
     fn commands_are_understood_and_nothing_else() {
-        assert_eq!(parsed("detect --root /x"), Ok(Command::Detect { root: "/x".into() }));
-        assert_eq!(parsed("detect"), Ok(Command::Detect { root: "/".into() }));
-        assert_eq!(parsed("--help"), Ok(Command::Help));
-        assert_eq!(parsed("k3s-gate --root /x"), Ok(Command::K3sGate { root: Root::new("/x") }));
-        let options = Options {
+        assert_eq!(parsed("detect --root /x"), Some(Command::Detect { root: "/x".into() }));
+        assert_eq!(parsed("detect"), Some(Command::Detect { root: "/".into() }));
+        assert_eq!(parsed("--help"), Some(Command::Help));
+        assert_eq!(parsed("k3s-gate --root /x"), Some(Command::K3sGate { root: Root::new("/x") }));
+        let options = ServiceOptions {
             root: Root::new("/x"),
             boot: Some("/b".into()),
             provisioner: Some(([10, 0, 0, 1], 7480).into()),
         };
         let line = "node --root /x --boot /b --provisioner 10.0.0.1:7480";
-        assert_eq!(parsed(line), Ok(Command::Node(options)));
-        let adopt = adopt::Options {
+        assert_eq!(parsed(line), Some(Command::Node(options)));
+        let adopt = adopt::AdoptOptions {
             root: Root::new("/x"),
             trust: Some("/t".into()),
             provisioner: None,
@@ -173,19 +172,22 @@ mod tests {
             yes: false,
         };
         let line = "adopt --root /x --trust /t --networks 10.52.0.0/16,10.53.0.0/16 --plan";
-        assert_eq!(parsed(line), Ok(Command::Adopt(adopt)));
-        assert_eq!(parsed("leave --root /x --yes"), Ok(Command::Leave { root: Root::new("/x"), yes: true }));
-        let recover = recover::Options {
+        assert_eq!(parsed(line), Some(Command::Adopt(adopt)));
+        assert_eq!(
+            parsed("leave --root /x --yes"),
+            Some(Command::Leave { root: Root::new("/x"), yes: true })
+        );
+        let recover = recover::RecoverOptions {
             root: Root::new("/x"),
             snapshot: Some("/s".into()),
             confirm: Some("home".into()),
         };
         let line = "recover --root /x --snapshot /s --confirm home";
-        assert_eq!(parsed(line), Ok(Command::Recover(recover)));
+        assert_eq!(parsed(line), Some(Command::Recover(recover)));
         let wrong =
             ["", "dance", "detect more", "--root /x detect", "version --root /x", "k3s-gate --boot /b"];
         for line in wrong.into_iter().chain(["node --yes", "leave --plan"]) {
-            assert!(parsed(line).is_err(), "{line}");
+            assert!(parsed(line).is_none(), "{line}");
         }
     }
 }

@@ -7,7 +7,7 @@ use muster_protocol::keys::Fingerprint;
 use nix::poll::{PollFd, PollFlags, PollTimeout};
 use nix::time::{ClockId, clock_gettime};
 use std::fs::File;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
@@ -181,6 +181,16 @@ pub(crate) fn write(mut console: &File, mut bytes: &[u8]) {
             Err(_) => return,
         }
     }
+}
+
+/// Asks the person at the terminal. Without a terminal, the answer is empty.
+pub(crate) fn prompt(question: &str) -> std::io::Result<String> {
+    let mut typed = String::new();
+    if std::io::stdin().is_terminal() {
+        eprint!("{question}");
+        std::io::stdin().read_line(&mut typed)?;
+    }
+    Ok(typed)
 }
 
 #[cfg(test)]

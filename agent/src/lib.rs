@@ -15,7 +15,7 @@ pub mod install;
 
 /// Machines that keep their own system: how the agent is added to it, and removed.
 pub mod adopt;
-/// Sets the system clock.
+/// Reads and sets the clocks.
 pub mod clock;
 /// Writes files that survive a power cut.
 pub mod durable;
@@ -25,6 +25,8 @@ pub mod node;
 mod remove;
 /// The files of a node on its data partition.
 pub mod state;
+/// Runs futures, blocking work and other programs.
+pub mod tasks;
 
 /// Links, DHCP, and finding the provisioner.
 pub mod net;

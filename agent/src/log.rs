@@ -20,11 +20,10 @@ const LONGEST: usize = 600;
 
 /// The log of this process.
 pub struct Log {
-    inner: Mutex<Inner>,
-    level: Level,
+    inner: Mutex<Outputs>,
 }
 
-struct Inner {
+struct Outputs {
     kmsg: Option<File>,
     consoles: Vec<File>,
     stderr: bool,
@@ -56,8 +55,9 @@ impl Log {
     }
 
     fn new(stamped: bool) -> Self {
-        let inner = Inner { kmsg: None, consoles: Vec::new(), stderr: true, stamped, kept: VecDeque::new() };
-        Self { inner: Mutex::new(inner), level: Level::INFO }
+        let inner =
+            Outputs { kmsg: None, consoles: Vec::new(), stderr: true, stamped, kept: VecDeque::new() };
+        Self { inner: Mutex::new(inner) }
     }
 
     /// Makes this the log of the process.
@@ -111,7 +111,7 @@ impl Log {
         });
     }
 
-    fn with<T>(&self, work: impl FnOnce(&mut Inner) -> T) -> T {
+    fn with<T>(&self, work: impl FnOnce(&mut Outputs) -> T) -> T {
         // After a panic in another thread, the log can still be used.
         work(&mut self.inner.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
@@ -119,7 +119,7 @@ impl Log {
 
 impl Subscriber for &'static Log {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() <= self.level
+        *metadata.level() <= Level::INFO
     }
 
     fn event(&self, event: &Event<'_>) {

@@ -1,9 +1,11 @@
 //! Boots the machine if this is PID 1. Otherwise runs one command.
 
+use muster_agent::adopt;
 use muster_agent::cli::{self, Command, HELP};
 use muster_agent::init::{self, coldplug};
 use muster_agent::log::Log;
-use muster_agent::{adopt, node};
+use muster_agent::node::k3s::gate;
+use muster_agent::tasks::block_on;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -32,25 +34,16 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> anyhow::Result<()> {
+    if matches!(command, Command::Adopt(_) | Command::Leave { .. } | Command::Recover(_) | Command::Node(_)) {
+        Log::to_stderr().install();
+    }
     match command {
         Command::Detect { root } => print!("{}", cli::detected(&root)?),
-        Command::Adopt(options) => {
-            Log::to_stderr().install();
-            adopt::adopt(&options)?;
-        }
-        Command::Leave { root, yes } => {
-            Log::to_stderr().install();
-            adopt::leave(&root, yes)?;
-        }
-        Command::Recover(options) => {
-            Log::to_stderr().install();
-            node::k3s::gate::recover::recover(&options)?;
-        }
-        Command::Node(options) => {
-            Log::to_stderr().install();
-            node::run(options)?;
-        }
-        Command::K3sGate { root } => node::pass_gate(&root)?,
+        Command::Adopt(options) => adopt::adopt(&options)?,
+        Command::Leave { root, yes } => adopt::leave(&root, yes)?,
+        Command::Recover(options) => gate::recover::recover(&options)?,
+        Command::Node(options) => block_on(adopt::run_service(options))?,
+        Command::K3sGate { root } => block_on(gate::run_once(&root))?,
         Command::Status { root } => print!("{}", cli::last_status(&root)?),
         Command::Version => println!("muster-agent {}", env!("CARGO_PKG_VERSION")),
         Command::Help => print!("{HELP}"),

@@ -32,6 +32,11 @@ pub const ROSTER: &str = "/var/lib/muster/roster";
 pub const SEEN: &str = "/var/lib/muster/seen";
 /// [`BootRecord`] as JSON, written by PID 1.
 pub const BOOT: &str = "/run/muster/boot";
+/// The node's status as JSON, for `muster-agent status`.
+pub const STATUS: &str = "/run/muster/status";
+/// An empty file. Its time stamp is the last time that was surely right. PID 1 starts with it if the machine's own clock is
+/// behind.
+pub const LAST_RIGHT: &str = "/var/lib/muster/clock";
 
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
@@ -89,6 +94,15 @@ impl Root {
 
     pub fn exists(&self, absolute: &str) -> bool {
         self.path(absolute).symlink_metadata().is_ok()
+    }
+
+    /// Free bytes below `/var`.
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        let facts = nix::sys::statvfs::statvfs(&self.path("/var")).ok()?;
+        // These are u32 or u64, depending on the architecture.
+        #[allow(clippy::useless_conversion, reason = "these types differ between libcs")]
+        let (blocks, size) = (u64::from(facts.blocks_available()), u64::from(facts.fragment_size()));
+        Some(blocks.saturating_mul(size))
     }
 
     /// `None` if there is no such file.
@@ -249,7 +263,6 @@ pub struct BootRecord {
     /// The provisioner's TLS API, if it answered.
     pub provisioner: Option<SocketAddr>,
     /// The provisioner's port for artifacts.
-    #[serde(default = "port_80")]
     pub http_port: u16,
     pub detected: Class,
     /// The order by which the disk was installed.
@@ -267,10 +280,6 @@ pub struct BootRecord {
     pub adopted: bool,
 }
 
-fn port_80() -> u16 {
-    80
-}
-
 /// The slot that PID 1 switched into.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootedSlot {
@@ -286,22 +295,6 @@ pub fn boot_id() -> Option<InstanceId> {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let short: String = id.chars().filter(char::is_ascii_hexdigit).take(16).collect();
     short.parse().ok()
-}
-
-/// The date (UTC) of a Unix time in seconds.
-pub fn date(unix: u64) -> String {
-    match x509_cert::der::DateTime::from_unix_duration(std::time::Duration::from_secs(unix)) {
-        Ok(date) => format!("{:04}-{:02}-{:02}", date.year(), date.month(), date.day()),
-        Err(_) => "a date after the year 9999".into(),
-    }
-}
-
-/// Milliseconds since the kernel started, including time in suspend.
-pub fn uptime_ms() -> u64 {
-    let Ok(now) = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME) else { return 0 };
-    let seconds = u64::try_from(now.tv_sec()).unwrap_or(0);
-    let nanos = u64::try_from(now.tv_nsec()).unwrap_or(0);
-    seconds * 1000 + nanos / 1_000_000
 }
 
 #[cfg(test)]

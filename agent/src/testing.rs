@@ -1,27 +1,31 @@
-//! A cluster of three servers and two workers for tests.
+//! Folders, servers, a firmware and sample values for unit tests.
 
 #[path = "../../protocol/tests/support/blank_machine.rs"]
 mod blank_machine;
+mod cluster;
 
+use crate::install::bootentry::Variables;
+use crate::node::boot_info::unknown_boot;
 use crate::state::{BootRecord, KEY, MANIFEST, ROSTER, Root, TRUST};
 pub(crate) use blank_machine::{blank_machine, blank_status};
+pub(crate) use cluster::{Cluster, ROOT, a_marker, a_slot, online_key};
 use muster_identity::{Identity, server_config};
-use muster_protocol::class::Class;
 use muster_protocol::etcd::NodeSeen;
-use muster_protocol::grant::{Grant, Start};
-use muster_protocol::ids::{Cidr, ClusterId, Digest, InstanceId, NodeName, Number, Role};
-use muster_protocol::keys::{Fingerprint, PublicKey, SecretKey};
-use muster_protocol::manifest::{K3s, Kata, KataRequire, Manifest, Network, PlacedFile, Registration};
-use muster_protocol::marker::{Marker, MarkerState, Slot};
-use muster_protocol::roster::{Member, Operator, Roster};
-use muster_protocol::signed::{Delegation, Kind, OnlineKey, Signed, Statement, Trust};
+use muster_protocol::etcd::{ClusterIdentity, EtcdMember, OwnMember};
+use muster_protocol::ids::Mac;
+use muster_protocol::ids::{Digest, InstanceId};
+use muster_protocol::signed::{Kind, Signed, Statement};
 use muster_protocol::status::{EtcdSeen, Evidence, K3sSeen, State, Status};
 use muster_protocol::wire::{self, Growing, Wire};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs::Metadata;
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Deref;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -93,11 +97,6 @@ pub(crate) fn mount_at(path: &Path, what: impl AsRef<Path>) {
     mount(Some(what.as_ref()), path, kind, flags, None::<&str>).unwrap();
 }
 
-pub(crate) struct Cluster {
-    pub(crate) trust: Trust,
-    pub(crate) online: OnlineKey,
-}
-
 /// A statement from a later release, with a higher level than this release can read.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "T: Statement")]
@@ -118,152 +117,6 @@ impl<T: Statement> Newer<T> {
     /// The signed bytes as this release receives them.
     pub(crate) fn received(signed: &Signed<Self>) -> Signed<T> {
         wire::decode(&wire::encode(signed)).unwrap()
-    }
-}
-
-/// The seed of the cluster's root key.
-pub(crate) const ROOT: u8 = 100;
-
-/// An online key with a delegation by the root key of this seed.
-pub(crate) fn online_key(cluster: ClusterId, root: u8, number: u32) -> OnlineKey {
-    let secret = SecretKey::from_seed([100 + number as u8; 32]);
-    let delegation = Delegation { number, online: secret.public().verify };
-    let delegation = Signed::by_key(cluster, &SecretKey::from_seed([root; 32]), &delegation);
-    OnlineKey { secret, delegation, number }
-}
-
-/// Nodes 1 to 3 are servers, 4 and 5 workers.
-impl Cluster {
-    pub(crate) fn new() -> Self {
-        let cluster = ClusterId([9; 16]);
-        let root = SecretKey::from_seed([ROOT; 32]);
-        Self {
-            trust: Trust {
-                cluster,
-                cluster_name: "sharpi".into(),
-                root: root.public().verify,
-                recovery: Self::recovery().public(),
-                build_epoch: 1_700_000_000,
-            },
-            online: online_key(cluster, ROOT, 1),
-        }
-    }
-
-    pub(crate) fn node(&self, n: u8) -> SecretKey {
-        SecretKey::from_seed([n; 32])
-    }
-
-    pub(crate) fn operator(&self) -> SecretKey {
-        SecretKey::from_seed([50; 32])
-    }
-
-    pub(crate) fn recovery() -> SecretKey {
-        SecretKey::from_seed([51; 32])
-    }
-
-    pub(crate) fn name(n: u8) -> NodeName {
-        format!("mini-pc-{n}").parse().unwrap()
-    }
-
-    pub(crate) fn address(n: u8) -> Ipv4Addr {
-        Ipv4Addr::new(10, 99, 0, 10 + n)
-    }
-
-    pub(crate) fn number(n: u64) -> Number {
-        Number { delegation: 1, generation: 0, n }
-    }
-
-    pub(crate) fn sign<T: Statement>(&self, value: &T) -> Signed<T> {
-        Signed::by_online(self.trust.cluster, &self.online, value)
-    }
-
-    pub(crate) fn manifest(&self, n: u8) -> Manifest {
-        let role = if n <= 3 { Role::Server } else { Role::Worker };
-        Manifest {
-            number: Self::number(10),
-            node: Self::name(n),
-            key: self.node(n).public().fingerprint(),
-            class: Class::MiniPc,
-            role,
-            cluster_name: "sharpi".into(),
-            network: Network {
-                macs: vec![],
-                address: (role == Role::Server).then(|| Cidr { address: Self::address(n), prefix: 24 }),
-                gateway: None,
-                dns: vec![],
-                ntp: vec![],
-            },
-            k3s: K3s {
-                version: "v1.36.3+k3s1".into(),
-                files: vec![PlacedFile {
-                    path: "k3s".into(),
-                    mode: 0o755,
-                    digest: Digest::of(b"k3s binary"),
-                    bytes: 10,
-                }],
-                servers: (1..=3).map(|n| (Self::name(n), Self::address(n))).collect(),
-                registration: Registration::Hosts,
-                shared: vec![("disable".into(), vec!["traefik".into()])],
-                stand_in: None,
-                // These files are no programs.
-                any_version: true,
-            },
-            kata: Some(Kata {
-                version: "4.1.0".into(),
-                archive: Digest::of(b"archive"),
-                archive_bytes: 7,
-                require: KataRequire::Files,
-                stand_in: None,
-            }),
-            labels: vec![("muster.dev/class".into(), "mini-pc".into())],
-            taints: vec![],
-            authorized_keys: vec![],
-            detected: None,
-            registries: vec![],
-            moved_to: None,
-            expires_at: u64::MAX,
-        }
-    }
-
-    pub(crate) fn roster(&self) -> Roster {
-        let node = |n: u8| Member {
-            name: Self::name(n),
-            key: self.node(n).public(),
-            role: if n <= 3 { Role::Server } else { Role::Worker },
-            address: Some(Self::address(n)),
-        };
-        Roster {
-            version: Self::number(20),
-            operators: vec![Operator { name: "ann".into(), key: self.operator().public() }],
-            nodes: (1..=5).map(node).collect(),
-        }
-    }
-
-    /// Starts a provisioner that accepts one connection. Returns its address.
-    pub(crate) async fn provisioner(&self, at: SocketAddr) -> SocketAddr {
-        let identity = Identity::provisioner(self.trust.cluster, &self.online).unwrap();
-        let acceptor = TlsAcceptor::from(server_config(&identity, &self.trust).unwrap());
-        let listener = TcpListener::bind(at).await.unwrap();
-        let at = listener.local_addr().unwrap();
-        tokio::spawn(async move {
-            let (stream, _) = listener.accept().await.unwrap();
-            let _open = acceptor.accept(stream).await.unwrap();
-            std::future::pending::<()>().await;
-        });
-        at
-    }
-
-    pub(crate) fn servers(&self) -> Vec<PublicKey> {
-        (1..=3).map(|n| self.node(n).public()).collect()
-    }
-
-    pub(crate) fn grant(&self, n: u8, fence: u64, start: Start) -> Grant {
-        Grant {
-            fence: Self::number(fence),
-            node: Self::name(n),
-            key: self.node(n).public().fingerprint(),
-            start,
-        }
     }
 }
 
@@ -323,50 +176,98 @@ pub(crate) fn a_ready_worker() -> Evidence {
     Evidence { k3s: Some(k3s), node: Some(node), balancer: Some(true), ..Evidence::default() }
 }
 
-/// A system that was written and has not come up yet.
-pub(crate) fn a_slot() -> Slot {
-    Slot {
-        image: Digest([1; 32]),
-        uki: Digest([2; 32]),
-        uki_name: "u".into(),
-        kernel_release: "6.12".into(),
-        written: 1,
-        tries_left: 3,
-        good: false,
-    }
-}
-
-pub(crate) fn a_marker() -> Marker {
-    Marker {
-        sequence: 1,
-        cluster: ClusterId([9; 16]),
-        node: Cluster::name(1),
-        key: Fingerprint([7; 10]),
-        order: Cluster::number(1),
-        state: MarkerState::Installed,
-        slots: [Some(a_slot()), None],
-        reinstall_pending: false,
-        newer: false,
-    }
-}
-
 pub(crate) fn a_boot() -> BootRecord {
-    BootRecord {
-        boot: InstanceId([1; 8]),
-        stages: vec![],
-        interface: None,
-        mac: None,
-        address: None,
-        gateway: None,
-        dns: vec![],
-        provisioner: None,
-        http_port: 80,
-        detected: Class::Generic,
-        order: None,
-        slot: None,
-        kernel_release: "6.12".into(),
-        firmware_key: None,
-        clash: None,
-        adopted: false,
+    BootRecord { boot: InstanceId([1; 8]), ..unknown_boot(&blank_machine(1, Mac([0; 6])).inventory) }
+}
+
+pub(crate) fn a_member(n: u8) -> EtcdMember {
+    let name = format!("mini-pc-{n}-1a2b3c4d");
+    EtcdMember { id: u64::from(n), name: Some(name), peer: Some(Cluster::address(n)), learner: false }
+}
+
+/// What the healthy etcd of server `n` says if it lists these servers.
+pub(crate) fn a_voter(n: u8, listed: &[u8]) -> OwnMember {
+    OwnMember {
+        identity: Some(ClusterIdentity { ca: Digest([1; 32]), cluster_id: 7 }),
+        member_id: n.into(),
+        learner: false,
+        leader: Some(1),
+        healthy: true,
+        ready: true,
+        members: Ok(listed.iter().copied().map(a_member).collect()),
+        connected: vec![],
+    }
+}
+
+/// Everything below a folder, each with what `describe` returns. Links are not followed.
+pub(crate) fn files_below<T>(
+    folder: &Path,
+    describe: &dyn Fn(&Path, &Metadata) -> T,
+) -> BTreeMap<PathBuf, T> {
+    let mut found = BTreeMap::new();
+    for entry in std::fs::read_dir(folder).unwrap().flatten() {
+        let (path, facts) = (entry.path(), entry.metadata().unwrap());
+        if facts.is_dir() {
+            found.extend(files_below(&path, describe));
+        }
+        found.insert(path.clone(), describe(&path, &facts));
+    }
+    found
+}
+
+pub(crate) fn tls_acceptor(certificate: &rcgen::Certificate, key: &rcgen::KeyPair) -> TlsAcceptor {
+    let key = rustls::pki_types::PrivateKeyDer::Pkcs8(key.serialize_der().into());
+    let config = rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    Arc::new(config.with_single_cert(vec![certificate.der().clone()], key).unwrap()).into()
+}
+
+impl Cluster {
+    /// Starts a provisioner that accepts one connection. Returns its address.
+    pub(crate) async fn provisioner(&self, at: SocketAddr) -> SocketAddr {
+        let identity = Identity::provisioner(self.trust.cluster, &self.online).unwrap();
+        let acceptor = TlsAcceptor::from(server_config(&identity, &self.trust).unwrap());
+        let listener = TcpListener::bind(at).await.unwrap();
+        let at = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            let (stream, _) = listener.accept().await.unwrap();
+            let _open = acceptor.accept(stream).await.unwrap();
+            std::future::pending::<()>().await;
+        });
+        at
+    }
+}
+
+/// A firmware in memory.
+#[derive(Default)]
+pub(crate) struct Firmware {
+    pub(crate) variables: BTreeMap<String, Vec<u8>>,
+    pub(crate) unreadable: Vec<&'static str>,
+    pub(crate) writes: usize,
+    pub(crate) is_full: bool,
+}
+
+impl Variables for Firmware {
+    fn names(&mut self) -> io::Result<Vec<String>> {
+        Ok(self.variables.keys().cloned().collect())
+    }
+    fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        match self.unreadable.contains(&name) {
+            true => Err(io::Error::other("device error")),
+            false => Ok(self.variables.get(name).cloned()),
+        }
+    }
+    fn write(&mut self, name: &str, value: &[u8]) -> io::Result<()> {
+        self.writes += 1;
+        if self.is_full {
+            return Err(io::Error::other("no room"));
+        }
+        self.variables.insert(name.into(), value.into());
+        Ok(())
+    }
+    fn delete(&mut self, name: &str) -> io::Result<()> {
+        self.writes += 1;
+        self.variables.remove(name);
+        Ok(())
     }
 }

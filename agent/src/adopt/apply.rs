@@ -1,30 +1,16 @@
-//! Makes the planned files and starts the node's service. What is there already is left alone, so it can be repeated.
+//! Makes the planned files. What is there already is left alone, so it can be repeated.
 
-use super::changes::{AGENT, Content, NewFile, Plan, SERVICE};
-use crate::durable::{make_folder, switch_link, write_whole};
-use crate::node::adopted::journal::{Journal, is_replaced};
-use crate::node::adopted::system::{SystemdError, systemctl};
-use crate::state::{BOOT, KEY, Root, StateError};
+use super::changes::{AdoptPlan, NewContent, NewFile};
+use crate::durable::{make_folder, switch_link};
+use crate::node::adopted::journal::{AGENT, Journal, is_replaced};
+use crate::state::{BOOT, KEY, Root};
+use anyhow::Context;
 use muster_protocol::keys::SecretKey;
 use std::fs;
-use std::io;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-
-#[derive(Debug, thiserror::Error)]
-pub enum ApplyError {
-    #[error(transparent)]
-    State(#[from] StateError),
-    #[error("cannot write {}", path.display())]
-    Write { path: PathBuf, source: io::Error },
-    #[error("the system gives no random bytes")]
-    Random,
-    #[error(transparent)]
-    Systemd(#[from] SystemdError),
-}
+use std::path::Path;
 
 /// Makes all files. Returns whether any was new or different. `program` is the agent that is to run.
-pub fn make_files(root: &Root, plan: &Plan, program: &Path) -> Result<bool, ApplyError> {
+pub fn make_files(root: &Root, plan: &AdoptPlan, program: &Path) -> anyhow::Result<bool> {
     let before = Journal::load(root)?.and_then(|journal| journal.provisioner);
     let mut changed = plan.journal.provisioner != before;
     if changed {
@@ -34,57 +20,34 @@ pub fn make_files(root: &Root, plan: &Plan, program: &Path) -> Result<bool, Appl
     plan.journal.save(root)?;
     if root.key()?.is_none() {
         let mut seed = zeroize::Zeroizing::new([0; 32]);
-        getrandom::fill(seed.as_mut()).map_err(|_| ApplyError::Random)?;
+        getrandom::fill(seed.as_mut()).context("the system gives no random bytes")?;
         root.write(KEY, SecretKey::from_seed(*seed).seed(), 0o600)?;
     }
     for NewFile { path, content } in &plan.files {
         changed |= match content {
-            Content::Text(text) => root.write_if_other(path, text, 0o644)?,
-            Content::Link(_) if is_replaced(root, path) => false,
-            Content::Link(to) => link(root, path, to)?,
-            Content::Program => copy(root, program)?,
+            NewContent::Text(text) => root.write_if_other(path, text, 0o644)?,
+            NewContent::Link(_) if is_replaced(root, path) => false,
+            NewContent::Link(to) => link(root, path, to)?,
+            NewContent::Program => {
+                root.write_if_other(AGENT, &fs::read(program).context("reading this program")?, 0o755)?
+            }
         };
     }
     Ok(changed)
 }
 
-/// Starts the service at once, or again if its files have changed.
-pub fn start(root: &Root, changed: bool) -> Result<(), ApplyError> {
-    systemctl(root, &["daemon-reload"])?;
-    systemctl(root, &[if changed { "restart" } else { "start" }, SERVICE])?;
-    Ok(())
-}
-
-fn link(root: &Root, path: &str, to: &str) -> Result<bool, ApplyError> {
+fn link(root: &Root, path: &str, to: &str) -> anyhow::Result<bool> {
     let link = root.path(path);
     let made = link.parent().map_or(Ok(()), make_folder).and_then(|()| switch_link(&link, Path::new(to)));
-    made.map_err(|source| ApplyError::Write { path: link, source })
-}
-
-/// Copies the program, unless the same bytes are there.
-fn copy(root: &Root, program: &Path) -> Result<bool, ApplyError> {
-    let to = root.path(AGENT);
-    let is_same = || -> io::Result<bool> {
-        let is_program = fs::metadata(&to)?.permissions().mode() & 0o7777 == 0o755;
-        Ok(is_program && fs::metadata(&to)?.len() == fs::metadata(program)?.len() && same(&to, program)?)
-    };
-    if is_same().unwrap_or(false) {
-        return Ok(false);
-    }
-    let copied = fs::read(program).and_then(|bytes| write_whole(&to, &bytes, 0o755));
-    copied.map(|()| true).map_err(|source| ApplyError::Write { path: to, source })
-}
-
-fn same(one: &Path, other: &Path) -> io::Result<bool> {
-    let digest = |path: &Path| crate::node::artifacts::download::digest_of(path);
-    Ok(digest(one)? == digest(other)?)
+    made.with_context(|| format!("cannot write {}", link.display()))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::changes::{UNIT, plan};
+    use super::super::changes::plan;
     use super::super::facts::MachineFacts;
     use super::*;
+    use crate::node::adopted::journal::UNIT;
     use crate::testing::{Cluster, scratch};
 
     #[test]

@@ -2,20 +2,15 @@
 
 use super::facts::{MachineFacts, Membership};
 use crate::node::adopted::hosts::HOSTS;
-use crate::node::adopted::journal::Journal;
+use crate::node::adopted::journal::{AGENT, ENABLED, Journal, TOOLS, UNIT};
+use crate::node::k3s::files::K3S;
 use crate::state::{HOME, TRUST};
 use muster_protocol::signed::Trust;
 use muster_protocol::wire;
 use std::fmt::Write;
 use std::net::SocketAddr;
 
-/// The agent's own program. On machines that Muster boots, the boot image puts it into memory.
-pub const AGENT: &str = "/var/lib/muster/bin/muster-agent";
 const BOOTED_AGENT: &str = "/run/muster/bin/muster-agent";
-pub const SERVICE: &str = "muster-agent.service";
-pub const UNIT: &str = "/etc/systemd/system/muster-agent.service";
-/// What `systemctl enable` would make.
-pub const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/muster-agent.service";
 
 /// The same units as in the node image.
 const UNITS: [(&str, &str); 3] = [
@@ -29,16 +24,6 @@ const UNITS: [(&str, &str); 3] = [
     ),
     (UNIT, include_str!("../../../images/node/root/etc/systemd/system/muster-agent.service")),
 ];
-
-const K3S: &str = "/var/lib/muster/k3s/current/k3s";
-/// Tools that k3s contains. One that the machine already has stays as it is.
-const TOOLS: [&str; 3] = ["kubectl", "crictl", "ctr"];
-
-/// Whether a link into the agent's folder belongs there.
-pub(crate) fn is_link(path: &str) -> bool {
-    let program = path.strip_prefix("/usr/local/bin/");
-    path == "/opt/kata" || program.is_some_and(|name| name == "k3s" || TOOLS.contains(&name))
-}
 
 /// What k3s, the kubelet and the agent make while they run.
 const LATER: &[&str] = &[
@@ -65,11 +50,11 @@ const LATER: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewFile {
     pub path: String,
-    pub content: Content,
+    pub content: NewContent,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Content {
+pub enum NewContent {
     Text(Vec<u8>),
     Link(&'static str),
     /// This very program.
@@ -77,7 +62,7 @@ pub enum Content {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Plan {
+pub struct AdoptPlan {
     /// To be saved before anything else is done.
     pub journal: Journal,
     /// In this order. The last one makes the service start at boot.
@@ -90,7 +75,7 @@ pub fn plan(
     trust: &Trust,
     provisioner: Option<SocketAddr>,
     exists: impl Fn(&str) -> bool,
-) -> Plan {
+) -> AdoptPlan {
     let mut journal = match &facts.membership {
         Membership::Adopted { journal, .. } => journal.clone(),
         Membership::None | Membership::Installed => Journal::default(),
@@ -98,23 +83,23 @@ pub fn plan(
     journal.provisioner = provisioner.or(journal.provisioner);
     let file = |path: &str, content| NewFile { path: path.into(), content };
     let mut files = vec![
-        file(TRUST, Content::Text(wire::encode(trust))),
-        file(AGENT, Content::Program),
-        file("/usr/local/bin/k3s", Content::Link(K3S)),
-        file("/opt/kata", Content::Link("/var/lib/muster/kata/current")),
+        file(TRUST, NewContent::Text(wire::encode(trust))),
+        file(AGENT, NewContent::Program),
+        file("/usr/local/bin/k3s", NewContent::Link(K3S)),
+        file("/opt/kata", NewContent::Link("/var/lib/muster/kata/current")),
     ];
     for tool in TOOLS {
         let link = format!("/usr/local/bin/{tool}");
         let is_taken = exists(&link) || exists(&format!("/usr/bin/{tool}"));
         if !is_taken || journal.has_created(&link) {
-            files.push(file(&link, Content::Link(K3S)));
+            files.push(file(&link, NewContent::Link(K3S)));
         }
     }
-    files.extend(UNITS.map(|(path, text)| file(path, Content::Text(unit(text).into_bytes()))));
-    files.push(file(ENABLED, Content::Link(UNIT)));
+    files.extend(UNITS.map(|(path, text)| file(path, NewContent::Text(unit(text).into_bytes()))));
+    files.push(file(ENABLED, NewContent::Link(UNIT)));
     let paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).chain(LATER.iter().copied()).collect();
     journal.note(&paths, exists);
-    Plan { journal, files }
+    AdoptPlan { journal, files }
 }
 
 /// Without the comments at its head, which are about the node image.
@@ -124,10 +109,10 @@ fn unit(text: &str) -> String {
 }
 
 /// The plan, for the person who is asked.
-pub fn describe(plan: &Plan, facts: &MachineFacts, trust: &Trust, networks: &[String]) -> String {
+pub fn describe(plan: &AdoptPlan, facts: &MachineFacts, trust: &Trust, networks: &[String]) -> String {
     let mut text = format!(
         "{} joins the cluster `{}` and keeps its system.\n\nNew:\n",
-        or(&facts.system.pretty, "This machine"),
+        if facts.system.pretty.is_empty() { "This machine" } else { &facts.system.pretty },
         trust.cluster_name
     );
     // Writing to a String has no error path.
@@ -137,8 +122,8 @@ pub fn describe(plan: &Plan, facts: &MachineFacts, trust: &Trust, networks: &[St
     line(HOME, "the agent with its key; k3s and Kata Containers");
     for NewFile { path, content } in plan.files.iter().filter(|file| !file.path.starts_with(HOME)) {
         match content {
-            Content::Link(to) => line(path, &format!("-> {to}")),
-            Content::Text(_) | Content::Program => line(path, "a systemd unit"),
+            NewContent::Link(to) => line(path, &format!("-> {to}")),
+            NewContent::Text(_) | NewContent::Program => line(path, "a systemd unit"),
         }
     }
     for path in LATER.iter().filter(|path| **path != HOSTS && !path.starts_with("/run")) {
@@ -165,10 +150,6 @@ pub fn describe(plan: &Plan, facts: &MachineFacts, trust: &Trust, networks: &[St
     text
 }
 
-fn or<'a>(text: &'a str, other: &'a str) -> &'a str {
-    if text.is_empty() { other } else { text }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -191,14 +172,14 @@ mod tests {
         "/run",
     ];
 
-    fn planned(more: &[&str], facts: &MachineFacts) -> Plan {
+    fn planned(more: &[&str], facts: &MachineFacts) -> AdoptPlan {
         let exists = |path: &str| DEBIAN.contains(&path) || more.contains(&path);
         plan(facts, &Cluster::new().trust, None, exists)
     }
 
     #[test]
     fn everything_new_is_in_the_journal_and_nothing_that_was_there() {
-        let Plan { journal, files } = planned(&[], &MachineFacts::default());
+        let AdoptPlan { journal, files } = planned(&[], &MachineFacts::default());
         for file in &files {
             assert!(journal.has_created(&file.path), "{}", file.path);
         }

@@ -58,7 +58,7 @@ pub fn look(root: &Root) -> Result<MachineFacts, StateError> {
         has_systemd: root.exists("/run/systemd/system"),
         has_cgroup2: root.exists("/sys/fs/cgroup/cgroup.controllers"),
         system: system_name(&text("/etc/os-release")),
-        free_bytes: crate::node::run::health::free(root),
+        free_bytes: root.free_bytes(),
         traces: TRACES
             .iter()
             .flat_map(|trace| trace.paths)

@@ -1,15 +1,16 @@
 //! The first contact of an adopted machine: finds the provisioner, waits until its key is admitted, and gets its
 //! manifest. Then the node service goes on as on any other node.
 
+use crate::clock::{unix_ms, uptime_ms};
 use crate::detect;
-use crate::init::report::{BootInfo, CurrentState, memory_available, status};
+use crate::init::report::blank_status;
 use crate::net::find::{Beacons, ConnectionAttempts, Found};
-use crate::node::adopted::boot_record::{self, port_towards};
+use crate::net::route::port_towards;
+use crate::node::adopted::boot_record;
 use crate::node::adopted::journal::Journal;
 use crate::node::notify::notify;
 use crate::node::run::accept::{self, first_manifest};
-use crate::node::{STATUS, unix_ms};
-use crate::state::{BootRecord, Root, uptime_ms};
+use crate::state::{BootRecord, Root, STATUS};
 use crate::talk::Provisioner;
 use anyhow::{Context, bail};
 use muster_protocol::hello::Answer;
@@ -17,7 +18,7 @@ use muster_protocol::ids::InstanceId;
 use muster_protocol::inventory::Inventory;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::signed::Trust;
-use muster_protocol::status::{State, Status};
+use muster_protocol::status::Status;
 use muster_protocol::sync::SyncRequest;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -150,23 +151,13 @@ impl Joiner<'_> {
     }
 
     fn status(&self, record: &BootRecord, why: &str) -> Status {
-        let boot = BootInfo {
-            node: None,
-            key: self.key.public().fingerprint(),
-            boot: record.boot,
-            inventory: &self.inventory,
-            detected: record.detected,
-            kernel: &record.kernel_release,
-            stages: &[],
-        };
-        let now = CurrentState {
-            state: State::Waiting,
-            step: None,
+        let key = self.key.public().fingerprint();
+        Status {
             reasons: vec![why.into()],
             address: record.address.map(|cidr| cidr.address),
-            uptime_ms: uptime_ms(),
             sequence: uptime_ms(),
-        };
-        Status { adopted: true, ..status(&boot, now, memory_available(self.root.as_path())) }
+            adopted: true,
+            ..blank_status(self.root.as_path(), key, record.boot, &self.inventory, &record.kernel_release)
+        }
     }
 }

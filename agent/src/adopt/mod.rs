@@ -4,7 +4,7 @@
 //! Adopting looks at the machine, prints what it would change, and asks. Then it writes a journal, makes a few files,
 //! and starts the same node service as on machines that Muster has installed.
 
-/// Makes the planned files and starts the service.
+/// Makes the planned files.
 pub mod apply;
 /// Everything that is going to change.
 pub mod changes;
@@ -15,16 +15,19 @@ mod join;
 /// Decides whether the machine can be adopted.
 pub mod preflight;
 
-use crate::node::adopted::journal::{JOURNAL, Journal};
-use crate::node::adopted::{boot_record, leave, system};
+use crate::console::prompt;
+use crate::node::adopted::journal::{Journal, SERVICE};
+use crate::node::adopted::{boot_record, leave};
 use crate::node::k3s::gate::record::DB;
+use crate::node::k3s::units::systemctl_blocking;
 use crate::node::notify::notify;
+use crate::node::run::service;
 use crate::state::{BOOT, MANIFEST, Root, TRUST};
 use anyhow::{Context, bail};
 use facts::{MachineFacts, Membership};
 use muster_protocol::signed::Trust;
 use muster_protocol::wire;
-use std::io::{BufRead, IsTerminal, Write};
+use std::io::BufRead;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -34,7 +37,7 @@ const AGAIN: Duration = Duration::from_secs(10);
 
 /// The options of `muster-agent adopt`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Options {
+pub struct AdoptOptions {
     pub root: Root,
     /// The cluster's trust file. A machine that was adopted has it.
     pub trust: Option<PathBuf>,
@@ -46,13 +49,9 @@ pub struct Options {
     pub yes: bool,
 }
 
-pub fn is_adopted(root: &Root) -> bool {
-    root.exists(JOURNAL)
-}
-
 /// `muster-agent adopt`. Prints the machine's key.
-pub fn adopt(options: &Options) -> anyhow::Result<()> {
-    let Options { root, provisioner, .. } = options;
+pub fn adopt(options: &AdoptOptions) -> anyhow::Result<()> {
+    let AdoptOptions { root, provisioner, .. } = options;
     let trust = trust(root, options.trust.as_deref())?;
     let mut facts = look(root, &trust)?;
     if matches!(&facts.membership, Membership::Adopted { journal, .. } if journal.leaving) {
@@ -70,7 +69,8 @@ pub fn adopt(options: &Options) -> anyhow::Result<()> {
     }
     confirm(options.yes)?;
     let changed = apply::make_files(root, &plan, Path::new("/proc/self/exe"))?;
-    apply::start(root, changed)?;
+    systemctl_blocking(root, &["daemon-reload"])?;
+    systemctl_blocking(root, &[if changed { "restart" } else { "start" }, SERVICE])?;
     if !changed {
         eprintln!("Nothing had to be changed.");
     }
@@ -120,16 +120,7 @@ fn trust(root: &Root, file: Option<&Path>) -> anyhow::Result<Trust> {
 }
 
 fn confirm(yes: bool) -> anyhow::Result<()> {
-    if yes {
-        return Ok(());
-    }
-    let mut typed = String::new();
-    if std::io::stdin().is_terminal() {
-        eprint!("Go on? [y/N] ");
-        std::io::stderr().flush()?;
-        std::io::stdin().lock().read_line(&mut typed)?;
-    }
-    if matches!(typed.trim(), "y" | "Y" | "yes") {
+    if yes || matches!(prompt("Go on? [y/N] ")?.trim(), "y" | "Y" | "yes") {
         return Ok(());
     }
     bail!("not confirmed, and nothing was changed\nhint: --yes answers the question in scripts")
@@ -152,20 +143,21 @@ fn confirm_server(cluster: &str, mut answer: impl BufRead) -> anyhow::Result<()>
     )
 }
 
-/// What an adopted machine needs before its node service can start: a manifest, and the record of this boot. Returns
-/// false if the machine has left the cluster instead.
-pub(crate) async fn before_service(root: &Root, given: Option<SocketAddr>) -> anyhow::Result<bool> {
-    let Some(journal) = Journal::load(root)? else { return Ok(true) };
+/// `muster-agent node`. An adopted machine first needs a manifest and the record of this boot. If it was leaving the
+/// cluster, it completes that instead.
+pub async fn run_service(options: service::ServiceOptions) -> anyhow::Result<()> {
+    let (root, given) = (&options.root, options.provisioner);
+    let Some(journal) = Journal::load(root)? else { return service::run(options).await };
     if journal.leaving {
         tracing::info!("leaving the cluster was interrupted, and goes on");
         notify("READY=1\n");
-        while let Err(error) = undo(root).await {
+        while let Err(error) = leave::undo_in_background(root).await {
+            let error = format!("{error:#}");
             tracing::error!("{error}");
             notify(&format!("STATUS=leaving the cluster: {}\nWATCHDOG=1\n", error.replace('\n', " ")));
             tokio::time::sleep(AGAIN).await;
         }
-        end_service(root).await?;
-        return Ok(false);
+        return leave::end_service(root).await;
     }
     if !root.exists(MANIFEST) {
         join::join(root, &journal, given).await?;
@@ -173,46 +165,8 @@ pub(crate) async fn before_service(root: &Root, given: Option<SocketAddr>) -> an
         let inventory = crate::detect::inventory(root.as_path());
         boot_record::save(root, &boot_record::record(None, &inventory, given.or(journal.provisioner), 80))?;
     }
-    Ok(true)
-}
-
-/// From now on this machine only leaves the cluster, also after a restart.
-pub(crate) fn begin_leaving(root: &Root) -> Result<(), leave::LeaveError> {
-    leave::begin(root).map(drop)
-}
-
-/// Removes everything but the agent. It takes a while, so it has a thread of its own.
-pub(crate) async fn undo(root: &Root) -> Result<(), String> {
-    let root = root.clone();
-    let done = tokio::task::spawn_blocking(move || leave::undo(&root)).await;
-    match done {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(format!("{:#}", anyhow::Error::new(error))),
-        Err(error) => Err(format!("bug: leaving the cluster panicked: {error}")),
-    }
-}
-
-/// Removes the agent itself. Its process should end now.
-pub(crate) async fn end_service(root: &Root) -> anyhow::Result<()> {
-    let root = root.clone();
-    tokio::task::spawn_blocking(move || {
-        leave::finish(&root)?;
-        // Otherwise systemd could start it again. This also ends `systemctl`, so there may be no answer.
-        let _ended = system::systemctl(&root, &["stop", "--no-block", changes::SERVICE]);
-        Ok(())
-    })
-    .await?
+    service::run(options).await
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_server_goes_only_with_the_name_of_its_cluster() {
-        assert!(confirm_server("lab", &b"lab\n"[..]).is_ok());
-        for other in ["", "\n", "y\n", "yes\n", "lab2\n"] {
-            assert!(confirm_server("lab", other.as_bytes()).is_err(), "{other}");
-        }
-    }
-}
+mod tests;

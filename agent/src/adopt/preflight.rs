@@ -96,7 +96,7 @@ pub fn refusals(facts: &MachineFacts, trust: &Trust) -> Vec<AdoptRefusal> {
     match &facts.membership {
         // k3s and its ports are ours then.
         Membership::Adopted { journal, cluster } => {
-            // That is completed first, and then everything is checked again.
+            // Leaving is completed first, and then everything is checked again.
             if journal.leaving {
                 return found;
             }

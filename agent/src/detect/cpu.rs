@@ -9,10 +9,11 @@ pub(super) fn read(root: &Path) -> Cpu {
     parse(&String::from_utf8_lossy(&text))
 }
 
-pub(super) fn memory_bytes(root: &Path) -> u64 {
+/// A value of `/proc/meminfo`, such as `MemTotal`, or 0.
+pub(crate) fn memory_bytes(root: &Path, name: &str) -> u64 {
     let text = std::fs::read(root.join("proc/meminfo")).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
+    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let kib: u64 = line.and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse().ok()).unwrap_or(0);
     kib.saturating_mul(1024)
 }

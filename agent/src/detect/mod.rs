@@ -4,7 +4,7 @@
 //! invalid values are left out, so that a machine with odd firmware can still report to the provisioner.
 
 /// Processor and memory.
-mod cpu;
+pub(crate) mod cpu;
 /// Disks.
 pub mod disks;
 /// SMBIOS: vendor, product and serial numbers.
@@ -31,7 +31,7 @@ pub fn inventory(root: &Path) -> Inventory {
         arch,
         dmi: dmi::read(root),
         cpu: cpu::read(root),
-        memory_bytes: cpu::memory_bytes(root),
+        memory_bytes: cpu::memory_bytes(root, "MemTotal"),
         disks: disks::read(root),
         nics: nics::read(root),
         pci: pci::read(root),
@@ -53,6 +53,11 @@ fn arch(root: &Path) -> Arch {
 /// Tries to open `/dev/kvm`, because the file may exist although virtualisation is off in the firmware.
 fn kvm(root: &Path) -> bool {
     std::fs::File::options().read(true).write(true).open(root.join("dev/kvm")).is_ok()
+}
+
+pub(crate) fn kernel_release() -> String {
+    let name = nix::sys::utsname::uname();
+    name.map(|name| name.release().to_string_lossy().into_owned()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -7,8 +7,8 @@ use super::machine::Machine;
 use super::network::Net;
 use super::ports::{Port, port_to};
 use super::{inventory, own_disk};
+use crate::clock::uptime_ms;
 use crate::net::find::{ConnectionAttempts, Found};
-use crate::state::uptime_ms;
 use crate::talk::Provisioner;
 use anyhow::Context;
 use muster_protocol::hello::Answer;
@@ -117,13 +117,13 @@ async fn find(
     let mut look = Instant::now() + STABLE_FOR;
     let mut reminded: Option<Instant> = None;
     // Beacons arrive even on a port without an address. Keep the last one until this machine can answer.
-    let mut heard: Option<Found> = None;
+    let mut last_beacon: Option<Found> = None;
     loop {
         let ports = net.ports.borrow_and_update().clone();
         let (reason, addressed) = why_no_provisioner(&ports);
         let reason = failed.as_ref().filter(|_| addressed).unwrap_or(&reason);
         machine.set_state(State::Netbooted, Some(reason));
-        if let Some(found) = heard.take_if(|_| addressed) {
+        if let Some(found) = last_beacon.take_if(|_| addressed) {
             attempts.begin(found, &trust, delegation, &key);
         }
         if addressed && reminded.is_none_or(|at| at.elapsed() >= REMIND) {
@@ -132,7 +132,7 @@ async fn find(
         }
         tokio::select! {
             found = net.beacons.next(&trust, delegation) => {
-                heard = Some(found.context("listening for the provisioner")?);
+                last_beacon = Some(found.context("listening for the provisioner")?);
             }
             (found, tried) = attempts.next() => match tried {
                 Ok(provisioner) => {
@@ -197,7 +197,7 @@ async fn ask_until_decided(
                 }
                 tracing::info!("step boot begins");
                 machine.show(State::Booting, None);
-                send_report(machine, &mut provisioner, mac).await;
+                send_report(machine, &mut provisioner).await;
                 return Ok(Decision::Boot { slots });
             }
             Next::Install(order) => {
@@ -211,7 +211,7 @@ async fn ask_until_decided(
                     logged = Some(reason.clone());
                 }
                 machine.show(State::Waiting, Some(&reason));
-                send_report(machine, &mut provisioner, mac).await;
+                send_report(machine, &mut provisioner).await;
             }
         }
         sleep(retry_delay(super::random_u16()?)).await;
@@ -223,17 +223,8 @@ async fn ask_until_decided(
 }
 
 /// Sends a report. A failure is only logged.
-pub(super) async fn send_report(
-    machine: &mut Machine,
-    provisioner: &mut Provisioner,
-    mac: muster_protocol::ids::Mac,
-) {
-    let report = match machine.report(None, Some(mac)) {
-        Ok(report) => report,
-        Err(error) => return tracing::warn!("cannot make a report: {error:#}"),
-    };
-    if let Err(error) = provisioner.report(&report).await {
-        let error = anyhow::Error::new(error);
+async fn send_report(machine: &mut Machine, provisioner: &mut Provisioner) {
+    if let Err(error) = machine.report(provisioner, None, None).await {
         tracing::warn!("cannot send a report: {error:#}");
     }
 }

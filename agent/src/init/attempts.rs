@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn what_may_pass_is_tried_three_times_and_what_may_not_once() {
-        let lost = Failed { step: Step::Claim, cause: Cause::NoAnswer("timed out".into()) };
+        let lost = Failed { step: Step::Claim, cause: Cause::NoAnswer(anyhow::anyhow!("timed out")) };
         let refused = Failed { step: Step::Choose, cause: Cause::Refused(DiskRefusal::Nameless) };
         let mut attempts = Attempts::default();
         assert_eq!(attempts.given_up(), None);

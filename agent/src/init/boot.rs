@@ -8,7 +8,7 @@ use super::own_disk::{DATA_ROOT, SLOTS};
 use super::ports::is_port_certain;
 use super::timeline::timed;
 use super::{end, handover, skeleton};
-use crate::state::uptime_ms;
+use crate::clock::uptime_ms;
 use anyhow::Context;
 use muster_protocol::ids::Digest;
 use muster_protocol::marker::Marker;

@@ -69,8 +69,7 @@ pub const MODPROBE: &str = "/sbin/modprobe";
 
 /// Loads one module for the kernel, which calls `modprobe -q -- NAME` (kernel/module/kmod.c).
 pub fn modprobe(name: &str) {
-    let release = nix::sys::utsname::uname().map(|uname| uname.release().to_string_lossy().into_owned());
-    let mut coldplug = Coldplug::new(&release.unwrap_or_default());
+    let mut coldplug = Coldplug::new(&crate::detect::kernel_release());
     for module in coldplug.index.named(name) {
         coldplug.load(&module);
     }

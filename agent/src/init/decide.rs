@@ -4,7 +4,7 @@
 //! verified install order for this machine's key with a higher number than the one in the marker. If a reinstall was
 //! announced, the machine asks again for some minutes when it is told to wait.
 
-use crate::state::date;
+use crate::clock::date;
 use muster_protocol::class::{Class, fits};
 use muster_protocol::hello::{Answer, wait};
 use muster_protocol::ids::Number;
@@ -15,7 +15,7 @@ use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust, Verified, Veri
 
 /// What this machine knows about itself.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct MachineFacts<'a> {
+pub(super) struct BootFacts<'a> {
     pub trust: &'a Trust,
     pub key: Fingerprint,
     pub detected: Class,
@@ -67,7 +67,7 @@ pub(super) enum NoOrder {
 }
 
 /// `answer` is `None` if nobody answered in time.
-pub(super) fn next(facts: &MachineFacts<'_>, answer: Option<&Answer>) -> Next {
+pub(super) fn next(facts: &BootFacts<'_>, answer: Option<&Answer>) -> Next {
     let refused = match answer {
         Some(Answer::Install(signed)) => match accept(facts, signed) {
             Ok(order) => return Next::Install(Box::new(order)),
@@ -135,7 +135,7 @@ fn no_slot(marker: &Marker, kernel: &str) -> String {
     format!("no slot has modules for this kernel {kernel}, only for {releases} (hint: restart this machine)")
 }
 
-fn accept(facts: &MachineFacts<'_>, signed: &Signed<Order>) -> Result<Verified<Order>, NoOrder> {
+fn accept(facts: &BootFacts<'_>, signed: &Signed<Order>) -> Result<Verified<Order>, NoOrder> {
     // The key identifies the machine.
     // The name is not checked, because a new machine learns it from this order.
     let recipient = Recipient { delegation: facts.delegation, now: Some(facts.now), ..Recipient::default() };

@@ -53,8 +53,8 @@ fn marker(state: MarkerState, n: u64) -> Marker {
     Marker { order: Cluster::number(n), state, slots: [Some(slot(1, KERNEL, 3)), None], ..a_marker() }
 }
 
-fn facts<'a>(trust: &'a Trust, marker: Option<&'a Marker>) -> MachineFacts<'a> {
-    MachineFacts {
+fn facts<'a>(trust: &'a Trust, marker: Option<&'a Marker>) -> BootFacts<'a> {
+    BootFacts {
         trust,
         key: KEY,
         detected: Class::MiniPc,
@@ -113,7 +113,7 @@ fn only_a_verified_higher_order_reinstalls_an_installed_machine() {
 fn an_order_that_came_to_nothing_does_not_keep_an_installed_machine_from_its_disk() {
     let (trust, installed, half) =
         (trust(), marker(MarkerState::Installed, 5), marker(MarkerState::Installing, 6));
-    let facts = |marker| MachineFacts { given_up: Some(Cluster::number(6)), ..facts(&trust, marker) };
+    let facts = |marker| BootFacts { given_up: Some(Cluster::number(6)), ..facts(&trust, marker) };
     assert_eq!(next(&facts(Some(&installed)), Some(&signed(&order(6), 1))), Next::Boot { slots: vec![0] });
     assert!(matches!(next(&facts(Some(&installed)), Some(&signed(&order(7), 1))), Next::Install(_)));
     for others in [Some(&half), None] {
@@ -159,7 +159,7 @@ fn an_order_for_another_key_class_cluster_time_or_release_is_refused_in_words() 
 #[test]
 fn a_clock_that_is_years_ahead_is_named_with_its_date() {
     let trust = trust();
-    let facts = MachineFacts { now: 4_070_908_800, ..facts(&trust, None) };
+    let facts = BootFacts { now: 4_070_908_800, ..facts(&trust, None) };
     let order = Order { expires_at: 1_798_675_200, ..order(9) };
     let Next::Wait { reason, .. } = next(&facts, Some(&signed(&order, 1))) else { panic!() };
     assert!(reason.contains("2026-12-31") && reason.contains("2099-01-01"), "{reason}");
@@ -171,7 +171,7 @@ fn a_clock_that_is_years_ahead_is_named_with_its_date() {
 #[test]
 fn a_rule_of_the_operator_decides_over_the_machines_own_class() {
     let trust = trust();
-    let facts = MachineFacts { detected: Class::RtxHost, ..facts(&trust, None) };
+    let facts = BootFacts { detected: Class::RtxHost, ..facts(&trust, None) };
     assert!(matches!(next(&facts, Some(&signed(&order(9), 1))), Next::Wait { .. }));
     let by_rule = |class| signed(&Order { detected: Some(class), ..order(9) }, 1);
     assert!(matches!(next(&facts, Some(&by_rule(Class::MiniPc))), Next::Install(_)));
@@ -203,10 +203,10 @@ fn a_machine_boots_even_if_no_slot_has_tries_left() {
 #[test]
 fn an_installed_machine_without_a_fitting_slot_says_why_it_waits() {
     let (trust, marker) = (trust(), marker(MarkerState::Installed, 5));
-    let other = MachineFacts { kernel: "6.1.0", ..facts(&trust, Some(&marker)) };
+    let other = BootFacts { kernel: "6.1.0", ..facts(&trust, Some(&marker)) };
     let Next::Wait { reason, .. } = next(&other, None) else { panic!() };
     assert!(reason.contains("6.1.0") && reason.contains(KERNEL), "{reason}");
-    let broken = MachineFacts { unbootable: Some("vda4 is not ext4"), ..facts(&trust, Some(&marker)) };
+    let broken = BootFacts { unbootable: Some("vda4 is not ext4"), ..facts(&trust, Some(&marker)) };
     assert!(matches!(next(&broken, Some(&Answer::Boot)), Next::Wait { .. }));
     assert!(matches!(next(&broken, Some(&signed(&order(6), 1))), Next::Install(_)));
 }

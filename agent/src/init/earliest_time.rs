@@ -1,22 +1,21 @@
 //! Keeps the clock from being earlier than a time that has surely passed, for machines with a wrong or empty clock. Later,
 //! NTP or the provisioner's signed time corrects it (`node::run::time_sync`).
 
-use crate::node::run::time_sync::LAST_RIGHT;
-use crate::state::Root;
+use crate::clock::unix_ms;
+use crate::state::{LAST_RIGHT, Root};
 use muster_protocol::signed::Trust;
-use nix::time::{ClockId, clock_gettime};
 use std::time::UNIX_EPOCH;
 
 /// The Unix time in seconds for expiry checks:
 /// the system clock, but never earlier than the image's build time.
 pub fn now(trust: &Trust) -> u64 {
-    system_secs().max(trust.build_epoch)
+    trust.build_epoch.max(unix_ms() / 1000)
 }
 
 /// Sets the clock if it is too early. `data` has the files of the installed node, if they are mounted.
 pub(super) fn floor(trust: &Trust, data: &Root) -> anyhow::Result<()> {
     let earliest = earliest(trust, data);
-    if system_secs() < earliest {
+    if unix_ms() / 1000 < earliest {
         tracing::info!(to = earliest, "the clock was too early; set to the last time that was surely right");
         crate::clock::set(earliest.saturating_mul(1000))?;
     }
@@ -30,10 +29,6 @@ fn earliest(trust: &Trust, data: &Root) -> u64 {
     written.map_or(0, |at| at.as_secs()).max(trust.build_epoch)
 }
 
-fn system_secs() -> u64 {
-    clock_gettime(ClockId::CLOCK_REALTIME).map_or(0, |now| u64::try_from(now.tv_sec()).unwrap_or(0))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -44,8 +39,8 @@ mod tests {
     #[test]
     fn the_clock_counts_unless_it_is_below_the_images_own_time() {
         let trust = |build_epoch| Trust { build_epoch, ..Cluster::new().trust };
-        assert!(now(&trust(1)).abs_diff(system_secs()) <= 1);
-        let later = system_secs() + 1000;
+        assert!(now(&trust(1)).abs_diff(unix_ms() / 1000) <= 1);
+        let later = unix_ms() / 1000 + 1000;
         assert_eq!(now(&trust(later)), later);
     }
 

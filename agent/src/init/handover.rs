@@ -6,7 +6,7 @@
 use super::machine::Machine;
 use super::ports::{Address, Port, port_to};
 use crate::init::own_disk::OwnDisk;
-use crate::state::{BootRecord, BootedSlot};
+use crate::state::{BOOT, BootRecord, BootedSlot, Root};
 use anyhow::Context;
 use muster_protocol::ids::{Mac, NodeName};
 use muster_protocol::manifest::Network;
@@ -30,30 +30,18 @@ pub(super) fn write(machine: &Machine, slot: usize) -> anyhow::Result<()> {
     let network = machine.manifest.as_ref().map(|manifest| &manifest.network);
     let address = port.and_then(|port| port.address.as_ref());
 
-    put("/run/muster/boot", &boot_record(machine, own_disk, slot, port)?, 0o600)?;
-    put(
-        "/run/muster/hosts",
-        hosts(&own_disk.marker.node, address.map(|a| a.cidr.address)).as_bytes(),
-        0o644,
-    )?;
-    put("/run/muster/resolv.conf", resolv(network, address).as_bytes(), 0o644)?;
-    put(TIME_SERVERS, time_servers(network, address).as_bytes(), 0o644)?;
+    let root = Root::new("/");
+    root.write(BOOT, &boot_record(machine, own_disk, slot, port)?, 0o600)?;
+    let hosts = hosts(&own_disk.marker.node, address.map(|address| address.cidr.address));
+    root.write("/run/muster/hosts", hosts.as_bytes(), 0o644)?;
+    root.write("/run/muster/resolv.conf", resolv(network, address).as_bytes(), 0o644)?;
+    root.write(TIME_SERVERS, time_servers(network, address).as_bytes(), 0o644)?;
     let seen: Vec<Mac> = ports.iter().filter(|port| port.carrier).map(|port| port.mac).collect();
-    put(NETWORK_UNIT, network_unit(network, port.map(|port| port.mac), &seen).as_bytes(), 0o644)?;
+    root.write(NETWORK_UNIT, network_unit(network, port.map(|port| port.mac), &seen).as_bytes(), 0o644)?;
 
     fs::create_dir_all(Path::new(AGENT).parent().unwrap_or(Path::new("/run")))?;
     fs::copy("/proc/self/exe", AGENT).context("copying the agent")?;
     fs::set_permissions(AGENT, fs::Permissions::from_mode(0o755)).context("making the agent executable")
-}
-
-fn put(path: &str, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
-    let path = Path::new(path);
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
-    }
-    fs::write(path, bytes).with_context(|| format!("writing {}", path.display()))?;
-    fs::set_permissions(path, fs::Permissions::from_mode(mode))
-        .with_context(|| format!("setting the mode of {}", path.display()))
 }
 
 fn boot_record(

@@ -2,17 +2,16 @@
 //! thread, which talks to the provisioner.
 
 use super::machine::Machine;
-use super::ports::port_to;
 use crate::detect::disks;
-use crate::install::env::{Caller, MachineEnv};
+use crate::install::efivars::{self, Efivars};
+use crate::install::env::{MachineEnv, workers};
 use crate::install::failed::Failed;
+use crate::install::fetch::Http;
 use crate::install::plan::Sizes;
 use crate::install::run::{Event, Job, run};
 use crate::net::find::Found;
-use crate::state::uptime_ms;
 use crate::talk::Provisioner;
 use anyhow::Context;
-use muster_protocol::inventory::Disk;
 use muster_protocol::order::Order;
 use muster_protocol::signed::Verified;
 use muster_protocol::status::{Progress, State};
@@ -24,7 +23,7 @@ use tokio::time::{Duration, Instant};
 
 enum InstallerMessage {
     Event(Event),
-    Claim(Box<Claim>, answers::Sender<Result<ClaimAnswer, String>>),
+    Claim(Box<Claim>, answers::Sender<anyhow::Result<ClaimAnswer>>),
 }
 
 /// How often progress within a step is reported. Finished steps are reported at once.
@@ -50,19 +49,23 @@ pub(super) fn install(
 
     let done = std::thread::scope(|scope| {
         let worker = scope.spawn(move || -> Result<(), Failed> {
-            let workers = std::thread::available_parallelism().map_or(1, |cpus| cpus.get().min(4));
+            let workers = workers();
             let job = Job { order, trust: &trust, key: &key, arch, sizes: Sizes::STANDARD, workers, now };
-            let caller = ChannelCaller { ask: sender.clone() };
-            let mut target = MachineEnv::new("/".into(), found.http, caller);
+            let mut target = MachineEnv {
+                root: "/".into(),
+                claim: &|claim| claim_over(&sender, claim),
+                disks: &|| disks::read(Path::new("/")),
+                artifacts: Http::new(found.http),
+                variables: Efivars::at(Path::new("/"), efivars::GLOBAL),
+            };
             run(&job, &mut target, &mut |event| {
                 // An error means that PID 1 no longer listens, because it is about to reboot.
                 let _gone = sender.send(InstallerMessage::Event(event));
             })
         });
-        background.run(listen(machine, &mut provisioner, found, messages));
+        background.run(listen(machine, &mut provisioner, messages));
         worker.join()
     });
-    machine.background = Some(background);
     let done = match done {
         Ok(done) => done.map_err(anyhow::Error::new),
         // Normally the panic hook has already rebooted the machine. Tests have no such hook.
@@ -78,42 +81,26 @@ pub(super) fn install(
             machine.show(State::Failed, None);
         }
     }
-    last_report(machine, &mut provisioner, found, done.is_ok().then(|| order.get().number));
+    let installed = done.is_ok().then(|| order.get().number);
+    if let Err(error) = background.run(machine.report(&mut provisioner, None, installed)) {
+        // After the reboot, `hello` sends the marker, which contains the same.
+        tracing::warn!("cannot send the last report: {error:#}");
+    }
+    machine.background = Some(background);
     done
 }
 
-/// Connects the installer's thread to PID 1.
-struct ChannelCaller {
-    ask: mpsc::UnboundedSender<InstallerMessage>,
-}
-
-impl Caller for ChannelCaller {
-    fn claim(&mut self, claim: &Claim) -> Result<ClaimAnswer, String> {
-        claim_over(&self.ask, claim)
-    }
-
-    fn disks(&mut self) -> Vec<Disk> {
-        disks::read(Path::new("/"))
-    }
-
-    /// Does nothing: PID 1 sends the last report, then reboots.
-    fn reboot(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
-fn claim_over(ask: &mpsc::UnboundedSender<InstallerMessage>, claim: &Claim) -> Result<ClaimAnswer, String> {
+fn claim_over(ask: &mpsc::UnboundedSender<InstallerMessage>, claim: &Claim) -> anyhow::Result<ClaimAnswer> {
     let (answer, answered) = answers::channel();
-    let gone = |_| "the connection to the provisioner was closed".to_owned();
-    ask.send(InstallerMessage::Claim(Box::new(claim.clone()), answer)).map_err(|_| gone(()))?;
-    answered.recv().map_err(|_| gone(()))?
+    let gone = "the connection to the provisioner was closed";
+    ask.send(InstallerMessage::Claim(Box::new(claim.clone()), answer)).ok().context(gone)?;
+    answered.recv().ok().context(gone)?
 }
 
 /// Handles messages until the installer's thread ends.
 async fn listen(
     machine: &mut Machine,
     provisioner: &mut Provisioner,
-    found: Found,
     mut messages: mpsc::UnboundedReceiver<InstallerMessage>,
 ) {
     let mut last_push = Instant::now();
@@ -123,7 +110,7 @@ async fn listen(
             InstallerMessage::Claim(claim, answer) => {
                 let answered = provisioner.claim(&claim).await;
                 // An error means that the installer no longer waits.
-                let _gone = answer.send(answered.map_err(|error| format!("{:#}", anyhow::Error::new(error))));
+                let _gone = answer.send(answered.map_err(Into::into));
                 false
             }
             InstallerMessage::Event(Event::Note(note)) => {
@@ -146,43 +133,9 @@ async fn listen(
         };
         if push {
             last_push = Instant::now();
-            push_report(machine, provisioner, found, step.clone()).await;
+            if let Err(error) = machine.report(provisioner, step.clone(), None).await {
+                tracing::debug!("cannot send a report: {error:#}");
+            }
         }
     }
-}
-
-/// Sends a report of the installer's progress. A failure is only logged.
-async fn push_report(
-    machine: &mut Machine,
-    provisioner: &mut Provisioner,
-    found: Found,
-    step: Option<Progress>,
-) {
-    let mac = port_to(&machine.ports(), Some(found.api.ip())).map(|port| port.mac);
-    let sent = match machine.report(step, mac) {
-        Ok(report) => provisioner.report(&report).await.map(drop).map_err(anyhow::Error::new),
-        Err(error) => Err(error),
-    };
-    if let Err(error) = sent {
-        tracing::debug!("cannot send a report: {error:#}");
-    }
-}
-
-fn last_report(
-    machine: &mut Machine,
-    provisioner: &mut Provisioner,
-    found: Found,
-    installed: Option<muster_protocol::ids::Number>,
-) {
-    let Some(background) = machine.background.take() else { return };
-    background.run(async {
-        let mac = port_to(&machine.ports(), Some(found.api.ip())).map(|port| port.mac);
-        let Ok(mut report) = machine.report(None, mac) else { return };
-        report.installed = installed.or(report.installed);
-        if let Err(error) = provisioner.report(&report).await {
-            // After the reboot, `hello` sends the marker, which contains the same.
-            tracing::warn!(%error, at = uptime_ms(), "cannot send the last report");
-        }
-    });
-    machine.background = Some(background);
 }

@@ -91,37 +91,10 @@ fn stored(variables: &mut dyn Variables) -> std::io::Result<Option<Zeroizing<[u8
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::io;
+    use crate::testing::Firmware;
 
-    #[derive(Default)]
-    struct Firmware {
-        value: Option<Vec<u8>>,
-        broken: bool,
-        unreadable: bool,
-        writes: u32,
-    }
-
-    impl Variables for Firmware {
-        fn names(&mut self) -> io::Result<Vec<String>> {
-            Ok(Vec::new())
-        }
-        fn read(&mut self, _: &str) -> io::Result<Option<Vec<u8>>> {
-            if self.unreadable {
-                return Err(io::Error::other("try later"));
-            }
-            Ok(self.value.clone())
-        }
-        fn write(&mut self, _: &str, value: &[u8]) -> io::Result<()> {
-            self.writes += 1;
-            if self.broken {
-                return Err(io::Error::other("no room"));
-            }
-            self.value = Some(value.to_vec());
-            Ok(())
-        }
-        fn delete(&mut self, _: &str) -> io::Result<()> {
-            Ok(())
-        }
+    fn with_key(seed: Vec<u8>) -> Firmware {
+        Firmware { variables: [(NAME.into(), seed)].into(), ..Firmware::default() }
     }
 
     fn new() -> anyhow::Result<[u8; 32]> {
@@ -152,22 +125,22 @@ mod tests {
             assert_eq!((key.storage, key.secret.seed()), (KeyStorage::Disk, &[3; 32]));
             assert_eq!(key.other_in_firmware, None);
         }
-        assert_eq!((firmware.value, firmware.writes), (Some(vec![3; 32]), 1));
+        assert_eq!((firmware.variables.remove(NAME), firmware.writes), (Some(vec![3; 32]), 1));
     }
 
     #[test]
     fn a_machine_keeps_its_own_key_when_it_gets_another_nodes_disk() {
-        let mut firmware = Firmware { value: Some(vec![2; 32]), ..Firmware::default() };
+        let mut firmware = with_key(vec![2; 32]);
         let key = find(Some(SecretKey::from_seed([3; 32])), Some(&mut firmware), None, never).unwrap();
         assert_eq!((key.storage, key.secret.seed()), (KeyStorage::Disk, &[3; 32]));
         assert_eq!(key.other_in_firmware, Some(SecretKey::from_seed([2; 32]).public().fingerprint()));
-        assert_eq!((firmware.value, firmware.writes), (Some(vec![2; 32]), 0));
+        assert_eq!((firmware.variables.remove(NAME), firmware.writes), (Some(vec![2; 32]), 0));
     }
 
     #[test]
     fn without_a_place_the_key_lives_in_memory_and_says_so() {
         assert_eq!(find(None, None, None, new).unwrap().storage, KeyStorage::Memory);
-        let mut broken = Firmware { broken: true, ..Firmware::default() };
+        let mut broken = Firmware { is_full: true, ..Firmware::default() };
         assert_eq!(find(None, Some(&mut broken), None, new).unwrap().storage, KeyStorage::Memory);
     }
 
@@ -177,27 +150,27 @@ mod tests {
         let key = find(None, None, had(), never).unwrap();
         assert_eq!((key.storage, key.secret.seed()), (KeyStorage::Memory, &[4; 32]));
         // A stored key wins over one in memory.
-        let mut firmware = Firmware { value: Some(vec![2; 32]), ..Firmware::default() };
+        let mut firmware = with_key(vec![2; 32]);
         assert_eq!(find(None, Some(&mut firmware), had(), never).unwrap().secret.seed(), &[2; 32]);
         let mut empty = Firmware::default();
         let key = find(None, Some(&mut empty), had(), never).unwrap();
-        assert_eq!((key.storage, empty.value), (KeyStorage::Firmware, Some(vec![4; 32])));
+        assert_eq!((key.storage, empty.variables.remove(NAME)), (KeyStorage::Firmware, Some(vec![4; 32])));
     }
 
     #[test]
     fn a_key_that_cannot_be_read_is_not_written_over() {
-        let mut firmware = Firmware { value: Some(vec![2; 32]), unreadable: true, ..Firmware::default() };
+        let mut firmware = Firmware { unreadable: vec![NAME], ..with_key(vec![2; 32]) };
         assert_eq!(find(None, Some(&mut firmware), None, new).unwrap().storage, KeyStorage::Memory);
         let disk = find(Some(SecretKey::from_seed([3; 32])), Some(&mut firmware), None, never).unwrap();
         assert_eq!((disk.storage, firmware.writes), (KeyStorage::Disk, 0));
-        firmware.unreadable = false;
+        firmware.unreadable.clear();
         assert_eq!(find(None, Some(&mut firmware), None, never).unwrap().secret.seed(), &[2; 32]);
     }
 
     #[test]
     fn a_variable_of_the_wrong_length_is_written_anew() {
-        let mut firmware = Firmware { value: Some(vec![2; 31]), ..Firmware::default() };
+        let mut firmware = with_key(vec![2; 31]);
         assert_eq!(find(None, Some(&mut firmware), None, new).unwrap().storage, KeyStorage::Firmware);
-        assert_eq!(firmware.value, Some(vec![1; 32]));
+        assert_eq!(firmware.variables.remove(NAME), Some(vec![1; 32]));
     }
 }

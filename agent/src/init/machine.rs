@@ -3,27 +3,29 @@
 use super::attempts::Attempts;
 use super::background::Background;
 use super::coldplug::Coldplug;
-use super::decide::MachineFacts;
+use super::decide::BootFacts;
 use super::earliest_time;
 use super::key::{KeyStorage, NodeKey};
 use super::network::Net;
 use super::own_disk::{self, OwnDisk};
-use super::ports::Port;
-use super::report::{self, CurrentState};
+use super::ports::{Port, port_to};
+use super::report::blank_status;
 use super::timeline::{Timeline, timed};
+use crate::clock::uptime_ms;
 use crate::console::{ConsoleStatus, block};
 use crate::install::bootentry::{self, Outcome};
 use crate::install::efivars::{self, Efivars};
 use crate::log::Log;
-use crate::state::{Numbers, Root, uptime_ms};
+use crate::state::{Numbers, Root};
+use crate::talk::Provisioner;
 use anyhow::Context;
 use muster_protocol::class::{Class, classify};
 use muster_protocol::hello::Hello;
-use muster_protocol::ids::{InstanceId, Mac};
+use muster_protocol::ids::{InstanceId, Mac, Number};
 use muster_protocol::inventory::Inventory;
 use muster_protocol::manifest::Manifest;
 use muster_protocol::signed::Trust;
-use muster_protocol::status::{Progress, State};
+use muster_protocol::status::{Progress, State, Status};
 use muster_protocol::sync::Report;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -137,9 +139,9 @@ impl Machine {
         }
     }
 
-    pub(super) fn facts(&self) -> anyhow::Result<MachineFacts<'_>> {
+    pub(super) fn facts(&self) -> anyhow::Result<BootFacts<'_>> {
         let trust = self.trust()?;
-        Ok(MachineFacts {
+        Ok(BootFacts {
             trust,
             key: self.key()?.secret.public().fingerprint(),
             detected: self.class(),
@@ -163,38 +165,32 @@ impl Machine {
         })
     }
 
-    /// A report for the provisioner. It contains the log only if an install failed.
-    pub(super) fn report(&mut self, step: Option<Progress>, mac: Option<Mac>) -> anyhow::Result<Report> {
+    /// Sends a report. It contains the log only if an install failed. `installed` is an order that was just completed.
+    pub(super) async fn report(
+        &mut self,
+        provisioner: &mut Provisioner,
+        step: Option<Progress>,
+        installed: Option<Number>,
+    ) -> anyhow::Result<()> {
         self.sequence += 1;
         let ports = self.ports();
-        // Two ports can have the same MAC address.
-        let port =
-            ports.iter().filter(|port| Some(port.mac) == mac).max_by_key(|port| port.address.is_some());
-        let now = CurrentState {
-            state: self.state,
+        let address = port_to(&ports, Some(provisioner.at().ip())).and_then(|port| port.address.as_ref());
+        let marker = self.own_disk.as_ref().map(|own_disk| &own_disk.marker);
+        let key = self.key()?.secret.public().fingerprint();
+        let status = Status {
+            node: marker.map(|marker| marker.node.clone()),
+            sequence: self.sequence,
+            state: self.state.into(),
             step,
             reasons: self.failure.iter().chain(&self.reason).cloned().collect(),
-            address: port.and_then(|port| port.address.as_ref()).map(|address| address.cidr.address),
-            uptime_ms: uptime_ms(),
-            sequence: self.sequence,
+            address: address.map(|address| address.cidr.address),
+            stages: self.timeline.stages().to_vec(),
+            ..blank_status(Path::new("/"), key, self.boot, self.inventory()?, &self.kernel)
         };
-        let boot = report::BootInfo {
-            node: self.own_disk.as_ref().map(|own_disk| own_disk.marker.node.clone()),
-            key: self.key()?.secret.public().fingerprint(),
-            boot: self.boot,
-            inventory: self.inventory()?,
-            detected: self.class(),
-            kernel: &self.kernel,
-            stages: self.timeline.stages(),
-        };
-        let status = report::status(&boot, now, report::memory_available(Path::new("/")));
-        let installed = self
-            .own_disk
-            .as_ref()
-            .map(|own_disk| own_disk.marker.summary())
-            .filter(|marker| marker.installed);
+        let on_disk = marker.filter(|marker| marker.summary().installed).map(|marker| marker.order);
         let log = if self.failure.is_some() { self.log.kept() } else { Vec::new() };
-        Ok(Report { status, installed: installed.map(|marker| marker.order), log })
+        provisioner.report(&Report { status, installed: installed.or(on_disk), log }).await?;
+        Ok(())
     }
 
     /// Sets the state for the next report and shows it on the console.
@@ -220,9 +216,8 @@ impl Machine {
 
     pub(super) fn console_status(&self) -> ConsoleStatus {
         let dmi = self.inventory.as_ref().map(|inventory| &inventory.dmi);
-        let copied = |text: Option<&String>| text.cloned();
-        let vendor = dmi.and_then(|dmi| copied(dmi.vendor.as_ref())).unwrap_or("unknown vendor".into());
-        let product = dmi.and_then(|dmi| copied(dmi.product.as_ref())).unwrap_or_default();
+        let vendor = dmi.and_then(|dmi| dmi.vendor.clone()).unwrap_or("unknown vendor".into());
+        let product = dmi.and_then(|dmi| dmi.product.clone()).unwrap_or_default();
         let mut ports = Vec::new();
         for port in self.ports().into_iter().filter(|port| port.carrier) {
             let address = port.address.map(|address| address.cidr.address);
@@ -232,7 +227,7 @@ impl Machine {
             cluster: self.trust.as_ref().map_or("unknown".into(), |trust| trust.cluster_name.clone()),
             node: self.own_disk.as_ref().map(|own_disk| own_disk.marker.node.to_string()),
             machine: format!("{vendor} {product} ({})", self.class()),
-            serial: dmi.and_then(|dmi| copied(dmi.serial.as_ref())),
+            serial: dmi.and_then(|dmi| dmi.serial.clone()),
             fingerprint: self.key.as_ref().map(|key| key.secret.public().fingerprint()),
             key_kept: self.key.as_ref().is_none_or(|key| key.storage != KeyStorage::Memory),
             ports,

@@ -57,8 +57,9 @@ mod skeleton;
 /// Reboots, and reaps orphaned processes.
 mod end;
 
+use crate::clock::uptime_ms;
+use crate::detect::kernel_release;
 use crate::log::Log;
-use crate::state::uptime_ms;
 use anyhow::Context;
 use ask::Decision;
 use boot::BootFailure;
@@ -124,11 +125,6 @@ pub fn rehearse(log: &'static Log, kernel: Option<String>, prepare: bool) -> any
         }
         end::reap();
     }
-}
-
-fn kernel_release() -> String {
-    let name = nix::sys::utsname::uname();
-    name.map(|name| name.release().to_string_lossy().into_owned()).unwrap_or_default()
 }
 
 /// Asks once and acts on the answer. `None` means: ask again.

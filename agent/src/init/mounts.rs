@@ -6,7 +6,7 @@ use nix::mount::{MsFlags, mount};
 use std::fs;
 use std::path::Path;
 
-struct Mount {
+struct KernelMount {
     kind: &'static str,
     at: &'static str,
     flags: MsFlags,
@@ -16,20 +16,20 @@ struct Mount {
 const NODEV: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
 const NODEV_NOEXEC: MsFlags = NODEV.union(MsFlags::MS_NOEXEC);
 
-const MOUNTS: &[Mount] = &[
-    Mount { kind: "proc", at: "/proc", flags: NODEV_NOEXEC, data: "" },
-    Mount { kind: "sysfs", at: "/sys", flags: NODEV_NOEXEC, data: "" },
-    Mount { kind: "devtmpfs", at: "/dev", flags: MsFlags::MS_NOSUID, data: "mode=0755" },
-    Mount {
+const MOUNTS: &[KernelMount] = &[
+    KernelMount { kind: "proc", at: "/proc", flags: NODEV_NOEXEC, data: "" },
+    KernelMount { kind: "sysfs", at: "/sys", flags: NODEV_NOEXEC, data: "" },
+    KernelMount { kind: "devtmpfs", at: "/dev", flags: MsFlags::MS_NOSUID, data: "mode=0755" },
+    KernelMount {
         kind: "devpts",
         at: "/dev/pts",
         flags: MsFlags::MS_NOSUID,
         data: "mode=0620,ptmxmode=0666,gid=5",
     },
-    Mount { kind: "tmpfs", at: "/dev/shm", flags: NODEV, data: "mode=1777" },
+    KernelMount { kind: "tmpfs", at: "/dev/shm", flags: NODEV, data: "mode=1777" },
     // Without noexec, because the node service runs from here.
-    Mount { kind: "tmpfs", at: "/run", flags: NODEV, data: "mode=0755" },
-    Mount { kind: "tmpfs", at: "/tmp", flags: NODEV, data: "mode=1777" },
+    KernelMount { kind: "tmpfs", at: "/run", flags: NODEV, data: "mode=0755" },
+    KernelMount { kind: "tmpfs", at: "/tmp", flags: NODEV, data: "mode=1777" },
 ];
 
 pub(super) fn mount_all() -> anyhow::Result<()> {

@@ -1,12 +1,12 @@
 //! Brings the ports up and keeps their addresses as [`plan`] wants them.
 
 use super::ports::{Address, AddressMode, Port, Setup, declared_address, plan};
+use crate::clock::uptime_ms;
 use crate::detect::nics;
 use crate::net::arp;
-use crate::net::dhcp::{self, Event};
+use crate::net::dhcp::{self, LeaseEvent};
 use crate::net::find::Beacons;
 use crate::net::link::Links;
-use crate::state::uptime_ms;
 use anyhow::Context;
 use muster_protocol::ids::{Cidr, Mac};
 use muster_protocol::inventory::Nic;
@@ -88,7 +88,7 @@ type ActivePorts = BTreeMap<u32, ActivePort>;
 
 async fn keep(links: Links, mut wanted: watch::Receiver<Setup>, jitter: u32, tell: watch::Sender<Vec<Port>>) {
     let mut active = ActivePorts::new();
-    let (events, mut heard) = mpsc::channel(16);
+    let (events, mut dhcp_events) = mpsc::channel(16);
     let mut look = tokio::time::interval(LOOK);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     if let Ok(lo) = if_nametoindex("lo")
@@ -115,7 +115,7 @@ async fn keep(links: Links, mut wanted: watch::Receiver<Setup>, jitter: u32, tel
                     }
                 }
             }
-            Some((interface, event)) = heard.recv() => {
+            Some((interface, event)) = dhcp_events.recv() => {
                 if let Err(error) = apply(&links, &mut active, interface, event).await {
                     tracing::warn!(error = format!("{error:#}"), "a lease cannot be used");
                 }
@@ -141,7 +141,7 @@ async fn follow(
     (interface, nic): (u32, Nic),
     AddressSource { mode, declared, own }: AddressSource<'_>,
     jitter: u32,
-    events: &mpsc::Sender<(u32, Event)>,
+    events: &mpsc::Sender<(u32, LeaseEvent)>,
 ) -> anyhow::Result<()> {
     let active = match active.entry(interface) {
         Entry::Occupied(known) => known.into_mut(),
@@ -201,19 +201,24 @@ async fn follow(
     Ok(())
 }
 
-async fn apply(links: &Links, active: &mut ActivePorts, interface: u32, event: Event) -> anyhow::Result<()> {
+async fn apply(
+    links: &Links,
+    active: &mut ActivePorts,
+    interface: u32,
+    event: LeaseEvent,
+) -> anyhow::Result<()> {
     let Some(active) = active.get_mut(&interface).filter(|active| active.mode == AddressMode::Dhcp) else {
         return Ok(());
     };
     match event {
-        Event::Bound(lease) => {
+        LeaseEvent::Bound(lease) => {
             let cidr = Cidr { address: lease.address, prefix: lease.prefix };
             let gateway = lease.routers.first().copied();
             links.configure(interface, cidr, gateway, metric(interface)).await?;
             tracing::info!(port = active.port.name, address = %cidr, server = %lease.server, "lease");
             active.port.address = Some(Address { cidr, gateway, dns: lease.dns, ntp: lease.ntp });
         }
-        Event::Lost => {
+        LeaseEvent::Lost => {
             tracing::warn!(port = active.port.name, "the lease is lost");
             active.port.address = None;
             links.clear(interface, None).await?;
@@ -244,7 +249,7 @@ mod tests {
         let nics = [(u32::MAX - 2, nic("eth0", false)), (u32::MAX - 1, nic("eth1", true))];
         let mut active: ActivePorts =
             nics.iter().map(|(interface, nic)| (*interface, ActivePort::new(nic))).collect();
-        let (links, (events, _heard)) = (Links::open().unwrap(), mpsc::channel(1));
+        let (links, (events, _dhcp_events)) = (Links::open().unwrap(), mpsc::channel(1));
         let mut clients = Vec::new();
         for _look in 0..2 {
             let modes = plan(&nics.clone().map(|(_, nic)| nic), &Setup::Dhcp);

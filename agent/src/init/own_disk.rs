@@ -174,24 +174,14 @@ mod tests {
     use crate::install::gpt;
     use crate::install::plan::{Plan, plan};
     use crate::state::Root;
-    use crate::testing::{Scratch, sample, scratch};
+    use crate::testing::{Cluster, Scratch, a_marker, sample, scratch};
     use muster_protocol::ids::Number;
     use muster_protocol::signed::Trust;
 
     const CLUSTER: ClusterId = ClusterId([9; 16]);
 
     fn marker(cluster: ClusterId, state: MarkerState, n: u64, sequence: u64) -> Marker {
-        Marker {
-            sequence,
-            cluster,
-            node: "mini-pc-1".parse().unwrap(),
-            key: Fingerprint([7; 10]),
-            order: Number { delegation: 1, generation: 0, n },
-            state,
-            slots: [None, None],
-            reinstall_pending: false,
-            newer: false,
-        }
+        Marker { sequence, cluster, order: Cluster::number(n), state, ..a_marker() }
     }
 
     fn found(key: Option<Fingerprint>, found: &[(&str, Marker)]) -> Markers {

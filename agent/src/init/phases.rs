@@ -7,9 +7,11 @@ use super::own_disk::{OwnDisk, is_settled, markers};
 use super::ports::Setup;
 use super::timeline::timed;
 use super::{coldplug, decide, earliest_time, end, inventory, key, loader, mounts};
+use crate::clock::uptime_ms;
 use crate::install::bootentry::Variables;
 use crate::install::efivars::Efivars;
-use crate::state::{boot_id, uptime_ms};
+use crate::state::boot_id;
+use OnFailure::{Continue, Reboot};
 use anyhow::Context;
 use muster_protocol::inventory::Inventory;
 use muster_protocol::marker::MarkerState;
@@ -41,45 +43,21 @@ pub(super) const PHASES: &[Phase] = &[
     Phase {
         name: "mounts",
         run: |_| mounts::mount_all(),
-        on_failure: OnFailure::Reboot,
+        on_failure: Reboot,
         on_restart: false,
         kernel: true,
     },
-    Phase {
-        name: "console",
-        run: console,
-        on_failure: OnFailure::Continue,
-        on_restart: false,
-        kernel: false,
-    },
-    Phase { name: "modules", run: modules, on_failure: OnFailure::Continue, on_restart: false, kernel: true },
-    Phase { name: "links", run: links, on_failure: OnFailure::Reboot, on_restart: false, kernel: false },
-    Phase {
-        name: "loader",
-        run: |_| loader::log(),
-        on_failure: OnFailure::Continue,
-        on_restart: false,
-        kernel: false,
-    },
-    Phase { name: "trust", run: trust, on_failure: OnFailure::Reboot, on_restart: false, kernel: false },
-    Phase {
-        name: "clock",
-        run: earliest_time,
-        on_failure: OnFailure::Continue,
-        on_restart: false,
-        kernel: true,
-    },
-    Phase { name: "disks", run: disks, on_failure: OnFailure::Continue, on_restart: true, kernel: false },
-    Phase {
-        name: "last-time",
-        run: earliest_time,
-        on_failure: OnFailure::Continue,
-        on_restart: true,
-        kernel: true,
-    },
-    Phase { name: "key", run: node_key, on_failure: OnFailure::Reboot, on_restart: true, kernel: false },
-    Phase { name: "network", run: network, on_failure: OnFailure::Reboot, on_restart: true, kernel: false },
-    Phase { name: "detect", run: detect, on_failure: OnFailure::Continue, on_restart: true, kernel: false },
+    Phase { name: "console", run: console, on_failure: Continue, on_restart: false, kernel: false },
+    Phase { name: "modules", run: modules, on_failure: Continue, on_restart: false, kernel: true },
+    Phase { name: "links", run: links, on_failure: Reboot, on_restart: false, kernel: false },
+    Phase { name: "loader", run: |_| loader::log(), on_failure: Continue, on_restart: false, kernel: false },
+    Phase { name: "trust", run: trust, on_failure: Reboot, on_restart: false, kernel: false },
+    Phase { name: "clock", run: earliest_time, on_failure: Continue, on_restart: false, kernel: true },
+    Phase { name: "disks", run: disks, on_failure: Continue, on_restart: true, kernel: false },
+    Phase { name: "last-time", run: earliest_time, on_failure: Continue, on_restart: true, kernel: true },
+    Phase { name: "key", run: node_key, on_failure: Reboot, on_restart: true, kernel: false },
+    Phase { name: "network", run: network, on_failure: Reboot, on_restart: true, kernel: false },
+    Phase { name: "detect", run: detect, on_failure: Continue, on_restart: true, kernel: false },
 ];
 
 pub(super) fn run<'a>(
@@ -90,10 +68,10 @@ pub(super) fn run<'a>(
         let done = timed(phase.name, || (phase.run)(machine));
         match (done, phase.on_failure) {
             (Ok(()), _) => {}
-            (Err(error), OnFailure::Reboot) => {
+            (Err(error), Reboot) => {
                 return Err(error.context(format!("step `{}` failed", phase.name)));
             }
-            (Err(error), OnFailure::Continue) => tracing::warn!("step {} failed: {error:#}", phase.name),
+            (Err(error), Continue) => tracing::warn!("step {} failed: {error:#}", phase.name),
         }
     }
     Ok(())

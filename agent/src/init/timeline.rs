@@ -1,6 +1,6 @@
 //! The stages of a boot, in milliseconds since the kernel started.
 
-use crate::state::uptime_ms;
+use crate::clock::uptime_ms;
 use muster_protocol::status::Stage;
 
 /// Runs one step and logs how long it took. The lab's tests read these lines.

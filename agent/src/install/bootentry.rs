@@ -170,7 +170,7 @@ fn number_of(name: &str) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{a_marker, blank_machine};
+    use crate::testing::{Firmware, a_marker, blank_machine};
     use muster_protocol::ids::{ClusterId, Mac, Number};
     use proptest::prelude::*;
 
@@ -194,36 +194,6 @@ mod tests {
         listed.order = changes.order.unwrap_or(listed.order);
         listed.options.retain(|number, _| !changes.delete.contains(number));
         listed
-    }
-
-    /// A firmware in memory.
-    #[derive(Default)]
-    struct Firmware {
-        variables: BTreeMap<String, Vec<u8>>,
-        unreadable: Vec<&'static str>,
-        writes: usize,
-    }
-
-    impl Variables for Firmware {
-        fn names(&mut self) -> io::Result<Vec<String>> {
-            Ok(self.variables.keys().cloned().collect())
-        }
-        fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
-            match self.unreadable.contains(&name) {
-                true => Err(io::Error::other("device error")),
-                false => Ok(self.variables.get(name).cloned()),
-            }
-        }
-        fn write(&mut self, name: &str, value: &[u8]) -> io::Result<()> {
-            self.writes += 1;
-            self.variables.insert(name.into(), value.into());
-            Ok(())
-        }
-        fn delete(&mut self, name: &str) -> io::Result<()> {
-            self.writes += 1;
-            self.variables.remove(name);
-            Ok(())
-        }
     }
 
     fn with_windows() -> Firmware {

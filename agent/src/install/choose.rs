@@ -49,12 +49,12 @@ pub fn choose<'a>(wanted: &DiskId, disks: &'a [Candidate]) -> Result<&'a Candida
     if wanted.wwn.is_none() && wanted.serial.is_none() {
         return Err(DiskRefusal::Nameless);
     }
-    let meant: Vec<&Candidate> =
+    let matching: Vec<&Candidate> =
         disks.iter().filter(|candidate| matches_id(&candidate.disk.id, wanted)).collect();
     let names = |disks: &[&Candidate]| {
         disks.iter().map(|candidate| candidate.disk.name.as_str()).collect::<Vec<_>>().join(", ")
     };
-    let one = match meant.as_slice() {
+    let one = match matching.as_slice() {
         [one] => *one,
         [] => {
             let present = disks.iter().map(|candidate| describe(&candidate.disk.id)).collect::<Vec<_>>();

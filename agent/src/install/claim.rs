@@ -6,8 +6,7 @@ use super::choose::DiskRefusal;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::manifest::Manifest;
 use muster_protocol::order::Order;
-use muster_protocol::roster::Roster;
-use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust, Verified, VerifyError};
+use muster_protocol::signed::{Recipient, SignedBy, Trust, Verified, VerifyError};
 use muster_protocol::sync::{Claim, ClaimAnswer};
 use muster_protocol::wire;
 
@@ -62,11 +61,7 @@ pub fn verify_answer(
         ..Recipient::default()
     };
     let verified = manifest.verify(SignedBy::Online(trust), &recipient).map_err(ClaimError::Manifest)?;
-    let believed: Result<Verified<Roster>, VerifyError> = roster.verify(SignedBy::Online(trust), &recipient);
-    believed.map_err(ClaimError::Roster)?;
-    Ok(ClaimedOrder { manifest: verified, signed_manifest: bytes(&manifest), signed_roster: bytes(&roster) })
-}
-
-fn bytes<T: muster_protocol::signed::Statement>(signed: &Signed<T>) -> Vec<u8> {
-    wire::encode(signed)
+    roster.verify(SignedBy::Online(trust), &recipient).map_err(ClaimError::Roster)?;
+    let (signed_manifest, signed_roster) = (wire::encode(&manifest), wire::encode(&roster));
+    Ok(ClaimedOrder { manifest: verified, signed_manifest, signed_roster })
 }

@@ -5,7 +5,7 @@ use super::bootentry::Variables;
 use super::busy;
 use super::choose::Candidate;
 use super::disk::Disk;
-use super::efivars::{self, Efivars};
+use super::efivars::Efivars;
 use super::fetch::{Http, Source};
 use super::mkdata::{self, DataError};
 use super::plan::Partition;
@@ -14,31 +14,17 @@ use super::seed::SeedFile;
 use muster_protocol::inventory;
 use muster_protocol::sync::{Claim, ClaimAnswer};
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// What the installer needs from the program that runs it.
-pub trait Caller {
-    fn claim(&mut self, claim: &Claim) -> Result<ClaimAnswer, String>;
-    /// The disks of this machine, read again at each call.
-    fn disks(&mut self) -> Vec<inventory::Disk>;
-    fn reboot(&mut self) -> io::Result<()>;
-}
-
-pub struct MachineEnv<C> {
+pub struct MachineEnv<'a> {
     /// `/`, or a folder in a test.
-    root: PathBuf,
-    caller: C,
-    artifacts: Http,
-    variables: Option<Efivars>,
-}
-
-impl<C: Caller> MachineEnv<C> {
-    /// `artifacts` is the provisioner's HTTP port.
-    pub fn new(root: PathBuf, artifacts: SocketAddr, caller: C) -> Self {
-        let variables = Efivars::at(&root, efivars::GLOBAL);
-        Self { root, caller, artifacts: Http::new(artifacts), variables }
-    }
+    pub root: PathBuf,
+    /// Sends a claim to the provisioner.
+    pub claim: &'a dyn Fn(&Claim) -> anyhow::Result<ClaimAnswer>,
+    /// Lists the disks of this machine. They are read again at each call.
+    pub disks: &'a dyn Fn() -> Vec<inventory::Disk>,
+    pub artifacts: Http,
+    pub variables: Option<Efivars>,
 }
 
 /// The number of threads for [`super::run::Job::workers`]: one per CPU, but at most four to limit memory.
@@ -46,13 +32,13 @@ pub fn workers() -> usize {
     std::thread::available_parallelism().map_or(1, |count| count.get().min(4))
 }
 
-impl<C: Caller> Env for MachineEnv<C> {
-    fn claim(&mut self, claim: &Claim) -> Result<ClaimAnswer, String> {
-        self.caller.claim(claim)
+impl Env for MachineEnv<'_> {
+    fn claim(&mut self, claim: &Claim) -> anyhow::Result<ClaimAnswer> {
+        (self.claim)(claim)
     }
 
     fn disks(&mut self) -> Vec<Candidate> {
-        let disks = self.caller.disks();
+        let disks = (self.disks)();
         let candidate =
             |disk: inventory::Disk| Candidate { in_use: busy::in_use(&self.root, &disk.name), disk };
         disks.into_iter().map(candidate).collect()
@@ -85,10 +71,11 @@ impl<C: Caller> Env for MachineEnv<C> {
     }
 
     fn uptime_ms(&self) -> u64 {
-        crate::state::uptime_ms()
+        crate::clock::uptime_ms()
     }
 
+    /// Does nothing: PID 1 sends the last report, then reboots.
     fn reboot(&mut self) -> io::Result<()> {
-        self.caller.reboot()
+        Ok(())
     }
 }

@@ -43,8 +43,8 @@ pub struct Failed {
 pub enum Cause {
     #[error(transparent)]
     Refused(DiskRefusal),
-    #[error("the provisioner did not answer the claim: {0}")]
-    NoAnswer(String),
+    #[error("the provisioner did not answer the claim")]
+    NoAnswer(#[source] anyhow::Error),
     #[error("the claim failed")]
     Claim(#[source] ClaimError),
     #[error("the disk does not fit the layout")]
@@ -52,11 +52,7 @@ pub enum Cause {
     #[error("the node image cannot be installed")]
     Image(#[source] ImageError),
     #[error("cannot download {what}")]
-    Fetch {
-        what: &'static str,
-        #[source]
-        source: FetchError,
-    },
+    Fetch { what: &'static str, source: FetchError },
     #[error("writing the node image failed")]
     Write(#[source] WriteError),
     #[error("{count} frames of the node image read back wrong, the first is {first}; the disk may be faulty")]

@@ -21,17 +21,9 @@ pub trait Source: Send {
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     #[error("cannot reach the provisioner's HTTP port at {at}")]
-    Connect {
-        at: SocketAddr,
-        #[source]
-        source: io::Error,
-    },
+    Connect { at: SocketAddr, source: io::Error },
     #[error("artifact {digest}: the connection failed")]
-    Connection {
-        digest: Digest,
-        #[source]
-        source: io::Error,
-    },
+    Connection { digest: Digest, source: io::Error },
     #[error("artifact {digest}: the provisioner answered {status}")]
     Status { digest: Digest, status: u16 },
     #[error("artifact {digest}: wrong answer: {why}")]
@@ -77,17 +69,12 @@ impl Http {
         Self { at, connection: None }
     }
 
-    fn ask(
-        &mut self,
-        digest: &Digest,
-        range: Option<(u64, u64)>,
-        body: &mut dyn Body,
-    ) -> Result<(), FetchError> {
+    fn ask(&mut self, digest: &Digest, body: &mut Body<'_>) -> Result<(), FetchError> {
         let mut tries = 0;
         loop {
             tries += 1;
             let kept = self.connection.is_some();
-            match self.once(digest, range, body) {
+            match self.once(digest, body) {
                 Ok(()) => return Ok(()),
                 Err(error) => {
                     // The rest of a failed answer may still be on this connection.
@@ -111,17 +98,16 @@ impl Http {
         }
     }
 
-    fn once(
-        &mut self,
-        digest: &Digest,
-        range: Option<(u64, u64)>,
-        body: &mut dyn Body,
-    ) -> Result<(), FetchError> {
+    fn once(&mut self, digest: &Digest, body: &mut Body<'_>) -> Result<(), FetchError> {
         let failed = |source| FetchError::Connection { digest: *digest, source };
         let wrong = |why: String| FetchError::Answer { digest: *digest, why };
         let connection = match &mut self.connection {
             Some(connection) => connection,
             empty => empty.insert(connect(self.at)?),
+        };
+        let range = match body {
+            Body::Part { first, into } => Some((*first, first.saturating_add(into.len() as u64 - 1))),
+            Body::Whole { .. } => None,
         };
         let mut request = format!("GET /artifact/{digest} HTTP/1.1\r\nHost: {}\r\n", self.at);
         if let Some((first, last)) = range {
@@ -144,11 +130,18 @@ impl Http {
                 return Err(wrong(format!("it has {length} bytes, or another range than requested")));
             }
         }
-        let into = body.room(length).map_err(|at_most| FetchError::TooLong {
-            digest: *digest,
-            have: length,
-            at_most,
-        })?;
+        let too_long = |at_most| FetchError::TooLong { digest: *digest, have: length, at_most };
+        let into: &mut [u8] = match body {
+            Body::Part { into, .. } if length != into.len() as u64 => {
+                return Err(too_long(into.len() as u64));
+            }
+            Body::Part { into, .. } => into,
+            Body::Whole { at_most, into } => {
+                let fitting = usize::try_from(length).ok().filter(|_| length <= *at_most);
+                **into = vec![0; fitting.ok_or(too_long(*at_most))?];
+                into
+            }
+        };
         connection.get_mut().until = Instant::now() + TIMEOUT + Duration::from_secs(length / MIN_SPEED);
         connection.read_exact(into).map_err(failed)?;
         if head.close {
@@ -163,18 +156,17 @@ impl Source for Http {
         if into.is_empty() {
             return Ok(());
         }
-        let last = offset.saturating_add(into.len() as u64 - 1);
-        self.ask(digest, Some((offset, last)), &mut RangeBody(into))
+        self.ask(digest, &mut Body::Part { first: offset, into })
     }
 
     fn whole(&mut self, digest: &Digest, at_most: u64) -> Result<Vec<u8>, FetchError> {
-        let mut whole = WholeBody { at_most, bytes: Vec::new() };
-        self.ask(digest, None, &mut whole)?;
-        let have = Digest::of(&whole.bytes);
+        let mut bytes = Vec::new();
+        self.ask(digest, &mut Body::Whole { at_most, into: &mut bytes })?;
+        let have = Digest::of(&bytes);
         if have != *digest {
             return Err(FetchError::OtherBytes { digest: *digest, have });
         }
-        Ok(whole.bytes)
+        Ok(bytes)
     }
 }
 
@@ -189,30 +181,12 @@ fn connect(at: SocketAddr) -> Result<BufReader<Limited>, FetchError> {
     open().map_err(|source| FetchError::Connect { at, source })
 }
 
-/// The buffer for a body. The error is the maximum length.
-trait Body {
-    fn room(&mut self, length: u64) -> Result<&mut [u8], u64>;
-}
-
-struct RangeBody<'a>(&'a mut [u8]);
-
-impl Body for RangeBody<'_> {
-    fn room(&mut self, length: u64) -> Result<&mut [u8], u64> {
-        if length == self.0.len() as u64 { Ok(self.0) } else { Err(self.0.len() as u64) }
-    }
-}
-
-struct WholeBody {
-    at_most: u64,
-    bytes: Vec<u8>,
-}
-
-impl Body for WholeBody {
-    fn room(&mut self, length: u64) -> Result<&mut [u8], u64> {
-        let length = usize::try_from(length).ok().filter(|_| length <= self.at_most).ok_or(self.at_most)?;
-        self.bytes = vec![0; length];
-        Ok(&mut self.bytes)
-    }
+/// Where the body of an answer goes.
+enum Body<'a> {
+    /// Exactly these bytes of the artifact, from `first` on.
+    Part { first: u64, into: &'a mut [u8] },
+    /// The whole artifact.
+    Whole { at_most: u64, into: &'a mut Vec<u8> },
 }
 
 /// The status and the headers that matter here.

@@ -6,21 +6,18 @@
 use super::disk::{Disk, read};
 use super::plan::Partition;
 use super::seed::{Content, SeedFile};
+use crate::durable::write_whole;
 use crate::remove::remove_tree;
-use std::fs::{self, DirBuilder, OpenOptions, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
     #[error("cannot prepare the first files in {folder}")]
-    Stage {
-        folder: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Stage { folder: PathBuf, source: io::Error },
     #[error("cannot run mke2fs on the disk")]
     Run(#[source] io::Error),
     #[error("mke2fs failed ({status}): {said}")]
@@ -103,14 +100,7 @@ impl StagingFolder {
             let path = folder.join(seed.path);
             match &seed.what {
                 Content::Folder => DirBuilder::new().mode(0o700).create(&path)?,
-                Content::File(bytes) => {
-                    OpenOptions::new()
-                        .write(true)
-                        .create_new(true)
-                        .mode(0o600)
-                        .open(&path)?
-                        .write_all(bytes)?;
-                }
+                Content::File(bytes) => write_whole(&path, bytes, 0o600)?,
             }
             fs::set_permissions(&path, Permissions::from_mode(seed.mode))?;
         }

@@ -48,7 +48,7 @@ pub struct Job<'a> {
 /// Everything that the installer needs from the machine. Tests have their own implementation.
 pub trait Env {
     /// Sends the claim to the provisioner. The error is the reason why there is no answer.
-    fn claim(&mut self, claim: &Claim) -> Result<ClaimAnswer, String>;
+    fn claim(&mut self, claim: &Claim) -> anyhow::Result<ClaimAnswer>;
     fn disks(&mut self) -> Vec<Candidate>;
     /// Opens the disk exclusively for writing.
     fn open(&mut self, candidate: &Candidate) -> io::Result<Box<dyn Disk>>;

@@ -3,9 +3,9 @@
 //! The node key is the only secret that the installer writes to the disk. Only root can read it.
 
 use super::claim::ClaimedOrder;
-use crate::node::run::host_files::authorized_keys;
 use muster_protocol::ids::Digest;
 use muster_protocol::keys::{PublicKey, SecretKey};
+use muster_protocol::manifest::Manifest;
 use muster_protocol::signed::Trust;
 use muster_protocol::wire;
 use std::fmt;
@@ -68,6 +68,12 @@ fn machine_id(key: &PublicKey) -> String {
     let mut text: String = id.iter().map(|byte| format!("{byte:02x}")).collect();
     text.push('\n');
     text
+}
+
+/// One key per line. Keys with control characters are skipped, because a line break would add a second key.
+pub(crate) fn authorized_keys(manifest: &Manifest) -> String {
+    let one_line = |key: &&String| !key.chars().any(char::is_control);
+    manifest.authorized_keys.iter().filter(one_line).map(|key| format!("{key}\n")).collect()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 use super::disk::{Disk, zero};
 use super::fetch::{FetchError, Source};
 use super::ordered::ordered;
+use anyhow::ensure;
 use muster_protocol::ids::Digest;
 use muster_protocol::image::{ImageIndex, Stored};
 use ruzstd::decoding::FrameDecoder;
@@ -16,19 +17,11 @@ use std::sync::{Mutex, PoisonError};
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     #[error("cannot download frame {frame} of the node image")]
-    Fetch {
-        frame: usize,
-        #[source]
-        source: FetchError,
-    },
+    Fetch { frame: usize, source: FetchError },
     #[error("frame {frame} of the node image is damaged ({why}) and was not written")]
-    Frame { frame: usize, why: String },
+    Frame { frame: usize, why: anyhow::Error },
     #[error("reading or writing the disk failed at frame {frame}")]
-    Disk {
-        frame: usize,
-        #[source]
-        source: io::Error,
-    },
+    Disk { frame: usize, source: io::Error },
 }
 
 /// One image in one slot.
@@ -45,7 +38,7 @@ pub struct Slot<'a> {
 /// take longer than everything else on a machine without instructions for it.
 pub(super) type Checksums = BTreeMap<usize, u64>;
 
-/// Every step can be undone, so one wrong word always changes the result.
+/// Every step is invertible, so one wrong word always changes the result.
 pub(super) fn checksum(raw: &[u8]) -> u64 {
     let (words, rest) = raw.as_chunks::<8>();
     let rest = rest.iter().map(|byte| u64::from(*byte));
@@ -124,7 +117,7 @@ impl Slot<'_> {
         frame: usize,
         packed: &[u8],
         idle: &Mutex<Vec<FrameDecoder>>,
-    ) -> Result<Vec<u8>, String> {
+    ) -> anyhow::Result<Vec<u8>> {
         let mut raw = vec![0; usize::try_from(self.length(frame)).unwrap_or(0)];
         let kept = || idle.lock().unwrap_or_else(PoisonError::into_inner);
         let mut decoder = kept().pop().unwrap_or_else(|| {
@@ -134,13 +127,9 @@ impl Slot<'_> {
             decoder.set_max_window_size((2 * self.frame).max(8 << 20));
             decoder
         });
-        let have = decoder.decode_all(packed, &mut raw).map_err(|error| error.to_string())?;
-        if have != raw.len() {
-            return Err(format!("it has {have} bytes, not {}", raw.len()));
-        }
-        if Digest::of(&raw) != self.index.frames[frame].raw {
-            return Err("its digest differs".into());
-        }
+        let have = decoder.decode_all(packed, &mut raw)?;
+        ensure!(have == raw.len(), "it has {have} bytes, not {}", raw.len());
+        ensure!(Digest::of(&raw) == self.index.frames[frame].raw, "its digest differs");
         // Decoders are reused only after success.
         kept().push(decoder);
         Ok(raw)

@@ -186,7 +186,7 @@ impl DhcpClient {
 
 /// A change of a port's lease.
 #[derive(Debug)]
-pub enum Event {
+pub enum LeaseEvent {
     Bound(Lease),
     Lost,
 }
@@ -196,7 +196,7 @@ pub async fn run(
     interface: u32,
     mac: Mac,
     random: u32,
-    tell: mpsc::Sender<(u32, Event)>,
+    tell: mpsc::Sender<(u32, LeaseEvent)>,
 ) -> std::io::Result<()> {
     let socket = PacketSocket::open(interface)?;
     let epoch = Instant::now();
@@ -209,8 +209,8 @@ pub async fn run(
                     socket.send(from, &packet.encode()).await?;
                     continue;
                 }
-                Output::Bound(lease) => Event::Bound(lease),
-                Output::Lost => Event::Lost,
+                Output::Bound(lease) => LeaseEvent::Bound(lease),
+                Output::Lost => LeaseEvent::Lost,
             };
             if tell.send((interface, event)).await.is_err() {
                 return Ok(());

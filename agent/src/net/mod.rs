@@ -10,3 +10,5 @@ pub mod find;
 pub mod link;
 /// Sends and receives packets on a port that has no address yet.
 mod packet;
+/// Which port leads to an address.
+pub(crate) mod route;

@@ -8,19 +8,19 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 #[derive(Debug, Clone)]
-pub struct MachineInfo {
+pub(crate) struct MachineInfo {
     pub boot: BootRecord,
     pub arch: Arch,
 }
 
 impl MachineInfo {
-    pub fn read(root: &Root, path: &Path, inventory: &Inventory) -> Result<Self, StateError> {
+    pub(crate) fn read(root: &Root, path: &Path, inventory: &Inventory) -> Result<Self, StateError> {
         let boot = root.boot(path)?.unwrap_or_else(|| unknown_boot(inventory));
         Ok(Self { boot, arch: inventory.arch })
     }
 
     /// The address that this machine got when it booted.
-    pub fn address(&self) -> Option<Ipv4Addr> {
+    pub(crate) fn address(&self) -> Option<Ipv4Addr> {
         self.boot.address.map(|cidr| cidr.address)
     }
 }
@@ -30,7 +30,6 @@ pub(crate) fn unknown_boot(inventory: &Inventory) -> BootRecord {
     let mut boot = [0; 8];
     // If this fails, two boots have the same ID. That does little harm.
     let _random = getrandom::fill(&mut boot);
-    let kernel = nix::sys::utsname::uname().map(|uname| uname.release().to_string_lossy().into_owned());
     BootRecord {
         boot: InstanceId(boot),
         stages: Vec::new(),
@@ -44,7 +43,7 @@ pub(crate) fn unknown_boot(inventory: &Inventory) -> BootRecord {
         detected: classify(inventory, &[]),
         order: None,
         slot: None,
-        kernel_release: kernel.unwrap_or_default(),
+        kernel_release: crate::detect::kernel_release(),
         firmware_key: None,
         clash: None,
         adopted: false,

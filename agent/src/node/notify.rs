@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// Sends `KEY=value` lines. Does nothing if the process was not started by systemd.
-pub fn notify(text: &str) {
+pub(crate) fn notify(text: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let sent = UnixDatagram::unbound().and_then(|socket| {
         let address = match path.as_bytes().strip_prefix(b"@") {

@@ -3,7 +3,7 @@
 
 use muster_agent::install::fetch::{FetchError, Source};
 use muster_agent::node::artifacts::download::Fetcher;
-use muster_agent::node::kata::{files_hold, install};
+use muster_agent::node::kata::{files_are_intact, install};
 use muster_agent::state::Root;
 use muster_protocol::ids::Digest;
 use muster_protocol::manifest::{Kata, KataRequire};
@@ -60,9 +60,12 @@ fn an_installation_killed_at_any_moment_is_completed_by_the_next_run() {
         if !base.join("current").exists() {
             cut_short += 1;
         }
-        assert!(!base.join("current").exists() || files_hold(&Root::new(&root)), "a link to half a version");
+        assert!(
+            !base.join("current").exists() || files_are_intact(&Root::new(&root)),
+            "a link to half a version"
+        );
         run(&root);
-        assert!(files_hold(&Root::new(&root)), "{moment}");
+        assert!(files_are_intact(&Root::new(&root)), "{moment}");
         let before = count(&base);
         assert!(!run(&root), "{moment}: nothing is left to do");
         assert_eq!(count(&base), before);

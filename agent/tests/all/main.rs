@@ -3,6 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(unreachable_pub, reason = "a test program exports nothing")]
 
+#[allow(dead_code, reason = "the unit tests use the rest")]
+#[path = "../../src/testing/cluster.rs"]
+mod cluster;
+
 mod detect;
 mod golden;
 mod install;

@@ -1,14 +1,13 @@
 //! Tests the DHCP client, ARP, netlink and beacons on a veth pair in a network namespace, with dnsmasq at the other
 //! end. Needs root, `unshare`, `ip` and `dnsmasq`. Without them the tests say so and pass.
 
+use crate::cluster::Cluster;
 use muster_agent::net::arp;
-use muster_agent::net::dhcp::{self, Event};
+use muster_agent::net::dhcp::{self, LeaseEvent};
 use muster_agent::net::find::Beacons;
 use muster_agent::net::link::Links;
 use muster_protocol::beacon::{Beacon, BeaconMessage, PORT};
-use muster_protocol::ids::{Cidr, ClusterId, InstanceId, Mac};
-use muster_protocol::keys::SecretKey;
-use muster_protocol::signed::{Delegation, OnlineKey, Signed, Trust};
+use muster_protocol::ids::{Cidr, InstanceId, Mac};
 use muster_protocol::wire;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::unix::fs::MetadataExt;
@@ -47,8 +46,10 @@ fn inside(test: &str) -> bool {
     false
 }
 
-fn ip(line: &str) {
-    assert!(Command::new("ip").args(line.split(' ')).status().unwrap().success(), "ip {line}");
+fn ip(line: &str) -> String {
+    let output = Command::new("ip").args(line.split(' ')).output().unwrap();
+    assert!(output.status.success(), "ip {line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 fn wire_up() {
@@ -97,100 +98,65 @@ fn dnsmasq() -> Dnsmasq {
     Dnsmasq { child, _folder: folder }
 }
 
-fn addresses() -> String {
-    String::from_utf8(
-        Command::new("ip").args(["-4", "-o", "address", "show", "dev", "port0"]).output().unwrap().stdout,
-    )
-    .unwrap()
-}
-
-fn routes() -> String {
-    String::from_utf8(Command::new("ip").args(["-4", "route"]).output().unwrap().stdout).unwrap()
-}
-
-fn in_tokio(work: impl Future<Output = ()>) {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work);
-}
-
-#[test]
-fn a_lease_from_dnsmasq_becomes_address_and_route() {
+#[tokio::test]
+async fn a_lease_from_dnsmasq_becomes_address_and_route() {
     if !inside("a_lease_from_dnsmasq_becomes_address_and_route") {
         return;
     }
     wire_up();
     let _server = dnsmasq();
-    in_tokio(async {
-        let interface = nix::net::if_::if_nametoindex("port0").unwrap();
-        let (tell, mut heard) = mpsc::channel(4);
-        let client = tokio::spawn(dhcp::run(interface, Mac([2, 0, 0, 0, 0, 0x0a]), 7, tell));
-        let (_, event) = timeout(LIMIT, heard.recv()).await.expect("no lease in time").unwrap();
-        let Event::Bound(lease) = event else { panic!("{event:?}") };
-        assert!(lease.address >= Ipv4Addr::new(10, 77, 0, 100) && lease.prefix == 24, "{lease:?}");
+    let interface = nix::net::if_::if_nametoindex("port0").unwrap();
+    let (tell, mut heard) = mpsc::channel(4);
+    let client = tokio::spawn(dhcp::run(interface, Mac([2, 0, 0, 0, 0, 0x0a]), 7, tell));
+    let (_, event) = timeout(LIMIT, heard.recv()).await.expect("no lease in time").unwrap();
+    let LeaseEvent::Bound(lease) = event else { panic!("{event:?}") };
+    assert!(lease.address >= Ipv4Addr::new(10, 77, 0, 100) && lease.prefix == 24, "{lease:?}");
 
-        let links = Links::open().unwrap();
-        let cidr = Cidr { address: lease.address, prefix: lease.prefix };
-        ip("address add 192.168.9.9/24 dev port0");
-        // Twice: a renewed lease is configured again.
-        for _ in 0..2 {
-            links.configure(interface, cidr, lease.routers.first().copied(), 1024).await.unwrap();
-        }
-        assert!(
-            addresses().contains(&cidr.to_string()) && !addresses().contains("192.168.9.9"),
-            "{}",
-            addresses()
-        );
-        assert!(routes().contains("default via 10.77.0.1 dev port0"), "{}", routes());
-        links.clear(interface, None).await.unwrap();
-        assert_eq!(addresses(), "");
-        client.abort();
-    });
+    let links = Links::open().unwrap();
+    let cidr = Cidr { address: lease.address, prefix: lease.prefix };
+    ip("address add 192.168.9.9/24 dev port0");
+    // Twice: a renewed lease is configured again.
+    for _ in 0..2 {
+        links.configure(interface, cidr, lease.routers.first().copied(), 1024).await.unwrap();
+    }
+    let (addresses, routes) = (ip("-4 -o address show dev port0"), ip("-4 route"));
+    assert!(addresses.contains(&cidr.to_string()) && !addresses.contains("192.168.9.9"), "{addresses}");
+    assert!(routes.contains("default via 10.77.0.1 dev port0"), "{routes}");
+    links.clear(interface, None).await.unwrap();
+    assert_eq!(ip("-4 -o address show dev port0"), "");
+    client.abort();
 }
 
-#[test]
-fn an_address_that_another_machine_has_is_found() {
+#[tokio::test]
+async fn an_address_that_another_machine_has_is_found() {
     if !inside("an_address_that_another_machine_has_is_found") {
         return;
     }
     wire_up();
     ip("link set far0 address 02:00:00:00:00:0b");
-    in_tokio(async {
-        let interface = nix::net::if_::if_nametoindex("port0").unwrap();
-        let (own, other) = (Mac([2, 0, 0, 0, 0, 0x0a]), Mac([2, 0, 0, 0, 0, 0x0b]));
-        let holder =
-            async |last| arp::other_holder(interface, &[own], Ipv4Addr::new(10, 77, 0, last)).await.unwrap();
-        assert_eq!(holder(1).await, Some(other));
-        assert_eq!(holder(11).await, None);
-    });
+    let interface = nix::net::if_::if_nametoindex("port0").unwrap();
+    let (own, other) = (Mac([2, 0, 0, 0, 0, 0x0a]), Mac([2, 0, 0, 0, 0, 0x0b]));
+    let holder =
+        async |last| arp::other_holder(interface, &[own], Ipv4Addr::new(10, 77, 0, last)).await.unwrap();
+    assert_eq!(holder(1).await, Some(other));
+    assert_eq!(holder(11).await, None);
 }
 
-#[test]
-fn a_beacon_is_heard_before_there_is_an_address() {
+#[tokio::test]
+async fn a_beacon_is_heard_before_there_is_an_address() {
     if !inside("a_beacon_is_heard_before_there_is_an_address") {
         return;
     }
     wire_up();
-    let cluster = ClusterId([9; 16]);
-    let (root, online) = (SecretKey::from_seed([1; 32]), SecretKey::from_seed([2; 32]));
-    let trust = Trust {
-        cluster,
-        cluster_name: "test".into(),
-        root: root.public().verify,
-        recovery: root.public(),
-        build_epoch: 0,
-    };
-    let delegation =
-        Signed::by_key(cluster, &root, &Delegation { number: 1, online: online.public().verify });
-    let key = OnlineKey { secret: online, delegation, number: 1 };
+    let cluster = Cluster::new();
     let beacon = Beacon { instance: InstanceId([3; 8]), sequence: 1, api_port: PORT, http_port: 80 };
-    let call = wire::encode(&BeaconMessage::Beacon(Signed::by_online(cluster, &key, &beacon)));
-    in_tokio(async {
-        let beacons = Beacons::listen(Ipv4Addr::UNSPECIFIED).unwrap();
-        let sender = UdpSocket::bind("10.77.0.1:0").unwrap();
-        sender.set_broadcast(true).unwrap();
-        // An invalid packet first: after it, the agent must still listen.
-        sender.send_to(b"noise", ("255.255.255.255", PORT)).unwrap();
-        sender.send_to(&call, ("255.255.255.255", PORT)).unwrap();
-        let found = timeout(LIMIT, beacons.next(&trust, 0)).await.expect("no beacon in time").unwrap();
-        assert_eq!(found.api.to_string(), "10.77.0.1:7480");
-    });
+    let call = wire::encode(&BeaconMessage::Beacon(cluster.sign(&beacon)));
+    let beacons = Beacons::listen(Ipv4Addr::UNSPECIFIED).unwrap();
+    let sender = UdpSocket::bind("10.77.0.1:0").unwrap();
+    sender.set_broadcast(true).unwrap();
+    // An invalid packet first: after it, the agent must still listen.
+    sender.send_to(b"noise", ("255.255.255.255", PORT)).unwrap();
+    sender.send_to(&call, ("255.255.255.255", PORT)).unwrap();
+    let found = timeout(LIMIT, beacons.next(&cluster.trust, 0)).await.expect("no beacon in time").unwrap();
+    assert_eq!(found.api.to_string(), "10.77.0.1:7480");
 }

@@ -1,11 +1,11 @@
 //! Removes the network of k3s: its bridge and tunnels, and the firewall rules of kube-proxy, flannel and the CNI
 //! plugins. Rules and interfaces of others stay.
 
-use super::system::{path_with, run};
 use crate::state::Root;
 use std::collections::BTreeSet;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output, Stdio};
 
 /// As k3s's own k3s-killall.sh has them.
 const LINKS: [&str; 7] =
@@ -41,9 +41,7 @@ pub(crate) fn remove(root: &Root) {
 
 /// The output, or `None` if there is no such tool or it failed.
 fn call(folders: &[PathBuf], tool: &str, arguments: &[&str], input: &str) -> Option<String> {
-    let mut command = Command::new(tool);
-    let done = run(command.args(arguments).env("PATH", path_with(folders)), input.as_bytes());
-    match done {
+    match run(folders, Command::new(tool).args(arguments), input) {
         Ok(done) if done.status.success() => Some(String::from_utf8_lossy(&done.stdout).into_owned()),
         Ok(done) => {
             let said = String::from_utf8_lossy(&done.stderr);
@@ -55,6 +53,18 @@ fn call(folders: &[PathBuf], tool: &str, arguments: &[&str], input: &str) -> Opt
             None
         }
     }
+}
+
+/// Runs a tool with these folders at the end of `PATH`.
+fn run(folders: &[PathBuf], command: &mut Command, input: &str) -> io::Result<Output> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let all = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
+    command.env("PATH", std::env::join_paths(all.chain(folders.to_vec())).unwrap_or(path));
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    if let Some(mut stdin) = child.stdin.take() {
+        stdin.write_all(input.as_bytes())?;
+    }
+    child.wait_with_output()
 }
 
 /// The output of `iptables-save` without the chains and rules of k3s, or `None` if it has none.

@@ -1,13 +1,20 @@
 //! What adopting has changed on this machine. It is written before the first change, so that every step can be
 //! repeated, and all of them can be undone.
 
-use crate::adopt::changes::is_link;
 use crate::state::{HOME, Root, StateError};
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-pub const JOURNAL: &str = "/var/lib/muster/adopted";
+pub(crate) const JOURNAL: &str = "/var/lib/muster/adopted";
+/// The agent's own program. On machines that Muster boots, the boot image puts it into memory.
+pub(crate) const AGENT: &str = "/var/lib/muster/bin/muster-agent";
+pub(crate) const SERVICE: &str = "muster-agent.service";
+pub(crate) const UNIT: &str = "/etc/systemd/system/muster-agent.service";
+/// What `systemctl enable` would make.
+pub(crate) const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/muster-agent.service";
+/// Tools that k3s contains. One that the machine already has stays as it is.
+pub(crate) const TOOLS: [&str; 3] = ["kubectl", "crictl", "ctr"];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
@@ -59,6 +66,16 @@ impl Journal {
     pub fn has_created(&self, path: &str) -> bool {
         parts(path).any(|part| self.created.iter().any(|created| created == part))
     }
+}
+
+pub(crate) fn is_adopted(root: &Root) -> bool {
+    root.exists(JOURNAL)
+}
+
+/// Whether a link into the agent's folder belongs there.
+fn is_link(path: &str) -> bool {
+    let program = path.strip_prefix("/usr/local/bin/");
+    path == "/opt/kata" || program.is_some_and(|name| name == "k3s" || TOOLS.contains(&name))
 }
 
 /// Whether the owner has put something else where a link of ours was. It is left alone.

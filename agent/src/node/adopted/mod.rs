@@ -11,5 +11,3 @@ pub(crate) mod journal;
 mod firewall;
 /// Undoes everything.
 pub(crate) mod leave;
-/// Calls the machine's own tools.
-pub(crate) mod system;

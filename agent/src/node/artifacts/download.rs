@@ -1,6 +1,6 @@
 //! Downloads a file from the provisioner. It resumes broken downloads and verifies the digest.
 
-use crate::install::fetch::Source;
+use crate::install::fetch::{FetchError, Source};
 use muster_protocol::ids::Digest;
 use sha2::{Digest as _, Sha256};
 use std::fs::{File, OpenOptions};
@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 const PART: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
-pub enum FetchError {
+pub enum DownloadError {
     #[error("the download broke after {have} of {want} bytes")]
-    Broke { have: u64, want: u64, source: crate::install::fetch::FetchError },
+    Broke { have: u64, want: u64, source: FetchError },
     #[error("the downloaded file is damaged and was deleted: its digest is {have}, not {want}")]
     Digest { have: Digest, want: Digest },
     #[error("cannot write {}", path.display())]
@@ -30,13 +30,13 @@ pub struct Fetcher<'a> {
 impl Fetcher<'_> {
     /// Downloads a file to `path`.
     /// After an error, a partial file may stay there, and the next call resumes it.
-    pub fn fetch(&mut self, digest: Digest, bytes: u64, path: &Path) -> Result<(), FetchError> {
-        let write = |source| FetchError::Write { path: path.into(), source };
+    pub fn fetch(&mut self, digest: Digest, bytes: u64, path: &Path) -> Result<(), DownloadError> {
+        let write = |source| DownloadError::Write { path: path.into(), source };
         let mut options = OpenOptions::new();
         let mut file =
             options.read(true).write(true).create(true).truncate(false).open(path).map_err(write)?;
         let mut hasher = Sha256::new();
-        let mut have = hash(Read::by_ref(&mut file).take(bytes + 1), &mut hasher).map_err(write)?;
+        let mut have = copy_hashed((&file).take(bytes + 1), io::sink(), &mut hasher).map_err(write)?;
         if have > bytes {
             (hasher, have) = (Sha256::new(), 0);
             file.set_len(0).map_err(write)?;
@@ -46,7 +46,7 @@ impl Fetcher<'_> {
         while have < bytes {
             let length = usize::try_from((bytes - have).min(PART)).unwrap_or(0);
             let part = &mut buffer[..length];
-            let broke = |source| FetchError::Broke { have, want: bytes, source };
+            let broke = |source| DownloadError::Broke { have, want: bytes, source };
             self.source.part(&digest, have, part).map_err(broke)?;
             file.write_all(part).map_err(write)?;
             hasher.update(&*part);
@@ -56,7 +56,7 @@ impl Fetcher<'_> {
         let found = Digest(hasher.finalize().into());
         if found != digest {
             file.set_len(0).map_err(write)?;
-            return Err(FetchError::Digest { have: found, want: digest });
+            return Err(DownloadError::Digest { have: found, want: digest });
         }
         file.sync_all().map_err(write)
     }
@@ -65,11 +65,12 @@ impl Fetcher<'_> {
 /// SHA-256 of a file, read in pieces.
 pub fn digest_of(path: &Path) -> io::Result<Digest> {
     let mut hasher = Sha256::new();
-    hash(File::open(path)?, &mut hasher)?;
+    copy_hashed(File::open(path)?, io::sink(), &mut hasher)?;
     Ok(Digest(hasher.finalize().into()))
 }
 
-fn hash(mut from: impl Read, hasher: &mut Sha256) -> io::Result<u64> {
+/// Copies everything and hashes it on the way. Returns the number of bytes.
+pub(crate) fn copy_hashed(mut from: impl Read, mut to: impl Write, hasher: &mut Sha256) -> io::Result<u64> {
     let mut buffer = vec![0; 256 << 10];
     let mut bytes = 0;
     loop {
@@ -77,6 +78,7 @@ fn hash(mut from: impl Read, hasher: &mut Sha256) -> io::Result<u64> {
             0 => return Ok(bytes),
             n => {
                 hasher.update(&buffer[..n]);
+                to.write_all(&buffer[..n])?;
                 bytes += n as u64;
             }
         }
@@ -86,7 +88,6 @@ fn hash(mut from: impl Read, hasher: &mut Sha256) -> io::Result<u64> {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::install::fetch::FetchError as Http;
     use crate::testing::scratch;
 
     /// Artifacts in memory. Counts the requests, and fails after `patience` of them.
@@ -103,28 +104,28 @@ pub(crate) mod tests {
     }
 
     impl Source for MemoryArtifacts {
-        fn part(&mut self, digest: &Digest, offset: u64, into: &mut [u8]) -> Result<(), Http> {
+        fn part(&mut self, digest: &Digest, offset: u64, into: &mut [u8]) -> Result<(), FetchError> {
             self.asked += 1;
             if self.patience == 0 {
-                return Err(Http::Connection {
+                return Err(FetchError::Connection {
                     digest: *digest,
                     source: io::ErrorKind::ConnectionReset.into(),
                 });
             }
             self.patience -= 1;
-            let file = self.files.iter().find(|file| Digest::of(file) == *digest);
-            let file = file.ok_or(Http::Status { digest: *digest, status: 404 })?;
+            let file = self.whole(digest, u64::MAX)?;
             let offset = usize::try_from(offset).unwrap();
             into.copy_from_slice(&file[offset..offset + into.len()]);
             Ok(())
         }
 
-        fn whole(&mut self, digest: &Digest, _at_most: u64) -> Result<Vec<u8>, Http> {
-            Err(Http::Status { digest: *digest, status: 404 })
+        fn whole(&mut self, digest: &Digest, _at_most: u64) -> Result<Vec<u8>, FetchError> {
+            let file = self.files.iter().find(|file| Digest::of(file) == *digest);
+            file.cloned().ok_or(FetchError::Status { digest: *digest, status: 404 })
         }
     }
 
-    fn fetch(artifacts: &mut MemoryArtifacts, file: &[u8], path: &Path) -> Result<(), FetchError> {
+    fn fetch(artifacts: &mut MemoryArtifacts, file: &[u8], path: &Path) -> Result<(), DownloadError> {
         let mut fetcher = Fetcher { source: artifacts, progress: &mut |_, _| {} };
         fetcher.fetch(Digest::of(file), file.len() as u64, path)
     }
@@ -136,7 +137,7 @@ pub(crate) mod tests {
         let mut artifacts = MemoryArtifacts::new(vec![file.clone()]);
         artifacts.patience = 2;
         let broke = fetch(&mut artifacts, &file, &root.path("/x"));
-        assert!(matches!(broke, Err(FetchError::Broke { have, .. }) if have == 2 * PART), "{broke:?}");
+        assert!(matches!(broke, Err(DownloadError::Broke { have, .. }) if have == 2 * PART), "{broke:?}");
         artifacts.patience = 1;
         fetch(&mut artifacts, &file, &root.path("/x")).unwrap();
         assert_eq!(std::fs::read(root.path("/x")).unwrap(), file);
@@ -158,7 +159,7 @@ pub(crate) mod tests {
         for bad in [b"WR".as_slice(), b"wrong", b"much too long"] {
             std::fs::write(root.path("/x"), bad).unwrap();
             if let Err(error) = fetch(&mut artifacts, b"right", &root.path("/x")) {
-                assert!(matches!(error, FetchError::Digest { .. }));
+                assert!(matches!(error, DownloadError::Digest { .. }));
                 assert_eq!(std::fs::metadata(root.path("/x")).unwrap().len(), 0);
                 fetch(&mut artifacts, b"right", &root.path("/x")).unwrap();
             }
@@ -170,6 +171,9 @@ pub(crate) mod tests {
     fn an_absent_file_is_an_error() {
         let root = scratch();
         let absent = fetch(&mut MemoryArtifacts::new(vec![]), b"x", &root.path("/x"));
-        assert!(matches!(absent, Err(FetchError::Broke { source: Http::Status { status: 404, .. }, .. })));
+        assert!(matches!(
+            absent,
+            Err(DownloadError::Broke { source: FetchError::Status { status: 404, .. }, .. })
+        ));
     }
 }

@@ -70,7 +70,8 @@ impl Version {
         let (partial, path) = (self.partial(), self.path());
         let damaged = self.damaged();
         let done = (|| {
-            sync_file_system(&partial)?;
+            // Flushing the whole file system is faster than flushing thousands of files.
+            nix::unistd::syncfs(File::open(&partial)?)?;
             remove_tree(&damaged)?;
             if path.symlink_metadata().is_ok() {
                 // A folder cannot replace a non-empty one.
@@ -132,11 +133,6 @@ impl Version {
             .map(|_changed| true)
             .map_err(|source| VersionError::Io { path: link, source })
     }
-}
-
-/// Flushes the whole file system, which is faster than flushing thousands of files.
-fn sync_file_system(path: &Path) -> io::Result<()> {
-    nix::unistd::syncfs(File::open(path)?).map_err(io::Error::from)
 }
 
 #[cfg(test)]

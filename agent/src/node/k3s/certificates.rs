@@ -2,8 +2,9 @@
 //! 90). From then on it warns about them in Kubernetes' events. So a node restarts its k3s soon after. Its pods go on
 //! running.
 
-use crate::node::run::observe::unit;
-use crate::state::{Root, date};
+use crate::clock::date;
+use crate::node::k3s::units::unit;
+use crate::state::Root;
 use muster_protocol::ids::Role;
 use muster_protocol::manifest::Manifest;
 use rustls::pki_types::CertificateDer;
@@ -12,9 +13,9 @@ use x509_cert::certificate::Certificate;
 use x509_cert::der::Decode;
 
 const DAY_S: u64 = 86_400;
-/// So late, the restarts have failed or did not happen.
+/// The status warns this long before they end. By then, a restart should have renewed them.
 const WARN_S: u64 = 60 * DAY_S;
-/// Servers restart one after the other. Each has so much time in turn, and then the workers in groups.
+/// Servers restart one after the other. Each gets a turn of this length, and so does each group of workers.
 const TURN_S: u64 = 600;
 const WORKER_GROUPS: usize = 8;
 

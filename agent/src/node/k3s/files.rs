@@ -1,7 +1,7 @@
 //! Installs k3s's files in `/var/lib/muster/k3s/<version>/`.
 
 use crate::durable::{make_folder, remove_if_there, sync_folder};
-use crate::node::artifacts::download::{FetchError, Fetcher, digest_of};
+use crate::node::artifacts::download::{DownloadError, Fetcher, digest_of};
 use crate::node::artifacts::versions::{Version, VersionError};
 use crate::node::k3s::program::{ProgramError, check_version};
 use crate::state::Root;
@@ -11,18 +11,20 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
-pub const BASE: &str = "/var/lib/muster/k3s";
+pub(crate) const BASE: &str = "/var/lib/muster/k3s";
+/// The `k3s` that this node uses.
+pub(crate) const K3S: &str = "/var/lib/muster/k3s/current/k3s";
 /// k3s imports image archives from this folder. Files in `images/` are linked here.
 const IMAGES: &str = "/var/lib/rancher/k3s/agent/images";
 
 #[derive(Debug, thiserror::Error)]
-pub enum PlaceError {
+pub(crate) enum PlaceError {
     #[error(transparent)]
     Version(#[from] VersionError),
     #[error("`{path}` in the manifest is not a relative path inside its folder")]
     Path { path: String },
     #[error("cannot fetch {path}")]
-    Fetch { path: String, source: FetchError },
+    Fetch { path: String, source: DownloadError },
     #[error("{path} is missing, and no provisioner was found to download it from")]
     NoSource { path: String },
     #[error(transparent)]
@@ -33,7 +35,7 @@ pub enum PlaceError {
 
 /// Installs k3s. `may_replace` allows switching from another version. On a running node, only an upgrade may do that.
 /// Returns whether the next start of k3s uses the wanted version.
-pub fn place(
+pub(crate) fn place(
     root: &Root,
     wanted: &K3s,
     source: Option<&mut Fetcher<'_>>,
@@ -43,7 +45,7 @@ pub fn place(
     for file in &wanted.files {
         check_path(&file.path)?;
     }
-    if !wanted.files.iter().all(|file| holds(&version.path(), file)) {
+    if !wanted.files.iter().all(|file| is_intact(&version.path(), file)) {
         fill(&version, wanted, source)?;
     }
     let current = version.switch(may_replace)?;
@@ -62,11 +64,11 @@ fn fill(version: &Version, wanted: &K3s, mut source: Option<&mut Fetcher<'_>>) -
         if let Some(folder) = to.parent() {
             make_folder(folder).map_err(io)?;
         }
-        if holds(&partial, file) {
+        if is_intact(&partial, file) {
             continue;
         }
         let kept = version.path().join(&file.path);
-        if holds(&version.path(), file) && fs::hard_link(&kept, &to).is_ok() {
+        if is_intact(&version.path(), file) && fs::hard_link(&kept, &to).is_ok() {
             continue;
         }
         let Some(source) = source.as_deref_mut() else {
@@ -83,7 +85,7 @@ fn fill(version: &Version, wanted: &K3s, mut source: Option<&mut Fetcher<'_>>) -
 }
 
 /// Whether the file exists with the right mode and contents.
-fn holds(folder: &Path, file: &PlacedFile) -> bool {
+fn is_intact(folder: &Path, file: &PlacedFile) -> bool {
     let path = folder.join(&file.path);
     let fits = path.symlink_metadata().is_ok_and(|found| {
         found.is_file()

@@ -16,11 +16,6 @@ const PROGRAMS: [&str; 3] = ["/var/lib/rancher/k3s/data", "/var/lib/muster/k3s",
 /// A killed process that waits for a disk ends later.
 const END: Duration = Duration::from_secs(30);
 
-/// These processes do not end.
-#[derive(Debug, thiserror::Error)]
-#[error("these processes of k3s do not end: {0:?}\nhint: they may wait for a disk or for a file server")]
-pub struct StillAlive(Vec<i32>);
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Process {
     pid: i32,
@@ -42,16 +37,18 @@ pub(crate) fn programs() -> Vec<PathBuf> {
     outside.map(|process| process.program).collect()
 }
 
-pub(crate) fn kill_all(root: &Root) -> Result<(), StillAlive> {
+pub(crate) fn kill_all(root: &Root) -> anyhow::Result<()> {
     let end = Instant::now() + END;
     loop {
         let left = left(root);
         if left.is_empty() {
             return Ok(());
         }
-        if Instant::now() > end {
-            return Err(StillAlive(left.into_iter().collect()));
-        }
+        anyhow::ensure!(
+            Instant::now() <= end,
+            "these processes of k3s do not end: {:?}\nhint: they may wait for a disk or for a file server",
+            Vec::from_iter(left)
+        );
         for pid in left {
             // It may have ended meanwhile.
             let _gone = kill(Pid::from_raw(pid), Signal::SIGKILL);

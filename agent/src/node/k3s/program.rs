@@ -1,6 +1,8 @@
-//! Asks a new k3s program for its version before it is used.
+//! Calls the `k3s` program. A new one is asked for its version before it is used.
 
 use crate::node::report::probe::parse::k3s_version;
+use crate::tasks;
+use anyhow::{Context, ensure};
 use muster_protocol::manifest::K3s;
 use std::io::{self, Read};
 use std::path::Path;
@@ -12,7 +14,7 @@ use std::time::{Duration, Instant};
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
-pub enum ProgramError {
+pub(crate) enum ProgramError {
     #[error(
         "the registered k3s is {found}, but cluster.toml says {wanted}\nhint: on the provisioner, run muster fetch; for a k3s of your own, muster image build --k3s DIR --any-version"
     )]
@@ -65,12 +67,67 @@ fn version(program: &Path, limit: Duration) -> io::Result<String> {
     k3s_version(&String::from_utf8_lossy(&text)).ok_or_else(|| io::Error::other("`k3s --version` names none"))
 }
 
+/// The version that `k3s --version` prints.
+pub(crate) async fn current_version(k3s: &Path) -> Option<String> {
+    let said = call(k3s, &["--version"], None, 10).await.ok()?;
+    k3s_version(&said)
+}
+
+/// Runs `k3s` and returns what it printed.
+pub(crate) async fn call(
+    k3s: &Path,
+    arguments: &[&str],
+    input: Option<&str>,
+    limit_s: u64,
+) -> anyhow::Result<String> {
+    let what = arguments.first().copied().unwrap_or_default();
+    let limit = Duration::from_secs(limit_s);
+    let done = tasks::output(tokio::process::Command::new(k3s).args(arguments), input, limit).await;
+    let done = done.with_context(|| format!("cannot run k3s {what}"))?;
+    let done = done.with_context(|| format!("k3s {what} did not end within {limit_s} s"))?;
+    ensure!(done.status.success(), "k3s {what}: {}", last_lines(&done.stderr, 10));
+    match String::from_utf8_lossy(&done.stdout).trim() {
+        // `etcd-snapshot save` prints nothing, but its log names the snapshot.
+        "" => Ok(last_lines(&done.stderr, 1)),
+        said => Ok(said.to_owned()),
+    }
+}
+
+/// The last lines of k3s's log, which have the reason of a failure. Warnings about unknown keys in
+/// `config.yaml` are left out, because there are too many.
+fn last_lines(log: &[u8], lines: usize) -> String {
+    let log = String::from_utf8_lossy(log);
+    let said = log.lines().filter(|line| !line.contains(SKIPPED_KEY) && !line.trim().is_empty());
+    let said: Vec<&str> = said.collect();
+    said[said.len().saturating_sub(lines)..].join("\n").trim().to_owned()
+}
+
+const SKIPPED_KEY: &str = " found in config.yaml, skipping";
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::{Cluster, scratch};
     use std::fs;
     use std::os::unix::fs::PermissionsExt;
+
+    /// The log of k3s v1.36.3, with only one of its 27 warnings.
+    const SAVED: &str = "time=\"2026-11-24T13:14:09Z\" level=warning msg=\"Unknown flag --token-file found in config.yaml, skipping\\n\"
+time=\"2026-11-24T13:14:09Z\" level=info msg=\"Snapshot manual-x-mini-pc-1-1795526049 saved.\"
+";
+
+    #[test]
+    fn the_end_of_k3s_s_log_is_reported_without_warnings_about_unknown_keys() {
+        let told = last_lines(SAVED.as_bytes(), 1);
+        assert_eq!(told, SAVED.lines().last().unwrap());
+        let warning = SAVED.lines().next().unwrap().to_owned() + "\n";
+        let failed =
+            warning.repeat(27) + "time=\"…\" level=fatal msg=\"Error: see server log for details\"\n";
+        assert_eq!(last_lines(failed.as_bytes(), 10), failed.lines().last().unwrap());
+        assert_eq!(last_lines(warning.as_bytes(), 10), "");
+        let many: String = (0..20).map(|n| format!("{n}\n")).collect();
+        assert_eq!(last_lines(many.as_bytes(), 2), "18\n19");
+    }
 
     #[test]
     fn only_the_declared_version_passes_and_a_stand_in_may_be_silent() {

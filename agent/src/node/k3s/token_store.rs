@@ -17,8 +17,8 @@ use zeroize::Zeroizing;
 /// k3s's own copies of the tokens. They exist after its first start.
 pub const K3S_TOKEN: &str = "/var/lib/rancher/k3s/server/token";
 pub const K3S_AGENT_TOKEN: &str = "/var/lib/rancher/k3s/server/agent-token";
-const SERVER_BOX: &str = "/var/lib/muster/tokens/server";
-const AGENT_BOX: &str = "/var/lib/muster/tokens/agent";
+const SERVER_TOKEN_FILE: &str = "/var/lib/muster/tokens/server";
+const AGENT_TOKEN_FILE: &str = "/var/lib/muster/tokens/agent";
 
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
@@ -180,7 +180,7 @@ impl Tokens<'_> {
             return Ok(Vec::new());
         }
         let me = self.key.public().fingerprint();
-        let mut boxes = Vec::new();
+        let mut sealed_tokens = Vec::new();
         let recovery = [(self.trust.recovery, Role::Server)];
         let nodes = roster.nodes.iter().map(|node| (node.key, node.role));
         for (to, role) in recovery.into_iter().chain(nodes) {
@@ -189,19 +189,19 @@ impl Tokens<'_> {
                 continue;
             }
             if role == Role::Server {
-                boxes.push(self.seal(Secret::ServerToken, server.text(), &to, rng)?);
+                sealed_tokens.push(self.seal(Secret::ServerToken, server.text(), &to, rng)?);
             }
-            boxes.push(self.seal(Secret::AgentToken, agent.text(), &to, rng)?);
+            sealed_tokens.push(self.seal(Secret::AgentToken, agent.text(), &to, rng)?);
         }
-        Ok(boxes)
+        Ok(sealed_tokens)
     }
 }
 
 /// Where a secret is stored. Nodes never store a kubeconfig.
 fn path_of(secret: Secret) -> Option<&'static str> {
     match secret {
-        Secret::ServerToken => Some(SERVER_BOX),
-        Secret::AgentToken => Some(AGENT_BOX),
+        Secret::ServerToken => Some(SERVER_TOKEN_FILE),
+        Secret::AgentToken => Some(AGENT_TOKEN_FILE),
         Secret::Kubeconfig | Secret::Backup | Secret::RegistryLogin => None,
     }
 }
@@ -264,19 +264,24 @@ mod tests {
         let ca = Digest([7; 32]);
         init.tokens().make(true, &mut system_rng()).unwrap();
         let early = init.tokens().for_others(&cluster.roster(), &|_| true, &mut system_rng()).unwrap();
-        assert!(early.is_empty(), "no box before the CA is known");
+        assert!(early.is_empty(), "none is sent before the CA is known");
         init.tokens().complete(ca, &mut system_rng()).unwrap();
-        let boxes = init.tokens().for_others(&cluster.roster(), &|_| true, &mut system_rng()).unwrap();
-        assert_eq!(boxes.len(), 2 + 2 * 2 + 2, "recovery, two servers, two workers");
+        let sealed_tokens =
+            init.tokens().for_others(&cluster.roster(), &|_| true, &mut system_rng()).unwrap();
+        assert_eq!(sealed_tokens.len(), 2 + 2 * 2 + 2, "recovery, two servers, two workers");
         let (id, recovery) = (cluster.trust.cluster, Cluster::recovery());
         let opens = |signed: &&Signed<SealedBox>| {
             let sealed = signed.verify(SignedBy::Key(id, &init.key.public()), &Recipient::default()).unwrap();
             sealed.get().open(id, &recovery).is_ok()
         };
-        assert_eq!(boxes.iter().filter(opens).count(), 2, "both tokens for the key in the trust file");
+        assert_eq!(
+            sealed_tokens.iter().filter(opens).count(),
+            2,
+            "both tokens for the key in the trust file"
+        );
 
         let (server, worker) = (Node::new(&cluster, 2), Node::new(&cluster, 4));
-        for signed in &boxes {
+        for signed in &sealed_tokens {
             let _for_someone_else = server.tokens().receive(Role::Server, signed);
             let _for_someone_else = worker.tokens().receive(Role::Worker, signed);
         }
@@ -301,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_box_by_anyone_but_a_server_of_the_roster_is_refused() {
+    fn a_token_from_anyone_but_a_server_of_the_roster_is_refused() {
         let cluster = Cluster::new();
         let (worker, other) = (Node::new(&cluster, 4), Node::new(&cluster, 5));
         let sealed =

@@ -1,9 +1,11 @@
 //! Starts and watches k3s's unit with `systemctl`. The lab's tests have a stand-in for `systemctl`.
 
 use crate::state::Root;
-use std::io;
+use crate::tasks;
+use anyhow::{Context, anyhow, ensure};
+use muster_protocol::ids::Role;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::Output;
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -12,18 +14,16 @@ const LIMIT: Duration = Duration::from_secs(10);
 /// systemd kills a unit that has not stopped after 90 s.
 const STOP: Duration = Duration::from_secs(100);
 
-#[derive(Debug, thiserror::Error)]
-pub enum UnitError {
-    #[error("cannot run systemctl")]
-    Run(#[from] io::Error),
-    #[error("`systemctl {what}` did not end within {} s", limit.as_secs())]
-    TimedOut { what: String, limit: Duration },
-    #[error("`systemctl {what}` failed: {said}")]
-    Failed { what: String, said: String },
+/// k3s's systemd unit.
+pub(crate) fn unit(role: Role) -> &'static str {
+    match role {
+        Role::Server => "k3s.service",
+        Role::Worker => "k3s-agent.service",
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct UnitState {
+pub(crate) struct UnitState {
     /// systemd's ActiveState. k3s is `active` only after it has reported READY=1. Empty if unknown.
     pub active: String,
     /// It failed, and systemd will restart it.
@@ -37,42 +37,52 @@ pub struct UnitState {
 
 impl UnitState {
     /// Neither running nor starting. False if the state is unknown.
-    pub fn is_down(&self) -> bool {
+    pub(crate) fn is_down(&self) -> bool {
         matches!(self.active.as_str(), "inactive" | "failed")
     }
 
     /// Whether nothing has changed because its main process still runs. Asking systemd in each round would be more work
     /// than the rest of the round.
-    pub fn still_holds(&self) -> bool {
+    pub(crate) fn is_unchanged(&self) -> bool {
         self.process.is_some_and(|process| Path::new(&format!("/proc/{process}")).exists())
     }
 }
 
-pub async fn state(unit: &str) -> Result<UnitState, UnitError> {
+pub(crate) async fn state(unit: &str) -> anyhow::Result<UnitState> {
     let properties = "--property=ActiveState,SubState,NRestarts,ActiveEnterTimestampMonotonic,MainPID";
     systemctl(&["show", properties, unit]).await.map(|said| parse(&said))
 }
 
 /// Starts a unit. Without `--no-block`, systemctl would wait until k3s is ready, which can take very long.
-pub async fn start(unit: &str) -> Result<(), UnitError> {
+pub(crate) async fn start(unit: &str) -> anyhow::Result<()> {
     systemctl(&["start", "--no-block", unit]).await.map(drop)
 }
 
 /// Restarts a unit, so that k3s passes the gate again.
-pub async fn restart(unit: &str) -> Result<(), UnitError> {
+pub(crate) async fn restart(unit: &str) -> anyhow::Result<()> {
     systemctl(&["restart", "--no-block", unit]).await.map(drop)
 }
 
 /// Stops a unit and waits until it is down. k3s leaves its pods running.
-pub async fn stop(unit: &str) -> Result<(), UnitError> {
+pub(crate) async fn stop(unit: &str) -> anyhow::Result<()> {
     run(Path::new("systemctl"), &["stop", unit], STOP).await.map(drop)
 }
 
-/// Restarts this machine. Below another root, only that root's own `systemctl` is called, so that no test can restart
-/// the machine that it runs on.
-pub async fn reboot(root: &Root) -> Result<(), UnitError> {
-    let program = if root.is_system() { PathBuf::from("systemctl") } else { root.path("/bin/systemctl") };
-    run(&program, &["reboot", "--no-block"], LIMIT).await.map(drop)
+pub(crate) async fn reboot(root: &Root) -> anyhow::Result<()> {
+    run(&own_systemctl(root), &["reboot", "--no-block"], LIMIT).await.map(drop)
+}
+
+/// Calls `systemctl` while a machine is adopted or leaves, and waits without a time limit.
+pub(crate) fn systemctl_blocking(root: &Root, arguments: &[&str]) -> anyhow::Result<()> {
+    let done = std::process::Command::new(own_systemctl(root)).args(arguments).output();
+    let said = success(&done.context("cannot run systemctl")?, arguments);
+    said.map(drop).map_err(|error| anyhow!("{error}\nhint: journalctl -u muster-agent says more"))
+}
+
+/// Below another root, only that root's own `systemctl` is called, so that no test can change or restart the machine
+/// that it runs on.
+fn own_systemctl(root: &Root) -> PathBuf {
+    if root.is_system() { PathBuf::from("systemctl") } else { root.path("/bin/systemctl") }
 }
 
 fn parse(text: &str) -> UnitState {
@@ -94,21 +104,19 @@ fn parse(text: &str) -> UnitState {
     state
 }
 
-async fn systemctl(arguments: &[&str]) -> Result<String, UnitError> {
+async fn systemctl(arguments: &[&str]) -> anyhow::Result<String> {
     run(Path::new("systemctl"), arguments, LIMIT).await
 }
 
-async fn run(program: &Path, arguments: &[&str], limit: Duration) -> Result<String, UnitError> {
-    let what = || arguments.join(" ");
-    let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
-    let done = tokio::time::timeout(limit, command.output())
-        .await
-        .map_err(|_| UnitError::TimedOut { what: what(), limit })??;
-    if !done.status.success() {
-        let said = String::from_utf8_lossy(&done.stderr).trim().to_owned();
-        return Err(UnitError::Failed { what: what(), said });
-    }
+async fn run(program: &Path, arguments: &[&str], limit: Duration) -> anyhow::Result<String> {
+    let done = tasks::output(Command::new(program).args(arguments), None, limit).await;
+    let late = || format!("`systemctl {}` did not end within {} s", arguments.join(" "), limit.as_secs());
+    success(&done.context("cannot run systemctl")?.with_context(late)?, arguments)
+}
+
+fn success(done: &Output, arguments: &[&str]) -> anyhow::Result<String> {
+    let said = String::from_utf8_lossy(&done.stderr);
+    ensure!(done.status.success(), "`systemctl {}` failed: {}", arguments.join(" "), said.trim());
     Ok(String::from_utf8_lossy(&done.stdout).into_owned())
 }
 
@@ -130,10 +138,10 @@ mod tests {
     #[test]
     fn the_state_holds_while_the_main_process_of_an_active_unit_runs() {
         let of = |state: &str, process: u32| parse(&format!("ActiveState={state}\nMainPID={process}\n"));
-        assert!(of("active", std::process::id()).still_holds());
-        assert!(!of("deactivating", std::process::id()).still_holds());
-        assert!(!of("active", 0).still_holds());
-        assert!(!of("active", u32::MAX).still_holds());
+        assert!(of("active", std::process::id()).is_unchanged());
+        assert!(!of("deactivating", std::process::id()).is_unchanged());
+        assert!(!of("active", 0).is_unchanged());
+        assert!(!of("active", u32::MAX).is_unchanged());
     }
 
     #[test]

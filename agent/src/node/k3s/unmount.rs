@@ -5,6 +5,7 @@
 //! unmounts it at the other, too. So ours are made private first.
 
 use crate::state::Root;
+use anyhow::{Context, bail};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::ffi::OsString;
 use std::fs;
@@ -22,20 +23,6 @@ const FOLDERS: [&str; 6] = [
 ];
 const TABLE: &str = "/proc/self/mountinfo";
 
-#[derive(Debug, thiserror::Error)]
-pub enum MountError {
-    #[error("cannot read {TABLE}")]
-    Table(#[source] io::Error),
-    #[error("cannot unmount {}", path.display())]
-    Unmount { path: PathBuf, source: io::Error },
-    #[error(
-        "{} is also mounted for a pod, at {}, and would be unmounted with it\nhint: restart this machine; leaving the cluster then goes on",
-        own.display(),
-        path.display()
-    )]
-    Shared { own: PathBuf, path: PathBuf },
-}
-
 /// A line of the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Mount {
@@ -49,7 +36,7 @@ struct Mount {
 }
 
 /// Unmounts everything that k3s, the kubelet, containerd and Kata have mounted.
-pub(crate) fn unmount_all(root: &Root) -> Result<(), MountError> {
+pub(crate) fn unmount_all(root: &Root) -> anyhow::Result<()> {
     let folders = FOLDERS.map(|folder| {
         let path = root.path(folder);
         // A link can lead to the mount point of the owner's disk, which stays mounted.
@@ -62,11 +49,15 @@ pub(crate) fn unmount_all(root: &Root) -> Result<(), MountError> {
     let all = table()?;
     let ours = below(&all, &folders);
     if let Some((own, path)) = shared(&all, &ours) {
-        return Err(MountError::Shared { own, path });
+        let (own, path) = (own.display(), path.display());
+        bail!(
+            "{own} is also mounted for a pod, at {path}, and would be unmounted with it\nhint: restart this machine; leaving the cluster then goes on"
+        );
     }
     for Mount { path, .. } in ours {
         umount2(&path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)
-            .map_err(|error| MountError::Unmount { path, source: error.into() })?;
+            .map_err(io::Error::from)
+            .with_context(|| format!("cannot unmount {}", path.display()))?;
     }
     for entry in fs::read_dir(root.path("/run/netns")).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with("cni-") {
@@ -77,7 +68,7 @@ pub(crate) fn unmount_all(root: &Root) -> Result<(), MountError> {
 }
 
 /// What is mounted at or below this path. An inner mount comes before the one that it is in.
-pub(crate) fn first_in(path: &Path) -> Result<Option<PathBuf>, MountError> {
+pub(crate) fn first_in(path: &Path) -> anyhow::Result<Option<PathBuf>> {
     Ok(below(&table()?, &[resolve(path)]).into_iter().next().map(|mount| mount.path))
 }
 
@@ -89,8 +80,8 @@ pub(crate) fn resolve(path: &Path) -> PathBuf {
     }
 }
 
-fn table() -> Result<Vec<Mount>, MountError> {
-    Ok(parse(&fs::read(TABLE).map_err(MountError::Table)?))
+fn table() -> anyhow::Result<Vec<Mount>> {
+    Ok(parse(&fs::read(TABLE).with_context(|| format!("cannot read {TABLE}"))?))
 }
 
 /// Paths need not be UTF-8.

@@ -10,7 +10,7 @@ mod containerd;
 pub mod unpack;
 
 use crate::durable::make_folder;
-use crate::node::artifacts::download::{FetchError, Fetcher, digest_of};
+use crate::node::artifacts::download::{DownloadError, Fetcher, digest_of};
 use crate::node::artifacts::versions::{Version, VersionError};
 use crate::state::{Root, StateError};
 use containerd::CONTAINERD;
@@ -30,7 +30,7 @@ pub enum KataError {
     #[error(transparent)]
     Version(#[from] VersionError),
     #[error("cannot fetch the Kata archive")]
-    Fetch(#[from] FetchError),
+    Fetch(#[from] DownloadError),
     #[error("Kata is not installed, and no provisioner was found to download it from")]
     NoSource,
     #[error("cannot unpack the Kata archive")]
@@ -63,7 +63,7 @@ pub fn install(
 ) -> Result<Installed, KataError> {
     let version = Version::new(root.path(BASE), &kata.version)?;
     let complete = Contents::read(&version.path())
-        .is_some_and(|contents| contents.archive == kata.archive && contents.holds(&version.path()));
+        .is_some_and(|contents| contents.archive == kata.archive && contents.is_intact(&version.path()));
     let archive_path = format!("{BASE}/{}.archive", kata.version);
     if !complete {
         make_folder(&root.path(BASE))
@@ -98,8 +98,8 @@ pub fn current(root: &Root) -> Option<String> {
     Version::current(&root.path(BASE))
 }
 
-/// The state of Kata for the node's status. `files` is the result of the last check of all files.
-pub fn state(root: &Root, k3s_version: &str, files: bool, in_place_ms: u64) -> Option<KataSeen> {
+/// The state of Kata for the node's status. The service fills in `files` and `in_place_ms`.
+pub fn state(root: &Root, k3s_version: &str) -> Option<KataSeen> {
     let version = current(root)?;
     let (path, text) = containerd::file(k3s_version);
     let written = root.read(&path).ok().flatten().is_some_and(|found| found == text.as_bytes());
@@ -110,14 +110,14 @@ pub fn state(root: &Root, k3s_version: &str, files: bool, in_place_ms: u64) -> O
         rendered.contains("config-v3.toml.d") || rendered.contains("kata-qemu-runtime-rs")
     });
     let kvm = OpenOptions::new().read(true).write(true).open(root.path("/dev/kvm")).is_ok();
-    Some(KataSeen { version, files, kvm, in_place_ms, handler: written && read })
+    Some(KataSeen { version, files: false, kvm, in_place_ms: 0, handler: written && read })
 }
 
 /// Verifies all files of the current version.
-pub fn files_hold(root: &Root) -> bool {
+pub fn files_are_intact(root: &Root) -> bool {
     let current = root.path(BASE).join("current");
     let Ok(folder) = fs::canonicalize(current) else { return false };
-    Contents::read(&folder).is_some_and(|contents| contents.holds(&folder))
+    Contents::read(&folder).is_some_and(|contents| contents.is_intact(&folder))
 }
 
 /// Loads the kernel modules. Errors are ignored: a module may be built in or be for another CPU.
@@ -174,12 +174,12 @@ mod tests {
     use super::testing::{tar, zst};
     use super::*;
     use crate::node::artifacts::download::tests::MemoryArtifacts;
-    use crate::testing::scratch;
+    use crate::testing::{files_below, scratch};
     use muster_protocol::ids::Digest;
     use muster_protocol::manifest::KataRequire;
     use std::collections::BTreeMap;
     use std::os::unix::fs::MetadataExt;
-    use std::path::Path;
+    use std::path::PathBuf;
 
     const K3S: &str = "v1.36.3+k3s1";
     const SHIM: &str = "opt/kata/runtime-rs/bin/containerd-shim-kata-v2";
@@ -207,21 +207,8 @@ mod tests {
     }
 
     /// All paths with inode and time of change.
-    fn snapshot(folder: &Path, into: &mut BTreeMap<String, (u64, i64, i64)>) {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-            let facts = entry.path().symlink_metadata().unwrap();
-            let key = entry.path().display().to_string();
-            into.insert(key, (facts.ino(), facts.ctime(), facts.ctime_nsec()));
-            if facts.is_dir() {
-                snapshot(&entry.path(), into);
-            }
-        }
-    }
-
-    fn all(root: &Root) -> BTreeMap<String, (u64, i64, i64)> {
-        let mut found = BTreeMap::new();
-        snapshot(root.as_path(), &mut found);
-        found
+    fn all(root: &Root) -> BTreeMap<PathBuf, (u64, i64, i64)> {
+        files_below(root.as_path(), &|_, facts| (facts.ino(), facts.ctime(), facts.ctime_nsec()))
     }
 
     #[test]
@@ -242,8 +229,8 @@ mod tests {
         assert!(!install(&root, &kata, K3S, None, false).unwrap().changed);
         assert_eq!(all(&root), before);
         assert_eq!(artifacts.asked, asked);
-        let seen = state(&root, K3S, files_hold(&root), 7).unwrap();
-        assert_eq!((seen.version.as_str(), seen.files, seen.handler), ("4.1.0", true, true));
+        let seen = state(&root, K3S).unwrap();
+        assert_eq!((seen.version.as_str(), files_are_intact(&root), seen.handler), ("4.1.0", true, true));
         let shim = root.path("/var/lib/muster/kata/current/runtime-rs/bin/containerd-shim-kata-v2");
         assert_eq!(fs::read(shim).unwrap(), b"shim 4.1.0");
         assert!(!root.path(&format!("{BASE}/4.1.0.archive")).exists());
@@ -289,8 +276,8 @@ mod tests {
             make_folder(&base(&root)).unwrap();
             crash(&root);
             assert!(run(&root, &kata, &mut artifacts(), false).unwrap().changed, "{at}");
-            assert!(files_hold(&root), "{at}");
-            assert!(state(&root, K3S, true, 0).unwrap().handler, "{at}");
+            assert!(files_are_intact(&root), "{at}");
+            assert!(state(&root, K3S).unwrap().handler, "{at}");
             assert!(!run(&root, &kata, &mut artifacts(), false).unwrap().changed, "{at}");
         }
     }
@@ -314,7 +301,7 @@ mod tests {
         let mut artifacts = MemoryArtifacts::new(vec![old_bytes, new_bytes]);
         run(&root, &old, &mut artifacts, false).unwrap();
         assert!(!run(&root, &new, &mut artifacts, false).unwrap().current);
-        assert_eq!(state(&root, K3S, true, 0).unwrap().version, "4.1.0");
+        assert_eq!(state(&root, K3S).unwrap().version, "4.1.0");
         assert!(run(&root, &new, &mut artifacts, true).unwrap().current);
     }
 
@@ -327,8 +314,8 @@ mod tests {
         let recorded =
             concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/k3s/containerd-config-rendered.toml");
         root.write(&rendered, &fs::read(recorded).unwrap(), 0o644).unwrap();
-        assert!(state(&root, K3S, true, 0).unwrap().handler);
+        assert!(state(&root, K3S).unwrap().handler);
         root.write(&rendered, b"version = 3\n", 0o644).unwrap();
-        assert!(!state(&root, K3S, true, 0).unwrap().handler);
+        assert!(!state(&root, K3S).unwrap().handler);
     }
 }

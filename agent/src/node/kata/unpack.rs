@@ -1,8 +1,9 @@
 //! Unpacks a verified `tar.zst` into a folder and saves a list of all files with their digests.
 
 use crate::durable::make_folder;
+use crate::node::artifacts::download::{copy_hashed, digest_of};
 use muster_protocol::ids::Digest;
-use muster_protocol::wire::{self, Growing, Undecodable, Wire};
+use muster_protocol::wire::{self, Growing, Wire};
 use ruzstd::decoding::StreamingDecoder;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -29,8 +30,6 @@ pub enum UnpackError {
     Empty,
     #[error("cannot write {}", path.display())]
     Write { path: PathBuf, source: io::Error },
-    #[error("cannot read the list of files")]
-    Contents(#[from] Undecodable),
 }
 
 /// The list of unpacked files.
@@ -63,7 +62,7 @@ impl Contents {
     }
 
     /// Whether all files are still as they were unpacked.
-    pub fn holds(&self, folder: &Path) -> bool {
+    pub fn is_intact(&self, folder: &Path) -> bool {
         self.files.iter().all(|file| {
             let path = folder.join(&file.path);
             match &file.what {
@@ -74,8 +73,7 @@ impl Contents {
                     let fits = path
                         .symlink_metadata()
                         .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o7777 == *mode);
-                    fits && crate::node::artifacts::download::digest_of(&path)
-                        .is_ok_and(|found| found == *digest)
+                    fits && digest_of(&path).is_ok_and(|found| found == *digest)
                 }
             }
         })
@@ -145,16 +143,8 @@ fn write_file(from: &mut impl Read, to: &Path, mode: u32) -> io::Result<Digest> 
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(to)?;
     file.set_permissions(fs::Permissions::from_mode(mode))?;
     let mut hasher = Sha256::new();
-    let mut buffer = vec![0; 128 << 10];
-    loop {
-        match from.read(&mut buffer)? {
-            0 => return Ok(Digest(hasher.finalize().into())),
-            n => {
-                hasher.update(&buffer[..n]);
-                file.write_all(&buffer[..n])?;
-            }
-        }
-    }
+    copy_hashed(from, &mut file, &mut hasher)?;
+    Ok(Digest(hasher.finalize().into()))
 }
 
 /// A name in the archive.
@@ -262,10 +252,10 @@ mod tests {
         run(&entries, &folder).unwrap();
         let contents = Contents::read(&folder).unwrap();
         assert_eq!(contents.files.len(), 3);
-        assert!(contents.holds(&folder));
+        assert!(contents.is_intact(&folder));
         assert_eq!(fs::read(folder.join("bin/kata")).unwrap(), b"binary");
         fs::write(folder.join("bin/shim"), "bXnary").unwrap();
-        assert!(!contents.holds(&folder));
+        assert!(!contents.is_intact(&folder));
     }
 
     #[test]

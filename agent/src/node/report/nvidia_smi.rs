@@ -20,7 +20,7 @@ const AGAIN_MS: u64 = 600_000;
 
 /// The answer of `nvidia-smi`.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Answer {
+struct SmiOutput {
     /// By slot. A GPU that shares the machine's memory has none of its own.
     memory_bytes: BTreeMap<String, u64>,
     fault: Option<String>,
@@ -30,7 +30,7 @@ struct Answer {
 #[derive(Debug, Default)]
 pub(crate) struct Gpus {
     devices: Vec<PciDevice>,
-    answer: Arc<Mutex<Answer>>,
+    answer: Arc<Mutex<SmiOutput>>,
     asking: Option<JoinHandle<()>>,
     due_ms: u64,
 }
@@ -62,13 +62,13 @@ impl Gpus {
 }
 
 /// Ends when the program has ended, which can be long after its time is over.
-async fn ask(program: PathBuf, limit: Duration, answer: Arc<Mutex<Answer>>) {
+async fn ask(program: PathBuf, limit: Duration, answer: Arc<Mutex<SmiOutput>>) {
     let mut command = Command::new(program);
     command.args(["--query-gpu=pci.bus_id,memory.total", "--format=csv,noheader,nounits"]);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
     let set = |new| *answer.lock().unwrap_or_else(PoisonError::into_inner) = new;
     // Some systems have only the driver.
-    let Ok(mut child) = command.spawn() else { return set(Answer::default()) };
+    let Ok(mut child) = command.spawn() else { return set(SmiOutput::default()) };
     let mut text = Vec::new();
     let output = child.stdout.take();
     let read = async {
@@ -79,7 +79,7 @@ async fn ask(program: PathBuf, limit: Duration, answer: Arc<Mutex<Answer>>) {
     };
     if tokio::time::timeout(limit, read).await.is_err() {
         let fault = format!("nvidia-smi did not answer within {} s", limit.as_secs());
-        set(Answer { fault: Some(fault), ..Answer::default() });
+        set(SmiOutput { fault: Some(fault), ..SmiOutput::default() });
         let _asked_to_end = child.start_kill();
     } else {
         set(understand(&String::from_utf8_lossy(&text)));
@@ -88,7 +88,7 @@ async fn ask(program: PathBuf, limit: Duration, answer: Arc<Mutex<Answer>>) {
 }
 
 /// One line for each GPU, such as `0000000F:01:00.0, [N/A]`. Anything else is a complaint.
-fn understand(text: &str) -> Answer {
+fn understand(text: &str) -> SmiOutput {
     let gpu = |line: &str| {
         let (slot, memory) = line.split_once(',')?;
         let (domain, rest) = slot.trim().split_once(':')?;
@@ -97,7 +97,7 @@ fn understand(text: &str) -> Answer {
     };
     let gpus: Vec<_> = text.lines().filter_map(gpu).collect();
     let complaint = text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or("nothing");
-    Answer {
+    SmiOutput {
         fault: gpus.is_empty().then(|| format!("nvidia-smi says: {complaint}")),
         memory_bytes: gpus.into_iter().filter_map(|(slot, mib)| Some((slot, mib? << 20))).collect(),
     }
@@ -167,10 +167,10 @@ mod tests {
     async fn a_program_that_hangs_is_a_fault_and_is_ended() {
         let root = scratch();
         root.write(NVIDIA_SMI, b"#!/bin/sh\nexec sleep 600\n", 0o755).unwrap();
-        let answer = Arc::new(Mutex::new(Answer::default()));
+        let answer = Arc::new(Mutex::new(SmiOutput::default()));
         ask(root.path(NVIDIA_SMI), Duration::from_millis(50), answer.clone()).await;
         assert!(answer.lock().unwrap().fault.as_ref().unwrap().contains("did not answer"));
         ask(root.path("/no/such/program"), Duration::from_secs(9), answer.clone()).await;
-        assert_eq!(*answer.lock().unwrap(), Answer::default());
+        assert_eq!(*answer.lock().unwrap(), SmiOutput::default());
     }
 }

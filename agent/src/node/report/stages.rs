@@ -10,7 +10,7 @@ const STAGES: &str = "/run/muster/stages";
 
 /// The stages of one boot, and related times.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Timeline {
+pub(crate) struct BootStages {
     boot: Option<InstanceId>,
     stages: Vec<Stage>,
     /// When Kata was first found installed, in milliseconds since the kernel started.
@@ -19,7 +19,7 @@ pub(crate) struct Timeline {
     pub(crate) started_k3s_ms: Option<u64>,
 }
 
-impl Timeline {
+impl BootStages {
     /// Loads the stages of this boot, or begins with those from PID 1.
     pub(crate) fn load(root: &Root, boot: &BootRecord) -> Self {
         let saved = root.read(STAGES).ok().flatten();
@@ -74,13 +74,13 @@ mod tests {
     #[test]
     fn a_restarted_service_goes_on_and_another_boot_begins_anew() {
         let root = scratch();
-        let mut timeline = Timeline::load(&root, &a_boot());
+        let mut timeline = BootStages::load(&root, &a_boot());
         timeline.add(&root, "node", 10, 30);
         timeline.add(&root, "node", 10, 99);
-        let again = Timeline::load(&root, &a_boot());
+        let again = BootStages::load(&root, &a_boot());
         assert_eq!(again, timeline);
         assert_eq!(again.end_of("node"), Some(30));
         let next_boot = BootRecord { boot: InstanceId([7; 8]), ..a_boot() };
-        assert!(!Timeline::load(&root, &next_boot).has("node"));
+        assert!(!BootStages::load(&root, &next_boot).has("node"));
     }
 }

@@ -3,12 +3,13 @@
 //! If one part is invalid, the others are still accepted, and the old version of that part stays in use.
 
 use crate::node::boot_info::MachineInfo;
-use crate::node::k3s::gate::record::GateState;
+use crate::node::k3s::gate::GRANT;
+use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::gate::registries::{Registries, RegistryError};
-use crate::node::k3s::gate::{GRANT, GateError, LocalState};
 use crate::node::k3s::token_store::TokenError;
 use crate::node::report::lan::SharedStatus;
 use crate::node::run::host_files;
+use crate::node::run::problems::Topic;
 use crate::node::run::round::Memory;
 use crate::state::{MANIFEST, Numbers, ROSTER, Root, SEEN, StateError};
 use muster_protocol::class::{Class, WrongClass, fits};
@@ -18,13 +19,12 @@ use muster_protocol::keys::Fingerprint;
 use muster_protocol::manifest::Manifest;
 use muster_protocol::registry::LoginError;
 use muster_protocol::roster::Roster;
-use muster_protocol::sealed::SealedBox;
 use muster_protocol::signed::{Clock, Recipient, Signed, SignedBy, Trust, Verified, VerifyError};
 use muster_protocol::sync::SyncReply;
 use muster_protocol::wire::Undecodable;
 
 #[derive(Debug, thiserror::Error)]
-pub enum NotAccepted {
+pub(crate) enum NotAccepted {
     #[error("the new {what} needs a newer agent; the old one stays in force")]
     NeedsNewerAgent { what: &'static str },
     #[error("a received {what} is not valid")]
@@ -63,26 +63,27 @@ pub(super) fn reply(
 ) -> bool {
     let problems = &mut memory.problems;
     let new_manifest = reply.manifest.as_ref().and_then(|signed| {
-        problems.check("manifest", manifest(root, local, machine.boot.detected, now, signed))
+        problems.check(Topic::Manifest, manifest(root, local, machine.boot.detected, now, signed))
     });
     let new_roster = reply.roster.as_ref();
     let new_roster =
-        new_roster.and_then(|signed| problems.check("roster", roster(root, &local.trust, signed)));
+        new_roster.and_then(|signed| problems.check(Topic::Roster, roster(root, &local.trust, signed)));
     let mut changed = new_manifest.is_some() || new_roster.is_some();
     new_roster.into_iter().for_each(|roster| shared.set_roster(roster));
-    if changed && let Some(new) = problems.check("state", LocalState::read(root)) {
+    if changed && let Some(new) = problems.check(Topic::State, LocalState::read(root)) {
         let old = std::mem::replace(local, new);
-        problems.check("hosts", host_files::write(root, local.manifest.get(), machine.address()));
+        problems.check(Topic::Hosts, host_files::write(root, local.manifest.get(), machine.address()));
         if local.manifest.get() != old.manifest.get() {
             tracing::info!(number = %local.manifest.get().number, "using a new manifest");
             memory.install_again();
         }
     }
     for signed in &reply.boxes {
-        changed |= match sealed(root, local, signed) {
+        let received = local.tokens(root).receive(local.manifest.get().role, signed);
+        changed |= match received.map_err(NotAccepted::Token) {
             // This token was sealed for an earlier key, or by a server that left. A good one will follow.
             Err(NotAccepted::Token(TokenError::UnknownSender | TokenError::Seal(_))) => false,
-            taken => memory.problems.check("box", taken) == Some(true),
+            taken => memory.problems.check(Topic::SealedToken, taken) == Some(true),
         };
     }
     if let Some(roster) = shared.roster().filter(|_| !reply.logins.is_empty()) {
@@ -93,11 +94,11 @@ pub(super) fn reply(
                 Err(RegistryError::Login(LoginError::UnknownSender | LoginError::Seal(_))) => Ok(new),
                 taken => taken.map(|taken| taken || new),
             });
-        changed |= memory.problems.check("login", taken) == Some(true);
+        changed |= memory.problems.check(Topic::Login, taken) == Some(true);
     }
     if let Some(signed) = &reply.grant {
         let taken = grant(root, local, memory.is_removed, signed);
-        changed |= memory.problems.check("grant", taken) == Some(true);
+        changed |= memory.problems.check(Topic::Grant, taken) == Some(true);
     }
     changed
 }
@@ -105,7 +106,7 @@ pub(super) fn reply(
 /// Verifies and saves a manifest. The file is written before its number: after a power cut in between, a
 /// newer file with an older number is still accepted.
 /// The other way round, the node would refuse its own manifest.
-pub fn manifest(
+pub(crate) fn manifest(
     root: &Root,
     local: &LocalState,
     detected: Class,
@@ -133,7 +134,7 @@ pub fn manifest(
 }
 
 /// Verifies and saves the first manifest of an adopted machine, which does not know its name yet.
-pub fn first_manifest(
+pub(crate) fn first_manifest(
     root: &Root,
     trust: &Trust,
     me: Fingerprint,
@@ -165,7 +166,7 @@ fn keep_manifest(
     Ok(root.save(SEEN, &Numbers { manifest: verified.accepted(), delegation, ..numbers })?)
 }
 
-pub fn roster(root: &Root, trust: &Trust, signed: &Signed<Roster>) -> Result<Roster, NotAccepted> {
+pub(crate) fn roster(root: &Root, trust: &Trust, signed: &Signed<Roster>) -> Result<Roster, NotAccepted> {
     let numbers = root.numbers()?;
     let recipient =
         Recipient { accepted: numbers.roster, delegation: numbers.delegation, ..Recipient::default() };
@@ -181,7 +182,7 @@ pub fn roster(root: &Root, trust: &Trust, signed: &Signed<Roster>) -> Result<Ros
 /// Verifies a grant and saves it for the gate. Returns whether it was saved. A node that needs no grant
 /// ignores it, so that a later restart of k3s does not use it. A member that was removed from the cluster
 /// needs one, although its data would let k3s start.
-pub fn grant(
+pub(crate) fn grant(
     root: &Root,
     local: &LocalState,
     is_removed: bool,
@@ -207,38 +208,18 @@ pub fn grant(
 }
 
 /// Whether k3s could start with a grant.
-pub fn wants_grant(root: &Root, local: &LocalState) -> bool {
-    local.manifest.get().role == Role::Server && local.preview(root).is_err_and(|error| a_grant_helps(&error))
-}
-
-pub fn a_grant_helps(error: &GateError) -> bool {
-    match error {
-        GateError::Refused(refusal) => refusal.wants_grant(),
-        // The current grant is invalid, but a new one would help.
-        GateError::BadGrant(_) => true,
-        _ => false,
-    }
-}
-
-pub fn sealed(root: &Root, local: &LocalState, signed: &Signed<SealedBox>) -> Result<bool, NotAccepted> {
-    let role = local.manifest.get().role;
-    Ok(local.tokens(root).receive(role, signed)?)
+pub(crate) fn wants_grant(root: &Root, local: &LocalState) -> bool {
+    local.manifest.get().role == Role::Server && local.preview(root).is_err_and(|error| error.wants_grant())
 }
 
 /// The provisioner's time,
 /// if it answers our own request and is not earlier than the build time of this image.
-pub fn clock(trust: &Trust, delegation: u32, nonce: [u8; 16], signed: &Signed<Clock>) -> Option<u64> {
+pub(crate) fn clock(trust: &Trust, delegation: u32, nonce: [u8; 16], signed: &Signed<Clock>) -> Option<u64> {
     let recipient = Recipient { delegation, ..Recipient::default() };
     let verified = signed.verify(SignedBy::Online(trust), &recipient).ok()?;
     let said = verified.get();
     let possible = said.nonce == nonce && said.unix_ms / 1000 >= trust.build_epoch;
     possible.then_some(said.unix_ms)
-}
-
-/// Whether other versions of k3s and Kata may replace the current ones.
-/// After the first start of k3s, only an upgrade may.
-pub fn may_replace(saved: &GateState) -> bool {
-    !saved.started
 }
 
 #[cfg(test)]

@@ -117,30 +117,18 @@ fn copy(
 mod tests {
     use super::*;
     use crate::detect;
+    use crate::node::artifacts::download::tests::MemoryArtifacts;
     use crate::node::k3s::token_store::system_rng;
     use crate::testing::{Cluster, scratch};
     use muster_protocol::ids::Digest;
     use muster_protocol::signed::{OnlineKey, Signed};
     use std::os::unix::fs::PermissionsExt;
 
-    /// A provisioner that has this one file.
-    struct File(Vec<u8>);
-
-    impl Source for File {
-        fn part(&mut self, digest: &Digest, _: u64, _: &mut [u8]) -> Result<(), FetchError> {
-            Err(FetchError::Status { digest: *digest, status: 404 })
-        }
-
-        fn whole(&mut self, _: &Digest, _: u64) -> Result<Vec<u8>, FetchError> {
-            Ok(self.0.clone())
-        }
-    }
-
-    fn backup(cluster: &Cluster, online: &OnlineKey, n: u64) -> File {
+    fn backup(cluster: &Cluster, online: &OnlineKey, n: u64) -> Vec<u8> {
         let trust = Signed::by_key(cluster.trust.cluster, &Cluster::recovery(), &cluster.trust);
         let number = Number { delegation: online.number, generation: 0, n };
         let backup = Backup::seal(&cluster.trust, trust, online, number, b"store", &mut system_rng());
-        File(wire::encode(&backup.unwrap()))
+        wire::encode(&backup.unwrap())
     }
 
     #[test]
@@ -153,8 +141,10 @@ mod tests {
             detect::inventory(root.as_path()),
         );
         let load = || BackupCopy::load(&root, &cluster.trust, &shared).kept;
-        let offer = BackupOffer { number: Cluster::number(9), digest: Digest([0; 32]) };
-        let take = |mut file: File| copy(&root, &cluster.trust, load(), offer, &mut file);
+        let take = |file: Vec<u8>| {
+            let offer = BackupOffer { number: Cluster::number(9), digest: Digest::of(&file) };
+            copy(&root, &cluster.trust, load(), offer, &mut MemoryArtifacts::new(vec![file]))
+        };
         assert_eq!((load(), shared.backup()), (None, None));
         assert_eq!(take(backup(&cluster, &cluster.online, 3)).unwrap(), Cluster::number(3));
         let kept = root.read(BACKUP).unwrap().unwrap();
@@ -165,7 +155,7 @@ mod tests {
         let stranger = OnlineKey { secret: cluster.node(9), ..cluster.online.clone() };
         let forged = take(backup(&cluster, &stranger, 4));
         assert!(matches!(forged, Err(CopyError::Refused(_))), "{forged:?}");
-        assert!(matches!(take(File(kept[..kept.len() / 2].to_vec())), Err(CopyError::Undecodable(_))));
+        assert!(matches!(take(kept[..kept.len() / 2].to_vec()), Err(CopyError::Undecodable(_))));
         assert_eq!(load(), Some(Cluster::number(3)));
         assert_eq!(shared.backup().unwrap(), kept, "everybody on the LAN may have it");
 

@@ -3,7 +3,7 @@
 //! The number of a command is saved before it runs, so no command runs twice. Its result is reported until
 //! the provisioner stops sending the command.
 
-use crate::node::k3s::gate::LocalState;
+use crate::node::k3s::gate::local::LocalState;
 use crate::state::{Numbers, Root, SEEN, StateError};
 use muster_protocol::grant::{Command, CommandResult};
 use muster_protocol::ids::{NodeName, Number};
@@ -12,7 +12,7 @@ use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust, Verified, Veri
 use std::collections::BTreeMap;
 
 /// The maximum length of the text in a result.
-pub(super) const MAX_TEXT: usize = 2048;
+const MAX_TEXT: usize = 2048;
 
 /// The running command, and the results that are still reported.
 #[derive(Debug, Default)]
@@ -75,7 +75,7 @@ impl CommandLog {
                 CommandCheck::Known => {}
                 CommandCheck::Unknown(fence) => {
                     let why = "the agent restarted while this command ran, so its result is unknown";
-                    self.finished(fence, Err(why.into()));
+                    self.finished(fence, Err(anyhow::anyhow!(why)));
                 }
                 CommandCheck::Refused(why) => tracing::warn!(%why, "ignoring an invalid command"),
             }
@@ -95,13 +95,9 @@ impl CommandLog {
         Ok(())
     }
 
-    pub(super) fn finished(&mut self, fence: Number, outcome: Result<String, String>) {
+    pub(super) fn finished(&mut self, fence: Number, outcome: anyhow::Result<String>) {
         self.running = self.running.filter(|running| *running != fence);
-        let outcome = match outcome {
-            Ok(text) => Ok(cut(text)),
-            Err(text) => Err(cut(text)),
-        };
-        self.results.insert(fence, CommandResult { fence, outcome });
+        self.results.insert(fence, result(fence, outcome));
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -130,6 +126,11 @@ impl CommandLog {
             }
         }
     }
+}
+
+/// The outcome as text for the provisioner: an error with its causes. Older provisioners look for words in it.
+pub(super) fn result(fence: Number, outcome: anyhow::Result<String>) -> CommandResult {
+    CommandResult { fence, outcome: outcome.map(cut).map_err(|error| cut(format!("{error:#}"))) }
 }
 
 fn cut(mut text: String) -> String {

@@ -1,17 +1,15 @@
 //! Carries out the commands of the provisioner, mostly through `k3s`.
 
-use crate::node::k3s::units;
-use crate::node::report::probe::parse::k3s_version;
-use crate::node::run::observe::K3S;
+use crate::node::k3s::files::K3S;
+use crate::node::k3s::program::call;
+use crate::node::k3s::{hold, units};
 use crate::node::run::{removal, upgrade};
 use crate::state::{BootedSlot, Root};
+use anyhow::{Context, Error, bail, ensure};
 use muster_protocol::etcd::{NodeSeen, OwnMember};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::ClusterId;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::time::Duration;
-use tokio::io::AsyncWriteExt;
+use std::path::Path;
 use tokio::sync::watch;
 
 /// The only add-ons that may be applied.
@@ -24,7 +22,7 @@ const ADDONS: [(&str, &str); 3] = [
 
 /// What commands need to know about this node.
 #[derive(Debug, Clone)]
-pub struct CommandContext {
+pub(super) struct CommandContext {
     pub root: Root,
     /// k3s's unit.
     pub unit: &'static str,
@@ -35,29 +33,29 @@ pub struct CommandContext {
     pub own: watch::Receiver<Option<OwnMember>>,
 }
 
-impl CommandContext {
-    pub(super) fn k3s(&self) -> PathBuf {
-        self.root.path(K3S)
-    }
-}
-
 /// Runs an action. `nodes` are the current Nodes in Kubernetes.
-pub async fn run(context: &CommandContext, action: &Action, nodes: &[NodeSeen]) -> Result<String, String> {
-    let k3s = &context.k3s();
+pub(super) async fn run(
+    context: &CommandContext,
+    action: &Action,
+    nodes: &[NodeSeen],
+) -> anyhow::Result<String> {
+    let CommandContext { root, unit, cluster, slot, own } = context;
+    let k3s = &root.path(K3S);
     match action {
-        Action::Unknown => Err("this command needs a newer agent".into()),
-        Action::Drain { node, force } => removal::drain(context, node, *force).await,
-        Action::Uncordon { node } => removal::uncordon(context, node).await,
-        Action::DeleteNode { node } => removal::delete_node(context, node).await,
-        Action::MoveLeader { to } => removal::move_leader(context, *to).await,
+        Action::Unknown => bail!("this command needs a newer agent"),
+        Action::Drain { node, force } => removal::drain(k3s, node, *force).await,
+        Action::Uncordon { node } => call(k3s, &["kubectl", "uncordon", node.as_str()], None, 30).await,
+        Action::DeleteNode { node } => removal::delete_node(k3s, node).await,
+        Action::MoveLeader { to } => removal::move_leader(root, *to).await,
         Action::RemoveMember { id, name, peer } => {
-            removal::remove_member(context, *id, name.as_deref(), *peer).await
+            removal::remove_member(root, *id, name.as_deref(), *peer).await
         }
-        Action::StopK3s => removal::stop_with_pods(&context.root, units::stop(context.unit)).await,
-        Action::StartK3s => removal::start_k3s(context),
-        Action::Reboot { reinstall } => removal::reboot(context, *reinstall).await,
-        Action::SwitchVersions { to } => upgrade::run(context, to).await,
-        Action::Leave => removal::leave(context).await,
+        Action::StopK3s => removal::stop_with_pods(root, units::stop(unit)).await,
+        // The node service starts k3s in its next round.
+        Action::StartK3s => hold::release(root).map(|()| "k3s may start".into()).map_err(Error::msg),
+        Action::Reboot { reinstall } => removal::reboot(root, *cluster, slot.clone(), *reinstall).await,
+        Action::SwitchVersions { to } => upgrade::run(root, unit, own.clone(), to, upgrade::PATIENCE).await,
+        Action::Leave => removal::leave(root).await,
         Action::Snapshot { name } => {
             let name = safe_word(name)?;
             let said = call(k3s, &["etcd-snapshot", "save", "--name", name], None, 120).await?;
@@ -65,18 +63,17 @@ pub async fn run(context: &CommandContext, action: &Action, nodes: &[NodeSeen]) 
             Ok(said)
         }
         Action::Apply { name, yaml } => {
-            if !ADDONS.contains(&(name, yaml)) {
-                return Err(format!(
-                    "add-on {name} is not built into this agent\nhint: provisioner and agent must have the same release"
-                ));
-            }
+            ensure!(
+                ADDONS.contains(&(name, yaml)),
+                "add-on {name} is not built into this agent\nhint: provisioner and agent must have the same release"
+            );
             let apply = "kubectl apply --server-side --force-conflicts --field-manager=muster -f -";
             let said = call(k3s, &apply.split(' ').collect::<Vec<_>>(), Some(yaml), 60).await;
-            said.map_err(|why| format!("add-on {name}: {why}"))
+            said.with_context(|| format!("add-on {name}"))
         }
         Action::Label { node, labels, taints, old_labels, old_taints } => {
             let seen = nodes.iter().find(|seen| seen.name == *node);
-            let Some(seen) = seen else { return Err(format!("Kubernetes has no Node {node}")) };
+            let Some(seen) = seen else { bail!("Kubernetes has no Node {node}") };
             let mut said = String::new();
             for (verb, changes) in [
                 ("label", label_changes(seen, labels, old_labels)),
@@ -84,7 +81,7 @@ pub async fn run(context: &CommandContext, action: &Action, nodes: &[NodeSeen]) 
             ] {
                 // kubectl would read it as an option.
                 if let Some(bad) = changes.iter().find(|change| change.starts_with('-')) {
-                    return Err(format!("`{bad}` is no {verb}"));
+                    bail!("`{bad}` is no {verb}");
                 }
                 if changes.is_empty() {
                     continue;
@@ -109,14 +106,8 @@ async fn prune_snapshots(k3s: &Path) {
     let prune = ["etcd-snapshot", "prune", "--name", SNAPSHOTS, "--etcd-snapshot-retention", KEEP];
     if let Err(why) = call(k3s, &prune, None, 60).await {
         // The new snapshot is there all the same. The next one tries again.
-        tracing::warn!("old snapshots are not deleted: {why}");
+        tracing::warn!("old snapshots are not deleted: {why:#}");
     }
-}
-
-/// The version that `k3s --version` prints.
-pub async fn version(k3s: &Path) -> Option<String> {
-    let said = call(k3s, &["--version"], None, 10).await.ok()?;
-    k3s_version(&said)
 }
 
 /// The labels that are missing or differ, and the old ones that are still there, with a `-` at the end. All others are
@@ -150,78 +141,25 @@ fn taint_changes(seen: &NodeSeen, wanted: &[String], old: &[String]) -> Vec<Stri
 }
 
 /// Checks that a word is safe as an argument: no leading dash, no path.
-fn safe_word(word: &str) -> Result<&str, String> {
+fn safe_word(word: &str) -> anyhow::Result<&str> {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    if word.starts_with(|c: char| c.is_ascii_alphanumeric()) && word.chars().all(fits) {
-        Ok(word)
-    } else {
-        Err(format!("`{word}` is not a name"))
-    }
+    let is_safe = word.starts_with(|c: char| c.is_ascii_alphanumeric()) && word.chars().all(fits);
+    ensure!(is_safe, "`{word}` is not a name");
+    Ok(word)
 }
-
-pub(super) async fn call(
-    k3s: &Path,
-    arguments: &[&str],
-    input: Option<&str>,
-    limit_s: u64,
-) -> Result<String, String> {
-    let mut command = tokio::process::Command::new(k3s);
-    command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    command.stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() });
-    let work = async {
-        let mut child = command.spawn()?;
-        if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
-            stdin.write_all(input.as_bytes()).await?;
-        }
-        child.wait_with_output().await
-    };
-    let what = || format!("k3s {}", arguments.first().copied().unwrap_or_default());
-    match tokio::time::timeout(Duration::from_secs(limit_s), work).await {
-        Err(_) => Err(format!("{} did not end within {limit_s} s", what())),
-        Ok(Err(error)) => Err(format!("cannot run {}: {error}", what())),
-        Ok(Ok(done)) if done.status.success() => match String::from_utf8_lossy(&done.stdout).trim() {
-            // `etcd-snapshot save` prints nothing, but its log names the snapshot.
-            "" => Ok(last_lines(&done.stderr, 1)),
-            said => Ok(said.to_owned()),
-        },
-        Ok(Ok(done)) => Err(format!("{}: {}", what(), last_lines(&done.stderr, 10))),
-    }
-}
-
-/// The last lines of k3s's log, which have the reason of a failure. Warnings about unknown keys in
-/// `config.yaml` are left out, because there are too many.
-fn last_lines(log: &[u8], lines: usize) -> String {
-    let log = String::from_utf8_lossy(log);
-    let said = log.lines().filter(|line| !line.contains(SKIPPED_KEY) && !line.trim().is_empty());
-    let said: Vec<&str> = said.collect();
-    said[said.len().saturating_sub(lines)..].join("\n").trim().to_owned()
-}
-
-const SKIPPED_KEY: &str = " found in config.yaml, skipping";
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::run::command_log::MAX_TEXT;
+    use crate::node::run::command_log::result;
     use crate::testing::{Cluster, scratch};
+    use muster_protocol::grant::CommandResult;
 
-    /// The log of k3s v1.36.3, with only one of its 27 warnings.
-    const SAVED: &str = "time=\"2026-11-24T13:14:09Z\" level=warning msg=\"Unknown flag --token-file found in config.yaml, skipping\\n\"
-time=\"2026-11-24T13:14:09Z\" level=info msg=\"Snapshot manual-x-mini-pc-1-1795526049 saved.\"
-";
-
-    #[test]
-    fn of_k3s_s_log_the_end_is_told_and_not_its_warnings_of_our_configuration() {
-        let told = last_lines(SAVED.as_bytes(), 1);
-        assert_eq!(told, SAVED.lines().last().unwrap());
-        let warning = SAVED.lines().next().unwrap().to_owned() + "\n";
-        let failed =
-            warning.repeat(27) + "time=\"…\" level=fatal msg=\"Error: see server log for details\"\n";
-        assert!(failed.len() > MAX_TEXT);
-        assert!(last_lines(failed.as_bytes(), 10).contains("see server log"));
-        assert_eq!(last_lines(warning.as_bytes(), 10), "");
-        let many: String = (0..20).map(|n| format!("{n}\n")).collect();
-        assert_eq!(last_lines(many.as_bytes(), 2), "18\n19");
+    /// The outcome as the provisioner gets it.
+    async fn run(root: &Root, action: &Action, nodes: &[NodeSeen]) -> CommandResult {
+        let (cluster, own) = (ClusterId([9; 16]), watch::channel(None).1);
+        let context = CommandContext { root: root.clone(), unit: "k3s.service", cluster, slot: None, own };
+        result(Cluster::number(1), super::run(&context, action, nodes).await)
     }
 
     fn seen() -> NodeSeen {
@@ -268,15 +206,8 @@ time=\"2026-11-24T13:14:09Z\" level=info msg=\"Snapshot manual-x-mini-pc-1-17955
         let root = scratch();
         let script = "#!/bin/sh\necho \"$*\" >>\"$0.log\"\n[ \"$2\" = save ] && echo saved\n";
         root.write(K3S, script.as_bytes(), 0o755).unwrap();
-        let context = CommandContext {
-            root: Root::clone(&root),
-            unit: "k3s.service",
-            cluster: ClusterId([9; 16]),
-            slot: None,
-            own: watch::channel(None).1,
-        };
         let snapshot = Action::Snapshot { name: "muster-17".into() };
-        assert_eq!(run(&context, &snapshot, &[]).await, Ok("saved".into()));
+        assert_eq!(run(&root, &snapshot, &[]).await.outcome, Ok("saved".into()));
         let log = root.read(&format!("{K3S}.log")).unwrap().unwrap();
         assert_eq!(
             String::from_utf8(log).unwrap(),
@@ -290,19 +221,12 @@ time=\"2026-11-24T13:14:09Z\" level=info msg=\"Snapshot manual-x-mini-pc-1-17955
         let script =
             "#!/bin/sh\ncase \"$1\" in kubectl) cat; echo \" $*\";; *) echo broken >&2; exit 1;; esac\n";
         root.write(K3S, script.as_bytes(), 0o755).unwrap();
-        let context = &CommandContext {
-            root: Root::clone(&root),
-            unit: "k3s.service",
-            cluster: ClusterId([9; 16]),
-            slot: None,
-            own: watch::channel(None).1,
-        };
         let [(name, yaml), ..] = ADDONS;
         let apply = Action::Apply { name: name.into(), yaml: yaml.into() };
-        let said = run(context, &apply, &[]).await.unwrap();
+        let said = run(&root, &apply, &[]).await.outcome.unwrap();
         assert!(said.starts_with(yaml.trim()) && said.contains("--server-side --force-conflicts"), "{said}");
         let role = "kind: ClusterRoleBinding".into();
-        let refused = run(context, &Action::Apply { name: name.into(), yaml: role }, &[]).await;
+        let refused = run(&root, &Action::Apply { name: name.into(), yaml: role }, &[]).await.outcome;
         assert!(refused.is_err_and(|why| why.contains("not built into this agent")));
         let option = ("--kubeconfig".to_owned(), "/tmp/x".to_owned());
         let label = |labels, taints| Action::Label {
@@ -312,15 +236,15 @@ time=\"2026-11-24T13:14:09Z\" level=info msg=\"Snapshot manual-x-mini-pc-1-17955
             old_labels: vec![],
             old_taints: vec![],
         };
-        let refused = run(context, &label(vec![option], vec![]), &[seen()]).await;
+        let refused = run(&root, &label(vec![option], vec![]), &[seen()]).await.outcome;
         assert_eq!(refused, Err("`--kubeconfig=/tmp/x` is no label".into()));
-        let refused = run(context, &label(vec![], vec!["--all:NoExecute".into()]), &[seen()]).await;
+        let refused = run(&root, &label(vec![], vec!["--all:NoExecute".into()]), &[seen()]).await.outcome;
         assert_eq!(refused, Err("`--all:NoExecute` is no taint".into()));
-        let failed = run(context, &Action::Snapshot { name: "x".into() }, &[]).await;
+        let failed = run(&root, &Action::Snapshot { name: "x".into() }, &[]).await.outcome;
         assert_eq!(failed, Err("k3s etcd-snapshot: broken".into()));
         let newer: Action = serde_json::from_str(r#"{"kind": "dance", "node": "mini-pc-1"}"#).unwrap();
-        assert_eq!(run(context, &newer, &[]).await, Err("this command needs a newer agent".into()));
-        let bad = run(context, &Action::Snapshot { name: "--etcd-s3".into() }, &[]).await;
+        assert_eq!(run(&root, &newer, &[]).await.outcome, Err("this command needs a newer agent".into()));
+        let bad = run(&root, &Action::Snapshot { name: "--etcd-s3".into() }, &[]).await.outcome;
         assert_eq!(bad, Err("`--etcd-s3` is not a name".into()));
     }
 }

@@ -1,11 +1,13 @@
 //! Builds the node's status. Pure, except that it reads the free memory and disk space, and the clock.
 
+use crate::clock::unix_ms;
+use crate::detect::cpu::memory_bytes;
 use crate::net::arp;
 use crate::node::boot_info::MachineInfo;
 use crate::node::k3s::certificates;
-use crate::node::k3s::gate::LocalState;
+use crate::node::k3s::gate::local::LocalState;
+use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
-use crate::node::unix_ms;
 use crate::state::Root;
 use muster_protocol::class::{Fit, fits};
 use muster_protocol::manifest::{KataRequire, Manifest};
@@ -57,12 +59,13 @@ pub(super) fn status(
     let problems = &memory.problems;
     if state == State::Ready {
         // Even a ready node reports changes that it refused.
-        reasons = problems.lines(|about| matches!(about, "manifest" | "roster" | "registries"));
+        reasons =
+            problems.lines(|about| matches!(about, Topic::Manifest | Topic::Roster | Topic::Registries));
     } else {
-        let away = problems.lines(|about| about == "provisioner");
+        let away = problems.lines(|about| about == Topic::Provisioner);
         // Before k3s was started, the node needs the provisioner, so that comes first.
         let (first, last) = if local.saved.started { (vec![], away) } else { (away, vec![]) };
-        reasons = [first, problems.lines(|about| about != "provisioner"), reasons, last].concat();
+        reasons = [first, problems.lines(|about| about != Topic::Provisioner), reasons, last].concat();
     }
     if let Some(problem) =
         seen.certificates_end.and_then(|end| certificates::problem(end, manifest, unix_ms() / 1000))
@@ -77,7 +80,6 @@ pub(super) fn status(
         reasons.insert(0, arp::clash(address, other));
     }
     let fit = fits(manifest.class, manifest.detected.unwrap_or(machine.boot.detected)).ok();
-    let (memory_total, memory_available) = free_memory(root);
     Status {
         node: Some(manifest.node.clone()),
         key: manifest.key,
@@ -100,9 +102,9 @@ pub(super) fn status(
         manifest: Some(manifest.number),
         evidence,
         stand_ins: stand_ins(manifest, fit),
-        memory_total,
-        memory_available,
-        data_free: free(root),
+        memory_total: memory_bytes(root.as_path(), "MemTotal"),
+        memory_available: memory_bytes(root.as_path(), "MemAvailable"),
+        data_free: root.free_bytes(),
         volumes: seen.disk_use.volumes.clone(),
         empty_dirs: seen.disk_use.empty_dirs.clone(),
         stages: memory.timeline.stages().to_vec(),
@@ -136,26 +138,6 @@ fn which_part(part: &str, words: &str) -> String {
     }
 }
 
-/// Total and available memory in bytes, from `/proc/meminfo`.
-fn free_memory(root: &Root) -> (u64, u64) {
-    let text = root.read("/proc/meminfo").ok().flatten().unwrap_or_default();
-    let text = String::from_utf8_lossy(&text);
-    let field = |name: &str| {
-        let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-        line.split_whitespace().next()?.parse::<u64>().ok().map(|kib| kib * 1024)
-    };
-    (field("MemTotal").unwrap_or(0), field("MemAvailable").unwrap_or(0))
-}
-
-/// Free bytes below `/var`.
-pub(crate) fn free(root: &Root) -> Option<u64> {
-    let facts = nix::sys::statvfs::statvfs(&root.path("/var")).ok()?;
-    // These are u32 or u64, depending on the architecture.
-    #[allow(clippy::useless_conversion, reason = "these types differ between libcs")]
-    let (blocks, size) = (u64::from(facts.blocks_available()), u64::from(facts.fragment_size()));
-    Some(blocks.saturating_mul(size))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -184,9 +166,9 @@ mod tests {
         }
     }
 
-    fn memory(problems: &[(&'static str, &str)]) -> Memory {
+    fn memory(problems: &[(Topic, &str)]) -> Memory {
         let mut memory = Memory { has_kata_files: true, ..Memory::default() };
-        problems.iter().for_each(|(about, text)| memory.problems.update(about, Some((*text).into())));
+        problems.iter().for_each(|(about, text)| memory.problems.update(*about, Some((*text).into())));
         memory
     }
 
@@ -203,7 +185,7 @@ mod tests {
 
     #[test]
     fn a_ready_node_has_no_reasons_whatever_troubled_it() {
-        let status = run(true, &ready_worker(), memory(&[("gate", "there is no token here yet")]));
+        let status = run(true, &ready_worker(), memory(&[(Topic::Gate, "there is no token here yet")]));
         assert_eq!((status.state, status.reasons.len()), (State::Ready.into(), 0));
         assert_eq!((status.memory_total, status.memory_available), (2 << 20, 1 << 20));
         assert!(status.data_free.is_some());
@@ -232,7 +214,7 @@ mod tests {
     #[test]
     fn a_ready_node_tells_what_it_did_not_take() {
         let refused = "the new manifest needs a newer agent";
-        let status = run(true, &ready_worker(), memory(&[("manifest", refused)]));
+        let status = run(true, &ready_worker(), memory(&[(Topic::Manifest, refused)]));
         assert!(status.state == State::Ready, "{}", status.state);
         assert_eq!(status.reasons, [refused]);
     }
@@ -254,7 +236,7 @@ mod tests {
 
     #[test]
     fn troubles_come_before_the_judge_s_reasons() {
-        let status = run(false, &ready_worker(), memory(&[("gate", "there is no token here yet")]));
+        let status = run(false, &ready_worker(), memory(&[(Topic::Gate, "there is no token here yet")]));
         assert_eq!(status.state, State::Installed);
         assert_eq!(status.reasons[0], "there is no token here yet");
         assert_eq!(status.reasons[1], "k3s has not started yet");
@@ -262,7 +244,7 @@ mod tests {
 
     #[test]
     fn an_absent_provisioner_is_told_last_once_k3s_runs_without_it() {
-        let away = || memory(&[("provisioner", "nobody answers")]);
+        let away = || memory(&[(Topic::Provisioner, "nobody answers")]);
         let joining = Seen { balancer: Some(false), ..ready_worker() };
         assert_eq!(run(true, &joining, away()).reasons[1..], ["nobody answers"]);
         assert_eq!(run(false, &joining, away()).reasons[0], "nobody answers");

@@ -1,6 +1,6 @@
 //! Writes hosts, resolv.conf and SSH keys from the manifest. On an adopted machine, only the names of the servers.
 
-use crate::adopt;
+use crate::install::seed::authorized_keys;
 use crate::node::adopted::hosts;
 use crate::node::adopted::journal::Journal;
 use crate::node::k3s::gate::config::registration;
@@ -15,9 +15,9 @@ const RESOLV: &str = "/run/muster/resolv.conf";
 const AUTHORIZED_KEYS: &str = "/var/lib/muster/ssh/authorized_keys";
 
 /// Writes the files that changed. `own` is this node's current address.
-pub fn write(root: &Root, manifest: &Manifest, own: Option<Ipv4Addr>) -> Result<(), StateError> {
+pub(super) fn write(root: &Root, manifest: &Manifest, own: Option<Ipv4Addr>) -> Result<(), StateError> {
     if let Some(journal) = Journal::load(root)? {
-        // A machine that leaves the cluster gets no names back.
+        // Leaving removes the block from /etc/hosts, so it must not be written again.
         return if journal.leaving { Ok(()) } else { hosts::write(root, &names(manifest)) };
     }
     root.write_if_other(HOSTS, hosts(manifest, own).as_bytes(), 0o644)?;
@@ -63,12 +63,6 @@ fn names(manifest: &Manifest) -> String {
 
 fn resolv(servers: &[Ipv4Addr]) -> String {
     servers.iter().map(|server| format!("nameserver {server}\n")).collect()
-}
-
-/// One key per line. Keys with control characters are skipped, because a line break would add a second key.
-pub(crate) fn authorized_keys(manifest: &Manifest) -> String {
-    let one_line = |key: &&String| !key.chars().any(char::is_control);
-    manifest.authorized_keys.iter().filter(one_line).map(|key| format!("{key}\n")).collect()
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 
 /// What one round found out about this server.
 #[derive(Debug, Clone, Copy)]
-pub struct MemberFacts<'a> {
+pub(super) struct MemberFacts<'a> {
     pub node: &'a NodeName,
     pub address: Ipv4Addr,
     pub disk: &'a DatastoreFiles,
@@ -17,8 +17,16 @@ pub struct MemberFacts<'a> {
     pub acknowledged: Option<&'a GateRecord>,
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum WrongCluster {
+    #[error("k3s joined another cluster than the one in its grant")]
+    NotGranted,
+    #[error("etcd belongs to another cluster than the recorded one")]
+    NotRecorded,
+}
+
 /// Returns the new state of the gate, if it changes. An error is shown to the operator.
-pub fn next(saved: &GateState, seen: MemberFacts<'_>) -> Result<Option<GateState>, String> {
+pub(super) fn next(saved: &GateState, seen: MemberFacts<'_>) -> Result<Option<GateState>, WrongCluster> {
     let Some((name, peers)) = voter(seen) else { return Ok(None) };
     let Some(identity) = seen.own.identity else { return Ok(None) };
     match &saved.record {
@@ -27,14 +35,14 @@ pub fn next(saved: &GateState, seen: MemberFacts<'_>) -> Result<Option<GateState
         // this member as one of an unknown cluster and stop.
         GateRecord::Initialising { .. } if seen.acknowledged != Some(&saved.record) => Ok(None),
         GateRecord::Joining { .. } if saved.expected.is_some_and(|granted| granted != identity) => {
-            Err("k3s joined another cluster than the one in its grant".into())
+            Err(WrongCluster::NotGranted)
         }
         GateRecord::Initialising { .. } | GateRecord::Joining { .. } => {
             let record = GateRecord::Member { identity, name, address: seen.address };
             Ok(Some(GateState { record, expected: Some(identity), peers, ..saved.clone() }))
         }
         GateRecord::Member { identity: recorded, .. } if *recorded != identity => {
-            Err("etcd belongs to another cluster than the recorded one".into())
+            Err(WrongCluster::NotRecorded)
         }
         GateRecord::Member { .. } if saved.peers != peers => Ok(Some(GateState { peers, ..saved.clone() })),
         GateRecord::Member { .. } => Ok(None),
@@ -44,7 +52,12 @@ pub fn next(saved: &GateState, seen: MemberFacts<'_>) -> Result<Option<GateState
 /// Whether the other servers removed this member although its datastore still exists. etcd then stays
 /// unhealthy for ever, and the server must join again with a new grant.
 /// Lists that are `Ok` were confirmed by a quorum.
-pub fn is_removed(saved: &GateState, disk: &DatastoreFiles, outside: &[OtherMember], me: Ipv4Addr) -> bool {
+pub(super) fn is_removed(
+    saved: &GateState,
+    disk: &DatastoreFiles,
+    outside: &[OtherMember],
+    me: Ipv4Addr,
+) -> bool {
     let joined = match saved.record {
         GateRecord::Joining { .. } | GateRecord::Member { .. } => disk.data.wal,
         GateRecord::Fresh | GateRecord::Initialising { .. } => false,
@@ -74,8 +87,9 @@ fn voter(seen: MemberFacts<'_>) -> Option<(String, Vec<Ipv4Addr>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Cluster;
-    use muster_protocol::etcd::{ClusterIdentity, DataFacts, EtcdMember};
+    use crate::node::k3s::gate::testing;
+    use crate::testing::{Cluster, a_member, a_voter};
+    use muster_protocol::etcd::{ClusterIdentity, EtcdMember};
     use muster_protocol::ids::Digest;
 
     const NAME: &str = "mini-pc-2-1a2b3c4d";
@@ -84,32 +98,16 @@ mod tests {
         ClusterIdentity { ca: Digest([1; 32]), cluster_id }
     }
 
-    fn member(n: u8, learner: bool) -> EtcdMember {
-        let name = format!("mini-pc-{n}-1a2b3c4d");
-        EtcdMember { id: u64::from(n), name: Some(name), peer: Some(Cluster::address(n)), learner }
+    fn learner(n: u8) -> EtcdMember {
+        EtcdMember { learner: true, ..a_member(n) }
     }
 
     fn own() -> OwnMember {
-        OwnMember {
-            identity: Some(identity(7)),
-            member_id: 2,
-            learner: false,
-            leader: Some(1),
-            healthy: true,
-            ready: false,
-            members: Ok(vec![member(1, false), member(2, false)]),
-            connected: vec![],
-        }
+        OwnMember { ready: false, ..a_voter(2, &[1, 2]) }
     }
 
     fn saved(record: GateRecord) -> GateState {
-        GateState {
-            fence: Cluster::number(5),
-            record,
-            expected: Some(identity(7)),
-            peers: vec![],
-            started: true,
-        }
+        GateState { expected: Some(identity(7)), ..testing::saved(5, record) }
     }
 
     fn joining() -> GateRecord {
@@ -120,9 +118,8 @@ mod tests {
         saved: &GateState,
         own: &OwnMember,
         acknowledged: Option<&GateRecord>,
-    ) -> Result<Option<GateState>, String> {
-        let data = DataFacts { wal: true, ..DataFacts::default() };
-        let disk = DatastoreFiles { data, wal_is_empty: false, member_name: Some(NAME.into()) };
+    ) -> Result<Option<GateState>, WrongCluster> {
+        let disk = testing::wal();
         let node = Cluster::name(2);
         next(saved, MemberFacts { node: &node, address: Cluster::address(2), disk: &disk, own, acknowledged })
     }
@@ -144,7 +141,7 @@ mod tests {
             &|own| own.healthy = false,
             &|own| own.leader = None,
             &|own| own.members = Err("context deadline exceeded".into()),
-            &|own| own.members = Ok(vec![member(1, false), member(2, true)]),
+            &|own| own.members = Ok(vec![a_member(1), learner(2)]),
             &|own| own.identity = None,
         ];
         for (at, change) in not_yet.iter().enumerate() {
@@ -174,7 +171,7 @@ mod tests {
         let member = run(&saved(joining()), &own(), None).unwrap().unwrap();
         assert_eq!(run(&member, &own(), None), Ok(None));
         let mut more = own();
-        more.members = Ok((1..=3).map(|n| self::member(n, false)).collect());
+        more.members = Ok((1..=3).map(a_member).collect());
         let peers = run(&member, &more, None).unwrap().unwrap().peers;
         assert_eq!(peers, [Cluster::address(1), Cluster::address(3)]);
         more.identity = Some(identity(9));
@@ -183,14 +180,13 @@ mod tests {
 
     #[test]
     fn a_member_in_no_list_was_removed_and_silence_removes_nobody() {
-        let data = DataFacts { wal: true, ..DataFacts::default() };
-        let disk = DatastoreFiles { data, wal_is_empty: false, member_name: Some(NAME.into()) };
+        let disk = testing::wal();
         let outside =
             |n, members| OtherMember { address: Cluster::address(n), peer_port: true, ca: None, members };
         let removed =
             |outside: &[OtherMember]| is_removed(&saved(joining()), &disk, outside, Cluster::address(2));
-        let without = || outside(1, Ok(vec![member(1, false), member(3, false)]));
-        let with = || outside(3, Ok(vec![member(1, false), member(2, true)]));
+        let without = || outside(1, Ok(vec![a_member(1), a_member(3)]));
+        let with = || outside(3, Ok(vec![a_member(1), learner(2)]));
         let silent = || outside(3, Err("context deadline exceeded".into()));
         assert!(removed(&[without(), silent()]));
         assert!(!removed(&[without(), with()]));

@@ -4,7 +4,7 @@
 pub mod service;
 
 /// Builds the node's status.
-pub(crate) mod health;
+mod health;
 /// Decides whether this server has become an etcd member.
 mod member;
 /// Observes k3s, etcd, the disk and the gate.
@@ -19,12 +19,12 @@ pub(crate) mod accept;
 /// Keeps a copy of the provisioner's backup.
 pub mod backup;
 /// Compares the clock with the provisioner's.
-pub(crate) mod time_sync;
+mod time_sync;
 /// Exchanges reports and replies with the provisioner.
 mod uplink;
 
 /// Writes hosts, resolv.conf and SSH keys.
-pub(crate) mod host_files;
+mod host_files;
 /// Installs everything that k3s needs before its first start.
 mod prepare;
 /// Retries of failed steps.

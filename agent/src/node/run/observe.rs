@@ -1,33 +1,21 @@
 //! Observes this node: k3s's unit, k3s and etcd, the files on the disk, and what the gate would say.
 
+use crate::clock::uptime_ms;
 use crate::node::artifacts::versions::Version;
-use crate::node::k3s::gate::decide::StartMode;
+use crate::node::k3s::files::{self, K3S};
+use crate::node::k3s::gate::GRANT;
+use crate::node::k3s::gate::local::{LocalState, ask_gate};
 use crate::node::k3s::gate::record::{GateState, read_datastore, record_and_data};
-use crate::node::k3s::gate::refusal::GateRefusal;
-use crate::node::k3s::gate::{GRANT, GateError, LocalState};
-use crate::node::k3s::{files, hold, units};
+use crate::node::k3s::units::{self, unit};
+use crate::node::k3s::{hold, program};
 use crate::node::kata;
 use crate::node::report::probe::{Prober, others};
-use crate::node::run::accept::a_grant_helps;
-use crate::node::run::commands;
-use crate::node::run::round::{Memory, Refused, Seen};
-use crate::state::{Root, uptime_ms};
-use muster_protocol::hint::in_one_line;
+use crate::node::run::problems::Topic;
+use crate::node::run::round::{Memory, Seen};
+use crate::state::Root;
 use muster_protocol::ids::Role;
 use muster_protocol::manifest::K3s;
-use muster_protocol::sealed::Secret;
 use std::net::Ipv4Addr;
-
-/// The `k3s` that this node uses.
-pub(super) const K3S: &str = "/var/lib/muster/k3s/current/k3s";
-
-/// k3s's systemd unit.
-pub(super) fn unit(role: Role) -> &'static str {
-    match role {
-        Role::Server => "k3s.service",
-        Role::Worker => "k3s-agent.service",
-    }
-}
 
 impl Seen {
     /// Updates everything. Also reads the gate's record again, because the gate may have changed it.
@@ -41,18 +29,19 @@ impl Seen {
         let (manifest, problems) = (local.manifest.get(), &mut memory.problems);
         // Only this service starts the unit, so until then a stopped one stays stopped.
         let may_change = !self.unit.is_down() || memory.timeline.started_k3s_ms.is_some();
-        if may_change && !self.unit.still_holds() {
-            let unit = problems.check("systemd", units::state(unit(manifest.role)).await);
+        if may_change && !self.unit.is_unchanged() {
+            let unit = problems.check(Topic::Systemd, units::state(unit(manifest.role)).await);
             self.unit = unit.unwrap_or(std::mem::take(&mut self.unit));
         }
         let k3s = root.path(K3S);
         self.has_k3s = k3s.exists();
         if memory.k3s_version.is_none() && self.has_k3s {
-            memory.k3s_version = commands::version(&k3s).await;
+            memory.k3s_version = program::current_version(&k3s).await;
         }
         match manifest.role {
             Role::Server => {
-                self.before = record_and_data(root).inspect_err(|error| problems.error("record", error)).ok();
+                self.before =
+                    record_and_data(root).inspect_err(|error| problems.error(Topic::Record, error)).ok();
                 self.observe_servers(&manifest.k3s, prober).await;
             }
             Role::Worker => {
@@ -61,13 +50,12 @@ impl Seen {
                 self.node_elsewhere = node.or(self.node_elsewhere.take());
             }
         }
-        // The service remembers whether the files are complete, and since when.
         // The manifest may name a k3s that is still being downloaded.
         let k3s = Version::current(&root.path(files::BASE)).unwrap_or_else(|| manifest.k3s.version.clone());
-        self.kata = kata::state(root, &k3s, false, 0);
+        self.kata = kata::state(root, &k3s);
         self.has_grant = root.exists(GRANT);
         self.is_held = hold::is_held(root);
-        let saved = GateState::load(root).inspect_err(|error| problems.error("record", error)).ok();
+        let saved = GateState::load(root).inspect_err(|error| problems.error(Topic::Record, error)).ok();
         self.disk = saved.as_ref().filter(|_| manifest.role == Role::Server).map(|_| read_datastore(root));
         local.saved = saved.unwrap_or(local.saved.clone());
         let is_stopped = self.unit.is_down() || self.unit.will_restart;
@@ -94,35 +82,6 @@ impl Seen {
     }
 }
 
-/// Checks in advance whether the gate would let k3s start, so that the unit does not fail.
-pub(super) fn ask_gate(root: &Root, local: &LocalState) -> Result<(), Refused> {
-    if hold::is_held(root) {
-        return Err(Refused { why: in_one_line(&GateError::Held, None), wants_grant: false });
-    }
-    if let Err(refusal) = local.is_in_its_machine() {
-        return Err(Refused { why: in_one_line(&refusal, None), wants_grant: false });
-    }
-    let needed: &[Secret] = match local.manifest.get().role {
-        Role::Worker => &[Secret::AgentToken],
-        Role::Server => match local.preview(root) {
-            Ok(allowed) => match allowed.mode {
-                StartMode::Join { .. } => &[Secret::ServerToken, Secret::AgentToken],
-                StartMode::Init { .. } | StartMode::Resume => &[],
-            },
-            Err(error) => {
-                let why = match &error {
-                    GateError::Refused(refusal @ GateRefusal::NoGrant) => in_one_line(refusal, None),
-                    error => in_one_line(error, None),
-                };
-                return Err(Refused { why, wants_grant: a_grant_helps(&error) });
-            }
-        },
-    };
-    let tokens = local.tokens(root);
-    let missing = needed.iter().find_map(|secret| tokens.open(*secret).err());
-    missing.map_or(Ok(()), |error| Err(Refused { why: in_one_line(&error, None), wants_grant: false }))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -134,7 +93,7 @@ mod tests {
         root.write("/var/lib/rancher/k3s/server/db/state.db", b"", 0o600).unwrap();
         let local = LocalState::read(&root).unwrap();
         let mut memory = Memory::default();
-        memory.problems.update("gate", ask_gate(&root, &local).err().map(|refused| refused.why));
+        memory.problems.update(Topic::Gate, ask_gate(&root, &local).err().map(|refused| refused.why));
         let shown = memory.problems.lines(|_| true);
         let expected = "k3s may not start: there is a SQLite datastore (server/db/state.db) (hint: back it up, then move it to etcd by hand)";
         assert_eq!(shown, [expected]);

@@ -1,11 +1,12 @@
 //! Installs everything that k3s needs before its first start: Kata, then k3s's own files. Blocking.
 
+use crate::clock::uptime_ms;
 use crate::install::fetch::{Http, Source};
 use crate::node::artifacts::download::Fetcher;
 use crate::node::k3s::files::{self, PlaceError};
 use crate::node::kata::{self, KataError};
 use crate::node::report::stages::begins;
-use crate::state::{Root, uptime_ms};
+use crate::state::Root;
 use muster_protocol::manifest::Manifest;
 use muster_protocol::status::Progress;
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 #[derive(Debug, thiserror::Error)]
-pub enum PrepareError {
+pub(super) enum PrepareError {
     #[error("cannot install Kata")]
     Kata(#[from] KataError),
     #[error("cannot install k3s")]
@@ -32,13 +33,13 @@ impl PrepareError {
 
 /// Start and end of a step, in milliseconds since the kernel started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Span {
+pub(super) struct Span {
     pub started_ms: u64,
     pub ended_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Prepared {
+pub(super) struct Prepared {
     /// `None` if this node does not run Kata.
     pub kata: Option<Span>,
     pub k3s: Span,
@@ -50,7 +51,7 @@ pub struct Prepared {
 /// The progress of the current download, and when each step first began and ended. The service reads it while
 /// the thread works. Later attempts do not change the times.
 #[derive(Debug, Clone, Default)]
-pub struct Meter(Arc<Mutex<Measured>>);
+pub(super) struct Meter(Arc<Mutex<Measured>>);
 
 #[derive(Debug, Default)]
 struct Measured {
@@ -61,12 +62,12 @@ struct Measured {
 }
 
 impl Meter {
-    pub fn read(&self) -> Option<Progress> {
+    pub(super) fn read(&self) -> Option<Progress> {
         self.with(|measured| measured.present.clone())
     }
 
     /// All files of the Kata that this node runs were verified.
-    pub fn has_kata(&self) -> bool {
+    pub(super) fn has_kata(&self) -> bool {
         self.with(|measured| measured.has_kata)
     }
 
@@ -100,7 +101,7 @@ impl Meter {
 }
 
 /// `may_replace` allows switching from other versions. It is true until k3s was first started.
-pub fn prepare(
+pub(super) fn prepare(
     root: &Root,
     manifest: &Manifest,
     artifacts: Option<SocketAddr>,
@@ -128,8 +129,8 @@ fn steps(
         }
         // After a restart during an upgrade, the old version is used until the new one is downloaded.
         if !may_replace && kata::current(root).is_some_and(|current| current != wanted.version) {
-            let holds = kata::files_hold(root);
-            meter.with(|measured| measured.has_kata = holds);
+            let is_intact = kata::files_are_intact(root);
+            meter.with(|measured| measured.has_kata = is_intact);
         }
         let mut progress = meter.of("kata");
         let mut fetcher = source.as_deref_mut().map(|source| Fetcher { source, progress: &mut progress });

@@ -2,18 +2,20 @@
 //!
 //! A healthy server runs those about Kubernetes and etcd. The node itself runs those about k3s's unit and the machine.
 
-use crate::adopt;
-use crate::node::k3s::units::{self, UnitError};
-use crate::node::k3s::{hold, pods};
-use crate::node::report::probe::client::Answer;
+use crate::node::adopted::journal::is_adopted;
+use crate::node::adopted::leave;
+use crate::node::k3s::program::call;
+use crate::node::k3s::{hold, pods, units};
+use crate::node::report::probe::client::HttpResponse;
 use crate::node::report::probe::{Prober, parse};
-use crate::node::run::commands::{CommandContext, call};
-use crate::node::run::problems::chain;
-use crate::node::run::slot::{self, BlessError};
-use crate::state::Root;
+use crate::node::run::slot;
+use crate::state::{BootedSlot, Root};
+use crate::tasks::blocking;
+use anyhow::{Error, anyhow, bail, ensure};
 use muster_protocol::etcd::EtcdMember;
-use muster_protocol::ids::NodeName;
+use muster_protocol::ids::{ClusterId, NodeName};
 use std::net::Ipv4Addr;
+use std::path::Path;
 
 /// Evicting the pods of a node may take so long.
 const DRAIN_S: u64 = 300;
@@ -21,24 +23,19 @@ const DRAIN_S: u64 = 300;
 const DELETE_S: u64 = 120;
 
 /// Cordons a node and evicts its pods.
-pub(super) async fn drain(context: &CommandContext, node: &NodeName, force: bool) -> Result<String, String> {
+pub(super) async fn drain(k3s: &Path, node: &NodeName, force: bool) -> anyhow::Result<String> {
     let timeout = format!("--timeout={DRAIN_S}s");
     let mut arguments =
         vec!["kubectl", "drain", node.as_str(), "--ignore-daemonsets", "--delete-emptydir-data", &timeout];
     if force {
         arguments.push("--force");
     }
-    match call(&context.k3s(), &arguments, None, DRAIN_S + 10).await {
-        Ok(said) => Ok(said),
-        Err(why) => {
-            let budgets =
-                call(&context.k3s(), &["kubectl", "get", "pdb", "-A", "-o", "json"], None, 20).await;
-            let blocking = budgets.map(|json| blocking_budgets(&json)).unwrap_or_default();
-            match blocking.as_slice() {
-                [] => Err(why),
-                names => Err(format!("PodDisruptionBudget {} allows no eviction: {why}", names.join(", "))),
-            }
-        }
+    let drained = call(k3s, &arguments, None, DRAIN_S + 10).await;
+    let Err(why) = drained else { return drained };
+    let budgets = call(k3s, &["kubectl", "get", "pdb", "-A", "-o", "json"], None, 20).await;
+    match budgets.map(|json| blocking_budgets(&json)).unwrap_or_default().as_slice() {
+        [] => Err(why),
+        names => Err(why.context(format!("PodDisruptionBudget {} allows no eviction", names.join(", ")))),
     }
 }
 
@@ -56,34 +53,30 @@ fn blocking_budgets(json: &str) -> Vec<String> {
     list["items"].as_array().into_iter().flatten().filter(blocks).map(name).collect()
 }
 
-pub(super) async fn uncordon(context: &CommandContext, node: &NodeName) -> Result<String, String> {
-    call(&context.k3s(), &["kubectl", "uncordon", node.as_str()], None, 30).await
-}
-
-pub(super) async fn delete_node(context: &CommandContext, node: &NodeName) -> Result<String, String> {
+pub(super) async fn delete_node(k3s: &Path, node: &NodeName) -> anyhow::Result<String> {
     let timeout = format!("--timeout={DELETE_S}s");
     let arguments = ["kubectl", "delete", "node", node.as_str(), "--ignore-not-found", &timeout];
-    call(&context.k3s(), &arguments, None, DELETE_S + 10).await
+    call(k3s, &arguments, None, DELETE_S + 10).await
 }
 
-pub(super) async fn move_leader(context: &CommandContext, to: u64) -> Result<String, String> {
+pub(super) async fn move_leader(root: &Root, to: u64) -> anyhow::Result<String> {
     let ask = format!("{{\"targetID\":\"{to}\"}}");
-    etcd(context, "/v3/maintenance/transfer-leadership", &ask).await?;
+    etcd(root, "/v3/maintenance/transfer-leadership", &ask).await?;
     Ok(format!("member {to:x} leads"))
 }
 
-/// Reads the list again first: the member must still be the one that was meant.
+/// Reads the list again first: the member must still have the name and address in the command.
 pub(super) async fn remove_member(
-    context: &CommandContext,
+    root: &Root,
     id: u64,
     name: Option<&str>,
     peer: Option<Ipv4Addr>,
-) -> Result<String, String> {
-    let list = etcd(context, "/v3/cluster/member/list", "{\"linearizable\":true}").await?;
+) -> anyhow::Result<String> {
+    let list = etcd(root, "/v3/cluster/member/list", "{\"linearizable\":true}").await?;
     match check_member(&parse::db_info(list.status, &list.body)?, id, name, peer)? {
         false => Ok("it is in the list no more".into()),
         true => {
-            etcd(context, "/v3/cluster/member/remove", &format!("{{\"ID\":\"{id}\"}}")).await?;
+            etcd(root, "/v3/cluster/member/remove", &format!("{{\"ID\":\"{id}\"}}")).await?;
             Ok(format!("member {id:x} is removed"))
         }
     }
@@ -95,21 +88,19 @@ fn check_member(
     id: u64,
     name: Option<&str>,
     peer: Option<Ipv4Addr>,
-) -> Result<bool, String> {
+) -> anyhow::Result<bool> {
     match list.iter().find(|member| member.id == id) {
         None => Ok(false),
         Some(member) if member.name.as_deref() == name && member.peer == peer => Ok(true),
-        Some(member) => Err(format!("member {id:x} is {member:?} now")),
+        Some(member) => bail!("member {id:x} is {member:?} now"),
     }
 }
 
-async fn etcd(context: &CommandContext, path: &str, ask: &str) -> Result<Answer, String> {
-    let prober = Prober::new(context.root.clone()).map_err(|error| error.to_string())?;
-    let answer = prober.gateway(path, ask).await.map_err(|error| format!("etcd: {error}"))?;
-    match answer.status {
-        200 => Ok(answer),
-        status => Err(format!("etcd: {}", parse::refusal(status, &answer.body))),
-    }
+async fn etcd(root: &Root, path: &str, ask: &str) -> anyhow::Result<HttpResponse> {
+    let prober = Prober::new(root.clone()).map_err(Error::msg)?;
+    let answer = prober.gateway(path, ask).await.map_err(|error| anyhow!("etcd: {error}"))?;
+    ensure!(answer.status == 200, "etcd: {}", parse::refusal(answer.status, &answer.body));
+    Ok(answer)
 }
 
 /// Stops k3s and its pods on a node that leaves the cluster or is installed anew.
@@ -118,42 +109,35 @@ async fn etcd(context: &CommandContext, path: &str, ask: &str) -> Result<Answer,
 /// nodes as soon as this one is deleted, and two copies must not write to one volume.
 pub(super) async fn stop_with_pods(
     root: &Root,
-    stop: impl Future<Output = Result<(), UnitError>>,
-) -> Result<String, String> {
-    hold::hold(root).map_err(|error| error.to_string())?;
-    stop.await.map_err(|error| error.to_string())?;
+    stop: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<String> {
+    hold::hold(root).map_err(Error::msg)?;
+    stop.await.map_err(Error::msg)?;
     let root = root.clone();
-    let killed = tokio::task::spawn_blocking(move || pods::kill_all(&root)).await;
-    killed.map_err(|error| error.to_string())?.map_err(|error| chain(&error).join(": "))?;
+    blocking(move || pods::kill_all(&root)).await?;
     Ok("k3s and its pods are stopped".into())
 }
 
-/// The node service starts k3s in its next round.
-pub(super) fn start_k3s(context: &CommandContext) -> Result<String, String> {
-    hold::release(&context.root).map_err(|error| error.to_string())?;
-    Ok("k3s may start".into())
-}
-
 /// Removes Muster from an adopted machine. The agent removes itself after it has reported this result.
-pub(super) async fn leave(context: &CommandContext) -> Result<String, String> {
-    if !adopt::is_adopted(&context.root) {
-        return Err("this machine's system was installed by Muster: there is nothing to give back".into());
-    }
-    adopt::undo(&context.root).await?;
+pub(super) async fn leave(root: &Root) -> anyhow::Result<String> {
+    ensure!(is_adopted(root), "this machine's system was installed by Muster: there is nothing to give back");
+    leave::undo_in_background(root).await?;
     Ok("its own system is as it was".into())
 }
 
-pub(super) async fn reboot(context: &CommandContext, reinstall: bool) -> Result<String, String> {
-    if reinstall && adopt::is_adopted(&context.root) {
-        return Err("this machine keeps its own system, and would only start that again".into());
+pub(super) async fn reboot(
+    root: &Root,
+    cluster: ClusterId,
+    booted: Option<BootedSlot>,
+    reinstall: bool,
+) -> anyhow::Result<String> {
+    if reinstall && is_adopted(root) {
+        bail!("this machine keeps its own system, and would only start that again");
     }
-    if reinstall && let Some(slot) = context.slot.clone() {
-        let cluster = context.cluster;
-        let marked = tokio::task::spawn_blocking(move || slot::expect_reinstall(cluster, &slot)).await;
-        let marked = marked.unwrap_or(Err(BlessError::Stopped));
-        marked.map_err(|error| error.to_string())?;
+    if reinstall && let Some(booted) = booted {
+        blocking(move || slot::expect_reinstall(cluster, &booted).map_err(Error::msg)).await?;
     }
-    units::reboot(&context.root).await.map_err(|error| error.to_string())?;
+    units::reboot(root).await.map_err(Error::msg)?;
     Ok("it restarts".into())
 }
 
@@ -161,7 +145,6 @@ pub(super) async fn reboot(context: &CommandContext, reinstall: bool) -> Result<
 mod tests {
     use super::*;
     use crate::testing::{Cluster, scratch};
-    use muster_protocol::ids::ClusterId;
     use std::os::unix::process::ExitStatusExt;
 
     #[test]
@@ -184,8 +167,8 @@ mod tests {
             learner: false,
         };
         let check = |list: &[EtcdMember]| check_member(list, 7, Some("a-1"), Some(Cluster::address(1)));
-        assert_eq!(check(&[member("a-1", 1)]), Ok(true));
-        assert_eq!(check(&[]), Ok(false));
+        assert!(check(&[member("a-1", 1)]).unwrap());
+        assert!(!check(&[]).unwrap());
         assert!(check(&[member("a-2", 1)]).is_err());
         assert!(check(&[member("a-1", 2)]).is_err());
     }
@@ -194,9 +177,8 @@ mod tests {
     async fn an_adopted_machine_does_not_restart_to_be_installed() {
         let root = scratch();
         root.write("/var/lib/muster/adopted", b"", 0o600).unwrap();
-        let (cluster, own) = (ClusterId([9; 16]), tokio::sync::watch::channel(None).1);
-        let context = CommandContext { root: root.clone(), unit: "k3s", cluster, slot: None, own };
-        assert!(reboot(&context, true).await.unwrap_err().contains("keeps its own system"));
+        let refused = reboot(&root, ClusterId([9; 16]), None, true).await.unwrap_err();
+        assert!(refused.to_string().contains("keeps its own system"));
     }
 
     #[tokio::test]
@@ -205,7 +187,7 @@ mod tests {
         let shim = "/var/lib/rancher/k3s/data/0123/bin/containerd-shim-runc-v2";
         root.write(shim, &std::fs::read("/bin/sleep").unwrap(), 0o755).unwrap();
         let mut pod = std::process::Command::new(root.path(shim)).arg("600").spawn().unwrap();
-        let failed = async { Err(UnitError::Failed { what: "stop".into(), said: "no".into() }) };
+        let failed = async { bail!("it does not stop") };
         assert!(stop_with_pods(&root, failed).await.is_err());
         assert!(pod.try_wait().unwrap().is_none(), "k3s still runs, and would start it again");
         let stopped = async {

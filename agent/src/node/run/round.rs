@@ -4,14 +4,14 @@
 //! A new kind of action needs a variant of [`Action`], its condition in [`next`], and its execution in
 //! `Service::carry_out`.
 
-use crate::node::k3s::gate::LocalState;
+use crate::node::k3s::gate::local::{LocalState, Refused};
 use crate::node::k3s::gate::record::{DatastoreFiles, GateState};
 use crate::node::k3s::units::UnitState;
-use crate::node::report::stages::Timeline;
+use crate::node::report::stages::BootStages;
 use crate::node::report::volumes::DiskUse;
 use crate::node::run::member::{self, MemberFacts};
 use crate::node::run::prepare::{PrepareError, Prepared};
-use crate::node::run::problems::{Problems, chain};
+use crate::node::run::problems::{Problems, Topic};
 use crate::node::run::retries::Retries;
 use muster_protocol::etcd::{
     DataFacts, EtcdMember, GateRecord, NodeSeen, OtherMember, OwnMember, SnapshotTaken,
@@ -94,20 +94,12 @@ pub(super) struct Seen {
     pub(super) node_elsewhere: Option<NodeSeen>,
 }
 
-/// Why the gate would not let k3s start.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Refused {
-    pub(super) why: String,
-    /// A grant from the provisioner would help.
-    pub(super) wants_grant: bool,
-}
-
 /// What is remembered between rounds.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
     /// The uptime when the service started.
     pub(super) started_ms: u64,
-    pub(super) timeline: Timeline,
+    pub(super) timeline: BootStages,
     pub(super) problems: Problems,
     /// The answer of `k3s --version`.
     pub(super) k3s_version: Option<String>,
@@ -158,16 +150,16 @@ pub(super) fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms:
         actions.push(Action::RemoveGrant);
     }
 
-    if is_active && seen.may_renew && seen.clock_is_right && can_be_missed(local, seen, now_ms) {
+    if is_active && seen.may_renew && seen.clock_is_right && can_restart_safely(local, seen, now_ms) {
         actions.push(Action::RestartK3s("to renew its certificates"));
     }
     if is_active {
-        memory.problems.update("gate", None);
+        memory.problems.update(Topic::Gate, None);
     } else if is_installed
         && seen.unit.is_down()
         && let Some(gate) = &seen.gate
     {
-        memory.problems.update("gate", gate.as_ref().err().map(|refused| refused.why.clone()));
+        memory.problems.update(Topic::Gate, gate.as_ref().err().map(|refused| refused.why.clone()));
         // Certificates made with a wrong clock stay wrong. But without any time source, k3s must start.
         let clock_is_checked = seen.clock_is_right || now_ms.saturating_sub(memory.started_ms) >= CLOCK_MS;
         // Two servers that were removed could form their old cluster again. So they wait for a grant to join anew.
@@ -188,7 +180,7 @@ pub(super) fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms:
 }
 
 /// k3s has run for a day, and etcd has a quorum without this server. Only a person may stop the API of a single server.
-fn can_be_missed(local: &LocalState, seen: &Seen, now_ms: u64) -> bool {
+fn can_restart_safely(local: &LocalState, seen: &Seen, now_ms: u64) -> bool {
     let is_there = |own: &OwnMember, other: &EtcdMember| {
         !other.learner && (other.id == own.member_id || own.connected.contains(&other.id))
     };
@@ -216,7 +208,7 @@ fn membership(
     let address = seen.address.unwrap_or(Ipv4Addr::UNSPECIFIED);
     memory.is_removed = member::is_removed(&local.saved, disk, &seen.outside, address);
     let text = "this server was removed from the cluster; it needs a new grant";
-    memory.problems.update("member", memory.is_removed.then(|| text.into()));
+    memory.problems.update(Topic::Member, memory.is_removed.then(|| text.into()));
     let Some(own) = &seen.own else { return };
     let node = &local.manifest.get().node;
     let facts = MemberFacts { node, address, disk, own, acknowledged: memory.acknowledged.as_ref() };
@@ -224,8 +216,8 @@ fn membership(
     let is_member = matches!(new, Ok(Some(_))) || matches!(local.saved.record, GateRecord::Member { .. });
     match new {
         Ok(Some(new)) => actions.push(Action::SaveRecord(new)),
-        Ok(None) => memory.problems.update("record", None),
-        Err(why) => memory.problems.update("record", Some(why)),
+        Ok(None) => memory.problems.update(Topic::Record, None),
+        Err(why) => memory.problems.error(Topic::Record, &why),
     }
     if is_member && !memory.tokens_complete {
         actions.push(Action::CompleteTokens);
@@ -237,16 +229,17 @@ impl Memory {
     pub(super) fn installed(&mut self, done: &Result<Prepared, PrepareError>, now_ms: u64) -> Option<String> {
         match done {
             Ok(prepared) => {
-                self.problems.update("files", None);
+                self.problems.update(Topic::Files, None);
                 self.retries = Retries::default();
                 self.has_files = true;
                 self.has_kata_files |= prepared.kata.is_some();
-                self.problems.update("version", prepared.waiting.first().cloned());
+                self.problems.update(Topic::Version, prepared.waiting.first().cloned());
                 None
             }
             Err(error) => {
-                let retry = self.retries.failed(error.step(), &chain(error));
-                self.problems.error("files", error);
+                let chain: Vec<_> = anyhow::Chain::new(error).map(ToString::to_string).collect();
+                let retry = self.retries.failed(error.step(), &chain);
+                self.problems.error(Topic::Files, error);
                 self.install_at_ms = now_ms + u64::try_from(retry.pause.as_millis()).unwrap_or(u64::MAX);
                 retry.line
             }

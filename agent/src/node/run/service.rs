@@ -7,31 +7,34 @@
 /// Reports to the provisioner and handles its replies.
 mod exchange;
 
+use crate::clock::{unix_ms, uptime_ms};
 use crate::node::adopted::boot_record;
+use crate::node::adopted::leave;
 use crate::node::boot_info::MachineInfo;
+use crate::node::k3s::certificates;
+use crate::node::k3s::gate::GRANT;
+use crate::node::k3s::gate::local::{LocalState, ask_gate};
 use crate::node::k3s::gate::registries::Registries;
-use crate::node::k3s::gate::{GRANT, LocalState};
-use crate::node::k3s::{certificates, units};
+use crate::node::k3s::units::{self, unit};
+use crate::node::kata;
 use crate::node::notify::notify;
 use crate::node::report::lan::metrics::Extra;
 use crate::node::report::lan::{self, SharedStatus};
 use crate::node::report::nvidia_smi::Gpus;
 use crate::node::report::probe::Prober;
-use crate::node::report::stages::{Timeline, begins};
+use crate::node::report::stages::{BootStages, begins};
 use crate::node::report::volumes::Volumes;
-use crate::node::run::accept::may_replace;
 use crate::node::run::backup::BackupCopy;
 use crate::node::run::command_log::CommandLog;
 use crate::node::run::health::status;
-use crate::node::run::observe::{ask_gate, unit};
 use crate::node::run::prepare::{Meter, PrepareError, Prepared, prepare};
+use crate::node::run::problems::Topic;
 use crate::node::run::round::{Action, Memory, Seen, next};
 use crate::node::run::time_sync::Samples;
 use crate::node::run::uplink::{Uplink, listen_for_beacons};
 use crate::node::run::{host_files, slot};
-use crate::node::{kata, unix_ms};
-use crate::state::{BOOT, Root, uptime_ms};
-use crate::{adopt, console, detect};
+use crate::state::{BOOT, Root, STATUS};
+use crate::{console, detect};
 use anyhow::Context;
 use muster_identity::clock::is_synchronised;
 use muster_protocol::etcd::OwnMember;
@@ -49,15 +52,12 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// The node's status as JSON, for `muster-agent status`.
-pub const STATUS: &str = "/run/muster/status";
-
 /// How long a machine that leaves the cluster tries to report that it is done.
 const REPORT: Duration = Duration::from_secs(60);
 
 /// The options of the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Options {
+pub struct ServiceOptions {
     pub root: Root,
     pub boot: Option<PathBuf>,
     /// The first provisioner to try, for networks without broadcasts and for tests.
@@ -75,7 +75,7 @@ pub(super) struct Service {
     pub(super) clocks: Samples,
     uplink: Uplink,
     command_log: CommandLog,
-    running: Option<JoinHandle<(Number, Result<String, String>)>>,
+    running: Option<JoinHandle<(Number, anyhow::Result<String>)>>,
     /// The newest state of this server's etcd, for commands that take long.
     own: watch::Sender<Option<OwnMember>>,
     /// The running command changes the versions of k3s and Kata.
@@ -88,20 +88,17 @@ pub(super) struct Service {
     backup: BackupCopy,
     leaving: Option<Leaving>,
     /// The hardware of an adopted machine, until the provisioner knows it. Others report it from the boot image.
-    untold: Option<Inventory>,
+    unsent_inventory: Option<Inventory>,
 }
 
 /// Runs until the service is stopped.
-pub async fn run(options: Options) -> anyhow::Result<()> {
-    if !adopt::before_service(&options.root, options.provisioner).await? {
-        return Ok(());
-    }
+pub async fn run(options: ServiceOptions) -> anyhow::Result<()> {
     let (mut service, trust) = start(&options).await?;
-    let mut heard = listen_for_beacons(trust);
+    let mut beacons = listen_for_beacons(trust);
     let (tell_lan, lan) = watch::channel(BTreeMap::new());
     let lan_task = tokio::spawn(lan::serve(service.shared.clone(), tell_lan));
     let mut stop = signal(SignalKind::terminate()).context("watching for SIGTERM")?;
-    let mut blessing = None;
+    let mut marking_slot = None;
     let mut told_ready = false;
     let mut next = Instant::now();
     loop {
@@ -109,7 +106,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             _ = stop.recv() => break,
             () = tokio::time::sleep_until(next) => {
                 let failed = lan.borrow().values().cloned().collect::<Vec<String>>().join("; ");
-                service.memory.problems.update("lan", Some(failed).filter(|failed| !failed.is_empty()));
+                service.memory.problems.update(Topic::Lan, Some(failed).filter(|failed| !failed.is_empty()));
                 let pause = service.round().await;
                 next = Instant::now() + pause;
                 if !told_ready {
@@ -117,11 +114,11 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
                     let started_ms = service.memory.started_ms;
                     service.memory.timeline.add(&service.root, "node", started_ms, uptime_ms());
                     notify("READY=1\n");
-                    blessing = service.bless();
+                    marking_slot = service.mark_slot_good();
                 }
                 notify(&format!("STATUS={}\nWATCHDOG=1\n", service.headline()));
             }
-            Some(found) = heard.recv() => service.uplink.heard(found, &service.root, &service.local),
+            Some(found) = beacons.recv() => service.uplink.handle_beacon(found, &service.root, &service.local),
             (found, Ok(_)) = service.uplink.attempts.next() => {
                 if service.uplink.found(found) {
                     service.memory.retry_now();
@@ -156,14 +153,14 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
                     service.backup.ended(done, &service.root, &service.shared, uptime_ms());
                 }
             }
-            done = ended(&mut blessing) => {
+            done = ended(&mut marking_slot) => {
                 if let Some(Err(error)) = done {
-                    service.memory.problems.error("slot", &error);
+                    service.memory.problems.error(Topic::Slot, error.as_ref());
                 }
             }
         }
         if service.leaving.is_some_and(|leaving| leaving.is_over()) {
-            adopt::end_service(&service.root).await?;
+            leave::end_service(&service.root).await?;
             break;
         }
     }
@@ -196,7 +193,7 @@ async fn ended<T>(task: &mut Option<JoinHandle<T>>) -> Option<T> {
     value.inspect_err(|error| tracing::error!(%error, "bug: a task of the service panicked")).ok()
 }
 
-async fn start(options: &Options) -> anyhow::Result<(Service, Trust)> {
+async fn start(options: &ServiceOptions) -> anyhow::Result<(Service, Trust)> {
     let started_ms = uptime_ms();
     let root = options.root.clone();
     begins(&root, "node");
@@ -210,7 +207,7 @@ async fn start(options: &Options) -> anyhow::Result<(Service, Trust)> {
         kata::load_modules(&root).await;
     }
     let gpus = Gpus::new(&inventory.pci);
-    let untold = machine.boot.adopted.then(|| inventory.clone());
+    let unsent_inventory = machine.boot.adopted.then(|| inventory.clone());
     let shared = Arc::new(SharedStatus::new(root.clone(), local.trust.clone(), local.key.clone(), inventory));
     if let Some(roster) = roster {
         shared.set_roster(roster);
@@ -220,7 +217,7 @@ async fn start(options: &Options) -> anyhow::Result<(Service, Trust)> {
     let service = Service {
         prober: Prober::new(root.clone()).context("setting up probes")?,
         seen: Seen::default(),
-        memory: Memory { started_ms, timeline: Timeline::load(&root, &machine.boot), ..Memory::default() },
+        memory: Memory { started_ms, timeline: BootStages::load(&root, &machine.boot), ..Memory::default() },
         clocks: Samples::default(),
         uplink: Uplink::new(options.provisioner.or(machine.boot.provisioner), machine.boot.http_port),
         command_log: CommandLog::default(),
@@ -233,7 +230,7 @@ async fn start(options: &Options) -> anyhow::Result<(Service, Trust)> {
         installing: None,
         backup: BackupCopy::load(&root, &local.trust, &shared),
         leaving: None,
-        untold,
+        unsent_inventory,
         root,
         local,
         machine,
@@ -248,8 +245,8 @@ impl Service {
     async fn round(&mut self) -> Duration {
         let began = Instant::now();
         if self.machine.boot.adopted {
-            let wrong = boot_record::refresh(&self.root, &mut self.machine, self.local.manifest.get());
-            self.memory.problems.update("address", wrong);
+            let wrong = boot_record::refresh(&self.root, &mut self.machine.boot, self.local.manifest.get());
+            self.memory.problems.update(Topic::Address, wrong);
         }
         let declared = self.local.manifest.get().network.address.map(|cidr| cidr.address);
         self.seen.address = declared.or(self.machine.address());
@@ -258,7 +255,7 @@ impl Service {
         self.seen.is_installing = self.installing.is_some();
         self.seen.clock_is_right = self.clocks.are_right();
         let (now_ms, manifest) = (uptime_ms(), self.local.manifest.get());
-        self.memory.problems.check("clock file", self.clocks.save(&self.root, now_ms));
+        self.memory.problems.check(Topic::ClockFile, self.clocks.save(&self.root, now_ms));
         self.seen.certificates_end = certificates::end(&self.root, manifest.role);
         let is_turn = |end| certificates::is_turn(end, manifest, unix_ms() / 1000);
         self.seen.may_renew =
@@ -267,8 +264,8 @@ impl Service {
         self.seen.gpu = self.gpus.look(&self.root, now_ms);
         let registries = Registries::new(&self.root, &self.local).problem(self.seen.unit.active == "active");
         match registries {
-            Ok(problem) => self.memory.problems.update("registries", problem),
-            Err(error) => self.memory.problems.error("registries", &error),
+            Ok(problem) => self.memory.problems.update(Topic::Registries, problem),
+            Err(error) => self.memory.problems.error(Topic::Registries, &error),
         }
         if self.leaving.is_none() {
             for action in next(&self.local, &self.seen, &mut self.memory, now_ms) {
@@ -299,7 +296,7 @@ impl Service {
         let Memory { timeline, problems, .. } = &mut self.memory;
         match action {
             Action::SaveRecord(next) => {
-                if problems.check("record", next.save(&self.root)).is_some() {
+                if problems.check(Topic::Record, next.save(&self.root)).is_some() {
                     if next.record != self.local.saved.record {
                         tracing::info!("this node is a member of the cluster");
                     }
@@ -308,29 +305,30 @@ impl Service {
             }
             Action::CompleteTokens => {
                 let done = self.local.tokens(&self.root).complete_from_k3s();
-                self.memory.tokens_complete = problems.check("token", done).is_some();
+                self.memory.tokens_complete = problems.check(Topic::Token, done).is_some();
             }
             Action::SaveTimeline => timeline.save(&self.root),
             Action::Install => {
                 let (root, manifest) = (self.root.clone(), self.local.manifest.get().clone());
                 let artifacts = self.uplink.artifacts();
-                let (may_replace, meter) = (may_replace(&self.local.saved), self.meter.clone());
+                // After the first start of k3s, only an upgrade may switch versions.
+                let (may_replace, meter) = (!self.local.saved.started, self.meter.clone());
                 self.installing = Some(tokio::task::spawn_blocking(move || {
                     (manifest.number, prepare(&root, &manifest, artifacts, may_replace, &meter))
                 }));
             }
             Action::RestartK3s(why) => {
                 tracing::info!(unit, "restarting k3s {why}");
-                problems.check("systemd", units::restart(unit).await);
+                problems.check(Topic::Systemd, units::restart(unit).await);
                 self.seen.unit.process = None;
             }
-            Action::RemoveGrant => drop(problems.check("grant", self.root.remove(GRANT))),
+            Action::RemoveGrant => drop(problems.check(Topic::Grant, self.root.remove(GRANT))),
             Action::StartK3s => {
                 tracing::info!(unit, "starting");
                 if timeline.started_k3s_ms.is_none() {
                     begins(&self.root, "joined");
                 }
-                if problems.check("systemd", units::start(unit).await).is_some() {
+                if problems.check(Topic::Systemd, units::start(unit).await).is_some() {
                     timeline.started_k3s_ms.get_or_insert(now_ms);
                     timeline.save(&self.root);
                 }
@@ -357,10 +355,10 @@ impl Service {
         }
     }
 
-    fn bless(&self) -> Option<JoinHandle<Result<(), slot::BlessError>>> {
+    fn mark_slot_good(&self) -> Option<JoinHandle<anyhow::Result<()>>> {
         let slot = self.machine.boot.slot.clone()?;
         let cluster = self.local.trust.cluster;
-        Some(tokio::task::spawn_blocking(move || slot::bless(cluster, &slot)))
+        Some(tokio::task::spawn_blocking(move || slot::mark_good(cluster, &slot)))
     }
 
     /// The line that `systemctl status` shows.

@@ -5,32 +5,19 @@
 use crate::install::blockdev::BlockDevice;
 use crate::install::marker::read_marker;
 use crate::state::BootedSlot;
+use anyhow::Context;
 use muster_protocol::ids::ClusterId;
-use muster_protocol::marker::{Marker, NotWritten};
+use muster_protocol::marker::Marker;
 use std::fs::File;
-use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 
-#[derive(Debug, thiserror::Error)]
-pub enum BlessError {
-    #[error("cannot read or write the marker on {}", disk.display())]
-    Marker { disk: PathBuf, source: io::Error },
-    #[error(transparent)]
-    NotWritten(#[from] NotWritten),
-    #[error("{} has no marker with the booted slot", disk.display())]
-    NoMarker { disk: PathBuf },
-    #[error("writing the marker was interrupted")]
-    Stopped,
-}
-
-/// Marks the slot as good, unless it already is. A reinstall that was announced did not happen, or is over.
-pub fn bless(cluster: ClusterId, booted: &BootedSlot) -> Result<(), BlessError> {
+/// Marks the slot as good, unless it already is. Also clears `reinstall_pending`, because this system runs.
+pub(super) fn mark_good(cluster: ClusterId, booted: &BootedSlot) -> anyhow::Result<()> {
     change(cluster, booted, |marker| with_good_slot(marker, booted.index))
 }
 
 /// The next boot waits longer for an answer of the provisioner, because a reinstall was ordered.
-pub fn expect_reinstall(cluster: ClusterId, booted: &BootedSlot) -> Result<(), BlessError> {
+pub(super) fn expect_reinstall(cluster: ClusterId, booted: &BootedSlot) -> anyhow::Result<()> {
     change(cluster, booted, |marker| {
         let next = Marker { reinstall_pending: true, sequence: marker.sequence + 1, ..marker.clone() };
         (!marker.reinstall_pending).then_some(next)
@@ -41,20 +28,20 @@ fn change(
     cluster: ClusterId,
     booted: &BootedSlot,
     next: impl FnOnce(&Marker) -> Option<Marker>,
-) -> Result<(), BlessError> {
+) -> anyhow::Result<()> {
     let disk = &booted.disk;
-    let failed = |source| BlessError::Marker { disk: disk.clone(), source };
+    let failed = || format!("cannot read or write the marker on {}", disk.display());
     let marker =
-        BlockDevice::read_only(disk, 512).and_then(|mut disk| read_marker(&mut disk)).map_err(failed)?;
+        BlockDevice::read_only(disk, 512).and_then(|mut disk| read_marker(&mut disk)).with_context(failed)?;
     let marker = marker.filter(|marker| marker.cluster == cluster);
-    let missing = || BlessError::NoMarker { disk: disk.clone() };
-    let marker = marker.ok_or_else(missing)?;
-    marker.slots.get(booted.index).and_then(Option::as_ref).ok_or_else(missing)?;
+    let missing = || format!("{} has no marker with the booted slot", disk.display());
+    let marker = marker.with_context(missing)?;
+    marker.slots.get(booted.index).and_then(Option::as_ref).with_context(missing)?;
     let Some(next) = next(&marker) else { return Ok(()) };
     // The installer's exclusive open would fail, because this disk's partitions are mounted.
     let copy = next.to_copy()?;
-    let file = File::options().write(true).open(disk).map_err(failed)?;
-    file.write_all_at(&copy, next.offset()).and_then(|()| file.sync_all()).map_err(failed)
+    let file = File::options().write(true).open(disk).with_context(failed)?;
+    file.write_all_at(&copy, next.offset()).and_then(|()| file.sync_all()).with_context(failed)
 }
 
 /// The marker to write, or `None` if nothing has to change.
@@ -91,14 +78,14 @@ mod tests {
         let root = scratch();
         std::fs::write(root.path("/disk"), vec![0; 4 << 20]).unwrap();
         let booted = BootedSlot { disk: root.path("/disk"), index: 0, image: Digest([1; 32]) };
-        let refused = bless(ClusterId([9; 16]), &booted);
-        assert!(matches!(refused, Err(BlessError::NoMarker { .. })), "{refused:?}");
+        let refused = mark_good(ClusterId([9; 16]), &booted);
+        assert!(refused.unwrap_err().to_string().contains("has no marker"));
         let copy = a_marker().to_copy().unwrap();
         let disk = File::options().write(true).open(root.path("/disk")).unwrap();
         disk.write_all_at(&copy, a_marker().offset()).unwrap();
-        let other_cluster = bless(ClusterId([1; 16]), &booted);
-        assert!(matches!(other_cluster, Err(BlessError::NoMarker { .. })));
-        bless(ClusterId([9; 16]), &booted).unwrap();
+        let other_cluster = mark_good(ClusterId([1; 16]), &booted);
+        assert!(other_cluster.unwrap_err().to_string().contains("has no marker"));
+        mark_good(ClusterId([9; 16]), &booted).unwrap();
         let mut disk = BlockDevice::read_only(&root.path("/disk"), 512).unwrap();
         assert!(read_marker(&mut disk).unwrap().unwrap().slots[0].as_ref().unwrap().good);
         let pending = || {
@@ -107,7 +94,7 @@ mod tests {
         };
         expect_reinstall(ClusterId([9; 16]), &booted).unwrap();
         assert!(pending());
-        bless(ClusterId([9; 16]), &booted).unwrap();
+        mark_good(ClusterId([9; 16]), &booted).unwrap();
         assert!(!pending(), "the old system runs again: later boots do not wait");
     }
 }

@@ -3,14 +3,12 @@
 //! Without NTP, a clock can start up to a second wrong and then drifts. The clocks of etcd's members should
 //! differ by less than a second.
 
-use crate::node::unix_ms;
-use crate::state::{Root, StateError};
+use crate::clock::unix_ms;
+use crate::state::{LAST_RIGHT, Root, StateError};
+use anyhow::{Context, bail};
 use muster_identity::clock::is_synchronised;
 use std::collections::VecDeque;
 
-/// An empty file. Its time stamp is the last time that was surely right. PID 1 starts with it if the machine's own clock is
-/// behind.
-pub const LAST_RIGHT: &str = "/var/lib/muster/clock";
 const WRITE_EVERY_MS: u64 = 3_600_000;
 
 /// How many measurements are kept. The one with the shortest round trip is the most exact.
@@ -23,7 +21,7 @@ const BACK_MS: i64 = 5000;
 
 /// A measurement. The error is at most half the round trip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sample {
+pub(super) struct Sample {
     /// The uptime when it was taken.
     pub at_ms: u64,
     /// Positive if our clock is behind the provisioner's, negative if it is ahead.
@@ -33,7 +31,7 @@ pub struct Sample {
 
 impl Sample {
     /// `said_ms` is the provisioner's time, `received_ms` ours when the answer arrived.
-    pub fn new(said_ms: u64, round_trip_ms: u64, received_ms: u64, at_ms: u64) -> Option<Self> {
+    pub(super) fn new(said_ms: u64, round_trip_ms: u64, received_ms: u64, at_ms: u64) -> Option<Self> {
         let there = i64::try_from(said_ms.checked_add(round_trip_ms / 2)?).ok()?;
         let offset_ms = there.checked_sub(i64::try_from(received_ms).ok()?)?;
         Some(Self { at_ms, offset_ms, round_trip_ms })
@@ -42,7 +40,7 @@ impl Sample {
 
 /// The newest measurements, and what the last one showed.
 #[derive(Debug, Default)]
-pub struct Samples {
+pub(super) struct Samples {
     newest: VecDeque<Sample>,
     /// The clock agreed with the provisioner's at least once in this boot.
     agreed: bool,
@@ -53,7 +51,7 @@ pub struct Samples {
 
 impl Samples {
     /// Notes on the disk now and then that the clock is right.
-    pub fn save(&mut self, root: &Root, now_ms: u64) -> Result<(), StateError> {
+    pub(super) fn save(&mut self, root: &Root, now_ms: u64) -> Result<(), StateError> {
         if !self.are_right() || now_ms < self.write_at_ms {
             return Ok(());
         }
@@ -62,33 +60,32 @@ impl Samples {
     }
 
     /// Whether NTP or the provisioner confirmed the clock.
-    pub fn are_right(&self) -> bool {
+    pub(super) fn are_right(&self) -> bool {
         self.agreed || is_synchronised()
     }
 
     /// Adds a measurement and corrects the clock if necessary. An error is shown to the operator. The clock of an
     /// adopted machine is not ours to set.
-    pub fn compare(&mut self, sample: Sample, k3s_runs: bool, adopted: bool) -> Result<(), String> {
+    pub(super) fn compare(&mut self, sample: Sample, k3s_runs: bool, adopted: bool) -> anyhow::Result<()> {
         self.note(sample);
         let Some(best) = self.best(sample.at_ms) else { return Ok(()) };
         self.offset_ms = Some(best.offset_ms);
         match correction(best, is_synchronised(), k3s_runs) {
             Correction::Leave => self.agreed = true,
             Correction::TooFarAhead(ms) => {
-                return Err(format!(
+                bail!(
                     "the clock is {ms} ms ahead and cannot be set while k3s runs (hint: configure a working NTP server, or reboot this node)"
-                ));
+                );
             }
             Correction::By(ms) if adopted => {
-                return Err(format!(
+                bail!(
                     "the clock is {} ms {} (hint: switch NTP on, such as by timedatectl set-ntp true)",
                     ms.unsigned_abs(),
                     if ms > 0 { "behind" } else { "ahead" }
-                ));
+                );
             }
             Correction::By(ms) => {
-                crate::clock::set(unix_ms().saturating_add_signed(ms))
-                    .map_err(|error| format!("cannot set the clock: {error}"))?;
+                crate::clock::set(unix_ms().saturating_add_signed(ms)).context("cannot set the clock")?;
                 tracing::info!(ms, "clock set from the provisioner, because NTP does not work");
                 // Unknown until the next measurement.
                 self.newest.clear();
@@ -106,7 +103,7 @@ impl Samples {
     }
 
     /// The recent measurement with the shortest round trip.
-    pub fn best(&self, now_ms: u64) -> Option<Sample> {
+    pub(super) fn best(&self, now_ms: u64) -> Option<Sample> {
         let fresh = |sample: &&Sample| now_ms.saturating_sub(sample.at_ms) <= FRESH_MS;
         self.newest.iter().filter(fresh).min_by_key(|sample| sample.round_trip_ms).copied()
     }
@@ -114,7 +111,7 @@ impl Samples {
 
 /// How to correct the clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Correction {
+pub(super) enum Correction {
     /// Not at all: it is right, or NTP sets it.
     Leave,
     /// By this many milliseconds.
@@ -123,7 +120,7 @@ pub enum Correction {
     TooFarAhead(i64),
 }
 
-pub fn correction(best: Sample, synchronised: bool, k3s_runs: bool) -> Correction {
+pub(super) fn correction(best: Sample, synchronised: bool, k3s_runs: bool) -> Correction {
     let Sample { offset_ms, round_trip_ms, .. } = best;
     // Below half the round trip, the clock may already be right.
     let doubt = i64::try_from(round_trip_ms / 2).unwrap_or(i64::MAX);
@@ -194,7 +191,7 @@ mod tests {
     fn the_clock_of_an_adopted_machine_is_not_set() {
         let mut samples = Samples::default();
         let told = samples.compare(sample(90_000, 20), false, true);
-        assert!(is_synchronised() || told.unwrap_err().contains("90000 ms behind"));
+        assert!(is_synchronised() || told.unwrap_err().to_string().contains("90000 ms behind"));
     }
 
     #[test]

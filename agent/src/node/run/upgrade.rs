@@ -1,39 +1,27 @@
 //! Changes this node to the versions of k3s and Kata that its manifest names. Their files are on the disk already.
 
-use crate::node::artifacts::versions::{Version, VersionError};
-use crate::node::k3s::gate::LocalState;
+use crate::node::artifacts::versions::Version;
+use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::{files, units, unpacked};
 use crate::node::kata;
-use crate::node::run::commands::CommandContext;
 use crate::node::run::prepare::PrepareError;
-use crate::node::run::problems::chain;
-use crate::state::{Root, StateError};
+use crate::state::Root;
+use crate::tasks::blocking;
+use anyhow::{Context, Error, bail, ensure};
 use muster_protocol::etcd::OwnMember;
 use muster_protocol::manifest::Versions;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Another server may be down for a moment, for example because it restarts, too.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum UpgradeError {
-    #[error("the manifest on this node names k3s {}, not {}", has.k3s, wanted.k3s)]
-    OtherVersions { has: Versions, wanted: Versions },
-    #[error("cannot read this node's files")]
-    State(#[from] StateError),
-    #[error(transparent)]
-    Prepare(#[from] PrepareError),
-    #[error("cannot delete old versions")]
-    Old(#[from] VersionError),
-}
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Verifies all files, and makes the new versions current. k3s's next start uses them; the old ones stay on the disk.
-fn switch(root: &Root, to: &Versions) -> Result<(), UpgradeError> {
-    let local = LocalState::read(root)?;
+fn switch(root: &Root, to: &Versions) -> anyhow::Result<()> {
+    let local = LocalState::read(root).context("cannot read this node's files")?;
     let manifest = local.manifest.get();
-    if manifest.versions() != *to {
-        return Err(UpgradeError::OtherVersions { has: manifest.versions(), wanted: to.clone() });
-    }
+    let has = manifest.versions();
+    ensure!(has == *to, "the manifest on this node names k3s {}, not {}", has.k3s, to.k3s);
     let before = [kata::BASE, files::BASE].map(|base| Version::current(&root.path(base)));
     if let Some(wanted) = &manifest.kata {
         kata::install(root, wanted, &manifest.k3s.version, None, true).map_err(PrepareError::from)?;
@@ -44,7 +32,9 @@ fn switch(root: &Root, to: &Versions) -> Result<(), UpgradeError> {
         if let (Some(before), Some(now)) = (before, now)
             && before != *now
         {
-            Version::new(root.path(base), now)?.remove_older(&before)?;
+            Version::new(root.path(base), now)?
+                .remove_older(&before)
+                .context("cannot delete old versions")?;
         }
     }
     if let Err(error) = unpacked::remove_old(root) {
@@ -53,8 +43,8 @@ fn switch(root: &Root, to: &Versions) -> Result<(), UpgradeError> {
     Ok(())
 }
 
-/// Whether etcd has a quorum while this member restarts. A single server was allowed to be down, and one that is broken may
-/// wait for a better version.
+/// Whether etcd has a quorum while this member restarts. Also true for a single server, whose downtime was
+/// accepted, and for an unhealthy one, which the new version may repair.
 fn can_restart(own: &OwnMember) -> bool {
     let members = own.members.as_deref().unwrap_or_default();
     let voters: Vec<u64> = members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
@@ -62,25 +52,21 @@ fn can_restart(own: &OwnMember) -> bool {
     own.learner || !own.healthy || voters == [own.member_id] || others > voters.len() / 2
 }
 
-pub(super) async fn run(context: &CommandContext, to: &Versions) -> Result<String, String> {
-    run_within(context, to, PATIENCE).await
-}
-
-async fn run_within(context: &CommandContext, to: &Versions, patience: Duration) -> Result<String, String> {
-    let (root, wanted) = (context.root.clone(), to.clone());
-    let switched = tokio::task::spawn_blocking(move || switch(&root, &wanted)).await;
-    match switched {
-        Err(_) => return Err("switching versions failed: this is a fault of the agent".into()),
-        Ok(Err(error)) => return Err(chain(&error).join(": ")),
-        Ok(Ok(())) => {}
-    }
+pub(super) async fn run(
+    root: &Root,
+    unit: &str,
+    mut own: watch::Receiver<Option<OwnMember>>,
+    to: &Versions,
+    patience: Duration,
+) -> anyhow::Result<String> {
+    let (root, wanted) = (root.clone(), to.clone());
+    blocking(move || switch(&root, &wanted)).await?;
     // Verifying takes minutes, and much can happen to the other servers in that time.
-    let mut own = context.own.clone();
     let can_restart = own.wait_for(|own| own.as_ref().is_none_or(can_restart));
     if !matches!(tokio::time::timeout(patience, can_restart).await, Ok(Ok(_))) {
-        return Err("k3s does not restart now, because etcd would have no quorum without this server".into());
+        bail!("k3s does not restart now, because etcd would have no quorum without this server");
     }
-    units::restart(context.unit).await.map_err(|error| error.to_string())?;
+    units::restart(unit).await.map_err(Error::msg)?;
     Ok(format!("k3s {} starts", to.k3s))
 }
 
@@ -90,11 +76,9 @@ mod tests {
     use crate::node::artifacts::download::Fetcher;
     use crate::node::artifacts::download::tests::MemoryArtifacts;
     use crate::state::MANIFEST;
-    use crate::testing::{Cluster, node};
-    use muster_protocol::etcd::EtcdMember;
+    use crate::testing::{Cluster, a_voter, node};
     use muster_protocol::ids::Digest;
     use muster_protocol::manifest::Manifest;
-    use tokio::sync::watch;
 
     #[tokio::test]
     async fn a_server_that_fails_while_files_are_verified_stops_the_restart() {
@@ -105,26 +89,14 @@ mod tests {
         let mut artifacts = MemoryArtifacts::new(vec![b"k3s binary".to_vec()]);
         let mut source = Fetcher { source: &mut artifacts, progress: &mut |_, _| {} };
         files::place(&root, &manifest.k3s, Some(&mut source), true).unwrap();
-        let member = |id| EtcdMember { id, name: None, peer: None, learner: false };
-        let own = |voters: u64, connected: &[u64]| OwnMember {
-            identity: None,
-            member_id: 1,
-            learner: false,
-            leader: Some(1),
-            healthy: true,
-            ready: true,
-            members: Ok((1..=voters).map(member).collect()),
+        let own = |voters: usize, connected: &[u64]| OwnMember {
             connected: connected.to_vec(),
+            ..a_voter(1, &[1, 2, 3, 4, 5][..voters])
         };
-        let context = CommandContext {
-            root: (*root).clone(),
-            unit: "no-such.service",
-            cluster: cluster.trust.cluster,
-            slot: None,
-            own: watch::channel(Some(own(3, &[2]))).1,
-        };
-        let refused = run_within(&context, &manifest.versions(), Duration::ZERO).await.unwrap_err();
-        assert!(refused.contains("no quorum without this server"), "{refused}");
+        let now = watch::channel(Some(own(3, &[2]))).1;
+        let refused =
+            run(&root, "no-such.service", now, &manifest.versions(), Duration::ZERO).await.unwrap_err();
+        assert!(refused.to_string().contains("no quorum without this server"), "{refused}");
         for (voters, connected, may) in [
             (3, &[2, 3][..], true),
             (3, &[], false),
@@ -158,12 +130,9 @@ mod tests {
         new.k3s.files[0].digest = Digest::of(b"newer k3s!");
 
         root.save(MANIFEST, &cluster.sign(&old)).unwrap();
-        assert!(matches!(switch(&root, &new.versions()), Err(UpgradeError::OtherVersions { .. })));
+        assert!(switch(&root, &new.versions()).unwrap_err().to_string().contains("not v1.37.0"));
         root.save(MANIFEST, &cluster.sign(&new)).unwrap();
-        assert!(
-            matches!(switch(&root, &new.versions()), Err(UpgradeError::Prepare(_))),
-            "not downloaded yet"
-        );
+        assert!(switch(&root, &new.versions()).unwrap_err().is::<PrepareError>(), "not downloaded yet");
         assert_eq!(current(&root), before);
         place(&new, false);
         assert_eq!(current(&root), before, "it lies beside the old one");

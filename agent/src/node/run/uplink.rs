@@ -1,12 +1,12 @@
 //! Finds the provisioner, sends it this node's reports and receives its replies, one request at a time.
 
+use crate::clock::unix_ms;
 use crate::net::find::{Beacons, ConnectionAttempts, Found};
-use crate::node::k3s::gate::LocalState;
+use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::token_store::{TokenError, system_rng};
 use crate::node::run::accept;
 use crate::node::run::round::{Memory, Seen};
 use crate::node::run::time_sync::Sample;
-use crate::node::unix_ms;
 use crate::state::Root;
 use crate::talk::{Provisioner, TalkError};
 use muster_protocol::etcd::ServerReport;
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 /// After this many failed requests, the service looks for another provisioner.
 const MAX_FAILURES: u32 = 3;
 /// Sealed tokens are sent again after this time, in case the provisioner has lost them.
-const BOXES_AGAIN_MS: u64 = 600_000;
+const TOKENS_AGAIN_MS: u64 = 600_000;
 /// The maximum number of recipients in one request, to limit its size.
 const MAX_RECIPIENTS: usize = 64;
 /// With more RuntimeClasses than this, none are reported, to limit the size of the request.
@@ -45,7 +45,7 @@ pub(super) struct Uplink {
     delegation: u32,
     pub(super) asking: Option<JoinHandle<Exchange>>,
     /// The uptime when tokens for each recipient were last sent.
-    boxes: BTreeMap<Fingerprint, u64>,
+    tokens_sent_ms: BTreeMap<Fingerprint, u64>,
 }
 
 /// A request that ended, and the connection.
@@ -72,7 +72,7 @@ impl Uplink {
     }
 
     /// Handles a beacon. Connects to its sender if that provisioner is needed.
-    pub(super) fn heard(&mut self, found: Found, root: &Root, local: &LocalState) {
+    pub(super) fn handle_beacon(&mut self, found: Found, root: &Root, local: &LocalState) {
         let known = root.numbers().map_or(0, |numbers| numbers.delegation);
         self.delegation = self.delegation.max(known);
         if self.needs(&found) {
@@ -150,7 +150,7 @@ impl Uplink {
         }
         let reply = reply.inspect_err(|_| self.failures += 1)?;
         self.failures = 0;
-        self.boxes.extend(recipients.into_iter().map(|print| (print, now_ms)));
+        self.tokens_sent_ms.extend(recipients.into_iter().map(|print| (print, now_ms)));
         let said = request.clock_nonce.zip(reply.clock.as_ref());
         let said =
             said.and_then(|(nonce, clock)| accept::clock(trust, request.seen.delegation, nonce, clock));
@@ -160,7 +160,7 @@ impl Uplink {
     }
 
     /// This server's tokens, sealed to other nodes, and their recipients.
-    pub(super) fn boxes(
+    pub(super) fn sealed_tokens(
         &self,
         root: &Root,
         local: &LocalState,
@@ -169,7 +169,7 @@ impl Uplink {
     ) -> Result<(Vec<Signed<SealedBox>>, Vec<Fingerprint>), TokenError> {
         let me = local.key.public().fingerprint();
         let due = |print: &Fingerprint| {
-            self.boxes.get(print).is_none_or(|at| now_ms.saturating_sub(*at) >= BOXES_AGAIN_MS)
+            self.tokens_sent_ms.get(print).is_none_or(|at| now_ms.saturating_sub(*at) >= TOKENS_AGAIN_MS)
         };
         let nodes = roster.nodes.iter().map(|node| node.key.fingerprint());
         let recipients: Vec<_> = std::iter::once(local.trust.recovery.fingerprint())
@@ -181,8 +181,8 @@ impl Uplink {
             return Ok((Vec::new(), recipients));
         }
         let wanted = |print| recipients.contains(&print);
-        let boxes = local.tokens(root).for_others(roster, &wanted, &mut system_rng())?;
-        Ok((boxes, recipients))
+        let sealed = local.tokens(root).for_others(roster, &wanted, &mut system_rng())?;
+        Ok((sealed, recipients))
     }
 }
 

@@ -1,6 +1,7 @@
 //! A disk in memory. A power cut loses all, none or any part of the writes that were not flushed.
 
 use muster_agent::install::disk::Disk;
+use muster_agent::install::{gpt, plan::Plan};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -90,6 +91,10 @@ impl MemoryDisk {
         let mut medium = self.0.lock().unwrap();
         put(&mut medium.durable, at, bytes);
         put(&mut medium.seen, at, bytes);
+    }
+
+    pub fn put_table(&self, plan: &Plan) {
+        gpt::table(plan).iter().for_each(|(at, bytes)| self.put(*at, bytes));
     }
 
     pub fn get(&self, at: u64, length: usize) -> Vec<u8> {

@@ -5,7 +5,6 @@ use super::lab::{Lab, OrderState};
 use super::world::{CLUSTER, DISK_BYTES, SMALL, World, candidate, disk_id, marker, noise, number};
 use muster_agent::install::choose::Candidate;
 use muster_agent::install::claim::{ClaimError, verify_answer};
-use muster_agent::install::gpt;
 use muster_agent::install::marker::write_both;
 use muster_agent::install::plan::plan;
 use muster_agent::install::survey::survey;
@@ -185,9 +184,7 @@ fn what_lies_on_a_disk_is_named_and_left_alone() {
 fn a_partition_table_is_counted_and_its_partitions_looked_into() {
     refused("GPT with 4 partitions, partition 4: ext file system", |case| {
         let plan = case.world.plan(512);
-        for (at, bytes) in gpt::table(&plan) {
-            case.disk.put(at, &bytes);
-        }
+        case.disk.put_table(&plan);
         case.disk.put(plan.data.bytes.start + 0x438, b"\x53\xef");
     });
     refused("MBR with 1 partition", |case| {
@@ -200,7 +197,7 @@ fn a_partition_table_is_counted_and_its_partitions_looked_into() {
 fn a_marker_of_another_cluster_is_refused_on_an_otherwise_blank_disk() {
     for state in [MarkerState::Installing, MarkerState::Installed] {
         refused("belongs to another cluster", |case| {
-            write_both(&mut case.disk, &marker(ClusterId([9; 16]), 5, state)).unwrap();
+            write_both(&mut case.disk, &marker(ClusterId([8; 16]), 5, state)).unwrap();
         });
     }
 }
@@ -234,16 +231,12 @@ fn a_plan_id_of_other_contents_is_refused() {
 fn an_interrupted_install_does_not_go_on_over_what_another_system_wrote_since() {
     let interrupted = |case: &mut Case| {
         write_both(&mut case.disk, &marker(CLUSTER, 5, MarkerState::Installing)).unwrap();
-        for (at, bytes) in gpt::table(&case.world.plan(512)) {
-            case.disk.put(at, &bytes);
-        }
+        case.disk.put_table(&case.world.plan(512));
     };
     refused("half installed by order 1.0.5, GPT with 4 partitions, partition 4: ext file system", |case| {
         interrupted(case);
-        let other = plan(DISK_BYTES, 512, &SMALL, ClusterId([9; 16]), number(1)).unwrap();
-        for (at, bytes) in gpt::table(&other) {
-            case.disk.put(at, &bytes);
-        }
+        let other = plan(DISK_BYTES, 512, &SMALL, ClusterId([8; 16]), number(1)).unwrap();
+        case.disk.put_table(&other);
         case.disk.put(other.data.bytes.start, &noise(4096, 1));
         case.disk.put(other.data.bytes.start + 0x438, b"\x53\xef");
     });
@@ -252,9 +245,7 @@ fn an_interrupted_install_does_not_go_on_over_what_another_system_wrote_since() 
         // Other partitions in the same table: its GUID stays, its checksum does not.
         let mut changed = case.world.plan(512);
         changed.data.bytes.start += 1 << 20;
-        for (at, bytes) in gpt::table(&changed) {
-            case.disk.put(at, &bytes);
-        }
+        case.disk.put_table(&changed);
     });
     refused("changed after you confirmed plan", |case| {
         let contents = survey(&mut case.disk, &[], CLUSTER, &SMALL).unwrap();
@@ -299,7 +290,7 @@ fn a_reinstall_erases_only_the_install_that_it_replaces() {
     assert_eq!(used(None, installed(4)), refused, "an ordinary order");
     assert_eq!(used(Some(3), installed(4)), refused, "another install");
     assert_eq!(used(Some(4), Marker { node: "mini-pc-2".parse().unwrap(), ..installed(4) }), refused);
-    assert_eq!(used(Some(4), marker(ClusterId([9; 16]), 4, MarkerState::Installed)), refused);
+    assert_eq!(used(Some(4), marker(ClusterId([8; 16]), 4, MarkerState::Installed)), refused);
 }
 
 #[test]
@@ -314,7 +305,7 @@ fn an_order_that_another_key_took_is_refused() {
 #[test]
 fn a_claim_answered_with_another_nodes_or_classes_manifest_is_not_believed() {
     let world = World::new();
-    let believed = |answer| verify_answer(answer, &world.order(), &world.trust, Some(1_750_000_000));
+    let believed = |answer| verify_answer(answer, &world.order(), &world.cluster.trust, Some(1_750_000_000));
     assert!(believed(world.held()).is_ok());
     let mut other = World::new();
     other.order.node = "mini-pc-2".parse().unwrap();

@@ -2,6 +2,7 @@
 
 use super::disk::MemoryDisk;
 use super::world::{World, candidate};
+use anyhow::ensure;
 use muster_agent::install::bootentry::Variables;
 use muster_agent::install::choose::Candidate;
 use muster_agent::install::disk::Disk;
@@ -9,11 +10,9 @@ use muster_agent::install::failed::Failed;
 use muster_agent::install::fetch::{FetchError, Source};
 use muster_agent::install::mkdata::{self, DataError};
 use muster_agent::install::plan::Partition;
-use muster_agent::install::run::{Env, Event, Job, run};
+use muster_agent::install::run::Env;
 use muster_agent::install::seed::{Content, SeedFile};
-use muster_protocol::ids::{Arch, Digest};
-use muster_protocol::order::Order;
-use muster_protocol::signed::Verified;
+use muster_protocol::ids::Digest;
 use muster_protocol::sync::{Claim, ClaimAnswer};
 use std::collections::BTreeMap;
 use std::io;
@@ -34,14 +33,11 @@ pub struct Lab<'a> {
     pub state: OrderState,
     /// The firmware's variables.
     pub firmware: BTreeMap<String, Vec<u8>>,
-    pub has_variables: bool,
     /// The provisioner receives the claim, but its answer does not arrive.
     pub lose_claim_answer: bool,
     /// The provisioner answers so many claims and downloads, and then no more.
     pub requests_left: Option<u64>,
     pub requests: u64,
-    pub reboots: u32,
-    pub events: Vec<Event>,
     pub workers: usize,
     /// This file arrives with a wrong bit.
     pub corrupt: Option<Digest>,
@@ -61,37 +57,17 @@ impl<'a> Lab<'a> {
                 ("Boot0000".into(), b"\x01\0\0\0\x04\0U\0i\0\0\0\x7f\xff\x04\0".to_vec()),
                 ("Boot0001".into(), b"\x01\0\0\0\x04\0P\0X\0E\0\0\0\x7f\xff\x04\0".to_vec()),
             ]),
-            has_variables: true,
             lose_claim_answer: false,
             requests_left: None,
             requests: 0,
-            reboots: 0,
-            events: vec![],
             workers: 2,
             corrupt: None,
         }
     }
 
     pub fn run(&mut self) -> Result<(), Failed> {
-        let order = self.world.order();
-        self.run_order(&order)
-    }
-
-    pub fn run_order(&mut self, order: &Verified<Order>) -> Result<(), Failed> {
-        let world = self.world;
-        let job = Job {
-            order,
-            trust: &world.trust,
-            key: &world.key,
-            arch: Arch::X86_64,
-            sizes: world.sizes,
-            workers: self.workers,
-            now: Some(1_750_000_000),
-        };
-        let mut events = std::mem::take(&mut self.events);
-        let outcome = run(&job, self, &mut |event| events.push(event));
-        self.events = events;
-        outcome
+        let (world, workers) = (self.world, self.workers);
+        world.install(self, workers, &mut drop)
     }
 
     fn request(&mut self) -> bool {
@@ -112,18 +88,14 @@ impl<'a> Lab<'a> {
 }
 
 impl Env for Lab<'_> {
-    fn claim(&mut self, claim: &Claim) -> Result<ClaimAnswer, String> {
+    fn claim(&mut self, claim: &Claim) -> anyhow::Result<ClaimAnswer> {
         assert_eq!(claim.order, self.world.order.number, "only this order was ever made");
-        if !self.request() {
-            return Err("connection refused".into());
-        }
+        ensure!(self.request(), "connection refused");
         if self.state == OrderState::Done {
             return Ok(ClaimAnswer::Refused { reason: "the order is done".into() });
         }
         self.state = OrderState::Held;
-        if std::mem::take(&mut self.lose_claim_answer) {
-            return Err("connection reset".into());
-        }
+        ensure!(!std::mem::take(&mut self.lose_claim_answer), "connection reset");
         Ok(self.world.held())
     }
 
@@ -169,7 +141,7 @@ impl Env for Lab<'_> {
     }
 
     fn variables(&mut self) -> Option<&mut dyn Variables> {
-        if self.has_variables { Some(self) } else { None }
+        Some(self)
     }
 
     fn uptime_ms(&self) -> u64 {
@@ -177,9 +149,7 @@ impl Env for Lab<'_> {
     }
 
     fn reboot(&mut self) -> io::Result<()> {
-        self.disk.operate()?;
-        self.reboots += 1;
-        Ok(())
+        self.disk.operate()
     }
 }
 

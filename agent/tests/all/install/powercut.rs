@@ -7,10 +7,10 @@
 
 use super::disk::{Kept, MemoryDisk, Random};
 use super::lab::{Lab, OrderState};
-use super::world::{CLUSTER, World, noise, number};
+use super::world::{CLUSTER, World, marker, noise, number};
 use muster_agent::install::marker::{read_marker, write_both};
 use muster_agent::install::survey::survey;
-use muster_agent::install::{esp, gpt, mkdata, plan};
+use muster_agent::install::{esp, mkdata, plan};
 use muster_protocol::ids::Arch;
 use muster_protocol::marker::{LENGTH, Marker, MarkerState, OFFSET};
 use muster_protocol::order::{PlanId, Wipe};
@@ -53,11 +53,9 @@ impl Scenario {
                     start.put(at, &noise(8192, at));
                 }
                 if matches!(began, Start::Reinstall | Start::Damaged) {
-                    write_both(&mut start, &installed_before(&world)).unwrap();
+                    write_both(&mut start, &marker(CLUSTER, 2, MarkerState::Installed)).unwrap();
                     let old = plan::plan(size, block_bytes, &world.sizes, CLUSTER, number(2)).unwrap();
-                    for (at, bytes) in gpt::table(&old) {
-                        start.put(at, &bytes);
-                    }
+                    start.put_table(&old);
                     if matches!(began, Start::Damaged) {
                         start.put(0, &noise(8192, 1));
                     }
@@ -186,20 +184,6 @@ enum Boot {
 
 fn newest(disk: &MemoryDisk) -> Option<Marker> {
     read_marker(&mut disk.clone()).unwrap()
-}
-
-fn installed_before(world: &World) -> Marker {
-    Marker {
-        sequence: 0,
-        cluster: CLUSTER,
-        node: world.order.node.clone(),
-        key: world.order.key,
-        order: number(2),
-        state: MarkerState::Installed,
-        slots: [None, None],
-        reinstall_pending: false,
-        newer: false,
-    }
 }
 
 const KEPT: [Kept; 6] =

@@ -3,7 +3,6 @@
 use super::disk::{Kept, MemoryDisk, Random};
 use super::lab::Lab;
 use super::world::{CLUSTER, DISK_BYTES, SMALL, World, marker, noise, number};
-use muster_agent::install::gpt;
 use muster_agent::install::marker::{read_marker, write_both};
 use muster_agent::install::plan::{Plan, plan};
 use muster_agent::install::survey::survey;
@@ -17,13 +16,9 @@ fn installed_disk() -> (MemoryDisk, Plan) {
     write_both(&mut disk, &marker(CLUSTER, 4, MarkerState::Installed)).unwrap();
     disk.power_on(Kept::Everything, &mut Random(0));
     let plan = plan(DISK_BYTES, 512, &SMALL, CLUSTER, number(4)).unwrap();
-    put_table(&disk, &plan);
+    disk.put_table(&plan);
     disk.put(plan.data.bytes.start, &noise(4096, 7));
     (disk, plan)
-}
-
-fn put_table(disk: &MemoryDisk, plan: &Plan) {
-    gpt::table(plan).iter().for_each(|(at, bytes)| disk.put(*at, bytes));
 }
 
 type Change = fn(&MemoryDisk, &Plan);
@@ -43,7 +38,7 @@ const TAKEN: &[(&str, Change)] = &[
     ("other partitions under the old GUID", |disk, plan| {
         let mut other = plan.clone();
         other.slots[0].bytes.end += 1 << 20;
-        put_table(disk, &other);
+        disk.put_table(&other);
     }),
     ("ext4 on the whole disk, over the first copy", |disk, _| {
         disk.put(0, &[0; (1 << 20) + 4096]);
@@ -57,7 +52,7 @@ const TAKEN: &[(&str, Change)] = &[
         disk.put(DISK_BYTES - 512, &[0; 512]);
     }),
     ("another GPT whose first copy is damaged", |disk, _| {
-        put_table(disk, &plan(DISK_BYTES, 512, &SMALL, ClusterId([9; 16]), number(1)).unwrap());
+        disk.put_table(&plan(DISK_BYTES, 512, &SMALL, ClusterId([8; 16]), number(1)).unwrap());
         disk.put(512, &[0; 512]);
     }),
 ];
@@ -105,7 +100,7 @@ fn a_reinstall_needs_no_partition_table() {
         ("a last partition that has grown", |disk, plan| {
             let mut grown = plan.clone();
             grown.data.bytes.end += 4096;
-            put_table(disk, &grown);
+            disk.put_table(&grown);
         }),
     ];
     for (what, damage) in damages {
@@ -125,7 +120,7 @@ fn an_order_does_not_go_on_where_another_system_took_its_disk() {
             let mut disk = MemoryDisk::new(DISK_BYTES, 512);
             write_both(&mut disk, &marker(CLUSTER, 5, state)).unwrap();
             disk.power_on(Kept::Everything, &mut Random(0));
-            put_table(&disk, &world.plan(512));
+            disk.put_table(&world.plan(512));
             take(&disk, &world.plan(512));
             let mut lab = Lab::new(&world, disk);
             let done = lab.run().map_err(|failed| failed.step.word());

@@ -1,23 +1,25 @@
 //! An order, an image and boot files that are small enough for thousands of installs.
 
 use super::disk::Random;
+use crate::cluster::{Cluster, a_marker};
 use muster_agent::install::choose::Candidate;
 use muster_agent::install::plan::{Plan, Sizes, plan};
+use muster_agent::install::run::{Env, Event, Failed, Job, run};
 use muster_protocol::class::Class;
-use muster_protocol::ids::{Arch, ClusterId, Digest, Number, Role};
+use muster_protocol::ids::{Arch, ClusterId, Digest, Number};
 use muster_protocol::image::{Frame, ImageIndex, Stored};
 use muster_protocol::inventory::{self, Bus, DiskId};
 use muster_protocol::keys::SecretKey;
-use muster_protocol::manifest::{K3s, Manifest, Network, Registration};
+use muster_protocol::manifest::Manifest;
 use muster_protocol::marker::{Marker, MarkerState};
 use muster_protocol::order::{Order, Wipe};
 use muster_protocol::roster::Roster;
-use muster_protocol::signed::{Delegation, OnlineKey, Recipient, Signed, SignedBy, Trust, Verified};
+use muster_protocol::signed::{Recipient, SignedBy, Verified};
 use muster_protocol::sync::ClaimAnswer;
 use muster_protocol::wire;
 use std::collections::BTreeMap;
 
-pub const CLUSTER: ClusterId = ClusterId([0xc1; 16]);
+pub const CLUSTER: ClusterId = ClusterId([9; 16]);
 pub const MIB: u64 = 1 << 20;
 
 /// The smallest layout with all partitions. FAT32 alone needs 33 MiB.
@@ -30,8 +32,7 @@ pub const DISK_BYTES_4KN: u64 = 272 * MIB;
 
 /// Everything that a cluster has signed and published for one node.
 pub struct World {
-    pub trust: Trust,
-    pub online: OnlineKey,
+    pub cluster: Cluster,
     pub key: SecretKey,
     pub artifacts: BTreeMap<Digest, Vec<u8>>,
     pub image: Vec<u8>,
@@ -54,17 +55,7 @@ impl World {
     }
 
     pub fn with_image(raw: &[u8], frame: u64) -> Self {
-        let root = SecretKey::from_seed([1; 32]);
-        let secret = SecretKey::from_seed([2; 32]);
-        let delegation = Delegation { number: 1, online: secret.public().verify };
-        let online = OnlineKey { delegation: Signed::by_key(CLUSTER, &root, &delegation), secret, number: 1 };
-        let trust = Trust {
-            cluster: CLUSTER,
-            cluster_name: "test".into(),
-            root: root.public().verify,
-            recovery: root.public(),
-            build_epoch: 1_700_000_000,
-        };
+        let cluster = Cluster::new();
         let key = SecretKey::from_seed([3; 32]);
         let (index, blob) = pack(raw, frame);
         let (loader, uki) = (noise(10_000, 7), noise(30_001, 8));
@@ -85,17 +76,26 @@ impl World {
             expires_at: 1_800_000_000,
         };
         let artifacts = [index, blob, loader, uki].map(|bytes| (Digest::of(&bytes), bytes)).into();
-        Self { trust, online, key, artifacts, image: raw.to_vec(), order, sizes: SMALL }
+        Self { cluster, key, artifacts, image: raw.to_vec(), order, sizes: SMALL }
     }
 
     pub fn order(&self) -> Verified<Order> {
-        self.verified(&self.order)
+        self.cluster
+            .sign(&self.order)
+            .verify(SignedBy::Online(&self.cluster.trust), &Recipient::default())
+            .unwrap()
     }
 
-    pub fn verified(&self, order: &Order) -> Verified<Order> {
-        Signed::by_online(CLUSTER, &self.online, order)
-            .verify(SignedBy::Online(&self.trust), &Recipient::default())
-            .unwrap()
+    /// Runs the installer under this order.
+    pub fn install(
+        &self,
+        env: &mut dyn Env,
+        workers: usize,
+        report: &mut dyn FnMut(Event),
+    ) -> Result<(), Failed> {
+        let (order, trust, now) = (&self.order(), &self.cluster.trust, Some(1_750_000_000));
+        let job = Job { order, trust, key: &self.key, arch: Arch::X86_64, sizes: self.sizes, workers, now };
+        run(&job, env, report)
     }
 
     pub fn held(&self) -> ClaimAnswer {
@@ -104,32 +104,11 @@ impl World {
             node: self.order.node.clone(),
             key: self.order.key,
             class: self.order.class,
-            role: Role::Server,
-            cluster_name: "test".into(),
-            network: Network { macs: vec![], address: None, gateway: None, dns: vec![], ntp: vec![] },
-            k3s: K3s {
-                version: "v0".into(),
-                files: vec![],
-                servers: vec![],
-                registration: Registration::Hosts,
-                shared: vec![],
-                stand_in: None,
-                any_version: false,
-            },
-            kata: None,
-            labels: vec![],
-            taints: vec![],
             authorized_keys: vec!["ssh-ed25519 AAAA operator".into()],
-            detected: None,
-            registries: vec![],
-            moved_to: None,
-            expires_at: 1_800_000_000,
+            ..self.cluster.manifest(1)
         };
         let roster = Roster { version: number(3), operators: vec![], nodes: vec![] };
-        ClaimAnswer::Held {
-            manifest: Signed::by_online(CLUSTER, &self.online, &manifest),
-            roster: Signed::by_online(CLUSTER, &self.online, &roster),
-        }
+        ClaimAnswer::Held { manifest: self.cluster.sign(&manifest), roster: self.cluster.sign(&roster) }
     }
 
     pub fn plan(&self, block_bytes: u32) -> Plan {
@@ -147,17 +126,8 @@ pub fn disk_id(size_bytes: u64) -> DiskId {
 
 /// A marker of the machine that [`World`] installs.
 pub fn marker(cluster: ClusterId, n: u64, state: MarkerState) -> Marker {
-    Marker {
-        sequence: 0,
-        cluster,
-        node: "mini-pc-1".parse().unwrap(),
-        key: SecretKey::from_seed([3; 32]).public().fingerprint(),
-        order: number(n),
-        state,
-        slots: [None, None],
-        reinstall_pending: false,
-        newer: false,
-    }
+    let key = SecretKey::from_seed([3; 32]).public().fingerprint();
+    Marker { cluster, key, order: number(n), state, slots: [None, None], ..a_marker() }
 }
 
 /// A disk as it is detected. Tests change one fact.

@@ -11,7 +11,7 @@ use crate::live::Container;
 use crate::machine::{Machine, folder_for_disks, name};
 use crate::programs;
 use crate::provisioner::Provisioner;
-use muster_agent::node::STATUS;
+use muster_agent::state::STATUS;
 use muster_protocol::keys::SecretKey;
 use serde_json::Value;
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! Moves old datastores aside before a join, copies one before a recovery, and deletes the oldest of them.
+//! Archives old datastores before a join, copies one before a recovery, and deletes the oldest of them.
 
 use super::record::DB;
 use crate::remove::remove_tree;
@@ -15,7 +15,7 @@ pub(super) const KEPT: usize = 3;
 
 /// Renames the whole datastore, so that k3s does not find it, and deletes all but the newest [`KEPT`]. If
 /// deleting fails, the join goes on, and the next call tries again.
-pub(super) fn move_aside(root: &Root, fence: Number) -> Result<(), StateError> {
+pub(super) fn archive(root: &Root, fence: Number) -> Result<(), StateError> {
     let db = root.path(DB);
     let path = db.with_file_name(free_name(root, fence));
     let moved = fs::rename(&db, &path).and_then(|()| crate::durable::sync_parent(&db));
@@ -26,13 +26,13 @@ pub(super) fn move_aside(root: &Root, fence: Number) -> Result<(), StateError> {
 
 /// A name for the next old datastore under this fence.
 pub(super) fn free_name(root: &Root, fence: Number) -> String {
-    let known = asides(root);
-    let again = known.iter().filter(|aside| aside.fence == fence).map(|aside| aside.again + 1).max();
-    Aside { fence, again: again.unwrap_or(1) }.name()
+    let known = archives(root);
+    let again = known.iter().filter(|archive| archive.fence == fence).map(|archive| archive.again + 1).max();
+    Archive { fence, again: again.unwrap_or(1) }.name()
 }
 
 /// Copies etcd's files into this folder beside the datastore. The folder is there only when it is complete.
-pub(super) fn copy_aside(root: &Root, name: &str) -> Result<(), StateError> {
+pub(super) fn archive_copy(root: &Root, name: &str) -> Result<(), StateError> {
     let db = root.path(DB);
     let (half, path) = (db.with_file_name("db-copy.part"), db.with_file_name(name));
     let copied = remove_tree(&half)
@@ -44,7 +44,7 @@ pub(super) fn copy_aside(root: &Root, name: &str) -> Result<(), StateError> {
 }
 
 /// Puts etcd's files back from the copy, which stays.
-pub(super) fn copy_back(root: &Root, name: &str) -> Result<(), StateError> {
+pub(super) fn restore_copy(root: &Root, name: &str) -> Result<(), StateError> {
     let db = root.path(DB);
     let (half, path) = (db.join("etcd.part"), db.join("etcd"));
     let copied = remove_tree(&half)
@@ -86,7 +86,7 @@ pub(super) fn size(folder: &Path) -> u64 {
 }
 
 fn delete_surplus(root: &Root) {
-    for old in surplus(asides(root)) {
+    for old in surplus(archives(root)) {
         let path = root.path(DB).with_file_name(old.name());
         if let Err(error) = remove_tree(&path) {
             tracing::warn!(path = %path.display(), %error, "cannot delete an old datastore; it is no longer needed");
@@ -96,14 +96,14 @@ fn delete_surplus(root: &Root) {
 
 /// The name of an old datastore: `db-before-<fence>`, followed by `-2`, `-3` … if one grant moved several.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Aside {
+struct Archive {
     fence: Number,
     again: u32,
 }
 
 const PREFIX: &str = "db-before-";
 
-impl Aside {
+impl Archive {
     fn name(self) -> String {
         match self.again {
             1 => format!("{PREFIX}{}", self.fence),
@@ -117,23 +117,23 @@ impl Aside {
             Some((fence, again)) => (fence, again.parse().ok()?),
             None => (name.strip_prefix(PREFIX)?, 1),
         };
-        Some(Self { fence: fence.parse().ok()?, again }).filter(|aside| aside.name() == name)
+        Some(Self { fence: fence.parse().ok()?, again }).filter(|archive| archive.name() == name)
     }
 }
 
 /// All but the newest [`KEPT`]. They are compared by number, because the clock may have been wrong.
-fn surplus(mut asides: Vec<Aside>) -> Vec<Aside> {
-    asides.sort();
-    asides.truncate(asides.len().saturating_sub(KEPT));
-    asides
+fn surplus(mut archives: Vec<Archive>) -> Vec<Archive> {
+    archives.sort();
+    archives.truncate(archives.len().saturating_sub(KEPT));
+    archives
 }
 
-fn asides(root: &Root) -> Vec<Aside> {
+fn archives(root: &Root) -> Vec<Archive> {
     let Some(Ok(entries)) = root.path(DB).parent().map(fs::read_dir) else { return Vec::new() };
     let named = |entry: fs::DirEntry| {
         // We never make links.
         let folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
-        Aside::parse(entry.file_name().to_str()?).filter(|_| folder)
+        Archive::parse(entry.file_name().to_str()?).filter(|_| folder)
     };
     entries.flatten().filter_map(named).collect()
 }
@@ -144,16 +144,16 @@ mod tests {
     use super::*;
     use crate::testing::{Cluster, Scratch, scratch};
 
-    fn fill(root: &Scratch, mark: &str) {
+    fn fill(root: &Scratch, tag: &str) {
         fs::create_dir_all(root.path(DB).join("etcd/member/wal")).unwrap();
-        fs::write(root.path(DB).join("mark"), mark).unwrap();
+        fs::write(root.path(DB).join("tag"), tag).unwrap();
     }
 
-    fn marks(root: &Scratch) -> Vec<String> {
-        let mut asides = asides(root);
-        asides.sort();
-        let mark = |aside: Aside| root.path(DB).with_file_name(aside.name()).join("mark");
-        asides.into_iter().map(|aside| fs::read_to_string(mark(aside)).unwrap()).collect()
+    fn tags(root: &Scratch) -> Vec<String> {
+        let mut archives = archives(root);
+        archives.sort();
+        let tag = |archive: Archive| root.path(DB).with_file_name(archive.name()).join("tag");
+        archives.into_iter().map(|archive| fs::read_to_string(tag(archive)).unwrap()).collect()
     }
 
     #[test]
@@ -161,27 +161,27 @@ mod tests {
         let root = scratch();
         for round in ["a", "b", "c"] {
             fill(&root, round);
-            move_aside(&root, Cluster::number(7)).unwrap();
+            archive(&root, Cluster::number(7)).unwrap();
             assert!(read_datastore(&root).data.is_empty());
         }
-        assert_eq!(marks(&root), ["a", "b", "c"]);
+        assert_eq!(tags(&root), ["a", "b", "c"]);
     }
 
     #[test]
     fn the_newest_stay_and_the_only_one_always_does() {
         let root = scratch();
         // Numbers above ten, so that comparing as text would fail. One grant moves several.
-        for (fence, mark) in [(8, "a"), (9, "b"), (10, "c"), (10, "d"), (10, "e"), (11, "f")] {
-            fill(&root, mark);
-            move_aside(&root, Cluster::number(fence)).unwrap();
-            assert_eq!(marks(&root).last().map(String::as_str), Some(mark));
+        for (fence, tag) in [(8, "a"), (9, "b"), (10, "c"), (10, "d"), (10, "e"), (11, "f")] {
+            fill(&root, tag);
+            archive(&root, Cluster::number(fence)).unwrap();
+            assert_eq!(tags(&root).last().map(String::as_str), Some(tag));
         }
-        assert_eq!(marks(&root), ["d", "e", "f"]);
-        assert_eq!(surplus(vec![Aside { fence: Cluster::number(1), again: 1 }]), []);
+        assert_eq!(tags(&root), ["d", "e", "f"]);
+        assert_eq!(surplus(vec![Archive { fence: Cluster::number(1), again: 1 }]), []);
         // Free names are not reused, because they would sort before older ones.
         fill(&root, "g");
-        move_aside(&root, Cluster::number(10)).unwrap();
-        assert_eq!(marks(&root), ["e", "g", "f"]);
+        archive(&root, Cluster::number(10)).unwrap();
+        assert_eq!(tags(&root), ["e", "g", "f"]);
     }
 
     #[test]
@@ -194,17 +194,17 @@ mod tests {
         // What a power cut has left of an earlier try.
         let half = root.path(DB).with_file_name("db-copy.part/etcd/other");
         fs::create_dir_all(&half).unwrap();
-        copy_aside(&root, &name).unwrap();
+        archive_copy(&root, &name).unwrap();
         assert!(!root.path(DB).with_file_name(&name).join("etcd/other").exists());
         assert_ne!(free_name(&root, Cluster::number(7)), name);
         for _ in 0..2 {
             fs::write(&wal, "new").unwrap();
             fs::write(root.path(DB).join("etcd/name"), "new").unwrap();
-            copy_back(&root, &name).unwrap();
+            restore_copy(&root, &name).unwrap();
             assert_eq!(fs::read_to_string(&wal).unwrap(), "old");
             assert!(!root.path(DB).join("etcd/name").exists());
             remove_tree(&root.path(DB).join("etcd")).unwrap();
-            copy_back(&root, &name).unwrap();
+            restore_copy(&root, &name).unwrap();
         }
         assert_eq!(size(&root.path(DB).join("etcd")), 3);
     }
@@ -225,9 +225,9 @@ mod tests {
         }
         for fence in 1..=5 {
             fill(&root, "x");
-            move_aside(&root, Cluster::number(fence)).unwrap();
+            archive(&root, Cluster::number(fence)).unwrap();
         }
         assert!(foreign.iter().all(|name| server.join(name).is_dir()));
-        assert_eq!(marks(&root).len(), KEPT);
+        assert_eq!(tags(&root).len(), KEPT);
     }
 }

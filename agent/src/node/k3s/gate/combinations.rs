@@ -34,9 +34,9 @@ fn no_combination_makes_a_cluster_over_a_record_or_over_data() {
                             assert!(disk.data.wal && !disk.data.tombstone && !disk.wal_is_empty);
                             assert_ne!(saved.record, GateRecord::Fresh);
                         }
-                        StartMode::Join { move_aside, .. } => {
+                        StartMode::Join { archive, .. } => {
                             assert!(!disk.data.state_db);
-                            assert!(!move_aside || Cluster::number(fence) > saved.fence);
+                            assert!(!archive || Cluster::number(fence) > saved.fence);
                         }
                     }
                     assert!(allowed.to_save.fence >= saved.fence);

@@ -24,8 +24,8 @@ pub struct ServerFacts<'a> {
 pub enum StartMode {
     /// With `cluster-init`, to make a new cluster.
     Init { nonce: [u8; 16] },
-    /// Join through one of these voters. If `move_aside`, move the old `server/db` away first.
-    Join { identity: ClusterIdentity, voters: Vec<(NodeName, Ipv4Addr)>, move_aside: bool },
+    /// Join through one of these voters. If `archive`, move the old `server/db` away first.
+    Join { identity: ClusterIdentity, voters: Vec<(NodeName, Ipv4Addr)>, archive: bool },
     /// As the member that is on the disk.
     Resume,
 }
@@ -69,7 +69,7 @@ pub fn decide(
                 if let GateRecord::Member { .. } = saved.record {
                     return Err(GateRefusal::Spent { fence: grant.fence });
                 }
-                // Only a grant with a newer fence may move data aside.
+                // Only a grant with a newer fence may archive data.
                 if !disk.data.is_empty() {
                     return as_it_is;
                 }
@@ -81,9 +81,9 @@ pub fn decide(
                 peers: voters.iter().map(|(_, address)| *address).collect(),
                 started: true,
             };
-            let move_aside = !disk.data.is_empty();
+            let archive = !disk.data.is_empty();
             Ok(Allowed {
-                mode: StartMode::Join { identity: *identity, voters: voters.clone(), move_aside },
+                mode: StartMode::Join { identity: *identity, voters: voters.clone(), archive },
                 to_save,
             })
         }
@@ -182,9 +182,9 @@ mod tests {
         at(2, disk, saved, grant).map(|allowed| allowed.mode)
     }
 
-    fn join(move_aside: bool) -> StartMode {
+    fn join(archive: bool) -> StartMode {
         let voters = vec![(Cluster::name(1), Cluster::address(1))];
-        StartMode::Join { identity: identity(), voters, move_aside }
+        StartMode::Join { identity: identity(), voters, archive }
     }
 
     #[test]
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_newer_join_grant_moves_data_aside() {
+    fn only_a_newer_join_grant_archives_data() {
         for (disk, record) in [
             (tombstone(), member()),
             (wal(), member()),

@@ -2,21 +2,24 @@
 
 use super::decide::{Allowed, ServerFacts, StartMode, decide};
 use super::dropin::no_drop_in;
-use super::record::{GateState, read_datastore};
+use super::record::{GateState, RECOVERY, read_datastore};
 use super::refusal::GateRefusal;
-use super::{GRANT, GateError, recover};
+use super::{GRANT, GateError};
+use crate::node::k3s::hold;
 use crate::node::k3s::token_store::{Tokens, server_keys};
 use crate::state::{BOOT, KEY, MANIFEST, Root, StateError, TRUST};
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::grant::Grant;
-use muster_protocol::ids::Number;
+use muster_protocol::hint::in_one_line;
+use muster_protocol::ids::{Number, Role};
 use muster_protocol::keys::{Fingerprint, PublicKey, SecretKey};
 use muster_protocol::manifest::Manifest;
+use muster_protocol::sealed::Secret;
 use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust, Verified};
 use std::net::Ipv4Addr;
 
 /// Everything the gate reads from disk, verified.
-pub struct LocalState {
+pub(crate) struct LocalState {
     pub trust: Trust,
     pub key: SecretKey,
     pub manifest: Verified<Manifest>,
@@ -30,7 +33,7 @@ pub struct LocalState {
 }
 
 impl LocalState {
-    pub fn read(root: &Root) -> Result<Self, StateError> {
+    pub(crate) fn read(root: &Root) -> Result<Self, StateError> {
         let missing = |path: &str, hint| StateError::Missing { path: root.path(path), hint };
         let seeded = "the installer writes this file; run muster node reinstall NAME";
         let trust = root.trust()?.ok_or_else(|| missing(TRUST, seeded))?;
@@ -44,8 +47,8 @@ impl LocalState {
         Ok(Self { trust, key, manifest, servers, saved, installation, firmware_key })
     }
 
-    /// An old disk in another machine would make that machine this node's double. So an operator must have moved it there.
-    pub fn is_in_its_machine(&self) -> Result<(), GateRefusal> {
+    /// A disk in another machine would make a second node with this name, unless an operator has accepted the move.
+    pub(crate) fn is_in_its_machine(&self) -> Result<(), GateRefusal> {
         let manifest = self.manifest.get();
         match self.firmware_key.filter(|machine| manifest.moved_to != Some(*machine)) {
             Some(machine) => Err(GateRefusal::OtherMachine { node: manifest.node.clone(), machine }),
@@ -53,7 +56,7 @@ impl LocalState {
         }
     }
 
-    pub fn tokens<'a>(&'a self, root: &'a Root) -> Tokens<'a> {
+    pub(crate) fn tokens<'a>(&'a self, root: &'a Root) -> Tokens<'a> {
         Tokens { root, trust: &self.trust, key: &self.key, servers: &self.servers }
     }
 
@@ -84,7 +87,7 @@ impl LocalState {
 
     /// The fence of a grant that lets k3s start, or that the gate has used since `known` was read. The grant
     /// is read before the record, because the gate saves the record before it removes the grant.
-    pub fn granted(&self, root: &Root, known: &GateRecord) -> Option<Number> {
+    pub(crate) fn granted(&self, root: &Root, known: &GateRecord) -> Option<Number> {
         let grant = self.grant(root).ok().flatten();
         let saved = GateState::load(root).ok()?;
         let me = self.server_facts().ok()?;
@@ -99,9 +102,9 @@ impl LocalState {
     }
 
     /// The gate's decision, without writing anything. The node service checks it before it starts k3s.
-    pub fn preview(&self, root: &Root) -> Result<Allowed, GateError> {
+    pub(crate) fn preview(&self, root: &Root) -> Result<Allowed, GateError> {
         no_drop_in(root)?;
-        if recover::has_begun(root) {
+        if root.exists(RECOVERY) {
             return Err(GateRefusal::Recovering.into());
         }
         let grant = self.grant(root);
@@ -113,4 +116,41 @@ impl LocalState {
             (Err(refusal), _) => Err(refusal.into()),
         }
     }
+}
+
+/// Why the gate would not let k3s start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Refused {
+    pub(crate) why: String,
+    /// A grant from the provisioner would help.
+    pub(crate) wants_grant: bool,
+}
+
+/// Checks in advance whether the gate would let k3s start, so that the unit does not fail.
+pub(crate) fn ask_gate(root: &Root, local: &LocalState) -> Result<(), Refused> {
+    if hold::is_held(root) {
+        return Err(Refused { why: in_one_line(&GateError::Held, None), wants_grant: false });
+    }
+    if let Err(refusal) = local.is_in_its_machine() {
+        return Err(Refused { why: in_one_line(&refusal, None), wants_grant: false });
+    }
+    let needed: &[Secret] = match local.manifest.get().role {
+        Role::Worker => &[Secret::AgentToken],
+        Role::Server => match local.preview(root) {
+            Ok(allowed) => match allowed.mode {
+                StartMode::Join { .. } => &[Secret::ServerToken, Secret::AgentToken],
+                StartMode::Init { .. } | StartMode::Resume => &[],
+            },
+            Err(error) => {
+                let why = match &error {
+                    GateError::Refused(refusal @ GateRefusal::NoGrant) => in_one_line(refusal, None),
+                    error => in_one_line(error, None),
+                };
+                return Err(Refused { why, wants_grant: error.wants_grant() });
+            }
+        },
+    };
+    let tokens = local.tokens(root);
+    let missing = needed.iter().find_map(|secret| tokens.open(*secret).err());
+    missing.map_or(Ok(()), |error| Err(Refused { why: in_one_line(&error, None), wants_grant: false }))
 }

@@ -4,7 +4,7 @@
 //! It reads disk, record and grant and calls [`decide`]. If k3s may start, it saves the new record and writes
 //! k3s's configuration, tokens and node password.
 
-/// Moves old datastores aside.
+/// Archives old datastores.
 mod archive;
 #[cfg(test)]
 mod combinations;
@@ -15,7 +15,7 @@ pub mod decide;
 /// Checks the files in `config.yaml.d`.
 mod dropin;
 /// Reads everything that the gate needs from the disk.
-mod local;
+pub(crate) mod local;
 /// The gate's own record, and the facts about k3s's datastore.
 pub mod record;
 /// Makes this server the only one, after the others are lost.
@@ -25,19 +25,21 @@ pub mod refusal;
 /// Logins and mirrors of container registries.
 pub(crate) mod registries;
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;
 
-use crate::node::adopted::boot_record::port_with;
+use crate::clock::unix_ms;
+use crate::net::route::port_with;
 use crate::node::k3s::gate::registries::Registries;
 use crate::node::k3s::hold;
 use crate::node::k3s::token::{Malformed, Token, token_hash};
 use crate::node::k3s::token_store::{K3S_AGENT_TOKEN, K3S_TOKEN, TokenError, Tokens, system_rng};
 use crate::node::report::probe::Prober;
 use crate::node::report::probe::client::AskError;
-use crate::state::{Root, StateError};
-pub use local::LocalState;
+use crate::state::{BOOT, Root, StateError};
+use anyhow::Context;
+use local::LocalState;
 
-use archive::move_aside;
+use archive::archive;
 use config::{AGENT_TOKEN, CONFIG, Datastore, TOKEN, TokenFiles, fall_back};
 use decide::StartMode;
 use dropin::no_drop_in;
@@ -92,8 +94,23 @@ pub enum GateError {
     Ask(#[from] AskError),
 }
 
-/// Runs the gate. `now` is the Unix time in seconds.
-pub async fn pass(
+impl GateError {
+    /// Whether a new grant from the provisioner would help.
+    pub(crate) fn wants_grant(&self) -> bool {
+        matches!(self, Self::BadGrant(_)) || matches!(self, Self::Refused(refusal) if refusal.wants_grant())
+    }
+}
+
+/// `muster-agent k3s-gate`.
+pub async fn run_once(root: &Root) -> anyhow::Result<()> {
+    let local = LocalState::read(root).context("reading this node's files")?;
+    let boot = root.boot(&root.path(BOOT)).context("reading the boot record")?;
+    let address = boot.and_then(|boot| boot.address).map(|cidr| cidr.address);
+    Ok(pass(root, local, address, unix_ms() / 1000).await?)
+}
+
+/// `now` is the Unix time in seconds.
+async fn pass(
     root: &Root,
     local: LocalState,
     worker_address: Option<Ipv4Addr>,
@@ -140,8 +157,8 @@ async fn server(root: &Root, local: LocalState) -> Result<(), GateError> {
 
     // Move the data before saving the record. The other way round, a power cut in between would leave old
     // data with a new record.
-    if let StartMode::Join { move_aside: true, .. } = allowed.mode {
-        move_aside(root, allowed.to_save.fence)?;
+    if let StartMode::Join { archive: true, .. } = allowed.mode {
+        archive(root, allowed.to_save.fence)?;
     }
     if allowed.to_save != local.saved {
         allowed.to_save.save(root)?;

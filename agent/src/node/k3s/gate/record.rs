@@ -9,6 +9,8 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 pub const RECORD: &str = "/var/lib/muster/gate/record";
+/// Exists while `muster-agent recover` has begun and not ended.
+pub(super) const RECOVERY: &str = "/var/lib/muster/gate/recovery";
 /// k3s's own folder for the datastore.
 pub const DB: &str = "/var/lib/rancher/k3s/server/db";
 

@@ -8,31 +8,32 @@
 /// Looks for a quorum before anything is changed.
 mod watch;
 
-use super::archive::{copy_aside, copy_back, free_name, size};
+use super::archive::{archive_copy, free_name, restore_copy, size};
 use super::config::Datastore;
-use super::record::{DB, DatastoreFiles, GateState, read_datastore};
-use super::{LocalState, write_member};
-use crate::node::k3s::{hold, units};
+use super::local::LocalState;
+use super::record::{DB, DatastoreFiles, GateState, RECOVERY, read_datastore};
+use super::write_member;
+use crate::clock::uptime_ms;
+use crate::console::prompt;
+use crate::node::k3s::files::K3S;
+use crate::node::k3s::hold;
+use crate::node::k3s::units::{self, unit};
 use crate::node::report::probe::{Prober, others};
-use crate::node::run::health;
-use crate::node::run::observe::{K3S, unit};
-use crate::node::runtime;
-use crate::state::{Root, uptime_ms};
+use crate::state::Root;
+use crate::tasks::block_on;
 use anyhow::{Context, bail, ensure};
 use muster_protocol::etcd::{GateRecord, OtherMember, OwnMember};
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::quorum::sees_quorum;
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
-use std::io::{BufRead, IsTerminal, Write};
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 pub use watch::Patience;
-use watch::{PATIENCE, Steps};
+use watch::{PATIENCE, RecoverySteps};
 
-const RECOVERY: &str = "/var/lib/muster/gate/recovery";
 /// k3s refuses a second reset while this file is there. It is written before the reset, so it does not prove success.
 const RESET_FLAG: &str = "/var/lib/rancher/k3s/server/db/reset-flag";
 
@@ -40,7 +41,7 @@ const INTERRUPTED: &str = "interrupted\nhint: run this command again";
 
 /// The options of `muster-agent recover`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Options {
+pub struct RecoverOptions {
     pub root: Root,
     /// Restore this snapshot instead of the data on the disk.
     pub snapshot: Option<PathBuf>,
@@ -59,11 +60,6 @@ struct Recovery {
 
 impl Wire for Recovery {
     type Form = Growing;
-}
-
-/// Whether a recovery has begun and not ended.
-pub(super) fn has_begun(root: &Root) -> bool {
-    root.exists(RECOVERY)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -122,12 +118,12 @@ fn after_reset(saved: &GateState) -> GateState {
 }
 
 /// Watches for a quorum, asks, watches again, and does everything.
-pub fn recover(options: &Options) -> anyhow::Result<()> {
+pub fn recover(options: &RecoverOptions) -> anyhow::Result<()> {
     recover_with(options, PATIENCE)
 }
 
 /// The same for tests of whole clusters, which cannot wait for minutes.
-pub fn recover_with(options: &Options, patience: Patience) -> anyhow::Result<()> {
+pub fn recover_with(options: &RecoverOptions, patience: Patience) -> anyhow::Result<()> {
     let root = &options.root;
     let local = LocalState::read(root).context("reading this node's files")?;
     ensure!(local.manifest.get().role == Role::Server, NotRecoverable::Worker);
@@ -136,7 +132,7 @@ pub fn recover_with(options: &Options, patience: Patience) -> anyhow::Result<()>
     let plan = plan(options, begun.as_ref(), local.saved.fence)?;
     let (prober, started) = (Prober::new(root.clone())?, Instant::now());
     let mut attempt = Attempt { options, started, prober, local, begun, plan };
-    runtime()?.block_on(async {
+    block_on(async {
         // Most mistakes are found at once.
         attempt.look().await?;
         if let Some(given) = &options.confirm {
@@ -152,7 +148,7 @@ pub fn recover_with(options: &Options, patience: Patience) -> anyhow::Result<()>
 }
 
 /// What is to be done, if nothing is in the way.
-fn plan(options: &Options, begun: Option<&Recovery>, fence: Number) -> anyhow::Result<Recovery> {
+fn plan(options: &RecoverOptions, begun: Option<&Recovery>, fence: Number) -> anyhow::Result<Recovery> {
     let snapshot = match &options.snapshot {
         Some(file) => Some(file.canonicalize().with_context(|| format!("cannot find {}", file.display()))?),
         None => begun.and_then(|begun| begun.snapshot.clone()),
@@ -166,7 +162,7 @@ fn plan(options: &Options, begun: Option<&Recovery>, fence: Number) -> anyhow::R
 
 /// One run of the command.
 struct Attempt<'a> {
-    options: &'a Options,
+    options: &'a RecoverOptions,
     started: Instant,
     /// Kept between looks with its connections, because a busy server may need seconds for a new one.
     prober: Prober,
@@ -190,7 +186,7 @@ impl Attempt<'_> {
         let root = &self.options.root;
         let needed = if self.kept().exists() { 0 } else { 2 * size(&root.path(DB).join("etcd")) };
         ensure!(
-            health::free(root).is_none_or(|free| free > needed),
+            root.free_bytes().is_none_or(|free| free > needed),
             "a copy of the database needs {} MiB of free space in {}\nhint: delete old snapshots or copies there",
             needed >> 20,
             root.path(DB).with_file_name("").display()
@@ -199,7 +195,7 @@ impl Attempt<'_> {
     }
 }
 
-impl Steps for Attempt<'_> {
+impl RecoverySteps for Attempt<'_> {
     fn now(&self) -> Duration {
         self.started.elapsed()
     }
@@ -255,7 +251,10 @@ impl Steps for Attempt<'_> {
             node = self.local.manifest.get().node,
             cluster = self.cluster(),
         );
-        confirm(self.options.confirm.as_deref(), self.cluster())
+        match &self.options.confirm {
+            Some(given) => check_name(given, self.cluster()),
+            None => check_name(&prompt("Type the cluster's name to go on: ")?, self.cluster()),
+        }
     }
 
     async fn carry_out(&mut self) -> anyhow::Result<()> {
@@ -281,8 +280,8 @@ async fn carry_out(root: &Root, local: &LocalState, recovery: &Recovery) -> anyh
     let stop = async { units::stop(unit).await.context("stopping k3s") };
     // Only when k3s is down is the database at rest.
     let copied = match unless_interrupted(&mut interrupt, why, stop).await {
-        Ok(()) if is_copied => copy_back(root, &recovery.copy).map_err(Into::into),
-        Ok(()) => copy_aside(root, &recovery.copy).map_err(Into::into),
+        Ok(()) if is_copied => restore_copy(root, &recovery.copy).map_err(Into::into),
+        Ok(()) => archive_copy(root, &recovery.copy).map_err(Into::into),
         Err(why) => Err(why),
     };
     if let Err(error) = copied {
@@ -332,16 +331,6 @@ async fn reset(root: &Root, recovery: &Recovery) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn confirm(given: Option<&str>, cluster: &str) -> anyhow::Result<()> {
-    let mut typed = given.unwrap_or_default().to_owned();
-    if given.is_none() && std::io::stdin().is_terminal() {
-        eprint!("Type the cluster's name to go on: ");
-        std::io::stderr().flush()?;
-        std::io::stdin().lock().read_line(&mut typed)?;
-    }
-    check_name(&typed, cluster)
-}
-
 fn check_name(given: &str, cluster: &str) -> anyhow::Result<()> {
     ensure!(
         given.trim() == cluster,
@@ -351,74 +340,4 @@ fn check_name(given: &str, cluster: &str) -> anyhow::Result<()> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::testing::{at, empty, identity, member, saved, tombstone, wal};
-    use super::*;
-    use crate::testing::{Cluster, sample, scratch};
-
-    fn own(has_quorum: bool) -> OwnMember {
-        OwnMember {
-            identity: Some(identity()),
-            member_id: 2,
-            learner: false,
-            leader: has_quorum.then_some(1),
-            healthy: has_quorum,
-            ready: has_quorum,
-            members: if has_quorum { Ok(Vec::new()) } else { Err("no leader".into()) },
-            connected: Vec::new(),
-        }
-    }
-
-    fn other(has_quorum: bool) -> OtherMember {
-        let members = own(has_quorum).members;
-        OtherMember { address: Cluster::address(1), peer_port: true, ca: None, members }
-    }
-
-    #[test]
-    fn only_a_member_without_any_quorum_may_become_the_only_server() {
-        let ask = |disk: &DatastoreFiles, record, own: Option<OwnMember>, others: &[OtherMember]| {
-            may_recover(&Cluster::name(2), disk, &saved(5, record), own.as_ref(), others)
-        };
-        assert_eq!(ask(&wal(), member(), None, &[]), Ok(()));
-        assert_eq!(ask(&wal(), member(), Some(own(false)), &[other(false)]), Ok(()));
-        assert_eq!(ask(&wal(), member(), Some(own(true)), &[]), Err(NotRecoverable::HasQuorum));
-        let slow = OwnMember { leader: Some(1), ..own(false) };
-        assert_eq!(ask(&wal(), member(), Some(slow), &[]), Err(NotRecoverable::HasQuorum), "it has a leader");
-        let others = Err(NotRecoverable::OthersHaveQuorum(Cluster::name(2)));
-        assert_eq!(ask(&wal(), member(), Some(own(false)), &[other(false), other(true)]), others);
-        assert_eq!(ask(&empty(), member(), None, &[other(true)]), others, "this one may be installed anew");
-        for disk in [empty(), tombstone(), DatastoreFiles { wal_is_empty: true, ..wal() }] {
-            assert_eq!(ask(&disk, member(), None, &[]), Err(NotRecoverable::NoData));
-        }
-        assert_eq!(ask(&wal(), GateRecord::Fresh, None, &[]), Err(NotRecoverable::NoData));
-    }
-
-    #[test]
-    fn a_recovery_that_the_first_release_began_goes_on_with_its_copy() {
-        let root = sample("more");
-        assert!(has_begun(&root));
-        let begun: Recovery = root.load(RECOVERY).unwrap().unwrap();
-        let options = Options { root: (*scratch()).clone(), snapshot: None, confirm: None };
-        let plan = plan(&options, Some(&begun), Cluster::number(20)).unwrap();
-        assert_eq!((&*plan.copy, plan.snapshot.is_some()), ("db-before-1.0.14", true));
-    }
-
-    #[test]
-    fn a_join_that_has_not_ended_is_no_recovery() {
-        let joining = saved(5, GateRecord::Joining { fence: Cluster::number(5) });
-        let joining = GateState { expected: Some(identity()), ..joining };
-        let ask = |saved: &GateState| may_recover(&Cluster::name(2), &wal(), saved, None, &[]);
-        assert_eq!(ask(&joining), Err(NotRecoverable::NeverJoined));
-        assert_eq!(ask(&after_reset(&saved(5, member()))), Ok(()), "a recovery may be repeated");
-    }
-
-    #[test]
-    fn after_a_reset_k3s_starts_as_a_member_with_a_new_name() {
-        let renamed = DatastoreFiles { member_name: Some("mini-pc-2-ffffffff".into()), ..wal() };
-        assert!(at(2, &renamed, &saved(5, member()), None).is_err());
-        let allowed = at(2, &renamed, &after_reset(&saved(5, member())), None).unwrap();
-        assert_eq!(allowed.mode, super::super::decide::StartMode::Resume);
-        let other = DatastoreFiles { member_name: Some("mini-pc-3-ffffffff".into()), ..wal() };
-        assert!(at(2, &other, &after_reset(&saved(5, member())), None).is_err());
-    }
-}
+mod tests;

@@ -2,7 +2,7 @@
 //!
 //! A login is stored encrypted for this node, as the tokens are. Servers encrypt theirs for nodes that come later.
 
-use crate::node::k3s::gate::LocalState;
+use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::token_store::system_rng;
 use crate::state::{Root, StateError};
 use muster_protocol::keys::{Fingerprint, PublicKey};

@@ -8,26 +8,26 @@ use muster_protocol::etcd::{ClusterIdentity, DataFacts, GateRecord};
 use muster_protocol::grant::{Grant, Start};
 use muster_protocol::ids::{Digest, Number};
 
-pub(super) const NONCE: [u8; 16] = [3; 16];
+pub(crate) const NONCE: [u8; 16] = [3; 16];
 
-pub(super) fn identity() -> ClusterIdentity {
+pub(crate) fn identity() -> ClusterIdentity {
     ClusterIdentity { ca: Digest([1; 32]), cluster_id: u64::MAX - 5 }
 }
 
-pub(super) fn member() -> GateRecord {
+pub(crate) fn member() -> GateRecord {
     let name = "mini-pc-2-1a2b3c4d".into();
     GateRecord::Member { identity: identity(), name, address: Cluster::address(2) }
 }
 
-pub(super) fn saved(fence: u64, record: GateRecord) -> GateState {
+pub(crate) fn saved(fence: u64, record: GateRecord) -> GateState {
     GateState { fence: Cluster::number(fence), record, expected: None, peers: vec![], started: true }
 }
 
-pub(super) fn fresh() -> GateState {
+pub(crate) fn fresh() -> GateState {
     GateState::default()
 }
 
-pub(super) fn wal() -> DatastoreFiles {
+pub(crate) fn wal() -> DatastoreFiles {
     DatastoreFiles {
         data: DataFacts { wal: true, ..DataFacts::default() },
         wal_is_empty: false,
@@ -35,30 +35,30 @@ pub(super) fn wal() -> DatastoreFiles {
     }
 }
 
-pub(super) fn empty() -> DatastoreFiles {
+pub(crate) fn empty() -> DatastoreFiles {
     DatastoreFiles::default()
 }
 
-pub(super) fn tombstone() -> DatastoreFiles {
+pub(crate) fn tombstone() -> DatastoreFiles {
     let mut disk = wal();
     disk.data.tombstone = true;
     disk
 }
 
-pub(super) fn sqlite() -> DatastoreFiles {
+pub(crate) fn sqlite() -> DatastoreFiles {
     DatastoreFiles { data: DataFacts { state_db: true, ..DataFacts::default() }, ..DatastoreFiles::default() }
 }
 
-pub(super) fn init_grant(fence: u64, nonce: [u8; 16]) -> Grant {
+pub(crate) fn init_grant(fence: u64, nonce: [u8; 16]) -> Grant {
     Cluster::new().grant(2, fence, Start::Init { nonce, installation: Number::default() })
 }
 
-pub(super) fn join_grant(fence: u64) -> Grant {
+pub(crate) fn join_grant(fence: u64) -> Grant {
     let voters = vec![(Cluster::name(1), Cluster::address(1))];
     Cluster::new().grant(2, fence, Start::Join { identity: identity(), voters })
 }
 
-pub(super) fn at(
+pub(crate) fn at(
     address: u8,
     disk: &DatastoreFiles,
     saved: &GateState,

@@ -1,6 +1,6 @@
 use super::record::read_datastore;
 use super::*;
-use crate::node::run::observe::ask_gate;
+use crate::node::k3s::gate::local::ask_gate;
 use crate::state::{BOOT, BootRecord, MANIFEST, Numbers, SEEN};
 use crate::testing::{Cluster, a_boot, node, sample, scratch};
 use muster_protocol::backup::Backup;
@@ -182,7 +182,7 @@ async fn a_join_without_a_token_or_a_voter_keeps_grant_and_data() {
 }
 
 #[tokio::test]
-async fn a_member_starts_though_its_boxes_are_gone() {
+async fn a_member_starts_though_its_sealed_tokens_are_gone() {
     let cluster = Cluster::new();
     let root = node(&cluster, 2);
     write_wal(&root, "mini-pc-2-1a2b3c4d");

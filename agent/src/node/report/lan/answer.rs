@@ -25,7 +25,7 @@ const MAX_REASON: usize = 200;
 const MAX_STAND_IN: usize = 100;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum QuestionIgnored {
+pub(crate) enum QuestionIgnored {
     #[error("it is longer than {MAX_PACKET} bytes")]
     TooLong,
     #[error("it cannot be decoded: {0}")]
@@ -44,7 +44,7 @@ pub enum QuestionIgnored {
 
 /// A received packet, and what is needed to check it.
 #[derive(Debug, Clone, Copy)]
-pub struct ReceivedPacket<'a> {
+pub(crate) struct ReceivedPacket<'a> {
     pub bytes: &'a [u8],
     pub from: Ipv4Addr,
     pub on_link: bool,
@@ -54,7 +54,7 @@ pub struct ReceivedPacket<'a> {
 
 /// The newest nonces. The oldest is forgotten first.
 #[derive(Debug, Default)]
-pub struct Nonces {
+pub(crate) struct Nonces {
     known: BTreeSet<[u8; 16]>,
     order: VecDeque<[u8; 16]>,
 }
@@ -76,7 +76,7 @@ impl Nonces {
 }
 
 /// Returns the question, or why it is ignored. Cheap checks come before signatures.
-pub fn check_question(
+pub(crate) fn check_question(
     received: ReceivedPacket<'_>,
     cluster: ClusterId,
     roster: &Roster,
@@ -109,7 +109,7 @@ pub fn check_question(
 
 /// The answer to the question for the provisioner's backup, which anybody in this subnet may ask. `None` if the packet
 /// is something else, or shorter than the answer. `numbers` are those of [`Packet::HasBackup`].
-pub fn answer_backup(bytes: &[u8], numbers: Option<(Number, Number)>) -> Option<Vec<u8>> {
+pub(crate) fn answer_backup(bytes: &[u8], numbers: Option<(Number, Number)>) -> Option<Vec<u8>> {
     let (backup, seen) = numbers?;
     let Ok(Packet::AskBackup { .. }) = wire::decode(bytes) else { return None };
     let answer = wire::encode(&Packet::HasBackup { backup, seen });
@@ -122,13 +122,13 @@ fn verify(signed: &Signed<Question>, cluster: ClusterId, key: &PublicKey) -> Opt
 }
 
 /// The delay before the answer. `random` is a random number.
-pub fn delay(fleet: u32, random: u32) -> Duration {
+pub(crate) fn delay(fleet: u32, random: u32) -> Duration {
     let micros = u64::try_from(window(fleet).as_micros()).unwrap_or(0);
     Duration::from_micros(micros.saturating_mul(u64::from(random)) >> 32)
 }
 
 /// Encodes the answer in at most `room` bytes. Details are left out until it fits.
-pub fn answer(
+pub(crate) fn answer(
     status: &Status,
     nonce: [u8; 16],
     key: &SecretKey,

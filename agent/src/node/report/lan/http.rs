@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 
-pub const PORT: u16 = 7482;
+pub(crate) const PORT: u16 = 7482;
 /// The maximum number of connections. One more closes the oldest, so that idle ones cannot block others.
 const MAX_CONNECTIONS: usize = 16;
 /// The maximum duration of a connection. A scrape takes milliseconds.
@@ -27,7 +27,7 @@ const LIFE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Serves requests until the listener fails.
-pub async fn run(listener: TcpListener, shared: Arc<SharedStatus>) -> io::Error {
+pub(crate) async fn run(listener: TcpListener, shared: Arc<SharedStatus>) -> io::Error {
     let mut connections = JoinSet::new();
     let mut open = VecDeque::<AbortHandle>::new();
     loop {

@@ -1,6 +1,5 @@
 //! The newest lines that this node's agent and k3s have logged, for `muster support-bundle`.
 
-use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -17,8 +16,6 @@ const ARGUMENTS: &[&str] = &[
 
 /// `None` if there is no journal.
 pub(super) async fn newest() -> Option<Vec<u8>> {
-    let mut command = Command::new("journalctl");
-    command.args(ARGUMENTS).stdin(Stdio::null()).kill_on_drop(true);
-    let done = tokio::time::timeout(LIMIT, command.output()).await.ok()?.ok()?;
+    let done = crate::tasks::output(Command::new("journalctl").args(ARGUMENTS), None, LIMIT).await.ok()??;
     done.status.success().then_some(done.stdout)
 }

@@ -8,11 +8,11 @@ use muster_protocol::status::{Evidence, State, Status};
 use std::fmt::{Display, Write};
 
 /// The content type of the metrics.
-pub const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(crate) const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Values for metrics that are not in the status.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Extra {
+pub(crate) struct Extra {
     pub clock_synchronized: bool,
     /// The provisioner's time minus ours. `None` if they were not compared recently.
     pub clock_offset_ms: Option<i64>,
@@ -24,7 +24,7 @@ pub struct Extra {
     pub backup_is_current: Option<bool>,
 }
 
-pub fn text(status: &Status, extra: &Extra) -> String {
+pub(crate) fn text(status: &Status, extra: &Extra) -> String {
     let mut text = Text::default();
     node(&mut text, status);
     let synchronized = u8::from(extra.clock_synchronized);

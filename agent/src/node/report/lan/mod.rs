@@ -8,17 +8,17 @@
 //! one on 7481/udp, and the file on 7482.
 
 /// Decides whether and how to answer a question over UDP.
-pub mod answer;
+pub(crate) mod answer;
 /// Serves metrics over plain HTTP.
-pub mod http;
+pub(crate) mod http;
 /// Reads the newest lines of the log.
 mod journalctl;
 /// Writes the metrics as Prometheus text.
-pub mod metrics;
+pub(crate) mod metrics;
 /// Serves status, inventory and kubeconfig over TLS.
-pub mod tls;
+pub(crate) mod tls;
 /// The UDP socket.
-pub mod udp;
+pub(crate) mod udp;
 
 use crate::node::report::lan::metrics::Extra;
 use crate::state::Root;
@@ -36,17 +36,17 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 
 /// When to open a failed port again.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The ports that cannot be served, and why.
-pub type FailedPorts = BTreeMap<&'static str, String>;
+pub(crate) type FailedPorts = BTreeMap<&'static str, String>;
 
 /// Serves all ports for ever. A port that fails is reported and opened again.
-pub async fn serve(shared: Arc<SharedStatus>, tell: watch::Sender<FailedPorts>) {
+pub(crate) async fn serve(shared: Arc<SharedStatus>, tell: watch::Sender<FailedPorts>) {
     tokio::join!(
         keep("7481/udp", &tell, || short_questions(&shared)),
         keep("7481/tcp", &tell, || full_answers(&shared)),
@@ -68,7 +68,7 @@ where
 }
 
 async fn short_questions(shared: &Arc<SharedStatus>) -> anyhow::Result<Infallible> {
-    let socket = udp::listen(Ipv4Addr::UNSPECIFIED)?;
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
     Err(udp::run(socket, shared.clone()).await.into())
 }
 
@@ -83,16 +83,16 @@ async fn plain_metrics(shared: &Arc<SharedStatus>) -> anyhow::Result<Infallible>
 }
 
 /// The data for the LAN. The service updates it after each round, and all listeners read it.
-pub struct SharedStatus {
+pub(crate) struct SharedStatus {
     pub root: Root,
     pub trust: Trust,
     pub key: SecretKey,
     pub inventory: Inventory,
-    inner: Mutex<Inner>,
+    inner: Mutex<Published>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct Published {
     status: Option<Status>,
     metrics: Option<Bytes>,
     roster: Option<Roster>,
@@ -104,46 +104,46 @@ struct Inner {
 }
 
 impl SharedStatus {
-    pub fn new(root: Root, trust: Trust, key: SecretKey, inventory: Inventory) -> Self {
+    pub(crate) fn new(root: Root, trust: Trust, key: SecretKey, inventory: Inventory) -> Self {
         Self { root, trust, key, inventory, inner: Mutex::default() }
     }
 
-    pub fn cluster(&self) -> ClusterId {
+    pub(crate) fn cluster(&self) -> ClusterId {
         self.trust.cluster
     }
 
-    pub fn publish(&self, status: Status, extra: &Extra) {
+    pub(crate) fn publish(&self, status: Status, extra: &Extra) {
         let metrics = metrics::text(&status, extra).into();
         self.with(|inner| (inner.status, inner.metrics) = (Some(status), Some(metrics)));
     }
 
-    pub fn set_roster(&self, roster: Roster) {
+    pub(crate) fn set_roster(&self, roster: Roster) {
         self.with(|inner| inner.roster = Some(roster));
     }
 
-    pub fn status(&self) -> Option<Status> {
+    pub(crate) fn status(&self) -> Option<Status> {
         self.with(|inner| inner.status.clone())
     }
 
-    pub fn metrics(&self) -> Option<Bytes> {
+    pub(crate) fn metrics(&self) -> Option<Bytes> {
         self.with(|inner| inner.metrics.clone())
     }
 
-    pub fn roster(&self) -> Option<Roster> {
+    pub(crate) fn roster(&self) -> Option<Roster> {
         self.with(|inner| inner.roster.clone())
     }
 
     /// The number and the file of the provisioner's backup.
-    pub fn set_backup(&self, backup: Option<(Number, PathBuf)>) {
+    pub(crate) fn set_backup(&self, backup: Option<(Number, PathBuf)>) {
         self.with(|inner| (inner.backup, inner.sending) = (backup, None));
     }
 
-    pub fn set_newest(&self, newest: Number) {
+    pub(crate) fn set_newest(&self, newest: Number) {
         self.with(|inner| inner.newest = newest);
     }
 
     /// The provisioner's backup.
-    pub fn backup(&self) -> Option<Bytes> {
+    pub(crate) fn backup(&self) -> Option<Bytes> {
         self.with(|inner| {
             let bytes: Arc<[u8]> = match inner.sending.as_ref().and_then(Weak::upgrade) {
                 Some(bytes) => bytes,
@@ -155,11 +155,11 @@ impl SharedStatus {
     }
 
     /// The numbers of the provisioner's backup, and of the newest statement that this node has accepted.
-    pub fn backup_numbers(&self) -> Option<(Number, Number)> {
+    pub(crate) fn backup_numbers(&self) -> Option<(Number, Number)> {
         self.with(|inner| Some((inner.backup.as_ref()?.0, inner.newest)))
     }
 
-    fn with<T>(&self, work: impl FnOnce(&mut Inner) -> T) -> T {
+    fn with<T>(&self, work: impl FnOnce(&mut Published) -> T) -> T {
         // Values are only replaced as a whole, so they are valid even after a panic in another thread.
         work(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -7,6 +7,7 @@
 use crate::node::report::lan::metrics::PROMETHEUS;
 use crate::node::report::lan::{SharedStatus, journalctl};
 use crate::state::Root;
+use anyhow::Context;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
@@ -33,13 +34,17 @@ const HANDSHAKE: Duration = Duration::from_secs(5);
 /// The maximum duration of a connection.
 const LIFE: Duration = Duration::from_secs(60);
 
-pub fn acceptor(shared: &SharedStatus) -> Result<TlsAcceptor, IdentityError> {
+pub(crate) fn acceptor(shared: &SharedStatus) -> Result<TlsAcceptor, IdentityError> {
     let identity = Identity::agent(shared.cluster(), &shared.key)?;
     Ok(TlsAcceptor::from(server_config(&identity, &shared.trust)?))
 }
 
 /// Serves requests until the listener fails.
-pub async fn run(listener: TcpListener, acceptor: TlsAcceptor, shared: Arc<SharedStatus>) -> io::Error {
+pub(crate) async fn run(
+    listener: TcpListener,
+    acceptor: TlsAcceptor,
+    shared: Arc<SharedStatus>,
+) -> io::Error {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -69,10 +74,10 @@ pub(super) fn is_temporary(error: &io::Error) -> bool {
         || error.raw_os_error().is_some_and(|code| full.contains(&code))
 }
 
-async fn serve(stream: TcpStream, acceptor: TlsAcceptor, shared: Arc<SharedStatus>) -> Result<(), String> {
+async fn serve(stream: TcpStream, acceptor: TlsAcceptor, shared: Arc<SharedStatus>) -> anyhow::Result<()> {
     let stream = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await;
-    let stream = stream.map_err(|_| "the handshake took too long")?.map_err(|error| error.to_string())?;
-    let peer = peer_of(stream.get_ref().1, &shared.trust).map_err(|bad| bad.to_string())?;
+    let stream = stream.context("the handshake took too long")??;
+    let peer = peer_of(stream.get_ref().1, &shared.trust)?;
     let service = service_fn(move |request: Request<Incoming>| {
         let shared = shared.clone();
         async move { Ok::<_, Infallible>(answer(&shared, peer, request.method(), request.uri().path()).await) }
@@ -83,7 +88,7 @@ async fn serve(stream: TcpStream, acceptor: TlsAcceptor, shared: Arc<SharedStatu
         .max_buf_size(16 << 10)
         .serve_connection(TokioIo::new(stream), service)
         .await
-        .map_err(|error| error.to_string())
+        .map_err(Into::into)
 }
 
 /// Whether this peer gets answers.
@@ -177,11 +182,7 @@ mod tests {
     use muster_protocol::status::Status;
     use std::net::SocketAddr;
 
-    async fn node() -> (SocketAddr, tokio::task::JoinHandle<io::Error>) {
-        node_with(&scratch()).await
-    }
-
-    async fn node_with(root: &Root) -> (SocketAddr, tokio::task::JoinHandle<io::Error>) {
+    async fn node(root: &Root) -> SocketAddr {
         let cluster = Cluster::new();
         let inventory = detect::inventory(root.as_path());
         let shared = SharedStatus::new(root.clone(), cluster.trust.clone(), cluster.node(1), inventory);
@@ -190,7 +191,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
         let acceptor = acceptor(&shared).unwrap();
-        (at, tokio::spawn(run(listener, acceptor, Arc::new(shared))))
+        tokio::spawn(run(listener, acceptor, Arc::new(shared)));
+        at
     }
 
     fn client(at: SocketAddr, identity: &Identity) -> Client {
@@ -207,7 +209,7 @@ mod tests {
     #[tokio::test]
     async fn an_operator_gets_signed_status_inventory_and_metrics() {
         let cluster = Cluster::new();
-        let (at, server) = node().await;
+        let at = node(&scratch()).await;
         let mut client = client(at, &Identity::operator(cluster.trust.cluster, &cluster.operator()).unwrap());
         let (code, body) = get(&mut client, "/status").await;
         assert_eq!(code, 200);
@@ -221,7 +223,6 @@ mod tests {
         assert_eq!(code, 200);
         assert!(String::from_utf8(body).unwrap().contains("muster_node_state"));
         assert_eq!(get(&mut client, "/etc/passwd").await.0, 404);
-        server.abort();
     }
 
     #[test]
@@ -235,18 +236,17 @@ mod tests {
     #[tokio::test]
     async fn the_provisioner_reads_the_status_and_no_log() {
         let cluster = Cluster::new();
-        let (at, server) = node().await;
+        let at = node(&scratch()).await;
         let identity = Identity::provisioner(cluster.trust.cluster, &cluster.online).unwrap();
         let mut client = client(at, &identity);
         assert_eq!(get(&mut client, "/status").await.0, 200);
         assert_eq!(get(&mut client, "/log").await.0, 403);
-        server.abort();
     }
 
     #[tokio::test]
     async fn agents_and_strange_operators_learn_nothing() {
         let cluster = Cluster::new();
-        let (at, server) = node().await;
+        let at = node(&scratch()).await;
         for identity in [
             Identity::agent(cluster.trust.cluster, &cluster.node(2)),
             Identity::operator(cluster.trust.cluster, &SecretKey::from_seed([88; 32])),
@@ -256,27 +256,23 @@ mod tests {
                 assert_eq!(get(&mut client, path).await.0, 403);
             }
         }
-        server.abort();
     }
     #[tokio::test]
     async fn an_operator_gets_the_kubeconfig_as_it_is_now_and_the_provisioner_never_does() {
         let cluster = Cluster::new();
         let root = scratch();
-        let (at, server) = node_with(&root).await;
+        let at = node(&root).await;
         let id = cluster.trust.cluster;
         let mut operator = client(at, &Identity::operator(id, &cluster.operator()).unwrap());
         let mut provisioner = client(at, &Identity::provisioner(id, &cluster.online).unwrap());
         assert_eq!(get(&mut operator, "/kubeconfig").await.0, 404, "k3s has not started");
         for secret in ["first", "renewed"] {
-            let file = root.path(KUBECONFIG);
-            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
-            std::fs::write(file, secret).unwrap();
+            root.write(KUBECONFIG, secret.as_bytes(), 0o600).unwrap();
             assert_eq!(get(&mut operator, "/kubeconfig").await, (200, secret.into()));
             let (code, body) = get(&mut provisioner, "/kubeconfig").await;
             assert_eq!(code, 403);
             assert!(!String::from_utf8(body).unwrap().contains(secret));
         }
         assert_eq!(get(&mut provisioner, "/status").await.0, 200, "it is known here, and may ask the rest");
-        server.abort();
     }
 }

@@ -1,14 +1,13 @@
 //! Answers short status questions over UDP on port 7481.
 
+use crate::clock::unix_ms;
 use crate::node::report::lan::SharedStatus;
 use crate::node::report::lan::answer::{
     Nonces, QuestionIgnored, ReceivedPacket, answer, answer_backup, check_question, delay,
 };
-use crate::node::unix_ms;
 use muster_identity::clock::is_synchronised;
 use muster_protocol::ids::Cidr;
-use muster_protocol::lan::{MAX_PACKET, PORT};
-use socket2::{Domain, Protocol, Socket, Type};
+use muster_protocol::lan::MAX_PACKET;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -18,15 +17,8 @@ use tokio::task::JoinSet;
 /// The maximum number of answers that wait to be sent. Further questions are ignored.
 const MAX_WAITING: usize = 64;
 
-pub fn listen(at: Ipv4Addr) -> io::Result<UdpSocket> {
-    let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&SocketAddr::from((at, PORT)).into())?;
-    UdpSocket::from_std(socket.into())
-}
-
 /// Answers questions until the socket fails.
-pub async fn run(socket: UdpSocket, shared: Arc<SharedStatus>) -> io::Error {
+pub(crate) async fn run(socket: UdpSocket, shared: Arc<SharedStatus>) -> io::Error {
     let socket = Arc::new(socket);
     let mut nonces = Nonces::default();
     let mut waiting = JoinSet::new();

@@ -22,7 +22,7 @@ use tokio_rustls::client::TlsStream;
 
 /// The time limit of a request.
 pub const LIMIT: Duration = Duration::from_secs(2);
-/// Nobody waits for such a request any more, but its connection is still worth something.
+/// How long a request goes on in the background after its time limit, so that its connection can be reused.
 const PATIENCE: Duration = Duration::from_secs(6);
 /// The maximum length of an answer from our own k3s. Enough for a list of a thousand nodes.
 const LONG: usize = 32 << 20;
@@ -49,7 +49,7 @@ pub enum AskError {
 
 /// Status code and body of an answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     pub body: Vec<u8>,
 }
@@ -79,7 +79,7 @@ impl<'a> Ask<'a> {
     }
 
     /// Uses a new connection without TLS.
-    pub async fn plain(self) -> Result<Answer, AskError> {
+    pub async fn plain(self) -> Result<HttpResponse, AskError> {
         self.within(async {
             let mut connection = Connection::over(self.connect().await?, self.to).await?;
             self.exchange(&mut connection).await
@@ -89,7 +89,7 @@ impl<'a> Ask<'a> {
 
     /// After its time limit, a request that only reads goes on in the background. If its connection were closed, a busy
     /// server would have to make a new one for the next request, and be even slower.
-    pub async fn tls(self, client: &Client) -> Result<Answer, AskError> {
+    pub async fn tls(self, client: &Client) -> Result<HttpResponse, AskError> {
         if self.changes {
             return self.within(self.send(client)).await;
         }
@@ -104,7 +104,7 @@ impl<'a> Ask<'a> {
     }
 
     /// Over a kept connection, or else over a new one.
-    async fn send(&self, client: &Client) -> Result<Answer, AskError> {
+    async fn send(&self, client: &Client) -> Result<HttpResponse, AskError> {
         // One handshake at a time: a busy server may need seconds for each.
         let turn = client.turn(self.to);
         loop {
@@ -128,7 +128,7 @@ impl<'a> Ask<'a> {
     }
 
     /// The first request on a new connection, which is then kept.
-    async fn first(&self, stream: TlsStream<TcpStream>, client: &Client) -> Result<Answer, AskError> {
+    async fn first(&self, stream: TlsStream<TcpStream>, client: &Client) -> Result<HttpResponse, AskError> {
         let mut connection = Connection::over(stream, self.to).await?;
         let answer = self.exchange(&mut connection).await?;
         client.keep(self.to, connection);
@@ -180,7 +180,7 @@ impl<'a> Ask<'a> {
             .map_err(|source| AskError::Handshake { to, source })
     }
 
-    async fn exchange(&self, connection: &mut Connection) -> Result<Answer, AskError> {
+    async fn exchange(&self, connection: &mut Connection) -> Result<HttpResponse, AskError> {
         let to = self.to;
         let broken = |source| AskError::Broken { to, source };
         let method = if self.json.is_some() { Method::POST } else { Method::GET };
@@ -195,7 +195,7 @@ impl<'a> Ask<'a> {
         let status = response.status().as_u16();
         let body = Limited::new(response.into_body(), self.longest).collect().await;
         let body = body.map_err(|_| AskError::Answer { to })?.to_bytes().to_vec();
-        Ok(Answer { status, body })
+        Ok(HttpResponse { status, body })
     }
 }
 

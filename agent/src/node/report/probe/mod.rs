@@ -6,13 +6,14 @@ pub mod client;
 pub mod parse;
 mod peers;
 
-use client::{Answer, Ask, AskError, Client, any_certificate, signed_by};
+use anyhow::{Context, ensure};
+use client::{Ask, AskError, Client, HttpResponse, any_certificate, signed_by};
 use muster_protocol::etcd::{ClusterIdentity, EtcdMember, NodeSeen, OtherMember, OwnMember, SnapshotTaken};
 use muster_protocol::ids::{Digest, NodeName};
 use peers::Peers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -29,18 +30,18 @@ const RUNTIME_CLASSES: &str = "/apis/node.k8s.io/v1/runtimeclasses";
 const SNAPSHOTS: &str = "/var/lib/rancher/k3s/server/db/snapshots";
 
 /// The CA that signs the other side's certificate, and our own certificate and key. All below [`K3S`].
-type Files = [&'static str; 3];
-type Contents = [Vec<u8>; 3];
-const ETCD: Files =
+type TlsFiles = [&'static str; 3];
+type TlsPems = [Vec<u8>; 3];
+const ETCD: TlsFiles =
     ["server/tls/etcd/server-ca.crt", "server/tls/etcd/client.crt", "server/tls/etcd/client.key"];
-const PEERS: Files = [
+const PEERS: TlsFiles = [
     "server/tls/etcd/peer-ca.crt",
     "server/tls/etcd/peer-server-client.crt",
     "server/tls/etcd/peer-server-client.key",
 ];
-const ADMIN: Files =
+const ADMIN: TlsFiles =
     ["server/tls/server-ca.crt", "server/tls/client-admin.crt", "server/tls/client-admin.key"];
-const KUBELET: Files = ["agent/server-ca.crt", "agent/client-kubelet.crt", "agent/client-kubelet.key"];
+const KUBELET: TlsFiles = ["agent/server-ca.crt", "agent/client-kubelet.crt", "agent/client-kubelet.key"];
 
 /// How often a node without a certificate checks etcd's peer ports, because etcd logs each such connection.
 const UNCERTIFIED_MS: u64 = 10_000;
@@ -76,9 +77,9 @@ struct Api {
 /// Queries k3s and etcd.
 pub struct Prober {
     root: Root,
-    any_certificate: Arc<Client>,
+    any_certificate: Client,
     /// The clients with a certificate, each with the contents of its files.
-    clients: Mutex<BTreeMap<Files, (Contents, Arc<Client>)>>,
+    clients: Mutex<BTreeMap<TlsFiles, (TlsPems, Client)>>,
     peers: Peers,
     nodes_due_ms: u64,
     classes_due_ms: u64,
@@ -90,7 +91,7 @@ impl Prober {
     pub fn new(root: Root) -> Result<Self, AskError> {
         Ok(Self {
             root,
-            any_certificate: Arc::new(any_certificate(None)?),
+            any_certificate: any_certificate(None)?,
             clients: Mutex::default(),
             peers: Peers::default(),
             nodes_due_ms: 0,
@@ -124,6 +125,7 @@ impl Prober {
         let Some(status) = status else { return LocalAnswers { member: None, nodes, runtime_classes } };
         let ca = ok(cacerts).map(|body| Digest::of(&body));
         let identity = ca.map(|ca| ClusterIdentity { ca, cluster_id: status.cluster_id });
+        let members = members.map_err(Into::into).and_then(|list| parse::db_info(list.status, &list.body));
         let member = OwnMember {
             identity,
             member_id: status.member_id,
@@ -131,7 +133,7 @@ impl Prober {
             leader: status.leader,
             healthy: ok(health).is_some_and(|body| parse::healthy(&body)),
             ready,
-            members: list(members),
+            members: members.map_err(|error| error.to_string()),
             connected,
         };
         LocalAnswers { member: Some(member), nodes, runtime_classes }
@@ -184,22 +186,19 @@ impl Prober {
         (true, ok(answer).and_then(|body| parse::nodes(&body)).and_then(|mut nodes| nodes.pop()))
     }
 
-    pub async fn cacerts(&self, address: Ipv4Addr) -> Result<Vec<u8>, String> {
-        let answer = Ask::get(at(address, API), "/cacerts").short().tls(&self.any_certificate).await;
-        match answer {
-            Ok(Answer { status: 200, body }) => Ok(body),
-            Ok(Answer { status, .. }) => Err(format!("HTTP {status}")),
-            Err(error) => Err(error.to_string()),
-        }
+    pub async fn cacerts(&self, address: Ipv4Addr) -> anyhow::Result<Vec<u8>> {
+        let answer = Ask::get(at(address, API), "/cacerts").short().tls(&self.any_certificate).await?;
+        ensure!(answer.status == 200, "HTTP {}", answer.status);
+        Ok(answer.body)
     }
 
     /// Sends a request that may change something to etcd.
-    pub async fn gateway(&self, path: &str, json: &str) -> Result<Answer, AskError> {
+    pub async fn gateway(&self, path: &str, json: &str) -> Result<HttpResponse, AskError> {
         self.etcd(path, json, true).await
     }
 
     /// Sends a request to etcd's JSON gateway, with etcd's client certificate.
-    async fn etcd(&self, path: &str, json: &str, changes: bool) -> Result<Answer, AskError> {
+    async fn etcd(&self, path: &str, json: &str, changes: bool) -> Result<HttpResponse, AskError> {
         let client = self.client(ETCD).ok_or(AskError::Setup)?;
         Ask { json: Some(json), changes, ..Ask::get(loopback(GATEWAY), path) }.tls(&client).await
     }
@@ -209,7 +208,7 @@ impl Prober {
     async fn api(&self, due: Due) -> Api {
         let Some(admin) = self.client(ADMIN) else { return Api::default() };
         let ready = Ask::get(loopback(API), "/readyz").tls(&admin).await;
-        let ready = matches!(ready, Ok(Answer { status: 200, .. }));
+        let ready = matches!(ready, Ok(HttpResponse { status: 200, .. }));
         let list = async |path: &str, due: bool| match ready && due {
             true => ok(Ask::get(loopback(API), path).tls(&admin).await),
             false => None,
@@ -224,7 +223,7 @@ impl Prober {
     }
 
     /// The client with these files, or a new one if k3s has replaced them. `None` if there are none.
-    fn client(&self, files: Files) -> Option<Arc<Client>> {
+    fn client(&self, files: TlsFiles) -> Option<Client> {
         let read = |file| self.root.read(&format!("{K3S}/{file}")).ok().flatten();
         let [Some(ca), Some(certificate), Some(key)] = files.map(read) else { return None };
         let contents = [ca, certificate, key];
@@ -235,7 +234,7 @@ impl Prober {
             return Some(client.clone());
         }
         let [ca, certificate, key] = &contents;
-        let client = Arc::new(signed_by(ca, Some((certificate, key))).ok()?);
+        let client = signed_by(ca, Some((certificate, key))).ok()?;
         clients.insert(files, (contents, client.clone()));
         Some(client)
     }
@@ -268,16 +267,13 @@ pub fn others(
 /// of etcd's peer CA.
 async fn one_outside(
     address: Ipv4Addr,
-    anyone: Arc<Client>,
-    peers: Option<Arc<Client>>,
+    anyone: Client,
+    peers: Option<Client>,
     known: Option<bool>,
 ) -> OtherMember {
     let members = async {
-        let Some(peers) = &peers else {
-            return Err("not checked, because this node is no etcd member yet".into());
-        };
-        let list = tokio::time::timeout(client::LIMIT, member_list(address, peers)).await;
-        list.unwrap_or_else(|_| Err("no answer in time".into()))
+        let peers = peers.as_ref().context("not checked, because this node is no etcd member yet")?;
+        tokio::time::timeout(client::LIMIT, member_list(address, peers)).await.context("no answer in time")?
     };
     let peer_port = async {
         match known {
@@ -289,33 +285,22 @@ async fn one_outside(
     };
     let cacerts = Ask::get(at(address, API), "/cacerts").short().tls(&anyone);
     let (peer_port, cacerts, members) = tokio::join!(peer_port, cacerts, members);
+    let members = members.map_err(|error| error.to_string());
     OtherMember { address, peer_port, ca: ok(cacerts).map(|body| Digest::of(&body)), members }
 }
 
 /// The member list of another member, confirmed by a quorum. `/members` alone may be outdated.
 /// `/downgrade/enabled` is a linearizable read, so that member has all changes afterwards.
-async fn member_list(address: Ipv4Addr, peers: &Client) -> Result<Vec<EtcdMember>, String> {
-    let ask = async |path| {
-        let answer = Ask::get(at(address, PEER), path).short().tls(peers).await;
-        answer.map_err(|error| error.to_string())
-    };
-    let Answer { status, .. } = ask("/downgrade/enabled").await?;
-    if status != 200 {
-        return Err(format!("etcd has no quorum there: HTTP {status}"));
-    }
-    let Answer { status, body } = ask("/members").await?;
+async fn member_list(address: Ipv4Addr, peers: &Client) -> anyhow::Result<Vec<EtcdMember>> {
+    let ask = |path| Ask::get(at(address, PEER), path).short().tls(peers);
+    let HttpResponse { status, .. } = ask("/downgrade/enabled").await?;
+    ensure!(status == 200, "etcd has no quorum there: HTTP {status}");
+    let HttpResponse { status, body } = ask("/members").await?;
     // `/db/info` has the same list in a field named `members`.
     parse::db_info(status, &[b"{\"members\":", body.as_slice(), b"}"].concat())
 }
 
-fn list(answer: Result<Answer, AskError>) -> Result<Vec<EtcdMember>, String> {
-    match answer {
-        Ok(answer) => parse::db_info(answer.status, &answer.body),
-        Err(error) => Err(error.to_string()),
-    }
-}
-
-fn ok(answer: Result<Answer, AskError>) -> Option<Vec<u8>> {
+fn ok(answer: Result<HttpResponse, AskError>) -> Option<Vec<u8>> {
     answer.ok().filter(|answer| answer.status == 200).map(|answer| answer.body)
 }
 

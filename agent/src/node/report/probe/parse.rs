@@ -3,6 +3,7 @@
 //! Member IDs are u64 and may be above 2^53, so they must never become floats. They are numbers in
 //! `/db/info`, strings in the gateway, and hexadecimal in the metrics.
 
+use anyhow::{anyhow, ensure};
 use muster_protocol::etcd::{EtcdMember, NodeSeen};
 use muster_protocol::k3s::taints::is_kubernetes_own;
 use serde::{Deserialize, Deserializer, de};
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 /// The member list from `GET /db/info`, or etcd's error message.
-pub fn db_info(status: u16, body: &[u8]) -> Result<Vec<EtcdMember>, String> {
+pub fn db_info(status: u16, body: &[u8]) -> anyhow::Result<Vec<EtcdMember>> {
     #[derive(Deserialize)]
     struct Info {
         members: Vec<Member>,
@@ -26,10 +27,8 @@ pub fn db_info(status: u16, body: &[u8]) -> Result<Vec<EtcdMember>, String> {
         #[serde(default)]
         is_learner: bool,
     }
-    if status != 200 {
-        return Err(refusal(status, body));
-    }
-    let info: Info = serde_json::from_slice(body).map_err(|error| format!("unreadable list: {error}"))?;
+    ensure!(status == 200, refusal(status, body));
+    let info: Info = serde_json::from_slice(body).map_err(|error| anyhow!("unreadable list: {error}"))?;
     let member = |member: Member| EtcdMember {
         id: member.id.0,
         name: member.name.filter(|name| !name.is_empty()),
@@ -69,7 +68,7 @@ pub struct EtcdStatus {
 
 pub fn etcd_status(body: &[u8]) -> Option<EtcdStatus> {
     #[derive(Deserialize)]
-    struct Answer {
+    struct StatusBody {
         header: Header,
         leader: Option<Id>,
         #[serde(rename = "isLearner", default)]
@@ -80,7 +79,7 @@ pub fn etcd_status(body: &[u8]) -> Option<EtcdStatus> {
         cluster_id: Id,
         member_id: Id,
     }
-    let answer: Answer = serde_json::from_slice(body).ok()?;
+    let answer: StatusBody = serde_json::from_slice(body).ok()?;
     Some(EtcdStatus {
         cluster_id: answer.header.cluster_id.0,
         member_id: answer.header.member_id.0,
@@ -286,12 +285,15 @@ mod tests {
             ),
             ("500-no-answer-from-etcd", "failed to get etcd MemberList: context deadline exceeded"),
         ] {
-            assert_eq!(db_info(500, &fixture(&format!("db-info/{file}.json"))), Err(words.into()));
+            assert_eq!(
+                db_info(500, &fixture(&format!("db-info/{file}.json"))).unwrap_err().to_string(),
+                words
+            );
         }
         let http = fixture("db-info/400-sqlite.http");
         let body = &http[http.iter().position(|c| *c == b'{').unwrap()..];
-        assert_eq!(db_info(400, body), Err("etcd datastore disabled".into()));
-        assert_eq!(db_info(403, b"<html>"), Err("HTTP 403".into()));
+        assert_eq!(db_info(400, body).unwrap_err().to_string(), "etcd datastore disabled");
+        assert_eq!(db_info(403, b"<html>").unwrap_err().to_string(), "HTTP 403");
     }
 
     #[test]

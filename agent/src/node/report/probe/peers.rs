@@ -5,7 +5,7 @@
 
 use super::client::{Ask, LIMIT};
 use super::{METRICS, loopback, ok, parse};
-use crate::state::uptime_ms;
+use crate::clock::uptime_ms;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -21,7 +21,7 @@ const LONGEST_PAUSE_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Peers {
-    asked: Option<JoinHandle<Answer>>,
+    asked: Option<JoinHandle<ActivePeers>>,
     due_ms: u64,
     /// Since when each peer has been connected.
     since_ms: BTreeMap<u64, u64>,
@@ -29,7 +29,7 @@ pub(super) struct Peers {
 }
 
 #[derive(Debug, Default)]
-struct Answer {
+struct ActivePeers {
     asked_ms: u64,
     answered_ms: u64,
     active: Vec<u64>,
@@ -42,7 +42,7 @@ impl Peers {
                 let asked_ms = uptime_ms();
                 let page = Ask { limit: PATIENCE, ..Ask::get(loopback(METRICS), "/metrics") }.plain().await;
                 let active = ok(page).map(|page| parse::active_peers(&String::from_utf8_lossy(&page)));
-                Answer { asked_ms, answered_ms: uptime_ms(), active: active.unwrap_or_default() }
+                ActivePeers { asked_ms, answered_ms: uptime_ms(), active: active.unwrap_or_default() }
             }));
         }
     }
@@ -58,8 +58,8 @@ impl Peers {
         self.connected.clone()
     }
 
-    fn note(&mut self, answer: &Answer) {
-        let Answer { asked_ms, answered_ms, active } = answer;
+    fn note(&mut self, answer: &ActivePeers) {
+        let ActivePeers { asked_ms, answered_ms, active } = answer;
         let took_ms = answered_ms.saturating_sub(*asked_ms);
         self.due_ms = answered_ms + (took_ms * PAUSE).min(LONGEST_PAUSE_MS);
         self.since_ms.retain(|peer, _| active.contains(peer));
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     fn note(peers: &mut Peers, asked_ms: u64, answered_ms: u64, active: &[u64]) -> Vec<u64> {
-        peers.note(&Answer { asked_ms, answered_ms, active: active.to_vec() });
+        peers.note(&ActivePeers { asked_ms, answered_ms, active: active.to_vec() });
         peers.connected.clone()
     }
 

@@ -1,9 +1,8 @@
 use super::*;
 use crate::node::k3s::files::PlaceError;
+use crate::node::k3s::gate::testing::wal;
 use crate::node::run::prepare::Span;
-use crate::testing::{Cluster, a_status, node};
-use muster_protocol::etcd::{ClusterIdentity, EtcdMember};
-use muster_protocol::ids::Digest;
+use crate::testing::{Cluster, a_member, a_status, a_voter, node};
 use proptest::prelude::*;
 
 /// A node whose files are installed, and whose k3s is stopped and may start.
@@ -109,13 +108,7 @@ fn a_grant_that_k3s_did_not_need_is_removed() {
 
 /// Another server, whose member list has these numbers.
 fn outside(listed: &[u8]) -> Vec<OtherMember> {
-    let member = |n: &u8| EtcdMember {
-        id: u64::from(*n),
-        name: Some(format!("mini-pc-{n}-1a2b3c4d")),
-        peer: Some(Cluster::address(*n)),
-        learner: false,
-    };
-    let members = Ok(listed.iter().map(member).collect());
+    let members = Ok(listed.iter().copied().map(a_member).collect());
     vec![OtherMember { address: Cluster::address(1), peer_port: true, ca: None, members }]
 }
 
@@ -127,11 +120,7 @@ fn joining(listed: &[u8]) -> Node {
     node.seen = Seen {
         gate: None,
         address: Some(Cluster::address(2)),
-        disk: Some(DatastoreFiles {
-            data: DataFacts { wal: true, ..DataFacts::default() },
-            wal_is_empty: false,
-            member_name: Some("mini-pc-2-1a2b3c4d".into()),
-        }),
+        disk: Some(wal()),
         outside: outside(listed),
         ..node.seen
     };
@@ -140,16 +129,7 @@ fn joining(listed: &[u8]) -> Node {
 
 /// What etcd on server 2 says when it has joined.
 fn member(node: &Node) -> OwnMember {
-    OwnMember {
-        identity: Some(ClusterIdentity { ca: Digest([1; 32]), cluster_id: 7 }),
-        member_id: 2,
-        learner: false,
-        leader: Some(1),
-        healthy: true,
-        ready: true,
-        members: node.seen.outside[0].members.clone(),
-        connected: vec![],
-    }
+    OwnMember { members: node.seen.outside[0].members.clone(), ..a_voter(2, &[]) }
 }
 
 #[test]

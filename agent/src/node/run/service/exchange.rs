@@ -1,16 +1,16 @@
 //! Reports to the provisioner, and handles its replies.
 
 use super::{Leaving, Service};
-use crate::adopt;
-use crate::node::adopted::boot_record;
+use crate::clock::{unix_ms, uptime_ms};
+use crate::node::adopted::journal::is_adopted;
+use crate::node::adopted::{boot_record, leave};
 use crate::node::k3s::gate::registries::Registries;
 use crate::node::k3s::pods;
+use crate::node::k3s::units::unit;
 use crate::node::run::accept;
 use crate::node::run::commands::{self, CommandContext};
-use crate::node::run::observe::unit;
+use crate::node::run::problems::Topic;
 use crate::node::run::uplink::{Exchange, server_report};
-use crate::node::unix_ms;
-use crate::state::uptime_ms;
 use muster_protocol::grant::{self, Command};
 use muster_protocol::status::Status;
 use muster_protocol::sync::{SyncReply, SyncRequest};
@@ -25,19 +25,19 @@ impl Service {
         let (root, local, memory) = (&self.root, &self.local, &mut self.memory);
         let seen = match root.numbers() {
             Ok(numbers) => numbers.seen(),
-            Err(error) => return memory.problems.error("numbers", &error),
+            Err(error) => return memory.problems.error(Topic::Numbers, &error),
         };
         let registries = Registries::new(root, local);
-        let (boxes, logins, recipients) = match self.shared.roster() {
+        let (sealed_tokens, logins, recipients) = match self.shared.roster() {
             // Other nodes get tokens after this server's own ones are complete.
             Some(roster) if memory.tokens_complete => {
-                let sealed = self.uplink.boxes(root, local, &roster, uptime_ms());
-                let (boxes, recipients) = sealed.unwrap_or_else(|error| {
-                    memory.problems.error("token", &error);
+                let sealed = self.uplink.sealed_tokens(root, local, &roster, uptime_ms());
+                let (sealed_tokens, recipients) = sealed.unwrap_or_else(|error| {
+                    memory.problems.error(Topic::Token, &error);
                     Default::default()
                 });
                 let logins = registries.for_others(&roster, &recipients);
-                (boxes, memory.problems.check("logins", logins).unwrap_or_default(), recipients)
+                (sealed_tokens, memory.problems.check(Topic::Logins, logins).unwrap_or_default(), recipients)
             }
             Some(_) | None => Default::default(),
         };
@@ -49,20 +49,20 @@ impl Service {
             installed: self.machine.boot.order,
             server: server_report(root, local, &self.seen, memory, self.clocks.offset_ms),
             wants_grant: memory.wants_grant,
-            // Then Kubernetes starts its pods elsewhere.
+            // After this report Kubernetes starts the pods elsewhere, so none may be left here.
             held: self.seen.is_held && self.seen.unit.is_down() && pods::left(root).is_empty(),
             prepared: memory.has_files.then(|| local.manifest.get().versions()),
             results: self.command_log.results(),
-            boxes,
+            boxes: sealed_tokens,
             lacks_logins: registries.lacking().is_ok_and(|lacking| !lacking.is_empty()),
             logins,
             backup: Some(self.backup.kept.unwrap_or_default()),
             clock_nonce: getrandom::fill(&mut nonce).is_ok().then_some(nonce),
         };
         let mac = self.machine.boot.mac;
-        let hello = self.untold.as_ref().map(|inventory| boot_record::hello(inventory, seen, mac));
+        let hello = self.unsent_inventory.as_ref().map(|inventory| boot_record::hello(inventory, seen, mac));
         if let Err(error) = self.uplink.send(hello, request, recipients, local) {
-            memory.problems.error("provisioner", &error);
+            memory.problems.error(Topic::Provisioner, &error);
         }
     }
 
@@ -70,11 +70,11 @@ impl Service {
     pub(super) fn answered(&mut self, exchange: Exchange) -> bool {
         let (problems, was_away) = (&mut self.memory.problems, self.uplink.failures > 0);
         let ended = self.uplink.ended(exchange, &self.local.trust, uptime_ms());
-        let Some((request, reply, clock)) = problems.check("provisioner", ended) else { return false };
-        self.untold = None;
+        let Some((request, reply, clock)) = problems.check(Topic::Provisioner, ended) else { return false };
+        self.unsent_inventory = None;
         if let Some(sample) = clock {
             let (runs, adopted) = (!self.seen.unit.is_down(), self.machine.boot.adopted);
-            problems.update("clock", self.clocks.compare(sample, runs, adopted).err());
+            problems.check(Topic::Clock, self.clocks.compare(sample, runs, adopted));
         }
         if was_away {
             self.memory.retry_now();
@@ -113,10 +113,10 @@ impl Service {
                 tracing::info!(%fence, "running a command");
                 self.is_switching = matches!(action, grant::Action::SwitchVersions { .. });
                 let mut installing = None;
-                if action == grant::Action::Leave && adopt::is_adopted(&self.root) {
+                if action == grant::Action::Leave && is_adopted(&self.root) {
                     self.leaving = Some(Leaving { fence, done: None, is_reported: false });
                     // The wait for the install can take minutes, and this service could be restarted meanwhile.
-                    self.memory.problems.check("leaving", adopt::begin_leaving(&self.root));
+                    self.memory.problems.check(Topic::Leaving, leave::begin(&self.root));
                     installing = self.installing.take();
                 }
                 let work = async move {
@@ -129,7 +129,7 @@ impl Service {
                 self.running = Some(tokio::spawn(work));
             }
             Ok(None) => {}
-            Err(error) => self.memory.problems.error("numbers", &error),
+            Err(error) => self.memory.problems.error(Topic::Numbers, &error),
         }
     }
 }

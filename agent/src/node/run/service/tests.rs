@@ -6,19 +6,20 @@ use crate::node::k3s::token_store::system_rng;
 use crate::node::run::accept;
 use crate::node::run::prepare::Span;
 use crate::state::{MANIFEST, Numbers, SEEN};
-use crate::testing::{Cluster, Newer, ROOT, Scratch, loopback, node, online_key};
+use crate::testing::{Cluster, Newer, ROOT, Scratch, loopback, node, online_key, tls_acceptor};
 use muster_protocol::grant::{self, Command};
 use muster_protocol::ids::{Cidr, InstanceId};
 use muster_protocol::manifest::{K3s, Manifest, Network};
 use muster_protocol::sync::SyncReply;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-use rustls::ServerConfig;
-use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use std::net::Ipv4Addr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
-use tokio_rustls::TlsAcceptor;
+
+async fn started(root: &Root, provisioner: Option<SocketAddr>) -> Service {
+    start(&ServiceOptions { root: root.clone(), boot: None, provisioner }).await.unwrap().0
+}
 
 fn prepared_k3s() -> Prepared {
     Prepared { kata: None, k3s: Span { started_ms: 1, ended_ms: 2 }, waiting: vec![] }
@@ -30,8 +31,7 @@ async fn files_of_a_manifest_that_was_replaced_meanwhile_count_for_nothing() {
     let root = node(&cluster, 4);
     let without_kata = |n| Manifest { number: Cluster::number(n), kata: None, ..cluster.manifest(4) };
     root.save(MANIFEST, &cluster.sign(&without_kata(10))).unwrap();
-    let options = Options { root: (*root).clone(), boot: None, provisioner: None };
-    let (mut service, _) = start(&options).await.unwrap();
+    let mut service = started(&root, None).await;
 
     service.carry_out(Action::Install, 0).await;
     let (old, failed) = service.installing.take().unwrap().await.unwrap();
@@ -53,8 +53,7 @@ async fn files_of_a_manifest_that_was_replaced_meanwhile_count_for_nothing() {
 async fn a_manifest_for_newer_agents_is_reported_and_the_old_one_stays_in_force() {
     let cluster = Cluster::new();
     let root = node(&cluster, 4);
-    let options = Options { root: (*root).clone(), boot: None, provisioner: None };
-    let (mut service, _) = start(&options).await.unwrap();
+    let mut service = started(&root, None).await;
     let news = |manifest| SyncReply { manifest: Some(manifest), ..SyncReply::default() };
     let next = |n| Manifest { number: Cluster::number(n), ..cluster.manifest(4) };
     let accept = |service: &mut Service, reply| {
@@ -105,14 +104,7 @@ async fn serve(
     answers: &'static [(&'static str, &'static str)],
 ) -> mpsc::UnboundedReceiver<String> {
     let (certificate, key) = authority.sign(at.0);
-    let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
-    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(vec![certificate.der().clone()], key)
-        .unwrap();
-    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let acceptor = tls_acceptor(&certificate, &key);
     let listener = TcpListener::bind(at).await.unwrap();
     let (tell, heads) = mpsc::unbounded_channel();
     tokio::spawn(async move {
@@ -164,8 +156,7 @@ async fn member(others: &[Ipv4Addr]) -> (Scratch, Service, [Authority; 2]) {
     ] {
         root.write(&format!("/var/lib/rancher/k3s/server/tls/{name}"), pem.as_bytes(), 0o600).unwrap();
     }
-    let options = Options { root: (*root).clone(), boot: None, provisioner: None };
-    let (mut service, _) = start(&options).await.unwrap();
+    let mut service = started(&root, None).await;
     service.local.tokens(&root).make(true, &mut system_rng()).unwrap();
     service.seen.unit.active = "inactive".into();
     (root, service, authorities)
@@ -220,13 +211,12 @@ async fn a_member_s_list_counts_while_it_has_a_quorum() {
 async fn a_provisioner_is_turned_to_only_after_it_proved_itself() {
     let cluster = Cluster::new();
     let root = node(&cluster, 1);
-    let options = Options { root: (*root).clone(), boot: None, provisioner: None };
-    let (mut service, _) = start(&options).await.unwrap();
+    let mut service = started(&root, None).await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let real = cluster.provisioner("127.0.0.1:0".parse().unwrap()).await;
     for api in [silent.local_addr().unwrap(), real] {
         let found = Found { api, http: api, instance: InstanceId([3; 8]), sequence: 4, delegation: 1 };
-        service.uplink.heard(found, &service.root, &service.local);
+        service.uplink.handle_beacon(found, &service.root, &service.local);
     }
     assert_eq!(service.uplink.at, None);
     let (found, tried) = service.uplink.attempts.next().await;
@@ -243,11 +233,10 @@ async fn a_provisioner_with_a_newer_online_key_replaces_one_that_still_answers()
     new.online = online_key(new.trust.cluster, ROOT, 2);
     let at = "127.0.0.1:0".parse().unwrap();
     let (stolen, real) = (old.provisioner(at).await, new.provisioner(at).await);
-    let options = Options { root: (*root).clone(), boot: None, provisioner: Some(stolen) };
-    let (mut service, _) = start(&options).await.unwrap();
+    let mut service = started(&root, Some(stolen)).await;
     for api in [stolen, real] {
         let found = Found { api, http: api, instance: InstanceId([3; 8]), sequence: 4, delegation: 2 };
-        service.uplink.heard(found, &service.root, &service.local);
+        service.uplink.handle_beacon(found, &service.root, &service.local);
     }
     for _ in 0..2 {
         let (found, tried) = service.uplink.attempts.next().await;
@@ -265,8 +254,7 @@ async fn a_node_that_knows_the_newer_online_key_says_nothing_to_the_old_one() {
     let cluster = Cluster::new();
     let root = node(&cluster, 1);
     let at = (loopback(1), 7480).into();
-    let options = Options { root: (*root).clone(), boot: None, provisioner: Some(at) };
-    let (mut service, _) = start(&options).await.unwrap();
+    let mut service = started(&root, Some(at)).await;
     let mut why = String::new();
     for delegation in [1, 2] {
         root.save(SEEN, &Numbers { delegation, ..root.numbers().unwrap() }).unwrap();
@@ -292,8 +280,7 @@ async fn a_machine_leaves_only_after_a_running_install_has_ended() {
     Journal { created, ..Journal::default() }.save(&root).unwrap();
     make_folder(&root.path("/bin")).unwrap();
     std::os::unix::fs::symlink("/bin/true", root.path("/bin/systemctl")).unwrap();
-    let options = Options { root: (*root).clone(), boot: None, provisioner: None };
-    let (mut service, _) = start(&options).await.unwrap();
+    let mut service = started(&root, None).await;
 
     // It writes most of its files after the command has come.
     let to = service.root.clone();
@@ -316,6 +303,6 @@ async fn a_machine_leaves_only_after_a_running_install_has_ended() {
     let reply = SyncReply { commands: vec![cluster.sign(&command)], ..SyncReply::default() };
     service.run_command(&reply, Some(1_800_000_000));
     let (_, outcome) = service.running.take().unwrap().await.unwrap();
-    assert_eq!(outcome.as_deref(), Ok("its own system is as it was"));
+    assert_eq!(outcome.unwrap(), "its own system is as it was");
     assert!(!root.exists("/var/lib/rancher"), "the install went on");
 }

@@ -23,7 +23,7 @@ fn a_mounted_or_held_disk_cannot_even_be_opened() {
     let folder = tempdir().unwrap();
     let file = folder.path().join("disk");
     File::create(&file).unwrap().set_len(64 << 20).unwrap();
-    let device = Loop::new(&file, 512).unwrap();
+    let device = Loop::new(&file, 512);
     tool("mke2fs", &["-q", "-t", "ext4", device.0.to_str().unwrap()]);
     let place = folder.path().join("mounted");
     fs::create_dir(&place).unwrap();

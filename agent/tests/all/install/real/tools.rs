@@ -1,6 +1,5 @@
 //! Runs other tools, and makes loop devices.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -8,14 +7,9 @@ use std::process::Command;
 pub(crate) struct Loop(pub(crate) PathBuf);
 
 impl Loop {
-    pub(crate) fn new(file: &Path, block_bytes: u32) -> Option<Self> {
-        let output = Command::new("losetup")
-            .args(["--find", "--show", "--sector-size", &block_bytes.to_string()])
-            .arg(file)
-            .output()
-            .ok()?;
-        let path = String::from_utf8(output.stdout).unwrap().trim().to_owned();
-        output.status.success().then(|| Self(path.into()))
+    pub(crate) fn new(file: &Path, block_bytes: u32) -> Self {
+        let args = ["--find", "--show", "--sector-size", &block_bytes.to_string(), file.to_str().unwrap()];
+        Self(tool("losetup", &args).lines().next().unwrap().into())
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -31,17 +25,12 @@ impl Drop for Loop {
 }
 
 pub(crate) fn losetup_works(why: &str) -> bool {
-    let works =
-        is_root() && Command::new("losetup").arg("--find").output().is_ok_and(|out| out.status.success());
+    let works = nix::unistd::geteuid().is_root()
+        && Command::new("losetup").arg("--find").output().is_ok_and(|out| out.status.success());
     if !works {
         eprintln!("SKIP: {why} needs root and loop devices");
     }
     works
-}
-
-fn is_root() -> bool {
-    use std::os::unix::fs::MetadataExt;
-    fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0)
 }
 
 /// Runs a program that must succeed, and returns its output.

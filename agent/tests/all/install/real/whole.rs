@@ -4,19 +4,13 @@ use super::judge::judge;
 use super::tools::{Loop, losetup_works};
 use crate::install::world::{self, World, disk_id, image, noise};
 use muster_agent::install::blockdev::BlockDevice;
-use muster_agent::install::bootentry::Variables;
-use muster_agent::install::choose::Candidate;
 use muster_agent::install::disk::Disk;
-use muster_agent::install::env::{Caller, MachineEnv};
-use muster_agent::install::failed::Failed;
-use muster_agent::install::fetch::{Http, Source};
-use muster_agent::install::mkdata::{self, DataError};
-use muster_agent::install::plan::{Partition, Sizes};
-use muster_agent::install::run::{Env, Event, Job, run};
-use muster_agent::install::seed::SeedFile;
-use muster_protocol::ids::{Arch, Digest};
-use muster_protocol::inventory::{Bus, Disk as DiskInfo};
-use muster_protocol::sync::{Claim, ClaimAnswer};
+use muster_agent::install::env::MachineEnv;
+use muster_agent::install::fetch::Http;
+use muster_agent::install::plan::Sizes;
+use muster_agent::install::run::Event;
+use muster_agent::state::Root;
+use muster_protocol::ids::Digest;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
@@ -24,7 +18,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::thread;
-use tempfile::tempdir;
+use tempfile::{TempDir, tempdir};
 
 pub(crate) const DISK_BYTES: u64 = 24 << 30;
 
@@ -70,99 +64,67 @@ fn answer(mut stream: &TcpStream, artifacts: &BTreeMap<Digest, Vec<u8>>) -> io::
     }
 }
 
-/// Answers the claim, and lists one disk.
-struct TestCaller {
-    answer: ClaimAnswer,
-    disk: DiskInfo,
-    reboots: u32,
-}
-
-impl Caller for &mut TestCaller {
-    fn claim(&mut self, _claim: &Claim) -> Result<ClaimAnswer, String> {
-        Ok(self.answer.clone())
-    }
-
-    fn disks(&mut self) -> Vec<DiskInfo> {
-        vec![self.disk.clone()]
-    }
-
-    fn reboot(&mut self) -> io::Result<()> {
-        self.reboots += 1;
-        Ok(())
-    }
-}
-
 fn world() -> World {
     let mut world = World::with_image(&image((9 << 20) + 8192), Sizes::STANDARD.frame);
     world.sizes = Sizes::STANDARD;
     world.order.disk = disk_id(DISK_BYTES);
     // Realistic sizes, so that files span many clusters.
-    for (digest, bytes, length) in [(0, noise(31_000_001, 5), 31_000_001), (1, noise(120_000, 6), 120_000)] {
-        let name = Digest::of(&bytes);
-        world.artifacts.insert(name, bytes);
-        if digest == 0 {
-            (world.order.uki, world.order.uki_bytes) = (name, length);
-        } else {
-            (world.order.loader, world.order.loader_bytes) = (name, length);
-        }
-    }
+    let (uki, loader) = (noise(31_000_001, 5), noise(120_000, 6));
+    (world.order.uki, world.order.uki_bytes) = (Digest::of(&uki), uki.len() as u64);
+    (world.order.loader, world.order.loader_bytes) = (Digest::of(&loader), loader.len() as u64);
+    world.artifacts.extend([(world.order.uki, uki), (world.order.loader, loader)]);
     world
 }
 
-fn install(world: &World, env: &mut dyn Env) -> (Result<(), Failed>, Vec<Event>) {
-    let order = world.order();
-    let job = Job {
-        order: &order,
-        trust: &world.trust,
-        key: &world.key,
-        arch: Arch::X86_64,
-        sizes: world.sizes,
-        workers: 2,
-        now: None,
+/// Installs a machine whose only disk is `/dev/NAME` below `root`. Returns the steps that were done.
+fn install(world: &World, root: &Path, name: &str, block_bytes: u32) -> Vec<String> {
+    let mut disk = world::candidate(name, world.order.disk.clone()).disk;
+    disk.logical_block_bytes = block_bytes;
+    let mut env = MachineEnv {
+        root: root.into(),
+        claim: &|_| Ok(world.held()),
+        disks: &|| vec![disk.clone()],
+        artifacts: Http::new(serve(world.artifacts.clone())),
+        // A test must not write a boot entry into this computer's firmware.
+        variables: None,
     };
-    let mut events = vec![];
-    let outcome = run(&job, env, &mut |event| events.push(event));
-    (outcome, events)
+    let mut steps = vec![];
+    let mut report = |event| match event {
+        Event::Done(stage) => steps.push(stage.step),
+        Event::Progress(_) | Event::Note(_) => {}
+    };
+    world.install(&mut env, 2, &mut report).unwrap();
+    assert!(!root.join("run/muster-seed").exists(), "the temporary copy of the key must be removed");
+    steps
+}
+
+/// A root folder with an empty file `disk`, and links to these folders of this computer.
+fn machine(shared: &[&str]) -> (TempDir, PathBuf) {
+    let root = tempdir().unwrap();
+    for made in ["run", "sys"] {
+        fs::create_dir(root.path().join(made)).unwrap();
+    }
+    for path in shared {
+        symlink(Path::new("/").join(path), root.path().join(path)).unwrap();
+    }
+    let disk = root.path().join("disk");
+    File::create(&disk).unwrap().set_len(DISK_BYTES).unwrap();
+    (root, disk)
 }
 
 #[test]
 fn a_file_becomes_a_disk_that_other_tools_accept() {
-    let folder = tempdir().unwrap();
-    let path = folder.path().join("disk");
-    File::create(&path).unwrap().set_len(DISK_BYTES).unwrap();
+    let (folder, path) = machine(&["sbin"]);
+    symlink(".", folder.path().join("dev")).unwrap();
+    Root::new(folder.path()).write("/sys/block/disk/dev", b"8:0", 0o644).unwrap();
     let world = world();
-    let mut env =
-        OnFile { path: path.clone(), http: Http::new(serve(world.artifacts.clone())), world: &world };
-    let (outcome, events) = install(&world, &mut env);
-    outcome.unwrap();
+    let steps = install(&world, folder.path(), "disk", 512);
     judge(&world, &path, 512, folder.path());
-    let steps: Vec<&str> = events
-        .iter()
-        .filter_map(|event| match event {
-            Event::Done(stage) => Some(stage.step.as_str()),
-            Event::Progress(_) | Event::Note(_) => None,
-        })
-        .collect();
-    assert_eq!(
-        steps,
-        [
-            "claim",
-            "choose",
-            "wipe",
-            "partition",
-            "write",
-            "verify",
-            "esp",
-            "seed",
-            "bootentry",
-            "mark",
-            "reboot"
-        ]
-    );
+    assert_eq!(steps.join(" "), "claim choose wipe partition write verify esp seed bootentry mark reboot");
 
     // The same order again, as after a lost report: nothing is written.
     let before = digest_of_used(&path);
-    install(&world, &mut env).0.unwrap();
+    install(&world, folder.path(), "disk", 512);
     assert_eq!(before, digest_of_used(&path));
 }
 
@@ -178,95 +140,16 @@ fn digest_of_used(path: &Path) -> Digest {
     Digest::of(&all)
 }
 
-/// A machine whose only disk is a file.
-struct OnFile<'a> {
-    path: PathBuf,
-    http: Http,
-    world: &'a World,
-}
-
-impl Env for OnFile<'_> {
-    fn claim(&mut self, _claim: &Claim) -> Result<ClaimAnswer, String> {
-        Ok(self.world.held())
-    }
-
-    fn disks(&mut self) -> Vec<Candidate> {
-        vec![world::candidate("disk", self.world.order.disk.clone())]
-    }
-
-    fn open(&mut self, _candidate: &Candidate) -> io::Result<Box<dyn Disk>> {
-        Ok(Box::new(BlockDevice::exclusive(&self.path, 512)?))
-    }
-
-    fn source(&mut self) -> &mut dyn Source {
-        &mut self.http
-    }
-
-    fn make_data(
-        &mut self,
-        disk: &mut dyn Disk,
-        part: &Partition,
-        seeds: &[SeedFile],
-    ) -> Result<(), DataError> {
-        let stage = self.path.with_extension("stage");
-        let made = mkdata::make(disk, part, seeds, Path::new("/sbin/mke2fs"), &stage);
-        assert!(!stage.exists(), "the temporary copy of the key must be removed");
-        made
-    }
-
-    fn variables(&mut self) -> Option<&mut dyn Variables> {
-        None
-    }
-
-    fn uptime_ms(&self) -> u64 {
-        0
-    }
-
-    fn reboot(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// This computer's devices and programs, but not its firmware: a test must not write a boot entry there.
-fn without_firmware(folder: &Path) -> PathBuf {
-    let root = folder.join("root");
-    for made in ["run", "sys"] {
-        fs::create_dir_all(root.join(made)).unwrap();
-    }
-    for path in ["dev", "proc", "sys/block", "bin", "sbin", "usr"] {
-        symlink(Path::new("/").join(path), root.join(path)).unwrap();
-    }
-    root
-}
-
 #[test]
 fn a_block_device_is_installed_with_either_block_size() {
     if !losetup_works("an install on a block device") {
         return;
     }
     for block_bytes in [512, 4096] {
-        let folder = tempdir().unwrap();
-        let file = folder.path().join("disk");
-        File::create(&file).unwrap().set_len(DISK_BYTES).unwrap();
-        let device = Loop::new(&file, block_bytes).unwrap();
+        let (folder, file) = machine(&["dev", "proc", "sys/block", "sbin"]);
+        let device = Loop::new(&file, block_bytes);
         let world = world();
-        let disk = DiskInfo {
-            name: device.name().into(),
-            id: world.order.disk.clone(),
-            model: None,
-            bus: Bus::Other,
-            removable: false,
-            rotational: false,
-            logical_block_bytes: block_bytes,
-            contents: None,
-        };
-        let mut caller = TestCaller { answer: world.held(), disk, reboots: 0 };
-        let at = serve(world.artifacts.clone());
-        let mut machine = MachineEnv::new(without_firmware(folder.path()), at, &mut caller);
-        let (outcome, _) = install(&world, &mut machine);
-        outcome.unwrap();
-        drop(machine);
-        assert_eq!(caller.reboots, 1);
+        assert_eq!(install(&world, folder.path(), device.name(), block_bytes).last().unwrap(), "reboot");
         judge(&world, &device.0, block_bytes, folder.path());
     }
 }

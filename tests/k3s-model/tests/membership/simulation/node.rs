@@ -180,7 +180,7 @@ impl Node {
         self.kept = allowed.to_save;
         self.wants_grant = false;
         self.runs.clone_from(&self.version.k3s);
-        if let StartMode::Join { move_aside: true, .. } = allowed.mode {
+        if let StartMode::Join { archive: true, .. } = allowed.mode {
             world.move_db_aside(self.machine, now);
         }
         if allowed.mode != StartMode::Resume {

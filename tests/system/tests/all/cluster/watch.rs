@@ -1,8 +1,8 @@
 //! Asks etcd on every server all the time, independently of agent and provisioner, and records what must never happen.
 
 use crate::machine::Machine;
+use muster_agent::clock::uptime_ms;
 use muster_agent::node::report::probe::Prober;
-use muster_agent::state::uptime_ms;
 use muster_protocol::etcd::{ClusterIdentity, EtcdMember, OwnMember};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};

@@ -3,7 +3,7 @@
 
 use super::Lab;
 use crate::lan::address;
-use muster_agent::node::report::probe::client::{Answer, Ask, any_certificate};
+use muster_agent::node::report::probe::client::{Ask, HttpResponse, any_certificate};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -39,7 +39,7 @@ impl Credential {
         Self { certificate: read("client-admin.crt"), key: read("client-admin.key") }
     }
 
-    async fn ask(&self, n: u8, json: Option<&str>, limit: Duration) -> Option<Answer> {
+    async fn ask(&self, n: u8, json: Option<&str>, limit: Duration) -> Option<HttpResponse> {
         let client = any_certificate(Some((&self.certificate, &self.key))).unwrap();
         let to = SocketAddr::from((address(n), 6443));
         let ask = Ask { json, changes: json.is_some(), limit, ..Ask::get(to, PATH) };

@@ -16,7 +16,7 @@ pub(super) const PATIENCE: Patience =
     Patience { watch: Duration::from_secs(60), every: Duration::from_secs(5) };
 
 /// What a recovery does. Tests have their own time and their own etcd.
-pub(super) trait Steps {
+pub(super) trait RecoverySteps {
     /// Monotonic.
     fn now(&self) -> Duration;
     async fn pause(&mut self, pause: Duration);
@@ -30,8 +30,8 @@ pub(super) trait Steps {
     async fn carry_out(&mut self) -> anyhow::Result<()>;
 }
 
-/// Changes nothing before [`Steps::carry_out`], so it may be interrupted until then.
-pub(super) async fn run(steps: &mut impl Steps, patience: Patience) -> anyhow::Result<()> {
+/// Changes nothing before [`RecoverySteps::carry_out`], so it may be interrupted until then.
+pub(super) async fn run(steps: &mut impl RecoverySteps, patience: Patience) -> anyhow::Result<()> {
     watch(steps, patience).await?;
     steps.ask()?;
     // The question may have been open for long.
@@ -39,7 +39,7 @@ pub(super) async fn run(steps: &mut impl Steps, patience: Patience) -> anyhow::R
     steps.carry_out().await
 }
 
-async fn watch(steps: &mut impl Steps, patience: Patience) -> anyhow::Result<()> {
+async fn watch(steps: &mut impl RecoverySteps, patience: Patience) -> anyhow::Result<()> {
     let began = steps.now();
     loop {
         steps.look().await?;
@@ -73,7 +73,7 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    impl Steps for Rehearsal {
+    impl RecoverySteps for Rehearsal {
         fn now(&self) -> Duration {
             self.now
         }

@@ -24,14 +24,7 @@ async fn a_server_that_says_nothing_is_given_up_in_time() {
 
 fn acceptor() -> tokio_rustls::TlsAcceptor {
     let made = rcgen::generate_simple_self_signed(["k3s".into()]).unwrap();
-    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    let config = rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], key)
-        .unwrap();
-    tokio_rustls::TlsAcceptor::from(Arc::new(config))
+    crate::testing::tls_acceptor(&made.cert, &made.signing_key)
 }
 
 /// A server that counts its connections, and runs until the test ends.
