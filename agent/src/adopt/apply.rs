@@ -23,10 +23,9 @@ pub fn make_files(root: &Root, plan: &AdoptPlan, program: &Path) -> anyhow::Resu
         getrandom::fill(seed.as_mut()).context("the system gives no random bytes")?;
         root.write(KEY, SecretKey::from_seed(*seed).seed(), 0o600)?;
     }
-    for NewFile { path, content } in &plan.files {
+    for NewFile { path, content } in plan.files.iter().filter(|file| !is_replaced(root, &file.path)) {
         changed |= match content {
             NewContent::Text(text) => root.write_if_other(path, text, 0o644)?,
-            NewContent::Link(_) if is_replaced(root, path) => false,
             NewContent::Link(to) => link(root, path, to)?,
             NewContent::Program => {
                 root.write_if_other(AGENT, &fs::read(program).context("reading this program")?, 0o755)?

@@ -2,7 +2,7 @@
 
 use super::facts::{MachineFacts, Membership};
 use crate::node::adopted::hosts::HOSTS;
-use crate::node::adopted::journal::{AGENT, ENABLED, Journal, TOOLS, UNIT};
+use crate::node::adopted::journal::{AGENT, ENABLED, Journal, TOOLS, UNIT, UNITS};
 use crate::node::k3s::files::K3S;
 use crate::state::{HOME, TRUST};
 use muster_protocol::signed::Trust;
@@ -12,17 +12,11 @@ use std::net::SocketAddr;
 
 const BOOTED_AGENT: &str = "/run/muster/bin/muster-agent";
 
-/// The same units as in the node image.
-const UNITS: [(&str, &str); 3] = [
-    (
-        "/etc/systemd/system/k3s.service",
-        include_str!("../../../images/node/root/etc/systemd/system/k3s.service"),
-    ),
-    (
-        "/etc/systemd/system/k3s-agent.service",
-        include_str!("../../../images/node/root/etc/systemd/system/k3s-agent.service"),
-    ),
-    (UNIT, include_str!("../../../images/node/root/etc/systemd/system/muster-agent.service")),
+/// The contents of [`UNITS`]: the same as in the node image.
+const UNIT_TEXTS: [&str; 3] = [
+    include_str!("../../../images/node/root/etc/systemd/system/k3s.service"),
+    include_str!("../../../images/node/root/etc/systemd/system/k3s-agent.service"),
+    include_str!("../../../images/node/root/etc/systemd/system/muster-agent.service"),
 ];
 
 /// What k3s, the kubelet and the agent make while they run.
@@ -95,7 +89,8 @@ pub fn plan(
             files.push(file(&link, NewContent::Link(K3S)));
         }
     }
-    files.extend(UNITS.map(|(path, text)| file(path, NewContent::Text(unit(text).into_bytes()))));
+    let units = UNITS.into_iter().zip(UNIT_TEXTS);
+    files.extend(units.map(|(path, text)| file(path, NewContent::Text(unit(text).into_bytes()))));
     files.push(file(ENABLED, NewContent::Link(UNIT)));
     let paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).chain(LATER.iter().copied()).collect();
     journal.note(&paths, exists);
@@ -153,7 +148,9 @@ pub fn describe(plan: &AdoptPlan, facts: &MachineFacts, trust: &Trust, networks:
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::adopted::journal::UNIT_DIGESTS;
     use crate::testing::Cluster;
+    use muster_protocol::ids::Digest;
 
     const DEBIAN: &[&str] = &[
         "/etc",
@@ -211,9 +208,11 @@ mod tests {
 
     #[test]
     fn the_units_are_those_of_the_node_image_with_another_path_to_the_agent() {
-        for (path, text) in UNITS {
+        for (path, text) in UNITS.into_iter().zip(UNIT_TEXTS) {
             let unit = unit(text);
             assert!(unit.contains(AGENT) && !unit.contains("/run/muster/bin"), "{path}: {unit}");
+            let digest = Digest::of(unit.as_bytes()).to_string();
+            assert!(UNIT_DIGESTS.contains(&&*digest), "{path} has changed: add {digest} to UNIT_DIGESTS");
         }
     }
 

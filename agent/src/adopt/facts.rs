@@ -1,7 +1,6 @@
 //! Looks at what decides whether this machine can be adopted. Changes nothing.
 
-use super::preflight::TRACES;
-use crate::node::adopted::journal::Journal;
+use crate::node::adopted::journal::{Journal, UNITS, is_replaced};
 use crate::state::{MANIFEST, Root, StateError};
 use muster_protocol::signed::Trust;
 
@@ -15,6 +14,8 @@ pub struct MachineFacts {
     pub free_bytes: Option<u64>,
     /// Which paths of [`TRACES`] exist.
     pub traces: Vec<&'static str>,
+    /// Which of Muster's units exist with other contents than Muster writes.
+    pub changed_units: Vec<&'static str>,
     /// TCP ports on which a program listens.
     pub listening: Vec<u16>,
     pub lacks_default_route: bool,
@@ -43,6 +44,53 @@ pub enum Membership {
     Adopted { journal: Journal, cluster: Option<Trust> },
 }
 
+/// What another Kubernetes leaves on a disk.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Trace {
+    pub what: &'static str,
+    pub paths: &'static [&'static str],
+    pub remove: &'static str,
+}
+
+pub const TRACES: &[Trace] = &[
+    Trace {
+        what: "k3s",
+        paths: &[
+            "/var/lib/rancher/k3s",
+            "/etc/rancher/k3s",
+            "/usr/local/bin/k3s",
+            "/etc/systemd/system/k3s.service",
+            "/etc/systemd/system/k3s-agent.service",
+        ],
+        remove: "k3s-uninstall.sh or k3s-agent-uninstall.sh removes it",
+    },
+    Trace {
+        what: "RKE2",
+        paths: &["/var/lib/rancher/rke2", "/etc/rancher/rke2", "/usr/local/bin/rke2"],
+        remove: "rke2-uninstall.sh removes it",
+    },
+    Trace {
+        what: "MicroK8s",
+        paths: &["/var/snap/microk8s", "/snap/microk8s"],
+        remove: "snap remove --purge microk8s",
+    },
+    Trace {
+        what: "k0s",
+        paths: &["/var/lib/k0s", "/etc/k0s", "/usr/local/bin/k0s"],
+        remove: "k0s stop, then k0s reset",
+    },
+    Trace {
+        what: "Kubernetes",
+        paths: &["/etc/kubernetes", "/var/lib/kubelet"],
+        remove: "kubeadm reset, then remove the packages, /etc/kubernetes and /var/lib/kubelet",
+    },
+    Trace {
+        what: "Kata Containers",
+        paths: &["/opt/kata"],
+        remove: "remove it: Muster puts its own version there",
+    },
+];
+
 pub fn look(root: &Root) -> Result<MachineFacts, StateError> {
     let text = |path: &str| {
         String::from_utf8_lossy(&root.read(path).ok().flatten().unwrap_or_default()).into_owned()
@@ -65,6 +113,7 @@ pub fn look(root: &Root) -> Result<MachineFacts, StateError> {
             .filter(|path| root.exists(path))
             .copied()
             .collect(),
+        changed_units: UNITS.into_iter().filter(|path| is_replaced(root, path)).collect(),
         listening,
         lacks_default_route: lacks_default_route(&text("/proc/net/route")),
         firewall: firewall(root, &text("/etc/ufw/ufw.conf")),

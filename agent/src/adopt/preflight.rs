@@ -1,59 +1,12 @@
 //! Decides whether this machine can be adopted. Pure.
 
-use super::facts::{MachineFacts, Membership};
+use super::facts::{MachineFacts, Membership, TRACES, Trace};
 use muster_protocol::signed::Trust;
 
 /// k3s with its images, Kata Containers, and some pods.
 const ROOM: u64 = 5 << 30;
 /// The Kubernetes API and the kubelet.
 const PORTS: [u16; 2] = [6443, 10250];
-
-/// What another Kubernetes leaves on a disk.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Trace {
-    pub what: &'static str,
-    pub paths: &'static [&'static str],
-    pub remove: &'static str,
-}
-
-pub const TRACES: &[Trace] = &[
-    Trace {
-        what: "k3s",
-        paths: &[
-            "/var/lib/rancher/k3s",
-            "/etc/rancher/k3s",
-            "/usr/local/bin/k3s",
-            "/etc/systemd/system/k3s.service",
-            "/etc/systemd/system/k3s-agent.service",
-        ],
-        remove: "k3s-uninstall.sh or k3s-agent-uninstall.sh removes it",
-    },
-    Trace {
-        what: "RKE2",
-        paths: &["/var/lib/rancher/rke2", "/etc/rancher/rke2", "/usr/local/bin/rke2"],
-        remove: "rke2-uninstall.sh removes it",
-    },
-    Trace {
-        what: "MicroK8s",
-        paths: &["/var/snap/microk8s", "/snap/microk8s"],
-        remove: "snap remove --purge microk8s",
-    },
-    Trace {
-        what: "k0s",
-        paths: &["/var/lib/k0s", "/etc/k0s", "/usr/local/bin/k0s"],
-        remove: "k0s stop, then k0s reset",
-    },
-    Trace {
-        what: "Kubernetes",
-        paths: &["/etc/kubernetes", "/var/lib/kubelet"],
-        remove: "kubeadm reset, then remove the packages, /etc/kubernetes and /var/lib/kubelet",
-    },
-    Trace {
-        what: "Kata Containers",
-        paths: &["/opt/kata"],
-        remove: "remove it: Muster puts its own version there",
-    },
-];
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdoptRefusal {
@@ -85,6 +38,10 @@ pub enum AdoptRefusal {
         "this machine belongs to the cluster `{cluster}`\nhint: muster node remove NAME there, or muster-agent leave here"
     )]
     OtherCluster { cluster: String },
+    #[error(
+        "{path} is not as Muster wrote it, and is not overwritten\nhint: move it away, and adopt again; settings of your own belong in a drop-in (systemctl edit)"
+    )]
+    ChangedUnit { path: &'static str },
 }
 
 /// Everything that speaks against adopting this machine for the cluster of `trust`.
@@ -93,6 +50,7 @@ pub fn refusals(facts: &MachineFacts, trust: &Trust) -> Vec<AdoptRefusal> {
     let mut refuse = |is_so: bool, refusal: AdoptRefusal| found.extend(is_so.then_some(refusal));
     refuse(!facts.is_root, AdoptRefusal::NotRoot);
     refuse(!facts.has_systemd, AdoptRefusal::NoSystemd);
+    let changed = facts.changed_units.iter();
     match &facts.membership {
         // k3s and its ports are ours then.
         Membership::Adopted { journal, cluster } => {
@@ -103,6 +61,7 @@ pub fn refusals(facts: &MachineFacts, trust: &Trust) -> Vec<AdoptRefusal> {
             if let Some(other) = cluster.as_ref().filter(|cluster| cluster.cluster != trust.cluster) {
                 refuse(true, AdoptRefusal::OtherCluster { cluster: other.cluster_name.clone() });
             }
+            found.extend(changed.map(|path| AdoptRefusal::ChangedUnit { path }));
             return found;
         }
         Membership::Installed => return [found, vec![AdoptRefusal::Installed]].concat(),
@@ -120,6 +79,9 @@ pub fn refusals(facts: &MachineFacts, trust: &Trust) -> Vec<AdoptRefusal> {
         let path = paths.iter().find(|path| facts.traces.contains(path));
         found.extend(path.map(|path| AdoptRefusal::OtherKubernetes { what, path, remove }));
     }
+    // The units of another k3s were named above.
+    let changed = changed.filter(|path| !facts.traces.contains(path));
+    found.extend(changed.map(|path| AdoptRefusal::ChangedUnit { path }));
     found.extend(facts.lacks_default_route.then_some(AdoptRefusal::NoDefaultRoute));
     let taken = PORTS.into_iter().filter(|port| facts.listening.contains(port));
     found.extend(taken.map(|port| AdoptRefusal::PortTaken { port }));

@@ -6,7 +6,7 @@ use crate::adopt::changes::plan;
 use crate::adopt::facts::{MachineFacts, Membership};
 use crate::durable::make_folder;
 use crate::node::adopted::hosts;
-use crate::node::adopted::journal::{AGENT, ENABLED, UNIT};
+use crate::node::adopted::journal::{AGENT, ENABLED, UNIT, UNITS};
 use crate::node::adopted::leave::{by_hand, finish, undo};
 use crate::remove::remove_tree;
 use crate::testing::{Cluster, Scratch, files_below, has_own_mounts, mount_at, scratch};
@@ -95,20 +95,19 @@ fn a_unit_that_the_owner_has_changed_is_neither_overwritten_nor_deleted() {
         // Masked.
         |unit| fs::remove_file(unit).and_then(|()| symlink("/dev/null", unit)).unwrap(),
     ];
-    let units = ["/etc/systemd/system/k3s.service", "/etc/systemd/system/k3s-agent.service", UNIT];
-    for (unit, change) in units.into_iter().zip(changes) {
+    for (unit, change) in UNITS.into_iter().zip(changes) {
         let (root, trust) = (machine(), Cluster::new().trust);
         adopt(&root);
         change(&root.path(unit));
         let own = root.read(unit).unwrap();
-        // The owner may change it while the question is open, so the plan can name it.
+        // Without the checks before it, as when the owner changes it while the question is open.
         adopt(&root);
         assert!(root.read(unit).unwrap() == own, "{unit} was overwritten");
         let refused = look(&root, &trust).unwrap_err().to_string();
         assert!(refused.contains(&format!("{unit} is not as Muster wrote it")), "{refused}");
         by_hand(&root).unwrap();
         assert!(root.read(unit).unwrap() == own, "{unit} was deleted");
-        assert_eq!(units.iter().filter(|unit| root.exists(unit)).count(), 1);
+        assert_eq!(UNITS.iter().filter(|unit| root.exists(unit)).count(), 1);
     }
 }
 

@@ -2,6 +2,7 @@
 //! repeated, and all of them can be undone.
 
 use crate::state::{HOME, Root, StateError};
+use muster_protocol::ids::Digest;
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -11,6 +12,14 @@ pub(crate) const JOURNAL: &str = "/var/lib/muster/adopted";
 pub(crate) const AGENT: &str = "/var/lib/muster/bin/muster-agent";
 pub(crate) const SERVICE: &str = "muster-agent.service";
 pub(crate) const UNIT: &str = "/etc/systemd/system/muster-agent.service";
+pub(crate) const UNITS: [&str; 3] =
+    ["/etc/systemd/system/k3s.service", "/etc/systemd/system/k3s-agent.service", UNIT];
+/// SHA-256 of every unit that any release has written there. When a unit changes, add its digest and keep the old one.
+pub(crate) const UNIT_DIGESTS: &[&str] = &[
+    "5f90e8f79e468bf7f6abb5f61e388f125aabbc40fd1b2e308c90324cf9cc56ab",
+    "96a9be7f7e747dd0f801ca38ad60b46a3fe38a5ecd7d2b75d1efb041afa3ebc7",
+    "96eeec63520dfe31990feb869aa60613e6f9fabf2f1876407e01dc44d6727619",
+];
 /// What `systemctl enable` would make.
 pub(crate) const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/muster-agent.service";
 /// Tools that k3s contains. One that the machine already has stays as it is.
@@ -78,10 +87,13 @@ fn is_link(path: &str) -> bool {
     path == "/opt/kata" || program.is_some_and(|name| name == "k3s" || TOOLS.contains(&name))
 }
 
-/// Whether the owner has put something else where a link of ours was. It is left alone.
+/// Whether the owner has changed or replaced a unit or a link of ours. It is left alone.
 pub(crate) fn is_replaced(root: &Root, path: &str) -> bool {
-    let is_ours = || std::fs::read_link(root.path(path)).is_ok_and(|to| to.starts_with(HOME));
-    is_link(path) && root.exists(path) && !is_ours()
+    let file = root.path(path);
+    let is_our_link = || std::fs::read_link(&file).is_ok_and(|to| to.starts_with(HOME));
+    let is_known = |text: Vec<u8>| UNIT_DIGESTS.contains(&&*Digest::of(&text).to_string());
+    let is_our_unit = || !file.is_symlink() && std::fs::read(&file).is_ok_and(is_known);
+    root.exists(path) && ((is_link(path) && !is_our_link()) || (UNITS.contains(&path) && !is_our_unit()))
 }
 
 /// `/a/b/c` → `/a`, `/a/b`, `/a/b/c`.

@@ -115,6 +115,7 @@ fn remove_if_empty(root: &Root, folders: &[String]) {
 
 fn remove(root: &Root, path: &str) -> anyhow::Result<()> {
     if is_replaced(root, path) {
+        tracing::warn!("{path} stays, because it is not as Muster wrote it; delete it if you do not need it");
         return Ok(());
     }
     let path = root.path(path);
