@@ -166,5 +166,4 @@ fn accept(facts: &BootFacts<'_>, signed: &Signed<Order>) -> Result<Verified<Orde
 }
 
 #[cfg(test)]
-#[path = "decide_tests.rs"]
 mod tests;

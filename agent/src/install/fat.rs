@@ -121,8 +121,10 @@ pub fn layout(
         rest.push((geometry.cluster_at(start), bytes));
     }
     let used = clusters.table.len() as u64 - 2;
-    let mut table: Vec<u8> = clusters.table.iter().flat_map(|entry| entry.to_le_bytes()).collect();
-    table.resize(usize::try_from(geometry.table_sectors * geometry.sector).unwrap_or(0), 0);
+    let mut table = vec![0; usize::try_from(geometry.table_sectors * geometry.sector).unwrap_or(0)];
+    for (place, entry) in table.chunks_exact_mut(4).zip(&clusters.table) {
+        place.copy_from_slice(&entry.to_le_bytes());
+    }
     rest.extend([(geometry.table_at(0), table.clone()), (geometry.table_at(1), table)]);
 
     let mut reserved = reserved(&geometry, serial, label, used);

@@ -78,11 +78,10 @@ pub fn table(plan: &Plan) -> Vec<(u64, Vec<u8>)> {
 }
 
 fn entries(plan: &Plan) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(ENTRIES_BYTES as usize);
-    for part in plan.parts() {
-        bytes.extend_from_slice(&entry(part, u64::from(plan.block_bytes)));
+    let mut bytes = vec![0; ENTRIES_BYTES as usize];
+    for (place, part) in bytes.chunks_exact_mut(128).zip(plan.parts()) {
+        place.copy_from_slice(&entry(part, u64::from(plan.block_bytes)));
     }
-    bytes.resize(ENTRIES_BYTES as usize, 0);
     bytes
 }
 

@@ -37,13 +37,13 @@ fn an_installation_killed_at_any_moment_is_completed_by_the_next_run() {
     }
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
+    let archive = archive(dir);
     let mut cut_short = 0;
     for moment in 0..24 {
         let root = dir.join(moment.to_string());
         let base = root.join("var/lib/muster/kata");
         fs::create_dir_all(&base).unwrap();
-        fs::write(dir.join("archive"), archive(dir)).unwrap();
-        fs::copy(dir.join("archive"), root.join("archive")).unwrap();
+        fs::write(root.join("archive"), &archive).unwrap();
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "kata::an_installation_killed_at_any_moment_is_completed_by_the_next_run"])
             .env(CHILD, &root)
@@ -91,15 +91,13 @@ fn run(root: &Path) -> bool {
 
 fn archive(dir: &Path) -> Vec<u8> {
     let folder = dir.join("files/opt/kata/share");
-    if !folder.exists() {
-        fs::create_dir_all(&folder).unwrap();
-        for n in 0..FILES {
-            fs::write(folder.join(n.to_string()), format!("{n} ").repeat(2000)).unwrap();
-        }
+    fs::create_dir_all(&folder).unwrap();
+    for n in 0..FILES {
+        fs::write(folder.join(n.to_string()), format!("{n} ").repeat(2000)).unwrap();
     }
     let tar = Command::new("tar").arg("-C").arg(dir.join("files")).args(["-c", "opt"]).output().unwrap();
     assert!(tar.status.success());
-    ruzstd::encoding::compress_to_vec(tar.stdout.as_slice(), ruzstd::encoding::CompressionLevel::Fastest)
+    zstd::bulk::compress(&tar.stdout, 1).unwrap()
 }
 
 /// Counts the files and folders below a folder.

@@ -165,7 +165,7 @@ pub(crate) mod testing {
     }
 
     pub(crate) fn zst(bytes: &[u8]) -> Vec<u8> {
-        ruzstd::encoding::compress_to_vec(bytes, ruzstd::encoding::CompressionLevel::Fastest)
+        zstd::bulk::compress(bytes, 1).unwrap()
     }
 }
 

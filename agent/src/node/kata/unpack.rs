@@ -235,7 +235,7 @@ mod tests {
     }
 
     fn run_tar(tar: &[u8], folder: &Path) -> Result<(), UnpackError> {
-        make_folder(folder).unwrap();
+        fs::create_dir(folder).unwrap();
         unpack(Digest([0; 32]), zst(tar).as_slice(), folder)
     }
 

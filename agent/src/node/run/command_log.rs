@@ -128,7 +128,8 @@ impl CommandLog {
     }
 }
 
-/// The outcome as text for the provisioner: an error with its causes. Older provisioners look for words in it.
+/// The outcome as text for the provisioner: an error with its causes. `Error::msg` at a step leaves its
+/// causes out. Keep these texts as they are, because provisioners look for words in some of them.
 pub(super) fn result(fence: Number, outcome: anyhow::Result<String>) -> CommandResult {
     CommandResult { fence, outcome: outcome.map(cut).map_err(|error| cut(format!("{error:#}"))) }
 }

@@ -2,12 +2,16 @@
 
 use muster_agent::install::disk::Disk;
 use muster_agent::install::{gpt, plan::Plan};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 const BLOCK: usize = 4096;
-pub type Blocks = BTreeMap<u64, Arc<[u8; BLOCK]>>;
+/// Most bytes that an install writes are zeros. They are neither copied nor stored.
+static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
+pub type Blocks = BTreeMap<u64, Arc<[u8]>>;
 
 /// Which writes since the last flush survive a power cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +32,7 @@ pub struct Medium {
     durable: Blocks,
     /// `durable` and everything written since the last flush.
     seen: Blocks,
-    unflushed: Vec<(u64, Vec<u8>)>,
+    unflushed: Vec<(u64, Cow<'static, [u8]>)>,
     /// Writes and flushes since the last power-on.
     pub operations: u64,
     pub writes: u64,
@@ -65,6 +69,9 @@ impl MemoryDisk {
     pub fn power_on(&self, kept: Kept, random: &mut Random) {
         let mut medium = self.0.lock().unwrap();
         for (at, bytes) in std::mem::take(&mut medium.unflushed) {
+            if changed_blocks(&medium.durable, at, &bytes).is_empty() {
+                continue;
+            }
             let grain = match kept {
                 Kept::Nothing => continue,
                 Kept::Everything => bytes.len(),
@@ -104,7 +111,7 @@ impl MemoryDisk {
     }
 
     /// Every block that is not zero, except those of the given range. Equal disks have equal contents.
-    pub fn contents(&self, without: std::ops::Range<u64>) -> Blocks {
+    pub fn contents(&self, without: Range<u64>) -> Blocks {
         let medium = self.0.lock().unwrap();
         let outside = |number: &u64| !without.contains(&(number * BLOCK as u64));
         medium
@@ -116,7 +123,7 @@ impl MemoryDisk {
     }
 
     /// The blocks of a range that are not zero.
-    pub fn within(&self, range: std::ops::Range<u64>) -> Blocks {
+    pub fn within(&self, range: Range<u64>) -> Blocks {
         let blocks = range.start / BLOCK as u64..range.end / BLOCK as u64;
         let medium = self.0.lock().unwrap();
         medium.durable.range(blocks).map(|(number, block)| (*number, block.clone())).collect()
@@ -177,15 +184,16 @@ impl Disk for MemoryDisk {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut medium = self.0.lock().unwrap();
         medium.inside(offset, bytes.len())?;
+        let bytes = if is_zero(bytes) { Cow::Borrowed(&ZEROS[..bytes.len()]) } else { bytes.to_vec().into() };
         let was_off = medium.power_off;
         let operated = medium.operate();
         medium.writes += 1;
         if !was_off {
             // The write during which the power is cut may be on the disk too, whole or in part.
-            medium.unflushed.push((offset, bytes.to_vec()));
+            medium.unflushed.push((offset, bytes.clone()));
         }
         operated?;
-        put(&mut medium.seen, offset, bytes);
+        put(&mut medium.seen, offset, &bytes);
         if let Some(bad) = medium.bad_byte.filter(|bad| (offset..offset + bytes.len() as u64).contains(bad)) {
             put(&mut medium.seen, bad, &[bytes[(bad - offset) as usize] ^ 1]);
         }
@@ -202,45 +210,48 @@ impl Disk for MemoryDisk {
     }
 }
 
+pub fn is_zero(bytes: &[u8]) -> bool {
+    bytes.as_ptr() == ZEROS.as_ptr() || ZEROS.starts_with(bytes)
+}
+
+/// The numbers of the blocks that these bytes touch.
+fn touched(at: u64, length: usize) -> Range<u64> {
+    at / BLOCK as u64..(at + length as u64).div_ceil(BLOCK as u64)
+}
+
+/// Zeros can change only blocks that are stored.
+fn changed_blocks(blocks: &Blocks, at: u64, bytes: &[u8]) -> Vec<u64> {
+    let touched = touched(at, bytes.len());
+    if is_zero(bytes) {
+        blocks.range(touched).map(|(number, _)| *number).collect()
+    } else {
+        touched.collect()
+    }
+}
+
+/// What a block and the bytes at `at` have in common: as a range of the block, and as one of the bytes.
+fn overlap(number: u64, at: u64, length: usize) -> (Range<usize>, Range<usize>) {
+    let (block, at) = (number as usize * BLOCK, at as usize);
+    let (from, to) = (block.max(at), (block + BLOCK).min(at + length));
+    (from - block..to - block, from - at..to - at)
+}
+
 fn put(blocks: &mut Blocks, at: u64, bytes: &[u8]) {
-    let mut done = 0;
-    while done < bytes.len() {
-        let place = at + done as u64;
-        let (number, within) = (place / BLOCK as u64, (place % BLOCK as u64) as usize);
-        let length = (BLOCK - within).min(bytes.len() - done);
-        let piece = &bytes[done..done + length];
-        done += length;
-        if length == BLOCK {
-            if *piece == [0; BLOCK] {
-                blocks.remove(&number);
-            } else {
-                let mut block = [0; BLOCK];
-                block.copy_from_slice(piece);
-                blocks.insert(number, Arc::new(block));
-            }
-            continue;
-        }
-        let mut block = blocks.get(&number).map_or([0; BLOCK], |block| **block);
-        block[within..within + length].copy_from_slice(piece);
-        if block == [0; BLOCK] {
+    for number in changed_blocks(blocks, at, bytes) {
+        let (in_block, in_bytes) = overlap(number, at, bytes.len());
+        let block = Arc::make_mut(blocks.entry(number).or_insert_with(|| ZEROS[..BLOCK].into()));
+        block[in_block].copy_from_slice(&bytes[in_bytes]);
+        if is_zero(block) {
             blocks.remove(&number);
-        } else {
-            blocks.insert(number, Arc::new(block));
         }
     }
 }
 
 fn get(blocks: &Blocks, at: u64, into: &mut [u8]) {
-    let mut done = 0;
-    while done < into.len() {
-        let place = at + done as u64;
-        let (number, within) = (place / BLOCK as u64, (place % BLOCK as u64) as usize);
-        let length = (BLOCK - within).min(into.len() - done);
-        match blocks.get(&number) {
-            Some(block) => into[done..done + length].copy_from_slice(&block[within..within + length]),
-            None => into[done..done + length].fill(0),
-        }
-        done += length;
+    into.fill(0);
+    for (number, block) in blocks.range(touched(at, into.len())) {
+        let (in_block, in_bytes) = overlap(*number, at, into.len());
+        into[in_bytes].copy_from_slice(&block[in_block]);
     }
 }
 

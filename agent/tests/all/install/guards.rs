@@ -305,7 +305,8 @@ fn an_order_that_another_key_took_is_refused() {
 #[test]
 fn a_claim_answered_with_another_nodes_or_classes_manifest_is_not_believed() {
     let world = World::new();
-    let believed = |answer| verify_answer(answer, &world.order(), &world.cluster.trust, Some(1_750_000_000));
+    let believed =
+        |answer| verify_answer(answer, &world.signed().0, &world.cluster.trust, Some(1_750_000_000));
     assert!(believed(world.held()).is_ok());
     let mut other = World::new();
     other.order.node = "mini-pc-2".parse().unwrap();

@@ -96,7 +96,7 @@ impl Env for Lab<'_> {
         }
         self.state = OrderState::Held;
         ensure!(!std::mem::take(&mut self.lose_claim_answer), "connection reset");
-        Ok(self.world.held())
+        Ok(self.world.signed().1)
     }
 
     fn disks(&mut self) -> Vec<Candidate> {
@@ -127,7 +127,7 @@ impl Env for Lab<'_> {
                 if let Content::File(bytes) = &seed.what {
                     block.extend_from_slice(bytes);
                 }
-                block.resize(block.len().next_multiple_of(4096), 0);
+                block.append(&mut vec![0; block.len().next_multiple_of(4096) - block.len()]);
                 write((1 + number as u64) * 8192, &block)?;
             }
             let mut superblock = [0; 4096];

@@ -18,6 +18,7 @@ use muster_protocol::signed::{Recipient, SignedBy, Verified};
 use muster_protocol::sync::ClaimAnswer;
 use muster_protocol::wire;
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 
 pub const CLUSTER: ClusterId = ClusterId([9; 16]);
 pub const MIB: u64 = 1 << 20;
@@ -38,6 +39,7 @@ pub struct World {
     pub image: Vec<u8>,
     pub order: Order,
     pub sizes: Sizes,
+    signed: Mutex<Option<(Verified<Order>, ClaimAnswer)>>,
 }
 
 impl World {
@@ -76,14 +78,16 @@ impl World {
             expires_at: 1_800_000_000,
         };
         let artifacts = [index, blob, loader, uki].map(|bytes| (Digest::of(&bytes), bytes)).into();
-        Self { cluster, key, artifacts, image: raw.to_vec(), order, sizes: SMALL }
+        Self { cluster, key, artifacts, image: raw.to_vec(), order, sizes: SMALL, signed: Mutex::default() }
     }
 
-    pub fn order(&self) -> Verified<Order> {
-        self.cluster
-            .sign(&self.order)
-            .verify(SignedBy::Online(&self.cluster.trust), &Recipient::default())
-            .unwrap()
+    /// The verified order and the answer to its claim. They are signed again only after the order has changed.
+    pub fn signed(&self) -> (Verified<Order>, ClaimAnswer) {
+        let mut kept = self.signed.lock().unwrap();
+        kept.take_if(|(order, _)| *order.get() != self.order);
+        let by = SignedBy::Online(&self.cluster.trust);
+        let order = || self.cluster.sign(&self.order).verify(by, &Recipient::default()).unwrap();
+        kept.get_or_insert_with(|| (order(), self.held())).clone()
     }
 
     /// Runs the installer under this order.
@@ -93,7 +97,7 @@ impl World {
         workers: usize,
         report: &mut dyn FnMut(Event),
     ) -> Result<(), Failed> {
-        let (order, trust, now) = (&self.order(), &self.cluster.trust, Some(1_750_000_000));
+        let (order, trust, now) = (&self.signed().0, &self.cluster.trust, Some(1_750_000_000));
         let job = Job { order, trust, key: &self.key, arch: Arch::X86_64, sizes: self.sizes, workers, now };
         run(&job, env, report)
     }
@@ -165,14 +169,13 @@ pub fn image(length: usize) -> Vec<u8> {
 
 /// Packs an image as the provisioner does. Returns the index and the blob.
 pub fn pack(raw: &[u8], frame: u64) -> (Vec<u8>, Vec<u8>) {
-    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
     let mut blob = Vec::new();
     let mut frames = Vec::new();
     for piece in raw.chunks(frame as usize) {
         let stored = if piece.iter().all(|byte| *byte == 0) {
             Stored::Zero
         } else {
-            let packed = compress_to_vec(piece, CompressionLevel::Fastest);
+            let packed = zstd::bulk::compress(piece, 1).unwrap();
             let stored = Stored::Zstd { offset: blob.len() as u64, bytes: packed.len() as u32 };
             blob.extend_from_slice(&packed);
             stored

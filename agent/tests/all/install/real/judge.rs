@@ -1,12 +1,12 @@
 //! Checks an installed disk with `sfdisk`, `fsck.fat`, `e2fsck` and other tools.
 
 use super::tools::tool;
-use super::whole::DISK_BYTES;
-use crate::install::world::{CLUSTER, World};
+use crate::install::disk::is_zero;
+use crate::install::world::World;
 use muster_agent::install::blockdev::BlockDevice;
 use muster_agent::install::disk::Disk;
 use muster_agent::install::marker::read_marker;
-use muster_agent::install::plan::{Plan, Sizes, plan};
+use muster_agent::install::plan::Plan;
 use muster_protocol::ids::Digest;
 use muster_protocol::marker::MarkerState;
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ pub(crate) fn judge(world: &World, path: &Path, block_bytes: u32, folder: &Path)
     assert_eq!(marker.state, MarkerState::Installed);
     let slot = marker.slots[0].as_ref().unwrap();
     assert_eq!(slot.kernel_release, "6.12.48+deb13-amd64");
-    let plan = plan(DISK_BYTES, block_bytes, &Sizes::STANDARD, CLUSTER, world.order.number).unwrap();
+    let plan = world.plan(block_bytes);
     let text = path.to_str().unwrap();
 
     tool("sfdisk", &["--verify", text]);
@@ -39,11 +39,10 @@ pub(crate) fn judge(world: &World, path: &Path, block_bytes: u32, folder: &Path)
     judge_data(text, &plan);
     // The node key is on the data partition and nowhere else.
     let mut chunk = vec![0; 1 << 20];
-    let zeros = chunk.clone();
     for at in (0..plan.slots[0].bytes.start + (16 << 20)).step_by(chunk.len()) {
         disk.read_at(at, &mut chunk).unwrap();
         assert!(
-            chunk == zeros || !chunk.windows(32).any(|bytes| bytes == world.key.seed()),
+            is_zero(&chunk) || !chunk.windows(32).any(|bytes| bytes == world.key.seed()),
             "the key is also at {at}"
         );
     }
@@ -57,7 +56,7 @@ fn judge_esp(world: &World, disk: &mut BlockDevice, plan: &Plan, folder: &Path, 
     let mut chunk = vec![0; 1 << 20];
     for at in (plan.esp.bytes.clone()).step_by(chunk.len()) {
         disk.read_at(at, &mut chunk).unwrap();
-        if chunk.iter().any(|byte| *byte != 0) {
+        if !is_zero(&chunk) {
             std::os::unix::fs::FileExt::write_all_at(&file, &chunk, at - plan.esp.bytes.start).unwrap();
         }
     }

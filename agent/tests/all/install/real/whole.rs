@@ -3,8 +3,6 @@
 use super::judge::judge;
 use super::tools::{Loop, losetup_works};
 use crate::install::world::{self, World, disk_id, image, noise};
-use muster_agent::install::blockdev::BlockDevice;
-use muster_agent::install::disk::Disk;
 use muster_agent::install::env::MachineEnv;
 use muster_agent::install::fetch::Http;
 use muster_agent::install::plan::Sizes;
@@ -20,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use tempfile::{TempDir, tempdir};
 
-pub(crate) const DISK_BYTES: u64 = 24 << 30;
+const DISK_BYTES: u64 = 24 << 30;
 
 /// Serves files as the provisioner does on port 80. Connections stay open.
 fn serve(artifacts: BTreeMap<Digest, Vec<u8>>) -> SocketAddr {
@@ -68,8 +66,8 @@ fn world() -> World {
     let mut world = World::with_image(&image((9 << 20) + 8192), Sizes::STANDARD.frame);
     world.sizes = Sizes::STANDARD;
     world.order.disk = disk_id(DISK_BYTES);
-    // Realistic sizes, so that files span many clusters.
-    let (uki, loader) = (noise(31_000_001, 5), noise(120_000, 6));
+    // The UKI spans several sectors of the FAT, and needs several writes.
+    let (uki, loader) = (noise(3_100_001, 5), noise(120_000, 6));
     (world.order.uki, world.order.uki_bytes) = (Digest::of(&uki), uki.len() as u64);
     (world.order.loader, world.order.loader_bytes) = (Digest::of(&loader), loader.len() as u64);
     world.artifacts.extend([(world.order.uki, uki), (world.order.loader, loader)]);
@@ -123,21 +121,9 @@ fn a_file_becomes_a_disk_that_other_tools_accept() {
     assert_eq!(steps.join(" "), "claim choose wipe partition write verify esp seed bootentry mark reboot");
 
     // The same order again, as after a lost report: nothing is written.
-    let before = digest_of_used(&path);
+    let before = path.metadata().unwrap().modified().unwrap();
     install(&world, folder.path(), "disk", 512);
-    assert_eq!(before, digest_of_used(&path));
-}
-
-/// A hash of the first 600 MiB. They hold everything that an install writes, except the data partition.
-fn digest_of_used(path: &Path) -> Digest {
-    let mut disk = BlockDevice::read_only(path, 512).unwrap();
-    let mut all = vec![];
-    let mut chunk = vec![0; 1 << 20];
-    for at in (0..600 << 20).step_by(chunk.len()) {
-        disk.read_at(at, &mut chunk).unwrap();
-        all.extend_from_slice(&Digest::of(&chunk).0);
-    }
-    Digest::of(&all)
+    assert_eq!(before, path.metadata().unwrap().modified().unwrap());
 }
 
 #[test]
@@ -145,10 +131,10 @@ fn a_block_device_is_installed_with_either_block_size() {
     if !losetup_works("an install on a block device") {
         return;
     }
+    let world = world();
     for block_bytes in [512, 4096] {
         let (folder, file) = machine(&["dev", "proc", "sys/block", "sbin"]);
         let device = Loop::new(&file, block_bytes);
-        let world = world();
         assert_eq!(install(&world, folder.path(), device.name(), block_bytes).last().unwrap(), "reboot");
         judge(&world, &device.0, block_bytes, folder.path());
     }
