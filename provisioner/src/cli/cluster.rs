@@ -3,8 +3,8 @@
 use super::client::Client;
 use super::exit::{Code, Failure};
 use super::{Common, Output, print};
-use crate::core::status::picture::Picture;
 use crate::serve::operator_api::NodeRequest;
+use crate::status::summary::ClusterStatus;
 use crate::store::rows::EventRow;
 use clap::{Args, Subcommand};
 use muster_protocol::ids::NodeName;
@@ -64,29 +64,18 @@ pub(super) struct Confirm {
 
 pub(super) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failure> {
     let mut client = Client::new(common)?;
-    match command {
-        ClusterCommand::Status { output } => status(&mut client, *output),
-        ClusterCommand::Init(init) => {
-            confirmed(&client, &init.confirm)?;
-            match (&init.way.without, &init.way.abandon) {
-                (Some(name), _) => client.post("/v1/cluster/without", &NodeRequest { name: name.clone() }),
-                (None, Some(name)) => client.post("/v1/cluster/abandon", &NodeRequest { name: name.clone() }),
-                (None, None) => Ok(()),
-            }
-        }
-        ClusterCommand::Recovered { name, confirm } => {
-            confirmed(&client, confirm)?;
-            client.post("/v1/cluster/recovered", &NodeRequest { name: name.clone() })
-        }
-        ClusterCommand::Unlock { confirm } => {
-            confirmed(&client, confirm)?;
-            client.post("/v1/cluster/unlock", &())
-        }
-        ClusterCommand::Thaw { confirm } => {
-            confirmed(&client, confirm)?;
-            client.post("/v1/cluster/thaw", &())
-        }
-    }
+    let (confirm, route, name) = match command {
+        ClusterCommand::Status { output } => return status(&mut client, *output),
+        ClusterCommand::Init(InitArgs { way, confirm }) => match &way.without {
+            Some(name) => (confirm, "/v1/cluster/without", Some(name)),
+            None => (confirm, "/v1/cluster/abandon", way.abandon.as_ref()),
+        },
+        ClusterCommand::Recovered { name, confirm } => (confirm, "/v1/cluster/recovered", Some(name)),
+        ClusterCommand::Unlock { confirm } => (confirm, "/v1/cluster/unlock", None),
+        ClusterCommand::Thaw { confirm } => (confirm, "/v1/cluster/thaw", None),
+    };
+    confirmed(&client, confirm)?;
+    client.post(route, &name.map(|name| NodeRequest { name: name.clone() }))
 }
 
 /// Checks the cluster's name, which is given by option or typed.
@@ -99,18 +88,17 @@ fn confirmed(client: &Client, confirm: &Confirm) -> Result<(), Failure> {
     if typed == *name {
         return Ok(());
     }
-    let error = anyhow::anyhow!("not confirmed\nhint: --confirm with the cluster's name");
-    Err(Failure::new(Code::Usage, error))
+    Err(Code::Usage.because("not confirmed\nhint: --confirm with the cluster's name"))
 }
 
 fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
-    let picture: Picture = client.get("/v1/status")?;
+    let status: ClusterStatus = client.get("/v1/status")?;
     let events: Vec<EventRow> = client.get("/v1/events")?;
     if output == Output::Json {
-        let value = serde_json::json!({ "cluster": picture.cluster, "etcd": picture.etcd, "events": events });
+        let value = serde_json::json!({ "cluster": status.cluster, "etcd": status.etcd, "events": events });
         return Ok(print::json(&value)?);
     }
-    let cluster = &picture.cluster;
+    let cluster = &status.cluster;
     let mut text = format!("cluster {} ({}): {}\n", cluster.name, cluster.topology, cluster.state);
     text.push_str(&match &cluster.lock {
         Some(holder) => format!("lock: {}\n", print::clean(holder)),
@@ -119,11 +107,11 @@ fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
     if let Some(why) = &cluster.frozen {
         text.push_str(&format!("frozen, nothing is handed out: {}\n", print::clean(why)));
     }
-    if let Some(id) = &picture.etcd.cluster_id {
+    if let Some(id) = &status.etcd.cluster_id {
         text.push_str(&format!("etcd cluster id: {id}\n"));
     }
-    let member = |part: &crate::core::status::picture::EtcdMemberPart| {
-        let leads = picture.etcd.leader.as_deref() == Some(part.name.as_str());
+    let member = |part: &crate::status::summary::EtcdMemberPart| {
+        let leads = status.etcd.leader.as_deref() == Some(part.name.as_str());
         let what = if part.learner {
             "learner"
         } else if leads {
@@ -133,7 +121,7 @@ fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
         };
         vec![part.name.clone(), part.id.clone(), what.into()]
     };
-    let members: Vec<Vec<String>> = picture.etcd.members.iter().map(member).collect();
+    let members: Vec<Vec<String>> = status.etcd.members.iter().map(member).collect();
     if !members.is_empty() {
         text.push_str(&print::table(&["MEMBER", "ID", ""], &members));
     }

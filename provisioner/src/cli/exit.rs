@@ -2,28 +2,22 @@
 //! not signed, 5 not in time, 6 done and something was found.
 
 use super::print;
+use muster_protocol::hint;
 use std::process::ExitCode;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
-    Failed,
-    Usage,
-    NotFound,
-    Denied,
-    TimedOut,
-    Findings,
+    Failed = 1,
+    Usage = 2,
+    NotFound = 3,
+    Denied = 4,
+    TimedOut = 5,
+    Findings = 6,
 }
 
 impl Code {
-    fn number(self) -> u8 {
-        match self {
-            Self::Failed => 1,
-            Self::Usage => 2,
-            Self::NotFound => 3,
-            Self::Denied => 4,
-            Self::TimedOut => 5,
-            Self::Findings => 6,
-        }
+    pub(super) fn because(self, message: impl Into<String>) -> Failure {
+        Failure::new(self, anyhow::Error::msg(message.into()))
     }
 }
 
@@ -44,9 +38,13 @@ impl Failure {
         Self { code: Code::Findings, error: None }
     }
 
+    pub(super) fn into_error(self) -> anyhow::Error {
+        self.error.unwrap_or_else(|| anyhow::anyhow!("failed"))
+    }
+
     /// Prints the error, if there is one, and returns the exit code.
     pub fn report(&self) -> ExitCode {
-        if self.say() { ExitCode::from(self.code.number()) } else { ExitCode::SUCCESS }
+        if self.say() { ExitCode::from(self.code as u8) } else { ExitCode::SUCCESS }
     }
 
     /// Prints each cause once, and then the hints. Returns whether this is a failure.
@@ -58,18 +56,8 @@ impl Failure {
             if broken.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe) {
                 return false;
             }
-            let (mut texts, mut hints) = (Vec::<String>::new(), Vec::new());
-            for cause in error.chain() {
-                let text = cause.to_string();
-                let (what, hint) =
-                    text.split_once("\nhint: ").map_or((text.as_str(), None), |(a, b)| (a, Some(b)));
-                // A transparent error has the same text as its source.
-                if texts.last().is_none_or(|last| last != what) {
-                    texts.push(what.into());
-                    hints.extend(hint.map(ToString::to_string));
-                }
-            }
-            print::error(&texts.join(": "), &hints);
+            let (message, hints) = hint::with_causes(error.as_ref());
+            print::error(&message, &hints);
         }
         true
     }

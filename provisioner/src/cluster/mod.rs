@@ -1,16 +1,7 @@
-//! The decisions about machines and the cluster: pure functions, with the time as an argument.
-
-/// Recognises machines, and decides whether their keys are admitted.
-pub mod admission;
-/// Chooses the disk that a machine is installed on.
-pub mod disks;
-/// Decides whether a machine boots, is installed, or waits.
-pub mod install_rules;
+//! The rules of the cluster: pure functions, with the time as an argument.
 
 /// What a new `cluster.toml` changes.
 pub mod edits;
-/// Makes the kubelet keep memory free.
-pub mod kubelet_memory;
 /// Which version of k3s may follow which.
 pub mod versions;
 
@@ -22,14 +13,16 @@ pub mod change;
 /// Combines the servers' reports into one view of etcd.
 pub mod evidence;
 /// Finds labels and taints that are no longer declared.
-pub mod marks;
+pub mod labels;
+/// Keeps labels, taints and add-ons as declared.
+pub mod maintenance;
 /// Allows one change of etcd's members at a time.
 pub mod membership;
 /// The kinds of changes, and the phases of each.
 pub mod phases;
+/// Why a node waits or a request is refused, with the texts and hints.
+pub mod reasons;
 /// What is saved about the cluster and its changes.
 pub mod record;
 /// Repairs of the cluster that only an operator may order.
 pub mod repair;
-/// Keeps labels, taints and add-ons as declared.
-pub mod upkeep;

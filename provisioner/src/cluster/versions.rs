@@ -2,8 +2,9 @@
 
 use super::change::upgrade::Outdated;
 use super::phases::UpgradePhase;
+use super::reasons::Refusal;
 use super::record::Record;
-use crate::config::meant::{Config, MachineConfig};
+use crate::config::checked::{Config, MachineConfig};
 use muster_protocol::ids::NodeName;
 use muster_protocol::manifest::Versions;
 use std::collections::BTreeMap;
@@ -46,7 +47,7 @@ pub fn outdated(
 
 /// The parts of `v1.36.3-rc1+k3s2`. They compare as the releases follow each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Release {
+struct K3sVersion {
     major: u32,
     minor: u32,
     patch: u32,
@@ -55,7 +56,7 @@ struct Release {
     build: u32,
 }
 
-impl Release {
+impl K3sVersion {
     fn parse(version: &str) -> Option<Self> {
         let (core, build) = version.strip_prefix('v')?.split_once('+')?;
         let (core, candidate) = core.split_once('-').map_or((core, None), |(core, rest)| (core, Some(rest)));
@@ -71,22 +72,20 @@ impl Release {
     }
 }
 
-/// k3s goes forward, one minor version at a time. The error says what helps.
-pub fn may_follow(has: &str, wanted: &str) -> Result<(), String> {
+/// k3s goes forward, one minor version at a time.
+pub fn may_follow(has: &str, wanted: &str) -> Result<(), Refusal> {
     if has == wanted {
         return Ok(());
     }
-    let (Some(old), Some(new)) = (Release::parse(has), Release::parse(wanted)) else {
-        return Err(format!("`{has}` and `{wanted}` cannot be compared"));
+    let (Some(old), Some(new)) = (K3sVersion::parse(has), K3sVersion::parse(wanted)) else {
+        return Err(Refusal::Incomparable(has.into(), wanted.into()));
     };
     if new < old {
-        return Err(format!("it has k3s {has}, and k3s cannot go back to {wanted}"));
+        return Err(Refusal::Downgrade(has.into(), wanted.into()));
     }
     if new.major != old.major || new.minor > old.minor + 1 {
         let between = format!("v{}.{}", old.major, old.minor + 1);
-        return Err(format!(
-            "from k3s {has} to {wanted}, {between} would be skipped\nhint: apply a release of {between} first"
-        ));
+        return Err(Refusal::SkipsMinor(has.into(), wanted.into(), between));
     }
     Ok(())
 }
@@ -94,7 +93,7 @@ pub fn may_follow(has: &str, wanted: &str) -> Result<(), String> {
 /// What a node that is installed now gets: never a newer k3s than any server has, so that an upgrade reaches it in its turn.
 /// `servers` are the other servers.
 pub fn of_new_node(wanted: Versions, servers: impl Iterator<Item = Versions>) -> Versions {
-    let oldest = servers.map(|versions| versions.k3s).min_by_key(|k3s| Release::parse(k3s));
+    let oldest = servers.map(|versions| versions.k3s).min_by_key(|k3s| K3sVersion::parse(k3s));
     Versions { k3s: oldest.unwrap_or(wanted.k3s), kata: wanted.kata }
 }
 
@@ -108,14 +107,12 @@ mod tests {
         for good in [HAS, "v1.36.3+k3s2", "v1.36.10+k3s1", "v1.37.0-rc1+k3s1", "v1.37.2+k3s1"] {
             assert_eq!(may_follow(HAS, good), Ok(()), "{good}");
         }
-        for (back, text) in
-            [("v1.36.2+k3s9", "go back"), ("v1.35.9+k3s1", "go back"), ("v1.36.3-rc2+k3s1", "go back")]
-        {
-            assert!(may_follow(HAS, back).unwrap_err().contains(text), "{back}");
+        for back in ["v1.36.2+k3s9", "v1.35.9+k3s1", "v1.36.3-rc2+k3s1"] {
+            assert_eq!(may_follow(HAS, back), Err(Refusal::Downgrade(HAS.into(), back.into())));
         }
         for skips in ["v1.38.0+k3s1", "v2.0.0+k3s1"] {
             let why = may_follow(HAS, skips).unwrap_err();
-            assert!(why.contains("v1.37 would be skipped\nhint: "), "{why}");
+            assert_eq!(why, Refusal::SkipsMinor(HAS.into(), skips.into(), "v1.37".into()));
         }
         assert!(may_follow("v1.36.3-rc9+k3s1", HAS).is_ok(), "a release follows its candidates");
     }

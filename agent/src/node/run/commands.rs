@@ -227,7 +227,7 @@ mod tests {
         assert!(said.starts_with(yaml.trim()) && said.contains("--server-side --force-conflicts"), "{said}");
         let role = "kind: ClusterRoleBinding".into();
         let refused = run(&root, &Action::Apply { name: name.into(), yaml: role }, &[]).await.outcome;
-        assert!(refused.is_err_and(|why| why.contains("not built into this agent")));
+        assert!(refused.is_err_and(|why| why.0.contains("not built into this agent")));
         let option = ("--kubeconfig".to_owned(), "/tmp/x".to_owned());
         let label = |labels, taints| Action::Label {
             node: Cluster::name(1),

@@ -133,7 +133,7 @@ impl Prober {
             leader: status.leader,
             healthy: ok(health).is_some_and(|body| parse::healthy(&body)),
             ready,
-            members: members.map_err(|error| error.to_string()),
+            members: members.map_err(|error| error.to_string().into()),
             connected,
         };
         LocalAnswers { member: Some(member), nodes, runtime_classes }
@@ -285,7 +285,7 @@ async fn one_outside(
     };
     let cacerts = Ask::get(at(address, API), "/cacerts").short().tls(&anyone);
     let (peer_port, cacerts, members) = tokio::join!(peer_port, cacerts, members);
-    let members = members.map_err(|error| error.to_string());
+    let members = members.map_err(|error| error.to_string().into());
     OtherMember { address, peer_port, ca: ok(cacerts).map(|body| Digest::of(&body)), members }
 }
 
