@@ -1,14 +1,16 @@
 //! The first contact of an adopted machine: finds the provisioner, waits until its key is admitted, and gets its
 //! manifest. Then the node service goes on as on any other node.
 
-use super::boot::{self, port_towards};
-use super::journal::Journal;
+use crate::clock::{unix_ms, uptime_ms};
 use crate::detect;
-use crate::init::report::{BootInfo, CurrentState, memory_available, status};
+use crate::init::report::blank_status;
 use crate::net::find::{Beacons, ConnectionAttempts, Found};
-use crate::node::accept::first_manifest;
-use crate::node::{STATUS, accept, notify::notify, unix_ms};
-use crate::state::{BootRecord, Root, uptime_ms};
+use crate::net::route::port_towards;
+use crate::node::adopted::boot_record;
+use crate::node::adopted::journal::Journal;
+use crate::node::notify::notify;
+use crate::node::run::accept::{self, first_manifest};
+use crate::state::{BootRecord, Root, STATUS};
 use crate::talk::Provisioner;
 use anyhow::{Context, bail};
 use muster_protocol::hello::Answer;
@@ -16,7 +18,7 @@ use muster_protocol::ids::InstanceId;
 use muster_protocol::inventory::Inventory;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::signed::Trust;
-use muster_protocol::status::{State, Status};
+use muster_protocol::status::Status;
 use muster_protocol::sync::SyncRequest;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -95,12 +97,12 @@ impl Joiner<'_> {
         loop {
             let IpAddr::V4(at) = found.api.ip() else { bail!("it has no IPv4 address") };
             let port = port_towards(&[at]).context("this machine has no address on that network")?;
-            let hello = boot::hello(&self.inventory, self.root.numbers()?.seen(), port.mac);
+            let hello = boot_record::hello(&self.inventory, self.root.numbers()?.seen(), port.mac);
             match provisioner.hello(&hello).await? {
                 Answer::Boot => {
-                    let record = boot::record(Some(port), &self.inventory, Some(found.api), found.http.port());
+                    let record = boot_record::record(Some(port), &self.inventory, Some(found.api), found.http.port());
                     if self.take_manifest(&mut provisioner, &record).await? {
-                        boot::save(self.root, &record)?;
+                        boot_record::save(self.root, &record)?;
                         return Ok(record);
                     }
                     self.tell("the provisioner has no manifest for this machine yet");
@@ -141,7 +143,7 @@ impl Joiner<'_> {
             tracing::info!("{why}");
             self.told = Some(why.into());
         }
-        let record = boot::record(None, &self.inventory, None, 80);
+        let record = boot_record::record(None, &self.inventory, None, 80);
         if let Ok(json) = serde_json::to_vec(&self.status(&record, why)) {
             // An error does no harm: the next attempt writes it again.
             let _lost = self.root.publish(STATUS, &json);
@@ -149,23 +151,13 @@ impl Joiner<'_> {
     }
 
     fn status(&self, record: &BootRecord, why: &str) -> Status {
-        let boot = BootInfo {
-            node: None,
-            key: self.key.public().fingerprint(),
-            boot: record.boot,
-            inventory: &self.inventory,
-            detected: record.detected,
-            kernel: &record.kernel_release,
-            stages: &[],
-        };
-        let now = CurrentState {
-            state: State::Waiting,
-            step: None,
+        let key = self.key.public().fingerprint();
+        Status {
             reasons: vec![why.into()],
             address: record.address.map(|cidr| cidr.address),
-            uptime_ms: uptime_ms(),
             sequence: uptime_ms(),
-        };
-        Status { adopted: true, ..status(&boot, now, memory_available(self.root.as_path())) }
+            adopted: true,
+            ..blank_status(self.root.as_path(), key, record.boot, &self.inventory, &record.kernel_release)
+        }
     }
 }

@@ -1,0 +1,250 @@
+//! Carries out the commands of the provisioner, mostly through `k3s`.
+
+use crate::node::k3s::files::K3S;
+use crate::node::k3s::program::call;
+use crate::node::k3s::{hold, units};
+use crate::node::run::{removal, upgrade};
+use crate::state::{BootedSlot, Root};
+use anyhow::{Context, Error, bail, ensure};
+use muster_protocol::etcd::{NodeSeen, OwnMember};
+use muster_protocol::grant::Action;
+use muster_protocol::ids::ClusterId;
+use std::path::Path;
+use tokio::sync::watch;
+
+/// The only add-ons that may be applied.
+/// With any other, the provisioner could make itself an admin of the cluster.
+const ADDONS: [(&str, &str); 3] = [
+    ("runtimeclass-kata", include_str!("../../../../images/addons/runtimeclass-kata.yaml")),
+    ("dns-replicas", include_str!("../../../../images/addons/dns-replicas.yaml")),
+    ("nvidia-device-plugin", include_str!("../../../../images/addons/nvidia-device-plugin.yaml")),
+];
+
+/// What commands need to know about this node.
+#[derive(Debug, Clone)]
+pub(super) struct CommandContext {
+    pub root: Root,
+    /// k3s's unit.
+    pub unit: &'static str,
+    pub cluster: ClusterId,
+    /// The slot that this machine booted from.
+    pub slot: Option<BootedSlot>,
+    /// This server's member of etcd, as it is now.
+    pub own: watch::Receiver<Option<OwnMember>>,
+}
+
+/// Runs an action. `nodes` are the current Nodes in Kubernetes.
+pub(super) async fn run(
+    context: &CommandContext,
+    action: &Action,
+    nodes: &[NodeSeen],
+) -> anyhow::Result<String> {
+    let CommandContext { root, unit, cluster, slot, own } = context;
+    let k3s = &root.path(K3S);
+    match action {
+        Action::Unknown => bail!("this command needs a newer agent"),
+        Action::Drain { node, force } => removal::drain(k3s, node, *force).await,
+        Action::Uncordon { node } => call(k3s, &["kubectl", "uncordon", node.as_str()], None, 30).await,
+        Action::DeleteNode { node } => removal::delete_node(k3s, node).await,
+        Action::MoveLeader { to } => removal::move_leader(root, *to).await,
+        Action::RemoveMember { id, name, peer } => {
+            removal::remove_member(root, *id, name.as_deref(), *peer).await
+        }
+        Action::StopK3s => removal::stop_with_pods(root, units::stop(unit)).await,
+        // The node service starts k3s in its next round.
+        Action::StartK3s => hold::release(root).map(|()| "k3s may start".into()).map_err(Error::msg),
+        Action::Reboot { reinstall } => removal::reboot(root, *cluster, slot.clone(), *reinstall).await,
+        Action::SwitchVersions { to } => upgrade::run(root, unit, own.clone(), to, upgrade::PATIENCE).await,
+        Action::Leave => removal::leave(root).await,
+        Action::Snapshot { name } => {
+            let name = safe_word(name)?;
+            let said = call(k3s, &["etcd-snapshot", "save", "--name", name], None, 120).await?;
+            prune_snapshots(k3s).await;
+            Ok(said)
+        }
+        Action::Apply { name, yaml } => {
+            ensure!(
+                ADDONS.contains(&(name, yaml)),
+                "add-on {name} is not built into this agent\nhint: provisioner and agent must have the same release"
+            );
+            let apply = "kubectl apply --server-side --force-conflicts --field-manager=muster -f -";
+            let said = call(k3s, &apply.split(' ').collect::<Vec<_>>(), Some(yaml), 60).await;
+            said.with_context(|| format!("add-on {name}"))
+        }
+        Action::Label { node, labels, taints, old_labels, old_taints } => {
+            let seen = nodes.iter().find(|seen| seen.name == *node);
+            let Some(seen) = seen else { bail!("Kubernetes has no Node {node}") };
+            let mut said = String::new();
+            for (verb, changes) in [
+                ("label", label_changes(seen, labels, old_labels)),
+                ("taint", taint_changes(seen, taints, old_taints)),
+            ] {
+                // kubectl would read it as an option.
+                if let Some(bad) = changes.iter().find(|change| change.starts_with('-')) {
+                    bail!("`{bad}` is no {verb}");
+                }
+                if changes.is_empty() {
+                    continue;
+                }
+                let mut arguments = vec!["kubectl", verb, "node", node.as_str(), "--overwrite"];
+                arguments.extend(changes.iter().map(String::as_str));
+                said.push_str(&call(k3s, &arguments, None, 30).await?);
+            }
+            Ok(said)
+        }
+    }
+}
+
+/// How the names of the provisioner's snapshots begin (`muster-1795526049`).
+const SNAPSHOTS: &str = "muster-";
+/// As many as k3s keeps of those that it takes by itself.
+const KEEP: &str = "5";
+
+/// Deletes old snapshots of Muster on this node. `save` switches k3s's own deleting off.
+async fn prune_snapshots(k3s: &Path) {
+    // k3s checks whether the number was given under this name of the option, not under `--snapshot-retention`.
+    let prune = ["etcd-snapshot", "prune", "--name", SNAPSHOTS, "--etcd-snapshot-retention", KEEP];
+    if let Err(why) = call(k3s, &prune, None, 60).await {
+        // The new snapshot is there all the same. The next one tries again.
+        tracing::warn!("old snapshots are not deleted: {why:#}");
+    }
+}
+
+/// The labels that are missing or differ, and the old ones that are still there, with a `-` at the end. All others are
+/// left alone, also one that somebody gave another value.
+fn label_changes(seen: &NodeSeen, wanted: &[(String, String)], old: &[(String, String)]) -> Vec<String> {
+    let is_there = |pair: &&(String, String)| seen.labels.contains(*pair);
+    let set = wanted.iter().filter(|pair| !is_there(pair)).map(|(key, value)| format!("{key}={value}"));
+    let is_wanted = |key: &str| wanted.iter().any(|(wanted, _)| wanted == key);
+    let gone = old.iter().filter(is_there).filter(|(key, _)| !is_wanted(key));
+    set.chain(gone.map(|(key, _)| format!("{key}-"))).collect()
+}
+
+/// The taints to set, and those to remove (with a `-` at the end): old ones, and those of which a declared one has
+/// another effect. All others are left alone.
+fn taint_changes(seen: &NodeSeen, wanted: &[String], old: &[String]) -> Vec<String> {
+    let set = wanted.iter().filter(|taint| !seen.taints.contains(taint)).cloned();
+    let key_and_effect = |taint: &str| {
+        let (pair, effect) = taint.rsplit_once(':')?;
+        Some((pair.split('=').next()?.to_owned(), effect.to_owned()))
+    };
+    let wanted_keys: Vec<_> = wanted.iter().filter_map(|taint| key_and_effect(taint)).collect();
+    let declared = |key: &str| wanted_keys.iter().any(|(wanted, _)| wanted == key);
+    let take = seen
+        .taints
+        .iter()
+        .filter_map(|taint| Some((key_and_effect(taint)?, old.contains(taint))))
+        // If only the value differs, setting the new one is enough.
+        .filter(|(found, is_old)| (declared(&found.0) || *is_old) && !wanted_keys.contains(found))
+        .map(|((key, effect), _)| format!("{key}:{effect}-"));
+    set.chain(take).collect()
+}
+
+/// Checks that a word is safe as an argument: no leading dash, no path.
+fn safe_word(word: &str) -> anyhow::Result<&str> {
+    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    let is_safe = word.starts_with(|c: char| c.is_ascii_alphanumeric()) && word.chars().all(fits);
+    ensure!(is_safe, "`{word}` is not a name");
+    Ok(word)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::run::command_log::result;
+    use crate::testing::{Cluster, scratch};
+    use muster_protocol::grant::CommandResult;
+
+    /// The outcome as the provisioner gets it.
+    async fn run(root: &Root, action: &Action, nodes: &[NodeSeen]) -> CommandResult {
+        let (cluster, own) = (ClusterId([9; 16]), watch::channel(None).1);
+        let context = CommandContext { root: root.clone(), unit: "k3s.service", cluster, slot: None, own };
+        result(Cluster::number(1), super::run(&context, action, nodes).await)
+    }
+
+    fn seen() -> NodeSeen {
+        NodeSeen {
+            name: Cluster::name(1),
+            ready: true,
+            taints: vec![
+                "a=1:NoSchedule".into(),
+                "b:NoExecute".into(),
+                "node.kubernetes.io/x:NoSchedule".into(),
+            ],
+            labels: vec![("k".into(), "v".into()), ("other".into(), "x".into())],
+            kubelet_version: String::new(),
+            runtime_handlers: vec![],
+        }
+    }
+
+    #[test]
+    fn only_what_differs_is_changed_and_kubernetes_own_taints_stay() {
+        let seen = seen();
+        let labels = [("k".into(), "v".into()), ("n".into(), "1".into())];
+        assert_eq!(label_changes(&seen, &labels, &[]), ["n=1"]);
+        let taints = ["a=2:NoSchedule".to_owned()];
+        assert_eq!(taint_changes(&seen, &taints, &[]), ["a=2:NoSchedule"], "b is somebody else's");
+        let moved = ["b:NoSchedule".to_owned()];
+        assert_eq!(taint_changes(&seen, &moved, &[]), ["b:NoSchedule", "b:NoExecute-"]);
+        assert!(taint_changes(&seen, &["a=1:NoSchedule".into(), "b:NoExecute".into()], &[]).is_empty());
+    }
+
+    #[test]
+    fn what_is_no_longer_declared_is_removed_unless_somebody_changed_it() {
+        let seen = seen();
+        let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
+        let old = [pair("k", "v"), pair("other", "y"), pair("gone", "1")];
+        assert_eq!(label_changes(&seen, &[], &old), ["k-"]);
+        assert_eq!(label_changes(&seen, &[pair("k", "w")], &old), ["k=w"], "it is declared again");
+        let old = ["a=1:NoSchedule".to_owned(), "b=9:NoExecute".to_owned(), "c:NoExecute".to_owned()];
+        assert_eq!(taint_changes(&seen, &[], &old), ["a:NoSchedule-"]);
+        assert!(taint_changes(&seen, &["a=1:NoSchedule".into()], &old).is_empty());
+    }
+
+    #[tokio::test]
+    async fn after_a_snapshot_old_ones_are_deleted_and_a_failure_of_that_does_no_harm() {
+        let root = scratch();
+        let script = "#!/bin/sh\necho \"$*\" >>\"$0.log\"\n[ \"$2\" = save ] && echo saved\n";
+        root.write(K3S, script.as_bytes(), 0o755).unwrap();
+        let snapshot = Action::Snapshot { name: "muster-17".into() };
+        assert_eq!(run(&root, &snapshot, &[]).await.outcome, Ok("saved".into()));
+        let log = root.read(&format!("{K3S}.log")).unwrap().unwrap();
+        assert_eq!(
+            String::from_utf8(log).unwrap(),
+            "etcd-snapshot save --name muster-17\netcd-snapshot prune --name muster- --etcd-snapshot-retention 5\n"
+        );
+    }
+
+    #[tokio::test]
+    async fn output_input_and_failure_of_k3s_come_back() {
+        let root = scratch();
+        let script =
+            "#!/bin/sh\ncase \"$1\" in kubectl) cat; echo \" $*\";; *) echo broken >&2; exit 1;; esac\n";
+        root.write(K3S, script.as_bytes(), 0o755).unwrap();
+        let [(name, yaml), ..] = ADDONS;
+        let apply = Action::Apply { name: name.into(), yaml: yaml.into() };
+        let said = run(&root, &apply, &[]).await.outcome.unwrap();
+        assert!(said.starts_with(yaml.trim()) && said.contains("--server-side --force-conflicts"), "{said}");
+        let role = "kind: ClusterRoleBinding".into();
+        let refused = run(&root, &Action::Apply { name: name.into(), yaml: role }, &[]).await.outcome;
+        assert!(refused.is_err_and(|why| why.0.contains("not built into this agent")));
+        let option = ("--kubeconfig".to_owned(), "/tmp/x".to_owned());
+        let label = |labels, taints| Action::Label {
+            node: Cluster::name(1),
+            labels,
+            taints,
+            old_labels: vec![],
+            old_taints: vec![],
+        };
+        let refused = run(&root, &label(vec![option], vec![]), &[seen()]).await.outcome;
+        assert_eq!(refused, Err("`--kubeconfig=/tmp/x` is no label".into()));
+        let refused = run(&root, &label(vec![], vec!["--all:NoExecute".into()]), &[seen()]).await.outcome;
+        assert_eq!(refused, Err("`--all:NoExecute` is no taint".into()));
+        let failed = run(&root, &Action::Snapshot { name: "x".into() }, &[]).await.outcome;
+        assert_eq!(failed, Err("k3s etcd-snapshot: broken".into()));
+        let newer: Action = serde_json::from_str(r#"{"kind": "dance", "node": "mini-pc-1"}"#).unwrap();
+        assert_eq!(run(&root, &newer, &[]).await.outcome, Err("this command needs a newer agent".into()));
+        let bad = run(&root, &Action::Snapshot { name: "--etcd-s3".into() }, &[]).await.outcome;
+        assert_eq!(bad, Err("`--etcd-s3` is not a name".into()));
+    }
+}
