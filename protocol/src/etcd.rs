@@ -2,8 +2,8 @@
 //!
 //! Only facts. The provisioner decides what they mean (docs/cluster.md).
 
+use crate::agent_error::AgentError;
 use crate::ids::{Digest, NodeName, Number};
-use crate::status::AgentError;
 use alloc::{string::String, vec::Vec};
 use core::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};

@@ -1,11 +1,11 @@
 //! Permission to start k3s as a new member, and commands to a node's agent. Each has a fence and is used once.
 
+use crate::agent_error::AgentError;
 use crate::etcd::ClusterIdentity;
 use crate::ids::{NodeName, Number};
 use crate::keys::Fingerprint;
 use crate::manifest::Versions;
 use crate::signed::{Kind, Statement};
-use crate::status::AgentError;
 use crate::wire::{Growing, Wire};
 use alloc::{string::String, vec::Vec};
 use core::net::Ipv4Addr;

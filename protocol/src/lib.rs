@@ -28,6 +28,8 @@ pub mod sealed;
 /// Signed statements.
 pub mod signed;
 
+/// How an agent reports that something has failed.
+pub mod agent_error;
 /// The provisioner's encrypted backup.
 pub mod backup;
 /// The provisioner's signed broadcast on the LAN.

@@ -1,10 +1,10 @@
 //! Why a node waits, and why a request is refused. Decisions return these values; `Display` makes the text for people.
 
 use super::phases::Work;
+use muster_protocol::agent_error::AgentError;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::manifest::Versions;
-use muster_protocol::status::AgentError;
 use std::fmt;
 use std::net::Ipv4Addr;
 

@@ -2,10 +2,10 @@
 
 use super::evidence::LastReport;
 use super::phases::{UpgradePhase, Work};
+use muster_protocol::agent_error::AgentError;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::ids::{Digest, NodeName, Number};
 use muster_protocol::manifest::Versions;
-use muster_protocol::status::AgentError;
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -2,9 +2,9 @@
 
 use crate::cluster::phases::{LeavePhase, RemovePhase, ReplacePhase, UpgradePhase, Work};
 use crate::cluster::record::{Change, Record};
+use muster_protocol::agent_error::AgentError;
 use muster_protocol::grant::Action;
 use muster_protocol::ids::NodeName;
-use muster_protocol::status::AgentError;
 
 /// Notes the result of a command. `by` is the node that ran it.
 pub fn answered(record: &mut Record, by: &NodeName, action: &Action, outcome: &Result<String, AgentError>) {

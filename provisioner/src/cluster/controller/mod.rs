@@ -20,11 +20,11 @@ use super::reasons::Wait;
 use super::record::Record;
 use crate::config::checked::Config;
 use crate::store::rows::{CommandRow, Commands};
+use muster_protocol::agent_error::AgentError;
 use muster_protocol::grant::{Action, Start};
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::manifest::Versions;
 use muster_protocol::quorum::QuorumWatch;
-use muster_protocol::status::AgentError;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, Default)]

@@ -7,9 +7,9 @@ use super::provisioner::BootAnswer;
 use k3s_model::ids::MemberId;
 use k3s_model::world::{ActionRefused, World};
 use muster::store::rows::CommandRow;
+use muster_protocol::agent_error::AgentError;
 use muster_protocol::grant::{Action, CommandResult};
 use muster_protocol::ids::Number;
-use muster_protocol::status::AgentError;
 
 /// From a restart until the boot image has asked the provisioner.
 const BOOT_MS: u64 = 5_000;
