@@ -21,7 +21,7 @@ use std::str::FromStr;
 use std::time::UNIX_EPOCH;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Route {
+pub(super) enum OperatorRoute {
     Status,
     Plan,
     Seen,
@@ -165,7 +165,7 @@ pub(super) fn respond(
     core: &mut Core,
     now: Now,
     requester: &Requester,
-    route: Route,
+    route: OperatorRoute,
     segment: Option<&str>,
     body: &[u8],
 ) -> Answer {
@@ -175,22 +175,24 @@ pub(super) fn respond(
     let mut answer = || -> Result<Answer, Answer> {
         let (cx, sources) = (core.context(), core.sources());
         Ok(match route {
-            Route::Status => json(&sources.status(now)?),
-            Route::Plan => json(&plan(&sources, now)?),
-            Route::Explain => json(&explain(&sources, now, &parse(segment)?)?),
-            Route::Seen => json(&Vec::from_iter(sources.observed.undeclared().iter().map(undeclared))),
-            Route::Boots => json(&sources.observed.boot_lines()),
-            Route::Roster => file(wire::encode(&cx.store.write(|tx| roster(cx, tx))?.signed)),
-            Route::ClusterEvents => json(&events::of(&cx.store.view()?, events::CLUSTER)?),
-            Route::Approve => {
+            OperatorRoute::Status => json(&sources.status(now)?),
+            OperatorRoute::Plan => json(&plan(&sources, now)?),
+            OperatorRoute::Explain => json(&explain(&sources, now, &parse(segment)?)?),
+            OperatorRoute::Seen => {
+                json(&Vec::from_iter(sources.observed.undeclared().iter().map(undeclared)))
+            }
+            OperatorRoute::Boots => json(&sources.observed.boot_lines()),
+            OperatorRoute::Roster => file(wire::encode(&cx.store.write(|tx| roster(cx, tx))?.signed)),
+            OperatorRoute::ClusterEvents => json(&events::of(&cx.store.view()?, events::CLUSTER)?),
+            OperatorRoute::Approve => {
                 let (name, Approve { key, replace }) = (parse(segment)?, read(body)?);
                 json(&core.approve(now, by, &name, key, replace)?)
             }
-            Route::AcceptDisk => {
+            OperatorRoute::AcceptDisk => {
                 let (name, AcceptDisk { machine }) = (parse(segment)?, read(body)?);
                 json(&keys::accept_disk(cx, now, by, &name, machine)?)
             }
-            Route::Install => {
+            OperatorRoute::Install => {
                 let (number, wipe) = core.install(now, by, &parse(segment)?, read::<Install>(body)?.plan)?;
                 let wipe = match wipe {
                     Wipe::OnlyEmpty => "empty".into(),
@@ -198,24 +200,26 @@ pub(super) fn respond(
                 };
                 json(&Installed { order: number.to_string(), wipe })
             }
-            Route::Act => json(&core.act_on_node(now, by, &parse(segment)?, &read(body)?)?),
-            Route::Apply => json(&core.apply(now, by, &read(body)?)?),
-            Route::Command => json(&core.command(parse(segment)?)),
-            Route::OpenWindow => json(&core.open_window(now, by, read::<OpenWindow>(body)?.minutes)?),
-            Route::CloseWindow => json(&core.close_window(now, by)?),
-            Route::Images => {
+            OperatorRoute::Act => json(&core.act_on_node(now, by, &parse(segment)?, &read(body)?)?),
+            OperatorRoute::Apply => json(&core.apply(now, by, &read(body)?)?),
+            OperatorRoute::Command => json(&core.command(parse(segment)?)),
+            OperatorRoute::OpenWindow => {
+                json(&core.open_window(now, by, read::<OpenWindow>(body)?.minutes)?)
+            }
+            OperatorRoute::CloseWindow => json(&core.close_window(now, by)?),
+            OperatorRoute::Images => {
                 let rows = cx.store.view()?.all(ARTIFACTS, "")?;
                 json(&Vec::from_iter(rows.into_iter().map(|(_, row)| row)))
             }
-            Route::RegisterImage => json(&images::register(cx, now, Some(by), &read(body)?)?),
-            Route::Without => json(&core.request(now, by, &Request::Without(&node()?))?),
-            Route::Abandon => json(&core.request(now, by, &Request::Abandon(&node()?))?),
-            Route::Recovered => json(&core.request(now, by, &Request::Recovered(&node()?))?),
-            Route::Unlock => json(&core.request(now, by, &Request::Unlock)?),
-            Route::Thaw => json(&core.cluster_thaw(now, by)?),
-            Route::Registries => json(&registries::registry_logins(cx, &cx.store.view()?)?),
-            Route::SetLogin => json(&registries::set_login(cx, now, requester, &read(body)?)?),
-            Route::Backup => file(core.backup(now)?),
+            OperatorRoute::RegisterImage => json(&images::register(cx, now, Some(by), &read(body)?)?),
+            OperatorRoute::Without => json(&core.request(now, by, &Request::Without(&node()?))?),
+            OperatorRoute::Abandon => json(&core.request(now, by, &Request::Abandon(&node()?))?),
+            OperatorRoute::Recovered => json(&core.request(now, by, &Request::Recovered(&node()?))?),
+            OperatorRoute::Unlock => json(&core.request(now, by, &Request::Unlock)?),
+            OperatorRoute::Thaw => json(&core.cluster_thaw(now, by)?),
+            OperatorRoute::Registries => json(&registries::registry_logins(cx, &cx.store.view()?)?),
+            OperatorRoute::SetLogin => json(&registries::set_login(cx, now, requester, &read(body)?)?),
+            OperatorRoute::Backup => file(core.backup(now)?),
         })
     };
     answer().unwrap_or_else(|refusal| refusal)

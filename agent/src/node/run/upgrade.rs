@@ -1,0 +1,144 @@
+//! Changes this node to the versions of k3s and Kata that its manifest names. Their files are on the disk already.
+
+use crate::node::artifacts::versions::Version;
+use crate::node::k3s::gate::local::LocalState;
+use crate::node::k3s::{files, units, unpacked};
+use crate::node::kata;
+use crate::node::run::prepare::PrepareError;
+use crate::state::Root;
+use crate::tasks::blocking;
+use anyhow::{Context, Error, bail, ensure};
+use muster_protocol::etcd::OwnMember;
+use muster_protocol::manifest::Versions;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Another server may be down for a moment, for example because it restarts, too.
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Verifies all files, and makes the new versions current. k3s's next start uses them; the old ones stay on the disk.
+fn switch(root: &Root, to: &Versions) -> anyhow::Result<()> {
+    let local = LocalState::read(root).context("cannot read this node's files")?;
+    let manifest = local.manifest.get();
+    let has = manifest.versions();
+    ensure!(has == *to, "the manifest on this node names k3s {}, not {}", has.k3s, to.k3s);
+    let before = [kata::BASE, files::BASE].map(|base| Version::current(&root.path(base)));
+    if let Some(wanted) = &manifest.kata {
+        kata::install(root, wanted, &manifest.k3s.version, None, true).map_err(PrepareError::from)?;
+    }
+    files::place(root, &manifest.k3s, None, true).map_err(PrepareError::from)?;
+    let now = [to.kata.as_ref(), Some(&to.k3s)];
+    for ((base, before), now) in [kata::BASE, files::BASE].into_iter().zip(before).zip(now) {
+        if let (Some(before), Some(now)) = (before, now)
+            && before != *now
+        {
+            Version::new(root.path(base), now)?
+                .remove_older(&before)
+                .context("cannot delete old versions")?;
+        }
+    }
+    if let Err(error) = unpacked::remove_old(root) {
+        tracing::warn!(%error, "cannot delete what old versions of k3s have unpacked; they only take space");
+    }
+    Ok(())
+}
+
+/// Whether etcd has a quorum while this member restarts. Also true for a single server, whose downtime was
+/// accepted, and for an unhealthy one, which the new version may repair.
+fn can_restart(own: &OwnMember) -> bool {
+    let members = own.members.as_deref().unwrap_or_default();
+    let voters: Vec<u64> = members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
+    let others = voters.iter().filter(|id| own.connected.contains(id)).count();
+    own.learner || !own.healthy || voters == [own.member_id] || others > voters.len() / 2
+}
+
+pub(super) async fn run(
+    root: &Root,
+    unit: &str,
+    mut own: watch::Receiver<Option<OwnMember>>,
+    to: &Versions,
+    patience: Duration,
+) -> anyhow::Result<String> {
+    let (root, wanted) = (root.clone(), to.clone());
+    blocking(move || switch(&root, &wanted)).await?;
+    // Verifying takes minutes, and much can happen to the other servers in that time.
+    let can_restart = own.wait_for(|own| own.as_ref().is_none_or(can_restart));
+    if !matches!(tokio::time::timeout(patience, can_restart).await, Ok(Ok(_))) {
+        bail!("k3s does not restart now, because etcd would have no quorum without this server");
+    }
+    units::restart(unit).await.map_err(Error::msg)?;
+    Ok(format!("k3s {} starts", to.k3s))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::artifacts::download::Fetcher;
+    use crate::node::artifacts::download::tests::MemoryArtifacts;
+    use crate::state::MANIFEST;
+    use crate::testing::{Cluster, a_voter, node};
+    use muster_protocol::ids::Digest;
+    use muster_protocol::manifest::Manifest;
+
+    #[tokio::test]
+    async fn a_server_that_fails_while_files_are_verified_stops_the_restart() {
+        let cluster = Cluster::new();
+        let root = node(&cluster, 1);
+        let manifest = Manifest { kata: None, ..cluster.manifest(1) };
+        root.save(MANIFEST, &cluster.sign(&manifest)).unwrap();
+        let mut artifacts = MemoryArtifacts::new(vec![b"k3s binary".to_vec()]);
+        let mut source = Fetcher { source: &mut artifacts, progress: &mut |_, _| {} };
+        files::place(&root, &manifest.k3s, Some(&mut source), true).unwrap();
+        let own = |voters: usize, connected: &[u64]| OwnMember {
+            connected: connected.to_vec(),
+            ..a_voter(1, &[1, 2, 3, 4, 5][..voters])
+        };
+        let now = watch::channel(Some(own(3, &[2]))).1;
+        let refused =
+            run(&root, "no-such.service", now, &manifest.versions(), Duration::ZERO).await.unwrap_err();
+        assert!(refused.to_string().contains("no quorum without this server"), "{refused}");
+        for (voters, connected, may) in [
+            (3, &[2, 3][..], true),
+            (3, &[], false),
+            (1, &[], true),
+            (5, &[2, 3, 4], true),
+            (5, &[2, 3], false),
+        ] {
+            assert_eq!(can_restart(&own(voters, connected)), may, "{voters} {connected:?}");
+        }
+    }
+
+    fn current(root: &Root) -> Option<String> {
+        Version::current(&root.path(files::BASE))
+    }
+
+    #[test]
+    fn only_complete_versions_of_the_manifest_are_switched_to() {
+        let cluster = Cluster::new();
+        let root = node(&cluster, 4);
+        let mut old = Manifest { kata: None, ..cluster.manifest(4) };
+        let mut artifacts = MemoryArtifacts::new(vec![b"k3s binary".to_vec(), b"newer k3s!".to_vec()]);
+        let mut place = |manifest: &Manifest, may_replace| {
+            let mut source = Fetcher { source: &mut artifacts, progress: &mut |_, _| {} };
+            files::place(&root, &manifest.k3s, Some(&mut source), may_replace).unwrap();
+        };
+        place(&old, true);
+        let before = current(&root);
+        old.number = Cluster::number(11);
+        let mut new = old.clone();
+        new.k3s.version = "v1.37.0+k3s1".into();
+        new.k3s.files[0].digest = Digest::of(b"newer k3s!");
+
+        root.save(MANIFEST, &cluster.sign(&old)).unwrap();
+        assert!(switch(&root, &new.versions()).unwrap_err().to_string().contains("not v1.37.0"));
+        root.save(MANIFEST, &cluster.sign(&new)).unwrap();
+        assert!(switch(&root, &new.versions()).unwrap_err().is::<PrepareError>(), "not downloaded yet");
+        assert_eq!(current(&root), before);
+        place(&new, false);
+        assert_eq!(current(&root), before, "it lies beside the old one");
+        switch(&root, &new.versions()).unwrap();
+        assert_eq!(current(&root).as_deref(), Some("v1.37.0+k3s1"));
+        switch(&root, &new.versions()).unwrap();
+        assert!(root.exists("/var/lib/muster/k3s/v1.36.3+k3s1/k3s"), "the old one stays");
+    }
+}

@@ -1,0 +1,172 @@
+//! Checks that the rows of old stores can still be read (docs/formats.md).
+
+#[path = "../../../protocol/tests/support/golden.rs"]
+mod files;
+
+use crate::samples::*;
+use files::growing;
+use muster::cluster::phases::{JoinPhase, LeavePhase, ReplacePhase, UpgradePhase, Work};
+use muster::cluster::record::{Change, Cluster, LabelsAndTaints, Record};
+use muster::recovery::backup::Content;
+use muster::store::rows::*;
+use muster::store::saved::SavedRow;
+use muster_protocol::class::Class;
+use muster_protocol::grant::Command;
+use muster_protocol::ids::{Arch, Digest, Mac};
+use muster_protocol::registry::LoginId;
+use muster_protocol::wire::Wire;
+
+/// Its one key is no field; see the golden tests' helper.
+const KEY: &str = "data";
+
+#[test]
+fn the_record_of_the_cluster_is_read_with_and_without_new_fields() {
+    let node = || "mini-pc-1".parse().unwrap();
+    let record = |cluster, change| Record {
+        cluster,
+        change,
+        without: vec![node()],
+        changed_at: 1_795_000_000,
+        applied: [(KEY.into(), Digest([1; 32]))].into(),
+        workers: Vec::new(),
+        dropped: Vec::new(),
+        lost: Vec::new(),
+    };
+    let of = |work| Change::new(node(), number(13), work);
+    let begun = Cluster::Initialising { node: node(), nonce: [1; 16], installation: number(12) };
+    let up = || Cluster::Up { identity: identity() };
+    let records = [
+        record(Cluster::None, None),
+        record(begun, Some(of(Work::INIT))),
+        record(up(), Some(of(Work::Join { phase: JoinPhase::Listed }))),
+        record(up(), Some(of(Work::Join { phase: JoinPhase::Started }))),
+    ];
+    growing("0.1.0/membership", 1, &records);
+
+    let leaves = Work::Replace { phase: ReplacePhase::Leave(LeavePhase::Member), by_itself: false };
+    let replaced = Change { failed: Some("no answer".into()), force: true, ..of(leaves) };
+    let upgraded = of(Work::Upgrade { phase: UpgradePhase::Switch, to: versions() });
+    let dropped = LabelsAndTaints {
+        node: node(),
+        labels: vec![("a".into(), "b".into())],
+        taints: vec!["c=d:NoExecute".into()],
+    };
+    let changed = Record {
+        workers: vec![upgraded, of(Work::remove(false))],
+        dropped: vec![dropped],
+        ..record(up(), Some(replaced))
+    };
+    assert_eq!(changed.level(), 2);
+    growing("0.1.0/membership-changes", 2, &changed);
+
+    let recovered = Record { lost: vec!["mini-pc-2".parse().unwrap()], ..record(up(), None) };
+    assert_eq!(recovered.level(), 3);
+    growing("0.1.0/membership-recovered", 3, &recovered);
+    growing("0.1.0/membership-adopted", 2, &record(up(), Some(of(Work::remove(true)))));
+}
+
+#[test]
+fn rows_about_machines_are_read_with_and_without_new_fields() {
+    let (key, mac) = (node_key().public(), Mac([2, 0, 0, 0, 0, 1]));
+    let print = key.fingerprint();
+    let pending = PendingKey { key, mac, detected: Class::MiniPc, first_unix_ms: 1, last_unix_ms: 2 };
+    let machines = [AdmissionMethod::Approved { by: print }, AdmissionMethod::Window].map(|how| MachineRow {
+        admitted: Some(AdmittedKey { key, at_unix_ms: 3, how }),
+        pending: vec![pending],
+        inventory: Some(inventory()),
+        marker: hello().marker,
+        address: Some([10, 77, 0, 11].into()),
+        order: Some(number(12)),
+        installed: true,
+        adopted: false,
+        versions: None,
+        moved_to: None,
+        last_seen_unix_ms: 4,
+    });
+    growing("0.1.0/row-machine", 1, &machines);
+    let [upgraded, _] = machines;
+    let upgraded = MachineRow { versions: Some(versions()), ..upgraded };
+    growing("0.1.0/row-machine-versions", 1, &upgraded);
+    growing("0.1.0/row-machine-moved", 1, &MachineRow { moved_to: Some(print), ..upgraded.clone() });
+    growing("0.1.0/row-machine-adopted", 1, &MachineRow { adopted: true, ..upgraded });
+    growing("0.1.0/row-key", 1, &KeyRow { name: "mini-pc-1".parse().unwrap(), key });
+    let states = [
+        OrderState::Open,
+        OrderState::Held { key: print, disk: disk_id(), at_unix_ms: 6 },
+        OrderState::Done { at_unix_ms: 7 },
+        OrderState::Superseded { by: number(15) },
+    ];
+    let orders = states.map(|state| OrderRow { order: order(), state, made_unix_ms: 5, by: Some(print) });
+    growing("0.1.0/row-order", 1, &orders);
+    let stage = StageRow { step: "write".into(), at_unix_ms: 8, ms: 9, bytes: Some(10), boot: "0303".into() };
+    growing("0.1.0/row-timeline", 1, &vec![stage]);
+    let trace = BootTrace {
+        discover: Some(1),
+        offer: Some(2),
+        request_4011: Some(3),
+        ack_4011: Some(4),
+        file_start: Some(5),
+        file_done: Some(FileDone { at_unix_ms: 6, name: "boot-x86_64.efi".into(), bytes: 7, ms: 8 }),
+        file_failed: Some((9, "cut".into())),
+        hello: Some(10),
+        ignored: [(KEY.into(), 11)].into(),
+    };
+    growing("0.1.0/row-trace", 1, &trace);
+}
+
+#[test]
+fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
+    let print = node_key().public().fingerprint();
+    growing("0.1.0/row-counter", 1, &15_u64);
+    growing("0.1.0/row-home", 1, &StoreIdentity { cluster: CLUSTER });
+    growing("0.1.0/row-operators", 1, &roster().operators);
+    growing("0.1.0/row-event", 1, &EventRow { at_unix_ms: 1, what: "admitted".into(), by: Some(print) });
+    let current = CurrentRow { number: number(11), content: Digest([1; 32]), expires_at: 2 };
+    growing("0.1.0/row-current", 1, &current);
+    let row = |Command { node, action, expires_at, .. }| CommandRow { node, action, expires_at };
+    growing("0.1.0/row-command", 1, &commands().into_iter().map(row).collect::<Vec<_>>());
+    let changes: Vec<CommandRow> = commands_for_changes().into_iter().map(row).collect();
+    growing("0.1.0/row-command-changes", 1, &changes);
+    let applied = AppliedRow { text: "[cluster]\n".into(), at_unix_ms: 5, by: Some(print) };
+    growing("0.1.0/row-applied", 1, &applied);
+    growing("0.1.0/row-box", 1, &SealedSecretRow { from: print, at_unix_ms: 3 });
+    let artifact = ArtifactRow {
+        kind: ArtifactKind::NodeImage,
+        arch: Arch::X86_64,
+        version: "debian-13-20261124".into(),
+        files: vec![ArtifactFile { path: "index".into(), mode: 0o644, digest: Digest([2; 32]), bytes: 4 }],
+        kernel_release: Some("6.12.48".into()),
+        stand_in: Some("it holds no kernel".into()),
+        any_version: false,
+        registered_unix_ms: 5,
+    };
+    growing("0.1.0/row-artifact", 1, &artifact);
+    growing("0.1.0/row-artifact-any-version", 1, &ArtifactRow { any_version: true, ..artifact });
+    let taken = vec!["mini-pc-1".parse().unwrap()];
+    let window = WindowRow { opened_unix_ms: 6, until_unix_ms: 7, by: print, taken };
+    growing("0.1.0/row-window", 1, &window);
+    let (heard, own) = (number(99), number(15));
+    let frozen = FrozenRow { at_unix_ms: 8, heard, own, from: "mini-pc-1".into(), thawed: true };
+    growing("0.1.0/row-frozen", 1, &frozen);
+    let login = LoginRow { id: LoginId([7; 16]), username: "bot".into(), at_unix_ms: 9, by: print };
+    growing("0.1.0/row-login", 1, &login);
+}
+
+#[test]
+fn every_key_of_cluster_toml_that_was_applied_once_is_read() {
+    let text = include_str!("../../../tests/samples/e636d78/more/cluster.toml");
+    muster::config::parse("cluster.toml", text).unwrap();
+}
+
+#[test]
+fn a_backup_is_read_with_and_without_new_fields() {
+    let rows = vec![SavedRow { table: "home".into(), key: "home".into(), value: vec![1, 0x7b, 0x7d] }];
+    let content = Content {
+        made_unix_ms: 1,
+        online: *online().secret.seed(),
+        delegation: online().delegation,
+        config: "[cluster]\n".into(),
+        rows,
+    };
+    growing("0.1.0/backup", 1, &content);
+}

@@ -1,0 +1,193 @@
+//! Tests the DHCP proxy on a LAN with another DHCP server: who is answered, and that others get no answer.
+
+use crate::support::lan::{Folder, Lan, SERVER, dnsmasq, kept};
+use crate::support::noise;
+use crate::support::pxe::{self, Rom};
+use muster::boot::{
+    answer::IgnoreReason,
+    event::BootEventKind,
+    firmware::{BootMethod, Firmware, FirmwareArch},
+    published::Published,
+    table::{BootFile, BootTable, DeclaredMachine, PxeMode, System},
+};
+use muster_protocol::{
+    dhcp::{MessageType, Packet, code},
+    ids::{Arch, Mac},
+};
+use netns::must;
+use std::{
+    net::Ipv4Addr,
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+fn table(machines: &[(Mac, PxeMode)]) -> BootTable {
+    let declared = |(n, (mac, path)): (usize, &(Mac, PxeMode))| {
+        let node = format!("mini-pc-{n}").parse().unwrap();
+        (*mac, DeclaredMachine { node, system: System::Muster { image: None }, pxe_mode: *path, http: true })
+    };
+    BootTable {
+        machines: machines.iter().enumerate().map(declared).collect(),
+        images: [
+            (Arch::X86_64, BootFile::new("boot-x86_64.efi").unwrap()),
+            (Arch::Aarch64, BootFile::new("boot-aarch64.efi").unwrap()),
+        ]
+        .into(),
+    }
+}
+
+#[test]
+fn a_declared_machine_is_answered_by_broadcast_and_on_4011() {
+    let Some(mut lan) = Lan::with(&["dnsmasq", "ss"]) else { return };
+    let (ours, other) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
+    let client = lan.host(Some("10.77.0.150/24"));
+    let folder = Folder::new();
+    let _other = dnsmasq(&other, &folder, &["--dhcp-range=10.77.0.100,10.77.0.199,1h"]);
+    let mut servers = ours.serve(table(&[(client.mac, PxeMode::Binl)]), &Published::default());
+
+    let rom = Rom::edk2(client.mac);
+    let offer = pxe::offer(&client, &rom.packet(MessageType::Discover), SERVER).expect("an offer");
+    assert_eq!(offer.options.message(), Some(MessageType::Offer));
+    assert_eq!((offer.yiaddr, offer.options.bytes(code::VENDOR)), (Ipv4Addr::UNSPECIFIED, None));
+    servers.wait_for(|event| {
+        let firmware = Firmware { method: BootMethod::Pxe, arch: FirmwareArch::Uefi(Arch::X86_64) };
+        event.mac == Some(client.mac) && event.what == BootEventKind::DhcpDiscover { firmware }
+    });
+
+    let mut request = rom.packet(MessageType::Request);
+    request.ciaddr = Ipv4Addr::new(10, 77, 0, 150);
+    // EDK2 asks from port 4011, other ROMs from 68.
+    for port in [4011, 68] {
+        let ack = pxe::ask_4011(&client, &request, offer.options.address(code::SERVER_ID).unwrap(), port)
+            .expect("an acknowledgement");
+        assert_eq!(ack.options.message(), Some(MessageType::Ack));
+        assert_eq!(ack.options.text(code::BOOT_FILE), Some("boot-x86_64.efi"));
+    }
+    servers.wait_for(|event| event.what == BootEventKind::Request4011 { ciaddr: request.ciaddr });
+    servers.wait_for(|event| event.what == BootEventKind::Ack4011 { file: "boot-x86_64.efi".into() });
+
+    // A ROM without an address asks by broadcast, and is answered by broadcast.
+    let mut homeless = rom.packet(MessageType::Request);
+    homeless.options.set_address(code::SERVER_ID, SERVER);
+    let bytes = homeless.encode();
+    let replies = client.call(move || {
+        let socket = pxe::socket(68);
+        socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        socket.send_to(&bytes, (SERVER, 4011)).unwrap();
+        let mut buffer = [0; 1000];
+        socket.recv(&mut buffer).is_ok()
+    });
+    assert!(replies);
+}
+
+#[test]
+fn bad_packets_do_not_end_the_server() {
+    let Some(mut lan) = Lan::with(&[]) else { return };
+    let (ours, client) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.150/24")));
+    let _servers = ours.serve(table(&[(client.mac, PxeMode::Bypass)]), &Published::default());
+    let rom = Rom::edk2(client.mac);
+    let discover = rom.packet(MessageType::Discover);
+    let before = pxe::offer(&client, &discover, SERVER).expect("an offer");
+    assert_eq!(before.options.bytes(code::VENDOR), Some(&[6, 1, 8, 255][..]));
+
+    // 10,000 changed packets (fixed seed), some of them longer than this link allows.
+    let luck = noise(10_000 * 16, 0);
+    let mutants = luck.chunks(16).map(|luck| {
+        let mut bytes = discover.encode();
+        for change in luck[..12].chunks(3) {
+            let at = usize::from(u16::from_be_bytes([change[0], change[1]])) % bytes.len();
+            bytes[at] = change[2];
+        }
+        match luck[12] {
+            0..64 => bytes.truncate(usize::from(luck[13]) * 2),
+            64..72 => bytes.resize(1400 + usize::from(luck[13]) * 32, luck[14]),
+            _ => {}
+        }
+        bytes
+    });
+    let replies = pxe::broadcast(&client, mutants.collect(), Duration::from_millis(500));
+    for (_, reply) in &replies {
+        assert_eq!((reply.mac, reply.yiaddr), (client.mac, Ipv4Addr::UNSPECIFIED));
+    }
+    assert_eq!(pxe::offer(&client, &discover, SERVER), Some(before), "the same answer as before");
+}
+
+#[test]
+fn other_clients_get_no_answer_for_thirty_seconds() {
+    let Some(mut lan) = Lan::with(&["dnsmasq", "ss", "dhclient", "udhcpc", "tcpdump", "timeout"]) else {
+        return;
+    };
+    let (ours, other) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
+    let (laptop, gadget) = (lan.host(None), lan.host(None));
+    let (stranger, keeper, declared) = (lan.host(None), lan.host(None), lan.host(None));
+    let folder = Folder::new();
+    let _other = dnsmasq(&other, &folder, &["--dhcp-range=10.77.0.100,10.77.0.199,1h"]);
+    let mut table =
+        table(&[(declared.mac, PxeMode::Binl), (laptop.mac, PxeMode::Binl), (keeper.mac, PxeMode::Binl)]);
+    // A declared machine whose running system asks for an address does not boot over the network, either.
+    table.machines.get_mut(&keeper.mac).unwrap().system = System::Keep;
+    let mut servers = ours.serve(table, &Published::default());
+
+    let capture = kept("silence.pcap");
+    let mut tcpdump = lan.command("timeout");
+    let mut tcpdump = tcpdump
+        .args(["30", "tcpdump", "-i", "br0", "-U", "-n", "-w"])
+        .arg(&capture)
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut ready = String::new();
+    std::io::BufRead::read_line(&mut std::io::BufReader::new(tcpdump.stderr.as_mut().unwrap()), &mut ready)
+        .unwrap();
+    assert!(ready.contains("listening"), "{ready}");
+
+    let lease = folder.path("dhclient.lease");
+    let pid = folder.path("dhclient.pid");
+    let (lease, pid) = (lease.display().to_string(), pid.display().to_string());
+    let _laptop = laptop.start("dhclient", &["-d", "-sf", "/bin/true", "-lf", &lease, "-pf", &pid, "eth0"]);
+    let _gadget = gadget.start("udhcpc", &["-f", "-i", "eth0", "-s", "/bin/true"]);
+    let class = ["-V", "PXEClient:Arch:00007:UNDI:003016", "-x", "0x5d:0007"];
+    let _stranger =
+        stranger.start("udhcpc", &[&["-f", "-i", "eth0", "-s", "/bin/true"][..], &class].concat());
+    let _keeper = keeper.start("udhcpc", &[&["-f", "-i", "eth0", "-s", "/bin/true"][..], &class].concat());
+    servers.wait_for(|event| {
+        event.mac == Some(stranger.mac)
+            && event.what == BootEventKind::Ignored { why: IgnoreReason::Undeclared }
+    });
+    servers.wait_for(|event| {
+        event.mac == Some(keeper.mac) && event.what == BootEventKind::Ignored { why: IgnoreReason::Keeps }
+    });
+    assert!(tcpdump.wait().is_ok());
+
+    let read = |filter: &str| {
+        let mut tcpdump = Command::new("tcpdump");
+        must(tcpdump.args(["-n", "-e", "-r"]).arg(&capture).arg(filter))
+    };
+    assert_eq!(read(&format!("udp and ether src {}", ours.mac)), "", "silence; see {}", capture.display());
+    let heard = read("udp dst port 67");
+    for host in [&laptop, &gadget, &stranger, &keeper] {
+        assert!(heard.contains(&host.mac.to_string()), "{} asked", host.mac);
+    }
+    let leases = std::fs::read_to_string(folder.path("leases")).unwrap();
+    for host in [&laptop, &gadget, &stranger] {
+        assert!(
+            leases.contains(&host.mac.to_string()),
+            "{} has a lease from the other server: {leases}",
+            host.mac
+        );
+    }
+    // The server was running all the time.
+    assert!(pxe::offer(&declared, &Rom::edk2(declared.mac).packet(MessageType::Discover), SERVER).is_some());
+}
+
+#[test]
+fn sockets_follow_an_interface_that_comes_back() {
+    let Some(mut lan) = Lan::with(&[]) else { return };
+    let (ours, client) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.150/24")));
+    let _servers = ours.serve(table(&[(client.mac, PxeMode::Binl)]), &Published::default());
+    let discover: Packet = Rom::edk2(client.mac).packet(MessageType::Discover);
+    assert!(pxe::offer(&client, &discover, SERVER).is_some());
+    lan.replug(&ours, "10.77.0.1/24");
+    assert!(pxe::offer(&client, &discover, SERVER).is_some());
+}
