@@ -263,6 +263,7 @@ pub struct BootRecord {
     /// The provisioner's TLS API, if it answered.
     pub provisioner: Option<SocketAddr>,
     /// The provisioner's port for artifacts.
+    #[serde(default = "port_80")]
     pub http_port: u16,
     pub detected: Class,
     /// The order by which the disk was installed.
@@ -278,6 +279,10 @@ pub struct BootRecord {
     /// The machine keeps its own system, and its node service wrote this record.
     #[serde(default)]
     pub adopted: bool,
+}
+
+fn port_80() -> u16 {
+    80
 }
 
 /// The slot that PID 1 switched into.

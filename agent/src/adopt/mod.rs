@@ -89,6 +89,10 @@ fn look(root: &Root, trust: &Trust) -> anyhow::Result<MachineFacts> {
     if !refusals.is_empty() {
         bail!("this machine cannot be adopted, and nothing was changed for that:\n{}", refusals.join("\n"));
     }
+    // A machine that is adopted already must still get a new agent.
+    for path in &facts.changed_units {
+        eprintln!("warning: {}", preflight::AdoptRefusal::ChangedUnit { path });
+    }
     Ok(facts)
 }
 
@@ -106,7 +110,10 @@ pub fn leave(root: &Root, yes: bool) -> anyhow::Result<()> {
         }
     }
     leave::by_hand(root)?;
-    eprintln!("This machine is as it was before it was adopted.");
+    match &facts::look(root)?.changed_units[..] {
+        [] => eprintln!("This machine is as it was before it was adopted."),
+        kept => eprintln!("Muster is removed, except for what you have changed: {}", kept.join(", ")),
+    }
     Ok(())
 }
 

@@ -50,7 +50,6 @@ pub fn refusals(facts: &MachineFacts, trust: &Trust) -> Vec<AdoptRefusal> {
     let mut refuse = |is_so: bool, refusal: AdoptRefusal| found.extend(is_so.then_some(refusal));
     refuse(!facts.is_root, AdoptRefusal::NotRoot);
     refuse(!facts.has_systemd, AdoptRefusal::NoSystemd);
-    let changed = facts.changed_units.iter();
     match &facts.membership {
         // k3s and its ports are ours then.
         Membership::Adopted { journal, cluster } => {
@@ -61,7 +60,6 @@ pub fn refusals(facts: &MachineFacts, trust: &Trust) -> Vec<AdoptRefusal> {
             if let Some(other) = cluster.as_ref().filter(|cluster| cluster.cluster != trust.cluster) {
                 refuse(true, AdoptRefusal::OtherCluster { cluster: other.cluster_name.clone() });
             }
-            found.extend(changed.map(|path| AdoptRefusal::ChangedUnit { path }));
             return found;
         }
         Membership::Installed => return [found, vec![AdoptRefusal::Installed]].concat(),
@@ -76,12 +74,14 @@ pub fn refusals(facts: &MachineFacts, trust: &Trust) -> Vec<AdoptRefusal> {
         refuse(free < ROOM, AdoptRefusal::NoRoom { free });
     }
     for Trace { what, paths, remove } in TRACES {
-        let path = paths.iter().find(|path| facts.traces.contains(path));
+        // A unit alone is no other k3s: `leave` keeps one that the owner has changed.
+        let path =
+            paths.iter().find(|path| facts.traces.contains(path) && !facts.changed_units.contains(path));
         found.extend(path.map(|path| AdoptRefusal::OtherKubernetes { what, path, remove }));
     }
-    // The units of another k3s were named above.
-    let changed = changed.filter(|path| !facts.traces.contains(path));
-    found.extend(changed.map(|path| AdoptRefusal::ChangedUnit { path }));
+    if !found.iter().any(|refusal| matches!(refusal, AdoptRefusal::OtherKubernetes { .. })) {
+        found.extend(facts.changed_units.iter().map(|path| AdoptRefusal::ChangedUnit { path }));
+    }
     found.extend(facts.lacks_default_route.then_some(AdoptRefusal::NoDefaultRoute));
     let taken = PORTS.into_iter().filter(|port| facts.listening.contains(port));
     found.extend(taken.map(|port| AdoptRefusal::PortTaken { port }));

@@ -100,13 +100,16 @@ fn a_unit_that_the_owner_has_changed_is_neither_overwritten_nor_deleted() {
         adopt(&root);
         change(&root.path(unit));
         let own = root.read(unit).unwrap();
-        // Without the checks before it, as when the owner changes it while the question is open.
         adopt(&root);
         assert!(root.read(unit).unwrap() == own, "{unit} was overwritten");
-        let refused = look(&root, &trust).unwrap_err().to_string();
-        assert!(refused.contains(&format!("{unit} is not as Muster wrote it")), "{refused}");
+        let is_refused = || {
+            look(&root, &trust)
+                .is_err_and(|why| why.to_string().contains(&format!("{unit} is not as Muster wrote it")))
+        };
+        assert!(!is_refused(), "its agent can still be updated");
         by_hand(&root).unwrap();
         assert!(root.read(unit).unwrap() == own, "{unit} was deleted");
+        assert!(is_refused(), "{unit} is in the way of a new adoption");
         assert_eq!(UNITS.iter().filter(|unit| root.exists(unit)).count(), 1);
     }
 }
