@@ -147,15 +147,13 @@ fn take_connections() {
     }
 }
 
-/// Sends packets to every port from each address, and as much as it may to the API on 32 connections, until the
+/// Sends packets from each address to every port, and as much as it may on one connection to the API, until the
 /// runtime ends. With hundreds of such connections, the test would measure TLS in an unoptimised build. Starts
 /// last, because it also keeps this host's own processor busy.
 fn keep_busy(trust: &Trust, hello: &Arc<[u8]>) {
     for n in 0..ADDRESSES {
         tokio::spawn(flood(address(n)));
-    }
-    for n in 0..32 {
-        tokio::spawn(repeat_hello(address(n / 4), trust.clone(), hello.clone()));
+        tokio::spawn(repeat_hello(address(n), trust.clone(), hello.clone()));
     }
 }
 

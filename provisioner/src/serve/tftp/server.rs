@@ -175,7 +175,12 @@ impl TftpServer {
         }));
         let session = Arc::downgrade(&shared);
         let builder = thread::Builder::new().name("tftp".into()).stack_size(STACK_BYTES);
-        let thread = builder.spawn(move || run_to_end(&shared))?;
+        let thread = builder.spawn(move || run_to_end(&shared)).inspect_err(|_| {
+            // The system allows fewer threads than we do. The client asks again, and then finds room.
+            if let Some(evicted) = self.slots.evict() {
+                self.stop(evicted, End::Evicted);
+            }
+        })?;
         self.threads.insert(peer.into(), SessionThread { session, thread, _slot: slot });
         Ok(())
     }
