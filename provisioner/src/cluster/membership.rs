@@ -14,8 +14,8 @@ use super::reasons::Wait;
 use super::record::{Change, Cluster, Record};
 use super::repair::recovered;
 use muster_protocol::etcd::ClusterIdentity;
-use muster_protocol::grant::{Action, Start};
-use muster_protocol::ids::{NodeName, Number};
+use muster_protocol::grant::Action;
+use muster_protocol::ids::NodeName;
 use std::sync::Arc;
 
 pub fn decide(record: &Record, view: &ClusterView<'_>, numbers: &mut Numbers) -> Decision {
