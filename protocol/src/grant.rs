@@ -1,5 +1,6 @@
 //! Permission to start k3s as a new member, and commands to a node's agent. Each has a fence and is used once.
 
+use crate::agent_error::AgentError;
 use crate::etcd::ClusterIdentity;
 use crate::ids::{NodeName, Number};
 use crate::keys::Fingerprint;
@@ -143,5 +144,5 @@ impl Statement for Command {
 pub struct CommandResult {
     pub fence: Number,
     /// Its output or its error, at most 2 KiB.
-    pub outcome: Result<String, String>,
+    pub outcome: Result<String, AgentError>,
 }

@@ -1,22 +1,28 @@
 //! The Muster provisioner: boots machines over the network, installs them, and joins them to the cluster.
 //!
-//! `serve` receives a request and passes it to `core`. `core` asks a pure function in `boot` or `cluster` for
+//! `serve` receives a request and passes it to `core`. `core` asks a pure function in `machines` or `cluster` for
 //! the decision, saves the result in `store`, and answers.
 
 /// Reads and checks `cluster.toml`.
 pub mod config;
+/// What all parts read: the store, the configuration and the keys.
+pub mod context;
 /// The database, the keys and the files that machines download.
 pub mod store;
 
-/// The encrypted backup, and how a new provisioner is made from it.
-pub mod backup;
-
 /// Decides who gets which answer to a network boot. Pure.
 pub mod boot;
-/// Decides about admission, installs and etcd's members. Pure.
+/// The rules of the cluster: joins, replacements and upgrades. Pure.
 pub mod cluster;
-/// Answers every request. Owns the store, the configuration and the keys.
+/// What is known about each machine, and how it is shown.
+pub mod status;
+
+/// Holds these parts, and orders the steps of each request.
 pub mod core;
+/// Who a machine is, whether its disk may be written, and what it is told to run.
+pub mod machines;
+/// Backups of the provisioner, and what stops an old copy of it or a second one.
+pub mod recovery;
 
 /// Builds boot images, and packs node images.
 pub mod image;

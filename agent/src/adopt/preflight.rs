@@ -1,59 +1,12 @@
 //! Decides whether this machine can be adopted. Pure.
 
-use super::facts::{MachineFacts, Membership};
+use super::facts::{MachineFacts, Membership, TRACES, Trace};
 use muster_protocol::signed::Trust;
 
 /// k3s with its images, Kata Containers, and some pods.
 const ROOM: u64 = 5 << 30;
 /// The Kubernetes API and the kubelet.
 const PORTS: [u16; 2] = [6443, 10250];
-
-/// What another Kubernetes leaves on a disk.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Trace {
-    pub what: &'static str,
-    pub paths: &'static [&'static str],
-    pub remove: &'static str,
-}
-
-pub const TRACES: &[Trace] = &[
-    Trace {
-        what: "k3s",
-        paths: &[
-            "/var/lib/rancher/k3s",
-            "/etc/rancher/k3s",
-            "/usr/local/bin/k3s",
-            "/etc/systemd/system/k3s.service",
-            "/etc/systemd/system/k3s-agent.service",
-        ],
-        remove: "k3s-uninstall.sh or k3s-agent-uninstall.sh removes it",
-    },
-    Trace {
-        what: "RKE2",
-        paths: &["/var/lib/rancher/rke2", "/etc/rancher/rke2", "/usr/local/bin/rke2"],
-        remove: "rke2-uninstall.sh removes it",
-    },
-    Trace {
-        what: "MicroK8s",
-        paths: &["/var/snap/microk8s", "/snap/microk8s"],
-        remove: "snap remove --purge microk8s",
-    },
-    Trace {
-        what: "k0s",
-        paths: &["/var/lib/k0s", "/etc/k0s", "/usr/local/bin/k0s"],
-        remove: "k0s stop, then k0s reset",
-    },
-    Trace {
-        what: "Kubernetes",
-        paths: &["/etc/kubernetes", "/var/lib/kubelet"],
-        remove: "kubeadm reset, then remove the packages, /etc/kubernetes and /var/lib/kubelet",
-    },
-    Trace {
-        what: "Kata Containers",
-        paths: &["/opt/kata"],
-        remove: "remove it: Muster puts its own version there",
-    },
-];
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdoptRefusal {
@@ -85,6 +38,10 @@ pub enum AdoptRefusal {
         "this machine belongs to the cluster `{cluster}`\nhint: muster node remove NAME there, or muster-agent leave here"
     )]
     OtherCluster { cluster: String },
+    #[error(
+        "{path} is not as Muster wrote it, and is not overwritten\nhint: move it away, and adopt again; settings of your own belong in a drop-in (systemctl edit)"
+    )]
+    ChangedUnit { path: &'static str },
 }
 
 /// Everything that speaks against adopting this machine for the cluster of `trust`.
@@ -96,7 +53,7 @@ pub fn refusals(facts: &MachineFacts, trust: &Trust) -> Vec<AdoptRefusal> {
     match &facts.membership {
         // k3s and its ports are ours then.
         Membership::Adopted { journal, cluster } => {
-            // That is completed first, and then everything is checked again.
+            // Leaving is completed first, and then everything is checked again.
             if journal.leaving {
                 return found;
             }
@@ -117,8 +74,13 @@ pub fn refusals(facts: &MachineFacts, trust: &Trust) -> Vec<AdoptRefusal> {
         refuse(free < ROOM, AdoptRefusal::NoRoom { free });
     }
     for Trace { what, paths, remove } in TRACES {
-        let path = paths.iter().find(|path| facts.traces.contains(path));
+        // A unit alone is no other k3s: `leave` keeps one that the owner has changed.
+        let path =
+            paths.iter().find(|path| facts.traces.contains(path) && !facts.changed_units.contains(path));
         found.extend(path.map(|path| AdoptRefusal::OtherKubernetes { what, path, remove }));
+    }
+    if !found.iter().any(|refusal| matches!(refusal, AdoptRefusal::OtherKubernetes { .. })) {
+        found.extend(facts.changed_units.iter().map(|path| AdoptRefusal::ChangedUnit { path }));
     }
     found.extend(facts.lacks_default_route.then_some(AdoptRefusal::NoDefaultRoute));
     let taken = PORTS.into_iter().filter(|port| facts.listening.contains(port));
@@ -134,9 +96,9 @@ fn is_known(id: &str, version: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::super::facts::SystemName;
-    use super::super::journal::Journal;
     use super::*;
-    use crate::node::testing::Cluster;
+    use crate::node::adopted::journal::Journal;
+    use crate::testing::Cluster;
     use muster_protocol::ids::ClusterId;
 
     fn spark() -> MachineFacts {

@@ -33,11 +33,11 @@ mod tests {
     use super::*;
     use crate::install::choose::DiskRefusal;
     use crate::install::run::{Cause, Step};
-    use crate::node::testing::Cluster;
+    use crate::testing::Cluster;
 
     #[test]
     fn what_may_pass_is_tried_three_times_and_what_may_not_once() {
-        let lost = Failed { step: Step::Claim, cause: Cause::NoAnswer("timed out".into()) };
+        let lost = Failed { step: Step::Claim, cause: Cause::NoAnswer(anyhow::anyhow!("timed out")) };
         let refused = Failed { step: Step::Choose, cause: Cause::Refused(DiskRefusal::Nameless) };
         let mut attempts = Attempts::default();
         assert_eq!(attempts.given_up(), None);

@@ -7,11 +7,12 @@ use super::exit::Failure;
 use super::{Common, admission, doctor, lan, now_unix_ms, print};
 use crate::bundle::{Bundle, capture, config as config_file, test_place};
 use crate::config;
-use crate::config::meant::Config;
-use crate::core::power_on::boot_log::BootLine;
-use crate::core::status::picture::{MachinePart, Picture};
-use crate::core::{Core, Now};
+use crate::config::checked::Config;
+use crate::context::Now;
+use crate::core::Core;
 use crate::serve::{api, run::core};
+use crate::status::boot_log::BootLine;
+use crate::status::summary::{ClusterStatus, MachinePart};
 use crate::store::state_dir::StateDir;
 use clap::Args;
 use muster_protocol::roster::Member;
@@ -33,9 +34,9 @@ pub(super) struct BundleArgs {
 /// Longer than any boot.
 const LONGEST: u64 = 24 * 60;
 
-fn minutes(text: &str) -> Result<u64, String> {
+fn minutes(text: &str) -> anyhow::Result<u64> {
     let minutes = admission::minutes(text)?;
-    if minutes <= LONGEST { Ok(minutes) } else { Err("at most 24h can be recorded".into()) }
+    if minutes <= LONGEST { Ok(minutes) } else { anyhow::bail!("at most 24h can be recorded") }
 }
 
 /// The agent needs some time to read its journal.
@@ -116,12 +117,12 @@ fn add_all(bundle: &mut Bundle, common: &Common, args: &BundleArgs, config: &Con
 }
 
 /// The running provisioner, or its store if none runs.
-enum Source {
+enum Provisioner {
     Service(Box<Client>),
     Store(Box<Core>),
 }
 
-impl Source {
+impl Provisioner {
     fn open(common: &Common, config: &Config) -> Result<Self, Failure> {
         match core(config.clone(), &StateDir::new(&common.state)) {
             Ok(core) => Ok(Self::Store(Box::new(core))),
@@ -129,24 +130,20 @@ impl Source {
         }
     }
 
-    fn get(&mut self, path: &str) -> Result<Value, String> {
+    fn get(&mut self, path: &str) -> anyhow::Result<Value> {
         match self {
-            Self::Service(client) => client.get(path).map_err(|failure| said(&failure)),
+            Self::Service(client) => client.get(path).map_err(Failure::into_error),
             Self::Store(core) => {
                 let now = Now { mono_ms: 0, unix_ms: now_unix_ms(), clock: false };
                 let body = api::read(core, now, path)?;
-                serde_json::from_slice(&body).map_err(|error| error.to_string())
+                Ok(serde_json::from_slice(&body)?)
             }
         }
     }
 }
 
-fn said(failure: &Failure) -> String {
-    failure.error.as_ref().map_or_else(|| "failed".into(), |error| format!("{error:#}"))
-}
-
 fn add_provisioner(bundle: &mut Bundle, common: &Common, config: &Config) {
-    let opened = Source::open(common, config).map_err(|failure| said(&failure));
+    let opened = Provisioner::open(common, config).map_err(Failure::into_error);
     // If it does not answer, it is not asked again, because each question may take long.
     let asked = opened.and_then(|mut source| source.get("/v1/status").map(|status| (source, status)));
     let (mut source, status) = match asked {
@@ -184,12 +181,12 @@ fn boots(lines: &[BootLine]) -> String {
 }
 
 fn add_nodes(bundle: &mut Bundle, common: &Common) -> anyhow::Result<()> {
-    let credential = Credential::load(common).map_err(|failure| anyhow::Error::msg(said(&failure)))?;
+    let credential = Credential::load(common).map_err(Failure::into_error)?;
     let roster = credential.known_roster()?;
-    let picture: Picture = lan::picture(&credential, &roster, true, lan::ROUNDS)?;
-    bundle.json("lan.json", &picture);
+    let status: ClusterStatus = lan::status(&credential, &roster, true, lan::ROUNDS)?;
+    bundle.json("lan.json", &status);
     let silent = |member: &&Member| {
-        let part = picture.machines.iter().find(|part| part.name == member.name.as_str());
+        let part = status.machines.iter().find(|part| part.name == member.name.as_str());
         part.is_none_or(MachinePart::is_silent)
     };
     for member in roster.nodes.iter().filter(|member| !silent(member)) {

@@ -2,11 +2,12 @@
 
 use crate::cluster::phases::{LeavePhase, RemovePhase, ReplacePhase, UpgradePhase, Work};
 use crate::cluster::record::{Change, Record};
+use muster_protocol::agent_error::AgentError;
 use muster_protocol::grant::Action;
 use muster_protocol::ids::NodeName;
 
 /// Notes the result of a command. `by` is the node that ran it.
-pub fn answered(record: &mut Record, by: &NodeName, action: &Action, outcome: &Result<String, String>) {
+pub fn answered(record: &mut Record, by: &NodeName, action: &Action, outcome: &Result<String, AgentError>) {
     let node = match action {
         Action::Drain { node, .. } | Action::Uncordon { node } | Action::DeleteNode { node } => Some(node),
         Action::StopK3s | Action::SwitchVersions { .. } | Action::Reboot { .. } | Action::Leave => Some(by),

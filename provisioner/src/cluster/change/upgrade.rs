@@ -4,13 +4,14 @@
 //! etcd. A node that does not come back stops everything after it, until it is ready.
 
 use super::reachable::{Helper, Life, helper, worker_life};
-use super::replace::{drain, leader, no_api};
+use super::replace::{drain, leader};
 use super::{Next, Step, advance, join};
+use crate::cluster::decision::{Decision, Numbers};
 use crate::cluster::evidence::{
     ClusterView, DeclaredServer, LastReport, Reports, agreed, is_same, old_store, others,
 };
-use crate::cluster::membership::{Decision, Numbers};
 use crate::cluster::phases::{UpgradePhase, Work};
+use crate::cluster::reasons::{NotBack, Wait, releases};
 use crate::cluster::record::{Change, Cluster, Record};
 use muster_protocol::etcd::ClusterIdentity;
 use muster_protocol::grant::Action;
@@ -36,7 +37,7 @@ pub fn begin(
     workers: &Reports,
     outdated: &[Outdated],
     workers_at_once: usize,
-    fresh: &mut Numbers,
+    numbers: &mut Numbers,
     decision: &mut Decision,
 ) {
     let Cluster::Up { identity } = record.cluster else { return };
@@ -48,9 +49,9 @@ pub fn begin(
     if let Some(next) = server {
         if record.change.is_none() {
             match may_begin(identity, view, &next.node) {
-                Ok(()) => record.change = Some(start(next, fresh, decision)),
+                Ok(()) => record.change = Some(start(next, numbers, decision)),
                 Err(why) => {
-                    let why = format!("its upgrade to k3s {} waits: {why}", next.to.k3s);
+                    let why = Wait::Upgrade(next.to.k3s.clone(), Box::new(why));
                     decision.waiting.entry(next.node.clone()).or_insert(why);
                 }
             }
@@ -66,34 +67,27 @@ pub fn begin(
         matches!(worker_life(view, &next.node, workers.get(&next.node).map(Arc::as_ref)), Life::Runs { .. })
     };
     for next in outdated.iter().filter(runs).take(workers_at_once.max(1)) {
-        let change = start(next, fresh, decision);
+        let change = start(next, numbers, decision);
         record.workers.push(change);
     }
 }
 
-fn start(next: &Outdated, fresh: &mut Numbers, decision: &mut Decision) -> Change {
-    decision.events.push(format!("{} is upgraded to {}", next.node, words(&next.to)));
-    let change = Change::new(next.node.clone(), fresh.number(), Work::upgrade(next.to.clone()));
+fn start(next: &Outdated, numbers: &mut Numbers, decision: &mut Decision) -> Change {
+    decision.events.push(format!("{} is upgraded to {}", next.node, releases(&next.to)));
+    let change = Change::new(next.node.clone(), numbers.number(), Work::upgrade(next.to.clone()));
     Change { force: next.force, ..change }
 }
 
-pub(super) fn words(versions: &Versions) -> String {
-    match &versions.kata {
-        Some(kata) => format!("k3s {} and Kata {kata}", versions.k3s),
-        None => format!("k3s {}", versions.k3s),
-    }
-}
-
 /// Every member is well, and nobody waits to join.
-fn may_begin(identity: ClusterIdentity, view: &ClusterView<'_>, node: &NodeName) -> Result<(), String> {
+fn may_begin(identity: ClusterIdentity, view: &ClusterView<'_>, node: &NodeName) -> Result<(), Wait> {
     let joins =
-        view.declared.iter().find(|other| view.fresh(&other.name).is_some_and(|heard| heard.wants_grant));
+        view.declared.iter().find(|other| view.fresh(&other.name).is_some_and(|latest| latest.wants_grant));
     if let Some(other) = joins {
-        return Err(format!("{} joins first", other.name));
+        return Err(Wait::JoinsFirst(other.name.clone()));
     }
-    let server = view.server(node.as_str()).ok_or_else(|| format!("{node} is not a declared server"))?;
+    let server = view.server(node.as_str()).ok_or_else(|| Wait::NotAServer(node.clone()))?;
     if agreed(view, identity, None)?.lists(server).is_none() {
-        return Err("it has not joined the cluster".into());
+        return Err(Wait::NotJoined);
     }
     check(identity, view, server)
 }
@@ -104,17 +98,13 @@ fn has_left(identity: ClusterIdentity, view: &ClusterView<'_>, server: &Declared
     members.is_ok_and(|members| !members.iter().any(|member| is_same(member, server)))
 }
 
-fn check(identity: ClusterIdentity, view: &ClusterView<'_>, server: &DeclaredServer) -> Result<(), String> {
+fn check(identity: ClusterIdentity, view: &ClusterView<'_>, server: &DeclaredServer) -> Result<(), Wait> {
     agreed(view, identity, None)?;
     may_stop(identity, view, server)
 }
 
 /// The others have a quorum without it. It may itself be broken, and wait for a better version.
-fn may_stop(
-    identity: ClusterIdentity,
-    view: &ClusterView<'_>,
-    server: &DeclaredServer,
-) -> Result<(), String> {
+fn may_stop(identity: ClusterIdentity, view: &ClusterView<'_>, server: &DeclaredServer) -> Result<(), Wait> {
     // The operator was asked whether a single server may be down for a while.
     if is_only(view) { Ok(()) } else { others(view, identity, server)?.are_enough() }
 }
@@ -136,8 +126,8 @@ pub fn next(
         let what = format!("{} is no member of etcd any more, so its upgrade is over", change.node);
         return advance(change, Err(Next::Done(what)), false);
     }
-    let (heard, helper) = (view.fresh(&server.name), helper(view, None));
-    let on_node = || on_node(change, (phase, to), heard, helper);
+    let (latest, helper) = (view.fresh(&server.name), helper(view, None));
+    let on_node = || on_node(change, (phase, to), latest, helper);
     let to_do = match (phase, is_only(view)) {
         (UpgradePhase::Check, _) => check(identity, view, server).map_err(Next::Wait),
         (UpgradePhase::Snapshot, _) => snapshot(record, identity, view),
@@ -156,16 +146,16 @@ pub fn next(
     advance(change, to_do, false)
 }
 
-/// What a worker needs next. `heard` is its last report.
+/// What a worker needs next. `latest` is its last report.
 pub fn next_worker(
     change: &Change,
     work: (UpgradePhase, &Versions),
     view: &ClusterView<'_>,
-    heard: Option<&LastReport>,
+    latest: Option<&LastReport>,
 ) -> Step {
-    let heard =
-        heard.filter(|heard| matches!(worker_life(view, &change.node, Some(heard)), Life::Runs { .. }));
-    advance(change, on_node(change, work, heard, helper(view, None)), true)
+    let latest =
+        latest.filter(|latest| matches!(worker_life(view, &change.node, Some(latest)), Life::Runs { .. }));
+    advance(change, on_node(change, work, latest, helper(view, None)), true)
 }
 
 fn snapshot(record: &Record, identity: ClusterIdentity, view: &ClusterView<'_>) -> Result<(), Next> {
@@ -176,26 +166,24 @@ fn snapshot(record: &Record, identity: ClusterIdentity, view: &ClusterView<'_>) 
     }
 }
 
-/// The phases that are the same for servers and workers. `heard` is a report of this moment.
+/// The phases that are the same for servers and workers. `latest` is a report of this moment.
 fn on_node(
     change: &Change,
     (phase, to): (UpgradePhase, &Versions),
-    heard: Option<&LastReport>,
+    latest: Option<&LastReport>,
     helper: Helper<'_>,
 ) -> Result<(), Next> {
     let node = &change.node;
-    let Some(heard) = heard else {
-        return Err(Next::Wait(format!("{node} does not report; its upgrade goes on when it does")));
-    };
+    let Some(latest) = latest else { return Err(Next::Wait(Wait::SilentInUpgrade(node.clone()))) };
     match phase {
-        UpgradePhase::Fetch if heard.prepared.as_ref() != Some(to) => {
-            Err(Next::Wait(format!("it downloads {}", words(to))))
+        UpgradePhase::Fetch if latest.prepared.as_ref() != Some(to) => {
+            Err(Next::Wait(Wait::Downloads(to.clone())))
         }
-        UpgradePhase::Drain => drain(change, Life::of(heard), helper),
+        UpgradePhase::Drain => drain(change, Life::of(latest), helper),
         UpgradePhase::Switch => Err(Next::Command(node.clone(), Action::SwitchVersions { to: to.clone() })),
-        UpgradePhase::Ready => is_ready(node, to, heard, helper),
+        UpgradePhase::Ready => is_ready(node, to, latest, helper),
         UpgradePhase::Uncordon => {
-            let (by, _) = helper.ok_or_else(no_api)?;
+            let (by, _) = helper.ok_or(Next::Wait(Wait::NoApi))?;
             Err(Next::Command(by.clone(), Action::Uncordon { node: node.clone() }))
         }
         UpgradePhase::Fetch
@@ -207,28 +195,23 @@ fn on_node(
 }
 
 /// Its Node stays Ready for a while after k3s has stopped. The version on it is that of the kubelet that runs now.
-fn is_ready(node: &NodeName, to: &Versions, heard: &LastReport, helper: Helper<'_>) -> Result<(), Next> {
-    let wait = |why: String| {
-        Err(Next::Wait(format!(
-            "k3s {} was started on {node}, and {why} (hint: muster node show {node})",
-            to.k3s
-        )))
-    };
-    if heard.report.unit != "active" {
-        return wait(format!("is {}", heard.report.unit));
+fn is_ready(node: &NodeName, to: &Versions, latest: &LastReport, helper: Helper<'_>) -> Result<(), Next> {
+    let wait = |why| Err(Next::Wait(Wait::Upgraded(node.clone(), to.k3s.clone(), why)));
+    if latest.report.unit != "active" {
+        return wait(NotBack::Unit(latest.report.unit.clone()));
     }
-    if heard.report.own.as_ref().is_some_and(|own| own.learner || !own.healthy || !own.ready) {
-        return wait("its API server is not ready".into());
+    if latest.report.own.as_ref().is_some_and(|own| own.learner || !own.healthy || !own.ready) {
+        return wait(NotBack::ApiNotReady);
     }
     // A k3s that somebody built may report another version than the one under which it is registered.
-    let version = heard.report.k3s_version.as_ref().unwrap_or(&to.k3s);
-    let (_, nodes) = helper.ok_or_else(no_api)?;
+    let version = latest.report.k3s_version.as_ref().unwrap_or(&to.k3s);
+    let (_, nodes) = helper.ok_or(Next::Wait(Wait::NoApi))?;
     match nodes.iter().find(|seen| seen.name == *node) {
         Some(seen) if seen.ready && seen.kubelet_version == *version => Ok(()),
         Some(seen) if seen.kubelet_version != *version => {
-            wait(format!("its Node still shows {}", seen.kubelet_version))
+            wait(NotBack::OldKubelet(seen.kubelet_version.clone()))
         }
-        Some(_) => wait("its Node is not Ready".into()),
-        None => wait("it has no Node".into()),
+        Some(_) => wait(NotBack::NodeNotReady),
+        None => wait(NotBack::NoNode),
     }
 }

@@ -5,9 +5,9 @@ use super::cluster::Servers;
 use super::sim::{Sim, TOML};
 use crate::cluster::phases::{ReplacePhase, UpgradePhase, Work};
 use crate::cluster::record::Change;
-use crate::config::meant::Replace;
+use crate::config::checked::Replace;
+use crate::core::node_action::{ActOnNode, CommandState, NodeAction, NodePlan};
 use crate::core::operator::OperatorError;
-use crate::core::operator::node_action::{ActOnNode, CommandState, NodeAction, NodePlan};
 use crate::store::rows::ArtifactKind;
 use muster_protocol::grant::{Action, CommandResult};
 use muster_protocol::hello::{Answer, wait};
@@ -178,7 +178,7 @@ fn a_worker_that_only_the_provisioner_has_lost_is_not_taken_out() {
     let told: Vec<Action> = (0..5).filter_map(|_| servers.does()).collect();
     assert!(told.iter().all(|action| matches!(action, Action::Label { .. })), "{told:?}");
     let name: NodeName = "w".parse().unwrap();
-    let why = &servers.world.core.cluster.waiting()[&name];
+    let why = servers.world.core.cluster.waiting()[&name].to_string();
     assert!(why.contains("may still run (hint: "), "{why}");
     servers.worker(&worker, 2, false);
     assert!((0..2).filter_map(|_| servers.does()).any(|action| matches!(action, Action::Drain { .. })));
@@ -234,7 +234,7 @@ fn a_node_whose_disk_another_system_took_is_erased_only_with_a_plan_id() {
     assert_eq!(servers.does(), None);
 
     let full = reason(&mut servers);
-    let plan = crate::cluster::disks::plan_of(&worker.inventory.disks[0]).unwrap();
+    let plan = crate::machines::disks::plan_of(&worker.inventory.disks[0]).unwrap();
     assert!(full.contains(&disk) && full.contains(&format!("muster node install w --wipe {plan}")), "{full}");
     let (now, person) = (servers.world.now, servers.world.person());
     servers.world.core.install(now, person, &"w".parse().unwrap(), Some(plan)).unwrap();
@@ -277,7 +277,7 @@ fn a_server_that_dies_during_the_upgrade_of_another_one_is_replaced_as_the_hint_
     assert!(refused.contains("muster node cancel s2"), "{refused}");
     let uncordon: Number = servers.follow_hint(&refused).unwrap().command.unwrap().parse().unwrap();
     assert_eq!(servers.world.core.cluster.record().change, None);
-    let row = crate::core::machine_row(&servers.world.core.store.view().unwrap(), &s2).unwrap();
+    let row = crate::machines::known::machine_row(&servers.world.core.cx.store.view().unwrap(), &s2).unwrap();
     assert_eq!(row.versions, Some(to), "its k3s has started with them");
     for _ in 0..30 {
         servers.world.pass(3_000);
@@ -309,7 +309,7 @@ fn a_worker_with_a_new_empty_disk_needs_no_command_if_its_entry_says_so() {
     while servers.does().is_some() {}
     let installed = worker.marker.take().unwrap();
     assert_eq!(servers.world.wait_code(&worker), wait::INSTALL_BY_HAND);
-    servers.world.core.config.machines.iter_mut().for_each(|machine| machine.replace = Replace::Auto);
+    servers.world.core.cx.config.machines.iter_mut().for_each(|machine| machine.replace = Replace::Auto);
     assert_eq!(servers.world.wait_code(&worker), wait::MEMBER_STILL_LISTED, "its Node is there");
     // Its own disk was only slow to appear, and another one is empty.
     let blank = worker.marker.replace(installed);

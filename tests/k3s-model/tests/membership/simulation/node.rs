@@ -5,8 +5,8 @@ use k3s_model::ids::CaHash;
 use k3s_model::token::Token;
 use k3s_model::world::{Server as Machine, World};
 use muster::cluster::evidence::DeclaredServer;
-use muster_agent::node::gate::decide::{Allowed, ServerFacts, StartMode, decide};
-use muster_agent::node::gate::record::{DatastoreFiles, GateState};
+use muster_agent::node::k3s::gate::decide::{Allowed, ServerFacts, StartMode, decide};
+use muster_agent::node::k3s::gate::record::{DatastoreFiles, GateState};
 use muster_protocol::etcd::{
     ClusterIdentity, DataFacts, EtcdMember, GateRecord, NodeSeen, OtherMember, OwnMember, ServerReport,
     SnapshotTaken,
@@ -180,7 +180,7 @@ impl Node {
         self.kept = allowed.to_save;
         self.wants_grant = false;
         self.runs.clone_from(&self.version.k3s);
-        if let StartMode::Join { move_aside: true, .. } = allowed.mode {
+        if let StartMode::Join { archive: true, .. } = allowed.mode {
             world.move_db_aside(self.machine, now);
         }
         if allowed.mode != StartMode::Resume {
@@ -247,7 +247,7 @@ impl Node {
                     members: match world.member_list_as_seen_by(*machine) {
                         Ok(list) if reached => Ok(list.iter().map(member).collect()),
                         Ok(_) => Err("no answer".into()),
-                        Err(refused) => Err(refused.text().to_string()),
+                        Err(refused) => Err(refused.text().into()),
                     },
                 }
             });
@@ -269,8 +269,7 @@ impl Node {
     fn own(&self, world: &World, now: u64) -> Option<OwnMember> {
         let health = world.health(self.machine)?;
         let status = world.status(self.machine);
-        let members =
-            world.member_list_as_seen_by(self.machine).map_err(|refused| refused.text().to_string());
+        let members = world.member_list_as_seen_by(self.machine).map_err(|refused| refused.text().into());
         let members = members.map(|list| list.iter().map(member).collect());
         let connected =
             world.active_peers(self.machine).into_iter().filter(|(_, since)| now >= since + 5_000);

@@ -1,0 +1,75 @@
+//! The boot record of an adopted machine. No PID 1 of ours writes it there, so the service does.
+
+use crate::clock::uptime_ms;
+use crate::net::route::{OwnPort, port_towards, port_with};
+use crate::node::boot_info::unknown_boot;
+use crate::state::{BOOT, BootRecord, Root, StateError, boot_id};
+use muster_protocol::hello::{Hello, HighestSeen};
+use muster_protocol::ids::Mac;
+use muster_protocol::inventory::Inventory;
+use muster_protocol::manifest::Manifest;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+pub(crate) fn record(
+    port: Option<OwnPort>,
+    inventory: &Inventory,
+    provisioner: Option<SocketAddr>,
+    http_port: u16,
+) -> BootRecord {
+    let unknown = unknown_boot(inventory);
+    BootRecord {
+        boot: boot_id().unwrap_or(unknown.boot),
+        interface: port.as_ref().map(|port| port.name.clone()),
+        mac: port.as_ref().and_then(|port| port.mac),
+        address: port.map(|port| port.address),
+        provisioner,
+        http_port,
+        adopted: true,
+        ..unknown
+    }
+}
+
+/// What an adopted machine says first: its hardware, and that it is not to be installed.
+pub(crate) fn hello(inventory: &Inventory, seen: HighestSeen, mac: Option<Mac>) -> Hello {
+    Hello {
+        inventory: inventory.clone(),
+        marker: None,
+        seen,
+        uptime_ms: uptime_ms(),
+        mac: mac.unwrap_or(Mac([0; 6])),
+        adopted: true,
+    }
+}
+
+/// Looks for this machine's address again, because it may come late or change. Returns what is wrong with it.
+pub(crate) fn refresh(root: &Root, boot: &mut BootRecord, manifest: &Manifest) -> Option<String> {
+    let declared = manifest.network.address.map(|cidr| cidr.address);
+    let others = manifest.k3s.servers.iter().filter(|(name, _)| *name != manifest.node);
+    let provisioner = boot.provisioner.and_then(|at| match at.ip() {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    });
+    let targets: Vec<Ipv4Addr> = others.map(|(_, address)| *address).chain(provisioner).collect();
+    let port = declared.and_then(port_with).or_else(|| port_towards(&targets));
+    let found = port.as_ref().map(|port| port.address.address);
+    if let Some(OwnPort { name, address, mac }) = port {
+        boot.interface = Some(name);
+        (boot.address, boot.mac) = (Some(address), mac);
+    }
+    // Only the gate needs it. It starts k3s without an address if there is none.
+    let _lost = save(root, boot);
+    match (declared, found) {
+        (_, None) => Some("this machine has no address through which it reaches the cluster".into()),
+        (Some(declared), Some(found)) if declared != found => Some(format!(
+            "cluster.toml gives this machine {declared}, but it has {found} (hint: give it {declared}, or correct `address` and run muster apply)"
+        )),
+        (Some(_) | None, Some(_)) => None,
+    }
+}
+
+/// For the node service, and for the gate before each start of k3s.
+pub(crate) fn save(root: &Root, record: &BootRecord) -> Result<(), StateError> {
+    // Plain data always serializes.
+    let json = serde_json::to_vec_pretty(record).unwrap_or_default();
+    root.write_if_other(BOOT, &json, 0o600).map(drop)
+}

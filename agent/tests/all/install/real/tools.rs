@@ -1,0 +1,44 @@
+//! Runs other tools, and makes loop devices.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// A loop device with blocks of a given size. It is detached when dropped.
+pub(crate) struct Loop(pub(crate) PathBuf);
+
+impl Loop {
+    pub(crate) fn new(file: &Path, block_bytes: u32) -> Self {
+        let args = ["--find", "--show", "--sector-size", &block_bytes.to_string(), file.to_str().unwrap()];
+        Self(tool("losetup", &args).lines().next().unwrap().into())
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.0.file_name().unwrap().to_str().unwrap()
+    }
+}
+
+impl Drop for Loop {
+    fn drop(&mut self) {
+        let detached = Command::new("losetup").arg("--detach").arg(&self.0).status();
+        assert!(detached.unwrap().success());
+    }
+}
+
+pub(crate) fn losetup_works(why: &str) -> bool {
+    let works = nix::unistd::geteuid().is_root()
+        && Command::new("losetup").arg("--find").output().is_ok_and(|out| out.status.success());
+    if !works {
+        eprintln!("SKIP: {why} needs root and loop devices");
+    }
+    works
+}
+
+/// Runs a program that must succeed, and returns its output.
+pub(crate) fn tool(program: &str, args: &[&str]) -> String {
+    let output =
+        Command::new(program).args(args).output().unwrap_or_else(|error| panic!("{program}: {error}"));
+    let text =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+    assert!(output.status.success(), "{program} {args:?}: {text}");
+    text
+}

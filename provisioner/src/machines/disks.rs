@@ -1,0 +1,314 @@
+//! Chooses the disk that a machine is installed on, by the rule in `cluster.toml` or by a plan ID.
+//!
+//! Disks are identified by WWN or serial number and size, never by a name such as `sda`.
+
+use crate::config::checked::{DiskBus, DiskRule, MIN_DISK_BYTES};
+use muster_protocol::inventory::{Bus, Disk, DiskId};
+use muster_protocol::order::PlanId;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoDisk {
+    #[error(
+        "no disk can be used ({seen} seen): it must be fixed, have at least 24 GiB and fit `disk` in cluster.toml (hint: muster plan shows the disks; RAID, RST or VMD in the firmware can hide some)"
+    )]
+    None { seen: usize },
+    #[error("there are {} fixed disks ({}), and cluster.toml does not say which (hint: disk = \"serial:…\")", .disks.len(), .disks.join(", "))]
+    Several { disks: Vec<String> },
+    #[error("two disks are of equal size ({}), so neither is the one (hint: disk = \"serial:…\")", .disks.join(", "))]
+    EqualSize { disks: Vec<String> },
+    #[error("no disk has the number `{number}`; there are: {}", .disks.join("; "))]
+    NoSuchNumber { number: String, disks: Vec<String> },
+    #[error(
+        "{} disks have the number `{number}`: {} (hint: disk = \"wwn:…\", with a number that only one of them has)",
+        .disks.len(), .disks.join("; ")
+    )]
+    SameNumber { number: String, disks: Vec<String> },
+    #[error("two disks have the same identity ({disk}): they cannot be told apart")]
+    Twins { disk: String },
+    #[error("{disk} tells neither WWN nor serial, so no order can name it")]
+    Nameless { disk: String },
+    #[error("{disk} is too small: at least 24 GiB are needed")]
+    TooSmall { disk: String },
+    #[error("{disk} is a card or hangs on USB")]
+    NotFixed { disk: String },
+    #[error("{disk} is in use: {}", .found.join(", "))]
+    Busy { disk: String, found: Vec<String> },
+    #[error(
+        "no disk has the plan id {plan} now: it names the disk and what is on it, and one of the two has changed"
+    )]
+    NoSuchPlan { plan: PlanId },
+    #[error("{disk} was not looked at")]
+    NotLookedAt { disk: String },
+}
+
+/// The disk that the rule means.
+pub fn choose<'a>(rule: &DiskRule, disks: &'a [Disk]) -> Result<&'a Disk, NoDisk> {
+    let one = match rule {
+        DiskRule::Only => only(&fixed(disks), disks.len())?,
+        DiskRule::Bus(bus) => {
+            let on_bus: Vec<&Disk> = fixed(disks).into_iter().filter(|disk| fits(*bus, disk.bus)).collect();
+            only(&on_bus, disks.len())?
+        }
+        DiskRule::Largest => extreme(&fixed(disks), disks.len(), |size| size)?,
+        DiskRule::Smallest => extreme(&fixed(disks), disks.len(), |size| u64::MAX - size)?,
+        DiskRule::Serial(serial) => numbered(disks, serial, |id| id.serial.as_deref())?,
+        DiskRule::Wwn(wwn) => numbered(disks, wwn, |id| id.wwn.as_deref())?,
+    };
+    usable(one, disks)
+}
+
+/// The disk that a plan id names: its identity and what was found on it are both in the id.
+pub fn by_plan(plan: PlanId, disks: &[Disk]) -> Result<&Disk, NoDisk> {
+    let one = disks.iter().find(|disk| plan_of(disk) == Some(plan)).ok_or(NoDisk::NoSuchPlan { plan })?;
+    usable(one, disks)
+}
+
+/// What a person confirms; `None` when the disk was not looked at.
+pub fn plan_of(disk: &Disk) -> Option<PlanId> {
+    disk.contents.as_ref().map(|contents| PlanId::of(&disk.id, &contents.evidence))
+}
+
+/// The disk that a reinstall erases: the one with the install, or else the one that the rule means.
+pub fn to_reinstall<'a>(rule: &DiskRule, disks: &'a [Disk], installed: Option<&DiskId>) -> Option<&'a Disk> {
+    match installed {
+        Some(id) => disks.iter().find(|disk| disk.id == *id),
+        None => choose(rule, disks).ok(),
+    }
+}
+
+fn fixed(disks: &[Disk]) -> Vec<&Disk> {
+    disks.iter().filter(|disk| disk.is_fixed() && disk.id.size_bytes >= MIN_DISK_BYTES).collect()
+}
+
+fn fits(want: DiskBus, have: Bus) -> bool {
+    match have {
+        Bus::Nvme => want == DiskBus::Nvme,
+        Bus::Sata => want == DiskBus::Sata,
+        Bus::Virtio => want == DiskBus::Virtio,
+        Bus::Mmc => want == DiskBus::Mmc,
+        Bus::Usb | Bus::Other => false,
+    }
+}
+
+fn only<'a>(disks: &[&'a Disk], seen: usize) -> Result<&'a Disk, NoDisk> {
+    match disks {
+        [] => Err(NoDisk::None { seen }),
+        [one] => Ok(one),
+        several => Err(NoDisk::Several { disks: several.iter().map(ToString::to_string).collect() }),
+    }
+}
+
+fn extreme<'a>(disks: &[&'a Disk], seen: usize, rank: impl Fn(u64) -> u64) -> Result<&'a Disk, NoDisk> {
+    let best = disks.iter().map(|disk| rank(disk.id.size_bytes)).max();
+    let best: Vec<&&Disk> = disks.iter().filter(|disk| Some(rank(disk.id.size_bytes)) == best).collect();
+    match best.as_slice() {
+        [] => Err(NoDisk::None { seen }),
+        [one] => Ok(one),
+        several => Err(NoDisk::EqualSize { disks: several.iter().map(ToString::to_string).collect() }),
+    }
+}
+
+/// The only disk with this number.
+fn numbered<'a>(
+    disks: &'a [Disk],
+    written: &str,
+    number: impl Fn(&DiskId) -> Option<&str>,
+) -> Result<&'a Disk, NoDisk> {
+    let with = |is: &dyn Fn(&str) -> bool| -> Vec<&Disk> {
+        disks.iter().filter(|disk| number(&disk.id).is_some_and(is)).collect()
+    };
+    let mut found = with(&|number| number == written);
+    if found.is_empty() {
+        found = with(&|number| plain(number) == plain(written));
+    }
+    let list = |disks: &[&Disk]| disks.iter().map(|disk| with_wwn(disk)).collect();
+    match &*found {
+        [one] => Ok(one),
+        [] if disks.is_empty() => Err(NoDisk::None { seen: 0 }),
+        [] => {
+            let disks: Vec<&Disk> = disks.iter().collect();
+            Err(NoDisk::NoSuchNumber { number: written.into(), disks: list(&disks) })
+        }
+        [first, others @ ..] if others.iter().all(|other| other.id == first.id) => {
+            Err(NoDisk::Twins { disk: first.to_string() })
+        }
+        several => Err(NoDisk::SameNumber { number: written.into(), disks: list(several) }),
+    }
+}
+
+/// A number without what differs between `lsblk`, a label and a firmware menu: letter case, separators, and the words that
+/// say what kind of number it is.
+fn plain(number: &str) -> String {
+    let letters = number.chars().filter(char::is_ascii_alphanumeric);
+    let all: String = letters.map(|c| c.to_ascii_lowercase()).collect();
+    let kinds = ["naa", "eui", "uuid", "0x"];
+    let rest = kinds.iter().find_map(|kind| all.strip_prefix(kind));
+    // The disks of one maker say `WD-WX…`, and their labels only `WX…`.
+    let rest = rest.or_else(|| all.strip_prefix("wd").filter(|rest| rest.starts_with('w')));
+    rest.filter(|rest| !rest.is_empty()).unwrap_or(&all).to_owned()
+}
+
+fn with_wwn(disk: &Disk) -> String {
+    match &disk.id.wwn {
+        Some(wwn) => format!("{disk}, wwn:{wwn}"),
+        None => disk.to_string(),
+    }
+}
+
+/// Refusals that no rule and no person can overrule.
+fn usable<'a>(disk: &'a Disk, all: &[Disk]) -> Result<&'a Disk, NoDisk> {
+    let text = || disk.to_string();
+    if !disk.is_fixed() {
+        return Err(NoDisk::NotFixed { disk: text() });
+    }
+    if disk.id.size_bytes < MIN_DISK_BYTES {
+        return Err(NoDisk::TooSmall { disk: text() });
+    }
+    if disk.id.wwn.is_none() && disk.id.serial.is_none() {
+        return Err(NoDisk::Nameless { disk: text() });
+    }
+    if all.iter().filter(|other| other.id == disk.id).count() > 1 {
+        return Err(NoDisk::Twins { disk: text() });
+    }
+    match &disk.contents {
+        None => Err(NoDisk::NotLookedAt { disk: text() }),
+        Some(contents) if contents.busy => Err(NoDisk::Busy { disk: text(), found: contents.found.clone() }),
+        Some(_) => Ok(disk),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use muster_protocol::ids::Digest;
+    use muster_protocol::inventory::Contents;
+
+    fn disk(name: &str, gib: u64) -> Disk {
+        Disk {
+            name: name.into(),
+            id: DiskId { wwn: None, serial: Some(format!("S-{name}")), size_bytes: gib << 30 },
+            model: None,
+            bus: Bus::Nvme,
+            removable: false,
+            rotational: false,
+            logical_block_bytes: 512,
+            contents: Some(Contents {
+                empty: true,
+                evidence: Digest::of(name.as_bytes()),
+                found: Vec::new(),
+                busy: false,
+            }),
+        }
+    }
+
+    fn name(result: Result<&Disk, NoDisk>) -> String {
+        result.map(|disk| disk.name.clone()).unwrap()
+    }
+
+    #[test]
+    fn the_only_fixed_disk_is_taken_and_two_are_not() {
+        let mut stick = disk("sda", 64);
+        stick.bus = Bus::Usb;
+        let small = disk("mmcblk0", 8);
+        assert_eq!(name(choose(&DiskRule::Only, &[stick.clone(), disk("a", 100), small])), "a");
+        let two = [disk("a", 100), disk("b", 100)];
+        assert!(matches!(choose(&DiskRule::Only, &two), Err(NoDisk::Several { .. })));
+        assert_eq!(choose(&DiskRule::Only, &[stick]), Err(NoDisk::None { seen: 1 }));
+    }
+
+    #[test]
+    fn the_largest_of_equals_is_nobody() {
+        let disks = [disk("a", 100), disk("b", 200), disk("c", 50)];
+        assert_eq!(name(choose(&DiskRule::Largest, &disks)), "b");
+        assert_eq!(name(choose(&DiskRule::Smallest, &disks)), "c");
+        let equal = [disk("a", 100), disk("b", 100)];
+        assert!(matches!(choose(&DiskRule::Largest, &equal), Err(NoDisk::EqualSize { .. })));
+    }
+
+    #[test]
+    fn a_reinstall_is_for_the_installed_disk_whatever_the_rule_says() {
+        let mut disks = [disk("a", 100), disk("b", 200)];
+        disks[0].contents = None;
+        let installed = |id| to_reinstall(&DiskRule::Largest, &disks, id).map(|disk| disk.name.as_str());
+        assert_eq!(installed(Some(&disks[0].id)), Some("a"));
+        assert_eq!(installed(None), Some("b"));
+        assert_eq!(installed(Some(&disk("gone", 100).id)), None);
+    }
+
+    #[test]
+    fn what_must_never_be_written_is_refused_even_when_named() {
+        let rule = DiskRule::Serial("S-a".into());
+        let with = |change: fn(&mut Disk)| {
+            let mut one = disk("a", 100);
+            change(&mut one);
+            choose(&rule, &[one]).map(|_| ()).unwrap_err()
+        };
+        assert!(matches!(with(|d| d.removable = true), NoDisk::NotFixed { .. }));
+        assert!(matches!(with(|d| d.bus = Bus::Usb), NoDisk::NotFixed { .. }));
+        assert!(matches!(with(|d| d.id.size_bytes = 1 << 30), NoDisk::TooSmall { .. }));
+        assert!(matches!(with(|d| d.contents = None), NoDisk::NotLookedAt { .. }));
+        assert!(matches!(with(|d| d.contents.as_mut().unwrap().busy = true), NoDisk::Busy { .. }));
+        assert!(matches!(choose(&rule, &[disk("a", 100), disk("a", 100)]), Err(NoDisk::Twins { .. })));
+        let mut nameless = disk("a", 100);
+        nameless.id.serial = None;
+        assert!(matches!(choose(&DiskRule::Only, &[nameless]), Err(NoDisk::Nameless { .. })));
+    }
+
+    #[test]
+    fn a_number_may_be_written_as_people_copy_it() {
+        let mut disks = [disk("sda", 100), disk("nvme0n1", 100), disk("sdb", 100)];
+        disks[0].id = DiskId {
+            wwn: Some("naa.5002538e40a1b2c3".into()),
+            serial: Some("WD-WX11A2".into()),
+            size_bytes: 100 << 30,
+        };
+        disks[1].id.wwn = Some("eui.0025385711b2c3d4".into());
+        let chosen = |rule: DiskRule| name(choose(&rule, &disks));
+        for wwn in
+            ["naa.5002538e40a1b2c3", "0x5002538e40a1b2c3", "0x5002538E40A1B2C3", "50:02:53:8e:40:a1:b2:c3"]
+        {
+            assert_eq!(chosen(DiskRule::Wwn(wwn.into())), "sda", "{wwn}");
+        }
+        assert_eq!(chosen(DiskRule::Wwn("0025_3857_11b2_c3d4".into())), "nvme0n1");
+        for serial in ["WD-WX11A2", "wx11a2", " WX11 A2 "] {
+            assert_eq!(chosen(DiskRule::Serial(serial.into())), "sda", "{serial}");
+        }
+        let unknown = choose(&DiskRule::Serial("S9".into()), &disks).unwrap_err().to_string();
+        assert!(unknown.contains("`S9`") && unknown.contains("WD-WX11A2"), "{unknown}");
+    }
+
+    #[test]
+    fn a_number_of_two_disks_names_neither() {
+        let mut disks = [disk("nvme0n1", 100), disk("nvme0n2", 200)];
+        for (disk, wwn) in disks.iter_mut().zip(["eui.01", "eui.02"]) {
+            disk.id.serial = Some("S1".into());
+            disk.id.wwn = Some(wwn.into());
+        }
+        let several = choose(&DiskRule::Serial("S1".into()), &disks).unwrap_err().to_string();
+        assert!(several.contains("wwn:eui.01") && several.contains("wwn:eui.02"), "{several}");
+        assert_eq!(name(choose(&DiskRule::Wwn("eui.02".into()), &disks)), "nvme0n2");
+        // Two that differ only in their spelling are told apart by it.
+        disks[0].id.serial = Some("S-1".into());
+        assert_eq!(name(choose(&DiskRule::Serial("S-1".into()), &disks)), "nvme0n1");
+        assert!(matches!(choose(&DiskRule::Serial("s1".into()), &disks), Err(NoDisk::SameNumber { .. })));
+    }
+
+    #[test]
+    fn a_bus_chooses_only_when_one_disk_hangs_on_it() {
+        let mut sata = disk("sda", 100);
+        sata.bus = Bus::Sata;
+        let disks = [sata, disk("nvme0n1", 100)];
+        assert_eq!(name(choose(&DiskRule::Bus(DiskBus::Nvme), &disks)), "nvme0n1");
+        assert!(matches!(choose(&DiskRule::Bus(DiskBus::Mmc), &disks), Err(NoDisk::None { .. })));
+    }
+
+    #[test]
+    fn a_plan_id_is_void_once_the_disk_changed() {
+        let before = disk("a", 100);
+        let plan = plan_of(&before).unwrap();
+        let mut after = before.clone();
+        after.contents.as_mut().unwrap().evidence = Digest([9; 32]);
+        assert_eq!(name(by_plan(plan, &[disk("b", 100), before])), "a");
+        assert_eq!(by_plan(plan, &[after]), Err(NoDisk::NoSuchPlan { plan }));
+    }
+}

@@ -1,0 +1,251 @@
+//! Tests `muster restore` and `muster key rotate` with the real program.
+
+use crate::support::block_on;
+use crate::support::home::{BINARY, EXAMPLE, Home};
+use crate::support::lan::{Host, Lan};
+use muster::recovery::backup::Content;
+use muster::store::keys::{read_key, read_online, read_trust, signed_trust};
+use muster::store::rows::OPERATORS;
+use muster::store::{Read, Store, generation};
+use muster_identity::{Identity, server_config};
+use muster_protocol::ids::Number;
+use muster_protocol::keys::SecretKey;
+use muster_protocol::lan::{PORT, Packet};
+use muster_protocol::roster::{Operator, Roster};
+use muster_protocol::signed::{Signed, Trust};
+use muster_protocol::wire;
+use std::net::Ipv4Addr;
+use std::process::{Command, Output};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, UdpSocket};
+use tokio::sync::oneshot;
+
+impl Home {
+    /// Makes a cluster, and takes the root key and the recovery key out of its state.
+    fn with_offline_keys() -> Self {
+        let home = Self::new(EXAMPLE);
+        for key in ["root", "recovery"] {
+            std::fs::rename(home.state().key(key), home.path(key)).unwrap();
+        }
+        home
+    }
+
+    /// Runs this again and again, and kills it a little later each time, until it finishes.
+    /// Returns its last output.
+    fn must_despite_kills(&self, args: &[&str]) -> String {
+        let (mut kills, mut after_ms) = (0, 5);
+        while after_ms < 60_000 {
+            let mut command = self.prepare(Command::new("timeout"));
+            let after = format!("{}.{:03}", after_ms / 1000, after_ms % 1000);
+            command.args(["-s", "KILL", &after, BINARY]).args(args);
+            let Output { status, stderr, .. } = command.output().unwrap();
+            let said = String::from_utf8(stderr).unwrap();
+            if status.success() {
+                assert!(kills > 3, "{args:?} was killed {kills} times");
+                return said;
+            }
+            assert!(!said.contains("muster: "), "{args:?} after {kills} kills: {said}");
+            kills += 1;
+            after_ms += 1 + after_ms / 10;
+        }
+        panic!("{args:?} never ends");
+    }
+
+    /// Writes the same as `muster backup`, into the file `name`.
+    fn back_up(&self, name: &str, signed: &Signed<Trust>) {
+        let (state, trust) = (self.state(), self.trust());
+        let online = read_online(&state, &trust).unwrap();
+        let store = Store::open(&state.store()).unwrap();
+        let text = std::fs::read_to_string(self.path("cluster.toml")).unwrap();
+        let content = Content::new(&store.view().unwrap(), &online, &text, 1_900_000_000_000).unwrap();
+        let number = Number { delegation: 1, generation: 3, n: 1 };
+        std::fs::write(self.path(name), content.seal(&trust, signed, &online, number).unwrap()).unwrap();
+    }
+
+    fn lose_everything(&self) {
+        for folder in ["state", "xdg"] {
+            std::fs::remove_dir_all(self.path(folder)).unwrap();
+        }
+        std::fs::remove_file(self.path("cluster.toml")).unwrap();
+    }
+}
+
+const RESTORE: [&str; 5] = ["restore", "--recovery-key", "recovery", "--from", "backup"];
+
+#[test]
+fn a_restore_that_is_killed_at_any_moment_can_be_run_again() {
+    let home = Home::with_offline_keys();
+    let trust = home.trust();
+    home.back_up("backup", &signed_trust(&home.state()).unwrap().unwrap());
+    home.lose_everything();
+    let said = home.must_despite_kills(&RESTORE);
+    assert!(said.contains("muster serve"), "{said}");
+
+    let state = home.state();
+    assert_eq!(read_trust(&state.trust()).unwrap(), trust);
+    assert!(read_online(&state, &trust).is_ok());
+    let store = Store::open(&state.store()).unwrap();
+    let view = store.view().unwrap();
+    assert!(generation(&view).unwrap() > 3);
+    let operators = view.get(OPERATORS, "operators").unwrap().unwrap();
+    let mine = read_key(&home.path("xdg/muster/sharpi/operator.key")).unwrap().public();
+    assert_eq!(operators.len(), 2, "the old one and one new one, however often it was killed");
+    assert!(operators.iter().any(|operator| operator.key == mine));
+    home.must(&["check"]);
+
+    drop((view, store));
+    assert!(home.must(&RESTORE).contains("was restored already"));
+    home.must(&["key", "rotate", "--root-key", "root"]);
+    let (code, _, said) = home.run(&RESTORE);
+    assert_eq!(code, 1, "it would bring the old key back");
+    assert!(said.contains("is not empty") && said.contains("\nhint: "), "{said}");
+}
+
+#[test]
+fn a_backup_of_somebody_else_or_for_another_key_is_refused() {
+    let home = Home::with_offline_keys();
+    let trust = home.trust();
+    // Anybody can read the public half of the recovery key in a boot image, and encrypt for it.
+    let forger = SecretKey::from_seed([5; 32]);
+    home.back_up("backup", &Signed::by_key(trust.cluster, &forger, &trust));
+    home.lose_everything();
+    std::fs::write(home.path("noise"), "\u{1}noise").unwrap();
+    for (key, file, why) in [
+        ("recovery", "backup", "not a backup for this recovery key"),
+        ("root", "backup", "not a backup for this recovery key"),
+        ("recovery", "noise", "not a backup of muster"),
+        ("recovery", "nothing", "cannot read `nothing`"),
+        ("noise", "backup", "is not 64 hexadecimal digits"),
+    ] {
+        let (code, _, said) = home.run(&["restore", "--recovery-key", key, "--from", file]);
+        assert_eq!(code, 1, "{said}");
+        assert!(said.contains(why), "{said}");
+    }
+    assert!(!home.path("state").exists() && !home.path("xdg").exists());
+}
+
+/// One host with 120 addresses says at each of them that it has the newest backup, and then never sends it.
+#[test]
+fn a_liar_with_many_addresses_cannot_hold_up_a_restore() {
+    let Some(mut lan) = Lan::with(&[]) else { return };
+    let home = Home::with_offline_keys();
+    home.back_up("backup", &signed_trust(&home.state()).unwrap().unwrap());
+    home.lose_everything();
+    let (provisioner, node) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.11/24")));
+    let liar = lan.host(None);
+    let many: Vec<Ipv4Addr> = (100..220).map(|n| Ipv4Addr::new(10, 77, 0, n)).collect();
+    liar.add_addresses(many.clone());
+    let number = |generation| Number { delegation: 1, generation, n: 1 };
+    let copy = std::fs::read(home.path("backup")).unwrap();
+    let _servers = [
+        has_backup(&node, vec![Ipv4Addr::new(10, 77, 0, 11)], number(3), Some(copy)),
+        has_backup(&liar, many, number(9), None),
+    ];
+
+    let began = Instant::now();
+    let mut restore = home.prepare(provisioner.command(BINARY));
+    let output = restore.args(["restore", "--recovery-key", "recovery"]).output().unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success(), "{said}");
+    assert!(said.contains("121 nodes answered; the newest backup is from 10.77.0.11"), "{said}");
+    assert!(said.contains("112 more backups are not used"), "{said}");
+    // One after the other, the liar's 112 addresses would take seven minutes.
+    assert!(began.elapsed() < Duration::from_secs(120), "{:?}", began.elapsed());
+}
+
+/// Answers at each of these addresses like a node with this backup, until the result is dropped. Without a
+/// `copy`, it accepts connections and sends nothing.
+fn has_backup(
+    host: &Host,
+    addresses: Vec<Ipv4Addr>,
+    backup: Number,
+    copy: Option<Vec<u8>>,
+) -> oneshot::Sender<()> {
+    let (stop, stopped) = oneshot::channel::<()>();
+    let (ready, is_ready) = std::sync::mpsc::channel();
+    drop(host.run(move || {
+        block_on(async move {
+            let answer = wire::encode(&Packet::HasBackup { backup, seen: backup });
+            let heard = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).await.unwrap();
+            let files = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 7482)).await.unwrap();
+            let mut from = Vec::new();
+            for address in addresses {
+                from.push(UdpSocket::bind((address, 0)).await.unwrap());
+            }
+            ready.send(()).unwrap();
+            tokio::spawn(async move {
+                let mut question = [0; 2048];
+                while let Ok((_, asker)) = heard.recv_from(&mut question).await {
+                    for socket in &from {
+                        let _ = socket.send_to(&answer, asker).await;
+                    }
+                }
+            });
+            let copy = Arc::new(copy);
+            tokio::spawn(async move {
+                while let Ok((mut stream, _)) = files.accept().await {
+                    let copy = copy.clone();
+                    tokio::spawn(async move {
+                        let Some(bytes) = &*copy else { return std::future::pending().await };
+                        let _ = stream.read(&mut [0; 1024]).await;
+                        let _ = stream.write_all(b"HTTP/1.0 200 OK\r\n\r\n").await;
+                        let _ = stream.write_all(bytes).await;
+                    });
+                }
+            });
+            let _ = stopped.await;
+        });
+    }));
+    is_ready.recv().unwrap();
+    stop
+}
+
+#[test]
+fn the_online_key_is_replaced_with_the_root_key_only() {
+    let home = Home::with_offline_keys();
+    let trust = home.trust();
+    let before = read_online(&home.state(), &trust).unwrap().number;
+    let (code, _, said) = home.run(&["key", "rotate", "--root-key", "recovery"]);
+    assert_eq!(code, 1);
+    assert!(said.contains("`recovery` is not this cluster's root key"), "{said}");
+    let store = Store::open(&home.state().store()).unwrap();
+    let (code, _, said) = home.run(&["key", "rotate", "--root-key", "root"]);
+    assert!(code == 1 && said.contains("stop it first"), "{said}");
+    let operators = |store: &Store| store.view().unwrap().get(OPERATORS, "operators").unwrap().unwrap();
+    let other = Operator { name: "thief".into(), key: SecretKey::from_seed([5; 32]).public() };
+    let both = [operators(&store), vec![other]].concat();
+    store.write(|tx| tx.put(OPERATORS, "operators", &both)).unwrap();
+    drop(store);
+
+    home.must_despite_kills(&["key", "rotate", "--root-key", "root", "--forget-other-operators"]);
+    assert!(read_online(&home.state(), &trust).unwrap().number > before);
+    let store = Store::open(&home.state().store()).unwrap();
+    assert_eq!(operators(&store), both[..1]);
+}
+
+/// The thief of the old key answers, but this computer knows that there is a new one.
+#[test]
+fn an_operator_says_nothing_to_a_provisioner_whose_online_key_was_replaced() {
+    let home = Home::with_offline_keys();
+    let trust = home.trust();
+    let old = read_online(&home.state(), &trust).unwrap();
+    home.must(&["key", "rotate", "--root-key", "root"]);
+    let new = read_online(&home.state(), &trust).unwrap();
+    let version = Number { delegation: new.number, generation: 0, n: 1 };
+    let roster = Roster { version, operators: vec![], nodes: vec![] };
+    let roster = wire::encode(&Signed::by_online(trust.cluster, &new, &roster));
+    std::fs::write(home.path("xdg/muster/sharpi/roster"), roster).unwrap();
+
+    let thief = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let at = thief.local_addr().unwrap().to_string();
+    let tls = server_config(&Identity::provisioner(trust.cluster, &old).unwrap(), &trust).unwrap();
+    let met = std::thread::spawn(move || {
+        let (mut stream, _) = thief.accept().unwrap();
+        rustls::ServerConnection::new(tls).unwrap().complete_io(&mut stream)
+    });
+    let (_, _, said) = home.run(&["admission", "close", "--server", &at]);
+    assert!(said.contains("older than 2"), "{said}");
+    assert!(met.join().unwrap().is_err(), "it learned who asks");
+}
