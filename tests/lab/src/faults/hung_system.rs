@@ -1,5 +1,5 @@
-//! Fault test `hung-system`: the kernel of an installed machine stops. The watchdog of the chipset must restart
-//! the machine, and it must go into its own system again.
+//! Fault test `hung-system`: the kernel of an installed machine stops. The watchdog of the chipset must fire,
+//! and the machine must go into its own system again.
 
 use super::machine::{LONG, SWITCHING, passed};
 use super::{Passed, say};
@@ -9,10 +9,6 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::time::Duration;
 
-/// Waits until the watchdog runs: systemd finds the chip some seconds after its start.
-const ARMED: &str = "for n in $(seq 60); do \
-     grep -qs active /sys/class/watchdog/watchdog0/state && break; sleep 1; \
-     done; cat /sys/class/watchdog/watchdog0/{identity,state,timeout}";
 /// Makes the watchdog wait for ten seconds instead of a minute.
 const SHORTER: &str = "mkdir -p /run/systemd/system.conf.d; \
      printf '[Manager]\\nRuntimeWatchdogSec=10s\\n' >/run/systemd/system.conf.d/zz.conf; systemctl daemon-reexec";
@@ -25,16 +21,22 @@ pub(super) fn run_test(site: &mut Site, thorough: bool) -> Result<Passed> {
     site.be_installed()?;
     let seen = site.see("its address", LONG, |_, seen| seen.address.is_some())?;
     let address = seen.address.unwrap_or_default();
-    let watchdog = site.muster.ssh(&address, ARMED)?;
+    let watchdog = site.muster.ssh(&address, &armed(60))?;
     let watchdog: Vec<&str> = watchdog.lines().collect();
     ensure!(watchdog.get(1) == Some(&"active"), "systemd has no watchdog: {watchdog:?}");
 
     site.muster.ssh(&address, SHORTER)?;
+    // `systemctl` may end before systemd has set the new time-out.
+    let shorter = site.muster.ssh(&address, &armed(10))?;
+    ensure!(shorter.ends_with("\nactive\n10\n"), "the watchdog does not run again: {shorter:?}");
+    site.machine().let_watchdog_switch_off()?;
     let since = site.now();
     site.muster.ssh(&address, HANG)?;
     let stopped = site.hear(since, STOPPED, Duration::from_secs(60))?;
     say(&format!("its kernel has stopped; its watchdog is {}", watchdog.join(", ")));
-    site.hear(since, SWITCHING, LONG).context("the watchdog did not restart a hung machine")?;
+    site.machine().wait_off(Duration::from_secs(120)).context("the watchdog did not fire")?;
+    site.power_on()?;
+    site.hear(since, SWITCHING, LONG).context("it did not go into its own system")?;
     // The rest of this start is the same as in `power-cycles`.
     if thorough {
         site.own_system(since)?;
@@ -43,9 +45,18 @@ pub(super) fn run_test(site: &mut Site, thorough: bool) -> Result<Passed> {
     let hung = (clock_ms() - stopped.at_ms) as f64 / 1000.0;
     passed(
         format!(
-            "restarted by its watchdog ({}), it was in its own system {hung:.0} s after the kernel stopped",
+            "its watchdog ({}) fired, it was in its own system {hung:.0} s after the kernel stopped",
             watchdog[0]
         ),
         json!({ "watchdog": watchdog, "seconds_since_the_stop": hung, "seconds": took }),
+    )
+}
+
+/// A command that waits until the watchdog runs with this time-out. systemd finds the chip some seconds after its start.
+fn armed(seconds: u32) -> String {
+    format!(
+        "chip=/sys/class/watchdog/watchdog0; for n in $(seq 60); do \
+         grep -qsx {seconds} $chip/timeout && grep -qsx active $chip/state && break; sleep 1; \
+         done; cat $chip/identity $chip/state $chip/timeout"
     )
 }

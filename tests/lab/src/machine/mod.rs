@@ -151,6 +151,12 @@ impl Machine {
         Ok(())
     }
 
+    /// Makes the watchdog end this QEMU instead of resetting it. An emulated machine that has run a whole system boots
+    /// several times slower after a reset than in a new QEMU.
+    pub fn let_watchdog_switch_off(&self) -> Result<()> {
+        qmp::execute(&self.wiring.qmp, "watchdog-set-action", json!({ "action": "poweroff" })).map(drop)
+    }
+
     /// Waits until the machine has switched itself off.
     pub fn wait_off(&self, limit: Duration) -> Result<()> {
         let Some(qemu) = &self.qemu else { return Ok(()) };

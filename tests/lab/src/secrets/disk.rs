@@ -52,7 +52,7 @@ impl Data {
         let copied = said(Command::new("cp").args(["--sparse=always", disk]).arg(scratch));
         let read = copied.and_then(|_| {
             let name = format!("{}?offset={}", scratch.display(), self.start);
-            // Its exit code is ignored: it only says whether something was repaired.
+            // Its exit code is ignored: after the replay, it fails to open the file again without the offset.
             let replayed = Command::new("e2fsck").args(["-y", "-E", "journal_only", &name]).output();
             replayed.context("starting e2fsck (package e2fsprogs)")?;
             cat(&name, path)
