@@ -79,9 +79,11 @@ for name in "${tiers[@]}"; do
         cargo deny --locked --log-level error check bans licenses sources
         ;;
     quick)
-        tier quick "unit tests that need neither network namespaces nor QEMU"
-        cargo test --workspace --exclude muster-lab --lib --locked --no-run
-        cargo test --workspace --exclude muster-lab --lib --locked --quiet
+        tier quick "unit tests of the programs"
+        # The crates in tests/ would have both programs compiled a second time.
+        programs=(--package=muster{,-agent,-protocol,-identity})
+        cargo test "${programs[@]}" --lib --locked --no-run
+        cargo test "${programs[@]}" --lib --locked --quiet
         ;;
     bare)
         tier bare "protocol builds for a target without an operating system"
