@@ -3,16 +3,16 @@
 //! never say `installed` while the root partition differs from the image. The first boot is by PXE, the others by UEFI HTTP.
 
 use super::disk::{ESP, ROOT_A, differs, marker};
-use super::site::{AGENT, LONG, Since, Site, passed};
+use super::machine::{AGENT, LONG, Since, passed};
 use super::{Passed, say};
+use crate::disk::Cut;
 use crate::machine::First;
-use crate::nbd::{Change, Cut, Trigger};
+use crate::site::{Site, parts};
 use anyhow::{Context, Result, ensure};
-use muster_protocol::marker::{LENGTH, Marker, MarkerState, OFFSET};
+use muster_protocol::marker::{LENGTH, MarkerState, OFFSET};
 use serde_json::json;
 
 const MIB: u64 = 1 << 20;
-const SECTOR: usize = 512;
 
 /// When the power is cut.
 #[derive(Debug, Clone, Copy)]
@@ -31,7 +31,7 @@ enum Place {
 
 /// In the order of the install's steps. `make soak` uses all, other runs only those with `true`.
 const PLACES: [(bool, &str, Place); 6] = [
-    (true, "partition", Place::Table),
+    (false, "partition", Place::Table),
     (false, "write", Place::Image { mib: 24 }),
     (true, "write", Place::Image { mib: 64 }),
     (false, "esp", Place::Esp { mib: 8 }),
@@ -39,21 +39,24 @@ const PLACES: [(bool, &str, Place); 6] = [
     (true, "mark", Place::Mark),
 ];
 
-pub(super) fn run_test(site: &mut Site<'_>, thorough: bool, seed: u64) -> Result<Passed> {
+pub(super) fn run_test(site: &mut Site, thorough: bool, seed: u64) -> Result<Passed> {
     let places: Vec<_> = PLACES.into_iter().filter(|(always, _, _)| *always || thorough).collect();
     let mut cuts = Vec::new();
     let began = site.now();
     for (at, (_, step, place)) in places.iter().copied().enumerate() {
         let seed = seed.wrapping_add(at as u64);
         set_trap(site, place)?;
-        site.machine.boot_by_http(at > 0);
+        site.machine_mut().boot_by_http(at > 0);
         let since = site.power_on()?;
-        site.hear(since, site.machine.spec().netboot_words(), LONG)?;
+        // Later, the disk may have a boot loader already.
+        if at <= 1 {
+            site.hear(since, site.machine().spec().netboot_words(), LONG)?;
+        }
         if matches!(place, Place::Mark) {
             cable_out(site, since)?;
         }
         wait_for_place(site, since, place).with_context(|| format!("power cut {} in `{step}`", at + 1))?;
-        let cut = site.machine.power_cut(seed)?.into_iter().next().unwrap_or_default();
+        let cut = site.machine_mut().power_cut(seed)?.into_iter().next().unwrap_or_default();
         let says =
             look(site).with_context(|| format!("after power cut {} in `{step}`, seed {seed}", at + 1))?;
         say(&format!(
@@ -68,8 +71,9 @@ pub(super) fn run_test(site: &mut Site<'_>, thorough: bool, seed: u64) -> Result
         }));
     }
     // From here on, it starts its own system although it asks the network at every start.
-    site.machine.try_first(First::Network);
+    site.machine_mut().try_first(First::Network);
     let last = site.power_on()?;
+    site.hear(last, site.machine().spec().netboot_words(), LONG)?;
     let took = site.own_system(last)?;
     ensure!(look(site)? == "installed", "its own system runs from a disk that is not installed");
     let number = site.one_install()?;
@@ -84,9 +88,9 @@ pub(super) fn run_test(site: &mut Site<'_>, thorough: bool, seed: u64) -> Result
 }
 
 /// Pulls the cable while the image is written, until the status says that the machine is silent.
-fn cable_out(site: &mut Site<'_>, since: Since) -> Result<()> {
+fn cable_out(site: &mut Site, since: Since) -> Result<()> {
     site.hear(since, "step write begins", LONG)?;
-    site.machine.cut_link(site.lan)?;
+    site.machine_mut().cut_link()?;
     say("the cable was pulled while the node image was written");
     let away = site.see("the status of a machine without a cable", AGENT, |_, seen| {
         seen.state.as_deref() == Some("silent")
@@ -94,16 +98,17 @@ fn cable_out(site: &mut Site<'_>, since: Since) -> Result<()> {
     let reason = away.reasons.first().cloned().unwrap_or_default();
     ensure!(reason.contains("not heard for"), "the status says: {}", away.reasons.join(", "));
     ensure!(site.orders()?.done == 0, "the install was over before the cable was out");
-    site.machine.plug_link(site.lan)
+    site.machine_mut().plug_link()
 }
 
 /// Returns what the marker says. Fails if it says `installed` and the root partition differs from the image.
-fn look(site: &Site<'_>) -> Result<&'static str> {
+fn look(site: &Site) -> Result<&'static str> {
     let disk = site.disk()?;
     match marker(disk)?.map(|marker| marker.state) {
         None => Ok("nothing"),
         Some(MarkerState::Installing) => Ok("installing"),
-        Some(MarkerState::Installed) => match differs(disk, &site.image)? {
+        Some(MarkerState::Installed) => match differs(disk, &parts::node_image(site.machine().spec().arch)?)?
+        {
             None => Ok("installed"),
             Some(at) => {
                 anyhow::bail!("the marker says installed, but the root is not the image from byte {at} on")
@@ -112,44 +117,22 @@ fn look(site: &Site<'_>) -> Result<&'static str> {
     }
 }
 
-fn set_trap(site: &Site<'_>, place: Place) -> Result<()> {
+fn set_trap(site: &Site, place: Place) -> Result<()> {
     let disk = site.disk()?;
-    let trigger: Trigger = match place {
-        Place::Table => Box::new(|change| sectors(change).any(|sector| sector.starts_with(b"EFI PART"))),
-        Place::Image { mib } => within(ROOT_A, mib),
-        Place::Esp { mib } => within(ESP, mib),
-        Place::BootEntry => return Ok(()),
-        Place::Mark => Box::new(|change| {
-            let inside = (OFFSET..OFFSET + LENGTH).contains(&change.at);
-            let says = inside.then(|| Marker::from_copy(change.data.unwrap_or_default())).flatten();
-            says.is_some_and(|marker| marker.state == MarkerState::Installed)
-        }),
-    };
-    disk.set_trap(trigger);
-    Ok(())
+    match place {
+        Place::Table => disk.set_trap(0..u64::MAX, "EFI PART", 1),
+        Place::Image { mib } => disk.set_trap(ROOT_A, "", mib * MIB),
+        Place::Esp { mib } => disk.set_trap(ESP, "", mib * MIB),
+        Place::BootEntry => Ok(()),
+        Place::Mark => disk.set_trap(OFFSET..OFFSET + LENGTH, r#""state":"installed""#, 1),
+    }
 }
 
-/// True when `mib` were written in this range. Zeros do not count, because a wipe writes them everywhere.
-fn within(range: std::ops::Range<u64>, mib: u64) -> Trigger {
-    let mut written = 0;
-    Box::new(move |change| {
-        if range.contains(&change.at) && sectors(change).any(|sector| sector.iter().any(|byte| *byte != 0)) {
-            written += change.length;
-        }
-        written >= mib * MIB
-    })
-}
-
-fn sectors<'a>(change: &Change<'a>) -> impl Iterator<Item = &'a [u8]> {
-    change.data.unwrap_or_default().chunks(SECTOR)
-}
-
-fn wait_for_place(site: &Site<'_>, since: Since, place: Place) -> Result<()> {
+fn wait_for_place(site: &Site, since: Since, place: Place) -> Result<()> {
     match place {
         Place::BootEntry => site.hear(since, "step seed done", LONG).map(drop),
         Place::Table | Place::Image { .. } | Place::Esp { .. } | Place::Mark => {
-            ensure!(site.disk()?.wait_trap(LONG)?, "the install never got this far");
-            Ok(())
+            crate::wait_until("the install to get this far", LONG, || site.disk()?.is_trapped())
         }
     }
 }
