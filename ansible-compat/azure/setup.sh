@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Option A of ADR-005: an Automation account on Azure starts the staging machines on weekday mornings.
+# An Automation account on Azure starts the staging machines on weekday mornings.
 #
 # NEVER RUN. Written after Azure's documentation; only its requests were checked, against a fake `az`.
 # Run it after `az login`, as somebody who may assign roles in the resource group. Another run changes only what differs.
