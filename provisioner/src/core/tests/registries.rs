@@ -30,7 +30,7 @@ impl World {
     }
 
     /// Does the same as `muster registry login`.
-    fn log_in(&mut self, id: u8, nodes: &[&Sim]) -> Result<(), String> {
+    fn log_in(&mut self, id: u8, nodes: &[&Sim]) -> anyhow::Result<()> {
         let operator = self.operator.clone();
         let ask = SetLogin {
             host: "ghcr.io".into(),
@@ -40,7 +40,7 @@ impl World {
         };
         let from = Requester { key: operator.public(), address: [10, 77, 0, 1].into() };
         let now = self.pass(100);
-        set_login(&self.core.cx, now, &from, &ask).map_err(|error| error.to_string())
+        Ok(set_login(&self.core.cx, now, &from, &ask)?)
     }
 
     /// The login ID in the node's manifest, and the ID of the login that the node gets if it has none.
@@ -65,7 +65,7 @@ fn kept(world: &World) -> Vec<Option<LoginId>> {
 fn a_password_reaches_every_node_and_the_provisioner_never_sees_it() {
     let mut world = World::ready();
     let server = world.installed(1);
-    assert!(world.log_in(1, &[&server]).unwrap_err().contains("no registry `ghcr.io`"));
+    assert!(world.log_in(1, &[&server]).unwrap_err().to_string().contains("no registry `ghcr.io`"));
     world.apply_registry("[registries.\"ghcr.io\"]\nusername = \"bot\"\n");
     assert_eq!(world.core.sources().status(world.now).unwrap().cluster.registries[0].login_unix_ms, None);
     assert_eq!(world.told_of_login(&server, "s1"), (None, None));
