@@ -7,7 +7,7 @@
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
-all=(fmt lint deny bare ops unit demo firmware)
+all=(fmt lint deny bare unit ops demo firmware)
 tiers=("$@")
 [ $# -gt 0 ] || tiers=("${all[@]}")
 passed=0 skipped=0
@@ -56,10 +56,7 @@ export MUSTER_LAB_ARCHITECTURES=x86_64
 # No processor is to be idle. So what needs nothing else begins now, and the machine in QEMU runs beside the unit tests, most
 # of which wait. A job that fails is shown when its tier comes.
 systems() { images/node/build.sh "$(uname -m)" && tests/system/machine.sh; }
-if asked unit; then
-    beside systems systems
-    beside build cargo nextest run --workspace --locked --no-run --cargo-quiet
-fi
+if asked unit; then beside systems systems; fi
 if asked ops; then beside ops tests/ops/run.sh; fi
 if asked firmware; then beside agent scripts/build-static.sh lab x86_64 agent; fi
 for name in "${tiers[@]}"; do
@@ -95,7 +92,7 @@ for name in "${tiers[@]}"; do
         ;;
     unit)
         tier unit "unit, property, golden and namespace tests"
-        joined build
+        cargo nextest run --workspace --locked --no-run --cargo-quiet
         joined systems
         K3S_STANDIN_ETCD=$(real_etcd)
         MUSTER_CONTAINERD=$(real_containerd)
