@@ -60,7 +60,6 @@ if asked unit; then beside systems systems; fi
 if asked ops; then beside ops tests/ops/run.sh; fi
 if asked firmware; then beside agent scripts/build-static.sh lab x86_64 agent; fi
 for name in "${tiers[@]}"; do
-    started=$SECONDS
     case $name in
     fmt)
         tier fmt "the code is formatted"
@@ -124,7 +123,7 @@ for name in "${tiers[@]}"; do
     *) die "unknown tier \`$name\`" "${all[*]}, or quick" ;;
     esac
     passed=$((passed + 1))
-    say "tier $name passed in $((SECONDS - started)) s"
+    say "tier $name passed, $SECONDS s after the start"
 done
 if asked unit; then slowest; fi
 printf '\ntiers: %d passed, 0 failed, %d skipped\n' "$passed" "$skipped"
