@@ -5,6 +5,7 @@
 #   debian13.sh update                        refresh the package lists (kept for MUSTER_LISTS_DAYS, default 7)
 #   debian13.sh versions ARCH PACKAGE...      `package version` of each, sorted
 #   debian13.sh closure ARCH PACKAGE...       the same with all dependencies
+#   debian13.sh kernel ARCH                   the release of the current kernel
 #   debian13.sh unpack ARCH FOLDER PACKAGE... download and unpack these packages (not their dependencies)
 #
 # ARCH is x86_64 or aarch64.
@@ -97,6 +98,11 @@ closure() { # ARCH PACKAGE...
     apt-get -qq -s install "$@" | sed -n 's/^Inst \([^ ]*\) (\([^ ]*\) .*/\1 \2/p' | sort
 }
 
+kernel() { # ARCH
+    closure "$1" "linux-image-$(debian_arch "$1")" | sed -n 's/^linux-image-\([0-9][^ ]*\) .*/\1/p' | grep . ||
+        die "Debian 13 names no kernel for $1"
+}
+
 unpack() { # ARCH FOLDER PACKAGE...
     choose "$1"
     local arch=$1 target=$2 downloads package
@@ -115,11 +121,11 @@ unpack() { # ARCH FOLDER PACKAGE...
     done
 }
 
-[ $# -ge 1 ] || die "no command is given" "update, versions, closure or unpack"
+[ $# -ge 1 ] || die "no command is given" "update, versions, closure, kernel or unpack"
 action=$1
 shift
 case $action in
 update) update ;;
-versions | closure | unpack) "$action" "$@" ;;
-*) die "unknown command \`$action\`" "update, versions, closure or unpack" ;;
+versions | closure | kernel | unpack) "$action" "$@" ;;
+*) die "unknown command \`$action\`" "update, versions, closure, kernel or unpack" ;;
 esac

@@ -58,7 +58,8 @@ export MUSTER_LAB_ARCHITECTURES=x86_64
 systems() { images/node/build.sh "$(uname -m)" && tests/system/machine.sh; }
 if asked unit; then beside systems systems; fi
 if asked ops; then beside ops tests/ops/run.sh; fi
-if asked firmware; then beside agent scripts/build-static.sh lab x86_64 agent; fi
+boot_image() { scripts/build-static.sh lab x86_64 agent && images/netboot/build.sh x86_64; }
+if asked firmware; then beside boot-image boot_image; fi
 for name in "${tiers[@]}"; do
     case $name in
     fmt)

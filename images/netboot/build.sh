@@ -9,7 +9,6 @@
 . "$(dirname "$0")/../../scripts/lib.sh"
 
 arch=${1:?usage: build.sh ARCH}
-debian=$(debian_arch "$arch")
 efi=$(efi_arch "$arch")
 here=$repo/images/netboot
 debian13=$repo/scripts/debian13.sh
@@ -17,8 +16,7 @@ column() { sed 's/#.*//; s/[[:space:]].*//; /^$/d' "$@"; }
 mapfile -t packages < <(column "$here/packages")
 
 "$debian13" update
-kernel=$("$debian13" closure "$arch" "linux-image-$debian" | sed -n 's/^\(linux-image-[0-9][^ ]*\) .*/\1/p')
-[ -n "$kernel" ] || die "Debian 13 names no kernel for $arch"
+kernel=linux-image-$("$debian13" kernel "$arch")
 packages+=("$kernel")
 # x86's bzImage unpacks itself; arm64's Image is plain, and gets a program around it where one can be compiled.
 pack=

@@ -13,8 +13,8 @@ here=$repo/images/node
 debian13=$repo/scripts/debian13.sh
 [ "$(id -u)" = 0 ] || die "must run as root to keep owners"
 
-netboot=$("$repo/images/netboot/build.sh" "$arch")
-release=$(cat "$netboot/release")
+"$debian13" update
+release=$("$debian13" kernel "$arch")
 base=$("$here/base.sh" "$arch")
 firmware=(firmware-realtek firmware-misc-nonfree firmware-intel-misc)
 kernel=linux-image-$release
@@ -46,7 +46,7 @@ modules=$debs/usr/lib/modules/$release
 while read -r folder; do rm -rf "$modules/kernel/$folder"; done < <(column "$here/modules.pruned")
 # shellcheck disable=SC2016 # for the inner shell
 find "$modules" -name '*.ko.xz' -print0 |
-    xargs -0 -n 64 -P "$(nproc)" sh -ec 'xz -d "$@"; for f; do zstd -q -12 --rm "${f%.xz}"; done' sh
+    xargs -0 -n 64 -P "$(nproc)" sh -ec 'xz -d "$@"; for f; do zstd -q -9 --rm "${f%.xz}"; done' sh
 mkdir -p "$root/usr/lib/modules" "$root/usr/lib/firmware"
 cp -a "$modules" "$root/usr/lib/modules/"
 depmod -b "$root" "$release"
@@ -104,7 +104,7 @@ mapfile -t packages < <(cut -d ' ' -f 1 <<<"$tools")
 loader=$(find "$work/tools" -name 'ld-linux-*' | head -n 1)
 library=$(dirname "$(find "$work/tools" -name liblz4.so.1)")
 # A node unpacks files when it reads them: LZ4 is fastest at that, and with small clusters it unpacks little else.
-"$loader" --library-path "$library" "$work/tools/usr/bin/mkfs.erofs" --quiet -z lz4hc,level=12 -C 4096 -b 4096 \
+"$loader" --library-path "$library" "$work/tools/usr/bin/mkfs.erofs" --quiet -z lz4hc,level=9 -C 4096 -b 4096 \
     -L muster-root -U clear -T "$SOURCE_DATE_EPOCH" "$parts/root.erofs" "$root"
 python3 "$repo/scripts/manifest.py" "$parts" arch="$arch" kernel_release="$release" version="debian-13-$key" \
     packages="$(sed -n '/^Package: /{s///;h}; /^Version: /{s///;H;g;s/\n/ /p}' "$root/usr/lib/muster/dpkg/status" | sort)" \
