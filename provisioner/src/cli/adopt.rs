@@ -7,8 +7,7 @@
 use super::client::Client;
 use super::exit::{Code, Failure};
 use super::image::parts;
-use super::node_change::pause;
-use super::plan::not_declared;
+use super::progress::{self, pause};
 use super::ssh::Remote;
 use super::{Common, print};
 use crate::serve::operator_api::Approve;
@@ -21,6 +20,7 @@ use muster_protocol::keys::Fingerprint;
 use muster_protocol::status::State;
 use muster_protocol::wire;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::ControlFlow::{Break, Continue};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -54,7 +54,7 @@ const AGENT: &str = "/var/lib/muster/bin/muster-agent";
 pub(super) fn run(common: &Common, args: &AdoptArgs) -> Result<(), Failure> {
     let name = &args.name;
     let mut client = Client::new(common)?;
-    let declared = machine(&mut client, name)?;
+    let declared = client.machine(name)?;
     if !declared.keeps_system {
         let hint = format!("hint: write os = \"keep\" for {name} in cluster.toml, then muster apply");
         return Err(Code::Usage.because(format!("`{name}` is to run Muster's own system\n{hint}")));
@@ -108,12 +108,6 @@ fn run_agent(
     // Without a password for `sudo`, that script has not run.
     let _gone = result.is_err().then(|| ssh.output(&format!("rm -rf {sent}")));
     result
-}
-
-fn machine(client: &mut Client, name: &NodeName) -> Result<MachinePart, Failure> {
-    let status: ClusterStatus = client.get("/v1/status")?;
-    let machine = status.machines.into_iter().find(|machine| machine.name == name.as_str());
-    machine.ok_or_else(|| not_declared(name))
 }
 
 /// What decides how the machine is adopted.
@@ -180,10 +174,8 @@ fn key(ssh: &Remote) -> anyhow::Result<Fingerprint> {
     let until = Instant::now() + CALL;
     loop {
         // The service writes its status a moment after it has started.
-        let said = ssh.output(&format!("{AGENT} status || true"))?;
-        let status: serde_json::Value = serde_json::from_str(&said).unwrap_or_default();
-        match status["key"].as_str().map(str::parse) {
-            Some(key) => return key.context("the agent's status has no valid key"),
+        match agent_key(ssh, AGENT)? {
+            Some(key) => return key.parse().context("the agent's status has no valid key"),
             None if Instant::now() < until => pause(),
             None => bail!(
                 "the agent on {} does not run\nhint: `systemctl status muster-agent` there says why",
@@ -193,11 +185,18 @@ fn key(ssh: &Remote) -> anyhow::Result<Fingerprint> {
     }
 }
 
+/// The fingerprint that the agent at this path shows. `None` if it does not run.
+pub(super) fn agent_key(ssh: &Remote, agent: &str) -> anyhow::Result<Option<String>> {
+    let said = ssh.output(&format!("{agent} status || true"))?;
+    let status: serde_json::Value = serde_json::from_str(&said).unwrap_or_default();
+    Ok(status["key"].as_str().map(Into::into))
+}
+
 /// Approves this key as soon as the machine has sent it to the provisioner.
 fn admit(client: &mut Client, ssh: &Remote, name: &NodeName, key: Fingerprint) -> Result<(), Failure> {
     let until = Instant::now() + CALL;
     loop {
-        let machine = machine(client, name)?;
+        let machine = client.machine(name)?;
         let text = key.to_string();
         let is_admitted = machine.key.as_ref() == Some(&text) && machine.is_admitted;
         if is_admitted || machine.pending.iter().any(|pending| pending.key == text) {
@@ -220,23 +219,17 @@ fn admit(client: &mut Client, ssh: &Remote, name: &NodeName, key: Fingerprint) -
 /// Shows what the machine waits for, until it is ready. If it stays degraded, a person must help, for
 /// example with the GPU's driver.
 fn follow(client: &mut Client, name: &NodeName) -> Result<(), Failure> {
-    let (until, mut shown) = (Instant::now() + READY, String::new());
-    let mut well = Instant::now();
-    loop {
-        let machine = machine(client, name)?;
+    let (until, mut well) = (Instant::now() + READY, Instant::now());
+    progress::show(|| {
+        let machine = client.machine(name)?;
         if machine.state == MachineState::Reported(State::Ready) {
-            print::note(&format!("{name} is ready"));
-            return Ok(());
+            return Ok(Break(format!("{name} is ready")));
         }
         let now = match (&machine.step, machine.reasons.first()) {
             (Some(step), _) => step.step.clone(),
             (None, Some(reason)) => reason.clone(),
             (None, None) => machine.state.to_string(),
         };
-        if now != shown {
-            print::note(&format!("{name}: {now}"));
-            shown = now;
-        }
         if machine.state != MachineState::Reported(State::Degraded) {
             well = Instant::now();
         }
@@ -245,10 +238,10 @@ fn follow(client: &mut Client, name: &NodeName) -> Result<(), Failure> {
             return Err(Failure::findings());
         }
         if Instant::now() > until {
-            return Err(Code::TimedOut.because(format!("{name} is adopted, but not ready yet: {shown}\nhint: this continues by itself; muster status --watch shows the progress")));
+            return Err(Code::TimedOut.because(format!("{name} is adopted, but not ready yet: {now}\nhint: this continues by itself; muster status --watch shows the progress")));
         }
-        pause();
-    }
+        Ok(Continue(format!("{name}: {now}")))
+    })
 }
 
 #[cfg(test)]

@@ -4,11 +4,14 @@
 use super::Common;
 use super::credential::Credential;
 use super::exit::{Code, Failure};
+use super::plan::not_declared;
 use crate::serve::operator_api::Problem;
+use crate::status::summary::{ClusterStatus, MachinePart};
 use anyhow::Context;
 use hyper::Method;
 use muster_identity::http::{Client as Http, RequestError, Response};
 use muster_identity::{Expect, Identity, client_config};
+use muster_protocol::ids::NodeName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -54,6 +57,13 @@ impl Client {
 
     pub(super) fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Failure> {
         self.ask(Method::GET, path, Vec::new(), LIMIT)
+    }
+
+    /// This machine's part of the cluster's status.
+    pub(super) fn machine(&mut self, name: &NodeName) -> Result<MachinePart, Failure> {
+        let status: ClusterStatus = self.get("/v1/status")?;
+        let machine = status.machines.into_iter().find(|machine| machine.name == name.as_str());
+        machine.ok_or_else(|| not_declared(name))
     }
 
     /// Like `get`, for an answer that is a file.

@@ -34,6 +34,8 @@ mod plan;
 mod power;
 /// Prints texts and tables.
 mod print;
+/// Shows what a command waits for.
+mod progress;
 mod registry;
 mod restore;
 #[cfg(test)]

@@ -197,9 +197,7 @@ fn list_machines(client: &mut Client, output: Output) -> Result<(), Failure> {
 }
 
 fn show(client: &mut Client, named: &NodeArgs) -> Result<(), Failure> {
-    let status: ClusterStatus = client.get("/v1/status")?;
-    let machine = status.machines.iter().find(|machine| machine.name == named.name.as_str());
-    let machine = machine.ok_or_else(|| plan::not_declared(&named.name))?;
+    let machine = &client.machine(&named.name)?;
     if named.output == Output::Json {
         return Ok(print::json(machine)?);
     }

@@ -3,13 +3,15 @@
 
 use super::client::Client;
 use super::exit::{Code, Failure};
+use super::progress::{self, AWAY, pause, status_unless_away};
 use super::{Common, print};
 use crate::core::node_action::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
-use crate::status::summary::{ChangePart, ClusterStatus, MachinePart, MachineState};
+use crate::status::summary::{ChangePart, MachinePart, MachineState};
 use clap::Args;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::status::{LocalVolume, State};
+use std::ops::ControlFlow::{Break, Continue};
 use std::time::{Duration, Instant};
 
 #[derive(Debug, Args)]
@@ -54,7 +56,6 @@ pub(super) struct RebootArgs {
     yes: bool,
 }
 
-const EVERY: Duration = Duration::from_secs(1);
 /// How long a machine may take to come back after its change.
 const BACK: Duration = Duration::from_secs(120);
 /// An eviction may take five minutes, and the agent answers after that.
@@ -151,14 +152,6 @@ fn command(common: &Common, name: &NodeName, action: NodeAction, force: bool) ->
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the provisioner is asked again; there is no event to wait for"
-)]
-pub(super) fn pause() {
-    std::thread::sleep(EVERY);
-}
-
 fn describe(name: &NodeName, action: NodeAction, plan: &NodePlan) -> String {
     let mut text = match action {
         NodeAction::Reinstall => format!("{name} ({}) will be installed anew:\n", plan.role),
@@ -219,39 +212,28 @@ pub(super) fn confirm(yes: bool) -> Result<(), Failure> {
 
 /// Shows each new phase until the change is over.
 fn follow(client: &mut Client, name: &NodeName, action: NodeAction) -> Result<(), Failure> {
-    let (mut shown, mut last, mut changed) = (String::new(), None, Instant::now());
-    loop {
-        let now = match client.get::<ClusterStatus>("/v1/status") {
-            // A provisioner that restarts continues the change. Much may have happened meanwhile.
-            Err(failure) if matches!(failure.code, Code::Failed | Code::TimedOut) => {
-                (last, changed) = (None, Instant::now());
-                "the provisioner does not answer (hint: is `muster serve` running?)".into()
-            }
-            Err(failure) => return Err(failure),
-            Ok(status) => {
-                let machine = status.machines.into_iter().find(|machine| machine.name == name.as_str());
-                let Some(machine) = machine else { return Ok(()) };
-                if let Some(end) = end(&machine, action, last.as_ref(), changed.elapsed()) {
-                    print::note(&format!("{name} is {}", end?));
-                    return Ok(());
-                }
-                let now = match (&machine.change, machine.step) {
-                    (Some(change), _) => change.why.clone(),
-                    (None, Some(step)) => step.step,
-                    (None, None) => machine.state.to_string(),
-                };
-                if machine.change.is_some() {
-                    (last, changed) = (machine.change, Instant::now());
-                }
-                now
-            }
+    let (mut last, mut changed) = (None, Instant::now());
+    progress::show(|| {
+        let Some(status) = status_unless_away(client)? else {
+            // Much may happen until it answers again.
+            (last, changed) = (None, Instant::now());
+            return Ok(Continue(format!("{name}: {AWAY}")));
         };
-        if now != shown {
-            print::note(&format!("{name}: {now}"));
-            shown = now;
+        let machine = status.machines.into_iter().find(|machine| machine.name == name.as_str());
+        let Some(machine) = machine else { return Ok(Break(format!("{name} is no longer declared"))) };
+        if let Some(end) = end(&machine, action, last.as_ref(), changed.elapsed()) {
+            return Ok(Break(format!("{name} is {}", end?)));
         }
-        pause();
-    }
+        let now = match (&machine.change, machine.step) {
+            (Some(change), _) => change.why.clone(),
+            (None, Some(step)) => step.step,
+            (None, None) => machine.state.to_string(),
+        };
+        if machine.change.is_some() {
+            (last, changed) = (machine.change, Instant::now());
+        }
+        Ok(Continue(format!("{name}: {now}")))
+    })
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

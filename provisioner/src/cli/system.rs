@@ -1,10 +1,12 @@
 //! `muster apply --system` and `muster node rollback`: shows which nodes get another system, asks, and starts the roll-out.
 //! Also the lines about systems in `muster status`.
 
+use super::adopt::agent_key;
 use super::client::Client;
 use super::exit::{Code, Failure};
 use super::image::parts;
-use super::node_change::{ChangeArgs, confirm, lost_with_pods, order, pause};
+use super::node_change::{ChangeArgs, confirm, lost_with_pods, order};
+use super::progress::{self, AWAY, pause, status_unless_away};
 use super::ssh::Remote;
 use super::{Common, Output, print};
 use crate::core::node_action::{ActOnNode, NodeAction};
@@ -13,6 +15,7 @@ use crate::status::summary::{ClusterStatus, MachinePart};
 use crate::status::system::SystemPart;
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
+use std::ops::ControlFlow::{Break, Continue};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -69,11 +72,7 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
     if !plan.empty_dirs.is_empty() {
         print::note(lost_with_pods(&plan.empty_dirs).trim_end());
     }
-    let changes = |node: &NodeSystemPlan| match node.step {
-        SystemStep::Current | SystemStep::Impossible { .. } => false,
-        SystemStep::OldAgent => args.ssh,
-        SystemStep::Restart | SystemStep::Downtime | SystemStep::NodeImageOnly { .. } => true,
-    };
+    let gets_agent = |node: &NodeSystemPlan| args.ssh && node.step == SystemStep::OldAgent;
     let are_current = plan.nodes.iter().all(|node| node.step == SystemStep::Current);
     if are_current {
         print::note(
@@ -83,12 +82,12 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
     if options.plan {
         return Ok(());
     }
-    if plan.nodes.iter().any(changes) {
+    if plan.nodes.iter().any(|node| node.step.restarts() || gets_agent(node)) {
         confirm(options.yes)?;
     } else if !are_current {
         return Err(anyhow!("no node can get the new system; the table says why").into());
     }
-    for node in plan.nodes.iter().filter(|node| args.ssh && node.step == SystemStep::OldAgent) {
+    for node in plan.nodes.iter().filter(|node| gets_agent(node)) {
         renew_agent(&mut client, args, &ask, node)?;
     }
     // If nothing changes, this only ends the warning about an earlier roll-out.
@@ -139,9 +138,7 @@ fn renew_agent(
     node: &NodeSystemPlan,
 ) -> Result<(), Failure> {
     let name = &node.name;
-    let status: ClusterStatus = client.get("/v1/status")?;
-    let machine = status.machines.iter().find(|machine| machine.name == name.as_str());
-    send_agent(machine.with_context(|| format!("`{name}` is no longer declared"))?, args)?;
+    send_agent(&client.machine(name)?, args)?;
     let until = Instant::now() + REPORTS;
     let is_old = |node: &NodeSystemPlan| node.name == *name && node.step == SystemStep::OldAgent;
     while client.post::<SystemPlan>(ROUTE, ask)?.nodes.iter().any(is_old) {
@@ -166,10 +163,8 @@ fn send_agent(machine: &MachinePart, args: &SystemArgs) -> anyhow::Result<()> {
     let agent = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
     let ssh = Remote::new(&format!("root@{address}"), None)?;
     // The node has said this address itself, and another machine may have it by now.
-    let there: serde_json::Value =
-        serde_json::from_str(&ssh.output(&format!("{AGENT} status || true"))?).unwrap_or_default();
     ensure!(
-        there["key"].as_str().is_some_and(|key| machine.key.as_deref() == Some(key)),
+        agent_key(&ssh, AGENT)?.is_some_and(|key| machine.key == Some(key)),
         "the machine at {address} does not have the key of `{name}`\nhint: muster node explain {name}"
     );
     print::note(&format!("sending today's agent to {name}"));
@@ -187,34 +182,18 @@ fn started(client: &mut Client, wait: bool) -> Result<(), Failure> {
         print::note("started. muster status --watch shows the progress");
         return Ok(());
     }
-    let mut shown = String::new();
-    loop {
-        let now = match client.get::<ClusterStatus>("/v1/status") {
-            // A provisioner that restarts continues the roll-out.
-            Err(failure) if matches!(failure.code, Code::Failed | Code::TimedOut) => {
-                "the provisioner does not answer (hint: is `muster serve` running?)".into()
-            }
-            Err(failure) => return Err(failure),
-            Ok(status) => match (progress(&status), &status.cluster.rollout.stopped) {
-                (Some(now), _) => now,
-                (None, Some(why)) => {
-                    return Err(anyhow!("the roll-out has stopped: {}", print::clean(why)).into());
-                }
-                (None, None) => break,
-            },
-        };
-        if now != shown {
-            print::note(&print::clean(&now));
-            shown = now;
+    progress::show(|| {
+        let Some(status) = status_unless_away(client)? else { return Ok(Continue(AWAY.into())) };
+        match (doing(&status), &status.cluster.rollout.stopped) {
+            (Some(now), _) => Ok(Continue(print::clean(&now))),
+            (None, Some(why)) => Err(anyhow!("the roll-out has stopped: {}", print::clean(why)).into()),
+            (None, None) => Ok(Break("the roll-out is over".into())),
         }
-        pause();
-    }
-    print::note("the roll-out is over");
-    Ok(())
+    })
 }
 
 /// What the roll-out does or waits for. `None` if it is over.
-fn progress(status: &ClusterStatus) -> Option<String> {
+fn doing(status: &ClusterStatus) -> Option<String> {
     let changing = status.machines.iter().find_map(|machine| {
         let change = machine.change.as_ref().filter(|change| change.kind == "system")?;
         Some(format!("{}: {}", machine.name, change.why))

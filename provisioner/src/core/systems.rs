@@ -70,6 +70,16 @@ pub enum SystemStep {
     OldAgent,
 }
 
+impl SystemStep {
+    /// Whether the node takes part in the roll-out.
+    pub fn restarts(&self) -> bool {
+        match self {
+            Self::Current | Self::Impossible { .. } | Self::OldAgent => false,
+            Self::Restart | Self::Downtime | Self::NodeImageOnly { .. } => true,
+        }
+    }
+}
+
 impl Core {
     pub fn apply_system(
         &mut self,
@@ -84,13 +94,10 @@ impl Core {
         let (mut plan, mut queue) = (SystemPlan { nodes: Vec::new(), empty_dirs: Vec::new() }, Vec::new());
         for machine in machines {
             let Some((node, to)) = self.newest_system(&view, machine, ask)? else { continue };
-            match node.step {
-                SystemStep::Current | SystemStep::Impossible { .. } | SystemStep::OldAgent => {}
-                SystemStep::Restart | SystemStep::Downtime | SystemStep::NodeImageOnly { .. } => {
-                    let drained = self.observed.status(&node.name).filter(|_| !self.is_only_server(machine));
-                    plan.empty_dirs.extend(drained.iter().flat_map(|status| status.empty_dirs.clone()));
-                    queue.push(Queued { node: node.name.clone(), to, force: ask.force });
-                }
+            if node.step.restarts() {
+                let drained = self.observed.status(&node.name).filter(|_| !self.is_only_server(machine));
+                plan.empty_dirs.extend(drained.iter().flat_map(|status| status.empty_dirs.clone()));
+                queue.push(Queued { node: node.name.clone(), to, force: ask.force });
             }
             plan.nodes.push(node);
         }
