@@ -180,6 +180,40 @@ fn a_late_copy_of_a_request_is_ignored_and_a_request_right_after_the_end_is_serv
     });
 }
 
+/// A busy server finds both copies in its queue. The client accepts only the port of the first answer.
+#[test]
+fn a_request_that_is_repeated_before_its_answer_keeps_its_transfer() {
+    let Some(room) = room(&[]) else { return };
+    room.folder.publish(&room.published, "one", 600);
+    room.folder.publish(&room.published, "other", 3);
+    room.client.call(|| {
+        for (second, bytes) in [(&b"one"[..], 512), (b"other", 3)] {
+            let client = Client::new(SERVER, 0);
+            client.ask(&read_request(b"one", &[("tsize", "0")]));
+            let first = client.hear().unwrap().1;
+            client.ask(&read_request(second, &[("tsize", "0")]));
+            // Port 69 answers in order. So after this refusal, it has seen the second request.
+            client.ask(b"nonsense");
+            let (mut heard, mut ports) = (std::iter::from_fn(|| client.hear()), vec![first]);
+            ports.extend(heard.by_ref().take_while(|(_, from)| from.port() != 69).map(|(_, from)| from));
+            let server = match second {
+                b"one" => first,
+                _ => ports
+                    .into_iter()
+                    .chain(heard.by_ref().map(|(_, from)| from))
+                    .find(|from| *from != first)
+                    .unwrap(),
+            };
+            client.say(&ack(0), server);
+            let data = heard.find_map(|(said, from)| match said {
+                Said::Data { bytes, .. } => Some((bytes.len(), from)),
+                _ => None,
+            });
+            assert_eq!(data, Some((bytes, server)));
+        }
+    });
+}
+
 #[test]
 fn blocks_fit_the_wire_whatever_is_asked() {
     let Some(room) = room(&[]) else { return };

@@ -21,6 +21,8 @@ mod session;
 pub mod terms;
 /// Decides what one transfer sends, and when.
 pub mod transfer;
+/// Waits for a client's next packet.
+mod wait;
 
 use super::events::Events;
 use super::link::{InterfacePort, udp};

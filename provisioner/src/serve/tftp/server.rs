@@ -40,8 +40,16 @@ pub(super) struct TftpServer {
 struct SessionThread {
     /// Weak, so that socket and file are closed as soon as the transfer ends.
     session: Weak<Mutex<Session>>,
+    asked: Asked,
     thread: JoinHandle<()>,
     _slot: Arc<ConnectionSlot>,
+}
+
+#[derive(PartialEq, Eq)]
+struct Asked {
+    bytes: Vec<u8>,
+    /// Which of our addresses.
+    local: Ipv4Addr,
 }
 
 impl TftpServer {
@@ -100,7 +108,9 @@ impl TftpServer {
 
     fn answer(&mut self, bytes: &[u8], peer: SocketAddrV4, local: Ipv4Addr) {
         let (code, text) = match decode(bytes) {
-            Ok(Packet::Read(request)) => return self.answer_read(&request, peer, local),
+            Ok(Packet::Read(request)) => {
+                return self.answer_read(&request, peer, Asked { bytes: bytes.into(), local });
+            }
             Ok(Packet::Write) => (ErrorCode::AccessViolation, "read only"),
             Ok(Packet::Data | Packet::Ack(_) | Packet::Oack) => {
                 (ErrorCode::UnknownTransfer, "no such transfer here")
@@ -116,10 +126,12 @@ impl TftpServer {
         self.refuse(peer, code, text);
     }
 
-    fn answer_read(&mut self, request: &ReadRequest, peer: SocketAddrV4, local: Ipv4Addr) {
-        let earlier = self.threads.get(&peer.into()).and_then(|thread| thread.session.upgrade());
-        if earlier.is_some_and(|session| lock(&session).is_active()) {
-            return debug!(%peer, "a late copy of a request");
+    fn answer_read(&mut self, request: &ReadRequest, peer: SocketAddrV4, asked: Asked) {
+        if let Some(earlier) = self.threads.get(&peer.into())
+            && let Some(session) = earlier.session.upgrade()
+            && lock(&session).take_as_copy(earlier.asked == asked)
+        {
+            return debug!(%peer, "a copy of a request");
         }
         self.stop(peer.into(), End::AskedAgain);
         if request.mode != Mode::Octet {
@@ -128,7 +140,7 @@ impl TftpServer {
         let name = self.published.meant_by(request.name).ok_or(NotServed::Unknown);
         match name.and_then(|name| Ok((self.published.open(&name)?, name))) {
             Ok((file, name)) => {
-                if let Err(error) = self.start(request, file, &name, peer, local) {
+                if let Err(error) = self.start(request, file, &name, peer, asked) {
                     warn!(%peer, name, %error, "cannot start a transfer");
                     self.refuse(peer, ErrorCode::NotDefined, "busy, ask again");
                 }
@@ -146,7 +158,7 @@ impl TftpServer {
         file: Opened,
         name: &str,
         peer: SocketAddrV4,
-        local: Ipv4Addr,
+        asked: Asked,
     ) -> io::Result<()> {
         self.forget_ended();
         if self.threads.len() >= MOST_TRANSFERS {
@@ -154,7 +166,7 @@ impl TftpServer {
             self.stop(evicted, End::Evicted);
         }
         // The answer must come from the address that was asked.
-        let socket = udp_at(&self.port.interface, SocketAddrV4::new(local, 0))?;
+        let socket = udp_at(&self.port.interface, SocketAddrV4::new(asked.local, 0))?;
         socket.set_nonblocking(false)?;
         // Room for a few windows of 64; the kernel gives what its limits allow.
         socket.set_send_buffer_size(1 << 20)?;
@@ -181,7 +193,7 @@ impl TftpServer {
                 self.stop(evicted, End::Evicted);
             }
         })?;
-        self.threads.insert(peer.into(), SessionThread { session, thread, _slot: slot });
+        self.threads.insert(peer.into(), SessionThread { session, asked, thread, _slot: slot });
         Ok(())
     }
 

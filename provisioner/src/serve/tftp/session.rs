@@ -3,13 +3,13 @@
 use super::blocks::BlockSender;
 use super::packet::{ErrorCode, Packet, decode, error};
 use super::transfer::{End, Transfer, TransferInput, TransferOutput};
+use super::wait::Waiter;
 use crate::boot::event::BootEventKind;
 use crate::serve::{connection_slots::ConnectionSlot, events::Events};
-use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::socket::{MsgFlags, Shutdown, SockaddrIn, recvmsg, sendto, shutdown};
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddrV4, UdpSocket};
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsRawFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tracing::{debug, info, warn};
@@ -37,21 +37,10 @@ pub(super) fn lock(session: &Mutex<Session>) -> MutexGuard<'_, Session> {
 /// see all that the client has sent.
 pub(super) fn run_to_end(session: &Mutex<Session>) {
     let socket = Arc::clone(&lock(session).socket);
-    let (mut timeout_ms, mut precise_waits) = (0, 0_u32);
+    let mut waiter = Waiter::default();
     loop {
-        let Some(wait) = lock(session).step() else { return };
-        let ms = wait.as_millis().clamp(1, 1000) as u16;
-        // The socket's timeout costs nearly nothing, but ends up to two kernel ticks late. That of poll(2) is
-        // precise, but slows every block down. So it is used only for a while after a loss.
-        let arrived = if precise_waits > 0 {
-            poll(&mut [PollFd::new(socket.as_fd(), PollFlags::POLLIN)], ms) == Ok(1)
-        } else {
-            if ms != timeout_ms && socket.set_read_timeout(Some(Duration::from_millis(ms.into()))).is_ok() {
-                timeout_ms = ms;
-            }
-            socket.peek(&mut [0]).is_ok()
-        };
-        precise_waits = if arrived { precise_waits.saturating_sub(1) } else { PRECISE_WAITS };
+        let Some(limit) = lock(session).step() else { return };
+        waiter.wait(&socket, limit);
     }
 }
 
@@ -65,14 +54,20 @@ impl Session {
         (!self.transfer.is_over()).then(|| self.transfer.next_deadline().duration_since(now))
     }
 
-    /// Whether the client still takes part. First handles what it has sent, such as the last acknowledgement.
-    pub(super) fn is_active(&mut self) -> bool {
+    /// Handles a request from the client's port. Returns whether it is a copy of the first one, which needs no new
+    /// transfer. First handles what the client has sent here, such as the last acknowledgement.
+    pub(super) fn take_as_copy(&mut self, same_bytes: bool) -> bool {
         let now = Instant::now();
         for _ in 0..8 {
             self.receive(now);
             self.send();
         }
-        self.transfer.is_active(now)
+        if self.transfer.proven() || self.transfer.is_over() || !same_bytes {
+            return self.transfer.is_active(now);
+        }
+        self.transfer.handle(now, TransferInput::SameRequest);
+        self.send();
+        true
     }
 
     /// Ends the transfer, unless it has ended already, and wakes its thread.
@@ -148,7 +143,7 @@ impl Session {
             Ok(End::Aborted { code }) => failed(&format!("the client gave up with error {code}")),
             Ok(End::Evicted) => failed("its address had too many transfers at a time"),
             Ok(End::AskedAgain) if self.transfer.proven() => failed("the client began again"),
-            // The client repeated its request before it acknowledged anything. Nothing was lost.
+            // The client sent another request before it acknowledged anything. Nothing was lost.
             Ok(End::AskedAgain) => return debug!(%peer, name, "asked again"),
             Ok(End::Cancelled) => return,
             Err(error) => failed(&format!("cannot read or send: {error}")),
@@ -160,5 +155,3 @@ impl Session {
         self.events.send(None, (*peer.ip()).into(), what);
     }
 }
-
-const PRECISE_WAITS: u32 = 256;

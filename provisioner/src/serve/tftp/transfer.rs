@@ -2,7 +2,7 @@
 //! Pure: `session` has the socket and the file.
 //!
 //! It has more rules than RFC 1350 and 7440. Until the client has acknowledged something, it gets one packet
-//! at a time, and three at most. So a forged request causes no stream of data. Afterwards the timers follow
+//! at a time, and three at most for each request. So a forged request causes no stream of data. Afterwards the timers follow
 //! the measured round trip, and a transfer ends after 30 s without progress. A repeated acknowledgement never
 //! doubles the data (the Sorcerer's Apprentice bug). When the window is one block, it is ignored. In a larger
 //! window it can mean a gap, but only if it comes late enough to be about what was sent last.
@@ -65,7 +65,11 @@ struct Round {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TransferInput {
     Ack(u16),
-    Error { code: u16 },
+    Error {
+        code: u16,
+    },
+    /// The client has repeated its request. It may yet hear the first answer, and then accepts no other port.
+    SameRequest,
 }
 
 /// What the server must do now.
@@ -162,6 +166,11 @@ impl Transfer {
             TransferInput::Error { .. } if self.stage == Stage::Offered => self.end(End::Probe),
             TransferInput::Error { code } => self.end(End::Aborted { code }),
             TransferInput::Ack(number) => self.acknowledged(now, number),
+            TransferInput::SameRequest if self.proven() => {}
+            TransferInput::SameRequest => {
+                self.repeats = 1;
+                self.repeat_first_packet(now);
+            }
         }
     }
 
@@ -179,16 +188,7 @@ impl Transfer {
         }
         self.repeats += 1;
         match self.stage {
-            Stage::Offered | Stage::Unproven => {
-                let Some(patience) = UNPROVEN.get(self.repeats as usize) else {
-                    return self.end(End::NeverAnswered);
-                };
-                self.deadline = now + *patience;
-                self.output = Some(match self.stage {
-                    Stage::Offered => TransferOutput::Oack,
-                    Stage::Unproven | Stage::Proven => TransferOutput::Blocks { first: 1, count: 1 },
-                });
-            }
+            Stage::Offered | Stage::Unproven => self.repeat_first_packet(now),
             Stage::Proven if now.duration_since(self.progress) >= LONGEST_SILENCE => {
                 let all_sent = self.round.end == self.last;
                 self.end(if all_sent {
@@ -199,6 +199,15 @@ impl Transfer {
             }
             Stage::Proven => self.send_window(now),
         }
+    }
+
+    fn repeat_first_packet(&mut self, now: Instant) {
+        let Some(patience) = UNPROVEN.get(self.repeats as usize) else { return self.end(End::NeverAnswered) };
+        self.deadline = now + *patience;
+        self.output = Some(match self.stage {
+            Stage::Offered => TransferOutput::Oack,
+            Stage::Unproven | Stage::Proven => TransferOutput::Blocks { first: 1, count: 1 },
+        });
     }
 
     fn acknowledged(&mut self, now: Instant, ack: u16) {

@@ -81,8 +81,7 @@ impl Client {
                 continue;
             };
             silences = 0;
-            // If an answer was lost, the repeated request has started another transfer. The first
-            // one that is heard counts.
+            // Other servers start another transfer for a repeated request. The first one that is heard counts.
             if *server.get_or_insert(from) != from {
                 continue;
             }

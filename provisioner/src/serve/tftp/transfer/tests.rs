@@ -66,6 +66,20 @@ fn a_forged_request_draws_three_packets_at_most() {
 }
 
 #[test]
+fn a_repeated_request_gets_the_first_packet_again_and_no_stream() {
+    let now = Instant::now();
+    let mut transfer = Transfer::new(now, 1 << 20, terms(1468, 64, true));
+    for _ in 0..5 {
+        assert_eq!(transfer.poll_output(), Some(TransferOutput::Oack));
+        transfer.handle(now, TransferInput::SameRequest);
+    }
+    transfer.handle(now, TransferInput::Ack(0));
+    assert_eq!(transfer.poll_output(), blocks(1, 64));
+    transfer.handle(now, TransferInput::SameRequest);
+    assert_eq!(transfer.poll_output(), None);
+}
+
+#[test]
 fn thirty_seconds_without_progress_end_it() {
     let start = Instant::now();
     let mut now = start;

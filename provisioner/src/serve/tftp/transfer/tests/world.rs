@@ -157,10 +157,7 @@ impl SimulatedLan {
                 self.to_server.push_back((self.now + delay, number(self.expected - 1)));
             }
         } else if !fate().is_empty() {
-            // The new transfer has a port of its own, and packets of the old one are not accepted any more.
-            let terms = self.transfer.terms().clone();
-            self.transfer = Transfer::new(self.now, (self.last - 1) * 512, terms);
-            (self.to_client, self.to_server) = Default::default();
+            self.transfer.handle(self.now, TransferInput::SameRequest);
         }
     }
 
