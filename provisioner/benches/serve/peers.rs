@@ -31,7 +31,7 @@ const NGINX_CONFIG: &str = "daemon off; worker_processes 1; pid ROOT/nginx.pid; 
         server { listen 80; location /boot/ { alias ROOT/; } }
     }";
 /// Many short turns, because a computer's speed changes from one second to the next.
-const SHORT_TURNS: &[Duration] = &[Duration::from_millis(400); 9];
+const SHORT_TURNS: &[Duration] = &[Duration::from_millis(100); 41];
 /// Fifty connections need some time to reach their speed.
 const HTTP_TURNS: &[Duration] = &[Duration::from_millis(1500); 5];
 /// The others wait a second for each lost packet.
@@ -65,8 +65,8 @@ pub(super) fn http(mut lan: Lan) -> bool {
     let comparison = Comparison::start(&mut lan, &[NGINX], 80);
     let mut met = true;
     for clients in [1, 7, 50] {
-        let (ours, nginx) =
-            comparison.run(&format!("HTTP, {clients} at once"), Load::Http, clients, HTTP_TURNS);
+        let turns = if clients == 1 { SHORT_TURNS } else { HTTP_TURNS };
+        let (ours, nginx) = comparison.run(&format!("HTTP, {clients} at once"), Load::Http, clients, turns);
         met &= at_least("  times nginx", ours / nginx, 0.8) & at_least("  Gbit/s", ours * 8.0 / 1000.0, 10.0);
     }
     met
