@@ -15,6 +15,8 @@ mod made;
 mod power;
 /// Asks all nodes on the LAN.
 mod question;
+/// A client that reads all the time.
+mod reader;
 /// Most servers are lost.
 mod recover;
 /// Images from a private registry.

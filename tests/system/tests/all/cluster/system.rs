@@ -1,7 +1,8 @@
-//! A cluster of container machines gets a new system while a client writes. Broken systems stop at the first node.
+//! A cluster of container machines gets a new system while clients write and read. Broken systems stop at the first node.
 //!
 //! `MUSTER_FAULTS=all` tries all broken systems, and else only the quickest one.
 
+use super::reader::Reader;
 use super::writer::{Credential, TLS, Writer};
 use super::{LIMIT, VIP, config};
 use crate::lan::{Dhcp, Lan, mac};
@@ -131,6 +132,7 @@ fn a_new_system_keeps_all_data_and_a_broken_one_stops_at_the_first_node() {
     let read = |file: &str| site.run_on(1, &format!("cat /{TLS}/client-admin.{file}")).into_bytes();
     let credential = Credential { certificate: read("crt"), key: read("key") };
     let writer = Writer::with(site.lan.provisioner(), "system", credential.clone(), &[1, 2, 3]);
+    let reader = Reader::start(site.lan.provisioner(), credential.clone(), &[1, 2, 3]);
     let first = site.versions().remove(0);
     assert!(muster.must(&["status"]).contains(&format!("mini-pc-4: {first}, ")), "the age is shown");
 
@@ -180,10 +182,8 @@ fn a_new_system_keeps_all_data_and_a_broken_one_stops_at_the_first_node() {
         assert_eq!(log, 1, "{} was installed once", name(n));
     }
     let written = writer.end_with(site.lan.provisioner(), &[1, 2, 3], |_| credential.clone());
-    println!(
-        "the longest time without a write was {:?}; {} reads failed",
-        written.longest, written.failed_reads
-    );
+    let reads = reader.end();
+    println!("the longest time without a write was {:?}; {reads:?}", written.longest);
     assert!(written.longest < Duration::from_secs(20), "{:?}", written.longest);
-    assert_eq!(written.failed_reads, 0);
+    assert!(reads.failed == 0 && reads.answered > 50, "{reads:?}");
 }

@@ -12,8 +12,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 const PACE: Duration = Duration::from_millis(100);
-/// How long a server has for a read. etcd may have to elect a leader meanwhile.
-const READ: Duration = Duration::from_secs(5);
 const PATH: &str = "/api/v1/namespaces/default/configmaps";
 pub(super) const TLS: &str = "var/lib/rancher/k3s/server/tls";
 
@@ -27,8 +25,6 @@ pub(crate) struct Written {
     names: Vec<String>,
     /// The longest time between two acknowledged writes.
     pub(crate) longest: Duration,
-    /// After each write that failed, the client reads. So often, no server answered that.
-    pub(crate) failed_reads: usize,
 }
 
 /// How the client proves that it may write.
@@ -118,7 +114,7 @@ fn write(
     first: &Sender<()>,
 ) -> Written {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let mut written = Written { names: Vec::new(), longest: Duration::ZERO, failed_reads: 0 };
+    let mut written = Written { names: Vec::new(), longest: Duration::ZERO };
     let (mut server, mut last) = (0, None);
     for count in 0.. {
         let name = format!("{title}-{count}");
@@ -135,12 +131,6 @@ fn write(
             written.names.push(name);
         } else {
             server = (server + 1) % servers.len();
-            let is_read = |n: &u8| {
-                let answer = runtime.block_on(credential.ask(*n, "/api/v1/nodes", None, READ));
-                answer.is_some_and(|answer| answer.status == 200)
-            };
-            written.failed_reads +=
-                usize::from(!servers.iter().cycle().skip(server).take(servers.len()).any(is_read));
         }
         match stopped.recv_timeout(PACE) {
             Err(RecvTimeoutError::Timeout) => {}
