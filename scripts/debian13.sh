@@ -5,7 +5,8 @@
 #   debian13.sh update                        refresh the package lists (kept for MUSTER_LISTS_DAYS, default 7)
 #   debian13.sh versions ARCH PACKAGE...      `package version` of each, sorted
 #   debian13.sh closure ARCH PACKAGE...       the same with all dependencies
-#   debian13.sh kernel ARCH                   the release of the current kernel
+#   debian13.sh kernel ARCH                   the release of the current kernel, or MUSTER_KERNEL if Debian has it
+#   debian13.sh kernels ARCH                  the releases of all its usual kernels, the oldest first
 #   debian13.sh unpack ARCH FOLDER PACKAGE... download and unpack these packages (not their dependencies)
 #
 # ARCH is x86_64 or aarch64.
@@ -99,8 +100,18 @@ closure() { # ARCH PACKAGE...
 }
 
 kernel() { # ARCH
+    if [ -n "${MUSTER_KERNEL:-}" ]; then
+        kernels "$1" | grep -Fx -- "$MUSTER_KERNEL" ||
+            die "Debian 13 has no kernel \`$MUSTER_KERNEL\` for $1" "set MUSTER_KERNEL to one of: $(kernels "$1" | xargs)"
+        return
+    fi
     closure "$1" "linux-image-$(debian_arch "$1")" | sed -n 's/^linux-image-\([0-9][^ ]*\) .*/\1/p' | grep . ||
         die "Debian 13 names no kernel for $1"
+}
+
+kernels() { # ARCH
+    choose "$1"
+    apt-cache pkgnames linux-image- | sed -n "s/^linux-image-\([0-9][^-]*-$(debian_arch "$1")\)\$/\1/p" | sort -V
 }
 
 unpack() { # ARCH FOLDER PACKAGE...
@@ -121,11 +132,11 @@ unpack() { # ARCH FOLDER PACKAGE...
     done
 }
 
-[ $# -ge 1 ] || die "no command is given" "update, versions, closure, kernel or unpack"
+[ $# -ge 1 ] || die "no command is given" "update, versions, closure, kernel, kernels or unpack"
 action=$1
 shift
 case $action in
 update) update ;;
-versions | closure | kernel | unpack) "$action" "$@" ;;
-*) die "unknown command \`$action\`" "update, versions, closure, kernel or unpack" ;;
+versions | closure | kernel | kernels | unpack) "$action" "$@" ;;
+*) die "unknown command \`$action\`" "update, versions, closure, kernel, kernels or unpack" ;;
 esac

@@ -6,4 +6,19 @@
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
+# Two tests change between two kernels. The older one is built first, because all else takes the newest build.
+older_kernel() {
+    scripts/setup.sh images
+    scripts/debian13.sh update
+    MUSTER_KERNEL=$(scripts/debian13.sh kernels x86_64 | grep -Fvx "$(scripts/debian13.sh kernel x86_64)" | tail -n 1) ||
+        die "Debian 13 has only one kernel" "try again after its next security update"
+    export MUSTER_KERNEL
+    images/netboot/build.sh x86_64
+    images/node/build.sh x86_64
+}
+case "$*" in *new-system* | *first-release*) (older_kernel >/dev/null) ;; esac
+case "$*" in *first-release*) images/lab/first-release.sh >/dev/null ;; esac
+# Only `own-system` has an arm64 machine, whose images take long.
+case "$*" in *own-system*) ;; *) export MUSTER_LAB_ARCHITECTURES=${MUSTER_LAB_ARCHITECTURES:-x86_64} ;; esac
+
 run_lab faults "$@"

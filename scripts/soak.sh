@@ -38,6 +38,8 @@ scripts/faults.sh --thorough
 scripts/pulled-cable.sh
 say "a server gets new systems, with power cuts and systems that do not start"
 scripts/faults.sh --only new-system --thorough --folder target/new-system
+say "a cluster of the first release is updated"
+scripts/faults.sh --only first-release --folder target/first-release
 say "a machine is installed from a USB stick"
 scripts/faults.sh --only usb-stick --folder target/usb-stick
 say "all seven machines in QEMU; two of them are installed again"

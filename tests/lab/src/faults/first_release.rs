@@ -1,65 +1,72 @@
-//! Fault test `first-release`: the agent of the first release installs the only server of a cluster, with an ext4 root as it
-//! had then. The server gets today's system without losing data.
+//! Fault test `first-release`: provisioner, agent and images of commit `e636d78` make a cluster of one server. Then Muster is
+//! upgraded as docs/upgrade.md says. The server gets today's system with another kernel, goes back by hand, and keeps its data.
 
 use super::machine::{LONG, passed};
-use super::new_system::{address, settle, start, wait_until_idle};
-use super::{Passed, say};
+use super::new_system::{address, running_kernel, settle, start, wait_until_idle};
+use super::{MACHINES, Passed, say};
+use crate::arguments::Inputs;
+use crate::fleet;
 use crate::machine::Arch;
-use crate::site::{Setup, Site, parts};
+use crate::site::parts::{self, System};
+use crate::site::{Setup, Site};
 use anyhow::{Context, Result, ensure};
 use muster_protocol::system::OtherState;
 use serde_json::json;
 use std::path::Path;
-use std::process::Command;
 
-/// The static agent of commit `e636d78`.
-const AGENT: &str = "MUSTER_FIRST_AGENT";
-const TO_EXT4: &str = "mkdir -p \"$1.root\"; mount -o loop,ro \"$0\" \"$1.root\"; \
-     mke2fs -q -F -t ext4 -O ^has_journal -d \"$1.root\" \"$1\" 400M";
+const ARCH: Arch = Arch::X86_64;
 
-/// Replaces the agent and the node image that are registered first.
-pub(super) fn use_old_parts(setup: &mut Setup, bin: &Path) -> Result<()> {
-    let agent = std::env::var(AGENT)
-        .with_context(|| format!("{AGENT} must name the static agent of commit e636d78"))?;
-    let image = std::path::absolute(bin.join("root.ext4"))?;
-    let mut convert = Command::new("unshare");
-    convert.args(["--mount", "sh", "-ec", TO_EXT4]).arg(parts::node_image(Arch::X86_64)?).arg(&image);
-    netns::said(&mut convert)?;
-    let build = setup.builds.first_mut().context("nothing is registered")?;
-    for (option, value) in [("--agent", agent), ("--node-image", image.display().to_string())] {
-        let at = build.iter().position(|word| word == option).context("an option is missing")?;
-        build[at + 1] = value;
-    }
-    Ok(())
+pub(super) fn setup() -> Result<Setup> {
+    let old = parts::first_release()?;
+    let inputs = Inputs { config: old.join("cluster.toml"), bin: old.clone() };
+    let mut setup = Setup::new(&inputs, fleet::pick(fleet::read(&inputs.config)?, &[MACHINES[0].into()])?)?;
+    let options =
+        [System::of_first_release(&old)?.options(&old, ARCH)?, parts::downloads(ARCH, &setup.config, None)?];
+    setup.builds.push(parts::build(ARCH, &options.concat()));
+    Ok(setup)
 }
 
 pub(super) fn run_test(site: &mut Site, bin: &Path, seed: u64) -> Result<Passed> {
-    const ROOT: &str = "findmnt -no FSTYPE /; cat /var/lib/volume";
     let since = start(site)?;
     let since = wait_until_idle(site, since)?;
-    let said = site.muster.ssh(&address(site)?, &format!("echo kept >/var/lib/volume; sync; {ROOT}"))?;
-    ensure!(said == "ext4\nkept\n", "before the update: {said}");
+    site.muster.ssh(&address(site)?, "echo kept >/var/lib/volume && sync")?;
+    let old_kernel = running_kernel(site)?;
+    check(site, "ext4", &old_kernel).context("before the update")?;
+    say(&format!("the first release has installed it, with kernel {old_kernel}"));
 
-    let image = parts::node_image(Arch::X86_64)?.display().to_string();
-    let options = [parts::boot_image(bin, Arch::X86_64)?, vec!["--node-image".into(), image]].concat();
-    site.muster.run(&parts::build(Arch::X86_64, &options), LONG)?;
+    site.stop_serve()?;
+    site.muster.use_program(&parts::muster(bin)?)?;
+    site.serve()?;
+    let today = System::find(ARCH, Some(&old_kernel))?;
+    site.muster.run(&parts::build(ARCH, &today.options(bin, ARCH)?), LONG)?;
+    site.see("its report to the new provisioner", LONG, |_, seen| seen.is_ready())?;
     let (_, plan) = site.muster.ask(&["apply", "--system", "--plan"], LONG)?;
     ensure!(plan.contains("its agent cannot write a system"), "this is not the first release: {plan}");
     let bin = std::path::absolute(bin)?.display().to_string();
     site.muster.run(&["apply", "--system", "--ssh", "--parts", &bin, "--yes"], LONG)?;
     site.machine().wait_off(LONG).context("it does not restart")?;
     let (updated, _) = settle(site, since)?;
-    say("it is ready with today's system");
+    say(&format!("it is ready with today's system, and kernel {}", today.kernel));
     ensure!(updated.other.as_ref().is_some_and(|other| other.state == OtherState::Previous), "{updated:?}");
 
     site.machine_mut().power_cut(seed)?;
     let since = start(site)?;
     ensure!(settle(site, since)?.0 == updated, "it has not kept the new system");
-    let said = site.muster.ssh(&address(site)?, ROOT)?;
-    ensure!(said == "erofs\nkept\n", "after the update: {said}");
+    check(site, "erofs", &today.kernel).context("after the update")?;
+
+    site.muster.run(&["node", "rollback", MACHINES[0], "--yes"], LONG)?;
+    site.machine().wait_off(LONG).context("it does not restart")?;
+    wait_until_idle(site, since)?;
+    check(site, "ext4", &old_kernel).context("after the way back")?;
     site.one_install()?;
     passed(
-        "it got today's system over SSH, and has kept that and its data over a power cut".into(),
+        "it got today's system over SSH, kept it over a power cut, and went back; its data stayed".into(),
         json!({}),
     )
+}
+
+fn check(site: &Site, root: &str, kernel: &str) -> Result<()> {
+    let said = site.muster.ssh(&address(site)?, "findmnt -no FSTYPE /; uname -r; cat /var/lib/volume")?;
+    ensure!(said == format!("{root}\n{kernel}\nkept\n"), "its root, kernel and data are: {said}");
+    Ok(())
 }

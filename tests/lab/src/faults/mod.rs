@@ -149,13 +149,13 @@ fn setup(asked: &Faults) -> Result<Setup> {
     if asked.only.contains(&FaultTest::OwnSystem) {
         return own_system::setup(&asked.inputs);
     }
+    if asked.only.contains(&FaultTest::FirstRelease) {
+        return first_release::setup();
+    }
     let machines = if asked.only.iter().any(|one| one.runs_alone()) { 1 } else { MACHINES.len() };
     let declared = fleet::pick(fleet::read(&asked.inputs.config)?, &MACHINES.map(String::from)[..machines])?;
     let mut setup = Setup::new(&asked.inputs, declared)?;
     setup.builds.push(parts::all(&asked.inputs.bin, Arch::X86_64, &setup.config, None)?);
-    if asked.only.contains(&FaultTest::FirstRelease) {
-        first_release::use_old_parts(&mut setup, &asked.inputs.bin)?;
-    }
     Ok(setup)
 }
 

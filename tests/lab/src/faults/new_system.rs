@@ -1,12 +1,13 @@
-//! Fault test `new-system`: the only server of a cluster gets new systems. Its power is cut in each step, and some of the
-//! systems never start their agent. It must always end ready in one of its two systems, and the network may only bring it
-//! boot images with which it was ready.
+//! Fault test `new-system`: the only server of a cluster gets new systems, all but the first with another kernel.
+//! Its power is cut in each step, and some of the systems never start their agent. It must always end ready in one of its two
+//! systems, and the network may only bring it boot images with which it was ready.
 
 use super::disk::{ESP, marker, partition};
 use super::machine::{LONG, SWITCHING, Since, passed};
 use super::{Passed, say};
 use crate::machine::First;
-use crate::site::{Site, parts};
+use crate::site::Site;
+use crate::site::parts::{self, System};
 use crate::{clock_ms, poll, wait_until};
 use anyhow::{Context, Result, ensure};
 use muster_protocol::ids::Digest;
@@ -22,6 +23,8 @@ const TRYING: &str = "trying the new system";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
+    /// Nothing goes wrong.
+    None,
     /// The power is cut while the root partition is written.
     CutInRoot,
     /// The power is cut while the boot image is written.
@@ -39,7 +42,7 @@ enum Fault {
 }
 
 /// `make soak` uses all, other runs only those with `true`.
-const CASES: [(bool, First, Fault); 12] = [
+const CASES: [(bool, First, Fault); 16] = [
     (true, First::Disk, Fault::CutInRoot),
     (true, First::Network, Fault::NoAgent),
     (true, First::Network, Fault::CutAtConfirm),
@@ -52,26 +55,37 @@ const CASES: [(bool, First, Fault); 12] = [
     (false, First::Disk, Fault::CutAtSwitch),
     (false, First::Network, Fault::Panic),
     (false, First::Disk, Fault::NoAgent),
+    (false, First::Network, Fault::CutInRoot),
+    (false, First::Disk, Fault::CutInEsp),
+    (false, First::Network, Fault::None),
+    (false, First::Disk, Fault::None),
 ];
 
 pub(super) fn run_test(site: &mut Site, bin: &Path, thorough: bool, seed: u64) -> Result<Passed> {
     let since = start(site)?;
-    let (mut usual, _) = settle(site, since)?;
+    let (installed, _) = settle(site, since)?;
     site.muster.ssh(&address(site)?, "echo kept >/var/lib/volume && sync")?;
-    let mut figures = Vec::new();
+    let mut usual = root_only(site, &installed, seed).context("a node image alone")?;
+    let (mut figures, mut kernel) = (Vec::new(), running_kernel(site)?);
     for (n, (_, first, fault)) in (1..).zip(CASES).filter(|(_, (always, ..))| *always || thorough) {
         let (began, logged) = (clock_ms(), served(site)?.len());
         site.machine_mut().try_first(first);
-        let since = go_through(site, bin, n, fault, seed.wrapping_add(n))
+        let system = System::find(site.machine().spec().arch, Some(&kernel))?
+            .marked(&site.muster.folder.join("system"), n)?;
+        register(site, bin, &system, n, fault)?;
+        let since = go_through(site, fault, seed.wrapping_add(n))
             .with_context(|| format!("{fault:?}, {first:?} first"))?;
         let (now, command_line) =
             settle(site, since).with_context(|| format!("after {fault:?}, {first:?} first"))?;
         let is_new = command_line.contains(&format!(" muster.lab={n} "));
         check(fault, is_new, &usual, &now).with_context(|| format!("{fault:?}, {first:?} first: {now:?}"))?;
+        let (wanted, running) = (if is_new { system.kernel } else { kernel }, running_kernel(site)?);
+        ensure!(running == wanted, "{fault:?}, {first:?} first: it runs kernel {running}, not {wanted}");
+        kernel = running;
 
-        // Each network boot of this case was before the new system was ready, except after a cut in its confirmation.
-        let ready =
-            [Some(usual.running.id.uki), (fault == Fault::CutAtConfirm).then_some(now.running.id.uki)];
+        // Each network boot of this case was before the new system was ready, except in these two cases.
+        let was_confirmed = matches!(fault, Fault::CutAtConfirm | Fault::None);
+        let ready = [Some(usual.running.id.uki), was_confirmed.then_some(now.running.id.uki)];
         let served = served(site)?.split_off(logged);
         let was_ready =
             |name: &String| ready.iter().flatten().any(|uki: &Digest| uki.to_string().starts_with(name));
@@ -79,8 +93,8 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, thorough: bool, seed: u64) -
         ensure!(served.is_empty() == (first == First::Disk), "{first:?} first, and it was served {served:?}");
 
         let (seconds, end) = ((clock_ms() - began) / 1000, if is_new { "new" } else { "old" });
-        say(&format!("{fault:?}, {first:?} first: ready in the {end} system after {seconds} s"));
-        figures.push(json!({ "fault": format!("{fault:?}"), "first": format!("{first:?}"), "end": end, "seconds": seconds }));
+        say(&format!("{fault:?}, {first:?} first: ready in the {end} system ({kernel}) after {seconds} s"));
+        figures.push(json!({ "fault": format!("{fault:?}"), "first": format!("{first:?}"), "end": end, "kernel": kernel, "seconds": seconds }));
         usual = now;
     }
     ensure!(
@@ -88,17 +102,30 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, thorough: bool, seed: u64) -
         "a file in /var has changed"
     );
     site.one_install()?;
-    let line = format!(
-        "{} faults (seeds from {seed} on); each ended ready in one of its two systems",
-        figures.len()
-    );
+    let line =
+        format!("{} cases (seeds from {seed} on); each ended ready in one of its two systems", figures.len());
     passed(line, json!({ "cases": figures }))
+}
+
+/// An update that keeps the boot image writes nothing to the ESP, and lasts over a power cut.
+fn root_only(site: &mut Site, before: &SystemsSeen, seed: u64) -> Result<SystemsSeen> {
+    const VERSION: &str = "root-only";
+    let (arch, writes) = (site.machine().spec().arch, site.disk()?.changes_in(ESP)?);
+    site.muster.run(&parts::build(arch, &System::find(arch, None)?.node_options(VERSION)), LONG)?;
+    let since = go_through(site, Fault::None, seed)?;
+    let (now, _) = settle(site, since)?;
+    let is_new = now.running.version.as_deref() == Some(VERSION);
+    check(Fault::None, is_new, before, &now).with_context(|| format!("{now:?}"))?;
+    ensure!(now.running.id.uki == before.running.id.uki, "it has another boot image");
+    ensure!(site.disk()?.changes_in(ESP)? == writes, "it has written to the ESP");
+    say("a node image alone: ready in the new system");
+    Ok(now)
 }
 
 /// `is_new` is what the kernel's command line says.
 fn check(fault: Fault, is_new: bool, before: &SystemsSeen, now: &SystemsSeen) -> Result<()> {
     let may_end_new = match fault {
-        Fault::CutInRoot | Fault::CutInEsp => Some(true),
+        Fault::None | Fault::CutInRoot | Fault::CutInEsp => Some(true),
         Fault::CutOnTrial | Fault::Panic | Fault::NoAgent => Some(false),
         // That depends on whether the last write has survived.
         Fault::CutAtSwitch | Fault::CutAtConfirm => None,
@@ -115,27 +142,41 @@ fn check(fault: Fault, is_new: bool, before: &SystemsSeen, now: &SystemsSeen) ->
     Ok(())
 }
 
-/// Begins the update to system `n`, and brings the fault about. Returns when the machine was switched on after it.
-fn go_through(site: &mut Site, bin: &Path, n: u64, fault: Fault, seed: u64) -> Result<Since> {
-    let (option, ready_within) = match fault {
-        Fault::Panic => ("rdinit=/bin/mke2fs", "600"),
-        Fault::NoAgent => ("systemd.unit=basic.target", "60"),
-        _ => ("", "600"),
+/// Makes it the newest system. The kernel's command line has the number `n`, and breaks the system if the case needs that.
+fn register(site: &Site, bin: &Path, system: &System, n: u64, fault: Fault) -> Result<()> {
+    let option = match fault {
+        Fault::Panic => "rdinit=/bin/mke2fs",
+        Fault::NoAgent => "systemd.unit=basic.target",
+        _ => "",
     };
-    let (arch, disk) = (site.machine().spec().arch, site.disk()?);
+    let arch = site.machine().spec().arch;
     let command_line = ["--cmdline".into(), format!("{COMMAND_LINE} muster.lab={n} {option}")];
     site.muster
-        .run(&parts::build(arch, &[parts::boot_image(bin, arch)?, command_line.into()].concat()), LONG)?;
+        .run(&parts::build(arch, &[system.options(bin, arch)?, command_line.into()].concat()), LONG)
+        .map(drop)
+}
+
+/// Begins the update, and brings the fault about. Returns when the machine was switched on after it.
+fn go_through(site: &mut Site, fault: Fault, seed: u64) -> Result<Since> {
+    let (disk, ready_within) = (site.disk()?, if fault == Fault::NoAgent { "60" } else { "600" });
     match fault {
-        Fault::CutInRoot => disk.set_trap(partition(disk, 3)?, "", 24 * MIB)?,
+        // Either root partition may be the free one.
+        Fault::CutInRoot => {
+            disk.set_trap(partition(disk, 2)?.start..partition(disk, 3)?.end, "", 24 * MIB)?
+        }
         Fault::CutInEsp => disk.set_trap(ESP, "", 8 * MIB)?,
         Fault::CutAtSwitch => disk.set_trap(OFFSET..OFFSET + LENGTH, r#""state":"armed""#, 1)?,
-        Fault::CutOnTrial | Fault::CutAtConfirm | Fault::Panic | Fault::NoAgent => {}
+        Fault::None | Fault::CutOnTrial | Fault::CutAtConfirm | Fault::Panic | Fault::NoAgent => {}
     }
     site.muster.run(&["apply", "--system", "--yes", "--ready-within", ready_within], LONG)?;
     let trapped = |site: &Site| wait_until("the update to get this far", LONG, || site.disk()?.is_trapped());
     if matches!(fault, Fault::CutInRoot | Fault::CutInEsp | Fault::CutAtSwitch) {
         trapped(site)?;
+    } else if fault == Fault::None {
+        // The power cut below shows that the new system has become the usual one.
+        site.machine().wait_off(LONG).context("it does not restart")?;
+        let since = start(site)?;
+        wait_until_idle(site, since)?;
     } else {
         site.machine().wait_off(LONG).context("it does not restart")?;
         site.disk()?.set_trap(ESP, "", 1)?;
@@ -186,6 +227,11 @@ pub(super) fn settle(site: &mut Site, since: Since) -> Result<(SystemsSeen, Stri
     let systems = serde_json::from_str::<Status>(status)?.systems.context("it reports no systems")?;
     ensure!(!systems.on_trial, "the provisioner did not wait for the end of the trial");
     Ok((systems, format!("{command_line} ")))
+}
+
+/// The kernel's release. Fails unless the root has modules that this kernel can load.
+pub(super) fn running_kernel(site: &Site) -> Result<String> {
+    Ok(site.muster.ssh(&address(site)?, "modprobe wireguard && uname -r")?.trim().to_owned())
 }
 
 pub(super) fn address(site: &Site) -> Result<String> {

@@ -13,7 +13,6 @@ use std::time::Duration;
 #[derive(Debug, Clone)]
 pub(crate) struct Muster {
     pub(super) netns: Netns,
-    binary: PathBuf,
     /// It has the state, the configuration and the logs.
     pub(crate) folder: PathBuf,
 }
@@ -25,10 +24,20 @@ impl Muster {
 
     /// Puts `muster` on the path of all commands at the provisioner.
     pub(super) fn install(netns: &Netns, binary: &Path, folder: PathBuf) -> Result<Self> {
-        let new = Self { netns: netns.clone(), binary: binary.into(), folder };
+        let new = Self { netns: netns.clone(), folder };
         std::fs::create_dir_all(new.programs())?;
-        std::os::unix::fs::symlink(binary, new.programs().join("muster")).context("linking `muster`")?;
+        new.use_program(binary)?;
         Ok(new)
+    }
+
+    /// From now on, `muster` is this program.
+    pub(crate) fn use_program(&self, binary: &Path) -> Result<()> {
+        let _none_yet = std::fs::remove_file(self.binary());
+        std::os::unix::fs::symlink(binary, self.binary()).context("linking `muster`")
+    }
+
+    fn binary(&self) -> PathBuf {
+        self.programs().join("muster")
     }
 
     /// The first folder of the path.
@@ -48,7 +57,7 @@ impl Muster {
 
     /// Runs `muster`. Returns its exit code and stdout.
     pub(crate) fn ask<S: AsRef<OsStr>>(&self, args: &[S], limit: Duration) -> Result<(Option<i32>, String)> {
-        let mut command = self.command(&self.binary);
+        let mut command = self.command(self.binary());
         command.args(args);
         self.to_end(&format!("muster {}", words(args)), command, limit)
     }
@@ -103,7 +112,7 @@ impl Muster {
     }
 
     pub(crate) fn serve(&self) -> Result<Child> {
-        let mut command = self.command(&self.binary);
+        let mut command = self.command(self.binary());
         command.arg("serve");
         Child::start("muster serve", command, &self.serve_log())
     }

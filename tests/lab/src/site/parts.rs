@@ -5,6 +5,9 @@ use super::config::Config;
 use crate::machine::Arch;
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
+use std::cmp::Reverse;
+use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// Arguments for `muster image build`, one command each.
@@ -12,10 +15,72 @@ pub(crate) type Build = Vec<String>;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct NodeManifest {
+struct Manifest {
     #[serde(alias = "release")]
     kernel_release: String,
     version: String,
+}
+
+impl Manifest {
+    fn read(folder: &Path) -> Result<Self> {
+        let file = folder.join("manifest.json");
+        serde_json::from_slice(&std::fs::read(&file)?).with_context(|| text(&file))
+    }
+}
+
+/// A node image, and the parts of a boot image for its kernel.
+pub(crate) struct System {
+    pub(crate) kernel: String,
+    image: PathBuf,
+    netboot: PathBuf,
+}
+
+impl System {
+    /// The newest build, or the newest that has not the kernel `except`.
+    pub(crate) fn find(arch: Arch, except: Option<&str>) -> Result<Self> {
+        let with_kernel = |name, wanted: &dyn Fn(&str) -> bool| {
+            let all = builds(&cache()?.join(name), arch, "manifest.json").into_iter();
+            all.filter_map(|folder| Some((Manifest::read(&folder).ok()?.kernel_release, folder)))
+                .find(|(kernel, _)| wanted(kernel))
+                .with_context(|| {
+                    format!("the cache lacks a {name} image for {arch}\nhint: scripts/faults.sh makes it")
+                })
+        };
+        let (kernel, node) = with_kernel("node", &|kernel| Some(kernel) != except)?;
+        let (_, netboot) = with_kernel("netboot", &|other| other == kernel)?;
+        Ok(Self { kernel, image: node.join("root.erofs"), netboot })
+    }
+
+    /// That of the folder `first_release`.
+    pub(crate) fn of_first_release(folder: &Path) -> Result<Self> {
+        let kernel = Manifest::read(&folder.join("node"))?.kernel_release;
+        Ok(Self { kernel, image: folder.join("node/root.ext4"), netboot: folder.join("netboot") })
+    }
+
+    /// With a copy of the node image in `folder` that begins with `mark`, where EROFS has nothing. An agent does not write
+    /// what is on the disk already.
+    pub(crate) fn marked(self, folder: &Path, mark: u64) -> Result<Self> {
+        let image = folder.join("root.erofs");
+        std::fs::create_dir_all(folder)?;
+        std::fs::copy(self.image.with_file_name("manifest.json"), folder.join("manifest.json"))?;
+        std::fs::copy(&self.image, &image)?;
+        File::options().write(true).open(&image)?.write_all(&mark.to_le_bytes())?;
+        Ok(Self { image, ..self })
+    }
+
+    /// The options that register it.
+    pub(crate) fn options(&self, bin: &Path, arch: Arch) -> Result<Vec<String>> {
+        let version = Manifest::read(&self.image.with_file_name(""))?.version;
+        Ok([boot_image_of(&self.netboot, bin, arch)?, self.node_options(&version)].concat())
+    }
+
+    /// The options for its node image alone.
+    pub(crate) fn node_options(&self, version: &str) -> Vec<String> {
+        let image = text(&self.image);
+        ["--node-image", &image, "--kernel-release", &self.kernel, "--image-version", version]
+            .map(String::from)
+            .into()
+    }
 }
 
 pub(crate) fn cache() -> Result<PathBuf> {
@@ -38,23 +103,19 @@ pub(crate) fn build(arch: Arch, options: &[String]) -> Build {
 
 /// The command that registers all parts. `given_k3s` replaces the stand-in.
 pub(crate) fn all(bin: &Path, arch: Arch, config: &Config, given_k3s: Option<&Path>) -> Result<Build> {
-    let image = node_image(arch)?;
-    let manifest = image.with_file_name("manifest.json");
-    let NodeManifest { kernel_release, version } =
-        serde_json::from_slice(&std::fs::read(&manifest)?).with_context(|| text(&manifest))?;
-    let node =
-        ["--node-image", &text(&image), "--kernel-release", &kernel_release, "--image-version", &version];
-    let options =
-        [boot_image(bin, arch)?, node.map(String::from).into(), downloads(arch, config, given_k3s)?];
+    let options = [System::find(arch, None)?.options(bin, arch)?, downloads(arch, config, given_k3s)?];
     Ok(build(arch, &options.concat()))
 }
 
 /// The options for the boot image.
 pub(crate) fn boot_image(bin: &Path, arch: Arch) -> Result<Vec<String>> {
+    boot_image_of(&newest(&cache()?.join("netboot"), arch, "manifest.json")?, bin, arch)
+}
+
+fn boot_image_of(netboot: &Path, bin: &Path, arch: Arch) -> Result<Vec<String>> {
     let agent = std::path::absolute(bin.join(format!("muster-agent-{arch}")))?;
     ensure!(agent.is_file(), "{} is missing\nhint: scripts/parts.sh", agent.display());
-    let netboot = newest(&cache()?.join("netboot"), arch, "manifest.json")?;
-    Ok(vec!["--netboot".into(), text(&netboot), "--agent".into(), text(&agent)])
+    Ok(vec!["--netboot".into(), text(netboot), "--agent".into(), text(&agent)])
 }
 
 /// The options for k3s and Kata Containers.
@@ -74,6 +135,13 @@ pub(crate) fn node_image(arch: Arch) -> Result<PathBuf> {
     Ok(newest(&cache()?.join("node"), arch, "manifest.json")?.join("root.erofs"))
 }
 
+/// The folder with programs, images and `cluster.toml` of commit `e636d78`.
+pub(crate) fn first_release() -> Result<PathBuf> {
+    let folder = cache()?.join("first-release");
+    ensure!(folder.is_dir(), "{} is missing\nhint: images/lab/first-release.sh makes it", folder.display());
+    Ok(folder)
+}
+
 /// A system that somebody else has installed.
 pub(crate) fn own_system(arch: Arch) -> Result<PathBuf> {
     newest(&cache()?.join("machine"), arch, "etc/hostname")
@@ -86,15 +154,22 @@ pub(crate) fn chronyd() -> Option<PathBuf> {
     file.is_file().then_some(file)
 }
 
-/// The newest finished build `<arch>-<key>` in a folder of the cache.
 fn newest(folder: &Path, arch: Arch, proof: &str) -> Result<PathBuf> {
+    let found = builds(folder, arch, proof).into_iter().next();
+    found.with_context(|| format!("no {arch} build in {}\nhint: scripts/parts.sh", folder.display()))
+}
+
+/// The finished builds `<arch>-<key>` in a folder of the cache, the newest first.
+fn builds(folder: &Path, arch: Arch, proof: &str) -> Vec<PathBuf> {
     let prefix = format!("{arch}-");
     let all = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    all.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
+    let mut found: Vec<PathBuf> = all
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
         .map(|entry| entry.path())
         .filter(|path| path.join(proof).is_file())
-        .max_by_key(|path| path.metadata().and_then(|meta| meta.modified()).ok())
-        .with_context(|| format!("no {arch} build in {}\nhint: make images", folder.display()))
+        .collect();
+    found.sort_by_key(|path| Reverse(path.metadata().and_then(|meta| meta.modified()).ok()));
+    found
 }
 
 fn text(path: &Path) -> String {
