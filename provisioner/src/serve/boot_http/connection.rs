@@ -13,6 +13,7 @@ use crate::{
 };
 use hyper::{Method, StatusCode};
 use nix::{errno::Errno, sys::sendfile::sendfile};
+use socket2::SockRef;
 use std::{
     io,
     net::SocketAddr,
@@ -136,8 +137,11 @@ async fn answer(
     }
     let began = Instant::now();
     let sent = async {
+        // Only full segments leave until the end, as with nginx's `tcp_nopush`.
+        SockRef::from(&*stream).set_tcp_cork(true)?;
         within(stream.write_all(response.head.as_bytes())).await?;
-        send_file(stream, &opened, first, count).await
+        send_file(stream, &opened, first, count).await?;
+        SockRef::from(&*stream).set_tcp_cork(false)
     }
     .await;
     let ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
