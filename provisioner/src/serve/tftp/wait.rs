@@ -39,6 +39,8 @@ impl Waiter {
                 if began.elapsed() > QUICK {
                     break false;
                 }
+                // The packet may wait for a thread that needs this core.
+                std::thread::yield_now();
             },
             Way::Poll => is_readable(ms),
             Way::Block => {
