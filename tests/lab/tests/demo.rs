@@ -39,7 +39,7 @@ fn set_up(test: &str, status: &str) -> PathBuf {
     ] {
         std::fs::create_dir_all(folder.join(place)).unwrap();
     }
-    std::fs::write(cache.join("netboot/x86_64-1/manifest.json"), "{}").unwrap();
+    std::fs::write(cache.join("netboot/x86_64-1/manifest.json"), r#"{"kernel_release":"6.12"}"#).unwrap();
     std::fs::write(cache.join("node/x86_64-1/manifest.json"), r#"{"release":"6.12","version":"7"}"#).unwrap();
     std::fs::write(cache.join("kata/4.1.0/x86_64/kata.tar.zst"), "").unwrap();
     std::fs::write(folder.join("bin/muster-agent-x86_64"), "").unwrap();

@@ -38,13 +38,12 @@ pub(crate) struct System {
 impl System {
     /// The newest build, or the newest that has not the kernel `except`.
     pub(crate) fn find(arch: Arch, except: Option<&str>) -> Result<Self> {
+        let hint = if except.is_some() { "scripts/faults.sh --only new-system" } else { "scripts/parts.sh" };
         let with_kernel = |name, wanted: &dyn Fn(&str) -> bool| {
             let all = builds(&cache()?.join(name), arch, "manifest.json").into_iter();
             all.filter_map(|folder| Some((Manifest::read(&folder).ok()?.kernel_release, folder)))
                 .find(|(kernel, _)| wanted(kernel))
-                .with_context(|| {
-                    format!("the cache lacks a {name} image for {arch}\nhint: scripts/faults.sh makes it")
-                })
+                .with_context(|| format!("no {arch} build in the cache's folder `{name}` fits\nhint: {hint}"))
         };
         let (kernel, node) = with_kernel("node", &|kernel| Some(kernel) != except)?;
         let (_, netboot) = with_kernel("netboot", &|other| other == kernel)?;
