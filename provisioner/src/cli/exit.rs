@@ -38,6 +38,11 @@ impl Failure {
         Self { code: Code::Findings, error: None }
     }
 
+    /// For a request to the provisioner: it may succeed later, or somebody else may know the answer.
+    pub(super) fn is_transient(&self) -> bool {
+        matches!(self.code, Code::Failed | Code::TimedOut)
+    }
+
     pub(super) fn into_error(self) -> anyhow::Error {
         self.error.unwrap_or_else(|| anyhow::anyhow!("failed"))
     }

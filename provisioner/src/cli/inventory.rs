@@ -5,7 +5,7 @@
 //! names of groups and hosts have only harmless letters.
 
 use super::credential::Credential;
-use super::exit::{Code, Failure};
+use super::exit::Failure;
 use super::plan::not_declared;
 use super::status::Timeouts;
 use super::{Common, now_unix_ms, print, status};
@@ -44,7 +44,7 @@ fn newest(common: &Common) -> Result<ClusterStatus, Failure> {
     let answer = status::get(common, &TIMEOUTS);
     let nobody = match &answer {
         Ok(status) => status.is_silent(),
-        Err(failure) => matches!(failure.code, Code::Failed | Code::TimedOut),
+        Err(failure) => failure.is_transient(),
     };
     match Credential::load(common)?.last_status().filter(|_| nobody) {
         Some(last) => {

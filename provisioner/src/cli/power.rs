@@ -10,7 +10,7 @@ mod wake;
 
 use super::client::Client;
 use super::credential::Credential;
-use super::exit::{Code, Failure};
+use super::exit::Failure;
 use super::node_change::confirm;
 use super::status::Watcher;
 use super::{Common, plan, print};
@@ -64,7 +64,7 @@ fn known_machine(common: &Common, name: &NodeName) -> Result<MachinePart, Failur
     let last = Credential::load(common)?.last_status();
     let mut machines = match Watcher::default().look(common) {
         Ok(status) => status.machines,
-        Err(failure) if matches!(failure.code, Code::Failed | Code::TimedOut) && last.is_some() => Vec::new(),
+        Err(failure) if failure.is_transient() && last.is_some() => Vec::new(),
         Err(failure) => return Err(failure),
     };
     machines.extend(last.into_iter().flat_map(|last| last.machines));

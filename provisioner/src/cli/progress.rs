@@ -1,7 +1,7 @@
 //! For commands that wait: asks the provisioner again and again, and shows what has changed.
 
 use super::client::Client;
-use super::exit::{Code, Failure};
+use super::exit::Failure;
 use super::print;
 use crate::status::summary::ClusterStatus;
 use std::ops::ControlFlow;
@@ -43,7 +43,7 @@ pub(super) const AWAY: &str = "the provisioner does not answer (hint: is `muster
 /// `None` while the provisioner does not answer. One that restarts continues its changes.
 pub(super) fn status_unless_away(client: &mut Client) -> Result<Option<ClusterStatus>, Failure> {
     match client.get("/v1/status") {
-        Err(failure) if matches!(failure.code, Code::Failed | Code::TimedOut) => Ok(None),
+        Err(failure) if failure.is_transient() => Ok(None),
         answer => answer.map(Some),
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
                 shown = text;
             }
             // It may come back. The person who watches decides how long to wait.
-            Err(failure) if failure.code == Code::Failed || failure.code == Code::TimedOut => {
+            Err(failure) if failure.is_transient() => {
                 if !failure.say() {
                     return Ok(());
                 }
@@ -136,7 +136,7 @@ fn or_from_lan(
             credential.remember_status(&status);
             return Ok(status);
         }
-        Some(Err(failure)) if failure.code != Code::Failed && failure.code != Code::TimedOut => {
+        Some(Err(failure)) if !failure.is_transient() => {
             return Err(failure);
         }
         // Without a roster, answers from the LAN cannot be checked.
