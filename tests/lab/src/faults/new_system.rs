@@ -151,9 +151,7 @@ fn register(site: &Site, bin: &Path, system: &System, n: u64, fault: Fault) -> R
     };
     let arch = site.machine().spec().arch;
     let command_line = ["--cmdline".into(), format!("{COMMAND_LINE} muster.lab={n} {option}")];
-    site.muster
-        .run(&parts::build(arch, &[system.options(bin, arch)?, command_line.into()].concat()), LONG)
-        .map(drop)
+    site.muster.run(&parts::build(arch, &[system.options(bin, arch)?, command_line.into()].concat()), LONG)
 }
 
 /// Begins the update, and brings the fault about. Returns when the machine was switched on after it.

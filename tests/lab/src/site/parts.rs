@@ -31,6 +31,7 @@ impl Manifest {
 /// A node image, and the parts of a boot image for its kernel.
 pub(crate) struct System {
     pub(crate) kernel: String,
+    version: String,
     image: PathBuf,
     netboot: PathBuf,
 }
@@ -41,19 +42,20 @@ impl System {
         let hint = if except.is_some() { "scripts/faults.sh --only new-system" } else { "scripts/parts.sh" };
         let with_kernel = |name, wanted: &dyn Fn(&str) -> bool| {
             let all = builds(&cache()?.join(name), arch, "manifest.json").into_iter();
-            all.filter_map(|folder| Some((Manifest::read(&folder).ok()?.kernel_release, folder)))
-                .find(|(kernel, _)| wanted(kernel))
+            all.filter_map(|folder| Some((Manifest::read(&folder).ok()?, folder)))
+                .find(|(manifest, _)| wanted(&manifest.kernel_release))
                 .with_context(|| format!("no {arch} build in the cache's folder `{name}` fits\nhint: {hint}"))
         };
-        let (kernel, node) = with_kernel("node", &|kernel| Some(kernel) != except)?;
+        let (Manifest { kernel_release: kernel, version }, node) =
+            with_kernel("node", &|kernel| Some(kernel) != except)?;
         let (_, netboot) = with_kernel("netboot", &|other| other == kernel)?;
-        Ok(Self { kernel, image: node.join("root.erofs"), netboot })
+        Ok(Self { kernel, version, image: node.join("root.erofs"), netboot })
     }
 
     /// That of the folder `first_release`.
     pub(crate) fn of_first_release(folder: &Path) -> Result<Self> {
-        let kernel = Manifest::read(&folder.join("node"))?.kernel_release;
-        Ok(Self { kernel, image: folder.join("node/root.ext4"), netboot: folder.join("netboot") })
+        let Manifest { kernel_release: kernel, version } = Manifest::read(&folder.join("node"))?;
+        Ok(Self { kernel, version, image: folder.join("node/root.ext4"), netboot: folder.join("netboot") })
     }
 
     /// With a copy of the node image in `folder` that begins with `mark`, where EROFS has nothing. An agent does not write
@@ -61,7 +63,6 @@ impl System {
     pub(crate) fn marked(self, folder: &Path, mark: u64) -> Result<Self> {
         let image = folder.join("root.erofs");
         std::fs::create_dir_all(folder)?;
-        std::fs::copy(self.image.with_file_name("manifest.json"), folder.join("manifest.json"))?;
         std::fs::copy(&self.image, &image)?;
         File::options().write(true).open(&image)?.write_all(&mark.to_le_bytes())?;
         Ok(Self { image, ..self })
@@ -69,8 +70,7 @@ impl System {
 
     /// The options that register it.
     pub(crate) fn options(&self, bin: &Path, arch: Arch) -> Result<Vec<String>> {
-        let version = Manifest::read(&self.image.with_file_name(""))?.version;
-        Ok([boot_image_of(&self.netboot, bin, arch)?, self.node_options(&version)].concat())
+        Ok([boot_image_of(&self.netboot, bin, arch)?, self.node_options(&self.version)].concat())
     }
 
     /// The options for its node image alone.
