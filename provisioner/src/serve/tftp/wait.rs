@@ -18,7 +18,7 @@ pub(super) struct Waiter {
 #[derive(Debug, PartialEq, Eq)]
 enum Way {
     /// Busy polling, for at most `QUICK`. Waking a thread takes as long as a fast client needs for its answer. This uses
-    /// a core, but only while the answers are quick, and they are not when the computer is busy.
+    /// a core, but only while the answers are quick.
     Spin,
     /// poll(2). Its timeout is precise, but slows every block down. So it is used only for a while after a loss.
     Poll,
