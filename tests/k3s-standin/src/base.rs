@@ -1,7 +1,9 @@
 //! What the other modules need: settings, paths, log lines, certificates, HTTPS.
 
+pub mod child; // starts programs that end with this one
 pub mod clock; // the current time, as k3s writes it
 pub mod faults; // faults that a test can switch on
+pub mod front; // passes requests on to the real API server
 pub mod http; // HTTPS client
 pub mod keys; // the configuration keys of k3s
 pub mod log; // log lines in the form of k3s

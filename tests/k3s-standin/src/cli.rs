@@ -3,8 +3,9 @@
 use crate::base::log::say;
 use crate::base::paths::{DEFAULT_DATA_DIR, Paths};
 use crate::base::settings::{BadSettings, Role, Settings, Written, check_keys, read_files, read_flags};
-use crate::base::{log, version};
-use crate::etcd::{child, locate};
+use crate::base::{child, log, version};
+use crate::etcd::locate;
+use crate::kubernetes::programs;
 use crate::server::state::End;
 use crate::{kubectl, server, snapshot, worker};
 use std::ffi::OsString;
@@ -21,7 +22,7 @@ pub fn run(args: Vec<OsString>) -> i32 {
     let rest = args.get(1..).unwrap_or_default();
     // the real k3s is also linked as kubectl
     if called.as_deref() == Some("kubectl") {
-        return inside(kubectl::run::run(rest, &paths(None)));
+        return kubectl(rest);
     }
     let (verb, rest) = match rest.split_first() {
         Some((verb, rest)) => (verb.as_str(), rest),
@@ -30,14 +31,14 @@ pub fn run(args: Vec<OsString>) -> i32 {
     match verb {
         "server" => serve(Role::Server, rest),
         "agent" => serve(Role::Agent, rest),
-        "kubectl" => inside(kubectl::run::run(rest, &paths(None))),
+        "kubectl" => kubectl(rest),
         "etcd-snapshot" => match file_settings(&[]) {
             Ok(written) => inside(snapshot::run(rest, &written, &paths(data_dir(&written)))),
             Err(e) => End::Fatal(format!("Error: {e}")).report(),
         },
         "--version" | "-v" => print_version(),
-        "etcd-child" => {
-            eprintln!("etcd-child: {}", child::become_etcd(rest));
+        "child" => {
+            eprintln!("child: {}", child::become_child(rest));
             1
         }
         _ => {
@@ -45,6 +46,12 @@ pub fn run(args: Vec<OsString>) -> i32 {
             2
         }
     }
+}
+
+fn kubectl(args: &[String]) -> i32 {
+    let Some(bundle) = programs::bundle() else { return inside(kubectl::run::run(args, &paths(None))) };
+    eprintln!("kubectl: {}", programs::become_kubectl(&bundle, &paths(None), args));
+    1
 }
 
 fn serve(role: Role, args: &[String]) -> i32 {
@@ -101,7 +108,7 @@ fn print_version() -> i32 {
         Ok(etcd) => format!("{} ({})", locate::version(&etcd), etcd.display()),
         Err(_) => "not found".to_owned(),
     };
-    say!("{}", version::text(&version::release(exe_dir.as_deref()), &etcd));
+    say!("{}", version::text(&version::release(exe_dir.as_deref()), &etcd, programs::bundle().is_some()));
     0
 }
 

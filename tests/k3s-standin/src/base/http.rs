@@ -1,6 +1,7 @@
 //! HTTPS client for one host. Each request has a time limit, but a connection outlives it: a busy server may need
 //! seconds for a TLS handshake, and would have to make another one for the next request.
 
+use crate::base::pki::read;
 use crate::base::tls::{self, Pair, TlsError, Trust};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
@@ -9,6 +10,7 @@ use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use std::cell::RefCell;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,6 +103,17 @@ impl Client {
         let config = Arc::new(tls::client(trust, pair)?);
         let (idle, making) = (RefCell::default(), Mutex::default());
         Ok(Self(Rc::new(Inner { host: host.to_owned(), port, config, idle, making })))
+    }
+
+    /// Trusts the CA in this file, and shows the certificate `<stem>.crt`.
+    pub fn of_files(host: &str, port: u16, ca: &Path, stem: &Path) -> anyhow::Result<Self> {
+        let (crt, key) = (read(&stem.with_extension("crt"))?, read(&stem.with_extension("key"))?);
+        Ok(Self::new(host, port, &Trust::Ca(&read(ca)?), Some(Pair { crt: &crt, key: &key }))?)
+    }
+
+    /// Its TLS settings, for a connection that streams.
+    pub fn tls(&self) -> Arc<rustls::ClientConfig> {
+        self.0.config.clone()
     }
 
     /// For an URL such as `https://10.77.0.11:6443`.

@@ -113,10 +113,30 @@ fn ca_params(name: &str) -> CertificateParams {
     params
 }
 
-/// The last common name in a certificate is the subject's, because the issuer comes before it (RFC 5280, 4.1).
-pub fn common_name(der: &[u8]) -> Option<String> {
-    const OID: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x03];
-    let at = der.windows(OID.len()).rposition(|w| w == OID)? + OID.len();
+/// The user and the group of a client's certificate, as Kubernetes reads them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Subject {
+    pub name: String,
+    pub group: Option<String>,
+}
+
+impl Subject {
+    /// Our CAs have no organisation, so any that is found is the subject's.
+    pub fn of(der: &[u8]) -> Option<Self> {
+        const ORGANIZATION: u8 = 10;
+        Some(Self { name: common_name(der)?, group: last_attribute(der, ORGANIZATION) })
+    }
+}
+
+fn common_name(der: &[u8]) -> Option<String> {
+    const COMMON_NAME: u8 = 3;
+    last_attribute(der, COMMON_NAME)
+}
+
+/// The last attribute 2.5.4.`kind` is the subject's, because the issuer comes before it (RFC 5280, 4.1).
+fn last_attribute(der: &[u8], kind: u8) -> Option<String> {
+    let oid = [0x06, 0x03, 0x55, 0x04, kind];
+    let at = der.windows(oid.len()).rposition(|w| w == oid)? + oid.len();
     let length = usize::from(*der.get(at + 1)?);
     let text = der.get(at + 2..at + 2 + length)?;
     (length < 128).then(|| String::from_utf8(text.to_vec()).ok())?
@@ -180,6 +200,6 @@ mod tests {
         assert_eq!(made.pem, read.pem);
         let (crt, _) = read.leaf(&Leaf { name: "x", group: Some("g"), sans: &["127.0.0.1".into()] }).unwrap();
         let der = CertificateDer::from_pem_slice(crt.as_bytes()).unwrap();
-        assert_eq!(common_name(&der).as_deref(), Some("x"));
+        assert_eq!(Subject::of(&der), Some(Subject { name: "x".into(), group: Some("g".into()) }));
     }
 }

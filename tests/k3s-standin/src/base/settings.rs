@@ -56,6 +56,8 @@ pub struct Settings {
     pub datastore_endpoint: Option<String>,
     /// `KEY=VALUE` for etcd's own configuration.
     pub etcd_arg: Vec<String>,
+    /// Options for the programs of Kubernetes, by the program's name.
+    pub program_arg: BTreeMap<String, Vec<String>>,
     /// The settings that must be equal on all servers (CriticalControlArgs).
     pub critical: BTreeMap<String, String>,
 }
@@ -200,6 +202,10 @@ impl Settings {
             metrics_on_node_ip: truth("etcd-expose-metrics")?,
             datastore_endpoint: last("datastore-endpoint"),
             etcd_arg: list("etcd-arg"),
+            program_arg: written
+                .iter()
+                .filter_map(|(key, values)| Some((key.strip_suffix("-arg")?.to_owned(), values.clone())))
+                .collect(),
             critical,
         })
     }

@@ -19,12 +19,16 @@ pub fn exe_dir() -> Option<std::path::PathBuf> {
     std::env::current_exe().ok()?.parent().map(Path::to_path_buf)
 }
 
-pub fn text(release: &str, etcd: &str) -> String {
+pub fn text(release: &str, etcd: &str, is_full: bool) -> String {
+    let kubernetes = match is_full {
+        true => "with upstream Kubernetes and containerd, but no flannel and none of k3s's add-ons except CoreDNS",
+        false => "not Kubernetes: no pods, no kubelet, no containerd",
+    };
     let real = Numbers::REAL;
     let scaled = NUMBERS;
     format!(
         "k3s version {release} (stand-in)\n\
-         stand-in for k3s, not Kubernetes: no pods, no kubelet, no containerd; etcd is real: {etcd}\n\
+         stand-in for k3s, {kubernetes}; etcd is real: {etcd}\n\
          scaled: promotion tick {} s (real {} s), eviction of a stalled learner {} s (real {} s); all else in real time",
         scaled.promotion_tick / 1000,
         real.promotion_tick / 1000,
@@ -39,7 +43,7 @@ mod tests {
 
     #[test]
     fn the_version_says_what_it_is_and_what_it_scales() {
-        let text = text(RELEASE, "3.5.16");
+        let text = text(RELEASE, "3.5.16", false);
         assert!(text.starts_with("k3s version v1.36.3+k3s1 (stand-in)\n"));
         assert!(text.contains("promotion tick 3 s (real 15 s)") && text.contains("60 s (real 300 s)"));
     }

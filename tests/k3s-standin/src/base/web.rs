@@ -1,7 +1,9 @@
 //! HTTPS server: reads a whole request, calls the handler, and sends its answer.
 
-use crate::base::{log, pki};
-use http_body_util::{BodyExt, Full, Limited};
+use crate::base::front::{self, Front, Upstream};
+use crate::base::log;
+use crate::base::pki::Subject;
+use http_body_util::{BodyExt, Either, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap};
 use hyper::service::service_fn;
@@ -67,8 +69,8 @@ impl Answer {
     }
 }
 
-/// Accepts connections for ever.
-pub async fn run(listener: TcpListener, acceptor: TlsAcceptor, handler: Handler) {
+/// Accepts connections for ever. With a `front`, the handler gets the API's requests only while the API server is down.
+pub async fn run(listener: TcpListener, acceptor: TlsAcceptor, handler: Handler, front: Option<Front>) {
     loop {
         let (tcp, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -78,25 +80,34 @@ pub async fn run(listener: TcpListener, acceptor: TlsAcceptor, handler: Handler)
                 continue;
             }
         };
-        let (acceptor, handler) = (acceptor.clone(), handler.clone());
+        let (acceptor, handler, front) = (acceptor.clone(), handler.clone(), front.clone());
         tokio::task::spawn_local(async move {
             let _ = tcp.set_nodelay(true);
             let Ok(Ok(tls)) = tokio::time::timeout(HANDSHAKE, acceptor.accept(tcp)).await else { return };
             let certs = tls.get_ref().1.peer_certificates();
-            let name = certs.and_then(|c| c.first()).and_then(|c| pki::common_name(c));
-            converse(tls, from, name, handler).await;
+            let client = certs.and_then(|c| c.first()).and_then(|c| Subject::of(c));
+            converse(tls, from, client, handler, front).await;
         });
     }
 }
 
 /// Serves one connection. An invalid request ends only this connection.
-pub async fn converse<S>(io: S, from: SocketAddr, name: Option<String>, handler: Handler)
+pub async fn converse<S>(io: S, from: SocketAddr, client: Option<Subject>, handler: Handler, front: Option<Front>)
 where
-    S: AsyncRead + AsyncWrite + Unpin + 'static,
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
+    let upstream = front.map(Upstream::new).map(Rc::new);
     let service = service_fn(move |request: Request<Incoming>| {
-        let (handler, name) = (handler.clone(), name.clone());
+        let (handler, client, upstream) = (handler.clone(), client.clone(), upstream.clone());
         async move {
+            if let Some(upstream) = upstream.filter(|_| front::is_for_api(request.uri().path()))
+                && let Ok(sender) = upstream.connect().await
+            {
+                return match upstream.forward(sender, request, client.as_ref()).await {
+                    Ok(response) => Ok(response.map(Either::Right)),
+                    Err(e) => respond(Answer::text(502, format!("{e:#}\n"))),
+                };
+            }
             let (head, body) = request.into_parts();
             let Ok(body) = Limited::new(body, BODY_LIMIT).collect().await else {
                 return respond(Answer::text(413, "body too large\n"));
@@ -108,18 +119,18 @@ where
                 headers: head.headers,
                 body: body.to_bytes(),
                 from,
-                name,
+                name: client.map(|client| client.name),
             };
             respond(handler(asked).await)
         }
     });
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(Duration::from_secs(120));
-    let _ = builder.serve_connection(TokioIo::new(io), service).await;
+    let _ = builder.serve_connection(TokioIo::new(io), service).with_upgrades().await;
 }
 
-fn respond(answer: Answer) -> Result<Response<Full<Bytes>>, Infallible> {
-    let mut response = Response::new(Full::new(answer.body));
+fn respond(answer: Answer) -> Result<Response<Either<Full<Bytes>, Incoming>>, Infallible> {
+    let mut response = Response::new(Either::Left(Full::new(answer.body)));
     *response.status_mut() = hyper::StatusCode::from_u16(answer.status).unwrap_or_default();
     response.headers_mut().insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(answer.kind));
     // every answer says that it comes from the stand-in

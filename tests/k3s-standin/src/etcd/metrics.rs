@@ -52,7 +52,7 @@ pub async fn stand_in_for_removed() {
     });
     loop {
         if let Ok((tcp, from)) = listener.accept().await {
-            tokio::task::spawn_local(converse(tcp, from, None, handler.clone()));
+            tokio::task::spawn_local(converse(tcp, from, None, handler.clone(), None));
         }
     }
 }

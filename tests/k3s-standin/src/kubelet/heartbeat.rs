@@ -1,4 +1,6 @@
 //! Registers the Node and sends its heartbeats, to any API server that this node reaches.
+//!
+//! In the full mode the real kubelet does both. Then this only adds to the Node what k3s would.
 
 use crate::base::clock::rfc3339_now;
 use crate::base::faults::{Fault, Faults};
@@ -9,6 +11,7 @@ use crate::base::settings::Settings;
 use crate::kubelet::containerd;
 use crate::kubelet::machine::Machine;
 use crate::kubelet::node::{self, Who};
+use crate::kubernetes::programs;
 use crate::server::controllers::{ready_status, set_condition};
 use crate::server::state::End;
 use hyper::Method;
@@ -31,6 +34,7 @@ pub struct Kubelet {
     pub handlers: Vec<String>,
     /// Whether this is a server, whose Node says that it is a voter.
     pub voter: bool,
+    is_real: bool,
     faults: Faults,
 }
 
@@ -62,6 +66,7 @@ impl Kubelet {
             handlers,
             faults: Faults::of(&paths.data),
             voter,
+            is_real: programs::bundle().is_some(),
         })
     }
 
@@ -75,6 +80,9 @@ impl Kubelet {
 
     /// Registers the Node, or updates the status of an existing one. Its labels and taints stay as they are.
     pub async fn register(&self, api: &Client) -> Result<(), HttpError> {
+        if self.is_real {
+            return accepted(&merge(api, &self.path(), &node::adoption_patch()).await?);
+        }
         let now = rfc3339_now();
         let node = node::registration(&self.who(), &self.settings, &self.machine, &self.handlers, &now);
         let reply = send(api, Method::POST, "/api/v1/nodes", "application/json", &node).await?;
@@ -89,11 +97,19 @@ impl Kubelet {
     /// Sets the labels and annotations of a server, once its own API is ready.
     pub async fn mark_server(&self, api: &Client, member: &str) -> Result<(), HttpError> {
         accepted(&merge(api, &self.path(), &node::server_patch(member, &self.ip)).await?)?;
-        self.report(api).await
+        if !self.is_real {
+            return self.report(api).await;
+        }
+        let voter = json!({"status": {"conditions": [node::voter_condition(&rfc3339_now())]}});
+        let (path, kind) = (format!("{}/status", self.path()), "application/strategic-merge-patch+json");
+        accepted(&send(api, Method::PATCH, &path, kind, &voter).await?)
     }
 
     /// Sends heartbeats for ever.
     pub async fn beat(&self, api: &Client) {
+        if self.is_real {
+            return std::future::pending().await;
+        }
         loop {
             let outcome = async {
                 self.renew(api).await?;
@@ -150,11 +166,11 @@ impl Kubelet {
     }
 }
 
-async fn merge(api: &Client, path: &str, patch: &Value) -> Result<Reply, HttpError> {
+pub async fn merge(api: &Client, path: &str, patch: &Value) -> Result<Reply, HttpError> {
     send(api, Method::PATCH, path, "application/merge-patch+json", patch).await
 }
 
-async fn send(
+pub async fn send(
     api: &Client,
     method: Method,
     path: &str,
@@ -165,7 +181,7 @@ async fn send(
     api.send(&ask, LIMIT).await
 }
 
-fn accepted(reply: &Reply) -> Result<(), HttpError> {
+pub fn accepted(reply: &Reply) -> Result<(), HttpError> {
     match reply.status {
         200..=299 => Ok(()),
         status => Err(HttpError::Protocol(format!("{status}: {}", reply.message()))),

@@ -147,6 +147,12 @@ pub fn server_patch(member: &str, ip: &str) -> Value {
     }})
 }
 
+/// What k3s's controllers add to a Node that the real kubelet has registered.
+pub fn adoption_patch() -> Value {
+    let note = "k3s-standin: upstream Kubernetes and containerd, but not k3s";
+    json!({"metadata": {"finalizers": FINALIZERS, "annotations": {"stand-in": note}}})
+}
+
 pub fn voter_condition(now: &str) -> Value {
     json!({"type": "EtcdIsVoter", "status": "True", "reason": "MemberNotLearner",
            "message": "Node is a voting member of the etcd cluster",

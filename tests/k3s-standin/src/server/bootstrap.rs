@@ -20,6 +20,8 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(10);
 
+pub const KUBE_PROXY: Leaf<'_> = Leaf { name: "system:kube-proxy", group: None, sans: &[] };
+
 /// CA stems under server/tls and the names in their certificates.
 const CAS: [(&str, &str); 5] = [
     ("server-ca", "k3s-server-ca"),
@@ -62,6 +64,7 @@ impl std::fmt::Debug for Secrets {
 pub struct Authorities {
     pub server: Authority,
     pub client: Authority,
+    request_header: Authority,
     etcd_server: Authority,
     etcd_peer: Authority,
 }
@@ -72,14 +75,13 @@ impl Authorities {
             let (stem, name) = CAS[index];
             Authority::ensure(&paths.tls().join(stem), name)
         };
-        one(2)?;
         let service_key = paths.tls().join("service.key");
         if !service_key.exists() {
             let key = rcgen::KeyPair::generate()
                 .map_err(|source| PkiError::Certificate { file: service_key.clone(), source })?;
             store(&service_key, 0o600, &key.serialize_pem())?;
         }
-        Ok(Self { server: one(0)?, client: one(1)?, etcd_server: one(3)?, etcd_peer: one(4)? })
+        Ok(Self { server: one(0)?, client: one(1)?, request_header: one(2)?, etcd_server: one(3)?, etcd_peer: one(4)? })
     }
 
     /// Writes this server's own certificates. They are new at each start.
@@ -93,7 +95,7 @@ impl Authorities {
         let (tls, etcd) = (paths.tls(), paths.etcd_tls());
         let local = ["127.0.0.1", "::1", "localhost"].map(str::to_owned);
         let mut sans = local.to_vec();
-        sans.extend([ip, node, "kubernetes", "kubernetes.default", "10.43.0.1"].map(str::to_owned));
+        sans.extend([ip, node, "kubernetes", "kubernetes.default", "kubernetes.default.svc", "10.43.0.1"].map(str::to_owned));
         sans.extend(settings.tls_san.iter().cloned());
         let mut etcd_sans = local.to_vec();
         etcd_sans.extend([ip.to_owned(), node.to_owned()]);
@@ -105,6 +107,23 @@ impl Authorities {
         self.etcd_server.write_leaf(&etcd.join("server-client"), &leaf("etcd-server", None, &etcd_sans))?;
         self.etcd_server.write_leaf(&etcd.join("client"), &leaf("etcd-client", None, none))?;
         self.etcd_peer.write_leaf(&etcd.join("peer-server-client"), &leaf("etcd-peer", None, &etcd_sans))
+    }
+
+    /// Writes the keys and certificates that only the programs of Kubernetes need.
+    pub fn write_for_kubernetes(&self, paths: &Paths, node: &str, ip: &str) -> Result<(), PkiError> {
+        let (tls, agent, user) = (paths.tls(), paths.agent(), format!("system:node:{node}"));
+        let client = |name, group| Leaf { name, group, sans: &[] };
+        self.request_header.write_leaf(&tls.join("client-auth-proxy"), &client("system:auth-proxy", None))?;
+        self.client.write_leaf(&agent.join("client-kubelet"), &client(&user, Some("system:nodes")))?;
+        self.client.write_leaf(&agent.join("client-kube-proxy"), &KUBE_PROXY)?;
+        let sans = [node, ip, "127.0.0.1"].map(str::to_owned);
+        self.server.write_leaf(&agent.join("serving-kubelet"), &Leaf { name: node, group: None, sans: &sans })?;
+        store(&agent.join("server-ca.crt"), 0o644, &self.server.pem)?;
+        store(&agent.join("client-ca.crt"), 0o644, &self.client.pem)?;
+        // The API server cannot take the public key out of an EC key in PKCS #8.
+        let file = tls.join("service.key");
+        let key = rcgen::KeyPair::from_pem(&read(&file)?).map_err(|source| PkiError::Certificate { file, source })?;
+        store(&tls.join("service.pub"), 0o644, &key.public_key_pem())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Runs the regular tasks of a ready server: watches the quorum, marks silent Nodes as unknown, and deletes Nodes.
 //!
-//! The server with the etcd leader marks silent Nodes. The server with the lease `kube-system/k3s-etcd` removes
+//! In the light mode, the server with the etcd leader marks silent Nodes. The server with the lease `kube-system/k3s-etcd` removes
 //! members. The lease lasts 45 s, so a removal waits that long if the failed server had it.
 
 use crate::api::objects::{self, ObjectError};
@@ -9,6 +9,7 @@ use crate::base::faults::Fault;
 use crate::base::log;
 use crate::base::version::NUMBERS;
 use crate::etcd::gateway::EtcdError;
+use crate::kubelet::heartbeat::{accepted, merge};
 use crate::server::state::{End, K3s, Phase};
 use k3s_model::texts;
 use serde_json::{Value, json};
@@ -38,7 +39,8 @@ pub async fn run(k3s: Rc<K3s>) {
     let mut lease = Seen::new();
     let mut rounds = 0;
     loop {
-        let all = u32::is_multiple_of(rounds, ALL_EACH);
+        // The real API server tells us of no deletion.
+        let all = u32::is_multiple_of(rounds, ALL_EACH) || k3s.kubernetes.is_some();
         let round = match all {
             true => round(&k3s, &mut heartbeats, &mut lease).await,
             false => objects::list(&k3s.store, LEASES, LIMIT).await.map(drop),
@@ -59,14 +61,24 @@ pub async fn run(k3s: Rc<K3s>) {
     }
 }
 
+pub async fn nodes(k3s: &K3s) -> Result<Vec<Value>, ObjectError> {
+    if k3s.kubernetes.is_none() {
+        return objects::list(&k3s.store, "/api/v1/nodes", LIMIT).await;
+    }
+    let reply = k3s.api.get("/api/v1/nodes", LIMIT * 2).await.map_err(EtcdError::Http)?;
+    accepted(&reply).map_err(EtcdError::Http)?;
+    Ok(serde_json::from_value(reply.json()["items"].take()).unwrap_or_default())
+}
+
 async fn round(k3s: &K3s, heartbeats: &mut Seen, lease: &mut Seen) -> Result<(), ObjectError> {
-    let nodes = objects::list(&k3s.store, "/api/v1/nodes", LIMIT).await?;
     if hold_lease(k3s, lease).await? {
-        for node in nodes.iter().filter(|n| !n["metadata"]["deletionTimestamp"].is_null()) {
+        for node in nodes(k3s).await?.iter().filter(|n| !n["metadata"]["deletionTimestamp"].is_null()) {
             finish_deletion(k3s, node).await?;
         }
     }
     let leads = match k3s.phase.get() {
+        // The controller manager does it.
+        _ if k3s.kubernetes.is_some() => false,
         Phase::Sqlite => true,
         Phase::NotStarted | Phase::Lingering => false,
         Phase::Etcd => {
@@ -75,7 +87,7 @@ async fn round(k3s: &K3s, heartbeats: &mut Seen, lease: &mut Seen) -> Result<(),
         }
     };
     if leads {
-        mark_silent_nodes_unknown(k3s, &nodes, heartbeats).await?;
+        mark_silent_nodes_unknown(k3s, &nodes(k3s).await?, heartbeats).await?;
     }
     Ok(())
 }
@@ -168,6 +180,10 @@ async fn finish_deletion(k3s: &K3s, node: &Value) -> Result<(), ObjectError> {
         }
     }
     let path = format!("/api/v1/nodes/{node_name}");
+    if k3s.kubernetes.is_some() {
+        let released = merge(&k3s.api, &path, &json!({"metadata": {"finalizers": null}})).await;
+        released.and_then(|reply| accepted(&reply)).map_err(EtcdError::Http)?;
+    }
     k3s.store.delete(&objects::key(&path)).await?;
     k3s.store.delete(&objects::key(&crate::kubelet::password::path(node_name))).await?;
     k3s.store.delete(&objects::key(&format!("{HEARTBEATS}/{node_name}"))).await?;

@@ -2,6 +2,7 @@
 
 use crate::api::store::{FileStore, Store};
 use crate::base::faults::Faults;
+use crate::base::front::Front;
 use crate::base::http::Client;
 use crate::base::paths::Paths;
 use crate::base::pki::read;
@@ -13,10 +14,12 @@ use crate::etcd::gateway::Gateway;
 use crate::etcd::{learners, locate};
 use crate::kubelet::heartbeat::Kubelet;
 use crate::kubelet::{machine, password};
+use crate::kubernetes::options::API_PORT;
+use crate::kubernetes::programs::Kubernetes;
 use crate::server::bootstrap::{self, Authorities, Secrets};
 use crate::server::joining::{JoinRefused, join};
 use crate::server::state::{End, K3s, Phase};
-use crate::server::{controllers, datastore, readiness, reset, supervisor};
+use crate::server::{control_plane, controllers, datastore, readiness, reset, supervisor};
 use anyhow::{Context, anyhow};
 use k3s_model::config::Config;
 use k3s_model::start::{Start, decide_start};
@@ -40,8 +43,11 @@ pub async fn run(settings: Settings, paths: Paths, release: &str) -> End {
         return End::Fatal(format!("Error: {}", texts::RESET_WITH_SERVER));
     }
     match start(settings, paths, release).await {
-        Ok((_k3s, ends, stop_etcd)) => {
+        Ok((k3s, ends, stop_etcd)) => {
             let end = wait(ends).await;
+            if let Some(kubernetes) = &k3s.kubernetes {
+                kubernetes.stop().await;
+            }
             if let Some(stop) = stop_etcd.take() {
                 let (reply, done) = oneshot::channel();
                 if stop.send(reply).is_ok() {
@@ -91,7 +97,14 @@ async fn start(settings: Settings, paths: Paths, release: &str) -> Result<Starte
     } else {
         Store::Etcd(gateway.clone())
     };
+    let kubernetes = Kubernetes::prepare(&paths, &settings, (&begun.node, &begun.ip), release, ends.clone());
+    let kubernetes = kubernetes.map_err(fatal)?;
+    if kubernetes.is_some() {
+        begun.authorities.write_for_kubernetes(&paths, &begun.node, &begun.ip).map_err(|e| fatal(e.into()))?;
+    }
     let k3s = Rc::new(K3s {
+        kubernetes,
+        api: client(&paths, "127.0.0.1", settings.port, "client-admin").map_err(fatal)?,
         faults: Faults::of(&paths.data),
         release: release.to_owned(),
         node: begun.node.clone(),
@@ -193,7 +206,11 @@ async fn listen(k3s: &Rc<K3s>, authorities: &Rc<Authorities>) -> anyhow::Result<
         .await
         .with_context(|| format!("listen tcp :{}", k3s.settings.port))?;
     let handler = supervisor::handler(k3s.clone(), authorities.clone());
-    tokio::task::spawn_local(web::run(listener, TlsAcceptor::from(Arc::new(config)), handler));
+    let front = match k3s.kubernetes {
+        Some(_) => Some(Front { port: API_PORT, tls: client(&k3s.paths, "127.0.0.1", API_PORT, "client-auth-proxy")?.tls() }),
+        None => None,
+    };
+    tokio::task::spawn_local(web::run(listener, TlsAcceptor::from(Arc::new(config)), handler, front));
     Ok(())
 }
 
@@ -242,14 +259,17 @@ async fn try_live(
         }
     }
     reset::keep_bundle(k3s).await.map_err(|e| End::Fatal(format!("{e:#}")))?;
+    if let Some(kubernetes) = &k3s.kubernetes {
+        control_plane::start(kubernetes, &k3s.api).await.map_err(|e| End::Fatal(format!("{e:#}")))?;
+    }
     k3s.ready.set(true);
     k3s.quorum_seen.set(Instant::now());
-    let api = admin_client(k3s, "127.0.0.1", k3s.settings.port).map_err(|e| End::Fatal(format!("{e:#}")))?;
+    let api = &k3s.api;
     let member = k3s.member_name.borrow().clone();
     loop {
-        let marked = match kubelet.register(&api).await {
+        let marked = match kubelet.register(api).await {
             Ok(()) if sqlite => Ok(()),
-            Ok(()) => kubelet.mark_server(&api, &member).await,
+            Ok(()) => kubelet.mark_server(api, &member).await,
             Err(e) => Err(e),
         };
         match marked {
@@ -260,7 +280,7 @@ async fn try_live(
     }
     tokio::task::spawn_local(controllers::run(k3s.clone()));
     readiness::announce(k3s);
-    kubelet.beat(&api).await;
+    kubelet.beat(api).await;
     Ok(())
 }
 
@@ -307,7 +327,7 @@ async fn register_elsewhere(k3s: &K3s, kubelet: &Kubelet) {
     let Some(server) = &k3s.settings.server else { return };
     let host = k3s_model::config::url_host(server);
     let outcome = async {
-        let api = admin_client(k3s, host, k3s.settings.port)?;
+        let api = client(&k3s.paths, host, k3s.settings.port, "client-admin")?;
         kubelet.register(&api).await.map_err(|e| anyhow!(e))
     };
     if let Err(e) = outcome.await {
@@ -315,10 +335,9 @@ async fn register_elsewhere(k3s: &K3s, kubelet: &Kubelet) {
     }
 }
 
-fn admin_client(k3s: &K3s, host: &str, port: u16) -> anyhow::Result<Client> {
-    let dir = k3s.paths.tls();
-    let (crt, key) = (read(&dir.join("client-admin.crt"))?, read(&dir.join("client-admin.key"))?);
-    Ok(Client::new(host, port, &Trust::Ca(&k3s.secrets.ca_pem), Some(Pair { crt: &crt, key: &key }))?)
+/// A client with one of this server's certificates.
+fn client(paths: &Paths, host: &str, port: u16, stem: &str) -> anyhow::Result<Client> {
+    Client::of_files(host, port, &paths.tls().join("server-ca.crt"), &paths.tls().join(stem))
 }
 
 async fn migrate(k3s: &K3s) -> anyhow::Result<()> {

@@ -2,10 +2,12 @@
 
 use crate::api::store::Store;
 use crate::base::faults::Faults;
+use crate::base::http::Client;
 use crate::base::log;
 use crate::base::paths::Paths;
 use crate::base::settings::Settings;
 use crate::etcd::gateway::Gateway;
+use crate::kubernetes::programs::Kubernetes;
 use crate::server::bootstrap::Secrets;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -68,7 +70,12 @@ pub struct K3s {
     pub secrets: Secrets,
     pub member_name: RefCell<String>,
     pub gateway: Rc<Gateway>,
+    /// In the full mode, it has only what k3s itself keeps: node passwords, its lease and the CAs.
     pub store: Store,
+    /// `None` in the light mode.
+    pub kubernetes: Option<Kubernetes>,
+    /// This server's own API, for an administrator.
+    pub api: Client,
     pub phase: Cell<Phase>,
     /// This server is a voter and knows a leader, and its API answers.
     pub ready: Cell<bool>,

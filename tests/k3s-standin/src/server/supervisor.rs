@@ -1,12 +1,13 @@
 //! Answers on port 6443: the paths of k3s's supervisor, and those of the API server.
 
-use crate::api::{objects, routes, status};
+use crate::api::{routes, status};
 use crate::base::pki::{Leaf, read};
 use crate::base::web::{Answer, Asked, Handler};
 use crate::etcd::gateway::EtcdError;
 use crate::etcd::listed::DbInfo;
 use crate::kubelet::password;
-use crate::server::bootstrap::{Authorities, bundle};
+use crate::server::bootstrap::{Authorities, KUBE_PROXY, bundle};
+use crate::server::controllers;
 use crate::server::state::{K3s, Phase};
 use hyper::Method;
 use k3s_model::texts;
@@ -42,6 +43,8 @@ async fn answer(k3s: &K3s, authorities: &Authorities, asked: &Asked) -> Answer {
         "/db/info" if asked.from.ip().is_loopback() || holder == Holder::Server => db_info(k3s).await,
         "/db/info" => status::forbidden(),
         path if path.starts_with("/v1-k3s/") => own(k3s, authorities, asked, path, holder).await,
+        // The real API server did not take the connection.
+        _ if k3s.kubernetes.is_some() => status::not_ready(),
         _ => routes::answer(k3s, asked).await,
     }
 }
@@ -77,6 +80,7 @@ async fn own(k3s: &K3s, authorities: &Authorities, asked: &Asked, path: &str, ho
         "/v1-k3s/readyz" => Answer::text(200, "ok"),
         "/v1-k3s/apiservers" => apiservers(k3s).await,
         "/v1-k3s/config" => Answer::json(200, &json!({"critical": k3s.settings.critical})),
+        "/v1-k3s/client-kube-proxy.crt" => certificate(authorities.client.leaf(&KUBE_PROXY)),
         "/v1-k3s/client-kubelet.crt" | "/v1-k3s/serving-kubelet.crt" => {
             kubelet_certificate(k3s, authorities, asked, path.contains("client-")).await
         }
@@ -128,7 +132,7 @@ fn file(k3s: &K3s, name: &str) -> Answer {
 
 /// `["10.99.0.12:6443", …]`: the addresses of the control-plane Nodes, this one first.
 async fn apiservers(k3s: &K3s) -> Answer {
-    let nodes = objects::list(&k3s.store, "/api/v1/nodes", Duration::from_secs(4)).await.unwrap_or_default();
+    let nodes = controllers::nodes(k3s).await.unwrap_or_default();
     let mut addresses = vec![format!("{}:{}", k3s.ip, k3s.settings.port)];
     for node in &nodes {
         let labelled = node["metadata"]["labels"]["node-role.kubernetes.io/control-plane"] == "true";
@@ -167,11 +171,14 @@ async fn kubelet_certificate(k3s: &K3s, authorities: &Authorities, asked: &Asked
     let sans: Vec<String> =
         [node, ip, "127.0.0.1"].iter().filter(|s| !s.is_empty()).map(|s| (*s).to_owned()).collect();
     let name = format!("system:node:{node}");
-    let made = if client {
+    certificate(if client {
         authorities.client.leaf(&Leaf { name: &name, group: Some("system:nodes"), sans: &[] })
     } else {
         authorities.server.leaf(&Leaf { name: node, group: None, sans: &sans })
-    };
+    })
+}
+
+fn certificate(made: Result<(String, String), rcgen::Error>) -> Answer {
     match made {
         Ok((crt, key)) => Answer::text(200, format!("{crt}{key}")),
         Err(e) => status::supervisor(500, "InternalError", &e.to_string(), None),

@@ -2,12 +2,13 @@
 
 use crate::base::http::{Ask, Client, HttpError, basic};
 use crate::base::paths::Paths;
-use crate::base::pki::{read, store};
+use crate::base::pki::store;
 use crate::base::settings::Settings;
-use crate::base::tls::{Pair, Trust};
+use crate::base::tls::Trust;
 use crate::base::{log, notify};
 use crate::kubelet::heartbeat::Kubelet;
 use crate::kubelet::{machine, password};
+use crate::kubernetes::programs::{self, Kubernetes};
 use crate::server::bootstrap::{BootstrapError, trusted_ca};
 use crate::server::state::End;
 use crate::worker::balancer::Balancer;
@@ -21,6 +22,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 const LIMIT: Duration = Duration::from_secs(5);
 const CA_RETRY: Duration = Duration::from_secs(2);
@@ -32,21 +34,23 @@ pub async fn run(settings: Settings, paths: Paths, release: &str) -> End {
     else {
         return End::Fatal("cannot listen for signals".to_owned());
     };
+    let (ends, mut ended) = unbounded_channel();
     tokio::select! {
-        end = live(settings, paths, release) => end,
+        end = live(settings, paths, release, ends) => end,
+        Some(end) = ended.recv() => end,
         _ = term.recv() => End::Stopped,
         _ = int.recv() => End::Stopped,
     }
 }
 
-async fn live(settings: Settings, paths: Paths, release: &str) -> End {
-    match try_live(settings, paths, release).await {
+async fn live(settings: Settings, paths: Paths, release: &str, ends: UnboundedSender<End>) -> End {
+    match try_live(settings, paths, release, ends).await {
         Ok(never) => match never {},
         Err(end) => end,
     }
 }
 
-async fn try_live(settings: Settings, paths: Paths, release: &str) -> Result<std::convert::Infallible, End> {
+async fn try_live(settings: Settings, paths: Paths, release: &str, ends: UnboundedSender<End>) -> Result<std::convert::Infallible, End> {
     let fatal = |e: anyhow::Error| End::Fatal(format!("Error: {e:#}"));
     let token = settings.token.as_deref().map(Token::parse).transpose();
     let token = token.context("normalizing token").map_err(fatal)?;
@@ -84,6 +88,10 @@ async fn try_live(settings: Settings, paths: Paths, release: &str) -> Result<std
     certificates(&paths, &server, &token, &name, &ip, &secret).await;
 
     let kubelet = Kubelet::prepare(&paths, &settings, &name, &ip, release, false)?;
+    let kubernetes = Kubernetes::prepare(&paths, &settings, (&name, &ip), release, ends).map_err(fatal)?;
+    if let Some(kubernetes) = &kubernetes {
+        kubernetes.start_runtime().await.and_then(|()| kubernetes.start_node()).map_err(fatal)?;
+    }
     let api = node_client(&paths, settings.balancer_port).map_err(fatal)?;
     loop {
         match kubelet.register(&api).await {
@@ -151,7 +159,8 @@ async fn fetch(
         ("k3s-node-password", secret),
         ("k3s-node-ip", ip),
     ];
-    for file in ["serving-kubelet.crt", "client-kubelet.crt"] {
+    let for_kubernetes = ["client-kube-proxy.crt", "client-ca.crt"].into_iter().filter(|_| programs::bundle().is_some());
+    for file in ["serving-kubelet.crt", "client-kubelet.crt"].into_iter().chain(for_kubernetes) {
         let path = format!("/v1-k3s/{file}");
         let ask = Ask { method: Method::GET, path: &path, headers, body: Bytes::new() };
         let reply = client.send(&ask, LIMIT).await.map_err(|e: HttpError| refused(file, e.to_string()))?;
@@ -161,20 +170,19 @@ async fn fetch(
         let text = reply.text();
         let (crt, key) = text.split_at(text.find("-----BEGIN PRIVATE KEY-----").unwrap_or(text.len()));
         let target = paths.agent().join(file);
-        let written =
-            store(&target.with_extension("key"), 0o600, key).and_then(|()| store(&target, 0o644, crt));
+        // A CA comes without its key.
+        let key = if key.is_empty() { Ok(()) } else { store(&target.with_extension("key"), 0o600, key) };
+        let written = key.and_then(|()| store(&target, 0o644, crt));
         written.map_err(|e| refused(file, e.to_string()))?;
     }
-    // written last: if it is there, so are the other two
+    // written last: if it is there, so are the others
     store(&paths.agent().join("server-ca.crt"), 0o644, &ca)
         .map_err(|e| refused("server-ca.crt", e.to_string()))
 }
 
 fn node_client(paths: &Paths, port: u16) -> anyhow::Result<Client> {
     let dir = paths.agent();
-    let ca = read(&dir.join("server-ca.crt"))?;
-    let (crt, key) = (read(&dir.join("client-kubelet.crt"))?, read(&dir.join("client-kubelet.key"))?);
-    Ok(Client::new("127.0.0.1", port, &Trust::Ca(&ca), Some(Pair { crt: &crt, key: &key }))?)
+    Client::of_files("127.0.0.1", port, &dir.join("server-ca.crt"), &dir.join("client-kubelet"))
 }
 
 /// Keeps the load balancer's list equal to that of the API.

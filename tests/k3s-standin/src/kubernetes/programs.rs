@@ -1,0 +1,146 @@
+//! Finds, starts and watches the programs of Kubernetes. If one ends, the stand-in ends, as k3s does.
+
+use crate::base::log;
+use crate::base::paths::{Paths, write};
+use crate::base::settings::Settings;
+use crate::base::version;
+use crate::base::child;
+use crate::kubernetes::host::Host;
+use crate::kubernetes::options::{Options, Program, SOCKET};
+use crate::kubernetes::routes;
+use crate::server::state::End;
+use anyhow::{Context, ensure};
+use std::cell::RefCell;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::process::Command;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::task::JoinSet;
+
+/// Where a container machine has the programs. Other machines download them with the stand-in.
+const MOUNTED: &str = "/run/k3s-standin-kubernetes";
+const SHIM: &str = "containerd-shim-runc-v2";
+
+/// The directory of `scripts/kubernetes.sh`. `None` means the light mode.
+pub fn bundle() -> Option<PathBuf> {
+    let beside = version::exe_dir().map(|directory| directory.join("kubernetes"));
+    beside.into_iter().chain([MOUNTED.into()]).find(|directory| directory.is_dir())
+}
+
+/// `v1.34.3+k3s1` runs the programs in `v1.34.3`.
+fn of_release(bundle: &Path, release: &str) -> PathBuf {
+    bundle.join(release.split('+').next().unwrap_or_default())
+}
+
+/// Becomes the real kubectl. Returns only if that failed.
+pub fn become_kubectl(bundle: &Path, paths: &Paths, args: &[String]) -> std::io::Error {
+    let release = version::release(version::exe_dir().as_deref());
+    let mut command = std::process::Command::new(of_release(bundle, &release).join("kubectl"));
+    if std::env::var_os("KUBECONFIG").is_none() {
+        command.env("KUBECONFIG", paths.kubeconfig());
+    }
+    command.args(args).exec()
+}
+
+/// The programs of one node.
+pub struct Kubernetes {
+    options: Options,
+    ends: UnboundedSender<End>,
+    /// A task for each program. Its end kills the program.
+    running: RefCell<JoinSet<()>>,
+}
+
+impl Kubernetes {
+    /// Writes the configuration files. `None` in the light mode.
+    pub fn prepare(
+        paths: &Paths,
+        settings: &Settings,
+        (node, ip): (&str, &str),
+        release: &str,
+        ends: UnboundedSender<End>,
+    ) -> anyhow::Result<Option<Self>> {
+        let Some(bundle) = bundle() else { return Ok(None) };
+        let programs = of_release(&bundle, release);
+        ensure!(programs.is_dir(), "{} is missing; scripts/kubernetes.sh downloads it", programs.display());
+        let options = Options {
+            paths: paths.clone(),
+            settings: settings.clone(),
+            node: node.to_owned(),
+            ip: ip.to_owned(),
+            release: release.to_owned(),
+            host: Host::detect(),
+            bundle,
+        };
+        for (name, text) in options.files() {
+            write(&options.run().join(name), 0o600, text.as_bytes()).with_context(|| format!("writing {name}"))?;
+        }
+        options.host.prepare(&options.run())?;
+        // The agent recognises pods by a shim that runs from k3s's data directory.
+        let shim = shims(paths).join(SHIM);
+        if !shim.exists() {
+            let program = std::fs::read(options.bundle.join("bin").join(SHIM)).context("reading the shim")?;
+            write(&shim, 0o755, &program).context("copying the shim")?;
+        }
+        Ok(Some(Self { options, ends, running: RefCell::default() }))
+    }
+
+    pub fn start(&self, program: Program) -> anyhow::Result<()> {
+        let (Options { bundle, release, paths, .. }, name) = (&self.options, program.name());
+        let tools = bundle.join("bin");
+        let directory = if program == Program::Containerd { tools.clone() } else { of_release(bundle, release) };
+        let path = format!("{}:{}:/usr/sbin:/usr/bin", shims(paths).display(), tools.display());
+        let mut command = child::command(&directory.join(name))?;
+        command.args(self.options.arguments(program)).env("PATH", path);
+        log::info(&format!("Running {name}"));
+        let mut child = command.spawn().with_context(|| format!("starting {name}"))?;
+        let ends = self.ends.clone();
+        self.running.borrow_mut().spawn_local(async move {
+            let status = child.wait().await.map_or_else(|e| e.to_string(), |status| status.to_string());
+            let _ = ends.send(End::Shutdown(format!("{name} exited: {status}")));
+        });
+        Ok(())
+    }
+
+    /// Starts containerd, and gives it the images.
+    pub async fn start_runtime(&self) -> anyhow::Result<()> {
+        self.start(Program::Containerd)?;
+        // It cannot be asked otherwise. If it ends instead, so does this process.
+        while tokio::net::UnixStream::connect(SOCKET).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        let imported = self.options.paths.agent().join("containerd/standin-imported");
+        if imported.exists() {
+            return Ok(());
+        }
+        for image in std::fs::read_dir(self.options.bundle.join("images")).context("listing the images")? {
+            let mut ctr = Command::new(self.options.bundle.join("bin/ctr"));
+            ctr.args(["--address", SOCKET, "--timeout", "10m", "--connect-timeout", "10m", "-n", "k8s.io"]);
+            ctr.args(["images", "import", "--snapshotter", self.options.snapshotter()]).arg(image?.path());
+            let status = ctr.stdout(Stdio::null()).kill_on_drop(true).status().await.context("running ctr")?;
+            ensure!(status.success(), "importing an image: ctr ended with {status}");
+        }
+        // The note must not reach the disk before the images.
+        nix::unistd::syncfs(std::fs::File::open(self.options.paths.agent())?)?;
+        Ok(write(&imported, 0o600, b"")?)
+    }
+
+    /// Starts the kubelet, kube-proxy and the pod network, after [`Self::start_runtime`].
+    pub fn start_node(&self) -> anyhow::Result<()> {
+        self.start(Program::Kubelet)?;
+        self.start(Program::Proxy)?;
+        let routes = routes::follow(&self.options.paths, &self.options.node)?;
+        self.running.borrow_mut().spawn_local(routes);
+        Ok(())
+    }
+
+    /// Kills all programs. Pods keep running, as with k3s.
+    pub async fn stop(&self) {
+        self.running.take().shutdown().await;
+    }
+}
+
+fn shims(paths: &Paths) -> PathBuf {
+    paths.data.join("data/standin/bin")
+}
