@@ -7,7 +7,7 @@
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
-# All that it needs, natively built. Two jobs make the nodes' systems beside the programs. Each part leaves its path here.
+# All that it needs, natively built. Jobs make the nodes' systems and download Kubernetes beside the programs. Each part leaves its path here.
 parts=target/demo-parts
 prepare() {
     local job jobs=()
@@ -18,6 +18,8 @@ prepare() {
     images/node/build.sh "$(uname -m)" >"$parts/node" &
     jobs+=($!)
     tests/system/machine.sh >"$parts/machine" &
+    jobs+=($!)
+    scripts/pods.sh >"$parts/kubernetes" &
     jobs+=($!)
     set +m
     # shellcheck disable=SC2064 # the processes are known now
@@ -41,5 +43,6 @@ logged "$repo/target/demo.log" "$0" --prepare
 K3S_STANDIN_ETCD=$(<"$parts/etcd")
 MUSTER_MACHINE=$(<"$parts/machine")
 MUSTER_NODE_IMAGE=$(<"$parts/node")/root.erofs
-export K3S_STANDIN_ETCD MUSTER_MACHINE MUSTER_NODE_IMAGE
+MUSTER_KUBERNETES=$(<"$parts/kubernetes")
+export K3S_STANDIN_ETCD MUSTER_KUBERNETES MUSTER_MACHINE MUSTER_NODE_IMAGE
 exec "${CARGO_TARGET_DIR:-target}/debug/demo" "$@"

@@ -14,7 +14,7 @@ build_optional="rustc-web cargo-web rust-web-src"
 images="mmdebstrap mount debian-archive-keyring dpkg-dev cpio zstd xz-utils kmod binutils e2fsprogs lz4
     python3"
 foreign="qemu-user-static binfmt-support arch-test" # for images of the other architecture
-demo="dnsmasq-base iproute2 ethtool openssh-client"
+demo="dnsmasq-base iproute2 nftables ethtool openssh-client"
 lab="qemu-system-x86 qemu-system-arm qemu-utils ovmf qemu-efi-aarch64 ipxe-qemu dnsmasq-base iproute2 nftables
     tcpdump socat ethtool nbdkit nbdkit-plugin-python iputils-ping curl openssh-client"
 test="procps atftp tftp-hpa isc-dhcp-client udhcpc mtools dosfstools fdisk gdisk shellcheck busybox strace

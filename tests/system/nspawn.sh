@@ -4,6 +4,8 @@
 #
 #   nspawn.sh SYSTEM FOLDER OPTION...   SYSTEM has systemd-nspawn, so the computer does not need it
 #   nspawn.sh --clean                   kills what is left in this machine's control group, and removes it
+#
+# With NSPAWN_KUBERNETES, the directory of scripts/kubernetes.sh, the stand-in for k3s runs real pods in the machine.
 set -e
 name=$(ip netns identify $$)
 [ -n "$name" ] # never in the computer's own network
@@ -24,6 +26,12 @@ shift 2
 echo 1 >/proc/sys/net/ipv4/ip_forward
 mkdir "$group"
 echo $$ >"$group/cgroup.procs"
+if [ -n "${NSPAWN_KUBERNETES:-}" ]; then
+    # The network outlives a boot, but a real machine would lose the bridge of its pods.
+    if ip link show cni0 >/dev/null 2>&1; then ip link delete cni0; fi
+    # runc attaches a device filter to each container's control group, below this machine's own.
+    set -- "$@" --bind-ro="$NSPAWN_KUBERNETES:/run/k3s-standin-kubernetes" --system-call-filter=bpf
+fi
 library=$(echo "$system"/usr/lib/*-linux-gnu)
 exec "$system"/usr/lib*/ld-linux-*.so.* --library-path "$library:$library/systemd" "$system/usr/bin/systemd-nspawn" \
     --directory="$folder" --boot --console=pipe --register=no --keep-unit --volatile=no \

@@ -13,13 +13,22 @@ use std::process::Command;
 
 /// Registers the stand-in as this version of k3s. `cluster.toml` must name the same one.
 pub fn register_k3s(provisioner: &Provisioner, etcd: &Path, folder: &Path, version: &str) {
+    build(provisioner, "--k3s", k3s(etcd, folder, version), "k3s: stand-in");
+}
+
+/// The same for machines that have the programs of Kubernetes.
+pub fn register_full_k3s(provisioner: &Provisioner, etcd: &Path, folder: &Path, version: &str) {
+    build(provisioner, "--k3s", k3s(etcd, folder, version), "k3s: stand-in with upstream Kubernetes");
+}
+
+fn k3s<'a>(etcd: &Path, folder: &'a Path, version: &str) -> &'a Path {
     if !folder.exists() {
         fs::create_dir_all(folder).unwrap();
         symlink(built("k3s-standin"), folder.join("k3s")).unwrap();
         symlink(etcd, folder.join("etcd")).unwrap();
         fs::write(folder.join("standin-version"), version).unwrap();
     }
-    build(provisioner, "--k3s", folder, "k3s: stand-in");
+    folder
 }
 
 fn build(provisioner: &Provisioner, kind: &str, source: &Path, stand_in: &str) {
@@ -28,15 +37,19 @@ fn build(provisioner: &Provisioner, kind: &str, source: &Path, stand_in: &str) {
 
 /// Registers k3s and Kata. `folder` keeps the source files for the next call.
 pub fn register_both(provisioner: &Provisioner, etcd: &Path, folder: &Path) {
-    let kata = folder.join("kata.tar.zst");
     register_k3s(provisioner, etcd, &folder.join("k3s"), "v1.36.3+k3s1");
+    register_kata(provisioner, folder);
+}
+
+pub fn register_kata(provisioner: &Provisioner, folder: &Path) {
+    let kata = folder.join("kata.tar.zst");
     if !kata.exists() {
         fs::write(&kata, pack_kata(folder)).unwrap();
     }
     build(provisioner, "--kata", &kata, "kata: stand-in");
 }
 
-/// The same, and images that nobody boots.
+/// Registers k3s, Kata, and images that nobody boots.
 pub fn register(provisioner: &Provisioner, etcd: &Path, folder: &Path) {
     register_both(provisioner, etcd, folder);
     let state = provisioner.state();

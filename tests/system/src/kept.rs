@@ -1,7 +1,7 @@
 //! A machine that keeps its own system: Debian 13 with Docker, a firewall and its own network configuration, started by its
 //! own systemd in systemd-nspawn. Its administrator logs in over SSH.
 
-use crate::programs::NSPAWN;
+use crate::programs::{FOR_PODS, NSPAWN};
 use netns::{Netns, must};
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
@@ -46,6 +46,8 @@ impl Login {
 pub struct Kept {
     pub netns: Netns,
     pub root: PathBuf,
+    /// With the directory of `scripts/kubernetes.sh`, it runs pods.
+    pub kubernetes: Option<PathBuf>,
     original: PathBuf,
     name: String,
     nspawn: Option<Child>,
@@ -70,7 +72,7 @@ impl Kept {
         let text = fs::read_to_string(&network).unwrap();
         assert!(text.contains(ADDRESS), "{text}");
         fs::write(network, text.replace(ADDRESS, &format!("{address}/24"))).unwrap();
-        Self { netns, root, original: original.into(), name: name.into(), nspawn: None }
+        Self { netns, root, kubernetes: None, original: original.into(), name: name.into(), nspawn: None }
     }
 
     /// It has started everything when `systemctl is-system-running --wait` ends.
@@ -78,6 +80,7 @@ impl Kept {
         let log = File::options().create(true).append(true).open(console).unwrap();
         let mut command = self.netns.command(NSPAWN);
         command.args([&self.original, &self.root]).arg(format!("--machine={}", self.name));
+        command.envs(self.kubernetes.iter().map(|directory| (FOR_PODS, directory)));
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.nspawn = Some(command.spawn().unwrap());
     }

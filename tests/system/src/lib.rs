@@ -21,3 +21,7 @@ pub mod node;
 pub mod programs;
 /// `muster` and its operator.
 pub mod provisioner;
+/// All machines of a `cluster.toml`.
+pub mod site;
+/// A web application and its client.
+pub mod web;

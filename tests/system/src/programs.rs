@@ -34,6 +34,14 @@ pub fn etcd() -> Option<PathBuf> {
 /// Boots a system with its own systemd.
 pub const NSPAWN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/nspawn.sh");
 
+/// Tells `nspawn.sh` the directory of `scripts/kubernetes.sh`. The machine then runs pods.
+pub const FOR_PODS: &str = "NSPAWN_KUBERNETES";
+
+/// The directory of `scripts/kubernetes.sh`, if `scripts/pods.sh` has found that pods can run on this host.
+pub fn kubernetes() -> Option<PathBuf> {
+    named("MUSTER_KUBERNETES").filter(|path| !path.as_os_str().is_empty())
+}
+
 /// The node image of this architecture, as `images/node/build.sh` makes it. `None` skips the test.
 pub fn node_image() -> Option<PathBuf> {
     let is_ours = |path: &PathBuf| path.to_string_lossy().contains(&format!("/{}-", std::env::consts::ARCH));
@@ -63,7 +71,7 @@ fn newest(paths: impl Iterator<Item = PathBuf>) -> Option<PathBuf> {
 }
 
 /// Prints what is missing.
-fn or_skip(found: Option<PathBuf>, needs: &str) -> Option<PathBuf> {
+pub fn or_skip(found: Option<PathBuf>, needs: &str) -> Option<PathBuf> {
     if found.is_none() {
         // `println!` would be hidden, because the test passes.
         let _unprinted = writeln!(std::io::stderr(), "SKIP: needs {needs}");

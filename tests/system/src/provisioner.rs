@@ -74,30 +74,19 @@ impl Provisioner {
         keys::read_key(&self.root.join("xdg/muster").join(CLUSTER).join("operator.key")).unwrap()
     }
 
-    fn command(&self, program: impl AsRef<Path>) -> Command {
+    /// A command of the operator. It changes nothing in the user's own home.
+    pub fn command(&self, program: impl AsRef<Path>) -> Command {
         let mut command = self.netns.command(program.as_ref());
         command
             .stdin(Stdio::null())
             .env("MUSTER_STATE", self.root.join("state"))
             .env("MUSTER_CONFIG", self.root.join("cluster.toml"))
             .env("XDG_STATE_HOME", self.root.join("xdg"))
+            .env("KUBECONFIG", self.root.join("kubeconfig"))
+            .env("KUBECACHEDIR", self.root.join("kubecache"))
+            .env("XDG_CONFIG_HOME", self.root.join("xdg-config"))
             .env("MUSTER_SERVER", format!("{PROVISIONER}:7480"));
         command
-    }
-
-    /// Writes a script that runs a command as the operator, who also has these programs.
-    pub fn script(&self, programs: &Path, file: &Path) {
-        let _old = std::os::unix::fs::symlink(built("muster"), programs.join("muster"));
-        let own = self.command("env");
-        let variables = own.get_envs().filter_map(|(name, value)| Some((name.to_str()?, value?.to_str()?)));
-        let variables: String = variables.map(|(name, value)| format!(" {name}='{value}'")).collect();
-        let text = format!(
-            "#!/bin/sh\nexec ip netns exec {} env{variables} PATH='{}':\"$PATH\" \"$@\"\n",
-            self.netns.name(),
-            programs.display()
-        );
-        fs::write(file, text).unwrap();
-        fs::set_permissions(file, PermissionsExt::from_mode(0o755)).unwrap();
     }
 
     /// Runs `muster ARGS` as the operator; returns what it prints.

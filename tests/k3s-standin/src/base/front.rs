@@ -76,7 +76,8 @@ impl Upstream {
         let inner = hyper::upgrade::on(&mut response);
         tokio::task::spawn_local(async move {
             if let (Ok(outer), Ok(inner)) = tokio::join!(outer, inner) {
-                let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(outer), &mut TokioIo::new(inner)).await;
+                let _ =
+                    tokio::io::copy_bidirectional(&mut TokioIo::new(outer), &mut TokioIo::new(inner)).await;
             }
         });
         Ok(response)

@@ -21,7 +21,9 @@ pub fn exe_dir() -> Option<std::path::PathBuf> {
 
 pub fn text(release: &str, etcd: &str, is_full: bool) -> String {
     let kubernetes = match is_full {
-        true => "with upstream Kubernetes and containerd, but no flannel and none of k3s's add-ons except CoreDNS",
+        true => {
+            "with upstream Kubernetes and containerd, but no flannel and none of k3s's add-ons except CoreDNS"
+        }
         false => "not Kubernetes: no pods, no kubelet, no containerd",
     };
     let real = Numbers::REAL;

@@ -92,8 +92,13 @@ pub async fn run(listener: TcpListener, acceptor: TlsAcceptor, handler: Handler,
 }
 
 /// Serves one connection. An invalid request ends only this connection.
-pub async fn converse<S>(io: S, from: SocketAddr, client: Option<Subject>, handler: Handler, front: Option<Front>)
-where
+pub async fn converse<S>(
+    io: S,
+    from: SocketAddr,
+    client: Option<Subject>,
+    handler: Handler,
+    front: Option<Front>,
+) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let upstream = front.map(Upstream::new).map(Rc::new);

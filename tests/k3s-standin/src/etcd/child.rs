@@ -21,7 +21,8 @@ pub struct Etcd {
 
 impl Etcd {
     pub fn start(etcd: &Path, config_file: &Path) -> std::io::Result<Self> {
-        let mut child = child::command(etcd)?.arg("--config-file").arg(config_file).stderr(Stdio::piped()).spawn()?;
+        let mut child =
+            child::command(etcd)?.arg("--config-file").arg(config_file).stderr(Stdio::piped()).spawn()?;
         let removed = Rc::new(Cell::new(false));
         if let Some(stderr) = child.stderr.take() {
             let removed = removed.clone();

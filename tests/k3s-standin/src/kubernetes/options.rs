@@ -299,7 +299,10 @@ mod tests {
         assert_eq!(options.kubelet()["cgroupDriver"], "systemd");
         assert!(options.kubelet()["cgroupsPerQOS"].is_null());
         let containerd: toml::Table = toml::from_str(&options.containerd()).unwrap();
-        assert_eq!(containerd["plugins"]["io.containerd.grpc.v1.cri"]["disable_cgroup"].as_bool(), Some(false));
+        assert_eq!(
+            containerd["plugins"]["io.containerd.grpc.v1.cri"]["disable_cgroup"].as_bool(),
+            Some(false)
+        );
         assert!(!options.arguments(Program::Proxy).concat().contains("conntrack"));
     }
 }

@@ -1,10 +1,10 @@
 //! Finds, starts and watches the programs of Kubernetes. If one ends, the stand-in ends, as k3s does.
 
+use crate::base::child;
 use crate::base::log;
 use crate::base::paths::{Paths, write};
 use crate::base::settings::Settings;
 use crate::base::version;
-use crate::base::child;
 use crate::kubernetes::host::Host;
 use crate::kubernetes::options::{Options, Program, SOCKET};
 use crate::kubernetes::routes;
@@ -74,7 +74,8 @@ impl Kubernetes {
             bundle,
         };
         for (name, text) in options.files() {
-            write(&options.run().join(name), 0o600, text.as_bytes()).with_context(|| format!("writing {name}"))?;
+            write(&options.run().join(name), 0o600, text.as_bytes())
+                .with_context(|| format!("writing {name}"))?;
         }
         options.host.prepare(&options.run())?;
         // The agent recognises pods by a shim that runs from k3s's data directory.
@@ -89,7 +90,8 @@ impl Kubernetes {
     pub fn start(&self, program: Program) -> anyhow::Result<()> {
         let (Options { bundle, release, paths, .. }, name) = (&self.options, program.name());
         let tools = bundle.join("bin");
-        let directory = if program == Program::Containerd { tools.clone() } else { of_release(bundle, release) };
+        let directory =
+            if program == Program::Containerd { tools.clone() } else { of_release(bundle, release) };
         let path = format!("{}:{}:/usr/sbin:/usr/bin", shims(paths).display(), tools.display());
         let mut command = child::command(&directory.join(name))?;
         command.args(self.options.arguments(program)).env("PATH", path);
@@ -118,7 +120,8 @@ impl Kubernetes {
             let mut ctr = Command::new(self.options.bundle.join("bin/ctr"));
             ctr.args(["--address", SOCKET, "--timeout", "10m", "--connect-timeout", "10m", "-n", "k8s.io"]);
             ctr.args(["images", "import", "--snapshotter", self.options.snapshotter()]).arg(image?.path());
-            let status = ctr.stdout(Stdio::null()).kill_on_drop(true).status().await.context("running ctr")?;
+            let status =
+                ctr.stdout(Stdio::null()).kill_on_drop(true).status().await.context("running ctr")?;
             ensure!(status.success(), "importing an image: ctr ended with {status}");
         }
         // The note must not reach the disk before the images.

@@ -17,7 +17,12 @@ type Route = (String, String);
 /// Runs for ever. It uses kube-proxy's certificate, because a kubelet may read only its own Node.
 pub fn follow(paths: &Paths, own: &str) -> anyhow::Result<impl Future<Output = ()> + use<>> {
     let agent = paths.agent();
-    let api = Client::of_files("127.0.0.1", API_PORT, &agent.join("server-ca.crt"), &agent.join("client-kube-proxy"))?;
+    let api = Client::of_files(
+        "127.0.0.1",
+        API_PORT,
+        &agent.join("server-ca.crt"),
+        &agent.join("client-kube-proxy"),
+    )?;
     let own = own.to_owned();
     Ok(async move {
         let mut made = BTreeSet::new();
@@ -41,8 +46,10 @@ pub fn follow(paths: &Paths, own: &str) -> anyhow::Result<impl Future<Output = (
 }
 
 fn wanted(nodes: &Value, own: &str) -> BTreeSet<Route> {
-    let others = nodes["items"].as_array().into_iter().flatten().filter(|node| node["metadata"]["name"] != own);
-    let route = |node: &Value| Some((node["spec"]["podCIDR"].as_str()?.to_owned(), internal_ip(node)?.to_owned()));
+    let others =
+        nodes["items"].as_array().into_iter().flatten().filter(|node| node["metadata"]["name"] != own);
+    let route =
+        |node: &Value| Some((node["spec"]["podCIDR"].as_str()?.to_owned(), internal_ip(node)?.to_owned()));
     others.filter_map(route).collect()
 }
 

@@ -81,7 +81,13 @@ impl Authorities {
                 .map_err(|source| PkiError::Certificate { file: service_key.clone(), source })?;
             store(&service_key, 0o600, &key.serialize_pem())?;
         }
-        Ok(Self { server: one(0)?, client: one(1)?, request_header: one(2)?, etcd_server: one(3)?, etcd_peer: one(4)? })
+        Ok(Self {
+            server: one(0)?,
+            client: one(1)?,
+            request_header: one(2)?,
+            etcd_server: one(3)?,
+            etcd_peer: one(4)?,
+        })
     }
 
     /// Writes this server's own certificates. They are new at each start.
@@ -95,7 +101,10 @@ impl Authorities {
         let (tls, etcd) = (paths.tls(), paths.etcd_tls());
         let local = ["127.0.0.1", "::1", "localhost"].map(str::to_owned);
         let mut sans = local.to_vec();
-        sans.extend([ip, node, "kubernetes", "kubernetes.default", "kubernetes.default.svc", "10.43.0.1"].map(str::to_owned));
+        sans.extend(
+            [ip, node, "kubernetes", "kubernetes.default", "kubernetes.default.svc", "10.43.0.1"]
+                .map(str::to_owned),
+        );
         sans.extend(settings.tls_san.iter().cloned());
         let mut etcd_sans = local.to_vec();
         etcd_sans.extend([ip.to_owned(), node.to_owned()]);
@@ -117,12 +126,14 @@ impl Authorities {
         self.client.write_leaf(&agent.join("client-kubelet"), &client(&user, Some("system:nodes")))?;
         self.client.write_leaf(&agent.join("client-kube-proxy"), &KUBE_PROXY)?;
         let sans = [node, ip, "127.0.0.1"].map(str::to_owned);
-        self.server.write_leaf(&agent.join("serving-kubelet"), &Leaf { name: node, group: None, sans: &sans })?;
+        self.server
+            .write_leaf(&agent.join("serving-kubelet"), &Leaf { name: node, group: None, sans: &sans })?;
         store(&agent.join("server-ca.crt"), 0o644, &self.server.pem)?;
         store(&agent.join("client-ca.crt"), 0o644, &self.client.pem)?;
         // The API server cannot take the public key out of an EC key in PKCS #8.
         let file = tls.join("service.key");
-        let key = rcgen::KeyPair::from_pem(&read(&file)?).map_err(|source| PkiError::Certificate { file, source })?;
+        let key = rcgen::KeyPair::from_pem(&read(&file)?)
+            .map_err(|source| PkiError::Certificate { file, source })?;
         store(&tls.join("service.pub"), 0o644, &key.public_key_pem())
     }
 }

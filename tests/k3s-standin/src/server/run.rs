@@ -100,7 +100,10 @@ async fn start(settings: Settings, paths: Paths, release: &str) -> Result<Starte
     let kubernetes = Kubernetes::prepare(&paths, &settings, (&begun.node, &begun.ip), release, ends.clone());
     let kubernetes = kubernetes.map_err(fatal)?;
     if kubernetes.is_some() {
-        begun.authorities.write_for_kubernetes(&paths, &begun.node, &begun.ip).map_err(|e| fatal(e.into()))?;
+        begun
+            .authorities
+            .write_for_kubernetes(&paths, &begun.node, &begun.ip)
+            .map_err(|e| fatal(e.into()))?;
     }
     let k3s = Rc::new(K3s {
         kubernetes,
@@ -207,7 +210,10 @@ async fn listen(k3s: &Rc<K3s>, authorities: &Rc<Authorities>) -> anyhow::Result<
         .with_context(|| format!("listen tcp :{}", k3s.settings.port))?;
     let handler = supervisor::handler(k3s.clone(), authorities.clone());
     let front = match k3s.kubernetes {
-        Some(_) => Some(Front { port: API_PORT, tls: client(&k3s.paths, "127.0.0.1", API_PORT, "client-auth-proxy")?.tls() }),
+        Some(_) => Some(Front {
+            port: API_PORT,
+            tls: client(&k3s.paths, "127.0.0.1", API_PORT, "client-auth-proxy")?.tls(),
+        }),
         None => None,
     };
     tokio::task::spawn_local(web::run(listener, TlsAcceptor::from(Arc::new(config)), handler, front));

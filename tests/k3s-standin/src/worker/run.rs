@@ -50,7 +50,12 @@ async fn live(settings: Settings, paths: Paths, release: &str, ends: UnboundedSe
     }
 }
 
-async fn try_live(settings: Settings, paths: Paths, release: &str, ends: UnboundedSender<End>) -> Result<std::convert::Infallible, End> {
+async fn try_live(
+    settings: Settings,
+    paths: Paths,
+    release: &str,
+    ends: UnboundedSender<End>,
+) -> Result<std::convert::Infallible, End> {
     let fatal = |e: anyhow::Error| End::Fatal(format!("Error: {e:#}"));
     let token = settings.token.as_deref().map(Token::parse).transpose();
     let token = token.context("normalizing token").map_err(fatal)?;
@@ -159,7 +164,8 @@ async fn fetch(
         ("k3s-node-password", secret),
         ("k3s-node-ip", ip),
     ];
-    let for_kubernetes = ["client-kube-proxy.crt", "client-ca.crt"].into_iter().filter(|_| programs::bundle().is_some());
+    let for_kubernetes =
+        ["client-kube-proxy.crt", "client-ca.crt"].into_iter().filter(|_| programs::bundle().is_some());
     for file in ["serving-kubelet.crt", "client-kubelet.crt"].into_iter().chain(for_kubernetes) {
         let path = format!("/v1-k3s/{file}");
         let ask = Ask { method: Method::GET, path: &path, headers, body: Bytes::new() };

@@ -6,7 +6,7 @@
 //!
 //!     boot-machine FOLDER                             one boot; prints how it ended
 //!     boot-machine FOLDER AGENT NSPAWN SYSTEM         boots like a computer, and starts the installed system in a container;
-//!                                                     when that ends, it boots again
+//!                                                     it boots again unless that switches it off
 //!     boot-machine FOLDER AGENT NSPAWN SYSTEM IMAGE   only starts this node image in a container
 
 use anyhow::{Context, bail, ensure};
@@ -37,6 +37,8 @@ const INSIDE: &str = "--inside";
 /// Only this program uses it: from the firmware to the end of the installed system.
 const ONCE: &str = "--once";
 const DISK: &str = "dev/nvme0n1";
+/// A container that may not call reboot(2) ends the same way after a restart and after a shutdown. This unit tells them apart.
+const STAY_OFF: &str = "[Unit]\nDefaultDependencies=no\nBefore=shutdown.target\n[Service]\nType=oneshot\nExecStart=touch /run/machine/run/off\n";
 
 fn main() -> anyhow::Result<()> {
     let args: Vec<PathBuf> = std::env::args_os().skip(1).map(PathBuf::from).collect();
@@ -95,7 +97,7 @@ fn written() -> anyhow::Result<u64> {
     count.context("no count of bytes written")?.trim().parse().context("reading the count of bytes written")
 }
 
-/// Boots again and again. It also plays the guard of a trial, which would restart the computer.
+/// Boots again and again, until the machine is shut down. It also plays the guard of a trial, which would restart the computer.
 fn live(root: &Path, nspawn: &Path, args: &[PathBuf]) -> anyhow::Result<()> {
     let own = std::env::current_exe().context("finding this program")?;
     let pause = |ms: u16| {
@@ -112,9 +114,13 @@ fn live(root: &Path, nspawn: &Path, args: &[PathBuf]) -> anyhow::Result<()> {
             }
             pause(200);
         }
-        eprintln!("the machine restarts");
+        let is_off = root.join("run/off").exists();
+        eprintln!("the machine {}", if is_off { "is off" } else { "restarts" });
         run(Command::new("unshare").arg("--mount").arg(nspawn).arg("--clean"))?;
         run(Command::new("ip").args(["address", "flush", "dev", "eth0"]))?;
+        if is_off {
+            return Ok(());
+        }
         pause(500);
     }
 }
@@ -178,6 +184,10 @@ fn installed(root: &Path, var: &str, agent: &Path, nspawn: &Path, system: &Path)
         );
         fs::write(folder.join("log.conf"), text)?;
     }
+    let units = root.join("run/systemd/system");
+    fs::write(units.join("stay-off.service"), STAY_OFF)?;
+    fs::create_dir_all(units.join("poweroff.target.d"))?;
+    fs::write(units.join("poweroff.target.d/stay-off.conf"), "[Unit]\nWants=stay-off.service\n")?;
     let var = root.join(var);
     let home = var.join("lib/muster");
     let bind = |from: &Path, to: &str| format!("--bind={}:{to}", from.display());

@@ -1,8 +1,10 @@
 //! `make demo`: the seven machines of `examples/cluster.toml` become a cluster on this computer, in minutes. Then a server
-//! loses its disk, and the provisioner is switched off.
+//! loses its disk under a web application, and the provisioner is switched off.
 
-/// The machines, their LAN and their provisioner.
-mod site;
+/// Prints the machines' states.
+mod screen;
+/// The operator's shell for `--hold`.
+mod shell;
 /// What happens, and what a person reads.
 mod story;
 

@@ -1,171 +1,135 @@
 //! What happens in the demo. Each line on the screen is for somebody who sees Muster for the first time.
 
-use crate::site::Site;
-use netns::stop;
-use serde_json::Value;
-use std::collections::BTreeMap;
+use crate::screen::Screen;
+use crate::shell;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use system_tests::lan::address;
+use system_tests::programs;
+use system_tests::site::{EXAMPLE, FULL_K3S, Site};
+use system_tests::web::{self, Client};
 
 const BEGIN: &str = "\
 This is Muster with the seven machines of examples/cluster.toml, on a virtual LAN in this computer.
-Not real are: the machines' firmware and kernel, because they are containers; k3s, which is a stand-in that runs
-real etcd but no pods; Kata Containers, which has only its files; and the DGX Sparks, which are not arm64 and have no GPU.
-";
+Not real are: the machines' firmware and kernel, because they are containers; Kata Containers, which has only its files;
+the DGX Sparks, which are not arm64 and have no GPU; and k3s, which is a stand-in";
+const FULL: &str = "that runs real etcd, Kubernetes and pods.";
+const LIGHT: &str = "that runs real etcd but no pods.";
 const END: &str = "
-Go on with:
-  scripts/demo.sh --hold     the same, but the cluster keeps running and you can look around
+Next steps:
+  scripts/demo.sh --hold     the same, but the cluster keeps running, with a shell for `muster ui` and `kubectl`
   make lab                   the same machines with real UEFI firmware, in QEMU (builds for half an hour first)
   make install               install Muster here, for your own machines: see \"First steps\" in README.md";
 
-/// From one change to the next, on a busy computer.
-const LIMIT: Duration = Duration::from_secs(300);
 /// It loses its disk.
 const UNLUCKY: &str = "mini-pc-3";
+/// The application has stopped answering if no request succeeds for this long.
+const OUTAGE: Duration = Duration::from_secs(10);
 
 pub(crate) fn tell(folder: &Path, hold: bool) {
-    println!("{BEGIN}");
-    let mut site = Site::build(folder);
-    let began = Instant::now();
-    let mut screen = Screen { began, states: BTreeMap::new(), shown: BTreeMap::new() };
+    let kubernetes = programs::kubernetes();
+    println!("{BEGIN} {}\n", if kubernetes.is_some() { FULL } else { LIGHT });
+    let mut site = Site::build(folder, EXAMPLE, kubernetes.as_deref().map(|directory| (directory, FULL_K3S)));
     println!("The provisioner has its keys and images (muster init, muster image build). Now it starts:");
     println!("$ muster serve");
     site.provisioner.serve();
-    site.command(&["admission", "open", "--for", "30m"]);
+    muster(&site, &["admission", "open", "--for", "30m"]);
 
     println!(
         "\nAll machines are switched on. The mini PCs have empty disks: Muster installs them by itself."
     );
-    for (_, machine) in &site.blank {
-        machine.power_on();
+    let mut screen = Screen::new();
+    site.power_on();
+    create_cluster(&site, &mut screen);
+    let client = kubernetes.is_some().then(|| start_application(&site));
+    replace_server(&site, &mut screen);
+    if let Some(client) = client {
+        report(&site, client);
     }
-    for (name, machine, _) in &mut site.kept {
-        machine.power_on(&folder.join(format!("{name}.console")));
-    }
-    let blank: Vec<String> = site.blank.iter().map(|(name, _)| name.clone()).collect();
-    screen.until(&site, "the mini PCs are ready", |states| blank.iter().all(|name| states[name] == "ready"));
-
-    println!("\nThe DGX Sparks and the RTX host keep their system. Muster adds them over SSH:");
-    site.adopt(folder);
-    screen.until_settled(&site, "all machines are ready");
-    println!(
-        "All {} machines are ready, {:.0} s after power-on.\n",
-        screen.states.len(),
-        began.elapsed().as_secs_f64()
-    );
-    site.command(&["status"]);
-
-    println!("\n{UNLUCKY} loses its power and its disk. The cluster goes on with two of three servers.");
-    let unlucky = &site.blank.iter().find(|(name, _)| name == UNLUCKY).expect("the example has it").1;
-    unlucky.machine.power_off();
-    unlucky.machine.empty_disk();
-    unlucky.power_on();
-    screen.until(&site, "the empty disk was noticed", |states| {
-        !["ready", "degraded", "installed", "joining"].contains(&&*states[UNLUCKY])
-    });
-    println!("Muster does not install a server again without being asked, because etcd still counts on it:");
-    site.command(&["node", "reinstall", UNLUCKY, "--yes"]);
-    screen.until_settled(&site, "it is back");
 
     println!("\nThe provisioner is switched off. The machines answer by themselves:");
     site.provisioner.stop();
-    site.command(&["status"]);
-    println!("\nThat was all, in {:.0} s.", began.elapsed().as_secs_f64());
+    muster(&site, &["status"]);
+    println!("\nThat was all, in {:.0} s.", screen.seconds());
     if hold {
         site.provisioner.serve();
-        site.hold(folder);
+        shell::hold(&site);
     }
     println!("{END}");
 }
 
-impl Site {
-    /// Runs a command of the operator, and shows both.
-    fn command(&self, args: &[&str]) {
-        println!("$ muster {}", args.join(" "));
-        print!("{}", self.provisioner.must(args));
-    }
-
-    /// Adds the machines that keep their system, all at the same time.
-    fn adopt(&self, folder: &Path) {
-        let parts = self.agent(folder);
-        std::thread::scope(|scope| {
-            for (name, _, address) in &self.kept {
-                let target = format!("admin@{address}");
-                println!("$ muster adopt {name} --ssh {target} --yes");
-                let parts = parts.to_str().expect("the folder is ours");
-                scope.spawn(move || {
-                    let args = ["adopt", name, "--ssh", &target, "--yes", "--parts", parts];
-                    self.provisioner.must_with(&self.login.programs(), &args)
-                });
-            }
-        });
-    }
-
-    /// Waits for Ctrl-C.
-    fn hold(&self, folder: &Path) {
-        let enter = folder.join("lan");
-        self.provisioner.script(&self.login.programs(), &enter);
-        let enter = enter.display();
-        println!("\nThe cluster keeps running until Ctrl-C. From another terminal, as root:");
-        println!("  {enter} muster status --watch");
-        println!("  {enter} ssh root@10.77.0.11 k3s kubectl get nodes");
-        while stop::pause(Duration::from_secs(3600)).is_ok() {}
-        stop::forget();
-    }
+fn create_cluster(site: &Site, screen: &mut Screen) {
+    screen.until(site, "the first server is ready", |states| states.values().any(|state| state == "ready"));
+    println!("\nThe DGX Sparks and the RTX host keep their system. Muster adds them over SSH:");
+    std::thread::scope(|scope| {
+        for (name, _, address) in &site.kept {
+            println!("$ muster adopt {name} --ssh admin@{address} --yes");
+            scope.spawn(|| site.adopt(name, *address));
+        }
+        screen.until_ready(site, "all machines are ready");
+        let count = site.blank.len() + site.kept.len();
+        println!("All {count} machines are ready, {:.0} s after power-on.\n", screen.seconds());
+    });
+    muster(site, &["status"]);
 }
 
-/// Prints a line when a machine's state changes.
-struct Screen {
-    began: Instant,
-    states: BTreeMap<String, String>,
-    /// What was printed last about each machine.
-    shown: BTreeMap<String, String>,
+fn start_application(site: &Site) -> Client {
+    println!();
+    muster(site, &["kubeconfig"]);
+    kubectl(site, &["get", "nodes"]);
+    println!("\nA web application gets six replicas and a disruption budget:");
+    println!("$ kubectl apply -f tests/system/src/web.yaml");
+    print!("{}", site.apply(web::MANIFEST));
+    println!("\nMeanwhile Muster checks pods, DNS, the pod network and Services on every node:");
+    muster(site, &["verify"]);
+    wait_for_replicas(site);
+    println!("\nFrom now on, a client calls http://{}:{} ten times a second.", address(1), web::NODE_PORT);
+    Client::start(site.lan.provisioner(), address(1))
 }
 
-impl Screen {
-    /// A new server is ready some seconds before its join releases the lock. Until then, no other change can begin.
-    fn until_settled(&mut self, site: &Site, what: &str) {
-        self.until(site, what, |states| {
-            states.values().all(|state| state == "ready") && site.provisioner.lock().is_none()
-        });
-    }
+fn replace_server(site: &Site, screen: &mut Screen) {
+    screen.until_settled(site, "the last join has ended");
+    println!("\n{UNLUCKY} loses its power and its disk. The cluster continues with two of three servers.");
+    let unlucky = site.container(UNLUCKY);
+    unlucky.power_off();
+    unlucky.machine.empty_disk();
+    unlucky.power_on();
+    screen.until(site, "the empty disk was noticed", |states| {
+        !["ready", "degraded", "installed", "joining"].contains(&&*states[UNLUCKY])
+    });
+    println!("Muster does not reinstall a server without being asked, because etcd still counts on it:");
+    muster(site, &["node", "reinstall", UNLUCKY, "--yes"]);
+    screen.until_settled(site, "it is back");
+}
 
-    fn until(&mut self, site: &Site, what: &str, is_so: impl Fn(&BTreeMap<String, String>) -> bool) {
-        let since = Instant::now();
-        loop {
-            let status = site.provisioner.json(&["status", "-o", "json"]);
-            self.show(&status);
-            if is_so(&self.states) {
-                return;
-            }
-            for (name, container) in &site.blank {
-                let log = || container.machine.log("agent.log", 12);
-                assert!(container.machine.goes_on(), "{name} went off by itself.\n{}", log());
-            }
-            let late =
-                || format!("After {LIMIT:?}, not yet: {what}.\n{:?}{}", self.states, site.provisioner.log());
-            assert!(since.elapsed() < LIMIT, "{}", late());
-            stop::pause(Duration::from_millis(500)).expect("goes on until Ctrl-C");
-        }
-    }
+fn report(site: &Site, client: Client) {
+    wait_for_replicas(site);
+    let calls = client.end();
+    println!(
+        "\nThe client sent {} requests without retries. {} failed, within {:.0} s, while Kubernetes still sent them to the\n\
+         lost replica. The longest time without an answer was {:.1} s.",
+        calls.sent,
+        calls.failed,
+        calls.failing.as_secs_f64(),
+        calls.longest_gap.as_secs_f64()
+    );
+    assert!(calls.longest_gap < OUTAGE, "the application stopped answering");
+}
 
-    fn show(&mut self, status: &Value) {
-        for machine in status["machines"].as_array().into_iter().flatten() {
-            let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-            let (name, state) = (text(&machine["name"]), text(&machine["state"]));
-            let doing = match machine["change"]["why"].as_str() {
-                // The demo itself does what a hint says.
-                Some(why) if state == "waiting" => {
-                    format!("{state}: {}", why.split(" (hint").next().unwrap_or(why))
-                }
-                _ => state.clone(),
-            };
-            self.states.insert(name.clone(), state);
-            if self.shown.insert(name.clone(), doing.clone()).is_none_or(|before| before != doing)
-                && doing != "unseen"
-            {
-                println!("{:>5.0} s  {name:12} {doing}", self.began.elapsed().as_secs_f64());
-            }
-        }
-    }
+fn wait_for_replicas(site: &Site) {
+    site.kubectl(&["rollout", "status", "deployment/web", "--timeout=300s"]);
+    let columns = "custom-columns=POD:.metadata.name,STATUS:.status.phase,NODE:.spec.nodeName";
+    println!("\n$ kubectl get pods");
+    print!("{}", site.kubectl(&["get", "pods", "-o", columns]));
+}
+
+/// Runs a command of the operator, and shows it with its output.
+fn muster(site: &Site, args: &[&str]) {
+    println!("$ muster {}", args.join(" "));
+    print!("{}", site.provisioner.must(args));
+}
+
+fn kubectl(site: &Site, args: &[&str]) {
+    println!("$ kubectl {}", args.join(" "));
+    print!("{}", site.kubectl(args));
 }

@@ -1,0 +1,95 @@
+//! A small web application with six replicas, and a client that calls it ten times a second without retries.
+
+use netns::Netns;
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+pub const MANIFEST: &str = include_str!("web.yaml");
+pub const NODE_PORT: u16 = 30080;
+const PERIOD: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Asks through this node, from the caller's network. Returns the node whose pod answered.
+pub fn ask(node: Ipv4Addr) -> Option<String> {
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((node, NODE_PORT)), TIMEOUT).ok()?;
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).ok()?;
+    Some(answer.split_once("hello from ")?.1.trim().to_owned())
+}
+
+/// When a request was sent, and whether it was answered.
+type Request = (Duration, bool);
+
+pub struct Client {
+    stop: Sender<()>,
+    requests: JoinHandle<Vec<Request>>,
+}
+
+impl Client {
+    pub fn start(host: &Netns, node: Ipv4Addr) -> Self {
+        let (stop, stopped) = channel();
+        let requests = host.run(move || {
+            let (began, (done, requests)) = (Instant::now(), channel());
+            while stopped.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
+                // Each has its own thread. Else, a request that waits would hide the next ten.
+                let done = done.clone();
+                thread::spawn(move || done.send((began.elapsed(), ask(node).is_some())));
+            }
+            drop(done);
+            requests.into_iter().collect()
+        });
+        Self { stop, requests }
+    }
+
+    pub fn end(self) -> Calls {
+        drop(self.stop);
+        Calls::of(self.requests.join().unwrap())
+    }
+}
+
+/// What the client saw.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Calls {
+    pub sent: usize,
+    pub failed: usize,
+    /// From the first request that failed to the last.
+    pub failing: Duration,
+    /// The longest time in which no request was answered.
+    pub longest_gap: Duration,
+}
+
+impl Calls {
+    fn of(mut requests: Vec<Request>) -> Self {
+        requests.sort();
+        let times = |answered: bool| -> Vec<Duration> {
+            requests.iter().filter(|request| request.1 == answered).map(|request| request.0).collect()
+        };
+        let failed = times(false);
+        let end = requests.last().map(|request| request.0);
+        let answers: Vec<Duration> = [Duration::ZERO].into_iter().chain(times(true)).chain(end).collect();
+        Self {
+            sent: requests.len(),
+            failed: failed.len(),
+            failing: failed.last().zip(failed.first()).map_or(Duration::ZERO, |(last, first)| *last - *first),
+            longest_gap: answers.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_at_the_end_count_as_a_gap_too() {
+        let seconds = Duration::from_secs;
+        let requests = [(9, false), (1, true), (2, false), (3, true), (4, false)];
+        let calls = Calls::of(requests.map(|(at, answered)| (seconds(at), answered)).to_vec());
+        assert_eq!(calls, Calls { sent: 5, failed: 3, failing: seconds(7), longest_gap: seconds(6) });
+    }
+}
