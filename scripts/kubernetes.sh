@@ -12,7 +12,7 @@
 # comes from Debian 13. After a failure, the last line on stderr says why: callers show it and continue without pods.
 #
 #   MUSTER_MICROMAMBA          the name or path of micromamba; `none` selects the projects' own releases
-#   MUSTER_KUBERNETES_URL      a mirror of https://dl.k8s.io/release
+#   MUSTER_KUBERNETES_URL      a mirror of https://dl.k8s.io
 #   MUSTER_COREDNS_URL         a mirror of https://github.com/coredns/coredns/releases/download
 #   MUSTER_STALL_SECONDS       how long a download from these two may stall (default 20)
 # shellcheck source=scripts/lib.sh
@@ -87,7 +87,7 @@ add_kubernetes() { # VERSION
             if [ -n "$micromamba" ]; then
                 ln -L "$work/conda/bin/$program" "$new/"
             else
-                download "${MUSTER_KUBERNETES_URL:-https://dl.k8s.io/release}/v$1/bin/linux/$(debian_arch "$arch")/$program" "$new/$program"
+                download "${MUSTER_KUBERNETES_URL:-https://dl.k8s.io}/v$1/bin/linux/$(debian_arch "$arch")/$program" "$new/$program"
             fi
         done
         chmod 755 "$new"/*
@@ -99,7 +99,7 @@ add_kubernetes() { # VERSION
 # verifies the checksums, and gives up on a download that stalls for a minute.
 from_conda_forge() { # WHAT PACKAGE...
     rm -rf "$work/conda"
-    MAMBA_ROOT_PREFIX=$work/mamba CONDA_PKGS_DIRS=$work/mamba/pkgs XDG_CACHE_HOME=$work/mamba MAMBA_REGISTER_ENVS=false \
+    MAMBA_ROOT_PREFIX=$work/mamba CONDA_PKGS_DIRS=$work/mamba/pkgs XDG_CACHE_HOME=$work/mamba \
         MAMBA_REMOTE_CONNECT_TIMEOUT_SECS=5 MAMBA_REMOTE_MAX_RETRIES=1 \
         attempt "cannot download $1 from conda-forge" \
         "$micromamba" create --quiet --yes --prefix "$work/conda" --override-channels --channel conda-forge --no-deps "${@:2}"
