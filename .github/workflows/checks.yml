@@ -27,6 +27,10 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      # The compression is part of a cache's identity, and `make test` installs zstd before the cache is saved.
+      - run: apt-get update -qq && apt-get install -qq --yes --no-install-recommends zstd
+      # The checkout belongs to the runner's user, and the scripts run git as root.
+      - run: git config --global --add safe.directory "$PWD"
       - uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
           path: |
