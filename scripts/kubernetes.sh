@@ -100,9 +100,9 @@ add_kubernetes() { # VERSION
 from_conda_forge() { # WHAT PACKAGE...
     rm -rf "$work/conda"
     MAMBA_ROOT_PREFIX=$work/mamba CONDA_PKGS_DIRS=$work/mamba/pkgs XDG_CACHE_HOME=$work/mamba \
-        MAMBA_REMOTE_CONNECT_TIMEOUT_SECS=5 MAMBA_REMOTE_MAX_RETRIES=1 \
+        MAMBA_REMOTE_CONNECT_TIMEOUT_SECS=5 MAMBA_REMOTE_MAX_RETRIES=0 \
         attempt "cannot download $1 from conda-forge" \
-        "$micromamba" create --quiet --yes --prefix "$work/conda" --override-channels --channel conda-forge --no-deps "${@:2}"
+        "$micromamba" create --yes --prefix "$work/conda" --override-channels --channel conda-forge --no-deps "${@:2}"
 }
 
 # Both projects publish URL.sha256. Kubernetes writes only the checksum there, and CoreDNS adds the file's name.
@@ -119,7 +119,8 @@ attempt() { # WHAT-FAILED COMMAND...
     timeout --foreground --kill-after 5 1200 "${@:2}" </dev/null >"$work/log" 2>&1 || code=$?
     if [ $code = 0 ]; then return; fi
     cat "$work/log" >&2
-    reason=$(grep -avE '^(hint: |\s*$)' "$work/log" | tail -n 1 | tr -s '[:space:]' ' ' || true)
+    # apt and micromamba print advice after the cause. Other programs end with the cause.
+    read -r reason < <(grep -aE '^E: |Download error|does not exist' "$work/log" || tac "$work/log" | grep -avE '^(hint: |\s*$)') || true
     if [ $code = 124 ]; then reason="not finished after 20 minutes"; fi
     die "$1: ${reason:-exit code $code}"
 }

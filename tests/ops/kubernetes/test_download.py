@@ -187,6 +187,6 @@ class Download(unittest.TestCase):
         self.fails("cannot download containerd: no lists")
         self.write_program("scripts/debian13.sh", "#!/bin/sh")
         self.fails("`ln` failed")
-        self.write_program("micromamba", "#!/bin/sh\necho no channel; exit 1")
+        self.write_program("micromamba", "#!/bin/sh\necho Download error; echo report a bug; exit 1")
         del self.environment["MUSTER_MICROMAMBA"]
-        self.fails("from conda-forge: no channel")
+        self.fails("from conda-forge: Download error$")
