@@ -91,8 +91,12 @@ efi_arch() {
 can_run() { # ARCH
     if [ "$(uname -m)" = "$1" ]; then return; fi
     [ -e /proc/sys/fs/binfmt_misc/register ] || mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
-    [ -e "/proc/sys/fs/binfmt_misc/qemu-$1" ] || update-binfmts --import "qemu-$1" >&2 ||
-        die "cannot run $1 programs here" "apt-get install qemu-user-static binfmt-support"
+    if [ -e "/proc/sys/fs/binfmt_misc/qemu-$1" ]; then return; fi
+    # Debian leaves the registration to systemd, which does not run in a container.
+    local rule=/usr/lib/binfmt.d/qemu-$1.conf
+    [ -e "$rule" ] || die "cannot run $1 programs here, because $rule is missing" "apt-get install qemu-user-static"
+    grep -m1 '^:' "$rule" >/proc/sys/fs/binfmt_misc/register ||
+        die "cannot register QEMU for $1 programs" "run as root; a container needs --privileged"
 }
 
 # The address of `debian` or `debian-security` on the mirror that this machine's own apt uses.

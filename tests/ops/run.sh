@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the tests of alerts, sandbox images and Ansible roles. The folders run at the same time.
+# Runs the tests of alerts, sandbox images, Ansible roles, downloads and release scripts. The folders run at the same time.
 #
 #   run.sh                   all
 #   run.sh alerting ...      only the tests in these folders
