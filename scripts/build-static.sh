@@ -53,9 +53,11 @@ for arch in "${architectures[@]}"; do
     started=$SECONDS
     if command -v rustup >/dev/null && by_rustup "$target"; then
         say "$target: rustup's target, $(rustc --version)"
+        rustc=rustc
         PATH=$tools:$PATH cargo zigbuild "${options[@]}" >&2
     elif by_debian; then
         say "$target: Debian's $(/usr/bin/rustc --version), standard library from source"
+        rustc=/usr/bin/rustc
         # Self-contained linking wants crt objects that only rustup ships; zig brings its own.
         # `-Zbuild-std` is unstable, hence RUSTC_BOOTSTRAP; no other unstable feature is used.
         PATH=$tools:/usr/bin:/bin:/usr/sbin:/sbin RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Clink-self-contained=no" \
@@ -65,9 +67,13 @@ for arch in "${architectures[@]}"; do
             "rustup target add $target, or on Debian: apt-get install rustc-web cargo-web rust-web-src"
     fi
     for program in "${programs[@]}"; do
-        read -r _ bin < <(crate_of "$program")
+        read -r crate bin < <(crate_of "$program")
         install -m 755 "$CARGO_TARGET_DIR/$target/$profile/$bin" "$dist/$bin-$arch"
         say "$bin-$arch: $(($(stat -c %s "$dist/$bin-$arch") / 1024)) KiB"
+        if [ "$profile" = release ] && [ "$program" != standin ]; then
+            mkdir -p "$dist/notices"
+            program_notices "$crate" "$arch" "$rustc" >"$dist/notices/$bin-$arch.txt"
+        fi
     done
     say "$target: $((SECONDS - started)) s"
 done

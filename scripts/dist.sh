@@ -5,6 +5,7 @@
 #   muster-agent-ARCH                     the agent, also static, always for both architectures
 #   muster-agent_VERSION_ARCH.deb         the agent for machines that keep their system
 #   netboot-ARCH/  node-ARCH/             what `muster image build` makes boot images and node images from
+#   notices/                              the licences and sources of the third-party software in all of these
 #   install.sh  SHA256SUMS
 #
 #   dist.sh [x86_64|aarch64]...           `muster` and images only for these; for both when none is named
@@ -21,7 +22,7 @@ done
 scripts/setup.sh "${groups[@]}"
 dist=$repo/target/dist
 rm -rf "$dist"
-mkdir -p "$dist"
+mkdir -p "$dist/notices"
 images() {
     # They use the processors that the compiler leaves idle: the last step of each program takes minutes on one.
     renice -n 19 $BASHPID >/dev/null
@@ -32,6 +33,8 @@ images() {
         mkdir "$dist/node-$arch"
         cp "$node/manifest.json" "$dist/node-$arch/"
         zstd -q -T0 -9 "$node/root.erofs" -o "$dist/node-$arch/root.erofs.zst"
+        scripts/notices.py images "$dist/netboot-$arch" "$node" "$(images/node/base.sh "$arch")" \
+            "$cache/debian13/$(debian_arch "$arch")/packages" >"$dist/notices/images-$arch.txt"
     done
 }
 beside images images

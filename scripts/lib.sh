@@ -213,19 +213,38 @@ package_version() {
     fi
 }
 
-# Makes a Debian package of a folder. The rest of its control file comes from stdin.
-debian_package() { # ROOT NAME ARCH FOLDER
-    local version
+# Prints the third-party notices of a static program.
+program_notices() { # CRATE ARCH RUSTC
+    "$repo/scripts/notices.py" program "$1" "$2-unknown-linux-musl" "$3" "$cache"/tools/lib/python3*/site-packages/ziglang
+}
+
+# Makes a Debian package of a directory and of packages/NAME. The rest of its control file comes from stdin. NOTICES are
+# the files from notices.py for all that it contains.
+debian_package() { # ROOT NAME ARCH FOLDER NOTICES...
+    local version date notices doc=$1/usr/share/doc/$2 maintainer="The Muster authors <muster@localhost>"
     version=$(package_version)
-    mkdir -p "$1/DEBIAN"
-    install -D -m 644 "$repo/LICENSE" "$1/usr/share/doc/$2/copyright"
+    mkdir -p "$1/DEBIAN" "$doc/notices"
+    cp -r "$repo/packages/$2/." "$1"
+    find "$1" -name .keep -delete
+    cp "$repo/packages/copyright" "$doc"
+    for notices in "${@:5}"; do
+        [ -s "$notices" ] || die "the package $2 needs the licences in $notices" "make dist"
+        gzip -9n <"$notices" >"$doc/notices/${notices##*/}.gz"
+    done
+    gzip -9n <"$repo/CHANGELOG.md" >"$doc/CHANGELOG.md.gz"
+    date=$(git -C "$repo" log -1 --format=%ct 2>/dev/null) || date=$SOURCE_DATE_EPOCH
+    printf '%s (%s) unstable; urgency=medium\n\n  * CHANGELOG.md.gz lists the changes.\n\n -- %s  %s\n' \
+        "$2" "$version" "$maintainer" "$(date -R -d "@$date")" | gzip -9n >"$doc/changelog.gz"
+    if [ -d "$1/usr/share/man" ]; then gzip -9nr "$1/usr/share/man"; fi
+    # The checkout's modes depend on the umask with which it was cloned.
+    chmod -R u+w,go=u,go-w "$1"
     {
-        printf '%s: %s\n' Package "$2" Version "$version" Architecture "$3" Maintainer "The Muster authors <muster@localhost>" \
+        printf '%s: %s\n' Package "$2" Version "$version" Architecture "$3" Maintainer "$maintainer" \
             Section admin Priority optional Installed-Size "$(du -sk "$1" | cut -f1)"
         cat
     } >"$1/DEBIAN/control"
     find "$1" -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +
-    SOURCE_DATE_EPOCH=$SOURCE_DATE_EPOCH dpkg-deb --root-owner-group -Zzstd -z9 --build "$1" "$4/$2_${version}_$3.deb" >&2
+    SOURCE_DATE_EPOCH=$SOURCE_DATE_EPOCH dpkg-deb --root-owner-group -Zxz -z1 --build "$1" "$4/$2_${version}_$3.deb" >&2
 }
 
 # Installs programs from PyPI into a folder of the cache, if other versions are there. Needs no root.

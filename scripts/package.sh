@@ -18,8 +18,6 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 root=$work/muster lib=$work/muster/usr/lib/muster
-cp -r packages/muster "$root"
-find "$root" -name .keep -delete
 mkdir -p "$lib/recipes"/{images,scripts} "$root"/usr/{bin,share/doc/muster}
 cp -r "$dist"/muster* "$dist"/{netboot,node}-x86_64 "$lib"
 # `muster` looks for all this beside itself, before it looks in /usr/local.
@@ -27,14 +25,18 @@ ln -s ../lib/muster/muster-x86_64 "$root/usr/bin/muster"
 # For `muster image build --fresh`.
 cp -r images/{netboot,node} "$lib/recipes/images"
 cp scripts/{lib,setup,debian13,fresh-images}.sh scripts/manifest.py "$lib/recipes/scripts"
+chmod 644 "$lib/recipes/scripts/lib.sh"
 cp examples/cluster.toml "$root/usr/share/doc/muster"
 if [ -z "$manuals" ]; then
     cargo build --workspace --locked --quiet --example manuals
     manuals=${CARGO_TARGET_DIR:-target}/debug/examples/manuals
 fi
 "$manuals" "$root/usr/share"
-gzip -9n "$root"/usr/share/man/man1/*
-debian_package "$root" muster amd64 "$to" <<'CONTROL'
+notices=("$dist/notices/images-x86_64.txt")
+for program in "$lib"/muster*; do
+    if [[ $program != *.deb ]]; then notices+=("$dist/notices/${program##*/}.txt"); fi
+done
+debian_package "$root" muster amd64 "$to" "${notices[@]}" <<'CONTROL'
 Depends: systemd
 Recommends: ca-certificates, openssh-client
 Description: turns bare machines into a k3s cluster
@@ -47,7 +49,7 @@ root=$work/arm64
 if [ -e "$dist/node-aarch64" ]; then
     mkdir -p "$root/usr/lib/muster"
     cp -r "$dist"/{netboot,node}-aarch64 "$root/usr/lib/muster"
-    debian_package "$root" muster-images-arm64 all "$to" <<CONTROL
+    debian_package "$root" muster-images-arm64 all "$to" "$dist/notices/images-aarch64.txt" <<CONTROL
 Depends: muster (= $(package_version))
 Description: lets Muster install arm64 machines
  Machines that keep their own system, such as a DGX Spark, do not need it.

@@ -14,6 +14,7 @@ says() { # WHAT WORDS TEXT
     case $3 in *"$2"*) ;; *) echo "no \`$2\` in: $3"; exit 1 ;; esac
 }
 install() { dpkg --force-unsafe-io --install "$@"; }
+usr_local() { find /usr/local -printf '%p %y %l %s\n' | sort; }
 unit=/etc/systemd/system/muster.service
 # dpkg leaves out manual pages here.
 rm -f /etc/dpkg/dpkg.cfg.d/*
@@ -22,8 +23,7 @@ step="an older make install, with the unit that the docs had"
 printf '#!/bin/sh\necho old\n' >/dist/muster-x86_64
 (cd /dist && find . -type f -exec sha256sum {} + >/sums && mv /sums SHA256SUMS)
 is "the old one runs" old "$(/dist/install.sh)"
-mkdir /usr/local/lib/muster.old /var/lib/muster-provisioner
-echo older >/usr/local/lib/muster.old/file
+mkdir /var/lib/muster-provisioner
 echo key >/var/lib/muster-provisioner/key
 echo mine >/etc/muster/cluster.toml
 cat >$unit <<'UNIT'
@@ -47,21 +47,22 @@ UNIT
 systemctl --quiet enable muster
 
 step="the package is installed"
+before=$(usr_local)
 said=$(install /packages/muster_*_amd64.deb)
-for old in /usr/local/lib/muster $unit; do says "the package says what it renamed" "renamed $old to $old.old" "$said"; done
+is "/usr/local is unchanged" "$before" "$(usr_local)"
+says "the package says what it renamed" "renamed $unit to $unit.old" "$said"
+says "it warns of the older installation" "used instead of this package" "$said"
+step="its hint removes that one"
+bash -ec "systemctl() { :; }; $(sed -n 's/^hint: //p' <<<"$said")"
 hash -r
-for muster in muster /usr/local/bin/muster; do says "$muster is that of the package" "muster " "$($muster --version)"; done
-for agent in x86_64 aarch64; do
-    is "Ansible's old default leads to the package's agents" "/usr/lib/muster/muster-agent-$agent" \
-        "$(readlink -e /usr/local/lib/muster/muster-agent-$agent)"
-done
+says "muster is that of the package" "muster " "$(muster --version)"
+is "Ansible does not find older agents" "" "$(find /usr/local/lib -name muster)"
 is "the unit of the package is used, and still enabled" /usr/lib/systemd/system/muster.service \
     "$(readlink -e /etc/systemd/system/multi-user.target.wants/muster.service)"
 is "systemd accepts it" "" "$(systemd-analyze verify --man=no muster.service 2>&1)"
 is "no other unit hides it" "" "$(find $unit 2>/dev/null)"
 says "the user is there" "muster:x:" "$(getent passwd muster)"
 is "the configuration is the owner's" mine "$(cat /etc/muster/cluster.toml)"
-is "older copies are all there" "older old" "$(cat /usr/local/lib/muster.old.~1~/file) $(/usr/local/lib/muster.old/muster-x86_64)"
 # shellcheck source=/dev/null
 says "the shell completes its commands" "_muster" "$(. /usr/share/bash-completion/completions/muster; complete -p muster)"
 says "there is a manual page" "muster" "$(zcat /usr/share/man/man1/muster-node-reinstall.1.gz)"
@@ -71,6 +72,24 @@ says "and they were found" scripts/debian13.sh "$(xargs </scripts)"
 install /packages/muster-images-arm64_*_all.deb
 is "arm64's images lie beside the others" "netboot-aarch64 netboot-x86_64" "$(cd /usr/lib/muster && echo netboot-*)"
 
+step="licences and changelogs"
+install /packages/muster-agent_*_amd64.deb
+notices() { zcat "/usr/share/doc/$1/notices/$2.txt.gz"; }
+for package in muster muster-agent muster-images-arm64; do
+    says "$package points to its notices" "notices/" "$(cat /usr/share/doc/$package/copyright)"
+    says "$package has a changelog" "$package ($(dpkg-query -W -f '${Version}' $package))" "$(zcat /usr/share/doc/$package/changelog.gz)"
+done
+is "the images have their notices" "images-x86_64 images-aarch64" "$(notices muster images-x86_64) $(notices muster-images-arm64 images-aarch64)"
+is "and the other architecture's agent" muster-agent-aarch64 "$(notices muster muster-agent-aarch64)"
+for package in muster muster-agent; do
+    # A crate's licence, one from a crate's subdirectory, the standard library's and musl's.
+    for words in "Permission is hereby granted" "third_party/fiat/LICENSE" "The Rust Project Developers" "Rich Felker"; do
+        step="the notices of $package have \`$words\`"
+        notices $package $package-x86_64 | grep -qF "$words"
+    done
+done
+is "only the provisioner links clap" "1 0" "$(for name in muster muster-agent; do notices muster $name-x86_64 | grep -c '^clap [^:]*$' || true; done | xargs)"
+
 step="an upgrade"
 printf '[Service]\nExecStart=/usr/local/bin/muster --config /x serve\n' >$unit
 says "a unit that the owner has changed stays" "$unit differs" "$(install /packages/*.deb)"
@@ -79,15 +98,37 @@ cp /usr/lib/systemd/system/muster.service $unit
 says "a copy of the package's unit is renamed; if this fails, add its hash to postinst" "renamed $unit" \
     "$(install /packages/muster_*_amd64.deb)"
 
-is "a make install after the package is used" "old old" "$(/usr/local/lib/muster.old/install.sh) $(muster)"
-is "and keeps the version before" old "$(/usr/local/lib/muster.old/muster-x86_64)"
-install /packages/muster_*_amd64.deb
-says "until the package is installed again" "muster " "$(muster --version)"
+step="an upgrade from a version that linked /usr/local to the package"
+for name in bin/muster lib/muster; do ln -s /usr/$name /usr/local/$name; done
+before=$(usr_local)
+is "the links are no reason for a warning" "" "$(install /packages/muster_*_amd64.deb | grep '^muster:')"
+is "they stay" "$before" "$(usr_local)"
+says "and work" "muster " "$(/usr/local/bin/muster --version)"
 
-step="removed"
-dpkg --remove muster-images-arm64 muster
+step="the service, on a system that runs systemd"
+mkdir -p /run/systemd/system /recording
+cat >/recording/systemctl <<'SCRIPT'
+#!/bin/sh
+echo "$*" >>/recording/calls
+SCRIPT
+chmod +x /recording/systemctl
+service_actions() { # POLICY-EXIT-CODE: prints what an upgrade and a removal do with the service
+    printf '#!/bin/sh\nexit %s\n' "$1" >/usr/sbin/policy-rc.d
+    chmod +x /usr/sbin/policy-rc.d
+    : >/recording/calls
+    PATH=/recording:$PATH install /packages/muster_*_amd64.deb >/dev/null
+    PATH=/recording:$PATH dpkg --remove muster-images-arm64 muster >/dev/null
+    grep -oE '(try-restart|stop) muster.service' /recording/calls | xargs
+}
+is "it is restarted and stopped" "try-restart muster.service stop muster.service" "$(service_actions 0)"
 is "nothing leads to a program that is gone" "" "$(find /etc/systemd/system /usr/local /usr/bin -xtype l -name 'muster*')"
+is "policy-rc.d can forbid both" "" "$(service_actions 101 2>/dev/null)"
+rm -r /run/systemd/system
+
+step="a make install after the package"
+install /packages/muster_*_amd64.deb
+is "it is used" "old old" "$(/dist/install.sh) $(hash -r && muster)"
+before=$(usr_local)
 dpkg --purge muster
+is "and outlasts the package" "$before" "$(usr_local)"
 is "the cluster's files stay" "key mine" "$(cat /var/lib/muster-provisioner/key /etc/muster/cluster.toml | xargs)"
-is "the old one can be installed again" old "$(/usr/local/lib/muster.old/install.sh)"
-is "and runs" old "$(muster)"

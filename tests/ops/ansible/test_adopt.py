@@ -89,6 +89,8 @@ class Package(unittest.TestCase):
         with tempfile.TemporaryDirectory() as folder:
             program = Path(folder, "program")
             program.write_text("the program")
+            Path(folder, "notices").mkdir()
+            Path(folder, "notices/muster-agent-aarch64.txt").write_text("the notices")
             subprocess.run([REPO / "scripts/agent-package.sh", "aarch64", program, folder], check=True, capture_output=True)
             [package] = Path(folder).glob("muster-agent_*_arm64.deb")
             control = subprocess.run(["dpkg-deb", "--ctrl-tarfile", package], check=True, capture_output=True).stdout

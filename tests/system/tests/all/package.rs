@@ -10,15 +10,20 @@ const REPO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 #[test]
 #[cfg(target_arch = "x86_64")]
-fn the_package_replaces_an_older_make_install_and_leaves_the_clusters_files() {
+fn the_packages_carry_their_licences_and_leave_the_administrators_files() {
     let Some(system) = debian_machine().filter(|_| able(&["dpkg-deb", "strip", "unshare", "zstd"])) else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();
     let (dist, packages) = (folder.path().join("dist"), folder.path().join("packages"));
-    fs::create_dir(&dist).unwrap();
+    let notices = dist.join("notices");
+    fs::create_dir_all(&notices).unwrap();
     for program in ["muster", "muster-agent"] {
         strip(program, &dist.join(format!("{program}-x86_64")));
+        let script = format!(
+            ". scripts/lib.sh && program_notices {program} x86_64 rustc >\"$0/{program}-x86_64.txt\""
+        );
+        must(Command::new("bash").current_dir(REPO).args(["-c", &script]).arg(&notices));
     }
     // The package only copies these, so stand-ins are enough.
     fs::write(dist.join("muster-agent-aarch64"), "a stand-in").unwrap();
@@ -27,11 +32,14 @@ fn the_package_replaces_an_older_make_install_and_leaves_the_clusters_files() {
         fs::write(dist.join(part).join("manifest.json"), r#"{"packages": {"libc6": "2.41-12"}}"#).unwrap();
     }
     fs::copy(Path::new(REPO).join("scripts/install.sh"), dist.join("install.sh")).unwrap();
-    must(
-        Command::new(format!("{REPO}/scripts/package.sh"))
-            .args([&dist, &packages])
-            .arg(built("examples/manuals")),
-    );
+    let mut agent_package = Command::new(format!("{REPO}/scripts/agent-package.sh"));
+    must(agent_package.arg("x86_64").args([&dist.join("muster-agent-x86_64"), &dist]));
+    let mut package = Command::new(format!("{REPO}/scripts/package.sh"));
+    package.args([&dist, &packages]).arg(built("examples/manuals"));
+    for part in ["images-x86_64", "images-aarch64", "muster-agent-aarch64"] {
+        fs::write(notices.join(format!("{part}.txt")), part).unwrap();
+    }
+    must(&mut package);
     let contents = fs::read_to_string(packages.join("contents.txt")).unwrap();
     assert!(contents.contains("crate clap 4.") && contents.ends_with("debian libc6 2.41-12\n"), "{contents}");
     let mut test = Command::new("unshare");
