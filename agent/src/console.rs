@@ -33,15 +33,15 @@ pub struct ConsoleStatus {
     pub reason: Option<String>,
 }
 
+/// The columns for a value in the box.
+pub(crate) const FIELD: usize = 58;
+
 /// The status as a text box: plain ASCII, 76 columns.
 pub fn block(status: &ConsoleStatus) -> String {
-    const WIDTH: usize = 72;
-    let rule = format!("+{}+\n", "-".repeat(WIDTH + 2));
-    let mut text = format!("\n{rule}");
-    let mut line = |name: &str, value: &str| {
-        for (at, piece) in wrap(value, WIDTH - 14).into_iter().enumerate() {
-            let name = if at == 0 { name } else { "" };
-            text.push_str(&format!("| {:<WIDTH$} |\n", format!("{name:<14}{piece}")));
+    let mut lines = Vec::new();
+    let mut line = |name: &'static str, value: &str| {
+        for (at, piece) in wrap(value, FIELD).into_iter().take(8).enumerate() {
+            lines.push((if at == 0 { name } else { "" }, piece));
         }
     };
     line("MUSTER", &format!("cluster {}", status.cluster));
@@ -68,14 +68,20 @@ pub fn block(status: &ConsoleStatus) -> String {
     if let Some(reason) = &status.reason {
         line("because", reason);
     }
-    text.push_str(&rule);
-    text.push('\n');
-    text
+    format!("\n{}\n", frame(&lines))
 }
 
-/// Wraps text into at most eight lines.
-/// Characters outside ASCII become `?`, because the console font may lack them.
-fn wrap(text: &str, width: usize) -> Vec<String> {
+/// Puts a box around names and values. The values are lines from [`wrap`].
+pub(crate) fn frame(lines: &[(&str, String)]) -> String {
+    let rule = format!("+{}+\n", "-".repeat(FIELD + 16));
+    let lines: String =
+        lines.iter().map(|(name, value)| format!("| {name:<14}{value:<FIELD$} |\n")).collect();
+    format!("{rule}{lines}{rule}")
+}
+
+/// Wraps text into lines.
+/// Control characters become `?`, and so do those outside ASCII, because the console font may lack them.
+pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     let plain: String =
         text.chars().map(|c| if c == ' ' || c.is_ascii_graphic() { c } else { '?' }).collect();
     let mut lines = vec![String::new()];
@@ -91,7 +97,6 @@ fn wrap(text: &str, width: usize) -> Vec<String> {
             line.push_str(word);
         }
     }
-    lines.truncate(8);
     lines
 }
 
@@ -124,10 +129,20 @@ pub fn names(root: &Path) -> Vec<String> {
     names
 }
 
+/// Whether this console is a virtual terminal, such as `tty0`. All others are like serial ports.
+pub(crate) fn is_screen(name: &str) -> bool {
+    name.strip_prefix("tty").is_some_and(|number| number.parse::<u8>().is_ok())
+}
+
 pub(crate) fn open_all(root: &Path) -> Vec<File> {
+    open(root, |_| true)
+}
+
+/// Opens the consoles whose name is `wanted`.
+pub(crate) fn open(root: &Path, wanted: fn(&str) -> bool) -> Vec<File> {
     let active = std::fs::read_to_string(root.join("sys/class/tty/console/active")).unwrap_or_default();
     let mut consoles = Vec::new();
-    for name in names(root) {
+    for name in names(root).into_iter().filter(|name| wanted(name)) {
         let path: PathBuf = root.join("dev").join(&name);
         // Without O_NONBLOCK, a serial port with flow control could block PID 1.
         let options = libc::O_NOCTTY | libc::O_NONBLOCK;
@@ -140,11 +155,16 @@ pub(crate) fn open_all(root: &Path) -> Vec<File> {
     consoles
 }
 
-/// Writes a line to every console. The node service uses this for important steps, because its log goes to
-/// the journal. The lab's tests read these lines.
+/// Writes a line to every serial port. The node service uses this for important steps, because its log goes to
+/// the journal. The lab's tests read these lines. The screen has the node's status instead.
 pub(crate) fn say(root: &Path, text: &str) {
-    let line = format!("{} muster: {text}\r\n", time_stamp());
-    open_all(root).iter().for_each(|console| write(console, line.as_bytes()));
+    print(root, &format!("{} muster: {text}\n", time_stamp()));
+}
+
+/// Writes text to every serial port.
+pub(crate) fn print(root: &Path, text: &str) {
+    let text = text.replace('\n', "\r\n");
+    open(root, |name| !is_screen(name)).iter().for_each(|port| write(port, text.as_bytes()));
 }
 
 /// The time since the kernel started, in the format of the kernel's log.

@@ -13,6 +13,8 @@ mod observe;
 mod problems;
 /// Decides what the node does next.
 mod round;
+/// Shows the status on the screen and the serial ports.
+mod screen;
 
 /// Verifies and saves what the provisioner sends.
 pub(crate) mod accept;

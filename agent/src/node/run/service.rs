@@ -4,6 +4,8 @@
 //! Slow work (installing files, commands, requests to the provisioner) runs in tasks beside the loop,
 //! one of each kind.
 
+/// Carries out the actions of a round.
+mod actions;
 /// Reports to the provisioner and handles its replies.
 mod exchange;
 /// An adopted machine leaves the cluster.
@@ -18,8 +20,6 @@ use crate::node::boot_info::MachineInfo;
 use crate::node::k3s::certificates;
 use crate::node::k3s::gate::local::{LocalState, ask_gate};
 use crate::node::k3s::gate::registries::Registries;
-use crate::node::k3s::gate::{GRANT, restore};
-use crate::node::k3s::units::{self, unit};
 use crate::node::kata;
 use crate::node::notify::notify;
 use crate::node::report::health::{HealthWatch, restarts};
@@ -33,9 +33,10 @@ use crate::node::run::backup::BackupCopy;
 use crate::node::run::command_log::CommandLog;
 use crate::node::run::health::status;
 use crate::node::run::host_files;
-use crate::node::run::prepare::{Meter, PrepareError, Prepared, prepare};
+use crate::node::run::prepare::{Meter, PrepareError, Prepared};
 use crate::node::run::problems::Topic;
-use crate::node::run::round::{Action, Memory, Seen, next};
+use crate::node::run::round::{Memory, Seen, next};
+use crate::node::run::screen::{Consoles, Page};
 use crate::node::run::snapshot::{self, GrantedSnapshot};
 use crate::node::run::time_sync::Samples;
 use crate::node::run::uplink::{Uplink, listen_for_beacons};
@@ -47,6 +48,7 @@ use anyhow::Context;
 use leaving::Leaving;
 use muster_identity::clock::is_synchronised;
 use muster_protocol::etcd::OwnMember;
+use muster_protocol::hint::in_one_line;
 use muster_protocol::ids::Number;
 use muster_protocol::inventory::Inventory;
 use muster_protocol::signed::Trust;
@@ -103,7 +105,10 @@ pub(super) struct Service {
 
 /// Runs until the service is stopped.
 pub async fn run(options: ServiceOptions) -> anyhow::Result<()> {
-    let (mut service, trust) = start(&options).await?;
+    let mut consoles = Consoles::find(&options.root);
+    let (mut service, trust) = start(&options).await.inspect_err(|error| {
+        consoles.show_last(&Page::of_failed_agent(&in_one_line(error.as_ref(), None)));
+    })?;
     let mut beacons = listen_for_beacons(trust);
     let (tell_lan, lan) = watch::channel(BTreeMap::new());
     let lan_task = tokio::spawn(lan::serve(service.shared.clone(), tell_lan));
@@ -119,6 +124,9 @@ pub async fn run(options: ServiceOptions) -> anyhow::Result<()> {
                 service.memory.problems.update(Topic::Lan, Some(failed).filter(|failed| !failed.is_empty()));
                 let pause = service.round().await;
                 next = Instant::now() + pause;
+                if let Some(status) = service.shared.status() {
+                    consoles.show(&Page::of_node(service.local.manifest.get(), &status), uptime_ms());
+                }
                 if !told_ready {
                     told_ready = true;
                     let started_ms = service.memory.started_ms;
@@ -172,6 +180,7 @@ pub async fn run(options: ServiceOptions) -> anyhow::Result<()> {
         }
     }
     notify("STOPPING=1\n");
+    consoles.show_last(&Page::of_stopped_agent(service.local.manifest.get()));
     restarts::service_stops(&service.root);
     lan_task.abort();
     Ok(())
@@ -294,64 +303,6 @@ impl Service {
         self.shared.publish(status.clone(), &extra);
         self.report(status);
         pause
-    }
-
-    async fn carry_out(&mut self, action: Action, now_ms: u64) {
-        let unit = unit(self.local.manifest.get().role);
-        let Memory { timeline, problems, .. } = &mut self.memory;
-        match action {
-            Action::SaveRecord(next) => {
-                if problems.check(Topic::Record, next.save(&self.root)).is_some() {
-                    if next.record != self.local.saved.record {
-                        tracing::info!("this node is a member of the cluster");
-                    }
-                    self.local.saved = next;
-                }
-            }
-            Action::CompleteTokens => {
-                let done = self.local.tokens(&self.root).complete_from_k3s();
-                self.memory.tokens_complete = problems.check(Topic::Token, done).is_some();
-            }
-            Action::SaveTimeline => timeline.save(&self.root),
-            Action::Install => {
-                let (root, manifest) = (self.root.clone(), self.local.manifest.get().clone());
-                let artifacts = self.uplink.artifacts();
-                // After the first start of k3s, only an upgrade may switch versions.
-                let (may_replace, meter) = (!self.local.saved.started, self.meter.clone());
-                self.installing = Some(tokio::task::spawn_blocking(move || {
-                    (manifest.number, prepare(&root, &manifest, artifacts, may_replace, &meter))
-                }));
-            }
-            Action::RestartK3s(why) => {
-                tracing::info!(unit, "restarting k3s {why}");
-                problems.check(Topic::Systemd, units::restart(unit).await);
-                self.seen.unit.process = None;
-            }
-            Action::Retire => {
-                if problems
-                    .check(Topic::Record, restore::retire(&self.root, self.local.restored).await)
-                    .is_some()
-                {
-                    self.seen.unit.process = None;
-                    self.memory.install_again();
-                }
-            }
-            Action::RemoveGrant => drop(problems.check(Topic::Grant, self.root.remove(GRANT))),
-            Action::StartK3s => {
-                tracing::info!(unit, "starting");
-                if timeline.started_k3s_ms.is_none() {
-                    begins(&self.root, "joined");
-                }
-                if problems.check(Topic::Systemd, units::start(unit).await).is_some() {
-                    timeline.started_k3s_ms.get_or_insert(now_ms);
-                    timeline.save(&self.root);
-                }
-            }
-            Action::Joined { started_ms } => {
-                begins(&self.root, "ready");
-                timeline.add(&self.root, "joined", started_ms, now_ms);
-            }
-        }
     }
 
     fn installed(&mut self, manifest: Number, done: &Result<Prepared, PrepareError>) {

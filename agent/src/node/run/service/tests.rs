@@ -5,6 +5,7 @@ use crate::node::adopted::journal::Journal;
 use crate::node::k3s::token_store::system_rng;
 use crate::node::run::accept;
 use crate::node::run::prepare::Span;
+use crate::node::run::round::Action;
 use crate::state::{MANIFEST, Numbers, SEEN};
 use crate::testing::{Cluster, Newer, ROOT, Scratch, loopback, node, online_key, tls_acceptor};
 use muster_protocol::grant::{self, Command};
