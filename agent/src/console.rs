@@ -3,15 +3,16 @@
 //! The status is shown again whenever it changes, so that a photo of the screen has everything.
 //! There is no shell.
 
+/// Opens the consoles and writes to them.
+mod device;
+
+pub(crate) use device::{Console, open, open_all};
+
 use muster_protocol::keys::Fingerprint;
-use nix::poll::{PollFd, PollFlags, PollTimeout};
 use nix::time::{ClockId, clock_gettime};
-use std::fs::File;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::net::Ipv4Addr;
-use std::os::fd::AsFd;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The status that people see on the console.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -112,47 +113,9 @@ fn pieces(word: &str, width: usize) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The kernel's consoles and the first serial port. The kernel may not use that port, because the command
-/// line built into a UKI is ignored when iPXE passes its own.
-pub fn names(root: &Path) -> Vec<String> {
-    let active = std::fs::read_to_string(root.join("sys/class/tty/console/active")).unwrap_or_default();
-    let mut names: Vec<String> = active.split_whitespace().map(str::to_owned).collect();
-    let port = |name: &str| std::fs::read_to_string(root.join("sys/class/tty").join(name).join("type"));
-    // Type 0 is a slot of the driver without a chip behind it.
-    for serial in ["ttyS0", "ttyAMA0"] {
-        let there = port(serial).is_ok_and(|kind| kind.trim() != "0");
-        if there && !names.iter().any(|name| name == serial) {
-            names.push(serial.into());
-        }
-    }
-    names.retain(|name| name.bytes().all(|c| c.is_ascii_alphanumeric()));
-    names
-}
-
 /// Whether this console is a virtual terminal, such as `tty0`. All others are like serial ports.
 pub(crate) fn is_screen(name: &str) -> bool {
     name.strip_prefix("tty").is_some_and(|number| number.parse::<u8>().is_ok())
-}
-
-pub(crate) fn open_all(root: &Path) -> Vec<File> {
-    open(root, |_| true)
-}
-
-/// Opens the consoles whose name is `wanted`.
-pub(crate) fn open(root: &Path, wanted: fn(&str) -> bool) -> Vec<File> {
-    let active = std::fs::read_to_string(root.join("sys/class/tty/console/active")).unwrap_or_default();
-    let mut consoles = Vec::new();
-    for name in names(root).into_iter().filter(|name| wanted(name)) {
-        let path: PathBuf = root.join("dev").join(&name);
-        // Without O_NONBLOCK, a serial port with flow control could block PID 1.
-        let options = libc::O_NOCTTY | libc::O_NONBLOCK;
-        let Ok(console) = File::options().write(true).custom_flags(options).open(path) else { continue };
-        if !active.split_whitespace().any(|known| known == name) {
-            set_speed(&console);
-        }
-        consoles.push(console);
-    }
-    consoles
 }
 
 /// Writes a line to every serial port. The node service uses this for important steps, because its log goes to
@@ -164,7 +127,7 @@ pub(crate) fn say(root: &Path, text: &str) {
 /// Writes text to every serial port.
 pub(crate) fn print(root: &Path, text: &str) {
     let text = text.replace('\n', "\r\n");
-    open(root, |name| !is_screen(name)).iter().for_each(|port| write(port, text.as_bytes()));
+    open(root, |name| !is_screen(name)).iter().for_each(|port| port.write(text.as_bytes()));
 }
 
 /// The time since the kernel started, in the format of the kernel's log.
@@ -174,36 +137,8 @@ pub(crate) fn time_stamp() -> String {
     format!("[{:5}.{:06}]", now.0, now.1)
 }
 
-/// Sets the port to 115200 8N1. Ports that the kernel does not use start at 9600.
-fn set_speed(port: &File) {
-    use nix::sys::termios::{BaudRate, SetArg, cfmakeraw, cfsetspeed, tcgetattr, tcsetattr};
-    let Ok(mut settings) = tcgetattr(port) else { return };
-    cfmakeraw(&mut settings);
-    if cfsetspeed(&mut settings, BaudRate::B115200).is_ok() {
-        // If this fails, the port shows garbage.
-        let _unset = tcsetattr(port, SetArg::TCSANOW, &settings);
-    }
-}
-
-/// Writes to a console. If it accepts nothing for 200 ms, the rest of the text is dropped.
-pub(crate) fn write(mut console: &File, mut bytes: &[u8]) {
-    while !bytes.is_empty() {
-        match console.write(bytes) {
-            Ok(0) => return,
-            Ok(n) => bytes = bytes.get(n..).unwrap_or_default(),
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                let mut ready = [PollFd::new(console.as_fd(), PollFlags::POLLOUT)];
-                if nix::poll::poll(&mut ready, PollTimeout::from(200_u16)) != Ok(1) {
-                    return;
-                }
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            Err(_) => return,
-        }
-    }
-}
-
 /// Asks the person at the terminal. Without a terminal, the answer is empty.
+#[allow(clippy::print_stderr, reason = "only commands at a terminal ask")]
 pub(crate) fn prompt(question: &str) -> std::io::Result<String> {
     let mut typed = String::new();
     if std::io::stdin().is_terminal() {

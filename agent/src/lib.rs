@@ -4,6 +4,9 @@
 //! The kernel starts [`init`], which detects the hardware, asks the provisioner, and then runs [`install`] or boots the
 //! installed system. There, systemd starts [`node`]. On a machine that keeps its own system, [`adopt`] comes first.
 
+// `println!` and its kin panic when a write fails, as on a serial port without a chip. Use the log.
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 /// PID 1 of the boot image.
 pub mod init;
 
@@ -14,6 +17,7 @@ pub mod detect;
 pub mod install;
 
 /// Machines that keep their own system: how the agent is added to it, and removed.
+#[allow(clippy::print_stdout, clippy::print_stderr, reason = "a command at a terminal")]
 pub mod adopt;
 /// Reads and sets the clocks.
 pub mod clock;

@@ -1,14 +1,15 @@
 //! The log. PID 1 writes to the kernel's log and every console, the node service to stderr.
 //!
 //! Each event is one plain line. The last lines are kept in memory, so that a failed boot can report them.
+//! Errors of the outputs are ignored, because there is no other place to report them.
 
-use crate::console;
+use crate::console::{self, Console};
 use std::collections::VecDeque;
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -20,44 +21,39 @@ const LONGEST: usize = 600;
 
 /// The log of this process.
 pub struct Log {
-    inner: Mutex<Outputs>,
+    /// Outside the lock, so that a panic can be shown whoever holds it.
+    consoles: OnceLock<Vec<Console>>,
+    stamped: bool,
+    inner: Mutex<Lines>,
 }
 
-struct Outputs {
+#[derive(Default)]
+struct Lines {
     kmsg: Option<File>,
-    consoles: Vec<File>,
-    stderr: bool,
-    stamped: bool,
+    /// The lines of PID 1 from before [`Log::attach`].
+    early: String,
     kept: VecDeque<String>,
 }
 
 impl Log {
     /// A log for a service or a command, on stderr. journald adds the time.
     pub fn to_stderr() -> Self {
-        Self::new(false)
+        Self { consoles: Vec::new().into(), stamped: false, inner: Mutex::default() }
     }
 
-    /// A log for PID 1, on stderr with time stamps until [`Self::attach`] opens the consoles.
+    /// A log for PID 1, with time stamps. It holds its lines back until [`Self::attach`] opens the consoles.
     pub fn of_pid_1() -> Self {
-        Self::new(true)
+        Self { consoles: OnceLock::new(), stamped: true, inner: Mutex::default() }
     }
 
     /// Opens the kernel's log and all consoles, once `/dev` is mounted.
     /// stderr is used only if there is no console.
     pub fn attach(&self, root: &Path) {
-        let kmsg = File::options().write(true).open(root.join("dev/kmsg")).ok();
-        let consoles = console::open_all(root);
         self.with(|inner| {
-            inner.stderr = consoles.is_empty();
-            inner.kmsg = kmsg;
-            inner.consoles = consoles;
+            inner.kmsg = File::options().write(true).open(root.join("dev/kmsg")).ok();
+            self.consoles.get_or_init(|| console::open_all(root));
+            self.show_at_once(&std::mem::take(&mut inner.early));
         });
-    }
-
-    fn new(stamped: bool) -> Self {
-        let inner =
-            Outputs { kmsg: None, consoles: Vec::new(), stderr: true, stamped, kept: VecDeque::new() };
-        Self { inner: Mutex::new(inner) }
     }
 
     /// Makes this the log of the process.
@@ -77,18 +73,28 @@ impl Log {
 
     /// Shows text on all consoles without changes.
     pub fn show(&self, text: &str) {
-        self.with(|inner| {
-            for console in &inner.consoles {
-                console::write(console, text.replace('\n', "\r\n").as_bytes());
+        self.with(|_| self.show_at_once(text));
+    }
+
+    /// Like [`Self::show`], but without the lock, which a thread that panics may hold.
+    pub(crate) fn show_at_once(&self, text: &str) {
+        match self.consoles.get().filter(|consoles| !consoles.is_empty()) {
+            Some(consoles) => {
+                let text = text.replace('\n', "\r\n");
+                consoles.iter().for_each(|console| console.write(text.as_bytes()));
             }
-            if inner.stderr {
-                eprint!("{text}");
-            }
-        });
+            None => drop(std::io::stderr().write_all(text.as_bytes())),
+        }
+    }
+
+    /// Waits for serial ports to send what they have, before a reboot or the switch of the root.
+    pub(crate) fn drain(&self) {
+        self.consoles.get().into_iter().flatten().for_each(Console::drain);
     }
 
     fn line(&self, text: &str) {
         let stamp = console::time_stamp();
+        let shown = if self.stamped { format!("{stamp} muster: {text}\n") } else { format!("{text}\n") };
         self.with(|inner| {
             if let Some(kmsg) = &mut inner.kmsg {
                 // 15 means facility "user", level "debug". The kernel keeps such lines, but does not print
@@ -96,13 +102,9 @@ impl Log {
                 // If the kernel drops a line, the consoles still have it.
                 let _lost = kmsg.write_all(format!("<15>muster: {text}\n").as_bytes());
             }
-            for console in &inner.consoles {
-                console::write(console, format!("{stamp} muster: {text}\r\n").as_bytes());
-            }
-            match (inner.stderr, inner.stamped) {
-                (true, true) => eprintln!("{stamp} muster: {text}"),
-                (true, false) => eprintln!("{text}"),
-                (false, _) => {}
+            match self.consoles.get() {
+                Some(_) => self.show_at_once(&shown),
+                None => inner.early.push_str(&shown),
             }
             if inner.kept.len() == KEPT {
                 inner.kept.pop_front();
@@ -111,7 +113,7 @@ impl Log {
         });
     }
 
-    fn with<T>(&self, work: impl FnOnce(&mut Outputs) -> T) -> T {
+    fn with<T>(&self, work: impl FnOnce(&mut Lines) -> T) -> T {
         // After a panic in another thread, the log can still be used.
         work(&mut self.inner.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
@@ -181,6 +183,23 @@ impl Visit for Line {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::scratch;
+
+    #[test]
+    fn every_line_reaches_the_screen_although_the_serial_port_fails() {
+        let root = scratch();
+        root.write("/sys/class/tty/console/active", b"ttyS0 tty0\n", 0o644).unwrap();
+        root.write("/dev/tty0", b"", 0o644).unwrap();
+        std::os::unix::fs::symlink("/dev/full", root.path("/dev/ttyS0")).unwrap();
+        let log = Log::of_pid_1();
+        log.line("early");
+        log.attach(root.as_path());
+        log.line("late");
+        log.with(|_locked| log.show_at_once("panic\n"));
+        let screen = std::fs::read_to_string(root.path("/dev/tty0")).unwrap();
+        let words: Vec<_> = screen.lines().filter_map(|line| line.rsplit(' ').next()).collect();
+        assert_eq!(words, ["early", "late", "panic"]);
+    }
 
     #[test]
     fn the_newest_lines_are_kept_and_escapes_are_not() {

@@ -132,6 +132,8 @@ fi
 
 # The kernel opens /dev/console for PID 1 before anything is mounted.
 mknod -m 600 "$root/dev/console" c 5 1
+# If it has no console, Rust's runtime opens /dev/null instead, and aborts without one.
+mknod -m 666 "$root/dev/null" c 1 3
 
 # --- one archive, the same bytes each time ---
 find "$root" -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +

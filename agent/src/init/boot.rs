@@ -198,6 +198,8 @@ fn switch(new: &Path) -> anyhow::Result<Infallible> {
         .context("moving the new root to /")?;
     nix::unistd::chroot(".").context("making it the root")?;
     std::env::set_current_dir("/").context("entering /")?;
+    // This closes the consoles.
+    end::drain_consoles();
     nix::unistd::execv(c"/sbin/init", &[c"/sbin/init"]).context("starting /sbin/init")
 }
 

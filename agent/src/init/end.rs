@@ -2,6 +2,7 @@
 
 use crate::console::{self, ConsoleStatus};
 use crate::log::Log;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::PollTimeout;
 use nix::sys::reboot::{RebootMode, reboot as reboot_now, set_cad_enabled};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -13,14 +14,16 @@ const READING_TIME: Duration = Duration::from_secs(30);
 
 static LOG: OnceLock<&'static Log> = OnceLock::new();
 
-/// Makes a panic in any thread show its message and reboot, because the end of PID 1 would be a kernel panic.
-/// Turns off Ctrl-Alt-Del, so that it cannot interrupt an install.
+/// Makes a panic in any thread show its message and reboot, because the end of PID 1 would be a kernel panic. The hook
+/// also runs with `panic = "abort"`. Turns off Ctrl-Alt-Del, so that it cannot interrupt an install.
 pub(super) fn prepare(log: &'static Log) {
     if LOG.set(log).is_ok() {
         std::panic::set_hook(Box::new(|panic| {
-            show_and_reboot(&ConsoleStatus::default(), &format!("bug in the agent: {panic}"))
+            count_down(&ConsoleStatus::default(), &format!("bug in the agent: {panic}"))
         }));
     }
+    // stderr is `/dev/console`. The log uses it if it finds no console in `/sys`.
+    let _blocking = fcntl(std::io::stderr(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK));
     if let Err(error) = set_cad_enabled(false) {
         tracing::debug!(%error, "cannot turn off Ctrl-Alt-Del");
     }
@@ -29,26 +32,39 @@ pub(super) fn prepare(log: &'static Log) {
 /// Shows `why` on every console, waits and reboots.
 pub(super) fn show_and_reboot(status: &ConsoleStatus, why: &str) -> ! {
     tracing::error!("{}", why.replace('\n', "; "));
-    if let Some(log) = LOG.get() {
-        let status = ConsoleStatus {
-            state: "failed".into(),
-            reason: Some(why.replace('\n', " - ")),
-            ..status.clone()
-        };
-        log.show(&console::block(&status));
-    }
-    tracing::error!("rebooting in {} seconds", READING_TIME.as_secs());
+    count_down(status, why)
+}
+
+/// Runs in the panic hook, so neither it nor what it calls may take the log's lock.
+fn count_down(status: &ConsoleStatus, why: &str) -> ! {
+    let reason = Some(why.replace('\n', " - "));
+    show(&console::block(&ConsoleStatus { state: "failed".into(), reason, ..status.clone() }));
+    show(&format!("muster: rebooting in {} seconds\n", READING_TIME.as_secs()));
     pause(READING_TIME);
     reboot()
 }
 
 /// Flushes the disks and reboots.
 pub(super) fn reboot() -> ! {
+    stop(RebootMode::RB_AUTOBOOT)
+}
+
+fn stop(mode: RebootMode) -> ! {
     nix::unistd::sync();
-    let refused = reboot_now(RebootMode::RB_AUTOBOOT);
-    tracing::error!(?refused, "the kernel refuses to reboot");
+    drain_consoles();
+    let refused = reboot_now(mode);
+    show(&format!("muster: error: the kernel refuses {mode:?}: {refused:?}\n"));
     // The end of PID 1 is a kernel panic. `panic=30` on the command line then reboots.
     std::process::exit(1)
+}
+
+fn show(text: &str) {
+    LOG.get().inspect(|log| log.show_at_once(text));
+}
+
+/// Waits for serial ports to send the last lines.
+pub(super) fn drain_consoles() {
+    LOG.get().inspect(|log| log.drain());
 }
 
 /// Sleeps and reaps orphaned processes meanwhile.

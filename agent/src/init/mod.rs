@@ -77,10 +77,10 @@ const AFTER_FAILURE: Duration = Duration::from_secs(10);
 pub fn run() -> ! {
     let began_ms = uptime_ms();
     let log = Log::of_pid_1().install();
+    end::prepare(log);
     let kernel = kernel_release();
     // The first line: its time stamp shows when PID 1 started.
     tracing::info!("muster-agent {} as PID 1, kernel {kernel}", env!("CARGO_PKG_VERSION"));
-    end::prepare(log);
     let mut machine = Machine::new(log, kernel, began_ms);
     let failed = run_until_error(&mut machine);
     end::show_and_reboot(&machine.console_status(), &format!("{failed:#}"))

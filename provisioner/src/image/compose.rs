@@ -52,8 +52,8 @@ pub fn boot_image(base: &BaseParts, own: &ClusterParts<'_>) -> Result<Vec<u8>, C
     })?)
 }
 
-/// The last console becomes `/dev/console`, where the kernel and the agent write. This is the serial one,
-/// because machines without a screen have it, and a screen shows the kernel's lines all the same.
+/// The kernel and the agent write to both consoles. The last one becomes `/dev/console`, which systemd uses. That is
+/// `tty0`, because it accepts text also without a screen. A serial port without a chip fails every write.
 pub fn command_line(arch: Arch) -> String {
     let serial = match arch {
         Arch::X86_64 => "ttyS0,115200",
@@ -61,7 +61,7 @@ pub fn command_line(arch: Arch) -> String {
     };
     // `panic=30`: the last messages stay readable, then the machine tries again. `loglevel=4`: only warnings,
     // because all messages of the drivers would take seconds on a serial line.
-    format!("console=tty0 console={serial} panic=30 loglevel=4")
+    format!("console={serial} console=tty0 panic=30 loglevel=4")
 }
 
 /// systemd-boot shows and sorts its entries by this.

@@ -18,7 +18,7 @@ use serde_json::json;
 use std::path::Path;
 
 const MIB: u64 = 1 << 20;
-const COMMAND_LINE: &str = "console=tty0 console=ttyS0,115200 panic=5 loglevel=4";
+const COMMAND_LINE: &str = "console=ttyS0,115200 console=tty0 panic=5 loglevel=4";
 const TRYING: &str = "trying the new system";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -19,6 +19,7 @@ pub(crate) mod local;
 /// The gate's own record, and the facts about k3s's datastore.
 pub mod record;
 /// Makes this server the only one, after the others are lost.
+#[allow(clippy::print_stdout, clippy::print_stderr, reason = "a command at a terminal")]
 pub mod recover;
 /// Why k3s may not start.
 pub mod refusal;

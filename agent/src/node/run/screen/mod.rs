@@ -41,7 +41,7 @@ impl Consoles {
         if is_new || self.painted.as_ref().is_some_and(|(_, at_ms)| now_ms >= at_ms + REPAINT_MS) {
             let bytes = paint(&page.text, is_new);
             let screens = console::open(root.as_path(), is_screen);
-            screens.iter().for_each(|screen| console::write(screen, bytes.as_bytes()));
+            screens.iter().for_each(|screen| screen.write(bytes.as_bytes()));
             self.painted = Some((page.clone(), now_ms));
         }
         if self.printed.as_ref().is_none_or(|(printed, at_ms)| is_due(printed, page, now_ms - at_ms)) {
