@@ -58,15 +58,14 @@ find "$root/usr/lib/modules/$release" -name '*.ko.zst' -exec modinfo -F firmware
 done
 
 # --- our files, links and masks ---
-# What Debian's scripts left behind and a read-only root with its own data elsewhere must not have; sshd and
-# logind start when somebody calls (kubelet does, for graceful shutdown). rpcbind listens on every address: only an NFSv3
+# What Debian's scripts left behind and a read-only root with its own data elsewhere must not have; sshd
+# starts when somebody calls. rpcbind listens on every address: only an NFSv3
 # mount with locks starts it. The names for iSCSI and NVMe would be the same on all nodes. udev's hardware database has
 # vendors' names and keyboards: 13 MB, and udev would search it for every device. Some of its rules are for desktops.
 rm -rf "$root"/etc/ssh/ssh_host_* "$root"/etc/{hosts,resolv.conf,hostname,machine-id,mtab} "$root"/etc/init.d \
     "$root"/etc/rc?.d "$root"/etc/cron.* "$root"/etc/systemd/system/*.wants/{getty@tty1,e2scrub_reap}.service \
     "$root"/etc/systemd/system/timers.target.wants/{dpkg-db-backup,e2scrub_all}.timer \
     "$root"/etc/systemd/system/multi-user.target.wants/ssh.service \
-    "$root"/usr/lib/systemd/system/multi-user.target.wants/systemd-logind.service \
     "$root"/etc/systemd/system/{multi-user.target.wants/rpcbind.service,sockets.target.wants/rpcbind.socket} \
     "$root"/etc/nvme/host{id,nqn} "$root"/etc/iscsi/initiatorname.iscsi \
     "$root"/usr/lib/udev/hwdb.{d,bin} \

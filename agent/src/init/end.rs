@@ -49,6 +49,11 @@ pub(super) fn reboot() -> ! {
     stop(RebootMode::RB_AUTOBOOT)
 }
 
+/// Flushes the disks and switches the machine off.
+pub(super) fn power_off() -> ! {
+    stop(RebootMode::RB_POWER_OFF)
+}
+
 fn stop(mode: RebootMode) -> ! {
     nix::unistd::sync();
     drain_consoles();

@@ -9,6 +9,7 @@ use super::key::{KeyStorage, NodeKey};
 use super::network::Net;
 use super::own_disk::{self, OwnDisk};
 use super::ports::{Port, port_to};
+use super::power_button::PowerButton;
 use super::report::blank_status;
 use super::timeline::{Timeline, timed};
 use crate::clock::uptime_ms;
@@ -42,6 +43,7 @@ pub(super) struct Machine {
     /// This boot is a trial, and its guard runs.
     pub is_guarded: bool,
     pub coldplug: Coldplug,
+    pub power_button: PowerButton,
     pub trust: Option<Trust>,
     pub inventory: Option<Inventory>,
     pub own_disk: Option<OwnDisk>,
@@ -74,6 +76,7 @@ impl Machine {
             kernel,
             build_id: super::trial::build_id(),
             is_guarded: false,
+            power_button: PowerButton::default(),
             trust: None,
             inventory: None,
             own_disk: None,

@@ -58,6 +58,8 @@ mod trial;
 
 /// Reboots, and reaps orphaned processes.
 mod end;
+/// Notices a press of the power button.
+mod power_button;
 
 pub use decide::slots;
 
@@ -154,6 +156,9 @@ fn start_over(machine: &mut Machine) -> anyhow::Result<Option<BootOutcome>> {
 
 /// Returns only if no slot could be mounted. Then the machine asks again.
 fn end_boot(machine: &mut Machine, end: BootOutcome) -> anyhow::Result<()> {
+    if machine.power_button.was_pressed() {
+        power_off(machine);
+    }
     match end {
         BootOutcome::Restart => end::reboot(),
         BootOutcome::Boot { .. } => match boot::boot(machine) {
@@ -175,10 +180,27 @@ fn end_boot(machine: &mut Machine, end: BootOutcome) -> anyhow::Result<()> {
 fn in_background(machine: &mut Machine) -> anyhow::Result<Decision> {
     let background = machine.background.take().context("the network was not started")?;
     let mut net = machine.net.take().context("the network was not started")?;
-    let decision = background.run(ask::ask(machine, &mut net));
+    let button = std::mem::take(&mut machine.power_button);
+    let decision = background.run(async {
+        tokio::select! {
+            biased;
+            () = button.pressed() => None,
+            decision = ask::ask(machine, &mut net) => Some(decision),
+        }
+    });
+    let Some(decision) = decision else { power_off(machine) };
+    machine.power_button = button;
     machine.net = Some(net);
     machine.background = Some(background);
     decision
+}
+
+fn power_off(machine: &mut Machine) -> ! {
+    tracing::info!("the power button was pressed; switching off");
+    if let Some(Err(error)) = machine.own_disk.as_mut().map(own_disk::OwnDisk::release) {
+        tracing::warn!("{error:#}");
+    }
+    end::power_off()
 }
 
 /// Random bits for jitter of the retries.

@@ -5,6 +5,7 @@ use super::machine::Machine;
 use super::network::Net;
 use super::own_disk::{OwnDisk, is_settled, markers};
 use super::ports::Setup;
+use super::power_button::PowerButton;
 use super::timeline::timed;
 use super::{coldplug, decide, earliest_time, end, inventory, key, loader, mounts, trial};
 use crate::clock::uptime_ms;
@@ -110,6 +111,7 @@ fn modules(machine: &mut Machine) -> anyhow::Result<()> {
     }
     machine.coldplug.load("efi_pstore");
     tracing::info!(loaded, "drivers");
+    machine.power_button = PowerButton::open(Path::new("/"));
     Ok(())
 }
 
