@@ -1,4 +1,4 @@
-//! Loads the drivers of all devices, like udev's coldplug: it looks up each `modalias` below `/sys/devices`.
+//! Loads the drivers of all devices, like udev's coldplug: it looks up the alias of each device in `/sys`.
 //!
 //! Drivers can bring new devices, so the boot repeats this while it waits for disks or the network.
 
@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 
 pub(super) struct Coldplug {
     index: Index,
-    devices: PathBuf,
     seen: BTreeSet<String>,
     loaded: BTreeSet<PathBuf>,
 }
@@ -22,7 +21,7 @@ const DEPTH: usize = 32;
 impl Coldplug {
     pub(super) fn new(release: &str) -> Self {
         let index = Index::read(&Path::new("/lib/modules").join(release));
-        Self { index, devices: "/sys/devices".into(), seen: BTreeSet::new(), loaded: BTreeSet::new() }
+        Self { index, seen: BTreeSet::new(), loaded: BTreeSet::new() }
     }
 
     pub(super) fn has_modules(&self) -> bool {
@@ -31,12 +30,8 @@ impl Coldplug {
 
     /// Loads the drivers of new devices. Returns how many modules were loaded.
     pub(super) fn pass(&mut self) -> usize {
-        let mut new = Vec::new();
-        modaliases(&self.devices, DEPTH, &mut |alias| {
-            if !self.seen.contains(&alias) {
-                new.push(alias);
-            }
-        });
+        let mut new = aliases(Path::new("/sys"));
+        new.retain(|alias| !self.seen.contains(alias));
         let before = self.loaded.len();
         for alias in new {
             let wanted: Vec<String> = self.index.wanted(&alias).into_iter().map(str::to_owned).collect();
@@ -84,6 +79,23 @@ pub(super) fn install_modprobe() -> std::io::Result<()> {
     }
 }
 
+/// Devices on these buses have no file `modalias`, and name their alias only in `uevent`: eMMC, and the Ethernet part of a
+/// ConnectX-3. Nearly every directory has a `uevent`, so the others are not read.
+const UEVENT_BUSES: [&str; 2] = ["mmc", "auxiliary"];
+
+fn aliases(sys: &Path) -> Vec<String> {
+    let mut found = Vec::new();
+    modaliases(&sys.join("devices"), DEPTH, &mut |alias| found.push(alias));
+    for bus in UEVENT_BUSES {
+        for device in fs::read_dir(sys.join("bus").join(bus).join("devices")).into_iter().flatten().flatten()
+        {
+            let uevent = fs::read_to_string(device.path().join("uevent")).unwrap_or_default();
+            found.extend(uevent.lines().filter_map(|line| line.strip_prefix("MODALIAS=")).map(str::to_owned));
+        }
+    }
+    found
+}
+
 fn modaliases(folder: &Path, depth: usize, found: &mut dyn FnMut(String)) {
     let Ok(entries) = fs::read_dir(folder) else { return };
     for entry in entries.flatten() {
@@ -114,5 +126,20 @@ fn insert(file: &Path) -> Result<(), Errno> {
         // Already built in or loaded.
         Ok(()) | Err(Errno::EEXIST) => Ok(()),
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::scratch;
+
+    #[test]
+    fn an_emmc_names_its_driver_only_in_its_uevent() {
+        let root = scratch();
+        root.write("/sys/devices/pci0000:00/0000:00:1a.0/modalias", b"pci:v8086\n", 0o644).unwrap();
+        let uevent = b"MMC_TYPE=MMC\nMMC_NAME=DA4064\nMODALIAS=mmc:block\n";
+        root.write("/sys/bus/mmc/devices/mmc0:0001/uevent", uevent, 0o644).unwrap();
+        assert_eq!(aliases(&root.path("/sys")), ["pci:v8086", "mmc:block"]);
     }
 }
