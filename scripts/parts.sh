@@ -32,3 +32,4 @@ joined lab-systems
 images/lab/k3s-standin.sh
 images/lab/kata.sh
 images/lab/chrony.sh >/dev/null
+images/lab/nic-roms.sh >/dev/null

@@ -1,7 +1,7 @@
 //! Reads the machines in a `cluster.toml`, and chooses the lab's hardware for each by its class.
 
 use crate::machine::hardware::{DGX_SPARK, NUC, THINKCENTRE, WORKSTATION};
-use crate::machine::{Arch, Bus, DiskSpec, First, Hardware, Spec};
+use crate::machine::{Arch, Bus, DiskSpec, First, Hardware, NicModel, NicSpec, ORDINARY_PC, Spec, Variant};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use std::path::Path;
@@ -59,7 +59,20 @@ pub fn one_of_each(all: &[Declared]) -> Vec<String> {
 /// The hardware of the chosen machines.
 pub fn specs(all: &[Declared], chosen: &[Declared]) -> Result<Vec<Spec>> {
     let placed = all.iter().enumerate().filter(|(_, machine)| chosen.contains(machine));
-    placed.map(|(place, machine)| spec(machine, place)).collect()
+    let varied =
+        |spec: Spec, place| if spec.arch == Arch::X86_64 { spec.with(variants(place)) } else { spec };
+    placed.map(|(place, machine)| Ok(varied(spec(machine, place)?, place))).collect()
+}
+
+/// What the x86-64 machine at this position of the file has besides, or instead of, virtio devices.
+fn variants(place: usize) -> &'static [Variant] {
+    match place {
+        0 => ORDINARY_PC,
+        1 => &[Variant::Disk(Bus::Scsi)],
+        3 => &[Variant::Display, Variant::Disk(Bus::Nvme4k)],
+        6 => &[Variant::Nic(NicModel::Intel), Variant::SecondPort, Variant::LateLink],
+        _ => &[],
+    }
 }
 
 /// Muster by itself installs only on disks of 24 GiB or more. The file behind the disk is sparse.
@@ -79,10 +92,14 @@ pub fn spec(machine: &Declared, place: usize) -> Result<Spec> {
         other => bail!("machine `{}`: the lab has no hardware of class `{other}`", machine.name),
     };
     let serial = machine.serial.clone().unwrap_or_else(|| format!("LAB{:04}", place + 1));
+    let nic = |mac: &String| NicSpec { mac: mac.clone(), model: NicModel::Virtio, has_cable: true };
     Ok(Spec {
         name: machine.name.clone(),
         arch,
-        macs: machine.mac.clone(),
+        nics: machine.mac.iter().map(nic).collect(),
+        late_link: false,
+        display: false,
+        serial_port: true,
         hardware,
         uuid: format!("6d757374-6572-4c61-8062-{:012x}", place + 1),
         disks: vec![DiskSpec { bus, size: DISK, serial: format!("DISK-{serial}") }],

@@ -87,7 +87,7 @@ fn apply(line: &str, machines: &mut [Machine]) -> Result<()> {
     match *line.split_whitespace().collect::<Vec<_>>() {
         [] => {}
         ["on", name] => find(machines, name)?.power_on()?,
-        ["off", name] => find(machines, name)?.power_off(Duration::from_secs(30))?,
+        ["off", name] => find(machines, name)?.shut_down(Duration::from_secs(180))?,
         ["cut", name] => apply(&format!("cut {name} {}", clock_ms()), machines)?,
         ["cut", name, seed] => {
             for cut in find(machines, name)?.power_cut(seed.parse().context("seed")?)? {

@@ -33,6 +33,7 @@ fn set_up(test: &str, status: &str) -> PathBuf {
     for place in [
         "bin",
         "cache/netboot/x86_64-1",
+        "cache/nic-roms",
         "cache/node/x86_64-1",
         "cache/k3s/v1.36.3+k3s1/x86_64",
         "cache/kata/4.1.0/x86_64",

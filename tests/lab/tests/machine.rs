@@ -36,8 +36,8 @@ fn asks_the_network(test: &str, arch: Arch, qemu: &str) {
     machine.power_on().unwrap();
     machine.wait_console("Start PXE over IPv4", 4 * MINUTE).unwrap();
     foreign_server_said(&folder, "DHCPOFFER(eth0) 10.77.0.1");
-    foreign_server_said(&folder, &machine.spec().macs[0]);
-    machine.power_off(Duration::ZERO).unwrap();
+    foreign_server_said(&folder, &machine.spec().nics[0].mac);
+    machine.power_off();
     assert!(!machine.is_on() && machine.disk(0).unwrap().counters().unwrap().changes == 0);
 }
 
@@ -76,7 +76,7 @@ fn a_pulled_cable_stays_pulled_through_a_power_cycle() {
     let mark = machine.console().mark();
     machine.power_on().unwrap();
     machine.wait_console_after(mark, "Could not detect network connection", 4 * MINUTE).unwrap();
-    machine.power_off(Duration::ZERO).unwrap();
+    machine.power_off();
     machine.plug_link().unwrap();
     machine.power_on().unwrap();
     foreign_server_said(&folder, "DHCPOFFER(eth0) 10.77.0.1");

@@ -33,6 +33,16 @@ pub(super) fn partition(disk: &Disk, number: u64) -> Result<Range<u64>> {
     Ok(first * SECTOR..(last + 1) * SECTOR)
 }
 
+/// Whether the data partition was unmounted: its journal needs no recovery.
+pub(super) fn is_data_clean(disk: &Disk) -> Result<bool> {
+    /// `s_feature_incompat` in the superblock of ext4, and its flag INCOMPAT_RECOVER.
+    const FEATURES: u64 = 1024 + 0x60;
+    const RECOVER: u8 = 4;
+    let mut features = [0; 4];
+    disk.read(partition(disk, 4)?.start + FEATURES, &mut features)?;
+    Ok(features[0] & RECOVER == 0)
+}
+
 /// The first byte in which slot A differs from the image. `None` if they are the same.
 pub(super) fn differs(disk: &Disk, image: &Path) -> Result<Option<u64>> {
     let start = partition(disk, 2)?.start;

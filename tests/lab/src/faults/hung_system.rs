@@ -19,6 +19,10 @@ const STOPPED: &str = "Kernel panic";
 
 pub(super) fn run_test(site: &mut Site, thorough: bool) -> Result<Passed> {
     site.be_installed()?;
+    if !site.machine().spec().serial_port {
+        let since = site.power_cycle(0)?;
+        site.own_system(since)?;
+    }
     let seen = site.see("its address", LONG, |_, seen| seen.address.is_some())?;
     let address = seen.address.unwrap_or_default();
     let watchdog = site.muster.ssh(&address, &armed(60))?;

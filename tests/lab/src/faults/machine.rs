@@ -42,7 +42,7 @@ impl Site {
         &mut self.machines[0]
     }
 
-    /// Prints the end of the console after a failure, because CI may keep only this output. Leaves out the agent's
+    /// Prints the end of the console and the screen after a failure, because CI may keep only this output. Leaves out the agent's
     /// status table.
     pub(super) fn print_last_lines(&self) {
         const LINES: usize = 40;
@@ -57,6 +57,9 @@ impl Site {
                 line.at_ms,
                 line.text.chars().take(160).collect::<String>()
             );
+        }
+        if let Ok(screen) = self.machine().screen() {
+            println!("the screen of {}:\n{}", self.machine().name(), screen.trim());
         }
     }
 
@@ -77,6 +80,8 @@ impl Site {
     /// Cuts the power and switches the machine on again.
     pub(super) fn power_cycle(&mut self, seed: u64) -> Result<Since> {
         self.machine_mut().power_cut(seed)?;
+        // The tests that cut the power read the console.
+        self.machine_mut().set_serial_port(true)?;
         self.power_on()
     }
 
@@ -99,8 +104,13 @@ impl Site {
 
     /// Waits until the machine runs the system on its own disk. Returns the seconds since its power-on.
     pub(super) fn own_system(&mut self, since: Since) -> Result<f64> {
-        self.hear(since, SWITCHING, LONG).context("it did not go into its own disk's system")?;
-        self.see("the installed system's service", AGENT, |answer, seen| {
+        let mut limit = AGENT;
+        if self.machine().spec().serial_port {
+            self.hear(since, SWITCHING, LONG).context("it did not go into its own disk's system")?;
+        } else {
+            limit += LONG;
+        }
+        self.see("the installed system's service", limit, |answer, seen| {
             let state = seen.state.as_deref().unwrap_or_default();
             // The provisioner may still show the boot before. An answer over the LAN is always new.
             let new = answer.source == "lan" || seen.steps_since(since.ms).any(|step| step == "node");

@@ -14,7 +14,10 @@ mod first_release;
 mod hung_system;
 mod joins;
 mod new_system;
+mod odd_hardware;
+mod ordinary_pc;
 mod own_system;
+mod power_button;
 mod power_cut;
 mod power_cycles;
 mod rough_boot;
@@ -22,7 +25,8 @@ mod secrets;
 mod usb_stick;
 
 use crate::arguments::Faults;
-use crate::machine::{Arch, Direct};
+use crate::machine::{Arch, Direct, ORDINARY_PC, Spec, Variant};
+use crate::site::muster::Muster;
 use crate::site::{self, Setup, Site, parts};
 use crate::{clock_ms, fleet, say, stop};
 use anyhow::{Context, Result, bail};
@@ -36,7 +40,7 @@ const MACHINES: [&str; 4] = ["mini-pc-1", "mini-pc-2", "mini-pc-3", "mini-pc-4"]
 
 /// What is not real in these tests.
 const STAND_INS: &[&str] = &[
-    "hardware: one QEMU machine (TCG) with the SMBIOS strings of a ThinkCentre M75q Gen 2, firmware OVMF; the cluster's servers are containers",
+    "hardware: QEMU (TCG) with the SMBIOS strings of a real mini PC, firmware OVMF; the cluster's servers are containers",
     "network: one bridge in network namespaces, dnsmasq as the foreign DHCP server",
     "disks: an NBD server with a volatile cache; a power cut is QEMU killed and unflushed writes kept, torn or lost",
     "k3s is a stand-in over a real etcd, Kata a handful of files",
@@ -56,34 +60,45 @@ words!(
         Joins = "joins",
         PowerCycles = "power-cycles",
         HungSystem = "hung-system",
+        PowerButton = "power-button",
         Secrets = "secrets",
         OwnSystem = "own-system",
         NewSystem = "new-system",
         UsbStick = "usb-stick",
         FirstRelease = "first-release",
+        OrdinaryPc = "ordinary-pc",
+        OddHardware = "odd-hardware",
     }
 );
 
 impl FaultTest {
     /// These take long, and need another cluster.
     fn runs_alone(self) -> bool {
-        matches!(self, Self::OwnSystem | Self::UsbStick | Self::NewSystem | Self::FirstRelease)
+        !Self::ALL.iter().take_while(|test| **test != Self::OwnSystem).any(|test| *test == self)
     }
 
     /// A site for this test and the following ones. Its machine is off.
     fn open(self, setup: &Setup, folder: &Path) -> Result<Site> {
         let mut site = Site::open(setup, &folder.join(self.word()))?;
-        let mut spec = fleet::spec(setup.declared.last().context("no machine is declared")?, 0)?;
-        if self == Self::OwnSystem {
-            own_system::hardware(&mut spec, &site.muster)?;
-        }
-        if self == Self::UsbStick {
-            spec.direct = Some(Direct::Stick(usb_stick::file(&site.muster)));
-        }
-        site.add(spec)?;
+        self.specs(setup, &site.muster)?.into_iter().try_for_each(|spec| site.add(spec))?;
         site.admit()?;
         servers::start(&mut site)?;
         Ok(site)
+    }
+
+    /// Its machines in QEMU.
+    fn specs(self, setup: &Setup, muster: &Muster) -> Result<Vec<Spec>> {
+        let mut spec = fleet::spec(setup.declared.last().context("no machine is declared")?, 0)?;
+        match self {
+            Self::OddHardware => return odd_hardware::specs(setup, muster),
+            Self::OwnSystem => own_system::hardware(&mut spec, muster)?,
+            Self::UsbStick => spec.direct = Some(Direct::Stick(usb_stick::file(muster))),
+            // They boot dozens of times, which is fastest with virtio.
+            Self::NewSystem | Self::FirstRelease => {}
+            Self::OrdinaryPc => spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]),
+            _ => spec = spec.with(ORDINARY_PC),
+        }
+        Ok(vec![spec])
     }
 
     fn run(self, site: &mut Site, asked: &Faults, seed: u64) -> Result<Passed> {
@@ -94,6 +109,9 @@ impl FaultTest {
             Self::Joins => joins::run_test(site),
             Self::PowerCycles => power_cycles::run_test(site, thorough, seed),
             Self::HungSystem => hung_system::run_test(site, thorough),
+            Self::PowerButton => power_button::run_test(site),
+            Self::OrdinaryPc => ordinary_pc::run_test(site),
+            Self::OddHardware => odd_hardware::run_test(site),
             Self::Secrets => secrets::run_test(site),
             Self::UsbStick => usb_stick::run_test(site),
             Self::OwnSystem => own_system::run_test(site, &asked.inputs.bin, seed),
@@ -152,9 +170,16 @@ fn setup(asked: &Faults) -> Result<Setup> {
     if asked.only.contains(&FaultTest::FirstRelease) {
         return first_release::setup();
     }
-    let machines = if asked.only.iter().any(|one| one.runs_alone()) { 1 } else { MACHINES.len() };
-    let declared = fleet::pick(fleet::read(&asked.inputs.config)?, &MACHINES.map(String::from)[..machines])?;
-    let mut setup = Setup::new(&asked.inputs, declared)?;
+    let declare = |names: &[&str]| {
+        let names: Vec<String> = names.iter().copied().map(String::from).collect();
+        Setup::new(&asked.inputs, fleet::pick(fleet::read(&asked.inputs.config)?, &names)?)
+    };
+    let mut setup = match asked.only[..] {
+        [FaultTest::OddHardware] => odd_hardware::setup(&asked.inputs)?,
+        [FaultTest::OrdinaryPc] => declare(&[MACHINES[0], MACHINES[3]])?,
+        [one] if one.runs_alone() => declare(&MACHINES[..1])?,
+        _ => declare(&MACHINES)?,
+    };
     setup.builds.push(parts::all(&asked.inputs.bin, Arch::X86_64, &setup.config, None)?);
     Ok(setup)
 }
@@ -175,7 +200,7 @@ mod tests {
     fn fault_tests_run_in_their_own_order_and_own_system_runs_alone() {
         use FaultTest::{HungSystem, OwnSystem, PowerCut};
         assert_eq!(picked(&[HungSystem, PowerCut]).unwrap(), [PowerCut, HungSystem]);
-        assert_eq!(picked(&[]).unwrap(), FaultTest::ALL[..6]);
+        assert_eq!(picked(&[]).unwrap(), FaultTest::ALL[..7]);
         assert!(picked(&[OwnSystem, PowerCut]).is_err());
     }
 }

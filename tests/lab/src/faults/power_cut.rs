@@ -1,6 +1,7 @@
 //! Fault test `power-cut`: one install with several power cuts, each in another step, and once without a cable. The seed
 //! decides which unflushed writes are kept, torn or lost. The machine must continue the install, and its marker must
-//! never say `installed` while the root partition differs from the image. The first boot is by PXE, the others by UEFI HTTP.
+//! never say `installed` while the root partition differs from the image. The first boot is by PXE, the next ones by UEFI HTTP.
+//! The last one is by PXE again, and without a serial port.
 
 use super::disk::{ESP, ROOT_A, differs, marker};
 use super::machine::{AGENT, LONG, Since, passed};
@@ -72,15 +73,21 @@ pub(super) fn run_test(site: &mut Site, thorough: bool, seed: u64) -> Result<Pas
     }
     // From here on, it starts its own system although it asks the network at every start.
     site.machine_mut().try_first(First::Network);
+    site.machine_mut().boot_by_http(false);
+    site.machine_mut().set_serial_port(false)?;
     let last = site.power_on()?;
-    site.hear(last, site.machine().spec().netboot_words(), LONG)?;
     let took = site.own_system(last)?;
+    site.see("the download of its boot image", AGENT, |_, seen| {
+        seen.steps_since(last.ms).any(|step| step == "boot-file")
+    })?;
+    // The boots of later tests are faster that way.
+    site.machine_mut().boot_by_http(true);
     ensure!(look(site)? == "installed", "its own system runs from a disk that is not installed");
     let number = site.one_install()?;
     let all = (site.now().ms - began.ms) as f64 / 1000.0;
     passed(
         format!(
-            "{} cuts and a pulled cable in one install (seeds from {seed} on), then its own system after {took:.0} s; order {number} carried out once, root identical to the image",
+            "{} cuts and a pulled cable in one install (seeds from {seed} on), then by PXE without a serial port its own system after {took:.0} s; order {number} carried out once, root identical to the image",
             places.len()
         ),
         json!({ "cuts": cuts, "own_system_s": took, "seconds": all, "order": number }),

@@ -13,7 +13,9 @@ use std::fs;
 const MEMORY: [&str; 2] = ["run", "tmp"];
 
 pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
-    site.be_installed()?;
+    if site.orders()?.done == 0 {
+        site.be_installed()?;
+    }
     site.muster.keep_answer("provisioner", &["status", "-o", "json"])?;
     site.muster.keep_bundle()?;
     site.stop_serve()?;

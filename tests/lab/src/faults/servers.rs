@@ -7,9 +7,9 @@ use system_tests::container::Container;
 use system_tests::machine::Machine;
 use system_tests::programs;
 
-/// Switches on all declared machines but the last.
+/// Switches on the declared machines that are not in QEMU. Those come last.
 pub(super) fn start(site: &mut Site) -> Result<()> {
-    for (n, declared) in (1..).zip(&site.declared[..site.declared.len() - 1]) {
+    for (n, declared) in (1..).zip(&site.declared[..site.declared.len() - site.machines.len()]) {
         let system = programs::debian_machine().context("scripts/parts.sh makes it")?;
         let mac = declared.mac.first().context("a server has a network card")?;
         let netns = site.lan.host(&declared.name, mac)?;

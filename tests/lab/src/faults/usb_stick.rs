@@ -13,9 +13,13 @@ pub(super) fn file(muster: &Muster) -> PathBuf {
     muster.folder.join("stick.img")
 }
 
+pub(super) fn make(muster: &Muster) -> Result<()> {
+    muster.run(&["image".as_ref(), "usb".as_ref(), file(muster).as_os_str()], Duration::from_secs(120))
+}
+
 pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     let stick = file(&site.muster);
-    site.muster.run(&["image".as_ref(), "usb".as_ref(), stick.as_os_str()], Duration::from_secs(120))?;
+    make(&site.muster)?;
     let written = std::fs::read(&stick)?;
     let joined = joins::run_test(site)?;
     site.one_install()?;

@@ -1,15 +1,18 @@
 //! Makes QEMU's command line from a machine's description. Pure.
 
+use super::devices::{self, USB};
 use super::firmware::Firmware;
-use super::spec::{Arch, Bus, Direct, First, Spec};
+use super::spec::{Arch, Direct, First, NicModel, Spec};
 use std::path::{Path, PathBuf};
 
 /// Where the machine is connected.
 #[derive(Debug)]
 pub(crate) struct Wiring {
     pub(crate) firmware: Firmware,
-    /// One tap for each MAC.
+    /// One tap for each NIC.
     pub(crate) taps: Vec<String>,
+    /// The directory with the ROMs of NICs.
+    pub(crate) roms: PathBuf,
     /// One NBD socket for each disk.
     pub(crate) disks: Vec<PathBuf>,
     pub(crate) qmp: PathBuf,
@@ -36,7 +39,6 @@ pub(crate) fn arguments(spec: &Spec, wiring: &Wiring, accel: &str) -> Vec<String
     out.two("-name", &format!("{},debug-threads=on", spec.name));
     out.two("-accel", accel);
     match spec.arch {
-        // There is no VGA, because with one EDK2 prints every line twice.
         Arch::X86_64 => {
             // Each device without a use is a driver to load and something that the firmware waits for.
             out.two("-machine", "q35,smm=off,vmport=off,i8042=off,sata=off,smbus=off");
@@ -58,9 +60,9 @@ pub(crate) fn arguments(spec: &Spec, wiring: &Wiring, accel: &str) -> Vec<String
         out.one(word);
     }
     out.two("-display", "none");
-    out.two("-vga", "none");
+    out.two("-vga", if spec.display { "std" } else { "none" });
     out.two("-chardev", "stdio,id=console,signal=off");
-    out.two("-serial", "chardev:console");
+    out.two("-serial", if spec.serial_port { "chardev:console" } else { "none" });
     out.two("-qmp", &format!("unix:{},server=on,wait=off", path(&wiring.qmp)));
     out.two("-device", "virtio-rng-pci");
     for (unit, (file, readonly)) in
@@ -91,8 +93,12 @@ pub(crate) fn arguments(spec: &Spec, wiring: &Wiring, accel: &str) -> Vec<String
     // They count from 1, because with -kernel QEMU itself uses 0.
     let (disk_index, nic_index) = match spec.first {
         First::Disk => (1, 1 + disks),
-        First::Network => (2, 1),
+        First::Network => (1 + spec.nics.len(), 1),
     };
+    let has_stick = matches!(spec.direct, Some(Direct::Stick(_)));
+    if has_stick || spec.nics.iter().any(|nic| nic.model == NicModel::Usb) {
+        out.two("-device", &format!("qemu-xhci,id={USB}"));
+    }
     for (n, (disk, socket)) in spec.disks.iter().zip(&wiring.disks).enumerate() {
         out.two(
             "-blockdev",
@@ -101,27 +107,16 @@ pub(crate) fn arguments(spec: &Spec, wiring: &Wiring, accel: &str) -> Vec<String
                 path(socket)
             ),
         );
-        let device = match disk.bus {
-            Bus::Virtio => "virtio-blk-pci",
-            Bus::Nvme => "nvme",
-        };
-        out.two(
-            "-device",
-            &format!("{device},drive=disk{n},serial={},bootindex={}", disk.serial, disk_index + n),
-        );
+        devices::disk(n, disk, disk_index + n).iter().for_each(|device| out.two("-device", device));
     }
-    for (n, (mac, tap)) in spec.macs.iter().zip(&wiring.taps).enumerate() {
+    for (n, (nic, tap)) in spec.nics.iter().zip(&wiring.taps).enumerate() {
         out.two("-netdev", &format!("tap,id=net{n},ifname={tap},script=no,downscript=no"));
-        let has_stick = matches!(spec.direct, Some(Direct::Stick(_)));
-        let boot = if n == 0 && !has_stick { format!(",bootindex={nic_index}") } else { String::new() };
-        // With an empty `romfile`, EDK2's own PXE client runs, and not QEMU's iPXE ROM.
-        out.two("-device", &format!("virtio-net-pci,netdev=net{n},mac={mac},romfile={boot}"));
+        out.two("-device", &devices::nic(n, nic, &path(&wiring.roms), (!has_stick).then_some(nic_index + n)));
     }
     match &spec.direct {
         None => {}
         Some(Direct::Efi(file)) => out.two("-kernel", &path(file)),
         Some(Direct::Stick(file)) => {
-            out.two("-device", "qemu-xhci");
             out.two("-drive", &format!("if=none,id=stick,format=raw,file={}", path(file)));
             out.two("-device", &format!("usb-storage,drive=stick,removable=on,bootindex={nic_index}"));
         }

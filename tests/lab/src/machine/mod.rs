@@ -4,21 +4,27 @@
 mod accel;
 mod arguments;
 mod console;
+mod devices;
 mod firmware;
 pub mod hardware;
+mod late_link;
 mod qmp;
+mod screen;
 mod spec;
 mod text;
+mod variant;
 
 pub use accel::emulated;
 pub use console::{Console, Echo, Line, Mark};
 pub use hardware::Hardware;
-pub use spec::{Arch, Bus, Direct, DiskSpec, First, Spec};
+pub use spec::{Arch, Bus, Direct, DiskSpec, First, NicModel, NicSpec, Spec};
+pub use variant::{ORDINARY_PC, Variant};
 
 use crate::child::Child;
-use crate::clock_ms;
 use crate::disk::{Cut, Disk};
 use crate::lan::{Lan, Place, Port};
+use crate::site::parts;
+use crate::{clock_ms, poll};
 use anyhow::{Context, Result, bail, ensure};
 use arguments::{Wiring, arguments, program};
 use firmware::Firmware;
@@ -60,8 +66,11 @@ impl Machine {
             let backing = folder.join(format!("{}.disk{n}", spec.name));
             disks.push(Disk::start(&socket, &backing, disk.size)?);
         }
-        let ports: Vec<Port> = spec.macs.iter().map(|_| lan.port()).collect::<Result<_>>()?;
+        let ports: Vec<Port> = spec.nics.iter().map(|_| lan.port()).collect::<Result<_>>()?;
+        ports.iter().zip(&spec.nics).try_for_each(|(port, nic)| port.link(nic.has_cable))?;
+        let needs_rom = spec.nics.iter().any(|nic| matches!(nic.model, NicModel::Intel | NicModel::Realtek));
         let wiring = Wiring {
+            roms: if needs_rom { parts::nic_roms()? } else { PathBuf::new() },
             firmware: Firmware::prepare(spec.arch, &folder, &spec.name)?,
             taps: ports.iter().map(|port| port.tap().to_owned()).collect(),
             disks: disks.iter().map(|disk| disk.socket().to_owned()).collect(),
@@ -123,6 +132,13 @@ impl Machine {
         self.spec.http = http;
     }
 
+    /// Adds or removes its serial port. The machine must be off.
+    pub fn set_serial_port(&mut self, is_there: bool) -> Result<()> {
+        ensure!(!self.is_on(), "{} is on", self.spec.name);
+        self.spec.serial_port = is_there;
+        Ok(())
+    }
+
     pub fn is_on(&self) -> bool {
         self.qemu.as_ref().is_some_and(|qemu| qemu.ended().is_none())
     }
@@ -142,11 +158,16 @@ impl Machine {
         // A killed QEMU leaves its socket behind.
         let _ = std::fs::remove_file(&self.wiring.qmp);
         let (qemu, output) = Child::start_piped(&self.spec.name, command, &log)?;
-        self.console.follow(output, self.echo.clone())?;
+        let mut echo = self.echo.clone();
+        if self.spec.late_link {
+            let cabled = (0..).zip(&self.spec.nics).filter(|(_, nic)| nic.has_cable).map(|(n, _)| n);
+            echo = Some(late_link::follow(self.wiring.qmp.clone(), cabled.collect(), echo));
+        }
+        self.console.follow(output, echo)?;
         self.qemu = Some(qemu);
-        if !self.plugged {
+        if !self.plugged || self.spec.nics.iter().any(|nic| !nic.has_cable) {
             // QEMU starts with the link up, also if the cable is unplugged.
-            self.set_link(false)?;
+            self.set_link(self.plugged)?;
         }
         Ok(())
     }
@@ -172,20 +193,19 @@ impl Machine {
         }
     }
 
-    /// Presses the power button, and gives the system the time `grace` to shut down. Then it ends QEMU, which flushes
-    /// the disks.
-    pub fn power_off(&mut self, grace: Duration) -> Result<()> {
-        let Some(qemu) = &self.qemu else { return Ok(()) };
-        if qemu.ended().is_none() && !grace.is_zero() {
-            // Firmware and boot image ignore the button. That is no error.
-            let _ = qmp::execute(&self.wiring.qmp, "system_powerdown", json!({}));
-            qemu.wait(grace)?;
-        }
-        if qemu.ended().is_none() {
-            qemu.stop();
-        }
+    /// Presses the power button of a machine that is on. Fails unless it switches itself off in time.
+    pub fn shut_down(&mut self, limit: Duration) -> Result<()> {
+        ensure!(self.is_on(), "{} is off already", self.spec.name);
+        self.wait_for_control()?;
+        qmp::execute(&self.wiring.qmp, "system_powerdown", json!({}))?;
+        self.wait_off(limit).context("it ignores its power button")?;
         self.qemu = None;
         Ok(())
+    }
+
+    /// Ends QEMU without a shutdown of the system. Its disks lose nothing that was written.
+    pub fn power_off(&mut self) {
+        self.qemu = None;
     }
 
     /// Cuts the power: kills QEMU, and its disks lose a random part of the unflushed writes.
@@ -225,9 +245,31 @@ impl Machine {
         self.console.wait_after(mark, words, limit).with_context(|| self.spec.name.clone())
     }
 
+    /// The text that Linux shows on the screen. `NAME.screen.ppm` keeps the picture, and `NAME.screen` the text.
+    pub fn screen(&self) -> Result<String> {
+        let file = std::path::absolute(self.folder.join(format!("{}.screen.ppm", self.spec.name)))?;
+        self.wait_for_control()?;
+        qmp::execute(&self.wiring.qmp, "screendump", json!({ "filename": file }))?;
+        let text = screen::text(&std::fs::read(&file)?)?;
+        std::fs::write(file.with_extension(""), &text)?;
+        Ok(text)
+    }
+
+    /// Waits until the screen shows this text.
+    pub fn wait_screen(&self, words: &str, limit: Duration) -> Result<()> {
+        let text = poll(limit, || self.screen(), |text| text.contains(words))?;
+        ensure!(
+            text.contains(words),
+            "the screen of {} never showed `{words}`:\n{}",
+            self.name(),
+            text.trim()
+        );
+        Ok(())
+    }
+
     fn cable(&mut self, up: bool) -> Result<()> {
         self.plugged = up;
-        self.ports.iter().try_for_each(|port| port.link(up))?;
+        self.ports.iter().zip(&self.spec.nics).try_for_each(|(port, nic)| port.link(up && nic.has_cable))?;
         if self.is_on() { self.set_link(up) } else { Ok(()) }
     }
 
@@ -239,9 +281,8 @@ impl Machine {
     fn set_link(&self, up: bool) -> Result<()> {
         let mut result = Ok(());
         self.wait_for_control()?;
-        for n in 0..self.ports.len() {
-            let arguments = json!({ "name": format!("net{n}"), "up": up });
-            result = result.and(qmp::execute(&self.wiring.qmp, "set_link", arguments).map(drop));
+        for (n, nic) in self.spec.nics.iter().enumerate() {
+            result = result.and(qmp::set_link(&self.wiring.qmp, n, up && nic.has_cable));
         }
         result.with_context(|| format!("cable of {}", self.spec.name))
     }
@@ -249,8 +290,8 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // At the end of a test, the system need not shut down.
-        let _ = self.power_off(Duration::ZERO);
+        // QEMU must end before its disks do.
+        self.power_off();
     }
 }
 

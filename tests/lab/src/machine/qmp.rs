@@ -28,3 +28,7 @@ pub(crate) fn execute(socket: &Path, command: &str, arguments: Value) -> Result<
     ask(json!({ "execute": "qmp_capabilities" }))?;
     ask(json!({ "execute": command, "arguments": arguments }))
 }
+
+pub(super) fn set_link(socket: &Path, nic: usize, up: bool) -> Result<()> {
+    execute(socket, "set_link", json!({ "name": format!("net{nic}"), "up": up })).map(drop)
+}

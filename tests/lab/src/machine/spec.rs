@@ -17,6 +17,31 @@ pub enum First {
 pub enum Bus {
     Virtio,
     Nvme,
+    /// NVMe with sectors of 4 KiB.
+    Nvme4k,
+    Sata,
+    /// virtio-scsi.
+    Scsi,
+    /// It has the drivers of an eMMC. Its size must be a power of two.
+    SdCard,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NicModel {
+    Virtio,
+    /// An 82574L, for the driver e1000e.
+    Intel,
+    /// An RTL8139.
+    Realtek,
+    /// CDC Ethernet. The firmware cannot boot from it.
+    Usb,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NicSpec {
+    pub mac: String,
+    pub model: NicModel,
+    pub has_cable: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,8 +70,14 @@ pub struct Spec {
     /// Short and without slashes, because it is part of file names and of a socket's path.
     pub name: String,
     pub arch: Arch,
-    /// One network card each; the first is bootable.
-    pub macs: Vec<String>,
+    /// The firmware tries them in this order.
+    pub nics: Vec<NicSpec>,
+    /// Linux gets its link only some time after it has loaded the driver.
+    pub late_link: bool,
+    /// Only x86-64 machines can have one.
+    pub display: bool,
+    /// Without one, the machine's console stays empty.
+    pub serial_port: bool,
     pub hardware: Hardware,
     pub serial: String,
     pub uuid: String,

@@ -9,10 +9,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// QEMU's disks have sectors of 512 bytes.
-const SECTOR: u64 = 512;
-/// Bytes of the primary partition table with its entries.
-const TABLE: usize = 34 * 512;
+/// The sizes that a disk's sectors may have.
+const SECTORS: [usize; 2] = [512, 4096];
+/// Bytes of the primary partition table with its entries, at most.
+const TABLE: usize = 2 * 4096 + 128 * 128;
 const DATA: &str = "muster-data";
 
 /// The ext4 of one machine's data partition.
@@ -129,16 +129,17 @@ fn debugfs(name: &str, request: &str) -> Result<Vec<u8>> {
 
 /// A partition's bytes, by its name in the primary table (UEFI specification, 5.3).
 fn partition(table: &[u8], wanted: &str) -> Option<Range<u64>> {
-    let header = table.get(512..)?;
-    header.starts_with(b"EFI PART").then_some(())?;
-    let entries = table.get(1024..)?.chunks_exact(128);
+    let has_header = |sector: &usize| table.get(*sector..).is_some_and(|rest| rest.starts_with(b"EFI PART"));
+    let sector = SECTORS.into_iter().find(has_header)?;
+    let entries = table.get(2 * sector..)?.chunks_exact(128).take(128);
+    let sector = sector as u64;
     let number = |bytes: &[u8]| Some(u64::from_le_bytes(*bytes.first_chunk()?));
     entries.into_iter().find_map(|entry| {
         let units = entry[56..].chunks_exact(2).map(|unit| u16::from_le_bytes([unit[0], unit[1]]));
         let name: Vec<u16> = units.take_while(|unit| *unit != 0).collect();
         let (first, last) = (number(&entry[32..])?, number(&entry[40..])?);
         let named = String::from_utf16(&name).is_ok_and(|name| name == wanted);
-        named.then_some(first.checked_mul(SECTOR)?..last.checked_add(1)?.checked_mul(SECTOR)?)
+        named.then_some(first.checked_mul(sector)?..last.checked_add(1)?.checked_mul(sector)?)
     })
 }
 
@@ -157,6 +158,8 @@ mod tests {
             entry[56 + 2 * at..58 + 2 * at].copy_from_slice(&unit.to_le_bytes());
         }
         assert_eq!(partition(&table, DATA), Some(1_048_576..2_097_152));
+        let large_sectors = [&[0; 4096][..], &table[512..1024], &[0; 4096 - 512], &table[1024..]].concat();
+        assert_eq!(partition(&large_sectors, DATA), Some(8_388_608..16_777_216));
         assert_eq!(partition(&table, "muster-root-a"), None);
         assert_eq!(partition(&table[..600], DATA), None);
         assert_eq!(partition(&[0; TABLE], DATA), None);

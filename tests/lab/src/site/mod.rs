@@ -142,7 +142,7 @@ impl Site {
     /// Stops everything. After this, no file in the folder changes.
     pub(crate) fn switch_off(&mut self) -> Result<()> {
         self.serve = None;
-        self.machines.iter_mut().try_for_each(|machine| machine.power_off(Duration::ZERO))?;
+        self.machines.iter_mut().for_each(Machine::power_off);
         self.containers.iter().for_each(|container| container.machine.power_off());
         if let Some(capture) = self.lan.capture() {
             capture.stop();
@@ -157,7 +157,10 @@ impl Site {
         for path in fs::read_dir(folder)?.flatten().map(|entry| entry.path()) {
             if path.is_dir() && !path.ends_with("answers") {
                 fs::remove_dir_all(path)?;
-            } else if path.extension().is_some_and(|end| end == "disk0" || end == "vars" || end == "code") {
+            } else if path
+                .extension()
+                .is_some_and(|end| end == "disk0" || end == "disk1" || end == "vars" || end == "code")
+            {
                 fs::remove_file(path)?;
             }
         }

@@ -141,6 +141,18 @@ pub(crate) fn first_release() -> Result<PathBuf> {
     Ok(folder)
 }
 
+/// The kernel of the newest boot image.
+pub(crate) fn kernel(arch: Arch) -> Result<PathBuf> {
+    Ok(newest(&cache()?.join("netboot"), arch, "manifest.json")?.join("linux"))
+}
+
+/// The directory with the ROMs of QEMU's Intel and Realtek NICs.
+pub(crate) fn nic_roms() -> Result<PathBuf> {
+    let folder = cache()?.join("nic-roms");
+    ensure!(folder.is_dir(), "{} is missing\nhint: images/lab/nic-roms.sh makes it", folder.display());
+    Ok(folder)
+}
+
 /// A system that somebody else has installed.
 pub(crate) fn own_system(arch: Arch) -> Result<PathBuf> {
     newest(&cache()?.join("machine"), arch, "etc/hostname")
