@@ -83,6 +83,9 @@ fn settings(role: Role, args: &[String]) -> Result<(Settings, Paths), BadSetting
         return Err(BadSettings::Unknown(key.clone()));
     }
     written.extend(flags);
+    if let Ok(token) = std::env::var("K3S_TOKEN") {
+        written.entry("token".into()).or_insert(vec![token]);
+    }
     Ok((Settings::meant(&written)?, paths(data_dir(&written))))
 }
 

@@ -31,7 +31,7 @@ pub const BOOLEAN: &str = "\
     disable-scheduler disable-cloud-controller disable-kube-proxy disable-network-policy \
     disable-helm-controller disable-apiserver disable-controller-manager disable-etcd disable-agent \
     disable-apiserver-lb rootless prefer-bundled-bin enable-pprof protect-kernel-defaults flannel-ipv6-masq \
-    flannel-external-ip disable-default-registry-endpoint kine-tls";
+    flannel-external-ip disable-default-registry-endpoint kine-tls etcd-s3";
 
 /// Whether one of these lists has this key.
 pub fn has(list: &str, key: &str) -> bool {

@@ -41,6 +41,9 @@ pub struct Settings {
     pub cluster_init: bool,
     pub cluster_reset: bool,
     pub restore_path: Option<String>,
+    pub etcd_s3: bool,
+    /// The token is in `token` or `K3S_TOKEN`, and not only in `token-file`.
+    pub has_inline_token: bool,
     pub server: Option<String>,
     pub token: Option<String>,
     pub agent_token: Option<String>,
@@ -169,9 +172,9 @@ impl Settings {
             Some(value) => Err(BadSettings::Boolean { key: key.to_owned(), value: value.to_owned() }),
         };
         let secret = |key: &str| match (last(key), last(&format!("{key}-file"))) {
-            (Some(token), _) => Ok(Some(token)),
-            (None, None) => Ok(None),
-            (None, Some(file)) => match std::fs::read_to_string(&file) {
+            (token, None) => Ok(token),
+            // As in k3s, the file wins.
+            (_, Some(file)) => match std::fs::read_to_string(&file) {
                 Ok(text) => Ok(Some(text.trim().to_owned())),
                 Err(source) => Err(BadSettings::TokenFile { file: file.into(), source }),
             },
@@ -186,6 +189,8 @@ impl Settings {
             cluster_init: truth("cluster-init")?,
             cluster_reset: truth("cluster-reset")?,
             restore_path: last("cluster-reset-restore-path"),
+            etcd_s3: truth("etcd-s3")?,
+            has_inline_token: last("token").is_some(),
             server: last("server"),
             token: secret("token")?,
             agent_token: secret("agent-token")?,

@@ -1,13 +1,51 @@
 //! `--cluster-reset`: makes a cluster with one member again. With `--cluster-reset-restore-path=…`, etcdutl restores
 //! a snapshot first.
 
+use crate::base::paths::Paths;
+use crate::base::settings::Settings;
 use crate::base::{clock, log};
 use crate::etcd::config::{Initial, Member};
 use crate::server::bootstrap::{bundle, datastore_key, unpack};
 use crate::server::state::K3s;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
+use k3s_model::texts;
 use std::path::Path;
 use std::process::Command;
+
+/// k3s's checks of the reset options, in its order (pkg/cli/server/server.go, pkg/cluster/managed.go, pkg/etcd/etcd.go).
+/// A start without a reset removes the reset flag.
+pub fn admit(settings: &Settings, paths: &Paths) -> anyhow::Result<()> {
+    let flag = paths.reset_flag();
+    if !settings.cluster_reset {
+        ensure!(
+            settings.restore_path.is_none(),
+            "invalid flag use; --cluster-reset required with --cluster-reset-restore-path"
+        );
+        let _none = std::fs::remove_file(flag);
+        return Ok(());
+    }
+    ensure!(settings.server.is_none(), texts::RESET_WITH_SERVER);
+    let Some(snapshot) = &settings.restore_path else {
+        ensure!(
+            !flag.exists(),
+            "cluster-reset was successfully performed, please remove the cluster-reset flag and start k3s normally, if you need to perform another cluster reset, you must first manually delete the {} file",
+            flag.display()
+        );
+        return Ok(());
+    };
+    let kept = paths.server().join("token");
+    ensure!(
+        settings.has_inline_token || kept.exists(),
+        "{} does not exist, please pass --token to complete the restoration",
+        kept.display()
+    );
+    // k3s takes the path for the name of an object in the bucket.
+    ensure!(!settings.etcd_s3, "failed to download snapshot from S3: the stand-in has no S3");
+    let file = Path::new(snapshot);
+    ensure!(file.exists(), "etcd: snapshot path does not exist: {snapshot}");
+    ensure!(!file.is_dir(), "etcd: snapshot path must be a file, not a directory: {snapshot}");
+    Ok(())
+}
 
 /// Runs before etcd starts. For a snapshot it moves db/etcd to db/etcd-old-<unix time> and restores db/etcd from it.
 pub fn prepare(k3s: &K3s, etcd: &Path) -> anyhow::Result<()> {
@@ -22,9 +60,6 @@ pub fn prepare(k3s: &K3s, etcd: &Path) -> anyhow::Result<()> {
         let etcdutl = etcd.with_file_name("etcdutl");
         if !etcdutl.is_file() {
             bail!("a restore needs etcdutl beside {}", etcd.display());
-        }
-        if !Path::new(snapshot).is_file() {
-            bail!("etcd: snapshot path does not exist: {snapshot}");
         }
         let old = db.with_file_name(format!("etcd-old-{}", clock::unix_now()));
         if db.exists() {
@@ -81,4 +116,35 @@ pub async fn keep_bundle(k3s: &K3s) -> anyhow::Result<()> {
         k3s.store.put(&key, &bundle(&k3s.paths, &k3s.settings)?.to_string()).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::paths::write;
+    use crate::base::settings::read_flags;
+
+    #[test]
+    fn a_reset_is_refused_where_k3s_refuses_it() {
+        let root = tempfile::tempdir().unwrap();
+        let (paths, file) = (Paths::new(root.path(), None), root.path().join("file"));
+        write(&file, 0o600, b"secret").unwrap();
+        let refusal = |flags: &str| {
+            let flags = flags.replace("RESTORE", "--cluster-reset --cluster-reset-restore-path=FILE");
+            let flags = flags.replace("FILE", file.to_str().unwrap());
+            let flags: Vec<String> = flags.split_whitespace().map(String::from).collect();
+            let settings = Settings::meant(&read_flags(&flags).unwrap()).unwrap();
+            admit(&settings, &paths).err().map(|why| why.to_string()).unwrap_or_default()
+        };
+        assert!(refusal("--cluster-reset-restore-path=FILE").contains("--cluster-reset required"));
+        assert!(refusal("RESTORE --token-file=FILE").contains("please pass --token"));
+        assert!(refusal("RESTORE --token=x --etcd-s3").contains("from S3"));
+        assert!(refusal("RESTORE-missing --token=x").contains("path does not exist"));
+        assert_eq!(refusal("RESTORE --token=x --etcd-s3 --etcd-s3=false"), "");
+        write(&paths.server().join("token"), 0o600, b"x").unwrap();
+        write(&paths.reset_flag(), 0o600, b"").unwrap();
+        assert_eq!(refusal("RESTORE"), "");
+        assert!(refusal("--cluster-reset").contains("must first manually delete"));
+        assert_eq!([refusal(""), refusal("--cluster-reset")], ["", ""]);
+    }
 }

@@ -39,8 +39,8 @@ use tokio_rustls::TlsAcceptor;
 type StopEtcd = oneshot::Sender<oneshot::Sender<()>>;
 
 pub async fn run(settings: Settings, paths: Paths, release: &str) -> End {
-    if settings.cluster_reset && settings.server.is_some() {
-        return End::Fatal(format!("Error: {}", texts::RESET_WITH_SERVER));
+    if let Err(why) = reset::admit(&settings, &paths) {
+        return End::Fatal(format!("Error: {why}"));
     }
     match start(settings, paths, release).await {
         Ok((k3s, ends, stop_etcd)) => {

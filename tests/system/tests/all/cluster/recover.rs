@@ -58,6 +58,8 @@ fn a_damaged_database_is_replaced_by_a_snapshot() {
     lab.power_off(1);
     lab.machine(1).put("var/lib/rancher/k3s/server/db/etcd/member/snap/db", b"damaged");
     fs::copy(etcdutl, lab.machine(1).path("var/lib/muster/k3s/current/etcdutl")).unwrap();
+    // The snapshot is a local file, although k3s also uploads snapshots.
+    lab.machine(1).put("etc/rancher/k3s/config.yaml.d/s3.yaml", b"etcd-s3: true\n");
     let starts = lab.starts(1);
     lab.power_on(1);
     lab.wait("k3s fails", |lab| lab.starts(1) > starts);
