@@ -12,6 +12,7 @@ pub mod paths; // the paths of k3s's files
 pub mod pki; // makes certificates and their authorities
 pub mod settings; // reads config.yaml and flags
 pub mod tls; // rustls configurations
+pub mod unpack; // unpacks itself into the data directory
 pub mod version; // the version that is shown
 pub mod web; // HTTPS server
 pub mod yaml; // YAML as JSON values

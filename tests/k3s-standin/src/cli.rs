@@ -3,7 +3,7 @@
 use crate::base::log::say;
 use crate::base::paths::{DEFAULT_DATA_DIR, Paths};
 use crate::base::settings::{BadSettings, Role, Settings, Written, check_keys, read_files, read_flags};
-use crate::base::{child, log, version};
+use crate::base::{child, log, unpack, version};
 use crate::etcd::locate;
 use crate::kubernetes::programs;
 use crate::server::state::End;
@@ -21,13 +21,16 @@ pub fn run(args: Vec<OsString>) -> i32 {
     let called = args.first().map(PathBuf::from).and_then(|p| Some(p.file_name()?.to_str()?.to_owned()));
     let rest = args.get(1..).unwrap_or_default();
     // the real k3s is also linked as kubectl
-    if called.as_deref() == Some("kubectl") {
-        return kubectl(rest);
-    }
     let (verb, rest) = match rest.split_first() {
+        _ if called.as_deref() == Some("kubectl") => ("kubectl", rest),
         Some((verb, rest)) => (verb.as_str(), rest),
         None => ("", rest),
     };
+    if unpack::COMMANDS.contains(&verb)
+        && let Err(e) = unpack_for(rest)
+    {
+        return End::Fatal(format!("Error: {e:#}")).report();
+    }
     match verb {
         "server" => serve(Role::Server, rest),
         "agent" => serve(Role::Agent, rest),
@@ -52,6 +55,13 @@ fn kubectl(args: &[String]) -> i32 {
     let Some(bundle) = programs::bundle() else { return inside(kubectl::run::run(args, &paths(None))) };
     eprintln!("kubectl: {}", programs::become_kubectl(&bundle, &paths(None), args));
     1
+}
+
+/// As in k3s, `data-dir` comes from the flags or the files, and mistakes in them are left to the command.
+fn unpack_for(args: &[String]) -> anyhow::Result<PathBuf> {
+    let mut written = file_settings(args).or_else(|_| file_settings(&[])).unwrap_or_default();
+    written.extend(read_flags(args).unwrap_or_default());
+    unpack::bin(&paths(data_dir(&written)), &version::release(version::exe_dir().as_deref()))
 }
 
 fn serve(role: Role, args: &[String]) -> i32 {

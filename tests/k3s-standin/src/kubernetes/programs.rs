@@ -4,7 +4,7 @@ use crate::base::child;
 use crate::base::log;
 use crate::base::paths::{Paths, write};
 use crate::base::settings::Settings;
-use crate::base::version;
+use crate::base::{unpack, version};
 use crate::kubernetes::host::Host;
 use crate::kubernetes::options::{Options, Program, SOCKET};
 use crate::kubernetes::routes;
@@ -47,6 +47,8 @@ pub fn become_kubectl(bundle: &Path, paths: &Paths, args: &[String]) -> std::io:
 /// The programs of one node.
 pub struct Kubernetes {
     options: Options,
+    /// Where k3s has its programs.
+    unpacked: PathBuf,
     ends: UnboundedSender<End>,
     /// A task for each program. Its end kills the program.
     running: RefCell<JoinSet<()>>,
@@ -79,20 +81,21 @@ impl Kubernetes {
         }
         options.host.prepare(&options.run())?;
         // The agent recognises pods by a shim that runs from k3s's data directory.
-        let shim = shims(paths).join(SHIM);
+        let unpacked = unpack::bin(paths, release)?;
+        let shim = unpacked.join(SHIM);
         if !shim.exists() {
             let program = std::fs::read(options.bundle.join("bin").join(SHIM)).context("reading the shim")?;
             write(&shim, 0o755, &program).context("copying the shim")?;
         }
-        Ok(Some(Self { options, ends, running: RefCell::default() }))
+        Ok(Some(Self { options, unpacked, ends, running: RefCell::default() }))
     }
 
     pub fn start(&self, program: Program) -> anyhow::Result<()> {
-        let (Options { bundle, release, paths, .. }, name) = (&self.options, program.name());
+        let (Options { bundle, release, .. }, name) = (&self.options, program.name());
         let tools = bundle.join("bin");
         let directory =
             if program == Program::Containerd { tools.clone() } else { of_release(bundle, release) };
-        let path = format!("{}:{}:/usr/sbin:/usr/bin", shims(paths).display(), tools.display());
+        let path = format!("{}:{}:/usr/sbin:/usr/bin", self.unpacked.display(), tools.display());
         let mut command = child::command(&directory.join(name))?;
         command.args(self.options.arguments(program)).env("PATH", path);
         log::info(&format!("Running {name}"));
@@ -142,8 +145,4 @@ impl Kubernetes {
     pub async fn stop(&self) {
         self.running.take().shutdown().await;
     }
-}
-
-fn shims(paths: &Paths) -> PathBuf {
-    paths.data.join("data/standin/bin")
 }
