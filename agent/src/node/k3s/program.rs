@@ -80,9 +80,17 @@ pub(crate) async fn call(
     input: Option<&str>,
     limit_s: u64,
 ) -> anyhow::Result<String> {
-    let what = arguments.first().copied().unwrap_or_default();
-    let limit = Duration::from_secs(limit_s);
-    let done = tasks::output(tokio::process::Command::new(k3s).args(arguments), input, limit).await;
+    run(tokio::process::Command::new(k3s).args(arguments), input, limit_s).await
+}
+
+/// Like [`call`], for a command that needs more than arguments.
+pub(super) async fn run(
+    k3s: &mut tokio::process::Command,
+    input: Option<&str>,
+    limit_s: u64,
+) -> anyhow::Result<String> {
+    let what = k3s.as_std().get_args().next().unwrap_or_default().to_string_lossy().into_owned();
+    let done = tasks::output(k3s, input, Duration::from_secs(limit_s)).await;
     let done = done.with_context(|| format!("cannot run k3s {what}"))?;
     let done = done.with_context(|| format!("k3s {what} did not end within {limit_s} s"))?;
     ensure!(done.status.success(), "k3s {what}: {}", last_lines(&done.stderr, 10));

@@ -25,6 +25,8 @@ pub mod recover;
 pub mod refusal;
 /// Logins and mirrors of container registries.
 pub(crate) mod registries;
+/// The command that resets etcd to one member.
+mod reset;
 /// Starts from a snapshot, after all servers are lost.
 pub mod restore;
 #[cfg(test)]

@@ -12,10 +12,9 @@ use super::archive::{archive_copy, free_name, restore_copy, size};
 use super::config::Datastore;
 use super::local::LocalState;
 use super::record::{DB, DatastoreFiles, GateState, RECOVERY, read_datastore};
-use super::write_member;
+use super::{reset, write_member};
 use crate::clock::uptime_ms;
 use crate::console::prompt;
-use crate::node::k3s::files::K3S;
 use crate::node::k3s::hold;
 use crate::node::k3s::units::{self, unit};
 use crate::node::report::probe::{Prober, others};
@@ -316,11 +315,8 @@ async fn unless_interrupted(
 }
 
 async fn reset(root: &Root, recovery: &Recovery) -> anyhow::Result<()> {
-    let mut command = tokio::process::Command::new(root.path(K3S));
-    command.args(["server", "--cluster-reset"]).stdin(Stdio::null()).kill_on_drop(true);
-    if let Some(snapshot) = &recovery.snapshot {
-        command.arg(format!("--cluster-reset-restore-path={}", snapshot.display()));
-    }
+    let mut command = reset::command(root, recovery.snapshot.as_deref())?;
+    command.stdin(Stdio::null()).kill_on_drop(true);
     let done = command.status().await.context("starting k3s server --cluster-reset")?;
     if !done.success() {
         bail!(

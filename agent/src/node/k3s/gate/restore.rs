@@ -7,10 +7,9 @@ use super::archive::archive;
 use super::config::Datastore;
 use super::local::LocalState;
 use super::record::{DB, GateState, RECOVERY, RESTORING};
-use super::{GRANT, write_with};
+use super::{GRANT, reset, write_with};
 use crate::durable::{create_private, remove_if_there};
-use crate::node::k3s::files::K3S;
-use crate::node::k3s::program::call;
+use crate::node::k3s::program;
 use crate::node::k3s::token::Token;
 use crate::node::k3s::token_store::system_rng;
 use crate::node::k3s::units::{self, unit};
@@ -142,10 +141,7 @@ async fn reset(root: &Root, local: &LocalState, from: &FromSnapshot) -> anyhow::
     remove_tree(&root.path(DB).join("etcd")).context("removing what the last attempt has left")?;
     // k3s makes a CA of its own before it reads the one in the snapshot. So the token must not name a CA.
     write_with(root, local, Datastore::Resume(None), (&Token::parse(server.password())?, &agent))?;
-    let path = format!("--cluster-reset-restore-path={}", plain.display());
-    // With `etcd-s3` in its configuration, k3s would look for the file there.
-    let arguments = ["server", "--cluster-reset", &path, "--etcd-s3=false"];
-    call(&root.path(K3S), &arguments, None, RESET_LIMIT_S).await.map(drop)
+    program::run(&mut reset::command(root, Some(&plain))?, None, RESET_LIMIT_S).await.map(drop)
 }
 
 pub(crate) fn decrypt(cluster: ClusterId, keys: &SnapshotKeys, from: &Path, to: &Path) -> anyhow::Result<()> {

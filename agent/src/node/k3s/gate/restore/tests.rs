@@ -3,6 +3,7 @@ use super::super::refusal::GateRefusal;
 use super::super::tests::{give, pass, text, write_wal};
 use super::super::{GateError, config, testing};
 use super::*;
+use crate::node::k3s::files::K3S;
 use crate::node::k3s::gate::local::ask_gate;
 use crate::node::report::lan::snapshot::SNAPSHOT;
 use crate::node::run::snapshot::file::tests::{opened, sealed};
@@ -20,6 +21,7 @@ fn restored(cluster: &Cluster, n: u64) -> Signed<Restored> {
 fn put_k3s(root: &Root, status: u8) {
     let script = format!(
         "#!/bin/sh\ncd {}\ncp \"${{3#*=}}\" got && cp .{} token && test ! -e .{DB}/etcd || exit 9\n\
+         printf %s \"$K3S_TOKEN\" > variable && echo \"$@\" > arguments\n\
          mkdir -p .{DB}/etcd/member/wal && echo x > .{DB}/etcd/member/wal/0\necho it says why >&2\nexit {status}\n",
         root.as_path().display(),
         config::TOKEN
@@ -59,7 +61,9 @@ async fn an_empty_server_starts_from_the_snapshot_of_its_grant_and_begins_again_
     put_k3s(&root, 0);
     pass(&root).await.unwrap();
     assert_eq!(text(&root, "/got"), "all objects");
-    assert_eq!(text(&root, "/token"), Token::parse(&keys.server_token).unwrap().password());
+    let token = Token::parse(&keys.server_token).unwrap();
+    assert_eq!([text(&root, "/token"), text(&root, "/variable")], [token.password(); 2]);
+    assert!(!text(&root, "/arguments").contains(token.password()));
     assert_eq!(text(&root, config::TOKEN), keys.server_token);
     assert_eq!(local().tokens(&root).open(Secret::AgentToken).unwrap().text(), keys.agent_token);
     assert!(!text(&root, config::CONFIG).contains("cluster-init") && read_datastore(&root).data.wal);
