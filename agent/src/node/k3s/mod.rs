@@ -13,7 +13,7 @@ pub(crate) mod units;
 pub(crate) mod files;
 /// Asks a new k3s for its version.
 pub(crate) mod program;
-/// Deletes what old versions of k3s have unpacked.
+/// Repairs and deletes what k3s has unpacked.
 pub(crate) mod unpacked;
 
 /// Parses a k3s token.

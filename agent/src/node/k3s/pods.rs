@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// k3s, containerd and its shims run from here, and Kata's from its own folder. Not from all of `/var/lib/rancher/k3s`:
 /// it can be a link to a disk on which the owner has programs, too.
 const PROGRAMS: [&str; 3] = ["/var/lib/rancher/k3s/data", "/var/lib/muster/k3s", "/var/lib/muster/kata"];
-const SHIM: &str = "containerd-shim-runc-v2";
+pub(super) const SHIM: &str = "containerd-shim-runc-v2";
 /// A killed process that waits for a disk ends later.
 const END: Duration = Duration::from_secs(30);
 

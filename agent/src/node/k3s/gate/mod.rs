@@ -35,9 +35,9 @@ pub(crate) mod testing;
 use crate::clock::unix_ms;
 use crate::net::route::port_with;
 use crate::node::k3s::gate::registries::Registries;
-use crate::node::k3s::hold;
 use crate::node::k3s::token::{Malformed, Token, token_hash};
 use crate::node::k3s::token_store::{K3S_AGENT_TOKEN, K3S_TOKEN, TokenError, Tokens, system_rng};
+use crate::node::k3s::{hold, unpacked};
 use crate::node::report::probe::Prober;
 use crate::node::report::probe::client::AskError;
 use crate::state::{BOOT, Root, StateError};
@@ -131,6 +131,7 @@ async fn pass(
         return Err(GateError::Held);
     }
     local.is_in_its_machine()?;
+    unpacked::set_aside_damaged(root);
     match local.manifest.get().role {
         Role::Server => server(root, local).await,
         Role::Worker => worker(root, &local, worker_address),

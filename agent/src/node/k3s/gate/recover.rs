@@ -15,8 +15,8 @@ use super::record::{DB, DatastoreFiles, GateState, RECOVERY, read_datastore};
 use super::{reset, write_member};
 use crate::clock::uptime_ms;
 use crate::console::prompt;
-use crate::node::k3s::hold;
 use crate::node::k3s::units::{self, unit};
+use crate::node::k3s::{hold, unpacked};
 use crate::node::report::probe::{Prober, others};
 use crate::state::Root;
 use crate::tasks::block_on;
@@ -295,6 +295,7 @@ async fn carry_out(root: &Root, local: &LocalState, recovery: &Recovery) -> anyh
     after_reset(&GateState::load(root)?).save(root)?;
     write_member(root, local, Datastore::Resume(None))?;
     root.remove(RESET_FLAG)?;
+    unpacked::set_aside_damaged(root);
     unless_interrupted(&mut interrupt, INTERRUPTED, reset(root, recovery)).await?;
     hold::release(root)?;
     root.remove(RECOVERY)?;

@@ -54,6 +54,7 @@ fn a_debian_with_docker_and_a_firewall_is_adopted_and_removed() {
     assert!(told.contains("Nothing had to be changed"), "{told}");
 
     machine.kept.power_off();
+    crate::cluster::unpacked::truncate(&machine.kept.root, &["k3s"]);
     machine.boot(&site);
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
     let is_new = |part: &Value| part["last_seen_unix_ms"].as_u64().is_some_and(|at| u128::from(at) > since);

@@ -27,6 +27,8 @@ mod replace;
 mod restored;
 /// The nodes get a new system.
 mod system;
+/// A power cut truncates what k3s has unpacked.
+pub(crate) mod unpacked;
 /// k3s gets a new version.
 mod upgrade;
 /// The address of the API moves.
