@@ -1,6 +1,7 @@
 //! A small web application with six replicas, and a client that calls it ten times a second without retries.
 
 use netns::Netns;
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -9,17 +10,36 @@ use std::time::{Duration, Instant};
 
 pub const MANIFEST: &str = include_str!("web.yaml");
 pub const NODE_PORT: u16 = 30080;
+const REPLICAS: usize = 6;
 const PERIOD: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Asks through this node, from the caller's network. Returns the node whose pod answered.
-pub fn ask(node: Ipv4Addr) -> Option<String> {
+/// Asks through this node, from the caller's network. Returns which pod answered.
+fn ask(node: Ipv4Addr) -> Option<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from((node, NODE_PORT)), TIMEOUT).ok()?;
     stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     Some(answer.split_once("hello from ")?.1.trim().to_owned())
+}
+
+/// Waits until each replica has answered through this node, with no failure in between. Returns their names. The status of
+/// a pod would not tell: it still says "running" when its node has just lost it.
+pub fn wait_for_replicas(host: &Netns, node: Ipv4Addr, limit: Duration) -> BTreeSet<String> {
+    let asking = host.run(move || {
+        let (end, mut answered) = (Instant::now() + limit, BTreeSet::new());
+        while answered.len() < REPLICAS {
+            assert!(Instant::now() < end, "not all replicas of the application answer: {answered:?}");
+            match ask(node) {
+                Some(replica) => drop(answered.insert(replica)),
+                None => answered.clear(),
+            }
+            netns::stop::pause(PERIOD / 5).expect("goes on until Ctrl-C");
+        }
+        answered
+    });
+    asking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// When a request was sent, and whether it was answered.

@@ -23,7 +23,7 @@ spec:
             - sh
             - -c
             - |
-              echo "hello from $NODE" >/tmp/index.html
+              echo "hello from $HOSTNAME on $NODE" >/tmp/index.html
               trap 'sleep 2; exit 0' TERM
               httpd -f -p 8080 -h /tmp &
               wait

@@ -57,6 +57,7 @@ fn a_blank_machine_is_installed_and_its_own_systemd_makes_it_a_ready_node() {
         assert!(routes.starts_with("default dev eth0 proto static scope link"), "{routes}");
     };
     power_on();
+    crate::kubernetes::contract::check(machine, name(1).as_str());
     machine.power_off();
     power_on();
     machine.power_off();

@@ -13,6 +13,8 @@ mod cluster;
 mod container;
 /// A machine is installed while its provisioner is killed.
 mod install;
+/// What Muster does with real Kubernetes.
+mod kubernetes;
 /// The Debian package.
 mod package;
 /// All servers are lost, and the cluster comes back from a snapshot.

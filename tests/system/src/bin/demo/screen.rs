@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use system_tests::site::Site;
 
 /// From one change to the next, on a busy computer.
-const LIMIT: Duration = Duration::from_secs(300);
+pub(crate) const LIMIT: Duration = Duration::from_secs(300);
 
 /// The state of each machine, by its name.
 type States = BTreeMap<String, String>;

@@ -1,6 +1,6 @@
 //! What happens in the demo. Each line on the screen is for somebody who sees Muster for the first time.
 
-use crate::screen::Screen;
+use crate::screen::{LIMIT, Screen};
 use crate::shell;
 use std::path::Path;
 use std::time::Duration;
@@ -83,7 +83,7 @@ fn start_application(site: &Site) -> Client {
     println!("\nMeanwhile Muster checks pods, DNS, the pod network and Services on every node:");
     muster(site, &["verify"]);
     wait_for_replicas(site);
-    println!("\nFrom now on, a client calls http://{}:{} ten times a second.", address(1), web::NODE_PORT);
+    println!("From now on, a client calls it ten times a second.");
     Client::start(site.lan.provisioner(), address(1))
 }
 
@@ -117,10 +117,9 @@ fn report(site: &Site, client: Client) {
 }
 
 fn wait_for_replicas(site: &Site) {
-    site.kubectl(&["rollout", "status", "deployment/web", "--timeout=300s"]);
-    let columns = "custom-columns=POD:.metadata.name,STATUS:.status.phase,NODE:.spec.nodeName";
-    println!("\n$ kubectl get pods");
-    print!("{}", site.kubectl(&["get", "pods", "-o", columns]));
+    let replicas = web::wait_for_replicas(site.lan.provisioner(), address(1), LIMIT);
+    println!("\nAll replicas answer at http://{}:{}:", address(1), web::NODE_PORT);
+    replicas.iter().for_each(|replica| println!("  hello from {replica}"));
 }
 
 /// Runs a command of the operator, and shows it with its output.
