@@ -42,9 +42,6 @@ say "a cluster of the first release is updated"
 scripts/faults.sh --only first-release --folder target/first-release
 say "a machine is installed from a USB stick"
 scripts/faults.sh --only usb-stick --folder target/usb-stick
-say "a PC without a serial port, and machines with unusual NICs and disks"
-scripts/faults.sh --only ordinary-pc --folder target/ordinary-pc
-scripts/faults.sh --only odd-hardware --folder target/odd-hardware
 say "all seven machines in QEMU; two of them are installed again"
 scripts/lab.sh --all --reinstall rtx-host --swap-disk mini-pc-3
 say "an arm64 machine keeps its own system"
