@@ -99,7 +99,8 @@ says "a copy of the package's unit is renamed; if this fails, add its hash to po
     "$(install /packages/muster_*_amd64.deb)"
 
 step="an upgrade from a version that linked /usr/local to the package"
-for name in bin/muster lib/muster; do ln -s /usr/$name /usr/local/$name; done
+ln -s /usr/lib/muster /usr/local/lib/muster
+ln -s /usr/local/lib/muster/muster-x86_64 /usr/local/bin/muster
 before=$(usr_local)
 is "the links are no reason for a warning" "" "$(install /packages/muster_*_amd64.deb | grep '^muster:')"
 is "they stay" "$before" "$(usr_local)"
