@@ -26,7 +26,7 @@ const SHIM: &str = "containerd-shim-runc-v2";
 /// The directory of `scripts/kubernetes.sh`. `None` means the light mode.
 pub fn bundle() -> Option<PathBuf> {
     let beside = version::exe_dir().map(|directory| directory.join("kubernetes"));
-    beside.into_iter().chain([MOUNTED.into()]).find(|directory| directory.is_dir())
+    [MOUNTED.into()].into_iter().chain(beside).find(|directory: &PathBuf| directory.is_dir())
 }
 
 /// `v1.34.3+k3s1` runs the programs in `v1.34.3`.

@@ -20,6 +20,7 @@ mod own_system;
 mod power_button;
 mod power_cut;
 mod power_cycles;
+mod real_pod;
 mod rough_boot;
 mod secrets;
 mod usb_stick;
@@ -43,7 +44,7 @@ const STAND_INS: &[&str] = &[
     "hardware: QEMU (TCG) with the SMBIOS strings of a real mini PC, firmware OVMF; the cluster's servers are containers",
     "network: one bridge in network namespaces, dnsmasq as the foreign DHCP server",
     "disks: an NBD server with a volatile cache; a power cut is QEMU killed and unflushed writes kept, torn or lost",
-    "k3s is a stand-in over a real etcd, Kata a handful of files",
+    "k3s is a stand-in over a real etcd, with upstream Kubernetes only in `real-pod`; Kata is a handful of files",
 ];
 
 /// The result of a test that passed.
@@ -68,6 +69,7 @@ words!(
         FirstRelease = "first-release",
         OrdinaryPc = "ordinary-pc",
         OddHardware = "odd-hardware",
+        RealPod = "real-pod",
     }
 );
 
@@ -82,7 +84,7 @@ impl FaultTest {
         let mut site = Site::open(setup, &folder.join(self.word()))?;
         self.specs(setup, &site.muster)?.into_iter().try_for_each(|spec| site.add(spec))?;
         site.admit()?;
-        servers::start(&mut site)?;
+        servers::start(&mut site, (self == Self::RealPod).then(real_pod::kubernetes).transpose()?)?;
         Ok(site)
     }
 
@@ -96,6 +98,10 @@ impl FaultTest {
             // They boot dozens of times, which is fastest with virtio.
             Self::NewSystem | Self::FirstRelease => {}
             Self::OrdinaryPc => spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]),
+            Self::RealPod => {
+                spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]);
+                spec.memory_mib = real_pod::MEMORY_MIB;
+            }
             _ => spec = spec.with(ORDINARY_PC),
         }
         Ok(vec![spec])
@@ -112,6 +118,7 @@ impl FaultTest {
             Self::PowerButton => power_button::run_test(site),
             Self::OrdinaryPc => ordinary_pc::run_test(site),
             Self::OddHardware => odd_hardware::run_test(site),
+            Self::RealPod => real_pod::run_test(site),
             Self::Secrets => secrets::run_test(site),
             Self::UsbStick => usb_stick::run_test(site),
             Self::OwnSystem => own_system::run_test(site, &asked.inputs.bin, seed),
@@ -166,6 +173,9 @@ pub fn run(asked: &Faults) -> Result<bool> {
 fn setup(asked: &Faults) -> Result<Setup> {
     if asked.only.contains(&FaultTest::OwnSystem) {
         return own_system::setup(&asked.inputs);
+    }
+    if asked.only.contains(&FaultTest::RealPod) {
+        return real_pod::setup(&asked.inputs);
     }
     if asked.only.contains(&FaultTest::FirstRelease) {
         return first_release::setup();

@@ -2,13 +2,13 @@
 
 use crate::site::Site;
 use anyhow::{Context, Result};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use system_tests::container::Container;
 use system_tests::machine::Machine;
 use system_tests::programs;
 
-/// Switches on the declared machines that are not in QEMU. Those come last.
-pub(super) fn start(site: &mut Site) -> Result<()> {
+/// Switches on the declared machines that are not in QEMU. Those come last. With `kubernetes`, they run pods.
+pub(super) fn start(site: &mut Site, kubernetes: Option<PathBuf>) -> Result<()> {
     for (n, declared) in (1..).zip(&site.declared[..site.declared.len() - site.machines.len()]) {
         let system = programs::debian_machine().context("scripts/parts.sh makes it")?;
         let mac = declared.mac.first().context("a server has a network card")?;
@@ -18,7 +18,8 @@ pub(super) fn start(site: &mut Site) -> Result<()> {
             Machine::blank(n, site.muster.folder.join(&declared.name), netns, Path::new("/dev/null"));
         machine.set_hardware(mac, declared.serial.as_deref());
         machine.netboot();
-        let server = Container::new(machine, &system);
+        let mut server = Container::new(machine, &system);
+        server.kubernetes.clone_from(&kubernetes);
         server.power_on();
         site.containers.push(server);
     }
