@@ -42,6 +42,9 @@ say "a cluster of the first release is updated"
 scripts/faults.sh --only first-release --folder target/first-release
 say "a machine is installed from a USB stick"
 scripts/faults.sh --only usb-stick --folder target/usb-stick
+say "a PC in QEMU runs a pod, and so does a container machine on a host with only cgroup v2"
+scripts/faults.sh --only real-pod --folder target/real-pod
+tests/system/cgroup2.sh
 say "all seven machines in QEMU; two of them are installed again"
 scripts/lab.sh --all --reinstall rtx-host --swap-disk mini-pc-3
 say "an arm64 machine keeps its own system"
