@@ -56,7 +56,9 @@ export MUSTER_LAB_ARCHITECTURES=x86_64
 # No processor is to be idle. So what needs nothing else begins now, and the machine in QEMU runs beside the unit tests, most
 # of which wait. A job that fails is shown when its tier comes.
 systems() { images/node/build.sh "$(uname -m)" && tests/system/machine.sh; }
+find_pods() { scripts/pods.sh 1.33.4 1.34.3 >target/pods; }
 if asked unit; then beside systems systems; fi
+if asked unit; then beside pods find_pods; fi
 if asked ops; then beside ops tests/ops/run.sh; fi
 boot_image() { scripts/build-static.sh lab x86_64 agent && images/netboot/build.sh x86_64; }
 if asked firmware; then beside boot-image boot_image; fi
@@ -98,7 +100,14 @@ for name in "${tiers[@]}"; do
         MUSTER_CONTAINERD=$(real_containerd)
         MUSTER_MACHINE=$(tests/system/machine.sh)
         MUSTER_NODE_IMAGE=$(images/node/build.sh "$(uname -m)")/root.erofs
-        export K3S_STANDIN_ETCD MUSTER_CONTAINERD MUSTER_MACHINE MUSTER_NODE_IMAGE
+        joined pods
+        MUSTER_KUBERNETES=$(<target/pods)
+        filter=()
+        if [ -z "$MUSTER_KUBERNETES" ]; then
+            filter=(--filterset 'not (package(system-tests) & test(/^kubernetes::/))')
+            skipped=$((skipped + 1))
+        fi
+        export K3S_STANDIN_ETCD MUSTER_KUBERNETES MUSTER_CONTAINERD MUSTER_MACHINE MUSTER_NODE_IMAGE
         PATH=$(dirname "$(scripts/kubectl.sh)"):$PATH
         keep_crates
         # Tests have time limits. Their writes would wait for everything that the build has written.
@@ -106,7 +115,7 @@ for name in "${tiers[@]}"; do
         export MUSTER_BUILT=yes
         if asked firmware; then beside firmware scripts/faults.sh; fi
         # The machine in QEMU would end last, so it comes first.
-        nice -n 5 cargo nextest run --workspace --locked
+        nice -n 5 cargo nextest run --workspace --locked "${filter[@]}"
         no_skips
         ;;
     ops)
@@ -114,7 +123,7 @@ for name in "${tiers[@]}"; do
         joined ops
         ;;
     demo)
-        tier demo "seven container machines, from power-on to ready; a server loses its disk"
+        tier demo "seven container machines, from power-on to running pods; a server loses its disk"
         scripts/demo.sh
         ;;
     firmware)

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 const WAITS: &str = "trap 'exit 0' TERM; sleep inf & wait";
 
-pub(super) fn labels_and_taints_follow_the_file(cluster: &Cluster) {
+/// Muster changes a Node's labels at most once a minute, so other checks run `meanwhile`.
+pub(super) fn labels_and_taints_follow_the_file(cluster: &Cluster, meanwhile: impl FnOnce()) {
     let provisioner = &cluster.site.provisioner;
     let plain = format!("name = \"{WORKER}\"\n");
     // A kubelet may not set the first label by itself.
@@ -29,6 +30,7 @@ pub(super) fn labels_and_taints_follow_the_file(cluster: &Cluster) {
     cluster.wait("the Node has the file's labels and taint", || marks() == [true; 4]);
     provisioner.edit(&marked, &plain);
     provisioner.must(&["apply", "--yes"]);
+    meanwhile();
     cluster.wait("only the operator's own label is left", || marks() == [false, false, false, true]);
 }
 

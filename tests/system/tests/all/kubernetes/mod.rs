@@ -32,10 +32,11 @@ fn muster_operates_a_real_kubernetes_cluster() {
     addons_are_applied(&cluster);
     contract::check(&cluster.site.container(SERVERS[0]).machine, WORKER);
     cluster.site.apply(web::MANIFEST);
-    verify_passes(&cluster);
-    changes::labels_and_taints_follow_the_file(&cluster);
-    changes::a_drain_moves_pods_and_spares_those_without_a_controller(&cluster);
-    changes::a_removed_node_leaves_no_pod_behind(&cluster);
+    changes::labels_and_taints_follow_the_file(&cluster, || {
+        verify_passes(&cluster);
+        changes::a_drain_moves_pods_and_spares_those_without_a_controller(&cluster);
+        changes::a_removed_node_leaves_no_pod_behind(&cluster);
+    });
     restarts::an_upgrade_keeps_the_application_answering(&cluster);
     restarts::a_stopped_cluster_stays_off_and_starts_with_its_data(&mut cluster);
 }
