@@ -30,7 +30,9 @@ pub const TRUST: &str = "/var/lib/muster/trust";
 pub const MANIFEST: &str = "/var/lib/muster/manifest";
 pub const ROSTER: &str = "/var/lib/muster/roster";
 pub const SEEN: &str = "/var/lib/muster/seen";
-/// [`BootRecord`] as JSON, written by PID 1.
+/// chronyd reads every file of this kind there.
+pub const TIME_SERVERS: &str = "/run/muster/chrony/muster.sources";
+/// [`BootRecord`] as JSON, written by PID 1. The node service keeps the address and the lease in it up to date.
 pub const BOOT: &str = "/run/muster/boot";
 /// The node's status as JSON, for `muster-agent status`.
 pub const STATUS: &str = "/run/muster/status";

@@ -6,7 +6,7 @@
 use super::machine::Machine;
 use super::ports::{Address, Port, port_to};
 use crate::init::own_disk::OwnDisk;
-use crate::state::{BOOT, BootRecord, BootedSlot, Root};
+use crate::state::{BOOT, BootRecord, BootedSlot, Root, TIME_SERVERS};
 use anyhow::Context;
 use muster_protocol::ids::{Mac, NodeName};
 use muster_protocol::manifest::Network;
@@ -18,8 +18,6 @@ use std::path::Path;
 
 /// The name sorts before the image's own units, so systemd-networkd prefers it.
 const NETWORK_UNIT: &str = "/run/systemd/network/10-muster.network";
-/// chronyd reads every file of this kind there.
-const TIME_SERVERS: &str = "/run/muster/chrony/muster.sources";
 const AGENT: &str = "/run/muster/bin/muster-agent";
 
 /// Writes all files. Must be called before `/run` is moved to the new root.

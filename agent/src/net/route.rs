@@ -19,16 +19,20 @@ pub(crate) fn port_towards(targets: &[Ipv4Addr]) -> Option<OwnPort> {
 
 /// The port that has this address.
 pub(crate) fn port_with(address: Ipv4Addr) -> Option<OwnPort> {
-    let all: Vec<InterfaceAddress> = getifaddrs().ok()?.collect();
+    all_addresses().into_iter().find(|port| port.address.address == address)
+}
+
+/// Every IPv4 address of this machine, with its port.
+pub(crate) fn all_addresses() -> Vec<OwnPort> {
+    let all: Vec<InterfaceAddress> = getifaddrs().into_iter().flatten().collect();
     let ip = |storage: Option<nix::sys::socket::SockaddrStorage>| Some(storage?.as_sockaddr_in()?.ip());
-    let own = all.iter().find(|entry| ip(entry.address) == Some(address))?;
-    let of_port = all.iter().filter(|entry| entry.interface_name == own.interface_name);
-    let mac = of_port.filter_map(|entry| entry.address?.as_link_addr()?.addr()).next().map(Mac);
-    Some(OwnPort {
-        name: own.interface_name.clone(),
-        address: Cidr::from_mask(address, ip(own.netmask)?),
-        mac: mac.filter(|mac| mac.0 != [0; 6]),
-    })
+    let port = |own: &InterfaceAddress| {
+        let address = Cidr::from_mask(ip(own.address)?, ip(own.netmask)?);
+        let of_port = all.iter().filter(|entry| entry.interface_name == own.interface_name);
+        let mac = of_port.filter_map(|entry| entry.address?.as_link_addr()?.addr()).next().map(Mac);
+        Some(OwnPort { name: own.interface_name.clone(), address, mac: mac.filter(|mac| mac.0 != [0; 6]) })
+    };
+    all.iter().filter_map(port).collect()
 }
 
 /// The kernel chooses it when a socket is connected. No packet is sent.

@@ -1,10 +1,9 @@
-//! What stays the same during a boot.
+//! What is known about this boot. Only the address and the lease change.
 
 use crate::state::{BootRecord, Root, StateError};
 use muster_protocol::class::classify;
 use muster_protocol::ids::{Arch, InstanceId};
 use muster_protocol::inventory::Inventory;
-use std::net::Ipv4Addr;
 use std::path::Path;
 
 #[derive(Debug, Clone)]
@@ -17,11 +16,6 @@ impl MachineInfo {
     pub(crate) fn read(root: &Root, path: &Path, inventory: &Inventory) -> Result<Self, StateError> {
         let boot = root.boot(path)?.unwrap_or_else(|| unknown_boot(inventory));
         Ok(Self { boot, arch: inventory.arch })
-    }
-
-    /// The address that this machine got when it booted.
-    pub(crate) fn address(&self) -> Option<Ipv4Addr> {
-        self.boot.address.map(|cidr| cidr.address)
     }
 }
 

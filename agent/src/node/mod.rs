@@ -21,7 +21,7 @@ pub mod vip;
 
 /// Downloads, and the folders of versions.
 pub mod artifacts;
-/// What stays the same during a boot.
+/// What is known about this boot.
 pub(crate) mod boot_info;
 /// systemd's notification protocol.
 pub(crate) mod notify;

@@ -84,6 +84,11 @@ pub struct Dhcp {
 
 impl Dhcp {
     pub fn start(host: &Netns, leases: &Path) -> Self {
+        Self::start_with(host, leases, &[])
+    }
+
+    /// With more options for dnsmasq.
+    pub fn start_with(host: &Netns, leases: &Path, options: &[String]) -> Self {
         let mut dnsmasq = host.command("dnsmasq");
         dnsmasq
             .args(["--no-daemon", "--port=0", "--conf-file=/dev/null", "--interface=eth0", "--no-ping"])
@@ -93,7 +98,7 @@ impl Dhcp {
                 "--user=root",
             ])
             .arg(format!("--dhcp-leasefile={}", leases.display()));
-        dnsmasq.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        dnsmasq.args(options).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         Self { dnsmasq: dnsmasq.spawn().unwrap(), _host: host.clone() }
     }
 }

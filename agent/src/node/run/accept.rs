@@ -72,7 +72,7 @@ pub(super) fn reply(
     new_roster.into_iter().for_each(|roster| shared.set_roster(roster));
     if changed && let Some(new) = problems.check(Topic::State, LocalState::read(root)) {
         let old = std::mem::replace(local, new);
-        problems.check(Topic::Hosts, host_files::write(root, local.manifest.get(), machine.address()));
+        problems.check(Topic::Hosts, host_files::write(root, local.manifest.get(), &machine.boot));
         if local.manifest.get() != old.manifest.get() {
             tracing::info!(number = %local.manifest.get().number, "using a new manifest");
             memory.install_again();

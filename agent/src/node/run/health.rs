@@ -60,9 +60,10 @@ pub(super) fn status(
     let (mut state, mut reasons) = judge(manifest, &evidence, memory.was_ready);
     let problems = &memory.problems;
     if state == State::Ready {
-        // Even a ready node reports changes that it refused.
+        // Even a ready node reports changes that it refused, and a lease that it has lost.
         reasons = problems.lines(|about| {
-            matches!(about, Topic::Manifest | Topic::Roster | Topic::Registries | Topic::Slot | Topic::Vip)
+            use Topic::{Lease, Manifest, Registries, Roster, Slot, Vip};
+            matches!(about, Lease | Manifest | Roster | Registries | Slot | Vip)
         });
     } else {
         let away = problems.lines(|about| about == Topic::Provisioner);
@@ -97,7 +98,7 @@ pub(super) fn status(
         detected: machine.boot.detected,
         fit,
         role: Some(manifest.role),
-        address: address.or(machine.address()),
+        address: address.or(seen.address),
         agent_version: env!("CARGO_PKG_VERSION").into(),
         kernel: machine.boot.kernel_release.clone(),
         image: machine.boot.slot.as_ref().map(|slot| slot.image),

@@ -1,10 +1,11 @@
-//! Writes hosts, resolv.conf and SSH keys from the manifest. On an adopted machine, only the names of the servers.
+//! Writes hosts, resolv.conf and SSH keys from the manifest and the lease. On an adopted machine, only the names of
+//! the servers.
 
 use crate::install::seed::authorized_keys;
 use crate::node::adopted::hosts;
 use crate::node::adopted::journal::Journal;
 use crate::node::k3s::gate::config::registration;
-use crate::state::{Root, StateError};
+use crate::state::{BootRecord, Root, StateError, TIME_SERVERS};
 use muster_protocol::ids::Role;
 use muster_protocol::manifest::{Manifest, Registration};
 use std::fmt::Write;
@@ -14,19 +15,34 @@ const HOSTS: &str = "/run/muster/hosts";
 const RESOLV: &str = "/run/muster/resolv.conf";
 const AUTHORIZED_KEYS: &str = "/var/lib/muster/ssh/authorized_keys";
 
-/// Writes the files that changed. `own` is this node's current address.
-pub(super) fn write(root: &Root, manifest: &Manifest, own: Option<Ipv4Addr>) -> Result<(), StateError> {
+/// Writes the files that changed. `boot` has this node's current address and lease.
+pub(super) fn write(root: &Root, manifest: &Manifest, boot: &BootRecord) -> Result<(), StateError> {
     if let Some(journal) = Journal::load(root)? {
         // Leaving removes the block from /etc/hosts, so it must not be written again.
         return if journal.leaving { Ok(()) } else { hosts::write(root, &names(manifest)) };
     }
+    let own = boot.address.map(|cidr| cidr.address);
     root.write_if_other(HOSTS, hosts(manifest, own).as_bytes(), 0o644)?;
-    // Without declared name servers, keep those that PID 1 got by DHCP.
-    if !manifest.network.dns.is_empty() || !root.exists(RESOLV) {
-        root.write_if_other(RESOLV, resolv(&manifest.network.dns).as_bytes(), 0o644)?;
+    let dns = if manifest.network.dns.is_empty() { &boot.dns } else { &manifest.network.dns };
+    // If none are known, those that PID 1 wrote stay.
+    if !dns.is_empty() || !root.exists(RESOLV) {
+        root.write_if_other(RESOLV, resolv(dns).as_bytes(), 0o644)?;
     }
     root.write_if_other(AUTHORIZED_KEYS, authorized_keys(manifest).as_bytes(), 0o600)?;
     Ok(())
+}
+
+/// Writes the time servers of a lease, unless it has none or some are declared. Returns whether the file changed.
+pub(super) fn write_time_servers(
+    root: &Root,
+    manifest: &Manifest,
+    leased: &[Ipv4Addr],
+) -> Result<bool, StateError> {
+    if leased.is_empty() || !manifest.network.ntp.is_empty() {
+        return Ok(false);
+    }
+    let text: String = leased.iter().map(|server| format!("server {server} iburst\n")).collect();
+    root.write_if_other(TIME_SERVERS, text.as_bytes(), 0o644)
 }
 
 fn hosts(manifest: &Manifest, own: Option<Ipv4Addr>) -> String {
@@ -68,7 +84,7 @@ fn resolv(servers: &[Ipv4Addr]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Cluster, scratch};
+    use crate::testing::{Cluster, a_boot, scratch};
 
     #[test]
     fn a_worker_finds_all_servers_by_one_name() {
@@ -92,11 +108,11 @@ mod tests {
         let mut manifest = Cluster::new().manifest(4);
         manifest.authorized_keys = vec!["ssh-ed25519 AAAA a".into(), "x\nroot".into()];
         root.write(RESOLV, b"nameserver 10.0.0.1\n", 0o644).unwrap();
-        write(&root, &manifest, None).unwrap();
+        write(&root, &manifest, &a_boot()).unwrap();
         assert_eq!(root.read(RESOLV).unwrap().unwrap(), b"nameserver 10.0.0.1\n");
         assert_eq!(root.read(AUTHORIZED_KEYS).unwrap().unwrap(), b"ssh-ed25519 AAAA a\n");
         manifest.network.dns = vec![Ipv4Addr::new(10, 0, 0, 2)];
-        write(&root, &manifest, None).unwrap();
+        write(&root, &manifest, &a_boot()).unwrap();
         assert_eq!(root.read(RESOLV).unwrap().unwrap(), b"nameserver 10.0.0.2\n");
     }
 }

@@ -29,6 +29,8 @@ mod uplink;
 
 /// Writes hosts, resolv.conf and SSH keys.
 mod host_files;
+/// Follows the DHCP lease.
+mod lease;
 /// Installs everything that k3s needs before its first start.
 mod prepare;
 /// Retries of failed steps.

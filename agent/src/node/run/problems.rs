@@ -15,6 +15,7 @@ words!(
         Grant = "grant",
         Hosts = "hosts",
         Lan = "lan",
+        Lease = "lease",
         Leaving = "leaving",
         Login = "login",
         Logins = "logins",

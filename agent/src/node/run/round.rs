@@ -10,6 +10,7 @@ use crate::node::k3s::gate::restore::is_old;
 use crate::node::k3s::units::UnitState;
 use crate::node::report::stages::BootStages;
 use crate::node::report::volumes::DiskUse;
+use crate::node::run::lease::node_ip::Restarts;
 use crate::node::run::member::{self, MemberFacts};
 use crate::node::run::prepare::{PrepareError, Prepared};
 use crate::node::run::problems::{Problems, Topic};
@@ -82,6 +83,10 @@ pub(super) struct Seen {
     /// NTP or the provisioner confirmed the clock.
     pub(super) clock_is_right: bool,
     pub(super) address: Option<Ipv4Addr>,
+    /// This node has no declared address, and k3s was started with another one than it has now.
+    pub(super) has_outdated_node_ip: bool,
+    /// A command of the provisioner is running. It may stop k3s.
+    pub(super) is_in_command: bool,
     /// The server's datastore. `None` on workers, and if the gate's record cannot be read.
     pub(super) disk: Option<DatastoreFiles>,
     /// Read before any member list (see `record::record_and_data`).
@@ -114,6 +119,7 @@ pub(super) struct Memory {
     pub(super) has_kata_files: bool,
     pub(super) install_at_ms: u64,
     pub(super) retries: Retries,
+    pub(super) address_restarts: Restarts,
     pub(super) tokens_complete: bool,
     pub(super) wants_grant: bool,
     /// Other members no longer list this server, but its datastore still belongs to a member.
@@ -168,6 +174,9 @@ pub(super) fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms:
     if is_active && seen.may_renew && seen.clock_is_right && can_restart_safely(local, seen, now_ms) {
         actions.push(Action::RestartK3s("to renew its certificates"));
     }
+    if memory.address_restarts.is_due(needs_new_node_ip(local, seen), now_ms) {
+        actions.push(Action::RestartK3s("because the node's address has changed"));
+    }
     if is_active {
         memory.problems.update(Topic::Gate, None);
     } else if is_installed
@@ -192,6 +201,14 @@ pub(super) fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms:
         actions.push(Action::Joined { started_ms });
     }
     actions
+}
+
+/// A k3s with a wrong address may never finish starting, so it restarts then, too. A server never does: its address is
+/// that of its etcd member.
+fn needs_new_node_ip(local: &LocalState, seen: &Seen) -> bool {
+    let runs = matches!(seen.unit.active.as_str(), "active" | "activating") && !seen.unit.will_restart;
+    let is_worker = local.manifest.get().role == Role::Worker;
+    seen.has_outdated_node_ip && is_worker && runs && !seen.is_held && !seen.is_in_command
 }
 
 /// k3s has run for a day, and etcd has a quorum without this server. Only a person may stop the API of a single server.

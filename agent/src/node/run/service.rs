@@ -33,6 +33,7 @@ use crate::node::run::backup::BackupCopy;
 use crate::node::run::command_log::CommandLog;
 use crate::node::run::health::status;
 use crate::node::run::host_files;
+use crate::node::run::lease::{LeaseWatch, node_ip};
 use crate::node::run::prepare::{Meter, PrepareError, Prepared};
 use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen, next};
@@ -77,6 +78,7 @@ pub(super) struct Service {
     pub(super) local: LocalState,
     machine: MachineInfo,
     shared: Arc<SharedStatus>,
+    lease: LeaseWatch,
     prober: Prober,
     seen: Seen,
     memory: Memory,
@@ -203,7 +205,7 @@ async fn start(options: &ServiceOptions) -> anyhow::Result<(Service, Trust)> {
     let path = options.boot.clone().unwrap_or_else(|| root.path(BOOT));
     let machine = MachineInfo::read(&root, &path, &inventory).context("reading the boot record")?;
     let roster = root.roster(&local.trust).context("reading the roster")?.map(|roster| roster.into_inner());
-    host_files::write(&root, local.manifest.get(), machine.address()).context("writing hosts and keys")?;
+    host_files::write(&root, local.manifest.get(), &machine.boot).context("writing hosts and keys")?;
     if local.manifest.get().kata.is_some() {
         kata::load_modules(&root).await;
     }
@@ -217,6 +219,7 @@ async fn start(options: &ServiceOptions) -> anyhow::Result<(Service, Trust)> {
     tracing::info!(node = %local.manifest.get().node, role = %local.manifest.get().role, "node service starts");
     let service = Service {
         prober: Prober::new(root.clone()).context("setting up probes")?,
+        lease: LeaseWatch::default(),
         seen: Seen::default(),
         memory: Memory { started_ms, timeline: BootStages::load(&root, &machine.boot), ..Memory::default() },
         clocks: Samples::default(),
@@ -249,15 +252,11 @@ impl Service {
     /// Returns the pause until the next round.
     async fn round(&mut self) -> Duration {
         let began = Instant::now();
-        if self.machine.boot.adopted {
-            let wrong = boot_record::refresh(&self.root, &mut self.machine.boot, self.local.manifest.get());
-            self.memory.problems.update(Topic::Address, wrong);
-        }
-        let declared = self.local.manifest.get().network.address.map(|cidr| cidr.address);
-        self.seen.address = declared.or(self.machine.address());
+        self.follow_address().await;
         self.seen.observe(&self.root, &mut self.local, &mut self.prober, &mut self.memory).await;
         self.own.send_replace(self.seen.own.clone());
         self.seen.is_installing = self.installing.is_some();
+        self.seen.is_in_command = self.running.is_some();
         self.seen.clock_is_right = self.clocks.are_right();
         let (now_ms, manifest) = (uptime_ms(), self.local.manifest.get());
         self.memory.problems.check(Topic::ClockFile, self.clocks.save(&self.root, now_ms));
@@ -303,6 +302,21 @@ impl Service {
         self.shared.publish(status.clone(), &extra);
         self.report(status);
         pause
+    }
+
+    /// Finds this node's address, and whether k3s has it.
+    async fn follow_address(&mut self) {
+        let (root, boot, manifest) = (&self.root, &mut self.machine.boot, self.local.manifest.get());
+        let problems = &mut self.memory.problems;
+        match boot.adopted {
+            true => problems.update(Topic::Address, boot_record::refresh(root, boot, manifest)),
+            false => self.lease.follow(root, boot, manifest, problems, uptime_ms()).await,
+        }
+        let declared = manifest.network.address.map(|cidr| cidr.address);
+        let found = boot.address.map(|cidr| cidr.address).filter(|_| !self.lease.is_lost());
+        self.seen.address = declared.or(found);
+        self.seen.has_outdated_node_ip =
+            declared.is_none() && found.is_some_and(|found| node_ip::is_outdated(root, found, boot.adopted));
     }
 
     fn installed(&mut self, manifest: Number, done: &Result<Prepared, PrepareError>) {

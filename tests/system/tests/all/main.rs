@@ -15,6 +15,8 @@ mod container;
 mod install;
 /// What Muster does with real Kubernetes.
 mod kubernetes;
+/// A worker follows its DHCP lease.
+mod lease;
 /// The Debian package.
 mod package;
 /// All servers are lost, and the cluster comes back from a snapshot.

@@ -72,6 +72,45 @@ fn k3s_starts_without_verified_files_only_where_it_ran_before() {
     assert_eq!(node.next(), [Action::StartK3s]);
 }
 
+/// The seconds of the first minute in which k3s restarts, if its `node-ip` is outdated in these.
+fn restarts_for_address(mut node: Node, outdated_s: std::ops::Range<u64>) -> Vec<u64> {
+    let restarts = |at_s: &u64| {
+        (node.now_ms, node.seen.has_outdated_node_ip) = (at_s * 1000, outdated_s.contains(at_s));
+        node.next().iter().any(|action| matches!(action, Action::RestartK3s(_)))
+    };
+    (0..60).filter(restarts).collect()
+}
+
+#[test]
+fn a_worker_s_k3s_restarts_for_a_new_address_at_most_twice_a_minute() {
+    let worker = |state| {
+        let mut node = Node::new(4);
+        node.unit(state);
+        node
+    };
+    assert_eq!(restarts_for_address(worker("active"), 5..10), [8]);
+    assert_eq!(restarts_for_address(worker("activating"), 5..60), [8, 38]);
+    assert!(restarts_for_address(worker("active"), 5..8).is_empty(), "the old address came back");
+}
+
+#[test]
+fn a_new_address_restarts_no_server_and_no_k3s_that_is_being_stopped() {
+    type Change = fn(&mut Node);
+    let cases: [(u8, Change); 5] = [
+        (1, |_| {}),
+        (4, |node| node.seen.is_held = true),
+        (4, |node| node.seen.is_in_command = true),
+        (4, |node| node.unit("deactivating")),
+        (4, |node| node.seen.unit.will_restart = true),
+    ];
+    for (n, change) in cases {
+        let mut node = Node::new(n);
+        node.unit("active");
+        change(&mut node);
+        assert!(restarts_for_address(node, 0..60).is_empty());
+    }
+}
+
 #[test]
 fn k3s_waits_15_seconds_for_a_clock_that_was_checked() {
     let mut node = Node::new(4);
