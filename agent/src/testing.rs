@@ -243,6 +243,7 @@ impl Cluster {
 pub(crate) struct Firmware {
     pub(crate) variables: BTreeMap<String, Vec<u8>>,
     pub(crate) unreadable: Vec<&'static str>,
+    pub(crate) locked: Vec<&'static str>,
     pub(crate) writes: usize,
     pub(crate) is_full: bool,
 }
@@ -259,6 +260,9 @@ impl Variables for Firmware {
     }
     fn write(&mut self, name: &str, value: &[u8]) -> io::Result<()> {
         self.writes += 1;
+        if self.locked.contains(&name) {
+            return Err(io::ErrorKind::ReadOnlyFilesystem.into());
+        }
         if self.is_full {
             return Err(io::Error::other("no room"));
         }

@@ -85,13 +85,17 @@ pub fn apply(variables: &mut dyn Variables, option: &[u8]) -> io::Result<Outcome
         }
     }
     if let Some(order) = changes.order {
-        let value: Vec<u8> = order.iter().flat_map(|number| number.to_le_bytes()).collect();
-        variables.write("BootOrder", &value)?;
+        write_order(variables, &order)?;
     }
     for number in changes.delete {
         variables.delete(&name_of(number))?;
     }
     Ok(Outcome::Written)
+}
+
+fn write_order(variables: &mut dyn Variables, order: &[u16]) -> io::Result<()> {
+    let value: Vec<u8> = order.iter().flat_map(|number| number.to_le_bytes()).collect();
+    if value.is_empty() { variables.delete("BootOrder") } else { variables.write("BootOrder", &value) }
 }
 
 /// Puts an installed disk first again. An update or a reset of the firmware can remove its entry.
@@ -138,10 +142,16 @@ pub fn changes(listed: &Listed, option: &[u8]) -> Changes {
 /// An EFI_LOAD_OPTION that starts the boot loader on this partition.
 pub fn load_option(esp: &Partition, block_bytes: u32, arch: Arch) -> Vec<u8> {
     let [_, loader] = loader_paths(arch);
-    option_for(esp, block_bytes, loader, DESCRIPTION)
+    option_for(esp, block_bytes, loader, DESCRIPTION, ACTIVE)
 }
 
-fn option_for(esp: &Partition, block_bytes: u32, program: &str, description: &str) -> Vec<u8> {
+fn option_for(
+    esp: &Partition,
+    block_bytes: u32,
+    program: &str,
+    description: &str,
+    attributes: u32,
+) -> Vec<u8> {
     let utf16 = |text: &str| text.encode_utf16().chain([0]).flat_map(u16::to_le_bytes).collect::<Vec<_>>();
     let file = utf16(&format!("\\{}", program.replace('/', "\\")));
     let block = u64::from(block_bytes);
@@ -158,7 +168,7 @@ fn option_for(esp: &Partition, block_bytes: u32, program: &str, description: &st
     path.extend_from_slice(&file);
     path.extend_from_slice(&[0x7f, 0xff, 4, 0]);
 
-    let mut option = ACTIVE.to_le_bytes().to_vec();
+    let mut option = attributes.to_le_bytes().to_vec();
     option.extend_from_slice(&u16::try_from(path.len()).unwrap_or(u16::MAX).to_le_bytes());
     option.extend_from_slice(&utf16(description));
     option.extend_from_slice(&path);

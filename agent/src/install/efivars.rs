@@ -5,6 +5,7 @@
 //! readable by everybody (0644), so the mode of one with a secret must be changed at each boot.
 
 use super::bootentry::Variables;
+use nix::sys::statfs::{FsType, fstatfs};
 use std::ffi::c_long;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -16,6 +17,8 @@ use std::path::{Path, PathBuf};
 pub const GLOBAL: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
 /// NON_VOLATILE, BOOTSERVICE_ACCESS, RUNTIME_ACCESS
 const ATTRIBUTES: u32 = 7;
+/// EFIVARFS_MAGIC
+const EFIVARFS: FsType = FsType(0xde5e_81e4);
 /// FS_IMMUTABLE_FL
 const IMMUTABLE: c_long = 0x10;
 /// The mode of all variables that we write. Only the node key needs it.
@@ -102,7 +105,13 @@ impl Variables for Efivars {
         bytes.extend_from_slice(value);
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(false).mode(SECRET);
-        options.open(&path)?.write_all(&bytes)
+        let mut file = options.open(&path)?;
+        file.write_all(&bytes)?;
+        // efivarfs replaces the whole variable. The plain files of container machines keep the end of a longer value.
+        if fstatfs(&file).is_ok_and(|found| found.filesystem_type() != EFIVARFS) {
+            file.set_len(bytes.len() as u64)?;
+        }
+        Ok(())
     }
 
     fn delete(&mut self, name: &str) -> io::Result<()> {
@@ -161,5 +170,7 @@ mod tests {
         variables.hide("Key").unwrap();
         assert_eq!(mode("Key"), 0o600);
         assert_eq!(variables.read("Key").unwrap().unwrap(), [1; 32]);
+        variables.write("Key", &[2; 4]).unwrap();
+        assert_eq!(variables.read("Key").unwrap().unwrap(), [2; 4]);
     }
 }

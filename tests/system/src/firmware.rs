@@ -45,6 +45,7 @@ pub fn load_from_disk(root: &Path, disk: &mut dyn Disk, plan: &Plan) -> anyhow::
     let mut folder = Folder::Usual;
     if let Some(mut variables) = Efivars::at(root, GLOBAL) {
         variables.delete("BootCurrent")?;
+        drop_unlisted_entries(&mut variables)?;
         if let Some(&[low, high]) = variables.read("BootNext")?.as_deref() {
             variables.delete("BootNext")?;
             variables.write("BootCurrent", &[low, high])?;
@@ -60,6 +61,18 @@ pub fn load_from_disk(root: &Path, disk: &mut dyn Disk, plan: &Plan) -> anyhow::
     let name = esp.uki_name(folder)?.unwrap_or_default();
     eprintln!("firmware: starting {}", folder.path(&name));
     load(root, &esp.read(&name)?);
+    Ok(())
+}
+
+/// Firmware of Lenovo, Dell, HP and ASUS may delete the boot entries that `BootOrder` does not list.
+fn drop_unlisted_entries(variables: &mut dyn Variables) -> std::io::Result<()> {
+    let order = variables.read("BootOrder")?.unwrap_or_default();
+    for name in variables.names()? {
+        let number = name.strip_prefix("Boot").and_then(|digits| u16::from_str_radix(digits, 16).ok());
+        if number.is_some_and(|number| !order.chunks(2).any(|listed| listed == number.to_le_bytes())) {
+            variables.delete(&name)?;
+        }
+    }
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! An installed machine with a firmware, and a PID 1 that only chooses its system.
 
+use super::firmware::{Quirks, choose};
 use crate::install::disk::{Kept, MemoryDisk, Random, is_zero};
 use crate::install::lab::Lab;
 use crate::install::real::tools::tool;
@@ -89,7 +90,8 @@ impl Catalog {
         let mut lab = Lab::new(&self.world, MemoryDisk::new(self.world.order.disk.size_bytes, block_bytes));
         lab.run().unwrap();
         let running = Running { boot: InstanceId([0; 8]), index: 0, image: Digest([0; 32]), build_id: None };
-        let mut machine = Machine { catalog: self, lab, running, has_variables: true, ignores_next: false };
+        let mut machine =
+            Machine { catalog: self, lab, running, has_variables: true, quirks: Quirks::default() };
         machine.restart();
         machine
     }
@@ -100,8 +102,7 @@ pub struct Machine<'a> {
     pub lab: Lab<'a>,
     pub running: Running,
     pub has_variables: bool,
-    /// Its firmware ignores `BootNext`.
-    pub ignores_next: bool,
+    pub quirks: Quirks,
 }
 
 impl Machine<'_> {
@@ -175,17 +176,9 @@ impl Machine<'_> {
         let plan = self.lab.world.plan(muster_agent::install::disk::Disk::block_bytes(&disk));
         let mut esp = Esp::open(&mut disk, &plan.esp).unwrap();
         let mut name = esp.uki_name(Folder::Usual).unwrap().unwrap();
-        variables.remove("BootCurrent");
-        if let Some(next) = variables.get("BootNext").cloned().filter(|_| !self.ignores_next) {
-            variables.remove("BootNext");
-            let option = &variables[&format!("Boot{:02X}{:02X}", next[1], next[0])];
-            let text: String =
-                option.iter().filter(|byte| **byte != 0).map(|byte| char::from(*byte)).collect();
-            if text.contains("Muster trial") {
-                name = esp.uki_name(Folder::Other).unwrap().unwrap();
-                assert!(text.contains(&format!("\\EFI\\MUSTER\\{name}.efi")), "{text}");
-            }
-            variables.insert("BootCurrent".into(), next);
+        if let Some(text) = choose(variables, self.quirks).filter(|text| text.contains("Muster trial")) {
+            name = esp.uki_name(Folder::Other).unwrap().unwrap();
+            assert!(text.contains(&format!("\\EFI\\MUSTER\\{name}.efi")), "{text}");
         }
         esp.read(&name).unwrap()
     }

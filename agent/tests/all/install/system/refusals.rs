@@ -119,8 +119,9 @@ fn a_firmware_that_cannot_be_written_leaves_the_system_written() {
     let (old, new) = (catalog.systems[0].clone(), catalog.add(1, 1, KERNEL));
     let mut written = catalog.install(512);
     written.write(&new).unwrap();
-    // Two copies of the marker with their flushes come first; then the entry and `BootNext`.
-    for operation in [4, 5] {
+    // Two copies of the marker with their flushes come first; then the entry, the boot order and `BootNext`.
+    // The trial goes on without the boot order.
+    for operation in [4, 6] {
         let mut machine = written.copy();
         machine.lab.disk.0.lock().unwrap().fail_at = Some(operation);
         assert!(machine.switch(&new).unwrap_err().to_string().contains("boot entry"));

@@ -1,5 +1,6 @@
 //! Updates and ways back, without power cuts in the middle of a step.
 
+use super::firmware::stored;
 use super::machine::{Catalog, KERNEL};
 use muster_agent::install::marker::write_both;
 use muster_protocol::marker::{Marker, Slot};
@@ -12,7 +13,7 @@ fn a_new_system_is_tried_once_and_confirmed_and_the_old_one_can_come_back() {
         let (old, new, third) =
             (catalog.systems[0].clone(), catalog.add(1, 1, kernel), catalog.add(2, 2, kernel));
         let mut machine = catalog.install(block_bytes);
-        let (variables, data) = (machine.lab.firmware.clone(), catalog.world.plan(block_bytes).data.bytes);
+        let (variables, data) = (stored(&machine.lab.firmware), catalog.world.plan(block_bytes).data.bytes);
         let volumes = machine.lab.disk.within(data.clone());
         let seen = machine.seen();
         assert_eq!(
@@ -51,7 +52,7 @@ fn a_new_system_is_tried_once_and_confirmed_and_the_old_one_can_come_back() {
         machine.update(&third);
         assert_eq!(machine.restart(), third.id);
         machine.check_esp(&third, &old);
-        assert_eq!(machine.lab.firmware, variables);
+        assert_eq!(stored(&machine.lab.firmware), variables);
         assert!(machine.lab.disk.within(data) == volumes);
     }
 }
@@ -77,20 +78,20 @@ fn a_system_that_is_not_confirmed_has_failed_until_it_is_written_again() {
         let mut catalog = Catalog::new(512);
         let (old, new) = (catalog.systems[0].clone(), catalog.add(1, uki, KERNEL));
         let mut machine = catalog.install(512);
-        let variables = machine.lab.firmware.clone();
+        let variables = stored(&machine.lab.firmware);
         machine.write(&new).unwrap();
         machine.switch(&new).unwrap();
         match how {
             "restart" => assert_eq!(machine.restart(), new.id),
             "kernel panic" => assert!(machine.firmware() == new.uki),
-            _ => machine.ignores_next = true,
+            _ => machine.quirks.ignores_next = true,
         }
         for _twice in 0..2 {
             assert_eq!((machine.restart(), machine.other()), (old.id, Some((new.id, Failed))), "{how}");
-            assert_eq!(machine.lab.firmware, variables);
+            assert_eq!(stored(&machine.lab.firmware), variables);
         }
         assert!(machine.switch(&new).unwrap_err().to_string().contains("has failed"));
-        machine.ignores_next = false;
+        machine.quirks.ignores_next = false;
         machine.write(&new).unwrap();
         assert_eq!(machine.other(), Some((new.id, Written)));
         machine.update(&new);
