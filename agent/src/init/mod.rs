@@ -119,6 +119,7 @@ pub enum BootOutcome {
 /// `kernel` is the release of the boot image's kernel, if another one runs.
 pub fn rehearse(log: &'static Log, kernel: Option<String>, prepare: bool) -> anyhow::Result<BootOutcome> {
     let mut machine = Machine::new(log, kernel.unwrap_or_else(kernel_release), uptime_ms());
+    machine.timeline = timeline::Timeline::without_kernel(uptime_ms());
     phases::run(&mut machine, phases::PHASES.iter().filter(|phase| !phase.kernel))?;
     loop {
         if let Some(end) = ask_and_act(&mut machine)? {

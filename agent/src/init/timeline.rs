@@ -15,6 +15,8 @@ pub(super) fn timed<T>(name: &str, work: impl FnOnce() -> anyhow::Result<T>) -> 
 
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
+    /// Where the first stage begins.
+    began_ms: u64,
     stages: Vec<Stage>,
 }
 
@@ -24,6 +26,11 @@ impl Timeline {
         let mut timeline = Self::default();
         timeline.record("kernel", 0, now_ms);
         timeline
+    }
+
+    /// For a boot on a kernel that was already running. Its uptime is no stage of this boot.
+    pub(super) fn without_kernel(now_ms: u64) -> Self {
+        Self { began_ms: now_ms, stages: Vec::new() }
     }
 
     /// Adds a finished stage. Only the first one of each name counts.
@@ -36,7 +43,7 @@ impl Timeline {
 
     /// Adds a stage that began when the last one ended. Returns whether it is new.
     pub(super) fn follow(&mut self, name: &str, now_ms: u64) -> bool {
-        let started = self.stages.last().map_or(0, |last| last.started_ms + last.ms);
+        let started = self.stages.last().map_or(self.began_ms, |last| last.started_ms + last.ms);
         let known = self.stages.len();
         self.record(name, started, now_ms);
         self.stages.len() > known
@@ -65,5 +72,13 @@ mod tests {
         timeline.follow("admitted", 12_000);
         let seen: Vec<_> = timeline.stages().iter().map(|s| (s.step.as_str(), s.started_ms, s.ms)).collect();
         assert_eq!(seen, [("kernel", 0, 2000), ("agent", 2000, 600), ("admitted", 2600, 6400)]);
+    }
+
+    #[test]
+    fn the_uptime_of_a_running_kernel_is_in_no_stage() {
+        let mut timeline = Timeline::without_kernel(3_215_821);
+        timeline.follow("agent", 3_216_421);
+        let seen: Vec<_> = timeline.stages().iter().map(|s| (s.step.as_str(), s.ms)).collect();
+        assert_eq!(seen, [("agent", 600)]);
     }
 }

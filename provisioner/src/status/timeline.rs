@@ -203,7 +203,8 @@ fn is_anothers(rows: &[StageRow], boot: &str, at_unix_ms: u64) -> bool {
     rows.iter().any(|row| row.step == "boot-file" && row.at_unix_ms == at_unix_ms && row.boot != boot)
 }
 
-/// What came before the agent's first word: DHCP, boot file, kernel, and the time until it was let go.
+/// What came before the agent's first word: DHCP, boot file, and the time until it was let go.
+/// Only the agent knows the stage `kernel`. In a container, the time before its first stage is the host's uptime.
 pub fn add_netboot(
     rows: &mut Vec<StageRow>,
     boot: &str,
@@ -225,9 +226,6 @@ pub fn add_netboot(
         }
         let start = file.at_unix_ms.saturating_sub(file.ms);
         changed |= add_seen(rows, boot, "boot-file", start, file.ms, Some(file.bytes));
-    }
-    if let Some(ms) = first_stage_ms {
-        changed |= add_seen(rows, boot, "kernel", kernel_unix_ms, ms, None);
     }
     if let Some(hello) = hello.filter(|hello| hello.kernel_unix_ms.abs_diff(kernel_unix_ms) < 5_000) {
         if let Some(first) = first_stage_ms {
@@ -293,7 +291,7 @@ mod tests {
         let mut rows = Vec::new();
         assert!(add_netboot(&mut rows, "b", 6_000, Some(&trace), None, Some(2_000)));
         let steps: Vec<_> = rows.iter().map(|row| row.step.as_str()).collect();
-        assert_eq!(steps, ["dhcp", "boot-file", "kernel"]);
+        assert_eq!(steps, ["dhcp", "boot-file"], "the agent has reported no stage `kernel`");
         let mut later = Vec::new();
         add_netboot(&mut later, "c", 600_000, Some(&trace), None, None);
         assert!(later.is_empty());

@@ -58,6 +58,9 @@ fn a_blank_machine_is_installed_and_its_own_systemd_makes_it_a_ready_node() {
     };
     power_on();
     crate::kubernetes::contract::check(machine, name(1).as_str());
+    let stages = part()["stages"].take();
+    let is_of_this_boot = |stage: &Value| stage["step"] != "kernel" && stage["ms"].as_u64() < Some(300_000);
+    assert!(stages.as_array().unwrap().iter().all(is_of_this_boot), "the host's uptime is in {stages:#}");
     machine.power_off();
     power_on();
     machine.power_off();
