@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn the_newest_lines_are_kept_and_escapes_are_not() {
-        let log: &'static Log = Box::leak(Box::new(Log::to_stderr()));
+        let log: &'static Log = Box::leak(Box::new(Log::of_pid_1()));
         tracing::subscriber::with_default(log, || {
             for n in 0..100 {
                 tracing::info!(n, peer = "a\x1b[2Jb", "line");
