@@ -71,6 +71,12 @@ pub struct Demo {
     /// Install the k3s in this folder, laid out like a release, instead of the stand-in
     #[arg(long, value_name = "DIR")]
     pub k3s: Option<PathBuf>,
+    /// Get k3s and Kata with `muster fetch`, from GitHub or from MUSTER_RELEASES; the machines then need nested KVM
+    #[arg(long, conflicts_with_all = ["k3s", "upgrade"])]
+    pub fetch: bool,
+    /// MUSTER_RELEASES has stand-ins, so expect no pods and no KVM
+    #[arg(long, requires = "fetch")]
+    pub stand_in: bool,
     /// CPUs of each machine [default: 1; with a real k3s 2]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub cpus: Option<u32>,
@@ -86,6 +92,9 @@ pub struct Demo {
     /// Then upgrade the cluster to the k3s in this folder
     #[arg(long, value_name = "DIR")]
     pub upgrade: Option<PathBuf>,
+    /// Then give all servers empty disks, and restore the cluster from a worker's snapshot
+    #[arg(long)]
+    pub restore: bool,
     /// After the checks, keep the cluster running and print how to log in, until Ctrl-C
     #[arg(long)]
     pub hold: bool,

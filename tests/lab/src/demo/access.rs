@@ -9,8 +9,8 @@ use std::time::Duration;
 
 /// The `--timeout` of `muster verify`, because pods start slowly in emulated guests. The command itself takes a little
 /// longer.
-const VERIFY: &str = "15m";
-const VERIFY_LIMIT: Duration = Duration::from_secs(20 * 60);
+pub(super) const VERIFY: &str = "15m";
+pub(super) const VERIFY_LIMIT: Duration = Duration::from_secs(20 * 60);
 const KUBECTL: Duration = Duration::from_secs(120);
 /// How long the API may take to answer after a server was switched off.
 const SETTLE: Duration = Duration::from_secs(600);

@@ -6,12 +6,14 @@
 mod access;
 mod after;
 mod checks;
+mod fetched;
 mod given_k3s;
 mod hardware;
 mod hold;
 mod prepare;
 mod reinstall;
 mod report;
+mod restore;
 mod upgrade;
 mod writes;
 
@@ -33,6 +35,9 @@ pub fn run(asked: &Demo) -> Result<bool> {
     let Prepared { setup, specs, cycled, real_k3s, newer } = Prepared::look(asked)?;
     say("starting a LAN, and a provisioner with its images");
     let mut site = Site::open(&setup, FOLDER.as_ref())?;
+    if asked.fetch {
+        fetched::fetch(&mut site)?;
+    }
     site.admit()?;
     specs.into_iter().try_for_each(|spec| site.add(spec))?;
     let mut run = Run { asked, site, real_k3s, left_out: vec![], reinstalled: vec![], lan_ms: vec![] };
@@ -85,6 +90,14 @@ impl Run<'_> {
         if self.real_k3s { 3 * time } else { time }
     }
 
+    fn verify_pods(&mut self) -> Result<Vec<String>> {
+        match (self.asked.fetch, self.real_k3s) {
+            (true, _) => self.verify_fetched(),
+            (false, true) => self.verify(),
+            (false, false) => Ok(Vec::new()),
+        }
+    }
+
     /// Runs all checks of the ready cluster. Returns a sentence for each complaint.
     fn afterwards(&mut self, cycled: Option<&str>, newer: Option<&GivenK3s>) -> Result<Vec<String>> {
         let mut complaints = checks::findings(&self.site.declared, &self.site.last);
@@ -92,15 +105,17 @@ impl Run<'_> {
         complaints.extend(hardware::http_boots(&self.site.machines));
         complaints.extend(unless_stopped(self.microcode())?);
         complaints.extend(unless_stopped(self.time_servers())?);
-        if self.real_k3s {
-            complaints.extend(unless_stopped(self.verify())?);
-        }
+        complaints.extend(unless_stopped(self.verify_pods())?);
         if let Some(name) = cycled {
             complaints.extend(unless_stopped(self.power_cycle(name))?);
         }
         complaints.extend(unless_stopped(self.reinstall_nodes())?);
         if let Some(newer) = newer {
             complaints.extend(unless_stopped(self.upgrade(newer))?);
+        }
+        if self.asked.restore {
+            complaints.extend(unless_stopped(self.restore())?);
+            complaints.extend(unless_stopped(self.verify_pods())?);
         }
         complaints.extend(unless_stopped(self.keep_answers().map(|()| Vec::new()))?);
         complaints.extend(self.without_provisioner()?);

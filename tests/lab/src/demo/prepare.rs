@@ -43,15 +43,21 @@ impl Prepared {
                 ensure!(chosen(name), "{option} {name}: no such machine in this run");
             }
         }
+        let has = |role: &str| declared.iter().any(|machine| machine.role == role);
+        ensure!(
+            !asked.restore || (has("server") && has("worker")),
+            "--restore needs a server, and a worker that keeps the snapshot\nhint: name both in --only"
+        );
         let cycled = after::network_first(&declared).map(str::to_owned);
         let mut specs = fleet::specs(&all, &declared)?;
-        let real = given.as_ref().is_some_and(|given| !given.stand_in);
+        let is_released = asked.fetch && !asked.stand_in;
+        let real = is_released || given.as_ref().is_some_and(|given| !given.stand_in);
         if let Some(newer) = newer.as_ref().filter(|newer| newer.stand_in == real) {
             let (has, gets) =
                 if real { ("a real k3s", "a stand-in") } else { ("the stand-in", "a real k3s") };
             bail!("--upgrade {}: the cluster has {has}, and this is {gets}", newer.folder.display());
         }
-        if real || asked.reinstall.is_some() || asked.swap_disk.is_some() {
+        if real || asked.restore || asked.reinstall.is_some() || asked.swap_disk.is_some() {
             access::kubectl()?;
         }
         for (spec, machine) in specs.iter_mut().zip(&declared) {
@@ -69,7 +75,14 @@ impl Prepared {
         let mut setup = Setup::new(&asked.inputs, declared)?;
         let folder = given.as_ref().map(|given| &*given.folder);
         for arch in specs.iter().map(|spec| spec.arch).collect::<BTreeSet<_>>() {
-            setup.builds.push(parts::all(&asked.inputs.bin, arch, &setup.config, folder)?);
+            let bin = &asked.inputs.bin;
+            setup.builds.push(match asked.fetch {
+                true => parts::build(arch, &parts::System::find(arch, None)?.options(bin, arch)?),
+                false => parts::all(bin, arch, &setup.config, folder)?,
+            });
+        }
+        if is_released {
+            setup.config.set("kata", "require", "kvm")?;
         }
         if let Some(version) = given.and_then(|given| given.version) {
             setup.config.set("k3s", "version", version)?;

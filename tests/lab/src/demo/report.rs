@@ -11,7 +11,7 @@ use std::path::Path;
 
 /// What is not real in any run.
 const STAND_INS: [&str; 3] = [
-    "hardware: QEMU machines (TCG) with the SMBIOS strings of the real products",
+    "hardware: QEMU machines with the SMBIOS strings of the real products",
     "hardware: one or two virtual CPUs each; kernels get `no_timer_check`, `init_on_alloc=0` and a list of `lsm` without BPF from SMBIOS",
     "network: one bridge in network namespaces, dnsmasq as the foreign DHCP server",
 ];
@@ -49,6 +49,8 @@ impl Run<'_> {
         let Site { last, declared, machines, lan, .. } = &self.site;
         let mut stand_ins = BTreeSet::from(STAND_INS.map(String::from));
         stand_ins.extend(last.stand_ins.clone());
+        // `muster fetch` takes what it downloads for the releases.
+        stand_ins.extend(self.asked.stand_in.then(|| "k3s and Kata: stand-ins from a mirror".into()));
         let (mut entries, mut consoles) = (Vec::new(), Map::new());
         for (machine, declared) in machines.iter().zip(declared) {
             let (name, spec) = (machine.name(), machine.spec());
