@@ -5,9 +5,11 @@
 # The files of k3s for arm64 have the program for x86-64, too: they are only downloaded.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../../scripts/lib.sh"
+cd "$repo"
 
+etcd=$(real_etcd)
 k3s=$(MUSTER_LAB_ARCHITECTURES=x86_64 "$repo/images/lab/k3s-standin.sh")
-kata=$("$repo/images/lab/kata.sh")
+kata=$(MUSTER_LAB_ARCHITECTURES="x86_64 aarch64" "$repo/images/lab/kata.sh")
 kata_version=$(basename "$kata")
 folder=$repo/target/releases
 k3s_assets=$folder/k3s-io/k3s/releases/download/$(basename "$k3s")
@@ -24,12 +26,13 @@ data=/var/lib/rancher/k3s/data/stand-in
 if [ ! -e "$data" ]; then
     mkdir -p "${data%/*}"
     new=$(mktemp -d "$data.XXXXXX")
-    tail -n +10 "$0" | tar -x -C "$new"
+    tail -n +10 "$0" | tar -x -C "$new" && sync -f "$new"
     mv -T "$new" "$data" 2>/dev/null || rm -rf "$new"
 fi
 exec "$data/k3s" "$@"
 HEAD
-    tar -C "$1" -c k3s etcd
+    # The stand-in restores snapshots with etcdutl.
+    tar -c -C "$1" k3s etcd -C "${etcd%/*}" etcdutl
 }
 
 assets=()

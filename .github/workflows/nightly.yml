@@ -1,0 +1,53 @@
+# Runs the released k3s and Kata Containers in the lab, and checks security advisories. See docs/lab.md.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: nightly
+
+jobs:
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    container:
+      image: docker.io/library/rust:1.95.0-trixie
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: scripts/nightly.sh advisories
+
+  cluster:
+    # The variable names a runner with nested KVM, in case GitHub's own cannot run Kata inside the lab's machines.
+    runs-on: ${{ vars.KVM_RUNNER || 'ubuntu-24.04' }}
+    timeout-minutes: 300
+    # The scripts need Debian. The lab needs `--privileged` for /dev/kvm, network namespaces and mounts.
+    container:
+      image: docker.io/library/rust:1.95.0-trixie
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD"
+      - run: scripts/nightly.sh cluster
+        # Shorter than the job's limit, so that the logs are still uploaded.
+        timeout-minutes: 280
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        if: always()
+        with:
+          name: lab
+          path: |
+            target/parts.log
+            target/demo/*.console
+            target/demo/*.log
+            target/demo/report.json
+            target/demo/answers
+          retention-days: 14

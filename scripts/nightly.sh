@@ -1,0 +1,93 @@
+#!/usr/bin/env bash
+# The nightly workflow: checks security advisories, and runs the released k3s and Kata Containers in the lab (docs/lab.md).
+#
+#   nightly.sh [--stand-in] [--only NAME,..] [advisories|cluster]...      both parts when none is named
+#
+#   --stand-in       needs neither GitHub nor KVM: `muster fetch` downloads stand-ins from a local server
+#   --only NAME,..   machines of examples/cluster.toml, with at least one worker [default: three servers and a worker]
+# shellcheck source=scripts/lib.sh
+. "$(dirname "$0")/lib.sh"
+cd "$repo"
+
+usage="nightly.sh [--stand-in] [--only NAME,..] [advisories|cluster]..."
+stand_in='' machines=mini-pc-1,mini-pc-2,mini-pc-3,mini-pc-4 parts=() notes=()
+while [ $# -gt 0 ]; do
+    case $1 in
+    --stand-in) stand_in=yes ;;
+    --only)
+        [ -n "${2:-}" ] || die "--only needs the names of machines" "$usage"
+        machines=$2
+        shift
+        ;;
+    advisories | cluster) parts+=("$1") ;;
+    *) die "unknown argument \`$1\`" "$usage" ;;
+    esac
+    shift
+done
+[ ${#parts[@]} -gt 0 ] || parts=(advisories cluster)
+
+# Also after a failure, the output ends with what this run does not prove.
+mirror=''
+finish() {
+    local note
+    if [ -n "$mirror" ]; then kill "$mirror" || true; fi
+    for note in "${notes[@]}"; do say "$note"; done
+}
+trap finish EXIT
+
+advisories() {
+    if [ -n "$stand_in" ]; then
+        notes+=("left out: security advisories, because their database is on GitHub")
+        return
+    fi
+    scripts/setup.sh build
+    PATH=$cache/tools/bin:$PATH cargo deny --locked check advisories
+}
+
+# Kata starts a virtual machine inside each of the lab's virtual machines.
+need_nested_kvm() {
+    local hint="use a host with nested KVM, or --stand-in"
+    [ -w /dev/kvm ] || die "cannot use /dev/kvm" "$hint"
+    grep -qsx '[Y1]' /sys/module/kvm_{intel,amd}/parameters/nested || die "nested KVM is off" "$hint"
+    export MUSTER_LAB_ACCEL=kvm
+}
+
+serve_stand_ins() {
+    local releases port
+    releases=$(images/lab/releases.sh)
+    exec 7< <(exec python3 -u -m http.server --bind 127.0.0.1 0 --directory "$releases" 2>target/mirror.log)
+    mirror=$!
+    # "Serving HTTP on 127.0.0.1 port 40123 ..."
+    read -r -t 60 -u 7 _ _ _ _ _ port _ || die "the local server did not start" "see target/mirror.log"
+    export MUSTER_RELEASES=http://127.0.0.1:$port
+}
+
+cluster() {
+    local options=(--only "$machines" --fetch --restore)
+    if [ -n "$stand_in" ]; then
+        options+=(--stand-in)
+        notes+=("not real: k3s and Kata Containers are stand-ins from a local server (docs/stand-in.md)")
+        notes+=("left out: pods, the Kata pod, nested KVM, and [kata] require = \"kvm\"")
+    else
+        need_nested_kvm
+        # The worker also needs room for Kata's guest.
+        options+=(--memory 3072)
+    fi
+    notes+=("not real: the hardware and the LAN, which are QEMU and network namespaces")
+    case ,$machines, in
+    *,mini-pc-3,*) options+=(--swap-disk mini-pc-3) ;;
+    *) notes+=("left out: replacing a server, which needs mini-pc-1, mini-pc-2 and mini-pc-3") ;;
+    esac
+    export MUSTER_LAB_ARCHITECTURES=x86_64
+    ready_lab
+    scripts/kubectl.sh >/dev/null
+    if [ -n "$stand_in" ]; then serve_stand_ins; fi
+    "$lab" demo "${options[@]}"
+}
+
+for part in "${parts[@]}"; do
+    case $part in
+    advisories) advisories ;;
+    cluster) cluster ;;
+    esac
+done
