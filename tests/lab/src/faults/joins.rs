@@ -14,14 +14,11 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     let evidence = seen.evidence().unwrap_or_default();
     ensure!(evidence.node.is_some_and(|node| node.ready), "it says that it is ready, but its Node is not");
     if site.machine().spec().display {
-        site.machine().wait_screen(site.machine().name(), AGENT)?;
+        site.machine().wait_screen("READY", AGENT)?;
     }
     let answer = site.muster.status()?;
     let voters = answer.etcd.iter().flat_map(|etcd| &etcd.members).filter(|member| !member.learner).count();
     let servers = answer.machines.iter().filter(|machine| machine.role.as_deref() == Some("server")).count();
     ensure!(voters == servers, "{servers} servers, but {voters} voters in etcd");
-    passed(
-        format!("its Node is Ready, in a cluster with {servers} servers in containers"),
-        json!({ "voters": voters }),
-    )
+    passed(format!("its Node is Ready; servers: {servers}"), json!({ "voters": voters }))
 }

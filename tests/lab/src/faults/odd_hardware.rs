@@ -56,7 +56,7 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
         let node = site.last.machine(name).and_then(|seen| seen.evidence()?.node);
         ensure!(node.is_some_and(|node| node.ready), "{name} says that it is ready, but its Node is not");
         if spec.display {
-            machine.wait_screen(name, LONG)?;
+            machine.wait_screen("READY", LONG)?;
         }
         if let Some(card) = spec.disks.iter().position(|disk| disk.bus == Bus::SdCard) {
             ensure!(
