@@ -37,7 +37,7 @@ fi
 
 if [ "${1:-}" = --lan ]; then # SYSTEM KERNEL; in a network namespace of its own
     work=$repo/target/cgroup2 server=muster-cgroup2-$$
-    # shellcheck disable=SC2317 # the trap calls it
+    # shellcheck disable=SC2317,SC2329 # the trap calls it
     end() {
         end_background
         ip netns exec "$server" "$repo/tests/system/nspawn.sh" --clean

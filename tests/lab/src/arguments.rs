@@ -104,7 +104,7 @@ pub struct Demo {
 pub struct Faults {
     #[command(flatten)]
     pub inputs: Inputs,
-    /// Only these tests; own-system (an adopted arm64 machine), new-system and first-release run only alone
+    /// Only these tests; each one after `secrets` in docs/lab.md runs alone
     #[arg(long, value_name = "TEST,..", value_delimiter = ',', value_parser = fault_test())]
     pub only: Vec<FaultTest>,
     /// Keep the disks and the provisioner's state
