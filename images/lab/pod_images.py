@@ -32,9 +32,10 @@ def main(arch: str, debs: Path, coredns: Path, out: Path) -> None:
     # conda-forge links CoreDNS dynamically.
     libraries = debs / f"usr/lib/{arch}-linux-gnu"
     libc = {path: libraries / Path(path).name for path in [loader, "lib/libc.so.6", "lib/libpthread.so.0", "lib/libresolv.so.2"]}
+    pause = ["/bin/sh", "-c", "trap exit TERM; sleep inf & wait"]
     images = [
         # The agent recognises a pod's sandbox by the file name of its program. As the real one, it ends on SIGTERM.
-        Image("pause", {"Entrypoint": ["/bin/sh", "-c", "trap exit TERM; sleep inf & wait"]}, {"pause": busybox}, {"bin/sh": "/pause", "bin/sleep": "/pause"}),
+        Image("pause", {"Entrypoint": pause}, {"pause": busybox}, {"bin/sh": "/pause", "bin/sleep": "/pause"}),
         Image("busybox", {"Cmd": ["sh"]}, {"bin/busybox": busybox}, {f"bin/{name}": "busybox" for name in applets if name != "busybox"}),
         Image("coredns", {"Entrypoint": ["coredns"]}, {**libc, "bin/coredns": coredns}),
     ]
