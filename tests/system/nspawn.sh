@@ -24,6 +24,9 @@ fi
 system=$1 folder=$2
 shift 2
 echo 1 >/proc/sys/net/ipv4/ip_forward
+# systemd-nspawn keeps a directory there for each machine's name, and tests that run side by side use the same names.
+mkdir -p /run/systemd/nspawn
+mount -t tmpfs tmpfs /run/systemd/nspawn
 mkdir "$group"
 echo $$ >"$group/cgroup.procs"
 if [ -n "${NSPAWN_KUBERNETES:-}" ]; then
