@@ -15,6 +15,13 @@ pub mod detect;
 
 /// Installs the machine's disk.
 pub mod install;
+/// OS updates (A/B), with rollback.
+pub mod update;
+
+/// The disk format, and access to disks.
+pub mod disk;
+/// EFI variables and boot entries.
+pub mod efi;
 
 /// Machines that keep their own system: how the agent is added to it, and removed.
 #[allow(clippy::print_stdout, clippy::print_stderr, reason = "a command at a terminal")]

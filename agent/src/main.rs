@@ -5,8 +5,8 @@ use muster_agent::cli::{self, Command, HELP};
 use muster_agent::init::{self, coldplug};
 use muster_agent::log::Log;
 use muster_agent::node::k3s::gate;
-use muster_agent::node::system::guard;
 use muster_agent::tasks::block_on;
+use muster_agent::update::guard;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

@@ -4,7 +4,7 @@
 mod blank_machine;
 pub(crate) mod cluster;
 
-use crate::install::bootentry::Variables;
+use crate::efi::bootentry::Variables;
 use crate::node::boot_info::unknown_boot;
 use crate::state::{BootRecord, KEY, MANIFEST, ROSTER, Root, TRUST};
 pub(crate) use blank_machine::{blank_machine, blank_status};

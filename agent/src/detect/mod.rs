@@ -24,7 +24,7 @@ use muster_protocol::ids::Arch;
 use muster_protocol::inventory::Inventory;
 use std::path::Path;
 
-/// Detects everything except the `contents` of disks, which `install::survey` reads.
+/// Detects everything except the `contents` of disks, which `disk::survey` reads.
 pub fn inventory(root: &Path) -> Inventory {
     let arch = arch(root);
     Inventory {

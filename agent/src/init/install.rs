@@ -3,12 +3,12 @@
 
 use super::machine::Machine;
 use crate::detect::disks;
-use crate::install::efivars::{self, Efivars};
+use crate::disk::plan::Sizes;
+use crate::efi::efivars::{self, Efivars};
 use crate::install::env::{MachineEnv, workers};
 use crate::install::failed::Failed;
-use crate::install::fetch::Http;
-use crate::install::plan::Sizes;
 use crate::install::run::{Event, Job, run};
+use crate::net::fetch::Http;
 use crate::net::find::Found;
 use crate::talk::Provisioner;
 use anyhow::Context;

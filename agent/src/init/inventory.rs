@@ -2,10 +2,10 @@
 
 use super::machine::Machine;
 use crate::detect;
-use crate::install::blockdev::BlockDevice;
-use crate::install::busy::in_use;
-use crate::install::plan::Sizes;
-use crate::install::survey::survey;
+use crate::disk::blockdev::BlockDevice;
+use crate::disk::busy::in_use;
+use crate::disk::plan::Sizes;
+use crate::disk::survey::survey;
 use muster_protocol::ids::ClusterId;
 use muster_protocol::inventory::{Contents, Disk, Inventory};
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! The node key: read from the installed disk or from the firmware, or made new.
 //! It never leaves this machine.
 
-use crate::install::bootentry::Variables;
-use crate::install::efivars::Efivars;
+use crate::efi::bootentry::Variables;
+use crate::efi::efivars::Efivars;
 use anyhow::Context;
 use muster_protocol::keys::{Fingerprint, SecretKey};
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! Logs which boot loader started this kernel.
 //! Without a menu, the loader itself prints nothing on a serial console.
 
-use crate::install::bootentry::Variables;
-use crate::install::efivars::Efivars;
+use crate::efi::bootentry::Variables;
+use crate::efi::efivars::Efivars;
 use anyhow::Context;
 use std::path::Path;
 

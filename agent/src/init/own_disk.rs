@@ -4,10 +4,10 @@ use super::coldplug::Coldplug;
 use super::timeline::timed;
 use super::{fsck, key};
 use crate::detect::disks::{self, partition};
-use crate::install::blockdev::BlockDevice;
-use crate::install::marker::read_marker;
-use crate::install::owner;
-use crate::install::plan::Sizes;
+use crate::disk::blockdev::BlockDevice;
+use crate::disk::marker::read_marker;
+use crate::disk::owner;
+use crate::disk::plan::Sizes;
 use anyhow::Context;
 use muster_protocol::ids::ClusterId;
 use muster_protocol::inventory::Disk;
@@ -171,8 +171,8 @@ pub(super) fn is_settled(installed: bool, any: bool, quiet_ms: u64, waited_ms: u
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::install::gpt;
-    use crate::install::plan::{Plan, plan};
+    use crate::disk::gpt;
+    use crate::disk::plan::{Plan, plan};
     use crate::state::Root;
     use crate::testing::{Cluster, Scratch, a_marker, sample, scratch};
     use muster_protocol::ids::Number;

@@ -2,11 +2,11 @@
 
 use super::machine::Machine;
 use super::mounts;
-use crate::install::bootentry;
-use crate::install::efivars::{Efivars, GLOBAL};
-use crate::node::system::decide::{due, start};
-use crate::node::system::guard::{self, Heartbeat};
+use crate::efi::bootentry;
+use crate::efi::efivars::{Efivars, GLOBAL};
 use crate::state::Root;
+use crate::update::decide::{due, start};
+use crate::update::guard::{self, Heartbeat};
 use anyhow::{Context, ensure};
 use muster_protocol::build_id::{self, BuildId};
 use muster_protocol::ids::Digest;

@@ -11,7 +11,7 @@ use muster_protocol::order::{Order, PlanId, Wipe};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
     pub disk: Disk,
-    /// The result of [`super::busy::in_use`].
+    /// The result of [`crate::disk::busy::in_use`].
     pub in_use: Vec<String>,
 }
 
@@ -116,7 +116,7 @@ pub fn begin_by_marker(
 }
 
 /// Whether the order allows overwriting these contents. [`begin_by_marker`] has found nothing to resume.
-/// `marker` is `None` also if another system has taken the disk since ([`super::owner`]).
+/// `marker` is `None` also if another system has taken the disk since ([`crate::disk::owner`]).
 pub fn permit(
     order: &Order,
     disk: &Disk,

@@ -1,16 +1,16 @@
 //! Connects the installer to the real machine: disks, provisioner, firmware and mke2fs.
 
-use super::blockdev::BlockDevice;
-use super::bootentry::Variables;
-use super::busy;
 use super::choose::Candidate;
-use super::disk::Disk;
-use super::efivars::Efivars;
-use super::fetch::{Http, Source};
 use super::mkdata::{self, DataError};
-use super::plan::Partition;
 use super::run::Env;
 use super::seed::SeedFile;
+use crate::disk::blockdev::BlockDevice;
+use crate::disk::busy;
+use crate::disk::device::Disk;
+use crate::disk::plan::Partition;
+use crate::efi::bootentry::Variables;
+use crate::efi::efivars::Efivars;
+use crate::net::fetch::{Http, Source};
 use muster_protocol::inventory;
 use muster_protocol::sync::{Claim, ClaimAnswer};
 use std::io;

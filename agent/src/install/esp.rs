@@ -3,8 +3,8 @@
 //! Without its first 4 KiB, the partition is no file system. They are erased first, and written last, after
 //! everything else was read back. So the firmware never starts an incomplete boot loader.
 
-use super::disk::{CHUNK, Disk};
-use super::plan::Partition;
+use crate::disk::device::{CHUNK, Disk};
+use crate::disk::plan::Partition;
 use muster_protocol::fat::{self, Fat, FatError};
 use muster_protocol::ids::{Arch, Digest};
 use std::io;

@@ -3,10 +3,10 @@
 use super::choose::DiskRefusal;
 use super::claim::ClaimError;
 use super::esp::EspError;
-use super::fetch::FetchError;
 use super::mkdata::DataError;
-use super::plan::Unfit;
 use super::write::WriteError;
+use crate::disk::plan::Unfit;
+use crate::net::fetch::FetchError;
 use muster_protocol::fat::FatError;
 use muster_protocol::ids::Arch;
 use muster_protocol::image::BadImage;

@@ -3,9 +3,9 @@
 //! mke2fs gets the whole disk and an offset. So the partition's device node need not exist yet, nothing must
 //! be mounted, and tests can use a file. A resumed install simply creates the file system again.
 
-use super::disk::{Disk, read};
-use super::plan::Partition;
 use super::seed::{Content, SeedFile};
+use crate::disk::device::{Disk, read};
+use crate::disk::plan::Partition;
 use crate::durable::write_whole;
 use crate::remove::remove_tree;
 use std::fs::{self, DirBuilder, Permissions};

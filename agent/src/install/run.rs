@@ -5,19 +5,20 @@
 //! erased. The first write is the marker `installing`. The last one is the marker `installed`, after
 //! everything was read back.
 
-use super::bootentry::{self, Variables};
 use super::choose::{self, Begin, Candidate, DiskRefusal};
 use super::claim::{self, ClaimedOrder};
-use super::disk::Disk;
 use super::failed::ImageError;
 /// The error that [`run`] returns.
 pub use super::failed::{Cause, Failed, Step};
-use super::fetch::Source;
 use super::mkdata::DataError;
-use super::plan::{Partition, Plan, Sizes, plan};
 use super::seed::{SeedFile, seeds};
-use super::survey::survey;
-use super::{esp, gpt, marker, owner, wipe, write};
+use super::{esp, wipe, write};
+use crate::disk::device::Disk;
+use crate::disk::plan::{Partition, Plan, Sizes, plan};
+use crate::disk::survey::survey;
+use crate::disk::{gpt, marker, owner};
+use crate::efi::bootentry::{self, Variables};
+use crate::net::fetch::Source;
 use muster_protocol::build_id::BuildId;
 use muster_protocol::ids::{Arch, Digest};
 use muster_protocol::image::{ImageIndex, Stored};

@@ -3,10 +3,10 @@
 //!
 //! One thread reads from the disk, without caches. Others compute the digests.
 
-use super::disk::Disk;
 use super::ordered::ordered;
-use super::survey::is_zero;
 use super::write::{Checksums, Slot, WriteError, checksum};
+use crate::disk::device::Disk;
+use crate::disk::survey::is_zero;
 use muster_protocol::ids::Digest;
 use muster_protocol::image::Stored;
 

@@ -4,9 +4,9 @@
 //! only on a disk with this header. Before it is written, the disk has its old contents, which the order must
 //! allow. If another system writes its own table later, the header is gone, and the contents decide again.
 
-use super::disk::{CHUNK, Disk, zero};
-use super::gpt;
-use super::plan::{Plan, Sizes};
+use crate::disk::device::{CHUNK, Disk, zero};
+use crate::disk::gpt;
+use crate::disk::plan::{Plan, Sizes};
 use muster_protocol::fat::HEAD_BYTES;
 use muster_protocol::marker::{LENGTH, OFFSET};
 use std::io;
@@ -74,8 +74,8 @@ fn without(range: Range<u64>, hole: &Range<u64>) -> Vec<Range<u64>> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::plan::plan;
     use super::*;
+    use crate::disk::plan::plan;
     use muster_protocol::ids::{ClusterId, Number};
 
     #[test]

@@ -3,9 +3,9 @@
 //! A frame is written only after its digest was verified. Downloading, decompressing and writing overlap.
 //! Frames are written in order, so that a resumed install can keep those at the start that are complete.
 
-use super::disk::{Disk, zero};
-use super::fetch::{FetchError, Source};
 use super::ordered::ordered;
+use crate::disk::device::{Disk, zero};
+use crate::net::fetch::{FetchError, Source};
 use anyhow::ensure;
 use muster_protocol::ids::Digest;
 use muster_protocol::image::{ImageIndex, Stored};

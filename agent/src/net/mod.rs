@@ -4,6 +4,8 @@
 pub mod arp;
 /// The DHCP client.
 pub mod dhcp;
+/// Downloads artifacts from the provisioner.
+pub mod fetch;
 /// Finds the provisioner by its signed beacons.
 pub mod find;
 /// Sets links, addresses and routes over netlink.

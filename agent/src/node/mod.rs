@@ -14,8 +14,6 @@ pub mod k3s;
 pub mod kata;
 /// Facts for the status, and the ports that serve it.
 pub mod report;
-/// A new system in place.
-pub mod system;
 /// The virtual address of the API.
 pub mod vip;
 

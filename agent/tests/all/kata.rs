@@ -1,7 +1,7 @@
 //! Kills the installation of Kata with SIGKILL at many moments. The next run must complete it, and the run after that
 //! must change nothing.
 
-use muster_agent::install::fetch::{FetchError, Source};
+use muster_agent::net::fetch::{FetchError, Source};
 use muster_agent::node::artifacts::download::Fetcher;
 use muster_agent::node::kata::{files_are_intact, install};
 use muster_agent::state::Root;

@@ -3,11 +3,11 @@
 use crate::lan::PROVISIONER;
 use crate::machine::Machine;
 use muster::image::uki;
-use muster_agent::install::bootentry::Variables;
-use muster_agent::install::disk::Disk;
-use muster_agent::install::efivars::{Efivars, GLOBAL};
-use muster_agent::install::plan::Plan;
-use muster_agent::node::system::esp::{Esp, Folder};
+use muster_agent::disk::device::Disk;
+use muster_agent::disk::plan::Plan;
+use muster_agent::efi::bootentry::Variables;
+use muster_agent::efi::efivars::{Efivars, GLOBAL};
+use muster_agent::update::esp::{Esp, Folder};
 use muster_protocol::build_id::{self, BuildId};
 use muster_protocol::dhcp::{MessageType, Op, Packet, code};
 use muster_protocol::ids::Mac;

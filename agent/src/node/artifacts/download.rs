@@ -1,6 +1,6 @@
 //! Downloads a file from the provisioner. It resumes broken downloads and verifies the digest.
 
-use crate::install::fetch::{FetchError, Source};
+use crate::net::fetch::{FetchError, Source};
 use muster_protocol::ids::Digest;
 use sha2::{Digest as _, Sha256};
 use std::fs::{File, OpenOptions};

@@ -1,6 +1,6 @@
 //! Keeps a copy of the provisioner's newest backup. Only the recovery key opens it, so any node may have it.
 
-use crate::install::fetch::{FetchError, Http, Source};
+use crate::net::fetch::{FetchError, Http, Source};
 use crate::node::report::lan::SharedStatus;
 use crate::state::{Root, StateError};
 use muster_protocol::backup::{Backup, BackupOffer, MAX_BYTES};

@@ -1,7 +1,7 @@
 //! Installs everything that k3s needs before its first start: Kata, then k3s's own files. Blocking.
 
 use crate::clock::uptime_ms;
-use crate::install::fetch::{Http, Source};
+use crate::net::fetch::{Http, Source};
 use crate::node::artifacts::download::Fetcher;
 use crate::node::k3s::files::{self, PlaceError};
 use crate::node::kata::{self, KataError};

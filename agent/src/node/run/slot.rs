@@ -2,10 +2,10 @@
 //! the marker on the disk and not in a file name on the ESP, because a power cut while renaming on FAT can
 //! lose the file (`docs/decisions/0007-a-uki-without-a-counter.md`).
 
-use crate::install::blockdev::BlockDevice;
-use crate::install::marker::read_marker;
-use crate::node::system::machine::lock_marker;
+use crate::disk::blockdev::BlockDevice;
+use crate::disk::marker::read_marker;
 use crate::state::BootedSlot;
+use crate::update::machine::lock_marker;
 use anyhow::{Context, ensure};
 use muster_protocol::ids::ClusterId;
 use muster_protocol::marker::Marker;

@@ -1,7 +1,8 @@
 //! A disk in memory. A power cut loses all, none or any part of the writes that were not flushed.
 
-use muster_agent::install::disk::Disk;
-use muster_agent::install::{gpt, plan::Plan};
+use muster_agent::disk::device::Disk;
+use muster_agent::disk::gpt;
+use muster_agent::disk::plan::Plan;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;

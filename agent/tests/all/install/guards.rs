@@ -3,11 +3,11 @@
 use super::disk::{Kept, MemoryDisk, Random};
 use super::lab::{Lab, OrderState};
 use super::world::{CLUSTER, DISK_BYTES, SMALL, World, candidate, disk_id, marker, noise, number};
+use muster_agent::disk::marker::write_both;
+use muster_agent::disk::plan::plan;
+use muster_agent::disk::survey::survey;
 use muster_agent::install::choose::Candidate;
 use muster_agent::install::claim::{ClaimError, verify_answer};
-use muster_agent::install::marker::write_both;
-use muster_agent::install::plan::plan;
-use muster_agent::install::survey::survey;
 use muster_protocol::class::Class;
 use muster_protocol::ids::{Arch, ClusterId, Digest};
 use muster_protocol::inventory::{Bus, DiskId};
@@ -152,7 +152,7 @@ fn an_image_for_the_other_architecture_is_refused() {
 
 #[test]
 fn what_lies_on_a_disk_is_named_and_left_alone() {
-    // Magic bytes at their offsets. `install::signatures` tests all that it knows.
+    // Magic bytes at their offsets. `disk::signatures` tests all that it knows.
     let cases: &[(&str, u64, &[u8])] = &[
         ("LUKS", 0, b"LUKS\xba\xbe"),
         ("LVM physical volume", 512, b"LABELONE"),

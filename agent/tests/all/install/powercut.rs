@@ -8,9 +8,11 @@
 use super::disk::{Kept, MemoryDisk, Random};
 use super::lab::{Lab, OrderState};
 use super::world::{CLUSTER, World, marker, noise, number};
-use muster_agent::install::marker::{read_marker, write_both};
-use muster_agent::install::survey::survey;
-use muster_agent::install::{esp, mkdata, plan};
+use muster_agent::disk::marker::{read_marker, write_both};
+use muster_agent::disk::plan;
+use muster_agent::disk::survey::survey;
+use muster_agent::install::esp;
+use muster_agent::install::mkdata;
 use muster_protocol::ids::Arch;
 use muster_protocol::marker::{LENGTH, Marker, MarkerState, OFFSET};
 use muster_protocol::order::{PlanId, Wipe};
@@ -161,7 +163,7 @@ impl Scenario {
         assert!(disk.contents(MARKER) == self.good.contents(MARKER), "the disk ends with other bytes");
         let (mine, good) = (newest(&disk).unwrap(), newest(&self.good).unwrap());
         assert!(mine.same_content_as(&good));
-        let plan = self.world.plan(muster_agent::install::disk::Disk::block_bytes(&disk));
+        let plan = self.world.plan(muster_agent::disk::device::Disk::block_bytes(&disk));
         let slot = disk.get(plan.slots[0].bytes.start, self.world.image.len());
         assert!(slot == self.world.image, "the slot is not the image");
         mkdata::check(&mut disk, &plan.data).unwrap();

@@ -3,9 +3,9 @@
 use super::disk::{Kept, MemoryDisk, Random};
 use super::lab::Lab;
 use super::world::{CLUSTER, DISK_BYTES, SMALL, World, marker, noise, number};
-use muster_agent::install::marker::{read_marker, write_both};
-use muster_agent::install::plan::{Plan, plan};
-use muster_agent::install::survey::survey;
+use muster_agent::disk::marker::{read_marker, write_both};
+use muster_agent::disk::plan::{Plan, plan};
+use muster_agent::disk::survey::survey;
 use muster_protocol::ids::ClusterId;
 use muster_protocol::marker::MarkerState;
 use muster_protocol::order::{PlanId, Wipe};

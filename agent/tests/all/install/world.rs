@@ -2,8 +2,8 @@
 
 use super::disk::Random;
 use crate::cluster::{Cluster, a_marker};
+use muster_agent::disk::plan::{Plan, Sizes, plan};
 use muster_agent::install::choose::Candidate;
-use muster_agent::install::plan::{Plan, Sizes, plan};
 use muster_agent::install::run::{Env, Event, Failed, Job, run};
 use muster_protocol::class::Class;
 use muster_protocol::ids::{Arch, ClusterId, Digest, Number};

@@ -11,14 +11,14 @@
 
 use anyhow::{Context, bail, ensure};
 use muster_agent::clock::uptime_ms;
+use muster_agent::disk::blockdev::BlockDevice;
+use muster_agent::disk::device::Disk;
+use muster_agent::disk::marker::read_marker;
+use muster_agent::disk::plan::{Plan, Sizes, plan};
 use muster_agent::init::{BootOutcome, rehearse};
-use muster_agent::install::blockdev::BlockDevice;
-use muster_agent::install::disk::Disk;
-use muster_agent::install::marker::read_marker;
-use muster_agent::install::plan::{Plan, Sizes, plan};
 use muster_agent::log::Log;
-use muster_agent::node::system::guard::Heartbeat;
 use muster_agent::state::Root;
+use muster_agent::update::guard::Heartbeat;
 use muster_protocol::marker::MarkerState;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};

@@ -3,10 +3,10 @@
 use crate::lan::mac;
 use crate::machine::Machine;
 use crate::programs::built;
-use muster_agent::install::blockdev::BlockDevice;
-use muster_agent::install::disk::Disk;
-use muster_agent::install::marker::read_marker;
-use muster_agent::install::plan::{Plan, Sizes, plan};
+use muster_agent::disk::blockdev::BlockDevice;
+use muster_agent::disk::device::Disk;
+use muster_agent::disk::marker::read_marker;
+use muster_agent::disk::plan::{Plan, Sizes, plan};
 use muster_protocol::ids::{ClusterId, Number};
 use muster_protocol::keys::SecretKey;
 use muster_protocol::marker::Marker;

@@ -2,7 +2,7 @@
 //! new one is complete.
 
 use crate::durable::{create_private, remove_if_there, sync_parent};
-use crate::install::fetch::Source;
+use crate::net::fetch::Source;
 use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::token_store::system_rng;
 use crate::node::report::lan::snapshot::{KeptSnapshot, SNAPSHOT};

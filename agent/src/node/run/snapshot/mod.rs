@@ -11,7 +11,7 @@ mod due;
 pub(crate) mod file;
 
 use crate::clock::{unix_ms, uptime_ms};
-use crate::install::fetch::Http;
+use crate::net::fetch::Http;
 use crate::node::k3s::files::K3S;
 use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::gate::restore;

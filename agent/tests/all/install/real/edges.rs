@@ -2,12 +2,12 @@
 
 use super::tools::{Loop, losetup_works, tool};
 use crate::install::world::CLUSTER;
-use muster_agent::install::blockdev::BlockDevice;
-use muster_agent::install::bootentry::Variables;
-use muster_agent::install::busy::in_use;
-use muster_agent::install::efivars::{Efivars, GLOBAL};
-use muster_agent::install::plan::Sizes;
-use muster_agent::install::survey::survey;
+use muster_agent::disk::blockdev::BlockDevice;
+use muster_agent::disk::busy::in_use;
+use muster_agent::disk::plan::Sizes;
+use muster_agent::disk::survey::survey;
+use muster_agent::efi::bootentry::Variables;
+use muster_agent::efi::efivars::{Efivars, GLOBAL};
 use muster_protocol::inventory::Contents;
 use std::fs::{self, File};
 use std::io;

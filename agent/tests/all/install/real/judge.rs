@@ -3,10 +3,10 @@
 use super::tools::tool;
 use crate::install::disk::is_zero;
 use crate::install::world::World;
-use muster_agent::install::blockdev::BlockDevice;
-use muster_agent::install::disk::Disk;
-use muster_agent::install::marker::read_marker;
-use muster_agent::install::plan::Plan;
+use muster_agent::disk::blockdev::BlockDevice;
+use muster_agent::disk::device::Disk;
+use muster_agent::disk::marker::read_marker;
+use muster_agent::disk::plan::Plan;
 use muster_protocol::ids::Digest;
 use muster_protocol::marker::MarkerState;
 use std::fs::{self, File};

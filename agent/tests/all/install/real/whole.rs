@@ -3,10 +3,10 @@
 use super::judge::judge;
 use super::tools::{Loop, losetup_works};
 use crate::install::world::{self, World, disk_id, image, noise};
+use muster_agent::disk::plan::Sizes;
 use muster_agent::install::env::MachineEnv;
-use muster_agent::install::fetch::Http;
-use muster_agent::install::plan::Sizes;
 use muster_agent::install::run::Event;
+use muster_agent::net::fetch::Http;
 use muster_agent::state::Root;
 use muster_protocol::ids::Digest;
 use std::collections::BTreeMap;

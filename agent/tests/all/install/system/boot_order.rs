@@ -3,7 +3,7 @@
 use super::firmware::{Quirks, stored};
 use super::machine::{Catalog, Machine, System};
 use crate::install::disk::{Kept, Random};
-use muster_agent::install::bootentry::remove_trial;
+use muster_agent::efi::bootentry::remove_trial;
 use muster_protocol::system::OtherState::Failed;
 
 /// The order after the install is 2 (Muster), 1, 0. The trial gets the next number.

@@ -5,12 +5,12 @@ use crate::install::disk::{Kept, MemoryDisk, Random, is_zero};
 use crate::install::lab::Lab;
 use crate::install::real::tools::tool;
 use crate::install::world::{CLUSTER, World, image, noise, pack};
+use muster_agent::disk::marker::{read_marker, write_marker};
+use muster_agent::efi::bootentry::{Variables, is_trial_boot, remove_trial};
 use muster_agent::init::slots;
-use muster_agent::install::bootentry::{Variables, is_trial_boot, remove_trial};
-use muster_agent::install::marker::{read_marker, write_marker};
-use muster_agent::node::system::decide::{Running, due, start};
-use muster_agent::node::system::disk::{Facts, SystemDisk};
-use muster_agent::node::system::esp::{Esp, Folder};
+use muster_agent::update::decide::{Running, due, start};
+use muster_agent::update::disk::{Facts, SystemDisk};
+use muster_agent::update::esp::{Esp, Folder};
 use muster_protocol::build_id::BuildId;
 use muster_protocol::ids::{Arch, Digest, InstanceId};
 use muster_protocol::image::ImageIndex;
@@ -173,7 +173,7 @@ impl Machine<'_> {
     /// The boot image that the firmware starts. It consumes `BootNext`.
     pub fn firmware(&mut self) -> Vec<u8> {
         let (mut disk, variables) = (self.lab.disk.clone(), &mut self.lab.firmware);
-        let plan = self.lab.world.plan(muster_agent::install::disk::Disk::block_bytes(&disk));
+        let plan = self.lab.world.plan(muster_agent::disk::device::Disk::block_bytes(&disk));
         let mut esp = Esp::open(&mut disk, &plan.esp).unwrap();
         let mut name = esp.uki_name(Folder::Usual).unwrap().unwrap();
         if let Some(text) = choose(variables, self.quirks).filter(|text| text.contains("Muster trial")) {

@@ -2,7 +2,7 @@
 
 use super::machine::{Catalog, KERNEL, Machine};
 use crate::install::world::noise;
-use muster_agent::install::plan::plan;
+use muster_agent::disk::plan::plan;
 use muster_protocol::ids::{Arch, ClusterId, Digest, Number};
 use muster_protocol::image::{Frame, Stored};
 use muster_protocol::system::OtherState;

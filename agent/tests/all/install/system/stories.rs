@@ -2,7 +2,7 @@
 
 use super::firmware::stored;
 use super::machine::{Catalog, KERNEL};
-use muster_agent::install::marker::write_both;
+use muster_agent::disk::marker::write_both;
 use muster_protocol::marker::{Marker, Slot};
 use muster_protocol::system::OtherState::{Failed, Previous, Written};
 

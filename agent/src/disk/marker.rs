@@ -1,6 +1,6 @@
 //! Reads and writes the marker, which has two copies on the disk.
 
-use super::disk::{Disk, read};
+use super::device::{Disk, read};
 use muster_protocol::marker::{COPY_BYTES, COPY_STRIDE, LENGTH, Marker, OFFSET};
 use std::io;
 

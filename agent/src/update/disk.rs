@@ -5,13 +5,14 @@
 
 use super::decide::{Running, id, with_usual};
 use super::esp::{Esp, Folder};
-use crate::install::bootentry::{self, Variables};
-use crate::install::disk::Disk;
-use crate::install::fetch::Source;
-use crate::install::marker::{read_marker, write_both};
-use crate::install::plan::{Plan, Sizes, plan};
+use crate::disk::device::Disk;
+use crate::disk::marker::{read_marker, write_both};
+use crate::disk::owner;
+use crate::disk::plan::{Plan, Sizes, plan};
+use crate::efi::bootentry::{self, Variables};
 use crate::install::run::{Cause, image_index, new_slot};
-use crate::install::{owner, write};
+use crate::install::write;
+use crate::net::fetch::Source;
 use anyhow::{Context, bail, ensure};
 use muster_protocol::build_id::BuildId;
 use muster_protocol::ids::{Arch, ClusterId, Digest};

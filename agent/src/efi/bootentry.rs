@@ -9,8 +9,8 @@ mod once;
 
 pub use once::{boot_once, is_trial_boot, remove_trial, trial_option};
 
-use super::esp::loader_paths;
-use super::plan::{Partition, Sizes, plan};
+use crate::disk::plan::{Partition, Sizes, plan};
+use crate::install::esp::loader_paths;
 use muster_protocol::ids::Arch;
 use muster_protocol::inventory::Disk;
 use muster_protocol::marker::Marker;

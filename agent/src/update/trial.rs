@@ -106,7 +106,7 @@ mod tests {
     use muster_protocol::gpu::GpuSeen;
     use muster_protocol::ids::Digest;
 
-    const NODE: &[u8] = include_bytes!("../../../../tests/k3s-standin/fixtures/objects/node-server.json");
+    const NODE: &[u8] = include_bytes!("../../../tests/k3s-standin/fixtures/objects/node-server.json");
     const BOOT: &str = "00000000-0000-0000-0000-000000000000";
     const READY: Look = Look { is_ready: true, restarts: 0, others: Others::Work, provisioner_answers: true };
     const UNREADY: Look = Look { is_ready: false, ..READY };

@@ -1,6 +1,6 @@
 //! Writes and reads the GPT (UEFI 2.10 §5.3).
 
-use super::disk::{Disk, read};
+use super::device::{Disk, read};
 use super::plan::{ENTRIES_BYTES, Guid, Partition, Plan};
 use std::io;
 use std::ops::Range;
@@ -18,13 +18,13 @@ pub fn write(disk: &mut dyn Disk, plan: &Plan) -> io::Result<u64> {
 }
 
 /// Where the primary header is, and its bytes. It contains a checksum of the whole table.
-pub(super) fn primary(plan: &Plan) -> (u64, Vec<u8>) {
+pub(crate) fn primary(plan: &Plan) -> (u64, Vec<u8>) {
     let block = u64::from(plan.block_bytes);
     (block, header(plan, crc32(&entries(plan)), block, plan.size - block, 2 * block))
 }
 
 /// Whether the disk has exactly this plan's primary header. Any program that changes the partitions changes it.
-pub(super) fn is_ours(disk: &mut dyn Disk, plan: &Plan) -> io::Result<bool> {
+pub(crate) fn is_ours(disk: &mut dyn Disk, plan: &Plan) -> io::Result<bool> {
     let (at, header) = primary(plan);
     Ok(read(disk, at, header.len())? == header)
 }

@@ -4,7 +4,7 @@
 //! The marker is not part of the emptiness test and the digest, so that an order can resume on a disk that
 //! has nothing but its marker.
 
-use super::disk::{CHUNK, Disk, read};
+use super::device::{CHUNK, Disk, read};
 use super::plan::Sizes;
 use super::{gpt, marker, owner, signatures};
 use muster_protocol::ids::{ClusterId, Digest};

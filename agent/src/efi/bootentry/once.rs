@@ -3,7 +3,7 @@
 //! Firmware of Lenovo, Dell, HP and ASUS may delete an entry that is not in `BootOrder`, so the entry is also last there.
 
 use super::{ACTIVE, Variables, description, list, name_of, option_for, write_order};
-use crate::install::plan::Partition;
+use crate::disk::plan::Partition;
 use std::io;
 
 /// The description of the entry that tries a boot image. It differs from the usual one, whose doubles are deleted.
@@ -73,7 +73,7 @@ fn is_trial(option: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::install::plan::{Sizes, plan};
+    use crate::disk::plan::{Sizes, plan};
     use crate::testing::Firmware;
     use muster_protocol::ids::{ClusterId, Number};
 

@@ -3,8 +3,8 @@
 //! The kernel's driver is not used, because it does not promise in which order it writes. Here, contents and tables are on
 //! the disk before an entry names them. So a power cut only leaves unused clusters, which the next change frees.
 
-use crate::install::disk::{CHUNK, Disk, read};
-use crate::install::plan::Partition;
+use crate::disk::device::{CHUNK, Disk, read};
+use crate::disk::plan::Partition;
 use anyhow::{Context, bail, ensure};
 use muster_protocol::fat::{END, Geometry};
 

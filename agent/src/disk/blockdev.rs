@@ -3,7 +3,7 @@
 //! With O_EXCL, opening a block device fails if anything else uses it or one of its partitions (a mount, md,
 //! dm, ZFS, swap). O_DIRECT bypasses the page cache, so that `verify` reads what is really on the disk.
 
-use super::disk::Disk;
+use super::device::Disk;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};

@@ -4,7 +4,7 @@
 //! of the disk, and may leave the marker behind it alone. So a marker counts only if the disk has the partition
 //! table of the marker's order, or none, or a damaged one.
 
-use super::disk::{Disk, read};
+use super::device::{Disk, read};
 use super::plan::{Plan, Sizes, plan};
 use super::{gpt, signatures};
 use muster_protocol::marker::{Marker, MarkerState};
@@ -24,7 +24,7 @@ pub fn is_taken(disk: &mut dyn Disk, marker: &Marker, sizes: &Sizes) -> io::Resu
 }
 
 /// Whether the disk has a partition table or file system that is not from this plan.
-pub(super) fn is_other(disk: &mut dyn Disk, plan: &Plan) -> io::Result<bool> {
+pub(crate) fn is_other(disk: &mut dyn Disk, plan: &Plan) -> io::Result<bool> {
     // With a bad block behind the partition table, an installed disk still boots.
     let head = read(disk, 0, signatures::HEAD).or_else(|_| read(disk, 0, gpt::area(plan.block_bytes)))?;
     match start(&head, plan) {

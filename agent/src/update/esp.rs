@@ -4,8 +4,8 @@
 //! sector, so one write exchanges them, and no power cut can lose either (`docs/decisions/0009-a-system-is-a-pair.md`).
 
 use super::volume::{ENTRY, Entry, Volume};
-use crate::install::disk::Disk;
-use crate::install::plan::Partition;
+use crate::disk::device::Disk;
+use crate::disk::plan::Partition;
 use anyhow::{Context, ensure};
 use muster_protocol::fat::{directory_entries, entry};
 
