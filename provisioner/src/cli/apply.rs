@@ -1,8 +1,9 @@
 //! `muster apply`: shows what a changed cluster.toml changes, asks, and lets the provisioner do it.
 
 use super::client::Client;
+use super::confirm::confirm;
 use super::exit::Failure;
-use super::node_change::{confirm, lost_with_pods};
+use super::node_change::lost_with_pods;
 use super::system::{self, PlanOptions, SystemArgs};
 use super::{Common, Output, print};
 use crate::cluster::edits::Edit;

@@ -4,7 +4,7 @@
 use super::Common;
 use super::credential::Credential;
 use super::exit::{Code, Failure};
-use super::plan::not_declared;
+use crate::machines::error::no_such_machine;
 use crate::serve::operator_api::Problem;
 use crate::status::summary::{ClusterStatus, MachinePart};
 use anyhow::Context;
@@ -14,6 +14,7 @@ use muster_identity::{Expect, Identity, client_config};
 use muster_protocol::ids::NodeName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::fmt::Display;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
@@ -141,6 +142,10 @@ impl Client {
             self.credential.remember_roster(&response.body);
         }
     }
+}
+
+pub(super) fn not_declared(name: impl Display) -> Failure {
+    Failure::new(Code::NotFound, anyhow::anyhow!(no_such_machine(name)))
 }
 
 fn understand<T: DeserializeOwned>(response: Response) -> Result<T, Failure> {

@@ -2,7 +2,8 @@
 
 use super::client::Client;
 use super::cluster_restore::{self, ClusterRestoreArgs};
-use super::exit::{Code, Failure};
+use super::confirm::{Confirm, confirmed};
+use super::exit::Failure;
 use super::{Common, Output, power, print};
 use crate::serve::operator_api::NodeRequest;
 use crate::status::summary::ClusterStatus;
@@ -64,13 +65,6 @@ pub(super) struct InitArgs {
     confirm: Confirm,
 }
 
-#[derive(Debug, Args)]
-pub(super) struct Confirm {
-    /// The cluster's name, to confirm the command
-    #[arg(long, value_name = "CLUSTER")]
-    confirm: Option<String>,
-}
-
 pub(super) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failure> {
     let (confirm, route, name) = match command {
         ClusterCommand::Status { output } => return status(&mut Client::new(common)?, *output),
@@ -89,19 +83,6 @@ pub(super) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failu
     let mut client = Client::new(common)?;
     confirmed(&client, confirm)?;
     client.post(route, &name.map(|name| NodeRequest { name: name.clone() }))
-}
-
-/// Checks the cluster's name, which is given by option or typed.
-pub(super) fn confirmed(client: &Client, confirm: &Confirm) -> Result<(), Failure> {
-    let name = &client.credential().trust.cluster_name;
-    let typed = match &confirm.confirm {
-        Some(typed) => typed.clone(),
-        None => print::answer("this may cost data if it is wrong; type the cluster's name to go on: ")?,
-    };
-    if typed == *name {
-        return Ok(());
-    }
-    Err(Code::Usage.because("not confirmed\nhint: --confirm with the cluster's name"))
 }
 
 fn status(client: &mut Client, output: Output) -> Result<(), Failure> {

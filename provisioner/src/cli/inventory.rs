@@ -4,9 +4,9 @@
 //! Ansible runs templates that it finds in variables. So every string from a machine is marked as unsafe, and
 //! names of groups and hosts have only harmless letters.
 
+use super::client::not_declared;
 use super::credential::Credential;
 use super::exit::Failure;
-use super::plan::not_declared;
 use super::status::Timeouts;
 use super::{Common, now_unix_ms, print, status};
 use crate::status::summary::{ClusterStatus, MachinePart};

@@ -11,6 +11,8 @@ mod check;
 mod client;
 mod cluster;
 mod cluster_restore;
+/// Asks the operator to confirm a command.
+mod confirm;
 /// Keeps the operator's credential on this computer.
 mod credential;
 mod doctor;

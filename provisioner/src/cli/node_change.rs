@@ -2,6 +2,7 @@
 //! lost, asks, and orders it.
 
 use super::client::Client;
+use super::confirm::confirm;
 use super::exit::{Code, Failure};
 use super::progress::{self, AWAY, pause, status_unless_away};
 use super::{Common, print};
@@ -201,13 +202,6 @@ fn list(volumes: &[LocalVolume]) -> String {
     let line =
         |volume: &LocalVolume| format!("  {}  {}\n", print::clean(&volume.claim), print::bytes(volume.bytes));
     volumes.iter().map(line).collect()
-}
-
-pub(super) fn confirm(yes: bool) -> Result<(), Failure> {
-    if yes || matches!(&*print::answer("Go on? [y/N] ")?, "y" | "Y" | "yes") {
-        return Ok(());
-    }
-    Err(Code::Usage.because("not confirmed\nhint: --yes answers the question in scripts"))
 }
 
 /// Shows each new phase until the change is over.

@@ -1,12 +1,10 @@
 //! `muster plan`: shows what each machine would do next, its disks and their plan IDs.
 
-use super::client::Client;
-use super::exit::{Code, Failure};
+use super::client::{Client, not_declared};
+use super::exit::Failure;
 use super::{Common, Output, print};
-use crate::machines::error::no_such_machine;
 use crate::status::plan::{DiskPart, PlanPart};
 use clap::Args;
-use std::fmt::Display;
 
 #[derive(Debug, Args)]
 pub(super) struct PlanArgs {
@@ -14,10 +12,6 @@ pub(super) struct PlanArgs {
     node: Option<String>,
     #[arg(short, long, value_enum, default_value = "table")]
     output: Output,
-}
-
-pub(super) fn not_declared(name: impl Display) -> Failure {
-    Failure::new(Code::NotFound, anyhow::anyhow!(no_such_machine(name)))
 }
 
 pub(super) fn run(common: &Common, args: &PlanArgs) -> Result<(), Failure> {

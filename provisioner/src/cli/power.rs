@@ -8,12 +8,12 @@ mod plug;
 /// Sends Wake-on-LAN packets.
 mod wake;
 
-use super::client::Client;
+use super::client::{Client, not_declared};
+use super::confirm::confirm;
 use super::credential::Credential;
 use super::exit::Failure;
-use super::node_change::confirm;
 use super::status::Watcher;
-use super::{Common, plan, print};
+use super::{Common, print};
 use crate::core::node_action::{ActOnNode, NodeAction, NodePlan};
 use crate::status::summary::MachinePart;
 use clap::Args;
@@ -68,5 +68,5 @@ fn known_machine(common: &Common, name: &NodeName) -> Result<MachinePart, Failur
         Err(failure) => return Err(failure),
     };
     machines.extend(last.into_iter().flat_map(|last| last.machines));
-    machines.into_iter().find(|machine| machine.name == name.as_str()).ok_or_else(|| plan::not_declared(name))
+    machines.into_iter().find(|machine| machine.name == name.as_str()).ok_or_else(|| not_declared(name))
 }

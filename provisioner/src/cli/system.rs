@@ -3,9 +3,10 @@
 
 use super::adopt::agent_key;
 use super::client::Client;
+use super::confirm::confirm;
 use super::exit::{Code, Failure};
 use super::image::parts;
-use super::node_change::{ChangeArgs, confirm, lost_with_pods, order};
+use super::node_change::{ChangeArgs, lost_with_pods, order};
 use super::progress::{self, AWAY, pause, status_unless_away};
 use super::ssh::Remote;
 use super::{Common, Output, print};

@@ -7,37 +7,12 @@ use super::change::{init, reachable};
 use super::decision::{Decision, Numbers};
 use super::evidence::{ClusterView, LastReport, agreed};
 use super::reasons::{Refusal, Wait};
-use super::record::{Cluster, Record};
+use super::record::{Cluster, Record, Restore, RestoreOrder};
 use super::repair::{SILENT_MS, declared};
 use super::versions::may_follow;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number};
-use muster_protocol::snapshot::FromSnapshot;
-use serde::{Deserialize, Serialize};
-
-/// What an operator orders.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoreOrder {
-    /// The server that starts from the snapshot.
-    pub first: NodeName,
-    /// The version of k3s that took it.
-    pub k3s: String,
-    pub from: FromSnapshot,
-}
-
-/// The last restore. It stays in the record, because an old server may come back at any time.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restore {
-    /// Data from a grant with a lower fence is old.
-    pub fence: Number,
-    /// Until the cluster is up.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub order: Option<RestoreOrder>,
-    /// Servers that are not back yet. An empty disk of theirs is installed without another command.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub awaited: Vec<NodeName>,
-}
 
 impl Record {
     /// The restore that has not made the cluster yet.

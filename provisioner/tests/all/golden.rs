@@ -6,8 +6,9 @@ mod files;
 use crate::samples::*;
 use files::growing;
 use muster::cluster::phases::{JoinPhase, LeavePhase, NewSystem, ReplacePhase, UpgradePhase, Work};
-use muster::cluster::record::{Change, Cluster, FellBack, LabelsAndTaints, Queued, Record, Rollout};
-use muster::cluster::restore::{Restore, RestoreOrder};
+use muster::cluster::record::{
+    Change, Cluster, FellBack, LabelsAndTaints, Queued, Record, Restore, RestoreOrder, Rollout,
+};
 use muster::recovery::backup::Content;
 use muster::store::rows::*;
 use muster::store::saved::SavedRow;

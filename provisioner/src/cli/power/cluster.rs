@@ -2,13 +2,13 @@
 
 use super::plug::{Plug, Switch};
 use super::wake;
-use crate::cli::client::Client;
+use crate::cli::client::{Client, not_declared};
+use crate::cli::confirm::confirm;
 use crate::cli::credential::Credential;
 use crate::cli::exit::{Code, Failure};
-use crate::cli::node_change::confirm;
 use crate::cli::progress::pause;
 use crate::cli::status::Watcher;
-use crate::cli::{Common, plan, print, verify};
+use crate::cli::{Common, print, verify};
 use crate::core::node_action::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
 use crate::status::summary::{ClusterStatus, MachinePart, MachineState};
 use clap::Args;
@@ -90,7 +90,7 @@ pub(in crate::cli) fn stop(common: &Common, args: &StopArgs) -> Result<(), Failu
     let machines = client.get::<ClusterStatus>("/v1/status")?.machines;
     if let Some(name) = args.also.iter().find(|name| machines.iter().all(|known| known.name != name.as_str()))
     {
-        return Err(plan::not_declared(name));
+        return Err(not_declared(name));
     }
     let group = |wanted| machines.iter().filter(move |machine| turn(machine, &args.also) == wanted);
     let all = || group(Turn::Worker).chain(group(Turn::Server));

@@ -14,6 +14,8 @@ pub mod join;
 pub mod permission;
 /// Whether a node can be reached, and which server's Kubernetes API works.
 pub mod reachable;
+/// Whether a server may restart, and whether a node is ready again.
+mod readiness;
 /// A node leaves, and another disk or machine takes its place.
 pub mod replace;
 /// A node restarts into another system.

@@ -4,7 +4,7 @@
 //! commands, which a restart may lose. One node after the other changes, servers first. One that goes back stops the roll-out.
 
 use super::reachable::{Helper, Life, worker_life};
-use super::upgrade::{is_back, may_begin, may_stop};
+use super::readiness::{is_back, may_begin, may_stop};
 use super::{Next, Step};
 use crate::cluster::decision::{Decision, Numbers};
 use crate::cluster::evidence::{ClusterView, LastReport, Reports, old_store};

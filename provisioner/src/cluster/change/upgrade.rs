@@ -5,6 +5,7 @@
 //! etcd. A node that does not come back stops everything after it, until it is ready.
 
 use super::reachable::{Helper, Life, helper, worker_life};
+use super::readiness::{check, is_back, is_only, may_begin, may_stop};
 use super::replace::{drain, leader};
 use super::{Next, Step, advance, join, system};
 use crate::cluster::decision::{Decision, Numbers};
@@ -12,7 +13,7 @@ use crate::cluster::evidence::{
     ClusterView, DeclaredServer, LastReport, Reports, agreed, is_same, old_store, others,
 };
 use crate::cluster::phases::{UpgradePhase, Work};
-use crate::cluster::reasons::{NotBack, Wait, releases};
+use crate::cluster::reasons::{Wait, releases};
 use crate::cluster::record::{Change, Cluster, Record};
 use muster_protocol::etcd::ClusterIdentity;
 use muster_protocol::grant::Action;
@@ -79,47 +80,10 @@ fn start(next: &Outdated, numbers: &mut Numbers, decision: &mut Decision) -> Cha
     Change { force: next.force, ..change }
 }
 
-/// Every member is well, and nobody waits to join.
-pub(super) fn may_begin(
-    identity: ClusterIdentity,
-    view: &ClusterView<'_>,
-    node: &NodeName,
-) -> Result<(), Wait> {
-    let joins =
-        view.declared.iter().find(|other| view.fresh(&other.name).is_some_and(|latest| latest.wants_grant));
-    if let Some(other) = joins {
-        return Err(Wait::JoinsFirst(other.name.clone()));
-    }
-    let server = view.server(node.as_str()).ok_or_else(|| Wait::NotAServer(node.clone()))?;
-    if agreed(view, identity, None)?.lists(server).is_none() {
-        return Err(Wait::NotJoined);
-    }
-    check(identity, view, server)
-}
-
 /// Somebody removed it from etcd's members. It must join again first, and for that the lock must be free.
 fn has_left(identity: ClusterIdentity, view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
     let members = others(view, identity, server).map(|others| others.members);
     members.is_ok_and(|members| !members.iter().any(|member| is_same(member, server)))
-}
-
-fn check(identity: ClusterIdentity, view: &ClusterView<'_>, server: &DeclaredServer) -> Result<(), Wait> {
-    agreed(view, identity, None)?;
-    may_stop(identity, view, server)
-}
-
-/// The others have a quorum without it. It may itself be broken, and wait for a better version.
-pub(super) fn may_stop(
-    identity: ClusterIdentity,
-    view: &ClusterView<'_>,
-    server: &DeclaredServer,
-) -> Result<(), Wait> {
-    // The operator was asked whether a single server may be down for a while.
-    if is_only(view) { Ok(()) } else { others(view, identity, server)?.are_enough() }
-}
-
-fn is_only(view: &ClusterView<'_>) -> bool {
-    view.declared.len() == 1
 }
 
 /// What a server needs next.
@@ -212,31 +176,5 @@ fn on_node(
             Err(Next::Command(by.clone(), Action::Uncordon { node: node.clone() }))
         }
         (_, _) => Ok(()),
-    }
-}
-
-/// Its Node stays Ready for a while after k3s has stopped. The `version` on it is that of the kubelet that runs now.
-pub(super) fn is_back(
-    node: &NodeName,
-    version: Option<&String>,
-    latest: &LastReport,
-    helper: Helper<'_>,
-    reason: impl Fn(NotBack) -> Wait,
-) -> Result<(), Next> {
-    let wait = |why| Err(Next::Wait(reason(why)));
-    if latest.report.unit != "active" {
-        return wait(NotBack::Unit(latest.report.unit.clone()));
-    }
-    if latest.report.own.as_ref().is_some_and(|own| own.learner || !own.healthy || !own.ready) {
-        return wait(NotBack::ApiNotReady);
-    }
-    let (_, nodes) = helper.ok_or(Next::Wait(Wait::NoApi))?;
-    match nodes.iter().find(|seen| seen.name == *node) {
-        Some(seen) if version.is_some_and(|version| seen.kubelet_version != *version) => {
-            wait(NotBack::OldKubelet(seen.kubelet_version.clone()))
-        }
-        Some(seen) if seen.ready => Ok(()),
-        Some(_) => wait(NotBack::NodeNotReady),
-        None => wait(NotBack::NoNode),
     }
 }

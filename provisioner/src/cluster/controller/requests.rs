@@ -6,9 +6,8 @@ use crate::cluster::evidence::DeclaredServer;
 use crate::cluster::maintenance;
 use crate::cluster::phases::{RemovePhase, ReplacePhase, UpgradePhase, Work};
 use crate::cluster::reasons::Refusal;
-use crate::cluster::record::{Change, Cluster, Queued, Record, Rollout};
-use crate::cluster::restore::{self, RestoreOrder};
-use crate::cluster::{repair, versions};
+use crate::cluster::record::{Change, Cluster, Queued, Record, RestoreOrder, Rollout};
+use crate::cluster::{repair, restore, versions};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number, Role};
 

@@ -2,8 +2,8 @@
 
 use super::scene::{FENCE, IDENTITY, NEWEST, NOW_MS, Scene, address, member, name, node_seen, outside};
 use muster::cluster::reasons::{Refusal, Wait};
-use muster::cluster::record::{Cluster, Record};
-use muster::cluster::restore::{Restore, RestoreOrder, ordered};
+use muster::cluster::record::{Cluster, Record, Restore, RestoreOrder};
+use muster::cluster::restore::ordered;
 use muster_protocol::grant::{Action, Start};
 use muster_protocol::ids::Digest;
 use muster_protocol::keys::Fingerprint;

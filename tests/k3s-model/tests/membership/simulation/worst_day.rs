@@ -7,7 +7,7 @@ use super::invariants::Violation;
 use k3s_model::ids::ClusterId;
 use k3s_model::world::Server as Machine;
 use muster::cluster::controller::Request;
-use muster::cluster::restore::RestoreOrder;
+use muster::cluster::record::RestoreOrder;
 use muster_agent::node::k3s::gate::restore::{is_old, retired};
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::{Digest, Number};

@@ -1,0 +1,34 @@
+//! Asks the operator to confirm a command: with yes or no, or with the cluster's name if data may be lost.
+
+use super::client::Client;
+use super::exit::{Code, Failure};
+use super::print;
+use clap::Args;
+
+/// Asks yes or no, unless `--yes` was given.
+pub(super) fn confirm(yes: bool) -> Result<(), Failure> {
+    if yes || matches!(&*print::answer("Go on? [y/N] ")?, "y" | "Y" | "yes") {
+        return Ok(());
+    }
+    Err(Code::Usage.because("not confirmed\nhint: --yes answers the question in scripts"))
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Confirm {
+    /// The cluster's name, to confirm the command
+    #[arg(long, value_name = "CLUSTER")]
+    confirm: Option<String>,
+}
+
+/// Checks the cluster's name, which is given by option or typed.
+pub(super) fn confirmed(client: &Client, confirm: &Confirm) -> Result<(), Failure> {
+    let name = &client.credential().trust.cluster_name;
+    let typed = match &confirm.confirm {
+        Some(typed) => typed.clone(),
+        None => print::answer("this may cost data if it is wrong; type the cluster's name to go on: ")?,
+    };
+    if typed == *name {
+        return Ok(());
+    }
+    Err(Code::Usage.because("not confirmed\nhint: --confirm with the cluster's name"))
+}
