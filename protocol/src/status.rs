@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 words!(
     /// The state of a machine, as its agent reports it. `muster status` has other words for machines that are
-    /// not heard (`provisioner/src/status/summary.rs`).
+    /// not heard (`provisioner/src/api/status.rs`).
     State {
         Netbooted = "netbooted",
         Waiting = "waiting",

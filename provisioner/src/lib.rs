@@ -3,6 +3,8 @@
 //! `serve` receives a request and passes it to `core`. `core` asks a pure function in `machines` or `cluster` for
 //! the decision, saves the result in `store`, and answers.
 
+/// The routes of the API and their types, which server and command line share.
+pub mod api;
 /// Reads and checks `cluster.toml`.
 pub mod config;
 /// What all parts read: the store, the configuration and the keys.

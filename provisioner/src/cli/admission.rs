@@ -3,8 +3,7 @@
 use super::client::Client;
 use super::exit::Failure;
 use super::{Common, print};
-use crate::serve::operator_api::OpenWindow;
-use crate::store::rows::WindowRow;
+use crate::api::admission::{OpenWindow, WindowRow};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 

@@ -6,9 +6,8 @@ use super::exit::Failure;
 use super::node_change::lost_with_pods;
 use super::system::{self, PlanOptions, SystemArgs};
 use super::{Common, Output, print};
-use crate::cluster::edits::Edit;
+use crate::api::apply::{Apply, ApplyPlan, Edit};
 use crate::config;
-use crate::core::apply::{Apply, ApplyPlan};
 use clap::Args;
 
 #[derive(Debug, Args)]

@@ -4,9 +4,8 @@
 use super::Common;
 use super::credential::Credential;
 use super::exit::{Code, Failure};
-use crate::machines::error::no_such_machine;
-use crate::serve::operator_api::Problem;
-use crate::status::summary::{ClusterStatus, MachinePart};
+use crate::api::problem::{Problem, no_such_machine};
+use crate::api::status::{ClusterStatus, MachinePart};
 use anyhow::Context;
 use hyper::Method;
 use muster_identity::http::{Client as Http, RequestError, Response};

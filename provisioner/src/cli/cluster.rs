@@ -5,9 +5,9 @@ use super::cluster_restore::{self, ClusterRestoreArgs};
 use super::confirm::{Confirm, confirmed};
 use super::exit::Failure;
 use super::{Common, Output, power, print};
-use crate::serve::operator_api::NodeRequest;
-use crate::status::summary::ClusterStatus;
-use crate::store::rows::EventRow;
+use crate::api::history::EventRow;
+use crate::api::recovery::NodeRequest;
+use crate::api::status::{ClusterStatus, EtcdMemberPart};
 use clap::{Args, Subcommand};
 use muster_protocol::ids::NodeName;
 
@@ -104,7 +104,7 @@ fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
     if let Some(id) = &status.etcd.cluster_id {
         text.push_str(&format!("etcd cluster id: {id}\n"));
     }
-    let member = |part: &crate::status::summary::EtcdMemberPart| {
+    let member = |part: &EtcdMemberPart| {
         let leads = status.etcd.leader.as_deref() == Some(part.name.as_str());
         let what = if part.learner {
             "learner"

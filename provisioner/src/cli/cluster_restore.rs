@@ -6,7 +6,7 @@ use super::confirm::{Confirm, confirmed};
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, lan, now_unix_ms, print};
-use crate::cluster::record::RestoreOrder;
+use crate::api::recovery::RestoreOrder;
 use crate::recovery::snapshot::{self, FoundSnapshot, Place};
 use crate::store::keys::{read_offline_key, read_trust};
 use crate::store::state_dir::StateDir;

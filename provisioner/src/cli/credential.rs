@@ -4,8 +4,8 @@
 
 use super::Common;
 use super::exit::{Code, Failure};
+use crate::api::status::ClusterStatus;
 use crate::config;
-use crate::status::summary::ClusterStatus;
 use crate::store::founding::random;
 use crate::store::keys::{key_text, read_key, read_trust, replace_private, write_key};
 use anyhow::Context;

@@ -3,12 +3,13 @@
 use super::client::Client;
 use super::exit::{Code, Failure};
 use super::{Common, Output, image, now_unix_ms, print};
+use crate::api::recovery::BackupPart;
+use crate::api::status::{API_VERSION, ClusterStatus};
 use crate::config;
 use crate::config::checked::Config;
 use crate::doctor::{Finding, Level, examine};
 use crate::machines::images::{Missing, missing};
-use crate::recovery::backup::report::{BackupPart, of_stopped};
-use crate::status::summary::{API_VERSION, ClusterStatus};
+use crate::recovery::backup::report::of_stopped;
 use crate::store::Store;
 use crate::store::artifacts::Register;
 use crate::store::state_dir::StateDir;

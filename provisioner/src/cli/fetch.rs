@@ -5,6 +5,7 @@ mod progress;
 
 use super::exit::{Code, Failure};
 use super::{Common, image, now_unix_ms, print};
+use crate::api::artifacts::{ArtifactFile, ArtifactRow};
 use crate::config::{self, checked::Config};
 use crate::fetch::download::{Meter, download};
 use crate::fetch::plan::{self, Digests, Location, Release, ReleaseFile};
@@ -12,7 +13,6 @@ use crate::fetch::source::Source;
 use crate::fetch::sums;
 use crate::store::Store;
 use crate::store::partial::Partial;
-use crate::store::rows::{ArtifactFile, ArtifactRow};
 use crate::store::state_dir::StateDir;
 use clap::Args;
 use muster_protocol::ids::{Arch, Digest};

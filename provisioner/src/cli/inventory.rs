@@ -9,7 +9,7 @@ use super::credential::Credential;
 use super::exit::Failure;
 use super::status::Timeouts;
 use super::{Common, now_unix_ms, print, status};
-use crate::status::summary::{ClusterStatus, MachinePart};
+use crate::api::status::{ClusterStatus, MachinePart};
 use clap::Args;
 use muster_protocol::ids::NodeName;
 use serde_json::{Map, Value, json};
@@ -130,7 +130,7 @@ fn vars(machine: &MachinePart, now_unix_ms: u64) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::summary::{ClassFit, ClassPart, Versions};
+    use crate::api::status::{ClassFit, ClassPart, Versions};
 
     fn machine(name: &str, role: &str, class: &str, state: &str) -> MachinePart {
         MachinePart {

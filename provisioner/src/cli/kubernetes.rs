@@ -8,7 +8,7 @@ use super::client::Client;
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, lan};
-use crate::status::summary::ClusterStatus;
+use crate::api::status::ClusterStatus;
 use anyhow::Context;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::Method;

@@ -6,7 +6,7 @@ mod assemble;
 
 use super::credential::Credential;
 use super::now_unix_ms;
-use crate::status::summary::ClusterStatus;
+use crate::api::status::ClusterStatus;
 use crate::store::founding::random;
 use assemble::assemble;
 use muster_identity::http::{Client as Http, RequestError, Response};

@@ -4,12 +4,11 @@ use super::client::Client;
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::node_change::{ChangeArgs, DrainArgs, RebootArgs, ReinstallArgs};
-use super::now_unix_ms;
-use super::{Common, Output, lan, node_change, plan, power, print};
-use crate::serve::operator_api::{AcceptDisk, Approve, Install, Installed, UndeclaredPart};
-use crate::status::explain::Explanation;
-use crate::status::plan::PlanPart;
-use crate::status::summary::{ClusterStatus, MachinePart};
+use super::{Common, Output, lan, node_change, now_unix_ms, plan, power, print};
+use crate::api::admission::{AcceptDisk, Approve};
+use crate::api::history::{Explanation, StageRow, UndeclaredPart};
+use crate::api::install::{Install, Installed, PlanPart};
+use crate::api::status::{ClusterStatus, MachinePart};
 use clap::{Args, Subcommand};
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
@@ -252,7 +251,7 @@ fn details(machine: &MachinePart, plan: Option<&PlanPart>) -> String {
         text.push_str(&format!("\n{}", plan::text(plan)));
     }
     if !machine.stages.is_empty() {
-        let row = |stage: &crate::store::rows::StageRow| {
+        let row = |stage: &StageRow| {
             let bytes = stage.bytes.map_or_else(String::new, print::bytes);
             vec![print::date(stage.at_unix_ms), stage.step.clone(), format!("{} ms", stage.ms), bytes]
         };

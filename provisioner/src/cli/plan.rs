@@ -3,7 +3,7 @@
 use super::client::{Client, not_declared};
 use super::exit::Failure;
 use super::{Common, Output, print};
-use crate::status::plan::{DiskPart, PlanPart};
+use crate::api::install::{DiskPart, PlanPart};
 use clap::Args;
 
 #[derive(Debug, Args)]

@@ -1,7 +1,7 @@
 //! Prints texts and tables for people. Control characters from machines are replaced, and no meaning
 //! depends on colour alone.
 
-use crate::store::rows::EventRow;
+use crate::api::history::EventRow;
 use serde::Serialize;
 use std::io::{self, IsTerminal, Write};
 

@@ -3,7 +3,7 @@
 use super::client::Client;
 use super::exit::Failure;
 use super::print;
-use crate::status::summary::ClusterStatus;
+use crate::api::status::ClusterStatus;
 use std::ops::ControlFlow;
 use std::time::Duration;
 

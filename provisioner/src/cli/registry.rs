@@ -5,8 +5,8 @@
 use super::client::Client;
 use super::exit::{Code, Failure};
 use super::{Common, print};
+use crate::api::registry::{RegistryPart, SetLogin};
 use crate::config::text;
-use crate::machines::registries::{RegistryPart, SetLogin};
 use crate::store::founding::random;
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};

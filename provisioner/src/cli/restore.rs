@@ -2,10 +2,11 @@
 
 use super::exit::{Code, Failure};
 use super::{Common, cluster_restore, credential, now_unix_ms, print};
+use crate::api::artifacts::{ArtifactKind, ArtifactRow};
 use crate::config::{self, checked::Config};
 use crate::recovery::backup::{Content, find, higher, restore};
 use crate::store::keys::read_offline_key;
-use crate::store::rows::{ArtifactKind, ArtifactRow, MACHINES, MachineRow};
+use crate::store::rows::{MACHINES, MachineRow};
 use crate::store::state_dir::StateDir;
 use crate::store::{Read, Store};
 use anyhow::Context;

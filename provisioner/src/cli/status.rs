@@ -4,9 +4,7 @@ use super::client::{self, Client};
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, Output, lan, now_unix_ms, print};
-use crate::status::summary::{
-    ClassFit, ClusterStatus, EtcdMemberPart, MachinePart, MachineState, StatusSource,
-};
+use crate::api::status::{ClassFit, ClusterStatus, EtcdMemberPart, MachinePart, MachineState, StatusSource};
 use clap::Args;
 use muster_protocol::class::Fit;
 use muster_protocol::status::State;
@@ -285,9 +283,9 @@ fn paint(line: &str, state: &MachineState) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machines::registries::RegistryPart;
-    use crate::recovery::backup::report::BackupPart;
-    use crate::status::summary::ClusterPart;
+    use crate::api::recovery::BackupPart;
+    use crate::api::registry::RegistryPart;
+    use crate::api::status::ClusterPart;
     use muster_protocol::status::Progress;
 
     #[test]

@@ -11,7 +11,7 @@ use super::exit::{Code, Failure};
 use super::kubernetes::{Access, Api};
 use super::status::{self, Timeouts};
 use super::{Common, Output, lan, print};
-use crate::status::summary::API_VERSION;
+use crate::api::status::API_VERSION;
 use crate::store::founding::random;
 use anyhow::Context;
 use clap::Args;

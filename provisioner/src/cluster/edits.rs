@@ -2,6 +2,7 @@
 
 use super::labels::taint_key;
 use super::versions;
+use crate::api::apply::{Edit, When};
 use crate::config::checked::{
     Config, DiskRule, KataConfig, MachineConfig, NetworkConfig, ProvisionerConfig, Quirk, RegistryConfig,
     Topology, Unusable,
@@ -11,51 +12,8 @@ use muster_protocol::class::DmiRule;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::k3s::plain;
 use muster_protocol::manifest::{Registration, Versions};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Display;
-
-/// One difference between two configurations.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Edit {
-    /// `None`: it is about the whole cluster.
-    pub machine: Option<NodeName>,
-    /// The key of `cluster.toml`.
-    pub key: String,
-    /// Empty where there was nothing.
-    pub from: String,
-    pub to: String,
-    pub when: When,
-}
-
-/// When the machines follow.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum When {
-    Now,
-    /// Installed nodes are upgraded, servers first.
-    Upgrade,
-    /// An upgrade of the only server.
-    Downtime,
-    K3sStart,
-    /// The machine's next boot or install.
-    Boot,
-    /// The next start of `muster serve`.
-    Serve,
-}
-
-impl When {
-    pub fn words(self) -> &'static str {
-        match self {
-            Self::Now => "now",
-            Self::Upgrade => "one node after the other, servers first",
-            Self::Downtime => "now; the Kubernetes API is away while the only server restarts k3s",
-            Self::K3sStart => "when k3s next starts on each node",
-            Self::Boot => "when the machine next boots or is installed",
-            Self::Serve => "when muster serve next starts, from the file on its computer",
-        }
-    }
-}
 
 /// k3s refuses to start a server that has other values than the running ones (k3s: CriticalControlArgs).
 const CRITICAL: &[&str] = &[

@@ -2,11 +2,11 @@
 
 use super::evidence::LastReport;
 use super::phases::{NewSystem, UpgradePhase, Work};
+use crate::api::recovery::RestoreOrder;
 use muster_protocol::agent_error::AgentError;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::ids::{Digest, NodeName, Number};
 use muster_protocol::manifest::Versions;
-use muster_protocol::snapshot::FromSnapshot;
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -67,16 +67,6 @@ pub struct Queued {
 pub struct FellBack {
     pub node: NodeName,
     pub version: String,
-}
-
-/// What an operator orders.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoreOrder {
-    /// The server that starts from the snapshot.
-    pub first: NodeName,
-    /// The version of k3s that took it.
-    pub k3s: String,
-    pub from: FromSnapshot,
 }
 
 /// The last restore. It stays in the record, because an old server may come back at any time.

@@ -2,8 +2,9 @@
 
 use super::Core;
 use super::operator::OperatorError;
+use crate::api::apply::{Apply, ApplyPlan, When};
 use crate::cluster::controller::Event;
-use crate::cluster::edits::{self, Edit, When};
+use crate::cluster::edits;
 use crate::cluster::phases::UpgradePhase;
 use crate::config::checked::Config;
 use crate::config::{self, ConfigError};
@@ -13,35 +14,7 @@ use crate::machines::{pinned, registries};
 use crate::store::rows::{APPLIED, AppliedRow};
 use crate::store::{Read, Store, StoreError, events};
 use muster_protocol::ids::{Digest, NodeName};
-use muster_protocol::status::LocalVolume;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Apply {
-    /// The whole `cluster.toml`.
-    pub text: String,
-    /// Only tell what would change.
-    #[serde(default)]
-    pub dry_run: bool,
-    /// Upgrades evict also pods that no controller starts again.
-    #[serde(default)]
-    pub force: bool,
-    /// The plan that the operator agreed to was made for this configuration. Refused if another one is in force.
-    #[serde(default)]
-    pub base: Option<Digest>,
-}
-
-/// What changes, or would.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ApplyPlan {
-    pub edits: Vec<Edit>,
-    /// The configuration in force, before the change.
-    pub base: Digest,
-    /// Pods that lose what they keep in `emptyDir` volumes, because upgrades move them away.
-    #[serde(default)]
-    pub empty_dirs: Vec<LocalVolume>,
-}
 
 #[derive(Debug, thiserror::Error)]
 pub enum InForceError {

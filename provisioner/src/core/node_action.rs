@@ -2,6 +2,7 @@
 
 use super::Core;
 use super::operator::{OperatorError, admit_key};
+use crate::api::node::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
 use crate::cluster::controller::Request;
 use crate::cluster::phases::Work;
 use crate::config::checked::MachineConfig;
@@ -11,80 +12,7 @@ use crate::machines::known::machine_row;
 use crate::machines::reinstall::{can_install, lost_disk};
 use crate::store::View;
 use muster_protocol::ids::{NodeName, Number, Role};
-use muster_protocol::keys::Fingerprint;
-use muster_protocol::status::LocalVolume;
-use serde::{Deserialize, Serialize};
 use std::iter::successors;
-
-/// What an operator wants to happen to a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum NodeAction {
-    Reinstall,
-    Remove,
-    Drain,
-    Uncordon,
-    Reboot,
-    /// Go back to the previous system.
-    Rollback,
-    /// Only asks: the operator's own command does it.
-    CutPower,
-    /// For `muster cluster stop`.
-    ShutDown,
-    /// End a replacement, removal or upgrade.
-    Cancel,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ActOnNode {
-    pub action: NodeAction,
-    /// The key of the machine that takes over this name, as its console shows it.
-    #[serde(default)]
-    pub key: Option<Fingerprint>,
-    /// Evict also pods that no controller starts again.
-    #[serde(default)]
-    pub force: bool,
-    /// Only say what would happen.
-    #[serde(default)]
-    pub dry_run: bool,
-}
-
-/// What happens to a node, or would.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct NodePlan {
-    pub role: String,
-    pub steps: Vec<String>,
-    /// The machine keeps its own system: only what Muster and k3s have put on it is lost.
-    pub keeps_system: bool,
-    /// Name, model, serial number and size of the disk whose data is lost, as the machine reported them last.
-    /// `None`: unknown, or no disk is lost.
-    pub disk: Option<String>,
-    /// Local volumes that are lost. `None`: the node is silent, so nobody knows.
-    pub volumes: Option<Vec<LocalVolume>>,
-    /// Pods that lose what they keep in `emptyDir` volumes, because they are moved away.
-    pub empty_dirs: Vec<LocalVolume>,
-    /// The command that was given to a node, where that is all.
-    pub command: Option<String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum CommandState {
-    Pending,
-    Done,
-    Failed,
-    /// It was dropped because nobody answered, or this provisioner restarted since.
-    Unanswered,
-}
-
-/// What became of a command.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct CommandPart {
-    pub state: CommandState,
-    /// Its output, or why it failed.
-    pub text: String,
-}
 
 impl Core {
     pub fn act_on_node(

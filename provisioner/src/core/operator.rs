@@ -3,6 +3,7 @@
 
 use super::Core;
 use super::transaction::Transaction;
+use crate::api::admission::WindowRow;
 use crate::cluster::controller::{Event, Request};
 use crate::cluster::reasons::Refusal;
 use crate::config::checked::Os;
@@ -16,7 +17,6 @@ use crate::recovery::backup::BackupError;
 use crate::recovery::backup::report::failure_text;
 use crate::recovery::freeze::{Frozen, thaw};
 use crate::store::StoreError;
-use crate::store::rows::WindowRow;
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::order::{PlanId, Wipe};

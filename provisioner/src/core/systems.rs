@@ -2,6 +2,7 @@
 
 use super::Core;
 use super::operator::OperatorError;
+use crate::api::os_update::{ApplySystem, NodeSystemPlan, SystemPlan, SystemStep, UNKNOWN};
 use crate::cluster::controller::Request;
 use crate::cluster::phases::NewSystem;
 use crate::cluster::reasons::Refusal;
@@ -10,75 +11,12 @@ use crate::config::checked::MachineConfig;
 use crate::context::{Now, OperatorId};
 use crate::machines::images;
 use crate::machines::known::{machine_row, update};
-use crate::status::system::UNKNOWN;
 use crate::store::View;
-use muster_protocol::ids::{Digest, NodeName, Role};
-use muster_protocol::status::LocalVolume;
+use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::system::{OtherState, SystemId};
-use serde::{Deserialize, Serialize};
 
 /// How long a new system has to become ready, unless the operator says otherwise. A server needs about a minute.
 pub const READY_WITHIN_S: u32 = 600;
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ApplySystem {
-    /// Only tell what would change.
-    pub dry_run: bool,
-    /// Evict also pods that no controller starts again.
-    pub force: bool,
-    pub ready_within_s: Option<u32>,
-    /// The node images that the operator agreed to. Refused if a node would get another one.
-    pub images: Option<Vec<Digest>>,
-}
-
-/// What changes, or would. It has the nodes in their order.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SystemPlan {
-    pub nodes: Vec<NodeSystemPlan>,
-    /// Pods that lose what they keep in `emptyDir` volumes, because they are moved away.
-    pub empty_dirs: Vec<LocalVolume>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeSystemPlan {
-    pub name: NodeName,
-    pub from: String,
-    pub to: String,
-    pub image: Digest,
-    #[serde(flatten)]
-    pub step: SystemStep,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "step", rename_all = "kebab-case")]
-pub enum SystemStep {
-    /// It runs the newest system.
-    Current,
-    Restart,
-    /// It is the only server, so Kubernetes's API is away while it restarts.
-    Downtime,
-    /// It gets the node image, and keeps its kernel and agent.
-    NodeImageOnly {
-        why: String,
-    },
-    /// It cannot try a boot image, and the node image is for another kernel.
-    Impossible {
-        why: String,
-    },
-    /// Its agent cannot write a system.
-    OldAgent,
-}
-
-impl SystemStep {
-    /// Whether the node takes part in the roll-out.
-    pub fn restarts(&self) -> bool {
-        match self {
-            Self::Current | Self::Impossible { .. } | Self::OldAgent => false,
-            Self::Restart | Self::Downtime | Self::NodeImageOnly { .. } => true,
-        }
-    }
-}
 
 impl Core {
     pub fn apply_system(

@@ -1,8 +1,8 @@
 //! Lists the release files that the machines in `cluster.toml` need.
 
+use crate::api::artifacts::ArtifactKind;
 use crate::config::checked::{Config, MachineConfig};
 use crate::image::k3s;
-use crate::store::rows::ArtifactKind;
 use muster_protocol::ids::{Arch, Digest};
 
 /// The files of k3s or Kata for one architecture. They become one artifact.

@@ -2,6 +2,7 @@
 
 use super::known::machine_row;
 use super::orders::newest_order;
+use crate::api::artifacts::{ArtifactFile, ArtifactKind};
 use crate::boot::table::{BootFile, BootTable, DeclaredMachine, PxeMode, System};
 use crate::cluster::phases::Work;
 use crate::cluster::record::{Cluster, Record};
@@ -9,7 +10,7 @@ use crate::config::checked::{Os, Quirk};
 use crate::context::Context;
 use crate::recovery::snapshot;
 use crate::store::artifacts::{self, ServedFile, latest};
-use crate::store::rows::{ARTIFACTS, ArtifactFile, ArtifactKind};
+use crate::store::rows::ARTIFACTS;
 use crate::store::{Read, StoreError};
 use muster_protocol::hello::MarkerSummary;
 use muster_protocol::ids::{Arch, Digest, NodeName};

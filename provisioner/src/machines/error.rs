@@ -1,11 +1,11 @@
 //! Why an operator's request about a machine is refused.
 
 use super::install_rules::InstallRefused;
+use crate::api::problem::no_such_machine;
 use crate::config::checked::{Config, MachineConfig};
 use crate::store::StoreError;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
-use std::fmt::Display;
 
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
@@ -47,12 +47,6 @@ pub enum MachineError {
     NoWindow,
     #[error(transparent)]
     Store(#[from] StoreError),
-}
-
-pub fn no_such_machine(name: impl Display) -> String {
-    format!(
-        "the applied cluster.toml has no machine `{name}`\nhint: if you have added it, run muster apply; muster node list shows all"
-    )
 }
 
 pub fn declared<'a>(config: &'a Config, name: &NodeName) -> Result<&'a MachineConfig, MachineError> {

@@ -2,11 +2,11 @@
 
 use super::known::machine_row;
 use super::pinned;
+use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use crate::cluster::versions::wanted;
 use crate::config::checked::{Config, MachineConfig, Os, archs_of};
 use crate::context::{Context, Now, OperatorId};
 use crate::store::artifacts::{self, Register, latest};
-use crate::store::rows::{ArtifactFile, ArtifactKind, ArtifactRow};
 use crate::store::{Read, StoreError, events};
 use muster_protocol::ids::{Arch, Digest, NodeName};
 use muster_protocol::manifest::{Kata, Versions};

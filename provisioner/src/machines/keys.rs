@@ -4,14 +4,14 @@ use super::admission::{Admission, Candidate, KnownMachines, OwnSystem, recognise
 use super::error::{MachineError, declared};
 use super::known::{SEEN_EVERY_MS, machine_row, name_of, update};
 use super::orders;
+use crate::api::admission::WindowRow;
 use crate::cluster::change::reachable;
 use crate::cluster::controller::{Controller, Moment};
 use crate::cluster::record::{Cluster, Record};
 use crate::config::checked::{Config, Os};
 use crate::context::{Context, Now, OperatorId, Requester};
 use crate::store::rows::{
-    AdmissionMethod, AdmittedKey, KEYS, KeyRow, MACHINES, ORDERS, OrderState, PendingKey, WINDOW, WindowRow,
-    number_key,
+    AdmissionMethod, AdmittedKey, KEYS, KeyRow, MACHINES, ORDERS, OrderState, PendingKey, WINDOW, number_key,
 };
 use crate::store::{Read, StoreError, Tx, events};
 use muster_protocol::class::{Class, classify};

@@ -3,6 +3,7 @@
 //! An operator's command encrypts a password for all admitted nodes. For a node that is admitted later, a server does it.
 
 use super::error::MachineError;
+use crate::api::registry::{RegistryPart, SetLogin};
 use crate::config::checked::{Config, RegistryConfig};
 use crate::context::{Context, Now, Requester};
 use crate::store::rows::{KEYS, LOGINS, LoginRow, SEALED_LOGINS};
@@ -10,26 +11,6 @@ use crate::store::{Read, StoreError, Tx, events};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::registry::{LoginId, Registry, SealedLogin};
 use muster_protocol::sealed::Secret;
-use serde::{Deserialize, Serialize};
-
-/// A new password for a registry, encrypted for each node.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct SetLogin {
-    pub host: String,
-    pub username: String,
-    pub id: LoginId,
-    pub logins: Vec<SealedLogin>,
-}
-
-/// A registry that wants a login.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RegistryPart {
-    pub host: String,
-    pub username: String,
-    /// `None`: no password was entered for this user.
-    pub login_unix_ms: Option<u64>,
-}
 
 /// The login that was entered for the user in `cluster.toml`.
 fn login(view: &impl Read, registry: &RegistryConfig) -> Result<Option<LoginRow>, StoreError> {

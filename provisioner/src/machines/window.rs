@@ -1,8 +1,9 @@
 //! The admission window: how long it is open does not depend on what happens to the wall clock.
 
 use super::error::MachineError;
+use crate::api::admission::WindowRow;
 use crate::context::{Now, OperatorId};
-use crate::store::rows::{WINDOW, WindowRow};
+use crate::store::rows::WINDOW;
 use crate::store::{Read, Store, StoreError, Tx, events};
 
 #[derive(Debug, Default)]

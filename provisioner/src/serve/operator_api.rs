@@ -2,6 +2,11 @@
 //! hint.
 
 use super::answer::{Answer, OCTETS};
+use crate::api::admission::{AcceptDisk, Approve, OpenWindow};
+use crate::api::history::UndeclaredPart;
+use crate::api::install::{Install, Installed};
+use crate::api::problem::Problem;
+use crate::api::recovery::NodeRequest;
 use crate::boot::seen::UndeclaredMachine;
 use crate::cluster::controller::Request;
 use crate::context::{Now, OperatorId, Requester};
@@ -11,12 +16,11 @@ use crate::machines::{error::MachineError, images, keys, manifest::roster, regis
 use crate::status::{explain::explain, plan::plan};
 use crate::store::{Read, events, rows::ARTIFACTS};
 use muster_protocol::hint::Hinted;
-use muster_protocol::ids::{Mac, NodeName};
-use muster_protocol::keys::Fingerprint;
-use muster_protocol::order::{PlanId, Wipe};
+use muster_protocol::ids::Mac;
+use muster_protocol::order::Wipe;
 use muster_protocol::wire;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 use std::time::UNIX_EPOCH;
 
@@ -49,61 +53,6 @@ pub(super) enum OperatorRoute {
     Backup,
     Registries,
     SetLogin,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Approve {
-    pub key: Fingerprint,
-    #[serde(default)]
-    pub replace: bool,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct AcceptDisk {
-    /// The key in the firmware of the machine that has the disk.
-    pub machine: Fingerprint,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Install {
-    #[serde(default)]
-    pub plan: Option<PlanId>,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Installed {
-    pub order: String,
-    /// `empty`, or the plan ID.
-    pub wipe: String,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct OpenWindow {
-    pub minutes: u64,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct NodeRequest {
-    pub name: NodeName,
-}
-
-/// A machine that netboots and is not declared.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct UndeclaredPart {
-    pub mac: String,
-    pub firmware: String,
-    pub times: u64,
-    pub last_unix_ms: u64,
-}
-
-/// Why a request was refused or has failed.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Problem {
-    pub title: String,
-    #[serde(default)]
-    pub status: u16,
-    #[serde(default)]
-    pub hint: Option<String>,
 }
 
 pub(super) fn problem(status: u16, title: &str, hint: Option<&str>) -> Answer {

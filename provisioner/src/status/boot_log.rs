@@ -1,7 +1,7 @@
 //! Keeps the last packets and files of all boots in memory, for `muster support-bundle`.
 
+use crate::api::history::BootLine;
 use crate::boot::event::{BootEvent, BootEventKind};
-use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::time::UNIX_EPOCH;
 
@@ -9,17 +9,6 @@ use std::time::UNIX_EPOCH;
 const KEPT: usize = 1000;
 /// Firmware repeats itself; a line that is among so many newest ones is only counted.
 const SAME: usize = 16;
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BootLine {
-    /// The last time.
-    pub at_unix_ms: u64,
-    /// TFTP and HTTP know only the address.
-    pub mac: Option<String>,
-    pub from: String,
-    pub what: String,
-    pub times: u64,
-}
 
 #[derive(Debug, Default)]
 pub struct BootLog(VecDeque<BootLine>);

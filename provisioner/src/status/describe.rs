@@ -5,16 +5,16 @@
 
 use super::live::{LiveStatus, SILENT_MS};
 use super::observed::{NEWER_AGENT, Observed};
-use super::summary::{
+use super::timeline;
+use crate::api::os_update::RolloutPart;
+use crate::api::status::{
     API_VERSION, AdmissionPart, ChangePart, ClassFit, ClassPart, ClusterPart, ClusterStatus, EtcdPart,
     MachinePart, MachineState, OrderPart, PendingPart, StatusSource, stand_ins,
 };
-use super::system::RolloutPart;
-use super::timeline;
 use crate::cluster::controller::Controller;
 use crate::cluster::phases::Work;
 use crate::cluster::reasons::Wait;
-use crate::cluster::record::Cluster;
+use crate::cluster::record::{Cluster, FellBack, Rollout};
 use crate::config::checked::{MachineConfig, Os};
 use crate::config::read_network::networks_of_k3s;
 use crate::context::{Context, Now};
@@ -98,7 +98,7 @@ impl Sources<'_> {
                     .collect(),
                 registries: registry_logins(self.cx, &view)?,
                 backup: Some(self.backups.report(&view, now)?),
-                rollout: RolloutPart::of(&self.cluster.record().rollout),
+                rollout: rollout_part(&self.cluster.record().rollout),
             },
             admission: AdmissionPart {
                 open: window.is_some(),
@@ -281,6 +281,17 @@ fn is_starting(unix_ms: u64, trace: Option<&BootTrace>, live: Option<&LiveStatus
     let last_heard = live.map_or(0, |live| live.heard_unix_ms);
     let firmware = trace.and_then(timeline::newest).filter(|at| *at > last_heard);
     announced.max(firmware).is_some_and(|since| unix_ms.saturating_sub(since) < STARTING_MS)
+}
+
+fn rollout_part(rollout: &Rollout) -> RolloutPart {
+    let stopped = |FellBack { node, version }: &FellBack| {
+        format!(
+            "{node} did not become ready with the system {version}, and went back \
+             (hint: `journalctl -b -1` on it may say why; muster apply --system tries again)"
+        )
+    };
+    let left = rollout.queue.iter().map(|next| next.node.to_string()).collect();
+    RolloutPart { left, stopped: rollout.stopped.as_ref().map(stopped) }
 }
 
 fn order_word(state: &OrderState) -> &'static str {

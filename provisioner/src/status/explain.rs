@@ -1,7 +1,8 @@
 //! Finds out why a machine did not boot, from its DHCP and TFTP requests and from its agent's reports.
 
 use super::describe::Sources;
-use super::summary::MachineState;
+use crate::api::history::Explanation;
+use crate::api::status::MachineState;
 use crate::boot::table::System;
 use crate::config::checked::{Dhcp, Os};
 use crate::context::Now;
@@ -9,20 +10,8 @@ use crate::machines::boot_table::boot_table;
 use crate::machines::error::{MachineError, declared};
 use crate::machines::known::machine_row;
 use crate::store::events;
-use crate::store::rows::{BootTrace, EventRow, MachineRow};
+use crate::store::rows::{BootTrace, MachineRow};
 use muster_protocol::ids::NodeName;
-use serde::{Deserialize, Serialize};
-
-/// An answer to "why".
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Explanation {
-    pub name: String,
-    /// The furthest that it came, and what that means.
-    pub verdict: String,
-    /// What to look at next.
-    pub next: Vec<String>,
-    pub events: Vec<EventRow>,
-}
 
 /// What is known about the machine.
 #[derive(Debug, Clone, Copy)]

@@ -12,9 +12,5 @@ pub mod live;
 pub mod observed;
 /// Says what an install would do, for `muster plan`.
 pub mod plan;
-/// The data that `muster status` shows.
-pub mod summary;
-/// The system of each node and its age.
-pub mod system;
 /// When each stage of each boot began.
 pub mod timeline;

@@ -1,8 +1,9 @@
 //! What the provisioner has seen of the machines since it started: their boots, hellos and reports.
 
-use super::boot_log::{BootLine, BootLog};
+use super::boot_log::BootLog;
 use super::live::LiveStatus;
 use super::timeline::{self, Traces};
+use crate::api::history::BootLine;
 use crate::boot::event::{BootEvent, BootEventKind};
 use crate::boot::seen::{UndeclaredMachine, UndeclaredMachines};
 use crate::config::checked::{Config, MachineConfig};

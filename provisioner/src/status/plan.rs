@@ -1,6 +1,7 @@
 //! `muster plan`: what an install would do, the machine's disks with what is on them, and their plan IDs.
 
 use super::describe::{Sources, not_adopted};
+use crate::api::install::{DiskPart, PlanPart};
 use crate::config::checked::{MachineConfig, Os};
 use crate::context::Now;
 use crate::machines::disks;
@@ -10,34 +11,6 @@ use crate::machines::orders::{InstallCase, InstallTarget};
 use crate::store::rows::MachineRow;
 use crate::store::{Read, StoreError};
 use muster_protocol::order::Wipe;
-use serde::{Deserialize, Serialize};
-
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct PlanPart {
-    pub name: String,
-    pub role: String,
-    pub class: String,
-    /// What happens at its next hello, in words.
-    pub next: String,
-    pub disks: Vec<DiskPart>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct DiskPart {
-    pub name: String,
-    pub model: Option<String>,
-    pub serial: Option<String>,
-    pub wwn: Option<String>,
-    pub size_bytes: u64,
-    pub removable: bool,
-    /// `None`: not looked at.
-    pub empty: Option<bool>,
-    pub found: Vec<String>,
-    /// Confirms this disk with what is on it now.
-    pub plan_id: Option<String>,
-    /// The rule in cluster.toml means this one.
-    pub chosen: bool,
-}
 
 pub fn plan(sources: &Sources<'_>, now: Now) -> Result<Vec<PlanPart>, StoreError> {
     let view = sources.cx.store.view()?;

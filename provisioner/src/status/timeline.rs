@@ -2,8 +2,9 @@
 //! start of its kernel.
 
 use super::live::HelloSeen;
+use crate::api::history::StageRow;
 use crate::boot::event::BootEventKind;
-use crate::store::rows::{BootTrace, FileDone, StageRow, TRACES};
+use crate::store::rows::{BootTrace, FileDone, TRACES};
 use crate::store::{Read, Store, StoreError};
 use muster_protocol::ids::Mac;
 use muster_protocol::status::Stage;

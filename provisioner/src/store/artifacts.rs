@@ -5,10 +5,9 @@
 
 use super::partial::{Partial, digest};
 use super::regular::Folder;
-use super::rows::{
-    APPLIED, ARTIFACTS, ArtifactFile, ArtifactKind, ArtifactRow, MACHINES, MachineRow, ORDERS,
-};
+use super::rows::{APPLIED, ARTIFACTS, MACHINES, MachineRow, ORDERS};
 use super::{Read, StoreError, Tx};
+use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use muster_protocol::ids::{Arch, Digest};
 use muster_protocol::wire::{Form, Growing};
 use sha2::Digest as _;
@@ -197,31 +196,6 @@ impl Read for Register {
 
     fn range(&self, _: &'static str, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
         Ok(self.0.iter().filter(|(key, _)| key.starts_with(prefix)).cloned().collect())
-    }
-}
-
-impl ArtifactRow {
-    pub fn new(
-        kind: ArtifactKind,
-        arch: Arch,
-        version: &str,
-        files: Vec<ArtifactFile>,
-        registered_unix_ms: u64,
-    ) -> Self {
-        Self {
-            kind,
-            arch,
-            version: version.into(),
-            files,
-            kernel_release: None,
-            stand_in: None,
-            any_version: false,
-            registered_unix_ms,
-        }
-    }
-
-    pub fn file(&self, name: &str) -> Option<&ArtifactFile> {
-        self.files.iter().find(|file| file.path == name)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The last events of each machine. Their number is limited, so that one machine cannot fill the disk.
 
-use crate::store::rows::{EVENTS, EventRow};
+use crate::api::history::EventRow;
+use crate::store::rows::EVENTS;
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::keys::Fingerprint;
 

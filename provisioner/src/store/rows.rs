@@ -1,10 +1,13 @@
 //! The types of the rows. Fields are only added, with a default, so that every older store can still be read.
 
 use super::Table;
+use crate::api::admission::WindowRow;
+use crate::api::artifacts::ArtifactRow;
+use crate::api::history::{EventRow, StageRow};
 use muster_protocol::class::Class;
 use muster_protocol::grant::Action;
 use muster_protocol::hello::MarkerSummary;
-use muster_protocol::ids::{Arch, ClusterId, Digest, Mac, NodeName, Number};
+use muster_protocol::ids::{ClusterId, Digest, Mac, NodeName, Number};
 use muster_protocol::inventory::{DiskId, Inventory};
 use muster_protocol::keys::{Fingerprint, PublicKey};
 use muster_protocol::manifest::Versions;
@@ -12,7 +15,6 @@ use muster_protocol::order::Order;
 use muster_protocol::registry::{LoginId, SealedLogin};
 use muster_protocol::roster::Operator;
 use muster_protocol::system::SystemId;
-use muster_protocol::words;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -183,28 +185,6 @@ impl OrderState {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EventRow {
-    pub at_unix_ms: u64,
-    pub what: String,
-    /// The operator, if a person did it.
-    #[serde(default)]
-    pub by: Option<Fingerprint>,
-}
-
-/// A finished step of a boot, with its time.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StageRow {
-    pub step: String,
-    pub at_unix_ms: u64,
-    pub ms: u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bytes: Option<u64>,
-    /// The boot that it belongs to. Empty for what the provisioner saw before the agent's first message.
-    #[serde(default)]
-    pub boot: String,
-}
-
 /// The current manifest or roster: its number, and a digest of its content without number and expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CurrentRow {
@@ -229,36 +209,6 @@ pub struct SealedSecretRow {
     pub at_unix_ms: u64,
 }
 
-/// A registered artifact: its files by digest, and what is known about them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ArtifactRow {
-    pub kind: ArtifactKind,
-    pub arch: Arch,
-    pub version: String,
-    pub files: Vec<ArtifactFile>,
-    /// Kernel release, for UKIs and node images.
-    #[serde(default)]
-    pub kernel_release: Option<String>,
-    /// What in it is a stand-in, in words.
-    #[serde(default)]
-    pub stand_in: Option<String>,
-    /// Whether k3s may report another version.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub any_version: bool,
-    pub registered_unix_ms: u64,
-}
-
-words!(ArtifactKind { Uki = "uki", Loader = "loader", NodeImage = "node-image", Kata = "kata", K3s = "k3s" });
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ArtifactFile {
-    /// Name inside the artifact: `boot-x86_64.efi`, `k3s`, `index`, `blob`.
-    pub path: String,
-    pub mode: u32,
-    pub digest: Digest,
-    pub bytes: u64,
-}
-
 /// The `cluster.toml` that was applied last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedRow {
@@ -276,16 +226,6 @@ pub struct LoginRow {
     pub username: String,
     pub at_unix_ms: u64,
     pub by: Fingerprint,
-}
-
-/// An admission window that is or was open.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WindowRow {
-    pub opened_unix_ms: u64,
-    pub until_unix_ms: u64,
-    pub by: Fingerprint,
-    /// Machines whose first key was admitted in it.
-    pub taken: Vec<NodeName>,
 }
 
 /// A node knows higher numbers than this store has given. So the store is an old copy.

@@ -5,10 +5,12 @@ mod files;
 
 use crate::samples::*;
 use files::growing;
+use muster::api::admission::WindowRow;
+use muster::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
+use muster::api::history::{EventRow, StageRow};
+use muster::api::recovery::RestoreOrder;
 use muster::cluster::phases::{JoinPhase, LeavePhase, NewSystem, ReplacePhase, UpgradePhase, Work};
-use muster::cluster::record::{
-    Change, Cluster, FellBack, LabelsAndTaints, Queued, Record, Restore, RestoreOrder, Rollout,
-};
+use muster::cluster::record::{Change, Cluster, FellBack, LabelsAndTaints, Queued, Record, Restore, Rollout};
 use muster::recovery::backup::Content;
 use muster::store::rows::*;
 use muster::store::saved::SavedRow;

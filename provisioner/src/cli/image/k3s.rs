@@ -2,10 +2,10 @@
 
 use super::BuildArgs;
 use super::inspect::{STAND_IN, elf_arch, stand_in};
+use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use crate::cli::now_unix_ms;
 use crate::image::k3s::{K3sFile, place, program};
 use crate::store::artifacts::put_file;
-use crate::store::rows::{ArtifactFile, ArtifactKind, ArtifactRow};
 use anyhow::Context;
 use muster_protocol::ids::Arch;
 use std::io::Read as _;

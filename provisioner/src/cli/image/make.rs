@@ -2,13 +2,13 @@
 
 use super::inspect::{elf_arch, stand_in};
 use super::{BuildArgs, k3s, parts};
+use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use crate::cli::{now_unix_ms, print};
 use crate::config::checked::{Config, Os};
 use crate::image::{base, compose, pack};
 use crate::store::artifacts::{self, put_bytes, put_file};
 use crate::store::keys::read_trust;
 use crate::store::partial::Partial;
-use crate::store::rows::{ArtifactFile, ArtifactKind, ArtifactRow};
 use crate::store::state_dir::StateDir;
 use anyhow::Context;
 use muster_protocol::ids::Arch;

@@ -1,11 +1,11 @@
 //! `muster image usb`: writes the image of a USB stick to a file, never to a device.
 
 use super::registered;
+use crate::api::artifacts::ArtifactKind;
 use crate::cli::exit::{Code, Failure};
 use crate::cli::{Common, print};
 use crate::image::usb::stick;
 use crate::store::artifacts::{self, Register, latest};
-use crate::store::rows::ArtifactKind;
 use crate::store::state_dir::StateDir;
 use anyhow::{Context, ensure};
 use muster_protocol::ids::{Arch, Digest};

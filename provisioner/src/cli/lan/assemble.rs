@@ -1,13 +1,13 @@
 //! Makes the cluster's status from the answers of the agents.
 
 use super::Briefs;
-use crate::cli::credential::Credential;
-use crate::cli::now_unix_ms;
-use crate::cluster::reasons::Wait;
-use crate::status::summary::{
+use crate::api::status::{
     API_VERSION, ClusterPart, ClusterStatus, EtcdPart, MachinePart, MachineState, StatusSource, Versions,
     stand_ins,
 };
+use crate::cli::credential::Credential;
+use crate::cli::now_unix_ms;
+use crate::cluster::reasons::Wait;
 use muster_protocol::ids::Role;
 use muster_protocol::lan::BriefStatus;
 use muster_protocol::quorum::LOST_MS;

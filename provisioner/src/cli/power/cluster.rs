@@ -2,6 +2,8 @@
 
 use super::plug::{Plug, Switch};
 use super::wake;
+use crate::api::node::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
+use crate::api::status::{ClusterStatus, MachinePart, MachineState};
 use crate::cli::client::{Client, not_declared};
 use crate::cli::confirm::confirm;
 use crate::cli::credential::Credential;
@@ -9,8 +11,6 @@ use crate::cli::exit::{Code, Failure};
 use crate::cli::progress::pause;
 use crate::cli::status::Watcher;
 use crate::cli::{Common, print, verify};
-use crate::core::node_action::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
-use crate::status::summary::{ClusterStatus, MachinePart, MachineState};
 use clap::Args;
 use muster_protocol::ids::NodeName;
 use muster_protocol::status::State;

@@ -1,7 +1,7 @@
 //! Sends Wake-on-LAN packets.
 
+use crate::api::status::MachinePart;
 use crate::cli::lan::networks;
-use crate::status::summary::MachinePart;
 use anyhow::{Context, ensure};
 use muster_protocol::ids::{Cidr, Mac};
 use std::net::{Ipv4Addr, UdpSocket};

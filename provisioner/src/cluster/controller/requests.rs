@@ -1,12 +1,13 @@
 //! What an operator asks for. Each may be refused, with the reason.
 
 use super::{Controller, Moment, Unsaved};
+use crate::api::recovery::RestoreOrder;
 use crate::cluster::change::{permission, reachable};
 use crate::cluster::evidence::DeclaredServer;
 use crate::cluster::maintenance;
 use crate::cluster::phases::{RemovePhase, ReplacePhase, UpgradePhase, Work};
 use crate::cluster::reasons::Refusal;
-use crate::cluster::record::{Change, Cluster, Queued, Record, RestoreOrder, Rollout};
+use crate::cluster::record::{Change, Cluster, Queued, Record, Rollout};
 use crate::cluster::{repair, restore, versions};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number, Role};

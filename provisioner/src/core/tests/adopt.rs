@@ -4,10 +4,10 @@
 use super::cluster::Servers;
 use super::replace::ask;
 use super::sim::{Sim, World};
+use crate::api::node::NodeAction;
 use crate::boot::table::System;
 use crate::cluster::record::Cluster;
 use crate::config::checked::Os;
-use crate::core::node_action::NodeAction;
 use crate::store::events;
 use muster_protocol::grant::{Action, CommandResult};
 use muster_protocol::hello::{Answer, wait};

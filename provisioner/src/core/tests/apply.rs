@@ -2,16 +2,16 @@
 //! machine gets afterwards.
 
 use super::sim::{TOML, World};
+use crate::api::apply::{Apply, ApplyPlan, Edit, When};
+use crate::api::artifacts::{ArtifactKind, ArtifactRow};
 use crate::cluster::change::upgrade::Outdated;
-use crate::cluster::edits::{Edit, When};
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::record::Change;
 use crate::config::{self, ConfigError};
 use crate::core::Core;
-use crate::core::apply::{Apply, ApplyPlan, in_force};
+use crate::core::apply::in_force;
 use crate::core::operator::OperatorError;
 use crate::machines::{known::machine_row, manifest::manifest, pinned};
-use crate::store::rows::{ArtifactKind, ArtifactRow};
 use crate::store::{Store, artifacts};
 use muster_protocol::ids::{Arch, NodeName, Number};
 use muster_protocol::manifest::{K3s, Manifest, Network};

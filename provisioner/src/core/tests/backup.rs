@@ -1,8 +1,8 @@
 use super::sim::{Sim, World, open};
+use crate::api::recovery::BackupPart;
 use crate::cluster::phases::Work;
 use crate::cluster::record::{Change, Record};
 use crate::core::CoreError;
-use crate::recovery::backup::report::BackupPart;
 use crate::recovery::backup::{Content, find, restore};
 use crate::recovery::renumber::renumber;
 use crate::store::keys::{read_key, signed_trust};

@@ -3,10 +3,10 @@
 use super::cluster::Servers;
 use super::replace::ask;
 use super::sim::{Sim, World};
+use crate::api::node::NodeAction;
 use crate::boot::table::{BootFile, System};
 use crate::cluster::phases::{ReplacePhase, Work};
 use crate::cluster::record::{Cluster, Restore};
-use crate::core::node_action::NodeAction;
 use crate::machines::boot_table::uki_name;
 use muster_protocol::hello::Answer;
 use muster_protocol::ids::Mac;

@@ -216,7 +216,7 @@ fn the_status_shows_states_stages_and_silence() {
     assert_eq!(state(&world, much_later), "silent");
     let json = serde_json::to_string(&status).unwrap();
     assert!(json.contains("\"apiVersion\":\"muster/v1\""), "{json}");
-    assert_eq!(serde_json::from_str::<crate::status::summary::ClusterStatus>(&json).unwrap(), status);
+    assert_eq!(serde_json::from_str::<crate::api::status::ClusterStatus>(&json).unwrap(), status);
 }
 
 /// The other servers may see a server's Node as ready before its own agent knows that it is a member.

@@ -3,7 +3,7 @@
 use super::cluster::Servers;
 use super::replace::ask;
 use super::sim::World;
-use crate::core::node_action::NodeAction::{CutPower, Reboot, Reinstall, ShutDown};
+use crate::api::node::NodeAction::{CutPower, Reboot, Reinstall, ShutDown};
 use muster_protocol::grant::Action;
 
 #[test]

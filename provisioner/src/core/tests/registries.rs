@@ -1,9 +1,10 @@
 //! Tests how the password of a private registry reaches the nodes.
 
 use super::sim::{Sim, TOML, World};
+use crate::api::apply::Apply;
+use crate::api::registry::SetLogin;
 use crate::context::Requester;
-use crate::core::apply::Apply;
-use crate::machines::registries::{SetLogin, set_login};
+use crate::machines::registries::set_login;
 use crate::store::rows::SEALED_LOGINS;
 use crate::store::{self, Read};
 use muster_protocol::keys::SecretKey;

@@ -3,12 +3,12 @@
 
 use super::cluster::Servers;
 use super::sim::{Sim, TOML};
+use crate::api::artifacts::ArtifactKind;
+use crate::api::node::{ActOnNode, CommandState, NodeAction, NodePlan};
 use crate::cluster::phases::{ReplacePhase, UpgradePhase, Work};
 use crate::cluster::record::Change;
 use crate::config::checked::Replace;
-use crate::core::node_action::{ActOnNode, CommandState, NodeAction, NodePlan};
 use crate::core::operator::OperatorError;
-use crate::store::rows::ArtifactKind;
 use muster_protocol::grant::{Action, CommandResult};
 use muster_protocol::hello::{Answer, wait};
 use muster_protocol::ids::{NodeName, Number};

@@ -4,13 +4,13 @@
 #[path = "../../../../protocol/tests/support/blank_machine.rs"]
 mod blank_machine;
 
+use crate::api::artifacts::{ArtifactKind, ArtifactRow};
 use crate::config;
 use crate::context::OperatorId;
 use crate::context::{Context, Now, Requester};
 use crate::core::Core;
 use crate::store::founding::create;
 use crate::store::keys::read_online;
-use crate::store::rows::{ArtifactKind, ArtifactRow};
 use crate::store::state_dir::StateDir;
 use crate::store::{Store, artifacts};
 use blank_machine::{blank_machine, blank_status};

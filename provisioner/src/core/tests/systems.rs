@@ -3,15 +3,15 @@
 use super::cluster::Servers;
 use super::replace::ask;
 use super::sim::Sim;
+use crate::api::artifacts::{ArtifactKind, ArtifactRow};
+use crate::api::node::NodeAction;
+use crate::api::os_update::{ApplySystem, SystemPlan, SystemStep};
 use crate::boot::table::{BootFile, System};
 use crate::cluster::reasons::Refusal;
-use crate::core::node_action::NodeAction;
 use crate::core::operator::OperatorError;
-use crate::core::systems::{ApplySystem, SystemPlan, SystemStep};
 use crate::machines::boot_table::uki_name;
 use crate::machines::images::register;
 use crate::store::artifacts::put_bytes;
-use crate::store::rows::{ArtifactKind, ArtifactRow};
 use muster_protocol::ids::{Arch, Digest, Mac};
 use muster_protocol::system::{OtherState, OtherSystem, SystemId, SystemSeen, SystemsSeen};
 

@@ -1,11 +1,11 @@
 //! Says how old the provisioner's last good backup is, and warns if it is missing or lacks changes.
 
 use super::BackupError;
+use crate::api::recovery::BackupPart;
 use crate::store::rows::COUNTERS;
 use crate::store::state_dir::StateDir;
 use crate::store::{Read, Store, StoreError};
 use muster_protocol::hint;
-use serde::{Deserialize, Serialize};
 
 /// Changes may be in no backup for this long, because a full disk is often free again soon.
 const LATE_MS: u64 = 3_600_000;
@@ -13,18 +13,6 @@ const LATE_MS: u64 = 3_600_000;
 const UNCOPIED_MS: u64 = 600_000;
 /// The counter with the time of the last good backup.
 pub const MADE: &str = "backup-unix-ms";
-
-/// The provisioner's backups, for `muster status`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct BackupPart {
-    /// When the last good one was made.
-    pub made_unix_ms: Option<u64>,
-    /// How many nodes have it. `None` if no node has said which one it has.
-    pub copies: Option<usize>,
-    /// What is wrong, with a hint.
-    pub warning: Option<String>,
-}
 
 /// What the warning depends on.
 #[derive(Debug, Clone, Copy, Default)]
@@ -68,25 +56,6 @@ pub fn failure_text(error: &BackupError) -> String {
     if matches!(error, BackupError::Store(_)) { why } else { format!("cannot make a backup: {why}") }
 }
 
-impl BackupPart {
-    /// Such as `5 h old, on 3 nodes`. It changes once an hour at most, because `muster status --watch` prints each
-    /// change.
-    pub fn describe(&self, now_unix_ms: u64) -> String {
-        let Some(made) = self.made_unix_ms else { return "none yet".into() };
-        let age = match now_unix_ms.saturating_sub(made) / 3_600_000 {
-            0 => "less than an hour old".into(),
-            hours @ 1..48 => format!("{hours} h old"),
-            hours => format!("{} days old", hours / 24),
-        };
-        match self.copies {
-            None => age,
-            Some(0) => format!("{age}, on no node yet"),
-            Some(1) => format!("{age}, on 1 node"),
-            Some(copies) => format!("{age}, on {copies} nodes"),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -114,14 +83,5 @@ mod tests {
             |ms| BackupFacts { made_unix_ms: Some(NOW), uncopied_ms: Some(ms), ..BackupFacts::default() };
         assert_eq!(warning(NOW, &uncopied(UNCOPIED_MS)), None);
         assert!(warning(NOW, &uncopied(UNCOPIED_MS + 1)).unwrap().starts_with("no node has a copy"));
-    }
-
-    #[test]
-    fn the_age_is_short() {
-        let part = |made, copies| BackupPart { made_unix_ms: made, copies, warning: None };
-        assert_eq!(part(None, None).describe(NOW), "none yet");
-        assert_eq!(part(Some(NOW), None).describe(NOW), "less than an hour old");
-        assert_eq!(part(Some(NOW - 5 * LATE_MS), Some(1)).describe(NOW), "5 h old, on 1 node");
-        assert_eq!(part(Some(0), Some(3)).describe(NOW), "4 days old, on 3 nodes");
     }
 }

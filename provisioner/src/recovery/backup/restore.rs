@@ -1,11 +1,12 @@
 //! Makes a state directory from a backup. It can be interrupted at any moment and started again.
 
 use super::Content;
+use crate::api::artifacts::ArtifactRow;
 use crate::recovery::renumber::renumber;
 use crate::store::events;
 use crate::store::founding::{make_folder, make_folders};
 use crate::store::keys::{KeyError, read_trust, write_key, write_private};
-use crate::store::rows::{ARTIFACTS, ArtifactRow, COUNTERS, FROZEN, OPERATORS, WINDOW};
+use crate::store::rows::{ARTIFACTS, COUNTERS, FROZEN, OPERATORS, WINDOW};
 use crate::store::state_dir::StateDir;
 use crate::store::{Read, Store, StoreError, Tx, regular, saved};
 use muster_protocol::backup::OpenedBackup;

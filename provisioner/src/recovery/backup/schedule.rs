@@ -1,7 +1,8 @@
 //! Makes a backup after changes and offers it to all nodes.
 
-use super::report::{BackupFacts, BackupPart, MADE, failure_text, warning};
+use super::report::{BackupFacts, MADE, failure_text, warning};
 use super::{BackupError, Content};
+use crate::api::recovery::BackupPart;
 use crate::context::{Context, Now};
 use crate::recovery::freeze::Alarms;
 use crate::store::artifacts::{self, ServedFile};

@@ -5,6 +5,7 @@
 mod blank_machine;
 
 use blank_machine::{blank_machine, blank_status};
+use muster::api::artifacts::{ArtifactKind, ArtifactRow};
 use muster::config;
 use muster::context::Context;
 use muster::core::Core;
@@ -12,7 +13,6 @@ use muster::serve::api;
 use muster::serve::shared::Shared;
 use muster::store::founding::create;
 use muster::store::keys::read_online;
-use muster::store::rows::{ArtifactKind, ArtifactRow};
 use muster::store::state_dir::StateDir;
 use muster::store::{Store, artifacts};
 use muster_identity::http::{Client, Response};

@@ -1,8 +1,9 @@
 //! Tests when the cluster may be restored from a snapshot, and what follows.
 
 use super::scene::{FENCE, IDENTITY, NEWEST, NOW_MS, Scene, address, member, name, node_seen, outside};
+use muster::api::recovery::RestoreOrder;
 use muster::cluster::reasons::{Refusal, Wait};
-use muster::cluster::record::{Cluster, Record, Restore, RestoreOrder};
+use muster::cluster::record::{Cluster, Record, Restore};
 use muster::cluster::restore::ordered;
 use muster_protocol::grant::{Action, Start};
 use muster_protocol::ids::Digest;

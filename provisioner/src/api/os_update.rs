@@ -1,7 +1,7 @@
-//! The system of each node and its age, and the roll-out of a new one, as `muster status` shows them.
+//! OS updates: the request and plan of `muster apply --system`, the OS that each node runs, and the roll-out.
 
-use crate::cluster::record::{FellBack, Rollout};
-use muster_protocol::status::Status;
+use muster_protocol::ids::{Digest, NodeName};
+use muster_protocol::status::{LocalVolume, Status};
 use muster_protocol::system::OtherState;
 use serde::{Deserialize, Serialize};
 
@@ -10,15 +10,75 @@ pub const UNKNOWN: &str = "unknown";
 /// Debian's security updates come every month. The alert `NodeSystemOld` has the same limit.
 const OLD_DAYS: u64 = 90;
 
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ApplySystem {
+    /// Only tell what would change.
+    pub dry_run: bool,
+    /// Evict also pods that no controller starts again.
+    pub force: bool,
+    pub ready_within_s: Option<u32>,
+    /// The node images that the operator agreed to. Refused if a node would get another one.
+    pub images: Option<Vec<Digest>>,
+}
+
+/// What changes, or would. It has the nodes in their order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SystemPlan {
+    pub nodes: Vec<NodeSystemPlan>,
+    /// Pods that lose what they keep in `emptyDir` volumes, because they are moved away.
+    pub empty_dirs: Vec<LocalVolume>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeSystemPlan {
+    pub name: NodeName,
+    pub from: String,
+    pub to: String,
+    pub image: Digest,
+    #[serde(flatten)]
+    pub step: SystemStep,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "step", rename_all = "kebab-case")]
+pub enum SystemStep {
+    /// It runs the newest system.
+    Current,
+    Restart,
+    /// It is the only server, so the Kubernetes API is unavailable while it restarts.
+    Downtime,
+    /// It gets the node image, and keeps its kernel and agent.
+    NodeImageOnly {
+        why: String,
+    },
+    /// It cannot try a boot image, and the node image is for another kernel.
+    Impossible {
+        why: String,
+    },
+    /// Its agent cannot write an OS update.
+    OldAgent,
+}
+
+impl SystemStep {
+    /// Whether the node takes part in the roll-out.
+    pub fn restarts(&self) -> bool {
+        match self {
+            Self::Current | Self::Impossible { .. } | Self::OldAgent => false,
+            Self::Restart | Self::Downtime | Self::NodeImageOnly { .. } => true,
+        }
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SystemPart {
     pub version: String,
     /// Since its node image was built. `None`: not known.
     pub age_days: Option<u64>,
-    /// It is new, and the node goes back unless it becomes ready.
+    /// It is new, and the node rolls back unless it becomes ready.
     pub on_trial: bool,
-    /// The version to which `muster node rollback` goes.
+    /// The version that `muster node rollback` restores.
     pub previous: Option<String>,
     /// Why the node cannot take another kernel.
     pub keeps_boot_image: Option<String>,
@@ -65,17 +125,4 @@ pub struct RolloutPart {
     pub left: Vec<String>,
     /// Why the last roll-out has stopped.
     pub stopped: Option<String>,
-}
-
-impl RolloutPart {
-    pub fn of(rollout: &Rollout) -> Self {
-        let stopped = |FellBack { node, version }: &FellBack| {
-            format!(
-                "{node} did not become ready with the system {version}, and went back \
-                 (hint: `journalctl -b -1` on it may say why; muster apply --system tries again)"
-            )
-        };
-        let left = rollout.queue.iter().map(|next| next.node.to_string()).collect();
-        Self { left, stopped: rollout.stopped.as_ref().map(stopped) }
-    }
 }

@@ -1,10 +1,10 @@
 //! The data that `muster status` shows. The provisioner makes it, or `muster` itself from the nodes' answers
 //! on the LAN.
 
-use super::system::{RolloutPart, SystemPart};
-use crate::machines::registries::RegistryPart;
-use crate::recovery::backup::report::BackupPart;
-use crate::store::rows::StageRow;
+use super::history::StageRow;
+use super::os_update::{RolloutPart, SystemPart};
+use super::recovery::BackupPart;
+use super::registry::RegistryPart;
 use muster_protocol::class::Fit;
 use muster_protocol::etcd::EtcdMember;
 use muster_protocol::status::{Evidence, Progress, State, Status};
@@ -147,7 +147,7 @@ pub struct MachinePart {
     pub key: Option<String>,
     /// `key` was admitted.
     pub is_admitted: bool,
-    /// Keys that asked for this name and wait for a person.
+    /// Keys that asked for this name and wait for the operator.
     pub pending: Vec<PendingPart>,
     pub order: Option<OrderPart>,
     /// What it goes through now.

@@ -1,0 +1,73 @@
+//! `muster apply`: a new `cluster.toml`, and what it changes.
+
+use muster_protocol::ids::{Digest, NodeName};
+use muster_protocol::status::LocalVolume;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Apply {
+    /// The whole `cluster.toml`.
+    pub text: String,
+    /// Only tell what would change.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// Upgrades evict also pods that no controller starts again.
+    #[serde(default)]
+    pub force: bool,
+    /// The plan that the operator agreed to was made for this configuration. Refused if another one is in force.
+    #[serde(default)]
+    pub base: Option<Digest>,
+}
+
+/// What changes, or would.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApplyPlan {
+    pub edits: Vec<Edit>,
+    /// The configuration in force, before the change.
+    pub base: Digest,
+    /// Pods that lose what they keep in `emptyDir` volumes, because upgrades move them away.
+    #[serde(default)]
+    pub empty_dirs: Vec<LocalVolume>,
+}
+
+/// One difference between two configurations.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Edit {
+    /// `None`: it is about the whole cluster.
+    pub machine: Option<NodeName>,
+    /// The key of `cluster.toml`.
+    pub key: String,
+    /// Empty where there was nothing.
+    pub from: String,
+    pub to: String,
+    pub when: When,
+}
+
+/// When the machines follow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum When {
+    Now,
+    /// Installed nodes are upgraded, servers first.
+    Upgrade,
+    /// An upgrade of the only server.
+    Downtime,
+    K3sStart,
+    /// The machine's next boot or install.
+    Boot,
+    /// The next start of `muster serve`.
+    Serve,
+}
+
+impl When {
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::Now => "now",
+            Self::Upgrade => "one node after the other, servers first",
+            Self::Downtime => "now; the Kubernetes API is away while the only server restarts k3s",
+            Self::K3sStart => "when k3s next starts on each node",
+            Self::Boot => "when the machine next boots or is installed",
+            Self::Serve => "when muster serve next starts, from the file on its computer",
+        }
+    }
+}

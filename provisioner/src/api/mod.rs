@@ -1,0 +1,27 @@
+//! The provisioner's API: its routes, and the types of their requests and replies. `serve` and `cli` share them.
+//!
+//! This module imports no other part of the provisioner. An older command line must work with a newer server and the
+//! reverse, so fields are only added, with a default. Types named `...Row` are also saved in the store as they are.
+
+/// Approval of keys, and admission windows.
+pub mod admission;
+/// A new `cluster.toml`, and what it changes.
+pub mod apply;
+/// Boot images, node images, k3s and Kata.
+pub mod artifacts;
+/// Events, boot stages and boot attempts.
+pub mod history;
+/// Install orders and plans.
+pub mod install;
+/// Actions on a running node.
+pub mod node;
+/// OS updates and their roll-out.
+pub mod os_update;
+/// The reply to a request that was refused or has failed.
+pub mod problem;
+/// Repairs, restores and backups.
+pub mod recovery;
+/// Logins of container registries.
+pub mod registry;
+/// The data that `muster status` shows.
+pub mod status;
