@@ -3,6 +3,11 @@
 //! This module imports no other part of the provisioner. An older command line must work with a newer server and the
 //! reverse, so fields are only added, with a default. Types named `...Row` are also saved in the store as they are.
 
+/// The type of a route.
+pub mod route;
+/// All routes.
+pub mod routes;
+
 /// Approval of keys, and admission windows.
 pub mod admission;
 /// A new `cluster.toml`, and what it changes.

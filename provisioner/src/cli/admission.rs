@@ -3,7 +3,8 @@
 use super::client::Client;
 use super::exit::Failure;
 use super::{Common, print};
-use crate::api::admission::{OpenWindow, WindowRow};
+use crate::api::admission::OpenWindow;
+use crate::api::routes;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 
@@ -36,7 +37,7 @@ pub(super) fn run(common: &Common, command: &AdmissionCommand) -> Result<(), Fai
     let mut client = Client::new(common)?;
     match command {
         AdmissionCommand::Open(open) => {
-            let window: WindowRow = client.post("/v1/admission", &OpenWindow { minutes: open.minutes })?;
+            let window = client.call(routes::OPEN_WINDOW, &OpenWindow { minutes: open.minutes })?;
             print::note(&format!(
                 "the admission window is open until {} UTC
 risk: until then, the first device on this network that claims a declared machine's MAC address is taken for that machine. One that takes a server's place and pretends to install gets the token with which it can control the whole cluster.
@@ -45,7 +46,7 @@ Open a window only where you trust every device on the network. Then compare the
             ));
         }
         AdmissionCommand::Close => {
-            let () = client.delete("/v1/admission")?;
+            client.call(routes::CLOSE_WINDOW, &())?;
             print::note("the admission window is closed");
         }
     }

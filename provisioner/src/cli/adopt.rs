@@ -11,7 +11,8 @@ use super::progress::{self, pause};
 use super::ssh::Remote;
 use super::{Common, print};
 use crate::api::admission::Approve;
-use crate::api::status::{ClusterStatus, MachinePart, MachineState};
+use crate::api::routes;
+use crate::api::status::{MachinePart, MachineState};
 use anyhow::{Context, bail};
 use clap::Args;
 use muster_protocol::ids::{Arch, NodeName};
@@ -67,7 +68,7 @@ pub(super) fn run(common: &Common, args: &AdoptArgs) -> Result<(), Failure> {
 
     print::note(&format!("sending the agent for {} to {}", host.arch, ssh.target()));
     let trust = wire::encode(&client.credential().trust);
-    let networks = networks(&client.get::<ClusterStatus>("/v1/status")?.cluster.networks);
+    let networks = networks(&client.get(routes::STATUS)?.cluster.networks);
     let options = [provisioner(client.at(), host.operator), networks, args.yes.then(|| "--yes".into())];
     run_agent(&ssh, host.is_root, &agent, &trust, &options.into_iter().flatten().collect::<Vec<_>>())?;
 
@@ -202,7 +203,7 @@ fn admit(client: &mut Client, ssh: &Remote, name: &NodeName, key: Fingerprint) -
         if is_admitted || machine.pending.iter().any(|pending| pending.key == text) {
             // An open admission window admits it, too, but a server joins only with a key
             // that a person has approved.
-            let () = client.post(&format!("/v1/nodes/{name}/approve"), &Approve { key, replace: false })?;
+            client.call(routes::APPROVE.at(name), &Approve { key, replace: false })?;
             if !is_admitted {
                 print::note(&format!("key {key} is admitted as {name}"));
             }

@@ -6,7 +6,8 @@ use super::exit::Failure;
 use super::node_change::lost_with_pods;
 use super::system::{self, PlanOptions, SystemArgs};
 use super::{Common, Output, print};
-use crate::api::apply::{Apply, ApplyPlan, Edit};
+use crate::api::apply::{Apply, Edit};
+use crate::api::routes;
 use crate::config;
 use clap::Args;
 
@@ -25,7 +26,7 @@ pub(super) fn run(common: &Common, ApplyArgs { options: args, system }: &ApplyAr
     let config = config::load(&config::find(common.config.as_deref())?)?;
     let mut client = Client::new(common)?;
     let ask = Apply { text: config.text, dry_run: true, force: args.force, base: None };
-    let plan: ApplyPlan = client.post("/v1/apply", &ask)?;
+    let plan = client.call(routes::APPLY, &ask)?;
     // The provisioner has refused new ones.
     for unusable in &config.unusable {
         print::note(&format!("warning: {unusable}"));
@@ -43,8 +44,7 @@ pub(super) fn run(common: &Common, ApplyArgs { options: args, system }: &ApplyAr
         return Ok(());
     }
     confirm(args.yes)?;
-    let _plan: ApplyPlan =
-        client.post("/v1/apply", &Apply { dry_run: false, base: Some(plan.base), ..ask })?;
+    client.call(routes::APPLY, &Apply { dry_run: false, base: Some(plan.base), ..ask })?;
     print::note("applied. muster status --watch shows the progress");
     Ok(())
 }

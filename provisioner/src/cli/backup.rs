@@ -3,6 +3,7 @@
 use super::client::Client;
 use super::exit::Failure;
 use super::{Common, print};
+use crate::api::routes;
 use crate::store::partial::Partial;
 use anyhow::Context;
 use clap::Args;
@@ -17,7 +18,7 @@ pub(super) struct BackupArgs {
 }
 
 pub(super) fn run(common: &Common, args: &BackupArgs) -> Result<(), Failure> {
-    let bytes = Client::new(common)?.get_bytes("/v1/backup")?;
+    let bytes = Client::new(common)?.download(routes::BACKUP)?;
     write(&args.file, &bytes).with_context(|| format!("cannot write `{}`", args.file.display()))?;
     print::note(&format!(
         "{} written to `{}`; only the recovery key opens it",

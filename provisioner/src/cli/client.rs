@@ -5,7 +5,9 @@ use super::Common;
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use crate::api::problem::{Problem, no_such_machine};
-use crate::api::status::{ClusterStatus, MachinePart};
+use crate::api::route::{Download, Route};
+use crate::api::routes;
+use crate::api::status::MachinePart;
 use anyhow::Context;
 use hyper::Method;
 use muster_identity::http::{Client as Http, RequestError, Response};
@@ -55,46 +57,41 @@ impl Client {
         &self.credential
     }
 
-    pub(super) fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Failure> {
-        self.ask(Method::GET, path, Vec::new(), LIMIT)
+    pub(super) fn call<Q: Serialize, R: DeserializeOwned>(
+        &mut self,
+        route: Route<Q, R>,
+        request: &Q,
+    ) -> Result<R, Failure> {
+        self.call_within(route, request, LIMIT)
+    }
+
+    /// Calls a route that takes no request.
+    pub(super) fn get<R: DeserializeOwned>(&mut self, route: Route<(), R>) -> Result<R, Failure> {
+        self.call(route, &())
+    }
+
+    /// Like `call`, with its own time limit: a short one suits questions that the nodes can answer, too.
+    pub(super) fn call_within<Q: Serialize, R: DeserializeOwned>(
+        &mut self,
+        route: Route<Q, R>,
+        request: &Q,
+        limit: Duration,
+    ) -> Result<R, Failure> {
+        let body = if route.method == Method::POST { serde_json::to_vec(request)? } else { Vec::new() };
+        let reply = understand(self.request(route.method, &route.path, body, limit)?)?;
+        self.remember(limit);
+        Ok(reply)
+    }
+
+    pub(super) fn download(&mut self, route: Route<(), Download>) -> Result<Vec<u8>, Failure> {
+        let response = self.request(route.method, &route.path, Vec::new(), LIMIT)?;
+        if response.status == 200 { Ok(response.body) } else { understand(response) }
     }
 
     /// This machine's part of the cluster's status.
     pub(super) fn machine(&mut self, name: &NodeName) -> Result<MachinePart, Failure> {
-        let status: ClusterStatus = self.get("/v1/status")?;
-        let machine = status.machines.into_iter().find(|machine| machine.name == name.as_str());
-        machine.ok_or_else(|| not_declared(name))
-    }
-
-    /// Like `get`, for an answer that is a file.
-    pub(super) fn get_bytes(&mut self, path: &str) -> Result<Vec<u8>, Failure> {
-        let response = self.request(Method::GET, path, Vec::new(), LIMIT)?;
-        if response.status == 200 { Ok(response.body) } else { understand(response) }
-    }
-
-    pub(super) fn post<T: DeserializeOwned>(
-        &mut self,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, Failure> {
-        self.ask(Method::POST, path, serde_json::to_vec(body)?, LIMIT)
-    }
-
-    pub(super) fn delete<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Failure> {
-        self.ask(Method::DELETE, path, Vec::new(), LIMIT)
-    }
-
-    fn ask<T: DeserializeOwned>(
-        &mut self,
-        method: Method,
-        path: &str,
-        body: Vec<u8>,
-        limit: Duration,
-    ) -> Result<T, Failure> {
-        let response = self.request(method, path, body, limit)?;
-        let value = understand(response)?;
-        self.remember(limit);
-        Ok(value)
+        let machines = self.get(routes::STATUS)?.machines;
+        machines.into_iter().find(|machine| machine.name == name.as_str()).ok_or_else(|| not_declared(name))
     }
 
     fn request(
@@ -123,19 +120,10 @@ impl Client {
         })
     }
 
-    /// Like `get`, but with a shorter limit, for questions that others can answer, too.
-    pub(super) fn get_soon<T: DeserializeOwned>(
-        &mut self,
-        path: &str,
-        limit: Duration,
-    ) -> Result<T, Failure> {
-        self.ask(Method::GET, path, Vec::new(), limit)
-    }
-
     /// Saves the address and the roster, for the case that this provisioner does not answer one day.
     fn remember(&mut self, limit: Duration) {
         self.credential.remember_server(&self.server);
-        if let Ok(response) = self.request(Method::GET, "/v1/roster", Vec::new(), limit)
+        if let Ok(response) = self.request(routes::ROSTER.method, &routes::ROSTER.path, Vec::new(), limit)
             && response.status == 200
         {
             self.credential.remember_roster(&response.body);

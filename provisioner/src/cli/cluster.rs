@@ -3,13 +3,15 @@
 use super::client::Client;
 use super::cluster_restore::{self, ClusterRestoreArgs};
 use super::confirm::{Confirm, confirmed};
-use super::exit::Failure;
+use super::exit::{Code, Failure};
 use super::{Common, Output, power, print};
-use crate::api::history::EventRow;
 use crate::api::recovery::NodeRequest;
-use crate::api::status::{ClusterStatus, EtcdMemberPart};
+use crate::api::route::Route;
+use crate::api::routes;
+use crate::api::status::EtcdMemberPart;
 use clap::{Args, Subcommand};
 use muster_protocol::ids::NodeName;
+use serde::Serialize;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
@@ -66,28 +68,41 @@ pub(super) struct InitArgs {
 }
 
 pub(super) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failure> {
-    let (confirm, route, name) = match command {
-        ClusterCommand::Status { output } => return status(&mut Client::new(common)?, *output),
-        ClusterCommand::Stop(args) => return power::cluster::stop(common, args),
-        ClusterCommand::Start(args) => return power::cluster::start(common, args),
-        ClusterCommand::Restore(args) => return cluster_restore::run(common, args),
-        ClusterCommand::Snapshots => return cluster_restore::list(common),
-        ClusterCommand::Init(InitArgs { way, confirm }) => match &way.without {
-            Some(name) => (confirm, "/v1/cluster/without", Some(name)),
-            None => (confirm, "/v1/cluster/abandon", way.abandon.as_ref()),
+    let node = |name: &NodeName| NodeRequest { name: name.clone() };
+    match command {
+        ClusterCommand::Status { output } => status(&mut Client::new(common)?, *output),
+        ClusterCommand::Stop(args) => power::cluster::stop(common, args),
+        ClusterCommand::Start(args) => power::cluster::start(common, args),
+        ClusterCommand::Restore(args) => cluster_restore::run(common, args),
+        ClusterCommand::Snapshots => cluster_restore::list(common),
+        ClusterCommand::Init(InitArgs { way, confirm }) => match (&way.without, &way.abandon) {
+            (Some(name), _) => repair(common, confirm, routes::WITHOUT, &node(name)),
+            (None, Some(name)) => repair(common, confirm, routes::ABANDON, &node(name)),
+            (None, None) => Err(Code::Usage.because("--without or --abandon is required")),
         },
-        ClusterCommand::Recovered { name, confirm } => (confirm, "/v1/cluster/recovered", Some(name)),
-        ClusterCommand::Unlock { confirm } => (confirm, "/v1/cluster/unlock", None),
-        ClusterCommand::Thaw { confirm } => (confirm, "/v1/cluster/thaw", None),
-    };
+        ClusterCommand::Recovered { name, confirm } => {
+            repair(common, confirm, routes::RECOVERED, &node(name))
+        }
+        ClusterCommand::Unlock { confirm } => repair(common, confirm, routes::UNLOCK, &()),
+        ClusterCommand::Thaw { confirm } => repair(common, confirm, routes::THAW, &()),
+    }
+}
+
+/// Sends the request once the operator has confirmed it with the cluster's name.
+fn repair<Q: Serialize>(
+    common: &Common,
+    confirm: &Confirm,
+    route: Route<Q, ()>,
+    request: &Q,
+) -> Result<(), Failure> {
     let mut client = Client::new(common)?;
     confirmed(&client, confirm)?;
-    client.post(route, &name.map(|name| NodeRequest { name: name.clone() }))
+    client.call(route, request)
 }
 
 fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
-    let status: ClusterStatus = client.get("/v1/status")?;
-    let events: Vec<EventRow> = client.get("/v1/events")?;
+    let status = client.get(routes::STATUS)?;
+    let events = client.get(routes::EVENTS)?;
     if output == Output::Json {
         let value = serde_json::json!({ "cluster": status.cluster, "etcd": status.etcd, "events": events });
         return Ok(print::json(&value)?);

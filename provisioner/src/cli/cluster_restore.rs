@@ -7,6 +7,7 @@ use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, lan, now_unix_ms, print};
 use crate::api::recovery::RestoreOrder;
+use crate::api::routes;
 use crate::recovery::snapshot::{self, FoundSnapshot, Place};
 use crate::store::keys::{read_offline_key, read_trust};
 use crate::store::state_dir::StateDir;
@@ -55,7 +56,7 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
             state.path().display()
         )));
     }
-    let roster = client.get_bytes("/v1/roster")?;
+    let roster = client.download(routes::ROSTER)?;
     let roster =
         client.credential().verify_roster(&roster).context("the provisioner's roster is not valid")?;
     let servers = || roster.nodes.iter().filter(|node| node.role == Role::Server);
@@ -88,7 +89,7 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
     ));
     confirmed(&client, &args.confirm)?;
     let order = RestoreOrder { first: first.name.clone(), k3s: taken.k3s, from };
-    client.post::<()>("/v1/cluster/restore", &order)?;
+    client.call(routes::RESTORE, &order)?;
     print::note("next: switch the servers on; `muster status --watch` shows how it goes on");
     Ok(())
 }

@@ -4,7 +4,8 @@ use super::client::Client;
 use super::exit::{Code, Failure};
 use super::{Common, Output, image, now_unix_ms, print};
 use crate::api::recovery::BackupPart;
-use crate::api::status::{API_VERSION, ClusterStatus};
+use crate::api::routes;
+use crate::api::status::API_VERSION;
 use crate::config;
 use crate::config::checked::Config;
 use crate::doctor::{Finding, Level, examine};
@@ -90,7 +91,7 @@ fn backup(common: &Common, state: &StateDir) -> Option<Finding> {
         Ok(store) => of_stopped(&store, state).map(Some).map_err(Failure::from),
         // A provisioner uses the store.
         Err(_) => Client::new(common)
-            .and_then(|mut client| client.get::<ClusterStatus>("/v1/status"))
+            .and_then(|mut client| client.get(routes::STATUS))
             .map(|status| status.cluster.backup),
     };
     match part {

@@ -18,6 +18,7 @@ use super::client::Client;
 use super::exit::Failure;
 use super::{Common, Output, print};
 use crate::api::artifacts::ArtifactRow;
+use crate::api::routes;
 use crate::config;
 use crate::image::{base, compose};
 use crate::store::artifacts::register;
@@ -162,7 +163,7 @@ fn announce(common: &Common, state: &StateDir, rows: &[ArtifactRow]) -> Result<(
         }
         Err(StoreError::Held { .. }) => {
             let mut client = Client::new(common)?;
-            rows.iter().try_for_each(|row| client.post("/v1/images", row))
+            rows.iter().try_for_each(|row| client.call(routes::REGISTER_IMAGE, row))
         }
         Err(
             error @ (StoreError::Missing { .. }
@@ -180,7 +181,7 @@ pub(super) fn registered(common: &Common) -> Result<Vec<ArtifactRow>, Failure> {
     match Store::open(&StateDir::new(&common.state).store()) {
         Ok(store) => Ok(store.view()?.all(ARTIFACTS, "")?.into_iter().map(|(_, row)| row).collect()),
         // A provisioner uses the store, or it is on another computer. Ask it.
-        Err(_) => Client::new(common)?.get("/v1/images"),
+        Err(_) => Client::new(common)?.get(routes::IMAGES),
     }
 }
 

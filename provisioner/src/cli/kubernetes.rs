@@ -8,7 +8,7 @@ use super::client::Client;
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, lan};
-use crate::api::status::ClusterStatus;
+use crate::api::routes;
 use anyhow::Context;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::Method;
@@ -88,8 +88,8 @@ impl Access {
 /// Asks for a newer roster, because a server may have been added.
 fn newest_roster(common: &Common, credential: &Credential) -> Result<Roster, Failure> {
     // The client keeps the roster that comes with the answer.
-    let asked = Client::new(common)
-        .and_then(|mut client| client.get_soon::<ClusterStatus>("/v1/status", PROVISIONER));
+    let asked =
+        Client::new(common).and_then(|mut client| client.call_within(routes::STATUS, &(), PROVISIONER));
     match asked {
         Err(failure) if failure.code == Code::Usage => return Err(failure),
         Err(failure) => tracing::debug!(?failure, "the provisioner does not answer"),

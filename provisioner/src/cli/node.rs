@@ -6,9 +6,10 @@ use super::exit::{Code, Failure};
 use super::node_change::{ChangeArgs, DrainArgs, RebootArgs, ReinstallArgs};
 use super::{Common, Output, lan, node_change, now_unix_ms, plan, power, print};
 use crate::api::admission::{AcceptDisk, Approve};
-use crate::api::history::{Explanation, StageRow, UndeclaredPart};
-use crate::api::install::{Install, Installed, PlanPart};
-use crate::api::status::{ClusterStatus, MachinePart};
+use crate::api::history::{StageRow, UndeclaredPart};
+use crate::api::install::{Install, PlanPart};
+use crate::api::routes;
+use crate::api::status::MachinePart;
 use clap::{Args, Subcommand};
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
@@ -102,13 +103,13 @@ pub(super) fn run(common: &Common, command: &NodeCommand) -> Result<(), Failure>
         NodeCommand::Metrics { name } => metrics(&Credential::load(common)?, name),
         NodeCommand::Approve(approval) => {
             let body = Approve { key: approval.fingerprint, replace: approval.replace_key };
-            let () = client()?.post(&format!("/v1/nodes/{}/approve", approval.name), &body)?;
+            client()?.call(routes::APPROVE.at(&approval.name), &body)?;
             print::note(&format!("key {} is admitted as {}", approval.fingerprint, approval.name));
             Ok(())
         }
         NodeCommand::AcceptDisk(AcceptDiskArgs { name, fingerprint }) => {
             let body = AcceptDisk { machine: *fingerprint };
-            let () = client()?.post(&format!("/v1/nodes/{name}/accept-disk"), &body)?;
+            client()?.call(routes::ACCEPT_DISK.at(name), &body)?;
             print::note(&format!(
                 "{name} may run in the machine with key {fingerprint}; k3s starts there within a minute"
             ));
@@ -133,7 +134,7 @@ fn install(client: &mut Client, args: &InstallArgs) -> Result<(), Failure> {
         Some(plan) => disk_of(client, name, *plan)?.map(|disk| format!(" erases {disk}")),
         None => None,
     };
-    let done: Installed = client.post(&format!("/v1/nodes/{name}/install"), &Install { plan: *wipe })?;
+    let done = client.call(routes::INSTALL.at(name), &Install { plan: *wipe })?;
     print::out(&format!("{}\n", done.order))?;
     print::note(&format!(
         "order {} for {name}{}: a machine that waits begins within seconds, another one at its next network boot",
@@ -145,7 +146,7 @@ fn install(client: &mut Client, args: &InstallArgs) -> Result<(), Failure> {
 
 /// The disk that a plan ID names.
 fn disk_of(client: &mut Client, name: &NodeName, plan: PlanId) -> Result<Option<String>, Failure> {
-    let machines: Vec<PlanPart> = client.get("/v1/plan")?;
+    let machines = client.get(routes::PLAN)?;
     let machine = machines.iter().find(|machine| machine.name == name.as_str());
     let mut disks = machine.into_iter().flat_map(|machine| &machine.disks);
     let id = Some(plan.to_string());
@@ -153,7 +154,7 @@ fn disk_of(client: &mut Client, name: &NodeName, plan: PlanId) -> Result<Option<
 }
 
 fn seen(client: &mut Client, output: Output) -> Result<(), Failure> {
-    let machines: Vec<UndeclaredPart> = client.get("/v1/seen")?;
+    let machines = client.get(routes::SEEN)?;
     match output {
         Output::Json => print::json(&machines)?,
         Output::Table => {
@@ -174,7 +175,7 @@ fn seen(client: &mut Client, output: Output) -> Result<(), Failure> {
 }
 
 fn list_machines(client: &mut Client, output: Output) -> Result<(), Failure> {
-    let status: ClusterStatus = client.get("/v1/status")?;
+    let status = client.get(routes::STATUS)?;
     if output == Output::Json {
         return Ok(print::json(&status.machines)?);
     }
@@ -200,7 +201,7 @@ fn show(client: &mut Client, named: &NodeArgs) -> Result<(), Failure> {
     if named.output == Output::Json {
         return Ok(print::json(machine)?);
     }
-    let plans: Vec<PlanPart> = client.get("/v1/plan")?;
+    let plans = client.get(routes::PLAN)?;
     let plan = plans.iter().find(|plan| plan.name == named.name.as_str());
     Ok(print::out(&details(machine, plan))?)
 }
@@ -284,7 +285,7 @@ fn metrics(credential: &Credential, name: &NodeName) -> Result<(), Failure> {
 
 /// Exits with 6 if there is a reason why the machine does not boot.
 fn explain(client: &mut Client, named: &NodeArgs) -> Result<(), Failure> {
-    let answer: Explanation = client.get(&format!("/v1/nodes/{}/explain", named.name))?;
+    let answer = client.get(routes::EXPLAIN.at(&named.name))?;
     if named.output == Output::Json {
         print::json(&answer)?;
     } else {

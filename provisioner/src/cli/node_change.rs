@@ -6,7 +6,8 @@ use super::confirm::confirm;
 use super::exit::{Code, Failure};
 use super::progress::{self, AWAY, pause, status_unless_away};
 use super::{Common, print};
-use crate::api::node::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
+use crate::api::node::{ActOnNode, CommandState, NodeAction, NodePlan};
+use crate::api::routes;
 use crate::api::status::{ChangePart, MachinePart, MachineState};
 use clap::Args;
 use muster_protocol::ids::NodeName;
@@ -93,15 +94,14 @@ pub(super) fn order(
     ask: ActOnNode,
     yes: bool,
 ) -> Result<NodePlan, Failure> {
-    let path = format!("/v1/nodes/{name}/act");
-    print::note(&describe(name, ask.action, &client.post(&path, &ask)?));
+    print::note(&describe(name, ask.action, &client.call(routes::ACT.at(name), &ask)?));
     confirm(yes)?;
-    client.post(&path, &ActOnNode { dry_run: false, ..ask })
+    client.call(routes::ACT.at(name), &ActOnNode { dry_run: false, ..ask })
 }
 
 pub(super) fn drain(common: &Common, args: &DrainArgs) -> Result<(), Failure> {
     let ask = ActOnNode { action: NodeAction::Drain, key: None, force: args.force, dry_run: true };
-    let plan: NodePlan = Client::new(common)?.post(&format!("/v1/nodes/{}/act", args.name), &ask)?;
+    let plan = Client::new(common)?.call(routes::ACT.at(&args.name), &ask)?;
     if args.plan {
         print::note(&describe(&args.name, NodeAction::Drain, &plan));
         return Ok(());
@@ -118,7 +118,7 @@ pub(super) fn uncordon(common: &Common, name: &NodeName) -> Result<(), Failure> 
 
 pub(super) fn cancel(common: &Common, name: &NodeName) -> Result<(), Failure> {
     let ask = ActOnNode { action: NodeAction::Cancel, key: None, force: false, dry_run: false };
-    let _plan: NodePlan = Client::new(common)?.post(&format!("/v1/nodes/{name}/act"), &ask)?;
+    Client::new(common)?.call(routes::ACT.at(name), &ask)?;
     print::note(&format!("{name}: its change is ended"));
     Ok(())
 }
@@ -134,11 +134,11 @@ pub(super) fn reboot(common: &Common, args: &RebootArgs) -> Result<(), Failure> 
 fn command(common: &Common, name: &NodeName, action: NodeAction, force: bool) -> Result<(), Failure> {
     let mut client = Client::new(common)?;
     let ask = ActOnNode { action, key: None, force, dry_run: false };
-    let plan: NodePlan = client.post(&format!("/v1/nodes/{name}/act"), &ask)?;
+    let plan = client.call(routes::ACT.at(name), &ask)?;
     let number = plan.command.unwrap_or_default();
     let until = Instant::now() + COMMAND;
     loop {
-        let part: CommandPart = client.get(&format!("/v1/commands/{number}"))?;
+        let part = client.get(routes::COMMAND.at(&number))?;
         match part.state {
             CommandState::Pending if Instant::now() < until => pause(),
             CommandState::Pending | CommandState::Unanswered => {

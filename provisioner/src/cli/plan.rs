@@ -4,6 +4,7 @@ use super::client::{Client, not_declared};
 use super::exit::Failure;
 use super::{Common, Output, print};
 use crate::api::install::{DiskPart, PlanPart};
+use crate::api::routes;
 use clap::Args;
 
 #[derive(Debug, Args)]
@@ -15,7 +16,7 @@ pub(super) struct PlanArgs {
 }
 
 pub(super) fn run(common: &Common, args: &PlanArgs) -> Result<(), Failure> {
-    let mut plans: Vec<PlanPart> = Client::new(common)?.get("/v1/plan")?;
+    let mut plans = Client::new(common)?.get(routes::PLAN)?;
     if let Some(name) = &args.node {
         plans.retain(|plan| plan.name == *name);
         if plans.is_empty() {

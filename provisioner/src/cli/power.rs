@@ -14,7 +14,8 @@ use super::credential::Credential;
 use super::exit::Failure;
 use super::status::Watcher;
 use super::{Common, print};
-use crate::api::node::{ActOnNode, NodeAction, NodePlan};
+use crate::api::node::{ActOnNode, NodeAction};
+use crate::api::routes;
 use crate::api::status::MachinePart;
 use clap::Args;
 use muster_protocol::ids::NodeName;
@@ -46,13 +47,13 @@ pub(super) fn switch(common: &Common, args: &PowerArgs) -> Result<(), Failure> {
     if *switch == Switch::On {
         known_machine(common, name)?;
     } else {
-        let (mut client, path) = (Client::new(common)?, format!("/v1/nodes/{name}/act"));
+        let mut client = Client::new(common)?;
         let ask = ActOnNode { action: NodeAction::CutPower, key: None, force: false, dry_run: true };
-        let plan: NodePlan = client.post(&path, &ask)?;
+        let plan = client.call(routes::ACT.at(name), &ask)?;
         print::note(&format!("{name} ({}): {}", plan.role, plan.steps.join(", ")));
         confirm(*yes)?;
         // The answer may have taken a while, so the quorum is checked again.
-        let _plan: NodePlan = client.post(&path, &ActOnNode { dry_run: false, ..ask })?;
+        client.call(routes::ACT.at(name), &ActOnNode { dry_run: false, ..ask })?;
     }
     plug.run(*switch, name.as_str())?;
     print::note(&format!("{name}: power {}", switch.word()));

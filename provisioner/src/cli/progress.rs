@@ -3,6 +3,7 @@
 use super::client::Client;
 use super::exit::Failure;
 use super::print;
+use crate::api::routes;
 use crate::api::status::ClusterStatus;
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -42,7 +43,7 @@ pub(super) const AWAY: &str = "the provisioner does not answer (hint: is `muster
 
 /// `None` while the provisioner does not answer. One that restarts continues its changes.
 pub(super) fn status_unless_away(client: &mut Client) -> Result<Option<ClusterStatus>, Failure> {
-    match client.get("/v1/status") {
+    match client.get(routes::STATUS) {
         Err(failure) if failure.is_transient() => Ok(None),
         answer => answer.map(Some),
     }

@@ -5,7 +5,8 @@
 use super::client::Client;
 use super::exit::{Code, Failure};
 use super::{Common, print};
-use crate::api::registry::{RegistryPart, SetLogin};
+use crate::api::registry::SetLogin;
+use crate::api::routes;
 use crate::config::text;
 use crate::store::founding::random;
 use anyhow::{Context, bail, ensure};
@@ -34,11 +35,11 @@ pub(super) struct LoginArgs {
 pub(super) fn run(common: &Common, command: &RegistryCommand) -> Result<(), Failure> {
     let RegistryCommand::Login(LoginArgs { host }) = command;
     let mut client = Client::new(common)?;
-    let registries: Vec<RegistryPart> = client.get("/v1/registries")?;
+    let registries = client.get(routes::REGISTRIES)?;
     let Some(registry) = registries.into_iter().find(|registry| registry.host == *host) else {
         return Err(Code::NotFound.because(format!("the applied cluster.toml has no user for the registry `{host}`\nhint: write [registries.\"{host}\"] with `username = \"...\"`, then run muster apply")));
     };
-    let roster = client.get_bytes("/v1/roster")?;
+    let roster = client.download(routes::ROSTER)?;
     let credential = client.credential();
     let roster = credential.verify_roster(&roster).context("the provisioner's roster is not valid")?;
     if !roster.nodes.iter().any(|node| node.role == Role::Server) {
@@ -59,7 +60,7 @@ pub(super) fn run(common: &Common, command: &RegistryCommand) -> Result<(), Fail
         id: login.id,
         logins: logins.collect::<Result<_, _>>()?,
     };
-    let () = client.post("/v1/registries", &ask)?;
+    client.call(routes::SET_LOGIN, &ask)?;
     print::note(&format!(
         "the nodes get the login for {host} now, and use it when k3s next starts\nmuster node reboot NAME restarts a node safely"
     ));

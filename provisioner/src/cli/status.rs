@@ -4,6 +4,7 @@ use super::client::{self, Client};
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, Output, lan, now_unix_ms, print};
+use crate::api::routes;
 use crate::api::status::{ClassFit, ClusterStatus, EtcdMemberPart, MachinePart, MachineState, StatusSource};
 use clap::Args;
 use muster_protocol::class::Fit;
@@ -108,7 +109,7 @@ fn from_provisioner(
     timeouts: &Timeouts,
 ) -> Result<ClusterStatus, Failure> {
     let ask = |mut client: Client| -> Result<_, Failure> {
-        Ok((client.get_soon("/v1/status", timeouts.provisioner)?, client))
+        Ok((client.call_within(routes::STATUS, &(), timeouts.provisioner)?, client))
     };
     // The old connection is broken if the provisioner has restarted.
     let (status, client) = match kept.take().filter(Client::is_current).map(ask) {

@@ -6,13 +6,15 @@ use super::credential::Credential;
 use super::exit::Failure;
 use super::{Common, admission, doctor, lan, now_unix_ms, print};
 use crate::api::history::BootLine;
+use crate::api::route::Route;
+use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart};
 use crate::bundle::{Bundle, capture, config as config_file, test_place};
 use crate::config;
 use crate::config::checked::Config;
 use crate::context::Now;
 use crate::core::Core;
-use crate::serve::{api, run::core};
+use crate::serve::{self, run::core};
 use crate::store::state_dir::StateDir;
 use clap::Args;
 use muster_protocol::roster::Member;
@@ -130,12 +132,12 @@ impl Provisioner {
         }
     }
 
-    fn get(&mut self, path: &str) -> anyhow::Result<Value> {
+    fn get<R>(&mut self, route: Route<(), R>) -> anyhow::Result<Value> {
         match self {
-            Self::Service(client) => client.get(path).map_err(Failure::into_error),
+            Self::Service(client) => client.get(route.untyped()).map_err(Failure::into_error),
             Self::Store(core) => {
                 let now = Now { mono_ms: 0, unix_ms: now_unix_ms(), clock: false };
-                let body = api::read(core, now, path)?;
+                let body = serve::api::read(core, now, &route.path)?;
                 Ok(serde_json::from_slice(&body)?)
             }
         }
@@ -145,27 +147,23 @@ impl Provisioner {
 fn add_provisioner(bundle: &mut Bundle, common: &Common, config: &Config) {
     let opened = Provisioner::open(common, config).map_err(Failure::into_error);
     // If it does not answer, it is not asked again, because each question may take long.
-    let asked = opened.and_then(|mut source| source.get("/v1/status").map(|status| (source, status)));
+    let asked = opened.and_then(|mut source| source.get(routes::STATUS).map(|status| (source, status)));
     let (mut source, status) = match asked {
         Ok(answered) => answered,
         Err(why) => return bundle.missing("everything that the provisioner knows", &why),
     };
     bundle.json("status.json", &status);
-    for (name, path) in [
-        ("events.json", "/v1/events"),
-        ("plan.json", "/v1/plan"),
-        ("images.json", "/v1/images"),
-        ("unknown-machines.json", "/v1/seen"),
-    ] {
-        bundle.answer(name, source.get(path));
-    }
-    match source.get("/v1/boots").map(serde_json::from_value::<Vec<BootLine>>) {
+    bundle.answer("events.json", source.get(routes::EVENTS));
+    bundle.answer("plan.json", source.get(routes::PLAN));
+    bundle.answer("images.json", source.get(routes::IMAGES));
+    bundle.answer("unknown-machines.json", source.get(routes::SEEN));
+    match source.get(routes::BOOTS).map(serde_json::from_value::<Vec<BootLine>>) {
         Ok(Ok(lines)) => bundle.text("boots.txt", &boots(&lines)),
         Ok(Err(error)) => bundle.missing("boots.txt", &error),
         Err(why) => bundle.missing("boots.txt", &why),
     }
     for machine in &config.machines {
-        let answer = source.get(&format!("/v1/nodes/{}/explain", machine.name));
+        let answer = source.get(routes::EXPLAIN.at(&machine.name));
         bundle.answer(&format!("nodes/{}.json", machine.name), answer);
     }
 }

@@ -11,7 +11,8 @@ use super::progress::{self, AWAY, pause, status_unless_away};
 use super::ssh::Remote;
 use super::{Common, Output, print};
 use crate::api::node::{ActOnNode, NodeAction};
-use crate::api::os_update::{ApplySystem, NodeSystemPlan, SystemPart, SystemPlan, SystemStep};
+use crate::api::os_update::{ApplySystem, NodeSystemPlan, SystemPart, SystemStep};
+use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
@@ -19,7 +20,6 @@ use std::ops::ControlFlow::{Break, Continue};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-const ROUTE: &str = "/v1/apply-system";
 /// The boot image puts the agent there, in memory.
 const AGENT: &str = "/run/muster/bin/muster-agent";
 /// An agent that has restarted reports within seconds.
@@ -64,7 +64,7 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
     let mut client = Client::new(common)?;
     let ask =
         ApplySystem { dry_run: true, force: options.force, ready_within_s: args.ready_within, images: None };
-    let plan: SystemPlan = client.post(ROUTE, &ask)?;
+    let plan = client.call(routes::APPLY_SYSTEM, &ask)?;
     match options.output {
         Output::Json => print::json(&plan)?,
         Output::Table => print::out(&table(&plan.nodes, args.ssh))?,
@@ -92,7 +92,7 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
     }
     // If nothing changes, this only ends the warning about an earlier roll-out.
     let images = Some(plan.nodes.iter().map(|node| node.image).collect());
-    let _plan: SystemPlan = client.post(ROUTE, &ApplySystem { dry_run: false, images, ..ask })?;
+    client.call(routes::APPLY_SYSTEM, &ApplySystem { dry_run: false, images, ..ask })?;
     if are_current { Ok(()) } else { started(&mut client, args.wait) }
 }
 
@@ -141,7 +141,7 @@ fn renew_agent(
     send_agent(&client.machine(name)?, args)?;
     let until = Instant::now() + REPORTS;
     let is_old = |node: &NodeSystemPlan| node.name == *name && node.step == SystemStep::OldAgent;
-    while client.post::<SystemPlan>(ROUTE, ask)?.nodes.iter().any(is_old) {
+    while client.call(routes::APPLY_SYSTEM, ask)?.nodes.iter().any(is_old) {
         if Instant::now() > until {
             let hint =
                 "hint: `systemctl status muster-agent` there says why; a restart brings the old one back";

@@ -1,20 +1,12 @@
 //! The requests of agents. One that cannot be read is answered with status 400 and the reason.
 
-use super::answer::{Answer, OCTETS};
-use super::operator_api::failed;
+use super::answer::{Answer, OCTETS, failed};
+use crate::api::routes::AgentRoute;
 use crate::context::{Now, Requester};
 use crate::core::{Core, CoreError};
 use muster_protocol::hello::Hello;
 use muster_protocol::sync::{Claim, Report, SyncRequest};
 use muster_protocol::wire::{self, Undecodable, Wire};
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AgentRoute {
-    Hello,
-    Claim,
-    Report,
-    Sync,
-}
 
 pub(super) fn respond(
     core: &mut Core,

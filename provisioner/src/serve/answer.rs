@@ -1,4 +1,11 @@
-//! An answer of the API, before it becomes HTTP.
+//! An answer of the API, before it becomes HTTP. Refusals are problem+json (RFC 9457) with a hint.
+
+use crate::api::problem::Problem;
+use crate::core::CoreError;
+use crate::core::operator::OperatorError;
+use crate::machines::error::MachineError;
+use muster_protocol::hint::Hinted;
+use serde::Serialize;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Answer {
@@ -8,3 +15,43 @@ pub(super) struct Answer {
 }
 
 pub(super) const OCTETS: &str = "application/octet-stream";
+
+pub(super) fn json(value: &impl Serialize) -> Answer {
+    match serde_json::to_vec(value) {
+        Ok(body) => Answer { status: 200, content_type: "application/json", body },
+        Err(_) => problem(500, "the answer cannot be written as JSON", None),
+    }
+}
+
+pub(super) fn problem(status: u16, title: &str, hint: Option<&str>) -> Answer {
+    let problem = Problem { title: title.into(), status, hint: hint.map(Into::into) };
+    let body = serde_json::to_vec(&problem).unwrap_or_default();
+    Answer { status, content_type: "application/problem+json", body }
+}
+
+/// An internal error. The client gets a short answer, the details are in the log.
+pub(super) fn failed(error: &CoreError) -> Answer {
+    let chain = anyhow::Chain::new(error).map(ToString::to_string).collect::<Vec<_>>().join(": ");
+    tracing::error!(error = chain, "answering a request failed");
+    problem(500, "the provisioner failed to answer; its log says why", None)
+}
+
+pub(super) fn refused(refusal: OperatorError) -> Answer {
+    let status = match refusal {
+        OperatorError::Machine(MachineError::NoSuchMachine(_) | MachineError::NoSuchKey { .. }) => 404,
+        OperatorError::Machine(MachineError::WindowLength) | OperatorError::Config(_) => 422,
+        OperatorError::Machine(MachineError::Store(error)) | OperatorError::Store(error) => {
+            return failed(&error.into());
+        }
+        OperatorError::Machine(_)
+        | OperatorError::Cluster(_)
+        | OperatorError::OtherBase
+        | OperatorError::Edits(_)
+        | OperatorError::Frozen(_)
+        | OperatorError::NotFrozen
+        | OperatorError::NoBackups
+        | OperatorError::Backup(_) => 409,
+    };
+    let Hinted { message, hint } = Hinted::of_error(&refusal);
+    problem(status, &message, hint.as_deref())
+}

@@ -1,13 +1,15 @@
 //! The TLS API on port 7480: who may connect, and who may ask what.
 //!
-//! Every client proves in the handshake that it belongs to this cluster. The table below says which role may
-//! use which path. One function of the core makes each answer, and saves before it returns.
+//! Every client proves in the handshake that it belongs to this cluster. Its role decides which routes it may
+//! use. One function of the core makes each answer, and saves before it returns.
 
-use super::agent_api::{self, AgentRoute};
-use super::answer::Answer;
+use super::agent_api;
+use super::answer::{Answer, failed, problem};
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
-use super::operator_api::{self, OperatorRoute};
+use super::endpoint::{Call, Endpoint};
+use super::operator_api::ENDPOINTS;
 use super::shared::Shared;
+use crate::api::routes::{AGENT_ROUTES, AgentRoute};
 use crate::context::{Now, Requester};
 use crate::core::Core;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -48,51 +50,9 @@ const UNADMITTED_BODY: usize = 128 << 10;
 /// How long such a body may take. Other requests of its address wait meanwhile.
 const UNADMITTED_PATIENCE: Duration = Duration::from_secs(5);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ApiRoute {
     Agent(AgentRoute),
-    Operator(OperatorRoute),
-}
-
-/// Method, path with `*` for one segment, route. Only node keys may use the agents' routes, and
-/// only operators the others.
-const ROUTES: &[(&str, &str, ApiRoute)] = &[
-    ("POST", "/agent/hello", ApiRoute::Agent(AgentRoute::Hello)),
-    ("POST", "/agent/v1/claim", ApiRoute::Agent(AgentRoute::Claim)),
-    ("POST", "/agent/v1/report", ApiRoute::Agent(AgentRoute::Report)),
-    ("POST", "/agent/v1/sync", ApiRoute::Agent(AgentRoute::Sync)),
-    ("GET", "/v1/status", ApiRoute::Operator(OperatorRoute::Status)),
-    ("GET", "/v1/plan", ApiRoute::Operator(OperatorRoute::Plan)),
-    ("GET", "/v1/seen", ApiRoute::Operator(OperatorRoute::Seen)),
-    ("GET", "/v1/boots", ApiRoute::Operator(OperatorRoute::Boots)),
-    ("GET", "/v1/roster", ApiRoute::Operator(OperatorRoute::Roster)),
-    ("GET", "/v1/events", ApiRoute::Operator(OperatorRoute::ClusterEvents)),
-    ("GET", "/v1/nodes/*/explain", ApiRoute::Operator(OperatorRoute::Explain)),
-    ("POST", "/v1/nodes/*/approve", ApiRoute::Operator(OperatorRoute::Approve)),
-    ("POST", "/v1/nodes/*/accept-disk", ApiRoute::Operator(OperatorRoute::AcceptDisk)),
-    ("POST", "/v1/nodes/*/install", ApiRoute::Operator(OperatorRoute::Install)),
-    ("POST", "/v1/apply", ApiRoute::Operator(OperatorRoute::Apply)),
-    ("POST", "/v1/apply-system", ApiRoute::Operator(OperatorRoute::ApplySystem)),
-    ("GET", "/v1/commands/*", ApiRoute::Operator(OperatorRoute::Command)),
-    ("POST", "/v1/nodes/*/act", ApiRoute::Operator(OperatorRoute::Act)),
-    ("POST", "/v1/admission", ApiRoute::Operator(OperatorRoute::OpenWindow)),
-    ("DELETE", "/v1/admission", ApiRoute::Operator(OperatorRoute::CloseWindow)),
-    ("GET", "/v1/images", ApiRoute::Operator(OperatorRoute::Images)),
-    ("POST", "/v1/images", ApiRoute::Operator(OperatorRoute::RegisterImage)),
-    ("POST", "/v1/cluster/without", ApiRoute::Operator(OperatorRoute::Without)),
-    ("POST", "/v1/cluster/abandon", ApiRoute::Operator(OperatorRoute::Abandon)),
-    ("POST", "/v1/cluster/recovered", ApiRoute::Operator(OperatorRoute::Recovered)),
-    ("POST", "/v1/cluster/restore", ApiRoute::Operator(OperatorRoute::Restore)),
-    ("POST", "/v1/cluster/unlock", ApiRoute::Operator(OperatorRoute::Unlock)),
-    ("POST", "/v1/cluster/thaw", ApiRoute::Operator(OperatorRoute::Thaw)),
-    ("GET", "/v1/backup", ApiRoute::Operator(OperatorRoute::Backup)),
-    ("GET", "/v1/registries", ApiRoute::Operator(OperatorRoute::Registries)),
-    ("POST", "/v1/registries", ApiRoute::Operator(OperatorRoute::SetLogin)),
-];
-
-/// A refusal that does not come from the core, in the format of RFC 9457.
-fn problem(status: u16, title: &str) -> Answer {
-    operator_api::problem(status, title, None)
+    Operator(&'static Endpoint),
 }
 
 enum RouteMatch<'a> {
@@ -103,10 +63,12 @@ enum RouteMatch<'a> {
 
 fn find<'a>(method: &str, path: &'a str) -> RouteMatch<'a> {
     let mut other_method = false;
-    for (known, pattern, route) in ROUTES {
+    let agents = AGENT_ROUTES.iter().map(|&(path, route)| ("POST", path, ApiRoute::Agent(route)));
+    let operators = ENDPOINTS.iter().map(|end| (end.method.as_str(), &*end.pattern, ApiRoute::Operator(end)));
+    for (known, pattern, route) in agents.chain(operators) {
         let Some(segment) = matches(pattern, path) else { continue };
-        if *known == method {
-            return RouteMatch::Route(*route, segment);
+        if known == method {
+            return RouteMatch::Route(route, segment);
         }
         other_method = true;
     }
@@ -140,31 +102,33 @@ fn respond(
 ) -> Answer {
     let (route, segment) = match find(method, path) {
         RouteMatch::Route(route, segment) => (route, segment),
-        RouteMatch::OtherMethod => return problem(405, "this path needs another method"),
-        RouteMatch::Nothing => return problem(404, "there is no such path"),
+        RouteMatch::OtherMethod => return problem(405, "this path needs another method", None),
+        RouteMatch::Nothing => return problem(404, "there is no such path", None),
     };
-    let Some(key) = peer.key else { return problem(403, "this API is not for provisioners") };
+    let Some(key) = peer.key else { return problem(403, "this API is not for provisioners", None) };
     let requester = Requester { key, address: from };
     match (route, peer.role) {
         (ApiRoute::Agent(route), PeerRole::Agent) => agent_api::respond(core, now, &requester, route, body),
-        (ApiRoute::Operator(route), PeerRole::Operator) => match core.is_operator(&key) {
-            Ok(true) => operator_api::respond(core, now, &requester, route, segment, body),
-            Ok(false) => problem(403, "this operator key is not known here"),
-            Err(error) => operator_api::failed(&error),
+        (ApiRoute::Operator(endpoint), PeerRole::Operator) => match core.is_operator(&key) {
+            Ok(true) => endpoint.respond(Call { core, now, requester: &requester, segment, body }),
+            Ok(false) => problem(403, "this operator key is not known here", None),
+            Err(error) => failed(&error),
         },
-        (ApiRoute::Agent(_) | ApiRoute::Operator(_), _) => problem(403, "this path is not for your role"),
+        (ApiRoute::Agent(_) | ApiRoute::Operator(_), _) => {
+            problem(403, "this path is not for your role", None)
+        }
     }
 }
 
 /// What an operator's GET request for this path would return. For commands that open the store themselves
 /// because no provisioner runs.
 pub fn read(core: &mut Core, now: Now, path: &str) -> anyhow::Result<Vec<u8>> {
-    let RouteMatch::Route(ApiRoute::Operator(route), segment) = find("GET", path) else {
+    let RouteMatch::Route(ApiRoute::Operator(endpoint), segment) = find("GET", path) else {
         bail!("there is no path `{path}`");
     };
     let requester =
         Requester { key: core.context().online.secret.public(), address: IpAddr::V4(Ipv4Addr::LOCALHOST) };
-    let answer = operator_api::respond(core, now, &requester, route, segment, &[]);
+    let answer = endpoint.respond(Call { core, now, requester: &requester, segment, body: &[] });
     ensure!(answer.status == 200, "status {}", answer.status);
     Ok(answer.body)
 }
@@ -357,8 +321,10 @@ async fn answer(
     let (head, body) = request.into_parts();
     let (method, path): (Method, String) = (head.method, head.uri.path().to_string());
     let answer = match tokio::time::timeout(patience, Limited::new(body, most).collect()).await {
-        Err(_) => problem(408, "the body did not come in time"),
-        Ok(Err(_)) => problem(413, &format!("the body is longer than {} KiB, or broke off", most >> 10)),
+        Err(_) => problem(408, "the body did not come in time", None),
+        Ok(Err(_)) => {
+            problem(413, &format!("the body is longer than {} KiB, or broke off", most >> 10), None)
+        }
         Ok(Ok(body)) => {
             let (body, logged, peer, from) =
                 (body.to_bytes(), path.clone(), client.peer, client.slot.peer.ip());
@@ -366,7 +332,7 @@ async fn answer(
                 .ask(client, move |core, now| respond(core, now, peer, from, method.as_str(), &path, &body));
             asked.await.unwrap_or_else(|error| {
                 tracing::error!(%error, path = logged, "answering a request failed: this is a fault of muster");
-                problem(500, "answering failed")
+                problem(500, "answering failed", None)
             })
         }
     };

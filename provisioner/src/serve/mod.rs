@@ -15,6 +15,8 @@ pub mod boot_http;
 mod connection_slots;
 /// ProxyDHCP on 67 and 4011.
 pub mod dhcp;
+/// Connects a route to the function that answers it.
+mod endpoint;
 /// Passes what the boot servers saw to the core.
 pub mod events;
 /// Drops the capabilities that are not needed.
@@ -24,7 +26,7 @@ pub mod link;
 /// Tells systemd when the service is ready.
 pub mod notify;
 /// The requests of operators.
-pub mod operator_api;
+mod operator_api;
 /// Finds out which program holds a port.
 pub mod ports;
 /// Gives up root's rights once the ports are open.

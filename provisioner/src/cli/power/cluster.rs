@@ -2,8 +2,9 @@
 
 use super::plug::{Plug, Switch};
 use super::wake;
-use crate::api::node::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
-use crate::api::status::{ClusterStatus, MachinePart, MachineState};
+use crate::api::node::{ActOnNode, CommandPart, CommandState, NodeAction};
+use crate::api::routes;
+use crate::api::status::{MachinePart, MachineState};
 use crate::cli::client::{Client, not_declared};
 use crate::cli::confirm::confirm;
 use crate::cli::credential::Credential;
@@ -87,7 +88,7 @@ fn describe(machines: &[MachinePart], also: &[NodeName]) -> String {
 pub(in crate::cli) fn stop(common: &Common, args: &StopArgs) -> Result<(), Failure> {
     let mut client = Client::new(common)?;
     let plug = plug(client.credential());
-    let machines = client.get::<ClusterStatus>("/v1/status")?.machines;
+    let machines = client.get(routes::STATUS)?.machines;
     if let Some(name) = args.also.iter().find(|name| machines.iter().all(|known| known.name != name.as_str()))
     {
         return Err(not_declared(name));
@@ -125,7 +126,7 @@ pub(in crate::cli) fn stop(common: &Common, args: &StopArgs) -> Result<(), Failu
 /// Returns the number of the command.
 fn order(client: &mut Client, machine: &MachinePart, dry_run: bool) -> Result<String, Failure> {
     let ask = ActOnNode { action: NodeAction::ShutDown, key: None, force: false, dry_run };
-    let plan: NodePlan = client.post(&format!("/v1/nodes/{}/act", machine.name), &ask)?;
+    let plan = client.call(routes::ACT.at(&machine.name), &ask)?;
     Ok(plan.command.unwrap_or_default())
 }
 
@@ -142,12 +143,12 @@ fn shut_down<'a>(
     }
     while !going.is_empty() {
         pause();
-        for machine in client.get::<ClusterStatus>("/v1/status")?.machines {
+        for machine in client.get(routes::STATUS)?.machines {
             let Some((command, heard, since)) = going.get_mut(&machine.name) else { continue };
             if std::mem::replace(heard, machine.last_seen_unix_ms) != machine.last_seen_unix_ms {
                 *since = Instant::now();
             }
-            let CommandPart { state, text } = client.get(&format!("/v1/commands/{command}"))?;
+            let CommandPart { state, text } = client.get(routes::COMMAND.at(&*command))?;
             let failure = match state {
                 CommandState::Failed => Some(text),
                 _ if since.elapsed() > QUIET => None,

@@ -1,0 +1,62 @@
+//! All routes of the API. Only operators may use the typed ones, and only node keys the agents' routes.
+
+use super::admission::{AcceptDisk, Approve, OpenWindow, WindowRow};
+use super::apply::{Apply, ApplyPlan};
+use super::artifacts::ArtifactRow;
+use super::history::{BootLine, EventRow, Explanation, UndeclaredPart};
+use super::install::{Install, Installed, PlanPart};
+use super::node::{ActOnNode, CommandPart, NodePlan};
+use super::os_update::{ApplySystem, SystemPlan};
+use super::recovery::{NodeRequest, RestoreOrder};
+use super::registry::{RegistryPart, SetLogin};
+use super::route::{Download, ItemRoute, Route};
+use super::status::ClusterStatus;
+use hyper::Method;
+
+pub const STATUS: Route<(), ClusterStatus> = Route::new(Method::GET, "/v1/status");
+pub const PLAN: Route<(), Vec<PlanPart>> = Route::new(Method::GET, "/v1/plan");
+pub const SEEN: Route<(), Vec<UndeclaredPart>> = Route::new(Method::GET, "/v1/seen");
+pub const BOOTS: Route<(), Vec<BootLine>> = Route::new(Method::GET, "/v1/boots");
+pub const EVENTS: Route<(), Vec<EventRow>> = Route::new(Method::GET, "/v1/events");
+pub const ROSTER: Route<(), Download> = Route::new(Method::GET, "/v1/roster");
+pub const BACKUP: Route<(), Download> = Route::new(Method::GET, "/v1/backup");
+
+pub const EXPLAIN: ItemRoute<(), Explanation> = ItemRoute::new(Method::GET, "/v1/nodes/*/explain");
+pub const APPROVE: ItemRoute<Approve, ()> = ItemRoute::new(Method::POST, "/v1/nodes/*/approve");
+pub const ACCEPT_DISK: ItemRoute<AcceptDisk, ()> = ItemRoute::new(Method::POST, "/v1/nodes/*/accept-disk");
+pub const INSTALL: ItemRoute<Install, Installed> = ItemRoute::new(Method::POST, "/v1/nodes/*/install");
+pub const ACT: ItemRoute<ActOnNode, NodePlan> = ItemRoute::new(Method::POST, "/v1/nodes/*/act");
+pub const COMMAND: ItemRoute<(), CommandPart> = ItemRoute::new(Method::GET, "/v1/commands/*");
+
+pub const APPLY: Route<Apply, ApplyPlan> = Route::new(Method::POST, "/v1/apply");
+pub const APPLY_SYSTEM: Route<ApplySystem, SystemPlan> = Route::new(Method::POST, "/v1/apply-system");
+pub const OPEN_WINDOW: Route<OpenWindow, WindowRow> = Route::new(Method::POST, "/v1/admission");
+pub const CLOSE_WINDOW: Route<(), ()> = Route::new(Method::DELETE, "/v1/admission");
+pub const IMAGES: Route<(), Vec<ArtifactRow>> = Route::new(Method::GET, "/v1/images");
+pub const REGISTER_IMAGE: Route<ArtifactRow, ()> = Route::new(Method::POST, "/v1/images");
+pub const REGISTRIES: Route<(), Vec<RegistryPart>> = Route::new(Method::GET, "/v1/registries");
+pub const SET_LOGIN: Route<SetLogin, ()> = Route::new(Method::POST, "/v1/registries");
+
+pub const WITHOUT: Route<NodeRequest, ()> = Route::new(Method::POST, "/v1/cluster/without");
+pub const ABANDON: Route<NodeRequest, ()> = Route::new(Method::POST, "/v1/cluster/abandon");
+pub const RECOVERED: Route<NodeRequest, ()> = Route::new(Method::POST, "/v1/cluster/recovered");
+pub const RESTORE: Route<RestoreOrder, ()> = Route::new(Method::POST, "/v1/cluster/restore");
+pub const UNLOCK: Route<(), ()> = Route::new(Method::POST, "/v1/cluster/unlock");
+pub const THAW: Route<(), ()> = Route::new(Method::POST, "/v1/cluster/thaw");
+
+/// A request of an agent. Its body and reply are defined in `muster_protocol`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AgentRoute {
+    Hello,
+    Claim,
+    Report,
+    Sync,
+}
+
+/// The agents' paths. All take POST.
+pub const AGENT_ROUTES: &[(&str, AgentRoute)] = &[
+    ("/agent/hello", AgentRoute::Hello),
+    ("/agent/v1/claim", AgentRoute::Claim),
+    ("/agent/v1/report", AgentRoute::Report),
+    ("/agent/v1/sync", AgentRoute::Sync),
+];
