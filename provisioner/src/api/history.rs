@@ -55,3 +55,12 @@ pub struct Explanation {
     pub next: Vec<String>,
     pub events: Vec<EventRow>,
 }
+
+impl Explanation {
+    /// The only entry of `next` if the machine has no problem. The command line's exit code depends on this text.
+    pub const NOTHING_MISSING: &str = "nothing is missing";
+
+    pub fn has_findings(&self) -> bool {
+        self.next != [Self::NOTHING_MISSING]
+    }
+}

@@ -14,6 +14,8 @@ pub mod admission;
 pub mod apply;
 /// Boot images, node images, k3s and Kata.
 pub mod artifacts;
+/// The kinds and phases of changes.
+pub mod change;
 /// Events, boot stages and boot attempts.
 pub mod history;
 /// Install orders and plans.

@@ -1,12 +1,14 @@
 //! The data that `muster status` shows. The provisioner makes it, or `muster` itself from the nodes' answers
 //! on the LAN.
 
+use super::change::ChangePart;
 use super::history::StageRow;
 use super::os_update::{RolloutPart, SystemPart};
 use super::recovery::BackupPart;
 use super::registry::RegistryPart;
 use muster_protocol::class::Fit;
 use muster_protocol::etcd::EtcdMember;
+use muster_protocol::ids::{Role, Word};
 use muster_protocol::status::{Evidence, Progress, State, Status};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,7 +131,8 @@ pub struct ClassPart {
 #[serde(default)]
 pub struct MachinePart {
     pub name: String,
-    pub role: Option<String>,
+    /// A [`Role`], or a word of a newer provisioner.
+    pub role: Option<Word>,
     pub class: ClassPart,
     pub architecture: Option<String>,
     /// As declared: by these the machine is recognised.
@@ -182,18 +185,6 @@ pub struct PendingPart {
     pub mac: String,
     pub detected: String,
     pub last_unix_ms: u64,
-}
-
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ChangePart {
-    /// `init`, `join`, `replace`, `remove`, `upgrade` or `system`.
-    pub kind: String,
-    pub phase: String,
-    /// What is done now, or what it waits for.
-    pub why: String,
-    /// What is done after that, in its order.
-    #[serde(default)]
-    pub next: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -270,6 +261,10 @@ impl EtcdPart {
 impl MachinePart {
     pub fn is_silent(&self) -> bool {
         self.state == MachineState::Silent
+    }
+
+    pub fn has_role(&self, role: Role) -> bool {
+        self.role.as_ref().is_some_and(|word| *word == role)
     }
 
     /// What the machine's own agent says of it.

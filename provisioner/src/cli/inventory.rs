@@ -12,6 +12,7 @@ use super::{Common, now_unix_ms, print, status};
 use crate::api::status::{ClusterStatus, MachinePart};
 use clap::Args;
 use muster_protocol::ids::NodeName;
+use muster_protocol::ids::Role;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -79,14 +80,14 @@ fn inventory(status: &ClusterStatus, now_unix_ms: u64) -> Value {
 fn groups_of(machine: &MachinePart) -> Vec<String> {
     let mut groups = vec!["muster".to_string()];
     // The names that k3s-ansible uses.
-    match machine.role.as_deref() {
-        Some("server") => groups.push("server".into()),
-        Some("worker") => groups.push("agent".into()),
-        Some(_) | None => {}
+    if machine.has_role(Role::Server) {
+        groups.push("server".into());
+    } else if machine.has_role(Role::Worker) {
+        groups.push("agent".into());
     }
-    let state = machine.state.to_string();
+    let (role, state) = (machine.role.as_ref().map(ToString::to_string), machine.state.to_string());
     let kinds = [
-        ("role", machine.role.as_ref()),
+        ("role", role.as_ref()),
         ("class", class(machine)),
         ("arch", machine.architecture.as_ref()),
         ("state", Some(&state)),
@@ -111,7 +112,7 @@ fn vars(machine: &MachinePart, now_unix_ms: u64) -> Value {
     let mut vars = json!({
         "muster_state": marked(&machine.state.to_string()),
         "muster_reasons": list(&machine.reasons),
-        "muster_role": maybe(machine.role.as_ref()),
+        "muster_role": maybe(machine.role.as_ref().map(ToString::to_string).as_ref()),
         "muster_class": maybe(class(machine)),
         "muster_architecture": maybe(machine.architecture.as_ref()),
         "muster_key": maybe(machine.key.as_ref()),
@@ -132,7 +133,7 @@ mod tests {
     use super::*;
     use crate::api::status::{ClassFit, ClassPart, Versions};
 
-    fn machine(name: &str, role: &str, class: &str, state: &str) -> MachinePart {
+    fn machine(name: &str, role: &'static str, class: &str, state: &str) -> MachinePart {
         MachinePart {
             name: name.into(),
             role: Some(role.into()),
@@ -190,7 +191,7 @@ mod tests {
             let words = || Some(text.clone());
             let machine = |name: &str| MachinePart {
                 name: name.into(),
-                role: words(),
+                role: serde_json::from_value(json!(text)).unwrap(),
                 class: ClassPart { declared: words(), detected: words(), fit: words().map(ClassFit::Other) },
                 architecture: words(),
                 address: words(),

@@ -210,7 +210,7 @@ fn details(machine: &MachinePart, plan: Option<&PlanPart>) -> String {
     let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".into());
     let mut rows = vec![
         ["state".to_string(), machine.state.to_string()],
-        ["role".into(), or(&machine.role)],
+        ["role".into(), or(&machine.role.as_ref().map(ToString::to_string))],
         [
             "class".into(),
             format!(
@@ -294,5 +294,5 @@ fn explain(client: &mut Client, named: &NodeArgs) -> Result<(), Failure> {
         text.push_str(&print::events(&answer.events));
         print::out(&text)?;
     }
-    if answer.next == ["nothing is missing"] { Ok(()) } else { Err(Failure::findings()) }
+    if answer.has_findings() { Err(Failure::findings()) } else { Ok(()) }
 }

@@ -6,9 +6,10 @@ use super::confirm::confirm;
 use super::exit::{Code, Failure};
 use super::progress::{self, AWAY, pause, status_unless_away};
 use super::{Common, print};
+use crate::api::change::{ChangeKind, ChangePart, Phase};
 use crate::api::node::{ActOnNode, CommandState, NodeAction, NodePlan};
 use crate::api::routes;
-use crate::api::status::{ChangePart, MachinePart, MachineState};
+use crate::api::status::{MachinePart, MachineState};
 use clap::Args;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
@@ -257,7 +258,7 @@ fn end(
         // When the change ends, the machine's key is removed.
         return if machine.is_admitted { by_hand("remove") } else { Some(Ok("removed".into())) };
     }
-    if last.is_some_and(|last| last.kind == "replace" && last.phase != "install") {
+    if last.is_some_and(|last| last.kind == ChangeKind::Replace && last.phase != Phase::Install) {
         return by_hand("reinstall");
     }
     match state {
@@ -277,7 +278,7 @@ mod tests {
 
     #[test]
     fn a_change_that_somebody_has_ended_is_not_waited_for() {
-        let change = |kind: &str, phase: &str| ChangePart {
+        let change = |kind: &'static str, phase: &'static str| ChangePart {
             kind: kind.into(),
             phase: phase.into(),
             why: String::new(),

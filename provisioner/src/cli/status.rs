@@ -261,7 +261,7 @@ fn row(machine: &MachinePart) -> Vec<String> {
     let why = machine.reasons.first().map(|reason| format!("{reason}{more}")).unwrap_or_default();
     vec![
         machine.name.clone(),
-        or(&machine.role),
+        or(&machine.role.as_ref().map(ToString::to_string)),
         class,
         or(&machine.architecture),
         or(&machine.address),

@@ -10,6 +10,7 @@ use super::node_change::{ChangeArgs, lost_with_pods, order};
 use super::progress::{self, AWAY, pause, status_unless_away};
 use super::ssh::Remote;
 use super::{Common, Output, print};
+use crate::api::change::ChangeKind;
 use crate::api::node::{ActOnNode, NodeAction};
 use crate::api::os_update::{ApplySystem, NodeSystemPlan, SystemPart, SystemStep};
 use crate::api::routes;
@@ -195,7 +196,7 @@ fn started(client: &mut Client, wait: bool) -> Result<(), Failure> {
 /// What the roll-out does or waits for. `None` if it is over.
 fn doing(status: &ClusterStatus) -> Option<String> {
     let changing = status.machines.iter().find_map(|machine| {
-        let change = machine.change.as_ref().filter(|change| change.kind == "system")?;
+        let change = machine.change.as_ref().filter(|change| change.kind == ChangeKind::System)?;
         Some(format!("{}: {}", machine.name, change.why))
     });
     changing.or_else(|| {

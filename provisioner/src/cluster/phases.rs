@@ -1,5 +1,6 @@
 //! The kinds of changes, the phases of each, and which phase follows. A phase of one kind cannot be written down for another.
 
+use crate::api::change::{ChangeKind, Phase};
 use muster_protocol::manifest::Versions;
 use muster_protocol::system::SystemId;
 use serde::{Deserialize, Serialize};
@@ -148,15 +149,15 @@ impl LeavePhase {
         }
     }
 
-    fn shown(self) -> (&'static str, &'static str) {
+    fn shown(self) -> (Phase, &'static str) {
         match self {
             Self::Check => CHECK,
             Self::Snapshot => SNAPSHOT,
             Self::Drain => DRAIN,
             Self::Leader => LEADER,
-            Self::Stop => ("stop", "k3s is stopped on it"),
-            Self::Member => ("member", "it is removed from etcd's members"),
-            Self::Node => ("node", "its Node is deleted"),
+            Self::Stop => (Phase::Stop, "k3s is stopped on it"),
+            Self::Member => (Phase::Member, "it is removed from etcd's members"),
+            Self::Node => (Phase::Node, "its Node is deleted"),
         }
     }
 }
@@ -176,25 +177,25 @@ impl UpgradePhase {
         }
     }
 
-    fn shown(self) -> (&'static str, &'static str) {
+    fn shown(self) -> (Phase, &'static str) {
         match self {
             Self::Check => CHECK,
             Self::Snapshot => SNAPSHOT,
-            Self::Fetch => ("fetch", "it downloads the new versions"),
+            Self::Fetch => (Phase::Fetch, "it downloads the new versions"),
             Self::Drain => DRAIN,
             Self::Leader => LEADER,
-            Self::Switch => ("switch", "k3s restarts with the new versions"),
-            Self::Ready => ("ready", "k3s becomes ready on it"),
-            Self::Uncordon => ("uncordon", "new pods may start on it"),
-            Self::Settle => ("settle", "all servers agree again"),
+            Self::Switch => (Phase::Switch, "k3s restarts with the new versions"),
+            Self::Ready => (Phase::Ready, "k3s becomes ready on it"),
+            Self::Uncordon => (Phase::Uncordon, "new pods may start on it"),
+            Self::Settle => (Phase::Settle, "all servers agree again"),
         }
     }
 }
 
-const CHECK: (&str, &str) = ("check", "the other servers are asked whether they have a quorum");
-const SNAPSHOT: (&str, &str) = ("snapshot", "a snapshot of etcd is taken");
-const DRAIN: (&str, &str) = ("drain", "its pods are evicted");
-const LEADER: (&str, &str) = ("leader", "another server becomes etcd's leader");
+const CHECK: (Phase, &str) = (Phase::Check, "the other servers are asked whether they have a quorum");
+const SNAPSHOT: (Phase, &str) = (Phase::Snapshot, "a snapshot of etcd is taken");
+const DRAIN: (Phase, &str) = (Phase::Drain, "its pods are evicted");
+const LEADER: (Phase, &str) = (Phase::Leader, "another server becomes etcd's leader");
 
 impl Work {
     pub const INIT: Self = Self::Init { phase: InitPhase::Begun };
@@ -277,17 +278,20 @@ impl Work {
         }
     }
 
-    /// The names of kind and phase, as they are saved.
-    pub fn names(&self) -> (&'static str, &'static str) {
-        let kind = match self {
-            Self::Init { .. } => "init",
-            Self::Join { .. } => "join",
-            Self::Replace { .. } => "replace",
-            Self::Remove { .. } => "remove",
-            Self::Upgrade { .. } => "upgrade",
-            Self::System { .. } => "system",
-        };
-        (kind, self.shown().0)
+    pub fn kind(&self) -> ChangeKind {
+        match self {
+            Self::Init { .. } => ChangeKind::Init,
+            Self::Join { .. } => ChangeKind::Join,
+            Self::Replace { .. } => ChangeKind::Replace,
+            Self::Remove { .. } => ChangeKind::Remove,
+            Self::Upgrade { .. } => ChangeKind::Upgrade,
+            Self::System { .. } => ChangeKind::System,
+        }
+    }
+
+    /// The phase as the API reports it.
+    pub fn phase(&self) -> Phase {
+        self.shown().0
     }
 
     /// What is done in this phase, for people.
@@ -295,24 +299,24 @@ impl Work {
         self.shown().1
     }
 
-    fn shown(&self) -> (&'static str, &'static str) {
+    fn shown(&self) -> (Phase, &'static str) {
         match self {
-            Self::Init { phase: InitPhase::Begun } => ("begun", "it joins"),
-            Self::Join { phase: JoinPhase::Begun } => ("begun", "it joins"),
-            Self::Join { phase: JoinPhase::Listed } => ("listed", "it joins"),
-            Self::Join { phase: JoinPhase::Started } => ("started", "it joins"),
+            Self::Init { phase: InitPhase::Begun } => (Phase::Begun, "it joins"),
+            Self::Join { phase: JoinPhase::Begun } => (Phase::Begun, "it joins"),
+            Self::Join { phase: JoinPhase::Listed } => (Phase::Listed, "it joins"),
+            Self::Join { phase: JoinPhase::Started } => (Phase::Started, "it joins"),
             Self::Replace { phase: ReplacePhase::Leave(leave), .. } => leave.shown(),
-            Self::Replace { phase: ReplacePhase::Restart, .. } => ("restart", "the machine restarts"),
-            Self::Replace { phase: ReplacePhase::Install, .. } => ("install", "it is installed"),
+            Self::Replace { phase: ReplacePhase::Restart, .. } => (Phase::Restart, "the machine restarts"),
+            Self::Replace { phase: ReplacePhase::Install, .. } => (Phase::Install, "it is installed"),
             Self::Remove { phase: RemovePhase::Leave(leave), .. } => leave.shown(),
             Self::Remove { phase: RemovePhase::Uninstall | RemovePhase::Uninstalled, .. } => {
-                ("leave", "k3s, the agent and their files are removed from its system")
+                (Phase::Leave, "k3s, the agent and their files are removed from its system")
             }
             Self::System { phase: UpgradePhase::Fetch, .. } => {
-                ("fetch", "it writes and verifies the new system")
+                (Phase::Fetch, "it writes and verifies the new system")
             }
             Self::System { phase: UpgradePhase::Switch, .. } => {
-                ("switch", "it restarts with the other system")
+                (Phase::Switch, "it restarts with the other system")
             }
             Self::Upgrade { phase, .. } | Self::System { phase, .. } => phase.shown(),
         }

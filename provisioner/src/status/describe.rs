@@ -6,10 +6,11 @@
 use super::live::{LiveStatus, SILENT_MS};
 use super::observed::{NEWER_AGENT, Observed};
 use super::timeline;
+use crate::api::change::ChangePart;
 use crate::api::os_update::RolloutPart;
 use crate::api::status::{
-    API_VERSION, AdmissionPart, ChangePart, ClassFit, ClassPart, ClusterPart, ClusterStatus, EtcdPart,
-    MachinePart, MachineState, OrderPart, PendingPart, StatusSource, stand_ins,
+    API_VERSION, AdmissionPart, ClassFit, ClassPart, ClusterPart, ClusterStatus, EtcdPart, MachinePart,
+    MachineState, OrderPart, PendingPart, StatusSource, stand_ins,
 };
 use crate::cluster::controller::Controller;
 use crate::cluster::phases::Work;
@@ -119,7 +120,7 @@ impl Sources<'_> {
         let detected = row.inventory.as_ref().map(|inventory| classify(inventory, &self.cx.config.hardware));
         let mut part = MachinePart {
             name: machine.name.to_string(),
-            role: Some(machine.role.to_string()),
+            role: Some(machine.role.into()),
             class: ClassPart {
                 declared: Some(machine.class.to_string()),
                 detected: detected.map(|class| class.to_string()),
@@ -218,7 +219,7 @@ impl Sources<'_> {
     fn change_part(&self, machine: &MachineConfig) -> Option<ChangePart> {
         let (name, is_worker) = (&machine.name, machine.role == Role::Worker);
         let change = self.cluster.record().change_of(name)?;
-        let (kind, phase) = change.work.names();
+        let (kind, phase) = (change.work.kind(), change.work.phase());
         let why = self.cluster.waiting().get(name).map(Wait::to_string);
         let why = why.unwrap_or_else(|| change.work.doing().into());
         let phases = successors(Some(change.work.clone()), |work| work.next(is_worker));

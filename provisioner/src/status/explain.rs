@@ -59,8 +59,11 @@ pub fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
     let may_be_off = matches!(facts.state, MachineState::Silent | MachineState::Starting);
     if spoke || (facts.agent.is_some() && !may_be_off) {
         let verdict = format!("its agent speaks: it is {}", facts.state);
-        let next =
-            if facts.reasons.is_empty() { vec!["nothing is missing".into()] } else { facts.reasons.to_vec() };
+        let next = if facts.reasons.is_empty() {
+            vec![Explanation::NOTHING_MISSING.into()]
+        } else {
+            facts.reasons.to_vec()
+        };
         return (verdict, next);
     }
     let Some(trace) = trace.filter(|trace| **trace != BootTrace::default()) else {

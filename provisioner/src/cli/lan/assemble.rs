@@ -47,7 +47,7 @@ pub(super) fn assemble(
         if quorum_is_lost && part.evidence.no_quorum_ms.is_some() {
             part.reasons.insert(0, Wait::QuorumLost.to_string());
         }
-        part.role = Some(member.role.to_string());
+        part.role = Some(member.role.into());
         part.key = Some(member.key.fingerprint().to_string());
         part.name = name;
         machines.push(part);

@@ -13,7 +13,7 @@ use crate::cli::progress::pause;
 use crate::cli::status::Watcher;
 use crate::cli::{Common, print, verify};
 use clap::Args;
-use muster_protocol::ids::NodeName;
+use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::status::State;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -59,7 +59,7 @@ fn turn(machine: &MachinePart, also: &[NodeName]) -> Turn {
         Turn::NotRunning
     } else if machine.keeps_system && !also.iter().any(|name| name.as_str() == machine.name) {
         Turn::Adopted
-    } else if machine.role.as_deref() == Some("server") {
+    } else if machine.has_role(Role::Server) {
         Turn::Server
     } else {
         Turn::Worker
@@ -80,7 +80,7 @@ fn describe(machines: &[MachinePart], also: &[NodeName]) -> String {
         if *turn <= Turn::Server && machine.cannot_wake.is_some() {
             what.push_str("; Wake-on-LAN cannot start it");
         }
-        vec![machine.name.clone(), machine.role.clone().unwrap_or_default(), what]
+        vec![machine.name.clone(), machine.role.as_ref().map(ToString::to_string).unwrap_or_default(), what]
     };
     print::table(&["NAME", "ROLE", "WHAT HAPPENS"], &all.iter().map(row).collect::<Vec<_>>())
 }
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn workers_go_first_and_adopted_machines_only_if_they_are_named() {
-        let machine = |name: &str, role: &str, state: &str| MachinePart {
+        let machine = |name: &str, role: &'static str, state: &str| MachinePart {
             name: name.into(),
             role: Some(role.into()),
             state: state.into(),

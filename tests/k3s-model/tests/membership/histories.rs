@@ -8,6 +8,7 @@ use crate::simulation::node::GateBug;
 use crate::simulation::phases::{PhaseFault, who};
 use crate::simulation::provisioner::ProvisionerBug;
 use crate::simulation::system::new_system;
+use muster::api::change::Phase;
 use muster::cluster::phases::{JoinPhase, Work};
 use muster_protocol::manifest::Versions;
 use std::iter::successors;
@@ -139,7 +140,7 @@ fn a_fault_in_any_phase_of_a_change_ends_well() {
     let others = [Work::replace(false), Work::remove(false), Work::upgrade(to), Work::system(new_system(0))];
     let others = others.into_iter().flat_map(|first| successors(Some(first), |work| work.next(false)));
     // This one is over at once, unless a server is off. The faults in the phase before see to that.
-    let others = others.filter(|work| work.names().1 != "settle");
+    let others = others.filter(|work| work.phase() != Phase::Settle);
     for work in [Work::INIT].into_iter().chain(joins).chain(others) {
         let voters = if matches!(work, Work::Remove { .. }) { 2 } else { 3 };
         let (it, other) = (who(&work), (who(&work) + 1) % 3);

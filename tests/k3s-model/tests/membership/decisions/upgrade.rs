@@ -75,7 +75,7 @@ impl Scene {
             let Some(record) = decision.record else {
                 let why = decision.waiting.get(&name(2)).cloned();
                 let change = self.record.change.as_ref().unwrap();
-                return (change.work.names().1, decision.commands, why);
+                return (change.work.phase().word(), decision.commands, why);
             };
             self.record = record;
         }

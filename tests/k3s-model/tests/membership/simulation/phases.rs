@@ -82,7 +82,8 @@ impl History {
         let change = self.provisioner.store.record.change.as_ref();
         let is_due = change.is_some_and(|change| {
             let node = &self.nodes[who(&planned.work)].server.name;
-            change.work.names() == planned.work.names() && change.node == *node
+            (change.work.kind(), change.work.phase()) == (planned.work.kind(), planned.work.phase())
+                && change.node == *node
         });
         if is_due {
             *at = Some(self.now);
