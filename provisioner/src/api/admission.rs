@@ -3,6 +3,10 @@
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
 use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
+
+/// How long an admission window may be open.
+pub const WINDOW_MINUTES: RangeInclusive<u64> = 1..=24 * 60;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Approve {

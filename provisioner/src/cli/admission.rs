@@ -2,10 +2,9 @@
 
 use super::client::Client;
 use super::exit::Failure;
-use super::{Common, print};
+use super::{Common, duration, print};
 use crate::api::admission::OpenWindow;
 use crate::api::routes;
-use anyhow::Context;
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
@@ -19,18 +18,8 @@ pub(super) enum AdmissionCommand {
 #[derive(Debug, Args)]
 pub(super) struct OpenArgs {
     /// For how long: 30m, 2h; at most 24h
-    #[arg(long = "for", value_name = "TIME", value_parser = minutes)]
+    #[arg(long = "for", value_name = "TIME", value_parser = duration::parse_window)]
     minutes: u64,
-}
-
-/// Reads `30m`, `2h`, or `90` (minutes).
-pub(super) fn minutes(text: &str) -> anyhow::Result<u64> {
-    let (number, factor) = match text.strip_suffix('h') {
-        Some(hours) => (hours, 60),
-        None => (text.strip_suffix('m').unwrap_or(text), 1),
-    };
-    let number: u64 = number.parse().with_context(|| format!("`{text}` is not a time such as 30m or 2h"))?;
-    number.checked_mul(factor).with_context(|| format!("`{text}` is too long"))
 }
 
 pub(super) fn run(common: &Common, command: &AdmissionCommand) -> Result<(), Failure> {
@@ -51,17 +40,4 @@ Open a window only where you trust every device on the network. Then compare the
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_time_is_minutes_or_hours() {
-        assert_eq!(["30m", "2h", "90"].map(|text| minutes(text).unwrap()), [30, 120, 90]);
-        assert!(
-            minutes("soon").is_err() && minutes("30 m").is_err() && minutes("18446744073709551615h").is_err()
-        );
-    }
 }

@@ -16,6 +16,8 @@ mod confirm;
 /// Keeps the operator's credential on this computer.
 mod credential;
 mod doctor;
+/// Parses the options that take a time.
+mod duration;
 /// Defines the exit codes.
 pub mod exit;
 mod fetch;

@@ -4,7 +4,7 @@
 use super::client::Client;
 use super::credential::Credential;
 use super::exit::Failure;
-use super::{Common, admission, doctor, lan, now_unix_ms, print};
+use super::{Common, doctor, duration, lan, now_unix_ms, print};
 use crate::api::history::BootLine;
 use crate::api::route::Route;
 use crate::api::routes;
@@ -29,16 +29,8 @@ pub(super) struct BundleArgs {
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// First record the packets of network boots for a while, such as 5m; start the machine meanwhile
-    #[arg(long, value_name = "TIME", value_parser = minutes)]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_capture)]
     capture: Option<u64>,
-}
-
-/// Longer than any boot.
-const LONGEST: u64 = 24 * 60;
-
-fn minutes(text: &str) -> anyhow::Result<u64> {
-    let minutes = admission::minutes(text)?;
-    if minutes <= LONGEST { Ok(minutes) } else { anyhow::bail!("at most 24h can be recorded") }
 }
 
 /// The agent needs some time to read its journal.
@@ -91,12 +83,12 @@ fn add_config(bundle: &mut Bundle, path: &Path) {
 }
 
 fn add_all(bundle: &mut Bundle, common: &Common, args: &BundleArgs, config: &Config) {
-    if let Some(minutes) = args.capture {
+    if let Some(seconds) = args.capture {
         let interface = &config.provisioner.interface;
-        print::note(&format!(
-            "recording network boots on {interface} for {minutes} min: start the machine now"
-        ));
-        match capture::record(interface, Duration::from_secs(minutes * 60)) {
+        let time =
+            if seconds.is_multiple_of(60) { format!("{} min", seconds / 60) } else { format!("{seconds} s") };
+        print::note(&format!("recording network boots on {interface} for {time}: start the machine now"));
+        match capture::record(interface, Duration::from_secs(seconds)) {
             Ok(packets) => bundle.packets("boots.pcap", packets),
             Err(error) => bundle.missing("boots.pcap", &error),
         }

@@ -9,7 +9,7 @@ use super::image::parts;
 use super::node_change::{ChangeArgs, lost_with_pods, order};
 use super::progress::{self, AWAY, pause, status_unless_away};
 use super::ssh::Remote;
-use super::{Common, Output, print};
+use super::{Common, Output, duration, print};
 use crate::api::change::ChangeKind;
 use crate::api::node::{ActOnNode, NodeAction};
 use crate::api::os_update::{ApplySystem, NodeSystemPlan, SystemPart, SystemStep};
@@ -31,8 +31,8 @@ pub(super) struct SystemArgs {
     /// Do not apply cluster.toml, but bring the newest node image and boot image to one node after the other
     #[arg(long)]
     pub(super) system: bool,
-    /// A node that is not ready after so many seconds goes back to its old system [default: 600]
-    #[arg(long, value_name = "SECONDS", requires = "system", value_parser = clap::value_parser!(u32).range(30..=86_400))]
+    /// A node that is not ready after this time rolls back: 90s, 10m [default: 10m]
+    #[arg(long, value_name = "TIME", requires = "system", value_parser = duration::parse_ready_within)]
     ready_within: Option<u32>,
     /// First send today's agent, as root over SSH, to nodes whose own one cannot write a system
     #[arg(long, requires = "system")]

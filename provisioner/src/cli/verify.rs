@@ -10,10 +10,9 @@ mod run;
 use super::exit::{Code, Failure};
 use super::kubernetes::{Access, Api};
 use super::status::{self, Timeouts};
-use super::{Common, Output, lan, print};
+use super::{Common, Output, duration, lan, print};
 use crate::api::status::API_VERSION;
 use crate::store::founding::random;
-use anyhow::Context;
 use clap::Args;
 use judge::{CHECKS, Check, CheckResult, Outcome, overall};
 use limits::Limits;
@@ -29,22 +28,10 @@ use tokio::signal::unix::{SignalKind, signal};
 #[derive(Debug, Args)]
 pub(super) struct VerifyArgs {
     /// How long the checks may take: 90s, 5m
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = seconds)]
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration::parse_timeout)]
     timeout: u64,
     #[arg(short, long, value_enum, default_value = "table")]
     output: Output,
-}
-
-/// Reads `90s`, `3m`, or `90` (seconds).
-pub(super) fn seconds(text: &str) -> anyhow::Result<u64> {
-    let (number, factor) = match text.strip_suffix('m') {
-        Some(minutes) => (minutes, 60),
-        None => (text.strip_suffix('s').unwrap_or(text), 1),
-    };
-    let number: Option<u64> = number.parse().ok().and_then(|number: u64| number.checked_mul(factor));
-    number
-        .filter(|seconds| (30..=3600).contains(seconds))
-        .with_context(|| format!("`{text}` is not a time between 30s and 60m"))
 }
 
 /// What `-o json` prints.
@@ -219,13 +206,5 @@ c: pod, kata not checked: not Ready
         };
         let expected = r#"{"apiVersion":"muster/v1","cluster":"lab","result":"failed","checks":[{"node":"a","check":"kata","result":"skipped","detail":"the node has no Kata"}]}"#;
         assert_eq!(serde_json::to_string(&report).unwrap(), expected);
-    }
-
-    #[test]
-    fn a_timeout_is_seconds_or_minutes() {
-        assert_eq!(["90s", "3m", "90"].map(|text| seconds(text).unwrap()), [90, 180, 90]);
-        for bad in ["", "m", "29s", "2h", "99999999999999999999m", "18446744073709551615m"] {
-            assert!(seconds(bad).is_err(), "{bad}");
-        }
     }
 }

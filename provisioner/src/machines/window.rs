@@ -1,7 +1,7 @@
 //! The admission window: how long it is open does not depend on what happens to the wall clock.
 
 use super::error::MachineError;
-use crate::api::admission::WindowRow;
+use crate::api::admission::{WINDOW_MINUTES, WindowRow};
 use crate::context::{Now, OperatorId};
 use crate::store::rows::WINDOW;
 use crate::store::{Read, Store, StoreError, Tx, events};
@@ -20,7 +20,7 @@ impl AdmissionWindow {
         by: OperatorId,
         minutes: u64,
     ) -> Result<WindowRow, MachineError> {
-        if !(1..=24 * 60).contains(&minutes) {
+        if !WINDOW_MINUTES.contains(&minutes) {
             return Err(MachineError::WindowLength);
         }
         let window = WindowRow {

@@ -11,7 +11,7 @@ use crate::cli::credential::Credential;
 use crate::cli::exit::{Code, Failure};
 use crate::cli::progress::pause;
 use crate::cli::status::Watcher;
-use crate::cli::{Common, print, verify};
+use crate::cli::{Common, duration, print};
 use clap::Args;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::status::State;
@@ -40,7 +40,7 @@ pub(in crate::cli) struct StopArgs {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct StartArgs {
     /// How long to wait for the nodes: 90s, 10m
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = verify::seconds)]
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_timeout)]
     timeout: u64,
 }
 
