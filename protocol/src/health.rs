@@ -2,7 +2,6 @@
 //! ready.
 
 use crate::ids::words;
-use crate::status::Evidence;
 use crate::wire::first;
 use alloc::{format, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
@@ -75,24 +74,6 @@ const TEMPERATURE: u8 = 0x02;
 const READ_ONLY: u8 = 0x08;
 const WORN_PERCENT: u8 = 90;
 
-impl Evidence {
-    /// What the owner should know about the hardware, and what to do.
-    pub fn warnings(&self) -> Vec<String> {
-        let gpus = self.gpu.as_ref().map_or(&[][..], |seen| &seen.gpus);
-        let slow = gpus.iter().filter_map(|gpu| {
-            let name = if gpus.len() > 1 { format!("GPU {}", gpu.slot) } else { "GPU".into() };
-            gpu.readings?.warning(&name)
-        });
-        let restarts = self.health.unclean_restarts.filter(|count| *count > 0).map(|count| {
-            let s = if count == 1 { "" } else { "s" };
-            format!(
-                "{count} restart{s} without a shutdown this week (hint: unless its power was cut, it hung or crashed; journalctl -b -1 there shows its last messages)"
-            )
-        });
-        slow.chain(self.health.disks.iter().filter_map(DiskHealth::warning)).chain(restarts).collect()
-    }
-}
-
 impl Health {
     pub fn is_unknown(&self) -> bool {
         *self == Self::default()
@@ -129,7 +110,7 @@ impl GpuReadings {
         (crawls && !has(OWNERS_CLOCKS)).then_some(if is_limited { Slow::PowerLimit } else { Slow::Held })
     }
 
-    fn warning(&self, gpu: &str) -> Option<String> {
+    pub(crate) fn warning(&self, gpu: &str) -> Option<String> {
         let known = |value: Option<u32>| value.map_or_else(|| "?".into(), |value| format!("{value}"));
         let clock = format!("{} of {} MHz", known(self.clock_mhz), known(self.max_clock_mhz));
         let (celsius, watts) = (known(self.celsius), known(self.watts));
@@ -158,7 +139,7 @@ impl DiskHealth {
     }
 
     /// Only the worst.
-    fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         const NOW: &str = "save its data and replace it now";
         let has = |bit: u8| self.critical_warning & bit != 0;
         let (what, hint) = if has(READ_ONLY) {

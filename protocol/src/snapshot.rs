@@ -12,7 +12,6 @@
 use crate::etcd::ClusterIdentity;
 use crate::ids::{ClusterId, Digest, NodeName, Number};
 use crate::keys::{Fingerprint, PublicKey, SecretKey};
-use crate::lan::MAX_PACKET;
 use crate::sealed::{SealError, SealedBox, Secret};
 use crate::signed::{Kind, Recipient, Signed, SignedBy, Statement, VerifyError};
 use crate::wire::{self, Frozen, Growing, Wire};
@@ -23,6 +22,8 @@ use zeroize::{Zeroize, Zeroizing};
 
 /// So many bytes are encrypted, and downloaded, at a time.
 pub const CHUNK: usize = 256 << 10;
+/// The maximum length of the [`SignedSnapshot`] in a trailer. Nodes also send it in one UDP packet.
+const MAX_SIGNED_BYTES: usize = 1200;
 /// A snapshot is from the future if it is more than so many seconds ahead of the clock.
 const TOLERANCE_S: u64 = 600;
 
@@ -96,7 +97,7 @@ impl SignedSnapshot {
     ) -> Result<Option<Self>, E> {
         let Some(end) = file_bytes.checked_sub(4) else { return Ok(None) };
         let length = read_length(end, &mut read_at)?;
-        let Some(start) = end.checked_sub(length as u64).filter(|_| length <= MAX_PACKET) else {
+        let Some(start) = end.checked_sub(length as u64).filter(|_| length <= MAX_SIGNED_BYTES) else {
             return Ok(None);
         };
         let mut bytes = vec![0; length];

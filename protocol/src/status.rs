@@ -3,13 +3,13 @@
 use crate::class::{Class, Fit};
 use crate::etcd::NodeSeen;
 use crate::gpu::GpuSeen;
-use crate::health::Health;
+use crate::health::{DiskHealth, Health};
 use crate::ids::{Arch, Digest, InstanceId, NodeName, Number, Role, Word, words};
 use crate::keys::Fingerprint;
 use crate::signed::{Kind, Statement};
 use crate::system::SystemsSeen;
 use crate::wire::{Growing, Wire, first};
-use alloc::{string::String, vec::Vec};
+use alloc::{format, string::String, vec::Vec};
 use core::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
@@ -146,6 +146,24 @@ pub struct Evidence {
     /// Only for warnings.
     #[serde(default, skip_serializing_if = "Health::is_unknown")]
     pub health: Health,
+}
+
+impl Evidence {
+    /// What the owner should know about the hardware, and what to do.
+    pub fn warnings(&self) -> Vec<String> {
+        let gpus = self.gpu.as_ref().map_or(&[][..], |seen| &seen.gpus);
+        let slow = gpus.iter().filter_map(|gpu| {
+            let name = if gpus.len() > 1 { format!("GPU {}", gpu.slot) } else { "GPU".into() };
+            gpu.readings?.warning(&name)
+        });
+        let restarts = self.health.unclean_restarts.filter(|count| *count > 0).map(|count| {
+            let s = if count == 1 { "" } else { "s" };
+            format!(
+                "{count} restart{s} without a shutdown this week (hint: unless its power was cut, it hung or crashed; journalctl -b -1 there shows its last messages)"
+            )
+        });
+        slow.chain(self.health.disks.iter().filter_map(DiskHealth::warning)).chain(restarts).collect()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
