@@ -14,6 +14,8 @@ pub mod config;
 pub mod decide;
 /// Checks the files in `config.yaml.d`.
 mod dropin;
+/// Starts from a snapshot, after all servers are lost.
+pub(crate) mod from_snapshot;
 /// Reads everything that the gate needs from the disk.
 pub(crate) mod local;
 /// The gate's own record, and the facts about k3s's datastore.
@@ -27,7 +29,7 @@ pub mod refusal;
 pub(crate) mod registries;
 /// The command that resets etcd to one member.
 mod reset;
-/// Starts from a snapshot, after all servers are lost.
+/// Records restores from a snapshot, and retires data from before them.
 pub mod restore;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -156,7 +158,7 @@ async fn server(root: &Root, local: LocalState) -> Result<(), GateError> {
             (Datastore::Join(voter), token, tokens.open(Secret::AgentToken)?)
         }
         StartMode::Restore(from) => {
-            restore::run(root, &local, from, &allowed.to_save).await.map_err(GateError::Restore)?;
+            from_snapshot::run(root, &local, from, &allowed.to_save).await.map_err(GateError::Restore)?;
             (Datastore::Resume(None), tokens.open(Secret::ServerToken)?, tokens.open(Secret::AgentToken)?)
         }
         StartMode::Resume => {

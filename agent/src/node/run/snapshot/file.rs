@@ -149,7 +149,7 @@ pub(super) fn load(path: &Path, cluster: ClusterId) -> anyhow::Result<Option<Kep
 pub(crate) mod tests {
     use super::*;
     use crate::node::artifacts::download::tests::MemoryArtifacts;
-    use crate::node::k3s::gate::restore::decrypt;
+    use crate::node::k3s::gate::from_snapshot::decrypt;
     use crate::node::k3s::gate::testing::identity;
     use crate::testing::{Cluster, Scratch, node, scratch};
     use muster_protocol::snapshot::read_box;

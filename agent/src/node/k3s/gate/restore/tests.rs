@@ -1,73 +1,13 @@
-use super::super::record::read_datastore;
+use super::super::local::LocalState;
 use super::super::refusal::GateRefusal;
-use super::super::tests::{give, pass, text, write_wal};
-use super::super::{GateError, config, testing};
+use super::super::tests::{give, pass, write_wal};
+use super::super::{GateError, testing};
 use super::*;
-use crate::node::k3s::files::K3S;
-use crate::node::k3s::gate::local::ask_gate;
-use crate::node::report::lan::snapshot::SNAPSHOT;
-use crate::node::run::snapshot::file::tests::{opened, sealed};
 use crate::state::{Numbers, SEEN};
 use crate::testing::{Cluster, cluster::online_key, node};
-use muster_protocol::grant::Start;
-use muster_protocol::ids::Digest;
-use muster_protocol::sealed::Secret;
 
 fn restored(cluster: &Cluster, n: u64) -> Signed<Restored> {
     cluster.sign(&Restored { fence: Cluster::number(n) })
-}
-
-/// It notes what it was given, writes a database, and ends with this status.
-fn put_k3s(root: &Root, status: u8) {
-    let script = format!(
-        "#!/bin/sh\ncd {}\ncp \"${{3#*=}}\" got && cp .{} token && test ! -e .{DB}/etcd || exit 9\n\
-         printf %s \"$K3S_TOKEN\" > variable && echo \"$@\" > arguments\n\
-         mkdir -p .{DB}/etcd/member/wal && echo x > .{DB}/etcd/member/wal/0\necho it says why >&2\nexit {status}\n",
-        root.as_path().display(),
-        config::TOKEN
-    );
-    // Through `install`, because a file that this process has had open for writing may be busy when it is run.
-    root.write("/script", script.as_bytes(), 0o600).unwrap();
-    let mut install = std::process::Command::new("install");
-    assert!(install.arg("-D").arg(root.path("/script")).arg(root.path(K3S)).status().unwrap().success());
-}
-
-#[tokio::test]
-async fn an_empty_server_starts_from_the_snapshot_of_its_grant_and_begins_again_after_a_failure() {
-    let cluster = Cluster::new();
-    let ((lost, kept), root) = (sealed(&cluster, b"all objects"), node(&cluster, 2));
-    let (keys, file) = (opened(&lost, &cluster, &kept), lost.read(SNAPSHOT).unwrap().unwrap());
-    let (id, me) = (cluster.trust.cluster, cluster.node(2).public());
-    let for_me = keys.seal(id, me.fingerprint(), &me, &mut system_rng()).unwrap();
-    let from = FromSnapshot { digest: Digest::of(&file), bytes: file.len() as u64, keys: for_me };
-    let start = Start::Restore { nonce: [3; 16], installation: Number::default(), from: from.clone() };
-    give(&root, &cluster, &cluster.grant(2, 30, start));
-    let local = || LocalState::read(&root).unwrap();
-    assert_eq!(local().missing_snapshot(&root), Some(from.clone()));
-    assert!(ask_gate(&root, &local()).is_err_and(|refused| !refused.wants_grant));
-    root.write(&downloaded(&from), &file, 0o600).unwrap();
-    assert_eq!(ask_gate(&root, &local()), Ok(()));
-
-    put_k3s(&root, 1);
-    assert!(matches!(pass(&root).await, Err(GateError::Restore(_))));
-    assert!(failure(&root).unwrap().contains("it says why"));
-    assert!(read_datastore(&root).data.is_empty() && !root.exists(PLAIN));
-    let grant = root.read(GRANT).unwrap().unwrap();
-    root.remove(GRANT).unwrap();
-    let half_restored = pass(&root).await;
-    assert!(matches!(half_restored, Err(GateError::Refused(GateRefusal::NoGrant))), "{half_restored:?}");
-
-    root.write(GRANT, &grant, 0o600).unwrap();
-    put_k3s(&root, 0);
-    pass(&root).await.unwrap();
-    assert_eq!(text(&root, "/got"), "all objects");
-    let token = Token::parse(&keys.server_token).unwrap();
-    assert_eq!([text(&root, "/token"), text(&root, "/variable")], [token.password(); 2]);
-    assert!(!text(&root, "/arguments").contains(token.password()));
-    assert_eq!(text(&root, config::TOKEN), keys.server_token);
-    assert_eq!(local().tokens(&root).open(Secret::AgentToken).unwrap().text(), keys.agent_token);
-    assert!(!text(&root, config::CONFIG).contains("cluster-init") && read_datastore(&root).data.wal);
-    assert!([PLAIN, GRANT, RESTORING, &downloaded(&from)].iter().all(|path| !root.exists(path)));
 }
 
 #[tokio::test]
