@@ -1,57 +1,23 @@
-//! An HTTP client over TLS. It keeps its connection open between requests and reconnects if necessary.
+//! The HTTP/1.1 client of the agent and the provisioner.
+//!
+//! A [`Connection`] is plain or uses TLS, and returns a body whole or in chunks. [`Client`] is the usual way to use
+//! one: it keeps a TLS connection to one peer open between requests. Nothing here sends a request twice, because only
+//! the caller knows whether that is safe.
 
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper::{Method, Request};
-use hyper_util::rt::TokioIo;
+mod connection;
+
+pub use connection::{Connection, RequestError, Response, StreamedResponse, with_timeout};
+
+use hyper::Method;
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
-use tokio::task::JoinHandle;
-use tokio_rustls::TlsConnector;
 
-/// The maximum length of an answer's body.
-pub const MAX_ANSWER: usize = 4 << 20;
+/// The maximum length of a body that [`Client`] accepts.
+const MAX_ANSWER: usize = 4 << 20;
 
-#[derive(Debug, thiserror::Error)]
-pub enum RequestError {
-    #[error("cannot connect to {to}")]
-    Connect { to: SocketAddr, source: std::io::Error },
-    #[error("{to} is not the expected peer: {why}")]
-    NotThePeer { to: SocketAddr, why: String },
-    #[error("the TLS handshake with {to} failed")]
-    Handshake { to: SocketAddr, source: std::io::Error },
-    #[error("the connection to {to} broke")]
-    Broken { to: SocketAddr, source: hyper::Error },
-    #[error("{to} did not answer within {} ms", limit.as_millis())]
-    TimedOut { to: SocketAddr, limit: Duration },
-    #[error("the answer of {to} is incomplete or longer than {MAX_ANSWER} bytes")]
-    Answer { to: SocketAddr },
-}
-
-/// Status code and body of an answer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Response {
-    pub status: u16,
-    pub body: Vec<u8>,
-}
-
-struct Connection {
-    sender: http1::SendRequest<Full<Bytes>>,
-    driver: JoinHandle<()>,
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.driver.abort();
-    }
-}
-
-/// A client for one peer. It sends one request at a time.
+/// A TLS client for one peer. It sends one request at a time, and reconnects if necessary.
 pub struct Client {
     to: SocketAddr,
     config: Arc<ClientConfig>,
@@ -69,9 +35,7 @@ impl Client {
 
     /// Connects and checks the peer's identity, without sending a request.
     pub async fn open(&mut self, limit: Duration) -> Result<(), RequestError> {
-        let to = self.to;
-        let connection = tokio::time::timeout(limit, self.connect()).await;
-        self.open = Some(connection.unwrap_or(Err(RequestError::TimedOut { to, limit }))?);
+        self.open = Some(with_timeout(self.to, limit, self.connect()).await?);
         Ok(())
     }
 
@@ -98,82 +62,43 @@ impl Client {
         body: Vec<u8>,
         limit: Duration,
     ) -> Result<Response, RequestError> {
-        let to = self.to;
-        let answer = tokio::time::timeout(limit, self.exchange(method, path, content_type, body)).await;
-        let answer = answer.unwrap_or(Err(RequestError::TimedOut { to, limit }));
-        if answer.is_err() {
-            // The rest of this answer must not be read as the next one.
-            self.open = None;
-        }
-        answer
-    }
-
-    async fn exchange(
-        &mut self,
-        method: Method,
-        path: &str,
-        content_type: &str,
-        body: Vec<u8>,
-    ) -> Result<Response, RequestError> {
-        let to = self.to;
-        let broken = |source| RequestError::Broken { to, source };
-        let mut connection = match self.kept().await {
-            Some(kept) => kept,
-            None => self.connect().await?,
-        };
-        let mut request = Request::builder().method(method).uri(path).header("host", "muster");
-        if !content_type.is_empty() {
-            request = request.header("content-type", content_type);
-        }
-        let Ok(request) = request.body(Full::new(Bytes::from(body))) else {
-            return Err(RequestError::Answer { to });
-        };
-        let response = connection.sender.send_request(request).await.map_err(broken)?;
-        let status = response.status().as_u16();
-        let body = Limited::new(response.into_body(), MAX_ANSWER)
-            .collect()
-            .await
-            .map_err(|_| RequestError::Answer { to })?
-            .to_bytes()
-            .to_vec();
-        self.open = Some(connection);
-        Ok(Response { status, body })
+        with_timeout(self.to, limit, async {
+            let mut connection = match self.kept().await {
+                Some(kept) => kept,
+                None => self.connect().await?,
+            };
+            let mut headers = vec![("host", "muster")];
+            if !content_type.is_empty() {
+                headers.push(("content-type", content_type));
+            }
+            let response = connection.send(method, path, &headers, body).await?.collect(MAX_ANSWER).await?;
+            // Only after success: the rest of a failed answer must not be read as the next one.
+            self.open = Some(connection);
+            Ok(response)
+        })
+        .await
     }
 
     /// The connection of the last request, unless the peer has closed it.
     async fn kept(&mut self) -> Option<Connection> {
         let mut kept = self.open.take()?;
-        kept.sender.ready().await.is_ok().then_some(kept)
+        kept.ready().await.is_ok().then_some(kept)
     }
 
     async fn connect(&self) -> Result<Connection, RequestError> {
-        let to = self.to;
-        let stream = TcpStream::connect(to).await.map_err(|source| RequestError::Connect { to, source })?;
-        // Nagle's algorithm would delay small requests by up to 40 ms.
-        stream.set_nodelay(true).map_err(|source| RequestError::Connect { to, source })?;
-        let name = ServerName::IpAddress(to.ip().into());
-        let stream = TlsConnector::from(self.config.clone())
-            .connect(name, stream)
-            .await
-            .map_err(|source| handshake_error(to, source))?;
-        let (sender, driver) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|source| RequestError::Broken { to, source })?;
-        let driver = tokio::spawn(async move {
-            // The waiting request gets the error.
-            let _error = driver.await;
-        });
-        Ok(Connection { sender, driver })
+        Connection::tls(self.to, self.config.clone()).await.map_err(extract_verdict)
     }
 }
 
 /// Extracts our own error from rustls' error, which would show it only in its debug form.
-fn handshake_error(to: SocketAddr, source: std::io::Error) -> RequestError {
-    let verdict = source.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    if let Some(rustls::Error::InvalidCertificate(rustls::CertificateError::Other(verdict))) = verdict {
-        return RequestError::NotThePeer { to, why: verdict.0.to_string() };
+fn extract_verdict(error: RequestError) -> RequestError {
+    match (&error, error.tls_error()) {
+        (
+            RequestError::Handshake { to, .. },
+            Some(rustls::Error::InvalidCertificate(rustls::CertificateError::Other(verdict))),
+        ) => RequestError::NotThePeer { to: *to, why: verdict.0.to_string() },
+        _ => error,
     }
-    RequestError::Handshake { to, source }
 }
 
 #[cfg(test)]
@@ -185,6 +110,7 @@ mod tests {
     use muster_protocol::signed::{Delegation, OnlineKey, Signed, Trust};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
+    use tokio::task::JoinHandle;
     use tokio_rustls::TlsAcceptor;
 
     const CLUSTER: ClusterId = ClusterId([9; 16]);

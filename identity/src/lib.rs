@@ -9,7 +9,7 @@
 mod certificate;
 /// Whether this machine's clock can be trusted.
 pub mod clock;
-/// An HTTP client over TLS.
+/// The HTTP client, plain or over TLS.
 pub mod http;
 /// The rustls configurations of client and server.
 mod pinned;
