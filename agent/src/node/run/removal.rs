@@ -6,12 +6,12 @@ use crate::node::adopted::journal::is_adopted;
 use crate::node::adopted::leave;
 use crate::node::k3s::program::call;
 use crate::node::k3s::{hold, pods, units};
-use crate::node::report::probe::client::HttpResponse;
 use crate::node::report::probe::{Prober, parse};
 use crate::node::run::slot;
 use crate::state::{BootedSlot, Root};
 use crate::tasks::blocking;
 use anyhow::{Error, anyhow, bail, ensure};
+use muster_identity::http::Response;
 use muster_protocol::etcd::EtcdMember;
 use muster_protocol::ids::{ClusterId, NodeName};
 use std::net::Ipv4Addr;
@@ -96,7 +96,7 @@ fn check_member(
     }
 }
 
-async fn etcd(root: &Root, path: &str, ask: &str) -> anyhow::Result<HttpResponse> {
+async fn etcd(root: &Root, path: &str, ask: &str) -> anyhow::Result<Response> {
     let prober = Prober::new(root.clone()).map_err(Error::msg)?;
     let answer = prober.gateway(path, ask).await.map_err(|error| anyhow!("etcd: {error}"))?;
     ensure!(answer.status == 200, "etcd: {}", parse::refusal(answer.status, &answer.body));

@@ -41,7 +41,7 @@ use crate::node::k3s::token::{Malformed, Token, token_hash};
 use crate::node::k3s::token_store::{K3S_AGENT_TOKEN, K3S_TOKEN, TokenError, Tokens, system_rng};
 use crate::node::k3s::{hold, unpacked};
 use crate::node::report::probe::Prober;
-use crate::node::report::probe::client::AskError;
+use crate::node::report::probe::client::TlsSetupError;
 use crate::state::{BOOT, Root, StateError};
 use anyhow::Context;
 use local::LocalState;
@@ -98,7 +98,7 @@ pub enum GateError {
     )]
     Clock { now: u64, epoch: u64 },
     #[error("cannot connect to the voters")]
-    Ask(#[from] AskError),
+    Ask(#[from] TlsSetupError),
     #[error("cannot start from the snapshot")]
     Restore(#[source] anyhow::Error),
 }

@@ -7,7 +7,8 @@ pub mod parse;
 mod peers;
 
 use anyhow::{Context, ensure};
-use client::{Ask, AskError, Client, HttpResponse, any_certificate, signed_by};
+use client::{Ask, Client, TlsSetupError, any_certificate, signed_by};
+use muster_identity::http::{RequestError, Response};
 use muster_protocol::etcd::{ClusterIdentity, EtcdMember, NodeSeen, OtherMember, OwnMember, SnapshotTaken};
 use muster_protocol::ids::{Digest, NodeName, Role};
 use muster_protocol::manifest::Manifest;
@@ -91,7 +92,7 @@ pub struct Prober {
 }
 
 impl Prober {
-    pub fn new(root: Root) -> Result<Self, AskError> {
+    pub fn new(root: Root) -> Result<Self, TlsSetupError> {
         Ok(Self {
             root,
             any_certificate: any_certificate(None)?,
@@ -190,7 +191,7 @@ impl Prober {
     }
 
     /// Asks this server's API for this node's Node object.
-    pub async fn node(&self, server: Ipv4Addr, manifest: &Manifest) -> Result<HttpResponse, AskError> {
+    pub async fn node(&self, server: Ipv4Addr, manifest: &Manifest) -> Result<Response, RequestError> {
         let client = self.client(if manifest.role == Role::Server { ADMIN } else { KUBELET });
         let path = format!("/api/v1/nodes/{}", manifest.node);
         Ask::get(at(server, API), &path).tls(client.as_ref().unwrap_or(&self.any_certificate)).await
@@ -214,14 +215,14 @@ impl Prober {
     }
 
     /// Sends a request that may change something to etcd.
-    pub async fn gateway(&self, path: &str, json: &str) -> Result<HttpResponse, AskError> {
+    pub async fn gateway(&self, path: &str, json: &str) -> anyhow::Result<Response> {
         self.etcd(path, json, true).await
     }
 
     /// Sends a request to etcd's JSON gateway, with etcd's client certificate.
-    async fn etcd(&self, path: &str, json: &str, changes: bool) -> Result<HttpResponse, AskError> {
-        let client = self.client(ETCD).ok_or(AskError::Setup)?;
-        Ask { json: Some(json), changes, ..Ask::get(loopback(GATEWAY), path) }.tls(&client).await
+    async fn etcd(&self, path: &str, json: &str, changes: bool) -> anyhow::Result<Response> {
+        let client = self.client(ETCD).ok_or(TlsSetupError::Pem)?;
+        Ok(Ask { json: Some(json), changes, ..Ask::get(loopback(GATEWAY), path) }.tls(&client).await?)
     }
 
     /// Reads `/readyz`, the Nodes and the RuntimeClasses with k3s's admin certificate. Running `kubectl`
@@ -229,7 +230,7 @@ impl Prober {
     async fn api(&self, due: Due) -> Api {
         let Some(admin) = self.client(ADMIN) else { return Api::default() };
         let ready = Ask::get(loopback(API), "/readyz").tls(&admin).await;
-        let ready = matches!(ready, Ok(HttpResponse { status: 200, .. }));
+        let ready = matches!(ready, Ok(Response { status: 200, .. }));
         let list = async |path: &str, due: bool| match ready && due {
             true => ok(Ask::get(loopback(API), path).tls(&admin).await),
             false => None,
@@ -323,14 +324,14 @@ async fn one_outside(
 /// `/downgrade/enabled` is a linearizable read, so that member has all changes afterwards.
 async fn member_list(address: Ipv4Addr, peers: &Client) -> anyhow::Result<Vec<EtcdMember>> {
     let ask = |path| Ask::get(at(address, PEER), path).short().tls(peers);
-    let HttpResponse { status, .. } = ask("/downgrade/enabled").await?;
+    let Response { status, .. } = ask("/downgrade/enabled").await?;
     ensure!(status == 200, "etcd has no quorum there: HTTP {status}");
-    let HttpResponse { status, body } = ask("/members").await?;
+    let Response { status, body } = ask("/members").await?;
     // `/db/info` has the same list in a field named `members`.
     parse::db_info(status, &[b"{\"members\":", body.as_slice(), b"}"].concat())
 }
 
-fn ok(answer: Result<HttpResponse, AskError>) -> Option<Vec<u8>> {
+fn ok(answer: Result<Response, RequestError>) -> Option<Vec<u8>> {
     answer.ok().filter(|answer| answer.status == 200).map(|answer| answer.body)
 }
 

@@ -11,7 +11,7 @@ async fn a_closed_port_speaks_no_tls_and_answers_nothing() {
     drop(listener);
     let ask = Ask::get(to, "/");
     assert!(!ask.speaks_tls(&any_certificate(None).unwrap()).await);
-    assert!(matches!(ask.plain().await, Err(AskError::Connect { .. })));
+    assert!(matches!(ask.plain().await, Err(RequestError::Connect { .. })));
 }
 
 #[tokio::test]
@@ -19,7 +19,7 @@ async fn a_server_that_says_nothing_is_given_up_in_time() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let limit = Duration::from_millis(50);
     let ask = Ask { limit, ..Ask::get(listener.local_addr().unwrap(), "/") };
-    assert!(matches!(ask.plain().await, Err(AskError::TimedOut { .. })));
+    assert!(matches!(ask.plain().await, Err(RequestError::TimedOut { .. })));
 }
 
 fn acceptor() -> tokio_rustls::TlsAcceptor {
@@ -83,7 +83,7 @@ async fn a_connection_survives_a_request_that_took_too_long() {
     let (to, accepted) = server().await;
     let client = any_certificate(None).unwrap();
     let hasty = Ask { limit: Duration::ZERO, ..Ask::get(to, "/") };
-    assert!(matches!(hasty.tls(&client).await, Err(AskError::TimedOut { .. })));
+    assert!(matches!(hasty.tls(&client).await, Err(RequestError::TimedOut { .. })));
     while client.idle.lock().unwrap().is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -98,7 +98,7 @@ async fn a_slow_server_gets_one_handshake_at_a_time() {
     let limit = Duration::from_millis(50);
     let ask = Ask { limit, ..Ask::get(listener.local_addr().unwrap(), "/") };
     for _ in 0..3 {
-        assert!(matches!(ask.tls(&client).await, Err(AskError::TimedOut { .. })));
+        assert!(matches!(ask.tls(&client).await, Err(RequestError::TimedOut { .. })));
     }
     let _first = listener.accept().await.unwrap();
     let second = tokio::time::timeout(2 * limit, listener.accept()).await;
@@ -110,7 +110,7 @@ async fn a_change_ends_with_its_time_limit() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let limit = Duration::from_millis(50);
     let ask = Ask { json: Some("{}"), changes: true, limit, ..Ask::get(listener.local_addr().unwrap(), "/") };
-    assert!(matches!(ask.tls(&any_certificate(None).unwrap()).await, Err(AskError::TimedOut { .. })));
+    assert!(matches!(ask.tls(&any_certificate(None).unwrap()).await, Err(RequestError::TimedOut { .. })));
     let (mut connection, _) = listener.accept().await.unwrap();
     let mut sent = Vec::new();
     let end = tokio::time::timeout(PATIENCE / 3, connection.read_to_end(&mut sent));
