@@ -4,10 +4,15 @@
 //! Ranges are not verified here; the caller compares digests. Lengths are checked before a body is read, and
 //! a slow or silent peer costs only a limited time.
 
+use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, TRANSFER_ENCODING};
+use hyper::http::response::Parts;
+use hyper::{Method, Version};
+use muster_identity::http::{Connection, StreamedResponse, with_timeout};
 use muster_protocol::ids::Digest;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
+use tokio::runtime::{self, Runtime};
 
 /// Where artifacts come from.
 pub trait Source: Send {
@@ -38,30 +43,16 @@ pub enum FetchError {
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The minimum speed in bytes per second. A slower transfer is aborted.
 const MIN_SPEED: u64 = 16 << 10;
-/// The maximum length of an answer's headers.
-const HEAD_BYTES: u64 = 8 << 10;
 /// How often a request is tried before its error is returned.
 const TRIES: u32 = 3;
 
-/// An HTTP client that keeps its connection open between requests.
+/// A blocking HTTP client that keeps its connection open between requests.
+///
+/// Use and drop it on a plain thread or in `spawn_blocking`. In async code, its runtime would panic.
 pub struct Http {
     at: SocketAddr,
-    connection: Option<BufReader<Limited>>,
-}
-
-/// A connection whose reads fail after a deadline.
-struct Limited {
-    stream: TcpStream,
-    until: Instant,
-}
-
-impl Read for Limited {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if Instant::now() >= self.until {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer is too slow"));
-        }
-        self.stream.read(into)
-    }
+    /// The connection and the runtime that drives it. Dropping both closes the socket at once.
+    connection: Option<(Connection, Runtime)>,
 }
 
 impl Http {
@@ -99,55 +90,12 @@ impl Http {
     }
 
     fn once(&mut self, digest: &Digest, body: &mut Body<'_>) -> Result<(), FetchError> {
-        let failed = |source| FetchError::Connection { digest: *digest, source };
-        let wrong = |why: String| FetchError::Answer { digest: *digest, why };
-        let connection = match &mut self.connection {
-            Some(connection) => connection,
-            empty => empty.insert(connect(self.at)?),
+        let at = self.at;
+        let (connection, runtime) = match &mut self.connection {
+            Some(open) => open,
+            empty => empty.insert(connect(at).map_err(|source| FetchError::Connect { at, source })?),
         };
-        let range = match body {
-            Body::Part { first, into } => Some((*first, first.saturating_add(into.len() as u64 - 1))),
-            Body::Whole { .. } => None,
-        };
-        let mut request = format!("GET /artifact/{digest} HTTP/1.1\r\nHost: {}\r\n", self.at);
-        if let Some((first, last)) = range {
-            request.push_str(&format!("Range: bytes={first}-{last}\r\n"));
-        }
-        request.push_str("\r\n");
-        let limited = connection.get_mut();
-        limited.until = Instant::now() + TIMEOUT;
-        limited.stream.write_all(request.as_bytes()).map_err(failed)?;
-
-        let head = Head::read(connection).map_err(failed)?;
-        match (range, head.status) {
-            (Some(_), 206) | (None, 200) => (),
-            (_, status) => return Err(FetchError::Status { digest: *digest, status }),
-        }
-        let length = head.length.ok_or_else(|| wrong("it has no Content-Length".into()))?;
-        if let Some((first, last)) = range {
-            let promised = format!("bytes {first}-{last}/");
-            if !head.range.is_some_and(|range| range.starts_with(&promised)) || length != last - first + 1 {
-                return Err(wrong(format!("it has {length} bytes, or another range than requested")));
-            }
-        }
-        let too_long = |at_most| FetchError::TooLong { digest: *digest, have: length, at_most };
-        let into: &mut [u8] = match body {
-            Body::Part { into, .. } if length != into.len() as u64 => {
-                return Err(too_long(into.len() as u64));
-            }
-            Body::Part { into, .. } => into,
-            Body::Whole { at_most, into } => {
-                let fitting = usize::try_from(length).ok().filter(|_| length <= *at_most);
-                **into = vec![0; fitting.ok_or(too_long(*at_most))?];
-                into
-            }
-        };
-        connection.get_mut().until = Instant::now() + TIMEOUT + Duration::from_secs(length / MIN_SPEED);
-        connection.read_exact(into).map_err(failed)?;
-        if head.close {
-            self.connection = None;
-        }
-        Ok(())
+        runtime.block_on(download(connection, at, digest, body))
     }
 }
 
@@ -170,15 +118,98 @@ impl Source for Http {
     }
 }
 
-fn connect(at: SocketAddr) -> Result<BufReader<Limited>, FetchError> {
-    let open = || {
-        let stream = TcpStream::connect_timeout(&at, TIMEOUT)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.set_write_timeout(Some(TIMEOUT))?;
-        stream.set_nodelay(true)?;
-        Ok(BufReader::with_capacity(64 << 10, Limited { stream, until: Instant::now() + TIMEOUT }))
+fn connect(at: SocketAddr) -> io::Result<(Connection, Runtime)> {
+    let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+    Ok((runtime.block_on(with_timeout(at, TIMEOUT, Connection::plain(at)))?, runtime))
+}
+
+/// Sends one request, checks the head of the answer, and reads its body.
+async fn download(
+    connection: &mut Connection,
+    at: SocketAddr,
+    digest: &Digest,
+    body: &mut Body<'_>,
+) -> Result<(), FetchError> {
+    let failed = |source| FetchError::Connection { digest: *digest, source };
+    let wrong = |why: String| FetchError::Answer { digest: *digest, why };
+    let range = match body {
+        Body::Part { first, into } => Some((*first, first.saturating_add(into.len() as u64 - 1))),
+        Body::Whole { .. } => None,
     };
-    open().map_err(|source| FetchError::Connect { at, source })
+    let (host, bytes) = (at.to_string(), range.map(|(first, last)| format!("bytes={first}-{last}")));
+    let mut headers = vec![("host", host.as_str())];
+    headers.extend(bytes.as_deref().map(|bytes| ("range", bytes)));
+    let request = async {
+        connection.ready().await?;
+        connection.send(Method::GET, &format!("/artifact/{digest}"), &headers, Vec::new()).await
+    };
+    let mut response = with_timeout(at, TIMEOUT, request).await.map_err(|error| failed(error.into()))?;
+
+    let length = content_length(&response.head).map_err(failed)?;
+    match (range, response.head.status.as_u16()) {
+        (Some(_), 206) | (None, 200) => (),
+        (_, status) => return Err(FetchError::Status { digest: *digest, status }),
+    }
+    let length = length.ok_or_else(|| wrong("it has no Content-Length".into()))?;
+    if let Some((first, last)) = range {
+        let promised = format!("bytes {first}-{last}/");
+        let sent = response.head.headers.get(CONTENT_RANGE);
+        if !sent.is_some_and(|sent| sent.as_bytes().starts_with(promised.as_bytes()))
+            || length != last - first + 1
+        {
+            return Err(wrong(format!("it has {length} bytes, or another range than requested")));
+        }
+    }
+    let too_long = |at_most| FetchError::TooLong { digest: *digest, have: length, at_most };
+    let into: &mut [u8] = match body {
+        Body::Part { into, .. } if length != into.len() as u64 => {
+            return Err(too_long(into.len() as u64));
+        }
+        Body::Part { into, .. } => into,
+        Body::Whole { at_most, into } => {
+            let fitting = usize::try_from(length).ok().filter(|_| length <= *at_most);
+            **into = vec![0; fitting.ok_or(too_long(*at_most))?];
+            into
+        }
+    };
+    let deadline = Instant::now() + TIMEOUT + Duration::from_secs(length / MIN_SPEED);
+    read_body(&mut response, into, deadline).await.map_err(failed)
+}
+
+/// Stricter than hyper: an answer must be HTTP/1.1, and only one Content-Length may say where its body ends.
+fn content_length(head: &Parts) -> io::Result<Option<u64>> {
+    let bad = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
+    if head.version != Version::HTTP_11 {
+        return Err(bad("the answer is not HTTP/1.1"));
+    }
+    if head.headers.contains_key(TRANSFER_ENCODING) {
+        return Err(bad("the answer is chunked"));
+    }
+    let mut values = head.headers.get_all(CONTENT_LENGTH).iter();
+    let Some(value) = values.next() else { return Ok(None) };
+    if values.next().is_some() {
+        return Err(bad("Content-Length comes twice"));
+    }
+    let length = value.to_str().ok().and_then(|text| text.parse().ok());
+    length.map(Some).ok_or_else(|| bad("Content-Length is not a number"))
+}
+
+/// Fills `into`. Fails after `deadline`, or if the peer is silent for [`TIMEOUT`].
+async fn read_body(
+    response: &mut StreamedResponse,
+    mut into: &mut [u8],
+    deadline: Instant,
+) -> io::Result<()> {
+    let too_slow = || io::Error::new(io::ErrorKind::TimedOut, "the peer is too slow");
+    while !into.is_empty() {
+        if Instant::now() >= deadline {
+            return Err(too_slow());
+        }
+        let chunk = tokio::time::timeout(TIMEOUT, response.read_chunk()).await.map_err(|_| too_slow())??;
+        let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
+        into.split_off_mut(..chunk.len()).ok_or(io::ErrorKind::InvalidData)?.copy_from_slice(&chunk);
+    }
+    Ok(())
 }
 
 /// Where the body of an answer goes.
@@ -189,61 +220,10 @@ enum Body<'a> {
     Whole { at_most: u64, into: &'a mut Vec<u8> },
 }
 
-/// The status and the headers that matter here.
-#[derive(Debug, PartialEq, Eq)]
-struct Head {
-    status: u16,
-    length: Option<u64>,
-    range: Option<String>,
-    close: bool,
-}
-
-impl Head {
-    fn read(connection: &mut impl BufRead) -> io::Result<Self> {
-        let bad = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why.to_owned());
-        let mut lines = connection.take(HEAD_BYTES);
-        let mut line = || {
-            let mut line = Vec::new();
-            lines.read_until(b'\n', &mut line)?;
-            match line.strip_suffix(b"\n") {
-                Some(line) => {
-                    Ok(String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(line)).into_owned())
-                }
-                None if line.is_empty() => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
-                None => Err(bad("the headers of the answer are incomplete or too long")),
-            }
-        };
-        let first = line()?;
-        let status = first
-            .strip_prefix("HTTP/1.1 ")
-            .and_then(|rest| rest.get(..3))
-            .and_then(|status| status.parse().ok())
-            .ok_or_else(|| bad("the answer is not HTTP/1.1"))?;
-        let mut head = Self { status, length: None, range: None, close: false };
-        loop {
-            let line = line()?;
-            if line.is_empty() {
-                return Ok(head);
-            }
-            let Some((name, value)) = line.split_once(':') else { return Err(bad("a header has no colon")) };
-            let value = value.trim();
-            match name.to_ascii_lowercase().as_str() {
-                "content-length" if head.length.is_some() => return Err(bad("Content-Length comes twice")),
-                "content-length" => {
-                    head.length = Some(value.parse().map_err(|_| bad("Content-Length is not a number"))?);
-                }
-                "content-range" => head.range = Some(value.to_owned()),
-                "transfer-encoding" => return Err(bad("the answer is chunked")),
-                "connection" => head.close = value.eq_ignore_ascii_case("close"),
-                _ => (),
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
     use std::thread;
 
@@ -320,15 +300,25 @@ mod tests {
         assert_eq!(Http::new(at).whole(&Digest::of(b"hello"), 5).unwrap(), b"hello");
     }
 
-    #[test]
-    fn a_peer_that_trickles_is_left_after_the_time_that_a_slow_one_needs() {
-        let mut stream = TcpStream::connect(server(vec![b"more".to_vec()])).unwrap();
-        stream.write_all(b"\r\n").unwrap();
-        let mut slow = Limited { stream, until: Instant::now() + TIMEOUT };
-        let mut one = [0; 1];
-        slow.read_exact(&mut one).unwrap();
-        slow.until = Instant::now();
-        assert_eq!(slow.read_exact(&mut one).unwrap_err().kind(), io::ErrorKind::TimedOut);
+    #[tokio::test]
+    async fn a_peer_that_trickles_is_left_after_the_time_that_a_slow_one_needs() {
+        let read = async |deadline| {
+            let at = server(vec![b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nmore".to_vec()]);
+            let mut connection = Connection::plain(at).await.unwrap();
+            let mut response = connection.send(Method::GET, "/", &[], Vec::new()).await.unwrap();
+            read_body(&mut response, &mut [0; 4], deadline).await
+        };
+        read(Instant::now() + TIMEOUT).await.unwrap();
+        assert_eq!(read(Instant::now()).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+    }
+
+    /// A node closes the connection after each chunk of its snapshot.
+    #[tokio::test]
+    async fn a_blocking_task_can_download_from_a_server_that_closes_each_connection() {
+        let answer = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 5\r\n\r\nhello";
+        let mut http = Http::new(server(vec![answer.to_vec(); 5]));
+        let downloads = move || (0..5).try_for_each(|_| http.whole(&Digest::of(b"hello"), 5).map(drop));
+        tokio::task::spawn_blocking(downloads).await.unwrap().unwrap();
     }
 
     #[test]

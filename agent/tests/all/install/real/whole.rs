@@ -40,7 +40,7 @@ fn answer(mut stream: &TcpStream, artifacts: &BTreeMap<Digest, Vec<u8>>) -> io::
         let mut range = None;
         for line in lines.by_ref() {
             let line = line?;
-            if let Some(text) = line.strip_prefix("Range: bytes=") {
+            if let Some(text) = line.strip_prefix("range: bytes=") {
                 let (from, to) = text.split_once('-').unwrap();
                 range = Some((from.parse::<usize>().unwrap(), to.parse::<usize>().unwrap()));
             }
