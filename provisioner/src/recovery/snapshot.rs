@@ -71,8 +71,8 @@ impl FoundSnapshot {
             let length = usize::try_from(bytes - first).map_or(CHUNK, |left| left.min(CHUNK));
             let chunk = match &self.place {
                 Place::Node(from) => {
-                    let range = format!("range: bytes={first}-{}\r\n", first + length as u64 - 1);
-                    runtime.block_on(get(*from, &format!("/artifact/{digest}"), &range, length))?
+                    let range = format!("bytes={first}-{}", first + length as u64 - 1);
+                    runtime.block_on(get(*from, &format!("/artifact/{digest}"), Some(&range), length))?
                 }
                 Place::File(path) => {
                     let mut chunk = vec![0; length];

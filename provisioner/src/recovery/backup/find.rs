@@ -3,6 +3,8 @@
 //! Anybody can answer. So answers only decide the order of the downloads, and only the recovery key decides
 //! what is used. A host that lies with many addresses costs half a minute at most.
 
+use hyper::Method;
+use muster_identity::http::Connection;
 use muster_protocol::backup::{Backup, BackupError, MAX_BYTES, OpenedBackup};
 use muster_protocol::ids::Number;
 use muster_protocol::keys::SecretKey;
@@ -12,8 +14,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -113,7 +113,7 @@ pub async fn newest(claims: &BTreeMap<IpAddr, Claim>, recovery: &SecretKey) -> D
             && let Some((claimed, from)) = order.pop()
         {
             running.insert(from, claimed);
-            downloads.spawn(async move { (from, get(from, "/backup", "", MAX_BYTES).await) });
+            downloads.spawn(async move { (from, get(from, "/backup", None, MAX_BYTES).await) });
         }
         if !running.values().any(is_newer) {
             return found;
@@ -136,23 +136,17 @@ pub fn open(bytes: &[u8], recovery: &SecretKey) -> Result<OpenedBackup, Unusable
     Ok(wire::decode::<Backup>(bytes)?.open(recovery)?)
 }
 
-/// Downloads at most about `most` bytes from a node. Each line of `headers` has its end.
-pub async fn get(from: IpAddr, path: &str, headers: &str, most: usize) -> io::Result<Vec<u8>> {
-    let request = format!("GET {path} HTTP/1.0\r\nhost: muster\r\n{headers}\r\n");
-    let late = |_| Err(io::Error::other("the node is too slow"));
-    timeout(DOWNLOAD, download(from, &request, most)).await.unwrap_or_else(late)
-}
-
-async fn download(from: IpAddr, request: &str, most: usize) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect((from, HTTP_PORT)).await?;
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    let longest = most as u64 + (8 << 10);
-    stream.take(longest).read_to_end(&mut answer).await?;
-    let head = answer.windows(4).position(|four| four == b"\r\n\r\n").map(|at| at + 4);
-    let is_ok = matches!(answer.split(|byte| *byte == b' ').nth(1), Some(b"200" | b"206"));
-    match head.filter(|_| is_ok) {
-        Some(head) => Ok(answer.split_off(head)),
-        None => Err(io::Error::other("the node does not send it")),
-    }
+/// Downloads at most `most` bytes from a node. `range` is the value of a Range header.
+pub async fn get(from: IpAddr, path: &str, range: Option<&str>, most: usize) -> io::Result<Vec<u8>> {
+    let mut headers = vec![("host", "muster")];
+    headers.extend(range.map(|range| ("range", range)));
+    let download = async {
+        let mut connection = Connection::plain((from, HTTP_PORT).into()).await?;
+        let response = connection.send(Method::GET, path, &headers, Vec::new()).await?;
+        if !matches!(response.head.status.as_u16(), 200 | 206) {
+            return Err(io::Error::other("the node does not send it"));
+        }
+        Ok(response.collect(most).await?.body)
+    };
+    timeout(DOWNLOAD, download).await.unwrap_or_else(|_| Err(io::Error::other("the node is too slow")))
 }
