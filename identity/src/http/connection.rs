@@ -19,6 +19,9 @@ use tokio_rustls::TlsConnector;
 
 /// The maximum length of the status line and headers without TLS. With TLS, hyper's limit of about 400 KiB applies.
 const MAX_PLAIN_HEAD: usize = 8 << 10;
+/// The read buffer without TLS. hyper allocates it again and again during a download, and from 128 KiB on musl maps
+/// fresh pages for each allocation.
+const PLAIN_BUFFER: usize = 64 << 10;
 
 /// A connection to one peer. Dropping it closes it.
 #[derive(Debug)]
@@ -30,7 +33,9 @@ pub struct Connection {
 
 impl Connection {
     pub async fn plain(to: SocketAddr) -> Result<Self, RequestError> {
-        Self::start(to, connect(to).await?, http1::Builder::new().max_header_size(MAX_PLAIN_HEAD)).await
+        let mut options = http1::Builder::new();
+        options.max_header_size(MAX_PLAIN_HEAD).max_buf_size(PLAIN_BUFFER);
+        Self::start(to, connect(to).await?, &options).await
     }
 
     pub async fn tls(to: SocketAddr, config: Arc<ClientConfig>) -> Result<Self, RequestError> {
