@@ -9,8 +9,8 @@
 #![allow(clippy::unwrap_used, reason = "a bench that cannot run ends")]
 
 use muster_agent::disk::blockdev::BlockDevice;
+use muster_agent::image::write::Slot;
 use muster_agent::install::env::workers;
-use muster_agent::install::write::Slot;
 use muster_agent::net::fetch::{FetchError, Source};
 use muster_protocol::ids::{Arch, Digest};
 use muster_protocol::image::{FRAME_BYTES, Frame, ImageIndex, Stored};

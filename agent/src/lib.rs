@@ -22,6 +22,8 @@ pub mod update;
 pub mod disk;
 /// EFI variables and boot entries.
 pub mod efi;
+/// Writes a node image into a slot.
+pub mod image;
 
 /// Machines that keep their own system: how the agent is added to it, and removed.
 #[allow(clippy::print_stdout, clippy::print_stderr, reason = "a command at a terminal")]

@@ -3,7 +3,7 @@
 
 use crate::clock::{unix_ms, uptime_ms};
 use crate::detect;
-use crate::init::report::blank_status;
+use crate::detect::status::blank_status;
 use crate::net::find::{Beacons, ConnectionAttempts, Found};
 use crate::net::route::port_towards;
 use crate::node::adopted::boot_record;

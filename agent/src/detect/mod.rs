@@ -20,6 +20,9 @@ mod pci;
 /// Reads and cleans text from sysfs.
 mod text;
 
+/// The status of a machine of which only the hardware is known.
+pub(crate) mod status;
+
 use muster_protocol::ids::Arch;
 use muster_protocol::inventory::Inventory;
 use std::path::Path;

@@ -40,8 +40,6 @@ mod ports;
 mod ask;
 /// Decides what to do after an answer, or without one (pure).
 mod decide;
-/// The status reports for the provisioner.
-pub(crate) mod report;
 
 /// Counts failed attempts to install.
 mod attempts;

@@ -1,7 +1,8 @@
 //! Installs a machine under a signed order, as `docs/disk.md` describes. Each step can be repeated.
 //!
 //! Nothing is written before the order was verified and claimed and its disk was found. The first write is
-//! the marker. Start reading at [`run`], which lists the steps. Each has its own file.
+//! the marker. Start reading at [`run`], which lists the steps. The steps `write` and `verify` are in
+//! [`crate::image`], because the OS update shares them.
 
 /// The names of the steps, and the errors that stop them.
 pub mod failed;
@@ -15,13 +16,6 @@ pub mod claim;
 
 /// `wipe`: erases old partition tables and file systems.
 pub mod wipe;
-
-/// A worker pool that returns results in order.
-mod ordered;
-/// `verify`: reads the node image back from the disk.
-pub mod verify;
-/// `write`: writes the node image into a slot.
-pub mod write;
 
 /// `esp`: writes the boot loader and the UKI.
 pub mod esp;

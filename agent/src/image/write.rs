@@ -1,4 +1,4 @@
-//! `write`: writes the node image into a slot, frame by frame.
+//! Writes the node image into a slot, frame by frame.
 //!
 //! A frame is written only after its digest was verified. Downloading, decompressing and writing overlap.
 //! Frames are written in order, so that a resumed install can keep those at the start that are complete.

@@ -1,4 +1,4 @@
-//! `verify`: reads the node image back from the disk. Frames of this run are compared with what was written, frames of
+//! Reads the node image back from the disk. Frames of this run are compared with what was written, frames of
 //! an earlier run with the image's frame table.
 //!
 //! One thread reads from the disk, without caches. Others compute the digests.

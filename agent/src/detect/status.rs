@@ -1,7 +1,7 @@
 //! The status of a machine without a manifest. It is the same `Status` that an installed node sends.
 
+use super::cpu::memory_bytes;
 use crate::clock::uptime_ms;
-use crate::detect::cpu::memory_bytes;
 use muster_protocol::class::classify;
 use muster_protocol::ids::InstanceId;
 use muster_protocol::inventory::Inventory;

@@ -1,0 +1,9 @@
+//! Downloads a node image into a slot and verifies it. The installer and the OS update share this.
+
+/// Reads the node image back from the disk.
+pub mod verify;
+/// Writes the node image into a slot.
+pub mod write;
+
+/// A worker pool that returns results in order.
+mod ordered;
