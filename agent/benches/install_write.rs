@@ -9,7 +9,7 @@
 #![allow(clippy::unwrap_used, reason = "a bench that cannot run ends")]
 
 use muster_agent::disk::blockdev::BlockDevice;
-use muster_agent::image::write::Slot;
+use muster_agent::image::write::SlotWriter;
 use muster_agent::install::env::workers;
 use muster_agent::net::fetch::{FetchError, Source};
 use muster_protocol::ids::{Arch, Digest};
@@ -57,7 +57,7 @@ fn compare(what: &str, folder: &Path, raw: &[u8], index: &ImageIndex, blob: &[u8
         let pipeline_cpu = cpu_seconds() - cpu;
 
         let disk = fresh(folder, raw.len());
-        let slot = Slot { index, start: 0, frame: FRAME_BYTES, workers: workers() };
+        let slot = SlotWriter { index, start: 0, frame: FRAME_BYTES, workers: workers() };
         let mut device = BlockDevice::exclusive(&disk, 512).unwrap();
         let (started, cpu) = (Instant::now(), cpu_seconds());
         let written = slot.write(&mut device, &mut Memory(blob), 0, false, &mut |_| ()).unwrap();
@@ -66,7 +66,7 @@ fn compare(what: &str, folder: &Path, raw: &[u8], index: &ImageIndex, blob: &[u8
         let started = Instant::now();
         assert_eq!(slot.verify(&mut device, &written, &mut |_| ()).unwrap(), Vec::<usize>::new());
         let verify = started.elapsed().as_secs_f64();
-        let one = Slot { workers: 1, ..slot };
+        let one = SlotWriter { workers: 1, ..slot };
         let started = Instant::now();
         one.write(&mut device, &mut Memory(blob), 0, false, &mut |_| ()).unwrap();
         let single = started.elapsed().as_secs_f64();

@@ -136,6 +136,13 @@ impl Manifest {
     pub fn versions(&self) -> Versions {
         Versions { k3s: self.k3s.version.clone(), kata: self.kata.as_ref().map(|kata| kata.version.clone()) }
     }
+
+    /// The text of sshd's `authorized_keys`. Keys with control characters are skipped, because a line break would add a
+    /// second key.
+    pub fn authorized_keys_file(&self) -> String {
+        let one_line = |key: &&String| !key.chars().any(char::is_control);
+        self.authorized_keys.iter().filter(one_line).flat_map(|key| [key.as_str(), "\n"]).collect()
+    }
 }
 
 impl Wire for Manifest {

@@ -41,3 +41,18 @@ pub(crate) fn read(disk: &mut dyn Disk, offset: u64, length: usize) -> io::Resul
     disk.read_at(offset, &mut bytes)?;
     Ok(bytes)
 }
+
+#[derive(Debug, thiserror::Error)]
+pub enum ReadBackError {
+    #[error("reading or writing the disk failed")]
+    Disk(#[from] io::Error),
+    #[error("the bytes at offset {at} read back wrong; the disk may be faulty")]
+    Differs { at: u64 },
+}
+
+/// Checks that the disk has these bytes at this offset. They need not fill the last block.
+pub(crate) fn compare(disk: &mut dyn Disk, at: u64, bytes: &[u8]) -> Result<(), ReadBackError> {
+    let length = bytes.len().next_multiple_of(disk.block_bytes() as usize);
+    let back = read(disk, at, length)?;
+    if back.starts_with(bytes) { Ok(()) } else { Err(ReadBackError::Differs { at }) }
+}

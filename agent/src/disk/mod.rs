@@ -5,6 +5,8 @@ pub mod blockdev;
 /// The interface of a disk, which tests implement, too.
 pub mod device;
 
+/// The names of the files on the EFI system partition (pure).
+pub mod boot_files;
 /// Writes the GPT.
 pub mod gpt;
 /// Reads and writes the marker.

@@ -1,5 +1,4 @@
-//! `bootentry`: puts the disk first in the firmware's boot order (UEFI 2.10
-//! §3.1) and removes stale entries of ours.
+//! Puts the disk first in the firmware's boot order (UEFI 2.10 §3.1) and removes stale entries of ours.
 //!
 //! [`changes`] is pure. A machine whose EFI variables cannot be written boots
 //! from the fallback path on the ESP.
@@ -9,8 +8,8 @@ mod once;
 
 pub use once::{boot_once, is_trial_boot, remove_trial, trial_option};
 
+use crate::disk::boot_files::loader_paths;
 use crate::disk::plan::{Partition, Sizes, plan};
-use crate::install::esp::loader_paths;
 use muster_protocol::ids::Arch;
 use muster_protocol::inventory::Disk;
 use muster_protocol::marker::Marker;

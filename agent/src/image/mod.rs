@@ -1,5 +1,7 @@
 //! Downloads a node image into a slot and verifies it. The installer and the OS update share this.
 
+/// Downloads and checks the index of a node image.
+pub mod index;
 /// Reads the node image back from the disk.
 pub mod verify;
 /// Writes the node image into a slot.

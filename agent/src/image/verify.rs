@@ -4,13 +4,25 @@
 //! One thread reads from the disk, without caches. Others compute the digests.
 
 use super::ordered::ordered;
-use super::write::{Checksums, Slot, WriteError, checksum};
+use super::write::{Checksums, SlotWriter, WriteError, checksum};
 use crate::disk::device::Disk;
 use crate::disk::survey::is_zero;
 use muster_protocol::ids::Digest;
 use muster_protocol::image::Stored;
 
-impl Slot<'_> {
+#[derive(Debug, thiserror::Error)]
+#[error("{count} frames of the node image read back wrong, the first is {first}; the disk may be faulty")]
+pub struct Unverified {
+    count: usize,
+    first: usize,
+}
+
+/// Turns the wrong frames that [`SlotWriter::verify`] has found into an error.
+pub(crate) fn check_none_wrong(wrong: &[usize]) -> Result<(), Unverified> {
+    wrong.first().map_or(Ok(()), |first| Err(Unverified { count: wrong.len(), first: *first }))
+}
+
+impl SlotWriter<'_> {
     /// Reads every frame back and returns the wrong ones.
     pub fn verify(
         &self,

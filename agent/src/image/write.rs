@@ -24,8 +24,8 @@ pub enum WriteError {
     Disk { frame: usize, source: io::Error },
 }
 
-/// One image in one slot.
-pub struct Slot<'a> {
+/// Writes one image into one slot, and verifies it.
+pub struct SlotWriter<'a> {
     pub index: &'a ImageIndex,
     /// The offset of the slot on the disk.
     pub start: u64,
@@ -36,7 +36,7 @@ pub struct Slot<'a> {
 
 /// A checksum for each frame of this run whose digest was right. It finds what a disk gets wrong. A second SHA-256 would
 /// take longer than everything else on a machine without instructions for it.
-pub(super) type Checksums = BTreeMap<usize, u64>;
+pub(crate) type Checksums = BTreeMap<usize, u64>;
 
 /// Every step is invertible, so one wrong word always changes the result.
 pub(super) fn checksum(raw: &[u8]) -> u64 {
@@ -49,7 +49,7 @@ pub(super) fn checksum(raw: &[u8]) -> u64 {
 /// The number of a frame, and its bytes unless they are all zero.
 type Ready = (usize, Option<Vec<u8>>);
 
-impl Slot<'_> {
+impl SlotWriter<'_> {
     /// Writes every frame from `first` on. If the disk seems empty (`blank`), frames of zeros are skipped;
     /// `verify` checks them later. `progress` gets the number of bytes done so far.
     pub fn write(

@@ -32,7 +32,7 @@ impl Attempts {
 mod tests {
     use super::*;
     use crate::install::choose::DiskRefusal;
-    use crate::install::run::{Cause, Step};
+    use crate::install::failed::{Cause, Step};
     use crate::testing::Cluster;
 
     #[test]

@@ -20,6 +20,7 @@ use crate::log::Log;
 use crate::state::{Numbers, Root};
 use crate::talk::Provisioner;
 use anyhow::Context;
+use muster_protocol::build_id::{self, BuildId};
 use muster_protocol::class::{Class, classify};
 use muster_protocol::hello::Hello;
 use muster_protocol::ids::{Digest, InstanceId, Mac, Number};
@@ -74,7 +75,7 @@ impl Machine {
             boot: InstanceId([0; 8]),
             coldplug: Coldplug::new(&kernel),
             kernel,
-            build_id: super::trial::build_id(),
+            build_id: read_build_id(),
             is_guarded: false,
             power_button: PowerButton::default(),
             trust: None,
@@ -246,4 +247,9 @@ impl Machine {
             reason: self.failure.clone().or_else(|| self.reason.clone()),
         }
     }
+}
+
+/// The build ID of this boot image.
+fn read_build_id() -> Option<Digest> {
+    BuildId::find(&std::fs::read(Path::new("/").join(build_id::FILE)).ok()?).map(|build| build.id)
 }

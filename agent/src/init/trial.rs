@@ -8,14 +8,7 @@ use crate::state::Root;
 use crate::update::decide::{due, start};
 use crate::update::guard::{self, Heartbeat};
 use anyhow::{Context, ensure};
-use muster_protocol::build_id::{self, BuildId};
-use muster_protocol::ids::Digest;
 use std::path::Path;
-
-/// The build ID of this boot image.
-pub(super) fn build_id() -> Option<Digest> {
-    BuildId::find(&std::fs::read(Path::new("/").join(build_id::FILE)).ok()?).map(|build| build.id)
-}
 
 pub(super) fn mount_variables(machine: &mut Machine) -> anyhow::Result<()> {
     machine.coldplug.load("efivarfs");

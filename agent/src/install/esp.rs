@@ -3,10 +3,11 @@
 //! Without its first 4 KiB, the partition is no file system. They are erased first, and written last, after
 //! everything else was read back. So the firmware never starts an incomplete boot loader.
 
-use crate::disk::device::{CHUNK, Disk};
+use crate::disk::boot_files::loader_paths;
+use crate::disk::device::{CHUNK, Disk, ReadBackError, compare};
 use crate::disk::plan::Partition;
 use muster_protocol::fat::{self, Fat, FatError};
-use muster_protocol::ids::{Arch, Digest};
+use muster_protocol::ids::Arch;
 use std::io;
 
 /// No menu, and no editor, because it would let anybody at the console change the kernel command line.
@@ -18,26 +19,8 @@ pub enum EspError {
     Layout(#[from] FatError),
     #[error("reading or writing the disk failed")]
     Disk(#[from] io::Error),
-    #[error("the bytes at offset {at} read back wrong; the disk may be faulty")]
-    ReadBack { at: u64 },
-}
-
-/// The UKI's file name: the kernel release and the start of its digest. Characters that FAT does not allow
-/// become `_`. So does `+` (Debian's releases have one),
-/// because systemd-boot would read a boot counter after it.
-pub fn uki_name(kernel_release: &str, uki: &Digest) -> String {
-    let plain = |c: char| if c.is_ascii_alphanumeric() || "-._".contains(c) { c } else { '_' };
-    let release: String = kernel_release.chars().take(64).map(plain).collect();
-    let digest = uki.to_string();
-    format!("muster-{release}-{}", digest.get(..8).unwrap_or(&digest))
-}
-
-/// The loader's fallback path, which firmware looks for (UEFI 2.10 §3.5.1.1), and systemd-boot's own path.
-pub fn loader_paths(arch: Arch) -> [&'static str; 2] {
-    match arch {
-        Arch::X86_64 => ["EFI/BOOT/BOOTX64.EFI", "EFI/systemd/systemd-bootx64.efi"],
-        Arch::Aarch64 => ["EFI/BOOT/BOOTAA64.EFI", "EFI/systemd/systemd-bootaa64.efi"],
-    }
+    #[error(transparent)]
+    ReadBack(#[from] ReadBackError),
 }
 
 /// The files for the ESP.
@@ -134,22 +117,9 @@ fn write_padded(disk: &mut dyn Disk, at: u64, bytes: &[u8]) -> io::Result<()> {
     disk.write_at(at, &padded)
 }
 
-pub(crate) fn compare(disk: &mut dyn Disk, at: u64, bytes: &[u8]) -> Result<(), EspError> {
-    let mut back = vec![0; bytes.len().next_multiple_of(disk.block_bytes() as usize)];
-    disk.read_at(at, &mut back)?;
-    if back.starts_with(bytes) { Ok(()) } else { Err(EspError::ReadBack { at }) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_uki_name_has_no_sign_that_counts_boots() {
-        let name = uki_name("6.12.48+deb13-amd64", &Digest([0x12; 32]));
-        assert_eq!(name, "muster-6.12.48_deb13-amd64-12121212");
-        assert_eq!(uki_name("../../x", &Digest([0; 32])), "muster-.._.._x-00000000");
-    }
 
     #[test]
     fn both_architectures_have_their_names() {

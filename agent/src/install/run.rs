@@ -7,21 +7,22 @@
 
 use super::choose::{self, Begin, Candidate, DiskRefusal};
 use super::claim::{self, ClaimedOrder};
-use super::failed::ImageError;
-/// The error that [`run`] returns.
-pub use super::failed::{Cause, Failed, Step};
+use super::failed::{Cause, Failed, Step};
 use super::mkdata::DataError;
 use super::seed::{SeedFile, seeds};
 use super::{esp, wipe};
+use crate::disk::boot_files::uki_name;
 use crate::disk::device::Disk;
 use crate::disk::plan::{Partition, Plan, Sizes, plan};
 use crate::disk::survey::survey;
 use crate::disk::{gpt, marker, owner};
 use crate::efi::bootentry::{self, Variables};
-use crate::image::write;
+use crate::image::index::{ImageError, Unusable, fetch_index, new_slot};
+use crate::image::verify::check_none_wrong;
+use crate::image::write::{Checksums, SlotWriter};
 use crate::net::fetch::Source;
 use muster_protocol::build_id::BuildId;
-use muster_protocol::ids::{Arch, Digest};
+use muster_protocol::ids::Arch;
 use muster_protocol::image::{ImageIndex, Stored};
 use muster_protocol::keys::SecretKey;
 use muster_protocol::marker::{Marker, MarkerState, Slot};
@@ -30,11 +31,7 @@ use muster_protocol::signed::{Trust, Verified};
 use muster_protocol::status::{Progress, Stage};
 use muster_protocol::sync::{Claim, ClaimAnswer};
 use muster_protocol::system::SystemId;
-use muster_protocol::wire;
 use std::io;
-
-/// How often PID 1 tries to boot a new slot. The node service marks the slot as good after a successful boot.
-const TRIES: u8 = 3;
 
 /// What to install.
 pub struct Job<'a> {
@@ -133,7 +130,7 @@ fn write_all(
     steps.run(Step::Partition, env, |_, _| gpt::write(disk, plan).map(with_bytes).map_err(Cause::Disk))?;
 
     let slot =
-        write::Slot { index, start: plan.slots[0].bytes.start, frame: job.sizes.frame, workers: job.workers };
+        SlotWriter { index, start: plan.slots[0].bytes.start, frame: job.sizes.frame, workers: job.workers };
     let written = steps.run(Step::Write, env, |env, progress| write(&slot, begin, disk, env, progress))?;
     steps.run(Step::Verify, env, |_, progress| verify(&slot, begin, disk, &written, progress))?;
     let mut build_id = None;
@@ -158,30 +155,13 @@ fn write_all(
     Ok(marker_of(job, MarkerState::Installed, [Some(slot), None]))
 }
 
-/// What the marker says about a system that was just written.
-pub(crate) fn new_slot(system: SystemId, index: &ImageIndex, build_id: Option<Digest>) -> Slot {
-    Slot {
-        image: system.image,
-        uki: system.uki,
-        uki_name: esp::uki_name(&index.kernel_release, &system.uki),
-        kernel_release: index.kernel_release.clone(),
-        written: 1,
-        tries_left: TRIES,
-        good: false,
-        // The marker has little room.
-        version: Some(index.version.chars().filter(|c| (' '..='~').contains(c)).take(64).collect()),
-        built_at: index.built_at,
-        build_id,
-    }
-}
-
 fn write(
-    slot: &write::Slot<'_>,
+    slot: &SlotWriter<'_>,
     begin: Begin,
     disk: &mut dyn Disk,
     env: &mut dyn Env,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<StepResult<write::Checksums>, Cause> {
+) -> Result<StepResult<Checksums>, Cause> {
     let total = slot.index.raw_bytes;
     let (first, blank) = match begin {
         Begin::Fresh { blank } => (0, blank),
@@ -194,10 +174,10 @@ fn write(
 }
 
 fn verify(
-    slot: &write::Slot<'_>,
+    slot: &SlotWriter<'_>,
     begin: Begin,
     disk: &mut dyn Disk,
-    written: &write::Checksums,
+    written: &Checksums,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<StepResult<()>, Cause> {
     let total = slot.index.raw_bytes;
@@ -210,10 +190,8 @@ fn verify(
         slot.write_zeros(disk, &wrong).map_err(Cause::Write)?;
         wrong = slot.verify(disk, written, &mut progress).map_err(Cause::Write)?;
     }
-    match wrong.first() {
-        None => Ok(with_bytes(total)),
-        Some(first) => Err(Cause::Unverified { count: wrong.len(), first: *first }),
-    }
+    check_none_wrong(&wrong)?;
+    Ok(with_bytes(total))
 }
 
 fn take(job: &Job<'_>, env: &mut dyn Env) -> Result<ClaimedOrder, Cause> {
@@ -273,39 +251,13 @@ fn resume(job: &Job<'_>, disk: &mut dyn Disk, new: &Plan, taken: bool) -> io::Re
     Ok((!owner::is_other(disk, &old)?).then_some(Begin::Fresh { blank: false }))
 }
 
-/// The largest accepted frame table of an image. A full slot of 8 GiB needs 100 KiB.
-const INDEX_BYTES: u64 = 1 << 20;
-
-/// Downloads the image's frame table and checks that the image fits, before anything is written.
-pub(crate) fn image_index(
-    source: &mut dyn Source,
-    digest: &Digest,
-    arch: Arch,
-    sizes: &Sizes,
-) -> Result<ImageIndex, Cause> {
-    let bytes = source
-        .whole(digest, INDEX_BYTES)
-        .map_err(|source| Cause::Fetch { what: "the node image's frame table", source })?;
-    let image = |error| Cause::Image(error);
-    let index: ImageIndex = wire::decode(&bytes).map_err(ImageError::Undecodable).map_err(image)?;
-    index.check(sizes.frame).map_err(ImageError::Bad).map_err(image)?;
-    if index.arch != arch {
-        return Err(image(ImageError::OtherArch { image: index.arch, machine: arch }));
-    }
-    if index.raw_bytes > sizes.slot {
-        return Err(image(ImageError::TooLarge { image: index.raw_bytes, slot: sizes.slot }));
-    }
-    Ok(index)
-}
-
 /// The image's frame table and the UKI's name, if both fit.
 fn image(job: &Job<'_>, env: &mut dyn Env, plan: &Plan) -> Result<(ImageIndex, String), Cause> {
     let order = job.order.get();
-    let index = image_index(env.source(), &order.image, job.arch, &job.sizes)?;
-    let uki_name = esp::uki_name(&index.kernel_release, &order.uki);
+    let index = fetch_index(env.source(), &order.image, job.arch, &job.sizes)?;
+    let uki_name = uki_name(&index.kernel_release, &order.uki);
     esp::fits(&plan.esp, plan.block_bytes, &uki_name, order.loader_bytes, order.uki_bytes)
-        .map_err(ImageError::Boot)
-        .map_err(Cause::Image)?;
+        .map_err(|error| ImageError::from(Unusable::Boot(error)))?;
     Ok((index, uki_name))
 }
 

@@ -5,7 +5,6 @@
 use super::claim::ClaimedOrder;
 use muster_protocol::ids::Digest;
 use muster_protocol::keys::{PublicKey, SecretKey};
-use muster_protocol::manifest::Manifest;
 use muster_protocol::signed::Trust;
 use muster_protocol::wire;
 use std::fmt;
@@ -37,6 +36,7 @@ pub fn seeds(claimed: &ClaimedOrder, trust: &Trust, key: &SecretKey) -> Vec<Seed
     let folder = |path, mode| SeedFile { path, mode, what: Content::Folder };
     let file =
         |path, mode, bytes: Vec<u8>| SeedFile { path, mode, what: Content::File(Zeroizing::new(bytes)) };
+    let authorized_keys = claimed.manifest.get().authorized_keys_file();
     vec![
         folder("lib", 0o755),
         folder("lib/muster", 0o755),
@@ -46,7 +46,7 @@ pub fn seeds(claimed: &ClaimedOrder, trust: &Trust, key: &SecretKey) -> Vec<Seed
         file("lib/muster/roster", 0o644, claimed.signed_roster.clone()),
         file("lib/muster/machine-id", 0o444, machine_id(&key.public()).into_bytes()),
         folder("lib/muster/ssh", 0o700),
-        file("lib/muster/ssh/authorized_keys", 0o600, authorized_keys(claimed.manifest.get()).into_bytes()),
+        file("lib/muster/ssh/authorized_keys", 0o600, authorized_keys.into_bytes()),
         folder("lib/muster/etc-rancher", 0o755),
         folder("lib/muster/gate", 0o700),
         folder("lib/muster/k3s", 0o755),
@@ -68,12 +68,6 @@ fn machine_id(key: &PublicKey) -> String {
     let mut text: String = id.iter().map(|byte| format!("{byte:02x}")).collect();
     text.push('\n');
     text
-}
-
-/// One key per line. Keys with control characters are skipped, because a line break would add a second key.
-pub(crate) fn authorized_keys(manifest: &Manifest) -> String {
-    let one_line = |key: &&String| !key.chars().any(char::is_control);
-    manifest.authorized_keys.iter().filter(one_line).map(|key| format!("{key}\n")).collect()
 }
 
 #[cfg(test)]

@@ -10,8 +10,9 @@ use crate::disk::marker::{read_marker, write_both};
 use crate::disk::owner;
 use crate::disk::plan::{Plan, Sizes, plan};
 use crate::efi::bootentry::{self, Variables};
-use crate::image::write;
-use crate::install::run::{Cause, image_index, new_slot};
+use crate::image::index::{fetch_index, new_slot};
+use crate::image::verify::check_none_wrong;
+use crate::image::write::SlotWriter;
 use crate::net::fetch::Source;
 use anyhow::{Context, bail, ensure};
 use muster_protocol::build_id::BuildId;
@@ -93,7 +94,7 @@ impl<'a> SystemDisk<'a> {
         if id(running.slot(&self.marker)?) == to || running.other(&self.marker).is_some_and(is_there) {
             return Ok(());
         }
-        let index = image_index(source, &to.image, self.facts.arch, &self.facts.sizes)?;
+        let index = fetch_index(source, &to.image, self.facts.arch, &self.facts.sizes)?;
         let (build, uki) = self.boot_image(to.uki, uki_bytes, source)?;
         ensure!(
             build.kernel_release == index.kernel_release,
@@ -142,15 +143,12 @@ impl<'a> SystemDisk<'a> {
     ) -> anyhow::Result<()> {
         let start = self.plan.slots[self.facts.running.other_index()].bytes.start;
         // One thread, because the node's pods need the processors and the memory.
-        let root = write::Slot { index, start, frame: self.facts.sizes.frame, workers: 0 };
+        let root = SlotWriter { index, start, frame: self.facts.sizes.frame, workers: 0 };
         let mut report = |step, done| report(&self.marker, progress(step, done, index.raw_bytes));
         let first = root.complete_frames(self.disk)?;
         let written = root.write(self.disk, source, first, false, &mut |done| report("write", done))?;
         let wrong = root.verify(self.disk, &written, &mut |done| report("verify", done))?;
-        match wrong.first() {
-            Some(first) => Err(Cause::Unverified { count: wrong.len(), first: *first }.into()),
-            None => Ok(()),
-        }
+        Ok(check_none_wrong(&wrong)?)
     }
 
     /// Checks that the node can switch to this system, and verifies its boot image. Writes nothing.

@@ -10,10 +10,9 @@ use crate::disk::plan::Sizes;
 use crate::efi::bootentry::Variables;
 use crate::efi::efivars::{Efivars, GLOBAL};
 use crate::net::fetch::Http;
-use crate::node::boot_info::MachineInfo;
-use crate::state::Root;
+use crate::state::{BootRecord, Root};
 use anyhow::{Context, bail};
-use muster_protocol::ids::ClusterId;
+use muster_protocol::ids::{Arch, ClusterId};
 use muster_protocol::marker::{Marker, Trial};
 use muster_protocol::status::Progress;
 use muster_protocol::system::{SystemId, SystemsSeen};
@@ -45,13 +44,13 @@ pub(crate) fn lock_marker() -> MutexGuard<'static, ()> {
 
 impl Systems {
     /// `None` if Muster has not installed this machine.
-    pub(crate) fn read(root: &Root, machine: &MachineInfo, cluster: ClusterId) -> Option<Self> {
-        let (boot, slot) = (machine.boot.boot, machine.boot.slot.as_ref()?);
+    pub(crate) fn read(root: &Root, record: &BootRecord, arch: Arch, cluster: ClusterId) -> Option<Self> {
+        let (boot, slot) = (record.boot, record.slot.as_ref()?);
         let running = Running { boot, index: slot.index, image: slot.image, build_id: slot.build_id };
         let systems = Self {
             root: root.clone(),
             disk: slot.disk.clone(),
-            facts: Facts { cluster, arch: machine.arch, sizes: Sizes::STANDARD, running },
+            facts: Facts { cluster, arch, sizes: Sizes::STANDARD, running },
             has_variables: Efivars::at(root.as_path(), GLOBAL).is_some_and(|all| all.is_writable()),
             known: Arc::default(),
         };

@@ -3,7 +3,7 @@
 //! The kernel's driver is not used, because it does not promise in which order it writes. Here, contents and tables are on
 //! the disk before an entry names them. So a power cut only leaves unused clusters, which the next change frees.
 
-use crate::disk::device::{CHUNK, Disk, read};
+use crate::disk::device::{CHUNK, Disk, compare, read};
 use crate::disk::plan::Partition;
 use anyhow::{Context, bail, ensure};
 use muster_protocol::fat::{END, Geometry};
@@ -165,7 +165,7 @@ impl<'a> Volume<'a> {
             self.table[*cluster as usize] = *next;
         }
         self.write_tables()?;
-        pieces.into_iter().try_for_each(|(at, piece)| self.compare(at, piece))?;
+        pieces.into_iter().try_for_each(|(at, piece)| compare(self.disk, at, piece))?;
         Ok(first)
     }
 
@@ -179,7 +179,7 @@ impl<'a> Volume<'a> {
         change(&mut sector)?;
         self.disk.write_at(at, &sector)?;
         self.disk.flush()?;
-        self.compare(at, &sector)
+        Ok(compare(self.disk, at, &sector)?)
     }
 
     /// Writes the part of each table that differs. Entries of existing files stay the same, so a torn write does no harm.
@@ -205,11 +205,7 @@ impl<'a> Volume<'a> {
             info[488..492].copy_from_slice(&free.to_le_bytes());
             Ok(())
         })?;
-        written.into_iter().try_for_each(|(at, part)| self.compare(at, &part))
-    }
-
-    fn compare(&mut self, at: u64, bytes: &[u8]) -> anyhow::Result<()> {
-        Ok(crate::install::esp::compare(self.disk, at, bytes)?)
+        Ok(written.into_iter().try_for_each(|(at, part)| compare(self.disk, at, &part))?)
     }
 
     fn free(&self) -> impl Iterator<Item = u32> {

@@ -1,7 +1,6 @@
 //! Writes hosts, resolv.conf and SSH keys from the manifest and the lease. On an adopted machine, only the names of
 //! the servers.
 
-use crate::install::seed::authorized_keys;
 use crate::node::adopted::hosts;
 use crate::node::adopted::journal::Journal;
 use crate::node::k3s::gate::config::registration;
@@ -28,7 +27,7 @@ pub(super) fn write(root: &Root, manifest: &Manifest, boot: &BootRecord) -> Resu
     if !dns.is_empty() || !root.exists(RESOLV) {
         root.write_if_other(RESOLV, resolv(dns).as_bytes(), 0o644)?;
     }
-    root.write_if_other(AUTHORIZED_KEYS, authorized_keys(manifest).as_bytes(), 0o600)?;
+    root.write_if_other(AUTHORIZED_KEYS, manifest.authorized_keys_file().as_bytes(), 0o600)?;
     Ok(())
 }
 

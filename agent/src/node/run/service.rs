@@ -225,7 +225,12 @@ async fn start(options: &ServiceOptions) -> anyhow::Result<(Service, Trust)> {
         clocks: Samples::default(),
         uplink: Uplink::new(options.provisioner.or(machine.boot.provisioner), machine.boot.http_port),
         command_log: CommandLog::default(),
-        system: system::SystemWatch::new(Systems::read(&root, &machine, local.trust.cluster)),
+        system: system::SystemWatch::new(Systems::read(
+            &root,
+            &machine.boot,
+            machine.arch,
+            local.trust.cluster,
+        )),
         running: None,
         own: watch::Sender::default(),
         is_switching: false,

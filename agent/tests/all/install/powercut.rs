@@ -8,10 +8,10 @@
 use super::disk::{Kept, MemoryDisk, Random};
 use super::lab::{Lab, OrderState};
 use super::world::{CLUSTER, World, marker, noise, number};
+use muster_agent::disk::boot_files::loader_paths;
 use muster_agent::disk::marker::{read_marker, write_both};
 use muster_agent::disk::plan;
 use muster_agent::disk::survey::survey;
-use muster_agent::install::esp;
 use muster_agent::install::mkdata;
 use muster_protocol::ids::Arch;
 use muster_protocol::marker::{LENGTH, Marker, MarkerState, OFFSET};
@@ -367,5 +367,5 @@ fn the_small_layout_has_the_shape_of_the_real_one() {
     for (small, real) in small.parts().into_iter().zip(real.parts()) {
         assert_eq!((small.name, small.guid, small.kind), (real.name, real.guid, real.kind));
     }
-    assert_eq!(esp::loader_paths(Arch::X86_64)[0], "EFI/BOOT/BOOTX64.EFI");
+    assert_eq!(loader_paths(Arch::X86_64)[0], "EFI/BOOT/BOOTX64.EFI");
 }
