@@ -3,6 +3,13 @@
 use super::device::{Disk, read};
 use muster_protocol::marker::{COPY_BYTES, COPY_STRIDE, LENGTH, Marker, OFFSET};
 use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// A task of the node service holds this lock from reading the marker until it has written its change.
+pub(crate) fn lock_marker() -> MutexGuard<'static, ()> {
+    static MARKER: Mutex<()> = Mutex::new(());
+    MARKER.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Reads the newer valid copy. If one copy is valid, the other may be unreadable. Otherwise a read error is
 /// returned, because an unreadable disk must not count as one without a marker.
@@ -11,11 +18,16 @@ pub fn read_marker(disk: &mut dyn Disk) -> io::Result<Option<Marker>> {
     Ok(newest(&copies).cloned())
 }
 
-/// Writes one copy and flushes. The caller must have raised `sequence`, which also selects the copy.
-pub fn write_marker(disk: &mut dyn Disk, marker: &Marker) -> io::Result<()> {
+/// Overwrites the older copy and flushes, so a power cut leaves either this marker or the one before it. Every write of a
+/// marker goes through here.
+///
+/// `changed` must have the sequence of the newer copy on the disk. Returns it with its new sequence.
+pub fn write_one(disk: &mut dyn Disk, changed: Marker) -> io::Result<Marker> {
+    let marker = Marker { sequence: changed.sequence + 1, ..changed };
     let copy = marker.to_copy().map_err(io::Error::other)?;
     disk.write_at(marker.offset(), &copy)?;
-    disk.flush()
+    disk.flush()?;
+    Ok(marker)
 }
 
 /// Writes this marker to both copies, unless they already have the same contents, and returns the newer copy.
@@ -31,8 +43,8 @@ pub fn write_both(disk: &mut dyn Disk, wanted: &Marker) -> io::Result<Marker> {
         if let (Some(newest), true) = (newest, copies.iter().all(settled)) {
             return Ok(newest.clone());
         }
-        let sequence = newest.map_or(1, |newest| newest.sequence + 1);
-        write_marker(disk, &Marker { sequence, ..wanted.clone() })?;
+        let sequence = newest.map_or(0, |newest| newest.sequence);
+        write_one(disk, Marker { sequence, ..wanted.clone() })?;
     }
     Err(io::Error::other("the marker reads back wrong after writing; the disk may be faulty"))
 }

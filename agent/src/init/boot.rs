@@ -83,7 +83,7 @@ fn mount_slot(machine: &mut Machine, slot: usize, is_trial: bool) -> anyhow::Res
     let good = own_disk.marker.slots.get(slot).and_then(Option::as_ref).is_some_and(|slot| slot.good);
     if !good && !is_trial {
         // A disk that can no longer be written may still boot, and a running node can report the fault.
-        if let Err(error) = own_disk.write_marker(|marker| spend_try(marker, slot)) {
+        if let Err(error) = own_disk.change_marker(|marker| spend_try(marker, slot)) {
             tracing::error!("cannot count this boot try: {error:#}");
         }
     }

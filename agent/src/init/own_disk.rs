@@ -5,7 +5,7 @@ use super::timeline::timed;
 use super::{fsck, key};
 use crate::detect::disks::{self, partition};
 use crate::disk::blockdev::BlockDevice;
-use crate::disk::marker::read_marker;
+use crate::disk::marker::{read_marker, write_one};
 use crate::disk::owner;
 use crate::disk::plan::Sizes;
 use anyhow::Context;
@@ -15,9 +15,7 @@ use muster_protocol::keys::Fingerprint;
 use muster_protocol::marker::{Marker, MarkerState};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::cmp::Reverse;
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// The data partition is mounted at `var` below this folder,
@@ -65,18 +63,12 @@ impl OwnDisk {
         Ok(())
     }
 
-    /// Writes a changed marker.
-    /// The installer's exclusive open would fail here, because the data partition is mounted.
-    pub(super) fn write_marker(&mut self, change: impl FnOnce(&mut Marker)) -> anyhow::Result<()> {
+    /// Changes the marker on the disk. After an error, `self.marker` is unchanged.
+    pub(super) fn change_marker(&mut self, change: impl FnOnce(&mut Marker)) -> anyhow::Result<()> {
         let mut marker = self.marker.clone();
-        marker.sequence += 1;
         change(&mut marker);
-        let copy = marker.to_copy()?;
-        let disk =
-            File::options().write(true).open(self.disk()).context("opening the disk for its marker")?;
-        disk.write_all_at(&copy, marker.offset()).context("writing the marker")?;
-        disk.sync_all().context("flushing the marker")?;
-        self.marker = marker;
+        let mut disk = BlockDevice::shared(&self.disk()).context("opening the disk for its marker")?;
+        self.marker = write_one(&mut disk, marker).context("writing the marker")?;
         Ok(())
     }
 }
@@ -177,6 +169,8 @@ mod tests {
     use crate::testing::{Cluster, Scratch, a_marker, sample, scratch};
     use muster_protocol::ids::Number;
     use muster_protocol::signed::Trust;
+    use std::fs::File;
+    use std::os::unix::fs::FileExt;
 
     const CLUSTER: ClusterId = ClusterId([9; 16]);
 
@@ -306,6 +300,20 @@ mod tests {
         put(&root, 0, &[0; 1024]);
         put(&root, 0x438, b"\x53\xef");
         assert_eq!(own_disk(&root), None, "a file system on the whole disk");
+    }
+
+    #[test]
+    fn a_changed_marker_replaces_the_older_copy() {
+        let (root, _) = installed_machine();
+        let find = || choose(markers(&root.path("/")), CLUSTER).unwrap();
+        let before = find().marker;
+        // An absolute name replaces `/dev`.
+        let mut own_disk = OwnDisk { name: root.path("/dev/sda").to_str().unwrap().into(), ..find() };
+        own_disk.change_marker(|marker| marker.reinstall_pending = true).unwrap();
+        assert_eq!(find().marker, Marker { sequence: 2, reinstall_pending: true, ..before.clone() });
+        assert_eq!(find().marker, own_disk.marker);
+        put(&root, own_disk.marker.offset(), b"torn");
+        assert_eq!(find().marker, before);
     }
 
     #[test]

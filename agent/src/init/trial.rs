@@ -36,7 +36,7 @@ pub(super) fn begin(machine: &mut Machine) -> anyhow::Result<Option<usize>> {
         return Ok(None);
     };
     let (index, ready_within_s, boot) = (trial.index, trial.ready_within_s, machine.boot);
-    if let Err(error) = own_disk.write_marker(|marker| start(marker, boot)) {
+    if let Err(error) = own_disk.change_marker(|marker| start(marker, boot)) {
         // Nothing would end the trials of a system that does not start.
         tracing::error!("cannot note the trial in the marker, so the old system boots: {error:#}");
         own_disk.marker.trial = None;

@@ -5,7 +5,7 @@ use super::disk::{Facts, NO_VARIABLES, SystemDisk};
 use crate::detect::disks::partition;
 use crate::disk::blockdev::BlockDevice;
 use crate::disk::busy::in_use;
-use crate::disk::marker::read_marker;
+use crate::disk::marker::{lock_marker, read_marker};
 use crate::disk::plan::Sizes;
 use crate::efi::bootentry::Variables;
 use crate::efi::efivars::{Efivars, GLOBAL};
@@ -34,12 +34,6 @@ pub(crate) struct Systems {
 struct Known {
     marker: Option<Marker>,
     step: Option<Progress>,
-}
-
-/// Only one task at a time may change the marker.
-pub(crate) fn lock_marker() -> MutexGuard<'static, ()> {
-    static MARKER: Mutex<()> = Mutex::new(());
-    MARKER.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Systems {

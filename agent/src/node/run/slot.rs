@@ -3,14 +3,11 @@
 //! lose the file (`docs/decisions/0007-a-uki-without-a-counter.md`).
 
 use crate::disk::blockdev::BlockDevice;
-use crate::disk::marker::read_marker;
+use crate::disk::marker::{lock_marker, read_marker, write_one};
 use crate::state::BootedSlot;
-use crate::update::machine::lock_marker;
 use anyhow::{Context, ensure};
 use muster_protocol::ids::ClusterId;
 use muster_protocol::marker::Marker;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 
 /// Marks the slot as good, unless it already is. Also clears `reinstall_pending`, because this system runs.
 pub(super) fn mark_good(cluster: ClusterId, booted: &BootedSlot) -> anyhow::Result<()> {
@@ -20,8 +17,7 @@ pub(super) fn mark_good(cluster: ClusterId, booted: &BootedSlot) -> anyhow::Resu
 /// The next boot waits longer for an answer of the provisioner, because a reinstall was ordered.
 pub(super) fn expect_reinstall(cluster: ClusterId, booted: &BootedSlot) -> anyhow::Result<()> {
     change(cluster, booted, |marker| {
-        let next = Marker { reinstall_pending: true, sequence: marker.sequence + 1, ..marker.clone() };
-        (!marker.reinstall_pending).then_some(next)
+        (!marker.reinstall_pending).then(|| Marker { reinstall_pending: true, ..marker.clone() })
     })
 }
 
@@ -41,10 +37,7 @@ fn change(
     let is_trial = marker.trial.as_ref().is_some_and(|trial| trial.index == booted.index);
     ensure!(is_trial || marker.slot(booted.index).is_some(), missing());
     let Some(next) = next(&marker) else { return Ok(()) };
-    // The installer's exclusive open would fail, because this disk's partitions are mounted.
-    let copy = next.to_copy()?;
-    let file = File::options().write(true).open(disk).with_context(failed)?;
-    file.write_all_at(&copy, next.offset()).and_then(|()| file.sync_all()).with_context(failed)
+    BlockDevice::shared(disk).and_then(|mut disk| write_one(&mut disk, next)).map(drop).with_context(failed)
 }
 
 /// The marker to write, or `None` if nothing has to change.
@@ -56,7 +49,6 @@ fn with_good_slot(marker: &Marker, index: usize) -> Option<Marker> {
     }
     slot.good = true;
     next.reinstall_pending = false;
-    next.sequence += 1;
     Some(next)
 }
 
@@ -69,7 +61,6 @@ mod tests {
     #[test]
     fn the_booted_slot_is_marked_good_once() {
         let next = with_good_slot(&a_marker(), 0).unwrap();
-        assert_eq!(next.sequence, 2);
         assert!(next.slots[0].as_ref().unwrap().good);
         assert_eq!(with_good_slot(&next, 0), None);
         assert_eq!(with_good_slot(&a_marker(), 1), None);
@@ -84,18 +75,15 @@ mod tests {
             BootedSlot { disk: root.path("/disk"), index: 0, image: Digest([1; 32]), build_id: None };
         let refused = mark_good(ClusterId([9; 16]), &booted);
         assert!(refused.unwrap_err().to_string().contains("has no marker"));
-        let copy = a_marker().to_copy().unwrap();
-        let disk = File::options().write(true).open(root.path("/disk")).unwrap();
-        disk.write_all_at(&copy, a_marker().offset()).unwrap();
+        let mut disk = BlockDevice::shared(&booted.disk).unwrap();
+        write_one(&mut disk, Marker { sequence: 0, ..a_marker() }).unwrap();
         let other_cluster = mark_good(ClusterId([1; 16]), &booted);
         assert!(other_cluster.unwrap_err().to_string().contains("has no marker"));
         mark_good(ClusterId([9; 16]), &booted).unwrap();
-        let mut disk = BlockDevice::read_only(&root.path("/disk"), 512).unwrap();
-        assert!(read_marker(&mut disk).unwrap().unwrap().slots[0].as_ref().unwrap().good);
-        let pending = || {
-            let mut disk = BlockDevice::read_only(&root.path("/disk"), 512).unwrap();
-            read_marker(&mut disk).unwrap().unwrap().reinstall_pending
-        };
+        let marker = read_marker(&mut disk).unwrap().unwrap();
+        assert_eq!(marker.sequence, 2);
+        assert!(marker.slots[0].as_ref().unwrap().good);
+        let mut pending = || read_marker(&mut disk).unwrap().unwrap().reinstall_pending;
         expect_reinstall(ClusterId([9; 16]), &booted).unwrap();
         assert!(pending());
         mark_good(ClusterId([9; 16]), &booted).unwrap();

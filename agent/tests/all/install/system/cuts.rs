@@ -2,6 +2,8 @@
 
 use super::machine::{Catalog, KERNEL, Machine, System};
 use crate::install::disk::{Kept, Random};
+use muster_agent::disk::marker::write_one;
+use muster_protocol::marker::Marker;
 use muster_protocol::system::OtherState;
 
 /// Cuts `step` at each operation. `ready` are the systems that were ready on this machine before the step is over.
@@ -91,4 +93,29 @@ fn an_update_with_the_same_boot_image_survives_every_cut() {
     let mut catalog = Catalog::new(512);
     let (old, new) = (catalog.systems[0].clone(), catalog.add(1, 0, KERNEL));
     update_with_cuts(&mut catalog.install(512), &[&old], &new);
+}
+
+/// PID 1 counts boot tries and starts a trial this way, and the node service marks its slot as good.
+#[test]
+fn a_cut_while_one_copy_is_written_leaves_the_old_marker_or_the_new_one() {
+    let catalog = Catalog::new(512);
+    let mut before = catalog.install(512);
+    let mut random = Random(1);
+    for _each_copy in 0..2 {
+        let old = before.marker();
+        let changed = Marker { reinstall_pending: !old.reinstall_pending, ..old.clone() };
+        for at in 0..2 {
+            for kept in [Kept::Nothing, Kept::Everything].into_iter().chain([Kept::Torn(512); 8]) {
+                let mut machine = before.copy();
+                machine.lab.disk.0.lock().unwrap().cut_at = Some(at);
+                write_one(&mut machine.lab.disk, changed.clone()).unwrap_err();
+                machine.lab.disk.power_on(kept, &mut random);
+                let found = machine.marker();
+                assert!(found == old || found.same_content_as(&changed), "cut at {at}, {kept:?}");
+            }
+        }
+        let new = write_one(&mut before.lab.disk, changed).unwrap();
+        before.lab.disk.power_on(Kept::Nothing, &mut random);
+        assert_eq!(before.marker(), new);
+    }
 }

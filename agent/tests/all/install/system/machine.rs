@@ -5,7 +5,7 @@ use crate::install::disk::{Kept, MemoryDisk, Random, is_zero};
 use crate::install::lab::Lab;
 use crate::install::real::tools::tool;
 use crate::install::world::{CLUSTER, World, image, noise, pack};
-use muster_agent::disk::marker::{read_marker, write_marker};
+use muster_agent::disk::marker::{read_marker, write_one};
 use muster_agent::efi::bootentry::{Variables, is_trial_boot, remove_trial};
 use muster_agent::init::slots;
 use muster_agent::update::decide::{Running, due, start};
@@ -199,8 +199,7 @@ impl Machine<'_> {
         let image = trial.as_ref().map_or_else(|| marker.slot(index).unwrap(), |trial| &trial.slot).image;
         if trial.is_some() {
             start(&mut marker, boot);
-            marker.sequence += 1;
-            write_marker(&mut self.lab.disk, &marker).unwrap();
+            write_one(&mut self.lab.disk, marker).unwrap();
         }
         self.running = Running { boot, index, image, build_id };
         let id = SystemId { image, uki: Digest::of(uki) };
