@@ -5,7 +5,7 @@
 //! announced, the machine asks again for some minutes when it is told to wait.
 
 use crate::clock::date;
-use crate::update::decide::due;
+use crate::update::slots::due;
 use muster_protocol::class::{Class, fits};
 use muster_protocol::hello::{Answer, wait};
 use muster_protocol::ids::{Digest, Number};

@@ -5,8 +5,8 @@ use super::mounts;
 use crate::efi::bootentry;
 use crate::efi::efivars::{Efivars, GLOBAL};
 use crate::state::Root;
-use crate::update::decide::{due, start};
 use crate::update::guard::{self, Heartbeat};
+use crate::update::slots::{due, start};
 use anyhow::{Context, ensure};
 use std::path::Path;
 

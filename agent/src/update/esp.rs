@@ -3,7 +3,7 @@
 //! systemd-boot starts the one in `EFI/Linux`. The other one is in `EFI/MUSTER`. The entries of both folders are in the same
 //! sector, so one write exchanges them, and no power cut can lose either (`docs/decisions/0009-a-system-is-a-pair.md`).
 
-use super::volume::{ENTRY, Entry, Volume};
+use super::fat::{ENTRY, Entry, Volume};
 use crate::disk::device::Disk;
 use crate::disk::plan::Partition;
 use anyhow::{Context, ensure};

@@ -1,19 +1,21 @@
-//! A new system in place: a node image and a boot image are written beside those that run, and get one boot to become
-//! ready (`docs/disk.md`). Start reading at [`disk`].
+//! OS updates (A/B), as `docs/disk.md` describes. A system is a node image with its boot image. A new one is written to the
+//! inactive slot and gets one trial boot. If the node does not become ready, it rolls back.
+//!
+//! Start reading at [`slots`], which has the states of a trial, and then [`steps`].
 
-/// Which systems a marker has, and what each step makes of it (pure).
-pub mod decide;
+/// What the marker says about each slot, and how each step changes that (pure).
+pub mod slots;
 /// The steps on the disk and in the firmware: write, switch, confirm.
-pub mod disk;
+pub mod steps;
+/// Runs the steps on the real disk and firmware, for the node service.
+pub(crate) mod systems;
+
 /// The two boot images on the EFI system partition.
 pub mod esp;
-/// Reads and changes the FAT32 file system that the installer has made.
-mod volume;
+/// Reads and changes the FAT32 file system that the installer has created.
+mod fat;
 
 /// Restarts a trial boot whose node service does not run.
 pub mod guard;
-/// Decides when a trial boot is confirmed, and when it goes back (pure).
-pub(crate) mod trial;
-
-/// Connects the steps to the real disk and firmware.
-pub(crate) mod machine;
+/// Decides whether a trial boot is confirmed or rolled back (pure).
+pub(crate) mod verdict;

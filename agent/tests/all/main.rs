@@ -6,9 +6,11 @@
 #[allow(dead_code, reason = "the unit tests use the rest")]
 #[path = "../../src/testing/cluster.rs"]
 mod cluster;
+mod support;
 
 mod detect;
 mod golden;
 mod install;
 mod kata;
 mod network;
+mod update;

@@ -5,7 +5,7 @@ use crate::node::k3s::program::call;
 use crate::node::k3s::{hold, units};
 use crate::node::run::{removal, shutdown, system, upgrade};
 use crate::state::{BootedSlot, Root};
-use crate::update::machine::Systems;
+use crate::update::systems::Systems;
 use anyhow::{Context, Error, bail, ensure};
 use muster_protocol::etcd::{NodeSeen, OwnMember};
 use muster_protocol::grant::Action;

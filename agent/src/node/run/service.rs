@@ -43,7 +43,7 @@ use crate::node::run::time_sync::Samples;
 use crate::node::run::uplink::{Uplink, listen_for_beacons};
 use crate::node::vip::Keepalived;
 use crate::state::{BOOT, Root, STATUS};
-use crate::update::machine::Systems;
+use crate::update::systems::Systems;
 use crate::{console, detect};
 use anyhow::Context;
 use leaving::Leaving;

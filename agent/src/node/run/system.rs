@@ -3,8 +3,8 @@
 use crate::node::k3s::units;
 use crate::node::run::commands::CommandContext;
 use crate::node::run::upgrade;
-use crate::update::disk::Switch;
-use crate::update::machine::Systems;
+use crate::update::steps::Switch;
+use crate::update::systems::Systems;
 use anyhow::{Context, ensure};
 use muster_protocol::system::SystemId;
 

@@ -1,8 +1,8 @@
 //! Checks that the installer refuses disks that it must not erase, names the reason, and writes nothing.
 
-use super::disk::{Kept, MemoryDisk, Random};
-use super::lab::{Lab, OrderState};
-use super::world::{CLUSTER, DISK_BYTES, SMALL, World, candidate, disk_id, marker, noise, number};
+use crate::support::disk::{Kept, MemoryDisk, Random};
+use crate::support::lab::{Lab, OrderState};
+use crate::support::world::{CLUSTER, DISK_BYTES, SMALL, World, candidate, disk_id, marker, noise, number};
 use muster_agent::disk::marker::write_both;
 use muster_agent::disk::plan::plan;
 use muster_agent::disk::survey::survey;

@@ -3,9 +3,4 @@
 mod guards;
 mod powercut;
 mod real;
-mod system;
 mod taken;
-
-mod disk;
-mod lab;
-mod world;

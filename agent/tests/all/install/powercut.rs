@@ -5,9 +5,9 @@
 //! Provisioner, firmware, PID 1 and mke2fs are replaced by simple ones. `scripts/faults.sh --only power-cut`
 //! does the same with a whole machine in QEMU.
 
-use super::disk::{Kept, MemoryDisk, Random};
-use super::lab::{Lab, OrderState};
-use super::world::{CLUSTER, World, marker, noise, number};
+use crate::support::disk::{Kept, MemoryDisk, Random};
+use crate::support::lab::{Lab, OrderState};
+use crate::support::world::{CLUSTER, World, marker, noise, number};
 use muster_agent::disk::boot_files::loader_paths;
 use muster_agent::disk::marker::{read_marker, write_both};
 use muster_agent::disk::plan;

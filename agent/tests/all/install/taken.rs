@@ -1,8 +1,8 @@
 //! Checks that a disk with an old marker is erased only while no other system has taken it.
 
-use super::disk::{Kept, MemoryDisk, Random};
-use super::lab::Lab;
-use super::world::{CLUSTER, DISK_BYTES, SMALL, World, marker, noise, number};
+use crate::support::disk::{Kept, MemoryDisk, Random};
+use crate::support::lab::Lab;
+use crate::support::world::{CLUSTER, DISK_BYTES, SMALL, World, marker, noise, number};
 use muster_agent::disk::marker::{read_marker, write_both};
 use muster_agent::disk::plan::{Plan, plan};
 use muster_agent::disk::survey::survey;

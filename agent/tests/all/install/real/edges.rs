@@ -1,7 +1,7 @@
 //! Tests block devices, firmware variables and the survey of a disk with real files and tools.
 
-use super::tools::{Loop, losetup_works, tool};
-use crate::install::world::CLUSTER;
+use crate::support::tools::{Loop, losetup_works, tool};
+use crate::support::world::CLUSTER;
 use muster_agent::disk::blockdev::BlockDevice;
 use muster_agent::disk::busy::in_use;
 use muster_agent::disk::plan::Sizes;

@@ -1,8 +1,8 @@
 //! Checks an installed disk with `sfdisk`, `fsck.fat`, `e2fsck` and other tools.
 
-use super::tools::tool;
-use crate::install::disk::is_zero;
-use crate::install::world::World;
+use crate::support::disk::is_zero;
+use crate::support::tools::tool;
+use crate::support::world::World;
 use muster_agent::disk::blockdev::BlockDevice;
 use muster_agent::disk::device::Disk;
 use muster_agent::disk::marker::read_marker;

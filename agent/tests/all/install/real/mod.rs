@@ -4,8 +4,6 @@
 
 /// Checks an installed disk with other tools.
 mod judge;
-/// Runs other tools, and makes loop devices.
-pub(super) mod tools;
 
 /// Block devices, firmware variables and the survey.
 mod edges;

@@ -1,8 +1,8 @@
 //! Tests whole installs, on a file and on loop devices with blocks of 512 and 4096 bytes.
 
 use super::judge::judge;
-use super::tools::{Loop, losetup_works};
-use crate::install::world::{self, World, disk_id, image, noise};
+use crate::support::tools::{Loop, losetup_works};
+use crate::support::world::{self, World, disk_id, image, noise};
 use muster_agent::disk::plan::Sizes;
 use muster_agent::install::env::MachineEnv;
 use muster_agent::install::run::Event;

@@ -1,7 +1,7 @@
 //! Connects the steps of a new system to the real disk and firmware, and remembers the marker for the status.
 
-use super::decide::Running;
-use super::disk::{Facts, NO_VARIABLES, SystemDisk};
+use super::slots::Running;
+use super::steps::{Facts, NO_VARIABLES, SystemDisk};
 use crate::detect::disks::partition;
 use crate::disk::blockdev::BlockDevice;
 use crate::disk::busy::in_use;

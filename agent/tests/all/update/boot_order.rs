@@ -2,7 +2,7 @@
 
 use super::firmware::{Quirks, stored};
 use super::machine::{Catalog, Machine, System};
-use crate::install::disk::{Kept, Random};
+use crate::support::disk::{Kept, Random};
 use muster_agent::efi::bootentry::remove_trial;
 use muster_protocol::system::OtherState::Failed;
 

@@ -1,4 +1,4 @@
-//! A new system in place, on the disk in memory.
+//! OS updates, on the disk in memory.
 
 /// The firmware's boot manager.
 mod firmware;
@@ -11,5 +11,5 @@ mod boot_order;
 mod cuts;
 /// Refusals, which write nothing.
 mod refusals;
-/// Updates and ways back, without cuts.
-mod stories;
+/// Updates and rollbacks, without cuts.
+mod scenarios;

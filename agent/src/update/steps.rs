@@ -3,8 +3,8 @@
 //! After a power cut at any moment, the disk boots a complete system. The marker changes first, and the ESP follows it:
 //! as long as the marker has two systems, the boot image of each finds its own root partition.
 
-use super::decide::{Running, id, with_usual};
 use super::esp::{Esp, Folder};
+use super::slots::{Running, id, with_usual};
 use crate::disk::device::Disk;
 use crate::disk::marker::{read_marker, write_both};
 use crate::disk::owner;

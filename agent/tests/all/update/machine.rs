@@ -1,16 +1,16 @@
 //! An installed machine with a firmware, and a PID 1 that only chooses its system.
 
 use super::firmware::{Quirks, choose};
-use crate::install::disk::{Kept, MemoryDisk, Random, is_zero};
-use crate::install::lab::Lab;
-use crate::install::real::tools::tool;
-use crate::install::world::{CLUSTER, World, image, noise, pack};
+use crate::support::disk::{Kept, MemoryDisk, Random, is_zero};
+use crate::support::lab::Lab;
+use crate::support::tools::tool;
+use crate::support::world::{CLUSTER, World, image, noise, pack};
 use muster_agent::disk::marker::{read_marker, write_one};
 use muster_agent::efi::bootentry::{Variables, is_trial_boot, remove_trial};
 use muster_agent::init::slots;
-use muster_agent::update::decide::{Running, due, start};
-use muster_agent::update::disk::{Facts, SystemDisk};
 use muster_agent::update::esp::{Esp, Folder};
+use muster_agent::update::slots::{Running, due, start};
+use muster_agent::update::steps::{Facts, SystemDisk};
 use muster_protocol::build_id::BuildId;
 use muster_protocol::ids::{Arch, Digest, InstanceId};
 use muster_protocol::image::ImageIndex;

@@ -1,7 +1,7 @@
 //! What is refused, and that nothing is written then.
 
 use super::machine::{Catalog, KERNEL, Machine};
-use crate::install::world::noise;
+use crate::support::world::noise;
 use muster_agent::disk::plan::plan;
 use muster_protocol::ids::{Arch, ClusterId, Digest, Number};
 use muster_protocol::image::{Frame, Stored};

@@ -1,4 +1,4 @@
-//! Updates and ways back, without power cuts in the middle of a step.
+//! Updates and rollbacks, without power cuts in the middle of a step.
 
 use super::firmware::stored;
 use super::machine::{Catalog, KERNEL};

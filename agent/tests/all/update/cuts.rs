@@ -1,7 +1,7 @@
 //! A power cut at every write and flush. The machine then boots one of its two systems, and can complete the update.
 
 use super::machine::{Catalog, KERNEL, Machine, System};
-use crate::install::disk::{Kept, Random};
+use crate::support::disk::{Kept, Random};
 use muster_agent::disk::marker::write_one;
 use muster_protocol::marker::Marker;
 use muster_protocol::system::OtherState;
