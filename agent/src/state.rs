@@ -13,6 +13,7 @@ use muster_protocol::roster::Roster;
 use muster_protocol::signed::{
     Accepted, Recipient, Signed, SignedBy, Statement, Trust, Verified, VerifyError,
 };
+use muster_protocol::slot::SlotId;
 use muster_protocol::status::Stage;
 use muster_protocol::wire::{self, Growing, Undecodable, Wire};
 use serde::{Deserialize, Serialize};
@@ -292,8 +293,8 @@ fn port_80() -> u16 {
 pub struct BootedSlot {
     /// The whole disk, such as `/dev/nvme0n1`. It has the marker.
     pub disk: PathBuf,
-    /// 0 or 1.
-    pub index: usize,
+    #[serde(rename = "index")]
+    pub id: SlotId,
     pub image: Digest,
     /// The build ID of the boot image that has started.
     #[serde(default)]

@@ -72,6 +72,8 @@ pub mod ready;
 pub mod registry;
 /// The list of nodes and operators.
 pub mod roster;
+/// The names of a disk's two root partitions.
+pub mod slot;
 /// The encrypted copy of etcd's snapshot.
 pub mod snapshot;
 /// The status of a node.

@@ -9,6 +9,8 @@
 use crate::hello::MarkerSummary;
 use crate::ids::{ClusterId, Digest, InstanceId, NodeName, Number};
 use crate::keys::Fingerprint;
+use crate::slot::SlotId;
+use crate::system::SystemId;
 use crate::wire::{self, Form, Growing, Wire};
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
@@ -86,11 +88,17 @@ pub struct Slot {
     pub build_id: Option<Digest>,
 }
 
+impl Slot {
+    pub fn system_id(&self) -> SystemId {
+        SystemId { image: self.image, uki: self.uki }
+    }
+}
+
 /// A system that gets one boot to become ready.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trial {
-    /// Its root partition: 0 or 1.
-    pub index: usize,
+    #[serde(rename = "index")]
+    pub slot_id: SlotId,
     pub slot: Slot,
     pub state: TrialState,
     /// The boot that has armed or started it.
@@ -117,29 +125,30 @@ impl Wire for Marker {
 
 impl Marker {
     /// The slot to boot: the newest with this kernel that is good or has tries left.
-    pub fn slot_to_boot(&self, kernel_release: &str) -> Option<usize> {
+    pub fn slot_to_boot(&self, kernel_release: &str) -> Option<SlotId> {
         if self.state != MarkerState::Installed {
             return None;
         }
         let usable =
             |slot: &Slot| (slot.good || slot.tries_left > 0) && slot.kernel_release == kernel_release;
-        (0..self.slots.len())
-            .filter(|at| self.slots[*at].as_ref().is_some_and(usable))
-            .max_by_key(|at| self.slots[*at].as_ref().map(|slot| slot.written))
+        SlotId::BOTH
+            .into_iter()
+            .filter(|id| self.slot(*id).is_some_and(usable))
+            .max_by_key(|id| self.slot(*id).map(|slot| slot.written))
     }
 
-    pub fn slot(&self, index: usize) -> Option<&Slot> {
-        self.slots.get(index)?.as_ref()
+    pub fn slot(&self, id: SlotId) -> Option<&Slot> {
+        self.slots[id].as_ref()
     }
 
     /// The system that a restart leads to: the newest slot.
-    pub fn usual(&self) -> Option<&Slot> {
+    pub fn default_slot(&self) -> Option<&Slot> {
         self.slots.iter().flatten().max_by_key(|slot| slot.written)
     }
 
     /// For `hello`.
     pub fn summary(&self) -> MarkerSummary {
-        let newest = self.usual();
+        let newest = self.default_slot();
         MarkerSummary {
             cluster: self.cluster,
             order: self.order,
@@ -248,7 +257,7 @@ mod tests {
         let (mut copy, written) = ([0; COPY_BYTES], crate::hex::read(hex).unwrap());
         copy[..written.len()].copy_from_slice(&written);
         let marker = Marker::from_copy(&copy).unwrap();
-        assert_eq!((marker.node.as_str(), marker.slot_to_boot("6.12.48")), ("mini-pc-1", Some(0)));
+        assert_eq!((marker.node.as_str(), marker.slot_to_boot("6.12.48")), ("mini-pc-1", Some(SlotId::A)));
         assert_eq!((marker.offset(), marker.to_copy()), (offset.parse().unwrap(), Ok(copy)));
     }
 
@@ -296,7 +305,7 @@ mod tests {
         body.truncate(body.len() - 1);
         body.extend_from_slice(br#","root_hash":"11"}"#);
         let seen = Marker::from_copy(&copy_of(&body).unwrap()).unwrap();
-        assert_eq!(seen.slot_to_boot("6.12.48"), Some(0));
+        assert_eq!(seen.slot_to_boot("6.12.48"), Some(SlotId::A));
         assert_eq!(seen, Marker { newer: true, ..installed });
         assert_eq!(Marker { sequence: 6, ..seen }.to_copy(), Err(NotWritten::Newer));
     }
@@ -319,7 +328,7 @@ mod tests {
             order: number,
             slots: [Some(slot.clone()), Some(slot.clone())],
             trial: Some(Trial {
-                index: 1,
+                slot_id: SlotId::B,
                 slot,
                 state: TrialState::Started,
                 boot: Some(InstanceId([1; 8])),
@@ -335,12 +344,12 @@ mod tests {
     fn the_newest_slot_that_fits_the_kernel_is_booted() {
         let mut both = marker(1, MarkerState::Installed);
         both.slots[1] = Some(slot(2, "6.12.48", false));
-        assert_eq!(both.slot_to_boot("6.12.48"), Some(1));
+        assert_eq!(both.slot_to_boot("6.12.48"), Some(SlotId::B));
         assert_eq!(both.slot_to_boot("6.13.0"), None);
         if let Some(b) = &mut both.slots[1] {
             b.tries_left = 0;
         }
-        assert_eq!(both.slot_to_boot("6.12.48"), Some(0));
+        assert_eq!(both.slot_to_boot("6.12.48"), Some(SlotId::A));
         both.state = MarkerState::Installing;
         assert_eq!(both.slot_to_boot("6.12.48"), None);
     }

@@ -6,6 +6,7 @@
 use muster_protocol::ids::{ClusterId, Digest, Number};
 use muster_protocol::image::FRAME_BYTES;
 use muster_protocol::marker::{LENGTH, OFFSET};
+use muster_protocol::slot::SlotId;
 use std::fmt;
 use std::ops::Range;
 
@@ -40,6 +41,11 @@ const ALIGN: u64 = 1 << 20;
 /// The size of the GPT's 128 entries, without the header.
 pub(crate) const ENTRIES_BYTES: u64 = 128 * 128;
 
+/// The numbers of the partitions.
+pub(crate) const ESP_NUMBER: u32 = 1;
+pub(crate) const SLOT_NUMBERS: [u32; 2] = [2, 3];
+pub(crate) const DATA_NUMBER: u32 = 4;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     pub size: u64,
@@ -72,7 +78,7 @@ pub enum Unfit {
 impl Plan {
     /// In the order of their numbers.
     pub fn parts(&self) -> [&Partition; 4] {
-        [&self.esp, &self.slots[0], &self.slots[1], &self.data]
+        [&self.esp, &self.slots[SlotId::A], &self.slots[SlotId::B], &self.data]
     }
 }
 
@@ -99,14 +105,14 @@ pub fn plan(
         at = range.end;
         Partition { number, name, kind, guid: guid(name), bytes: range }
     };
-    let esp = part(1, "muster-esp", Guid::ESP, sizes.esp);
+    let esp = part(ESP_NUMBER, "muster-esp", Guid::ESP, sizes.esp);
     let slots = [
-        part(2, "muster-root-a", Guid::LINUX, sizes.slot),
-        part(3, "muster-root-b", Guid::LINUX, sizes.slot),
+        part(SLOT_NUMBERS[SlotId::A], "muster-root-a", Guid::LINUX, sizes.slot),
+        part(SLOT_NUMBERS[SlotId::B], "muster-root-b", Guid::LINUX, sizes.slot),
     ];
     let end = (size - table) / ALIGN * ALIGN;
-    let rest = end - slots[1].bytes.end;
-    let data = part(4, "muster-data", Guid::LINUX, rest);
+    let rest = end - slots[SlotId::B].bytes.end;
+    let data = part(DATA_NUMBER, "muster-data", Guid::LINUX, rest);
     Ok(Plan { size, block_bytes, disk: guid("disk"), usable: start..size - table, esp, slots, data })
 }
 

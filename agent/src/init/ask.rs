@@ -14,6 +14,7 @@ use anyhow::Context;
 use muster_protocol::hello::Answer;
 use muster_protocol::order::Order;
 use muster_protocol::signed::Verified;
+use muster_protocol::slot::SlotId;
 use muster_protocol::status::State;
 use std::future::Future;
 use std::path::Path;
@@ -22,7 +23,7 @@ use tokio::time::{Duration, Instant, sleep, sleep_until, timeout_at};
 /// What to do after asking.
 pub(super) enum Decision {
     Boot {
-        slots: Vec<usize>,
+        slots: Vec<SlotId>,
     },
     Install {
         order: Box<Verified<Order>>,

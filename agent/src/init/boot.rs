@@ -4,14 +4,16 @@
 //! Other writable paths are bind mounts from it.
 
 use super::machine::Machine;
-use super::own_disk::{DATA_ROOT, OwnDisk, SLOTS};
+use super::own_disk::{DATA_ROOT, OwnDisk};
 use super::ports::is_port_certain;
 use super::timeline::timed;
 use super::{decide, end, handover, skeleton, trial};
 use crate::clock::uptime_ms;
+use crate::disk::plan::SLOT_NUMBERS;
 use anyhow::Context;
 use muster_protocol::ids::Digest;
 use muster_protocol::marker::Marker;
+use muster_protocol::slot::SlotId;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::convert::Infallible;
 use std::fs;
@@ -50,8 +52,8 @@ pub(super) fn boot(machine: &mut Machine) -> BootFailure {
 /// Mounts the first slot that can be mounted, and makes everything that its system expects. Returns the node's name.
 pub(super) fn prepare(machine: &mut Machine) -> Result<String, BootFailure> {
     let trial = trial::begin(machine).map_err(BootFailure::Broken)?;
-    let usual = |own_disk: &OwnDisk| decide::slots(&own_disk.marker, &machine.kernel, machine.build_id);
-    let slots = trial.map(|slot| vec![slot]).or(machine.own_disk.as_ref().map(usual)).unwrap_or_default();
+    let bootable = |own_disk: &OwnDisk| decide::slots(&own_disk.marker, &machine.kernel, machine.build_id);
+    let slots = trial.map(|slot| vec![slot]).or(machine.own_disk.as_ref().map(bootable)).unwrap_or_default();
     let is_trial = trial.is_some();
     let mut reasons = Vec::new();
     for slot in &slots {
@@ -60,9 +62,8 @@ pub(super) fn prepare(machine: &mut Machine) -> Result<String, BootFailure> {
             // The next boot is the old system.
             Err(error) if is_trial => return Err(BootFailure::Broken(error)),
             Err(error) => {
-                let name = ["A", "B"].get(*slot).copied().unwrap_or("?");
-                tracing::warn!("slot {name} cannot be booted: {error:#}");
-                reasons.push(format!("slot {name}: {error:#}"));
+                tracing::warn!("slot {slot} cannot be booted: {error:#}");
+                reasons.push(format!("slot {slot}: {error:#}"));
             }
         }
     }
@@ -70,24 +71,24 @@ pub(super) fn prepare(machine: &mut Machine) -> Result<String, BootFailure> {
 }
 
 /// Takes one boot try from a slot that never came up. The node service marks the slot as good once it runs.
-fn spend_try(marker: &mut Marker, slot: usize) {
-    if let Some(Some(slot)) = marker.slots.get_mut(slot)
+fn spend_try(marker: &mut Marker, slot: SlotId) {
+    if let Some(slot) = &mut marker.slots[slot]
         && !slot.good
     {
         slot.tries_left = slot.tries_left.saturating_sub(1);
     }
 }
 
-fn mount_slot(machine: &mut Machine, slot: usize, is_trial: bool) -> anyhow::Result<()> {
+fn mount_slot(machine: &mut Machine, slot: SlotId, is_trial: bool) -> anyhow::Result<()> {
     let own_disk = machine.own_disk.as_mut().context("no disk to boot from")?;
-    let good = own_disk.marker.slots.get(slot).and_then(Option::as_ref).is_some_and(|slot| slot.good);
+    let good = own_disk.marker.slot(slot).is_some_and(|slot| slot.good);
     if !good && !is_trial {
         // A disk that can no longer be written may still boot, and a running node can report the fault.
         if let Err(error) = own_disk.change_marker(|marker| spend_try(marker, slot)) {
             tracing::error!("cannot count this boot try: {error:#}");
         }
     }
-    let device = own_disk.device(*SLOTS.get(slot).context("there are two slots")?);
+    let device = own_disk.device(SLOT_NUMBERS[slot]);
     let kind = file_system(&device).with_context(|| format!("reading {}", device.display()))?;
     machine.coldplug.load(kind);
     fs::create_dir_all(NEW_ROOT)?;
@@ -109,7 +110,7 @@ fn file_system(device: &Path) -> std::io::Result<&'static str> {
 }
 
 /// Fills `/var`, and writes the files that the installed system reads.
-fn hand_over(machine: &mut Machine, slot: usize, is_trial: bool) -> anyhow::Result<String> {
+fn hand_over(machine: &mut Machine, slot: SlotId, is_trial: bool) -> anyhow::Result<String> {
     let var = Path::new(DATA_ROOT).join("var");
     let factory = Path::new(NEW_ROOT).join("usr/share/factory/var");
     let filled = timed("skeleton", || Ok(skeleton::fill(&factory, &var)?));
@@ -235,12 +236,12 @@ mod tests {
     fn a_slot_that_never_came_up_loses_a_try_and_a_good_one_does_not() {
         let tries = |mut marker: Marker, slot| {
             spend_try(&mut marker, slot);
-            marker.slots[0].as_ref().map(|slot| slot.tries_left)
+            marker.slot(SlotId::A).map(|slot| slot.tries_left)
         };
-        assert_eq!(tries(marker(false, 3), 0), Some(2));
-        assert_eq!(tries(marker(false, 0), 0), Some(0));
-        assert_eq!(tries(marker(true, 3), 0), Some(3));
-        assert_eq!(tries(marker(false, 3), 1), Some(3));
+        assert_eq!(tries(marker(false, 3), SlotId::A), Some(2));
+        assert_eq!(tries(marker(false, 0), SlotId::A), Some(0));
+        assert_eq!(tries(marker(true, 3), SlotId::A), Some(3));
+        assert_eq!(tries(marker(false, 3), SlotId::B), Some(3));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! announced, the machine asks again for some minutes when it is told to wait.
 
 use crate::clock::date;
-use crate::update::slots::due;
+use crate::update::slots::find_armed_trial;
 use muster_protocol::class::{Class, fits};
 use muster_protocol::hello::{Answer, wait};
 use muster_protocol::ids::{Digest, Number};
@@ -13,6 +13,7 @@ use muster_protocol::keys::Fingerprint;
 use muster_protocol::marker::{Marker, MarkerState};
 use muster_protocol::order::Order;
 use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust, Verified, VerifyError};
+use muster_protocol::slot::SlotId;
 
 /// What this machine knows about itself.
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +42,7 @@ pub(super) struct BootFacts<'a> {
 pub(super) enum Next {
     /// Switch into the first of these slots that can be mounted.
     Boot {
-        slots: Vec<usize>,
+        slots: Vec<SlotId>,
     },
     Install(Box<Verified<Order>>),
     /// Keep asking. The code is one of `hello::wait`, or 0 if the reason comes from this machine.
@@ -117,23 +118,23 @@ pub(super) fn is_admitted(answer: &Answer) -> bool {
 /// The slots that this kernel may try to boot, newest first. If none has tries left, it is the newest one all the
 /// same: power cuts use up tries, too, and an installed machine always boots.
 ///
-/// A slot that was written together with this boot image comes first. A trial that is due is the only one.
-pub fn slots(marker: &Marker, kernel: &str, build_id: Option<Digest>) -> Vec<usize> {
-    if let Some(trial) = due(marker, kernel, build_id) {
-        return vec![trial.index];
+/// A slot that was written together with this boot image comes first. A trial that is armed for it is the only one.
+pub fn slots(marker: &Marker, kernel: &str, build_id: Option<Digest>) -> Vec<SlotId> {
+    if let Some(trial) = find_armed_trial(marker, kernel, build_id) {
+        return vec![trial.slot_id];
     }
     let mut left = marker.clone();
     let mut slots = Vec::new();
-    while let Some(at) = left.slot_to_boot(kernel) {
-        left.slots[at] = None;
-        slots.push(at);
+    while let Some(id) = left.slot_to_boot(kernel) {
+        left.slots[id] = None;
+        slots.push(id);
     }
     if slots.is_empty() {
         left.slots.iter_mut().flatten().for_each(|slot| slot.good = true);
         slots.extend(left.slot_to_boot(kernel));
     }
     // A slot without a build ID may be this image's: an older agent drops the field.
-    slots.sort_by_key(|at| marker.slot(*at).map(|slot| (slot.build_id != build_id, slot.build_id.is_some())));
+    slots.sort_by_key(|id| marker.slot(*id).map(|slot| (slot.build_id != build_id, slot.build_id.is_some())));
     slots
 }
 

@@ -10,6 +10,7 @@ use crate::state::{BOOT, BootRecord, BootedSlot, Root, TIME_SERVERS};
 use anyhow::Context;
 use muster_protocol::ids::{Mac, NodeName};
 use muster_protocol::manifest::Network;
+use muster_protocol::slot::SlotId;
 use std::fmt::Write as _;
 use std::fs;
 use std::net::Ipv4Addr;
@@ -21,7 +22,7 @@ const NETWORK_UNIT: &str = "/run/systemd/network/10-muster.network";
 const AGENT: &str = "/run/muster/bin/muster-agent";
 
 /// Writes all files. Must be called before `/run` is moved to the new root.
-pub(super) fn write(machine: &Machine, slot: usize, is_trial: bool) -> anyhow::Result<()> {
+pub(super) fn write(machine: &Machine, slot: SlotId, is_trial: bool) -> anyhow::Result<()> {
     let own_disk = machine.own_disk.as_ref().context("no disk to boot from")?;
     let ports = machine.ports();
     let port = port_to(&ports, machine.provisioner.map(|at| at.ip()));
@@ -30,7 +31,7 @@ pub(super) fn write(machine: &Machine, slot: usize, is_trial: bool) -> anyhow::R
 
     let trial = own_disk.marker.trial.as_ref().filter(|_| is_trial).map(|trial| &trial.slot);
     let image = trial.or(own_disk.marker.slot(slot)).context("an empty slot was chosen")?.image;
-    let slot = BootedSlot { disk: own_disk.disk(), index: slot, image, build_id: machine.build_id };
+    let slot = BootedSlot { disk: own_disk.disk(), id: slot, image, build_id: machine.build_id };
 
     let root = Root::new("/");
     root.write(BOOT, &boot_record(machine, own_disk, slot, port)?, 0o600)?;

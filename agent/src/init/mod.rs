@@ -68,6 +68,7 @@ use anyhow::Context;
 use ask::Decision;
 use boot::BootFailure;
 use machine::Machine;
+use muster_protocol::slot::SlotId;
 use std::time::Duration;
 
 /// The pause after a failed install, so that a person can read the console before the machine asks again.
@@ -106,7 +107,7 @@ pub enum BootOutcome {
     /// The install is complete: reboot from the disk.
     Restart,
     /// Switch into the first of these slots that can be mounted.
-    Boot { slots: Vec<usize> },
+    Boot { slots: Vec<SlotId> },
 }
 
 /// A whole boot for tests, on a running kernel. It mounts only the data partition, loads no drivers, does not

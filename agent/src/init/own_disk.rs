@@ -7,7 +7,7 @@ use crate::detect::disks::{self, partition};
 use crate::disk::blockdev::BlockDevice;
 use crate::disk::marker::{read_marker, write_one};
 use crate::disk::owner;
-use crate::disk::plan::Sizes;
+use crate::disk::plan::{DATA_NUMBER, Sizes};
 use anyhow::Context;
 use muster_protocol::ids::ClusterId;
 use muster_protocol::inventory::Disk;
@@ -21,9 +21,6 @@ use std::path::{Path, PathBuf};
 /// The data partition is mounted at `var` below this folder,
 /// so that paths below it are the same as after the switch.
 pub(super) const DATA_ROOT: &str = "/held";
-/// The partition numbers of the two slots (see `docs/disk.md`).
-pub(super) const SLOTS: [u32; 2] = [2, 3];
-const DATA: u32 = 4;
 
 /// A disk with a marker of this cluster.
 #[derive(Debug, Clone)]
@@ -47,7 +44,7 @@ impl OwnDisk {
     /// Mounts the data partition. An error is stored as the reason why this disk cannot boot.
     pub(super) fn mount_data(&mut self, coldplug: &mut Coldplug) {
         coldplug.load("ext4");
-        match timed("data", || mount_data(&self.device(DATA))) {
+        match timed("data", || mount_data(&self.device(DATA_NUMBER))) {
             Ok(()) => self.mounted = true,
             Err(error) => self.unbootable = Some(format!("{error:#}")),
         }

@@ -6,8 +6,9 @@ use crate::efi::bootentry;
 use crate::efi::efivars::{Efivars, GLOBAL};
 use crate::state::Root;
 use crate::update::guard::{self, Heartbeat};
-use crate::update::slots::{due, start};
+use crate::update::slots::{find_armed_trial, start_trial};
 use anyhow::{Context, ensure};
+use muster_protocol::slot::SlotId;
 use std::path::Path;
 
 pub(super) fn mount_variables(machine: &mut Machine) -> anyhow::Result<()> {
@@ -29,21 +30,21 @@ pub(super) fn ask_firmware(machine: &mut Machine) -> anyhow::Result<()> {
 }
 
 /// Begins the trial of a new system, if the marker has one for this boot image. Returns its slot.
-pub(super) fn begin(machine: &mut Machine) -> anyhow::Result<Option<usize>> {
+pub(super) fn begin(machine: &mut Machine) -> anyhow::Result<Option<SlotId>> {
     let own_disk = machine.own_disk.as_mut().context("no disk to boot from")?;
-    let Some(trial) = due(&own_disk.marker, &machine.kernel, machine.build_id) else {
+    let Some(trial) = find_armed_trial(&own_disk.marker, &machine.kernel, machine.build_id) else {
         ensure!(!machine.is_guarded, "the disk has no system to try with this boot image");
         return Ok(None);
     };
-    let (index, ready_within_s, boot) = (trial.index, trial.ready_within_s, machine.boot);
-    if let Err(error) = own_disk.change_marker(|marker| start(marker, boot)) {
+    let (slot, ready_within_s, boot) = (trial.slot_id, trial.ready_within_s, machine.boot);
+    if let Err(error) = own_disk.change_marker(|marker| start_trial(marker, boot)) {
         // Nothing would end the trials of a system that does not start.
         tracing::error!("cannot note the trial in the marker, so the old system boots: {error:#}");
         own_disk.marker.trial = None;
         return begin(machine);
     }
     tracing::info!(ready_within_s, "trying the new system");
-    guard(machine, guard::LONGEST_S).map(|()| Some(index))
+    guard(machine, guard::LONGEST_S).map(|()| Some(slot))
 }
 
 /// From the switch on, the trial's own time limit holds.

@@ -28,6 +28,7 @@ use muster_protocol::keys::SecretKey;
 use muster_protocol::marker::{Marker, MarkerState, Slot};
 use muster_protocol::order::Order;
 use muster_protocol::signed::{Trust, Verified};
+use muster_protocol::slot::SlotId;
 use muster_protocol::status::{Progress, Stage};
 use muster_protocol::sync::{Claim, ClaimAnswer};
 use muster_protocol::system::SystemId;
@@ -129,8 +130,12 @@ fn write_all(
     })?;
     steps.run(Step::Partition, env, |_, _| gpt::write(disk, plan).map(with_bytes).map_err(Cause::Disk))?;
 
-    let slot =
-        SlotWriter { index, start: plan.slots[0].bytes.start, frame: job.sizes.frame, workers: job.workers };
+    let slot = SlotWriter {
+        index,
+        start: plan.slots[SlotId::A].bytes.start,
+        frame: job.sizes.frame,
+        workers: job.workers,
+    };
     let written = steps.run(Step::Write, env, |env, progress| write(&slot, begin, disk, env, progress))?;
     steps.run(Step::Verify, env, |_, progress| verify(&slot, begin, disk, &written, progress))?;
     let mut build_id = None;

@@ -9,6 +9,7 @@ use crate::disk::gpt;
 use crate::disk::plan::{Plan, Sizes};
 use muster_protocol::fat::HEAD_BYTES;
 use muster_protocol::marker::{LENGTH, OFFSET};
+use muster_protocol::slot::SlotId;
 use std::io;
 use std::ops::Range;
 
@@ -46,7 +47,7 @@ fn header(plan: &Plan) -> Range<u64> {
 /// overwritten anyway, and a resumed install reuses what is there.
 pub fn ranges(plan: &Plan, sizes: &Sizes, image_bytes: u64) -> Vec<Range<u64>> {
     let (header, marker) = (header(plan), OFFSET..OFFSET + LENGTH);
-    let image = plan.slots[0].bytes.start..plan.slots[0].bytes.start + image_bytes;
+    let image = plan.slots[SlotId::A].bytes.start..plan.slots[SlotId::A].bytes.start + image_bytes;
     let mut wanted = vec![0..sizes.edge, plan.size - sizes.edge..plan.size];
     for part in plan.parts() {
         let edge = CHUNK.min(part.bytes.end - part.bytes.start);
@@ -87,9 +88,9 @@ mod tests {
         assert!(touched(511) && !touched(512) && !touched(1023) && touched(1024), "the new header stays");
         assert!(touched(0) && touched(OFFSET - 1) && touched(OFFSET + LENGTH) && touched(plan.size - 1));
         assert!(!touched(OFFSET) && !touched(OFFSET + LENGTH - 1));
-        let a = plan.slots[0].bytes.start;
+        let a = plan.slots[SlotId::A].bytes.start;
         assert!(!touched(a) && !touched(a + image - 1));
-        for part in [&plan.esp, &plan.slots[1], &plan.data] {
+        for part in [&plan.esp, &plan.slots[SlotId::B], &plan.data] {
             assert!(touched(part.bytes.start) && touched(part.bytes.end - 1), "{}", part.name);
         }
         for pair in ranges.windows(2) {

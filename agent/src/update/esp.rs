@@ -1,7 +1,8 @@
 //! The two boot images on the EFI system partition.
 //!
-//! systemd-boot starts the one in `EFI/Linux`. The other one is in `EFI/MUSTER`. The entries of both folders are in the same
-//! sector, so one write exchanges them, and no power cut can lose either (`docs/decisions/0009-a-system-is-a-pair.md`).
+//! systemd-boot starts the default one, in `EFI/Linux`. The inactive one is in `EFI/MUSTER`. The entries of both directories
+//! are in the same sector, so one write exchanges them, and no power cut can lose either
+//! (`docs/decisions/0009-a-system-is-a-pair.md`).
 
 use super::fat::{ENTRY, Entry, Volume};
 use crate::disk::device::Disk;
@@ -9,23 +10,25 @@ use crate::disk::plan::Partition;
 use anyhow::{Context, ensure};
 use muster_protocol::fat::{directory_entries, entry};
 
-const FOLDER: u8 = 0x10;
+const DIRECTORY: u8 = 0x10;
 const FILE: u8 = 0x20;
-/// The entries `.` and `..`, with which every folder begins.
+/// The entries `.` and `..`, with which every directory begins.
 const DOTS: usize = 2 * ENTRY;
 
-/// A folder below `EFI`.
+/// The directory of a boot image, below `EFI`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Folder {
-    Usual,
-    Other,
+pub enum BootDirectory {
+    /// The boot loader starts this one.
+    Default,
+    /// Only the boot entry of a trial starts this one.
+    Inactive,
 }
 
-impl Folder {
+impl BootDirectory {
     fn name(self) -> &'static str {
         match self {
-            Self::Usual => "Linux",
-            Self::Other => "MUSTER",
+            Self::Default => "Linux",
+            Self::Inactive => "MUSTER",
         }
     }
 
@@ -43,67 +46,71 @@ pub struct Esp<'a> {
 impl<'a> Esp<'a> {
     pub fn open(disk: &'a mut dyn Disk, part: &Partition) -> anyhow::Result<Self> {
         let mut volume = Volume::open(disk, part)?;
-        let efi = find(volume.root()?, "EFI").context("the ESP has no folder `EFI`")?;
+        let efi = find(volume.list_root()?, "EFI").context("the ESP has no folder `EFI`")?;
         Ok(Self { volume, efi })
     }
 
-    /// The name of the boot image in this folder, without `.efi`.
-    pub fn uki_name(&mut self, folder: Folder) -> anyhow::Result<Option<String>> {
-        Ok(self.file(folder)?.and_then(|file| Some(file.name.strip_suffix(".efi")?.to_owned())))
+    /// The name of the boot image in this directory, without `.efi`.
+    pub fn uki_name(&mut self, directory: BootDirectory) -> anyhow::Result<Option<String>> {
+        Ok(self.find_file(directory)?.and_then(|file| Some(file.name.strip_suffix(".efi")?.to_owned())))
     }
 
-    /// Reads a boot image, whichever folder has it.
+    /// Reads a boot image, whichever directory has it.
     pub fn read(&mut self, uki_name: &str) -> anyhow::Result<Vec<u8>> {
         let (_, file) = self.locate(uki_name)?;
         self.volume.read(file.first, file.length as usize)
     }
 
-    /// Checks that a boot image of this size can replace the other one.
+    /// Checks that a boot image of this size can replace the inactive one.
     pub(super) fn check_room(&mut self, bytes: u64) -> anyhow::Result<()> {
-        self.file(Folder::Usual)?;
-        let old = self.file(Folder::Other)?;
+        self.find_file(BootDirectory::Default)?;
+        let old = self.find_file(BootDirectory::Inactive)?;
         self.volume.free_unused(old.as_ref())?;
         let room = self.volume.room();
         ensure!(bytes <= room, "the boot image has {bytes} bytes, but the ESP has room for {room}");
         Ok(())
     }
 
-    /// Replaces the other boot image. It gets its name last, after it was read back.
-    pub(super) fn write_other(&mut self, uki_name: &str, uki: &[u8]) -> anyhow::Result<()> {
-        let folder = match self.folder(Folder::Other)? {
-            Some(folder) => folder.first,
-            None => self.make_other()?,
+    /// Replaces the inactive boot image. It gets its name last, after it was read back.
+    pub(super) fn write_inactive(&mut self, uki_name: &str, uki: &[u8]) -> anyhow::Result<()> {
+        let directory = match self.find_directory(BootDirectory::Inactive)? {
+            Some(directory) => directory.first,
+            None => self.create_inactive()?,
         };
-        self.file(Folder::Other)?;
-        self.fill(folder, &[])?;
+        self.find_file(BootDirectory::Inactive)?;
+        self.fill(directory, &[])?;
         self.volume.free_unused(None)?;
         let (first, length) = (self.volume.add(uki)?, u32::try_from(uki.len())?);
-        self.fill(folder, &directory_entries(&format!("{uki_name}.efi"), 0, FILE, first, length))
+        self.fill(directory, &directory_entries(&format!("{uki_name}.efi"), 0, FILE, first, length))
     }
 
     /// Makes this boot image the one that systemd-boot starts.
-    pub(super) fn make_usual(&mut self, uki_name: &str) -> anyhow::Result<()> {
-        if self.locate(uki_name)?.0 == Folder::Usual {
+    pub(super) fn make_default(&mut self, uki_name: &str) -> anyhow::Result<()> {
+        if self.locate(uki_name)?.0 == BootDirectory::Default {
             return Ok(());
         }
-        let (usual, other) = (self.usual()?, self.folder(Folder::Other)?.context("a folder is gone")?);
-        ensure!(usual.sector == other.sector, "another program has moved the folders in `EFI`");
-        self.volume.change(usual.sector, |sector| {
-            // The number of a folder's first cluster is in these bytes of its entry.
+        let (default, inactive) = (
+            self.find_default()?,
+            self.find_directory(BootDirectory::Inactive)?.context("a folder is gone")?,
+        );
+        ensure!(default.sector == inactive.sector, "another program has moved the folders in `EFI`");
+        self.volume.change(default.sector, |sector| {
+            // The number of a directory's first cluster is in these bytes of its entry.
             for byte in [20, 21, 26, 27] {
-                sector.swap(usual.offset + byte, other.offset + byte);
+                sector.swap(default.offset + byte, inactive.offset + byte);
             }
             Ok(())
         })
     }
 
-    /// Makes the other folder, with its entry in the sector of the usual one.
-    fn make_other(&mut self) -> anyhow::Result<u32> {
+    /// Creates the inactive directory, with its entry in the sector of the default one.
+    fn create_inactive(&mut self) -> anyhow::Result<u32> {
         self.volume.free_unused(None)?;
         let first = self.volume.add(&vec![0; self.volume.cluster_bytes()])?;
         self.fill(first, &[])?;
-        let (usual, new) = (self.usual()?, directory_entries(Folder::Other.name(), 0, FOLDER, first, 0));
-        self.volume.change(usual.sector, |sector| {
+        let (default, new) =
+            (self.find_default()?, directory_entries(BootDirectory::Inactive.name(), 0, DIRECTORY, first, 0));
+        self.volume.change(default.sector, |sector| {
             let free = sector.chunks_exact_mut(ENTRY).find(|entry| matches!(entry[0], 0 | 0xe5));
             free.context("other programs have filled the folder `EFI`")?.copy_from_slice(&new);
             Ok(())
@@ -111,11 +118,13 @@ impl<'a> Esp<'a> {
         Ok(first)
     }
 
-    /// Gives a folder exactly these entries. Those of the longest name fit into one sector.
-    fn fill(&mut self, folder: u32, entries: &[u8]) -> anyhow::Result<()> {
-        let dots =
-            [entry(b".          ", FOLDER, folder, 0), entry(b"..         ", FOLDER, self.efi.first, 0)];
-        self.volume.change(self.volume.place(folder), |sector| {
+    /// Gives a directory exactly these entries. Those of the longest name fit into one sector.
+    fn fill(&mut self, directory: u32, entries: &[u8]) -> anyhow::Result<()> {
+        let dots = [
+            entry(b".          ", DIRECTORY, directory, 0),
+            entry(b"..         ", DIRECTORY, self.efi.first, 0),
+        ];
+        self.volume.change(self.volume.place(directory), |sector| {
             sector.fill(0);
             sector[..DOTS].copy_from_slice(dots.as_flattened());
             sector
@@ -126,40 +135,40 @@ impl<'a> Esp<'a> {
         })
     }
 
-    fn locate(&mut self, uki_name: &str) -> anyhow::Result<(Folder, Entry)> {
+    fn locate(&mut self, uki_name: &str) -> anyhow::Result<(BootDirectory, Entry)> {
         let name = format!("{uki_name}.efi");
-        for folder in [Folder::Usual, Folder::Other] {
-            if let Some(file) = self.file(folder)?.filter(|file| file.name == name) {
-                return Ok((folder, file));
+        for directory in [BootDirectory::Default, BootDirectory::Inactive] {
+            if let Some(file) = self.find_file(directory)?.filter(|file| file.name == name) {
+                return Ok((directory, file));
             }
         }
         anyhow::bail!("the ESP has no boot image `{name}`")
     }
 
-    /// The boot image in a folder. Anything else there is refused, because a later update would delete it.
-    fn file(&mut self, folder: Folder) -> anyhow::Result<Option<Entry>> {
-        let Some(found) = self.folder(folder)? else { return Ok(None) };
-        let mut files = self.volume.folder(found.first)?;
+    /// The boot image in a directory. Anything else there is refused, because a later update would delete it.
+    fn find_file(&mut self, directory: BootDirectory) -> anyhow::Result<Option<Entry>> {
+        let Some(found) = self.find_directory(directory)? else { return Ok(None) };
+        let mut files = self.volume.list(found.first)?;
         let sector = self.volume.place(found.first);
         let is_ours =
-            |file: &Entry| file.name.starts_with("muster-") && !file.is_folder && file.sector == sector;
+            |file: &Entry| file.name.starts_with("muster-") && !file.is_directory && file.sector == sector;
         ensure!(
             files.len() <= 1 && files.iter().all(is_ours),
             "`EFI/{}` on the ESP has files that Muster did not write\nhint: move them to another folder",
-            folder.name()
+            directory.name()
         );
         Ok(files.pop())
     }
 
-    fn usual(&mut self) -> anyhow::Result<Entry> {
-        self.folder(Folder::Usual)?.context("the ESP has no folder `EFI/Linux`")
+    fn find_default(&mut self) -> anyhow::Result<Entry> {
+        self.find_directory(BootDirectory::Default)?.context("the ESP has no folder `EFI/Linux`")
     }
 
-    fn folder(&mut self, folder: Folder) -> anyhow::Result<Option<Entry>> {
-        Ok(find(self.volume.folder(self.efi.first)?, folder.name()))
+    fn find_directory(&mut self, directory: BootDirectory) -> anyhow::Result<Option<Entry>> {
+        Ok(find(self.volume.list(self.efi.first)?, directory.name()))
     }
 }
 
-fn find(entries: Vec<Entry>, folder: &str) -> Option<Entry> {
-    entries.into_iter().find(|entry| entry.is_folder && entry.name.eq_ignore_ascii_case(folder))
+fn find(entries: Vec<Entry>, directory: &str) -> Option<Entry> {
+    entries.into_iter().find(|entry| entry.is_directory && entry.name.eq_ignore_ascii_case(directory))
 }

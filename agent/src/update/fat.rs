@@ -1,4 +1,4 @@
-//! Reads and changes the FAT32 file system that the installer has made (Microsoft's FAT specification 1.03).
+//! Reads and changes the FAT32 file system that the installer has created (Microsoft's FAT specification 1.03).
 //!
 //! The kernel's driver is not used, because it does not promise in which order it writes. Here, contents and tables are on
 //! the disk before an entry names them. So a power cut only leaves unused clusters, which the next change frees.
@@ -8,21 +8,21 @@ use crate::disk::plan::Partition;
 use anyhow::{Context, bail, ensure};
 use muster_protocol::fat::{END, Geometry};
 
-/// The size of an entry in a folder.
+/// The size of an entry in a directory.
 pub(super) const ENTRY: usize = 32;
 const ROOT: u32 = 2;
 /// The table's mark of a bad cluster. Higher numbers end a file.
 const BAD: u32 = 0x0fff_fff7;
-/// A folder has at most 65,536 entries.
-const LONGEST_FOLDER: usize = ENTRY << 16;
+/// A directory has at most 65,536 entries.
+const LONGEST_DIRECTORY: usize = ENTRY << 16;
 const DAMAGED: &str =
     "the file system of the ESP is damaged\nhint: repair it with `fsck.fat`, or reinstall the node";
 
-/// A file or folder.
+/// A file or directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Entry {
     pub name: String,
-    pub is_folder: bool,
+    pub is_directory: bool,
     /// Its first cluster.
     pub first: u32,
     pub length: u32,
@@ -60,14 +60,14 @@ impl<'a> Volume<'a> {
         self.start + self.geometry.cluster_at(cluster)
     }
 
-    pub(super) fn root(&mut self) -> anyhow::Result<Vec<Entry>> {
-        self.folder(ROOT)
+    pub(super) fn list_root(&mut self) -> anyhow::Result<Vec<Entry>> {
+        self.list(ROOT)
     }
 
-    /// What a folder has, without `.` and `..`.
-    pub(super) fn folder(&mut self, first: u32) -> anyhow::Result<Vec<Entry>> {
+    /// What a directory has, without `.` and `..`.
+    pub(super) fn list(&mut self, first: u32) -> anyhow::Result<Vec<Entry>> {
         let (clusters, cluster_bytes) = (self.chain(first)?, self.cluster_bytes());
-        ensure!(!clusters.is_empty() && clusters.len() * cluster_bytes <= LONGEST_FOLDER, DAMAGED);
+        ensure!(!clusters.is_empty() && clusters.len() * cluster_bytes <= LONGEST_DIRECTORY, DAMAGED);
         let bytes = self.read(first, clusters.len() * cluster_bytes)?;
         let (mut found, mut long) = (Vec::new(), String::new());
         for (number, entry) in bytes.as_chunks::<ENTRY>().0.iter().enumerate() {
@@ -90,7 +90,7 @@ impl<'a> Volume<'a> {
                     let offset = at % self.geometry.sector as usize;
                     found.push(Entry {
                         name: name.unwrap_or_else(|| String::from_utf8_lossy(&entry[..11]).trim_end().into()),
-                        is_folder: kind & 0x10 != 0,
+                        is_directory: kind & 0x10 != 0,
                         first: word(20) << 16 | word(26),
                         length: word(30) << 16 | word(28),
                         sector: self.place(clusters[at / cluster_bytes])
@@ -118,17 +118,17 @@ impl<'a> Volume<'a> {
         Ok(bytes)
     }
 
-    /// Frees all clusters that no file or folder has, and those of `without`.
+    /// Frees all clusters that no file or directory has, and those of `without`.
     pub(super) fn free_unused(&mut self, without: Option<&Entry>) -> anyhow::Result<()> {
         let mut used = vec![false; self.table.len()];
         let mut left = vec![(ROOT, true)];
-        while let Some((first, is_folder)) = left.pop() {
+        while let Some((first, is_directory)) = left.pop() {
             for cluster in self.chain(first)? {
                 ensure!(!std::mem::replace(&mut used[cluster as usize], true), DAMAGED);
             }
-            if is_folder {
-                let entries = self.folder(first)?.into_iter().filter(|entry| Some(entry) != without);
-                left.extend(entries.map(|entry| (entry.first, entry.is_folder)));
+            if is_directory {
+                let entries = self.list(first)?.into_iter().filter(|entry| Some(entry) != without);
+                left.extend(entries.map(|entry| (entry.first, entry.is_directory)));
             }
         }
         let unused = self.table.iter_mut().zip(used).skip(2).filter(|(next, used)| !used && **next != BAD);
@@ -136,7 +136,7 @@ impl<'a> Volume<'a> {
         Ok(())
     }
 
-    /// The size of the largest new file. One cluster stays for its folder.
+    /// The size of the largest new file. One cluster stays for its directory.
     pub(super) fn room(&self) -> u64 {
         (self.free().count() as u64).saturating_sub(1) * self.geometry.cluster
     }

@@ -1,10 +1,10 @@
-//! The steps of a new system on the disk and in the firmware. Each can be repeated.
+//! The steps of an OS update on the disk and in the firmware. Each can be repeated.
 //!
 //! After a power cut at any moment, the disk boots a complete system. The marker changes first, and the ESP follows it:
-//! as long as the marker has two systems, the boot image of each finds its own root partition.
+//! as long as the marker has two systems, the boot image of each finds its own slot.
 
-use super::esp::{Esp, Folder};
-use super::slots::{Running, id, with_usual};
+use super::esp::{BootDirectory, Esp};
+use super::slots::{Running, make_default};
 use crate::disk::device::Disk;
 use crate::disk::marker::{read_marker, write_both};
 use crate::disk::owner;
@@ -19,6 +19,7 @@ use muster_protocol::build_id::BuildId;
 use muster_protocol::ids::{Arch, ClusterId, Digest};
 use muster_protocol::image::ImageIndex;
 use muster_protocol::marker::{Marker, MarkerState, Slot, Trial, TrialState};
+use muster_protocol::slot::SlotId;
 use muster_protocol::status::Progress;
 use muster_protocol::system::{OtherState, SystemId};
 
@@ -46,15 +47,15 @@ pub struct SystemDisk<'a> {
     marker: Marker,
 }
 
-/// How the node gets into the other system.
+/// How the node gets into the system of the inactive slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Switch {
     /// It runs already.
     Nothing,
     /// One boot tries it.
     Trial(Slot),
-    /// It is from the first release and cannot confirm a trial. It was ready before, so it becomes the usual one at once.
-    ForGood,
+    /// It is from the first release and cannot confirm a trial. It was ready before, so it becomes the default at once.
+    Permanent,
 }
 
 impl<'a> SystemDisk<'a> {
@@ -70,7 +71,7 @@ impl<'a> SystemDisk<'a> {
         let gone = "this disk is not Muster's any more, so nothing is written to it\nhint: muster node reinstall NAME";
         let marker = marker.filter(is_ours).context(gone)?;
         ensure!(!owner::is_taken(disk, &marker, &facts.sizes)?, gone);
-        facts.running.slot(&marker)?;
+        facts.running.find_active(&marker)?;
         let plan = plan(disk.size(), disk.block_bytes(), &facts.sizes, marker.cluster, marker.order)?;
         Ok(Self { disk, variables, facts, plan, marker })
     }
@@ -79,7 +80,7 @@ impl<'a> SystemDisk<'a> {
         &self.marker
     }
 
-    /// Writes a system beside the one that runs, reads it back, and notes it in the marker. Everything that can be refused
+    /// Writes a system to the inactive slot, reads it back, and records it in the marker. Everything that can be refused
     /// is refused before the first write. `report` gets the marker as it is, and the progress.
     pub fn write(
         &mut self,
@@ -90,12 +91,15 @@ impl<'a> SystemDisk<'a> {
     ) -> anyhow::Result<()> {
         let running = self.facts.running;
         running.check_is_confirmed(&self.marker)?;
-        let is_there = |(slot, state): (&Slot, OtherState)| id(slot) == to && state != OtherState::Failed;
-        if id(running.slot(&self.marker)?) == to || running.other(&self.marker).is_some_and(is_there) {
+        let is_there =
+            |(slot, state): (&Slot, OtherState)| slot.system_id() == to && state != OtherState::Failed;
+        if running.find_active(&self.marker)?.system_id() == to
+            || running.find_inactive(&self.marker).is_some_and(is_there)
+        {
             return Ok(());
         }
         let index = fetch_index(source, &to.image, self.facts.arch, &self.facts.sizes)?;
-        let (build, uki) = self.boot_image(to.uki, uki_bytes, source)?;
+        let (build, uki) = self.fetch_boot_image(to.uki, uki_bytes, source)?;
         ensure!(
             build.kernel_release == index.kernel_release,
             "the node image is for kernel {}, but the boot image has {}\nhint: give both to `muster image build`",
@@ -105,32 +109,30 @@ impl<'a> SystemDisk<'a> {
         let slot = new_slot(to, &index, Some(build.id));
 
         self.remove_trial_entry();
-        self.make_usual(running.index)?;
-        self.save(running.alone(&self.marker))?;
+        self.make_default(running.slot_id)?;
+        self.save(running.forget_inactive(&self.marker))?;
         report(&self.marker, progress("write", 0, index.raw_bytes));
         if let Some(uki) = uki {
-            self.esp()?.write_other(&slot.uki_name, &uki).context("cannot write the boot image")?;
+            self.open_esp()?.write_inactive(&slot.uki_name, &uki).context("cannot write the boot image")?;
         }
         self.write_root(&index, source, report)?;
-        let (index, state) = (running.other_index(), TrialState::Written);
-        let trial = Trial { index, slot, state, boot: None, ready_within_s: 0 };
-        self.save(Marker { trial: Some(trial), ..self.marker.clone() })
+        self.save(running.record_written(&self.marker, slot))
     }
 
     /// The build ID of this boot image, and its bytes unless the running system has the same one.
-    fn boot_image(
+    fn fetch_boot_image(
         &mut self,
         digest: Digest,
         bytes: u64,
         source: &mut dyn Source,
     ) -> anyhow::Result<(BuildId, Option<Vec<u8>>)> {
-        let own = self.facts.running.slot(&self.marker)?;
+        let own = self.facts.running.find_active(&self.marker)?;
         if own.uki == digest {
             let id = own.build_id.or(self.facts.running.build_id).context(TOO_OLD)?;
             return Ok((BuildId { id, kernel_release: own.kernel_release.clone() }, None));
         }
         self.check_variables()?;
-        self.esp()?.check_room(bytes)?;
+        self.open_esp()?.check_room(bytes)?;
         let uki = source.whole(&digest, bytes).context("cannot download the boot image")?;
         Ok((BuildId::find(&uki).context(TOO_OLD)?, Some(uki)))
     }
@@ -141,7 +143,7 @@ impl<'a> SystemDisk<'a> {
         source: &mut dyn Source,
         report: &mut dyn FnMut(&Marker, Progress),
     ) -> anyhow::Result<()> {
-        let start = self.plan.slots[self.facts.running.other_index()].bytes.start;
+        let start = self.plan.slots[self.facts.running.slot_id.other()].bytes.start;
         // One thread, because the node's pods need the processors and the memory.
         let root = SlotWriter { index, start, frame: self.facts.sizes.frame, workers: 0 };
         let mut report = |step, done| report(&self.marker, progress(step, done, index.raw_bytes));
@@ -154,12 +156,15 @@ impl<'a> SystemDisk<'a> {
     /// Checks that the node can switch to this system, and verifies its boot image. Writes nothing.
     pub fn check_switch(&mut self, to: SystemId) -> anyhow::Result<Switch> {
         let running = self.facts.running;
-        let own = running.slot(&self.marker)?.clone();
-        if id(&own) == to {
+        let own = running.find_active(&self.marker)?.clone();
+        if own.system_id() == to {
             return Ok(Switch::Nothing);
         }
         running.check_is_confirmed(&self.marker)?;
-        let (slot, state) = match running.other(&self.marker).filter(|(slot, _)| id(slot) == to) {
+        let (slot, state) = match running
+            .find_inactive(&self.marker)
+            .filter(|(slot, _)| slot.system_id() == to)
+        {
             None => bail!("this system is not on the node's disk\nhint: muster apply --system"),
             Some((_, OtherState::Failed)) => {
                 bail!("this system has failed on this node\nhint: `muster apply --system` writes it again")
@@ -170,33 +175,33 @@ impl<'a> SystemDisk<'a> {
             own.build_id.or(running.build_id)
         } else {
             self.check_variables()?;
-            let uki = self.esp()?.read(&slot.uki_name)?;
+            let uki = self.open_esp()?.read(&slot.uki_name)?;
             ensure!(Digest::of(&uki) == slot.uki, "its boot image on the disk is damaged");
             BuildId::find(&uki).map(|build| build.id)
         };
         match build_id {
             Some(_) => Ok(Switch::Trial(Slot { build_id, ..slot })),
-            None if state == OtherState::Previous => Ok(Switch::ForGood),
+            None if state == OtherState::Previous => Ok(Switch::Permanent),
             None => bail!(TOO_OLD),
         }
     }
 
-    /// Makes the next boot start the other system. `how` is from [`Self::check_switch`].
+    /// Makes the next boot start the inactive slot. `how` is from [`Self::check_switch`].
     pub fn switch(&mut self, how: Switch, ready_within_s: u32) -> anyhow::Result<()> {
         let (running, block_bytes) = (self.facts.running, self.plan.block_bytes);
         let (before, option) = match how {
             Switch::Nothing => return Ok(()),
-            Switch::ForGood => {
+            Switch::Permanent => {
                 let before = self.marker.clone();
-                self.make_usual(running.other_index())?;
+                self.make_default(running.slot_id.other())?;
                 // A network boot would bring the boot image that runs now.
                 (before, bootentry::load_option(&self.plan.esp, block_bytes, self.facts.arch))
             }
             Switch::Trial(slot) => {
-                self.make_usual(running.index)?;
-                let (before, path) = (self.marker.clone(), Folder::Other.path(&slot.uki_name));
-                let stays = running.slot(&before)?.uki == slot.uki;
-                self.save(running.armed(&before, slot, ready_within_s))?;
+                self.make_default(running.slot_id)?;
+                let (before, path) = (self.marker.clone(), BootDirectory::Inactive.path(&slot.uki_name));
+                let stays = running.find_active(&before)?.uki == slot.uki;
+                self.save(running.arm(&before, slot, ready_within_s))?;
                 if stays {
                     return Ok(());
                 }
@@ -213,9 +218,9 @@ impl<'a> SystemDisk<'a> {
         Ok(())
     }
 
-    /// Makes the system on trial the usual one.
+    /// Makes the system on trial the default.
     pub fn confirm(&mut self) -> anyhow::Result<()> {
-        if let Some(confirmed) = self.facts.running.confirmed(&self.marker) {
+        if let Some(confirmed) = self.facts.running.confirm(&self.marker) {
             self.save(confirmed)?;
         }
         self.settle()
@@ -224,31 +229,31 @@ impl<'a> SystemDisk<'a> {
     /// Completes what a power cut has interrupted, and cleans up after a trial. Every start of the node service calls it.
     pub fn settle(&mut self) -> anyhow::Result<()> {
         let running = self.facts.running;
-        let is_armed = |trial: &Trial| trial.state == TrialState::Armed && running.has_set(trial);
+        let is_armed = |trial: &Trial| trial.state == TrialState::Armed && running.owns(trial);
         let has_two = self.marker.trial.is_some() || self.marker.slots.iter().all(Option::is_some);
         if !has_two || self.marker.newer || self.marker.trial.as_ref().is_some_and(is_armed) {
             return Ok(());
         }
         self.remove_trial_entry();
-        self.save(running.disarmed(&self.marker))?;
+        self.save(running.disarm(&self.marker))?;
         self.follow_marker()
     }
 
-    fn make_usual(&mut self, index: usize) -> anyhow::Result<()> {
-        self.save(with_usual(&self.marker, index))?;
+    fn make_default(&mut self, id: SlotId) -> anyhow::Result<()> {
+        self.save(make_default(&self.marker, id))?;
         self.follow_marker()
     }
 
-    /// Makes the boot loader start the boot image of the marker's usual system.
+    /// Makes the boot loader start the boot image of the marker's default slot.
     fn follow_marker(&mut self) -> anyhow::Result<()> {
-        let ([Some(a), Some(b)], Some(usual)) = (&self.marker.slots, self.marker.usual()) else {
+        let ([Some(a), Some(b)], Some(default)) = (&self.marker.slots, self.marker.default_slot()) else {
             return Ok(());
         };
         if a.uki == b.uki {
             return Ok(());
         }
-        let name = usual.uki_name.clone();
-        self.esp()?.make_usual(&name).context("cannot change the usual boot image")
+        let name = default.uki_name.clone();
+        self.open_esp()?.make_default(&name).context("cannot change the default boot image")
     }
 
     /// Writes both copies, unless they are right. With one, a bad block could bring back a system that is overwritten.
@@ -257,7 +262,7 @@ impl<'a> SystemDisk<'a> {
         Ok(())
     }
 
-    fn esp(&mut self) -> anyhow::Result<Esp<'_>> {
+    fn open_esp(&mut self) -> anyhow::Result<Esp<'_>> {
         Esp::open(self.disk, &self.plan.esp)
     }
 

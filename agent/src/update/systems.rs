@@ -1,4 +1,4 @@
-//! Connects the steps of a new system to the real disk and firmware, and remembers the marker for the status.
+//! Connects the steps of an OS update to the real disk and firmware, and remembers the marker for the status.
 
 use super::slots::Running;
 use super::steps::{Facts, NO_VARIABLES, SystemDisk};
@@ -6,7 +6,7 @@ use crate::detect::disks::partition;
 use crate::disk::blockdev::BlockDevice;
 use crate::disk::busy::in_use;
 use crate::disk::marker::{lock_marker, read_marker};
-use crate::disk::plan::Sizes;
+use crate::disk::plan::{ESP_NUMBER, SLOT_NUMBERS, Sizes};
 use crate::efi::bootentry::Variables;
 use crate::efi::efivars::{Efivars, GLOBAL};
 use crate::net::fetch::Http;
@@ -40,7 +40,7 @@ impl Systems {
     /// `None` if Muster has not installed this machine.
     pub(crate) fn read(root: &Root, record: &BootRecord, arch: Arch, cluster: ClusterId) -> Option<Self> {
         let (boot, slot) = (record.boot, record.slot.as_ref()?);
-        let running = Running { boot, index: slot.index, image: slot.image, build_id: slot.build_id };
+        let running = Running { boot, slot_id: slot.id, image: slot.image, build_id: slot.build_id };
         let systems = Self {
             root: root.clone(),
             disk: slot.disk.clone(),
@@ -52,14 +52,14 @@ impl Systems {
         Some(systems)
     }
 
-    pub(crate) fn seen(&self) -> Option<SystemsSeen> {
+    pub(crate) fn summarize(&self) -> Option<SystemsSeen> {
         let keeps_boot_image = (!self.has_variables).then(|| NO_VARIABLES.into());
-        self.facts.running.seen(self.known().marker.as_ref()?, keeps_boot_image)
+        self.facts.running.summarize(self.known().marker.as_ref()?, keeps_boot_image)
     }
 
     /// The trial, if this boot is one and is not confirmed yet.
     pub(crate) fn trial(&self) -> Option<Trial> {
-        self.facts.running.trial(self.known().marker.as_ref()?).cloned()
+        self.facts.running.find_trial(self.known().marker.as_ref()?).cloned()
     }
 
     /// The progress of a system that is being written.
@@ -98,11 +98,11 @@ impl Systems {
         task.await.context("bug: a task of the service panicked")?
     }
 
-    /// Somebody may have mounted the ESP or the other root partition.
+    /// Somebody may have mounted the ESP or the inactive slot.
     fn check_is_free(&self) -> anyhow::Result<()> {
         let name = self.disk.file_name().unwrap_or_default().to_string_lossy();
-        let other = if self.facts.running.other_index() == 0 { 2 } else { 3 };
-        let written = [1, other].map(|number| partition(&name, number) + " ");
+        let inactive = SLOT_NUMBERS[self.facts.running.slot_id.other()];
+        let written = [ESP_NUMBER, inactive].map(|number| partition(&name, number) + " ");
         let uses = in_use(self.root.as_path(), &name);
         match uses.iter().find(|used| written.iter().any(|part| used.starts_with(part))) {
             Some(used) => bail!("{used}, so nothing is written\nhint: unmount it on the node"),

@@ -1,4 +1,4 @@
-//! Decides when a trial boot is confirmed, and when it goes back. Pure.
+//! Decides whether a trial boot is confirmed or rolled back. Pure.
 
 use super::guard::Heartbeat;
 use muster_protocol::etcd::{EtcdMember, OtherMember};
@@ -16,7 +16,7 @@ const GRACE_MS: u64 = 60_000;
 pub(crate) enum Verdict {
     Wait,
     Confirm,
-    GoBack,
+    RollBack,
 }
 
 /// What the node sees of the rest of the cluster.
@@ -62,7 +62,7 @@ impl Steady {
         self.0 = look.is_ready.then(|| kept.unwrap_or((now_ms, look.restarts)));
         let limit_ms = u64::from(heartbeat.ready_within_s) * 1000 + if look.is_ready { GRACE_MS } else { 0 };
         match self.0 {
-            _ if time_runs && heartbeat.used_ms >= limit_ms => Verdict::GoBack,
+            _ if time_runs && heartbeat.used_ms >= limit_ms => Verdict::RollBack,
             Some((since_ms, _)) if now_ms.saturating_sub(since_ms) >= STEADY_MS => Verdict::Confirm,
             Some(_) | None => Verdict::Wait,
         }
@@ -80,7 +80,7 @@ pub(crate) fn is_ready(manifest: &Manifest, evidence: &Evidence, node: &[u8], bo
 }
 
 /// What a server sees of the other servers. Only a member with a quorum answers with a list.
-pub(crate) fn other_servers(outside: &[OtherMember]) -> Others {
+pub(crate) fn judge_other_servers(outside: &[OtherMember]) -> Others {
     let is_voter = |list: &[EtcdMember], other: &OtherMember| {
         list.iter().any(|member| !member.learner && member.peer == Some(other.address))
     };
@@ -101,7 +101,7 @@ pub(crate) fn other_servers(outside: &[OtherMember]) -> Others {
 mod tests {
     use super::*;
     use crate::testing::{Cluster, a_member, a_ready_worker};
-    use Verdict::{Confirm, GoBack, Wait};
+    use Verdict::{Confirm, RollBack, Wait};
     use muster_protocol::class::Class;
     use muster_protocol::gpu::GpuSeen;
     use muster_protocol::ids::Digest;
@@ -129,11 +129,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_goes_back_at_the_limit_or_a_minute_later_if_it_is_never_steady() {
-        assert_eq!(verdicts([(99, UNREADY), (100, UNREADY)]), [Wait, GoBack]);
+    fn a_node_rolls_back_at_the_limit_or_a_minute_later_if_it_is_never_steady() {
+        assert_eq!(verdicts([(99, UNREADY), (100, UNREADY)]), [Wait, RollBack]);
         assert_eq!(verdicts([(99, READY), (109, READY)]), [Wait, Confirm]);
         let crashes = |restarts| Look { restarts, ..READY };
-        assert_eq!(verdicts([(100, crashes(1)), (159, crashes(2)), (160, crashes(3))]), [Wait, Wait, GoBack]);
+        assert_eq!(
+            verdicts([(100, crashes(1)), (159, crashes(2)), (160, crashes(3))]),
+            [Wait, Wait, RollBack]
+        );
     }
 
     #[test]
@@ -141,16 +144,16 @@ mod tests {
         for others in [Others::Struggle, Others::Silent] {
             let down = Look { others, ..UNREADY };
             let rounds = [(50, UNREADY), (5000, down), (5049, UNREADY), (5050, UNREADY)];
-            assert_eq!(verdicts(rounds), [Wait, Wait, Wait, GoBack]);
+            assert_eq!(verdicts(rounds), [Wait, Wait, Wait, RollBack]);
         }
         let needed = Look { others: Others::Struggle, ..UNREADY };
         assert_eq!(verdicts([(101, READY), (102, needed)]), [Wait, Wait], "also if it is used up");
     }
 
     #[test]
-    fn a_node_without_a_network_goes_back() {
+    fn a_node_without_a_network_rolls_back() {
         let alone = Look { others: Others::Silent, provisioner_answers: false, ..UNREADY };
-        assert_eq!(verdicts([(99, alone), (100, alone)]), [Wait, GoBack]);
+        assert_eq!(verdicts([(99, alone), (100, alone)]), [Wait, RollBack]);
     }
 
     #[test]
@@ -181,10 +184,10 @@ mod tests {
             ca: is_up.then_some(Digest([1; 32])),
             members: if is_up { Ok([1, 2, 3].map(a_member).into()) } else { Err("no answer".into()) },
         };
-        assert_eq!(other_servers(&[other(2, true), other(3, true)]), Others::Work);
-        assert_eq!(other_servers(&[other(2, true), other(3, false)]), Others::Struggle);
-        assert_eq!(other_servers(&[other(2, false), other(3, false)]), Others::Silent);
+        assert_eq!(judge_other_servers(&[other(2, true), other(3, true)]), Others::Work);
+        assert_eq!(judge_other_servers(&[other(2, true), other(3, false)]), Others::Struggle);
+        assert_eq!(judge_other_servers(&[other(2, false), other(3, false)]), Others::Silent);
         let without_api = |n| OtherMember { ca: None, ..other(n, true) };
-        assert_eq!(other_servers(&[without_api(2), without_api(3)]), Others::Struggle);
+        assert_eq!(judge_other_servers(&[without_api(2), without_api(3)]), Others::Struggle);
     }
 }

@@ -4,6 +4,7 @@ use super::{commands, marker};
 use muster_protocol::grant::{Action, Command};
 use muster_protocol::ids::{Digest, InstanceId};
 use muster_protocol::marker::{Marker, Slot, Trial, TrialState};
+use muster_protocol::slot::SlotId;
 use muster_protocol::system::{OtherState, OtherSystem, SystemId, SystemSeen, SystemsSeen};
 
 pub(crate) const TRIAL_STATES: [TrialState; 3] =
@@ -26,7 +27,7 @@ pub(crate) fn marker_with_trial(state: TrialState) -> Marker {
         build_id: Some(Digest([13; 32])),
     };
     let boot = (state != TrialState::Written).then_some(InstanceId([4; 8]));
-    Marker { trial: Some(Trial { index: 1, slot, state, boot, ready_within_s: 600 }), ..marker() }
+    Marker { trial: Some(Trial { slot_id: SlotId::B, slot, state, boot, ready_within_s: 600 }), ..marker() }
 }
 
 pub(crate) fn commands_for_systems() -> Vec<Command> {

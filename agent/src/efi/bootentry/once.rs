@@ -6,7 +6,7 @@ use super::{ACTIVE, Variables, description, list, name_of, option_for, write_ord
 use crate::disk::plan::Partition;
 use std::io;
 
-/// The description of the entry that tries a boot image. It differs from the usual one, whose doubles are deleted.
+/// The description of the entry that tries a boot image. It differs from the default one, whose doubles are deleted.
 const TRIAL: &str = "Muster trial";
 const NEXT: &str = "BootNext";
 /// LOAD_OPTION_CATEGORY_APP (§3.1.3). The firmware skips such an entry in the boot order, but starts it for `BootNext`.

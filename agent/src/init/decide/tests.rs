@@ -88,7 +88,7 @@ fn an_installed_machine_boots_on_every_answer_and_on_none() {
     let (trust, marker) = (trust(), marker(MarkerState::Installed, 5));
     for answer in answers() {
         let next = next(&facts(&trust, Some(&marker)), answer.as_ref());
-        assert_eq!(next, Next::Boot { slots: vec![0] }, "{answer:?}");
+        assert_eq!(next, Next::Boot { slots: vec![SlotId::A] }, "{answer:?}");
     }
 }
 
@@ -115,7 +115,10 @@ fn an_order_that_came_to_nothing_does_not_keep_an_installed_machine_from_its_dis
     let (trust, installed, half) =
         (trust(), marker(MarkerState::Installed, 5), marker(MarkerState::Installing, 6));
     let facts = |marker| BootFacts { given_up: Some(Cluster::number(6)), ..facts(&trust, marker) };
-    assert_eq!(next(&facts(Some(&installed)), Some(&signed(&order(6), 1))), Next::Boot { slots: vec![0] });
+    assert_eq!(
+        next(&facts(Some(&installed)), Some(&signed(&order(6), 1))),
+        Next::Boot { slots: vec![SlotId::A] }
+    );
     assert!(matches!(next(&facts(Some(&installed)), Some(&signed(&order(7), 1))), Next::Install(_)));
     for others in [Some(&half), None] {
         assert!(matches!(next(&facts(others), Some(&signed(&order(6), 1))), Next::Install(_)));
@@ -183,22 +186,22 @@ fn a_rule_of_the_operator_decides_over_the_machines_own_class() {
 fn slots_are_tried_newest_first_and_only_with_this_kernel() {
     let mut marker = marker(MarkerState::Installed, 5);
     marker.slots = [Some(slot(1, KERNEL, 1)), Some(slot(2, KERNEL, 1))];
-    assert_eq!(slots(&marker, KERNEL, None), [1, 0]);
-    marker.slots[1] = Some(slot(2, KERNEL, 0));
-    assert_eq!(slots(&marker, KERNEL, None), [0]);
-    assert_eq!(slots(&marker, "6.1.0", None), Vec::<usize>::new());
+    assert_eq!(slots(&marker, KERNEL, None), [SlotId::B, SlotId::A]);
+    marker.slots[SlotId::B] = Some(slot(2, KERNEL, 0));
+    assert_eq!(slots(&marker, KERNEL, None), [SlotId::A]);
+    assert_eq!(slots(&marker, "6.1.0", None), []);
 }
 
 #[test]
 fn a_machine_boots_even_if_no_slot_has_tries_left() {
     let mut marker = marker(MarkerState::Installed, 5);
     marker.slots = [Some(slot(1, KERNEL, 0)), None];
-    assert_eq!(next(&facts(&trust(), Some(&marker)), None), Next::Boot { slots: vec![0] });
+    assert_eq!(next(&facts(&trust(), Some(&marker)), None), Next::Boot { slots: vec![SlotId::A] });
     marker.slots = [Some(slot(1, KERNEL, 0)), Some(slot(2, KERNEL, 0))];
-    assert_eq!(slots(&marker, KERNEL, None), [1]);
-    assert_eq!(slots(&marker, "6.1.0", None), Vec::<usize>::new());
+    assert_eq!(slots(&marker, KERNEL, None), [SlotId::B]);
+    assert_eq!(slots(&marker, "6.1.0", None), []);
     marker.state = MarkerState::Installing;
-    assert_eq!(slots(&marker, KERNEL, None), Vec::<usize>::new());
+    assert_eq!(slots(&marker, KERNEL, None), []);
 }
 
 #[test]

@@ -8,10 +8,11 @@ use crate::state::BootedSlot;
 use anyhow::{Context, ensure};
 use muster_protocol::ids::ClusterId;
 use muster_protocol::marker::Marker;
+use muster_protocol::slot::SlotId;
 
 /// Marks the slot as good, unless it already is. Also clears `reinstall_pending`, because this system runs.
 pub(super) fn mark_good(cluster: ClusterId, booted: &BootedSlot) -> anyhow::Result<()> {
-    change(cluster, booted, |marker| with_good_slot(marker, booted.index))
+    change(cluster, booted, |marker| with_good_slot(marker, booted.id))
 }
 
 /// The next boot waits longer for an answer of the provisioner, because a reinstall was ordered.
@@ -34,16 +35,16 @@ fn change(
     let marker = marker.filter(|marker| marker.cluster == cluster);
     let missing = || format!("{} has no marker with the booted slot", disk.display());
     let marker = marker.with_context(missing)?;
-    let is_trial = marker.trial.as_ref().is_some_and(|trial| trial.index == booted.index);
-    ensure!(is_trial || marker.slot(booted.index).is_some(), missing());
+    let is_trial = marker.trial.as_ref().is_some_and(|trial| trial.slot_id == booted.id);
+    ensure!(is_trial || marker.slot(booted.id).is_some(), missing());
     let Some(next) = next(&marker) else { return Ok(()) };
     BlockDevice::shared(disk).and_then(|mut disk| write_one(&mut disk, next)).map(drop).with_context(failed)
 }
 
 /// The marker to write, or `None` if nothing has to change.
-fn with_good_slot(marker: &Marker, index: usize) -> Option<Marker> {
+fn with_good_slot(marker: &Marker, id: SlotId) -> Option<Marker> {
     let mut next = marker.clone();
-    let slot = next.slots.get_mut(index)?.as_mut()?;
+    let slot = next.slots[id].as_mut()?;
     if slot.good && !marker.reinstall_pending {
         return None;
     }
@@ -60,11 +61,10 @@ mod tests {
 
     #[test]
     fn the_booted_slot_is_marked_good_once() {
-        let next = with_good_slot(&a_marker(), 0).unwrap();
-        assert!(next.slots[0].as_ref().unwrap().good);
-        assert_eq!(with_good_slot(&next, 0), None);
-        assert_eq!(with_good_slot(&a_marker(), 1), None);
-        assert_eq!(with_good_slot(&a_marker(), 7), None);
+        let next = with_good_slot(&a_marker(), SlotId::A).unwrap();
+        assert!(next.slot(SlotId::A).unwrap().good);
+        assert_eq!(with_good_slot(&next, SlotId::A), None);
+        assert_eq!(with_good_slot(&a_marker(), SlotId::B), None);
     }
 
     #[test]
@@ -72,7 +72,7 @@ mod tests {
         let root = scratch();
         std::fs::write(root.path("/disk"), vec![0; 4 << 20]).unwrap();
         let booted =
-            BootedSlot { disk: root.path("/disk"), index: 0, image: Digest([1; 32]), build_id: None };
+            BootedSlot { disk: root.path("/disk"), id: SlotId::A, image: Digest([1; 32]), build_id: None };
         let refused = mark_good(ClusterId([9; 16]), &booted);
         assert!(refused.unwrap_err().to_string().contains("has no marker"));
         let mut disk = BlockDevice::shared(&booted.disk).unwrap();
@@ -82,7 +82,7 @@ mod tests {
         mark_good(ClusterId([9; 16]), &booted).unwrap();
         let marker = read_marker(&mut disk).unwrap().unwrap();
         assert_eq!(marker.sequence, 2);
-        assert!(marker.slots[0].as_ref().unwrap().good);
+        assert!(marker.slot(SlotId::A).unwrap().good);
         let mut pending = || read_marker(&mut disk).unwrap().unwrap().reinstall_pending;
         expect_reinstall(ClusterId([9; 16]), &booted).unwrap();
         assert!(pending());

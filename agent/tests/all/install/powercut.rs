@@ -16,6 +16,7 @@ use muster_agent::install::mkdata;
 use muster_protocol::ids::Arch;
 use muster_protocol::marker::{LENGTH, Marker, MarkerState, OFFSET};
 use muster_protocol::order::{PlanId, Wipe};
+use muster_protocol::slot::SlotId;
 
 const MARKER: std::ops::Range<u64> = OFFSET..OFFSET + LENGTH;
 /// A machine that is not installed after so many power-ons never will be.
@@ -164,7 +165,7 @@ impl Scenario {
         let (mine, good) = (newest(&disk).unwrap(), newest(&self.good).unwrap());
         assert!(mine.same_content_as(&good));
         let plan = self.world.plan(muster_agent::disk::device::Disk::block_bytes(&disk));
-        let slot = disk.get(plan.slots[0].bytes.start, self.world.image.len());
+        let slot = disk.get(plan.slots[SlotId::A].bytes.start, self.world.image.len());
         assert!(slot == self.world.image, "the slot is not the image");
         mkdata::check(&mut disk, &plan.data).unwrap();
         if !boot_entry {
@@ -341,7 +342,9 @@ fn a_frame_with_wrong_bytes_is_never_written() {
     assert_eq!(error.step.word(), "write");
     disk.power_on(Kept::Everything, &mut Random(0));
     let plan = scenario.world.plan(512);
-    assert!(disk.get(plan.slots[0].bytes.start, scenario.world.image.len()).iter().all(|byte| *byte == 0));
+    assert!(
+        disk.get(plan.slots[SlotId::A].bytes.start, scenario.world.image.len()).iter().all(|byte| *byte == 0)
+    );
     lab.corrupt = None;
     lab.run().unwrap();
 }
@@ -351,7 +354,7 @@ fn a_disk_that_does_not_keep_what_was_written_is_noticed() {
     let scenario = Scenario::new(Start::Blank, 512);
     let disk = scenario.start.copy();
     let mut lab = Lab::new(&scenario.world, disk.clone());
-    disk.0.lock().unwrap().bad_byte = Some(scenario.world.plan(512).slots[0].bytes.start);
+    disk.0.lock().unwrap().bad_byte = Some(scenario.world.plan(512).slots[SlotId::A].bytes.start);
     assert_eq!(lab.run().unwrap_err().step.word(), "verify");
     // The second run finds the same frame by its digest, and writes it again.
     assert_eq!(lab.run().unwrap_err().step.word(), "verify");

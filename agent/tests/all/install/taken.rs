@@ -9,6 +9,7 @@ use muster_agent::disk::survey::survey;
 use muster_protocol::ids::ClusterId;
 use muster_protocol::marker::MarkerState;
 use muster_protocol::order::{PlanId, Wipe};
+use muster_protocol::slot::SlotId;
 
 /// A disk with an installed system of this machine.
 fn installed_disk() -> (MemoryDisk, Plan) {
@@ -37,7 +38,7 @@ const TAKEN: &[(&str, Change)] = &[
     }),
     ("other partitions under the old GUID", |disk, plan| {
         let mut other = plan.clone();
-        other.slots[0].bytes.end += 1 << 20;
+        other.slots[SlotId::A].bytes.end += 1 << 20;
         disk.put_table(&other);
     }),
     ("ext4 on the whole disk, over the first copy", |disk, _| {

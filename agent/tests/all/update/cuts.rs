@@ -36,8 +36,8 @@ fn cut_everywhere(
             let (id, seen) = (machine.restart(), machine.seen());
             assert!(ready.iter().any(|system| system.id == id) || (id == to.id && seen.on_trial), "{what}");
             if kept == Kept::Torn(512) {
-                let usual = machine.marker().summary().uki;
-                assert_eq!(machine.files(&["Linux"])["Linux"], usual, "the start has completed it: {what}");
+                let default = machine.marker().summary().uki;
+                assert_eq!(machine.files(&["Linux"])["Linux"], default, "the start has completed it: {what}");
             }
             // Whatever the marker offers must be complete.
             if let Some((other, OtherState::Previous)) = machine.other() {

@@ -8,13 +8,14 @@ use crate::support::world::{CLUSTER, World, image, noise, pack};
 use muster_agent::disk::marker::{read_marker, write_one};
 use muster_agent::efi::bootentry::{Variables, is_trial_boot, remove_trial};
 use muster_agent::init::slots;
-use muster_agent::update::esp::{Esp, Folder};
-use muster_agent::update::slots::{Running, due, start};
+use muster_agent::update::esp::{BootDirectory, Esp};
+use muster_agent::update::slots::{Running, find_armed_trial, start_trial};
 use muster_agent::update::steps::{Facts, SystemDisk};
 use muster_protocol::build_id::BuildId;
 use muster_protocol::ids::{Arch, Digest, InstanceId};
 use muster_protocol::image::ImageIndex;
 use muster_protocol::marker::Marker;
+use muster_protocol::slot::SlotId;
 use muster_protocol::system::{OtherState, SystemId, SystemsSeen};
 use muster_protocol::wire;
 use std::collections::BTreeMap;
@@ -89,7 +90,8 @@ impl Catalog {
     pub fn install(&self, block_bytes: u32) -> Machine<'_> {
         let mut lab = Lab::new(&self.world, MemoryDisk::new(self.world.order.disk.size_bytes, block_bytes));
         lab.run().unwrap();
-        let running = Running { boot: InstanceId([0; 8]), index: 0, image: Digest([0; 32]), build_id: None };
+        let running =
+            Running { boot: InstanceId([0; 8]), slot_id: SlotId::A, image: Digest([0; 32]), build_id: None };
         let mut machine =
             Machine { catalog: self, lab, running, has_variables: true, quirks: Quirks::default() };
         machine.restart();
@@ -156,7 +158,7 @@ impl Machine<'_> {
     }
 
     pub fn seen(&self) -> SystemsSeen {
-        self.running.seen(&self.marker(), None).unwrap()
+        self.running.summarize(&self.marker(), None).unwrap()
     }
 
     pub fn other(&self) -> Option<(SystemId, OtherState)> {
@@ -175,9 +177,9 @@ impl Machine<'_> {
         let (mut disk, variables) = (self.lab.disk.clone(), &mut self.lab.firmware);
         let plan = self.lab.world.plan(muster_agent::disk::device::Disk::block_bytes(&disk));
         let mut esp = Esp::open(&mut disk, &plan.esp).unwrap();
-        let mut name = esp.uki_name(Folder::Usual).unwrap().unwrap();
+        let mut name = esp.uki_name(BootDirectory::Default).unwrap().unwrap();
         if let Some(text) = choose(variables, self.quirks).filter(|text| text.contains("Muster trial")) {
-            name = esp.uki_name(Folder::Other).unwrap().unwrap();
+            name = esp.uki_name(BootDirectory::Inactive).unwrap().unwrap();
             assert!(text.contains(&format!("\\EFI\\MUSTER\\{name}.efi")), "{text}");
         }
         esp.read(&name).unwrap()
@@ -190,22 +192,22 @@ impl Machine<'_> {
         let build_id = BuildId::find(uki).map(|build| build.id);
         let boot = InstanceId((u64::from_le_bytes(self.running.boot.0) + 1).to_le_bytes());
         let mut marker = self.marker();
-        let index = slots(&marker, kernel, build_id)[0];
-        let trial = due(&marker, kernel, build_id).cloned();
+        let slot_id = slots(&marker, kernel, build_id)[0];
+        let trial = find_armed_trial(&marker, kernel, build_id).cloned();
         if is_trial_boot(&mut self.lab) {
             assert!(trial.is_some(), "the firmware tries what the marker does not");
             remove_trial(&mut self.lab).unwrap();
         }
-        let image = trial.as_ref().map_or_else(|| marker.slot(index).unwrap(), |trial| &trial.slot).image;
+        let image = trial.as_ref().map_or_else(|| marker.slot(slot_id).unwrap(), |trial| &trial.slot).image;
         if trial.is_some() {
-            start(&mut marker, boot);
+            start_trial(&mut marker, boot);
             write_one(&mut self.lab.disk, marker).unwrap();
         }
-        self.running = Running { boot, index, image, build_id };
+        self.running = Running { boot, slot_id, image, build_id };
         let id = SystemId { image, uki: Digest::of(uki) };
         let system =
             systems.iter().find(|system| system.id == id).expect("root and boot image of one system");
-        let start = self.lab.world.plan(512).slots[index].bytes.start;
+        let start = self.lab.world.plan(512).slots[slot_id].bytes.start;
         assert!(self.lab.disk.get(start, system.root.len()) == system.root, "the root is not complete");
         assert_eq!((self.seen().running.id, self.seen().on_trial), (id, trial.is_some()));
         if trial.is_none() {
@@ -254,11 +256,11 @@ impl Machine<'_> {
     }
 
     /// `fsck.fat` finds nothing, and mtools find these boot images.
-    pub fn check_esp(&self, usual: &System, other: &System) {
+    pub fn check_esp(&self, default: &System, inactive: &System) {
         let esp = self.esp_file();
         let said = tool("fsck.fat", &["-n", esp.path().to_str().unwrap()]);
         assert_eq!(said.lines().count(), 2, "{said}");
-        let wanted = [("Linux".into(), usual.id.uki), ("MUSTER".into(), other.id.uki)];
+        let wanted = [("Linux".into(), default.id.uki), ("MUSTER".into(), inactive.id.uki)];
         assert_eq!(self.files(&["Linux", "MUSTER"]), wanted.into());
     }
 }

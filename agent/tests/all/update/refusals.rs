@@ -5,6 +5,7 @@ use crate::support::world::noise;
 use muster_agent::disk::plan::plan;
 use muster_protocol::ids::{Arch, ClusterId, Digest, Number};
 use muster_protocol::image::{Frame, Stored};
+use muster_protocol::slot::SlotId;
 use muster_protocol::system::OtherState;
 
 fn refuses(
@@ -102,7 +103,7 @@ fn what_reads_back_wrong_is_never_tried() {
     let mut written = installed.copy();
     written.write(&new).unwrap();
     let in_uki = written.lab.disk.within(plan.esp.bytes).last_key_value().unwrap().0 * 4096 - 4096;
-    for bad in [plan.slots[1].bytes.start + 5, in_uki] {
+    for bad in [plan.slots[SlotId::B].bytes.start + 5, in_uki] {
         let mut machine = installed.copy();
         machine.lab.disk.0.lock().unwrap().bad_byte = Some(bad);
         let why = format!("{:#}", machine.write(&new).unwrap_err());

@@ -4,6 +4,7 @@ use super::firmware::stored;
 use super::machine::{Catalog, KERNEL};
 use muster_agent::disk::marker::write_both;
 use muster_protocol::marker::{Marker, Slot};
+use muster_protocol::slot::SlotId;
 use muster_protocol::system::OtherState::{Failed, Previous, Written};
 
 #[test]
@@ -119,7 +120,7 @@ fn a_network_boot_with_the_previous_boot_image_runs_the_previous_system_and_says
         let mut machine = catalog.install(512);
         machine.update(&new);
         assert_eq!((machine.start(&old.uki), machine.other()), (old.id, Some((new.id, Previous))));
-        assert_eq!(machine.copy().restart(), new.id, "it stays the usual one");
+        assert_eq!(machine.copy().restart(), new.id, "it stays the default");
         machine.write(&third).unwrap();
         assert_eq!((machine.restart(), machine.other()), (old.id, Some((third.id, Written))));
     }
@@ -149,7 +150,7 @@ fn a_system_of_the_first_release_never_sees_a_trial_and_comes_back_without_one()
         assert_eq!(machine.restart(), new.id);
         machine.switch(&old).unwrap();
         let marker = machine.marker();
-        assert_eq!((marker.slot_to_boot(KERNEL), marker.summary().uki), (Some(0), old.id.uki));
+        assert_eq!((marker.slot_to_boot(KERNEL), marker.summary().uki), (Some(SlotId::A), old.id.uki));
         assert!(machine.lab.firmware.contains_key("BootNext"), "the network would bring the new boot image");
         assert_eq!((machine.restart(), machine.restart()), (old.id, old.id));
         machine.update(&new);

@@ -8,7 +8,7 @@ use crate::node::run::problems::Topic;
 use crate::node::run::slot;
 use crate::update::guard::{self, Heartbeat};
 use crate::update::systems::Systems;
-use crate::update::verdict::{Look, Others, Steady, Verdict, is_ready, other_servers};
+use crate::update::verdict::{Look, Others, Steady, Verdict, is_ready, judge_other_servers};
 use muster_protocol::ids::Role;
 use muster_protocol::marker::Trial;
 use muster_protocol::status::Status;
@@ -49,7 +49,7 @@ impl Service {
             self.system.is_settled = self.memory.problems.check(Topic::Slot, done).is_some();
             self.system.retry_at_ms = uptime_ms() + RETRY_MS;
         }
-        status.systems = systems.seen();
+        status.systems = systems.summarize();
         status.step = status.step.take().or(systems.step());
         // Without a heartbeat, the guard ends a trial whose disk or restart hangs.
         if self.system.task.is_some() || self.system.is_going_back {
@@ -83,7 +83,7 @@ impl Service {
                     Some(tokio::spawn(async move { systems.with(|disk| disk.confirm()).await }));
             }
             Verdict::Confirm | Verdict::Wait => {}
-            Verdict::GoBack => {
+            Verdict::RollBack => {
                 self.system.is_going_back = true;
                 let (limit, why) = (trial.ready_within_s, status.reasons.join("; "));
                 let line = format!("the new system is not ready after {limit} s; going back");
@@ -100,7 +100,7 @@ impl Service {
             Role::Server => {
                 let own = self.prober.node(Ipv4Addr::LOCALHOST, manifest).await;
                 let is_alone = self.local.saved.peers.is_empty();
-                (own.ok(), if is_alone { Others::Work } else { other_servers(&self.seen.outside) })
+                (own.ok(), if is_alone { Others::Work } else { judge_other_servers(&self.seen.outside) })
             }
             Role::Worker => {
                 let (mut node, mut others) = (None, Others::Silent);

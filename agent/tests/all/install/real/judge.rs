@@ -9,6 +9,7 @@ use muster_agent::disk::marker::read_marker;
 use muster_agent::disk::plan::Plan;
 use muster_protocol::ids::Digest;
 use muster_protocol::marker::MarkerState;
+use muster_protocol::slot::SlotId;
 use std::fs::{self, File};
 use std::path::Path;
 
@@ -16,7 +17,7 @@ pub(crate) fn judge(world: &World, path: &Path, block_bytes: u32, folder: &Path)
     let mut disk = BlockDevice::read_only(path, block_bytes).unwrap();
     let marker = read_marker(&mut disk).unwrap().unwrap();
     assert_eq!(marker.state, MarkerState::Installed);
-    let slot = marker.slots[0].as_ref().unwrap();
+    let slot = marker.slots[SlotId::A].as_ref().unwrap();
     assert_eq!(slot.kernel_release, "6.12.48+deb13-amd64");
     let plan = world.plan(block_bytes);
     let text = path.to_str().unwrap();
@@ -33,13 +34,13 @@ pub(crate) fn judge(world: &World, path: &Path, block_bytes: u32, folder: &Path)
     }
 
     let mut root = vec![0; world.image.len()];
-    disk.read_at(plan.slots[0].bytes.start, &mut root).unwrap();
+    disk.read_at(plan.slots[SlotId::A].bytes.start, &mut root).unwrap();
     assert!(root == world.image);
     judge_esp(world, &mut disk, &plan, folder, &slot.uki_name);
     judge_data(text, &plan);
     // The node key is on the data partition and nowhere else.
     let mut chunk = vec![0; 1 << 20];
-    for at in (0..plan.slots[0].bytes.start + (16 << 20)).step_by(chunk.len()) {
+    for at in (0..plan.slots[SlotId::A].bytes.start + (16 << 20)).step_by(chunk.len()) {
         disk.read_at(at, &mut chunk).unwrap();
         assert!(
             is_zero(&chunk) || !chunk.windows(32).any(|bytes| bytes == world.key.seed()),
