@@ -3,6 +3,8 @@
 //!
 //! Start reading at [`slots`], which has the states of a trial, and then [`steps`].
 
+/// Why a step is refused.
+pub mod refusal;
 /// What the marker says about each slot, and how each step changes that (pure).
 pub mod slots;
 /// The steps on the disk and in the firmware: write, switch, confirm.

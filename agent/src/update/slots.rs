@@ -15,7 +15,7 @@
 //! | `Started`, runs | the node is ready | [`Running::confirm`] | none; its slot is the default |
 //! | `Started`, runs | the node restarts, which is the automatic rollback | none: nothing is written | `Started`, failed |
 
-use anyhow::{Context, ensure};
+use super::refusal::Refusal;
 use muster_protocol::ids::{Digest, InstanceId};
 use muster_protocol::marker::{Marker, Slot, Trial, TrialState};
 use muster_protocol::slot::SlotId;
@@ -39,9 +39,10 @@ impl Running {
     }
 
     /// The running system.
-    pub fn find_active<'a>(&self, marker: &'a Marker) -> anyhow::Result<&'a Slot> {
+    pub fn find_active<'a>(&self, marker: &'a Marker) -> Result<&'a Slot, Refusal> {
         let slot = self.find_trial(marker).map(|trial| &trial.slot).or(marker.slot(self.slot_id));
-        slot.filter(|slot| slot.image == self.image).context("the marker does not have the running system")
+        let unknown = Refusal::UnknownRunning { slot_id: self.slot_id, image: self.image };
+        slot.filter(|slot| slot.image == self.image).ok_or(unknown)
     }
 
     /// The system in the inactive slot.
@@ -73,12 +74,13 @@ impl Running {
     }
 
     /// A new system must not replace the only one that is known to work.
-    pub(super) fn check_is_confirmed(&self, marker: &Marker) -> anyhow::Result<()> {
-        ensure!(
-            self.find_trial(marker).is_none(),
-            "the running system is still on trial\nhint: wait until the node is ready or has gone back"
-        );
-        Ok(())
+    pub(super) fn check_is_confirmed(&self, marker: &Marker) -> Result<(), Refusal> {
+        match self.find_trial(marker) {
+            Some(trial) => {
+                Err(Refusal::OnTrial { slot_id: trial.slot_id, system: trial.slot.clone().into() })
+            }
+            None => Ok(()),
+        }
     }
 
     /// Removes the inactive slot and the trial, so that nothing boots a slot that is being overwritten.

@@ -4,6 +4,7 @@
 //! as long as the marker has two systems, the boot image of each finds its own slot.
 
 use super::esp::{BootDirectory, Esp};
+use super::refusal::{NO_VARIABLES, Refusal};
 use super::slots::{Running, make_default};
 use crate::disk::device::Disk;
 use crate::disk::marker::{read_marker, write_both};
@@ -22,11 +23,6 @@ use muster_protocol::marker::{Marker, MarkerState, Slot, Trial, TrialState};
 use muster_protocol::slot::SlotId;
 use muster_protocol::status::Progress;
 use muster_protocol::system::{OtherState, SystemId};
-
-/// Why a node keeps its boot image.
-pub(super) const NO_VARIABLES: &str = "its EFI variables cannot be written";
-const TOO_OLD: &str =
-    "this boot image is too old to try a system\nhint: make a new one with `muster image build`";
 
 /// What stays the same during a boot.
 #[derive(Debug, Clone, Copy)]
@@ -68,9 +64,8 @@ impl<'a> SystemDisk<'a> {
         let marker = read_marker(disk).context("cannot read the marker")?;
         let is_ours =
             |marker: &Marker| marker.cluster == facts.cluster && marker.state == MarkerState::Installed;
-        let gone = "this disk is not Muster's any more, so nothing is written to it\nhint: muster node reinstall NAME";
-        let marker = marker.filter(is_ours).context(gone)?;
-        ensure!(!owner::is_taken(disk, &marker, &facts.sizes)?, gone);
+        let marker = marker.filter(is_ours).ok_or(Refusal::NoMarker { cluster: facts.cluster })?;
+        ensure!(!owner::is_taken(disk, &marker, &facts.sizes)?, Refusal::Taken { order: marker.order });
         facts.running.find_active(&marker)?;
         let plan = plan(disk.size(), disk.block_bytes(), &facts.sizes, marker.cluster, marker.order)?;
         Ok(Self { disk, variables, facts, plan, marker })
@@ -102,9 +97,7 @@ impl<'a> SystemDisk<'a> {
         let (build, uki) = self.fetch_boot_image(to.uki, uki_bytes, source)?;
         ensure!(
             build.kernel_release == index.kernel_release,
-            "the node image is for kernel {}, but the boot image has {}\nhint: give both to `muster image build`",
-            index.kernel_release,
-            build.kernel_release
+            Refusal::OtherKernel { node_image: index.kernel_release, boot_image: build.kernel_release }
         );
         let slot = new_slot(to, &index, Some(build.id));
 
@@ -128,13 +121,14 @@ impl<'a> SystemDisk<'a> {
     ) -> anyhow::Result<(BuildId, Option<Vec<u8>>)> {
         let own = self.facts.running.find_active(&self.marker)?;
         if own.uki == digest {
-            let id = own.build_id.or(self.facts.running.build_id).context(TOO_OLD)?;
+            let id =
+                own.build_id.or(self.facts.running.build_id).ok_or(Refusal::NoBuildId { uki: digest })?;
             return Ok((BuildId { id, kernel_release: own.kernel_release.clone() }, None));
         }
-        self.check_variables()?;
+        self.check_variables(digest)?;
         self.open_esp()?.check_room(bytes)?;
         let uki = source.whole(&digest, bytes).context("cannot download the boot image")?;
-        Ok((BuildId::find(&uki).context(TOO_OLD)?, Some(uki)))
+        Ok((BuildId::find(&uki).ok_or(Refusal::NoBuildId { uki: digest })?, Some(uki)))
     }
 
     fn write_root(
@@ -161,28 +155,29 @@ impl<'a> SystemDisk<'a> {
             return Ok(Switch::Nothing);
         }
         running.check_is_confirmed(&self.marker)?;
-        let (slot, state) = match running
-            .find_inactive(&self.marker)
-            .filter(|(slot, _)| slot.system_id() == to)
-        {
-            None => bail!("this system is not on the node's disk\nhint: muster apply --system"),
-            Some((_, OtherState::Failed)) => {
-                bail!("this system has failed on this node\nhint: `muster apply --system` writes it again")
-            }
-            Some((slot, state)) => (slot.clone(), state),
+        let slot_id = running.slot_id.other();
+        let (slot, state) = match running.find_inactive(&self.marker) {
+            Some((slot, state)) if slot.system_id() == to => (slot.clone(), state),
+            found => bail!(Refusal::NotOnDisk {
+                slot_id,
+                wanted: to,
+                found: found.map(|(slot, _)| slot.clone().into())
+            }),
         };
+        ensure!(state != OtherState::Failed, Refusal::Failed { slot_id, system: slot.into() });
         let build_id = if slot.uki == own.uki {
             own.build_id.or(running.build_id)
         } else {
-            self.check_variables()?;
+            self.check_variables(slot.uki)?;
             let uki = self.open_esp()?.read(&slot.uki_name)?;
-            ensure!(Digest::of(&uki) == slot.uki, "its boot image on the disk is damaged");
+            let (found, wanted) = (Digest::of(&uki), slot.uki);
+            ensure!(found == wanted, Refusal::DamagedBootImage { uki_name: slot.uki_name, wanted, found });
             BuildId::find(&uki).map(|build| build.id)
         };
         match build_id {
             Some(_) => Ok(Switch::Trial(Slot { build_id, ..slot })),
             None if state == OtherState::Previous => Ok(Switch::Permanent),
-            None => bail!(TOO_OLD),
+            None => bail!(Refusal::NoBuildId { uki: slot.uki }),
         }
     }
 
@@ -266,9 +261,9 @@ impl<'a> SystemDisk<'a> {
         Esp::open(self.disk, &self.plan.esp)
     }
 
-    fn check_variables(&self) -> anyhow::Result<()> {
-        ensure!(self.variables.is_some(), "this node cannot try another boot image: {NO_VARIABLES}");
-        Ok(())
+    /// Only a boot entry can start this boot image for a trial.
+    fn check_variables(&self, uki: Digest) -> Result<(), Refusal> {
+        if self.variables.is_some() { Ok(()) } else { Err(Refusal::NoVariables { uki }) }
     }
 
     fn remove_trial_entry(&mut self) {

@@ -1,7 +1,8 @@
 //! Connects the steps of an OS update to the real disk and firmware, and remembers the marker for the status.
 
+use super::refusal::NO_VARIABLES;
 use super::slots::Running;
-use super::steps::{Facts, NO_VARIABLES, SystemDisk};
+use super::steps::{Facts, SystemDisk};
 use crate::detect::disks::partition;
 use crate::disk::blockdev::BlockDevice;
 use crate::disk::busy::in_use;
