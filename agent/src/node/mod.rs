@@ -12,6 +12,8 @@ pub(crate) mod adopted;
 pub mod k3s;
 /// Installs Kata Containers.
 pub mod kata;
+/// Queries k3s and etcd.
+pub mod probe;
 /// Facts for the status, and the ports that serve it.
 pub mod report;
 /// The virtual address of the API.

@@ -4,7 +4,7 @@
 use crate::net::route::{OwnPort, port_with};
 use crate::node::k3s::gate::config::CONFIG as K3S_CONFIG;
 use crate::node::k3s::units;
-use crate::node::report::probe::Prober;
+use crate::node::probe::Prober;
 use crate::state::Root;
 use anyhow::{Context, ensure};
 use muster_protocol::ids::Role;

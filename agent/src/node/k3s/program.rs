@@ -1,6 +1,6 @@
 //! Calls the `k3s` program. A new one is asked for its version before it is used.
 
-use crate::node::report::probe::parse::k3s_version;
+use crate::node::probe::parse::k3s_version;
 use crate::tasks;
 use anyhow::{Context, ensure};
 use muster_protocol::manifest::K3s;

@@ -4,8 +4,6 @@
 pub mod health;
 /// GPUs, their driver and memory.
 pub(crate) mod nvidia_smi;
-/// Queries k3s and etcd.
-pub mod probe;
 /// When each stage of this boot began and how long it took.
 pub(crate) mod stages;
 /// Local volumes of pods, and their sizes.

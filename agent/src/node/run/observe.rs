@@ -9,7 +9,7 @@ use crate::node::k3s::gate::{GRANT, restore};
 use crate::node::k3s::units::{self, unit};
 use crate::node::k3s::{hold, program};
 use crate::node::kata;
-use crate::node::report::probe::{Prober, others};
+use crate::node::probe::{Prober, others};
 use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
 use crate::state::Root;

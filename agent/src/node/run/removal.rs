@@ -6,7 +6,7 @@ use crate::node::adopted::journal::is_adopted;
 use crate::node::adopted::leave;
 use crate::node::k3s::program::call;
 use crate::node::k3s::{hold, pods, units};
-use crate::node::report::probe::{Prober, parse};
+use crate::node::probe::{Prober, parse};
 use crate::node::run::slot;
 use crate::state::{BootedSlot, Root};
 use crate::tasks::blocking;

@@ -17,7 +17,7 @@ use crate::clock::uptime_ms;
 use crate::console::prompt;
 use crate::node::k3s::units::{self, unit};
 use crate::node::k3s::{hold, unpacked};
-use crate::node::report::probe::{Prober, others};
+use crate::node::probe::{Prober, others};
 use crate::state::Root;
 use crate::tasks::block_on;
 use anyhow::{Context, bail, ensure};
