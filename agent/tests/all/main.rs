@@ -10,6 +10,7 @@ mod support;
 
 mod detect;
 mod golden;
+mod imports;
 mod install;
 mod kata;
 mod network;
