@@ -16,6 +16,9 @@ pub(crate) mod program;
 /// Repairs and deletes what k3s has unpacked.
 pub(crate) mod unpacked;
 
+/// Writes and checks the encrypted copy of etcd's snapshot.
+pub(crate) mod snapshot_file;
+
 /// Parses a k3s token.
 pub mod token;
 /// Stores k3s's tokens, encrypted.

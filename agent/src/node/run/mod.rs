@@ -21,7 +21,7 @@ pub(crate) mod accept;
 /// Keeps a copy of the provisioner's backup.
 pub mod backup;
 /// Keeps a copy of etcd's snapshot.
-pub(crate) mod snapshot;
+mod snapshot;
 /// Compares the clock with the provisioner's.
 mod time_sync;
 /// Exchanges reports and replies with the provisioner.

@@ -22,6 +22,7 @@ pub(crate) mod tls;
 /// The UDP socket.
 pub(crate) mod udp;
 
+use crate::node::k3s::snapshot_file::KeptSnapshot;
 use crate::node::report::lan::metrics::Extra;
 use crate::state::Root;
 use hyper::body::Bytes;
@@ -104,7 +105,7 @@ struct Published {
     sending: Option<Weak<[u8]>>,
     /// The highest number that this node has accepted.
     newest: Number,
-    snapshot: Option<snapshot::KeptSnapshot>,
+    snapshot: Option<KeptSnapshot>,
     restored: Option<Signed<Restored>>,
 }
 

@@ -2,6 +2,7 @@
 //! on 7481/udp, and its body in ranges on 7482.
 
 use crate::node::k3s::gate::restore;
+use crate::node::k3s::snapshot_file::{KeptSnapshot, SNAPSHOT};
 use crate::node::report::lan::SharedStatus;
 use crate::node::report::lan::tls::{body, text};
 use http_body_util::Full;
@@ -9,18 +10,9 @@ use hyper::body::Bytes;
 use hyper::header::{CONTENT_RANGE, HeaderValue};
 use hyper::{Response, StatusCode};
 use muster_protocol::lan::Packet;
-use muster_protocol::snapshot::{CHUNK, SignedSnapshot, Snapshot};
+use muster_protocol::snapshot::CHUNK;
 use muster_protocol::wire;
 use std::os::unix::fs::FileExt;
-
-pub(crate) const SNAPSHOT: &str = "/var/lib/muster/snapshot";
-
-/// A snapshot whose signature was checked.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct KeptSnapshot {
-    pub signed: SignedSnapshot,
-    pub snapshot: Snapshot,
-}
 
 impl SharedStatus {
     pub(crate) fn snapshot(&self) -> Option<KeptSnapshot> {
@@ -84,10 +76,10 @@ fn parse(range: &str, bytes: u64) -> Option<(u64, usize)> {
 mod tests {
     use super::*;
     use crate::detect;
-    use crate::node::run::snapshot::file::tests::sealed;
+    use crate::node::k3s::snapshot_file::tests::sealed;
     use crate::testing::Cluster;
     use muster_protocol::ids::Number;
-    use muster_protocol::snapshot::Restored;
+    use muster_protocol::snapshot::{Restored, SignedSnapshot, Snapshot};
 
     #[test]
     fn the_longest_answer_fits_the_question_and_a_shorter_question_gets_none() {

@@ -2,8 +2,8 @@
 //! signatures count.
 
 use crate::node::k3s::gate::restore;
+use crate::node::k3s::snapshot_file::KeptSnapshot;
 use crate::node::report::lan::SharedStatus;
-use crate::node::report::lan::snapshot::KeptSnapshot;
 use muster_protocol::ids::{ClusterId, Role};
 use muster_protocol::keys::PublicKey;
 use muster_protocol::lan::{MAX_PACKET, PORT, Packet};
@@ -107,7 +107,7 @@ fn note(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::run::snapshot::file::tests::sealed;
+    use crate::node::k3s::snapshot_file::tests::sealed;
     use crate::testing::Cluster;
     use muster_protocol::ids::ClusterId;
 

@@ -7,8 +7,6 @@
 mod ask;
 /// When a server takes a snapshot.
 mod due;
-/// Writes and checks the encrypted file.
-pub(crate) mod file;
 
 use crate::clock::{unix_ms, uptime_ms};
 use crate::net::fetch::Http;
@@ -16,8 +14,8 @@ use crate::node::k3s::files::K3S;
 use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::gate::restore;
 use crate::node::k3s::program::call;
+use crate::node::k3s::snapshot_file::{self, KeptSnapshot, SNAPSHOT};
 use crate::node::probe::{HOURLY, SNAPSHOTS, newest_snapshot};
-use crate::node::report::lan::snapshot::{KeptSnapshot, SNAPSHOT};
 use crate::node::report::lan::{SharedStatus, http};
 use crate::node::run::problems::{Problems, Topic};
 use crate::state::Root;
@@ -109,7 +107,7 @@ fn next(
 /// Reads the copy on the disk. A damaged one counts as none.
 async fn load(shared: Arc<SharedStatus>) -> anyhow::Result<()> {
     blocking(move || {
-        match file::load(&shared.root.path(SNAPSHOT), shared.cluster()) {
+        match snapshot_file::load(&shared.root.path(SNAPSHOT), shared.cluster()) {
             Ok(kept) => shared.set_snapshot(kept),
             Err(error) => tracing::warn!("the copy of etcd's snapshot cannot be used: {error:#}"),
         }
@@ -124,7 +122,7 @@ fn download(shared: &SharedStatus, Offer { copy, from }: Offer) -> anyhow::Resul
     let mut failed = anyhow!("no node has it");
     for address in from {
         let source = &mut Http::new(SocketAddr::from((address, http::PORT)));
-        match file::download(
+        match snapshot_file::download(
             &shared.root,
             SNAPSHOT,
             (snapshot.digest, snapshot.bytes),
@@ -158,7 +156,8 @@ async fn take(shared: Arc<SharedStatus>, identity: ClusterIdentity) -> anyhow::R
         let is_new = |unix: u64| (taken_at.saturating_sub(1)..=unix_ms() / 1000).contains(&unix);
         let name = hourly(root, is_new).context("k3s has left no snapshot in its folder")?;
         let version = version.map_or_else(|| local.manifest.get().k3s.version.clone(), |k3s| k3s.version);
-        let kept = file::seal(root, &local, &root.path(SNAPSHOTS).join(name), identity, version, taken_at)?;
+        let kept =
+            snapshot_file::seal(root, &local, &root.path(SNAPSHOTS).join(name), identity, version, taken_at)?;
         tracing::info!(bytes = kept.snapshot.bytes, "took a snapshot of etcd for all nodes");
         shared.set_snapshot(Some(kept));
         Ok(())
@@ -200,8 +199,9 @@ impl GrantedSnapshot {
         let Some(from) = wanted else { return problems.update(Topic::Snapshot, restore::failure(root)) };
         if let Some(at) = provisioner.filter(|_| self.download.is_none() && uptime_ms() >= self.next_ms) {
             let (root, path) = (root.clone(), restore::downloaded(&from));
-            let work =
-                move || file::download(&root, &path, (from.digest, from.bytes), &[], &mut Http::new(at));
+            let work = move || {
+                snapshot_file::download(&root, &path, (from.digest, from.bytes), &[], &mut Http::new(at))
+            };
             self.download = Some(tokio::spawn(blocking(work)));
         }
     }

@@ -1,11 +1,10 @@
-//! Writes and checks the encrypted file, one chunk at a time (`protocol/src/snapshot.rs`). The old copy stays until a
-//! new one is complete.
+//! Writes and checks this node's encrypted copy of etcd's snapshot, one chunk at a time (`protocol/src/snapshot.rs`).
+//! The old copy stays until a new one is complete.
 
 use crate::durable::{create_private, remove_if_there, sync_parent};
 use crate::net::fetch::Source;
 use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::token_store::system_rng;
-use crate::node::report::lan::snapshot::{KeptSnapshot, SNAPSHOT};
 use crate::state::Root;
 use anyhow::{Context, ensure};
 use muster_protocol::etcd::ClusterIdentity;
@@ -19,8 +18,17 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
+pub(crate) const SNAPSHOT: &str = "/var/lib/muster/snapshot";
+
 /// So much stays free for k3s and the pods.
 const RESERVE: u64 = 1 << 30;
+
+/// A snapshot whose signature was checked.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct KeptSnapshot {
+    pub signed: SignedSnapshot,
+    pub snapshot: Snapshot,
+}
 
 /// A file that is being written. It is removed if it is dropped before it is complete.
 struct Unfinished {
@@ -84,7 +92,7 @@ fn in_chunks<E: Into<anyhow::Error>>(
 }
 
 /// Encrypts and signs k3s's snapshot `plain`, and makes it this node's copy.
-pub(super) fn seal(
+pub(crate) fn seal(
     root: &Root,
     local: &LocalState,
     plain: &Path,
@@ -115,7 +123,7 @@ pub(super) fn seal(
 }
 
 /// Downloads what has this digest and length to `path`, and appends `trailer`.
-pub(super) fn download(
+pub(crate) fn download(
     root: &Root,
     path: &str,
     (digest, bytes): (Digest, u64),
@@ -129,7 +137,7 @@ pub(super) fn download(
 }
 
 /// Checks the whole copy on the disk. Its signer was checked when it came, and may have left the roster since.
-pub(super) fn load(path: &Path, cluster: ClusterId) -> anyhow::Result<Option<KeptSnapshot>> {
+pub(crate) fn load(path: &Path, cluster: ClusterId) -> anyhow::Result<Option<KeptSnapshot>> {
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         file => file?,
