@@ -38,15 +38,5 @@ mod retries;
 /// Marks the booted slot as good.
 mod slot;
 
-/// Accepts each signed command of the provisioner once.
-mod command_log;
-/// Carries out these commands.
+/// Runs the commands of the provisioner.
 mod commands;
-/// Commands that take a node out of the cluster.
-mod removal;
-/// Ends the pods and switches the machine off.
-mod shutdown;
-/// Writes a new system, and restarts into it.
-mod system;
-/// Switches to other versions of k3s and Kata.
-mod upgrade;

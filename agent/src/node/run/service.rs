@@ -8,8 +8,6 @@
 mod actions;
 /// Reports to the provisioner and handles its replies.
 mod exchange;
-/// An adopted machine leaves the cluster.
-mod leaving;
 /// The node's two systems, and the end of a trial boot.
 mod system;
 
@@ -30,7 +28,8 @@ use crate::node::report::nvidia_smi::Gpus;
 use crate::node::report::stages::{BootStages, begins};
 use crate::node::report::volumes::Volumes;
 use crate::node::run::backup::BackupCopy;
-use crate::node::run::command_log::CommandLog;
+use crate::node::run::commands::leaving::Leaving;
+use crate::node::run::commands::log::CommandLog;
 use crate::node::run::health::status;
 use crate::node::run::host_files;
 use crate::node::run::lease::{LeaseWatch, node_ip};
@@ -46,7 +45,6 @@ use crate::state::{BOOT, Root, STATUS};
 use crate::update::systems::Systems;
 use crate::{console, detect};
 use anyhow::Context;
-use leaving::Leaving;
 use muster_identity::clock::is_synchronised;
 use muster_protocol::etcd::OwnMember;
 use muster_protocol::hint::in_one_line;

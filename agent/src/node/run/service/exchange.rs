@@ -8,7 +8,7 @@ use crate::node::k3s::gate::registries::Registries;
 use crate::node::k3s::pods;
 use crate::node::k3s::units::unit;
 use crate::node::run::accept;
-use crate::node::run::commands::{self, CommandContext};
+use crate::node::run::commands::execute::{self, CommandContext};
 use crate::node::run::problems::Topic;
 use crate::node::run::uplink::{Exchange, server_report};
 use muster_protocol::grant::{self, Command};
@@ -126,7 +126,7 @@ impl Service {
                         // It would go on writing what is being removed. How it ends does not matter.
                         let _ended = installing.await;
                     }
-                    (fence, commands::run(&context, &action, &nodes).await)
+                    (fence, execute::run(&context, &action, &nodes).await)
                 };
                 self.running = Some(tokio::spawn(work));
             }

@@ -3,7 +3,7 @@
 use crate::node::k3s::files::K3S;
 use crate::node::k3s::program::call;
 use crate::node::k3s::{hold, units};
-use crate::node::run::{removal, shutdown, system, upgrade};
+use crate::node::run::commands::{os_update, removal, shutdown, upgrade};
 use crate::state::{BootedSlot, Root};
 use crate::update::systems::Systems;
 use anyhow::{Context, Error, bail, ensure};
@@ -17,14 +17,14 @@ use tokio::sync::watch;
 /// The only add-ons that may be applied.
 /// With any other, the provisioner could make itself an admin of the cluster.
 const ADDONS: [(&str, &str); 3] = [
-    ("runtimeclass-kata", include_str!("../../../../images/addons/runtimeclass-kata.yaml")),
-    ("dns-replicas", include_str!("../../../../images/addons/dns-replicas.yaml")),
-    ("nvidia-device-plugin", include_str!("../../../../images/addons/nvidia-device-plugin.yaml")),
+    ("runtimeclass-kata", include_str!("../../../../../images/addons/runtimeclass-kata.yaml")),
+    ("dns-replicas", include_str!("../../../../../images/addons/dns-replicas.yaml")),
+    ("nvidia-device-plugin", include_str!("../../../../../images/addons/nvidia-device-plugin.yaml")),
 ];
 
 /// What commands need to know about this node.
 #[derive(Debug, Clone)]
-pub(super) struct CommandContext {
+pub(in crate::node::run) struct CommandContext {
     pub root: Root,
     /// k3s's unit.
     pub unit: &'static str,
@@ -40,12 +40,12 @@ pub(super) struct CommandContext {
 }
 
 /// Runs an action. `nodes` are the current Nodes in Kubernetes.
-pub(super) async fn run(
+pub(in crate::node::run) async fn run(
     context: &CommandContext,
     action: &Action,
     nodes: &[NodeSeen],
 ) -> anyhow::Result<String> {
-    let CommandContext { root, unit, cluster, slot, own, .. } = context;
+    let CommandContext { root, unit, cluster, slot, own, systems, artifacts } = context;
     let k3s = &root.path(K3S);
     match action {
         Action::Unknown => bail!("this command needs a newer agent"),
@@ -61,8 +61,12 @@ pub(super) async fn run(
         Action::StartK3s => hold::release(root).map(|()| "k3s may start".into()).map_err(Error::msg),
         Action::Reboot { reinstall } => removal::reboot(root, *cluster, slot.clone(), *reinstall).await,
         Action::SwitchVersions { to } => upgrade::run(root, unit, own.clone(), to, upgrade::PATIENCE).await,
-        Action::WriteSystem { to, uki_bytes } => system::write(context, *to, *uki_bytes).await,
-        Action::SwitchSystem { to, ready_within_s } => system::switch(context, *to, *ready_within_s).await,
+        Action::WriteSystem { to, uki_bytes } => {
+            os_update::write(systems.as_ref(), *artifacts, *to, *uki_bytes).await
+        }
+        Action::SwitchSystem { to, ready_within_s } => {
+            os_update::switch(root, systems.as_ref(), own.clone(), *to, *ready_within_s).await
+        }
         Action::ShutDown => shutdown::run(root, units::stop(unit)).await,
         Action::Leave => removal::leave(root).await,
         Action::Snapshot { name } => {
@@ -160,7 +164,7 @@ fn safe_word(word: &str) -> anyhow::Result<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::run::command_log::result;
+    use crate::node::run::commands::log::result;
     use crate::testing::{Cluster, scratch};
     use muster_protocol::grant::CommandResult;
 
