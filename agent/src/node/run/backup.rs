@@ -3,12 +3,12 @@
 use crate::net::fetch::{FetchError, Http, Source};
 use crate::node::report::lan::SharedStatus;
 use crate::state::{Root, StateError};
+use crate::tasks::Task;
 use muster_protocol::backup::{Backup, BackupOffer, MAX_BYTES};
 use muster_protocol::ids::Number;
 use muster_protocol::signed::{Trust, VerifyError};
 use muster_protocol::wire::{self, Undecodable};
 use std::net::SocketAddr;
-use tokio::task::JoinHandle;
 
 pub const BACKUP: &str = "/var/lib/muster/backup";
 
@@ -35,9 +35,7 @@ pub(super) struct BackupCopy {
     pub(super) kept: Option<Number>,
     /// Whether the provisioner makes backups and some node copies them, as it said last.
     pub(super) is_current: Option<bool>,
-    pub(super) download: Option<JoinHandle<Result<Number, CopyError>>>,
-    /// The uptime before which no download starts.
-    next_ms: u64,
+    pub(super) download: Task<Result<Number, CopyError>>,
 }
 
 impl BackupCopy {
@@ -66,12 +64,11 @@ impl BackupCopy {
     ) {
         let kept = self.kept;
         let Some(from) = from.filter(|_| Some(offer.number) > kept) else { return };
-        if self.download.is_some() || now_ms < self.next_ms {
+        if !self.download.is_due(now_ms) {
             return;
         }
         let (root, trust) = (root.clone(), trust.clone());
-        self.download =
-            Some(tokio::task::spawn_blocking(move || copy(&root, &trust, kept, offer, &mut Http::new(from))));
+        self.download = Task::start_blocking(move || copy(&root, &trust, kept, offer, &mut Http::new(from)));
     }
 
     pub(super) fn ended(
@@ -90,7 +87,7 @@ impl BackupCopy {
             Err(error) => {
                 let error = anyhow::Error::from(error);
                 tracing::warn!("cannot copy the provisioner's backup: {error:#}");
-                self.next_ms = now_ms + RETRY_MS;
+                self.download.delay_until(now_ms + RETRY_MS);
             }
         }
     }

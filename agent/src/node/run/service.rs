@@ -42,6 +42,7 @@ use crate::node::run::time_sync::Samples;
 use crate::node::run::uplink::{Uplink, listen_for_beacons};
 use crate::node::vip::Keepalived;
 use crate::state::{BOOT, Root, STATUS};
+use crate::tasks::Task;
 use crate::update::systems::Systems;
 use crate::{console, detect};
 use anyhow::Context;
@@ -59,7 +60,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// The options of the command line.
@@ -83,7 +83,7 @@ pub(super) struct Service {
     pub(super) clocks: Samples,
     uplink: Uplink,
     command_log: CommandLog,
-    running: Option<JoinHandle<(Number, anyhow::Result<String>)>>,
+    running: Task<(Number, anyhow::Result<String>)>,
     /// The newest state of this server's etcd, for commands that take long.
     own: watch::Sender<Option<OwnMember>>,
     /// The running command changes the versions of k3s and Kata.
@@ -95,7 +95,7 @@ pub(super) struct Service {
     system: system::SystemWatch,
     health: HealthWatch,
     /// Installs the files of the manifest with this number.
-    installing: Option<JoinHandle<(Number, Result<Prepared, PrepareError>)>>,
+    installing: Task<(Number, Result<Prepared, PrepareError>)>,
     backup: BackupCopy,
     granted_snapshot: GrantedSnapshot,
     leaving: Option<Leaving>,
@@ -109,10 +109,10 @@ pub async fn run(options: ServiceOptions) -> anyhow::Result<()> {
     let (mut service, trust) = start(&options).await.inspect_err(|error| {
         consoles.show_last(&Page::of_failed_agent(&in_one_line(error.as_ref(), None)));
     })?;
-    let mut beacons = listen_for_beacons(trust);
+    let (_beacon_task, mut beacons) = listen_for_beacons(trust);
     let (tell_lan, lan) = watch::channel(BTreeMap::new());
-    let lan_task = tokio::spawn(lan::serve(service.shared.clone(), tell_lan));
-    let snapshot_task = snapshot::start(service.shared.clone(), &service.local).await;
+    let _lan_task = Task::start(lan::serve(service.shared.clone(), tell_lan));
+    let mut snapshot_task = snapshot::start(service.shared.clone(), &service.local).await;
     let mut stop = signal(SignalKind::terminate()).context("watching for SIGTERM")?;
     let mut told_ready = false;
     let mut next = Instant::now();
@@ -141,23 +141,23 @@ pub async fn run(options: ServiceOptions) -> anyhow::Result<()> {
                     service.memory.retry_now();
                 }
             }
-            exchange = ended(&mut service.uplink.asking) => {
-                if let Some(exchange) = exchange && service.answered(exchange) {
+            exchange = service.uplink.asking.join() => {
+                if let Ok(exchange) = exchange && service.answered(exchange) {
                     next = Instant::now();
                 }
             }
-            done = ended(&mut service.installing) => {
-                if let Some((manifest, done)) = done {
+            done = service.installing.join() => {
+                if let Ok((manifest, done)) = done {
                     service.installed(manifest, &done);
                     next = Instant::now();
                 }
             }
-            done = ended(&mut service.running) => {
+            done = service.running.join() => {
                 if std::mem::take(&mut service.is_switching) {
                     // Looks again at which versions are in use.
                     service.memory.install_again();
                 }
-                if let Some((fence, outcome)) = done {
+                if let Ok((fence, outcome)) = done {
                     if let Some(leaving) = service.leaving.as_mut().filter(|leaving| leaving.fence == fence) {
                         leaving.done = outcome.is_ok().then(Instant::now);
                     }
@@ -165,14 +165,14 @@ pub async fn run(options: ServiceOptions) -> anyhow::Result<()> {
                     next = Instant::now();
                 }
             }
-            done = ended(&mut service.backup.download) => {
-                if let Some(done) = done {
+            done = service.backup.download.join() => {
+                if let Ok(done) = done {
                     service.backup.ended(done, &service.root, &service.shared, uptime_ms());
                 }
             }
         }
         if service.leaving.is_some() {
-            snapshot_task.abort();
+            snapshot_task.stop();
         }
         if service.leaving.is_some_and(|leaving| leaving.is_over()) {
             leave::end_service(&service.root).await?;
@@ -182,16 +182,7 @@ pub async fn run(options: ServiceOptions) -> anyhow::Result<()> {
     notify("STOPPING=1\n");
     consoles.show_last(&Page::of_stopped_agent(service.local.manifest.get()));
     restarts::service_stops(&service.root);
-    lan_task.abort();
     Ok(())
-}
-
-/// Waits for a task and returns its value, or `None` if it panicked. Without a task, waits for ever.
-async fn ended<T>(task: &mut Option<JoinHandle<T>>) -> Option<T> {
-    let Some(handle) = task else { return std::future::pending().await };
-    let value = handle.await;
-    *task = None;
-    value.inspect_err(|error| tracing::error!(%error, "bug: a task of the service panicked")).ok()
 }
 
 async fn start(options: &ServiceOptions) -> anyhow::Result<(Service, Trust)> {
@@ -229,7 +220,7 @@ async fn start(options: &ServiceOptions) -> anyhow::Result<(Service, Trust)> {
             machine.arch,
             local.trust.cluster,
         )),
-        running: None,
+        running: Task::default(),
         own: watch::Sender::default(),
         is_switching: false,
         meter: Meter::default(),
@@ -237,7 +228,7 @@ async fn start(options: &ServiceOptions) -> anyhow::Result<(Service, Trust)> {
         gpus,
         keepalived: Keepalived::find(&root),
         health: HealthWatch::default(),
-        installing: None,
+        installing: Task::default(),
         backup: BackupCopy::load(&root, &local.trust, &shared),
         granted_snapshot: GrantedSnapshot::default(),
         leaving: None,
@@ -258,8 +249,8 @@ impl Service {
         self.follow_address().await;
         self.seen.observe(&self.root, &mut self.local, &mut self.prober, &mut self.memory).await;
         self.own.send_replace(self.seen.own.clone());
-        self.seen.is_installing = self.installing.is_some();
-        self.seen.is_in_command = self.running.is_some();
+        self.seen.is_installing = self.installing.is_busy();
+        self.seen.is_in_command = self.running.is_busy();
         self.seen.clock_is_right = self.clocks.are_right();
         let (now_ms, manifest) = (uptime_ms(), self.local.manifest.get());
         self.memory.problems.check(Topic::ClockFile, self.clocks.save(&self.root, now_ms));

@@ -9,6 +9,7 @@ use crate::node::run::round::{Memory, Seen};
 use crate::node::run::time_sync::Sample;
 use crate::state::Root;
 use crate::talk::{Provisioner, TalkError};
+use crate::tasks::Task;
 use muster_protocol::etcd::ServerReport;
 use muster_protocol::hello::Hello;
 use muster_protocol::ids::Role;
@@ -21,7 +22,6 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// After this many failed requests, the service looks for another provisioner.
@@ -43,7 +43,7 @@ pub(super) struct Uplink {
     talk: Option<Provisioner>,
     /// The newest delegation that this node has accepted. `talk` refuses older ones.
     delegation: u32,
-    pub(super) asking: Option<JoinHandle<Exchange>>,
+    pub(super) asking: Task<Exchange>,
     /// The uptime when tokens for each recipient were last sent.
     tokens_sent_ms: BTreeMap<Fingerprint, u64>,
 }
@@ -102,7 +102,7 @@ impl Uplink {
 
     /// Whether a provisioner is known and no request is under way.
     pub(super) fn is_free(&self) -> bool {
-        self.at.is_some() && self.asking.is_none()
+        self.at.is_some() && !self.asking.is_busy()
     }
 
     /// `hello` goes first. Its answer is of no use to a node that runs.
@@ -122,7 +122,7 @@ impl Uplink {
             Some(talk) => talk,
             None => Provisioner::new(at, &local.trust, request.seen.delegation, &local.key)?,
         };
-        self.asking = Some(tokio::spawn(async move {
+        self.asking = Task::start(async move {
             if let Some(hello) = &hello
                 && let Err(error) = talk.hello(hello).await
             {
@@ -133,7 +133,7 @@ impl Uplink {
             // Take the time here, because the loop may handle the reply later.
             let (round_trip, received_ms) = (asked.elapsed(), unix_ms());
             Exchange { talk, request, recipients, reply, round_trip, received_ms }
-        }));
+        });
         Ok(())
     }
 
@@ -214,22 +214,21 @@ pub(super) fn server_report(
 }
 
 /// Receives beacons in the background. If the port is taken, only the provisioner found by PID 1 is used.
-pub(super) fn listen_for_beacons(trust: Trust) -> mpsc::Receiver<Found> {
+pub(super) fn listen_for_beacons(trust: Trust) -> (Task<()>, mpsc::Receiver<Found>) {
     let (tell, heard) = mpsc::channel(4);
     let beacons = match Beacons::listen(Ipv4Addr::UNSPECIFIED) {
         Ok(beacons) => beacons,
         Err(error) => {
             tracing::warn!(%error, "cannot listen for a provisioner on 7480/udp");
-            return heard;
+            return (Task::default(), heard);
         }
     };
-    tokio::spawn(async move {
-        // Ends when the receiver is dropped.
+    let listener = Task::start(async move {
         while let Ok(found) = beacons.next(&trust, 0).await {
             if tell.send(found).await.is_err() {
                 return;
             }
         }
     });
-    heard
+    (listener, heard)
 }

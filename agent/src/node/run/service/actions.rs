@@ -7,6 +7,7 @@ use crate::node::report::stages::begins;
 use crate::node::run::prepare::prepare;
 use crate::node::run::problems::Topic;
 use crate::node::run::round::{Action, Memory};
+use crate::tasks::Task;
 
 impl Service {
     pub(super) async fn carry_out(&mut self, action: Action, now_ms: u64) {
@@ -31,9 +32,9 @@ impl Service {
                 let artifacts = self.uplink.artifacts();
                 // After the first start of k3s, only an upgrade may switch versions.
                 let (may_replace, meter) = (!self.local.saved.started, self.meter.clone());
-                self.installing = Some(tokio::task::spawn_blocking(move || {
+                self.installing = Task::start_blocking(move || {
                     (manifest.number, prepare(&root, &manifest, artifacts, may_replace, &meter))
-                }));
+                });
             }
             Action::RestartK3s(why) => {
                 tracing::info!(unit, "restarting k3s {why}");

@@ -11,6 +11,7 @@ use crate::node::run::accept;
 use crate::node::run::commands::execute::{self, CommandContext};
 use crate::node::run::problems::Topic;
 use crate::node::run::uplink::{Exchange, server_report};
+use crate::tasks::Task;
 use muster_protocol::grant::{self, Command};
 use muster_protocol::status::Status;
 use muster_protocol::sync::{SyncReply, SyncRequest};
@@ -114,21 +115,21 @@ impl Service {
             Ok(Some(Command { fence, action, .. })) => {
                 tracing::info!(%fence, "running a command");
                 self.is_switching = matches!(action, grant::Action::SwitchVersions { .. });
-                let mut installing = None;
+                let mut installing = Task::default();
                 if action == grant::Action::Leave && is_adopted(&self.root) {
                     self.leaving = Some(Leaving { fence, done: None, is_reported: false });
                     // The wait for the install can take minutes, and this service could be restarted meanwhile.
                     self.memory.problems.check(Topic::Leaving, leave::begin(&self.root));
-                    installing = self.installing.take();
+                    installing = std::mem::take(&mut self.installing);
                 }
                 let work = async move {
-                    if let Some(installing) = installing {
+                    if installing.is_busy() {
                         // It would go on writing what is being removed. How it ends does not matter.
-                        let _ended = installing.await;
+                        let _ended = installing.join().await;
                     }
                     (fence, execute::run(&context, &action, &nodes).await)
                 };
-                self.running = Some(tokio::spawn(work));
+                self.running = Task::start(work);
             }
             Ok(None) => {}
             Err(error) => self.memory.problems.error(Topic::Numbers, &error),

@@ -6,6 +6,7 @@ use crate::console;
 use crate::node::k3s::units;
 use crate::node::run::problems::Topic;
 use crate::node::run::slot;
+use crate::tasks::Task;
 use crate::update::guard::{self, Heartbeat};
 use crate::update::systems::Systems;
 use crate::update::verdict::{Look, Others, Steady, Verdict, is_ready, judge_other_servers};
@@ -13,7 +14,6 @@ use muster_protocol::ids::Role;
 use muster_protocol::marker::Trial;
 use muster_protocol::status::Status;
 use std::net::Ipv4Addr;
-use tokio::task::JoinHandle;
 
 /// Debian and Ubuntu make this file when an update needs a restart.
 const REBOOT_REQUIRED: &str = "/run/reboot-required";
@@ -27,9 +27,8 @@ const RETRY_MS: u64 = 20_000;
 pub(super) struct SystemWatch {
     pub(super) systems: Option<Systems>,
     /// Confirms the trial, or completes what an earlier boot has left.
-    task: Option<JoinHandle<anyhow::Result<()>>>,
+    task: Task<anyhow::Result<()>>,
     is_settled: bool,
-    retry_at_ms: u64,
     steady: Steady,
     is_going_back: bool,
 }
@@ -44,15 +43,15 @@ impl Service {
     pub(super) async fn watch_system(&mut self, status: &mut Status) {
         status.needs_restart = self.machine.boot.adopted && self.root.exists(REBOOT_REQUIRED);
         let Some(systems) = self.system.systems.clone() else { return };
-        if let Some(task) = self.system.task.take_if(|task| task.is_finished()) {
-            let done = task.await.unwrap_or_else(|panic| Err(panic.into()));
+        if let Some(done) = self.system.task.try_join().await {
+            let done = done.unwrap_or_else(|panic| Err(panic.into()));
             self.system.is_settled = self.memory.problems.check(Topic::Slot, done).is_some();
-            self.system.retry_at_ms = uptime_ms() + RETRY_MS;
+            self.system.task.delay_until(uptime_ms() + RETRY_MS);
         }
         status.systems = systems.summarize();
         status.step = status.step.take().or(systems.step());
         // Without a heartbeat, the guard ends a trial whose disk or restart hangs.
-        if self.system.task.is_some() || self.system.is_going_back {
+        if self.system.task.is_busy() || self.system.is_going_back {
             return;
         }
         if let Some(trial) = systems.trial() {
@@ -62,13 +61,13 @@ impl Service {
             guard::release(&self.root);
             console::say(self.root.as_path(), "the new system is confirmed");
         }
-        if !self.system.is_settled && uptime_ms() >= self.system.retry_at_ms {
+        if !self.system.is_settled && self.system.task.is_due(uptime_ms()) {
             let (cluster, booted) = (self.local.trust.cluster, self.machine.boot.slot.clone());
-            self.system.task = Some(tokio::spawn(async move {
+            self.system.task = Task::start(async move {
                 crate::tasks::blocking(move || booted.map_or(Ok(()), |it| slot::mark_good(cluster, &it)))
                     .await?;
                 systems.with(|disk| disk.settle()).await
-            }));
+            });
         }
     }
 
@@ -78,9 +77,8 @@ impl Service {
         let verdict = self.system.steady.next(&mut heartbeat, look, uptime_ms());
         self.memory.problems.check(Topic::Trial, heartbeat.save(&self.root));
         match verdict {
-            Verdict::Confirm if uptime_ms() >= self.system.retry_at_ms => {
-                self.system.task =
-                    Some(tokio::spawn(async move { systems.with(|disk| disk.confirm()).await }));
+            Verdict::Confirm if self.system.task.is_due(uptime_ms()) => {
+                self.system.task = Task::start(async move { systems.with(|disk| disk.confirm()).await });
             }
             Verdict::Confirm | Verdict::Wait => {}
             Verdict::RollBack => {

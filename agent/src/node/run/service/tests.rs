@@ -35,7 +35,7 @@ async fn files_of_a_manifest_that_was_replaced_meanwhile_count_for_nothing() {
     let mut service = started(&root, None).await;
 
     service.carry_out(Action::Install, 0).await;
-    let (old, failed) = service.installing.take().unwrap().await.unwrap();
+    let (old, failed) = service.installing.join().await.unwrap();
     assert!(failed.is_err(), "there is nobody to fetch k3s from");
     root.save(MANIFEST, &cluster.sign(&without_kata(11))).unwrap();
     service.local = LocalState::read(&root).unwrap();
@@ -261,7 +261,7 @@ async fn a_node_that_knows_the_newer_online_key_says_nothing_to_the_old_one() {
         root.save(SEEN, &Numbers { delegation, ..root.numbers().unwrap() }).unwrap();
         let status = service.status();
         service.report(status);
-        let exchange = service.uplink.asking.take().unwrap().await.unwrap();
+        let exchange = service.uplink.asking.join().await.unwrap();
         let error = service.uplink.ended(exchange, &cluster.trust, 0).err().unwrap();
         why = format!("{:#}", anyhow::Error::new(error));
         if delegation == 1 {
@@ -285,7 +285,7 @@ async fn a_machine_leaves_only_after_a_running_install_has_ended() {
 
     // It writes most of its files after the command has come.
     let to = service.root.clone();
-    service.installing = Some(tokio::task::spawn_blocking(move || {
+    service.installing = Task::start_blocking(move || {
         while !Journal::load(&to).unwrap().unwrap().leaving {
             std::thread::yield_now();
         }
@@ -293,7 +293,7 @@ async fn a_machine_leaves_only_after_a_running_install_has_ended() {
             to.write(&format!("{IMAGES}/{n}"), b"", 0o600).unwrap();
         }
         (Cluster::number(10), Ok(prepared_k3s()))
-    }));
+    });
     let command = Command {
         fence: Cluster::number(50),
         node: Cluster::name(4),
@@ -303,7 +303,7 @@ async fn a_machine_leaves_only_after_a_running_install_has_ended() {
     };
     let reply = SyncReply { commands: vec![cluster.sign(&command)], ..SyncReply::default() };
     service.run_command(&reply, Some(1_800_000_000));
-    let (_, outcome) = service.running.take().unwrap().await.unwrap();
+    let (_, outcome) = service.running.join().await.unwrap();
     assert_eq!(outcome.unwrap(), "its own system is as it was");
     assert!(!root.exists("/var/lib/rancher"), "the install went on");
 }

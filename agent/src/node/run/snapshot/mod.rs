@@ -19,7 +19,7 @@ use crate::node::probe::{HOURLY, SNAPSHOTS, newest_snapshot};
 use crate::node::report::lan::{SharedStatus, http};
 use crate::node::run::problems::{Problems, Topic};
 use crate::state::Root;
-use crate::tasks::blocking;
+use crate::tasks::{Task, blocking};
 use anyhow::{Context, anyhow};
 use ask::{Offer, ask};
 use due::Server;
@@ -29,7 +29,6 @@ use muster_protocol::snapshot::FromSnapshot;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinHandle;
 
 /// The pause between two questions to the other nodes.
 const PAUSE: Duration = Duration::from_secs(9);
@@ -40,33 +39,32 @@ const FIRST_MS: u64 = 20_000;
 const RETRY_MS: u64 = 60_000;
 
 /// Starts the task. A server with data first asks whether the cluster was restored, before its k3s may start.
-pub(super) async fn start(shared: Arc<SharedStatus>, local: &LocalState) -> JoinHandle<()> {
+pub(super) async fn start(shared: Arc<SharedStatus>, local: &LocalState) -> Task<()> {
     let role = local.manifest.get().role;
     shared.read_restored();
     if role == Role::Server && local.saved.record != GateRecord::Fresh {
         ask(&shared, role).await;
     }
-    tokio::spawn(run(shared, role))
+    Task::start(run(shared, role))
 }
 
+/// Cancelling this loop starts no more work, but lets a download or a snapshot that has begun finish.
 async fn run(shared: Arc<SharedStatus>, role: Role) {
     let started_ms = uptime_ms();
-    let mut work = Some(tokio::spawn(load(shared.clone())));
-    let (mut next_ms, mut healthy_since_ms) = (0, None);
+    let mut work = Task::start_uncancellable(load(shared.clone()));
+    let mut healthy_since_ms = None;
     loop {
         let offers = ask(&shared, role).await;
         let now_ms = uptime_ms();
-        if let Some(ended) = work.take_if(|work| work.is_finished())
-            && let Ok(Err(error)) = ended.await
-        {
+        if let Some(Ok(Err(error))) = work.try_join().await {
             tracing::warn!("the copy of etcd's snapshot is not renewed: {error:#}");
-            next_ms = now_ms + RETRY_MS;
+            work.delay_until(now_ms + RETRY_MS);
         }
         let etcd = healthy(&shared);
         healthy_since_ms = etcd.and(healthy_since_ms.or(Some(now_ms)));
-        if work.is_none() && now_ms >= next_ms {
+        if work.is_due(now_ms) {
             let healthy_s = (now_ms - healthy_since_ms.unwrap_or(now_ms)) / 1000;
-            work = next(&shared, offers, etcd, healthy_s);
+            work = next(&shared, offers, etcd, healthy_s).unwrap_or_default();
         }
         tokio::time::sleep(if now_ms - started_ms < FIRST_MS { FIRST_PAUSE } else { PAUSE }).await;
     }
@@ -84,7 +82,7 @@ fn next(
     offers: Vec<Offer>,
     etcd: Option<(ClusterIdentity, bool)>,
     healthy_s: u64,
-) -> Option<JoinHandle<anyhow::Result<()>>> {
+) -> Option<Task<anyhow::Result<()>>> {
     let (now, kept) = (unix_ms() / 1000, shared.snapshot());
     let kept_rank = kept.as_ref().map(|kept| kept.snapshot.rank(now));
     // The leaders of two clusters would replace each other's snapshots without end.
@@ -92,7 +90,7 @@ fn next(
     let best = offers.into_iter().filter(is_ours).max_by_key(|offer| offer.copy.snapshot.rank(now));
     if let Some(offer) = best.filter(|offer| Some(offer.copy.snapshot.rank(now)) > kept_rank) {
         let shared = shared.clone();
-        return Some(tokio::spawn(blocking(move || download(&shared, offer))));
+        return Some(Task::start_uncancellable(blocking(move || download(&shared, offer))));
     }
     let (identity, is_leader) = etcd?;
     let (root, roster) = (&shared.root, shared.roster()?);
@@ -101,7 +99,7 @@ fn next(
     let other = newest_snapshot(root, |name| !name.starts_with(HOURLY)).map(|other| other.unix);
     let server = Server { identity, is_leader, healthy_s, other };
     due::is_due(server, kept.as_ref().map(|kept| &kept.snapshot), now)
-        .then(|| tokio::spawn(take(shared.clone(), identity)))
+        .then(|| Task::start_uncancellable(take(shared.clone(), identity)))
 }
 
 /// Reads the copy on the disk. A damaged one counts as none.
@@ -177,8 +175,7 @@ fn hourly(root: &Root, is_new: impl Fn(u64) -> bool) -> Option<String> {
 /// Downloads the snapshot of a grant from the provisioner, for the gate.
 #[derive(Debug, Default)]
 pub(super) struct GrantedSnapshot {
-    download: Option<JoinHandle<anyhow::Result<()>>>,
-    next_ms: u64,
+    download: Task<anyhow::Result<()>>,
 }
 
 impl GrantedSnapshot {
@@ -190,19 +187,19 @@ impl GrantedSnapshot {
         provisioner: Option<SocketAddr>,
         problems: &mut Problems,
     ) {
-        if let Some(ended) = self.download.take_if(|download| download.is_finished()) {
+        if let Some(ended) = self.download.try_join().await {
             let hint =
                 "cannot download the snapshot\nhint: on the provisioner, run muster cluster restore again";
-            problems.check(Topic::Snapshot, ended.await.unwrap_or(Ok(())).context(hint));
-            self.next_ms = uptime_ms() + 5_000;
+            problems.check(Topic::Snapshot, ended.unwrap_or(Ok(())).context(hint));
+            self.download.delay_until(uptime_ms() + 5_000);
         }
         let Some(from) = wanted else { return problems.update(Topic::Snapshot, restore::failure(root)) };
-        if let Some(at) = provisioner.filter(|_| self.download.is_none() && uptime_ms() >= self.next_ms) {
+        if let Some(at) = provisioner.filter(|_| self.download.is_due(uptime_ms())) {
             let (root, path) = (root.clone(), restore::downloaded(&from));
             let work = move || {
                 snapshot_file::download(&root, &path, (from.digest, from.bytes), &[], &mut Http::new(at))
             };
-            self.download = Some(tokio::spawn(blocking(work)));
+            self.download = Task::start(blocking(work));
         }
     }
 }
