@@ -2,15 +2,13 @@
 //!
 //! If one part is invalid, the others are still accepted, and the old version of that part stays in use.
 
-use crate::node::boot_info::MachineInfo;
 use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::gate::registries::{Registries, RegistryError};
 use crate::node::k3s::gate::{GRANT, restore};
 use crate::node::k3s::token_store::TokenError;
-use crate::node::report::lan::SharedStatus;
 use crate::node::run::host_files;
+use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
-use crate::node::run::round::Memory;
 use crate::state::{MANIFEST, Numbers, ROSTER, Root, SEEN, StateError};
 use muster_protocol::class::{Class, WrongClass, fits};
 use muster_protocol::grant::Grant;
@@ -52,15 +50,8 @@ impl NotAccepted {
 
 /// Accepts everything that a reply contains. `now` is the Unix time, if the clock can be right.
 /// Returns whether anything is new.
-pub(super) fn reply(
-    root: &Root,
-    machine: &MachineInfo,
-    local: &mut LocalState,
-    memory: &mut Memory,
-    shared: &SharedStatus,
-    reply: &SyncReply,
-    now: Option<u64>,
-) -> bool {
+pub(super) fn reply(node: &mut NodeState, reply: &SyncReply, now: Option<u64>) -> bool {
+    let NodeState { root, machine, local, memory, shared, .. } = node;
     let problems = &mut memory.problems;
     let new_manifest = reply.manifest.as_ref().and_then(|signed| {
         problems.check(Topic::Manifest, manifest(root, local, machine.boot.detected, now, signed))

@@ -3,11 +3,15 @@
 /// The service's loop.
 pub mod service;
 
+/// Carries out what a round decides.
+mod actions;
 /// Builds the node's status.
 mod health;
 /// Decides whether this server has become an etcd member.
 mod member;
-/// Observes k3s, etcd, the disk and the gate.
+/// The state that the parts of the service share.
+mod node_state;
+/// Observes the address, k3s, etcd, the gate and the hardware.
 mod observe;
 /// The node's current problems.
 mod problems;
@@ -27,6 +31,8 @@ mod time_sync;
 /// Exchanges reports and replies with the provisioner.
 mod uplink;
 
+/// Installs the files of k3s and Kata in the background.
+mod file_installer;
 /// Writes hosts, resolv.conf and SSH keys.
 mod host_files;
 /// Follows the DHCP lease.
@@ -40,3 +46,5 @@ mod slot;
 
 /// Runs the commands of the provisioner.
 mod commands;
+/// Confirms an OS update, or rolls it back.
+mod os_update_watch;

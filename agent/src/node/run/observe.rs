@@ -1,25 +1,92 @@
-//! Observes this node: k3s's unit, k3s and etcd, the files on the disk, and what the gate would say.
+//! Observes this node: its address, k3s's unit, k3s and etcd, the files on the disk, what the gate would say, and
+//! the hardware.
 
-use crate::clock::uptime_ms;
+use crate::clock::{unix_ms, uptime_ms};
+use crate::node::adopted::boot_record;
 use crate::node::artifacts::versions::Version;
 use crate::node::k3s::files::{self, K3S};
 use crate::node::k3s::gate::local::{LocalState, ask_gate};
 use crate::node::k3s::gate::record::{GateState, read_datastore, record_and_data};
+use crate::node::k3s::gate::registries::Registries;
 use crate::node::k3s::gate::{GRANT, restore};
 use crate::node::k3s::units::{self, unit};
-use crate::node::k3s::{hold, program};
+use crate::node::k3s::{certificates, hold, program};
 use crate::node::kata;
 use crate::node::probe::{Prober, others};
+use crate::node::report::health::HealthWatch;
+use crate::node::report::nvidia_smi::Gpus;
+use crate::node::report::volumes::Volumes;
+use crate::node::run::lease::{LeaseWatch, node_ip};
+use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
 use crate::state::Root;
+use anyhow::Context;
 use muster_protocol::ids::Role;
 use muster_protocol::manifest::K3s;
 use std::net::Ipv4Addr;
 
+/// The probes that fill in [`Seen`], with what they cache between rounds.
+pub(super) struct Observer {
+    pub(super) prober: Prober,
+    lease: LeaseWatch,
+    volumes: Volumes,
+    gpus: Gpus,
+    health: HealthWatch,
+}
+
+impl Observer {
+    pub(super) fn new(node: &NodeState) -> anyhow::Result<Self> {
+        Ok(Self {
+            prober: Prober::new(node.root.clone()).context("setting up probes")?,
+            lease: LeaseWatch::default(),
+            volumes: Volumes::default(),
+            gpus: Gpus::new(&node.shared.inventory.pci),
+            health: HealthWatch::default(),
+        })
+    }
+
+    /// Finds this node's address, and whether k3s has it.
+    pub(super) async fn follow_address(&mut self, node: &mut NodeState) {
+        let (root, boot, manifest) = (&node.root, &mut node.machine.boot, node.local.manifest.get());
+        let problems = &mut node.memory.problems;
+        match boot.adopted {
+            true => problems.update(Topic::Address, boot_record::refresh(root, boot, manifest)),
+            false => self.lease.follow(root, boot, manifest, problems, uptime_ms()).await,
+        }
+        let declared = manifest.network.address.map(|cidr| cidr.address);
+        let found = boot.address.map(|cidr| cidr.address).filter(|_| !self.lease.is_lost());
+        node.seen.address = declared.or(found);
+        node.seen.has_outdated_node_ip =
+            declared.is_none() && found.is_some_and(|found| node_ip::is_outdated(root, found, boot.adopted));
+    }
+
+    /// Probes k3s, etcd and the gate. This can take seconds.
+    pub(super) async fn observe_k3s(&mut self, node: &mut NodeState) {
+        node.seen.observe(&node.root, &mut node.local, &mut self.prober, &mut node.memory).await;
+    }
+
+    /// Checks k3s's certificates, the volumes, the hardware and the registries.
+    pub(super) fn observe_health(&mut self, node: &mut NodeState, now_ms: u64) {
+        let manifest = node.local.manifest.get();
+        node.seen.certificates_end = certificates::end(&node.root, manifest.role);
+        let is_turn = |end| certificates::is_turn(end, manifest, unix_ms() / 1000);
+        node.seen.may_renew =
+            node.seen.certificates_end.is_some_and(is_turn) && ask_gate(&node.root, &node.local).is_ok();
+        node.seen.disk_use = self.volumes.look(&node.root, now_ms);
+        node.seen.gpu = self.gpus.look(&node.root, now_ms);
+        node.seen.health = self.health.look(&node.root, &node.machine.boot, now_ms);
+        let registries = Registries::new(&node.root, &node.local).problem(node.seen.unit.active == "active");
+        match registries {
+            Ok(problem) => node.memory.problems.update(Topic::Registries, problem),
+            Err(error) => node.memory.problems.error(Topic::Registries, &error),
+        }
+    }
+}
+
 impl Seen {
     /// Updates everything. Also reads the gate's record again, because the gate may have changed it.
-    pub(super) async fn observe(
+    async fn observe(
         &mut self,
         root: &Root,
         local: &mut LocalState,

@@ -2,7 +2,7 @@
 //! actions.
 //!
 //! A new kind of action needs a variant of [`Action`], its condition in [`next`], and its execution in
-//! `Service::carry_out`.
+//! `actions::carry_out`.
 
 use crate::node::k3s::gate::local::{LocalState, Refused};
 use crate::node::k3s::gate::record::{DatastoreFiles, GateState};

@@ -1,22 +1,30 @@
 //! Finds the provisioner, sends it this node's reports and receives its replies, one request at a time.
 
-use crate::clock::unix_ms;
+use crate::clock::{unix_ms, uptime_ms};
 use crate::net::find::{Beacons, ConnectionAttempts, Found};
+use crate::node::adopted::boot_record;
 use crate::node::k3s::gate::local::LocalState;
+use crate::node::k3s::gate::registries::Registries;
+use crate::node::k3s::pods;
 use crate::node::k3s::token_store::{TokenError, system_rng};
 use crate::node::run::accept;
+use crate::node::run::node_state::NodeState;
+use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
 use crate::node::run::time_sync::Sample;
 use crate::state::Root;
 use crate::talk::{Provisioner, TalkError};
 use crate::tasks::Task;
 use muster_protocol::etcd::ServerReport;
+use muster_protocol::grant::CommandResult;
 use muster_protocol::hello::Hello;
-use muster_protocol::ids::Role;
+use muster_protocol::ids::{Number, Role};
+use muster_protocol::inventory::Inventory;
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::roster::Roster;
 use muster_protocol::sealed::SealedBox;
 use muster_protocol::signed::{Signed, Trust};
+use muster_protocol::status::Status;
 use muster_protocol::sync::{SyncReply, SyncRequest};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -38,7 +46,7 @@ const MAX_CLASSES: usize = 256;
 pub(super) struct Uplink {
     pub(super) at: Option<SocketAddr>,
     http_port: u16,
-    pub(super) failures: u32,
+    failures: u32,
     pub(super) attempts: ConnectionAttempts,
     talk: Option<Provisioner>,
     /// The newest delegation that this node has accepted. `talk` refuses older ones.
@@ -46,6 +54,8 @@ pub(super) struct Uplink {
     pub(super) asking: Task<Exchange>,
     /// The uptime when tokens for each recipient were last sent.
     tokens_sent_ms: BTreeMap<Fingerprint, u64>,
+    /// The hardware of an adopted machine, until the provisioner knows it. Others report it from the boot image.
+    unsent_inventory: Option<Inventory>,
 }
 
 /// A request that ended, and the connection.
@@ -61,8 +71,16 @@ pub(super) struct Exchange {
 }
 
 impl Uplink {
-    pub(super) fn new(at: Option<SocketAddr>, http_port: u16) -> Self {
-        Self { at, http_port, ..Self::default() }
+    /// Begins with the `given` provisioner, or else with the one in the boot record.
+    pub(super) fn new(node: &NodeState, given: Option<SocketAddr>) -> Self {
+        let boot = &node.machine.boot;
+        let unsent_inventory = boot.adopted.then(|| node.shared.inventory.clone());
+        Self {
+            at: given.or(boot.provisioner),
+            http_port: boot.http_port,
+            unsent_inventory,
+            ..Self::default()
+        }
     }
 
     /// Whether this provisioner is better than the current one: there is none, it does not answer, or its online key
@@ -100,13 +118,75 @@ impl Uplink {
         self.at.map(|at| SocketAddr::new(at.ip(), self.http_port))
     }
 
-    /// Whether a provisioner is known and no request is under way.
-    pub(super) fn is_free(&self) -> bool {
-        self.at.is_some() && !self.asking.is_busy()
+    /// Whether the last request failed.
+    pub(super) fn has_failed(&self) -> bool {
+        self.failures > 0
+    }
+
+    /// Whether a provisioner is known, and the last request did not fail.
+    pub(super) fn is_answering(&self) -> bool {
+        self.at.is_some() && !self.has_failed()
+    }
+
+    /// Sends a report, unless a request is under way or no provisioner is known. `backup` is the number of the backup
+    /// that this node has a copy of.
+    pub(super) fn report(
+        &mut self,
+        node: &mut NodeState,
+        status: Status,
+        results: Vec<CommandResult>,
+        backup: Option<Number>,
+        clock_offset_ms: Option<i64>,
+    ) {
+        if self.at.is_none() || self.asking.is_busy() {
+            return;
+        }
+        let (root, local, memory) = (&node.root, &node.local, &mut node.memory);
+        let seen = match root.numbers() {
+            Ok(numbers) => numbers.seen(),
+            Err(error) => return memory.problems.error(Topic::Numbers, &error),
+        };
+        let registries = Registries::new(root, local);
+        let (sealed_tokens, logins, recipients) = match node.shared.roster() {
+            // Other nodes get tokens after this server's own ones are complete.
+            Some(roster) if memory.tokens_complete => {
+                let sealed = self.sealed_tokens(root, local, &roster, uptime_ms());
+                let (sealed_tokens, recipients) = sealed.unwrap_or_else(|error| {
+                    memory.problems.error(Topic::Token, &error);
+                    Default::default()
+                });
+                let logins = registries.for_others(&roster, &recipients);
+                (sealed_tokens, memory.problems.check(Topic::Logins, logins).unwrap_or_default(), recipients)
+            }
+            Some(_) | None => Default::default(),
+        };
+        node.shared.set_newest(seen.newest());
+        let mut nonce = [0; 16];
+        let request = SyncRequest {
+            status,
+            seen,
+            installed: node.machine.boot.order,
+            server: server_report(root, local, &node.seen, memory, clock_offset_ms),
+            wants_grant: memory.wants_grant,
+            // After this report Kubernetes starts the pods elsewhere, so none may be left here.
+            held: node.seen.is_held && node.seen.unit.is_down() && pods::left(root).is_empty(),
+            prepared: memory.has_files.then(|| local.manifest.get().versions()),
+            results,
+            boxes: sealed_tokens,
+            lacks_logins: registries.lacking().is_ok_and(|lacking| !lacking.is_empty()),
+            logins,
+            backup: Some(backup.unwrap_or_default()),
+            clock_nonce: getrandom::fill(&mut nonce).is_ok().then_some(nonce),
+        };
+        let mac = node.machine.boot.mac;
+        let hello = self.unsent_inventory.as_ref().map(|inventory| boot_record::hello(inventory, seen, mac));
+        if let Err(error) = self.send(hello, request, recipients, local) {
+            memory.problems.error(Topic::Provisioner, &error);
+        }
     }
 
     /// `hello` goes first. Its answer is of no use to a node that runs.
-    pub(super) fn send(
+    fn send(
         &mut self,
         hello: Option<Hello>,
         request: SyncRequest,
@@ -150,6 +230,7 @@ impl Uplink {
         }
         let reply = reply.inspect_err(|_| self.failures += 1)?;
         self.failures = 0;
+        self.unsent_inventory = None;
         self.tokens_sent_ms.extend(recipients.into_iter().map(|print| (print, now_ms)));
         let said = request.clock_nonce.zip(reply.clock.as_ref());
         let said =
@@ -160,7 +241,7 @@ impl Uplink {
     }
 
     /// This server's tokens, sealed to other nodes, and their recipients.
-    pub(super) fn sealed_tokens(
+    fn sealed_tokens(
         &self,
         root: &Root,
         local: &LocalState,
@@ -187,7 +268,7 @@ impl Uplink {
 }
 
 /// What a server tells the provisioner about etcd and Kubernetes.
-pub(super) fn server_report(
+fn server_report(
     root: &Root,
     local: &LocalState,
     seen: &Seen,

@@ -24,7 +24,7 @@ const ADDONS: [(&str, &str); 3] = [
 
 /// What commands need to know about this node.
 #[derive(Debug, Clone)]
-pub(in crate::node::run) struct CommandContext {
+pub(super) struct CommandContext {
     pub root: Root,
     /// k3s's unit.
     pub unit: &'static str,
@@ -40,7 +40,7 @@ pub(in crate::node::run) struct CommandContext {
 }
 
 /// Runs an action. `nodes` are the current Nodes in Kubernetes.
-pub(in crate::node::run) async fn run(
+pub(super) async fn run(
     context: &CommandContext,
     action: &Action,
     nodes: &[NodeSeen],

@@ -10,7 +10,7 @@ const REPORT: Duration = Duration::from_secs(60);
 /// A command removes Muster from this adopted machine. Until the provisioner knows the result, this service reports,
 /// and does nothing else.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::node::run) struct Leaving {
+pub(super) struct Leaving {
     pub fence: Number,
     pub done: Option<Instant>,
     pub is_reported: bool,
@@ -18,7 +18,7 @@ pub(in crate::node::run) struct Leaving {
 
 impl Leaving {
     /// If the provisioner does not answer, the agent goes without its knowledge.
-    pub(in crate::node::run) fn is_over(self) -> bool {
+    pub(super) fn is_over(self) -> bool {
         self.done.is_some_and(|done| self.is_reported || done.elapsed() > REPORT)
     }
 }

@@ -16,7 +16,7 @@ const MAX_TEXT: usize = 2048;
 
 /// The running command, and the results that are still reported.
 #[derive(Debug, Default)]
-pub(in crate::node::run) struct CommandLog {
+pub(super) struct CommandLog {
     running: Option<Number>,
     results: BTreeMap<Number, CommandResult>,
 }
@@ -59,7 +59,7 @@ impl CommandLog {
 
     /// Begins the oldest new command of a reply, unless another one is running. The provisioner sends the
     /// others again. `now` is the Unix time, if the clock can be right.
-    pub(in crate::node::run) fn next(
+    pub(super) fn next(
         &mut self,
         root: &Root,
         local: &LocalState,
@@ -95,21 +95,21 @@ impl CommandLog {
         Ok(())
     }
 
-    pub(in crate::node::run) fn finished(&mut self, fence: Number, outcome: anyhow::Result<String>) {
+    pub(super) fn finished(&mut self, fence: Number, outcome: anyhow::Result<String>) {
         self.running = self.running.filter(|running| *running != fence);
         self.results.insert(fence, result(fence, outcome));
     }
 
-    pub(in crate::node::run) fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         self.running.is_some()
     }
 
-    pub(in crate::node::run) fn results(&self) -> Vec<CommandResult> {
+    pub(super) fn results(&self) -> Vec<CommandResult> {
         self.results.values().cloned().collect()
     }
 
     /// Forgets reported results of commands that the provisioner no longer sends.
-    pub(in crate::node::run) fn forget_reported(
+    pub(super) fn forget_reported(
         &mut self,
         reported: &[CommandResult],
         sent: &[Signed<Command>],
@@ -130,7 +130,7 @@ impl CommandLog {
 
 /// The outcome as text for the provisioner: an error with its causes. `Error::msg` at a step leaves its
 /// causes out. Keep these texts as they are, because provisioners look for words in some of them.
-pub(in crate::node::run) fn result(fence: Number, outcome: anyhow::Result<String>) -> CommandResult {
+pub(super) fn result(fence: Number, outcome: anyhow::Result<String>) -> CommandResult {
     CommandResult { fence, outcome: outcome.map(cut).map_err(|error| cut(format!("{error:#}")).into()) }
 }
 

@@ -1,11 +1,11 @@
-//! The commands of the provisioner.
+//! Runs the commands of the provisioner in the background, one at a time, and keeps their results.
 
 /// Executes a command.
-pub(super) mod execute;
+mod execute;
 /// How far an adopted machine has come in leaving the cluster.
-pub(super) mod leaving;
+mod leaving;
 /// Accepts each signed command once.
-pub(super) mod log;
+mod log;
 /// Writes an OS update, and reboots into it.
 mod os_update;
 /// Takes a node out of the cluster.
@@ -14,3 +14,140 @@ mod removal;
 mod shutdown;
 /// Switches to other versions of k3s and Kata.
 mod upgrade;
+
+use crate::node::adopted::journal::is_adopted;
+use crate::node::adopted::leave;
+use crate::node::k3s::units::unit;
+use crate::node::run::file_installer::FileInstaller;
+use crate::node::run::node_state::NodeState;
+use crate::node::run::problems::Topic;
+use crate::node::run::round::Memory;
+use crate::tasks::Task;
+use crate::update::systems::Systems;
+use execute::CommandContext;
+use leaving::Leaving;
+use log::CommandLog;
+use muster_protocol::etcd::OwnMember;
+use muster_protocol::grant::{Action, Command, CommandResult};
+use muster_protocol::ids::Number;
+use muster_protocol::signed::{Signed, Trust};
+use std::net::SocketAddr;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The fence of a command, and how the command ended.
+type Outcome = (Number, anyhow::Result<String>);
+
+#[derive(Debug, Default)]
+pub(super) struct CommandRunner {
+    pub(super) task: Task<Outcome>,
+    log: CommandLog,
+    /// The newest state of this server's etcd, for commands that take long.
+    own: watch::Sender<Option<OwnMember>>,
+    /// The running command changes the versions of k3s and Kata.
+    is_switching: bool,
+    leaving: Option<Leaving>,
+    /// `None` if Muster has not installed this machine.
+    systems: Option<Systems>,
+}
+
+impl CommandRunner {
+    pub(super) fn new(systems: Option<Systems>) -> Self {
+        Self { systems, ..Self::default() }
+    }
+
+    /// Starts the oldest new command of those that were `sent`, unless one is running. `now` is the Unix time, if the
+    /// clock can be right.
+    pub(super) fn start_next(
+        &mut self,
+        node: &mut NodeState,
+        installer: &mut FileInstaller,
+        artifacts: Option<SocketAddr>,
+        sent: &[Signed<Command>],
+        now: Option<u64>,
+    ) {
+        let Command { fence, action, .. } = match self.log.next(&node.root, &node.local, sent, now) {
+            Ok(Some(command)) => command,
+            Ok(None) => return,
+            Err(error) => return node.memory.problems.error(Topic::Numbers, &error),
+        };
+        tracing::info!(%fence, "running a command");
+        self.is_switching = matches!(action, Action::SwitchVersions { .. });
+        let mut installing = Task::default();
+        if action == Action::Leave && is_adopted(&node.root) {
+            self.leaving = Some(Leaving { fence, done: None, is_reported: false });
+            // The wait for the install can take minutes, and this service could be restarted meanwhile.
+            node.memory.problems.check(Topic::Leaving, leave::begin(&node.root));
+            installing = std::mem::take(&mut installer.task);
+        }
+        let nodes = node.seen.nodes.clone();
+        let context = CommandContext {
+            root: node.root.clone(),
+            unit: unit(node.local.manifest.get().role),
+            cluster: node.local.trust.cluster,
+            slot: node.machine.boot.slot.clone(),
+            own: self.own.subscribe(),
+            systems: self.systems.clone(),
+            artifacts,
+        };
+        self.task = Task::start(async move {
+            if installing.is_busy() {
+                // It would go on writing what is being removed. How it ends does not matter.
+                let _ended = installing.join().await;
+            }
+            (fence, execute::run(&context, &action, &nodes).await)
+        });
+    }
+
+    /// Records how the task ended; `None` if it panicked. Returns whether there is a new result to report.
+    pub(super) fn finish(&mut self, done: Option<Outcome>, memory: &mut Memory) -> bool {
+        if std::mem::take(&mut self.is_switching) {
+            // Looks again at which versions are in use.
+            memory.install_again();
+        }
+        let Some((fence, outcome)) = done else { return false };
+        if let Some(leaving) = self.leaving.as_mut().filter(|leaving| leaving.fence == fence) {
+            leaving.done = outcome.is_ok().then(Instant::now);
+        }
+        self.log.finished(fence, outcome);
+        true
+    }
+
+    /// The results for the next report.
+    pub(super) fn results(&self) -> Vec<CommandResult> {
+        self.log.results()
+    }
+
+    /// Notes that the provisioner has received the `reported` results, and has answered with the commands in `sent`.
+    pub(super) fn acknowledge(
+        &mut self,
+        reported: &[CommandResult],
+        sent: &[Signed<Command>],
+        trust: &Trust,
+    ) {
+        self.log.forget_reported(reported, sent, trust);
+        if let Some(leaving) = &mut self.leaving {
+            leaving.is_reported |= reported.iter().any(|result| result.fence == leaving.fence);
+        }
+    }
+
+    /// Tells the running command the newest state of this server's etcd member.
+    pub(super) fn set_own_member(&self, own: Option<OwnMember>) {
+        self.own.send_replace(own);
+    }
+
+    /// Whether a command has begun and has no result yet.
+    pub(super) fn is_busy(&self) -> bool {
+        self.log.is_busy()
+    }
+
+    /// Whether a command has begun to remove Muster from this adopted machine.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.leaving.is_some()
+    }
+
+    /// Whether only the agent itself is left to remove.
+    pub(super) fn has_left(&self) -> bool {
+        self.leaving.is_some_and(Leaving::is_over)
+    }
+}

@@ -2,10 +2,10 @@ use super::*;
 use crate::durable::make_folder;
 use crate::net::find::Found;
 use crate::node::adopted::journal::Journal;
+use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::token_store::system_rng;
-use crate::node::run::accept;
-use crate::node::run::prepare::Span;
-use crate::node::run::round::Action;
+use crate::node::run::prepare::{Prepared, Span};
+use crate::node::run::round::{Action, Memory};
 use crate::state::{MANIFEST, Numbers, SEEN};
 use crate::testing::{Cluster, Newer, ROOT, Scratch, loopback, node, online_key, tls_acceptor};
 use muster_protocol::grant::{self, Command};
@@ -19,7 +19,11 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 async fn started(root: &Root, provisioner: Option<SocketAddr>) -> Service {
-    start(&ServiceOptions { root: root.clone(), boot: None, provisioner }).await.unwrap().0
+    Service::start(&ServiceOptions { root: root.clone(), boot: None, provisioner }).await.unwrap()
+}
+
+fn status(service: &mut Service) -> Status {
+    service.node.build_status(&service.installer.meter)
 }
 
 fn prepared_k3s() -> Prepared {
@@ -34,20 +38,20 @@ async fn files_of_a_manifest_that_was_replaced_meanwhile_count_for_nothing() {
     root.save(MANIFEST, &cluster.sign(&without_kata(10))).unwrap();
     let mut service = started(&root, None).await;
 
-    service.carry_out(Action::Install, 0).await;
-    let (old, failed) = service.installing.join().await.unwrap();
+    actions::carry_out(Action::Install, &mut service.node, &mut service.installer, None, 0).await;
+    let (old, failed) = service.installer.task.join().await.unwrap();
     assert!(failed.is_err(), "there is nobody to fetch k3s from");
     root.save(MANIFEST, &cluster.sign(&without_kata(11))).unwrap();
-    service.local = LocalState::read(&root).unwrap();
+    service.node.local = LocalState::read(&root).unwrap();
     // Results for the old manifest are ignored, both errors and successes.
     for done in [failed, Ok(prepared_k3s())] {
-        service.installed(old, &done);
-        let Memory { has_files, problems, timeline, .. } = &service.memory;
+        FileInstaller::finish(&mut service.node, old, &done);
+        let Memory { has_files, problems, timeline, .. } = &service.node.memory;
         assert!(!has_files && problems.lines(|_| true).is_empty() && !timeline.has("k3s"));
     }
 
-    service.installed(Cluster::number(11), &Ok(prepared_k3s()));
-    assert!(service.memory.has_files && service.memory.timeline.has("k3s"));
+    FileInstaller::finish(&mut service.node, Cluster::number(11), &Ok(prepared_k3s()));
+    assert!(service.node.memory.has_files && service.node.memory.timeline.has("k3s"));
 }
 
 #[tokio::test]
@@ -57,22 +61,19 @@ async fn a_manifest_for_newer_agents_is_reported_and_the_old_one_stays_in_force(
     let mut service = started(&root, None).await;
     let news = |manifest| SyncReply { manifest: Some(manifest), ..SyncReply::default() };
     let next = |n| Manifest { number: Cluster::number(n), ..cluster.manifest(4) };
-    let accept = |service: &mut Service, reply| {
-        let Service { root, machine, local, memory, shared, .. } = service;
-        accept::reply(root, machine, local, memory, shared, &reply, Some(1_800_000_000))
-    };
+    let accept = |service: &mut Service, reply| accept::reply(&mut service.node, &reply, Some(1_800_000_000));
 
     assert!(!accept(&mut service, news(Newer::received(&cluster.sign(&Newer(next(11)))))));
-    assert_eq!(service.local.manifest.get(), &cluster.manifest(4));
-    let reasons = service.status().reasons;
+    assert_eq!(service.node.local.manifest.get(), &cluster.manifest(4));
+    let reasons = status(&mut service).reasons;
     assert!(
         reasons.iter().any(|why| why == "the new manifest needs a newer agent; the old one stays in force"),
         "{reasons:?}"
     );
     // The next manifest that can be read removes the problem.
     assert!(accept(&mut service, news(cluster.sign(&next(12)))));
-    assert_eq!(service.local.manifest.get(), &next(12));
-    assert!(service.status().reasons.iter().all(|why| !why.contains("newer agent")));
+    assert_eq!(service.node.local.manifest.get(), &next(12));
+    assert!(status(&mut service).reasons.iter().all(|why| !why.contains("newer agent")));
 }
 
 /// A certificate authority like those of k3s.
@@ -158,8 +159,8 @@ async fn member(others: &[Ipv4Addr]) -> (Scratch, Service, [Authority; 2]) {
         root.write(&format!("/var/lib/rancher/k3s/server/tls/{name}"), pem.as_bytes(), 0o600).unwrap();
     }
     let mut service = started(&root, None).await;
-    service.local.tokens(&root).make(true, &mut system_rng()).unwrap();
-    service.seen.unit.active = "inactive".into();
+    service.node.local.tokens(&root).make(true, &mut system_rng()).unwrap();
+    service.node.seen.unit.active = "inactive".into();
     (root, service, authorities)
 }
 
@@ -178,7 +179,7 @@ async fn a_worker_that_answers_at_a_servers_address_gets_no_token_and_is_not_bel
     let mut heads = [serve((taken, 6443), &api, ANSWERS).await, serve((taken, 2380), &api, ANSWERS).await];
     service.round().await;
 
-    let seen = service.seen.outside.first().unwrap();
+    let seen = service.node.seen.outside.first().unwrap();
     assert!(seen.peer_port && seen.ca.is_some(), "it was not asked: {seen:?}");
     while let Some(head) = heads.iter_mut().find_map(|heads| heads.try_recv().ok()) {
         assert!(!head.to_lowercase().contains("authorization"), "{head}");
@@ -201,7 +202,7 @@ async fn a_member_s_list_counts_while_it_has_a_quorum() {
     serve((without, 2380), &peers, &[LIST]).await;
     service.round().await;
 
-    let lists: Vec<_> = service.seen.outside.iter().map(|seen| seen.members.as_deref()).collect();
+    let lists: Vec<_> = service.node.seen.outside.iter().map(|seen| seen.members.as_deref()).collect();
     let [Ok([one, two]), Err(why)] = lists[..] else { panic!("{lists:?}") };
     assert_eq!((one.id, one.node(), one.learner), (443_629_905_751_424_238, Some("mini-pc-1"), false));
     assert_eq!((two.node(), two.peer, two.learner), (None, Some(Ipv4Addr::LOCALHOST), true));
@@ -217,7 +218,7 @@ async fn a_provisioner_is_turned_to_only_after_it_proved_itself() {
     let real = cluster.provisioner("127.0.0.1:0".parse().unwrap()).await;
     for api in [silent.local_addr().unwrap(), real] {
         let found = Found { api, http: api, instance: InstanceId([3; 8]), sequence: 4, delegation: 1 };
-        service.uplink.handle_beacon(found, &service.root, &service.local);
+        service.uplink.handle_beacon(found, &service.node.root, &service.node.local);
     }
     assert_eq!(service.uplink.at, None);
     let (found, tried) = service.uplink.attempts.next().await;
@@ -237,7 +238,7 @@ async fn a_provisioner_with_a_newer_online_key_replaces_one_that_still_answers()
     let mut service = started(&root, Some(stolen)).await;
     for api in [stolen, real] {
         let found = Found { api, http: api, instance: InstanceId([3; 8]), sequence: 4, delegation: 2 };
-        service.uplink.handle_beacon(found, &service.root, &service.local);
+        service.uplink.handle_beacon(found, &service.node.root, &service.node.local);
     }
     for _ in 0..2 {
         let (found, tried) = service.uplink.attempts.next().await;
@@ -259,7 +260,7 @@ async fn a_node_that_knows_the_newer_online_key_says_nothing_to_the_old_one() {
     let mut why = String::new();
     for delegation in [1, 2] {
         root.save(SEEN, &Numbers { delegation, ..root.numbers().unwrap() }).unwrap();
-        let status = service.status();
+        let status = status(&mut service);
         service.report(status);
         let exchange = service.uplink.asking.join().await.unwrap();
         let error = service.uplink.ended(exchange, &cluster.trust, 0).err().unwrap();
@@ -284,8 +285,8 @@ async fn a_machine_leaves_only_after_a_running_install_has_ended() {
     let mut service = started(&root, None).await;
 
     // It writes most of its files after the command has come.
-    let to = service.root.clone();
-    service.installing = Task::start_blocking(move || {
+    let to = service.node.root.clone();
+    service.installer.task = Task::start_blocking(move || {
         while !Journal::load(&to).unwrap().unwrap().leaving {
             std::thread::yield_now();
         }
@@ -301,9 +302,9 @@ async fn a_machine_leaves_only_after_a_running_install_has_ended() {
         action: grant::Action::Leave,
         expires_at: 1_900_000_000,
     };
-    let reply = SyncReply { commands: vec![cluster.sign(&command)], ..SyncReply::default() };
-    service.run_command(&reply, Some(1_800_000_000));
-    let (_, outcome) = service.running.join().await.unwrap();
+    let sent = [cluster.sign(&command)];
+    service.commands.start_next(&mut service.node, &mut service.installer, None, &sent, Some(1_800_000_000));
+    let (_, outcome) = service.commands.task.join().await.unwrap();
     assert_eq!(outcome.unwrap(), "its own system is as it was");
     assert!(!root.exists("/var/lib/rancher"), "the install went on");
 }

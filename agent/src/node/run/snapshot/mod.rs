@@ -48,7 +48,7 @@ pub(super) async fn start(shared: Arc<SharedStatus>, local: &LocalState) -> Task
     Task::start(run(shared, role))
 }
 
-/// Cancelling this loop starts no more work, but lets a download or a snapshot that has begun finish.
+/// If this loop is cancelled, a download or a snapshot that has begun still finishes.
 async fn run(shared: Arc<SharedStatus>, role: Role) {
     let started_ms = uptime_ms();
     let mut work = Task::start_uncancellable(load(shared.clone()));

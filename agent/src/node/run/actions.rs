@@ -1,0 +1,64 @@
+//! Carries out the actions that `round::next` decides.
+
+use crate::node::k3s::gate::{GRANT, restore};
+use crate::node::k3s::units::{self, unit};
+use crate::node::report::stages::begins;
+use crate::node::run::file_installer::FileInstaller;
+use crate::node::run::node_state::NodeState;
+use crate::node::run::problems::Topic;
+use crate::node::run::round::{Action, Memory};
+use std::net::SocketAddr;
+
+pub(super) async fn carry_out(
+    action: Action,
+    node: &mut NodeState,
+    installer: &mut FileInstaller,
+    artifacts: Option<SocketAddr>,
+    now_ms: u64,
+) {
+    let unit = unit(node.local.manifest.get().role);
+    let Memory { timeline, problems, .. } = &mut node.memory;
+    match action {
+        Action::SaveRecord(next) => {
+            if problems.check(Topic::Record, next.save(&node.root)).is_some() {
+                if next.record != node.local.saved.record {
+                    tracing::info!("this node is a member of the cluster");
+                }
+                node.local.saved = next;
+            }
+        }
+        Action::CompleteTokens => {
+            let done = node.local.tokens(&node.root).complete_from_k3s();
+            node.memory.tokens_complete = problems.check(Topic::Token, done).is_some();
+        }
+        Action::SaveTimeline => timeline.save(&node.root),
+        Action::Install => installer.start(node, artifacts),
+        Action::RestartK3s(why) => {
+            tracing::info!(unit, "restarting k3s {why}");
+            problems.check(Topic::Systemd, units::restart(unit).await);
+            node.seen.unit.process = None;
+        }
+        Action::Retire => {
+            if problems.check(Topic::Record, restore::retire(&node.root, node.local.restored).await).is_some()
+            {
+                node.seen.unit.process = None;
+                node.memory.install_again();
+            }
+        }
+        Action::RemoveGrant => drop(problems.check(Topic::Grant, node.root.remove(GRANT))),
+        Action::StartK3s => {
+            tracing::info!(unit, "starting");
+            if timeline.started_k3s_ms.is_none() {
+                begins(&node.root, "joined");
+            }
+            if problems.check(Topic::Systemd, units::start(unit).await).is_some() {
+                timeline.started_k3s_ms.get_or_insert(now_ms);
+                timeline.save(&node.root);
+            }
+        }
+        Action::Joined { started_ms } => {
+            begins(&node.root, "ready");
+            timeline.add(&node.root, "joined", started_ms, now_ms);
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The state that the parts of the node service share.
+
+use crate::clock::uptime_ms;
+use crate::detect;
+use crate::node::boot_info::MachineInfo;
+use crate::node::k3s::gate::local::LocalState;
+use crate::node::kata;
+use crate::node::report::lan::SharedStatus;
+use crate::node::report::stages::{BootStages, begins};
+use crate::node::run::prepare::Meter;
+use crate::node::run::round::{Memory, Seen};
+use crate::node::run::{health, host_files};
+use crate::state::Root;
+use anyhow::Context;
+use muster_protocol::status::{State, Status};
+use std::path::Path;
+use std::sync::Arc;
+
+/// What this node has on its disk, what was observed, and what is remembered between rounds.
+pub(super) struct NodeState {
+    pub(super) root: Root,
+    pub(super) local: LocalState,
+    pub(super) machine: MachineInfo,
+    pub(super) shared: Arc<SharedStatus>,
+    pub(super) seen: Seen,
+    pub(super) memory: Memory,
+}
+
+impl NodeState {
+    /// Reads the node's files, writes the host files and loads Kata's kernel modules.
+    pub(super) async fn start(root: Root, boot_record: &Path) -> anyhow::Result<Self> {
+        let started_ms = uptime_ms();
+        begins(&root, "node");
+        let inventory = detect::inventory(root.as_path());
+        let local = LocalState::read(&root).context("reading this node's files")?;
+        let machine = MachineInfo::read(&root, boot_record, &inventory).context("reading the boot record")?;
+        let roster = root.roster(&local.trust).context("reading the roster")?;
+        host_files::write(&root, local.manifest.get(), &machine.boot).context("writing hosts and keys")?;
+        if local.manifest.get().kata.is_some() {
+            kata::load_modules(&root).await;
+        }
+        let shared =
+            Arc::new(SharedStatus::new(root.clone(), local.trust.clone(), local.key.clone(), inventory));
+        if let Some(roster) = roster {
+            shared.set_roster(roster.into_inner());
+        }
+        tracing::info!(node = %local.manifest.get().node, role = %local.manifest.get().role, "node service starts");
+        let memory =
+            Memory { started_ms, timeline: BootStages::load(&root, &machine.boot), ..Memory::default() };
+        Ok(Self { root, local, machine, shared, seen: Seen::default(), memory })
+    }
+
+    /// Builds the status, and records the stage `ready` when the node first reaches it.
+    pub(super) fn build_status(&mut self, meter: &Meter) -> Status {
+        let (memory, now_ms) = (&mut self.memory, uptime_ms());
+        memory.has_kata_files |= meter.has_kata();
+        let mut status = health::status(&self.root, &self.machine, &self.local, &self.seen, memory, now_ms);
+        status.step = meter.read();
+        if status.state == State::Ready && !memory.was_ready {
+            memory.was_ready = true;
+            let since = memory.timeline.end_of("joined").unwrap_or(now_ms);
+            memory.timeline.add(&self.root, "ready", since, now_ms);
+            status.stages = memory.timeline.stages().to_vec();
+        }
+        status
+    }
+}

@@ -1,0 +1,191 @@
+//! Adds the node's OS slots to the status, and ends the trial boot of an OS update: confirms it, or rolls back.
+
+use crate::clock::uptime_ms;
+use crate::console;
+use crate::node::k3s::units;
+use crate::node::probe::Prober;
+use crate::node::run::node_state::NodeState;
+use crate::node::run::problems::Topic;
+use crate::node::run::slot;
+use crate::tasks::Task;
+use crate::update::guard::{self, Heartbeat};
+use crate::update::systems::Systems;
+use crate::update::verdict::{Look, Others, Steady, Verdict, is_ready, judge_other_servers};
+use muster_protocol::ids::Role;
+use muster_protocol::marker::Trial;
+use muster_protocol::status::Status;
+use std::net::Ipv4Addr;
+
+/// Debian and Ubuntu make this file when an update needs a restart.
+const REBOOT_REQUIRED: &str = "/run/reboot-required";
+/// The kubelet reports the same ID.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+/// The pause after the disk could not be changed.
+const RETRY_MS: u64 = 20_000;
+
+/// What the service remembers about this between rounds.
+#[derive(Debug, Default)]
+pub(super) struct OsUpdateWatch {
+    systems: Option<Systems>,
+    /// Confirms the trial, or completes what an earlier boot has left.
+    task: Task<anyhow::Result<()>>,
+    is_settled: bool,
+    steady: Steady,
+    is_going_back: bool,
+}
+
+impl OsUpdateWatch {
+    pub(super) fn new(systems: Option<Systems>) -> Self {
+        Self { systems, ..Self::default() }
+    }
+
+    /// Call this in every round, with the status of that round.
+    pub(super) async fn watch(
+        &mut self,
+        node: &mut NodeState,
+        prober: &Prober,
+        provisioner_answers: bool,
+        status: &mut Status,
+    ) {
+        status.needs_restart = node.machine.boot.adopted && node.root.exists(REBOOT_REQUIRED);
+        let Some(systems) = self.systems.clone() else { return };
+        if let Some(done) = self.task.try_join().await {
+            let done = done.unwrap_or_else(|panic| Err(panic.into()));
+            self.is_settled = node.memory.problems.check(Topic::Slot, done).is_some();
+            self.task.delay_until(uptime_ms() + RETRY_MS);
+        }
+        status.systems = systems.summarize();
+        status.step = status.step.take().or(systems.step());
+        // Without a heartbeat, the guard ends a trial whose disk or restart hangs.
+        if self.task.is_busy() || self.is_going_back {
+            return;
+        }
+        if let Some(trial) = systems.trial() {
+            let look = observe_trial(node, prober, provisioner_answers, status).await;
+            return self.watch_trial(node, systems, &trial, look, status).await;
+        }
+        if status.systems.is_some() && Heartbeat::load(&node.root).is_some() {
+            guard::release(&node.root);
+            console::say(node.root.as_path(), "the new system is confirmed");
+        }
+        if !self.is_settled && self.task.is_due(uptime_ms()) {
+            let (cluster, booted) = (node.local.trust.cluster, node.machine.boot.slot.clone());
+            self.task = Task::start(async move {
+                crate::tasks::blocking(move || booted.map_or(Ok(()), |it| slot::mark_good(cluster, &it)))
+                    .await?;
+                systems.with(|disk| disk.settle()).await
+            });
+        }
+    }
+
+    async fn watch_trial(
+        &mut self,
+        node: &mut NodeState,
+        systems: Systems,
+        trial: &Trial,
+        look: Look,
+        status: &Status,
+    ) {
+        let mut heartbeat = Heartbeat::load(&node.root).unwrap_or(Heartbeat::first(trial.ready_within_s));
+        let verdict = self.steady.next(&mut heartbeat, look, uptime_ms());
+        node.memory.problems.check(Topic::Trial, heartbeat.save(&node.root));
+        match verdict {
+            Verdict::Confirm if self.task.is_due(uptime_ms()) => {
+                self.task = Task::start(async move { systems.with(|disk| disk.confirm()).await });
+            }
+            Verdict::Confirm | Verdict::Wait => {}
+            Verdict::RollBack => {
+                self.is_going_back = true;
+                let (limit, why) = (trial.ready_within_s, status.reasons.join("; "));
+                let line = format!("the new system is not ready after {limit} s; going back");
+                tracing::error!(why, "{line}");
+                console::say(node.root.as_path(), &line);
+                node.memory.problems.check(Topic::Trial, units::reboot(&node.root).await);
+            }
+        }
+    }
+}
+
+/// Gathers the facts by which a trial boot is judged, among them this node's Node object.
+async fn observe_trial(
+    node: &NodeState,
+    prober: &Prober,
+    provisioner_answers: bool,
+    status: &Status,
+) -> Look {
+    let manifest = node.local.manifest.get();
+    let (object, others) = match manifest.role {
+        Role::Server => {
+            let own = prober.node(Ipv4Addr::LOCALHOST, manifest).await;
+            let is_alone = node.local.saved.peers.is_empty();
+            (own.ok(), if is_alone { Others::Work } else { judge_other_servers(&node.seen.outside) })
+        }
+        Role::Worker => {
+            let (mut object, mut others) = (None, Others::Silent);
+            for (_, server) in &manifest.k3s.servers {
+                match prober.node(*server, manifest).await {
+                    // A refusal, too, comes from an API that works.
+                    Ok(answer) if answer.status < 500 => {
+                        (object, others) = (Some(answer), Others::Work);
+                        break;
+                    }
+                    Ok(_) => others = Others::Struggle,
+                    Err(_) => {}
+                }
+            }
+            (object, others)
+        }
+    };
+    let boot_id = node.root.read(BOOT_ID).ok().flatten().unwrap_or_default();
+    let boot_id = String::from_utf8_lossy(&boot_id);
+    Look {
+        is_ready: object
+            .is_some_and(|object| is_ready(manifest, &status.evidence, &object.body, boot_id.trim())),
+        restarts: node.seen.unit.restarts,
+        others,
+        provisioner_answers,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::run::prepare::Meter;
+    use crate::state::{BOOT, Root};
+    use crate::testing::{Cluster, a_boot, a_marker, node};
+    use serde_json::json;
+
+    async fn status(root: &Root, boot: &serde_json::Value) -> Status {
+        root.publish(BOOT, boot.to_string().as_bytes()).unwrap();
+        let mut node = NodeState::start(root.clone(), &root.path(BOOT)).await.unwrap();
+        let mut watch = OsUpdateWatch::new(Systems::read(root, &node.machine, node.local.trust.cluster));
+        let mut status = node.build_status(&Meter::default());
+        watch.watch(&mut node, &Prober::new(root.clone()).unwrap(), false, &mut status).await;
+        status
+    }
+
+    #[tokio::test]
+    async fn only_an_adopted_machine_waits_for_a_restart() {
+        let (root, mut boot) = (node(&Cluster::new(), 4), json!(a_boot()));
+        boot["adopted"] = true.into();
+        assert!(!status(&root, &boot).await.needs_restart);
+        root.publish(REBOOT_REQUIRED, b"").unwrap();
+        let adopted = status(&root, &boot).await;
+        assert_eq!((adopted.needs_restart, adopted.systems), (true, None));
+        assert!(!status(&root, &json!(a_boot())).await.needs_restart);
+    }
+
+    #[tokio::test]
+    async fn the_first_status_has_the_system_that_a_pid_1_of_the_first_release_has_started() {
+        let (root, marker) = (node(&Cluster::new(), 4), a_marker());
+        let mut disk = vec![0; 4 << 20];
+        disk[marker.offset() as usize..][..4096].copy_from_slice(&marker.to_copy().unwrap());
+        root.publish("/disk", &disk).unwrap();
+        let mut boot = json!(a_boot());
+        boot.as_object_mut().unwrap().remove("firmware_key");
+        boot["slot"] = json!({ "disk": root.path("/disk"), "index": 0, "image": marker.summary().image });
+        let systems = status(&root, &boot).await.systems.unwrap();
+        assert_eq!((systems.running.id.uki, systems.on_trial), (marker.summary().uki, false));
+        assert_eq!(systems.keeps_boot_image.as_deref(), Some("its EFI variables cannot be written"));
+    }
+}
