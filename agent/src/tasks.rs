@@ -79,6 +79,17 @@ impl<T> Task<T> {
     }
 }
 
+impl Task<()> {
+    /// Starts work without a result once in each period, unless its last run has not ended.
+    pub(crate) fn repeat(&mut self, now_ms: u64, period_ms: u64, start: impl FnOnce() -> Self) {
+        self.handle.take_if(|handle| handle.is_finished());
+        if self.is_due(now_ms) {
+            *self = start();
+            self.delay_until(now_ms + period_ms);
+        }
+    }
+}
+
 impl<T> Default for Task<T> {
     fn default() -> Self {
         Self { handle: None, is_cancellable: false, due_ms: 0 }
@@ -172,6 +183,19 @@ mod tests {
         assert!(task.is_due(0));
         task.delay_until(5_000);
         assert_eq!([4_999, 5_000].map(|now_ms| task.is_due(now_ms)), [false, true]);
+    }
+
+    #[tokio::test]
+    async fn work_repeats_after_its_period_but_never_twice_at_once() {
+        let (input, work, output) = relay();
+        let mut task = Task::default();
+        task.repeat(0, 100, || Task::start(work));
+        task.repeat(100, 100, || panic!("the first run has not ended"));
+        input.send(7).unwrap();
+        output.await.unwrap();
+        task.repeat(99, 100, || panic!("the period is not over"));
+        task.repeat(100, 100, || Task::start(async {}));
+        assert!(task.is_busy());
     }
 
     #[tokio::test]

@@ -6,9 +6,9 @@
 use super::client::{Ask, LIMIT};
 use super::{METRICS, loopback, ok, parse};
 use crate::clock::uptime_ms;
+use crate::tasks::Task;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 /// A peer counts as connected after it was connected for this long without a gap.
@@ -21,8 +21,7 @@ const LONGEST_PAUSE_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Peers {
-    asked: Option<JoinHandle<ActivePeers>>,
-    due_ms: u64,
+    asked: Task<ActivePeers>,
     /// Since when each peer has been connected.
     since_ms: BTreeMap<u64, u64>,
     connected: Vec<u64>,
@@ -37,22 +36,21 @@ struct ActivePeers {
 
 impl Peers {
     pub(super) fn ask(&mut self, now_ms: u64) {
-        if self.asked.is_none() && now_ms >= self.due_ms {
-            self.asked = Some(tokio::spawn(async {
+        if self.asked.is_due(now_ms) {
+            self.asked = Task::start(async {
                 let asked_ms = uptime_ms();
                 let page = Ask { limit: PATIENCE, ..Ask::get(loopback(METRICS), "/metrics") }.plain().await;
                 let active = ok(page).map(|page| parse::active_peers(&String::from_utf8_lossy(&page)));
                 ActivePeers { asked_ms, answered_ms: uptime_ms(), active: active.unwrap_or_default() }
-            }));
+            });
         }
     }
 
     /// Waits at most until [`LIMIT`] after `began`.
     pub(super) async fn connected(&mut self, began: Instant) -> Vec<u64> {
-        if let Some(asked) = &mut self.asked
-            && let Ok(answer) = timeout_at(began + LIMIT, asked).await
+        if self.asked.is_busy()
+            && let Ok(answer) = timeout_at(began + LIMIT, self.asked.join()).await
         {
-            self.asked = None;
             self.note(&answer.unwrap_or_default());
         }
         self.connected.clone()
@@ -61,7 +59,7 @@ impl Peers {
     fn note(&mut self, answer: &ActivePeers) {
         let ActivePeers { asked_ms, answered_ms, active } = answer;
         let took_ms = answered_ms.saturating_sub(*asked_ms);
-        self.due_ms = answered_ms + (took_ms * PAUSE).min(LONGEST_PAUSE_MS);
+        self.asked.delay_until(answered_ms + (took_ms * PAUSE).min(LONGEST_PAUSE_MS));
         self.since_ms.retain(|peer, _| active.contains(peer));
         for peer in active {
             self.since_ms.entry(*peer).or_insert(*answered_ms);
@@ -80,6 +78,10 @@ mod tests {
         peers.connected.clone()
     }
 
+    fn is_due_from(peers: &Peers, ms: u64) -> bool {
+        peers.asked.is_due(ms) && !peers.asked.is_due(ms - 1)
+    }
+
     #[test]
     fn a_peer_is_connected_after_two_answers_five_seconds_apart() {
         let mut peers = Peers::default();
@@ -94,9 +96,9 @@ mod tests {
     fn slow_answers_count_only_for_the_time_between_them_and_get_a_pause() {
         let mut peers = Peers::default();
         assert!(note(&mut peers, 1000, 1020, &[7]).is_empty());
-        assert_eq!(peers.due_ms, 1220, "before the next round of a fast machine");
+        assert!(is_due_from(&peers, 1220), "before the next round of a fast machine");
         assert!(note(&mut peers, 5000, 9000, &[7]).is_empty());
-        assert_eq!(peers.due_ms, 19_000);
+        assert!(is_due_from(&peers, 19_000));
         assert_eq!(note(&mut peers, 19_000, 23_000, &[7]), [7]);
     }
 

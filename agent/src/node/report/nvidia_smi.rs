@@ -2,6 +2,7 @@
 
 use crate::detect;
 use crate::state::Root;
+use crate::tasks::Task;
 use muster_protocol::gpu::GpuSeen;
 use muster_protocol::health::GpuReadings;
 use muster_protocol::inventory::PciDevice;
@@ -12,7 +13,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
-use tokio::task::JoinHandle;
 
 const NVIDIA_SMI: &str = "/usr/bin/nvidia-smi";
 /// Without NVIDIA's persistence service, the driver starts the GPU for each question, which takes seconds.
@@ -37,8 +37,7 @@ struct SmiOutput {
 pub(crate) struct Gpus {
     devices: Vec<PciDevice>,
     answer: Arc<Mutex<SmiOutput>>,
-    asking: Option<JoinHandle<()>>,
-    due_ms: u64,
+    asking: Task<()>,
 }
 
 impl Gpus {
@@ -54,10 +53,8 @@ impl Gpus {
             return Some(seen);
         }
         // With a GPU that hangs, the last one may still be running.
-        if now_ms >= self.due_ms && self.asking.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.due_ms = now_ms + AGAIN_MS;
-            self.asking = Some(tokio::spawn(ask(root.path(NVIDIA_SMI), LIMIT, self.answer.clone())));
-        }
+        self.asking
+            .repeat(now_ms, AGAIN_MS, || Task::start(ask(root.path(NVIDIA_SMI), LIMIT, self.answer.clone())));
         let answer = self.answer.lock().unwrap_or_else(PoisonError::into_inner);
         seen.driver_fault.clone_from(&answer.fault);
         for gpu in &mut seen.gpus {
@@ -172,8 +169,8 @@ mod tests {
             let root = Root::new(&case);
             let mut gpus = Gpus::new(&detect::inventory(&case).pci);
             gpus.look(&root, 0).unwrap();
-            if let Some(asked) = gpus.asking.take() {
-                asked.await.unwrap();
+            if gpus.asking.is_busy() {
+                gpus.asking.join().await.unwrap();
             }
             let gpu = gpus.look(&root, 1).unwrap();
             let manifest = Manifest { class, kata: None, ..Cluster::new().manifest(4) };

@@ -2,6 +2,7 @@
 //! soon as their pods are moved away.
 
 use crate::state::Root;
+use crate::tasks::Task;
 use muster_protocol::status::LocalVolume;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
@@ -31,20 +32,19 @@ pub(crate) struct DiskUse {
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
     found: Arc<Mutex<DiskUse>>,
-    due_ms: u64,
+    counting: Task<()>,
 }
 
 impl Volumes {
     /// Returns what was counted last, and counts anew in the background when it is time.
     pub(crate) fn look(&mut self, root: &Root, now_ms: u64) -> DiskUse {
-        if now_ms >= self.due_ms {
-            self.due_ms = now_ms + AGAIN_MS;
+        self.counting.repeat(now_ms, AGAIN_MS, || {
             let (found, root) = (self.found.clone(), root.clone());
-            tokio::task::spawn_blocking(move || {
+            Task::start_blocking(move || {
                 let new = DiskUse { volumes: find(&root), empty_dirs: empty_dirs(&root) };
                 *found.lock().unwrap_or_else(PoisonError::into_inner) = new;
-            });
-        }
+            })
+        });
         self.found.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -158,7 +158,12 @@ mod tests {
     async fn status(root: &Root, boot: &serde_json::Value) -> Status {
         root.publish(BOOT, boot.to_string().as_bytes()).unwrap();
         let mut node = NodeState::start(root.clone(), &root.path(BOOT)).await.unwrap();
-        let mut watch = OsUpdateWatch::new(Systems::read(root, &node.machine, node.local.trust.cluster));
+        let mut watch = OsUpdateWatch::new(Systems::read(
+            root,
+            &node.machine.boot,
+            node.machine.arch,
+            node.local.trust.cluster,
+        ));
         let mut status = node.build_status(&Meter::default());
         watch.watch(&mut node, &Prober::new(root.clone()).unwrap(), false, &mut status).await;
         status

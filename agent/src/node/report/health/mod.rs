@@ -9,10 +9,10 @@ mod wake;
 
 use crate::clock::unix_ms;
 use crate::state::{BootRecord, Root};
+use crate::tasks::Task;
 use muster_protocol::health::Health;
 use restarts::Boots;
 use std::sync::{Arc, Mutex, PoisonError};
-use tokio::task::JoinHandle;
 
 const AGAIN_MS: u64 = 600_000;
 
@@ -20,8 +20,7 @@ const AGAIN_MS: u64 = 600_000;
 pub(crate) struct HealthWatch {
     /// What other programs said last.
     found: Arc<Mutex<Health>>,
-    asking: Option<JoinHandle<()>>,
-    due_ms: u64,
+    asking: Task<()>,
     boots: Option<Boots>,
 }
 
@@ -29,21 +28,20 @@ impl HealthWatch {
     /// Returns what is known, and asks again in the background when it is time.
     pub(crate) fn look(&mut self, root: &Root, boot: &BootRecord, now_ms: u64) -> Health {
         let now_unix = unix_ms() / 1000;
-        if now_ms >= self.due_ms && self.asking.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.due_ms = now_ms + AGAIN_MS;
+        self.asking.repeat(now_ms, AGAIN_MS, || {
             self.boots = self.boots.take().or_else(|| restarts::service_starts(root, now_unix));
             let (root, found) = (root.clone(), self.found.clone());
             // The network of an adopted machine is its owner's.
             let (port, is_ours) = (boot.interface.clone(), !boot.adopted);
-            self.asking = Some(tokio::spawn(async move {
+            Task::start(async move {
                 let wake_on_lan = match port {
                     Some(port) => wake::look(&root, &port, is_ours).await,
                     None => None,
                 };
                 let new = Health { disks: nvme::disks(&root).await, wake_on_lan, ..Health::default() };
                 *found.lock().unwrap_or_else(PoisonError::into_inner) = new;
-            }));
-        }
+            })
+        });
         let unclean_restarts = self.boots.as_ref().map(|boots| boots.unclean_this_week(now_unix));
         Health { unclean_restarts, ..self.found.lock().unwrap_or_else(PoisonError::into_inner).clone() }
     }
