@@ -36,18 +36,18 @@ if ! bench install_write; then
     say "the same with an optimised build, which takes some minutes"
     cargo bench --quiet --locked --profile lab --package muster-agent --bench install_write || missed=1
 fi
-report=target/demo/report.json
+report=target/lab-cluster/report.json
 if [ -f "$report" ]; then
     python3 - "$report" <<'END' || missed=1
 import json, math, sys
 report = json.load(open(sys.argv[1]))
 times = sorted(report.get("lan_status_ms", []))
 if not times:
-    print("LAN status of the last demo: its report has no times")
+    print("LAN status of the last lab run: its report has no times")
     sys.exit(0)
 p95 = times[math.ceil(len(times) * 0.95) - 1]
 met = p95 <= 250
-print(f"LAN status, p95 of {len(times)}, {len(report['machines'])} guests of the last demo: {p95:.0f} ms   "
+print(f"LAN status, p95 of {len(times)}, {len(report['machines'])} guests of the last lab run: {p95:.0f} ms   "
       f"budget 250 ms   {'met' if met else 'MISSED'}")
 sys.exit(not met)
 END

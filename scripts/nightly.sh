@@ -82,7 +82,7 @@ cluster() {
     ready_lab
     scripts/kubectl.sh >/dev/null
     if [ -n "$stand_in" ]; then serve_stand_ins; fi
-    "$lab" demo "${options[@]}"
+    "$lab" cluster "${options[@]}"
 }
 
 for part in "${parts[@]}"; do

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Proves that the demo can fail: of two machines, one has no network cable. The demo must end with code 1, and may only
+# Proves that `make lab` can fail: of two machines, one has no network cable. The run must end with code 1, and may only
 # complain that this machine is not ready. It takes about three minutes without KVM.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
@@ -12,9 +12,9 @@ code=0
 scripts/lab.sh --only "mini-pc-1,$pulled" --pull-cable "$pulled" "$@" >"$said" || code=$?
 cat "$said"
 
-[ "$code" = 1 ] || die "the demo with a pulled cable ended with code $code instead of 1" "see target/demo"
+[ "$code" = 1 ] || die "the run with a pulled cable ended with code $code instead of 1" "see target/lab-cluster"
 found=$(grep '^NOT WELL: ' "$said" || true)
 grep -q "^NOT WELL: not ready after [0-9]* s: $pulled [^;]*\$" <<<"$found" ||
-    die "the demo does not say that only $pulled is not ready" "it found: ${found:-nothing}"
-[ "$(wc -l <<<"$found")" = 1 ] || die "the demo found more than the pulled cable" "$found"
+    die "the run does not say that only $pulled is not ready" "it found: ${found:-nothing}"
+[ "$(wc -l <<<"$found")" = 1 ] || die "the run found more than the pulled cable" "$found"
 say "a pulled cable is found and named: ${found#NOT WELL: }"

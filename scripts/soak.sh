@@ -33,7 +33,7 @@ say "all servers are lost, and the cluster comes back"
 cargo test --locked --package system-tests --test all -- --nocapture --ignored --test-threads 1 worst_day::
 say "ten demos in a row"
 for run in {1..10}; do logged "$repo/target/demo-$run.log" scripts/demo.sh; done
-say "all fault tests of the lab, and a demo with a pulled cable that must fail"
+say "all fault tests of the lab, and a cluster with a pulled cable that must fail"
 scripts/faults.sh --thorough
 scripts/pulled-cable.sh
 say "a server gets new systems, with power cuts and systems that do not start"

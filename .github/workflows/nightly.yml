@@ -46,8 +46,9 @@ jobs:
           name: lab
           path: |
             target/parts.log
-            target/demo/*.console
-            target/demo/*.log
-            target/demo/report.json
-            target/demo/answers
+            target/lab-cluster/*.console
+            target/lab-cluster/*.log
+            target/lab-cluster/provisioner/*.log
+            target/lab-cluster/report.json
+            target/lab-cluster/answers
           retention-days: 14

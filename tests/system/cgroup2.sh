@@ -13,7 +13,7 @@ boot() { # NAMESPACE SYSTEM DIRECTORY
     ip netns add "$1"
     ip -n "$1" link set lo up
     ip link add machine master lan up type veth peer name eth0 netns "$1"
-    ip netns exec "$1" "$repo/tests/system/nspawn.sh" "$2" "$3" --machine=machine </dev/null >/dev/null
+    ip netns exec "$1" "$repo/tests/rig/nspawn.sh" "$2" "$3" --machine=machine </dev/null >/dev/null
 }
 
 if [ "${1:-}" = --guest ]; then
@@ -40,7 +40,7 @@ if [ "${1:-}" = --lan ]; then # SYSTEM KERNEL; in a network namespace of its own
     # shellcheck disable=SC2317,SC2329 # the trap calls it
     end() {
         end_background
-        ip netns exec "$server" "$repo/tests/system/nspawn.sh" --clean
+        ip netns exec "$server" "$repo/tests/rig/nspawn.sh" --clean
         ip netns delete "$server"
     }
     ip link add lan up type bridge
@@ -105,7 +105,7 @@ kernel=$(scripts/debian13.sh kernel x86_64)
 scripts/debian13.sh unpack x86_64 "$host" "linux-image-$kernel" kmod libkmod2 busybox-static
 depmod -b "$host" "$kernel"
 mkdir -p "$host/srv/muster" "$host/srv/cache/kubernetes"
-cp -a --parents scripts tests/system/{nspawn,cgroup2}.sh images/lab/pod_images.py "$host/srv/muster"
+cp -a --parents scripts tests/rig/nspawn.sh tests/system/cgroup2.sh images/lab/pod_images.py "$host/srv/muster"
 mkdir "$host/srv/cache/kubernetes/${kubernetes##*/}"
 cp -a "$kubernetes"/{bin,cni,images,v1.34.3} "$host/srv/cache/kubernetes/${kubernetes##*/}"
 touch "$host/etc/muster-cgroup2-guest"

@@ -1,10 +1,10 @@
 //! The command line of `lab`.
 
 use crate::faults::FaultTest;
-use crate::machine::Arch;
 use anyhow::{Result, bail};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, value_parser};
+use rig::guest::Arch;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -15,7 +15,8 @@ const EXAMPLE: &str = "examples/cluster.toml";
 #[command(name = "lab", flatten_help = true, args_override_self = true)]
 pub enum Asked {
     /// Start seven machines and wait for a ready cluster; what `make lab` runs
-    Demo(Demo),
+    #[command(alias = "demo")]
+    Cluster(ClusterRun),
     /// Take one machine through the fault tests; what `scripts/test.sh firmware` runs
     Faults(Faults),
     /// Measure the time from power-on to `waiting` with one machine; part of `make bench`
@@ -50,7 +51,7 @@ pub struct Inputs {
 }
 
 #[derive(Debug, Args)]
-pub struct Demo {
+pub struct ClusterRun {
     #[command(flatten)]
     pub inputs: Inputs,
     /// Only these machines
@@ -59,10 +60,10 @@ pub struct Demo {
     /// All machines, even if this computer emulates them on fewer than 4 processors
     #[arg(long)]
     pub all: bool,
-    /// Unplug this machine's cable: the demo must fail and name the machine
+    /// Unplug this machine's cable: the run must fail and name the machine
     #[arg(long, value_name = "NAME")]
     pub pull_cable: Option<String>,
-    /// Keep the disks and the provisioner's state in target/demo
+    /// Keep the disks and the provisioner's state in target/lab-cluster
     #[arg(long)]
     pub keep: bool,
     /// Fail if not all machines are ready by then [default: 20; with a real k3s 60]
@@ -110,8 +111,8 @@ pub struct Faults {
     /// Keep the disks and the provisioner's state
     #[arg(long)]
     pub keep: bool,
-    /// More power cuts and power cycles in the same tests; part of `make soak`
-    #[arg(long)]
+    /// The same as MUSTER_SOAK=1
+    #[arg(long, hide = true)]
     pub thorough: bool,
     /// Repeat what the power cuts of an earlier run lost [default: a new seed, which is printed]
     #[arg(long, value_name = "N")]
@@ -209,8 +210,9 @@ mod tests {
         let code = |line: &str| Asked::try_parse_from(line.split(' ')).err().map(|error| error.exit_code());
         assert_eq!(code("lab boot --uki x.efi --direct --arch arm64"), None);
         assert_eq!(code("lab faults --only power-cut,hung-system --seed 7"), None);
+        assert_eq!((code("lab demo --all"), code("lab faults --thorough")), (None, None), "the old names");
         for wrong in
-            ["boot --uki x --provisioner p", "boot --kernel k", "demo --cpus 0", "faults --only x", "run"]
+            ["boot --uki x --provisioner p", "boot --kernel k", "cluster --cpus 0", "faults --only x", "run"]
         {
             assert_eq!(code(&format!("lab {wrong}")), Some(2), "{wrong}");
         }

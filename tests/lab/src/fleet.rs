@@ -1,47 +1,17 @@
 //! Reads the machines in a `cluster.toml`, and chooses the lab's hardware for each by its class.
 
-use crate::machine::hardware::{DGX_SPARK, NUC, THINKCENTRE, WORKSTATION};
-use crate::machine::{Arch, Bus, DiskSpec, First, Hardware, NicModel, NicSpec, ORDINARY_PC, Spec, Variant};
-use anyhow::{Context, Result, bail, ensure};
-use serde::Deserialize;
+use anyhow::{Result, bail, ensure};
+use rig::config::{Config, Declared};
+use rig::guest::hardware::{DGX_SPARK, NUC, THINKCENTRE, WORKSTATION};
+use rig::guest::{Arch, Bus, DiskSpec, First, Hardware, NicModel, NicSpec, ORDINARY_PC, Spec, Variant};
 use std::path::Path;
 
-/// What the lab reads of a machine in `cluster.toml`. It ignores all other keys.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Declared {
-    pub name: String,
-    pub class: String,
-    pub role: String,
-    pub mac: Vec<String>,
-    #[serde(default)]
-    pub serial: Option<String>,
-    #[serde(default)]
-    pub sandbox: Option<bool>,
-}
-
-impl Declared {
-    pub fn new(name: &str, class: &str, role: &str) -> Self {
-        let (name, class, role) = (name.into(), class.into(), role.into());
-        Self { name, class, role, mac: vec![], serial: None, sandbox: None }
-    }
-}
-
-#[derive(Debug, Deserialize)]
-struct Declarations {
-    machine: Vec<Declared>,
-}
-
-pub fn read(file: &Path) -> Result<Vec<Declared>> {
-    declared(&std::fs::read_to_string(file).with_context(|| file.display().to_string())?)
-}
-
-pub fn declared(cluster_toml: &str) -> Result<Vec<Declared>> {
-    let all: Declarations = toml::from_str(cluster_toml).context("reading the machines of cluster.toml")?;
-    Ok(all.machine)
+pub(crate) fn read(file: &Path) -> Result<Vec<Declared>> {
+    Ok(Config::read(file)?.declared())
 }
 
 /// Returns the machines with these names, in the file's order, or all if there are no names.
-pub fn pick(all: Vec<Declared>, names: &[String]) -> Result<Vec<Declared>> {
+pub(crate) fn pick(all: Vec<Declared>, names: &[String]) -> Result<Vec<Declared>> {
     if let Some(unknown) = names.iter().find(|name| all.iter().all(|machine| machine.name != **name)) {
         let known: Vec<&str> = all.iter().map(|machine| &*machine.name).collect();
         bail!("no machine `{unknown}`\nhint: there are {}", known.join(", "));
@@ -50,14 +20,14 @@ pub fn pick(all: Vec<Declared>, names: &[String]) -> Result<Vec<Declared>> {
 }
 
 /// All servers, and one worker of each class that no machine before it has.
-pub fn one_of_each(all: &[Declared]) -> Vec<String> {
+pub(crate) fn one_of_each(all: &[Declared]) -> Vec<String> {
     let is_new = |place: usize| all[..place].iter().all(|before| before.class != all[place].class);
     let kept = (0..all.len()).filter(|place| all[*place].role == "server" || is_new(*place));
     kept.map(|place| all[place].name.clone()).collect()
 }
 
 /// The hardware of the chosen machines.
-pub fn specs(all: &[Declared], chosen: &[Declared]) -> Result<Vec<Spec>> {
+pub(crate) fn specs(all: &[Declared], chosen: &[Declared]) -> Result<Vec<Spec>> {
     let placed = all.iter().enumerate().filter(|(_, machine)| chosen.contains(machine));
     let varied =
         |spec: Spec, place| if spec.arch == Arch::X86_64 { spec.with(variants(place)) } else { spec };
@@ -79,7 +49,7 @@ fn variants(place: usize) -> &'static [Variant] {
 const DISK: u64 = 32 << 30;
 
 /// `place` is the machine's position in the file. Products and disk buses alternate, so that a run has both kinds.
-pub fn spec(machine: &Declared, place: usize) -> Result<Spec> {
+pub(crate) fn spec(machine: &Declared, place: usize) -> Result<Spec> {
     ensure!(!machine.mac.is_empty(), "machine `{}` has no MAC", machine.name);
     let even = place.is_multiple_of(2);
     let server = machine.role == "server";
@@ -131,11 +101,13 @@ fn clock_error_s(place: usize) -> i64 {
 mod tests {
     use super::*;
 
-    const EXAMPLE: &str = include_str!("../../../examples/cluster.toml");
+    fn example() -> Vec<Declared> {
+        Config::example(|_| true).declared()
+    }
 
     #[test]
     fn the_example_is_five_x86_machines_and_two_arm_ones() {
-        let all = declared(EXAMPLE).unwrap();
+        let all = example();
         let specs = specs(&all, &all).unwrap();
         let arm: Vec<&str> = specs.iter().filter(|s| s.arch == Arch::Aarch64).map(|s| &*s.name).collect();
         assert_eq!((specs.len(), arm), (7, vec!["dgx-spark-1", "dgx-spark-2"]));
@@ -148,13 +120,13 @@ mod tests {
 
     #[test]
     fn a_slow_computer_gets_all_servers_and_one_worker_of_each_other_class() {
-        let few = one_of_each(&declared(EXAMPLE).unwrap());
+        let few = one_of_each(&example());
         assert_eq!(few, ["mini-pc-1", "mini-pc-2", "mini-pc-3", "dgx-spark-1", "rtx-host"]);
     }
 
     #[test]
     fn an_unknown_name_is_refused_with_the_known_ones() {
-        let error = pick(declared(EXAMPLE).unwrap(), &["mini-pc-9".into()]).unwrap_err().to_string();
+        let error = pick(example(), &["mini-pc-9".into()]).unwrap_err().to_string();
         assert!(error.contains("`mini-pc-9`") && error.contains("mini-pc-1"), "{error}");
     }
 }

@@ -2,7 +2,8 @@
 
 use clap::Parser;
 use muster_lab::arguments::Asked;
-use muster_lab::{demo, faults, stop, trial, up, waiting};
+use muster_lab::{cluster, faults, trial, up, waiting};
+use netns::stop;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -13,11 +14,11 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     let done = match asked {
-        Asked::Demo(asked) if asked.reinstall.is_some() && asked.reinstall == asked.swap_disk => {
+        Asked::Cluster(asked) if asked.reinstall.is_some() && asked.reinstall == asked.swap_disk => {
             eprintln!("lab: --reinstall and --swap-disk must name different machines");
             Ok(2)
         }
-        Asked::Demo(asked) => demo::run(&asked).map(|well| u8::from(!well)),
+        Asked::Cluster(asked) => cluster::run(&asked).map(|well| u8::from(!well)),
         Asked::Faults(asked) => faults::run(&asked).map(|well| u8::from(!well)),
         Asked::Waiting { inputs, runs } => waiting::run(&inputs, runs).map(|()| 0),
         Asked::Up(asked) => up::run(&asked, &[]),

@@ -1,12 +1,14 @@
 //! `lab boot`: boots one machine and prints its console, to try a UKI.
 
 use crate::arguments::Boot;
-use crate::child::Child;
-use crate::fleet::{Declared, spec};
-use crate::lan::{Lan, Place, Plan, Pxe};
-use crate::machine::{Arch, Bus, Direct, Echo, First, Machine, Mark, Spec};
-use crate::{clock_ms, stop};
+use crate::fleet::spec;
 use anyhow::{Context, Result, bail};
+use netns::stop;
+use rig::child::Child;
+use rig::config::Declared;
+use rig::guest::{Arch, Bus, Direct, Echo, First, Guest, Mark, Spec};
+use rig::lan::{Depth, Lan, dhcp};
+use rig::wait::clock_ms;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +16,13 @@ use std::time::Duration;
 /// Succeeds when the console has shown the wanted text. Without one, it succeeds when the time is over.
 pub fn run(asked: &Boot) -> Result<()> {
     let folder = std::path::absolute(&asked.folder)?;
-    let lan = Lan::build(&Plan { pxe: pxe(asked)?, chronyd: None, ..Plan::new(&folder) })?;
+    let dhcp = [dhcp::servers(), pxe(asked)?].concat();
+    let mut lan = Lan::new(&folder)?;
+    lan.start_capture(Depth::Sampled)?;
+    lan.start_dhcp(&dhcp)?;
     let provisioner = asked.provisioner.as_ref().map(|command| shell(&lan, command, &folder)).transpose()?;
     let limit = Duration::from_secs(asked.seconds);
-    let mut machine = Machine::new(&lan, &folder, machine(asked)?)?;
+    let mut machine = Guest::new(&lan, &folder, machine(asked)?)?;
     let started = clock_ms();
     machine.echo(Echo(Arc::new(move |line| {
         println!("{:8.3} {}", line.at_ms.saturating_sub(started) as f64 / 1000.0, line.text);
@@ -46,20 +51,24 @@ pub fn run(asked: &Boot) -> Result<()> {
 
 /// Starts a shell command at the provisioner's place in the LAN. Its output goes to `provisioner.log`.
 pub(crate) fn shell(lan: &Lan, command: &str, folder: &Path) -> Result<Child> {
-    let mut shell = lan.exec_in(Place::Provisioner, "sh");
+    let mut shell = lan.provisioner().command("sh");
     shell.args(["-c", command]);
     Child::start("provisioner", shell, &folder.join("provisioner.log"))
 }
 
-fn pxe(asked: &Boot) -> Result<Option<Pxe>> {
-    let (Some(file), false) = (&asked.uki, asked.direct) else { return Ok(None) };
+/// The lines of dnsmasq's configuration that offer the UKI, if the machine gets it over the network.
+fn pxe(asked: &Boot) -> Result<Vec<String>> {
+    let (Some(file), false) = (&asked.uki, asked.direct) else { return Ok(Vec::new()) };
     let file = std::path::absolute(file)?;
     let (Some(folder), Some(name)) = (file.parent(), file.file_name().and_then(|name| name.to_str())) else {
         bail!("{} is no file", file.display())
     };
     file.metadata().with_context(|| format!("UKI {}", file.display()))?;
-    let of = |arch| (asked.arch == arch).then(|| name.to_owned());
-    Ok(Some(Pxe { folder: folder.into(), x86_64: of(Arch::X86_64), aarch64: of(Arch::Aarch64) }))
+    let architectures: &[u16] = match asked.arch {
+        Arch::X86_64 => &[7, 9],
+        Arch::Aarch64 => &[11],
+    };
+    Ok(dhcp::pxe(folder, name, architectures))
 }
 
 fn machine(asked: &Boot) -> Result<Spec> {

@@ -3,11 +3,13 @@
 
 use crate::arguments::Up;
 use crate::fleet;
-use crate::lan::{Lan, Place, Plan};
-use crate::machine::{Echo, First, Machine};
+use crate::site::start_services;
 use crate::trial::shell;
-use crate::{clock_ms, stop};
 use anyhow::{Context, Result, bail};
+use netns::stop;
+use rig::guest::{Echo, First, Guest};
+use rig::lan::{Depth, Lan};
+use rig::wait::{clock_ms, poll_every};
 use std::io::BufRead;
 use std::process::Stdio;
 use std::sync::Arc;
@@ -23,13 +25,14 @@ pub fn run(asked: &Up, command: &[std::ffi::OsString]) -> Result<u8> {
     let folder = std::path::absolute(&asked.folder)?;
     let all = fleet::read(&asked.config)?;
     let specs = fleet::specs(&all, &fleet::pick(all.clone(), &asked.only)?)?;
-    let lan = Lan::build(&Plan::new(&folder))?;
+    let mut lan = Lan::new(&folder)?;
+    start_services(&mut lan, Some(Depth::Sampled))?;
     let provisioner = asked.provisioner.as_ref().map(|command| shell(&lan, command, &folder)).transpose()?;
     let mut machines = Vec::new();
     let started = clock_ms();
     for spec in specs {
         let name = spec.name.clone();
-        let mut machine = Machine::new(&lan, &folder, spec)?;
+        let mut machine = Guest::new(&lan, &folder, spec)?;
         machine.echo(Echo(Arc::new(move |line| {
             println!("{:8.3} {name:12} {}", line.at_ms.saturating_sub(started) as f64 / 1000.0, line.text);
         })));
@@ -53,20 +56,16 @@ pub fn run(asked: &Up, command: &[std::ffi::OsString]) -> Result<u8> {
 
 /// Runs the program of `lab run` at the provisioner's place in the LAN, with our terminal.
 fn run_program(lan: &Lan, program: &std::ffi::OsStr, arguments: &[std::ffi::OsString]) -> Result<u8> {
-    let mut command = lan.exec_in(Place::Provisioner, program);
+    let mut command = lan.provisioner().command(program);
     let mut child =
         command.args(arguments).stdin(Stdio::inherit()).spawn().context("starting the program")?;
     // It is in our process group, so Ctrl-C at the terminal ends it, too. If only we get a SIGTERM, it ends with the
     // LAN.
-    loop {
-        if let Some(status) = child.try_wait()? {
-            return Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1));
-        }
-        stop::pause(Duration::from_millis(100))?;
-    }
+    let status = poll_every(Duration::from_millis(100), || Ok(child.try_wait()?))?;
+    Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
 }
 
-fn read_actions(machines: &mut [Machine]) {
+fn read_actions(machines: &mut [Guest]) {
     let lines = typed_lines();
     // Without stdin, it runs until a signal comes.
     while stop::pause(Duration::from_millis(100)).is_ok() {
@@ -82,8 +81,8 @@ fn read_actions(machines: &mut [Machine]) {
     }
 }
 
-fn apply(line: &str, machines: &mut [Machine]) -> Result<()> {
-    let find = Machine::find;
+fn apply(line: &str, machines: &mut [Guest]) -> Result<()> {
+    let find = Guest::find;
     match *line.split_whitespace().collect::<Vec<_>>() {
         [] => {}
         ["on", name] => find(machines, name)?.power_on()?,

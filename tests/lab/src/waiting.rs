@@ -3,10 +3,12 @@
 //! The machine has an empty disk, and there is no admission window. So it netboots, sends its hello, and waits.
 
 use crate::arguments::Inputs;
-use crate::machine::Spec;
-use crate::site::{Setup, Site, parts};
-use crate::{clock_ms, fleet, stop};
+use crate::fleet;
+use crate::site::setup::Setup;
+use crate::site::{Site, parts};
 use anyhow::{Context, Result, ensure};
+use rig::guest::Spec;
+use rig::wait::{clock_ms, poll_every};
 use std::time::Duration;
 
 const FOLDER: &str = "target/waiting";
@@ -36,18 +38,18 @@ pub fn run(inputs: &Inputs, runs: u32) -> Result<()> {
 /// Measures once, with a new provisioner and a new machine.
 fn once(setup: &Setup, spec: &Spec) -> Result<f64> {
     let mut site = Site::open(setup, FOLDER.as_ref())?;
-    site.add(spec.clone())?;
+    site.add_guest(spec.clone())?;
     site.began_ms = clock_ms();
-    site.named(&spec.name)?.power_on()?;
-    loop {
-        stop::pause(EVERY)?;
+    site.guest(&spec.name)?.power_on()?;
+    poll_every(EVERY, || {
         site.check_running()?;
-        let seen = site.muster.status()?.machine(&spec.name).cloned().unwrap_or_default();
+        let seen = site.provisioner.try_status()?.machine(&spec.name).cloned().unwrap_or_default();
         let seconds = site.seconds(clock_ms());
         if seen.state.as_deref() == Some("waiting") {
             site.print_stages(&seen);
-            return Ok(seconds);
+            return Ok(Some(seconds));
         }
         ensure!(seconds < LIMIT_S, "{} is not waiting after {seconds:.0} s but: {}", spec.name, seen.doing());
-    }
+        Ok(None)
+    })
 }

@@ -1,8 +1,8 @@
 //! Reads a machine's disk from outside: the marker, the partitions, and whether slot A has exactly the node image.
 
-use crate::disk::Disk;
 use anyhow::{Context, Result, ensure};
 use muster_protocol::marker::{COPY_BYTES, COPY_STRIDE, Marker, OFFSET};
+use rig::guest::disk::Disk;
 use std::fs::File;
 use std::io::Read;
 use std::ops::Range;

@@ -6,11 +6,12 @@ use super::new_system::{address, running_kernel, settle, start, wait_until_idle}
 use super::{MACHINES, Passed, say};
 use crate::arguments::Inputs;
 use crate::fleet;
-use crate::machine::Arch;
+use crate::site::Site;
 use crate::site::parts::{self, System};
-use crate::site::{Setup, Site};
+use crate::site::setup::Setup;
 use anyhow::{Context, Result, ensure};
 use muster_protocol::system::OtherState;
+use rig::guest::Arch;
 use serde_json::json;
 use std::path::Path;
 
@@ -29,33 +30,33 @@ pub(super) fn setup() -> Result<Setup> {
 pub(super) fn run_test(site: &mut Site, bin: &Path, seed: u64) -> Result<Passed> {
     let since = start(site)?;
     let since = wait_until_idle(site, since)?;
-    site.muster.ssh(&address(site)?, "echo kept >/var/lib/volume && sync")?;
+    site.provisioner.ssh(&address(site)?, "echo kept >/var/lib/volume && sync")?;
     let old_kernel = running_kernel(site)?;
     check(site, "ext4", &old_kernel).context("before the update")?;
     say(&format!("the first release has installed it, with kernel {old_kernel}"));
 
-    site.stop_serve()?;
-    site.muster.use_program(&parts::muster(bin)?)?;
-    site.serve()?;
+    site.provisioner.try_stop()?;
+    site.provisioner.use_program(&parts::muster(bin)?)?;
+    site.provisioner.try_serve()?;
     let today = System::find(ARCH, Some(&old_kernel))?;
-    site.muster.run(&parts::build(ARCH, &today.options(bin, ARCH)?), LONG)?;
+    site.provisioner.check(&parts::build(ARCH, &today.options(bin, ARCH)?), LONG)?;
     site.see("its report to the new provisioner", LONG, |_, seen| seen.is_ready())?;
-    let (_, plan) = site.muster.ask(&["apply", "--system", "--plan"], LONG)?;
+    let plan = site.provisioner.run(&["apply", "--system", "--plan"], LONG)?.stdout;
     ensure!(plan.contains("its agent cannot write a system"), "this is not the first release: {plan}");
     let bin = std::path::absolute(bin)?.display().to_string();
-    site.muster.run(&["apply", "--system", "--ssh", "--parts", &bin, "--yes"], LONG)?;
-    site.machine().wait_off(LONG).context("it does not restart")?;
+    site.provisioner.check(&["apply", "--system", "--ssh", "--parts", &bin, "--yes"], LONG)?;
+    site.vm().wait_off(LONG).context("it does not restart")?;
     let (updated, _) = settle(site, since)?;
     say(&format!("it is ready with today's system, and kernel {}", today.kernel));
     ensure!(updated.other.as_ref().is_some_and(|other| other.state == OtherState::Previous), "{updated:?}");
 
-    site.machine_mut().power_cut(seed)?;
+    site.vm_mut().power_cut(seed)?;
     let since = start(site)?;
     ensure!(settle(site, since)?.0 == updated, "it has not kept the new system");
     check(site, "erofs", &today.kernel).context("after the update")?;
 
-    site.muster.run(&["node", "rollback", MACHINES[0], "--yes"], LONG)?;
-    site.machine().wait_off(LONG).context("it does not restart")?;
+    site.provisioner.check(&["node", "rollback", MACHINES[0], "--yes"], LONG)?;
+    site.vm().wait_off(LONG).context("it does not restart")?;
     wait_until_idle(site, since)?;
     check(site, "ext4", &old_kernel).context("after the way back")?;
     site.one_install()?;
@@ -66,7 +67,8 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, seed: u64) -> Result<Passed>
 }
 
 fn check(site: &Site, root: &str, kernel: &str) -> Result<()> {
-    let said = site.muster.ssh(&address(site)?, "findmnt -no FSTYPE /; uname -r; cat /var/lib/volume")?;
+    let said =
+        site.provisioner.ssh(&address(site)?, "findmnt -no FSTYPE /; uname -r; cat /var/lib/volume")?;
     ensure!(said == format!("{root}\n{kernel}\nkept\n"), "its root, kernel and data are: {said}");
     Ok(())
 }

@@ -3,9 +3,9 @@
 
 use super::machine::{LONG, SWITCHING, passed};
 use super::{Passed, say};
-use crate::clock_ms;
 use crate::site::Site;
 use anyhow::{Context, Result, ensure};
+use rig::wait::clock_ms;
 use serde_json::json;
 use std::time::Duration;
 
@@ -17,32 +17,32 @@ const HANG: &str = "echo 0 >/proc/sys/kernel/panic; \
      (sleep 2; echo c >/proc/sysrq-trigger) >/dev/null 2>&1 </dev/null &";
 const STOPPED: &str = "Kernel panic";
 
-pub(super) fn run_test(site: &mut Site, thorough: bool) -> Result<Passed> {
+pub(super) fn run_test(site: &mut Site, is_soak: bool) -> Result<Passed> {
     site.be_installed()?;
-    if !site.machine().spec().serial_port {
+    if !site.vm().spec().serial_port {
         let since = site.power_cycle(0)?;
         site.own_system(since)?;
     }
     let seen = site.see("its address", LONG, |_, seen| seen.address.is_some())?;
     let address = seen.address.unwrap_or_default();
-    let watchdog = site.muster.ssh(&address, &armed(60))?;
+    let watchdog = site.provisioner.ssh(&address, &armed(60))?;
     let watchdog: Vec<&str> = watchdog.lines().collect();
     ensure!(watchdog.get(1) == Some(&"active"), "systemd has no watchdog: {watchdog:?}");
 
-    site.muster.ssh(&address, SHORTER)?;
+    site.provisioner.ssh(&address, SHORTER)?;
     // `systemctl` may end before systemd has set the new time-out.
-    let shorter = site.muster.ssh(&address, &armed(10))?;
+    let shorter = site.provisioner.ssh(&address, &armed(10))?;
     ensure!(shorter.ends_with("\nactive\n10\n"), "the watchdog does not run again: {shorter:?}");
-    site.machine().let_watchdog_switch_off()?;
+    site.vm().let_watchdog_switch_off()?;
     let since = site.now();
-    site.muster.ssh(&address, HANG)?;
+    site.provisioner.ssh(&address, HANG)?;
     let stopped = site.hear(since, STOPPED, Duration::from_secs(60))?;
     say(&format!("its kernel has stopped; its watchdog is {}", watchdog.join(", ")));
-    site.machine().wait_off(Duration::from_secs(120)).context("the watchdog did not fire")?;
+    site.vm().wait_off(Duration::from_secs(120)).context("the watchdog did not fire")?;
     site.power_on()?;
     site.hear(since, SWITCHING, LONG).context("it did not go into its own system")?;
     // The rest of this start is the same as in `power-cycles`.
-    if thorough {
+    if is_soak {
         site.own_system(since)?;
     }
     let took = (clock_ms() - since.ms) as f64 / 1000.0;

@@ -1,12 +1,13 @@
 //! What the fault tests do with their machine in QEMU.
 
 use super::Passed;
-use crate::disk::Disk;
-use crate::machine::{Line, Machine, Mark};
 use crate::site::Site;
-use crate::site::status::{Answer, Machine as Seen};
-use crate::{clock_ms, poll};
 use anyhow::{Context, Result, bail, ensure};
+use rig::guest::disk::Disk;
+use rig::guest::{Guest, Line, Mark};
+use rig::provisioner::Output;
+use rig::status::{Machine as Seen, Status};
+use rig::wait::{clock_ms, poll};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -34,59 +35,60 @@ pub(super) struct Orders {
 }
 
 impl Site {
-    pub(super) fn machine(&self) -> &Machine {
-        &self.machines[0]
+    /// The machine that the tests are about.
+    pub(super) fn vm(&self) -> &Guest {
+        &self.guests[0]
     }
 
-    pub(super) fn machine_mut(&mut self) -> &mut Machine {
-        &mut self.machines[0]
+    pub(super) fn vm_mut(&mut self) -> &mut Guest {
+        &mut self.guests[0]
     }
 
     /// Prints the end of the console and the screen after a failure, because CI may keep only this output. Leaves out the agent's
     /// status table.
     pub(super) fn print_last_lines(&self) {
         const LINES: usize = 40;
-        let lines = self.machine().console().lines();
+        let lines = self.vm().console().lines();
         let framed = |line: &Line| line.text.trim_start().starts_with(['|', '+']);
         let lines: Vec<&Line> =
             lines.iter().filter(|line| !framed(line) && !line.text.trim().is_empty()).collect();
         for line in lines.iter().skip(lines.len().saturating_sub(LINES)) {
             println!(
                 "{} {} | {}",
-                self.machine().name(),
+                self.vm().name(),
                 line.at_ms,
                 line.text.chars().take(160).collect::<String>()
             );
         }
-        if let Ok(screen) = self.machine().screen() {
-            println!("the screen of {}:\n{}", self.machine().name(), screen.trim());
+        if let Ok(screen) = self.vm().screen() {
+            println!("the screen of {}:\n{}", self.vm().name(), screen.trim());
         }
     }
 
     pub(super) fn disk(&self) -> Result<&Disk> {
-        self.machine().disk(0)
+        self.vm().disk(0)
     }
 
     pub(super) fn now(&self) -> Since {
-        Since { mark: self.machine().console().mark(), ms: clock_ms() }
+        Since { mark: self.vm().console().mark(), ms: clock_ms() }
     }
 
     pub(super) fn power_on(&mut self) -> Result<Since> {
         let since = self.now();
-        self.machine_mut().power_on()?;
+        self.vm_mut().power_on()?;
         Ok(since)
     }
 
     /// Cuts the power and switches the machine on again.
     pub(super) fn power_cycle(&mut self, seed: u64) -> Result<Since> {
-        self.machine_mut().power_cut(seed)?;
+        self.vm_mut().power_cut(seed)?;
         // The tests that cut the power read the console.
-        self.machine_mut().set_serial_port(true)?;
+        self.vm_mut().set_serial_port(true)?;
         self.power_on()
     }
 
     pub(super) fn hear(&self, since: Since, words: &str, limit: Duration) -> Result<Line> {
-        self.machine().wait_console_after(since.mark, words, limit)
+        self.vm().wait_console_after(since.mark, words, limit)
     }
 
     /// Asks for the status until `done` is true.
@@ -94,9 +96,9 @@ impl Site {
         &mut self,
         what: &str,
         limit: Duration,
-        done: impl Fn(&Answer, &Seen) -> bool,
+        done: impl Fn(&Status, &Seen) -> bool,
     ) -> Result<Seen> {
-        let name = self.machine().name().to_owned();
+        let name = self.vm().name().to_owned();
         self.watch(limit, |answer| Ok(answer.machine(&name).is_some_and(|seen| done(answer, seen))))
             .with_context(|| format!("waiting for: {what}"))?;
         Ok(self.last.machine(&name).cloned().unwrap_or_default())
@@ -105,7 +107,7 @@ impl Site {
     /// Waits until the machine runs the system on its own disk. Returns the seconds since its power-on.
     pub(super) fn own_system(&mut self, since: Since) -> Result<f64> {
         let mut limit = AGENT;
-        if self.machine().spec().serial_port {
+        if self.vm().spec().serial_port {
             self.hear(since, SWITCHING, LONG).context("it did not go into its own disk's system")?;
         } else {
             limit += LONG;
@@ -121,7 +123,7 @@ impl Site {
 
     /// Installs the machine unless that was done, and leaves it running in its own system.
     pub(super) fn be_installed(&mut self) -> Result<()> {
-        if self.machine().is_on() {
+        if self.vm().is_on() {
             return Ok(());
         }
         let since = self.power_on()?;
@@ -130,8 +132,8 @@ impl Site {
 
     /// Counts the machine's orders in the provisioner's log, which continues after a restart.
     pub(super) fn orders(&self) -> Result<Orders> {
-        let text = std::fs::read_to_string(self.muster.serve_log())?;
-        let of_machine = format!("machine=\"{}\"", self.machine().name());
+        let text = std::fs::read_to_string(self.provisioner.serve_log())?;
+        let of_machine = format!("machine=\"{}\"", self.vm().name());
         let lines = || text.lines().filter(|line| line.contains(&of_machine));
         let count = |words: &str| lines().filter(|line| line.contains(words)).count();
         Ok(Orders { made: count(" to install on disk "), done: count(" is done: installed") })
@@ -157,10 +159,10 @@ impl Site {
     }
 
     fn explain(&self) -> Result<String> {
-        let (code, text) =
-            self.muster.ask(&["node", "explain", self.machine().name()], Duration::from_secs(20))?;
+        let Output { code, stdout, .. } =
+            self.provisioner.run(&["node", "explain", self.vm().name()], Duration::from_secs(20))?;
         match code {
-            Some(0 | 6) => Ok(text),
+            Some(0 | 6) => Ok(stdout),
             _ => bail!("`muster node explain` ended with {code:?}"),
         }
     }

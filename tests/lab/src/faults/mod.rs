@@ -26,12 +26,14 @@ mod secrets;
 mod usb_stick;
 
 use crate::arguments::Faults;
-use crate::machine::{Arch, Direct, ORDINARY_PC, Spec, Variant};
-use crate::site::muster::Muster;
-use crate::site::{self, Setup, Site, parts};
-use crate::{clock_ms, fleet, say, stop};
+use crate::site::setup::Setup;
+use crate::site::{self, Site, parts};
+use crate::{fleet, say};
 use anyhow::{Context, Result, bail};
 use muster_protocol::words;
+use netns::stop;
+use rig::guest::{Arch, Direct, ORDINARY_PC, Spec, Variant};
+use rig::wait::clock_ms;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Instant;
@@ -82,19 +84,19 @@ impl FaultTest {
     /// A site for this test and the following ones. Its machine is off.
     fn open(self, setup: &Setup, folder: &Path) -> Result<Site> {
         let mut site = Site::open(setup, &folder.join(self.word()))?;
-        self.specs(setup, &site.muster)?.into_iter().try_for_each(|spec| site.add(spec))?;
+        self.specs(setup, &site)?.into_iter().try_for_each(|spec| site.add_guest(spec))?;
         site.admit()?;
         servers::start(&mut site, (self == Self::RealPod).then(real_pod::kubernetes).transpose()?)?;
         Ok(site)
     }
 
     /// Its machines in QEMU.
-    fn specs(self, setup: &Setup, muster: &Muster) -> Result<Vec<Spec>> {
+    fn specs(self, setup: &Setup, site: &Site) -> Result<Vec<Spec>> {
         let mut spec = fleet::spec(setup.declared.last().context("no machine is declared")?, 0)?;
         match self {
-            Self::OddHardware => return odd_hardware::specs(setup, muster),
-            Self::OwnSystem => own_system::hardware(&mut spec, muster)?,
-            Self::UsbStick => spec.direct = Some(Direct::Stick(usb_stick::file(muster))),
+            Self::OddHardware => return odd_hardware::specs(setup, site),
+            Self::OwnSystem => own_system::hardware(&mut spec, site)?,
+            Self::UsbStick => spec.direct = Some(Direct::Stick(usb_stick::file(site))),
             // They boot dozens of times, which is fastest with virtio.
             Self::NewSystem | Self::FirstRelease => {}
             Self::OrdinaryPc => spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]),
@@ -108,13 +110,13 @@ impl FaultTest {
     }
 
     fn run(self, site: &mut Site, asked: &Faults, seed: u64) -> Result<Passed> {
-        let thorough = asked.thorough;
+        let is_soak = rig::is_soak() || asked.thorough;
         match self {
-            Self::RoughBoot => rough_boot::run_test(site, thorough),
-            Self::PowerCut => power_cut::run_test(site, thorough, seed),
+            Self::RoughBoot => rough_boot::run_test(site, is_soak),
+            Self::PowerCut => power_cut::run_test(site, is_soak, seed),
             Self::Joins => joins::run_test(site),
-            Self::PowerCycles => power_cycles::run_test(site, thorough, seed),
-            Self::HungSystem => hung_system::run_test(site, thorough),
+            Self::PowerCycles => power_cycles::run_test(site, is_soak, seed),
+            Self::HungSystem => hung_system::run_test(site, is_soak),
             Self::PowerButton => power_button::run_test(site),
             Self::OrdinaryPc => ordinary_pc::run_test(site),
             Self::OddHardware => odd_hardware::run_test(site),
@@ -122,7 +124,7 @@ impl FaultTest {
             Self::Secrets => secrets::run_test(site),
             Self::UsbStick => usb_stick::run_test(site),
             Self::OwnSystem => own_system::run_test(site, &asked.inputs.bin, seed),
-            Self::NewSystem => new_system::run_test(site, &asked.inputs.bin, thorough, seed),
+            Self::NewSystem => new_system::run_test(site, &asked.inputs.bin, is_soak, seed),
             Self::FirstRelease => first_release::run_test(site, &asked.inputs.bin, seed),
         }
     }
@@ -166,7 +168,10 @@ pub fn run(asked: &Faults) -> Result<bool> {
     println!("{summary} {seconds:.0} s in all, seed {seed}");
     let report = json!({ "seed": seed, "total_s": seconds, "stories": entries, "stand_ins": STAND_INS });
     site::write_report(&folder, &report)?;
-    println!("         {}/TEST/NAME.console, serve.log, muster.log", folder.display());
+    println!(
+        "         {}/TEST/NAME.console, provisioner/serve.log, provisioner/muster.log",
+        folder.display()
+    );
     Ok(failed.is_empty())
 }
 

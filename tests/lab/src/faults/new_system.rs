@@ -5,15 +5,15 @@
 use super::disk::{ESP, marker, partition};
 use super::machine::{LONG, SWITCHING, Since, passed};
 use super::{Passed, say};
-use crate::machine::First;
 use crate::site::Site;
 use crate::site::parts::{self, System};
-use crate::{clock_ms, poll, wait_until};
 use anyhow::{Context, Result, ensure};
 use muster_protocol::ids::Digest;
 use muster_protocol::marker::{LENGTH, OFFSET};
 use muster_protocol::status::Status;
 use muster_protocol::system::{OtherState, SystemsSeen};
+use rig::guest::First;
+use rig::wait::{clock_ms, poll, wait_until};
 use serde_json::json;
 use std::path::Path;
 
@@ -61,17 +61,17 @@ const CASES: [(bool, First, Fault); 16] = [
     (false, First::Disk, Fault::None),
 ];
 
-pub(super) fn run_test(site: &mut Site, bin: &Path, thorough: bool, seed: u64) -> Result<Passed> {
+pub(super) fn run_test(site: &mut Site, bin: &Path, is_soak: bool, seed: u64) -> Result<Passed> {
     let since = start(site)?;
     let (installed, _) = settle(site, since)?;
-    site.muster.ssh(&address(site)?, "echo kept >/var/lib/volume && sync")?;
+    site.provisioner.ssh(&address(site)?, "echo kept >/var/lib/volume && sync")?;
     let mut usual = root_only(site, &installed, seed).context("a node image alone")?;
     let (mut figures, mut kernel) = (Vec::new(), running_kernel(site)?);
-    for (n, (_, first, fault)) in (1..).zip(CASES).filter(|(_, (always, ..))| *always || thorough) {
+    for (n, (_, first, fault)) in (1..).zip(CASES).filter(|(_, (always, ..))| *always || is_soak) {
         let (began, logged) = (clock_ms(), served(site)?.len());
-        site.machine_mut().try_first(first);
-        let system = System::find(site.machine().spec().arch, Some(&kernel))?
-            .marked(&site.muster.folder.join("system"), n)?;
+        site.vm_mut().try_first(first);
+        let system =
+            System::find(site.vm().spec().arch, Some(&kernel))?.marked(&site.dir.join("system"), n)?;
         register(site, bin, &system, n, fault)?;
         let since = go_through(site, fault, seed.wrapping_add(n))
             .with_context(|| format!("{fault:?}, {first:?} first"))?;
@@ -98,7 +98,7 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, thorough: bool, seed: u64) -
         usual = now;
     }
     ensure!(
-        site.muster.ssh(&address(site)?, "cat /var/lib/volume")? == "kept\n",
+        site.provisioner.ssh(&address(site)?, "cat /var/lib/volume")? == "kept\n",
         "a file in /var has changed"
     );
     site.one_install()?;
@@ -110,8 +110,8 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, thorough: bool, seed: u64) -
 /// An update that keeps the boot image writes nothing to the ESP, and lasts over a power cut.
 fn root_only(site: &mut Site, before: &SystemsSeen, seed: u64) -> Result<SystemsSeen> {
     const VERSION: &str = "root-only";
-    let (arch, writes) = (site.machine().spec().arch, site.disk()?.changes_in(ESP)?);
-    site.muster.run(&parts::build(arch, &System::find(arch, None)?.node_options(VERSION)), LONG)?;
+    let (arch, writes) = (site.vm().spec().arch, site.disk()?.changes_in(ESP)?);
+    site.provisioner.check(&parts::build(arch, &System::find(arch, None)?.node_options(VERSION)), LONG)?;
     let since = go_through(site, Fault::None, seed)?;
     let (now, _) = settle(site, since)?;
     let is_new = now.running.version.as_deref() == Some(VERSION);
@@ -149,9 +149,11 @@ fn register(site: &Site, bin: &Path, system: &System, n: u64, fault: Fault) -> R
         Fault::NoAgent => "systemd.unit=basic.target",
         _ => "",
     };
-    let arch = site.machine().spec().arch;
+    let arch = site.vm().spec().arch;
     let command_line = ["--cmdline".into(), format!("{COMMAND_LINE} muster.lab={n} {option}")];
-    site.muster.run(&parts::build(arch, &[system.options(bin, arch)?, command_line.into()].concat()), LONG)
+    site.provisioner
+        .check(&parts::build(arch, &[system.options(bin, arch)?, command_line.into()].concat()), LONG)?;
+    Ok(())
 }
 
 /// Begins the update, and brings the fault about. Returns when the machine was switched on after it.
@@ -166,50 +168,50 @@ fn go_through(site: &mut Site, fault: Fault, seed: u64) -> Result<Since> {
         Fault::CutAtSwitch => disk.set_trap(OFFSET..OFFSET + LENGTH, r#""state":"armed""#, 1)?,
         Fault::None | Fault::CutOnTrial | Fault::CutAtConfirm | Fault::Panic | Fault::NoAgent => {}
     }
-    site.muster.run(&["apply", "--system", "--yes", "--ready-within", ready_within], LONG)?;
+    site.provisioner.check(&["apply", "--system", "--yes", "--ready-within", ready_within], LONG)?;
     let trapped = |site: &Site| wait_until("the update to get this far", LONG, || site.disk()?.is_trapped());
     if matches!(fault, Fault::CutInRoot | Fault::CutInEsp | Fault::CutAtSwitch) {
         trapped(site)?;
     } else if fault == Fault::None {
         // The power cut below shows that the new system has become the usual one.
-        site.machine().wait_off(LONG).context("it does not restart")?;
+        site.vm().wait_off(LONG).context("it does not restart")?;
         let since = start(site)?;
         wait_until_idle(site, since)?;
     } else {
-        site.machine().wait_off(LONG).context("it does not restart")?;
+        site.vm().wait_off(LONG).context("it does not restart")?;
         site.disk()?.set_trap(ESP, "", 1)?;
         let since = start(site)?;
         site.hear(since, if fault == Fault::Panic { "Kernel panic" } else { TRYING }, LONG)?;
         match fault {
             Fault::CutAtConfirm => trapped(site)?,
             Fault::CutOnTrial => drop(site.hear(since, SWITCHING, LONG)?),
-            _ => site.machine().wait_off(LONG).context("it does not go back by itself")?,
+            _ => site.vm().wait_off(LONG).context("it does not go back by itself")?,
         }
         let usual = marker(site.disk()?)?.context("the marker is gone")?.trial.is_none();
         ensure!(usual == (fault == Fault::CutAtConfirm), "the marker is wrong about the trial");
     }
-    site.machine_mut().power_cut(seed)?;
+    site.vm_mut().power_cut(seed)?;
     let since = start(site)?;
     site.hear(since, SWITCHING, LONG)?;
-    ensure!(site.machine().console().said_after(since.mark, TRYING).is_none(), "it has a second trial");
+    ensure!(site.vm().console().said_after(since.mark, TRYING).is_none(), "it has a second trial");
     Ok(since)
 }
 
 /// Switches it on. When it restarts, QEMU ends, because it boots several times faster in a new one.
 pub(super) fn start(site: &mut Site) -> Result<Since> {
     let since = site.power_on()?;
-    site.machine().let_restart_switch_off()?;
+    site.vm().let_restart_switch_off()?;
     Ok(since)
 }
 
 /// Waits until it is ready, and the provisioner wants nothing of it. Returns when it was last switched on.
 pub(super) fn wait_until_idle(site: &mut Site, mut since: Since) -> Result<Since> {
-    let name = site.machine().name().to_owned();
+    let name = site.vm().name().to_owned();
     let look = || {
-        if site.machine().went_off() {
+        if site.vm().went_off() {
             since = start(site)?;
         }
-        site.last = site.muster.status().unwrap_or_default();
+        site.last = site.provisioner.try_status().unwrap_or_default();
         let seen = site.last.machine(&name).cloned().unwrap_or_default();
         Ok(seen.is_ready() && seen.change.is_none() && seen.steps_since(since.ms).any(|step| step == "ready"))
     };
@@ -220,7 +222,7 @@ pub(super) fn wait_until_idle(site: &mut Site, mut since: Since) -> Result<Since
 /// Waits until it is idle. Returns its systems and its kernel's command line.
 pub(super) fn settle(site: &mut Site, since: Since) -> Result<(SystemsSeen, String)> {
     wait_until_idle(site, since)?;
-    let said = site.muster.ssh(&address(site)?, "cat /proc/cmdline /run/muster/status")?;
+    let said = site.provisioner.ssh(&address(site)?, "cat /proc/cmdline /run/muster/status")?;
     let (command_line, status) = said.split_once('\n').context("it has no status")?;
     let systems = serde_json::from_str::<Status>(status)?.systems.context("it reports no systems")?;
     ensure!(!systems.on_trial, "the provisioner did not wait for the end of the trial");
@@ -229,18 +231,15 @@ pub(super) fn settle(site: &mut Site, since: Since) -> Result<(SystemsSeen, Stri
 
 /// The kernel's release. Fails unless the root has modules that this kernel can load.
 pub(super) fn running_kernel(site: &Site) -> Result<String> {
-    Ok(site.muster.ssh(&address(site)?, "modprobe wireguard && uname -r")?.trim().to_owned())
+    Ok(site.provisioner.ssh(&address(site)?, "modprobe wireguard && uname -r")?.trim().to_owned())
 }
 
 pub(super) fn address(site: &Site) -> Result<String> {
-    site.last
-        .machine(site.machine().name())
-        .and_then(|seen| seen.address.clone())
-        .context("it has no address")
+    site.last.machine(site.vm().name()).and_then(|seen| seen.address.clone()).context("it has no address")
 }
 
 /// The starts of the digests of all boot images that the provisioner's log names.
 fn served(site: &Site) -> Result<Vec<String>> {
-    let log = std::fs::read_to_string(site.muster.serve_log())?;
+    let log = std::fs::read_to_string(site.provisioner.serve_log())?;
     Ok(log.split("uki-").skip(1).filter_map(|rest| Some(rest.split_once(".efi")?.0.to_owned())).collect())
 }

@@ -3,12 +3,13 @@
 use super::machine::{LONG, passed};
 use super::{MACHINES, Passed, usb_stick};
 use crate::arguments::Inputs;
-use crate::fleet::{self, Declared};
-use crate::machine::Variant::{Disk, Display, LateLink, MoreDisk, Nic, SecondPort};
-use crate::machine::{Bus, Direct, NicModel, Spec, Variant};
-use crate::site::muster::Muster;
-use crate::site::{Setup, Site};
+use crate::fleet;
+use crate::site::Site;
+use crate::site::setup::Setup;
 use anyhow::{Result, ensure};
+use rig::config::Declared;
+use rig::guest::Variant::{Disk, Display, LateLink, MoreDisk, Nic, SecondPort};
+use rig::guest::{Bus, Direct, NicModel, Spec, Variant};
 use serde_json::Value;
 
 /// Name, MAC address and hardware. Each has several kinds at once, because a boot takes minutes.
@@ -29,18 +30,18 @@ pub(super) fn setup(inputs: &Inputs) -> Result<Setup> {
             mac = [mac]
             install = "auto"
         };
-        setup.config.machines()?.push(machine.into());
+        setup.config.machines().push(machine.into());
     }
     Ok(setup)
 }
 
 /// The firmware cannot boot from a USB NIC, so that machine gets a stick.
-pub(super) fn specs(setup: &Setup, muster: &Muster) -> Result<Vec<Spec>> {
+pub(super) fn specs(setup: &Setup, site: &Site) -> Result<Vec<Spec>> {
     let mut specs = Vec::new();
     for ((place, declared), (_, _, variants)) in setup.declared.iter().enumerate().skip(1).zip(WORKERS) {
         let mut spec = Spec { http: false, clock_error_s: 0, ..fleet::spec(declared, place)? }.with(variants);
         if variants.contains(&Nic(NicModel::Usb)) {
-            spec.direct = Some(Direct::Stick(usb_stick::file(muster)));
+            spec.direct = Some(Direct::Stick(usb_stick::file(site)));
         }
         specs.push(spec);
     }
@@ -48,10 +49,10 @@ pub(super) fn specs(setup: &Setup, muster: &Muster) -> Result<Vec<Spec>> {
 }
 
 pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
-    usb_stick::make(&site.muster)?;
-    site.machines.iter_mut().try_for_each(|machine| machine.power_on())?;
+    usb_stick::make(site)?;
+    site.guests.iter_mut().try_for_each(|machine| machine.power_on())?;
     site.watch(2 * LONG, |answer| Ok(WORKERS.iter().all(|(name, ..)| answer.is_ready(name))))?;
-    for machine in &site.machines {
+    for machine in &site.guests {
         let (name, spec) = (machine.name(), machine.spec());
         let node = site.last.machine(name).and_then(|seen| seen.evidence()?.node);
         ensure!(node.is_some_and(|node| node.ready), "{name} says that it is ready, but its Node is not");

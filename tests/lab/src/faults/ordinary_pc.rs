@@ -3,9 +3,9 @@
 
 use super::machine::{AGENT, LONG, passed};
 use super::{MACHINES, Passed, joins, say};
-use crate::clock_ms;
 use crate::site::Site;
 use anyhow::{Context, Result, ensure};
+use rig::wait::clock_ms;
 use serde_json::json;
 use std::time::Duration;
 
@@ -30,10 +30,10 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
 fn button_while_it_waits(site: &mut Site) -> Result<()> {
     // The server must be admitted first.
     site.watch(AGENT, |answer| Ok(answer.is_ready(MACHINES[0])))?;
-    site.muster.run(&["admission", "close"], MINUTE)?;
+    site.provisioner.check(&["admission", "close"], MINUTE)?;
     site.power_on()?;
-    site.machine().wait_screen("WAITING", LONG)?;
-    site.machine_mut().shut_down(MINUTE)?;
+    site.vm().wait_screen("WAITING", LONG)?;
+    site.vm_mut().shut_down(MINUTE)?;
     ensure!(site.disk()?.counters()?.changes == 0, "the disk was written to before the admission");
     say("it waited for its admission, and the power button switched it off");
     Ok(())
@@ -42,8 +42,8 @@ fn button_while_it_waits(site: &mut Site) -> Result<()> {
 /// A system that cannot start says so on the screen, and restarts.
 fn emergency(site: &mut Site) -> Result<()> {
     let address = super::new_system::address(site)?;
-    site.machine().let_restart_switch_off()?;
-    site.muster.ssh(&address, "systemctl start --no-block emergency.service")?;
-    site.machine().wait_screen("this system did not start", 2 * MINUTE)?;
-    site.machine().wait_off(AGENT).context("the emergency unit did not restart it")
+    site.vm().let_restart_switch_off()?;
+    site.provisioner.ssh(&address, "systemctl start --no-block emergency.service")?;
+    site.vm().wait_screen("this system did not start", 2 * MINUTE)?;
+    site.vm().wait_off(AGENT).context("the emergency unit did not restart it")
 }

@@ -4,13 +4,14 @@
 use super::machine::{AGENT, LONG, passed};
 use super::{MACHINES, Passed, say};
 use crate::arguments::Inputs;
-use crate::machine::{Arch, Direct, Spec, hardware};
-use crate::site::config::Config;
-use crate::site::muster::Muster;
-use crate::site::{Setup, Site, parts};
-use crate::{clock_ms, fleet, poll};
+use crate::fleet;
+use crate::site::setup::Setup;
+use crate::site::{Site, parts};
 use anyhow::{Context, Result, ensure};
 use netns::said;
+use rig::config::Config;
+use rig::guest::{Arch, Direct, Spec, hardware};
+use rig::wait::{clock_ms, poll};
 use serde_json::json;
 use std::fs;
 use std::path::Path;
@@ -24,7 +25,7 @@ const MACHINE: &str = MACHINES[0];
 /// The machine is the only one of its cluster. It needs no boot image and no node image.
 pub(super) fn setup(inputs: &Inputs) -> Result<Setup> {
     let mut setup = Setup::new(inputs, fleet::pick(fleet::read(&inputs.config)?, &[MACHINE.into()])?)?;
-    for machine in setup.config.machines()?.iter_mut().filter_map(toml::Value::as_table_mut) {
+    for machine in setup.config.machines().iter_mut().filter_map(toml::Value::as_table_mut) {
         machine.remove("install");
         machine.extend([("class".into(), "dgx-spark".into()), ("os".into(), "keep".into())]);
     }
@@ -33,12 +34,12 @@ pub(super) fn setup(inputs: &Inputs) -> Result<Setup> {
 }
 
 /// Makes the machine a DGX Spark. Its disk has a copy of the system, with the lab's SSH key and this machine's address.
-pub(super) fn hardware(spec: &mut Spec, muster: &Muster) -> Result<()> {
-    let folder = &muster.folder;
+pub(super) fn hardware(spec: &mut Spec, site: &Site) -> Result<()> {
+    let folder = &site.dir;
     let root = folder.join("root");
     said(Command::new("cp").arg("-a").arg(parts::own_system(ARCH)?).arg(&root))?;
     fs::create_dir_all(root.join("root/.ssh"))?;
-    fs::write(root.join("root/.ssh/authorized_keys"), muster.public_key()?)?;
+    fs::write(root.join("root/.ssh/authorized_keys"), site.provisioner.public_key()?)?;
     let network = root.join("etc/systemd/network/lan.network");
     fs::write(&network, fs::read_to_string(&network)?.replace("10.77.0.14", ADDRESS))?;
     // The system was made for containers, where udev is switched off. Here it has devices.
@@ -70,13 +71,13 @@ pub(super) fn hardware(spec: &mut Spec, muster: &Muster) -> Result<()> {
 pub(super) fn run_test(site: &mut Site, bin: &Path, seed: u64) -> Result<Passed> {
     let since = site.power_on()?;
     let started = "systemctl is-system-running --wait || true";
-    let log_in = || site.check_running().map(|()| site.muster.ssh(ADDRESS, started));
+    let log_in = || site.check_running().map(|()| site.provisioner.ssh(ADDRESS, started));
     poll(LONG, log_in, Result::is_ok)?.context("its own system does not answer")?;
     say(&format!("{MACHINE} runs its own system after {} s", (clock_ms() - since.ms) / 1000));
 
     let began = Instant::now();
     let (target, bin) = (format!("root@{ADDRESS}"), bin.display().to_string());
-    site.muster.run(&["adopt", MACHINE, "--ssh", &target, "--yes", "--parts", &bin], LONG)?;
+    site.provisioner.check(&["adopt", MACHINE, "--ssh", &target, "--yes", "--parts", &bin], LONG)?;
     let took = began.elapsed().as_secs();
     let seen = site.see("it is ready", AGENT, |_, seen| seen.state.as_deref() == Some("ready"))?;
     ensure!(
@@ -89,14 +90,14 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, seed: u64) -> Result<Passed>
     site.see("it is ready after a power cut", LONG, |_, seen| {
         seen.is_ready() && seen.steps_since(since.ms).count() > 0
     })?;
-    let config = Config::read(&site.muster.config())?;
+    let config = Config::read(&site.provisioner.config_file())?;
     let cluster = config.text("cluster", "name")?;
     // For a server, `--yes` is not enough.
     let leave = format!("echo {cluster} | /var/lib/muster/bin/muster-agent leave");
-    site.muster.ssh(ADDRESS, &leave)?;
+    site.provisioner.ssh(ADDRESS, &leave)?;
     let left =
         "ls -d /var/lib/muster /var/lib/rancher /opt/kata /etc/systemd/system/k3s* 2>/dev/null || true";
-    let left = site.muster.ssh(ADDRESS, left)?;
+    let left = site.provisioner.ssh(ADDRESS, left)?;
     ensure!(left.trim().is_empty(), "it left something behind: {left}");
     passed(
         format!(

@@ -4,8 +4,8 @@ use super::Passed;
 use super::disk::is_data_clean;
 use super::machine::{AGENT, passed};
 use crate::site::Site;
-use crate::{clock_ms, poll};
 use anyhow::{Context, Result, ensure};
+use rig::wait::{clock_ms, poll};
 use serde_json::json;
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     let address =
         site.see("its address", AGENT, |_, seen| seen.address.is_some())?.address.unwrap_or_default();
     // Like any PC, it ignores the button while systemd starts. This question does not start logind.
-    let listens = || site.check_running().map(|()| site.muster.ssh(&address, LISTENS));
+    let listens = || site.check_running().map(|()| site.provisioner.ssh(&address, LISTENS));
     poll(SHUTDOWN, listens, Result::is_ok)?.context("nothing listens to the power button")?;
     ensure!(
         !is_data_clean(site.disk()?)?,
         "a mounted file system looks clean, so the check below is useless"
     );
     let pressed = clock_ms();
-    site.machine_mut().shut_down(SHUTDOWN)?;
+    site.vm_mut().shut_down(SHUTDOWN)?;
     let took = (clock_ms() - pressed) as f64 / 1000.0;
     ensure!(is_data_clean(site.disk()?)?, "it went off without unmounting its data partition");
     passed(

@@ -6,11 +6,11 @@
 use super::disk::{ESP, ROOT_A, differs, marker};
 use super::machine::{AGENT, LONG, Since, passed};
 use super::{Passed, say};
-use crate::disk::Cut;
-use crate::machine::First;
 use crate::site::{Site, parts};
 use anyhow::{Context, Result, ensure};
 use muster_protocol::marker::{LENGTH, MarkerState, OFFSET};
+use rig::guest::First;
+use rig::guest::disk::Cut;
 use serde_json::json;
 
 const MIB: u64 = 1 << 20;
@@ -40,24 +40,24 @@ const PLACES: [(bool, &str, Place); 6] = [
     (true, "mark", Place::Mark),
 ];
 
-pub(super) fn run_test(site: &mut Site, thorough: bool, seed: u64) -> Result<Passed> {
-    let places: Vec<_> = PLACES.into_iter().filter(|(always, _, _)| *always || thorough).collect();
+pub(super) fn run_test(site: &mut Site, is_soak: bool, seed: u64) -> Result<Passed> {
+    let places: Vec<_> = PLACES.into_iter().filter(|(always, _, _)| *always || is_soak).collect();
     let mut cuts = Vec::new();
     let began = site.now();
     for (at, (_, step, place)) in places.iter().copied().enumerate() {
         let seed = seed.wrapping_add(at as u64);
         set_trap(site, place)?;
-        site.machine_mut().boot_by_http(at > 0);
+        site.vm_mut().boot_by_http(at > 0);
         let since = site.power_on()?;
         // Later, the disk may have a boot loader already.
         if at <= 1 {
-            site.hear(since, site.machine().spec().netboot_words(), LONG)?;
+            site.hear(since, site.vm().spec().netboot_words(), LONG)?;
         }
         if matches!(place, Place::Mark) {
             cable_out(site, since)?;
         }
         wait_for_place(site, since, place).with_context(|| format!("power cut {} in `{step}`", at + 1))?;
-        let cut = site.machine_mut().power_cut(seed)?.into_iter().next().unwrap_or_default();
+        let cut = site.vm_mut().power_cut(seed)?.into_iter().next().unwrap_or_default();
         let says =
             look(site).with_context(|| format!("after power cut {} in `{step}`, seed {seed}", at + 1))?;
         say(&format!(
@@ -72,16 +72,16 @@ pub(super) fn run_test(site: &mut Site, thorough: bool, seed: u64) -> Result<Pas
         }));
     }
     // From here on, it starts its own system although it asks the network at every start.
-    site.machine_mut().try_first(First::Network);
-    site.machine_mut().boot_by_http(false);
-    site.machine_mut().set_serial_port(false)?;
+    site.vm_mut().try_first(First::Network);
+    site.vm_mut().boot_by_http(false);
+    site.vm_mut().set_serial_port(false)?;
     let last = site.power_on()?;
     let took = site.own_system(last)?;
     site.see("the download of its boot image", AGENT, |_, seen| {
         seen.steps_since(last.ms).any(|step| step == "boot-file")
     })?;
     // The boots of later tests are faster that way.
-    site.machine_mut().boot_by_http(true);
+    site.vm_mut().boot_by_http(true);
     ensure!(look(site)? == "installed", "its own system runs from a disk that is not installed");
     let number = site.one_install()?;
     let all = (site.now().ms - began.ms) as f64 / 1000.0;
@@ -97,7 +97,7 @@ pub(super) fn run_test(site: &mut Site, thorough: bool, seed: u64) -> Result<Pas
 /// Pulls the cable while the image is written, until the status says that the machine is silent.
 fn cable_out(site: &mut Site, since: Since) -> Result<()> {
     site.hear(since, "step write begins", LONG)?;
-    site.machine_mut().cut_link()?;
+    site.vm_mut().cut_link()?;
     say("the cable was pulled while the node image was written");
     let away = site.see("the status of a machine without a cable", AGENT, |_, seen| {
         seen.state.as_deref() == Some("silent")
@@ -105,7 +105,7 @@ fn cable_out(site: &mut Site, since: Since) -> Result<()> {
     let reason = away.reasons.first().cloned().unwrap_or_default();
     ensure!(reason.contains("not heard for"), "the status says: {}", away.reasons.join(", "));
     ensure!(site.orders()?.done == 0, "the install was over before the cable was out");
-    site.machine_mut().plug_link()
+    site.vm_mut().plug_link()
 }
 
 /// Returns what the marker says. Fails if it says `installed` and the root partition differs from the image.
@@ -114,8 +114,7 @@ fn look(site: &Site) -> Result<&'static str> {
     match marker(disk)?.map(|marker| marker.state) {
         None => Ok("nothing"),
         Some(MarkerState::Installing) => Ok("installing"),
-        Some(MarkerState::Installed) => match differs(disk, &parts::node_image(site.machine().spec().arch)?)?
-        {
+        Some(MarkerState::Installed) => match differs(disk, &parts::node_image(site.vm().spec().arch)?)? {
             None => Ok("installed"),
             Some(at) => {
                 anyhow::bail!("the marker says installed, but the root is not the image from byte {at} on")
@@ -139,7 +138,7 @@ fn wait_for_place(site: &Site, since: Since, place: Place) -> Result<()> {
     match place {
         Place::BootEntry => site.hear(since, "step seed done", LONG).map(drop),
         Place::Table | Place::Image { .. } | Place::Esp { .. } | Place::Mark => {
-            crate::wait_until("the install to get this far", LONG, || site.disk()?.is_trapped())
+            rig::wait::wait_until("the install to get this far", LONG, || site.disk()?.is_trapped())
         }
     }
 }

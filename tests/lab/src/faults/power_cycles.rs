@@ -5,9 +5,9 @@
 use super::disk::partition;
 use super::machine::passed;
 use super::{Passed, say};
-use crate::machine::First;
 use crate::site::Site;
 use anyhow::{Context, Result, ensure};
+use rig::guest::First;
 use serde_json::json;
 
 /// What the firmware tries first, and whether a provisioner runs. Only `make soak` uses all: firmware that tries the network
@@ -20,8 +20,8 @@ const CYCLES: [(First, bool); 5] = [
     (First::Network, true),
 ];
 
-pub(super) fn run_test(site: &mut Site, thorough: bool, seed: u64) -> Result<Passed> {
-    let cycles = if thorough { &CYCLES[..] } else { &CYCLES[..1] };
+pub(super) fn run_test(site: &mut Site, is_soak: bool, seed: u64) -> Result<Passed> {
+    let cycles = if is_soak { &CYCLES[..] } else { &CYCLES[..1] };
     site.be_installed()?;
     let starting = [0..1 << 20, partition(site.disk()?, 1)?.start..partition(site.disk()?, 3)?.end];
     let writes = |site: &Site| -> Result<u64> {
@@ -34,16 +34,15 @@ pub(super) fn run_test(site: &mut Site, thorough: bool, seed: u64) -> Result<Pas
     let mut unflushed = 0;
     for (cycle, (first, is_served)) in (1..).zip(cycles) {
         if !is_served {
-            site.stop_serve()?;
+            site.provisioner.try_stop()?;
         }
-        site.machine_mut().try_first(*first);
+        site.vm_mut().try_first(*first);
         unflushed += site.disk()?.counters()?.bytes_unflushed;
         let since = site.power_cycle(seed.wrapping_add(cycle))?;
         let took = site.own_system(since).with_context(|| format!("power cycle {cycle}"))?;
         let written = writes(site)? - installed;
         ensure!(written == 0, "power cycle {cycle}: table, ESP or a root was written to {written} times");
-        let asked =
-            site.machine().console().said_after(since.mark, site.machine().spec().netboot_words()).is_some();
+        let asked = site.vm().console().said_after(since.mark, site.vm().spec().netboot_words()).is_some();
         ensure!(
             asked == (*first == First::Network),
             "power cycle {cycle}: the firmware did not try {first:?} first"
@@ -54,7 +53,7 @@ pub(super) fn run_test(site: &mut Site, thorough: bool, seed: u64) -> Result<Pas
             cycles.len()
         ));
         if !is_served {
-            site.serve()?;
+            site.provisioner.try_serve()?;
         }
         seconds.push(took);
     }

@@ -4,17 +4,18 @@
 use super::machine::{AGENT, LONG, passed};
 use super::{MACHINES, Passed, new_system, say};
 use crate::arguments::Inputs;
-use crate::machine::Arch;
-use crate::site::status::Machine;
-use crate::site::{self, Setup, Site, parts};
-use crate::{clock_ms, fleet};
+use crate::fleet;
+use crate::site::setup::{Setup, allow_slow_machines};
+use crate::site::{self, Site, parts};
 use anyhow::{Context, Result, ensure};
+use rig::guest::Arch;
+use rig::programs::{self, KUBERNETES};
+use rig::status::Machine;
+use rig::wait::clock_ms;
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use system_tests::programs;
-use system_tests::site::FULL_K3S;
 
 /// Enough for the kubelet, containerd and some pods.
 pub(super) const MEMORY_MIB: u32 = 2048;
@@ -25,14 +26,14 @@ pub(super) fn kubernetes() -> Result<PathBuf> {
 }
 
 fn version() -> &'static str {
-    FULL_K3S.split('+').next().unwrap_or_default()
+    KUBERNETES.split('+').next().unwrap_or_default()
 }
 
 pub(super) fn setup(inputs: &Inputs) -> Result<Setup> {
     let names = [MACHINES[0], MACHINES[3]].map(String::from);
     let mut setup = Setup::new(inputs, fleet::pick(fleet::read(&inputs.config)?, &names)?)?;
-    setup.config.set("k3s", "version", FULL_K3S)?;
-    setup.config.allow_slow_machines()?;
+    setup.config.set("k3s", "version", KUBERNETES);
+    allow_slow_machines(&mut setup.config)?;
     let k3s = k3s_with_kubernetes(&inputs.bin)?;
     setup.builds.push(parts::all(&inputs.bin, Arch::X86_64, &setup.config, Some(&k3s))?);
     Ok(setup)
@@ -48,7 +49,7 @@ fn k3s_with_kubernetes(bin: &Path) -> Result<PathBuf> {
     }
     symlink(std::path::absolute(bin.join("k3s-standin-x86_64"))?, to.join("k3s"))?;
     symlink(programs::etcd().context("there is no etcd")?, to.join("etcd"))?;
-    fs::write(to.join("standin-version"), FULL_K3S)?;
+    fs::write(to.join("standin-version"), KUBERNETES)?;
     fs::write(to.join("STAND-IN"), "k3s: stand-in with upstream Kubernetes")?;
     Ok(to)
 }
@@ -58,10 +59,10 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     let seconds = || (clock_ms() - since.ms) as f64 / 1000.0;
     site.see("both machines are ready", LONG, |answer, _| answer.machines.iter().all(Machine::is_ready))?;
     let ready = seconds();
-    let (name, address) = (site.machine().name().to_owned(), new_system::address(site)?);
-    site.muster.run(&["kubeconfig"], AGENT)?;
+    let (name, address) = (site.vm().name().to_owned(), new_system::address(site)?);
+    site.provisioner.check(&["kubeconfig"], AGENT)?;
     let program = kubernetes()?.join(version()).join("kubectl");
-    let kubectl = |args: &[&str]| netns::said(site.muster.command(&program).args(args));
+    let kubectl = |args: &[&str]| netns::said(site.provisioner.command(&program).args(args));
 
     let limited = json!({"spec": {"nodeName": name, "containers": [{
         "name": "web", "image": "muster.test/busybox:1", "resources": {"limits": {"memory": LIMIT_BYTES}},
@@ -71,14 +72,14 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     kubectl(&["expose", "pod", "web", "--type=NodePort", "--port=8080"])?;
     kubectl(&["wait", "pod/web", "--for=condition=Ready", "--timeout=600s"])?;
     let port = kubectl(&["get", "service", "web", "-o", "jsonpath={.spec.ports[0].nodePort}"])?;
-    let mut curl = site.muster.command("curl");
+    let mut curl = site.provisioner.command("curl");
     curl.args(["-fsS", "--noproxy", "*", "--max-time", "20", "--retry", "8", "--retry-all-errors"]);
     let answer = netns::said(curl.arg(format!("http://{address}:{}/", port.trim())))?;
     let answered = seconds();
     ensure!(answer.trim() == LIMIT_BYTES.to_string(), "the pod's control group has the limit `{answer}`");
     say("a pod answers, from a control group with its memory limit");
 
-    let sysctls = site.muster.ssh(
+    let sysctls = site.provisioner.ssh(
         &address,
         "sysctl -n vm.overcommit_memory kernel.panic; grep -c ' /proc/sys/[kv]' /proc/mounts || true",
     )?;
@@ -86,8 +87,8 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
         sysctls.split_whitespace().eq(["1", "10", "0"]),
         "the kubelet has not set the kernel's own sysctls: {sysctls}"
     );
-    site.muster.run(&["verify", "--timeout", "10m"], LONG)?;
-    site.machine_mut().shut_down(AGENT)?;
+    site.provisioner.check(&["verify", "--timeout", "10m"], LONG)?;
+    site.vm_mut().shut_down(AGENT)?;
     passed(
         format!(
             "ready {ready:.0} s after power-on, and a pod answered after {answered:.0} s; `muster verify` passed"

@@ -4,8 +4,8 @@
 use super::machine::{AGENT, LONG, passed};
 use super::{Passed, say};
 use crate::site::Site;
-use crate::stop;
 use anyhow::{Context, Result, ensure};
+use rig::wait::poll_every;
 use serde_json::json;
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ const SOON_MS: u64 = 60_000;
 /// More than the firmware gets before the boot image.
 const SOME_BYTES: u64 = 1 << 20;
 
-pub(super) fn run_test(site: &mut Site, thorough: bool) -> Result<Passed> {
+pub(super) fn run_test(site: &mut Site, is_soak: bool) -> Result<Passed> {
     let (failed_after_ms, port) = port_4011(site)?;
-    let transfer = cable_in_firmware(site, thorough)?;
+    let transfer = cable_in_firmware(site, is_soak)?;
     passed(
         format!("port 4011 blocked (explain: {port}), cable out during TFTP (explain: {transfer})"),
         json!({ "firmware_gave_up_after_ms": failed_after_ms, "explain_port": port, "explain_cable": transfer }),
@@ -40,26 +40,27 @@ fn port_4011(site: &mut Site) -> Result<(u64, String)> {
 }
 
 /// Pulls the cable while the firmware fetches the boot image. The machine is off afterwards.
-fn cable_in_firmware(site: &mut Site, thorough: bool) -> Result<String> {
+fn cable_in_firmware(site: &mut Site, is_soak: bool) -> Result<String> {
     let since = site.power_cycle(1)?;
-    let before = site.machine().received()?;
+    let before = site.vm().received()?;
     site.hear(since, "Downloading NBP file", LONG)?;
-    while site.machine().received()? < before + SOME_BYTES {
-        ensure!(site.machine().is_on(), "it went off");
-        stop::pause(Duration::from_millis(20))?;
-    }
-    site.machine_mut().cut_link()?;
+    poll_every(Duration::from_millis(20), || {
+        let has_begun = site.vm().received()? >= before + SOME_BYTES;
+        ensure!(has_begun || site.vm().is_on(), "it went off");
+        Ok(has_begun.then_some(()))
+    })?;
+    site.vm_mut().cut_link()?;
     say("the cable was pulled while the firmware fetched the boot image");
-    if thorough {
+    if is_soak {
         site.hear(since, "PXE-E", LONG).context("the firmware never gave up")?;
     }
     // Waiting firmware keeps a processor busy, and without a cable the provisioner sees no difference.
-    site.machine_mut().power_cut(2)?;
+    site.vm_mut().power_cut(2)?;
     // The TFTP server waits half a minute for a silent client.
     let verdict = verdict(site, "broke off")?;
     let disk = site.disk()?.counters()?;
     ensure!(disk.changes == 0, "the disk was written to before any install: {disk:?}");
-    site.machine_mut().plug_link()?;
+    site.vm_mut().plug_link()?;
     Ok(verdict)
 }
 

@@ -16,23 +16,23 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     if site.orders()?.done == 0 {
         site.be_installed()?;
     }
-    site.muster.keep_answer("provisioner", &["status", "-o", "json"])?;
-    site.muster.keep_bundle()?;
-    site.stop_serve()?;
-    site.switch_off()?;
-    let folder = &site.muster.folder;
+    site.keep_answer("provisioner", &["status", "-o", "json"])?;
+    site.keep_bundle()?;
+    site.provisioner.try_stop()?;
+    site.switch_off();
+    let folder = site.dir.clone();
     for server in site.containers.drain(..) {
         for memory in MEMORY {
-            fs::remove_dir_all(server.machine.path(memory)).context("a container's memory")?;
+            fs::remove_dir_all(server.path(memory)).context("a container's memory")?;
         }
         // The search knows disks and firmware variables by their names in the lab.
-        let name = server.machine.folder.file_name().context("a machine has a name")?.display().to_string();
-        fs::rename(server.machine.disk_path(), folder.join(format!("{name}.disk0")))?;
-        fs::rename(server.machine.key_path(), folder.join(format!("{name}.vars")))?;
+        let name = &server.name;
+        fs::rename(server.disk_path(), folder.join(format!("{name}.disk0")))?;
+        fs::rename(server.key_path(), folder.join(format!("{name}.vars")))?;
     }
     // Its install was interrupted, so free blocks may have its own secrets.
-    let interrupted = [site.machine().name().to_owned()];
-    let canary = secrets::search(folder, &site.declared, &|_| true, &interrupted)?;
+    let interrupted = [site.vm().name().to_owned()];
+    let canary = secrets::search(&folder, &site.declared, &|_| true, &interrupted)?;
     if !canary.found.is_empty() {
         bail!("{}: {}", canary.line(), canary.found.join("; "));
     }

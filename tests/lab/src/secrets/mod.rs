@@ -14,10 +14,10 @@
 mod disk;
 mod needles;
 
-use crate::fleet::Declared;
 use anyhow::{Context, Result};
 use disk::Data;
 use needles::Needles;
+use rig::config::Declared;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -166,7 +166,7 @@ pub(crate) fn search(
 fn provisioners(folder: &Path) -> Result<Vec<Secret>> {
     let mut out = Vec::new();
     let mut files = Vec::new();
-    for place in ["provisioner/keys", "operator"] {
+    for place in ["provisioner/state/keys", "provisioner/xdg"] {
         let place = folder.join(place);
         if place.is_dir() {
             walk(&place, &mut files)?;

@@ -7,9 +7,12 @@ use tempfile::TempDir;
 
 fn folder() -> TempDir {
     let folder = tempfile::tempdir().unwrap();
-    std::fs::create_dir_all(folder.path().join("provisioner/keys")).unwrap();
-    std::fs::write(folder.path().join("provisioner/keys/root.key"), format!("{}\n", "a1b2c3d4".repeat(8)))
-        .unwrap();
+    std::fs::create_dir_all(folder.path().join("provisioner/state/keys")).unwrap();
+    std::fs::write(
+        folder.path().join("provisioner/state/keys/root.key"),
+        format!("{}\n", "a1b2c3d4".repeat(8)),
+    )
+    .unwrap();
     folder
 }
 
@@ -20,14 +23,14 @@ fn a_key_is_allowed_in_its_own_file_and_a_copy_of_it_is_found() {
     let clean = search(folder, &[], &|_| false, &[]).unwrap();
     assert_eq!((clean.secrets, clean.allowed, clean.found.len()), (1, 1, 0));
     let raw = unhex("a1b2c3d4".repeat(8).as_bytes()).unwrap();
-    std::fs::write(folder.join("provisioner/store.redb"), [vec![0; 77], raw].concat()).unwrap();
-    std::fs::write(folder.join("serve.log"), format!("key={}", "A1B2C3D4".repeat(8))).unwrap();
+    std::fs::write(folder.join("provisioner/state/store.redb"), [vec![0; 77], raw].concat()).unwrap();
+    std::fs::write(folder.join("provisioner/serve.log"), format!("key={}", "A1B2C3D4".repeat(8))).unwrap();
     let found = search(folder, &[], &|_| false, &[]).unwrap().found;
     assert_eq!(
         found,
         [
-            "root key stands as it is in provisioner/store.redb at byte 77",
-            "root key stands upper hex in serve.log at byte 4"
+            "root key stands upper hex in provisioner/serve.log at byte 4",
+            "root key stands as it is in provisioner/state/store.redb at byte 77"
         ]
     );
 }

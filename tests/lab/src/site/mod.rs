@@ -1,161 +1,98 @@
-//! A LAN with a provisioner and machines. `lab demo`, `lab faults` and `lab waiting` all begin with one.
+//! The rig's cluster with the lab's progress lines and files. `lab cluster`, `lab faults` and `lab waiting` all begin with
+//! one.
 
-pub(crate) mod config;
-mod login;
-pub(crate) mod muster;
+mod answers;
 pub(crate) mod parts;
-pub(crate) mod status;
+pub(crate) mod setup;
 mod watch;
 
-use crate::arguments::Inputs;
-use crate::child::Child;
-use crate::fleet::Declared;
-use crate::lan::{Depth, Lan, Place, Plan};
-use crate::machine::{Machine, Spec};
-use crate::{clock_ms, poll};
 use anyhow::{Context, Result, ensure};
-use config::Config;
-use muster::{Muster, tail};
-use parts::Build;
-use status::Answer;
+use rig::cluster::Cluster;
+use rig::config::Declared;
+use rig::container::Container;
+use rig::guest::Guest;
+use rig::lan::{Depth, Lan, address, dhcp};
+use rig::status::Status;
+use rig::wait::clock_ms;
+use setup::Setup;
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::Ipv4Addr;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use system_tests::container::Container;
 
 const MINUTE: Duration = Duration::from_secs(60);
+/// The machines whose clock is wrong (see `fleet`). The time server does not answer them.
+const WITHOUT_TIME: [Ipv4Addr; 2] = [address(1), address(2)];
 
-/// What a site is made from. It is collected before anything starts, so that a missing part is named at once.
-pub(crate) struct Setup {
-    pub(crate) declared: Vec<Declared>,
-    pub(crate) config: Config,
-    pub(crate) builds: Vec<Build>,
-    pub(crate) capture: Option<Depth>,
-    muster: PathBuf,
-}
-
-impl Setup {
-    /// Without images.
-    pub(crate) fn new(inputs: &Inputs, declared: Vec<Declared>) -> Result<Self> {
-        let config = Config::read(&inputs.config)?.for_lab(&declared)?;
-        let muster = parts::muster(&inputs.bin)?;
-        Ok(Self { declared, config, builds: Vec::new(), capture: Some(Depth::Sampled), muster })
-    }
-}
-
-/// The fields are dropped from top to bottom: the machines first, the LAN last.
 pub(crate) struct Site {
-    pub(crate) machines: Vec<Machine>,
-    pub(crate) containers: Vec<Container>,
-    serve: Option<Child>,
+    cluster: Cluster,
     pub(crate) declared: Vec<Declared>,
     /// The newest answer that `watch` has got.
-    pub(crate) last: Answer,
+    pub(crate) last: Status,
     /// What `watch` has last printed about each machine.
     shown: BTreeMap<String, String>,
     /// Printed times count from here.
     pub(crate) began_ms: u64,
-    pub(crate) muster: Muster,
-    pub(crate) lan: Lan,
+}
+
+impl Deref for Site {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.cluster
+    }
+}
+
+impl DerefMut for Site {
+    fn deref_mut(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
 }
 
 impl Site {
     /// Clears the folder, and starts a LAN and a new provisioner with its images. There are no machines yet.
     pub(crate) fn open(setup: &Setup, folder: &Path) -> Result<Self> {
-        let folder = clear(folder)?;
-        let lan = Lan::build(&Plan { capture: setup.capture, ..Plan::new(&folder) })?;
-        let muster = Muster::install(lan.netns(Place::Provisioner), &setup.muster, folder)?;
-        let mut config = setup.config.clone();
-        config.set("ssh", "authorized_keys", vec![muster.make_login()?])?;
-        config.write(&muster.config())?;
-        muster.run(&["init"], MINUTE)?;
-        setup.builds.iter().try_for_each(|build| muster.run(build, 15 * MINUTE))?;
-        let mut site = Self {
-            machines: Vec::new(),
-            containers: Vec::new(),
-            serve: None,
-            declared: setup.declared.clone(),
-            last: Answer::default(),
-            shown: BTreeMap::new(),
-            began_ms: clock_ms(),
-            muster,
-            lan,
-        };
-        site.serve()?;
-        Ok(site)
-    }
-
-    /// Adds a machine that is off.
-    pub(crate) fn add(&mut self, spec: Spec) -> Result<()> {
-        self.machines.push(Machine::new(&self.lan, &self.muster.folder, spec)?);
-        Ok(())
-    }
-
-    pub(crate) fn named(&mut self, name: &str) -> Result<&mut Machine> {
-        Machine::find(&mut self.machines, name)
-    }
-
-    pub(crate) fn admit(&self) -> Result<()> {
-        self.muster.run(&["admission", "open", "--for", "60m"], MINUTE)
-    }
-
-    /// Starts `muster serve` unless it runs, and waits for its first answer.
-    pub(crate) fn serve(&mut self) -> Result<()> {
-        if self.serve.as_ref().is_none_or(|serve| serve.ended().is_some()) {
-            self.serve = Some(self.muster.serve()?);
+        let mut cluster = Cluster::open(&clear(folder)?, &setup.muster)?;
+        start_services(&mut cluster.lan, setup.capture)?;
+        let (provisioner, mut config) = (&cluster.provisioner, setup.config.clone());
+        provisioner.allow_login(&mut config)?;
+        provisioner.init(&config)?;
+        for build in &setup.builds {
+            provisioner.check(build, 15 * MINUTE)?;
         }
-        let ask = || self.check_running().map(|()| self.muster.status().map(|answer| answer.source));
-        let is_own = |source: &Result<String>| source.as_ref().is_ok_and(|source| source == "provisioner");
-        let source = poll(MINUTE, ask, is_own)?;
-        ensure!(
-            is_own(&source),
-            "`muster serve` does not answer: {source:?}{}",
-            tail(&self.muster.serve_log(), 8)
-        );
-        Ok(())
-    }
-
-    /// Sends SIGTERM. `muster serve` must end with success.
-    pub(crate) fn stop_serve(&mut self) -> Result<()> {
-        let Some(serve) = self.serve.take() else { return Ok(()) };
-        let status = serve.stop().context("`muster serve` did not end")?;
-        ensure!(status.success(), "`muster serve` ended with {status} on SIGTERM");
-        Ok(())
+        let (declared, began_ms) = (setup.declared.clone(), clock_ms());
+        provisioner.try_serve()?;
+        Ok(Self { cluster, declared, last: Status::default(), shown: BTreeMap::new(), began_ms })
     }
 
     /// Fails if the provisioner or a machine has stopped by itself.
     pub(crate) fn check_running(&self) -> Result<()> {
-        let ended = self.serve.as_ref().and_then(Child::ended);
-        ensure!(ended.is_none(), "`muster serve` ended by itself{}", tail(&self.muster.serve_log(), 8));
-        for machine in &self.machines {
-            ensure!(
-                !machine.went_off(),
-                "{} went off; see {}",
-                machine.name(),
-                machine.console().file().display()
-            );
+        self.provisioner.check_running()?;
+        for guest in &self.guests {
+            ensure!(!guest.went_off(), "{} went off; see {}", guest.name(), guest.console().file().display());
         }
         Ok(())
     }
 
     /// Stops everything. After this, no file in the folder changes.
-    pub(crate) fn switch_off(&mut self) -> Result<()> {
-        self.serve = None;
-        self.machines.iter_mut().for_each(Machine::power_off);
-        self.containers.iter().for_each(|container| container.machine.power_off());
+    pub(crate) fn switch_off(&mut self) {
+        let _checked_elsewhere = self.provisioner.try_stop();
+        self.guests.iter_mut().for_each(Guest::power_off);
+        self.containers.iter().for_each(Container::power_off);
         if let Some(capture) = self.lan.capture() {
             capture.stop();
         }
-        Ok(())
     }
 
-    /// Deletes the disks and the provisioner's state. Consoles, capture, logs, answers and report stay.
+    /// Deletes the disks and the provisioner's state. Consoles, capture, logs, `cluster.toml`, answers and report stay.
     pub(crate) fn remove_state(self) -> Result<()> {
-        let folder = self.muster.folder.clone();
+        let (run, provisioner) = (self.dir.clone(), self.provisioner.dir.clone());
         drop(self);
-        for path in fs::read_dir(folder)?.flatten().map(|entry| entry.path()) {
-            if path.is_dir() && !path.ends_with("answers") {
+        for entry in fs::read_dir(run)?.chain(fs::read_dir(&provisioner)?).flatten() {
+            let path = entry.path();
+            if path.is_dir() && !path.ends_with("answers") && path != provisioner {
                 fs::remove_dir_all(path)?;
             } else if path
                 .extension()
@@ -166,6 +103,15 @@ impl Site {
         }
         Ok(())
     }
+}
+
+/// Starts the capture, and what a usual site has: a DHCP server and a time server.
+pub(crate) fn start_services(lan: &mut Lan, capture: Option<Depth>) -> Result<()> {
+    if let Some(depth) = capture {
+        lan.start_capture(depth)?;
+    }
+    lan.start_dhcp(&dhcp::servers())?;
+    parts::chronyd().map_or(Ok(()), |chronyd| lan.start_time_server(&chronyd, &WITHOUT_TIME))
 }
 
 /// Makes an empty folder, and returns its absolute path.

@@ -1,11 +1,11 @@
 //! Finds the built parts: programs in `target/programs`, images and other large ones in the cache, where it takes the
 //! newest build of each.
 
-use super::config::Config;
-use crate::machine::Arch;
 use anyhow::{Context, Result, ensure};
+use rig::config::Config;
+use rig::guest::Arch;
+use rig::programs::{builds, cache, newest};
 use serde::Deserialize;
-use std::cmp::Reverse;
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -41,7 +41,7 @@ impl System {
     pub(crate) fn find(arch: Arch, except: Option<&str>) -> Result<Self> {
         let hint = if except.is_some() { "scripts/faults.sh --only new-system" } else { "scripts/parts.sh" };
         let with_kernel = |name, wanted: &dyn Fn(&str) -> bool| {
-            let all = builds(&cache()?.join(name), arch, "manifest.json").into_iter();
+            let all = builds(name, arch, "manifest.json").into_iter();
             all.filter_map(|folder| Some((Manifest::read(&folder).ok()?, folder)))
                 .find(|(manifest, _)| wanted(&manifest.kernel_release))
                 .with_context(|| format!("no {arch} build in the cache's folder `{name}` fits\nhint: {hint}"))
@@ -82,14 +82,6 @@ impl System {
     }
 }
 
-pub(crate) fn cache() -> Result<PathBuf> {
-    if let Some(folder) = std::env::var_os("MUSTER_CACHE") {
-        return Ok(folder.into());
-    }
-    let home = std::env::var_os("HOME").context("neither MUSTER_CACHE nor HOME is set")?;
-    Ok(Path::new(&home).join(".cache/muster"))
-}
-
 pub(crate) fn muster(bin: &Path) -> Result<PathBuf> {
     let file = bin.join(format!("muster-{}", std::env::consts::ARCH));
     ensure!(file.is_file(), "{} is missing\nhint: scripts/parts.sh", file.display());
@@ -108,7 +100,7 @@ pub(crate) fn all(bin: &Path, arch: Arch, config: &Config, given_k3s: Option<&Pa
 
 /// The options for the boot image.
 pub(crate) fn boot_image(bin: &Path, arch: Arch) -> Result<Vec<String>> {
-    boot_image_of(&newest(&cache()?.join("netboot"), arch, "manifest.json")?, bin, arch)
+    boot_image_of(&newest("netboot", arch, "manifest.json")?, bin, arch)
 }
 
 fn boot_image_of(netboot: &Path, bin: &Path, arch: Arch) -> Result<Vec<String>> {
@@ -119,7 +111,7 @@ fn boot_image_of(netboot: &Path, bin: &Path, arch: Arch) -> Result<Vec<String>> 
 
 /// The options for k3s and Kata Containers.
 pub(crate) fn downloads(arch: Arch, config: &Config, given_k3s: Option<&Path>) -> Result<Vec<String>> {
-    let cached = |name| anyhow::Ok(cache()?.join(name).join(config.text(name, "version")?).join(arch.word()));
+    let cached = |name| anyhow::Ok(cache().join(name).join(config.text(name, "version")?).join(arch.word()));
     let k3s = given_k3s.map_or(cached("k3s")?, Path::to_path_buf);
     ensure!(k3s.is_dir(), "{} is missing\nhint: images/lab/k3s-standin.sh makes one", k3s.display());
     let kata = cached("kata")?.join("kata.tar.zst");
@@ -131,56 +123,25 @@ pub(crate) fn downloads(arch: Arch, config: &Config, given_k3s: Option<&Path>) -
 }
 
 pub(crate) fn node_image(arch: Arch) -> Result<PathBuf> {
-    Ok(newest(&cache()?.join("node"), arch, "manifest.json")?.join("root.erofs"))
+    Ok(newest("node", arch, "manifest.json")?.join("root.erofs"))
 }
 
 /// The folder with programs, images and `cluster.toml` of commit `e636d78`.
 pub(crate) fn first_release() -> Result<PathBuf> {
-    let folder = cache()?.join("first-release");
+    let folder = cache().join("first-release");
     ensure!(folder.is_dir(), "{} is missing\nhint: images/lab/first-release.sh makes it", folder.display());
-    Ok(folder)
-}
-
-/// The kernel of the newest boot image.
-pub(crate) fn kernel(arch: Arch) -> Result<PathBuf> {
-    Ok(newest(&cache()?.join("netboot"), arch, "manifest.json")?.join("linux"))
-}
-
-/// The directory with the ROMs of QEMU's Intel and Realtek NICs.
-pub(crate) fn nic_roms() -> Result<PathBuf> {
-    let folder = cache()?.join("nic-roms");
-    ensure!(folder.is_dir(), "{} is missing\nhint: images/lab/nic-roms.sh makes it", folder.display());
     Ok(folder)
 }
 
 /// A system that somebody else has installed.
 pub(crate) fn own_system(arch: Arch) -> Result<PathBuf> {
-    newest(&cache()?.join("machine"), arch, "etc/hostname")
-        .context("hint: tests/system/machine.sh ARCH makes it")
+    newest("machine", arch, "etc/hostname").context("hint: tests/system/machine.sh ARCH makes it")
 }
 
 /// The chronyd that images/lab/chrony.sh has unpacked. Without it, the LAN has no time server.
 pub(crate) fn chronyd() -> Option<PathBuf> {
-    let file = cache().ok()?.join("chrony").join(std::env::consts::ARCH).join("chronyd");
+    let file = cache().join("chrony").join(std::env::consts::ARCH).join("chronyd");
     file.is_file().then_some(file)
-}
-
-fn newest(folder: &Path, arch: Arch, proof: &str) -> Result<PathBuf> {
-    let found = builds(folder, arch, proof).into_iter().next();
-    found.with_context(|| format!("no {arch} build in {}\nhint: scripts/parts.sh", folder.display()))
-}
-
-/// The finished builds `<arch>-<key>` in a folder of the cache, the newest first.
-fn builds(folder: &Path, arch: Arch, proof: &str) -> Vec<PathBuf> {
-    let prefix = format!("{arch}-");
-    let all = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut found: Vec<PathBuf> = all
-        .filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
-        .map(|entry| entry.path())
-        .filter(|path| path.join(proof).is_file())
-        .collect();
-    found.sort_by_key(|path| Reverse(path.metadata().and_then(|meta| meta.modified()).ok()));
-    found
 }
 
 fn text(path: &Path) -> String {

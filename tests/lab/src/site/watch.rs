@@ -1,9 +1,11 @@
 //! Waits for something in `muster status`, and prints a line whenever a machine's state changes.
 
 use super::Site;
-use super::status::{Answer, Machine};
-use crate::{clock_ms, poll, stop};
 use anyhow::{Result, bail};
+use netns::stop;
+use rig::provisioner::Provisioner;
+use rig::status::{Machine, Status};
+use rig::wait::{clock_ms, poll};
 use std::time::Duration;
 
 impl Site {
@@ -11,11 +13,20 @@ impl Site {
     pub(crate) fn watch(
         &mut self,
         limit: Duration,
-        mut done: impl FnMut(&Answer) -> Result<bool>,
+        mut done: impl FnMut(&Status) -> Result<bool>,
+    ) -> Result<()> {
+        self.watch_with(limit, |status, _| done(status))
+    }
+
+    /// The same for a caller that runs commands meanwhile.
+    pub(crate) fn watch_with(
+        &mut self,
+        limit: Duration,
+        mut done: impl FnMut(&Status, &Provisioner) -> Result<bool>,
     ) -> Result<()> {
         let ask = || {
             self.check_running()?;
-            match self.muster.status() {
+            match self.provisioner.try_status() {
                 Ok(answer) => self.last = answer,
                 Err(error) if stop::requested() => return Err(error),
                 // One lost answer does not matter.
@@ -25,7 +36,7 @@ impl Site {
                 }
             }
             self.show_changes();
-            done(&self.last)
+            done(&self.last, &self.provisioner)
         };
         if poll(limit, ask, |done| *done)? {
             return Ok(());
@@ -70,7 +81,7 @@ impl Site {
             let why = machine.reasons.join(", ");
             return format!("{name} is {}{}{why}", machine.doing(), if why.is_empty() { "" } else { ": " });
         }
-        let machine = self.machines.iter().find(|machine| machine.name() == name);
+        let machine = self.guests.iter().find(|machine| machine.name() == name);
         let last = machine.and_then(|machine| machine.console().lines().pop()).map(|line| line.text);
         format!("{name} was never heard of; its console last said `{}`", last.unwrap_or_default())
     }

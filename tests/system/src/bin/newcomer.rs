@@ -6,18 +6,15 @@
 //! Start it with `scripts/first-steps.sh`.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use serde_json::Value;
-use std::fs;
+use rig::cluster::Cluster;
+use rig::config::Config;
+use rig::container::Disk;
+use rig::{or_panic, programs};
 use std::io::{BufRead, BufReader};
-use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
 use std::sync::Arc;
 use std::thread;
-use system_tests::container::Container;
-use system_tests::lan::{Dhcp, Lan};
-use system_tests::machine::{Machine, folder_for_disks};
-use system_tests::programs::debian_machine;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clean-root.sh");
 const STEPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/newcomer.sh");
@@ -30,12 +27,20 @@ fn main() -> ExitCode {
         eprintln!("usage: newcomer SYSTEM FOLDER RELEASES");
         return ExitCode::from(2);
     };
-    let container = debian_machine().expect("tests/system/machine.sh makes it");
-    let (folder, lan) = (folder_for_disks(), Lan::build());
-    let _dhcp = Dhcp::start(&lan.host("router", Ipv4Addr::new(10, 77, 0, 2)), &folder.path().join("leases"));
-    let machines = machines(&lan, given, folder.path(), &container);
+    let dir = programs::temporary_dir();
+    // The README's commands bring their own `muster`.
+    let mut cluster = or_panic(Cluster::open(dir.path(), "/bin/false".as_ref()));
+    or_panic(cluster.lan.start_dhcp(&[]));
+    let mut config = or_panic(Config::read(&given.join("cluster.toml")));
+    config
+        .machines()
+        .retain(|machine| machine.get("install").is_some_and(|install| install.as_str() == Some("auto")));
+    for declared in config.declared() {
+        or_panic(cluster.add_container(&declared, Disk::Blank)).agent = given.join("muster-agent");
+    }
+    let cluster = Arc::new(cluster);
 
-    let provisioner = lan.provisioner();
+    let provisioner = cluster.lan.provisioner();
     let mut github = provisioner.command("python3");
     github.args(["-m", "http.server", "--bind", "127.0.0.1", "8000", "--directory"]).arg(releases);
     let mut github = github.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
@@ -45,10 +50,11 @@ fn main() -> ExitCode {
         let line = line.unwrap();
         println!("{line}");
         if line.contains(POWER_ON) {
-            for container in machines.iter().cloned() {
+            for at in 0..cluster.containers.len() {
+                let cluster = cluster.clone();
                 thread::spawn(move || {
-                    container.machine.netboot();
-                    container.power_on();
+                    cluster.containers[at].netboot();
+                    cluster.containers[at].power_on();
                 });
             }
         }
@@ -59,28 +65,6 @@ fn main() -> ExitCode {
     if done {
         return ExitCode::SUCCESS;
     }
-    for container in &machines {
-        eprint!("{}", container.machine.log("agent.log", 20));
-    }
+    cluster.containers.iter().for_each(|machine| eprint!("{}", machine.logs()));
     ExitCode::FAILURE
-}
-
-/// The machines of `cluster.toml` that are installed. They are off, and their disks are empty.
-fn machines(lan: &Lan, given: &Path, folder: &Path, system: &Path) -> Vec<Arc<Container>> {
-    let config: Value = toml::from_str(&fs::read_to_string(given.join("cluster.toml")).unwrap()).unwrap();
-    let declared =
-        config["machine"].as_array().unwrap().iter().filter(|machine| machine["install"] == "auto");
-    (1_u8..)
-        .zip(declared)
-        .map(|(n, machine)| {
-            let (name, mac) = (machine["name"].as_str().unwrap(), machine["mac"][0].as_str().unwrap());
-            let netns = lan.plug(name, mac.parse().unwrap());
-            // Its trust file comes with the boot image.
-            let machine = Machine::blank(n, folder.join(name), netns, Path::new("/dev/null"));
-            machine.set_hardware(mac, Some(&format!("MACHINE-{n}")));
-            let mut container = Container::new(machine, system);
-            container.agent = given.join("muster-agent");
-            Arc::new(container)
-        })
-        .collect()
 }

@@ -1,23 +1,34 @@
-//! Tests of the real programs, `muster` and `muster-agent`, on a virtual LAN.
+//! Scenarios for the real programs, `muster` and `muster-agent`, with machines in containers.
 //!
-//! Each test has its own LAN, provisioner and machines, so they can run at the same time, in one process or in several.
+//! Each has its own [`rig::cluster::Cluster`], so they can run at the same time, in one process or in several.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-use system_tests::{container as live, downloads, images, kept, lan, machine, node, programs, provisioner};
 
 /// Machines that keep their own system join and leave a cluster.
 mod adopt;
 /// Three servers become one k3s cluster and stay one.
 mod cluster;
-/// A container machine: a blank machine installs the node image, and starts it with its own systemd.
+/// A blank machine installs the node image, and starts it with its own systemd.
 mod container;
+/// All servers are lost, and the cluster is restored from a snapshot.
+mod disaster_recovery;
 /// A machine is installed while its provisioner is killed.
 mod install;
 /// What Muster does with real Kubernetes.
 mod kubernetes;
 /// A worker follows its DHCP lease.
 mod lease;
+/// OS updates and rollbacks.
+mod os_update;
 /// The Debian package.
 mod package;
-/// All servers are lost, and the cluster comes back from a snapshot.
-mod worst_day;
+
+/// Runs a future on this thread.
+fn block_on<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
+}
+
+/// The key with which a provisioner signs.
+fn online_key(provisioner: &rig::provisioner::Provisioner) -> muster_protocol::signed::OnlineKey {
+    let state = muster::store::state_dir::StateDir::new(provisioner.state(""));
+    muster::store::keys::read_online(&state, &provisioner.trust()).unwrap()
+}

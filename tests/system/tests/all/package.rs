@@ -1,7 +1,7 @@
 //! The Debian package is made and installed in a clean Debian, in a mount namespace of its own. `package.sh` has the checks.
 
-use crate::programs::{built, debian_machine, strip};
 use netns::{able, must};
+use rig::programs::{built, debian_machine, strip};
 use std::fs;
 use std::path::Path;
 use std::process::Command;

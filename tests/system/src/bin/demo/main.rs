@@ -1,17 +1,16 @@
 //! `make demo`: the seven machines of `examples/cluster.toml` become a cluster on this computer, in minutes. Then a server
 //! loses its disk under a web application, and the provisioner is switched off.
 
+/// What happens, and what a person reads.
+mod scenario;
 /// Prints the machines' states.
 mod screen;
 /// The operator's shell for `--hold`.
 mod shell;
-/// What happens, and what a person reads.
-mod story;
 
 use netns::stop;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::catch_unwind;
 use std::process::ExitCode;
-use system_tests::machine::folder_for_disks;
 
 const HELP: &str = "\
 Runs Muster's demo: a cluster of seven machines on this computer.
@@ -38,10 +37,6 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if !netns::able(&["dnsmasq", "ethtool", "losetup", "mke2fs", "e2fsck", "ssh", "ssh-keygen", "strip"]) {
-        eprintln!("hint: run `make demo` as root; it installs what is missing");
-        return ExitCode::FAILURE;
-    }
     if let Err(error) = stop::install() {
         eprintln!("demo: {error:#}");
         return ExitCode::FAILURE;
@@ -52,15 +47,14 @@ fn main() -> ExitCode {
             eprintln!("\nThe demo failed: {}", fault.payload_as_str().unwrap_or("for an unknown reason"));
         }
     }));
-    let folder = folder_for_disks();
-    let told = catch_unwind(AssertUnwindSafe(|| story::tell(folder.path(), hold)));
-    if told.is_ok() {
-        return ExitCode::SUCCESS;
+    match catch_unwind(|| scenario::run(hold)) {
+        Ok(Some(())) => return ExitCode::SUCCESS,
+        Ok(None) => eprintln!("hint: run `make demo` as root; it installs what is missing"),
+        Err(_) => {}
     }
     if stop::requested() {
         eprintln!("\nStopped. All machines are off.");
         return ExitCode::from(130);
     }
-    eprintln!("Until the next run, all logs are in {}", folder.keep().display());
     ExitCode::FAILURE
 }

@@ -1,44 +1,33 @@
 //! `--hold`: writes a script that opens the operator's shell in the virtual LAN, and waits for Ctrl-C.
 
 use netns::{Netns, stop};
-use std::fs;
+use rig::clients::kubectl;
+use rig::cluster::Cluster;
+use rig::lan::address;
+use rig::login::{quoted, write_script};
+use rig::{or_panic, programs};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
-use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::Path;
 use std::thread;
 use std::time::Duration;
-use system_tests::lan::address;
-use system_tests::programs;
-use system_tests::site::Site;
 
-pub(crate) fn hold(site: &Site) {
-    let (tools, enter) = (site.login.programs(), site.folder.join("shell"));
+pub(crate) fn hold(cluster: &Cluster) {
     // `muster adopt` finds the agent beside `muster`.
-    let muster = site.parts().join("muster");
+    let (muster, wrapper) = (cluster.dir.join("muster"), cluster.dir.join("muster.sh"));
     programs::strip("muster", &muster);
-    let port = forward_loopback(site.lan.provisioner());
+    programs::strip("muster-agent", &cluster.dir.join(format!("muster-agent-{}", programs::arch())));
+    let port = forward_loopback(cluster.lan.provisioner());
     let with_port = format!("case \"$*\" in ui*--port*) ;; ui*) set -- \"$@\" --port {port} ;; esac");
-    script(&tools.join("muster"), &format!("{with_port}\nexec {} \"$@\"", quoted(&muster)));
-    match site.kubectl_program() {
-        Some(kubectl) => symlink(kubectl, tools.join("kubectl")).expect("the folder is ours"),
-        None => script(&tools.join("kubectl"), &format!("exec ssh root@{} k3s kubectl \"$@\"", address(1))),
-    }
-    let operator = site.provisioner.command("env");
-    let variables = operator
-        .get_envs()
-        .filter_map(|(name, value)| Some(format!(" {}={}", name.display(), quoted(value?))));
-    // Without the user's own start-up files, which may set KUBECONFIG or PATH.
-    script(
-        &enter,
-        &format!(
-            "[ $# -gt 0 ] || set -- env 'PS1=demo# ' bash --norc\nexec ip netns exec {} env{} PATH={}:\"$PATH\" \"$@\"",
-            site.lan.provisioner().name(),
-            variables.collect::<String>(),
-            quoted(&tools)
-        ),
-    );
+    or_panic(write_script(&wrapper, &format!("{with_port}\nexec {} \"$@\"", quoted(&muster))));
+    or_panic(cluster.provisioner.use_program(&wrapper));
+    let kubectl = kubectl::program().map_or_else(|| format!("ssh {} k3s kubectl", address(1)), quoted);
+    or_panic(write_script(
+        &cluster.provisioner.programs().join("kubectl"),
+        &format!("exec {kubectl} \"$@\""),
+    ));
+    let enter = or_panic(cluster.provisioner.write_entrance(std::iter::empty()));
 
-    let (name, _, address) = site.kept.last().expect("the example has adopted machines");
+    let adopted = cluster.kept().last().expect("the example has adopted machines");
+    let (name, address) = (&adopted.name, address(adopted.n));
     println!(
         "\nThe cluster keeps running until Ctrl-C. For a shell in its LAN, run this as root in another terminal:\n"
     );
@@ -47,18 +36,6 @@ pub(crate) fn hold(site: &Site) {
     println!("`muster node remove {name} --wait` and then `muster adopt {name} --ssh admin@{address}`.");
     while stop::pause(Duration::from_secs(3600)).is_ok() {}
     stop::forget();
-}
-
-fn script(file: &Path, text: &str) {
-    fs::write(file, format!("#!/bin/sh\n{text}\n")).expect("the folder is ours");
-    fs::set_permissions(file, PermissionsExt::from_mode(0o755)).expect("the file is ours");
-}
-
-/// One word for the shell.
-fn quoted(text: impl AsRef<Path>) -> String {
-    let text = text.as_ref().to_string_lossy();
-    let is_plain = text.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-:".contains(letter));
-    if is_plain { text.into_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Passes a free port of this host's loopback on to the same port in the LAN, so that a browser reaches `muster ui`.

@@ -2,13 +2,14 @@
 //! must be the same each time.
 
 use super::{assert_same, lay_out, system};
-use crate::lan::Lan;
-use crate::machine::Machine;
-use crate::programs::strip;
 use muster_protocol::ids::ClusterId;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::signed::Trust;
 use muster_protocol::wire;
+use rig::config::Config;
+use rig::container::{Container, Disk};
+use rig::lan::Lan;
+use rig::programs::strip;
 use std::fs;
 use std::path::Path;
 
@@ -25,8 +26,9 @@ fn after_a_kill_at_any_step_the_same_command_ends_in_the_same_state() {
     let folder = tempfile::tempdir_in("/dev/shm").unwrap();
     let agent = folder.path().join("muster-agent");
     strip("muster-agent", &agent);
-    let lan = Lan::build();
-    let machine = Machine::new(4, folder.path().join("machine"), lan.machine(4));
+    let lan = Lan::new(folder.path()).unwrap();
+    let machine =
+        Container::new(&lan, folder.path(), &Config::new(0, 1).declared()[0], 4, Disk::Seeded).unwrap();
     empty(&machine);
     let run = |verb: &str, killed_at: Option<(&str, usize)>| run(&machine, &agent, verb, killed_at);
 
@@ -71,14 +73,14 @@ fn after_a_kill_at_any_step_the_same_command_ends_in_the_same_state() {
 }
 
 /// Makes the machine's files again, as they are before `adopt`.
-fn empty(machine: &Machine) {
-    fs::remove_dir_all(&machine.folder).unwrap();
+fn empty(machine: &Container) {
+    fs::remove_dir_all(&machine.dir).unwrap();
     lay_out(machine);
     machine.put("trust", &wire::encode(&trust()));
 }
 
 /// Runs a command of the agent, and returns whether it succeeded.
-fn run(machine: &Machine, agent: &Path, verb: &str, killed_at: Option<(&str, usize)>) -> bool {
+fn run(machine: &Container, agent: &Path, verb: &str, killed_at: Option<(&str, usize)>) -> bool {
     let mut command = match killed_at {
         Some((call, at)) => {
             let mut strace = machine.command("strace");
@@ -88,7 +90,7 @@ fn run(machine: &Machine, agent: &Path, verb: &str, killed_at: Option<(&str, usi
         }
         None => machine.command(agent),
     };
-    command.args([verb, "--yes", "--root"]).arg(&machine.folder);
+    command.args([verb, "--yes", "--root"]).arg(&machine.dir);
     if verb == "adopt" {
         command.arg("--trust").arg(machine.path("trust"));
     }

@@ -4,10 +4,8 @@
 mod booted;
 /// `muster-agent adopt` and `leave` are killed at every step.
 mod cut;
-/// The cluster that it joins.
-mod site;
 
-use crate::machine::Machine;
+use rig::container::Container;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -17,7 +15,7 @@ use std::path::{Path, PathBuf};
 const SYSTEM: [&str; 6] = ["bin", "etc", "opt", "run", "usr", "var"];
 
 /// Gives a machine a system that can be adopted. Its `systemctl` does nothing.
-fn lay_out(machine: &Machine) {
+fn lay_out(machine: &Container) {
     machine.put("etc/os-release", b"ID=ubuntu\nVERSION_ID=\"24.04\"\nPRETTY_NAME=\"Ubuntu 24.04.3 LTS\"\n");
     machine.put("etc/hosts", b"127.0.0.1 localhost\n127.0.1.1 spark");
     machine.put("usr/bin/ctr", b"Docker's");
@@ -40,7 +38,7 @@ fn lay_out(machine: &Machine) {
 }
 
 /// Every path of the system, with its mode, its owner, and its contents or target.
-fn system(machine: &Machine) -> BTreeMap<PathBuf, (u32, u32, Vec<u8>)> {
+fn system(machine: &Container) -> BTreeMap<PathBuf, (u32, u32, Vec<u8>)> {
     fn add(root: &Path, path: &Path, found: &mut BTreeMap<PathBuf, (u32, u32, Vec<u8>)>) {
         let facts = path.symlink_metadata().unwrap();
         let content = if facts.is_symlink() {
@@ -54,7 +52,7 @@ fn system(machine: &Machine) -> BTreeMap<PathBuf, (u32, u32, Vec<u8>)> {
         }
     }
     let mut found = BTreeMap::new();
-    SYSTEM.iter().for_each(|part| add(&machine.folder, &machine.path(part), &mut found));
+    SYSTEM.iter().for_each(|part| add(&machine.dir, &machine.path(part), &mut found));
     found
 }
 

@@ -1,20 +1,20 @@
 //! Asks all nodes on the LAN, as an operator's laptop does when there is no provisioner.
 
-use crate::lan::PROVISIONER;
-use crate::machine::name;
-use crate::node::key;
-use muster_protocol::ids::{Digest, NodeName, Word};
+use muster_protocol::ids::{Digest, Word};
 use muster_protocol::keys::SecretKey;
 use muster_protocol::lan::{MAX_PACKET, PORT, Packet, Question};
 use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust};
 use muster_protocol::wire;
 use netns::Netns;
+use rig::config::name;
+use rig::container::seeded::key;
+use rig::lan::PROVISIONER;
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The answers to one broadcast within two seconds.
-pub(crate) fn ask(from: &Netns, trust: Trust, operator: SecretKey) -> BTreeMap<NodeName, Word> {
+pub(crate) fn ask(from: &Netns, trust: Trust, operator: SecretKey) -> BTreeMap<String, Word> {
     let asked = from.run(move || {
         let socket = UdpSocket::bind((PROVISIONER, 0)).unwrap();
         socket.set_broadcast(true).unwrap();
@@ -38,14 +38,14 @@ pub(crate) fn ask(from: &Netns, trust: Trust, operator: SecretKey) -> BTreeMap<N
             let Packet::Answer { node, brief } = wire::decode(&buffer[..length]).unwrap() else {
                 panic!("an answer")
             };
-            let key = (1..=9).find(|n| name(*n) == node).map(key).unwrap().public();
+            let key = (1..=9).find(|n| name(*n) == node.as_str()).map(key).unwrap().public();
             let brief =
                 brief.verify(SignedBy::Key(trust.cluster, &key), &Recipient::default()).unwrap().into_inner();
             assert_eq!(brief.nonce, nonce);
             for part in ["k3s: stand-in", "kata: stand-in"] {
                 assert!(brief.stand_ins.iter().any(|told| told == part), "{:?}", brief.stand_ins);
             }
-            answered.insert(node, brief.state);
+            answered.insert(node.to_string(), brief.state);
         }
         answered
     });

@@ -1,107 +1,126 @@
 //! Tests how a person recovers the cluster after two of three servers are lost: with two commands, on the third.
 
-use super::Lab;
-use crate::machine::name;
-use crate::programs;
-use crate::provisioner::CLUSTER;
+use super::{Watched, gate_record};
 use muster_protocol::etcd::GateRecord;
+use netns::must;
+use rig::config::CLUSTER;
+use rig::config::name;
+use rig::container::Container;
+use rig::programs;
 use std::fs;
+use std::process::Command;
 
 const KEPT: &str = "example.com/kept";
 const RECOVERED: [&str; 5] = ["cluster", "recovered", "mini-pc-1", "--confirm", CLUSTER];
 
 #[test]
 fn a_cluster_that_lost_its_quorum_goes_on_with_one_server() {
-    let Some(mut lab) = Lab::new('q', 3) else { return };
-    (1..=3).for_each(|n| lab.power_on(n));
-    lab.wait("three voters", Lab::three_voters);
-    lab.wait("the lock is free", |lab| lab.provisioner.lock().is_none());
-    keep_a_value(&lab);
-    let told = lab.machine(1).cannot_recover(&["--confirm", CLUSTER]);
+    let Some(cluster) = Watched::new(3, 0) else { return };
+    (1..=3).for_each(|n| cluster.machine(n).power_on());
+    cluster.wait("three voters", || cluster.etcd.three_voters());
+    cluster.wait("the lock is free", || cluster.provisioner.lock().is_none());
+    keep_a_value(&cluster);
+    let told = cannot_recover(cluster.machine(1), &["--confirm", CLUSTER]);
     assert!(told.contains("the cluster has a quorum"), "{told}");
 
-    [2, 3].iter().for_each(|n| lab.power_off(*n));
-    lab.wait("the quorum is lost", |lab| {
-        lab.own(1).is_some_and(|own| own.members.is_err() && own.leader.is_none())
+    [2, 3].iter().for_each(|n| cluster.machine(*n).power_off());
+    cluster.wait("the quorum is lost", || {
+        cluster.etcd.own(1).is_some_and(|own| own.members.is_err() && own.leader.is_none())
     });
-    let told = lab.machine(1).cannot_recover(&["--confirm", "other"]);
+    let told = cannot_recover(cluster.machine(1), &["--confirm", "other"]);
     assert!(told.contains("not confirmed") && told.contains("hint: "), "{told}");
-    the_power_fails_during_the_recovery(&mut lab);
-    lab.machine(1).recover(&["--confirm", CLUSTER]);
-    lab.wait("the first server is the only one", |lab| lab.voters(&[1]));
-    lab.wait("the provisioner knows", |lab| lab.provisioner.try_run(&RECOVERED));
-    assert!(has_value(&lab), "what was acknowledged is still there");
+    the_power_fails_during_the_recovery(&cluster);
+    must(&mut recovery(cluster.machine(1), &["--confirm", CLUSTER]));
+    cluster.wait("the first server is the only one", || cluster.etcd.voters(&[1]));
+    cluster.wait("the provisioner knows", || cluster.provisioner.succeeds(&RECOVERED));
+    assert!(has_value(&cluster), "what was acknowledged is still there");
 
     // Together they had a quorum of the old cluster.
-    let starts = [2, 3].map(|n| lab.starts(n));
-    [2, 3].iter().for_each(|n| lab.power_on(*n));
-    lab.wait("both are refused", |lab| [2, 3].iter().all(|n| lab.says(*n, "was removed from the cluster")));
-    assert_eq!([2, 3].map(|n| lab.starts(n)), starts, "k3s never starts with the old data");
-    comes_back(&mut lab, 2);
-    lab.wait("the third has joined with an empty database", Lab::three_voters);
-    assert!(has_value(&lab));
+    let starts = [2, 3].map(|n| cluster.machine(n).starts());
+    [2, 3].iter().for_each(|n| cluster.machine(*n).power_on());
+    cluster.wait("both are refused", || {
+        [2, 3].iter().all(|n| cluster.machine(*n).says("was removed from the cluster"))
+    });
+    assert_eq!([2, 3].map(|n| cluster.machine(n).starts()), starts, "k3s never starts with the old data");
+    comes_back(&cluster, 2);
+    cluster.wait("the third has joined with an empty database", || cluster.etcd.three_voters());
+    assert!(has_value(&cluster));
 }
 
 /// The snapshot makes another cluster with the same CA.
 #[test]
 fn a_damaged_database_is_replaced_by_a_snapshot() {
-    let Some(mut lab) = Lab::new('s', 1) else { return };
+    let Some(cluster) = Watched::new(1, 0) else { return };
     let etcdutl = programs::etcd().unwrap().with_file_name("etcdutl");
     if !etcdutl.exists() {
         return eprintln!("SKIP: needs etcdutl beside etcd");
     }
-    lab.power_on(1);
-    lab.wait("the cluster is made", |lab| lab.voters(&[1]) && lab.provisioner.lock().is_none());
-    keep_a_value(&lab);
-    let before = lab.own(1).unwrap().identity;
-    let snapshot = lab.machine(1).take_snapshot();
-    lab.power_off(1);
-    lab.machine(1).put("var/lib/rancher/k3s/server/db/etcd/member/snap/db", b"damaged");
-    fs::copy(etcdutl, lab.machine(1).path("var/lib/muster/k3s/current/etcdutl")).unwrap();
+    cluster.machine(1).power_on();
+    cluster.wait("the cluster is made", || cluster.etcd.voters(&[1]) && cluster.provisioner.lock().is_none());
+    keep_a_value(&cluster);
+    let before = cluster.etcd.own(1).unwrap().identity;
+    let snapshot = cluster.machine(1).take_snapshot();
+    cluster.machine(1).power_off();
+    cluster.machine(1).put("var/lib/rancher/k3s/server/db/etcd/member/snap/db", b"damaged");
     // The snapshot is a local file, although k3s also uploads snapshots.
-    lab.machine(1).put("etc/rancher/k3s/config.yaml.d/s3.yaml", b"etcd-s3: true\n");
-    let starts = lab.starts(1);
-    lab.power_on(1);
-    lab.wait("k3s fails", |lab| lab.starts(1) > starts);
-    lab.machine(1).recover(&["--snapshot", &snapshot, "--confirm", CLUSTER]);
-    lab.wait("it is the only server again", |lab| lab.voters(&[1]));
-    assert_ne!(lab.own(1).unwrap().identity, before);
-    lab.wait("the provisioner knows", |lab| lab.provisioner.try_run(&RECOVERED));
-    assert!(has_value(&lab));
-    lab.wait("it is ready", |lab| lab.is_ready(1));
+    cluster.machine(1).put("etc/rancher/k3s/config.yaml.d/s3.yaml", b"etcd-s3: true\n");
+    let starts = cluster.machine(1).starts();
+    cluster.machine(1).power_on();
+    cluster.wait("k3s fails", || cluster.machine(1).starts() > starts);
+    must(&mut recovery(cluster.machine(1), &["--snapshot", &snapshot, "--confirm", CLUSTER]));
+    cluster.wait("it is the only server again", || cluster.etcd.voters(&[1]));
+    assert_ne!(cluster.etcd.own(1).unwrap().identity, before);
+    cluster.wait("the provisioner knows", || cluster.provisioner.succeeds(&RECOVERED));
+    assert!(has_value(&cluster));
+    cluster.wait("it is ready", || cluster.machine(1).is_ready());
 }
 
 /// The gate refuses k3s until the same command has ended.
-fn the_power_fails_during_the_recovery(lab: &mut Lab) {
-    let mut command = lab.machine(1).recovery(&["--confirm", CLUSTER]);
-    lab.machine(1).start(&mut command);
-    lab.wait("k3s resets its database", |lab| {
-        matches!(lab.machine(1).kept().record, GateRecord::Joining { .. })
+fn the_power_fails_during_the_recovery(cluster: &Watched) {
+    let mut command = recovery(cluster.machine(1), &["--confirm", CLUSTER]);
+    cluster.machine(1).start(&mut command);
+    cluster.wait("k3s resets its database", || {
+        matches!(gate_record(cluster.machine(1)), GateRecord::Joining { .. })
     });
-    lab.power_off(1);
-    let starts = lab.starts(1);
-    lab.power_on(1);
-    lab.wait("the gate refuses", |lab| lab.says(1, "`muster-agent recover` has begun"));
-    assert_eq!(lab.starts(1), starts);
+    cluster.machine(1).power_off();
+    let starts = cluster.machine(1).starts();
+    cluster.machine(1).power_on();
+    cluster.wait("the gate refuses", || cluster.machine(1).says("`muster-agent recover` has begun"));
+    assert_eq!(cluster.machine(1).starts(), starts);
 }
 
-fn comes_back(lab: &mut Lab, n: u8) {
-    let ask = ["node", "reinstall", &name(n).to_string(), "--yes"];
-    lab.wait("it is to be replaced", |lab| lab.provisioner.try_run(&ask));
-    lab.wait("it is to restart", |lab| lab.machine(n).wants_restart());
-    assert!(lab.nodes.get_mut(&n).unwrap().restart(&lab.provisioner), "it is installed anew");
-    lab.wait("it is a voter", |lab| lab.carry_on(&[1, n]) && lab.listed(1, n).is_some());
+/// `muster-agent recover`, which looks for a quorum for seconds, not for minutes.
+fn recovery(server: &Container, options: &[&str]) -> Command {
+    fs::copy(programs::built("examples/recover-soon"), server.path("run/muster/bin/recover-soon")).unwrap();
+    let mut command = server.inside("/run/muster/bin/recover-soon");
+    command.arg("recover").args(options);
+    command
 }
 
-fn keep_a_value(lab: &Lab) {
+/// Runs the real command, which must refuse at once. Returns its message.
+fn cannot_recover(server: &Container, options: &[&str]) -> String {
+    let done = server.inside("/run/muster/bin/muster-agent").arg("recover").args(options).output().unwrap();
+    assert!(!done.status.success(), "it has recovered");
+    String::from_utf8_lossy(&done.stderr).into_owned()
+}
+
+fn comes_back(cluster: &Watched, n: u8) {
+    let ask = ["node", "reinstall", &name(n), "--yes"];
+    cluster.wait("it is to be replaced", || cluster.provisioner.succeeds(&ask));
+    cluster.wait("it is to restart", || cluster.machine(n).went_off());
+    assert!(cluster.machine(n).restart(&cluster.provisioner), "it is installed anew");
+    cluster.wait("it is a voter", || cluster.etcd.carry_on(&[1, n]) && cluster.etcd.listed(1, n).is_some());
+}
+
+fn keep_a_value(cluster: &Watched) {
     let label = format!("{KEPT}=yes");
-    lab.wait("a value is acknowledged", |lab| {
-        lab.machine(1).kubectl(&["label", "node", "mini-pc-1", &label, "--overwrite"]).is_some()
+    cluster.wait("a value is acknowledged", || {
+        cluster.machine(1).kubectl(&["label", "node", "mini-pc-1", &label, "--overwrite"]).is_some()
     });
-    assert!(has_value(lab));
+    assert!(has_value(cluster));
 }
 
-fn has_value(lab: &Lab) -> bool {
-    let node = lab.machine(1).kubectl(&["get", "node", "mini-pc-1", "-o", "json"]);
+fn has_value(cluster: &Watched) -> bool {
+    let node = cluster.machine(1).kubectl(&["get", "node", "mini-pc-1", "-o", "json"]);
     node.is_some_and(|node| node.contains(KEPT))
 }

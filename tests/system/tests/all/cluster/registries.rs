@@ -3,11 +3,11 @@
 //! Registry and containerd are Debian's. k3s makes containerd's configuration from `registries.yaml`; there is no real
 //! k3s here, so [`containerd_config`] does it, in the form of k3s's pkg/agent/containerd/config.go.
 
-use super::Lab;
-use crate::lan::address;
-use crate::machine::Machine;
-use crate::programs;
+use super::Watched;
 use muster_protocol::ids::Digest;
+use rig::container::Container;
+use rig::lan::address;
+use rig::programs;
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -25,26 +25,32 @@ const BOOTED: &str = "containerd successfully booted";
 #[test]
 fn containerd_pulls_with_the_login_that_an_operator_entered() {
     let Some(programs) = programs::containerd().filter(|_| netns::able(&["curl", "grep"])) else { return };
-    let Some(mut lab) = Lab::new('p', 1) else { return };
+    let Some(cluster) = Watched::new(1, 0) else { return };
     let host = format!("{}:5000", address(1));
-    lab.power_on(1);
-    lab.wait("it is ready", |lab| lab.is_ready(1));
+    cluster.machine(1).power_on();
+    cluster.wait("it is ready", || cluster.machine(1).is_ready());
 
-    let section =
-        format!("[registries.\"{host}\"]\nmirrors = [\"http://{host}\"]\nusername = \"robot\"\n[kata]");
-    lab.provisioner.edit("[kata]", &section);
-    lab.provisioner.must(&["apply", "--yes"]);
-    assert!(lab.provisioner.must(&["status"]).contains(&format!("no password for {host}")));
-    lab.provisioner.type_in(&["registry", "login", &host], &format!("{PASSWORD}\n"));
-    lab.wait("the login is there, and waits for k3s's next start", |lab| {
-        lab.says(1, "when k3s next starts") && lab.machine(1).root().exists("/var/lib/muster/logins")
+    let mirror = format!("http://{host}");
+    let registry = toml::toml! {
+        mirrors = [mirror]
+        username = "robot"
+    };
+    cluster.provisioner.edit(|config| config.set("registries", &host, registry));
+    cluster.provisioner.must(&["apply", "--yes"]);
+    assert!(cluster.provisioner.must(&["status"]).contains(&format!("no password for {host}")));
+    let typed = rig::child::input(&format!("{PASSWORD}\n"));
+    netns::must(cluster.provisioner.muster(&["registry", "login", &host]).stdin(typed));
+    cluster.wait("the login is there, and waits for k3s's next start", || {
+        cluster.machine(1).says("when k3s next starts")
+            && cluster.machine(1).path("var/lib/muster/logins").exists()
     });
-    lab.power_off(1);
-    lab.power_on(1);
-    lab.wait("it is ready again, and has nothing to say", |lab| {
-        lab.status(1).is_some_and(|status| status.reasons.is_empty()) && lab.is_ready(1)
+    cluster.machine(1).power_off();
+    cluster.machine(1).power_on();
+    cluster.wait("it is ready again, and has nothing to say", || {
+        cluster.machine(1).status().is_some_and(|status| status.reasons.is_empty())
+            && cluster.machine(1).is_ready()
     });
-    let machine = lab.machine(1);
+    let machine = cluster.machine(1);
     assert_eq!(fs::metadata(machine.path(REGISTRIES)).unwrap().permissions().mode() & 0o777, 0o600);
 
     let registry = machine.path("registry");
@@ -56,11 +62,12 @@ fn containerd_pulls_with_the_login_that_an_operator_entered() {
     // Its mounts end with it.
     containerd.args(["--mount", "--propagation", "private"]).arg(programs.join("containerd"));
     machine.start(containerd.arg("--config").arg(config.join("config.toml")));
-    lab.wait("registry and containerd run", |lab| {
-        lab.machine(1).count("agent.log", BOOTED) > 0 && lab.machine(1).count("agent.log", "listening on") > 0
+    cluster.wait("registry and containerd run", || {
+        cluster.machine(1).count("agent.log", BOOTED) > 0
+            && cluster.machine(1).count("agent.log", "listening on") > 0
     });
 
-    let machine = lab.machine(1);
+    let machine = cluster.machine(1);
     let mut anybody = machine.command("curl");
     let anybody =
         anybody.args(["-s", "-o", "/dev/null", "-w", "%{http_code}"]).arg(format!("http://{host}/v2/"));
@@ -69,7 +76,7 @@ fn containerd_pulls_with_the_login_that_an_operator_entered() {
     assert!(pulled.contains("grpc-status: 0"), "{pulled}");
 
     let mut found = machine.command("grep");
-    let found = found.args(["-rlF", "--devices=skip", PASSWORD]).arg(lab.folder()).output().unwrap();
+    let found = found.args(["-rlF", "--devices=skip", PASSWORD]).arg(&cluster.dir).output().unwrap();
     let found = String::from_utf8(found.stdout).unwrap();
     let mut found: Vec<&str> = found.lines().collect();
     found.sort_unstable();
@@ -111,7 +118,7 @@ fn containerd_config(registries: &str, folder: &Path) {
 }
 
 /// Starts a registry with one small image, as if somebody had pushed it.
-fn serve_image(machine: &Machine, programs: &Path, folder: &Path, host: &str) {
+fn serve_image(machine: &Container, programs: &Path, folder: &Path, host: &str) {
     let put = |path: String, bytes: &[u8]| {
         let path = folder.join("docker/registry/v2").join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -159,7 +166,7 @@ fn serve_image(machine: &Machine, programs: &Path, folder: &Path, host: &str) {
 }
 
 /// Asks containerd as the kubelet does. Returns headers, trailers and complaints.
-fn pull(machine: &Machine, socket: &Path, image: &str) -> String {
+fn pull(machine: &Container, socket: &Path, image: &str) -> String {
     // Protocol buffers: the first field of the request has the image, whose first field is its name.
     let field = |bytes: &[u8]| [&[0x0a, u8::try_from(bytes.len()).unwrap()], bytes].concat();
     let request = field(&field(image.as_bytes()));

@@ -1,110 +1,119 @@
 //! Replaces servers and a worker with one command each, while a client writes through the other servers.
 
-use super::Lab;
-use super::writer::Writer;
-use crate::machine::name;
+use super::Watched;
+use rig::clients::writer::Writer;
+use rig::config::name;
+use rig::lan::address;
 
 #[test]
 fn a_server_is_replaced_running_failed_and_as_the_leader() {
-    let Some(mut lab) = Lab::new('d', 4) else { return };
-    (1..=4).for_each(|n| lab.power_on(n));
-    lab.wait("all four are ready", |lab| (1..=4).all(|n| lab.is_ready(n)));
-    lab.wait("the lock is free", |lab| lab.provisioner.lock().is_none());
-    a_replacement_that_would_cost_the_quorum_is_refused(&mut lab);
+    let Some(cluster) = Watched::new(3, 1) else { return };
+    cluster.power_on();
+    cluster.wait("all four are ready", || (1..=4).all(|n| cluster.machine(n).is_ready()));
+    cluster.wait("the lock is free", || cluster.provisioner.lock().is_none());
+    a_replacement_that_would_cost_the_quorum_is_refused(&cluster);
 
-    let leader = leader(&lab);
-    replace_alive(&mut lab, "alive", leader);
-    let follower = (1..=3).find(|n| *n != self::leader(&lab)).unwrap();
-    replace_dead(&mut lab, "dead-follower", follower);
-    let leader = self::leader(&lab);
-    replace_dead(&mut lab, "dead-leader", leader);
-    a_worker_is_installed_anew(&mut lab);
-    lab.nothing_went_wrong();
+    let leader = leader(&cluster);
+    replace_alive(&cluster, "alive", leader);
+    let follower = (1..=3).find(|n| *n != self::leader(&cluster)).unwrap();
+    replace_dead(&cluster, "dead-follower", follower);
+    let leader = self::leader(&cluster);
+    replace_dead(&cluster, "dead-leader", leader);
+    a_worker_is_installed_anew(&cluster);
+    cluster.nothing_went_wrong();
 }
 
-fn leader(lab: &Lab) -> u8 {
-    let is_leader = |n: &u8| lab.own(*n).is_some_and(|own| own.leader == Some(own.member_id));
-    lab.wait("there is a leader", |_| (1..=3).any(|n| is_leader(&n)));
+fn leader(cluster: &Watched) -> u8 {
+    let is_leader = |n: &u8| cluster.etcd.own(*n).is_some_and(|own| own.leader == Some(own.member_id));
+    cluster.wait("there is a leader", || (1..=3).any(|n| is_leader(&n)));
     (1..=3).find(is_leader).unwrap()
 }
 
 /// One of three is off: no other one may leave.
-fn a_replacement_that_would_cost_the_quorum_is_refused(lab: &mut Lab) {
-    lab.power_off(3);
-    lab.wait("two are left", |lab| lab.carry_on(&[1, 2]));
-    lab.wait("another one is refused", |lab| {
+fn a_replacement_that_would_cost_the_quorum_is_refused(cluster: &Watched) {
+    cluster.machine(3).power_off();
+    cluster.wait("two are left", || cluster.etcd.carry_on(&[1, 2]));
+    cluster.wait("another one is refused", || {
         // Without `--yes` it only says what would happen.
-        let told = lab.provisioner.refused(&["node", "reinstall", "mini-pc-2"]);
+        let told = cluster.provisioner.refused(&["node", "reinstall", "mini-pc-2"]);
         told.contains("1 of 3 etcd voters would be healthy") && told.contains("hint: ")
     });
-    lab.power_on(3);
-    lab.wait("three voters again", Lab::three_voters);
+    cluster.machine(3).power_on();
+    cluster.wait("three voters again", || cluster.etcd.three_voters());
 }
 
 /// The server runs. Its pods are evicted, it gives up etcd's leadership, and it restarts into the installer.
-fn replace_alive(lab: &mut Lab, title: &'static str, n: u8) {
+fn replace_alive(cluster: &Watched, title: &'static str, n: u8) {
     let others = others(n);
-    let writer = Writer::start(lab, title, &others);
-    order(lab, n);
-    let told = lab.provisioner.refused(&["node", "reinstall", name(others[0]).as_str(), "--yes"]);
+    let writer = Writer::start(cluster, &[others[0], others[1]].map(address)).unwrap();
+    order(cluster, n);
+    let told = cluster.provisioner.refused(&["node", "reinstall", &name(others[0]), "--yes"]);
     assert!(told.contains("in the middle of a change"), "{told}");
-    lab.wait("it is to restart", |lab| lab.machine(n).wants_restart());
-    assert!(lab.own(n).is_none(), "its etcd has ended");
-    assert!(lab.listed(others[0], n).is_none() && lab.listed(others[1], n).is_none(), "and left the list");
-    assert!(lab.nodes.get_mut(&n).unwrap().restart(&lab.provisioner), "it is installed anew");
-    joins_again(lab, n);
-    end(lab, writer, title);
+    cluster.wait("it is to restart", || cluster.machine(n).went_off());
+    assert!(cluster.etcd.own(n).is_none(), "its etcd has ended");
+    assert!(
+        cluster.etcd.listed(others[0], n).is_none() && cluster.etcd.listed(others[1], n).is_none(),
+        "and left the list"
+    );
+    assert!(cluster.machine(n).restart(&cluster.provisioner), "it is installed anew");
+    joins_again(cluster, n);
+    end(cluster, writer, title);
 }
 
 /// The server's disk has failed, and it gets a new one.
-fn replace_dead(lab: &mut Lab, title: &'static str, n: u8) {
+fn replace_dead(cluster: &Watched, title: &'static str, n: u8) {
     let others = others(n);
-    let writer = Writer::start(lab, title, &others);
-    lab.power_off(n);
-    lab.wait("the others have a leader", |lab| lab.carry_on(&others));
-    order(lab, n);
-    lab.wait("it has left the cluster", |lab| {
-        lab.provisioner.change(n).is_some_and(|(_, phase)| phase == "restart")
-    });
-    lab.note(&lab.provisioner.must(&["status"]));
-    lab.nodes.get_mut(&n).unwrap().install_on_a_new_disk(&lab.provisioner);
-    lab.power_on(n);
-    joins_again(lab, n);
-    end(lab, writer, title);
+    let writer = Writer::start(cluster, &[others[0], others[1]].map(address)).unwrap();
+    cluster.machine(n).power_off();
+    cluster.wait("the others have a leader", || cluster.etcd.carry_on(&others));
+    order(cluster, n);
+    cluster
+        .wait("it has left the cluster", || cluster.change(n).is_some_and(|(_, phase)| phase == "restart"));
+    cluster.note(&cluster.provisioner.must(&["status"]));
+    cluster.machine(n).seed_new_disk(&cluster.provisioner);
+    cluster.machine(n).power_on();
+    joins_again(cluster, n);
+    end(cluster, writer, title);
 }
 
 fn others(n: u8) -> Vec<u8> {
     (1..=3).filter(|other| *other != n).collect()
 }
 
-fn order(lab: &Lab, n: u8) {
-    let ask = ["node", "reinstall", &name(n).to_string()];
+fn order(cluster: &Watched, n: u8) {
+    let ask = ["node", "reinstall", &name(n)];
     // The servers must have been connected for some seconds. Without `--yes` nothing happens.
-    lab.wait("it may be replaced", |lab| lab.provisioner.refused(&ask).contains("not confirmed"));
-    lab.note(&lab.provisioner.refused(&ask));
-    lab.wait("it is to be replaced", |lab| lab.provisioner.try_run(&[ask[0], ask[1], ask[2], "--yes"]));
+    cluster.wait("it may be replaced", || cluster.provisioner.refused(&ask).contains("not confirmed"));
+    cluster.note(&cluster.provisioner.refused(&ask));
+    cluster.wait("it is to be replaced", || cluster.provisioner.succeeds(&[ask[0], ask[1], ask[2], "--yes"]));
 }
 
-fn joins_again(lab: &Lab, n: u8) {
-    lab.wait("it is a voter again", Lab::three_voters);
-    lab.wait("the lock is free", |lab| lab.provisioner.lock().is_none());
-    lab.wait("all are ready", |lab| (1..=4).all(|n| lab.is_ready(n)));
-    assert_eq!(lab.starts(n), 1, "its k3s started once");
+fn joins_again(cluster: &Watched, n: u8) {
+    cluster.wait("it is a voter again", || cluster.etcd.three_voters());
+    cluster.wait("the lock is free", || cluster.provisioner.lock().is_none());
+    cluster.wait("all are ready", || (1..=4).all(|n| cluster.machine(n).is_ready()));
+    assert_eq!(cluster.machine(n).starts(), 1, "its k3s started once");
 }
 
-fn end(lab: &Lab, writer: Writer, title: &str) {
-    let written = writer.end(lab, &[1, 2, 3]);
-    lab.note(&format!("{title}: the longest time without a write was {:?}", written.longest));
+fn end(cluster: &Watched, writer: Writer, title: &str) {
+    let written = writer.end(&[1, 2, 3].map(address)).unwrap();
+    assert!(written.names.len() > 50, "only {} writes", written.names.len());
+    cluster.note(&format!("{title}: the longest time without a write was {:?}", written.longest_gap));
     // etcd chooses a new leader after five to ten seconds, and on a busy computer later. Without a quorum, nothing could be
     // written until the server is back.
-    assert!(written.longest.as_secs() < 40, "{title}: nothing could be written for {:?}", written.longest);
+    assert!(
+        written.longest_gap.as_secs() < 40,
+        "{title}: nothing could be written for {:?}",
+        written.longest_gap
+    );
 }
 
-fn a_worker_is_installed_anew(lab: &mut Lab) {
-    order(lab, 4);
-    lab.wait("the worker is to restart", |lab| lab.machine(4).wants_restart());
-    let node = lab.machine(1).kubectl(&["get", "node", name(4).as_str(), "-o", "name"]);
+fn a_worker_is_installed_anew(cluster: &Watched) {
+    order(cluster, 4);
+    cluster.wait("the worker is to restart", || cluster.machine(4).went_off());
+    let node = cluster.machine(1).kubectl(&["get", "node", &name(4), "-o", "name"]);
     assert_eq!(node, None, "its Node is deleted");
-    assert!(lab.nodes.get_mut(&4).unwrap().restart(&lab.provisioner), "it is installed anew");
-    lab.wait("the worker is ready again", |lab| lab.is_ready(4) && lab.provisioner.change(4).is_none());
+    assert!(cluster.machine(4).restart(&cluster.provisioner), "it is installed anew");
+    cluster
+        .wait("the worker is ready again", || cluster.machine(4).is_ready() && cluster.change(4).is_none());
 }

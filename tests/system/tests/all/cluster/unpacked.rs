@@ -1,6 +1,6 @@
 //! The power fails just after k3s has unpacked itself. A container loses no writes, so the test truncates the files.
 
-use super::Lab;
+use super::Watched;
 use std::fs;
 use std::path::Path;
 
@@ -8,23 +8,23 @@ const DATA: &str = "var/lib/rancher/k3s/data";
 
 #[test]
 fn k3s_starts_after_a_power_cut_that_truncated_what_it_had_unpacked() {
-    let Some(mut lab) = Lab::new('n', 1) else { return };
-    lab.power_on(1);
-    lab.wait("it is ready", |lab| lab.is_ready(1));
-    cut_power(&mut lab, &["k3s", "runc", ".sha256sums"]);
+    let Some(cluster) = Watched::new(1, 0) else { return };
+    cluster.machine(1).power_on();
+    cluster.wait("it is ready", || cluster.machine(1).is_ready());
+    cut_power(&cluster, &["k3s", "runc", ".sha256sums"]);
 
     // As in an upgrade: this version is not unpacked yet, and another command runs before k3s's unit does.
-    lab.machine(1).rename(DATA, &format!("{DATA}-before"));
-    lab.machine(1).kubectl(&["get", "nodes"]).unwrap();
-    cut_power(&mut lab, &["runc"]);
+    cluster.machine(1).rename(DATA, &format!("{DATA}-before"));
+    cluster.machine(1).kubectl(&["get", "nodes"]).unwrap();
+    cut_power(&cluster, &["runc"]);
 }
 
-fn cut_power(lab: &mut Lab, lost: &[&str]) {
-    lab.power_off(1);
-    truncate(&lab.machine(1).folder, lost);
-    lab.power_on(1);
-    lab.wait("it is ready again", |lab| lab.is_ready(1));
-    assert_eq!(lab.machine(1).said("exec format error"), 0);
+fn cut_power(cluster: &Watched, lost: &[&str]) {
+    cluster.machine(1).power_off();
+    truncate(&cluster.machine(1).dir, lost);
+    cluster.machine(1).power_on();
+    cluster.wait("it is ready again", || cluster.machine(1).is_ready());
+    assert_eq!(cluster.machine(1).said("exec format error"), 0);
 }
 
 /// Empties these files of the k3s that was unpacked last on the machine with this root.

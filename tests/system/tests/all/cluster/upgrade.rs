@@ -1,84 +1,96 @@
 //! Upgrades k3s on one server after the other, and then on the worker, while a client writes.
 
-use super::Lab;
-use super::writer::Writer;
-use crate::downloads;
-use crate::machine::name;
-use crate::programs;
+use super::{Watched, root};
 use muster_agent::node::k3s::hold;
+use rig::clients::writer::Writer;
+use rig::cluster::Mode;
+use rig::config::K3S as OLD;
+use rig::config::name;
+use rig::lan::address;
 
-const OLD: &str = "v1.36.3+k3s1";
 const NEW: &str = "v1.37.0+k3s1";
-const LABEL: &str = "labels = { zone = \"a\" }\n";
 
 #[test]
 fn an_upgrade_goes_from_node_to_node_and_stops_if_one_does_not_become_ready() {
-    let Some(mut lab) = Lab::new('e', 4) else { return };
-    (1..=4).for_each(|n| lab.power_on(n));
-    lab.wait("all four are ready", |lab| (1..=4).all(|n| lab.is_ready(n)));
-    lab.wait("the lock is free", |lab| lab.provisioner.lock().is_none());
-    let starts: Vec<usize> = (1..=4).map(|n| lab.starts(n)).collect();
+    let Some(cluster) = Watched::new(3, 1) else { return };
+    cluster.power_on();
+    cluster.wait("all four are ready", || (1..=4).all(|n| cluster.machine(n).is_ready()));
+    cluster.wait("the lock is free", || cluster.provisioner.lock().is_none());
+    let starts: Vec<usize> = (1..=4).map(|n| cluster.machine(n).starts()).collect();
 
-    lab.provisioner.edit("role = \"worker\"\n", &format!("role = \"worker\"\n{LABEL}"));
-    lab.provisioner.must(&["apply", "--yes"]);
-    lab.wait("the worker's Node has its new label", |lab| has_label(lab, "zone"));
-    lab.machine(1).kubectl(&["label", "node", name(4).as_str(), "mine=yes"]).unwrap();
+    cluster
+        .provisioner
+        .edit(|config| config.machine(&name(4)).extend(toml::toml! { labels = { zone = "a" } }));
+    cluster.provisioner.must(&["apply", "--yes"]);
+    cluster.wait("the worker's Node has its new label", || has_label(&cluster, "zone"));
+    cluster.machine(1).kubectl(&["label", "node", &name(4), "mine=yes"]).unwrap();
 
-    lab.provisioner.edit(OLD, NEW);
-    lab.provisioner.edit(LABEL, "");
-    let told = lab.provisioner.refused(&["apply", "--yes"]);
+    cluster.provisioner.edit(|config| config.set("k3s", "version", NEW));
+    cluster.provisioner.edit(|config| drop(config.machine(&name(4)).remove("labels")));
+    let told = cluster.provisioner.refused(&["apply", "--yes"]);
     assert!(told.contains(&format!("k3s {NEW} for x86_64 is not registered")), "{told}");
-    downloads::register_k3s(&lab.provisioner, &programs::etcd().unwrap(), &lab.folder().join("new-k3s"), NEW);
+    cluster.register_k3s(Mode::Seeded, NEW);
     // An edited file and a restart change nothing.
-    lab.provisioner.stop();
-    lab.provisioner.serve();
-    assert_eq!(lab.provisioner.json(&["status", "-o", "json"])["cluster"]["k3s"], OLD);
-    let plan = lab.provisioner.must(&["apply", "--plan"]);
+    cluster.provisioner.stop();
+    cluster.provisioner.serve();
+    assert_eq!(cluster.provisioner.status().cluster.k3s, OLD);
+    let plan = cluster.provisioner.must(&["apply", "--plan"]);
     assert!(plan.contains("k3s.version") && plan.contains(OLD) && plan.contains(NEW), "{plan}");
 
-    let writer = Writer::start(&lab, "upgrade", &[1, 2, 3]);
+    let servers = [1, 2, 3].map(address);
+    let writer = Writer::start(&cluster, &servers).unwrap();
     // So its gate refuses the new k3s.
-    hold::hold(&lab.machine(2).root()).unwrap();
-    lab.provisioner.must(&["apply", "--yes"]);
-    lab.wait("the second server does not come back", |lab| {
-        lab.provisioner.change(2) == Some(("upgrade".into(), "ready".into()))
-            && lab.provisioner.reasons(2).contains(&format!("k3s {NEW} was started on mini-pc-2, and "))
+    hold::hold(&root(cluster.machine(2))).unwrap();
+    cluster.provisioner.must(&["apply", "--yes"]);
+    cluster.wait("the second server does not come back", || {
+        cluster.change(2) == Some(("upgrade".into(), "ready".into()))
+            && cluster.reasons(2).contains(&format!("k3s {NEW} was started on mini-pc-2, and "))
     });
-    assert_eq!([1, 3, 4].map(|n| version(&lab, n)), [NEW, OLD, OLD].map(|text| Some(text.to_owned())));
-    lab.wait("the others carry on", |lab| lab.carry_on(&[1, 3]));
-    assert_eq!((lab.starts(3), lab.starts(4)), (starts[2], starts[3]), "nobody follows");
+    assert_eq!([1, 3, 4].map(|n| version(&cluster, n)), [NEW, OLD, OLD].map(|text| Some(text.to_owned())));
+    cluster.wait("the others carry on", || cluster.etcd.carry_on(&[1, 3]));
+    assert_eq!(
+        (cluster.machine(3).starts(), cluster.machine(4).starts()),
+        (starts[2], starts[3]),
+        "nobody follows"
+    );
 
-    hold::release(&lab.machine(2).root()).unwrap();
-    lab.wait("it goes on by itself", |lab| (1..=4).all(|n| version(lab, n).as_deref() == Some(NEW)));
-    lab.wait("all are ready, and nothing is under way", |lab| {
-        (1..=4).all(|n| lab.is_ready(n) && lab.provisioner.change(n).is_none())
+    hold::release(&root(cluster.machine(2))).unwrap();
+    cluster.wait("it goes on by itself", || (1..=4).all(|n| version(&cluster, n).as_deref() == Some(NEW)));
+    cluster.wait("all are ready, and nothing is under way", || {
+        (1..=4).all(|n| cluster.machine(n).is_ready() && cluster.change(n).is_none())
     });
-    lab.wait("only the label that is gone from the file is gone from the Node", |lab| {
-        has_label(lab, "mine") && !has_label(lab, "zone")
+    cluster.wait("only the label that is gone from the file is gone from the Node", || {
+        has_label(&cluster, "mine") && !has_label(&cluster, "zone")
     });
-    let written = writer.end(&lab, &[1, 2, 3]);
-    lab.note(&format!("upgrade: the longest time without a write was {:?}", written.longest));
-    let events = lab.provisioner.events();
+    let written = writer.end(&servers).unwrap();
+    assert!(written.names.len() > 50, "only {} writes", written.names.len());
+    cluster.note(&format!("upgrade: the longest time without a write was {:?}", written.longest_gap));
+    let events = cluster.provisioner.events();
     let upgraded = events.iter().filter_map(|event| event.split_once(" is upgraded to ")).map(|(who, _)| who);
-    let order: Vec<String> = (1..=4).map(|n| name(n).to_string()).collect();
+    let order: Vec<String> = (1..=4).map(name).collect();
     assert_eq!(upgraded.collect::<Vec<_>>(), order, "{events:#?}");
     for n in 1..=4 {
-        assert_eq!(lab.starts(n), starts[usize::from(n) - 1] + 1, "{} started once more", name(n));
+        assert_eq!(
+            cluster.machine(n).starts(),
+            starts[usize::from(n) - 1] + 1,
+            "{} started once more",
+            name(n)
+        );
     }
-    let told = lab.provisioner.must(&["apply", "--plan"]);
+    let told = cluster.provisioner.must(&["apply", "--plan"]);
     assert_eq!(told, "", "nothing is left to do");
-    lab.provisioner.edit(NEW, OLD);
-    assert!(lab.provisioner.refused(&["apply", "--yes"]).contains("cannot go back"));
-    lab.nothing_went_wrong();
+    cluster.provisioner.edit(|config| config.set("k3s", "version", OLD));
+    assert!(cluster.provisioner.refused(&["apply", "--yes"]).contains("cannot go back"));
+    cluster.nothing_went_wrong();
 }
 
-fn has_label(lab: &Lab, key: &str) -> bool {
-    let node = lab.machine(1).kubectl(&["get", "node", name(4).as_str(), "-o", "json"]).unwrap_or_default();
+fn has_label(cluster: &Watched, key: &str) -> bool {
+    let node = cluster.machine(1).kubectl(&["get", "node", &name(4), "-o", "json"]).unwrap_or_default();
     let node: serde_json::Value = serde_json::from_str(&node).unwrap_or_default();
     node["metadata"]["labels"][key].is_string()
 }
 
 /// The version that its agent reports.
-fn version(lab: &Lab, n: u8) -> Option<String> {
-    Some(lab.status(n)?.evidence.k3s?.version)
+fn version(cluster: &Watched, n: u8) -> Option<String> {
+    Some(cluster.machine(n).status()?.evidence.k3s?.version)
 }

@@ -3,9 +3,6 @@
 
 use super::Event;
 use super::cut::{Exchange, Moment, Trigger};
-use crate::lan::PROVISIONER;
-use crate::machine::Machine;
-use crate::provisioner::Provisioner;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
@@ -17,6 +14,8 @@ use muster_protocol::hello::{Answer, Hello};
 use muster_protocol::ids::Digest;
 use muster_protocol::wire;
 use netns::Netns;
+use rig::cluster::Cluster;
+use rig::lan::PROVISIONER;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -34,6 +33,14 @@ pub(crate) const MIDDLE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 3);
 
 const LIMIT: Duration = Duration::from_secs(30);
 
+/// Redirects the machine's TCP connections to the provisioner to the proxy. Beacons still come from the provisioner.
+pub(crate) fn detour(machine: &Netns) {
+    netns::must(machine.command("nft").arg(format!(
+        "table ip detour {{ chain out {{ type nat hook output priority -100; \
+         ip daddr {PROVISIONER} tcp dport {{ 80, 7480 }} dnat to {MIDDLE}; }}; }}"
+    )));
+}
+
 /// Every `hello` with its answer, oldest first.
 type Hellos = Arc<Mutex<Vec<(Hello, Answer)>>>;
 
@@ -47,8 +54,7 @@ pub(crate) struct Middle {
 /// What the proxy needs on its own thread.
 pub(crate) struct Relay {
     pub(crate) trigger: Mutex<Trigger>,
-    pub(crate) provisioner: Arc<Provisioner>,
-    pub(crate) machine: Arc<Machine>,
+    pub(crate) cluster: Arc<Cluster>,
     /// The names of the artifacts.
     pub(crate) artifacts: BTreeMap<Digest, &'static str>,
     /// Gets an event for each kill.
@@ -86,8 +92,9 @@ async fn serve(relay: Rc<Relay>, open: &Sender<()>, stopped: oneshot::Receiver<(
     let agents = TcpListener::bind((MIDDLE, 7480)).await.unwrap();
     let downloads = TcpListener::bind((MIDDLE, 80)).await.unwrap();
     open.send(()).unwrap();
-    let trust = relay.provisioner.trust();
-    let identity = Identity::provisioner(trust.cluster, &relay.provisioner.online_key()).unwrap();
+    let trust = relay.cluster.provisioner.trust();
+    let identity =
+        Identity::provisioner(trust.cluster, &crate::online_key(&relay.cluster.provisioner)).unwrap();
     let acceptor = TlsAcceptor::from(server_config(&identity, &trust).unwrap());
     let accept_agents = async {
         while let Ok((stream, _)) = agents.accept().await {
@@ -109,14 +116,14 @@ async fn serve(relay: Rc<Relay>, open: &Sender<()>, stopped: oneshot::Receiver<(
 
 impl Relay {
     fn kill(&self) {
-        self.provisioner.kill();
+        self.cluster.provisioner.kill();
         self.events.send(Event::Killed).unwrap();
     }
 
     async fn serve_agent(self: Rc<Self>, acceptor: TlsAcceptor, stream: TcpStream) {
         let Ok(stream) = acceptor.accept(stream).await else { return };
-        let trust = self.provisioner.trust();
-        let identity = Identity::agent(trust.cluster, &self.machine.key().unwrap()).unwrap();
+        let trust = self.cluster.provisioner.trust();
+        let identity = Identity::agent(trust.cluster, &self.cluster.machine(1).key().unwrap()).unwrap();
         let config = client_config(&identity, &trust, Expect::Provisioner(0)).unwrap();
         let upstream = Client::new(SocketAddr::from((PROVISIONER, 7480)), config);
         let upstream = Rc::new(tokio::sync::Mutex::new(upstream));
@@ -155,7 +162,7 @@ impl Relay {
             self.hellos.lock().unwrap().push(hello);
         }
         if due.is_some() {
-            assert!(answer.is_some(), "it ended before it was killed: {}", self.provisioner.log());
+            assert!(answer.is_some(), "it ended before it was killed: {}", self.cluster.provisioner.log());
             self.kill();
         }
         answer.filter(|_| due != Some(Moment::ReplyLost)).map(|answer| (answer.status, answer.body))

@@ -1,13 +1,14 @@
 //! Reads orders, events and artifacts from the provisioner's database. `muster serve` must not run meanwhile.
 
-use crate::provisioner::Provisioner;
-use muster::store::rows::{ARTIFACTS, ArtifactKind, EVENTS, ORDERS, OrderRow};
+use muster::api::artifacts::ArtifactKind;
+use muster::store::rows::{ARTIFACTS, EVENTS, ORDERS, OrderRow};
 use muster::store::{Read, Store};
 use muster_protocol::ids::Digest;
+use rig::provisioner::Provisioner;
 use std::collections::BTreeMap;
 
 fn open(provisioner: &Provisioner) -> Store {
-    Store::open(&provisioner.state().store()).unwrap()
+    Store::open(&provisioner.state("store.redb")).unwrap()
 }
 
 /// What a machine downloads, with a name for each.

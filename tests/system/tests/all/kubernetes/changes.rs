@@ -7,13 +7,12 @@ const WAITS: &str = "trap 'exit 0' TERM; sleep inf & wait";
 
 /// Muster changes a Node's labels at most once a minute, so other checks run `meanwhile`.
 pub(super) fn labels_and_taints_follow_the_file(cluster: &Cluster, meanwhile: impl FnOnce()) {
-    let provisioner = &cluster.site.provisioner;
-    let plain = format!("name = \"{WORKER}\"\n");
+    let provisioner = &cluster.provisioner;
     // A kubelet may not set the first label by itself.
-    let marked = format!(
-        "{plain}labels = {{ \"node-role.kubernetes.io/worker\" = \"true\", zone = \"a\" }}\n\
-         taints = [\"dedicated=ml:PreferNoSchedule\"]\n"
-    );
+    let declared = toml::toml! {
+        labels = { "node-role.kubernetes.io/worker" = "true", zone = "a" }
+        taints = ["dedicated=ml:PreferNoSchedule"]
+    };
     let marks = || {
         let node = cluster.get(&["node", WORKER]);
         let has = |label: &str| node["metadata"]["labels"][label].is_string();
@@ -24,23 +23,23 @@ pub(super) fn labels_and_taints_follow_the_file(cluster: &Cluster, meanwhile: im
             has("mine"),
         ]
     };
-    cluster.site.kubectl(&["label", "node", WORKER, "mine=yes"]);
-    provisioner.edit(&plain, &marked);
+    cluster.kubectl(&["label", "node", WORKER, "mine=yes"]);
+    provisioner.edit(|config| config.machine(WORKER).extend(declared.clone()));
     provisioner.must(&["apply", "--yes"]);
     cluster.wait("the Node has the file's labels and taint", || marks() == [true; 4]);
-    provisioner.edit(&marked, &plain);
+    provisioner.edit(|config| config.machine(WORKER).retain(|key, _| !declared.contains_key(key)));
     provisioner.must(&["apply", "--yes"]);
     meanwhile();
     cluster.wait("only the operator's own label is left", || marks() == [false, false, false, true]);
 }
 
 pub(super) fn a_drain_moves_pods_and_spares_those_without_a_controller(cluster: &Cluster) {
-    let provisioner = &cluster.site.provisioner;
+    let provisioner = &cluster.provisioner;
     let on_worker = format!("--field-selector=spec.nodeName={WORKER}");
     let pods = || cluster.get(&["pods", &on_worker])["items"].as_array().unwrap().len();
     let is_cordoned = || cluster.get(&["node", WORKER])["spec"]["unschedulable"] == true;
     cluster.run_pod("bare", WORKER, WAITS);
-    let client = cluster.client();
+    let client = super::web_client(cluster);
     let before = pods();
     assert!(before > 1, "a replica runs there, too");
 
@@ -62,14 +61,14 @@ pub(super) fn a_drain_moves_pods_and_spares_those_without_a_controller(cluster: 
 }
 
 pub(super) fn a_removed_node_leaves_no_pod_behind(cluster: &Cluster) {
-    let (_, machine, _) = cluster.site.kept.iter().find(|(name, ..)| name == GPU_HOST).unwrap();
+    let machine = cluster.container(GPU_HOST);
     let shims = || {
         let program = |pid: &i32| std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
         let is_shim = |pid: &i32| program(pid).to_string_lossy().contains("containerd-shim");
         machine.netns.pids().unwrap().into_iter().filter(is_shim).count()
     };
     // A drain leaves the pods of a DaemonSet running.
-    cluster.site.apply(&format!(
+    cluster.apply(&format!(
         "apiVersion: apps/v1\nkind: DaemonSet\nmetadata: {{name: stays}}\nspec:\n  selector: {{matchLabels: {{app: stays}}}}\n  \
          template:\n    metadata: {{labels: {{app: stays}}}}\n    spec:\n      tolerations: [{{operator: Exists}}]\n      \
          nodeSelector: {{kubernetes.io/hostname: {GPU_HOST}}}\n      \
@@ -78,11 +77,11 @@ pub(super) fn a_removed_node_leaves_no_pod_behind(cluster: &Cluster) {
     cluster.wait("the DaemonSet runs", || cluster.get(&["daemonset", "stays"])["status"]["numberReady"] == 1);
     assert!(shims() > 0);
 
-    cluster.site.provisioner.must(&["node", "remove", GPU_HOST, "--wait", "--yes"]);
-    let nodes = cluster.site.kubectl(&["get", "nodes", "-o", "name"]);
+    cluster.provisioner.must(&["node", "remove", GPU_HOST, "--wait", "--yes"]);
+    let nodes = cluster.kubectl(&["get", "nodes", "-o", "name"]);
     assert!(nodes.contains(WORKER) && !nodes.contains(GPU_HOST), "{nodes}");
     assert_eq!(shims(), 0);
-    assert!(!machine.root.join("var/lib/kubelet").exists());
+    assert!(!machine.path("var/lib/kubelet").exists());
     assert!(machine.netns.ip(&["link", "show", "cni0"]).is_err(), "the pods' bridge is gone");
     cluster.note("removed");
 }

@@ -1,16 +1,14 @@
 //! What Muster asks of `k3s kubectl`, and the parts of the answers that it reads. Both modes of the stand-in must pass, so
 //! that the tests in the light mode rest on what real Kubernetes does.
 
-use crate::machine::Machine;
+use rig::container::Container;
 use serde_json::{Value, json};
-use std::io::Write;
-use std::process::Stdio;
 
 const CLASS: &str =
     "apiVersion: node.k8s.io/v1\nkind: RuntimeClass\nmetadata: {name: contract}\nhandler: contract\n";
 
 /// `node` is ready, and is as before afterwards.
-pub(crate) fn check(server: &Machine, node: &str) {
+pub(crate) fn check(server: &Container, node: &str) {
     let kubectl = |line: &str| server.kubectl(&line.replace("NODE", node).split(' ').collect::<Vec<_>>());
     let must = |line: &str| kubectl(line).unwrap_or_else(|| panic!("kubectl {line} failed"));
     let get = |what: &str| serde_json::from_str::<Value>(&must(&format!("get {what} -o json"))).unwrap();
@@ -46,9 +44,7 @@ pub(crate) fn check(server: &Machine, node: &str) {
     for _twice in 0..2 {
         let mut apply = server.inside("k3s");
         apply.args("kubectl apply --server-side --force-conflicts --field-manager=muster -f -".split(' '));
-        let mut apply = apply.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-        apply.stdin.take().unwrap().write_all(CLASS.as_bytes()).unwrap();
-        assert!(apply.wait().unwrap().success());
+        netns::must(apply.stdin(rig::child::input(CLASS)));
     }
     assert_eq!(get("runtimeclass contract")["handler"], "contract");
     must("delete runtimeclass contract");

@@ -1,0 +1,12 @@
+//! Clients that use Kubernetes while its nodes change.
+
+/// Requests to the API servers.
+pub mod api;
+/// The operator's kubectl.
+pub mod kubectl;
+/// Reads all the time.
+pub mod reader;
+/// A web application, and a client that calls it.
+pub mod web;
+/// Writes all the time.
+pub mod writer;

@@ -1,0 +1,106 @@
+//! A small web application with six replicas, and a client that calls it ten times a second without retries.
+
+use crate::wait::{Repeating, wait};
+use netns::Netns;
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+pub const MANIFEST: &str = include_str!("web.yaml");
+pub const NODE_PORT: u16 = 30080;
+const REPLICAS: usize = 6;
+const PERIOD: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Asks through this node, from the caller's network. Returns which pod answered.
+fn ask(node: Ipv4Addr) -> Option<String> {
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((node, NODE_PORT)), TIMEOUT).ok()?;
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).ok()?;
+    Some(answer.split_once("hello from ")?.1.trim().to_owned())
+}
+
+/// Waits until each replica has answered through this node, with no failure in between. Returns their names. The status of
+/// a pod would not tell: it still says "running" when its node has just lost it.
+pub fn wait_for_replicas(host: &Netns, node: Ipv4Addr) -> BTreeSet<String> {
+    let asking = host.run(move || {
+        let mut answered = BTreeSet::new();
+        wait("all replicas of the application answer", || {
+            // Enough requests for most replicas to get one.
+            for _ in 0..3 * REPLICAS {
+                let Some(replica) = ask(node) else {
+                    answered.clear();
+                    return false;
+                };
+                answered.insert(replica);
+            }
+            answered.len() >= REPLICAS
+        });
+        answered
+    });
+    asking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// When a request was sent, and whether it was answered.
+type Request = (Duration, bool);
+
+pub struct Client(Repeating<Vec<JoinHandle<Request>>>);
+
+impl Client {
+    pub fn start(host: &Netns, node: Ipv4Addr) -> Self {
+        let began = Instant::now();
+        // Each request has its own thread. Else, one that waits would hide the next ten.
+        let send = move || thread::spawn(move || (began.elapsed(), ask(node).is_some()));
+        Self(Repeating::start(host, PERIOD, Vec::new(), move |requests| requests.push(send())))
+    }
+
+    pub fn end(self) -> Calls {
+        Calls::of(self.0.end().into_iter().map(|request| request.join().unwrap()).collect())
+    }
+}
+
+/// What the client saw.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Calls {
+    pub sent: usize,
+    pub failed: usize,
+    /// From the first request that failed to the last.
+    pub failing: Duration,
+    /// The longest time in which no request was answered.
+    pub longest_gap: Duration,
+}
+
+impl Calls {
+    fn of(mut requests: Vec<Request>) -> Self {
+        requests.sort();
+        let times = |answered: bool| -> Vec<Duration> {
+            requests.iter().filter(|request| request.1 == answered).map(|request| request.0).collect()
+        };
+        let failed = times(false);
+        let end = requests.last().map(|request| request.0);
+        let answers: Vec<Duration> = [Duration::ZERO].into_iter().chain(times(true)).chain(end).collect();
+        Self {
+            sent: requests.len(),
+            failed: failed.len(),
+            failing: failed.last().zip(failed.first()).map_or(Duration::ZERO, |(last, first)| *last - *first),
+            longest_gap: answers.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_at_the_end_count_as_a_gap_too() {
+        let seconds = Duration::from_secs;
+        let requests = [(9, false), (1, true), (2, false), (3, true), (4, false)];
+        let calls = Calls::of(requests.map(|(at, answered)| (seconds(at), answered)).to_vec());
+        assert_eq!(calls, Calls { sent: 5, failed: 3, failing: seconds(7), longest_gap: seconds(6) });
+    }
+}

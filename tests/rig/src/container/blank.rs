@@ -1,0 +1,98 @@
+//! A machine with an empty disk: its hardware as files, and what the installer needs to run.
+
+use super::Container;
+use crate::programs::built;
+use muster_protocol::keys::SecretKey;
+use netns::must;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+pub const DISK_BYTES: u64 = 24 << 30;
+/// The boot image's trust file.
+pub const TRUST: &str = "etc/muster/trust";
+pub const DISK: &str = "dev/nvme0n1";
+const EFIVARS: &str = "sys/firmware/efi/efivars";
+/// Where the agent keeps its key until the disk is installed.
+const KEY: &str = "MusterNodeKey-5b0f6a2e-9a53-4c1f-8e21-6d7573746572";
+
+impl Container {
+    pub(super) fn add_hardware(&self, mac: &str, serial: Option<&str>) {
+        let n = self.n;
+        for dir in ["proc", "run", "held", "tmp", "dev", "etc/muster"] {
+            fs::create_dir_all(self.path(dir)).unwrap();
+        }
+        for (path, text) in [
+            ("sys/block/nvme0n1/size", (DISK_BYTES / 512).to_string().as_str()),
+            ("sys/block/nvme0n1/dev", "259:4242"),
+            ("sys/block/nvme0n1/removable", "0"),
+            ("sys/block/nvme0n1/queue/rotational", "0"),
+            ("sys/block/nvme0n1/queue/logical_block_size", "512"),
+            ("sys/block/nvme0n1/device/serial", &format!("DISK-{n}")),
+            ("sys/block/nvme0n1/wwid", &format!("eui.{n:016x}")),
+            ("sys/class/net/eth0/type", "1"),
+            ("sys/class/net/eth0/address", mac),
+            ("sys/class/net/eth0/carrier", "1"),
+            ("sys/class/net/eth0/device/vendor", "0x10ec"),
+            ("sys/class/dmi/id/sys_vendor", "LENOVO"),
+            ("sys/class/dmi/id/product_name", "11JN"),
+            ("sys/class/dmi/id/product_serial", serial.unwrap_or(&format!("DEMO-{n}"))),
+        ] {
+            self.put(path, text.as_bytes());
+        }
+        // One entry that boots from the network, as on a new machine.
+        self.put(&format!("{EFIVARS}/BootOrder-8be4df61-93ca-11d2-aa0d-00e098032b8c"), &[7, 0, 0, 0, 1, 0]);
+        self.empty_disk();
+        self.make_device("null", 'c', (1, 3));
+        self.copy_program("mke2fs");
+        self.copy_program("e2fsck");
+    }
+
+    /// Downloads the boot image that the LAN offers to it, as firmware does. Its next boot has that image's trust file.
+    pub fn netboot(&self) {
+        must(self.command(built("boot-machine")).arg("--netboot").arg(&self.dir).arg(self.n.to_string()));
+    }
+
+    /// Puts in a new disk.
+    pub fn empty_disk(&self) {
+        File::create(self.disk_path()).unwrap().set_len(DISK_BYTES).unwrap();
+    }
+
+    pub fn make_device(&self, name: &str, kind: char, (major, minor): (u64, u64)) {
+        let path = self.path("dev").join(name);
+        must(Command::new("mknod").arg(path).args([kind.to_string(), major.to_string(), minor.to_string()]));
+    }
+
+    /// A program of the host, with its libraries.
+    fn copy_program(&self, name: &str) {
+        let from = ["/usr/sbin", "/sbin", "/usr/bin"].map(|dir| Path::new(dir).join(name));
+        let from = from.iter().find(|path| path.exists()).unwrap_or_else(|| panic!("there is no `{name}`"));
+        let libraries = must(Command::new("ldd").arg(from));
+        let libraries = libraries.split_whitespace().filter(|word| word.starts_with('/'));
+        let files = libraries.map(|library| (library.into(), Path::new(library)));
+        for (to, from) in files.chain([(format!("bin/{name}"), from.as_path())]) {
+            self.put(&to, b"");
+            fs::copy(from, self.path(&to)).unwrap();
+        }
+    }
+
+    /// The machine's key. `None` until it has made one.
+    pub fn key(&self) -> Option<SecretKey> {
+        let variable = fs::read(self.key_path()).ok()?;
+        Some(SecretKey::from_seed(variable.get(4..)?.try_into().ok()?))
+    }
+
+    /// The firmware variable with its key.
+    pub fn key_path(&self) -> PathBuf {
+        self.path(EFIVARS).join(KEY)
+    }
+
+    /// As if its disk came from another machine.
+    pub fn set_key(&self, key: &SecretKey) {
+        self.put(&format!("{EFIVARS}/{KEY}"), &[&[7, 0, 0, 0], key.seed().as_slice()].concat());
+    }
+
+    pub fn disk_path(&self) -> PathBuf {
+        self.path(DISK)
+    }
+}

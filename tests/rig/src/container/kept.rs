@@ -1,0 +1,38 @@
+//! A machine that keeps its own system: a copy of what `tests/system/machine.sh` builds. Its user `admin` logs in over SSH.
+
+use super::Container;
+use crate::lan::address;
+use crate::programs::debian_machine;
+use netns::must;
+use std::fs;
+use std::process::Command;
+
+/// The address in the original's network configuration.
+const ADDRESS: &str = "10.77.0.14/24";
+
+impl Container {
+    pub(super) fn copy_debian(&self) {
+        let original = debian_machine().expect("tests/system/machine.sh builds it");
+        must(Command::new("cp").args(["-aT", "--reflink=auto"]).args([&original, &self.dir]));
+        let network = self.path("etc/systemd/network/lan.network");
+        let text = fs::read_to_string(&network).unwrap();
+        assert!(text.contains(ADDRESS), "{text}");
+        fs::write(network, text.replace(ADDRESS, &format!("{}/24", address(self.n)))).unwrap();
+    }
+
+    pub(super) fn authorize(&self, public_key: &str) {
+        self.put("home/admin/.ssh/authorized_keys", public_key.as_bytes());
+        must(Command::new("chown").args(["-R", "1000:1000"]).arg(self.path("home/admin/.ssh")));
+    }
+
+    /// Its firewall lets only SSH in, so neither other nodes nor `muster status` without a provisioner reach it.
+    pub fn disable_firewall(&self) {
+        fs::remove_file(self.path("etc/systemd/system/sysinit.target.wants/nftables.service")).unwrap();
+    }
+
+    pub(super) fn journal(&self) -> String {
+        let mut journalctl = Command::new("journalctl");
+        journalctl.args(["--no-pager", "-n", "60", "-D"]).arg(self.path("var/log/journal"));
+        netns::said(&mut journalctl).unwrap_or_default()
+    }
+}

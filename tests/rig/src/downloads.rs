@@ -1,0 +1,55 @@
+//! Registers what the nodes download: the stand-in with etcd as k3s, and an archive with Kata's layout.
+
+use crate::programs::{built, etcd};
+use crate::provisioner::Provisioner;
+use netns::must;
+use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+/// Registers the stand-in as this version of k3s, from `dir`. `remark` ends its label in `muster status`.
+pub(crate) fn register_k3s(provisioner: &Provisioner, dir: &Path, version: &str, remark: &str) {
+    if !dir.exists() {
+        let etcd = etcd().unwrap();
+        fs::create_dir_all(dir).unwrap();
+        fs::write(dir.join("standin-version"), version).unwrap();
+        // etcdutl restores snapshots.
+        let programs =
+            [("k3s", built("k3s-standin")), ("etcdutl", etcd.with_file_name("etcdutl")), ("etcd", etcd)];
+        for (name, program) in programs.iter().filter(|(_, program)| program.exists()) {
+            symlink(program, dir.join(name)).unwrap();
+        }
+    }
+    build(provisioner, "--k3s", dir, &format!("k3s: stand-in{remark}"));
+}
+
+/// For machines that are installed, but never run k3s.
+pub(crate) fn register_empty_k3s(provisioner: &Provisioner, dir: &Path) {
+    fs::create_dir_all(dir).unwrap();
+    fs::write(dir.join("k3s"), "#!/bin/sh\n").unwrap();
+    build(provisioner, "--k3s", dir, "k3s: empty");
+}
+
+/// The archive has Kata's real layout. Its files say that they are stand-ins.
+pub(crate) fn register_kata(provisioner: &Provisioner, dir: &Path) {
+    let (tar, archive) = (dir.join("kata.tar"), dir.join("kata.tar.zst"));
+    if !archive.exists() {
+        for (path, text) in [
+            ("runtime-rs/bin/containerd-shim-kata-v2", "#!/bin/sh\necho stand-in\n"),
+            ("share/defaults/kata-containers/runtime-rs/configuration-qemu-runtime-rs.toml", "# stand-in\n"),
+        ] {
+            let path = dir.join("opt/kata").join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        must(Command::new("tar").arg("-cf").arg(&tar).arg("opt").current_dir(dir));
+        fs::write(&archive, compress_to_vec(&*fs::read(tar).unwrap(), CompressionLevel::Fastest)).unwrap();
+    }
+    build(provisioner, "--kata", &archive, "kata: stand-in");
+}
+
+fn build(provisioner: &Provisioner, option: &str, source: &Path, stand_in: &str) {
+    provisioner.must(&["image", "build", option, source.to_str().unwrap(), "--stand-in", stand_in]);
+}

@@ -1,0 +1,27 @@
+//! Tests the rig itself. Needs none of Muster's programs and images.
+#![allow(clippy::unwrap_used, reason = "a test may unwrap, its helpers too")]
+
+mod disk;
+mod guest;
+mod lan;
+
+use rig::lan::{Depth, Lan, dhcp};
+use std::path::{Path, PathBuf};
+
+/// An empty directory, different for each test. It stays, with the logs.
+fn directory(test: &str) -> PathBuf {
+    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(test);
+    let _ = std::fs::remove_dir_all(&dir);
+    std::fs::create_dir_all(&dir).unwrap();
+    dir
+}
+
+const TOOLS: &[&str] = &["ip", "ethtool", "dnsmasq", "tcpdump", "nft", "ss", "nbdkit"];
+
+/// A LAN with a DHCP server and a capture of all packets.
+fn start_lan(dir: &Path) -> Lan {
+    let mut lan = Lan::new(dir).unwrap();
+    lan.start_capture(Depth::Full).unwrap();
+    lan.start_dhcp(&dhcp::servers()).unwrap();
+    lan
+}

@@ -1,0 +1,249 @@
+//! Boots a machine whose root file system is a folder. Runs the agent's own boot until it would reboot or switch to
+//! the installed system.
+//!
+//! Start it in its own network namespace. The folder becomes `/` before the agent looks at anything. There is no sysfs
+//! and no devtmpfs, so the only disk that the agent can find is the file in that folder.
+//!
+//!     boot-machine FOLDER                             one boot; prints how it ended
+//!     boot-machine FOLDER AGENT NSPAWN SYSTEM         boots like a computer, and starts the installed system in a container;
+//!                                                     it boots again unless that switches it off
+//!     boot-machine FOLDER AGENT NSPAWN SYSTEM IMAGE   only starts this node image in a container, after `--seed`
+//!     boot-machine --seed FOLDER TRUST N SERIAL       asks for an install order, and writes only the data partition's files
+//!     boot-machine --netboot FOLDER N                 downloads the boot image that the LAN offers
+
+/// Loads boot images, from the network or the disk.
+mod firmware;
+/// Installs a machine into a directory.
+mod seed;
+
+use anyhow::{Context, bail, ensure};
+use firmware::load_from_disk;
+use muster_agent::clock::uptime_ms;
+use muster_agent::disk::blockdev::BlockDevice;
+use muster_agent::disk::device::Disk;
+use muster_agent::disk::marker::read_marker;
+use muster_agent::disk::plan::{Plan, Sizes, plan};
+use muster_agent::init::{BootOutcome, rehearse};
+use muster_agent::log::Log;
+use muster_agent::state::Root;
+use muster_agent::update::guard::Heartbeat;
+use muster_protocol::marker::MarkerState;
+use netns::{said as run, stop};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::stat::{Mode, SFlag, mknod};
+use nix::unistd::chroot;
+use rig::container::blank::DISK;
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+const USAGE: &str = "usage: boot-machine FOLDER [AGENT NSPAWN SYSTEM [IMAGE]] | --seed FOLDER TRUST N SERIAL | --netboot FOLDER N";
+/// Only this program uses it: one boot, in the mount namespace of the caller.
+const INSIDE: &str = "--inside";
+/// Only this program uses it: from the firmware to the end of the installed system.
+const ONCE: &str = "--once";
+/// A container that may not call reboot(2) ends the same way after a restart and after a shutdown. This unit tells them apart.
+const STAY_OFF: &str = "[Unit]\nDefaultDependencies=no\nBefore=shutdown.target\n[Service]\nType=oneshot\nExecStart=touch /run/machine/run/off\n";
+
+fn main() -> anyhow::Result<()> {
+    let args: Vec<PathBuf> = std::env::args_os().skip(1).map(PathBuf::from).collect();
+    let number = |n: &Path| n.to_string_lossy().parse::<u8>().context(USAGE);
+    match &args[..] {
+        [option, root, trust, n, serial] if option == Path::new("--seed") => {
+            seed::install(root, trust, number(n)?, &serial.to_string_lossy())
+        }
+        [option, root, n] if option == Path::new("--netboot") => firmware::netboot(root, number(n)?),
+        [inside, root] if inside == Path::new(INSIDE) => {
+            enter(root)?;
+            boot(true)
+        }
+        [root] => {
+            own_mounts(root)?;
+            enter(root)?;
+            boot(false)
+        }
+        [root, _agent, nspawn, _system] => live(root, nspawn, &args),
+        [once, root, agent, nspawn, system] if once == Path::new(ONCE) => {
+            own_mounts(root)?;
+            boot_installed(root, agent, nspawn, system)
+        }
+        [root, agent, nspawn, system, image] => {
+            own_mounts(root)?;
+            node(root, agent, nspawn, system, image)
+        }
+        _ => bail!(USAGE),
+    }
+}
+
+fn boot(prepare: bool) -> anyhow::Result<()> {
+    // The firmware has put it there.
+    let kernel = fs::read_to_string("/kernel-release").ok();
+    match rehearse(Log::of_pid_1().install(), kernel, prepare)? {
+        BootOutcome::Restart => println!("restart"),
+        BootOutcome::Boot { slots } => println!("boot {slots:?}"),
+    }
+    println!("wrote {}", written()?);
+    Ok(())
+}
+
+/// Makes all mounts private. They end with this process.
+fn own_mounts(root: &Path) -> anyhow::Result<()> {
+    let none = None::<&str>;
+    unshare(CloneFlags::CLONE_NEWNS).context("taking a mount namespace")?;
+    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).context("keeping mounts private")?;
+    mount(Some("proc"), &root.join("proc"), Some("proc"), MsFlags::empty(), none).context("mounting /proc")
+}
+
+/// Makes the folder this process's `/`.
+fn enter(root: &Path) -> anyhow::Result<()> {
+    chroot(root).context("entering the machine's folder")?;
+    std::env::set_current_dir("/").context("entering /")
+}
+
+/// The bytes that this process has written. Nearly all of them went to the disk.
+fn written() -> anyhow::Result<u64> {
+    let said = fs::read_to_string("/proc/self/io").context("reading its own counters")?;
+    let count = said.lines().find_map(|line| line.strip_prefix("wchar: "));
+    count.context("no count of bytes written")?.trim().parse().context("reading the count of bytes written")
+}
+
+/// Boots again and again, until the machine is shut down. It also plays the guard of a trial, which would restart the computer.
+fn live(root: &Path, nspawn: &Path, args: &[PathBuf]) -> anyhow::Result<()> {
+    let own = std::env::current_exe().context("finding this program")?;
+    loop {
+        empty_memory(root)?;
+        let mut machine = Command::new(&own).arg(ONCE).args(args).spawn().context("booting")?;
+        while machine.try_wait()?.is_none() {
+            if Heartbeat::load(&Root::new(root)).is_some_and(|heartbeat| heartbeat.is_overdue(uptime_ms())) {
+                eprintln!("guard: the new system does not run its agent; going back");
+                // `--clean` below kills the container.
+                machine.kill()?;
+            }
+            stop::pause(Duration::from_millis(200))?;
+        }
+        let is_off = root.join("run/off").exists();
+        eprintln!("the machine {}", if is_off { "is off" } else { "restarts" });
+        run(Command::new("unshare").arg("--mount").arg(nspawn).arg("--clean"))?;
+        run(Command::new("ip").args(["address", "flush", "dev", "eth0"]))?;
+        if is_off {
+            return Ok(());
+        }
+        stop::pause(Duration::from_millis(500))?;
+    }
+}
+
+/// These folders are in memory on a real machine.
+fn empty_memory(root: &Path) -> anyhow::Result<()> {
+    for folder in ["run", "tmp"].map(|name| root.join(name)) {
+        fs::remove_dir_all(&folder).and_then(|()| fs::create_dir(&folder)).context("emptying a folder")?;
+    }
+    Ok(())
+}
+
+/// Boots until a system is installed, then becomes the container with that system.
+fn boot_installed(root: &Path, agent: &Path, nspawn: &Path, system: &Path) -> anyhow::Result<()> {
+    let boot_id = root.join("boot_id");
+    File::create(&boot_id).context("making a file for the boot ID")?;
+    let kernels = root.join("proc/sys/kernel/random/boot_id");
+    mount(Some(&boot_id), &kernels, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+        .context("hiding the computer's boot ID")?;
+    loop {
+        empty_memory(root)?;
+        // Each kernel makes its own. The provisioner tells boots apart by it.
+        fs::copy("/proc/sys/kernel/random/uuid", &boot_id).context("making a boot ID")?;
+        let mut disk = BlockDevice::read_only(&root.join(DISK), 512)?;
+        let mut partitions = Vec::new();
+        if let Some(plan) = installed_plan(&mut disk)? {
+            load_from_disk(root, &mut disk, &plan).context("playing the firmware")?;
+            partitions = make_partitions(root, &plan)?;
+        }
+        let own = std::env::current_exe().context("finding this program")?;
+        let mut boot = Command::new(own);
+        let boot = boot.arg(INSIDE).arg(root).stderr(Stdio::inherit()).output().context("booting")?;
+        ensure!(boot.status.success(), "the boot ended with {}", boot.status);
+        if !boot.stdout.starts_with(b"boot") {
+            continue;
+        }
+        let mut container = installed(root, "held/var", agent, nspawn, system)?;
+        for path in [DISK, "sys/firmware"] {
+            container.arg(format!("--bind={}:/{path}", root.join(path).display()));
+        }
+        let error = container.exec();
+        drop(partitions);
+        return Err(error).context("starting the container");
+    }
+}
+
+/// Starts this node image. The machine's folder `var` is what the data partition has.
+fn node(root: &Path, agent: &Path, nspawn: &Path, system: &Path, image: &Path) -> anyhow::Result<()> {
+    seed::hand_over(root)?;
+    run(Command::new("mount").args(["-o", "loop,ro"]).arg(image).arg(root.join("newroot")))?;
+    Err(installed(root, "var", agent, nspawn, system)?.exec()).context("starting the container")
+}
+
+/// The command that boots the system in `newroot`. k3s and the agent write their messages into the machine's folder.
+fn installed(root: &Path, var: &str, agent: &Path, nspawn: &Path, system: &Path) -> anyhow::Result<Command> {
+    for (unit, log) in [("muster-agent", "agent"), ("k3s", "k3s"), ("k3s-agent", "k3s")] {
+        let folder = root.join(format!("run/systemd/system/{unit}.service.d"));
+        fs::create_dir_all(&folder)?;
+        let text = format!(
+            "[Service]\nStandardOutput=append:/run/machine/{log}.log\n\
+             Environment=K3S_STANDIN_EXEC_LOG=/run/machine/starts\n"
+        );
+        fs::write(folder.join("log.conf"), text)?;
+    }
+    let units = root.join("run/systemd/system");
+    fs::write(units.join("stay-off.service"), STAY_OFF)?;
+    fs::create_dir_all(units.join("poweroff.target.d"))?;
+    fs::write(units.join("poweroff.target.d/stay-off.conf"), "[Unit]\nWants=stay-off.service\n")?;
+    let var = root.join(var);
+    let home = var.join("lib/muster");
+    let bind = |from: &Path, to: &str| format!("--bind={}:{to}", from.display());
+    let hosts = fs::read_to_string(root.join("run/muster/hosts")).context("reading the machine's name")?;
+    let name = hosts.split_whitespace().last().context("the machine has no name")?;
+    let mut command = Command::new(nspawn);
+    command
+        .args([system, &root.join("newroot")])
+        .args(["--read-only".into(), format!("--machine={name}")])
+        .arg(bind(&var, "/var"))
+        .arg(bind(&home.join("etc-rancher"), "/etc/rancher"))
+        .arg(bind(&home.join("machine-id"), "/etc/machine-id"))
+        .arg(bind(root, "/run/machine:norbind"));
+    for folder in ["muster", "systemd/network", "systemd/system"] {
+        command.arg(bind(&root.join("run").join(folder), &format!("/run/{folder}")));
+    }
+    // The boot has put a copy of this program there.
+    command.arg(bind(agent, "/run/muster/bin/muster-agent"));
+    Ok(command)
+}
+
+/// The layout of the disk, if it is installed.
+fn installed_plan(disk: &mut BlockDevice) -> anyhow::Result<Option<Plan>> {
+    let marker = read_marker(disk)?.filter(|marker| marker.state == MarkerState::Installed);
+    let plan = marker.map(|marker| plan(disk.size(), 512, &Sizes::STANDARD, marker.cluster, marker.order));
+    Ok(plan.transpose()?)
+}
+
+/// Makes the devices of an installed disk's partitions, as the kernel does. They exist as long as something uses them.
+fn make_partitions(root: &Path, plan: &Plan) -> anyhow::Result<Vec<File>> {
+    let path = root.join(DISK);
+    let mut used = Vec::new();
+    for part in plan.slots.iter().chain([&plan.data]) {
+        let (offset, size) = (part.bytes.start, part.bytes.end - part.bytes.start);
+        let device = run(Command::new("losetup")
+            .args(["--find", "--show", "--offset", &offset.to_string(), "--sizelimit", &size.to_string()])
+            .arg(&path))?;
+        let file = File::open(device.trim()).context("opening a partition")?;
+        // Takes effect when nobody uses it any more.
+        run(Command::new("losetup").args(["--detach", device.trim()]))?;
+        let node = root.join(format!("{DISK}p{}", part.number));
+        let _old = fs::remove_file(&node);
+        mknod(&node, SFlag::S_IFBLK, Mode::S_IRUSR | Mode::S_IWUSR, file.metadata()?.rdev())?;
+        used.push(file);
+    }
+    Ok(used)
+}

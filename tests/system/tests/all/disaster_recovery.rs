@@ -1,0 +1,225 @@
+//! All servers lose their disks, and the cluster comes back from the snapshot on a worker. The commands are read from
+//! docs/worst-day.md. The machines are containers, and are installed onto disk files by the agent's own boot.
+//!
+//! The scenarios with three servers take minutes, and run only in `make soak`.
+
+use muster::recovery::{backup::find, snapshot};
+use muster_protocol::backup::Backup;
+use muster_protocol::wire;
+use rig::cluster::{Cluster, Mode};
+use rig::config::{CLUSTER, Config, K3S, name};
+use rig::container::Container;
+use rig::lan::address;
+use rig::wait::clock_ms;
+use std::fs;
+use std::ops::Deref;
+use std::path::PathBuf;
+
+const PAGE: &str = include_str!("../../../../docs/worst-day.md");
+const WORKER: u8 = 4;
+const SECRET: &str = "apiVersion: v1\nkind: Secret\nmetadata:\n  name: kept\ndata:\n  password: c2VzYW1l\n";
+
+#[test]
+fn the_only_server_and_the_provisioner_come_back_from_a_worker() {
+    let Some(cluster) = Disaster::new(1) else { return };
+    cluster.lose_the_provisioner_and_the_servers();
+    cluster.follow("Restore the provisioner");
+    cluster.restore_the_cluster();
+}
+
+#[test]
+#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+fn three_servers_and_the_provisioner_come_back_from_a_worker() {
+    let Some(cluster) = Disaster::new(3) else { return };
+    cluster.lose_the_provisioner_and_the_servers();
+    cluster.follow("Restore the provisioner");
+    cluster.restore_the_cluster();
+}
+
+#[test]
+#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+fn three_servers_come_back_and_two_old_disks_make_no_second_cluster() {
+    let Some(cluster) = Disaster::new(3) else { return };
+    let (key, confirm) = (cluster.recovery_key(), ["--confirm", CLUSTER]);
+    let told = cluster
+        .provisioner
+        .refused(&[["cluster", "restore", "--recovery-key", &key].as_slice(), &confirm].concat());
+    assert!(told.contains("the cluster is not lost"), "{told}");
+    cluster.lose_the_servers(&[1, 2, 3]);
+    cluster.restore_the_cluster();
+
+    // Together they have a quorum of the old cluster. Of the new one, they reach only the worker.
+    cluster.provisioner.stop();
+    cluster.servers().for_each(Container::power_off);
+    let starts = [2, 3].map(|n| cluster.machine(n).starts());
+    for n in [2, 3] {
+        fs::rename(cluster.old_disk(n), cluster.machine(n).disk_path()).unwrap();
+        cluster.machine(n).power_on();
+    }
+    let has_retired = |n: &u8| cluster.machine(*n).count("agent.log", "moving the old datastore aside") == 1;
+    cluster.wait("both have moved their data aside", || [2, 3].iter().all(has_retired));
+    assert_eq!([2, 3].map(|n| cluster.machine(n).starts()), starts, "k3s never starts with the old data");
+}
+
+#[test]
+#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+fn a_new_machine_starts_from_the_snapshot_and_a_server_with_its_old_disk_joins() {
+    let Some(cluster) = Disaster::new(3) else { return };
+    cluster.lose_the_servers(&[1, 2]);
+    fs::remove_file(cluster.machine(1).key_path()).unwrap();
+    cluster.follow("Restore the cluster");
+    cluster.servers().for_each(Container::power_on);
+    cluster.wait("the new machine has a key", || cluster.machine(1).key().is_some());
+    cluster.follow("A server is a new machine");
+    cluster.follow("Switch the servers on");
+    cluster.is_back();
+    assert_eq!(cluster.machine(3).installs(), 1, "its disk was not erased");
+}
+
+/// A cluster with a worker and a Secret, and what is known of it before the disaster.
+struct Disaster {
+    cluster: Cluster,
+    id: muster_protocol::ids::ClusterId,
+    etcd_id: Option<String>,
+    worker_starts: usize,
+}
+
+impl Deref for Disaster {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.cluster
+    }
+}
+
+impl Disaster {
+    /// `None` if the test is skipped.
+    fn new(servers: u8) -> Option<Self> {
+        let cluster = Cluster::start(Mode::Light, Config::new(servers, 1))?;
+        let (muster, worker_starts) = (&cluster.provisioner, cluster.machine(WORKER).starts());
+        fs::rename(muster.state("keys/recovery.key"), cluster.dir.join("recovery.key")).unwrap();
+        muster.must(&["admission", "close"]);
+        let mut cluster = Self { id: muster.trust().cluster, etcd_id: None, worker_starts, cluster };
+        cluster.wait("the cluster is ready", || cluster.is_ready());
+        cluster.wait("the worker has a snapshot", || cluster.snapshot_time().is_some());
+        // With this much, the snapshot has several chunks.
+        let secret = format!("{SECRET}  large: {}\n", "QUJD".repeat(150_000));
+        cluster.machine(1).put("secret.yaml", secret.as_bytes());
+        let apply = ["apply", "--server-side", "-f", "/run/machine/secret.yaml"];
+        cluster.wait("a Secret is written", || cluster.machine(1).kubectl(&apply).is_some());
+        cluster.etcd_id = cluster.provisioner.status().etcd.unwrap().cluster_id;
+        Some(cluster)
+    }
+
+    fn servers(&self) -> impl Iterator<Item = &Container> {
+        self.containers.iter().filter(|machine| machine.n != WORKER)
+    }
+
+    fn recovery_key(&self) -> String {
+        self.dir.join("recovery.key").to_str().unwrap().into()
+    }
+
+    fn old_disk(&self, n: u8) -> PathBuf {
+        self.dir.join(format!("old-disk-{n}"))
+    }
+
+    fn is_ready(&self) -> bool {
+        let status = self.provisioner.status();
+        let voters = status.etcd.as_ref().map_or(0, |etcd| etcd.members.len());
+        status.is_settled() && status.cluster.state == "up" && voters == self.servers().count()
+    }
+
+    /// When the worker's snapshot was taken.
+    fn snapshot_time(&self) -> Option<u64> {
+        let cluster = self.id;
+        let found = self.lan.provisioner().run(move || snapshot::ask(&[address(WORKER)], cluster).unwrap());
+        found.join().unwrap().pop().map(|found| found.snapshot.taken_at)
+    }
+
+    /// The snapshot with the Secret reaches the worker when the provisioner is gone already.
+    fn lose_the_provisioner_and_the_servers(&self) {
+        let file = self.dir.join("backup");
+        self.provisioner.must(&["backup", file.to_str().unwrap()]);
+        let backup = wire::decode::<Backup>(&fs::read(&file).unwrap()).unwrap();
+        let newest = backup.check(&self.provisioner.trust(), 0).unwrap();
+        self.wait("the worker has the provisioner's backup", || {
+            let claims = self.lan.provisioner().run(|| find::ask(&[address(WORKER)]).unwrap());
+            claims.join().unwrap().values().any(|claim| claim.backup >= newest)
+        });
+        self.provisioner.lose_everything();
+        self.lose_the_servers(&Vec::from_iter(self.servers().map(|server| server.n)));
+    }
+
+    /// All are switched off, and these get an empty disk. The hour until the next snapshot is cut short by hand.
+    fn lose_the_servers(&self, emptied: &[u8]) {
+        let now = || clock_ms() / 1000;
+        let written = now();
+        self.wait("a second has passed", || now() > written + 1);
+        self.machine(1).take_snapshot();
+        self.wait("the worker has a snapshot with the Secret", || self.snapshot_time() > Some(written));
+        self.servers().for_each(Container::power_off);
+        for n in emptied {
+            fs::rename(self.machine(*n).disk_path(), self.old_disk(*n)).unwrap();
+            self.machine(*n).empty_disk();
+        }
+    }
+
+    fn restore_the_cluster(&self) {
+        self.follow("Restore the cluster");
+        self.servers().for_each(Container::power_on);
+        self.follow("Switch the servers on");
+        self.is_back();
+    }
+
+    /// Runs the commands in the section of the page whose heading has these words.
+    fn follow(&self, heading: &str) {
+        let section =
+            PAGE.split("\n#").find(|section| section.lines().next().unwrap().contains(heading)).unwrap();
+        let blocks = section.split("```").skip(1).step_by(2);
+        let commands: Vec<&str> =
+            blocks.flat_map(str::lines).map(str::trim).filter(|line| !line.is_empty()).collect();
+        assert!(!commands.is_empty(), "{section}");
+        let key = self.machine(1).key().map(|key| key.public().fingerprint().to_string()).unwrap_or_default();
+        for command in commands {
+            let filled = command.replace("/media/usb/recovery.key", &self.recovery_key());
+            let filled = filled.replace("NAME", &name(1)).replace("FINGERPRINT", &key);
+            match filled.split(' ').collect::<Vec<_>>().as_slice() {
+                ["muster", "fetch"] => self.register_k3s(Mode::Light, K3S),
+                ["muster", "image", "build"] => {
+                    self.register_image(&rig::programs::node_image().unwrap(), &[])
+                }
+                ["systemctl", "enable", "--now", "muster"] => self.provisioner.serve(),
+                ["muster", "status", "--watch"] => self.wait(command, || self.is_ready()),
+                ["muster", "cluster", "snapshots"] => {
+                    self.wait(command, || !self.provisioner.must(&["cluster", "snapshots"]).contains(" -"));
+                }
+                // Without a terminal, the option stands for the typed name. The page says to repeat the command.
+                ["muster", arguments @ ..] if arguments.starts_with(&["cluster", "restore"]) => {
+                    let arguments = [arguments, &["--confirm", CLUSTER]].concat();
+                    self.wait(command, || self.provisioner.succeeds(&arguments));
+                }
+                ["muster", arguments @ ..] => self.wait(command, || self.provisioner.succeeds(arguments)),
+                _ => panic!("the page has an unknown command: {command}"),
+            }
+        }
+    }
+
+    fn is_back(&self) {
+        assert_ne!(self.provisioner.status().etcd.unwrap().cluster_id, self.etcd_id);
+        for server in self.servers() {
+            let secret = server.kubectl(&["get", "secret", "kept", "-o", "json"]);
+            assert!(
+                secret.is_some_and(|secret| secret.contains("c2VzYW1l")),
+                "{} lacks the Secret",
+                server.name
+            );
+        }
+        let worker = self.machine(WORKER);
+        self.wait("the worker has restarted its k3s", || worker.starts() > self.worker_starts);
+        self.wait("all are ready", || self.is_ready());
+        assert_eq!(worker.installs(), 1, "the worker was installed once");
+        assert_eq!(worker.starts(), self.worker_starts + 1);
+        let first = self.provisioner.json(&["node", "explain", &name(1), "-o", "json"]).to_string();
+        assert!(first.matches("(delete node) done").count() >= self.servers().count() - 1, "{first}");
+    }
+}
