@@ -5,6 +5,8 @@
 
 /// Machines that keep their own system join and leave a cluster.
 mod adopt;
+/// A worker is unplugged. CONTRIBUTING.md shows it as the example.
+mod cable;
 /// Three servers become one k3s cluster and stay one.
 mod cluster;
 /// A blank machine installs the node image, and starts it with its own systemd.
@@ -21,6 +23,11 @@ mod lease;
 mod os_update;
 /// The Debian package.
 mod package;
+
+#[test]
+fn the_example_in_contributing_is_a_scenario_that_runs() {
+    assert!(include_str!("../../../../CONTRIBUTING.md").contains(include_str!("cable.rs")));
+}
 
 /// Runs a future on this thread.
 fn block_on<T>(work: impl Future<Output = T>) -> T {
