@@ -9,35 +9,30 @@
 cd "$repo"
 
 scripts/setup.sh build test
+# The system tests and the lab run their long variants.
+export MUSTER_SOAK=1
 export MUSTER_HISTORIES=${MUSTER_HISTORIES:-500000} MUSTER_CUTS=${MUSTER_CUTS:-50000}
 # These tests compute for hours, so it saves time to compile them with optimisation.
 fast=(--config 'profile.dev.package.muster.opt-level=2' --config 'profile.dev.package.muster-agent.opt-level=2')
 say "$MUSTER_HISTORIES histories of init, join and replace"
 cargo test --locked "${fast[@]}" --package k3s-model --test membership histories
 say "faults in the controller, which the histories must find"
-tests/k3s-model/faults.sh
+tests/k3s-model/mutants.sh
 say "$MUSTER_CUTS installs with random power cuts"
 cargo test --locked "${fast[@]}" --package muster-agent --test all install::powercut
-say "a server is replaced, with each fault in each phase"
+say "the system tests that have a long variant: replacements, OS updates, the API's address, power cuts, disaster recovery"
 K3S_STANDIN_ETCD=$(real_etcd)
 export K3S_STANDIN_ETCD
 cargo build --locked --workspace --bins --examples
-MUSTER_FAULTS=all cargo test --locked --package system-tests --test all -- --nocapture a_replacement_goes_on_after_any_fault
-say "each kind of broken system stops a roll-out"
-MUSTER_FAULTS=all cargo test --locked --package system-tests --test all -- --nocapture cluster::system
-say "the address of the API survives each fault of each server"
-MUSTER_FAULTS=all cargo test --locked --package system-tests --test all -- --nocapture cluster::vip
-say "seven machines are stopped and started, and lose their power five times"
-cargo test --locked --package system-tests --test all -- --nocapture --ignored cluster::power
-say "all servers are lost, and the cluster comes back"
-cargo test --locked --package system-tests --test all -- --nocapture --ignored --test-threads 1 worst_day::
+cargo test --locked --package system-tests --test all -- --nocapture --test-threads 1 \
+    a_replacement_goes_on_after_any_fault os_update:: cluster::vip cluster::power disaster_recovery::
 say "ten demos in a row"
 for run in {1..10}; do logged "$repo/target/demo-$run.log" scripts/demo.sh; done
 say "all fault tests of the lab, and a cluster with a pulled cable that must fail"
-scripts/faults.sh --thorough
+scripts/faults.sh
 scripts/pulled-cable.sh
 say "a server gets new systems, with power cuts and systems that do not start"
-scripts/faults.sh --only new-system --thorough --folder target/new-system
+scripts/faults.sh --only new-system --folder target/new-system
 say "a cluster of the first release is updated"
 scripts/faults.sh --only first-release --folder target/first-release
 say "a machine is installed from a USB stick"

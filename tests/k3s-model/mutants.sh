@@ -33,7 +33,7 @@ cluster = pathlib.Path(sys.argv[1])
 for name, file, right, wrong in FAULTS:
     text = (cluster / file).read_text()
     if text.count(right) != 1:
-        sys.exit(f"{file} does not have this once: {right}\nhint: correct `{name}` in tests/k3s-model/faults.sh")
+        sys.exit(f"{file} does not have this once: {right}\nhint: correct `{name}` in tests/k3s-model/mutants.sh")
     (cluster / file).write_text(text.replace(right, wrong.replace("FAULT", f'crate::cluster::has_fault("{name}")')))
     print(name)
 with (cluster / "mod.rs").open("a") as module:
