@@ -5,5 +5,5 @@
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
-case " $* " in *" --k3s"*) scripts/kubectl.sh >/dev/null ;; esac
+case " $* " in *" --k3s"* | *" --fetch"*) scripts/kubectl.sh >/dev/null ;; esac
 run_lab cluster "$@"

@@ -31,7 +31,7 @@ fn owner(test: &str) -> (Owner, String) {
     let config = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/cluster.toml");
     let mut command = Command::new(env!("CARGO_BIN_EXE_lab"));
     command
-        .args(["run", "--off", "--only", "mini-pc-1", "--config", config, "--folder"])
+        .args(["run", "--off", "--only", "mini-pc-2", "--config", config, "--folder"])
         .arg(directory(test));
     command.args(["--", "sh", "-c", "ip netns identify; exec sleep 1000"]);
     let mut owner = Owner(command.stdout(Stdio::piped()).spawn().unwrap());
