@@ -78,6 +78,10 @@ impl Child {
         Ok((Self { name: name.into(), pid, end, grace: Duration::from_secs(10) }, output))
     }
 
+    pub fn pid(&self) -> Pid {
+        self.pid
+    }
+
     /// `None` while it runs.
     pub fn ended(&self) -> Option<ExitStatus> {
         *locked(&self.end.0)

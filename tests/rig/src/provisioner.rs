@@ -13,6 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use muster_protocol::signed::Trust;
 use muster_protocol::wire;
 use netns::Netns;
+use nix::unistd::Pid;
 use serde_json::Value;
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -29,9 +30,23 @@ const START: Duration = Duration::from_secs(120);
 /// For a command in a test. With `--wait`, one takes as long as an update of all nodes.
 const COMMAND: Duration = Duration::from_secs(1200);
 
-pub struct Provisioner {
+/// Where a provisioner's programs run.
+pub trait Host: Clone {
+    /// A command on this host. Its `MUSTER_SERVER` says where `muster` finds the service.
+    fn prepare(&self, program: &OsStr) -> Command;
+}
+
+impl Host for Netns {
+    fn prepare(&self, program: &OsStr) -> Command {
+        let mut command = self.command(program);
+        command.env("MUSTER_SERVER", format!("{PROVISIONER}:7480"));
+        command
+    }
+}
+
+pub struct Provisioner<H: Host = Netns> {
     pub dir: PathBuf,
-    pub netns: Netns,
+    pub netns: H,
     service: Mutex<Option<Child>>,
 }
 
@@ -44,9 +59,9 @@ pub struct Output {
     pub stderr: String,
 }
 
-impl Provisioner {
+impl<H: Host> Provisioner<H> {
     /// `program` becomes its `muster`. Keeps what the directory has.
-    pub fn new(dir: PathBuf, netns: &Netns, program: &Path) -> Result<Self> {
+    pub fn new(dir: PathBuf, netns: &H, program: &Path) -> Result<Self> {
         let new = Self { dir, netns: netns.clone(), service: Mutex::default() };
         fs::create_dir_all(new.programs()).with_context(|| new.dir.display().to_string())?;
         new.use_program(program)?;
@@ -94,12 +109,11 @@ impl Provisioner {
         let mut path = self.programs().into_os_string();
         path.push(":");
         path.push(std::env::var_os("PATH").unwrap_or_default());
-        let mut command = self.netns.command(program);
+        let mut command = self.netns.prepare(program.as_ref());
         command
             .stdin(Stdio::null())
             .env("MUSTER_STATE", self.dir.join("state"))
             .env("MUSTER_CONFIG", self.config_file())
-            .env("MUSTER_SERVER", format!("{PROVISIONER}:7480"))
             .env("XDG_STATE_HOME", self.dir.join("xdg"))
             .env("XDG_CONFIG_HOME", self.dir.join("xdg/config"))
             .env("KUBECONFIG", self.dir.join("xdg/kubeconfig"))
@@ -150,6 +164,11 @@ impl Provisioner {
 
     /// Starts `muster serve` unless it runs. Returns when it has told systemd that it is ready.
     pub fn try_serve(&self) -> Result<()> {
+        self.try_serve_with(self.command(self.programs().join("muster")))
+    }
+
+    /// The same with a command that runs `muster` in another way. It gets the argument `serve`.
+    pub fn try_serve_with(&self, mut command: Command) -> Result<()> {
         if locked(&self.service).as_ref().is_some_and(|service| service.ended().is_none()) {
             return Ok(());
         }
@@ -159,9 +178,9 @@ impl Provisioner {
         let socket = UnixDatagram::bind(&path)?;
         socket.set_nonblocking(true)?;
         // The service writes to it after it has become another user.
+        fs::set_permissions(&dir, PermissionsExt::from_mode(0o755))?;
         fs::set_permissions(&path, PermissionsExt::from_mode(0o777))?;
-        let mut command = self.muster(&["serve"]);
-        command.env("NOTIFY_SOCKET", &path);
+        command.arg("serve").env("NOTIFY_SOCKET", &path);
         *locked(&self.service) = Some(Child::start("muster serve", command, &self.serve_log())?);
         let mut message = [0; 512];
         wait_until("`muster serve` is ready", START, || {
@@ -200,7 +219,7 @@ impl Provisioner {
 }
 
 /// For tests. These panic on failure.
-impl Provisioner {
+impl<H: Host> Provisioner<H> {
     #[track_caller]
     pub fn serve(&self) {
         or_panic(self.try_serve());
@@ -214,6 +233,11 @@ impl Provisioner {
     #[track_caller]
     pub fn status(&self) -> Status {
         or_panic(self.try_status())
+    }
+
+    /// The process ID of `muster serve`.
+    pub fn pid(&self) -> Pid {
+        locked(&self.service).as_ref().expect("the service was started").pid()
     }
 
     /// Runs a command that must succeed. Returns its stdout.
@@ -271,7 +295,7 @@ impl Provisioner {
     }
 }
 
-impl Drop for Provisioner {
+impl<H: Host> Drop for Provisioner<H> {
     fn drop(&mut self) {
         self.kill();
     }

@@ -6,9 +6,11 @@ use std::path::Path;
 /// `no-ping`, because to test each address first takes three seconds, and nobody else is in this LAN. Without
 /// `pid-file`, all LANs would share the host's.
 pub(super) fn configuration(leases: &Path, lines: &[String]) -> String {
+    let has_range = lines.iter().any(|line| line.starts_with("dhcp-range="));
+    let range = if has_range { "" } else { "dhcp-range=10.77.0.100,10.77.0.199,255.255.255.0,1h\n" };
     format!(
         "port=0\ninterface=eth0\nbind-interfaces\ndhcp-authoritative\nno-ping\nlog-dhcp\nlog-facility=-\nuser=root\npid-file\n\
-         dhcp-leasefile={}\ndhcp-range=10.77.0.100,10.77.0.199,255.255.255.0,1h\n{}\n",
+         dhcp-leasefile={}\n{range}{}\n",
         leases.display(),
         lines.join("\n")
     )

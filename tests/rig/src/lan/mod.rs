@@ -69,6 +69,10 @@ impl Lan {
         &self.provisioner
     }
 
+    pub fn switch(&self) -> &Switch {
+        &self.switch
+    }
+
     /// The namespace with the bridge and its ports.
     pub fn hub(&self) -> &Netns {
         self.switch.hub()
@@ -113,7 +117,7 @@ impl Lan {
     }
 
     /// Starts the DHCP server with these further lines of dnsmasq's configuration. It replaces one that runs, and knows
-    /// none of its leases.
+    /// none of its leases. A `dhcp-range` among the lines replaces the default range.
     pub fn start_dhcp(&self, lines: &[String]) -> Result<()> {
         let mut running = locked(&self.dhcp);
         let router = running.take().map_or_else(|| self.host("router", ROUTER), |(_, router)| Ok(router))?;
