@@ -16,7 +16,7 @@ mod storm;
 mod support;
 
 use std::process::ExitCode;
-use support::lan::Lan;
+use support::lan::QuietLan;
 
 const BOOT_FILE: &str = "boot-x86_64.efi";
 
@@ -27,13 +27,13 @@ fn main() -> ExitCode {
     }
     let mut met = true;
     for part in parts {
-        let Some(lan) = Lan::with(&["ss"]) else { return ExitCode::FAILURE };
+        let Some(lan) = QuietLan::with(&["ss"]) else { return ExitCode::FAILURE };
         met &= match part.as_str() {
-            "tftp" => peers::tftp(lan),
-            "loss" => peers::loss(lan),
-            "http" => peers::http(lan),
-            "nodes" => nodes::measure(lan),
-            "storm" => storm::measure(lan),
+            "tftp" => peers::tftp(&lan),
+            "loss" => peers::loss(&lan),
+            "http" => peers::http(&lan),
+            "nodes" => nodes::measure(&lan),
+            "storm" => storm::measure(&lan),
             other => panic!("there is no part `{other}`"),
         };
     }

@@ -2,45 +2,47 @@
 //! namespace, and the files of an installed node that must still download k3s.
 
 use crate::support::home::{Home, config};
-use crate::support::{lan::Lan, text, wait_until};
+use crate::support::lan::{HostExt, QuietLan};
+use crate::support::{memory_mib, text};
 use crate::{at_most, dist, percentile};
 use muster::store::keys::{read_key, read_online};
 use muster_protocol::ids::{Digest, NodeName, Number, Role};
 use muster_protocol::manifest::{K3s, Manifest, Network, PlacedFile, Registration};
 use muster_protocol::roster::{Member, Operator, Roster};
 use muster_protocol::{class::Class, keys::SecretKey, signed::Signed, wire};
+use rig::wait::wait;
 use std::{fs, net::Ipv4Addr, os::unix::fs::PermissionsExt, time::Instant};
 
 const NODES: u8 = 7;
 
-pub(super) fn measure(mut lan: Lan) -> bool {
-    let (home, operator) = (Home::new(&config("bench")), lan.host(Some("10.77.0.1/24")));
+pub(super) fn measure(lan: &QuietLan) -> bool {
+    let (home, operator) = (Home::new(&config("bench")), lan.provisioner());
     write_files(&home);
     let start = |n| {
-        let (host, root) = (lan.host(Some(&format!("{}/24", address(n)))), home.path(name(n).as_str()));
+        let (host, root) = (lan.add_host(address(n).octets()[3]), home.path(name(n).as_str()));
         (host.start(&dist("muster-agent"), &["node", "--root", root.to_str().unwrap()]), host)
     };
     let agents: Vec<_> = (0..NODES).map(start).collect();
-    let mut status = home.prepare(operator.command(&dist("muster")));
+    let mut status = home.at(operator).command(dist("muster"));
     status.args(["status", "--lan"]);
     let mut all_answer = || {
         let table = text(&status.output().unwrap().stdout);
         table.lines().filter(|line| line.starts_with("node-") && !line.contains(" silent ")).count()
             == agents.len()
     };
-    wait_until("all agents answer", &mut all_answer);
+    wait("all agents answer", &mut all_answer);
     let times = (0..20).map(|_| {
         let began = Instant::now();
         assert!(all_answer());
         began.elapsed().as_secs_f64() * 1000.0
     });
     let met = at_most("LAN status of 7 agents, p95 of 20 in ms", percentile(times.collect(), 95), 50.0);
-    let memory = agents.iter().map(|(agent, _)| agent.memory_mib("VmRSS"));
+    let memory = agents.iter().map(|(agent, _)| memory_mib(agent.pid(), "VmRSS"));
     met & at_most("agent as a service, largest RSS in MiB", percentile(memory.collect(), 100), 12.0)
 }
 
 fn write_files(home: &Home) {
-    let trust = home.trust();
+    let trust = home.local.trust();
     let online = read_online(&home.state(), &trust).unwrap();
     let operator = read_key(&home.path("xdg/muster/bench/operator.key")).unwrap().public();
     let member =

@@ -3,12 +3,15 @@
 //! All serve the same file of 64 MiB to the same clients. They take turns, each for a fixed time, and the median of
 //! the turns counts. Clients and servers share the processors, so ratios say more than speeds.
 
-use crate::support::home::{Home, config};
-use crate::support::lan::{Host, Lan, Running, SERVER};
-use crate::support::{noise, read_head, tftp::Client};
+use crate::support::home::{Home, Isolated, config};
+use crate::support::lan::{HostExt, QuietLan};
+use crate::support::{read_head, tftp::Client};
 use crate::{BOOT_FILE, at_least, dist, percentile};
 use muster::store::artifacts;
 use muster_protocol::ids::Digest;
+use netns::Netns;
+use rig::lan::{PROVISIONER, listens};
+use rig::{child::Child, images::noise, provisioner::Provisioner, wait::wait};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
@@ -37,8 +40,8 @@ const HTTP_TURNS: &[Duration] = &[Duration::from_millis(1500); 5];
 /// The others wait a second for each lost packet.
 const LONG_TURN: &[Duration] = &[Duration::from_secs(4)];
 
-pub(super) fn tftp(mut lan: Lan) -> bool {
-    let comparison = Comparison::start(&mut lan, TFTP_PEERS, 69);
+pub(super) fn tftp(lan: &QuietLan) -> bool {
+    let comparison = Comparison::start(lan, TFTP_PEERS, 69);
     let mut met = true;
     for (window, limit) in [(1, 0.95), (4, 0.95), (16, 1.0), (64, 1.0)] {
         let (ours, best) =
@@ -49,8 +52,8 @@ pub(super) fn tftp(mut lan: Lan) -> bool {
     met
 }
 
-pub(super) fn loss(mut lan: Lan) -> bool {
-    let comparison = Comparison::start(&mut lan, TFTP_PEERS, 69);
+pub(super) fn loss(lan: &QuietLan) -> bool {
+    let comparison = Comparison::start(lan, TFTP_PEERS, 69);
     let mut met = true;
     for (percent, window) in [(1, 1), (1, 16), (5, 1), (5, 16)] {
         lan.lose(percent);
@@ -61,8 +64,8 @@ pub(super) fn loss(mut lan: Lan) -> bool {
     met
 }
 
-pub(super) fn http(mut lan: Lan) -> bool {
-    let comparison = Comparison::start(&mut lan, &[NGINX], 80);
+pub(super) fn http(lan: &QuietLan) -> bool {
+    let comparison = Comparison::start(lan, &[NGINX], 80);
     let mut met = true;
     for clients in [1, 7, 50] {
         let turns = if clients == 1 { SHORT_TURNS } else { HTTP_TURNS };
@@ -75,19 +78,20 @@ pub(super) fn http(mut lan: Lan) -> bool {
 struct Comparison {
     /// Ours is the first.
     servers: Vec<Contender>,
-    client: Host,
+    client: Netns,
+    _service: Provisioner<Isolated>,
     _home: Home,
 }
 
 struct Contender {
     name: &'static str,
     address: Ipv4Addr,
-    /// Dropping the host also ends the server's children.
-    _running: (Running, Host),
+    /// Not for ours. Dropping the host also ends the server's children.
+    _running: Option<(Child, Netns)>,
 }
 
 impl Comparison {
-    fn start(lan: &mut Lan, peers: &[&'static str], port: u16) -> Self {
+    fn start(lan: &QuietLan, peers: &[&'static str], port: u16) -> Self {
         let programs =
             netns::must(&mut Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/bench/peers.sh")));
         let (home, file) = (Home::new(&config("bench")), noise(64 << 20, 0));
@@ -98,22 +102,22 @@ impl Comparison {
         fs::hard_link(artifacts::path(&home.state().artifacts(), &Digest::of(&file)), &link).unwrap();
         fs::set_permissions(link, fs::Permissions::from_mode(0o644)).unwrap();
         fs::write(format!("{root}/nginx.conf"), NGINX_CONFIG.replace("ROOT", &root)).unwrap();
-        let mut host_at = |address: Ipv4Addr| {
-            let host = lan.host(Some(&format!("{address}/24")));
-            lan.offload(&host);
+        let host_at = |number| {
+            let host = lan.add_host(number);
+            lan.set_offload(&host, "on");
             host
         };
-        let host = host_at(SERVER);
-        let ours = home.serve_with(host.command(&dist("muster")));
-        let mut servers = vec![Contender { name: "muster", address: SERVER, _running: (ours, host) }];
+        lan.set_offload(lan.provisioner(), "on");
+        let service = home.serve_with(lan.provisioner(), &dist("muster"), &[]);
+        let mut servers = vec![Contender { name: "muster", address: PROVISIONER, _running: None }];
         for (line, number) in peers.iter().zip(2..) {
             let (name, address) = (line.split(' ').next().unwrap(), Ipv4Addr::new(10, 77, 0, number));
-            let (host, line) = (host_at(address), line.replace("ROOT", &root));
+            let (host, line) = (host_at(number), line.replace("ROOT", &root));
             let running = host.start(&format!("{}/run", programs.trim()), &Vec::from_iter(line.split(' ')));
-            host.wait_for_port(port);
-            servers.push(Contender { name, address, _running: (running, host) });
+            wait(&format!("{name} listens"), || listens(&host, port));
+            servers.push(Contender { name, address, _running: Some((running, host)) });
         }
-        Self { servers, client: host_at(Ipv4Addr::new(10, 77, 0, 50)), _home: home }
+        Self { servers, client: host_at(50), _service: service, _home: home }
     }
 
     /// Prints the speed of each server. Returns ours and that of the best other one, in MB/s.

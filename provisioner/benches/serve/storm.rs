@@ -8,34 +8,39 @@
 use crate::peers::Load;
 use crate::support::api::{ask, cluster_toml, hello, status};
 use crate::support::home::{Home, agent};
-use crate::support::lan::{Host, Lan, SERVER};
+use crate::support::lan::QuietLan;
 use crate::support::pxe::{self, Rom};
-use crate::support::{block_on, noise};
+use crate::support::{block_on, memory_mib};
 use crate::{at_most, dist};
 use muster_protocol::sync::{Report, ReportReply};
 use muster_protocol::{
     dhcp::MessageType, hello::Answer, ids::Mac, keys::SecretKey, signed::Trust, status::State,
 };
+use rig::images::noise;
+use rig::lan::PROVISIONER;
 use std::time::{Duration, Instant};
 
 const MACHINES: u8 = 200;
 const DOWNLOAD: Duration = Duration::from_secs(10);
 
-pub(super) fn measure(mut lan: Lan) -> bool {
-    let ours = lan.host(Some("10.77.0.1/16"));
+pub(super) fn measure(lan: &QuietLan) -> bool {
+    let ours = lan.provisioner();
+    ours.ip(&["addr", "flush", "dev", "eth0"]).unwrap();
+    ours.ip(&["addr", "add", "10.77.0.1/16", "dev", "eth0"]).unwrap();
     // The API accepts 32 connections from one address.
-    let hosts: Vec<Host> = (50..58).map(|n| lan.host(Some(&format!("10.77.0.{n}/16")))).collect();
+    let hosts: Vec<_> = (50..58).map(|n| lan.add_host(n)).collect();
     let home = Home::new(&configuration());
     home.register_images(&noise(32 << 20, 0));
-    let service = home.serve_with(ours.command(&dist("muster")));
-    let met = at_most("provisioner idle, RSS in MiB", service.memory_mib("VmRSS"), 24.0);
+    let service = home.serve_with(ours, &dist("muster"), &[]);
+    let met = at_most("provisioner idle, RSS in MiB", memory_mib(service.pid(), "VmRSS"), 24.0);
     for n in 0..MACHINES {
-        pxe::offer(&hosts[0], &Rom::edk2(mac(n)).packet(MessageType::Discover), SERVER).expect("an offer");
+        pxe::offer(&hosts[0], &Rom::edk2(mac(n)).packet(MessageType::Discover), PROVISIONER)
+            .expect("an offer");
     }
     // Each machine waits until all have their threads.
     let all = std::sync::Arc::new(std::sync::Barrier::new(MACHINES.into()));
     let machines = (0..MACHINES).zip(hosts.iter().cycle()).map(|(n, host)| {
-        let (trust, all) = (home.trust(), all.clone());
+        let (trust, all) = (home.local.trust(), all.clone());
         host.run(move || {
             all.wait();
             boot(n, &trust)
@@ -45,7 +50,7 @@ pub(super) fn measure(mut lan: Lan) -> bool {
     let (bytes, starved) = (got.iter().sum::<usize>(), got.iter().filter(|bytes| **bytes == 0).count());
     println!("{MACHINES} machines got {} MB by TFTP in {DOWNLOAD:?}", bytes / 1_000_000);
     let met = met & at_most("machines that got nothing", starved as f64, 0.0);
-    met & at_most("provisioner meanwhile, peak RSS in MiB", service.memory_mib("VmHWM"), 96.0)
+    met & at_most("provisioner meanwhile, peak RSS in MiB", memory_mib(service.pid(), "VmHWM"), 96.0)
 }
 
 /// All machines are declared, but none is approved. So each boots, says hello and waits.
@@ -68,7 +73,7 @@ fn mac(n: u8) -> Mac {
 
 /// Returns how many bytes the machine got by TFTP.
 fn boot(n: u8, trust: &Trust) -> usize {
-    let bytes = Load::Tftp { window: 4 }.download(SERVER, Instant::now() + DOWNLOAD);
+    let bytes = Load::Tftp { window: 4 }.download(PROVISIONER, Instant::now() + DOWNLOAD);
     let key = SecretKey::from_seed([n; 32]);
     block_on(async {
         let mut client = agent(trust, &key);

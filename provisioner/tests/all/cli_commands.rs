@@ -62,7 +62,7 @@ fn check_warns_of_an_address_that_may_be_given_away_or_leads_nowhere() {
 #[test]
 fn a_missing_configuration_says_where_it_was_looked_for() {
     let home = Home::before_init(EXAMPLE);
-    let check = || home.command(&["check"]).env_remove("MUSTER_CONFIG").output().unwrap();
+    let check = || home.local.muster(&["check"]).env_remove("MUSTER_CONFIG").output().unwrap();
     assert!(check().status.success(), "it is in the current folder");
     std::fs::remove_file(home.path("cluster.toml")).unwrap();
     if Path::new("/etc/muster/cluster.toml").exists() {
@@ -184,7 +184,7 @@ fn the_inventory_shows_the_last_known_state_if_nobody_answers() {
 #[test]
 fn watching_goes_on_when_nobody_answers() {
     let home = Home::new(EXAMPLE);
-    let mut watch = home.command(&["status", "--watch"]);
+    let mut watch = home.local.muster(&["status", "--watch"]);
     let mut watch = watch.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let said = BufReader::new(watch.stderr.take().unwrap()).lines().map_while(Result::ok);
     let said = said.filter(|line| line.contains("does not answer")).take(2).count();
@@ -196,7 +196,8 @@ fn watching_goes_on_when_nobody_answers() {
 #[test]
 fn a_closed_pipe_is_success() {
     let home = Home::before_init(EXAMPLE);
-    let mut child = home.command(&["check"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child =
+        home.local.muster(&["check"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));

@@ -2,33 +2,35 @@
 
 use crate::support::api::{ONE, Served};
 use crate::support::home::{Home, config};
-use crate::support::lan::Lan;
-use crate::support::{text, wait_until};
+use crate::support::lan::{HostExt, QuietLan};
+use crate::support::text;
+use rig::wait::wait;
 use std::net::UdpSocket;
 use std::time::Duration;
 
 #[test]
 fn a_machine_gets_its_magic_packet_also_when_the_provisioner_is_off() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
-    let (server, machine) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.99/24")));
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let (server, machine) = (lan.provisioner(), lan.add_host(99));
     let home = Home::new(&config("lab"));
     let is_woken = || {
         let card = machine.call(|| UdpSocket::bind("0.0.0.0:9").unwrap());
         card.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
-        let done = home.on(&server, &["node", "wake", "one"]);
-        assert!(done.status.success(), "{}", text(&done.stderr));
+        home.at(server).must(&["node", "wake", "one"]);
         let mut packet = [0; 200];
         let length = card.recv(&mut packet).unwrap();
         assert_eq!(packet[..length], [vec![0xff; 6], [2, 0, 0, 0, 0, 1].repeat(16)].concat());
     };
-    let provisioner = home.serve(&server);
+    let provisioner = home.serve(server);
     is_woken();
-    assert_eq!(home.on(&server, &["node", "wake", "two"]).status.code(), Some(3));
-    assert_eq!(home.on(&server, &["cluster", "start"]).status.code(), Some(3), "it is no node yet");
+    assert_eq!(home.on(server, &["node", "wake", "two"]).code, Some(3));
+    assert_eq!(home.on(server, &["cluster", "start"]).code, Some(3), "it is no node yet");
     drop(provisioner);
     is_woken();
-    let far = home.on(&lan.host(Some("10.78.0.1/24")), &["node", "wake", "one"]);
-    assert!(text(&far.stderr).contains("hint: run this on the provisioner"), "{}", text(&far.stderr));
+    let elsewhere = lan.add_host_without_address(2);
+    elsewhere.add_addresses([[10, 78, 0, 1].into()]);
+    let far = home.on(&elsewhere, &["node", "wake", "one"]);
+    assert!(far.stderr.contains("hint: run this on the provisioner"), "{}", far.stderr);
 }
 
 #[test]
@@ -38,7 +40,7 @@ fn the_power_command_gets_each_word_and_may_fail_or_hang() {
     let home = Home::of_operator(&served);
     let server = served.at.to_string();
     let power = |args: &[&str]| {
-        let mut command = home.command(&["node", "power", "--server", &server]);
+        let mut command = home.local.muster(&["node", "power", "--server", &server]);
         let done = command.args(args).env("XDG_CONFIG_HOME", home.path("config")).output().unwrap();
         (done.status.code().unwrap(), text(&done.stderr))
     };
@@ -66,7 +68,7 @@ fn the_power_command_gets_each_word_and_may_fail_or_hang() {
     fails(&["one", "on"], 5, "did not end within 2 s");
     let state =
         || std::fs::read_to_string(format!("/proc/{}/cmdline", read("pid").trim())).unwrap_or_default();
-    wait_until("what it has started ends, too", || !state().starts_with("sleep"));
+    wait("what it has started ends, too", || !state().starts_with("sleep"));
 
     for (settings, words) in
         [("powr = 'secret'", "unknown field"), ("power = ' '", "is empty"), ("power =", "lab.toml")]

@@ -2,7 +2,7 @@
 
 use crate::support::block_on;
 use crate::support::home::{BINARY, EXAMPLE, Home};
-use crate::support::lan::{Host, Lan};
+use crate::support::lan::{HostExt, QuietLan};
 use muster::recovery::backup::Content;
 use muster::store::keys::{read_key, read_online, read_trust, signed_trust};
 use muster::store::rows::OPERATORS;
@@ -16,9 +16,10 @@ use muster_protocol::roster::{Operator, Roster};
 use muster_protocol::signed::{Signed, Trust};
 use muster_protocol::snapshot::{SignedSnapshot, Snapshot, SnapshotKeys, framed};
 use muster_protocol::wire;
+use netns::Netns;
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -40,7 +41,7 @@ impl Home {
     fn must_despite_kills(&self, args: &[&str]) -> String {
         let (mut kills, mut after_ms) = (0, 5);
         while after_ms < 60_000 {
-            let mut command = self.prepare(Command::new("timeout"));
+            let mut command = self.local.command("timeout");
             let after = format!("{}.{:03}", after_ms / 1000, after_ms % 1000);
             command.args(["-s", "KILL", &after, BINARY]).args(args);
             let Output { status, stderr, .. } = command.output().unwrap();
@@ -58,20 +59,13 @@ impl Home {
 
     /// Writes the same as `muster backup`, into the file `name`.
     fn back_up(&self, name: &str, signed: &Signed<Trust>) {
-        let (state, trust) = (self.state(), self.trust());
+        let (state, trust) = (self.state(), self.local.trust());
         let online = read_online(&state, &trust).unwrap();
         let store = Store::open(&state.store()).unwrap();
         let text = std::fs::read_to_string(self.path("cluster.toml")).unwrap();
         let content = Content::new(&store.view().unwrap(), &online, &text, 1_900_000_000_000).unwrap();
         let number = Number { delegation: 1, generation: 3, n: 1 };
         std::fs::write(self.path(name), content.seal(&trust, signed, &online, number).unwrap()).unwrap();
-    }
-
-    fn lose_everything(&self) {
-        for folder in ["state", "xdg"] {
-            std::fs::remove_dir_all(self.path(folder)).unwrap();
-        }
-        std::fs::remove_file(self.path("cluster.toml")).unwrap();
     }
 }
 
@@ -80,9 +74,9 @@ const RESTORE: [&str; 5] = ["restore", "--recovery-key", "recovery", "--from", "
 #[test]
 fn a_restore_that_is_killed_at_any_moment_can_be_run_again() {
     let home = Home::with_offline_keys();
-    let trust = home.trust();
+    let trust = home.local.trust();
     home.back_up("backup", &signed_trust(&home.state()).unwrap().unwrap());
-    home.lose_everything();
+    home.local.lose_everything();
     let said = home.must_despite_kills(&RESTORE);
     assert!(said.contains("muster serve"), "{said}");
 
@@ -109,24 +103,24 @@ fn a_restore_that_is_killed_at_any_moment_can_be_run_again() {
 /// The backup is the one that a node of the first release kept. That release made no snapshots for the nodes.
 #[test]
 fn the_state_of_the_first_release_goes_through_a_restore() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
-    let host = lan.host(Some("10.77.0.1/24"));
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let host = lan.provisioner();
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/samples/e636d78");
     let home = Home::copy_of(&samples.join("muster"));
     std::fs::rename(home.state().key("recovery"), home.path("recovery")).unwrap();
     std::fs::copy(samples.join("nodes/mini-pc-1/var/lib/muster/backup"), home.path("backup")).unwrap();
-    let trust = home.trust();
-    home.lose_everything();
+    let trust = home.local.trust();
+    home.local.lose_everything();
     home.must(&RESTORE);
-    let _service = home.serve(&host);
-    let status = home.status(&host);
+    let _service = home.serve(host);
+    let status = home.status(host);
     let admitted =
         status["machines"].as_array().unwrap().iter().filter(|machine| machine["is_admitted"] == true);
     assert_eq!((admitted.count(), &status["cluster"]["frozen"]), (4, &serde_json::Value::Null), "{status}");
 
     let restore = |more: &[&str]| {
-        let done = home.on(&host, &[&["cluster", "restore", "--recovery-key", "recovery"], more].concat());
-        (done.status.success(), String::from_utf8(done.stderr).unwrap())
+        let done = home.on(host, &[&["cluster", "restore", "--recovery-key", "recovery"], more].concat());
+        (done.code == Some(0), done.stderr)
     };
     let (is_done, said) = restore(&[]);
     assert!(!is_done && said.contains("there is no snapshot") && said.contains("\nhint: "), "{said}");
@@ -144,7 +138,7 @@ fn the_state_of_the_first_release_goes_through_a_restore() {
         assert!(said.contains("has just started") && Instant::now() < end, "{said}");
         let _timeout = nix::poll::poll(&mut [], 1000_u16);
     }
-    assert_eq!(home.status(&host)["cluster"]["state"], "none");
+    assert_eq!(home.status(host)["cluster"]["state"], "none");
 }
 
 /// The file `snapshot`, with keys and without chunks.
@@ -168,11 +162,11 @@ fn write_snapshot(home: &Home, trust: &Trust, signer: &SecretKey) {
 #[test]
 fn a_backup_of_somebody_else_or_for_another_key_is_refused() {
     let home = Home::with_offline_keys();
-    let trust = home.trust();
+    let trust = home.local.trust();
     // Anybody can read the public half of the recovery key in a boot image, and encrypt for it.
     let forger = SecretKey::from_seed([5; 32]);
     home.back_up("backup", &Signed::by_key(trust.cluster, &forger, &trust));
-    home.lose_everything();
+    home.local.lose_everything();
     std::fs::write(home.path("noise"), "\u{1}noise").unwrap();
     for (key, file, why) in [
         ("recovery", "backup", "not a backup for this recovery key"),
@@ -191,12 +185,12 @@ fn a_backup_of_somebody_else_or_for_another_key_is_refused() {
 /// One host with 120 addresses says at each of them that it has the newest backup, and then never sends it.
 #[test]
 fn a_liar_with_many_addresses_cannot_hold_up_a_restore() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
+    let Some(lan) = QuietLan::with(&[]) else { return };
     let home = Home::with_offline_keys();
     home.back_up("backup", &signed_trust(&home.state()).unwrap().unwrap());
-    home.lose_everything();
-    let (provisioner, node) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.11/24")));
-    let liar = lan.host(None);
+    home.local.lose_everything();
+    let (provisioner, node) = (lan.provisioner(), lan.add_host(11));
+    let liar = lan.add_host_without_address(100);
     let many: Vec<Ipv4Addr> = (100..220).map(|n| Ipv4Addr::new(10, 77, 0, n)).collect();
     liar.add_addresses(many.clone());
     let number = |generation| Number { delegation: 1, generation, n: 1 };
@@ -207,10 +201,9 @@ fn a_liar_with_many_addresses_cannot_hold_up_a_restore() {
     ];
 
     let began = Instant::now();
-    let mut restore = home.prepare(provisioner.command(BINARY));
-    let output = restore.args(["restore", "--recovery-key", "recovery"]).output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success(), "{said}");
+    let restore = home.on(provisioner, &["restore", "--recovery-key", "recovery"]);
+    let said = restore.stderr;
+    assert_eq!(restore.code, Some(0), "{said}");
     assert!(said.contains("121 nodes answered; the newest backup is from 10.77.0.11"), "{said}");
     assert!(said.contains("112 more backups are not used"), "{said}");
     // One after the other, the liar's 112 addresses would take seven minutes.
@@ -220,7 +213,7 @@ fn a_liar_with_many_addresses_cannot_hold_up_a_restore() {
 /// Answers at each of these addresses like a node with this backup, until the result is dropped. Without a
 /// `copy`, it accepts connections and sends nothing.
 fn has_backup(
-    host: &Host,
+    host: &Netns,
     addresses: Vec<Ipv4Addr>,
     backup: Number,
     copy: Option<Vec<u8>>,
@@ -267,7 +260,7 @@ fn has_backup(
 #[test]
 fn the_online_key_is_replaced_with_the_root_key_only() {
     let home = Home::with_offline_keys();
-    let trust = home.trust();
+    let trust = home.local.trust();
     let before = read_online(&home.state(), &trust).unwrap().number;
     let (code, _, said) = home.run(&["key", "rotate", "--root-key", "recovery"]);
     assert_eq!(code, 1);
@@ -291,7 +284,7 @@ fn the_online_key_is_replaced_with_the_root_key_only() {
 #[test]
 fn an_operator_says_nothing_to_a_provisioner_whose_online_key_was_replaced() {
     let home = Home::with_offline_keys();
-    let trust = home.trust();
+    let trust = home.local.trust();
     let old = read_online(&home.state(), &trust).unwrap();
     home.must(&["key", "rotate", "--root-key", "root"]);
     let new = read_online(&home.state(), &trust).unwrap();

@@ -3,23 +3,24 @@
 
 use crate::support::api::hello;
 use crate::support::home::{BINARY, Home, ask, config};
-use crate::support::lan::{Host, Lan};
+use crate::support::lan::QuietLan;
+use crate::support::proc_status;
 use crate::support::pxe::{self, Rom};
-use crate::support::{text, wait_until};
 use muster_protocol::dhcp::MessageType;
 use muster_protocol::hello::Answer;
 use muster_protocol::ids::Mac;
 use muster_protocol::order::Order;
 use muster_protocol::signed::{Recipient, SignedBy, Trust};
 use muster_protocol::sync::{Claim, ClaimAnswer};
-use netns::must;
-use nix::sys::signal::Signal;
+use netns::{Netns, must};
+use nix::sys::signal::{Signal, kill};
+use rig::wait::wait;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-fn order(from: &Host, trust: &Trust) -> Order {
+fn order(from: &Netns, trust: &Trust) -> Order {
     let answer: Answer = ask(from, trust, "/agent/hello", &hello(1, 1));
     let Answer::Install(order) = answer else { panic!("{answer:?}") };
     order.verify(SignedBy::Online(trust), &Recipient::default()).unwrap().into_inner()
@@ -27,32 +28,33 @@ fn order(from: &Host, trust: &Trust) -> Order {
 
 #[test]
 fn one_store_has_one_provisioner_and_a_taken_port_names_its_holder() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
-    let host = lan.host(Some("10.77.0.1/24"));
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let host = lan.provisioner();
     let home = Home::new(&config("lab"));
-    let service = home.serve(&host);
-    let second = home.on(&host, &["serve"]);
-    assert_eq!(second.status.code(), Some(1));
-    let said = text(&second.stderr);
-    assert!(said.contains("is in use by process") && said.contains(&service.id().to_string()), "{said}");
+    let service = home.serve(host);
+    let second = home.on(host, &["serve"]);
+    assert_eq!(second.code, Some(1));
+    let said = second.stderr;
+    assert!(said.contains("is in use by process") && said.contains(&service.pid().to_string()), "{said}");
     let other = Home::new(&config("other"));
-    let taken = other.on(&host, &["serve"]);
-    assert_eq!(taken.status.code(), Some(1));
-    let said = text(&taken.stderr);
+    let taken = other.on(host, &["serve"]);
+    assert_eq!(taken.code, Some(1));
+    let said = taken.stderr;
     assert!(said.contains("port 7480/tcp is taken by `muster` (process"), "{said}");
-    let (code, took) = service.terminate();
-    assert_eq!(code, Some(0));
+    let began = Instant::now();
+    service.stop();
+    let took = began.elapsed();
     assert!(took < Duration::from_secs(60), "{took:?}: systemd would soon kill it");
 }
 
 #[test]
 fn the_state_of_the_first_release_opens_and_status_names_its_machines() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
-    let host = lan.host(Some("10.77.0.1/24"));
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let host = lan.provisioner();
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/samples/e636d78/muster");
     let home = Home::copy_of(&samples);
-    let _service = home.serve(&host);
-    let status = home.status(&host);
+    let _service = home.serve(host);
+    let status = home.status(host);
     assert_eq!(status["source"], "provisioner");
     let machines = status["machines"].as_array().unwrap().iter();
     let machines: Vec<_> = machines.map(|machine| (&machine["name"], &machine["is_admitted"])).collect();
@@ -63,30 +65,31 @@ fn the_state_of_the_first_release_opens_and_status_names_its_machines() {
 /// As it happens when the disk is busy with images: no machine can answer for it yet.
 #[test]
 fn a_provisioner_that_stands_still_for_some_seconds_is_waited_for() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
-    let host = lan.host(Some("10.77.0.1/24"));
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let host = lan.provisioner();
     let home = Home::new(&config("lab"));
-    let service = home.serve(&host);
-    service.signal(Signal::SIGSTOP);
+    let service = home.serve(host);
+    kill(service.pid(), Signal::SIGSTOP).unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let _timeout = nix::poll::poll(&mut [], 4000_u16);
-            service.signal(Signal::SIGCONT);
+            kill(service.pid(), Signal::SIGCONT).unwrap();
         });
-        assert_eq!(home.status(&host)["source"], "provisioner");
+        assert_eq!(home.status(host)["source"], "provisioner");
     });
 }
 
 #[test]
 fn a_provisioner_without_an_address_starts_and_answers_once_it_has_one() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
-    let (host, machine) = (lan.host(None), lan.host(Some("10.77.0.11/24")));
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let (host, machine) = (lan.provisioner(), lan.add_host(11));
+    host.ip(&["addr", "flush", "dev", "eth0"]).unwrap();
     let home = Home::new(&config("lab"));
     home.register_images(b"boot");
-    let _service = home.serve(&host);
+    let service = home.serve(host);
     must(host.command("ip").args(["addr", "add", "10.77.0.1/24", "dev", "eth0"]));
     let discover = Rom::edk2(Mac([2, 0, 0, 0, 0, 1])).packet(MessageType::Discover);
-    let log = || std::fs::read_to_string(home.path("log")).unwrap();
+    let log = || std::fs::read_to_string(service.serve_log()).unwrap();
     assert!(pxe::offer(&machine, &discover, Ipv4Addr::new(10, 77, 0, 1)).is_some(), "{}", log());
 
     // Somebody makes a bridge for virtual machines. The port in it loses its address.
@@ -104,63 +107,63 @@ fn a_provisioner_without_an_address_starts_and_answers_once_it_has_one() {
 
 #[test]
 fn a_copied_provisioner_does_not_start_beside_the_first() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
-    let (host, elsewhere) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let (host, elsewhere) = (lan.provisioner(), lan.add_host(2));
     let home = Home::new(&config("lab"));
     let copy = Home::copy_of(&home.path(""));
-    let _service = home.serve(&host);
+    let _service = home.serve(host);
     let refused = copy.on(&elsewhere, &["serve"]);
-    assert_eq!(refused.status.code(), Some(1));
-    let said = text(&refused.stderr);
+    assert_eq!(refused.code, Some(1));
+    let said = refused.stderr;
     assert!(said.contains("another provisioner of this cluster is alive at 10.77.0.1"), "{said}");
 }
 
 #[test]
 fn two_provisioners_that_meet_later_both_hand_out_nothing_until_one_is_gone() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
-    let (host, elsewhere) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let (host, elsewhere) = (lan.provisioner(), lan.add_host(2));
     let home = Home::new(&config("lab"));
     let copy = Home::copy_of(&home.path(""));
-    let bridge = |args: &[&str]| must(lan.command("ip").args(args));
+    let bridge = |args: &[&str]| must(lan.hub().command("ip").args(args));
     // The second host is not connected while it starts.
     bridge(&["link", "set", "h2", "nomaster"]);
-    let (first, second) = (home.serve(&host), copy.serve(&elsewhere));
+    let (first, second) = (home.serve(host), copy.serve(&elsewhere));
     bridge(&["link", "set", "h2", "master", "br0"]);
-    let frozen = |home: &Home, host: &Host| !home.status(host)["cluster"]["frozen"].is_null();
-    wait_until("they notice each other", || frozen(&home, &host) && frozen(&copy, &elsewhere));
+    let frozen = |home: &Home, host: &Netns| !home.status(host)["cluster"]["frozen"].is_null();
+    wait("they notice each other", || frozen(&home, host) && frozen(&copy, &elsewhere));
     drop(second);
-    wait_until("it notices that the other is gone", || !frozen(&home, &host));
+    wait("it notices that the other is gone", || !frozen(&home, host));
     drop(first);
 }
 
 #[test]
 fn a_kill_at_any_moment_loses_nothing_that_was_answered() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
-    let (host, machine) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.11/24")));
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let (host, machine) = (lan.provisioner(), lan.add_host(11));
     let home = Home::new(&config("lab"));
     home.register_images(b"boot");
-    let trust = home.trust();
-    let mut service = home.serve(&host);
-    assert!(home.on(&host, &["admission", "open", "--for", "30m"]).status.success());
+    let trust = home.local.trust();
+    let mut service = home.serve(host);
+    service.must(&["admission", "open", "--for", "30m"]);
     let first = order(&machine, &trust);
     let claim = Claim { order: first.number, disk: first.disk.clone() };
     let mut held = None;
     for round in 0..6 {
         drop(service);
-        service = home.serve(&host);
+        service = home.serve(host);
         assert_eq!(order(&machine, &trust), first, "round {round}");
         let answer: ClaimAnswer = ask(&machine, &trust, "/agent/v1/claim", &claim);
         assert!(matches!(answer, ClaimAnswer::Held { .. }), "round {round}: {answer:?}");
         assert_eq!(*held.get_or_insert_with(|| answer.clone()), answer, "the same manifest and roster");
     }
-    let status = home.status(&host);
+    let status = home.status(host);
     assert_eq!(status["admission"]["open"], true, "the window is remembered, too");
     assert_eq!(status["machines"][0]["order"]["state"], "held");
     // And an operator's computer knows the last state.
     drop(service);
-    let inventory = home.on(&host, &["inventory"]);
-    assert!(text(&inventory.stderr).contains("this is the last known state"), "{}", text(&inventory.stderr));
-    let inventory: serde_json::Value = serde_json::from_slice(&inventory.stdout).unwrap();
+    let inventory = home.on(host, &["inventory"]);
+    assert!(inventory.stderr.contains("this is the last known state"), "{}", inventory.stderr);
+    let inventory: serde_json::Value = serde_json::from_str(&inventory.stdout).unwrap();
     assert_eq!(inventory["server"]["hosts"][0], "one");
     assert_eq!(inventory["class_mini_pc"]["hosts"][0], "one");
     let kept = std::fs::metadata(home.path("xdg/muster/lab/status.json")).unwrap();
@@ -169,64 +172,59 @@ fn a_kill_at_any_moment_loses_nothing_that_was_answered() {
 
 #[test]
 fn rights_are_given_up_and_another_user_can_be_named() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
-    let host = lan.host(Some("10.77.0.1/24"));
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let host = lan.provisioner();
     // Only the capability to open low ports: bit 10.
     const LOW_PORTS: &str = "0000000000000400";
     let home = Home::new(&config("lab"));
-    let service = home.serve(&host);
-    assert_eq!(service.proc_status("CapEff"), LOW_PORTS);
-    assert_eq!(service.proc_status("NoNewPrivs"), "1");
+    let service = home.serve(host);
+    assert_eq!(proc_status(service.pid(), "CapEff"), LOW_PORTS);
+    assert_eq!(proc_status(service.pid(), "NoNewPrivs"), "1");
     drop(service);
     let config = config("lab").replace("clock = \"local\"", "clock = \"local\"\nuser = \"nobody\"");
     let home = Home::new(&config);
     open_way(&home);
-    let service = home.serve(&host);
-    let uid = service.proc_status("Uid");
+    let service = home.serve(host);
+    let uid = proc_status(service.pid(), "Uid");
     assert!(!uid.split_whitespace().any(|id| id == "0"), "{uid}");
-    assert_eq!(service.proc_status("CapEff"), LOW_PORTS);
+    assert_eq!(proc_status(service.pid(), "CapEff"), LOW_PORTS);
     let owner = |key: &str| std::fs::metadata(home.path("state/keys").join(key)).unwrap().uid();
     assert_eq!(["root.key", "recovery.key"].map(owner), [0, 0], "it cannot read them");
     assert_ne!(owner("online.key"), 0);
-    let log = std::fs::read_to_string(home.path("log")).unwrap();
+    let log = std::fs::read_to_string(service.serve_log()).unwrap();
     assert!(log.contains("(hint: mv ") && log.contains("keys/recovery.key /media/"), "{log}");
-    assert!(home.on(&host, &["admission", "open", "--for", "5m"]).status.success(), "it can write its store");
-    assert_eq!(service.terminate().0, Some(0));
+    assert!(service.succeeds(&["admission", "open", "--for", "5m"]), "it can write its store");
+    service.stop();
 }
 
 #[test]
 fn a_user_called_muster_is_taken_unless_another_is_named() {
-    let Some(mut lan) = Lan::with(&["unshare"]) else { return };
-    let host = lan.host(Some("10.77.0.1/24"));
+    let Some(lan) = QuietLan::with(&["unshare"]) else { return };
+    let host = lan.provisioner();
     let home = Home::new(&config("lab"));
     open_way(&home);
     // Only this process sees that user.
     std::fs::write(home.path("passwd"), "root:x:0:0::/:\nmuster:x:4711:4711::/:\n").unwrap();
-    let mut muster = host.command("unshare");
-    let seen = r#"mount --bind "$0" /etc/passwd && exec "$@""#;
-    muster
-        .args(["--mount", "--propagation", "private", "sh", "-c", seen])
-        .arg(home.path("passwd"))
-        .arg(BINARY);
-    assert!(home.serve_with(muster).proc_status("Uid").starts_with("4711"));
+    let seen = r#"mount --bind passwd /etc/passwd && exec "$0" "$@""#;
+    let args = ["--mount", "--propagation", "private", "sh", "-c", seen, BINARY];
+    let service = home.serve_with(host, "unshare", &args);
+    assert!(proc_status(service.pid(), "Uid").starts_with("4711"));
 }
 
 #[test]
 fn a_running_provisioner_is_told_of_new_images_and_serves_them_at_once() {
-    let Some(mut lan) = Lan::with(&["curl"]) else { return };
-    let (host, machine) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.11/24")));
+    let Some(lan) = QuietLan::with(&["curl"]) else { return };
+    let (host, machine) = (lan.provisioner(), lan.add_host(11));
     let home = Home::new(&config("lab"));
-    let _service = home.serve(&host);
+    let service = home.serve(host);
     std::fs::create_dir_all(home.path("k3s")).unwrap();
     std::fs::write(home.path("k3s/k3s"), "#!/bin/sh\n").unwrap();
-    let built = home.on(&host, &["image", "build", "--k3s", home.path("k3s").to_str().unwrap()]);
-    assert!(built.status.success(), "{}", text(&built.stderr));
-    let listed = home.on(&host, &["image", "list", "-o", "json"]);
-    let rows: serde_json::Value = serde_json::from_slice(&listed.stdout).unwrap();
+    service.must(&["image", "build", "--k3s", home.path("k3s").to_str().unwrap()]);
+    let rows = service.json(&["image", "list", "-o", "json"]);
     let digest = rows[0]["files"][0]["digest"].as_str().unwrap().to_string();
     let mut curl = machine.command("curl");
     curl.args(["-sf", &format!("http://10.77.0.1/artifact/{digest}")]);
-    wait_until("it is served", || curl.output().unwrap().status.success());
+    wait("it is served", || curl.output().unwrap().status.success());
     assert_eq!(must(&mut curl), "#!/bin/sh\n");
 }
 

@@ -1,8 +1,8 @@
 //! Tests `muster image usb` with Debian's tools for partitions and FAT. The lab boots the stick.
 
 use crate::support::home::{Home, config};
-use crate::support::noise;
 use netns::must;
+use rig::images::noise;
 use std::process::Command;
 
 #[test]

@@ -2,15 +2,14 @@
 //! no address from anybody.
 
 use crate::support::home::{Home, config};
-use crate::support::lan::{Folder, Host, Lan, dnsmasq};
-use crate::support::text;
+use crate::support::lan::{HostExt, QuietLan};
+use netns::Netns;
 use serde_json::Value;
 
 /// Returns the exit code, and the result and the text of each check.
-fn doctor(home: &Home, host: &Host) -> (i32, impl Fn(&str) -> (String, String)) {
+fn doctor(home: &Home, host: &Netns) -> (i32, impl Fn(&str) -> (String, String)) {
     let output = home.on(host, &["doctor", "-o", "json"]);
-    let report: Value =
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", text(&output.stderr)));
+    let report: Value = serde_json::from_str(&output.stdout).unwrap_or_else(|_| panic!("{}", output.stderr));
     let of = move |check: &str| {
         let checks = report["checks"].as_array().unwrap();
         let found =
@@ -18,18 +17,17 @@ fn doctor(home: &Home, host: &Host) -> (i32, impl Fn(&str) -> (String, String)) 
         let word = |key: &str| found[key].as_str().unwrap().to_string();
         (word("result"), word("what"))
     };
-    (output.status.code().unwrap(), of)
+    (output.code.unwrap(), of)
 }
 
 #[test]
 fn a_lan_that_is_ready_has_no_problem_with_and_without_the_service() {
-    let Some(mut lan) = Lan::with(&["dnsmasq", "ss"]) else { return };
-    let (ours, other) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
-    let folder = Folder::new();
-    let _router = dnsmasq(&other, &folder, &["--dhcp-range=10.77.0.100,10.77.0.199,1h"]);
+    let Some(lan) = QuietLan::with(&["dnsmasq", "ss"]) else { return };
+    let ours = lan.provisioner();
+    lan.start_dhcp(&[]).unwrap();
     let home = Home::new(&config("lab"));
     home.register_images(b"boot");
-    let (code, of) = doctor(&home, &ours);
+    let (code, of) = doctor(&home, ours);
     for check in ["interface", "ports", "clock", "firewall", "dhcp", "boot-servers", "addresses", "images"] {
         assert_eq!(of(check).0, "ok", "{check}: {}", of(check).1);
     }
@@ -38,8 +36,8 @@ fn a_lan_that_is_ready_has_no_problem_with_and_without_the_service() {
     assert_eq!(of("ports").1, "all ports are free");
     assert_eq!(of("dhcp").1, "10.77.0.2 hands out addresses");
 
-    let _service = home.serve(&ours);
-    let (code, of) = doctor(&home, &ours);
+    let _service = home.serve(ours);
+    let (code, of) = doctor(&home, ours);
     assert_eq!((code, of("ports").1), (0, "all ports are held by `muster serve`".into()));
     assert_eq!(
         (of("boot-servers").0, of("images").0),
@@ -47,22 +45,20 @@ fn a_lan_that_is_ready_has_no_problem_with_and_without_the_service() {
         "the service stays silent"
     );
     assert_eq!(of("backup"), ("ok".into(), "less than an hour old".into()));
-    let leases = std::fs::read_to_string(folder.path("leases")).unwrap_or_default();
-    assert_eq!(leases, "", "no address was taken");
+    assert_eq!(lan.leases(), "", "no address was taken");
 }
 
 #[test]
 fn each_fault_of_a_lan_is_named() {
-    let Some(mut lan) = Lan::with(&["dnsmasq", "ss"]) else { return };
-    let (ours, other) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
-    let folder = Folder::new();
+    let Some(lan) = QuietLan::with(&["dnsmasq", "ss"]) else { return };
+    let ours = lan.provisioner();
     // The DHCP range contains the address of machine `one`, and the router answers network boots, too.
-    let options = ["--dhcp-range=10.77.0.10,10.77.0.99,1h", "--dhcp-boot=pxelinux.0"];
-    let _router = dnsmasq(&other, &folder, &options);
+    let options = ["dhcp-range=10.77.0.10,10.77.0.99,1h", "dhcp-boot=pxelinux.0"];
+    lan.start_dhcp(&options.map(String::from)).unwrap();
     let home = Home::new(&config("lab"));
     let _tftpd = ours.call(|| std::net::UdpSocket::bind("0.0.0.0:69").unwrap());
 
-    let (code, of) = doctor(&home, &ours);
+    let (code, of) = doctor(&home, ours);
     assert_eq!(code, 1);
     for (check, words) in [
         ("ports", format!("port 69/udp is taken by `{}", comm())),
@@ -82,17 +78,16 @@ fn comm() -> String {
 
 #[test]
 fn a_second_boot_server_and_a_taken_address_are_found_without_any_dhcp_server() {
-    let Some(mut lan) = Lan::with(&["dnsmasq", "ss"]) else { return };
-    let (ours, other) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
-    let printer = lan.host(Some("10.77.0.11/24"));
-    let folder = Folder::new();
-    let proxy = ["--dhcp-range=10.77.0.0,proxy", "--pxe-service=X86-64_EFI,other,other.efi"];
-    let _rival = dnsmasq(&other, &folder, &proxy);
+    let Some(lan) = QuietLan::with(&["dnsmasq", "ss"]) else { return };
+    let ours = lan.provisioner();
+    let printer = lan.add_host(11);
+    let proxy = ["dhcp-range=10.77.0.0,proxy", "pxe-service=X86-64_EFI,other,other.efi"];
+    lan.start_dhcp(&proxy.map(String::from)).unwrap();
     let home = Home::new(&config("lab"));
-    let (code, of) = doctor(&home, &ours);
+    let (code, of) = doctor(&home, ours);
     assert_eq!((code, of("dhcp").0), (1, "problem".into()));
     let (result, what) = of("boot-servers");
     assert!(result == "problem" && what.starts_with("10.77.0.2 answers network boots"), "{what}");
     let (result, what) = of("addresses");
-    assert!(result == "problem" && what.contains(&printer.mac.to_string()), "{what}");
+    assert!(result == "problem" && what.contains(&printer.mac().to_string()), "{what}");
 }

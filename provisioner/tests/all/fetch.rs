@@ -1,9 +1,9 @@
 //! Tests `muster fetch` with the file names, digests and redirects of the real releases.
 
 use crate::support::home::{BINARY, Home};
-use crate::support::noise;
 use crate::support::releases::{GitHub, K3S, KATA, KATA_DATA};
 use muster_protocol::ids::Digest;
+use rig::images::noise;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
@@ -54,7 +54,7 @@ impl Site {
     }
 
     fn program(&self, program: &str) -> Command {
-        let mut command = self.home.prepare(Command::new(program));
+        let mut command = self.home.local.command(program);
         command.env("HTTPS_PROXY", &self.github.proxy).env("SSL_CERT_FILE", self.home.path("ca.pem"));
         command
     }

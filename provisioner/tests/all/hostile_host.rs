@@ -3,9 +3,9 @@
 
 use crate::support::api::{hello, status};
 use crate::support::home::{BINARY, Home, ask, config};
-use crate::support::lan::{Lan, SERVER};
+use crate::support::lan::{HostExt, QuietLan};
 use crate::support::tftp::{self, ack, read_request};
-use crate::support::{block_on, noise, wait_until};
+use crate::support::{block_on, memory_mib};
 use muster_identity::{Expect, Identity, client_config};
 use muster_protocol::etcd::ServerReport;
 use muster_protocol::hello::Answer;
@@ -17,6 +17,8 @@ use muster_protocol::sync::{Claim, ClaimAnswer, Report, ReportReply, SyncReply, 
 use muster_protocol::wire;
 use netns::must;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use rig::lan::PROVISIONER;
+use rig::{images::noise, wait::wait};
 use rustls::{ClientConfig, pki_types::ServerName};
 use std::{
     net::Ipv4Addr,
@@ -39,21 +41,19 @@ const MOST_MIB: f64 = 256.0;
 
 #[test]
 fn a_host_with_64_addresses_keeps_no_machine_from_booting() {
-    let Some(mut lan) = Lan::with(&["curl", "ss"]) else { return };
+    let Some(lan) = QuietLan::with(&["curl", "ss"]) else { return };
     let (soft, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, soft.max(most.min(16_384)), most).unwrap();
-    let (host, machine) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.11/24")));
-    let hostile = lan.host(None);
+    let (host, machine) = (lan.provisioner(), lan.add_host(11));
+    let hostile = lan.add_host_without_address(100);
     hostile.add_addresses((0..ADDRESSES).map(address));
     let home = Home::new(&config("lab"));
     let boot = noise(4 << 20, 0);
     home.register_images(&boot);
-    let trust = home.trust();
+    let trust = home.local.trust();
     // With the usual limit of a service.
-    let mut muster = host.command("sh");
-    muster.args(["-c", r#"ulimit -Sn 1024 && exec "$0" "$@""#, BINARY]);
-    let service = home.serve_with(muster);
-    assert!(home.on(&host, &["admission", "open", "--for", "30m"]).status.success());
+    let service = home.serve_with(host, "sh", &["-c", r#"ulimit -Sn 1024 && exec "$0" "$@""#, BINARY]);
+    service.must(&["admission", "open", "--for", "30m"]);
 
     let (go_on, next) = oneshot::channel::<()>();
     let ((flood_on, full), (stop, stopped)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
@@ -70,16 +70,16 @@ fn a_host_with_64_addresses_keeps_no_machine_from_booting() {
     });
     // Each transfer has a socket of its own, at the address that was asked.
     let transfers = || must(host.command("ss").arg("-Huan")).matches(" 10.77.0.1%eth0:").count();
-    wait_until("all transfers are taken", || transfers() >= 512);
+    wait("all transfers are taken", || transfers() >= 512);
     drop(go_on);
     // And nearly all of 1536 connections to the API and 384 downloads.
-    let descriptors = || std::fs::read_dir(format!("/proc/{}/fd", service.id())).unwrap().count();
-    wait_until("all connections are taken", || descriptors() >= 2_400);
+    let descriptors = || std::fs::read_dir(format!("/proc/{}/fd", service.pid())).unwrap().count();
+    wait("all connections are taken", || descriptors() >= 2_400);
     drop(flood_on);
 
     let began = Instant::now();
     let options = &[("blksize", "1468"), ("windowsize", "4")];
-    assert!(tftp::get(&machine, SERVER, "boot-x86_64.efi", options) == boot);
+    assert!(tftp::get(&machine, PROVISIONER, "boot-x86_64.efi", options) == boot);
     println!("boot file by TFTP: {:?}", began.elapsed());
     let to = home.path("by-http");
     let mut curl = machine.command("curl");
@@ -103,7 +103,7 @@ fn a_host_with_64_addresses_keeps_no_machine_from_booting() {
     assert!(first.roster.is_some() && second.grant.is_some(), "{first:?} {second:?}");
     println!("and join: {:?}", began.elapsed());
     assert!(began.elapsed() < DEADLINE, "{:?}", began.elapsed());
-    let most = service.memory_mib("VmHWM");
+    let most = memory_mib(service.pid(), "VmHWM");
     println!("most memory: {most:.0} MiB");
     assert!(most < MOST_MIB, "{most}");
     drop(stop);
@@ -162,7 +162,7 @@ async fn connect(from: Ipv4Addr, port: u16) -> std::io::Result<TcpStream> {
     // A small buffer, so that hardly anything that the server sends can wait here.
     socket.set_recv_buffer_size(4096)?;
     socket.bind((from, 0).into())?;
-    socket.connect((SERVER, port).into()).await
+    socket.connect((PROVISIONER, port).into()).await
 }
 
 /// Keeps a connection open, and opens the next one when it is closed.
@@ -200,7 +200,7 @@ async fn repeat_hello(from: Ipv4Addr, trust: Trust, hello: Arc<[u8]>) {
     let config: Arc<ClientConfig> = client_config(&identity, &trust, Expect::Provisioner(0)).unwrap();
     loop {
         if let Ok(stream) = connect(from, 7480).await
-            && let name = ServerName::IpAddress(std::net::IpAddr::V4(SERVER).into())
+            && let name = ServerName::IpAddress(std::net::IpAddr::V4(PROVISIONER).into())
             && let Ok(mut stream) = TlsConnector::from(config.clone()).connect(name, stream).await
         {
             while stream.write_all(&hello).await.is_ok()
@@ -215,7 +215,7 @@ async fn repeat_hello(from: Ipv4Addr, trust: Trust, hello: Arc<[u8]>) {
 async fn begin_transfer(from: Ipv4Addr) {
     let socket = UdpSocket::bind((from, 0)).await.unwrap();
     loop {
-        let _ = socket.send_to(&read_request(b"boot-x86_64.efi", &[]), (SERVER, 69)).await;
+        let _ = socket.send_to(&read_request(b"boot-x86_64.efi", &[]), (PROVISIONER, 69)).await;
         if let Ok(Ok((_, server))) = timeout(Duration::from_secs(1), socket.recv_from(&mut [0; 600])).await {
             let _ = socket.send_to(&ack(1), server).await;
             sleep(Duration::from_secs(20)).await;
@@ -227,7 +227,7 @@ async fn flood(from: Ipv4Addr) {
     let socket = UdpSocket::bind((from, 0)).await.unwrap();
     loop {
         for port in [67, 69, 4011, 7480] {
-            let _ = socket.send_to(&[1; 300], (SERVER, port)).await;
+            let _ = socket.send_to(&[1; 300], (PROVISIONER, port)).await;
         }
         sleep(Duration::from_millis(10)).await;
     }

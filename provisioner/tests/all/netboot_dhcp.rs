@@ -1,7 +1,7 @@
 //! Tests the DHCP proxy on a LAN with another DHCP server: who is answered, and that others get no answer.
 
-use crate::support::lan::{Folder, Lan, SERVER, dnsmasq, kept};
-use crate::support::noise;
+use crate::support::boot_servers::Servers;
+use crate::support::lan::{HostExt, QuietLan, kept};
 use crate::support::pxe::{self, Rom};
 use muster::boot::{
     answer::IgnoreReason,
@@ -15,6 +15,8 @@ use muster_protocol::{
     ids::{Arch, Mac},
 };
 use netns::must;
+use rig::images::noise;
+use rig::lan::PROVISIONER;
 use std::{
     net::Ipv4Addr,
     process::{Command, Stdio},
@@ -38,20 +40,19 @@ fn table(machines: &[(Mac, PxeMode)]) -> BootTable {
 
 #[test]
 fn a_declared_machine_is_answered_by_broadcast_and_on_4011() {
-    let Some(mut lan) = Lan::with(&["dnsmasq", "ss"]) else { return };
-    let (ours, other) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
-    let client = lan.host(Some("10.77.0.150/24"));
-    let folder = Folder::new();
-    let _other = dnsmasq(&other, &folder, &["--dhcp-range=10.77.0.100,10.77.0.199,1h"]);
-    let mut servers = ours.serve(table(&[(client.mac, PxeMode::Binl)]), &Published::default());
+    let Some(lan) = QuietLan::with(&["dnsmasq", "ss"]) else { return };
+    let ours = lan.provisioner();
+    let client = lan.add_host(150);
+    lan.start_dhcp(&[]).unwrap();
+    let mut servers = Servers::start(ours, table(&[(client.mac(), PxeMode::Binl)]), &Published::default());
 
-    let rom = Rom::edk2(client.mac);
-    let offer = pxe::offer(&client, &rom.packet(MessageType::Discover), SERVER).expect("an offer");
+    let rom = Rom::edk2(client.mac());
+    let offer = pxe::offer(&client, &rom.packet(MessageType::Discover), PROVISIONER).expect("an offer");
     assert_eq!(offer.options.message(), Some(MessageType::Offer));
     assert_eq!((offer.yiaddr, offer.options.bytes(code::VENDOR)), (Ipv4Addr::UNSPECIFIED, None));
     servers.wait_for(|event| {
         let firmware = Firmware { method: BootMethod::Pxe, arch: FirmwareArch::Uefi(Arch::X86_64) };
-        event.mac == Some(client.mac) && event.what == BootEventKind::DhcpDiscover { firmware }
+        event.mac == Some(client.mac()) && event.what == BootEventKind::DhcpDiscover { firmware }
     });
 
     let mut request = rom.packet(MessageType::Request);
@@ -68,12 +69,12 @@ fn a_declared_machine_is_answered_by_broadcast_and_on_4011() {
 
     // A ROM without an address asks by broadcast, and is answered by broadcast.
     let mut homeless = rom.packet(MessageType::Request);
-    homeless.options.set_address(code::SERVER_ID, SERVER);
+    homeless.options.set_address(code::SERVER_ID, PROVISIONER);
     let bytes = homeless.encode();
     let replies = client.call(move || {
         let socket = pxe::socket(68);
         socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-        socket.send_to(&bytes, (SERVER, 4011)).unwrap();
+        socket.send_to(&bytes, (PROVISIONER, 4011)).unwrap();
         let mut buffer = [0; 1000];
         socket.recv(&mut buffer).is_ok()
     });
@@ -82,12 +83,12 @@ fn a_declared_machine_is_answered_by_broadcast_and_on_4011() {
 
 #[test]
 fn bad_packets_do_not_end_the_server() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
-    let (ours, client) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.150/24")));
-    let _servers = ours.serve(table(&[(client.mac, PxeMode::Bypass)]), &Published::default());
-    let rom = Rom::edk2(client.mac);
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let (ours, client) = (lan.provisioner(), lan.add_host(150));
+    let _servers = Servers::start(ours, table(&[(client.mac(), PxeMode::Bypass)]), &Published::default());
+    let rom = Rom::edk2(client.mac());
     let discover = rom.packet(MessageType::Discover);
-    let before = pxe::offer(&client, &discover, SERVER).expect("an offer");
+    let before = pxe::offer(&client, &discover, PROVISIONER).expect("an offer");
     assert_eq!(before.options.bytes(code::VENDOR), Some(&[6, 1, 8, 255][..]));
 
     // 10,000 changed packets (fixed seed), some of them longer than this link allows.
@@ -107,29 +108,31 @@ fn bad_packets_do_not_end_the_server() {
     });
     let replies = pxe::broadcast(&client, mutants.collect(), Duration::from_millis(500));
     for (_, reply) in &replies {
-        assert_eq!((reply.mac, reply.yiaddr), (client.mac, Ipv4Addr::UNSPECIFIED));
+        assert_eq!((reply.mac, reply.yiaddr), (client.mac(), Ipv4Addr::UNSPECIFIED));
     }
-    assert_eq!(pxe::offer(&client, &discover, SERVER), Some(before), "the same answer as before");
+    assert_eq!(pxe::offer(&client, &discover, PROVISIONER), Some(before), "the same answer as before");
 }
 
 #[test]
 fn other_clients_get_no_answer_for_thirty_seconds() {
-    let Some(mut lan) = Lan::with(&["dnsmasq", "ss", "dhclient", "udhcpc", "tcpdump", "timeout"]) else {
+    let Some(lan) = QuietLan::with(&["dnsmasq", "ss", "dhclient", "udhcpc", "tcpdump", "timeout"]) else {
         return;
     };
-    let (ours, other) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.2/24")));
-    let (laptop, gadget) = (lan.host(None), lan.host(None));
-    let (stranger, keeper, declared) = (lan.host(None), lan.host(None), lan.host(None));
-    let folder = Folder::new();
-    let _other = dnsmasq(&other, &folder, &["--dhcp-range=10.77.0.100,10.77.0.199,1h"]);
-    let mut table =
-        table(&[(declared.mac, PxeMode::Binl), (laptop.mac, PxeMode::Binl), (keeper.mac, PxeMode::Binl)]);
+    let ours = lan.provisioner();
+    let [laptop, gadget, stranger, keeper, declared] =
+        [3, 4, 5, 6, 7].map(|n| lan.add_host_without_address(n));
+    lan.start_dhcp(&[]).unwrap();
+    let mut table = table(&[
+        (declared.mac(), PxeMode::Binl),
+        (laptop.mac(), PxeMode::Binl),
+        (keeper.mac(), PxeMode::Binl),
+    ]);
     // A declared machine whose running system asks for an address does not boot over the network, either.
-    table.machines.get_mut(&keeper.mac).unwrap().system = System::Keep;
-    let mut servers = ours.serve(table, &Published::default());
+    table.machines.get_mut(&keeper.mac()).unwrap().system = System::Keep;
+    let mut servers = Servers::start(ours, table, &Published::default());
 
     let capture = kept("silence.pcap");
-    let mut tcpdump = lan.command("timeout");
+    let mut tcpdump = lan.hub().command("timeout");
     let mut tcpdump = tcpdump
         .args(["30", "tcpdump", "-i", "br0", "-U", "-n", "-w"])
         .arg(&capture)
@@ -142,8 +145,8 @@ fn other_clients_get_no_answer_for_thirty_seconds() {
         .unwrap();
     assert!(ready.contains("listening"), "{ready}");
 
-    let lease = folder.path("dhclient.lease");
-    let pid = folder.path("dhclient.pid");
+    let lease = lan.folder.path("dhclient.lease");
+    let pid = lan.folder.path("dhclient.pid");
     let (lease, pid) = (lease.display().to_string(), pid.display().to_string());
     let _laptop = laptop.start("dhclient", &["-d", "-sf", "/bin/true", "-lf", &lease, "-pf", &pid, "eth0"]);
     let _gadget = gadget.start("udhcpc", &["-f", "-i", "eth0", "-s", "/bin/true"]);
@@ -152,11 +155,11 @@ fn other_clients_get_no_answer_for_thirty_seconds() {
         stranger.start("udhcpc", &[&["-f", "-i", "eth0", "-s", "/bin/true"][..], &class].concat());
     let _keeper = keeper.start("udhcpc", &[&["-f", "-i", "eth0", "-s", "/bin/true"][..], &class].concat());
     servers.wait_for(|event| {
-        event.mac == Some(stranger.mac)
+        event.mac == Some(stranger.mac())
             && event.what == BootEventKind::Ignored { why: IgnoreReason::Undeclared }
     });
     servers.wait_for(|event| {
-        event.mac == Some(keeper.mac) && event.what == BootEventKind::Ignored { why: IgnoreReason::Keeps }
+        event.mac == Some(keeper.mac()) && event.what == BootEventKind::Ignored { why: IgnoreReason::Keeps }
     });
     assert!(tcpdump.wait().is_ok());
 
@@ -164,30 +167,33 @@ fn other_clients_get_no_answer_for_thirty_seconds() {
         let mut tcpdump = Command::new("tcpdump");
         must(tcpdump.args(["-n", "-e", "-r"]).arg(&capture).arg(filter))
     };
-    assert_eq!(read(&format!("udp and ether src {}", ours.mac)), "", "silence; see {}", capture.display());
+    assert_eq!(read(&format!("udp and ether src {}", ours.mac())), "", "silence; see {}", capture.display());
     let heard = read("udp dst port 67");
     for host in [&laptop, &gadget, &stranger, &keeper] {
-        assert!(heard.contains(&host.mac.to_string()), "{} asked", host.mac);
+        assert!(heard.contains(&host.mac().to_string()), "{} asked", host.mac());
     }
-    let leases = std::fs::read_to_string(folder.path("leases")).unwrap();
+    let leases = lan.leases();
     for host in [&laptop, &gadget, &stranger] {
         assert!(
-            leases.contains(&host.mac.to_string()),
+            leases.contains(&host.mac().to_string()),
             "{} has a lease from the other server: {leases}",
-            host.mac
+            host.mac()
         );
     }
     // The server was running all the time.
-    assert!(pxe::offer(&declared, &Rom::edk2(declared.mac).packet(MessageType::Discover), SERVER).is_some());
+    assert!(
+        pxe::offer(&declared, &Rom::edk2(declared.mac()).packet(MessageType::Discover), PROVISIONER)
+            .is_some()
+    );
 }
 
 #[test]
 fn sockets_follow_an_interface_that_comes_back() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
-    let (ours, client) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.150/24")));
-    let _servers = ours.serve(table(&[(client.mac, PxeMode::Binl)]), &Published::default());
-    let discover: Packet = Rom::edk2(client.mac).packet(MessageType::Discover);
-    assert!(pxe::offer(&client, &discover, SERVER).is_some());
-    lan.replug(&ours, "10.77.0.1/24");
-    assert!(pxe::offer(&client, &discover, SERVER).is_some());
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let (ours, client) = (lan.provisioner(), lan.add_host(150));
+    let _servers = Servers::start(ours, table(&[(client.mac(), PxeMode::Binl)]), &Published::default());
+    let discover: Packet = Rom::edk2(client.mac()).packet(MessageType::Discover);
+    assert!(pxe::offer(&client, &discover, PROVISIONER).is_some());
+    lan.replug_provisioner();
+    assert!(pxe::offer(&client, &discover, PROVISIONER).is_some());
 }

@@ -1,10 +1,13 @@
 //! Tests the HTTP server with requests as firmware and agents send them, and with invalid ones.
 
-use crate::support::lan::{Folder, Host, Lan, SERVER, Servers};
-use crate::support::{noise, read_head};
+use crate::support::boot_servers::Servers;
+use crate::support::lan::{Folder, HostExt, QuietLan};
+use crate::support::read_head;
 use muster::boot::{event::BootEventKind, published::Published, table::BootTable};
 use muster_protocol::ids::Digest;
-use netns::must;
+use netns::{Netns, must};
+use rig::images::noise;
+use rig::lan::PROVISIONER;
 use std::{
     io::{Read, Write},
     net::{Shutdown, TcpStream},
@@ -14,30 +17,30 @@ use std::{
 /// The fields are dropped in this order: the servers must end before their namespaces.
 struct Room {
     servers: Servers,
-    client: Host,
+    client: Netns,
     bytes: Vec<u8>,
     digest: Digest,
     folder: Folder,
-    _lan: Lan,
+    _lan: QuietLan,
 }
 
 fn room(tools: &[&str]) -> Option<Room> {
-    let mut lan = Lan::with(tools)?;
-    let (ours, client) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.50/24")));
+    let lan = QuietLan::with(tools)?;
+    let (ours, client) = (lan.provisioner(), lan.add_host(50));
     let (published, folder) = (Published::default(), Folder::new());
     let bytes = folder.publish(&published, "boot-x86_64.efi", 3_000_001);
     let digest = Digest::of(&bytes);
     published.publish(&digest.to_string(), &folder.path("boot-x86_64.efi"), 3_000_001, digest);
     folder.publish(&published, "empty.efi", 0);
-    let servers = ours.serve(BootTable::default(), &published);
+    let servers = Servers::start(ours, BootTable::default(), &published);
     Some(Room { servers, client, bytes, digest, folder, _lan: lan })
 }
 
 /// Sends `request` on a new connection, and returns everything until the server closes it.
-fn say(client: &Host, request: impl Into<Vec<u8>>) -> String {
+fn say(client: &Netns, request: impl Into<Vec<u8>>) -> String {
     let request = request.into();
     let answer = client.call(move || {
-        let mut stream = TcpStream::connect((SERVER, 80)).unwrap();
+        let mut stream = TcpStream::connect((PROVISIONER, 80)).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         // The server may close the connection before it has read a request that is too long.
         let _ = stream.write_all(&request);
@@ -53,7 +56,7 @@ fn say(client: &Host, request: impl Into<Vec<u8>>) -> String {
 fn firmware_asks_the_size_and_then_for_the_file_on_one_connection() {
     let Some(mut room) = room(&[]) else { return };
     let got = room.client.call(|| {
-        let mut stream = TcpStream::connect((SERVER, 80)).unwrap();
+        let mut stream = TcpStream::connect((PROVISIONER, 80)).unwrap();
         let ask = |method: &str| {
             format!("{method} /boot/boot-x86_64.efi HTTP/1.1\r\nHost: 10.77.0.1\r\nUser-Agent: UefiHttpBoot/1.0\r\n\r\n")
         };
@@ -142,7 +145,7 @@ fn ten_thousand_requests_in_a_row_are_answered_in_order() {
     let Some(room) = room(&[]) else { return };
     let one = "HEAD /boot/boot-x86_64.efi HTTP/1.1\r\nHost: x\r\n\r\n";
     let answers = room.client.call(move || {
-        let mut stream = TcpStream::connect((SERVER, 80)).unwrap();
+        let mut stream = TcpStream::connect((PROVISIONER, 80)).unwrap();
         let mut writer = stream.try_clone().unwrap();
         let writing = std::thread::spawn(move || {
             writer.write_all(one.repeat(10_000).as_bytes()).unwrap();
@@ -161,7 +164,7 @@ fn five_hundred_slow_clients_do_not_keep_fifty_from_their_file() {
     let Some(room) = room(&["curl"]) else { return };
     let _slow_clients = room.client.call(|| {
         [(); 500].map(|()| {
-            let mut stream = TcpStream::connect((SERVER, 80)).unwrap();
+            let mut stream = TcpStream::connect((PROVISIONER, 80)).unwrap();
             stream.write_all(b"GET /boot/boot-x86_64.efi HT").unwrap();
             stream
         })

@@ -3,10 +3,12 @@
 /// What the server refuses, and what it does with strangers.
 mod refusals;
 
-use crate::support::lan::{Folder, Host, Lan, SERVER, Servers};
+use crate::support::boot_servers::Servers;
+use crate::support::lan::{Folder, HostExt, QuietLan};
 use crate::support::tftp::{Client, Said, ack, read_request};
 use muster::boot::{event::BootEventKind, published::Published, table::BootTable};
-use netns::must;
+use netns::{Netns, must};
+use rig::lan::PROVISIONER;
 use std::{
     path::Path,
     process::Command,
@@ -18,17 +20,16 @@ struct Room {
     servers: Servers,
     published: Published,
     folder: Folder,
-    ours: Host,
-    client: Host,
-    lan: Lan,
+    client: Netns,
+    lan: QuietLan,
 }
 
 fn room(tools: &[&str]) -> Option<Room> {
-    let mut lan = Lan::with(tools)?;
-    let (ours, client) = (lan.host(Some("10.77.0.1/24")), lan.host(Some("10.77.0.50/24")));
+    let lan = QuietLan::with(tools)?;
+    let (ours, client) = (lan.provisioner(), lan.add_host(50));
     let (published, folder) = (Published::default(), Folder::new());
-    let servers = ours.serve(BootTable::default(), &published);
-    Some(Room { servers, published, folder, ours, client, lan })
+    let servers = Servers::start(ours, BootTable::default(), &published);
+    Some(Room { servers, published, folder, client, lan })
 }
 
 /// The name of another client, and a command that fetches the file `$1` to the path `$2`.
@@ -44,7 +45,7 @@ const CURL: Fetcher = ("curl", r#"curl -sS --fail --tftp-blksize 512 -o "$2" "tf
 const CURL_PLAIN: Fetcher =
     ("curl plain", r#"curl -sS --fail --tftp-no-options -o "$2" "tftp://10.77.0.1/$1""#);
 
-fn command(host: &Host, fetcher: Fetcher, name: &str, to: &Path) -> Command {
+fn command(host: &Netns, fetcher: Fetcher, name: &str, to: &Path) -> Command {
     let mut command = host.command("sh");
     command.args(["-c", fetcher.1, "sh", name]).arg(to);
     command
@@ -109,7 +110,7 @@ fn files_arrive_where_packets_are_lost_both_ways() {
         // their repetition as an error.
         for window in windows {
             let options = [("blksize", "1468"), ("windowsize", *window)];
-            let got = room.client.call(move || Client::new(SERVER, 0).get(name, &options));
+            let got = room.client.call(move || Client::new(PROVISIONER, 0).get(name, &options));
             assert!(got == bytes, "window {window}");
         }
         // Side by side, because they mostly wait.
@@ -142,7 +143,7 @@ fn edk2_asks_the_size_hangs_up_and_asks_again_from_the_same_port() {
     let Some(mut room) = room(&[]) else { return };
     let bytes = room.folder.publish(&room.published, "boot.efi", 1_000_000);
     let got = room.client.run(|| {
-        let client = Client::new(SERVER, 1798);
+        let client = Client::new(PROVISIONER, 1798);
         let options = [("tsize", "0"), ("blksize", "1468"), ("windowsize", "4")];
         for _ in 0..20 {
             client.ask(&read_request(b"boot.efi", &options));
@@ -164,7 +165,7 @@ fn a_late_copy_of_a_request_is_ignored_and_a_request_right_after_the_end_is_serv
     let Some(room) = room(&[]) else { return };
     room.folder.publish(&room.published, "two-blocks", 600);
     room.client.call(|| {
-        let (client, request) = (Client::new(SERVER, 0), read_request(b"two-blocks", &[]));
+        let (client, request) = (Client::new(PROVISIONER, 0), read_request(b"two-blocks", &[]));
         let next = |wanted: fn(&Said) -> bool| {
             std::iter::from_fn(|| client.hear()).find(|(said, _)| wanted(said)).unwrap().1
         };
@@ -190,7 +191,7 @@ fn a_request_that_is_repeated_before_its_answer_keeps_its_transfer() {
     room.folder.publish(&room.published, "other", 3);
     room.client.call(|| {
         for (second, bytes) in [(&b"one"[..], 512), (b"other", 3)] {
-            let client = Client::new(SERVER, 0);
+            let client = Client::new(PROVISIONER, 0);
             client.ask(&read_request(b"one", &[("tsize", "0")]));
             let first = client.hear().unwrap().1;
             client.ask(&read_request(second, &[("tsize", "0")]));
@@ -233,7 +234,7 @@ fn blocks_fit_the_wire_whatever_is_asked() {
                     wanted.extend(windowsize.map(|value| ("windowsize", value)));
                     wanted.extend(tsize.map(|value| ("tsize", value)));
                     wanted.push(("timeout", timeout));
-                    let got = room.client.run(move || Client::new(SERVER, 0).get(name, &wanted));
+                    let got = room.client.run(move || Client::new(PROVISIONER, 0).get(name, &wanted));
                     assert!(got.join().unwrap() == *expected, "{blksize} {windowsize:?} {tsize:?} {timeout}");
                     cases += 1;
                 }
@@ -242,9 +243,9 @@ fn blocks_fit_the_wire_whatever_is_asked() {
     }
     assert_eq!(cases, 168);
     // An interface with jumbo frames still sends no block that is too large for a ROM with 1500 bytes.
-    must(room.ours.command("ip").args(["link", "set", "eth0", "mtu", "9000"]));
+    must(room.lan.provisioner().command("ip").args(["link", "set", "eth0", "mtu", "9000"]));
     let largest = room.client.run(|| {
-        let client = Client::new(SERVER, 0);
+        let client = Client::new(PROVISIONER, 0);
         client.ask(&read_request(b"matrix", &[("blksize", "65464")]));
         client.hear().expect("an answer").0
     });
@@ -257,7 +258,7 @@ fn a_rom_that_adds_bytes_of_the_dhcp_packet_to_the_name_gets_its_file() {
     room.folder.publish(&room.published, "boot.efi", 100);
     let answers = room.client.call(|| {
         [&b"boot.efia\x11"[..], b"boot.efi\xff", b"other.efi\xff"].map(|name| {
-            let client = Client::new(SERVER, 0);
+            let client = Client::new(PROVISIONER, 0);
             client.ask(&read_request(name, &[]));
             client.hear().expect("an answer").0
         })

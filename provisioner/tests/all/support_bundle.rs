@@ -1,11 +1,12 @@
 //! Tests that `muster support-bundle` writes no secrets into the archive, in no usual encoding.
 
 use crate::support::home::{Home, config};
-use crate::support::lan::{Folder, Lan};
-use crate::support::{noise, text};
+use crate::support::lan::{Folder, HostExt, QuietLan};
+use crate::support::text;
 use muster::store::events;
 use muster::store::{Store, StoreError};
 use netns::must;
+use rig::images::noise;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
@@ -104,20 +105,18 @@ fn secrets(home: &Home) -> BTreeMap<String, Vec<u8>> {
 
 #[test]
 fn no_secret_is_in_a_bundle_with_and_without_the_service() {
-    let Some(mut lan) = Lan::with(&[]) else { return };
-    let folder = Folder::new();
-    let host = lan.host(Some("10.77.0.1/24"));
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let host = lan.provisioner();
     let home = Home::new(&(config("lab") + SECRETIVE));
     let secrets = secrets(&home);
     let make = |name: &str| {
-        let archive = folder.path(name);
-        let made = home.on(&host, &["support-bundle", "--output", archive.to_str().unwrap()]);
-        assert!(made.status.success(), "{}", text(&made.stderr));
-        assert_eq!(text(&made.stdout).trim(), archive.to_str().unwrap());
+        let archive = lan.folder.path(name);
+        let made = home.at(host).must(&["support-bundle", "--output", archive.to_str().unwrap()]);
+        assert_eq!(made.trim(), archive.to_str().unwrap());
         files(&archive)
     };
     let without = make("without.tar.zst");
-    let service = home.serve(&host);
+    let service = home.serve(host);
     let with = make("with.tar.zst");
     drop(service);
     for files in [without, with] {
@@ -144,17 +143,16 @@ fn no_secret_is_in_a_bundle_with_and_without_the_service() {
 
 #[test]
 fn packets_of_a_boot_are_recorded() {
-    let Some(mut lan) = Lan::with(&["tcpdump", "udhcpc"]) else { return };
-    let folder = Folder::new();
-    let (host, machine) = (lan.host(Some("10.77.0.1/24")), lan.host(None));
+    let Some(lan) = QuietLan::with(&["tcpdump", "udhcpc"]) else { return };
+    let (host, machine) = (lan.provisioner(), lan.add_host_without_address(2));
     let _asks = machine.start("udhcpc", &["-f", "-i", "eth0", "-s", "/bin/true", "-T", "1", "-A", "1"]);
     let record = || muster::bundle::capture::record("eth0", std::time::Duration::from_secs(2)).unwrap();
     // A busy computer may start the client late. Without a packet, there is only the file's header.
     let packets = (0..30).map(|_| host.call(record)).find(|packets| packets.len() > 24).unwrap();
-    let file = folder.path("boots.pcap");
+    let file = lan.folder.path("boots.pcap");
     std::fs::write(&file, packets).unwrap();
     let read = must(std::process::Command::new("tcpdump").args(["-n", "-e", "-r"]).arg(&file));
-    assert!(read.contains(&machine.mac.to_string()) && read.contains("BOOTP/DHCP, Request"), "{read}");
+    assert!(read.contains(&machine.mac().to_string()) && read.contains("BOOTP/DHCP, Request"), "{read}");
 }
 
 #[test]
@@ -162,8 +160,12 @@ fn a_place_that_cannot_be_written_is_refused_before_anything_is_collected() {
     let folder = Folder::new();
     let home = Home::new(&config("lab"));
     for place in [folder.path("missing/bundle.tar.zst"), home.path("state")] {
-        let output =
-            home.command(&["support-bundle", "--capture", "5m", "--output"]).arg(&place).output().unwrap();
+        let output = home
+            .local
+            .muster(&["support-bundle", "--capture", "5m", "--output"])
+            .arg(&place)
+            .output()
+            .unwrap();
         let said = text(&output.stderr);
         assert!(output.status.code() == Some(1) && said.contains("hint: name "), "{said}");
         assert!(!said.contains("recording"), "{said}");

@@ -5,8 +5,7 @@
 use crate::support::api::{ONE, Served, ask, claim, hello, status};
 use crate::support::browser::Browser;
 use crate::support::home::Home;
-use crate::support::lan::Running;
-use crate::support::{read_head, wait_until};
+use crate::support::read_head;
 use muster_protocol::etcd::{
     ClusterIdentity, DataFacts, EtcdMember, GateRecord, NodeSeen, OwnMember, ServerReport,
 };
@@ -20,6 +19,7 @@ use muster_protocol::signed::{Recipient, SignedBy};
 use muster_protocol::status::{Progress, Stage, State, Status};
 use muster_protocol::sync::{Report, ReportReply, SyncReply, SyncRequest};
 use muster_protocol::wire::Wire;
+use rig::{child::Child, wait::wait};
 use serde_json::json;
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpStream};
@@ -32,9 +32,15 @@ const MARKUP: &str = "<img src=x onerror=\"document.title='run'\"><b>bold</b>&am
 /// The worker's row. Each machine has a second one for its details.
 const TWO: &str = "#machines tbody tr:nth-child(3)";
 
+/// Its stdout goes into the file `address`.
+fn start_ui(home: &Home, mut command: std::process::Command) -> Child {
+    command.stdout(std::fs::File::create(home.path("address")).unwrap());
+    Child::spawn("muster ui", command).unwrap()
+}
+
 /// A provisioner, and `muster ui` beside it.
 struct Site {
-    ui: Option<Running>,
+    ui: Child,
     address: String,
     home: Home,
     served: Served,
@@ -47,11 +53,10 @@ impl Site {
         let runtime = runtime.unwrap();
         let served = runtime.block_on(Served::with(&format!("{ONE}{WORKER}")));
         let home = Home::of_operator(&served);
-        let mut command = home.command(&["ui", "--server", &served.at.to_string()]);
-        let ui = Running::to_file(&mut command, &home.path("address"));
+        let ui = start_ui(&home, home.local.muster(&["ui", "--server", &served.at.to_string()]));
         let printed = || std::fs::read_to_string(home.path("address")).unwrap();
-        wait_until("muster ui prints its address", || printed().ends_with('\n'));
-        Self { ui: Some(ui), address: printed().trim().into(), home, served, runtime }
+        wait("muster ui prints its address", || printed().ends_with('\n'));
+        Self { ui, address: printed().trim().into(), home, served, runtime }
     }
 
     fn operator(&self, path: &str, body: &str) {
@@ -180,7 +185,7 @@ fn pictures(browser: &mut Browser, name: &str) {
 
 #[test]
 fn the_page_follows_a_machine_that_boots_fails_and_is_replaced() {
-    let mut site = Site::start();
+    let site = Site::start();
     let Some(mut browser) = Browser::start(&site.home.path("chromium")) else { return };
     browser.call("Page.navigate", json!({ "url": site.address }));
     browser.shows(TWO, "unseen");
@@ -226,7 +231,7 @@ fn the_page_follows_a_machine_that_boots_fails_and_is_replaced() {
     browser.shows("#changes", "its Node is deleted");
     assert_eq!(browser.eval("document.activeElement.innerText"), "two", "the focus stays");
     pictures(&mut browser, "replace");
-    wait_until("it restarts", || {
+    wait("it restarts", || {
         one.leads();
         two.syncs(State::Degraded, None);
         two.told.contains(&Action::Reboot { reinstall: true })
@@ -234,7 +239,7 @@ fn the_page_follows_a_machine_that_boots_fails_and_is_replaced() {
     let order = two.netboot().unwrap();
     two.finishes(&order);
     one.told.clear();
-    wait_until("it is back", || {
+    wait("it is back", || {
         two.syncs(State::Ready, None);
         one.leads();
         browser.eval("document.querySelector('#changes').innerText") == "Nothing changes, and nothing waits."
@@ -254,7 +259,7 @@ fn the_page_follows_a_machine_that_boots_fails_and_is_replaced() {
     })()";
     assert!(browser.eval(with_system).as_str().unwrap().contains("1f2e3d · 41 days old"));
 
-    site.ui = None;
+    site.ui.kill();
     browser.shows("#lost", "muster ui does not answer");
 }
 
@@ -282,11 +287,11 @@ fn the_secret_is_not_among_the_arguments_of_the_browser() {
     let home = Home::new(&crate::support::home::config("lab"));
     std::fs::write(home.path("xdg-open"), "#!/bin/sh\necho \"$@\" >opened\n").unwrap();
     std::fs::set_permissions(home.path("xdg-open"), PermissionsExt::from_mode(0o755)).unwrap();
-    let mut command = home.command(&["ui"]);
-    let _ui =
-        Running::to_file(command.env("DISPLAY", ":9").env("PATH", home.path("")), &home.path("address"));
+    let mut command = home.local.muster(&["ui"]);
+    command.env("DISPLAY", ":9").env("PATH", home.path(""));
+    let _ui = start_ui(&home, command);
     let read = |file: &Path| std::fs::read_to_string(file).unwrap_or_default();
-    wait_until("a browser is opened", || read(&home.path("opened")).ends_with('\n'));
+    wait("a browser is opened", || read(&home.path("opened")).ends_with('\n'));
     let file = home.path("xdg/muster/lab/ui.html");
     assert_eq!(Path::new(read(&home.path("opened")).trim()), file);
     assert!(read(&file).contains(read(&home.path("address")).trim()));

@@ -1,9 +1,10 @@
 //! Tests what the TFTP server refuses, and that forged packets do no harm.
 
 use super::room;
-use crate::support::lan::SERVER;
+use crate::support::lan::HostExt;
 use crate::support::tftp::{Client, Said, ack, read_request};
 use netns::must;
+use rig::lan::PROVISIONER;
 use std::{net::UdpSocket, time::Duration};
 
 #[test]
@@ -11,9 +12,9 @@ fn a_packet_from_the_wrong_port_gets_an_error_and_the_transfer_goes_on() {
     let Some(room) = room(&[]) else { return };
     let bytes = room.folder.publish(&room.published, "tid", 1_500_000);
     let (got, told) = room.client.call(|| {
-        let stranger = Client::new(SERVER, 0);
+        let stranger = Client::new(PROVISIONER, 0);
         let (mut got, mut told) = (Vec::new(), 0);
-        Client::new(SERVER, 0).download("tid", &[("blksize", "1468")], None, |block, server| {
+        Client::new(PROVISIONER, 0).download("tid", &[("blksize", "1468")], None, |block, server| {
             got.extend_from_slice(block);
             // From another port, an error is ignored, and an acknowledgement is answered with error 5.
             stranger.say(b"\0\x05\0\0bye\0", server);
@@ -64,7 +65,7 @@ fn what_is_not_published_is_not_served() {
             names.push(vec![b'a'; length]);
         }
         assert!(names.len() >= 100);
-        let client = Client::new(SERVER, 0);
+        let client = Client::new(PROVISIONER, 0);
         names
             .into_iter()
             .map(|name| {
@@ -83,7 +84,7 @@ fn what_is_not_published_is_not_served() {
 fn writes_and_unknown_operations_are_refused() {
     let Some(room) = room(&["curl"]) else { return };
     let codes = room.client.call(|| {
-        let client = Client::new(SERVER, 0);
+        let client = Client::new(PROVISIONER, 0);
         let mut codes = Vec::new();
         for bytes in [
             &b"\0\x02new\0octet\0"[..],
@@ -121,7 +122,7 @@ fn a_client_that_never_acknowledges_gets_three_packets() {
     let Some(room) = room(&[]) else { return };
     room.folder.publish(&room.published, "forged", 1 << 20);
     let packets = room.client.call(|| {
-        let client = Client::new(SERVER, 0);
+        let client = Client::new(PROVISIONER, 0);
         client.ask(&read_request(b"forged", &[("blksize", "1468"), ("windowsize", "64")]));
         let first = std::iter::from_fn(|| client.hear()).take(3).count();
         client.socket.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
@@ -135,10 +136,10 @@ fn a_request_that_names_a_source_in_another_network_is_not_answered() {
     let Some(room) = room(&[]) else { return };
     room.folder.publish(&room.published, "forged", 1 << 20);
     must(room.client.command("ip").args(["addr", "add", "192.0.2.9/32", "dev", "eth0"]));
-    must(room.ours.command("ip").args(["route", "add", "192.0.2.0/24", "via", "10.77.0.50"]));
+    must(room.lan.provisioner().command("ip").args(["route", "add", "192.0.2.0/24", "via", "10.77.0.50"]));
     let answered = room.client.run(|| {
         let from = |source: &str, patience| {
-            let client = Client { socket: UdpSocket::bind((source, 0)).unwrap(), server: SERVER };
+            let client = Client { socket: UdpSocket::bind((source, 0)).unwrap(), server: PROVISIONER };
             client.socket.set_read_timeout(Some(Duration::from_secs(patience))).unwrap();
             client.ask(&read_request(b"forged", &[]));
             client.hear().is_some()

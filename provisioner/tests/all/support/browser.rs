@@ -84,7 +84,7 @@ impl Browser {
     #[track_caller]
     pub(crate) fn shows(&mut self, selector: &str, text: &str) {
         let mut last = Value::Null;
-        super::wait_until(&format!("{selector} shows `{text}`"), || {
+        rig::wait::wait(&format!("{selector} shows `{text}`"), || {
             let now = self.eval(&format!("document.querySelector({selector:?})?.innerText"));
             if now != last {
                 println!("{selector}: {now}");

@@ -1,6 +1,7 @@
 //! What the tests and the bench share.
 
 pub(crate) mod api;
+pub(crate) mod boot_servers;
 pub(crate) mod browser;
 pub(crate) mod home;
 pub(crate) mod lan;
@@ -8,17 +9,7 @@ pub(crate) mod pxe;
 pub(crate) mod releases;
 pub(crate) mod tftp;
 
-use std::time::{Duration, Instant};
-
-/// Polls until `is_true`. Panics after two minutes.
-#[track_caller]
-pub(crate) fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_true() {
-        assert!(began.elapsed() < Duration::from_secs(120), "timed out waiting until {what}");
-        std::thread::park_timeout((began.elapsed() / 4).min(Duration::from_secs(1)));
-    }
-}
+use nix::unistd::Pid;
 
 pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
@@ -26,20 +17,6 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
 
 pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
-}
-
-/// Pseudo-random bytes (xorshift), so that no two blocks are equal.
-pub(crate) fn noise(size: usize, seed: u64) -> Vec<u8> {
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64 ^ seed;
-    let mut bytes = Vec::with_capacity(size + 8);
-    while bytes.len() < size {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        bytes.extend_from_slice(&state.to_le_bytes());
-    }
-    bytes.truncate(size);
-    bytes
 }
 
 /// Reads the head of an HTTP message, and no byte more.
@@ -51,4 +28,14 @@ pub(crate) fn read_head(stream: &mut impl std::io::Read) -> std::io::Result<Stri
         head.push(byte[0]);
     }
     Ok(text(&head))
+}
+
+/// A field of `/proc/PID/status`.
+pub(crate) fn proc_status(pid: Pid, key: &str) -> String {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':')).unwrap().trim().into()
+}
+
+pub(crate) fn memory_mib(pid: Pid, key: &str) -> f64 {
+    proc_status(pid, key).trim_end_matches(" kB").parse::<f64>().unwrap() / 1024.0
 }

@@ -1,10 +1,11 @@
 //! Acts like the PXE client of a firmware: sends broadcasts from port 68, then asks on port 4011.
 
-use super::lan::Host;
+use super::lan::HostExt;
 use muster_protocol::{
     dhcp::{MessageType, Op, Packet, code},
     ids::Mac,
 };
+use netns::Netns;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::{
     io::ErrorKind,
@@ -46,7 +47,7 @@ impl Rom {
 
 /// Sends `packets` by broadcast. Returns the replies that arrive at port 68 within
 /// `time`, each with its sender.
-pub(crate) fn broadcast(host: &Host, packets: Vec<Vec<u8>>, time: Duration) -> Vec<(SocketAddr, Packet)> {
+pub(crate) fn broadcast(host: &Netns, packets: Vec<Vec<u8>>, time: Duration) -> Vec<(SocketAddr, Packet)> {
     host.call(move || {
         let socket = socket(68);
         for packet in packets {
@@ -57,13 +58,13 @@ pub(crate) fn broadcast(host: &Host, packets: Vec<Vec<u8>>, time: Duration) -> V
 }
 
 /// Sends `packet` by broadcast until a reply comes from port 67 of `server`.
-pub(crate) fn offer(host: &Host, packet: &Packet, server: Ipv4Addr) -> Option<Packet> {
+pub(crate) fn offer(host: &Netns, packet: &Packet, server: Ipv4Addr) -> Option<Packet> {
     let bytes = packet.encode();
     host.call(move || first_from(&socket(68), (server, 67).into(), &bytes, (Ipv4Addr::BROADCAST, 67).into()))
 }
 
 /// Asks `server` on port 4011 from `port`, as a client that has its address.
-pub(crate) fn ask_4011(host: &Host, packet: &Packet, server: Ipv4Addr, port: u16) -> Option<Packet> {
+pub(crate) fn ask_4011(host: &Netns, packet: &Packet, server: Ipv4Addr, port: u16) -> Option<Packet> {
     let bytes = packet.encode();
     host.call(move || first_from(&socket(port), (server, 4011).into(), &bytes, (server, 4011).into()))
 }

@@ -1,8 +1,9 @@
 //! Simulates GitHub for `muster fetch`: HTTPS behind a proxy, redirects to another host,
 //! ranges, and errors on request.
 
-use super::{noise, read_head};
+use super::read_head;
 use muster_protocol::ids::Digest;
+use rig::images::noise;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};

@@ -1,6 +1,7 @@
 //! A TFTP client that follows the RFCs, or does what a test wants.
 
-use super::lan::Host;
+use super::lan::HostExt;
+use netns::Netns;
 use std::{
     io::ErrorKind,
     net::{Ipv4Addr, SocketAddr, UdpSocket},
@@ -121,7 +122,7 @@ const DATA: u8 = 3;
 
 /// Fetches a file on a host's thread.
 pub(crate) fn get(
-    host: &Host,
+    host: &Netns,
     server: Ipv4Addr,
     name: &'static str,
     options: &'static [(&str, &str)],

@@ -1,0 +1,82 @@
+//! Runs the DHCP, TFTP and HTTP servers in the test's own process, and collects their events.
+
+use super::block_on;
+use muster::{
+    boot::{
+        event::{BootEvent, BootEventKind},
+        published::Published,
+        table::BootTable,
+    },
+    serve::{boot_http, dhcp, events, tftp},
+};
+use netns::Netns;
+use std::{
+    sync::mpsc,
+    thread,
+    time::{Duration, Instant},
+};
+use tokio::sync::{mpsc::Receiver, oneshot, watch};
+
+/// Our servers. Dropping them ends them, and a panic in them fails the test.
+pub(crate) struct Servers {
+    heard: Receiver<BootEvent>,
+    stop: Option<oneshot::Sender<()>>,
+    thread: Option<thread::JoinHandle<()>>,
+}
+
+impl Servers {
+    /// Starts all boot servers on this host.
+    pub(crate) fn start(host: &Netns, table: BootTable, published: &Published) -> Self {
+        let (events, heard) = events::queue();
+        let (stop, stopped) = oneshot::channel::<()>();
+        let (ready, is_ready) = mpsc::channel();
+        let published = published.clone();
+        let (_, tables) = watch::channel(table);
+        let thread = host.run(move || {
+            block_on(async move {
+                let dhcp_sockets = dhcp::open("eth0").unwrap();
+                let tftp_socket = tftp::open("eth0").unwrap();
+                let http_socket = boot_http::open("eth0").unwrap();
+                ready.send(()).unwrap();
+                tokio::select! {
+                    end = dhcp::run(dhcp_sockets, tables, events.clone()) => panic!("DHCP ended: {end:?}"),
+                    end = tftp::run(tftp_socket, published.clone(), events.clone()) => panic!("TFTP ended: {end:?}"),
+                    end = boot_http::run(http_socket, published, events) => panic!("HTTP ended: {end:?}"),
+                    _ = stopped => {}
+                }
+            });
+        });
+        is_ready.recv().unwrap();
+        Self { heard, stop: Some(stop), thread: Some(thread) }
+    }
+
+    /// Waits for an event. Panics after a minute, and prints the events that came instead.
+    pub(crate) fn wait_for(&mut self, mut wanted: impl FnMut(&BootEvent) -> bool) -> BootEvent {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let mut others = Vec::new();
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            match block_on(async { tokio::time::timeout(left, self.heard.recv()).await }) {
+                Ok(Some(event)) if wanted(&event) => return event,
+                Ok(Some(event)) => others.push(event),
+                Ok(None) | Err(_) => panic!("not among {others:#?}"),
+            }
+        }
+    }
+
+    /// All events so far.
+    pub(crate) fn told(&mut self) -> Vec<BootEventKind> {
+        std::iter::from_fn(|| self.heard.try_recv().ok()).map(|event| event.what).collect()
+    }
+}
+
+impl Drop for Servers {
+    fn drop(&mut self) {
+        drop(self.stop.take());
+        if let Some(Err(panic)) = self.thread.take().map(thread::JoinHandle::join)
+            && !thread::panicking()
+        {
+            std::panic::resume_unwind(panic);
+        }
+    }
+}
