@@ -1,9 +1,12 @@
 //! Tests failures as they were recorded from a real k3s: killed learners, removed and wiped servers, wrong configs.
 
-use crate::lab::{Lab, address, wait_for};
-use crate::{LONG, first, joins};
+use crate::lab::Lab;
+use crate::{first, joins};
 use k3s_model::texts;
+use rig::lan::address;
+use rig::wait::{wait, wait_until};
 use serde_json::Value;
+use std::time::Duration;
 
 #[test]
 fn a_killed_learner_is_promoted_and_takes_the_quorum_with_it() {
@@ -13,22 +16,21 @@ fn a_killed_learner_is_promoted_and_takes_the_quorum_with_it() {
     let faults = lab.data(1).join("standin-faults");
     std::fs::write(&faults, "promotion-waits\n").unwrap();
     joins(&mut lab, 2);
-    wait_for("a started learner", LONG, || {
-        lab.db_info(1).is_ok_and(|l| l == ["mini-pc-1", "mini-pc-2[learner]"])
-    });
+    wait("a started learner", || lab.db_info(1).is_ok_and(|l| l == ["mini-pc-1", "mini-pc-2[learner]"]));
     lab.power_off(2);
     std::fs::remove_file(faults).unwrap();
     // it is promoted, but without a quorum the list cannot show it
     let no_list = format!("Internal error occurred: {}: {}", texts::MEMBER_LIST_FAILED, texts::DEADLINE);
-    wait_for("the quorum to be gone", LONG, || lab.db_info(1) == Err((500, no_list.clone())));
-    lab.wait_log(1, "Promoted learner mini-pc-2-", LONG);
-    lab.wait_log(1, texts::LEADERELECTION_LOST, 90);
-    wait_for("a restart by the service manager", LONG, || lab.starts(1) == 2);
+    wait("the quorum to be gone", || lab.db_info(1) == Err((500, no_list.clone())));
+    lab.wait_log(1, "Promoted learner mini-pc-2-");
+    let has_ended = || Ok(lab.log(1).contains(texts::LEADERELECTION_LOST));
+    wait_until("k3s ends without a quorum", Duration::from_secs(90), has_ended).unwrap();
+    wait("a restart by the service manager", || lab.starts(1) == 2);
     // to repair it, start the joiner with its own disk
     lab.start(2, "server");
     for n in [1, 2] {
-        lab.wait_ready(n, LONG);
-        lab.wait_members(n, &["mini-pc-1", "mini-pc-2"], LONG);
+        lab.wait_ready(n);
+        lab.wait_members(n, &["mini-pc-1", "mini-pc-2"]);
     }
 }
 
@@ -38,28 +40,28 @@ fn a_removed_server_joins_again_and_a_wiped_first_one_makes_a_second_cluster() {
     first(&mut lab);
     for n in [2, 3] {
         joins(&mut lab, n);
-        lab.wait_ready(n, LONG);
+        lab.wait_ready(n);
     }
     // its name is in use, so the new server ends; by then it has the CA
     lab.power_off(3);
     lab.wipe(3);
     lab.start(3, "server");
-    lab.wait_log(3, &format!("{}: {}", texts::JOIN_FAILED, texts::DUPLICATE_NAME), LONG);
+    lab.wait_log(3, &format!("{}: {}", texts::JOIN_FAILED, texts::DUPLICATE_NAME));
     assert!(!lab.data(3).join("server/db/etcd/name").exists());
     lab.power_off(3);
     lab.said(1, "delete node mini-pc-3 --timeout=120s");
-    lab.wait_members(1, &["mini-pc-1", "mini-pc-2"], LONG);
+    lab.wait_members(1, &["mini-pc-1", "mini-pc-2"]);
     lab.start(3, "server");
-    lab.wait_ready(3, LONG);
+    lab.wait_ready(3);
 
     // removed while it runs: it writes a tombstone, exits, and joins again at the restart without a confirmation
     let name_file = lab.data(3).join("server/db/etcd/name");
     let before = std::fs::read_to_string(&name_file).unwrap();
     lab.clear_log(3);
     lab.said(1, "delete node mini-pc-3 --timeout=120s");
-    lab.wait_log(3, texts::REMOVED, LONG);
-    lab.wait_log(3, texts::TOMBSTONE_REJOIN, LONG);
-    lab.wait_ready(3, LONG);
+    lab.wait_log(3, texts::REMOVED);
+    lab.wait_log(3, texts::TOMBSTONE_REJOIN);
+    lab.wait_ready(3);
     assert_ne!(std::fs::read_to_string(&name_file).unwrap(), before);
     let aside = std::fs::read_dir(lab.data(3).join("server/db")).unwrap().flatten();
     assert!(aside.map(|e| e.file_name()).any(|n| n.to_string_lossy().starts_with("etcd-backup-")));
@@ -71,7 +73,7 @@ fn a_removed_server_joins_again_and_a_wiped_first_one_makes_a_second_cluster() {
     lab.power_off(3);
     a_dead_server_s_node_turns_unknown_and_stays_a_voter(&lab);
     lab.said(2, "delete node mini-pc-3 --timeout=120s");
-    lab.wait_members(2, &["mini-pc-1", "mini-pc-2", "mini-pc-3"], LONG);
+    lab.wait_members(2, &["mini-pc-1", "mini-pc-2", "mini-pc-3"]);
 
     a_snapshot_restored_on_one_server_makes_a_second_cluster_with_the_same_ca(&mut lab);
 
@@ -104,8 +106,8 @@ fn a_snapshot_restored_on_one_server_makes_a_second_cluster_with_the_same_ca(lab
     let log = String::from_utf8_lossy(&reset.stderr);
     assert!(reset.status.success() && log.contains(texts::RESET_DONE), "{log}");
     lab.start(4, "server");
-    lab.wait_ready(4, LONG);
-    lab.wait_members(4, &["mini-pc-4"], LONG);
+    lab.wait_ready(4);
+    lab.wait_members(4, &["mini-pc-4"]);
     let (restored_ca, restored_cluster) = lab.identity(4);
     assert_eq!(restored_ca, ca);
     assert_ne!(restored_cluster, cluster);
@@ -119,13 +121,13 @@ fn a_dead_server_s_node_turns_unknown_and_stays_a_voter(lab: &Lab) {
         conditions.iter().find(|c| c["type"] == kind).map(|c| c["status"].clone()).unwrap_or_default()
     };
     assert_eq!(condition("Ready"), "True");
-    wait_for("Ready to turn Unknown", LONG, || condition("Ready") == "Unknown");
+    wait("Ready to turn Unknown", || condition("Ready") == "Unknown");
     assert_eq!(condition("EtcdIsVoter"), "True");
 }
 
 fn first_again(lab: &mut Lab) {
     lab.start(1, "server");
-    lab.wait_ready(1, LONG);
+    lab.wait_ready(1);
 }
 
 #[test]
@@ -134,32 +136,32 @@ fn wrong_configs_of_one_server_fail_as_recorded() {
     // neither flag: a SQLite server
     lab.config(1, "token: sekret\n");
     lab.start(1, "server");
-    lab.wait_ready(1, LONG);
+    lab.wait_ready(1);
     assert_eq!(lab.db_info(1), Err((400, texts::ETCD_DISABLED.to_owned())));
     assert!(lab.said(1, "get nodes -o name").contains("node/mini-pc-1"));
     lab.power_off(1);
     // SQLite data, then server:
     lab.config(1, &format!("token: sekret\nserver: https://{}:6443\n", address(2)));
     lab.start(1, "server");
-    lab.wait_log(1, "x509: certificate signed by unknown authority", LONG);
+    lab.wait_log(1, "x509: certificate signed by unknown authority");
     lab.power_off(1);
     // cluster-init migrates
     lab.config(1, "token: sekret\ncluster-init: true\n");
     lab.start(1, "server");
-    lab.wait_log(1, texts::MIGRATING, LONG);
-    lab.wait_ready(1, LONG);
+    lab.wait_log(1, texts::MIGRATING);
+    lab.wait_ready(1);
     assert!(lab.data(1).join("server/db/state.db.migrated").exists());
-    lab.wait_members(1, &["mini-pc-1"], LONG);
+    lab.wait_members(1, &["mini-pc-1"]);
 
     // SIGKILL of k3s ends etcd too, and both can start again
     lab.kill(1);
-    lab.wait_ready(1, LONG);
+    lab.wait_ready(1);
 
     // a joiner with a token of another CA ends, and its service manager starts it again
     let other = format!("K10{}::server:sekret", "0".repeat(64));
     lab.config(2, &format!("server: https://{}:6443\ntoken: {other}\n", address(1)));
     lab.start(2, "server");
-    lab.wait_log(2, &format!("{}: token CA hash does not match", texts::TOKEN_NOT_VALIDATED), LONG);
+    lab.wait_log(2, &format!("{}: token CA hash does not match", texts::TOKEN_NOT_VALIDATED));
     lab.power_off(2);
     // a setting that must be equal, but is not
     lab.config(
@@ -171,7 +173,7 @@ fn wrong_configs_of_one_server_fail_as_recorded() {
         ),
     );
     lab.start(2, "server");
-    lab.wait_log(2, &format!("Error: preparing server: failed to bootstrap cluster data: failed to validate server configuration: {}", texts::CRITICAL_MISMATCH), LONG);
+    lab.wait_log(2, &format!("Error: preparing server: failed to bootstrap cluster data: failed to validate server configuration: {}", texts::CRITICAL_MISMATCH));
     lab.power_off(2);
     // an agent with a server's key
     lab.config(2, "cluster-init: true\n");
@@ -191,5 +193,5 @@ fn wrong_configs_of_one_server_fail_as_recorded() {
     std::fs::remove_dir_all(&wal).unwrap();
     std::fs::create_dir(&wal).unwrap();
     lab.start(1, "server");
-    lab.wait_log(1, "in the initial cluster configuration", LONG);
+    lab.wait_log(1, "in the initial cluster configuration");
 }

@@ -1,10 +1,13 @@
 //! Runs servers in network namespaces on one bridge. Each is started again when it has ended.
 
-use netns::{Netns, Switch};
+use netns::Netns;
+use rig::child::{Child, last_lines};
+use rig::lan::{Lan, PROVISIONER, address};
+use rig::wait::{LIMIT, poll, wait};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output};
 
 /// Starts k3s again five seconds after its end, as its unit does.
 const RESTART: &str = "while :; do \"$@\"; sleep 5; done";
@@ -12,42 +15,31 @@ const RESTART: &str = "while :; do \"$@\"; sleep 5; done";
 pub(crate) struct Lab {
     pub(crate) dir: PathBuf,
     etcd: PathBuf,
-    loops: Vec<Option<Child>>,
-    nodes: Vec<Netns>,
-    _switch: Switch,
+    loops: BTreeMap<Node, Child>,
+    nodes: BTreeMap<Node, Netns>,
+    _lan: Lan,
 }
 
 /// The number of a node, from 1. Node N has the address 10.77.0.1N and the name mini-pc-N.
-pub(crate) type Node = usize;
+pub(crate) type Node = u8;
 
 impl Lab {
     /// Returns `None` and prints the reason where this cannot run.
-    pub(crate) fn new(nodes: usize) -> Option<Self> {
-        let Some(etcd) = find_etcd() else {
-            eprintln!("SKIP: no etcd: name one in K3S_STANDIN_ETCD");
-            return None;
-        };
-        if !netns::able(&[]) {
+    pub(crate) fn new(nodes: Node) -> Option<Self> {
+        let etcd = rig::programs::etcd()?;
+        if !netns::able(&["ethtool"]) {
             return None;
         }
-        let switch = Switch::new().unwrap();
         let labs = std::env::temp_dir().join("standin-lab");
         netns::remove_folders(&labs);
-        let dir = labs.join(switch.name());
+        let dir = labs.join(netns::unique().unwrap());
+        let lan = Lan::new(&dir).unwrap();
         let plugged = (1..=nodes).map(|n| {
-            let node = switch.host(&format!("n{n}")).unwrap();
-            switch.plug(&node, &format!("v{n}"), None).unwrap();
-            node.ip(&["addr", "add", &format!("{}/24", address(n)), "dev", "eth0"]).unwrap();
-            node.ip(&["route", "add", "default", "via", "10.77.0.1"]).unwrap();
-            node
+            let node = lan.host(&name(n), address(n)).unwrap();
+            node.ip(&["route", "add", "default", "via", &PROVISIONER.to_string()]).unwrap();
+            (n, node)
         });
-        let loops = (0..=nodes).map(|_| None).collect();
-        let lab = Self { dir, etcd, loops, nodes: plugged.collect(), _switch: switch };
-        Some(lab)
-    }
-
-    fn netns(&self, n: Node) -> &Netns {
-        &self.nodes[n - 1]
+        Some(Self { dir, etcd, loops: BTreeMap::new(), nodes: plugged.collect(), _lan: lan })
     }
 
     pub(crate) fn has_etcdutl(&self) -> bool {
@@ -75,7 +67,7 @@ impl Lab {
     }
 
     fn inside(&self, n: Node, program: impl AsRef<Path>) -> Command {
-        let mut command = self.netns(n).command(program.as_ref());
+        let mut command = self.nodes[&n].command(program.as_ref());
         command
             .env("TMPDIR", &self.dir)
             .env("K3S_STANDIN_ROOT", self.root(n))
@@ -87,11 +79,9 @@ impl Lab {
     pub(crate) fn start(&mut self, n: Node, role: &str) {
         std::fs::create_dir_all(self.root(n)).unwrap();
         self.clear_log(n);
-        let log = std::fs::OpenOptions::new().append(true).open(self.log_file(n)).unwrap();
         let mut restart = self.inside(n, "sh");
-        restart.args(["-c", RESTART, "sh", env!("CARGO_BIN_EXE_k3s-standin"), role]).stdin(Stdio::null());
-        restart.stdout(log.try_clone().unwrap()).stderr(log);
-        self.loops[n] = Some(restart.spawn().unwrap());
+        restart.args(["-c", RESTART, "sh", env!("CARGO_BIN_EXE_k3s-standin"), role]);
+        self.loops.insert(n, Child::start("k3s", restart, &self.log_file(n)).unwrap());
     }
 
     fn log_file(&self, n: Node) -> PathBuf {
@@ -109,17 +99,15 @@ impl Lab {
 
     /// Kills k3s alone, and deletes its log.
     pub(crate) fn kill(&self, n: Node) {
-        let parent = self.loops[n].as_ref().unwrap().id().to_string();
+        let parent = self.loops[&n].pid().to_string();
         netns::must(Command::new("pkill").args(["-KILL", "--parent", &parent]));
         self.clear_log(n);
     }
 
     /// Kills all processes of the node at once, like a power cut.
     pub(crate) fn power_off(&mut self, n: Node) {
-        self.netns(n).kill_all().unwrap();
-        if let Some(mut restart) = self.loops[n].take() {
-            restart.wait().unwrap();
-        }
+        self.nodes[&n].kill_all().unwrap();
+        self.loops.remove(&n);
     }
 
     pub(crate) fn wipe(&self, n: Node) {
@@ -195,75 +183,37 @@ impl Lab {
         std::fs::read_to_string(self.dir.join(format!("starts{n}"))).map_or(0, |t| t.lines().count())
     }
 
-    pub(crate) fn wait_log(&self, n: Node, text: &str, seconds: u64) {
-        wait_for_or(
-            &format!("node {n} to log {text:?}"),
-            seconds,
-            || self.log(n).contains(text),
-            || self.log(n),
-        );
+    #[track_caller]
+    pub(crate) fn wait_log(&self, n: Node, text: &str) {
+        wait(&format!("node {n} logs {text:?}"), || self.log(n).contains(text));
     }
 
     /// Waits until k3s is ready after its last start.
-    pub(crate) fn wait_ready(&self, n: Node, seconds: u64) {
+    #[track_caller]
+    pub(crate) fn wait_ready(&self, n: Node) {
         let ready = || self.log(n).rsplit("Starting k3s").next().unwrap().contains("is up and running");
-        wait_for_or(&format!("node {n} to be ready"), seconds, ready, || self.log(n));
+        wait(&format!("node {n} is ready"), ready);
     }
 
-    pub(crate) fn wait_members(&self, n: Node, want: &[&str], seconds: u64) {
-        let same = || self.db_info(n).is_ok_and(|have| have == want);
-        wait_for_or(&format!("node {n} to list {want:?}"), seconds, same, || {
-            format!("{:?}", self.db_info(n))
-        });
+    #[track_caller]
+    pub(crate) fn wait_members(&self, n: Node, want: &[&str]) {
+        let listed = poll(LIMIT, || Ok(self.db_info(n)), |have| have.as_ref().is_ok_and(|have| have == want));
+        assert_eq!(listed.unwrap().unwrap(), want, "the members on node {n}");
     }
 }
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            for n in 1..self.loops.len() {
-                let log = self.log(n);
-                let tail: Vec<&str> = log.lines().rev().take(25).collect();
-                eprintln!("--- node {n}\n{}", tail.into_iter().rev().collect::<Vec<_>>().join("\n"));
+        for (n, node) in &self.nodes {
+            if std::thread::panicking() {
+                eprintln!("--- node {n}\n{}", last_lines(&self.log_file(*n), 25));
             }
-        }
-        for n in 1..self.loops.len() {
-            self.power_off(n);
+            node.kill_all().unwrap();
         }
         let _gone = std::fs::remove_dir_all(&self.dir);
     }
 }
 
-pub(crate) fn address(n: Node) -> String {
-    format!("10.77.0.1{n}")
-}
-
 pub(crate) fn name(n: Node) -> String {
     format!("mini-pc-{n}")
-}
-
-fn find_etcd() -> Option<PathBuf> {
-    if let Some(named) = std::env::var_os("K3S_STANDIN_ETCD") {
-        return Some(named.into());
-    }
-    let home = PathBuf::from(std::env::var_os("HOME")?);
-    let cache = std::env::var_os("MUSTER_CACHE").map_or_else(|| home.join(".cache/muster"), PathBuf::from);
-    let versions = std::fs::read_dir(cache.join("k3s")).into_iter().flatten().flatten();
-    let beside = versions.map(|v| v.path().join("etcd"));
-    let installed = ["/usr/bin/etcd", "/usr/local/bin/etcd"].map(PathBuf::from);
-    beside.chain(installed).find(|p| k3s_standin::etcd::locate::check(p).is_ok())
-}
-
-pub(crate) fn wait_for(what: &str, seconds: u64, done: impl Fn() -> bool) {
-    wait_for_or(what, seconds, done, String::new);
-}
-
-/// Waits until `done` returns true. The limit is long enough for very busy machines.
-#[expect(clippy::disallowed_methods, reason = "polls another process, which has no event to wait for")]
-fn wait_for_or(what: &str, seconds: u64, done: impl Fn() -> bool, else_show: impl Fn() -> String) {
-    let until = Instant::now() + Duration::from_secs(seconds);
-    while !done() {
-        assert!(Instant::now() < until, "waited {seconds} s for {what}\n{}", else_show());
-        std::thread::sleep(Duration::from_millis(100));
-    }
 }

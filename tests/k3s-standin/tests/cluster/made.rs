@@ -1,8 +1,9 @@
 //! Tests three servers and a worker. Ports, kubectl commands and files must be as recorded from a real k3s.
 
-use crate::lab::{Lab, address, name, wait_for};
-use crate::{LONG, first, joins};
+use crate::lab::{Lab, name};
+use crate::{first, joins};
 use k3s_model::texts;
+use rig::{lan::address, wait::wait};
 use serde_json::Value;
 
 #[test]
@@ -11,10 +12,10 @@ fn three_servers_and_a_worker_are_made_used_and_repaired() {
     first(&mut lab);
     for n in [2, 3] {
         joins(&mut lab, n);
-        lab.wait_ready(n, LONG);
+        lab.wait_ready(n);
     }
     for n in [1, 2, 3] {
-        lab.wait_members(n, &["mini-pc-1", "mini-pc-2", "mini-pc-3"], LONG);
+        lab.wait_members(n, &["mini-pc-1", "mini-pc-2", "mini-pc-3"]);
         assert_eq!(lab.identity(n), lab.identity(1));
     }
 
@@ -27,13 +28,13 @@ fn three_servers_and_a_worker_are_made_used_and_repaired() {
     lab.power_off(3);
     assert_eq!(lab.said(1, "delete node mini-pc-3 --timeout=120s"), "node \"mini-pc-3\" deleted");
     for n in [1, 2] {
-        lab.wait_members(n, &["mini-pc-1", "mini-pc-2"], LONG);
+        lab.wait_members(n, &["mini-pc-1", "mini-pc-2"]);
     }
     let starts = lab.starts(3);
     lab.start(3, "server");
-    lab.wait_log(3, texts::DATA_DIR_MUST_GO, LONG);
+    lab.wait_log(3, texts::DATA_DIR_MUST_GO);
     assert!(!lab.data(3).join("server/db/etcd/tombstone").exists());
-    wait_for("the removed member's health", LONG, || {
+    wait("the removed member's health", || {
         lab.curl(3, &["http://127.0.0.1:2381/health"]).1.trim()
             == include_str!("../../fixtures/health-2381-no-leader.json").trim()
     });
@@ -43,8 +44,8 @@ fn three_servers_and_a_worker_are_made_used_and_repaired() {
     lab.power_off(3);
     lab.wipe(3);
     lab.start(3, "server");
-    lab.wait_ready(3, LONG);
-    lab.wait_members(1, &["mini-pc-1", "mini-pc-2", "mini-pc-3"], LONG);
+    lab.wait_ready(3);
+    lab.wait_members(1, &["mini-pc-1", "mini-pc-2", "mini-pc-3"]);
 
     // a power cut of all three; they start again, each with the next one as `server:` and without cluster-init
     for n in [1, 2, 3] {
@@ -57,7 +58,7 @@ fn three_servers_and_a_worker_are_made_used_and_repaired() {
         lab.start(n, "server");
     }
     for n in [1, 2, 3] {
-        lab.wait_ready(n, LONG);
+        lab.wait_ready(n);
     }
 }
 
@@ -95,13 +96,12 @@ fn the_ports_answer_as_recorded(lab: &Lab) {
     let id = |n| {
         lab.gateway(n, "/v3/maintenance/status", "{}").1["header"]["member_id"].as_str().unwrap().to_owned()
     };
-    let leader =
-        |n: usize| lab.gateway(n, "/v3/maintenance/status", "{}").1["leader"].as_str().map(str::to_owned);
+    let leader = |n| lab.gateway(n, "/v3/maintenance/status", "{}").1["leader"].as_str().map(str::to_owned);
     assert_eq!(leader(1), Some(id(1)));
     for (from, to) in [(1, 2), (2, 1)] {
         let body = format!("{{\"targetID\":\"{}\"}}", id(to));
         assert_eq!(lab.gateway(from, "/v3/maintenance/transfer-leadership", &body).0, 200);
-        wait_for("the new leader", LONG, || leader(from) == Some(id(to)));
+        wait("the new leader", || leader(from) == Some(id(to)));
     }
     let (status, missing) = lab.gateway(1, "/v3/cluster/member/remove", "{\"ID\":\"1\"}");
     let recorded: Value =
@@ -140,16 +140,16 @@ fn a_worker_joins_with_the_agent_token_alone(lab: &mut Lab) {
     std::fs::write(&kata, format!("{drop_in}{drop_in}")).unwrap();
     lab.config(4, &config("", "agentonly"));
     lab.start(4, "agent");
-    lab.wait_log(4, texts::CONTAINERD_EXITED, LONG);
+    lab.wait_log(4, texts::CONTAINERD_EXITED);
     std::fs::write(&kata, drop_in).unwrap();
-    lab.wait_ready(4, LONG);
+    lab.wait_ready(4);
     let node: Value = serde_json::from_str(&lab.said(2, "get node mini-pc-4 -o json")).unwrap();
     let handlers = node["status"]["runtimeHandlers"].as_array().unwrap();
     assert!(handlers.iter().any(|h| h["name"] == "kata-qemu"));
     assert_eq!(node["spec"]["taints"][0]["key"], "nvidia.com/gpu");
     assert!(node["metadata"]["labels"]["node-role.kubernetes.io/etcd"].is_null());
     let state = lab.data(4).join("agent/etc/k3s-agent-load-balancer.json");
-    wait_for("three servers in the balancer's list", LONG, || {
+    wait("three servers in the balancer's list", || {
         let state: Value = std::fs::read_to_string(&state)
             .ok()
             .and_then(|t| serde_json::from_str(&t).ok())
@@ -163,11 +163,11 @@ fn a_worker_joins_with_the_agent_token_alone(lab: &mut Lab) {
     let kept = std::fs::read_to_string(&password).unwrap();
     std::fs::write(&password, "0".repeat(32)).unwrap();
     lab.start(4, "agent");
-    lab.wait_log(4, texts::NODE_PASSWORD_REJECTED, LONG);
+    lab.wait_log(4, texts::NODE_PASSWORD_REJECTED);
     // with the old password it works again, and keeps its Node
     std::fs::write(&password, kept).unwrap();
     lab.kill(4);
-    lab.wait_ready(4, LONG);
+    lab.wait_ready(4);
 }
 
 fn kubectl_changes_nodes_and_runtime_classes(lab: &Lab) {

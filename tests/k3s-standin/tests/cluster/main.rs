@@ -10,18 +10,16 @@ mod broken;
 /// Normal use and repairs.
 mod made;
 
-use lab::{Lab, address};
-
-/// Every wait is long, because a busy machine is slow and a good run does not need it.
-const LONG: u64 = 300;
+use lab::{Lab, Node};
+use rig::lan::address;
 
 fn first(lab: &mut Lab) {
     lab.config(1, "cluster-init: true\ntoken: sekret\nagent-token: agentonly\nsecrets-encryption: true\n");
     lab.start(1, "server");
-    lab.wait_ready(1, LONG);
+    lab.wait_ready(1);
 }
 
-fn joins(lab: &mut Lab, n: usize) {
+fn joins(lab: &mut Lab, n: Node) {
     let token = lab.token(1, "token");
     let server = address(1);
     lab.config(
