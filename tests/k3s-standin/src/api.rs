@@ -1,6 +1,5 @@
 //! A small Kubernetes API: keeps objects as JSON in the datastore, and answers the requests that Muster makes.
 
-pub mod apply; // merge patch and server-side apply
 pub mod kinds; // kinds, plurals and paths
 pub mod objects; // creates, reads, patches and deletes objects
 pub mod routes; // answers HTTP requests

@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::path::PathBuf;
 
-const USAGE: &str = "usage: k3s server|agent [--KEY[=VALUE] …] | kubectl … | etcd-snapshot save|ls|delete|prune … | --version\n\
+const USAGE: &str = "usage: k3s server|agent [--KEY[=VALUE] …] | kubectl … | etcd-snapshot save|prune … | --version\n\
                      This is a stand-in for k3s (docs/stand-in.md).";
 
 /// Runs the command, and returns the exit status.

@@ -1,16 +1,12 @@
-//! `k3s etcd-snapshot save|ls|delete|prune`: saves etcd's data in db/snapshots/<name>-<node>-<unix time>.
+//! `k3s etcd-snapshot save|prune`: saves etcd's data in db/snapshots/<name>-<node>-<unix time>.
 
-use crate::base::clock::{rfc3339, unix_now};
+use crate::base::clock::unix_now;
 use crate::base::log;
-use crate::base::log::say;
 use crate::base::paths::{Paths, write};
 use crate::base::settings::{Settings, Written};
 use crate::etcd::gateway::Gateway;
 use crate::kubelet::machine;
 use anyhow::{Context, bail};
-use serde_json::{Value, json};
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 
 /// Keys of config.yaml that this command knows. It warns about others, once per value (pkg/cli/cmds/etcd_snapshot.go).
 const KNOWN: &[&str] = &[
@@ -49,23 +45,12 @@ async fn try_run(args: &[String], written: &Written, paths: &Paths) -> anyhow::R
     };
     match args.first().map(String::as_str) {
         Some("save") => save(&flag("name").unwrap_or_else(|| "on-demand".to_owned()), &settings, paths).await,
-        Some("ls" | "list") => {
-            let output =
-                flag("output").or_else(|| args.windows(2).find(|w| w[0] == "-o").map(|w| w[1].clone()));
-            list(output.as_deref(), &settings, paths)
-        }
-        Some("delete") => match args.get(1) {
-            Some(name) if !name.contains('/') => {
-                std::fs::remove_file(paths.snapshots().join(name)).with_context(|| format!("deleting {name}"))
-            }
-            Some(_) | None => bail!("delete needs the name of one snapshot"),
-        },
         Some("prune") => {
             let keep = flag("etcd-snapshot-retention").map_or(Ok(5), |keep| keep.parse())?;
             prune(&flag("name").unwrap_or_else(|| "on-demand".to_owned()), keep, paths)
         }
         Some(other) => bail!("the stand-in has no etcd-snapshot {other}"),
-        None => bail!("usage: k3s etcd-snapshot save|ls|delete|prune"),
+        None => bail!("usage: k3s etcd-snapshot save|prune"),
     }
 }
 
@@ -102,49 +87,4 @@ fn prune(prefix: &str, keep: usize, paths: &Paths) -> anyhow::Result<()> {
         log::info(&format!("Snapshot {name} deleted."));
     }
     Ok(())
-}
-
-fn list(output: Option<&str>, settings: &Settings, paths: &Paths) -> anyhow::Result<()> {
-    let node = settings.node_name.clone().unwrap_or_else(machine::hostname);
-    let mut names: Vec<String> = match std::fs::read_dir(paths.snapshots()) {
-        Ok(dir) => dir.flatten().filter_map(|e| e.file_name().into_string().ok()).collect(),
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-        Err(e) => return Err(e.into()),
-    };
-    names.retain(|n| !n.ends_with(".new"));
-    names.sort();
-    let objects: Vec<Value> =
-        names.iter().filter_map(|n| object(n, &paths.snapshots().join(n), &node)).collect();
-    match output {
-        Some("json") => {
-            say!("{:#}", json!({"kind": "List", "apiVersion": "v1", "metadata": {}, "items": objects}));
-        }
-        Some(other) => bail!("the stand-in has no output format {other}"),
-        None => {
-            say!("Name Location Size Created");
-            for o in &objects {
-                say!(
-                    "{} {} {} {}",
-                    o["spec"]["snapshotName"].as_str().unwrap_or_default(),
-                    o["spec"]["location"].as_str().unwrap_or_default(),
-                    o["status"]["size"].as_str().unwrap_or_default(),
-                    o["status"]["creationTime"].as_str().unwrap_or_default()
-                );
-            }
-        }
-    }
-    Ok(())
-}
-
-/// A snapshot on this node's disk, as `ls -o json` prints it.
-fn object(name: &str, file: &Path, node: &str) -> Option<Value> {
-    let meta = std::fs::metadata(file).ok()?;
-    let made = rfc3339(u64::try_from(meta.mtime()).ok()?);
-    Some(json!({
-        "kind": "ETCDSnapshotFile", "apiVersion": "k3s.cattle.io/v1",
-        "metadata": {"name": format!("local-{name}"),
-                     "labels": {"etcd.k3s.cattle.io/snapshot-storage-node": node}},
-        "spec": {"snapshotName": name, "nodeName": node, "location": format!("file://{}", file.display())},
-        "status": {"size": meta.len().to_string(), "creationTime": made, "readyToUse": true},
-    }))
 }

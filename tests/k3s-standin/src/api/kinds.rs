@@ -2,22 +2,8 @@
 
 use serde_json::Value;
 
-/// Kinds without a namespace that Muster or its add-ons use.
-const CLUSTER_SCOPED: &[&str] = &[
-    "Node",
-    "Namespace",
-    "RuntimeClass",
-    "ClusterRole",
-    "ClusterRoleBinding",
-    "CustomResourceDefinition",
-    "PersistentVolume",
-    "StorageClass",
-    "PriorityClass",
-    "IngressClass",
-    "APIService",
-    "ValidatingWebhookConfiguration",
-    "MutatingWebhookConfiguration",
-];
+/// Kinds without a namespace among the add-ons of Muster and of the full mode.
+const CLUSTER_SCOPED: &[&str] = &["RuntimeClass", "ClusterRole", "ClusterRoleBinding"];
 
 /// The parts of an object's path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,24 +29,17 @@ impl Place {
     }
 
     /// The path for `kubectl get NOUN`, if the noun is known here.
-    pub fn of_noun(noun: &str, namespace: Option<&str>, name: &str) -> Option<Self> {
-        let (api_version, plural, namespaced) = match noun.to_ascii_lowercase().as_str() {
-            "node" | "nodes" | "no" => ("v1", "nodes", false),
-            "namespace" | "namespaces" | "ns" => ("v1", "namespaces", false),
-            "runtimeclass" | "runtimeclasses" => ("node.k8s.io/v1", "runtimeclasses", false),
-            "configmap" | "configmaps" | "cm" => ("v1", "configmaps", true),
-            "secret" | "secrets" => ("v1", "secrets", true),
-            "service" | "services" | "svc" => ("v1", "services", true),
-            "serviceaccount" | "serviceaccounts" | "sa" => ("v1", "serviceaccounts", true),
-            "deployment" | "deployments" | "deploy" => ("apps/v1", "deployments", true),
-            "daemonset" | "daemonsets" | "ds" => ("apps/v1", "daemonsets", true),
-            "lease" | "leases" => ("coordination.k8s.io/v1", "leases", true),
+    pub fn of_noun(noun: &str, name: &str) -> Option<Self> {
+        let (api_version, plural, namespaced) = match noun {
+            "node" | "nodes" => ("v1", "nodes", false),
+            "runtimeclass" => ("node.k8s.io/v1", "runtimeclasses", false),
+            "secret" => ("v1", "secrets", true),
             _ => return None,
         };
         Some(Self {
             api_version: api_version.to_owned(),
             plural: plural.to_owned(),
-            namespace: namespaced.then(|| namespace.unwrap_or("default").to_owned()),
+            namespace: namespaced.then(|| "default".to_owned()),
             name: name.to_owned(),
         })
     }
@@ -85,19 +64,10 @@ impl Place {
 
 fn plural(kind: &str) -> String {
     let lower = kind.to_ascii_lowercase();
-    if let Some(stem) = lower.strip_suffix('y').filter(|s| !s.ends_with(['a', 'e', 'o', 'u'])) {
-        format!("{stem}ies")
-    } else if lower.ends_with('s') {
-        format!("{lower}es")
-    } else {
-        format!("{lower}s")
-    }
+    if lower.ends_with('s') { format!("{lower}es") } else { format!("{lower}s") }
 }
 
 fn singular(plural: &str) -> String {
-    if let Some(stem) = plural.strip_suffix("ies") {
-        return format!("{stem}y");
-    }
     plural
         .strip_suffix("ses")
         .map_or_else(|| plural.strip_suffix('s').unwrap_or(plural).to_owned(), |stem| format!("{stem}s"))
@@ -115,19 +85,19 @@ mod tests {
         let place = Place::of(&object).unwrap();
         assert_eq!(place.path(), "/apis/node.k8s.io/v1/runtimeclasses/kata");
         assert_eq!(place.shown(), "runtimeclass.node.k8s.io/kata");
-        assert_eq!(Place::of_noun("runtimeclass", None, "kata"), Some(place));
+        assert_eq!(Place::of_noun("runtimeclass", "kata"), Some(place));
     }
 
     #[test]
     fn a_namespaced_kind_has_its_namespace_in_the_path() {
-        let object = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        let object = json!({"apiVersion": "apps/v1", "kind": "Deployment",
                             "metadata": {"name": "x", "namespace": "monitoring"}});
         let path = Place::of(&object).unwrap().path();
-        assert_eq!(path, "/apis/networking.k8s.io/v1/namespaces/monitoring/networkpolicies/x");
+        assert_eq!(path, "/apis/apps/v1/namespaces/monitoring/deployments/x");
     }
 
     #[test]
     fn an_object_without_a_name_has_no_path() {
-        assert_eq!(Place::of(&json!({"apiVersion": "v1", "kind": "Node"})), None);
+        assert_eq!(Place::of(&json!({"apiVersion": "v1", "kind": "Secret"})), None);
     }
 }

@@ -1,10 +1,9 @@
 //! Creates, reads, patches and deletes objects. A write is tried again if another one was faster.
 
-use crate::api::apply::{apply, merge};
 use crate::api::store::Store;
 use crate::base::clock::rfc3339_now;
 use crate::etcd::gateway::{Entry, EtcdError};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use std::time::Duration;
 
 const TRIES: usize = 20;
@@ -19,13 +18,6 @@ pub enum ObjectError {
     Conflict,
     #[error(transparent)]
     Etcd(#[from] EtcdError),
-}
-
-/// What a PATCH body means.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Patch {
-    Merge,
-    Apply { manager: String },
 }
 
 /// `/api/v1/nodes/x` is stored under `/registry/api/v1/nodes/x`.
@@ -67,28 +59,33 @@ pub async fn update(
     Err(ObjectError::Conflict)
 }
 
-pub async fn patch(store: &Store, path: &str, how: &Patch, body: &Value) -> Result<Value, ObjectError> {
-    let manager = match how {
-        Patch::Merge => return update(store, path, |object| merge(object, body)).await,
-        Patch::Apply { manager } => manager,
+pub async fn patch(store: &Store, path: &str, patch: &Value) -> Result<Value, ObjectError> {
+    update(store, path, |object| merge(object, patch)).await
+}
+
+/// Approximates server-side apply: creates the object, or merges into it. Fields have no owners.
+pub async fn apply(store: &Store, path: &str, object: &Value) -> Result<Value, ObjectError> {
+    match create(store, path, object.clone()).await {
+        Err(ObjectError::Exists) => patch(store, path, object).await,
+        created => created,
+    }
+}
+
+/// A merge patch (RFC 7386): null removes.
+pub fn merge(target: &mut Value, patch: &Value) {
+    let Value::Object(patch) = patch else {
+        *target = patch.clone();
+        return;
     };
-    let owned = format!("/standin/applied/{manager}{path}");
-    let before: Option<Value> = store.get(&owned).await?.and_then(|e| serde_json::from_slice(&e.value).ok());
-    let mut fresh = body.clone();
-    own(&mut fresh, manager);
-    let applied = match create(store, path, fresh).await {
-        Ok(object) => object,
-        Err(ObjectError::Exists) => {
-            update(store, path, |object| {
-                apply(object, before.as_ref(), body);
-                own(object, manager);
-            })
-            .await?
+    let mut map = if let Value::Object(map) = target.take() { map } else { Map::new() };
+    for (key, value) in patch {
+        if value.is_null() {
+            map.remove(key);
+        } else {
+            merge(map.entry(key.clone()).or_insert(Value::Null), value);
         }
-        Err(e) => return Err(e),
-    };
-    store.put(&owned, &body.to_string()).await?;
-    Ok(applied)
+    }
+    *target = Value::Object(map);
 }
 
 /// Deletes an object. One with finalizers is only marked, and the controllers delete it.
@@ -123,17 +120,6 @@ fn stamp(object: &mut Value) {
     }
 }
 
-fn own(object: &mut Value, manager: &str) {
-    let api_version = object["apiVersion"].clone();
-    let entry =
-        json!({"manager": manager, "operation": "Apply", "apiVersion": api_version, "time": rfc3339_now()});
-    let managers = &mut object["metadata"]["managedFields"];
-    let mut kept: Vec<Value> = managers.as_array().cloned().unwrap_or_default();
-    kept.retain(|m| m["manager"] != manager);
-    kept.push(entry);
-    *managers = Value::Array(kept);
-}
-
 /// A random UUID (RFC 9562, version 4). It is all zeros if the kernel gives no random bytes.
 pub fn uuid() -> String {
     let mut b = [0u8; 16];
@@ -142,4 +128,16 @@ pub fn uuid() -> String {
     b[8] = (b[8] & 0x3f) | 0x80;
     let hex: String = b.iter().map(|x| format!("{x:02x}")).collect();
     format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn null_removes_and_maps_merge() {
+        let mut target = json!({"a": {"b": 1, "c": 2}, "d": [1]});
+        merge(&mut target, &json!({"a": {"b": null, "e": 3}, "d": [2]}));
+        assert_eq!(target, json!({"a": {"c": 2, "e": 3}, "d": [2]}));
+    }
 }

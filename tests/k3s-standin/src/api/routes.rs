@@ -1,6 +1,6 @@
-//! Answers the API server's requests on port 6443: health checks and objects. Clients need a certificate.
+//! Answers the API server's requests on port 6443: `/readyz` and objects. Clients need a certificate.
 
-use crate::api::objects::{self, ObjectError, Patch};
+use crate::api::objects::{self, ObjectError};
 use crate::api::status;
 use crate::base::web::{Answer, Asked};
 use crate::etcd::gateway::EtcdError;
@@ -21,11 +21,11 @@ pub async fn answer(k3s: &K3s, asked: &Asked) -> Answer {
     if !k3s.ready.get() {
         return status::not_ready();
     }
-    match asked.path.as_str() {
-        "/readyz" | "/healthz" => return health(k3s, asked, "readyz"),
-        "/livez" => return health(k3s, asked, "livez"),
-        "/version" => return Answer::json(200, &json!({"gitVersion": k3s.release, "platform": "stand-in"})),
-        _ => {}
+    if asked.path == "/readyz" {
+        return match k3s.quorum_seen.get().elapsed() < FRESH {
+            true => Answer::text(200, "ok"),
+            false => Answer::text(500, "[-]etcd failed: reason withheld\nreadyz check failed\n"),
+        };
     }
     if !may(name, &asked.method, &asked.path) {
         let message = format!("User {name:?} cannot {} {}", asked.method, asked.path);
@@ -92,20 +92,20 @@ async fn objects_at(k3s: &K3s, asked: &Asked) -> Result<Answer, ObjectError> {
     }
     if asked.method == Method::PATCH {
         let kind = asked.headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
-        let patch = match kind.split(';').next().unwrap_or_default() {
-            "application/merge-patch+json" => Patch::Merge,
-            "application/apply-patch+yaml" => match query(&asked.query, "fieldManager") {
-                Some(manager) => Patch::Apply { manager },
-                None => {
+        let patched = match kind.split(';').next().unwrap_or_default() {
+            "application/merge-patch+json" => objects::patch(store, path, &body).await?,
+            "application/apply-patch+yaml" => {
+                if !asked.query.split('&').any(|pair| pair.starts_with("fieldManager=")) {
                     return Ok(status::api(400, "BadRequest", "fieldManager is required for apply patch"));
                 }
-            },
+                objects::apply(store, path, &body).await?
+            }
             other => {
                 let message = format!("the stand-in does not know patch type {other:?}");
                 return Ok(status::api(415, "UnsupportedMediaType", &message));
             }
         };
-        return Ok(Answer::json(200, &objects::patch(store, path, &patch, &body).await?));
+        return Ok(Answer::json(200, &patched));
     }
     Ok(status::api(
         405,
@@ -131,31 +131,6 @@ fn list_of(path: &str) -> (&'static str, &'static str) {
         "/api/v1/nodes" => ("v1", "NodeList"),
         "/apis/node.k8s.io/v1/runtimeclasses" => ("node.k8s.io/v1", "RuntimeClassList"),
         _ => ("v1", "List"),
-    }
-}
-
-fn query(query: &str, key: &str) -> Option<String> {
-    query.split('&').find_map(|pair| pair.strip_prefix(key)?.strip_prefix('=').map(str::to_owned))
-}
-
-/// The checks of a real k3s. Only `etcd` and `etcd-readiness` are really checked, and an extra line says so.
-fn health(k3s: &K3s, asked: &Asked, check: &str) -> Answer {
-    let well = k3s.quorum_seen.get().elapsed() < FRESH;
-    if !asked.query.contains("verbose") && well {
-        return Answer::text(200, "ok");
-    }
-    let recorded = include_str!("../../fixtures/readyz-verbose.txt");
-    let mut text = String::new();
-    for line in recorded.lines().filter(|l| l.starts_with("[+]")) {
-        let failed = !well && (line == "[+]etcd ok" || line == "[+]etcd-readiness ok");
-        let name = line.trim_start_matches("[+]").trim_end_matches(" ok");
-        text += &if failed { format!("[-]{name} failed: reason withheld\n") } else { format!("{line}\n") };
-    }
-    text += "[+]stand-in: only etcd and etcd-readiness are checked ok\n";
-    if well {
-        Answer::text(200, format!("{text}{check} check passed\n"))
-    } else {
-        Answer::text(500, format!("{text}{check} check failed\n"))
     }
 }
 

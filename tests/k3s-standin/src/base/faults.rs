@@ -7,10 +7,6 @@ use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Deleting a Node reports success, but removes no member.
-    DeleteNodeMisses,
-    /// Deleting a Node never ends.
-    DeleteNodeHangs,
     /// A joining server is added to the member list, but its etcd never starts.
     JoinStopsAfterAdd,
     /// The leader does not check its learners, so none is promoted.
@@ -24,8 +20,6 @@ pub enum Fault {
 impl Fault {
     fn name(self) -> &'static str {
         match self {
-            Self::DeleteNodeMisses => "delete-node-misses",
-            Self::DeleteNodeHangs => "delete-node-hangs",
             Self::JoinStopsAfterAdd => "join-stops-after-add",
             Self::PromotionWaits => "promotion-waits",
             Self::LearnerStalls => "learner-stalls",

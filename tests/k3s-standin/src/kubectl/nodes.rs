@@ -63,20 +63,16 @@ pub fn label(node: &Value, specs: &[String], overwrite: bool) -> Result<Change, 
     })
 }
 
-/// `k=v:Effect` sets, `k:Effect-` and `k-` remove.
+/// `k=v:Effect` sets, `k:Effect-` removes.
 pub fn taint(node: &Value, specs: &[String], overwrite: bool) -> Result<Change, BadChange> {
     let mut taints: Vec<Value> = node["spec"]["taints"].as_array().cloned().unwrap_or_default();
     let mut word = "tainted";
     for spec in specs {
         if let Some(gone) = spec.strip_suffix('-') {
             word = "untainted";
-            let (key, effect) = match gone.rsplit_once(':') {
-                Some((key, effect)) => (key, Some(effect)),
-                None => (gone, None),
-            };
-            let key = key.split_once('=').map_or(key, |(key, _)| key);
+            let (key, effect) = gone.rsplit_once(':').ok_or_else(|| BadChange::TaintSpec(spec.clone()))?;
             let before = taints.len();
-            taints.retain(|t| t["key"] != key || effect.is_some_and(|e| t["effect"] != e));
+            taints.retain(|t| t["key"] != key || t["effect"] != effect);
             if taints.len() == before {
                 return Err(BadChange::NoTaint(gone.to_owned()));
             }
@@ -102,7 +98,7 @@ fn name(node: &Value) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::apply::merge;
+    use crate::api::objects::merge;
 
     fn node() -> Value {
         json!({"metadata": {"name": "a", "labels": {"x": "1"}}, "spec": {}})
@@ -136,7 +132,7 @@ mod tests {
             (gone.patch.unwrap()["spec"]["taints"].clone(), gone.said.as_str()),
             (Value::Null, "node/a untainted")
         );
-        assert!(matches!(taint(&node(), &specs("g-"), true), Err(BadChange::NoTaint(_))));
+        assert!(matches!(taint(&node(), &specs("g:NoSchedule-"), true), Err(BadChange::NoTaint(_))));
     }
 
     #[test]

@@ -31,8 +31,8 @@ async fn try_run(args: &[String], paths: &Paths) -> Result<(), KubectlError> {
     let api = Api::open(paths, call.timeout_s.map_or(LIMIT, Duration::from_secs))?;
     match call.verb.as_str() {
         "get" => get(&api, &call).await,
-        "cordon" => each_node(&api, &call, |node| Ok(nodes::cordon(node, true))).await,
-        "uncordon" => each_node(&api, &call, |node| Ok(nodes::cordon(node, false))).await,
+        "cordon" => cordon(&api, &call, true).await.map(drop),
+        "uncordon" => cordon(&api, &call, false).await.map(drop),
         "drain" => drain(&api, &call).await,
         "label" => change_node(&api, &call, |node, specs| nodes::label(node, specs, call.overwrite)).await,
         "taint" => change_node(&api, &call, |node, specs| nodes::taint(node, specs, call.overwrite)).await,
@@ -43,29 +43,21 @@ async fn try_run(args: &[String], paths: &Paths) -> Result<(), KubectlError> {
 }
 
 async fn get(api: &Api, call: &Call) -> Result<(), KubectlError> {
-    if let Some(path) = &call.raw {
-        let reply = api.get(path).await?;
-        let _ = std::io::Write::write_all(&mut std::io::stdout(), &reply.body);
-        return Ok(());
-    }
-    let (noun, name) = noun_and_name(call)?;
-    let place = place(&noun, call, name.as_deref().unwrap_or_default())?;
-    let path = if name.is_some() { place.path() } else { place.collection() };
-    let mut object = match api.get(&path).await {
-        Ok(reply) => reply.json(),
-        Err(KubectlError::Server { code: 404, .. }) if call.ignore_not_found => return Ok(()),
-        Err(e) => return Err(e),
-    };
-    if name.is_none() {
+    let place = place(call)?;
+    let is_list = place.name.is_empty();
+    let mut object = api.get(&if is_list { place.collection() } else { place.path() }).await?.json();
+    if is_list {
         (object["apiVersion"], object["kind"]) = ("v1".into(), "List".into());
     }
     match call.output.as_deref() {
         Some("json") => say!("{:#}", object),
-        Some("name") => items(&object).iter().for_each(|o| say!("{}/{}", singular(&place), meta_name(o))),
+        None if place.plural == "nodes" => table(&items(&object)),
+        Some("name") | None => {
+            items(&object).iter().for_each(|o| say!("{}/{}", singular(&place), meta_name(o)))
+        }
         Some(other) => {
             return Err(KubectlError::Usage(format!("the stand-in has no output format {other:?}")));
         }
-        None => table(&place, &items(&object)),
     }
     Ok(())
 }
@@ -82,18 +74,9 @@ fn meta_name(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
-fn table(place: &Place, objects: &[Value]) {
-    if objects.is_empty() {
-        eprintln!("No resources found");
-        return;
-    }
-    if place.plural != "nodes" {
-        say!("NAME");
-        objects.iter().for_each(|o| say!("{}", meta_name(o)));
-        return;
-    }
+fn table(nodes: &[Value]) {
     say!("{:<20} {:<26} {:<22} VERSION", "NAME", "STATUS", "ROLES");
-    for node in objects {
+    for node in nodes {
         let mut status = match ready_status(node) {
             Some("True") => "Ready".to_owned(),
             Some(_) | None => "NotReady".to_owned(),
@@ -111,24 +94,12 @@ fn table(place: &Place, objects: &[Value]) {
     }
 }
 
-/// `get node X`, `get node/X`, `get nodes`.
-fn noun_and_name(call: &Call) -> Result<(String, Option<String>), KubectlError> {
-    let first = call.words.first().ok_or_else(|| KubectlError::Usage("a resource is required".into()))?;
-    match first.split_once('/') {
-        Some((noun, name)) => Ok((noun.to_owned(), Some(name.to_owned()))),
-        None => Ok((first.clone(), call.words.get(1).cloned())),
-    }
-}
-
-fn place(noun: &str, call: &Call, name: &str) -> Result<Place, KubectlError> {
-    Place::of_noun(noun, call.namespace.as_deref(), name).ok_or_else(|| {
+/// What `node X` or `nodes` means. Without a second word, the name is empty.
+fn place(call: &Call) -> Result<Place, KubectlError> {
+    let noun = call.words.first().ok_or_else(|| KubectlError::Usage("a resource is required".into()))?;
+    Place::of_noun(noun, call.words.get(1).map_or("", String::as_str)).ok_or_else(|| {
         KubectlError::Usage(format!("the server doesn't have a resource type {noun:?} (stand-in)"))
     })
-}
-
-fn node_names(call: &Call) -> impl Iterator<Item = &str> {
-    let plain = |word: &str| !matches!(word, "node" | "nodes");
-    call.words.iter().map(|w| w.strip_prefix("node/").unwrap_or(w)).filter(move |w| plain(w))
 }
 
 async fn change(
@@ -146,17 +117,13 @@ async fn change(
     Ok(())
 }
 
-async fn each_node(
-    api: &Api,
-    call: &Call,
-    how: impl Fn(&Value) -> Result<Change, BadChange>,
-) -> Result<(), KubectlError> {
-    let mut any = false;
-    for name in node_names(call) {
-        change(api, name, &how).await?;
-        any = true;
-    }
-    if any { Ok(()) } else { Err(KubectlError::Usage("a node name is required".into())) }
+/// Returns the node's name.
+async fn cordon<'a>(api: &Api, call: &'a Call, on: bool) -> Result<&'a str, KubectlError> {
+    let [name] = call.words.as_slice() else {
+        return Err(KubectlError::Usage("one node name is required".into()));
+    };
+    change(api, name, |node| Ok(nodes::cordon(node, on))).await?;
+    Ok(name)
 }
 
 /// `label node X a=b`, `taint nodes X a=b:Effect`.
@@ -165,42 +132,33 @@ async fn change_node(
     call: &Call,
     how: impl Fn(&Value, &[String]) -> Result<Change, BadChange>,
 ) -> Result<(), KubectlError> {
-    let [noun, name, specs @ ..] = call.words.as_slice() else {
+    let [_, name, specs @ ..] = call.words.as_slice() else {
         return Err(KubectlError::Usage("a node and at least one change are required".into()));
     };
-    place(noun, call, name)?;
+    place(call)?;
     change(api, name, |node| how(node, specs)).await
 }
 
 async fn drain(api: &Api, call: &Call) -> Result<(), KubectlError> {
-    for name in node_names(call) {
-        change(api, name, |node| Ok(nodes::cordon(node, true))).await?;
-        eprintln!("stand-in: no pods run here, none was evicted");
-        say!("node/{name} drained");
-    }
+    let name = cordon(api, call, true).await?;
+    eprintln!("stand-in: no pods run here, none was evicted");
+    say!("node/{name} drained");
     Ok(())
 }
 
-/// Deletes objects, and waits until they are gone. Here a removal that hangs shows.
+/// Deletes an object, and waits until it is gone. Here a removal that hangs shows.
 async fn delete(api: &Api, call: &Call) -> Result<(), KubectlError> {
-    let (noun, _) = noun_and_name(call)?;
-    let names: Vec<String> = match call.words.first().and_then(|w| w.split_once('/')) {
-        Some((_, name)) => vec![name.to_owned()],
-        None => call.words.iter().skip(1).cloned().collect(),
-    };
-    let until = call.timeout_s.map(|s| Instant::now() + Duration::from_secs(s));
-    for name in names {
-        let place = place(&noun, call, &name)?;
-        match api.delete(&place.path()).await {
-            Ok(_) => say!("{} {name:?} deleted", singular(&place)),
-            Err(KubectlError::Server { code: 404, .. }) if call.ignore_not_found => continue,
-            Err(e) => return Err(e),
-        }
-        if call.wait {
-            wait_until_gone(api, &place, until).await?;
-        }
+    if call.words.len() != 2 {
+        return Err(KubectlError::Usage("a resource and one name are required".into()));
     }
-    Ok(())
+    let place = place(call)?;
+    let until = call.timeout_s.map(|s| Instant::now() + Duration::from_secs(s));
+    match api.delete(&place.path()).await {
+        Ok(_) => say!("{} {:?} deleted", singular(&place), place.name),
+        Err(KubectlError::Server { code: 404, .. }) if call.ignore_not_found => return Ok(()),
+        Err(e) => return Err(e),
+    }
+    wait_until_gone(api, &place, until).await
 }
 
 async fn wait_until_gone(api: &Api, place: &Place, until: Option<Instant>) -> Result<(), KubectlError> {
@@ -231,7 +189,7 @@ async fn apply(api: &Api, call: &Call) -> Result<(), KubectlError> {
     let text = text.map_err(|e| KubectlError::Usage(format!("{file}: {e}")))?;
     let documents =
         yaml::documents(&text).map_err(|e| KubectlError::Usage(format!("error parsing {file}: {e}")))?;
-    for object in documents.iter().flat_map(items) {
+    for object in documents {
         let place = Place::of(&object).ok_or_else(|| {
             KubectlError::Usage(format!("{file}: an object lacks apiVersion, kind or metadata.name"))
         })?;

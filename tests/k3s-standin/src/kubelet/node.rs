@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn a_server_s_labels_and_annotations_are_the_recorded_ones() {
         let mut ours = worker();
-        crate::api::apply::merge(&mut ours, &server_patch("mini-pc-1-4b786ce8", "10.99.0.11"));
+        crate::api::objects::merge(&mut ours, &server_patch("mini-pc-1-4b786ce8", "10.99.0.11"));
         let recorded = recorded("node-server");
         for key in [CONTROL_PLANE_LABEL, ETCD_LABEL] {
             assert_eq!(ours["metadata"]["labels"][key], recorded["metadata"]["labels"][key]);

@@ -197,7 +197,7 @@ impl Options {
                 "evictionHard": {"nodefs.available": "100Mi", "imagefs.available": "100Mi"},
             }),
         };
-        crate::api::apply::merge(&mut config, &own);
+        crate::api::objects::merge(&mut config, &own);
         config
     }
 

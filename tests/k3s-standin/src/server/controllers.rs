@@ -5,7 +5,6 @@
 
 use crate::api::objects::{self, ObjectError};
 use crate::base::clock::{rfc3339, unix_now};
-use crate::base::faults::Fault;
 use crate::base::log;
 use crate::base::version::NUMBERS;
 use crate::etcd::gateway::EtcdError;
@@ -163,9 +162,6 @@ fn removal(node: &Value) -> Removal {
 }
 
 async fn finish_deletion(k3s: &K3s, node: &Value) -> Result<(), ObjectError> {
-    if k3s.faults.is_on(Fault::DeleteNodeHangs) {
-        return Ok(());
-    }
     let node_name = node["metadata"]["name"].as_str().unwrap_or_default();
     match removal(node) {
         Removal::Skip => {}
@@ -173,11 +169,7 @@ async fn finish_deletion(k3s: &K3s, node: &Value) -> Result<(), ObjectError> {
             log::error(&format!("cannot remove etcd member of {node_name}: node has no etcd annotations"));
             return Ok(());
         }
-        Removal::Member { name, address } => {
-            if !k3s.faults.is_on(Fault::DeleteNodeMisses) {
-                remove_peer(k3s, &name, &address).await?;
-            }
-        }
+        Removal::Member { name, address } => remove_peer(k3s, &name, &address).await?,
     }
     let path = format!("/api/v1/nodes/{node_name}");
     if k3s.kubernetes.is_some() {

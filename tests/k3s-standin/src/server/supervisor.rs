@@ -75,11 +75,8 @@ async fn own(k3s: &K3s, authorities: &Authorities, asked: &Asked, path: &str, ho
         },
         "/v1-k3s/standin/member-add" => member_add(k3s, asked).await,
         "/v1-k3s/client-ca.crt" => file(k3s, "client-ca.crt"),
-        "/v1-k3s/server-ca.crt" => file(k3s, "server-ca.crt"),
         _ if !k3s.ready.get() => status::not_ready(),
-        "/v1-k3s/readyz" => Answer::text(200, "ok"),
         "/v1-k3s/apiservers" => apiservers(k3s).await,
-        "/v1-k3s/config" => Answer::json(200, &json!({"critical": k3s.settings.critical})),
         "/v1-k3s/client-kube-proxy.crt" => certificate(authorities.client.leaf(&KUBE_PROXY)),
         "/v1-k3s/client-kubelet.crt" | "/v1-k3s/serving-kubelet.crt" => {
             kubelet_certificate(k3s, authorities, asked, path.contains("client-")).await

@@ -66,14 +66,8 @@ fn a_removed_server_joins_again_and_a_wiped_first_one_makes_a_second_cluster() {
     let aside = std::fs::read_dir(lab.data(3).join("server/db")).unwrap().flatten();
     assert!(aside.map(|e| e.file_name()).any(|n| n.to_string_lossy().starts_with("etcd-backup-")));
 
-    // deleting a Node reports success, but the member stays (k3s#12908)
-    std::fs::write(lab.data(1).join("standin-faults"), "delete-node-misses\n").unwrap();
-    std::fs::write(lab.data(2).join("standin-faults"), "delete-node-misses\n").unwrap();
-    std::fs::write(lab.data(3).join("standin-faults"), "delete-node-misses\n").unwrap();
     lab.power_off(3);
     a_dead_server_s_node_turns_unknown_and_stays_a_voter(&lab);
-    lab.said(2, "delete node mini-pc-3 --timeout=120s");
-    lab.wait_members(2, &["mini-pc-1", "mini-pc-2", "mini-pc-3"]);
 
     a_snapshot_restored_on_one_server_makes_a_second_cluster_with_the_same_ca(&mut lab);
 

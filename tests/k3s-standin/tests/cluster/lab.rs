@@ -154,6 +154,15 @@ impl Lab {
         (status, serde_json::from_str(&body).unwrap_or_default())
     }
 
+    /// Reads from the Kubernetes API with the administrator's certificate, as the agent does.
+    pub(crate) fn get_as_admin(&self, n: Node, path: &str) -> (u16, String) {
+        let file = |kind: &str| format!("{}/server/tls/client-admin.{kind}", self.data(n).display());
+        self.curl(
+            n,
+            &["--cert", &file("crt"), "--key", &file("key"), &format!("https://127.0.0.1:6443{path}")],
+        )
+    }
+
     /// The CA's hash and the etcd cluster ID, which together identify a server's cluster.
     pub(crate) fn identity(&self, n: Node) -> (String, String) {
         let (_, pem) = self.curl(n, &["https://127.0.0.1:6443/cacerts"]);
