@@ -4,7 +4,7 @@
 //! All of them are in memory and written again at each boot.
 
 use super::machine::Machine;
-use super::ports::{Address, Port, port_to};
+use super::ports::{Address, Port, Setup, port_to};
 use crate::init::own_disk::OwnDisk;
 use crate::state::{BOOT, BootRecord, BootedSlot, Root, TIME_SERVERS};
 use anyhow::Context;
@@ -26,7 +26,10 @@ pub(super) fn write(machine: &Machine, slot: SlotId, is_trial: bool) -> anyhow::
     let own_disk = machine.own_disk.as_ref().context("no disk to boot from")?;
     let ports = machine.ports();
     let port = port_to(&ports, machine.provisioner.map(|at| at.ip()));
-    let network = machine.manifest.as_ref().map(|manifest| &manifest.network);
+    let setup = Setup::of(machine.manifest.as_ref(), machine.key()?.other_in_firmware);
+    let network =
+        machine.manifest.as_ref().map(|manifest| setup.for_installed_system(&manifest.network, &ports));
+    let network = network.as_ref();
     let address = port.and_then(|port| port.address.as_ref());
 
     let trial = own_disk.marker.trial.as_ref().filter(|_| is_trial).map(|trial| &trial.slot);

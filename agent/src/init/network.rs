@@ -104,12 +104,12 @@ async fn keep(links: Links, mut wanted: watch::Receiver<Setup>, jitter: u32, tel
                 // A port without an index has just been removed.
                 let with_index = |nic: Nic| Some((if_nametoindex(nic.name.as_str()).ok()?, nic));
                 let (interfaces, nics): (Vec<u32>, Vec<Nic>) = nics.filter_map(with_index).unzip();
-                let setup = wanted.borrow().clone();
+                let setup = wanted.borrow().after_probe(active.values().any(|active| active.port.clash.is_some()));
                 let plan = plan(&nics, &setup);
                 active.retain(|interface, _| interfaces.contains(interface));
                 let own: Vec<Mac> = nics.iter().map(|nic| nic.mac).collect();
                 for (nic, mode) in interfaces.into_iter().zip(nics).zip(plan) {
-                    let source = AddressSource { mode, declared: declared_address(&setup), own: &own };
+                    let source = AddressSource { mode, setup: &setup, own: &own };
                     if let Err(error) = follow(&links, &mut active, nic, source, jitter, &events).await {
                         tracing::warn!(error = format!("{error:#}"), "a port cannot be set up");
                     }
@@ -129,7 +129,7 @@ async fn keep(links: Links, mut wanted: watch::Receiver<Setup>, jitter: u32, tel
 /// How one port is to get its address.
 struct AddressSource<'a> {
     mode: AddressMode,
-    declared: Option<Address>,
+    setup: &'a Setup,
     /// All ports of this machine.
     own: &'a [Mac],
 }
@@ -139,7 +139,7 @@ async fn follow(
     links: &Links,
     active: &mut ActivePorts,
     (interface, nic): (u32, Nic),
-    AddressSource { mode, declared, own }: AddressSource<'_>,
+    AddressSource { mode, setup, own }: AddressSource<'_>,
     jitter: u32,
     events: &mpsc::Sender<(u32, LeaseEvent)>,
 ) -> anyhow::Result<()> {
@@ -181,7 +181,7 @@ async fn follow(
             }));
         }
         AddressMode::Static => {
-            let Some(address) = declared else { return Ok(()) };
+            let Some(address) = declared_address(setup) else { return Ok(()) };
             let own: Vec<Mac> = std::iter::once(nic.mac).chain(own.iter().copied()).collect();
             active.port.clash = match arp::other_holder(interface, &own, address.cidr.address).await {
                 Ok(clash) => clash,
@@ -191,6 +191,10 @@ async fn follow(
                 }
             };
             if let Some(other) = active.port.clash {
+                if setup.after_probe(true) == Setup::Dhcp {
+                    tracing::error!("{}", arp::left_to(address.cidr.address, other));
+                    return Ok(());
+                }
                 tracing::error!("{}", arp::clash(address.cidr.address, other));
             }
             links.configure(interface, address.cidr, address.gateway, metric(interface)).await?;
@@ -254,7 +258,7 @@ mod tests {
         for _look in 0..2 {
             let modes = plan(&nics.clone().map(|(_, nic)| nic), &Setup::Dhcp);
             for (nic, mode) in nics.iter().cloned().zip(modes) {
-                let source = AddressSource { mode, declared: None, own: &[] };
+                let source = AddressSource { mode, setup: &Setup::Dhcp, own: &[] };
                 follow(&links, &mut active, nic, source, 0, &events).await.unwrap();
             }
             let ids = active.values().map(|active| active.client.as_ref().map(JoinHandle::id));

@@ -4,6 +4,7 @@
 
 use muster_protocol::ids::{Cidr, Mac};
 use muster_protocol::inventory::Nic;
+use muster_protocol::keys::Fingerprint;
 use muster_protocol::manifest;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -69,14 +70,37 @@ pub(super) enum Setup {
     Dhcp,
     /// The declared address in the manifest of an installed node.
     Declared(manifest::Network),
+    /// The same, unless another machine uses it. The disk is from another machine, where its node may still run.
+    IfFree(manifest::Network),
 }
 
 impl Setup {
-    pub(super) fn of(manifest: Option<&manifest::Manifest>) -> Self {
-        match manifest.map(|manifest| &manifest.network).filter(|network| network.address.is_some()) {
-            Some(network) => Self::Declared(network.clone()),
+    /// `firmware_key` is the machine's own key, if the disk has another one.
+    pub(super) fn of(manifest: Option<&manifest::Manifest>, firmware_key: Option<Fingerprint>) -> Self {
+        match manifest.filter(|manifest| manifest.network.address.is_some()) {
+            Some(manifest) if firmware_key.is_some_and(|key| manifest.moved_to != Some(key)) => {
+                Self::IfFree(manifest.network.clone())
+            }
+            Some(manifest) => Self::Declared(manifest.network.clone()),
             None => Self::Dhcp,
         }
+    }
+
+    /// What applies once it is known whether another machine uses the declared address.
+    pub(super) fn after_probe(&self, is_taken: bool) -> Self {
+        if is_taken && matches!(self, Self::IfFree(_)) { Self::Dhcp } else { self.clone() }
+    }
+
+    /// The network for systemd-networkd. It would set a declared address without a probe, so it gets one that may be taken
+    /// only if a port has it already.
+    pub(super) fn for_installed_system(
+        &self,
+        declared: &manifest::Network,
+        ports: &[Port],
+    ) -> manifest::Network {
+        let is_set = ports.iter().any(|port| port.address.as_ref().map(|has| has.cidr) == declared.address);
+        let address = declared.address.filter(|_| is_set || !matches!(self, Self::IfFree(_)));
+        manifest::Network { address, ..declared.clone() }
     }
 }
 
@@ -88,7 +112,7 @@ pub(super) fn plan(nics: &[Nic], setup: &Setup) -> Vec<AddressMode> {
     let declared = match setup {
         Setup::Links => return vec![AddressMode::Unused; nics.len()],
         Setup::Dhcp => return nics.iter().map(ask).collect(),
-        Setup::Declared(network) => network,
+        Setup::Declared(network) | Setup::IfFree(network) => network,
     };
     let named = |nic: &Nic| declared.macs.contains(&nic.mac);
     if !nics.iter().any(named) {
@@ -103,7 +127,7 @@ pub(super) fn plan(nics: &[Nic], setup: &Setup) -> Vec<AddressMode> {
 
 pub(super) fn declared_address(setup: &Setup) -> Option<Address> {
     let network = match setup {
-        Setup::Declared(network) => network,
+        Setup::Declared(network) | Setup::IfFree(network) => network,
         Setup::Links | Setup::Dhcp => return None,
     };
     let (dns, ntp) = (network.dns.clone(), network.ntp.clone());
@@ -113,6 +137,8 @@ pub(super) fn declared_address(setup: &Setup) -> Option<Address> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::Cluster;
+    use muster_protocol::keys::SecretKey;
 
     fn nic(last: u8, carrier: bool) -> Nic {
         Nic {
@@ -193,6 +219,25 @@ mod tests {
         assert!(certain(&[1, 2], &[&second], 0), "the first card was removed");
         let dhcp = manifest::Network { address: None, ..declared(&[1, 2]) };
         assert!(is_port_certain(Some(&dhcp), &[unlinked, second], 0), "systemd-networkd uses any of them");
+    }
+
+    #[test]
+    fn a_disk_from_another_machine_leaves_the_address_to_the_node_that_has_it() {
+        let manifest = manifest::Manifest { network: declared(&[1]), ..Cluster::new().manifest(1) };
+        let key = SecretKey::from_seed([77; 32]).public().fingerprint();
+        let accepted = manifest::Manifest { moved_to: Some(key), ..manifest.clone() };
+        let double = Setup::of(Some(&manifest), Some(key));
+        let mode = |setup: &Setup, is_taken| plan(&[nic(1, true)], &setup.after_probe(is_taken))[0];
+        let handed_over = |setup: &Setup, address| {
+            setup.for_installed_system(&manifest.network, &[port(1, address)]).address.is_some()
+        };
+        assert_eq!((mode(&double, false), mode(&double, true)), (AddressMode::Static, AddressMode::Dhcp));
+        assert!(handed_over(&double, Some("10.77.0.11/24")));
+        assert!(!handed_over(&double, Some("10.77.0.150/24")) && !handed_over(&double, None));
+        for own in [Setup::of(Some(&manifest), None), Setup::of(Some(&accepted), Some(key))] {
+            assert_eq!(mode(&own, true), AddressMode::Static, "a forged answer must not cut a node off");
+            assert!(handed_over(&own, None));
+        }
     }
 
     #[test]

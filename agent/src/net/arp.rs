@@ -1,6 +1,7 @@
 //! Asks by ARP whether another machine already uses an address, before this one does (RFC 5227 §2.1).
 //!
-//! The answer only informs people: somebody on the LAN could forge it, and a node without its address is of no use.
+//! A node takes its address whatever the answer is: somebody on the LAN could forge it, and a node without its address is
+//! of no use. Only a machine with another machine's disk gives way.
 
 use super::packet::PacketSocket;
 use muster_protocol::ids::Mac;
@@ -37,6 +38,14 @@ pub async fn other_holder(interface: u32, own: &[Mac], address: Ipv4Addr) -> io:
 pub fn clash(address: Ipv4Addr, other: Mac) -> String {
     format!(
         "its address {address} was already used by {other} when it started; take it out of your DHCP server's range"
+    )
+}
+
+/// The same for a machine that has not taken the address.
+pub fn left_to(address: Ipv4Addr, other: Mac) -> String {
+    format!(
+        "it uses DHCP, because its disk is from another machine and {other} has its address {address} \
+         (hint: if this machine replaces that one, switch that one off and restart this one)"
     )
 }
 

@@ -81,7 +81,9 @@ pub(super) fn status(
     }
     let address = manifest.network.address.map(|cidr| cidr.address);
     if let (Some(address), Some(other)) = (address, machine.boot.clash) {
-        reasons.insert(0, arp::clash(address, other));
+        let boot = &machine.boot;
+        let gave_way = boot.firmware_key.is_some() && boot.address != manifest.network.address;
+        reasons.insert(0, if gave_way { arp::left_to(address, other) } else { arp::clash(address, other) });
     }
     let fit = fits(manifest.class, manifest.detected.unwrap_or(machine.boot.detected)).ok();
     Status {
@@ -238,6 +240,18 @@ mod tests {
             "{:?}",
             status.reasons
         );
+    }
+
+    #[test]
+    fn a_machine_that_left_the_address_to_another_one_says_how_to_get_it() {
+        let cluster = Cluster::new();
+        let root = node(&cluster, 1);
+        let local = LocalState::read(&root).unwrap();
+        let (clash, firmware_key) = (Some(Mac([2; 6])), Some(local.key.public().fingerprint()));
+        let boot = BootRecord { clash, firmware_key, address: None, ..a_boot() };
+        let machine = MachineInfo { boot, arch: Arch::X86_64 };
+        let reasons = status(&root, &machine, &local, &Seen::default(), &mut memory(&[]), 5).reasons;
+        assert!(reasons[0].contains("uses DHCP") && reasons[0].contains("restart this one"), "{reasons:?}");
     }
 
     #[test]
