@@ -4,7 +4,46 @@ use super::cluster::Servers;
 use super::replace::ask;
 use super::sim::World;
 use crate::api::node::NodeAction::{CutPower, Reboot, Reinstall, ShutDown};
+use muster_protocol::etcd::{EtcdMember, GateRecord};
 use muster_protocol::grant::Action;
+
+/// All three servers report that they are healthy voters.
+fn all_are_well(servers: &mut Servers) {
+    let member = |n: u8| EtcdMember {
+        id: n.into(),
+        name: Some(format!("s{n}-1a2b3c4d")),
+        peer: Some([10, 77, 0, 10 + n].into()),
+        learner: false,
+    };
+    for n in 1..=3 {
+        let (mut report, me) = (servers.first_report(), member(n));
+        let own = report.own.as_mut().unwrap();
+        own.member_id = me.id;
+        own.members = Ok((1..=3).map(member).collect());
+        own.connected = (1..=3).filter(|id| *id != me.id).collect();
+        let (identity, name, address) = (own.identity.unwrap(), me.name.unwrap(), me.peer.unwrap());
+        report.record = GateRecord::Member { identity, name, address };
+        servers.says(n.into(), report, false, Vec::new());
+    }
+    // Their joins were skipped.
+    servers.world.core.cluster.record_mut().change = None;
+}
+
+#[test]
+fn a_minute_passes_between_the_power_cuts_of_two_servers() {
+    let mut servers = Servers::new();
+    all_are_well(&mut servers);
+    servers.order("s2", &ask(CutPower)).unwrap();
+    servers.world.pass(58_000);
+    all_are_well(&mut servers);
+    for action in [CutPower, Reboot] {
+        let told = servers.order("s3", &ask(action)).unwrap_err().to_string();
+        assert!(told.contains("`s2`") && told.contains("one server may be down at a time"), "{told}");
+    }
+    servers.world.pass(2_000);
+    all_are_well(&mut servers);
+    servers.order("s3", &ask(CutPower)).unwrap();
+}
 
 #[test]
 fn a_server_keeps_its_power_where_it_may_not_restart() {
