@@ -7,9 +7,10 @@
 use super::client::Client;
 use super::exit::{Code, Failure};
 use super::image::parts;
+use super::interrupt::explain_on_interrupt;
 use super::progress::{self, pause};
 use super::ssh::Remote;
-use super::{Common, print};
+use super::{Common, duration, print};
 use crate::api::admission::Approve;
 use crate::api::routes;
 use crate::api::status::{MachinePart, MachineState};
@@ -38,6 +39,9 @@ pub(super) struct AdoptArgs {
     /// The folder with muster-agent-ARCH [default: beside this program, then /usr/local/lib/muster and /usr/lib/muster]
     #[arg(long, value_name = "DIR")]
     parts: Option<PathBuf>,
+    /// Stop waiting for the node to be ready after this time; it continues to join
+    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration::parse_wait)]
+    timeout: u64,
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
@@ -45,8 +49,6 @@ pub(super) struct AdoptArgs {
 
 /// The agent needs some seconds to find the provisioner.
 const CALL: Duration = Duration::from_secs(120);
-/// k3s and its images are downloaded, and servers may join first.
-const READY: Duration = Duration::from_secs(900);
 /// A node that was ready before may be degraded for some seconds, while its agent restarts.
 const DEGRADED: Duration = Duration::from_secs(30);
 /// Where the agent is on an adopted machine.
@@ -72,9 +74,14 @@ pub(super) fn run(common: &Common, args: &AdoptArgs) -> Result<(), Failure> {
     let options = [provisioner(client.at(), host.operator), networks, args.yes.then(|| "--yes".into())];
     run_agent(&ssh, host.is_root, &agent, &trust, &options.into_iter().flatten().collect::<Vec<_>>())?;
 
+    let _interrupt = explain_on_interrupt(format!(
+        "the agent keeps running on {name}\nhint: the same command continues; after that, muster node remove {name} undoes it"
+    ));
     let key = key(&ssh)?;
     admit(&mut client, &ssh, name, key)?;
-    follow(&mut client, name)
+    // Ctrl-C during the long wait would leave the connection open.
+    drop(ssh);
+    follow(&mut client, name, args.timeout)
 }
 
 /// Runs `muster-agent adopt` on the machine. Nothing of it stays there if it fails.
@@ -219,9 +226,12 @@ fn admit(client: &mut Client, ssh: &Remote, name: &NodeName, key: Fingerprint) -
 
 /// Shows what the machine waits for, until it is ready. If it stays degraded, a person must help, for
 /// example with the GPU's driver.
-fn follow(client: &mut Client, name: &NodeName) -> Result<(), Failure> {
-    let (until, mut well) = (Instant::now() + READY, Instant::now());
-    progress::show(|| {
+fn follow(client: &mut Client, name: &NodeName, timeout_s: u64) -> Result<(), Failure> {
+    let mut well = Instant::now();
+    let continues = format!(
+        "{name} is adopted, and continues to join\nhint: muster status --watch shows the progress; muster node remove {name} undoes it"
+    );
+    progress::wait(timeout_s, &continues, || {
         let machine = client.machine(name)?;
         if machine.state == MachineState::Reported(State::Ready) {
             return Ok(Break(format!("{name} is ready")));
@@ -237,9 +247,6 @@ fn follow(client: &mut Client, name: &NodeName) -> Result<(), Failure> {
         if well.elapsed() > DEGRADED {
             print::note(&format!("{name} is in the cluster, but degraded: {}", machine.reasons.join("; ")));
             return Err(Failure::findings());
-        }
-        if Instant::now() > until {
-            return Err(Code::TimedOut.because(format!("{name} is adopted, but not ready yet: {now}\nhint: this continues by itself; muster status --watch shows the progress")));
         }
         Ok(Continue(format!("{name}: {now}")))
     })

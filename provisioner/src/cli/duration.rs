@@ -30,6 +30,11 @@ pub(super) fn parse_timeout(text: &str) -> anyhow::Result<u64> {
     parse(text, SECONDS, 30..=3600)
 }
 
+/// `--timeout` of the commands that wait for a change, in seconds.
+pub(super) fn parse_wait(text: &str) -> anyhow::Result<u64> {
+    parse(text, SECONDS, 30..=DAY_S)
+}
+
 /// `apply --ready-within`, in seconds.
 pub(super) fn parse_ready_within(text: &str) -> anyhow::Result<u32> {
     Ok(parse(text, SECONDS, 30..=DAY_S)?.try_into()?)

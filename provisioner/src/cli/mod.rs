@@ -23,6 +23,8 @@ pub mod exit;
 mod fetch;
 mod image;
 mod init;
+/// Says on Ctrl-C what continues.
+mod interrupt;
 mod inventory;
 mod key;
 mod kubeconfig;

@@ -40,7 +40,7 @@ pub(super) enum NodeCommand {
     /// Evict a node's pods, and start no new ones on it
     Drain(DrainArgs),
     /// Let pods start on a node again
-    Uncordon { name: NodeName },
+    Uncordon(node_change::UncordonArgs),
     /// Restart a machine
     Reboot(RebootArgs),
     /// Restart a node with the system that it had before `muster apply --system`
@@ -119,7 +119,7 @@ pub(super) fn run(common: &Common, command: &NodeCommand) -> Result<(), Failure>
         NodeCommand::Remove(args) => node_change::remove(common, args),
         NodeCommand::Cancel { name } => node_change::cancel(common, name),
         NodeCommand::Drain(args) => node_change::drain(common, args),
-        NodeCommand::Uncordon { name } => node_change::uncordon(common, name),
+        NodeCommand::Uncordon(args) => node_change::uncordon(common, args),
         NodeCommand::Reboot(args) => node_change::reboot(common, args),
         NodeCommand::Rollback(args) => super::system::rollback(common, args),
         NodeCommand::Wake { name } => power::wake(common, name),

@@ -4,8 +4,8 @@
 use super::client::Client;
 use super::confirm::confirm;
 use super::exit::{Code, Failure};
-use super::progress::{self, AWAY, pause, status_unless_away};
-use super::{Common, print};
+use super::progress::{self, AWAY, status_unless_away};
+use super::{Common, duration, print};
 use crate::api::change::{ChangeKind, ChangePart, Phase};
 use crate::api::node::{ActOnNode, CommandState, NodeAction, NodePlan};
 use crate::api::routes;
@@ -32,6 +32,9 @@ pub(super) struct ChangeArgs {
     /// Wait until it is done
     #[arg(long)]
     pub(super) wait: bool,
+    /// Stop waiting after this time; the change continues
+    #[arg(long, value_name = "TIME", default_value = "1h", requires = "wait", value_parser = duration::parse_wait)]
+    pub(super) timeout: u64,
     /// Also evict pods that no controller starts again
     #[arg(long)]
     pub(super) force: bool,
@@ -49,6 +52,17 @@ pub(super) struct DrainArgs {
     /// Only show what would happen
     #[arg(long)]
     plan: bool,
+    /// Stop waiting after this time; the drain continues
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_wait)]
+    timeout: u64,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct UncordonArgs {
+    name: NodeName,
+    /// Stop waiting after this time
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_wait)]
+    timeout: u64,
 }
 
 #[derive(Debug, Args)]
@@ -61,8 +75,6 @@ pub(super) struct RebootArgs {
 
 /// How long a machine may take to come back after its change.
 const BACK: Duration = Duration::from_secs(120);
-/// An eviction may take five minutes, and the agent answers after that.
-const COMMAND: Duration = Duration::from_secs(400);
 
 pub(super) fn reinstall(common: &Common, args: &ReinstallArgs) -> Result<(), Failure> {
     change(common, &args.change, NodeAction::Reinstall, args.key)
@@ -78,11 +90,11 @@ fn change(
     action: NodeAction,
     key: Option<Fingerprint>,
 ) -> Result<(), Failure> {
-    let ChangeArgs { name, wait, force, yes } = args;
+    let ChangeArgs { name, wait, timeout, force, yes } = args;
     let mut client = Client::new(common)?;
     order(&mut client, name, ActOnNode { action, key, force: *force, dry_run: true }, *yes)?;
     if *wait {
-        return follow(&mut client, name, action);
+        return follow(&mut client, name, action, *timeout);
     }
     print::note(&format!("{name}: started. muster status --watch shows the progress"));
     Ok(())
@@ -110,11 +122,11 @@ pub(super) fn drain(common: &Common, args: &DrainArgs) -> Result<(), Failure> {
     if !plan.empty_dirs.is_empty() {
         print::note(lost_with_pods(&plan.empty_dirs).trim_end());
     }
-    command(common, &args.name, NodeAction::Drain, args.force)
+    command(common, &args.name, NodeAction::Drain, args.force, args.timeout)
 }
 
-pub(super) fn uncordon(common: &Common, name: &NodeName) -> Result<(), Failure> {
-    command(common, name, NodeAction::Uncordon, false)
+pub(super) fn uncordon(common: &Common, args: &UncordonArgs) -> Result<(), Failure> {
+    command(common, &args.name, NodeAction::Uncordon, false, args.timeout)
 }
 
 pub(super) fn cancel(common: &Common, name: &NodeName) -> Result<(), Failure> {
@@ -132,26 +144,31 @@ pub(super) fn reboot(common: &Common, args: &RebootArgs) -> Result<(), Failure> 
     Ok(())
 }
 
-fn command(common: &Common, name: &NodeName, action: NodeAction, force: bool) -> Result<(), Failure> {
+fn command(
+    common: &Common,
+    name: &NodeName,
+    action: NodeAction,
+    force: bool,
+    timeout_s: u64,
+) -> Result<(), Failure> {
     let mut client = Client::new(common)?;
     let ask = ActOnNode { action, key: None, force, dry_run: false };
     let plan = client.call(routes::ACT.at(name), &ask)?;
     let number = plan.command.unwrap_or_default();
-    let until = Instant::now() + COMMAND;
-    loop {
+    let (what, undo) =
+        if action == NodeAction::Drain { ("drain", "uncordon") } else { ("uncordon", "drain") };
+    let continues = format!("the {what} of {name} continues\nhint: muster node {undo} {name} reverses it");
+    progress::wait(timeout_s, &continues, || {
         let part = client.get(routes::COMMAND.at(&number))?;
         match part.state {
-            CommandState::Pending if Instant::now() < until => pause(),
-            CommandState::Pending | CommandState::Unanswered => {
-                return Err(Code::TimedOut.because(format!("command {number} was not answered in time\nhint: muster cluster status shows whether the servers are well")));
+            CommandState::Pending => Ok(Continue(format!("{name}: waiting for the {what}"))),
+            CommandState::Unanswered => {
+                Err(Code::TimedOut.because(format!("command {number} was not answered in time\nhint: muster cluster status shows whether the servers are well")))
             }
-            CommandState::Done => {
-                print::note(&part.text);
-                return Ok(());
-            }
-            CommandState::Failed => return Err(anyhow::anyhow!("{}", print::clean_lines(&part.text)).into()),
+            CommandState::Done => Ok(Break(part.text)),
+            CommandState::Failed => Err(anyhow::anyhow!("{}", print::clean_lines(&part.text)).into()),
         }
-    }
+    })
 }
 
 fn describe(name: &NodeName, action: NodeAction, plan: &NodePlan) -> String {
@@ -205,10 +222,18 @@ fn list(volumes: &[LocalVolume]) -> String {
     volumes.iter().map(line).collect()
 }
 
+/// What the operator reads when a wait ends before the change does.
+pub(super) fn continues(what: &str, name: &NodeName) -> String {
+    format!(
+        "the {what} of {name} continues\nhint: muster status --watch shows the progress; muster node cancel {name} cancels it"
+    )
+}
+
 /// Shows each new phase until the change is over.
-fn follow(client: &mut Client, name: &NodeName, action: NodeAction) -> Result<(), Failure> {
+fn follow(client: &mut Client, name: &NodeName, action: NodeAction, timeout_s: u64) -> Result<(), Failure> {
     let (mut last, mut changed) = (None, Instant::now());
-    progress::show(|| {
+    let what = if action == NodeAction::Remove { "removal" } else { "reinstall" };
+    progress::wait(timeout_s, &continues(what, name), || {
         let Some(status) = status_unless_away(client)? else {
             // Much may happen until it answers again.
             (last, changed) = (None, Instant::now());

@@ -1,12 +1,13 @@
 //! For commands that wait: asks the provisioner again and again, and shows what has changed.
 
 use super::client::Client;
-use super::exit::Failure;
+use super::exit::{Code, Failure};
+use super::interrupt::explain_on_interrupt;
 use super::print;
 use crate::api::routes;
 use crate::api::status::ClusterStatus;
 use std::ops::ControlFlow;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const EVERY: Duration = Duration::from_secs(1);
 
@@ -39,6 +40,22 @@ pub(super) fn show(
     }
 }
 
+/// Like [`show`], for work that does not depend on this command. After Ctrl-C or `timeout_s`, it prints `continues`: what
+/// goes on, and a hint on how to cancel it.
+pub(super) fn wait(
+    timeout_s: u64,
+    continues: &str,
+    mut look: impl FnMut() -> Result<ControlFlow<String, String>, Failure>,
+) -> Result<(), Failure> {
+    let (began, _interrupt) = (Instant::now(), explain_on_interrupt(continues.into()));
+    show(|| match look()? {
+        ControlFlow::Continue(_) if began.elapsed().as_secs() >= timeout_s => {
+            Err(Code::TimedOut.because(format!("not done after {timeout_s} s (--timeout); {continues}")))
+        }
+        flow => Ok(flow),
+    })
+}
+
 pub(super) const AWAY: &str = "the provisioner does not answer (hint: is `muster serve` running?)";
 
 /// `None` while the provisioner does not answer. One that restarts continues its changes.
@@ -46,5 +63,19 @@ pub(super) fn status_unless_away(client: &mut Client) -> Result<Option<ClusterSt
     match client.get(routes::STATUS) {
         Err(failure) if failure.is_transient() => Ok(None),
         answer => answer.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_ends_at_its_timeout_and_says_what_continues() {
+        let look = || Ok(ControlFlow::Continue("evicting pods".into()));
+        let failure = wait(0, "the drain continues\nhint: cancel it", look).unwrap_err();
+        assert_eq!(failure.code, Code::TimedOut);
+        assert!(failure.into_error().to_string().ends_with("the drain continues\nhint: cancel it"));
+        wait(0, "", || Ok(ControlFlow::Break("done".into()))).expect("what is done is not late");
     }
 }

@@ -9,6 +9,7 @@ use crate::cli::client::{Client, not_declared};
 use crate::cli::confirm::confirm;
 use crate::cli::credential::Credential;
 use crate::cli::exit::{Code, Failure};
+use crate::cli::interrupt::explain_on_interrupt;
 use crate::cli::progress::pause;
 use crate::cli::status::Watcher;
 use crate::cli::{Common, duration, print};
@@ -179,6 +180,9 @@ pub(in crate::cli) fn start(common: &Common, args: &StartArgs) -> Result<(), Fai
     let before: BTreeMap<_, _> =
         missing.iter().map(|machine| (machine.name.clone(), machine.last_seen_unix_ms)).collect();
     let is_heard = |machine: &MachinePart| before.get(&machine.name) != Some(&machine.last_seen_unix_ms);
+    let _interrupt = explain_on_interrupt(
+        "the machines that were woken continue to start\nhint: muster status --watch shows the progress; muster cluster stop switches them off again".into(),
+    );
     for machine in &missing {
         match wake::send(machine) {
             Ok(()) => print::note(&format!("{}: Wake-on-LAN was sent", machine.name)),
