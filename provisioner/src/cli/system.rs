@@ -6,7 +6,7 @@ use super::client::Client;
 use super::confirm::confirm;
 use super::exit::{Code, Failure};
 use super::image::parts;
-use super::node_change::{ChangeArgs, lost_with_pods, order};
+use super::node_change::{ChangeArgs, continues, lost_with_pods, order};
 use super::progress::{self, AWAY, pause, status_unless_away};
 use super::ssh::Remote;
 use super::{Common, Output, duration, print};
@@ -17,7 +17,7 @@ use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use std::ops::ControlFlow::{Break, Continue};
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -101,7 +101,10 @@ pub(super) fn rollback(common: &Common, args: &ChangeArgs) -> Result<(), Failure
     let mut client = Client::new(common)?;
     let ask = ActOnNode { action: NodeAction::Rollback, key: None, force: args.force, dry_run: true };
     order(&mut client, &args.name, ask, args.yes)?;
-    started(&mut client, args.wait)
+    if !args.wait {
+        return started(&mut client, false);
+    }
+    progress::wait(args.timeout, &continues("rollback", &args.name), || look_at_rollout(&mut client))
 }
 
 fn table(nodes: &[NodeSystemPlan], ssh: bool) -> String {
@@ -183,14 +186,16 @@ fn started(client: &mut Client, wait: bool) -> Result<(), Failure> {
         print::note("started. muster status --watch shows the progress");
         return Ok(());
     }
-    progress::show(|| {
-        let Some(status) = status_unless_away(client)? else { return Ok(Continue(AWAY.into())) };
-        match (doing(&status), &status.cluster.rollout.stopped) {
-            (Some(now), _) => Ok(Continue(print::clean(&now))),
-            (None, Some(why)) => Err(anyhow!("the roll-out has stopped: {}", print::clean(why)).into()),
-            (None, None) => Ok(Break("the roll-out is over".into())),
-        }
-    })
+    progress::show(|| look_at_rollout(client))
+}
+
+fn look_at_rollout(client: &mut Client) -> Result<ControlFlow<String, String>, Failure> {
+    let Some(status) = status_unless_away(client)? else { return Ok(Continue(AWAY.into())) };
+    match (doing(&status), &status.cluster.rollout.stopped) {
+        (Some(now), _) => Ok(Continue(print::clean(&now))),
+        (None, Some(why)) => Err(anyhow!("the roll-out has stopped: {}", print::clean(why)).into()),
+        (None, None) => Ok(Break("the roll-out is over".into())),
+    }
 }
 
 /// What the roll-out does or waits for. `None` if it is over.
