@@ -150,6 +150,8 @@ pub struct MachinePart {
     pub key: Option<String>,
     /// `key` was admitted.
     pub is_admitted: bool,
+    /// A server without which the cluster was recovered. With its old data, it could form a second cluster.
+    pub lost: bool,
     /// Keys that asked for this name and wait for the operator.
     pub pending: Vec<PendingPart>,
     pub order: Option<OrderPart>,
@@ -230,6 +232,7 @@ impl ClusterStatus {
             machine.architecture = machine.architecture.take().or(last.architecture);
             // `muster node wake` needs these when everything is off.
             machine.macs = last.macs;
+            machine.lost = last.lost;
             if machine.evidence.health.wake_on_lan.is_none() {
                 machine.cannot_wake = last.cannot_wake;
             }

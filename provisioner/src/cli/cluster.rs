@@ -4,6 +4,7 @@ use super::client::Client;
 use super::cluster_restore::{self, ClusterRestoreArgs};
 use super::confirm::{Confirm, confirmed};
 use super::exit::{Code, Failure};
+use super::status::Watcher;
 use super::{Common, Output, power, print};
 use crate::api::recovery::NodeRequest;
 use crate::api::route::Route;
@@ -81,7 +82,10 @@ pub(super) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failu
             (None, None) => Err(Code::Usage.because("--without or --abandon is required")),
         },
         ClusterCommand::Recovered { name, confirm } => {
-            repair(common, confirm, routes::RECOVERED, &node(name))
+            repair(common, confirm, routes::RECOVERED, &node(name))?;
+            // This saves which servers are lost, for a `cluster start` without the provisioner.
+            let _saved = Watcher::default().look(common);
+            Ok(())
         }
         ClusterCommand::Unlock { confirm } => repair(common, confirm, routes::UNLOCK, &()),
         ClusterCommand::Thaw { confirm } => repair(common, confirm, routes::THAW, &()),

@@ -138,6 +138,7 @@ impl Sources<'_> {
             macs: machine.macs.iter().map(ToString::to_string).collect(),
             keeps_system: machine.os == Os::Keep,
             is_admitted: row.admitted.is_some(),
+            lost: self.cluster.record().lost.contains(&machine.name),
             state: MachineState::Unseen,
             key: row.admitted.map(|admitted| admitted.key.fingerprint().to_string()),
             pending: row

@@ -4,7 +4,7 @@ use super::plug::{Plug, Switch};
 use super::wake;
 use crate::api::node::{ActOnNode, CommandPart, CommandState, NodeAction};
 use crate::api::routes;
-use crate::api::status::{MachinePart, MachineState};
+use crate::api::status::{ClusterStatus, MachinePart, MachineState, StatusSource};
 use crate::cli::client::{Client, not_declared};
 use crate::cli::confirm::confirm;
 use crate::cli::credential::Credential;
@@ -89,7 +89,10 @@ fn describe(machines: &[MachinePart], also: &[NodeName]) -> String {
 pub(in crate::cli) fn stop(common: &Common, args: &StopArgs) -> Result<(), Failure> {
     let mut client = Client::new(common)?;
     let plug = plug(client.credential());
-    let machines = client.get(routes::STATUS)?.machines;
+    let status = client.get(routes::STATUS)?;
+    // `cluster start` may have to do without the provisioner.
+    client.credential().remember_status(&status);
+    let machines = status.machines;
     if let Some(name) = args.also.iter().find(|name| machines.iter().all(|known| known.name != name.as_str()))
     {
         return Err(not_declared(name));
@@ -169,8 +172,13 @@ fn shut_down<'a>(
 
 pub(in crate::cli) fn start(common: &Common, args: &StartArgs) -> Result<(), Failure> {
     let (plug, mut watcher) = (plug(&Credential::load(common)?), Watcher::default());
-    let mut missing = watcher.look(common)?.machines;
-    missing.retain(|machine| machine.key.is_some());
+    let (mut missing, lost) = nodes_to_wake(watcher.look(common)?);
+    for MachinePart { name, .. } in lost {
+        print::note(&format!(
+            "{name}: not woken, because the cluster was recovered without it, and its old data could form a second cluster \
+             (hint: when the cluster is up, muster node reinstall {name})"
+        ));
+    }
     if missing.is_empty() {
         return Err(
             Code::NotFound.because("there are no nodes yet\nhint: muster node wake NAME wakes a new machine")
@@ -220,6 +228,13 @@ pub(in crate::cli) fn start(common: &Common, args: &StartArgs) -> Result<(), Fai
     Err(Code::TimedOut.because(format!("not ready after {seconds} s: {names}\nhint: muster status --watch")))
 }
 
+/// The nodes to wake, and the lost servers, which must stay off.
+fn nodes_to_wake(status: ClusterStatus) -> (Vec<MachinePart>, Vec<MachinePart>) {
+    // A removed machine may still show a key. The LAN's status lists only admitted ones.
+    let is_node = |machine: &MachinePart| machine.is_admitted || status.source == StatusSource::Lan;
+    status.machines.into_iter().filter(is_node).partition(|machine| !machine.lost)
+}
+
 fn why_missing(machine: &MachinePart, is_heard: bool) -> String {
     match (is_heard, &machine.cannot_wake, machine.reasons.first()) {
         (true, _, Some(reason)) => format!("{}: {reason}", machine.state),
@@ -245,6 +260,29 @@ fn switch(plug: &Plug, switch: Switch, machine: &MachinePart) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lost_servers_and_removed_machines_are_not_woken_with_or_without_the_provisioner() {
+        let machine = |name: &str, is_admitted, lost| MachinePart {
+            name: name.into(),
+            key: Some("key".into()),
+            is_admitted,
+            lost,
+            ..MachinePart::default()
+        };
+        let machines =
+            vec![machine("kept", true, false), machine("lost", true, true), machine("removed", false, false)];
+        let known = ClusterStatus { machines, ..ClusterStatus::default() };
+        let machines = vec![machine("kept", false, false), machine("lost", false, false)];
+        let mut on_lan = ClusterStatus { source: StatusSource::Lan, machines, ..ClusterStatus::default() };
+        on_lan.complete(known.clone());
+        for status in [known, on_lan] {
+            let (woken, lost) = nodes_to_wake(status);
+            let names =
+                |all: Vec<MachinePart>| all.into_iter().map(|it| it.name).collect::<Vec<_>>().join(" ");
+            assert_eq!([woken, lost].map(names), ["kept", "lost"]);
+        }
+    }
 
     #[test]
     fn workers_go_first_and_adopted_machines_only_if_they_are_named() {

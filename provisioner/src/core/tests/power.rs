@@ -4,6 +4,7 @@ use super::cluster::Servers;
 use super::replace::ask;
 use super::sim::World;
 use crate::api::node::NodeAction::{CutPower, Reboot, Reinstall, ShutDown};
+use crate::cluster::controller::Request;
 use muster_protocol::etcd::{EtcdMember, GateRecord};
 use muster_protocol::grant::Action;
 
@@ -80,4 +81,15 @@ fn the_last_server_is_shut_down_too_but_nothing_during_a_change() {
     servers.order("w", &ask(Reinstall)).unwrap();
     let told = servers.order("s1", &ask(ShutDown)).unwrap_err().to_string();
     assert!(told.contains("muster node cancel w"), "{told}");
+}
+
+#[test]
+fn the_status_names_the_servers_that_a_recovery_has_left_out() {
+    let mut servers = Servers::new();
+    let (now, person) = (servers.world.now, servers.world.person());
+    servers.world.core.request(now, person, &Request::Recovered(&"s1".parse().unwrap())).unwrap();
+    let machines = servers.world.core.sources().status(now).unwrap().machines;
+    let lost: Vec<_> =
+        machines.into_iter().filter(|machine| machine.lost).map(|machine| machine.name).collect();
+    assert_eq!(lost, ["s2", "s3"]);
 }
