@@ -29,7 +29,7 @@ pub struct ActOnNode {
     /// The key of the machine that takes over this name, as its console shows it.
     #[serde(default)]
     pub key: Option<Fingerprint>,
-    /// Evict also pods that no controller starts again.
+    /// Evict also pods that no controller starts again. Shut down also during a change, or while frozen.
     #[serde(default)]
     pub force: bool,
     /// Only report what would happen.

@@ -17,7 +17,7 @@ use crate::status::observed::NEWER_AGENT;
 use crate::store::rows::CommandRow;
 use crate::store::{StoreError, Tx, events};
 use muster_protocol::etcd::{NodeSeen, ServerReport};
-use muster_protocol::grant::{Command, Grant};
+use muster_protocol::grant::{Action, Command, Grant};
 use muster_protocol::hello::{Answer, Hello, Wait, wait};
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::keys::Fingerprint;
@@ -143,7 +143,15 @@ impl Core {
             node: self.seen_by_servers(now, name),
             ..SyncReply::default()
         };
+        let ForNode { grant, commands } = self.cluster.answer(&cx.moment(tx, now)?, name);
+        let sign = |(fence, CommandRow { node, action, expires_at }): (Number, CommandRow)| {
+            cx.sign(&Command { fence, node, key, action, expires_at })
+        };
         if self.alarms.frozen(tx, now)?.is_some() {
+            // For `muster cluster stop --force`. Nothing drops expired commands while frozen.
+            let is_due =
+                |row: &CommandRow| row.action == Action::ShutDown && row.expires_at >= now.unix_ms / 1000;
+            reply.commands = commands.into_iter().filter(|(_, row)| is_due(row)).map(sign).collect();
             return Ok(reply);
         }
         reply.restored =
@@ -153,11 +161,8 @@ impl Core {
         let manifest = manifest(cx, tx, now, self.cluster.record(), name, seen.manifest)?;
         reply.manifest = manifest.ok().and_then(|manifest| manifest.newer_than(seen.manifest));
         reply.roster = roster(cx, tx)?.newer_than(seen.roster);
-        let ForNode { grant, commands } = self.cluster.answer(&cx.moment(tx, now)?, name);
         reply.grant = grant.map(|(fence, start)| cx.sign(&Grant { fence, node: name.clone(), key, start }));
-        for (fence, CommandRow { node, action, expires_at }) in commands {
-            reply.commands.push(cx.sign(&Command { fence, node, key, action, expires_at }));
-        }
+        reply.commands = commands.into_iter().map(sign).collect();
         if request.lacks_logins {
             reply.logins = logins_for(tx, &cx.config, key)?;
         }

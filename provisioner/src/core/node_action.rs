@@ -23,7 +23,10 @@ impl Core {
         ask: &ActOnNode,
     ) -> Result<NodePlan, OperatorError> {
         let machine = declared(&self.cx.config, name)?;
-        self.not_frozen(now)?;
+        // A shutdown rests on nothing that an old copy of the store could have wrong.
+        if !(ask.action == NodeAction::ShutDown && ask.force) {
+            self.not_frozen(now)?;
+        }
         let view = self.cx.store.view()?;
         let row = machine_row(&view, name)?;
         let force = ask.force;
@@ -42,7 +45,7 @@ impl Core {
                 Request::Rollback(&back)
             }
             NodeAction::CutPower => Request::CutPower(name),
-            NodeAction::ShutDown => Request::ShutDown(name),
+            NodeAction::ShutDown => Request::ShutDown { node: name, force },
             NodeAction::Cancel => Request::Cancel(name),
         };
         self.cluster.may(&self.cx.moment(&view, now)?, &request)?;

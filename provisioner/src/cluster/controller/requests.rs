@@ -45,8 +45,12 @@ pub enum Request<'a> {
     Reboot(&'a NodeName),
     /// The operator is about to cut this machine's power.
     CutPower(&'a NodeName),
-    /// The whole cluster is stopped, so the quorum is given up on purpose.
-    ShutDown(&'a NodeName),
+    /// The whole cluster is stopped, so the quorum is given up on purpose. With `force`, also during a change, which
+    /// continues as after a power cut.
+    ShutDown {
+        node: &'a NodeName,
+        force: bool,
+    },
     /// The cluster does not wait for this server.
     Without(&'a NodeName),
     /// The disk is lost on which the cluster began.
@@ -69,7 +73,8 @@ impl Controller {
             Request::Reboot(node) => (*node, false, moment.servers().len() > 1),
             Request::CutPower(node) if !self.may_vote(moment, node) => return Ok(()),
             Request::CutPower(node) => return self.may(moment, &Request::Reboot(node)),
-            Request::ShutDown(_) => {
+            Request::ShutDown { force: true, .. } => return Ok(()),
+            Request::ShutDown { .. } => {
                 // A machine that is to be installed may be away for days.
                 let mut busy = self.record.changes().filter(|change| !change.waits_for_install());
                 return busy.try_for_each(|change| self.is_free(&change.node, false));
@@ -160,7 +165,7 @@ impl Controller {
                 }
                 unsaved.note(Some(node), format!("the power of {node} is cut"));
             }
-            Request::ShutDown(node) => unsaved.command_by_hand(moment, node, node.clone(), Action::ShutDown),
+            Request::ShutDown { node, .. } => unsaved.shut_down(moment, node),
             Request::Without(node) => {
                 let record = self.with_view(moment, |view| repair::without(&self.record, view, node))?;
                 unsaved.by_hand(record, format!("the cluster does not wait for {node}"));
@@ -340,6 +345,15 @@ impl Unsaved {
         self.goes_down(moment, node)?;
         self.command_by_hand(moment, node, node.clone(), Action::Reboot { reinstall: false });
         Ok(())
+    }
+
+    /// A repeated request gets the same command. A second one would switch the machine off again after its next boot.
+    fn shut_down(&mut self, moment: &Moment<'_>, node: &NodeName) {
+        let mut pending = self.next.commands.iter().filter(|(_, row)| row.node == *node);
+        match pending.find(|(_, row)| row.action == Action::ShutDown && row.expires_at >= moment.now_unix) {
+            Some((fence, _)) => self.command = Some(*fence),
+            None => self.command_by_hand(moment, node, node.clone(), Action::ShutDown),
+        }
     }
 
     fn command_by_hand(&mut self, moment: &Moment<'_>, about: &NodeName, to: NodeName, action: Action) {

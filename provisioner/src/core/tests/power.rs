@@ -3,6 +3,7 @@
 use super::cluster::Servers;
 use super::replace::ask;
 use super::sim::World;
+use crate::api::node::ActOnNode;
 use crate::api::node::NodeAction::{CutPower, Reboot, Reinstall, ShutDown};
 use crate::cluster::controller::Request;
 use muster_protocol::etcd::{EtcdMember, GateRecord};
@@ -92,4 +93,33 @@ fn the_status_names_the_servers_that_a_recovery_has_left_out() {
     let lost: Vec<_> =
         machines.into_iter().filter(|machine| machine.lost).map(|machine| machine.name).collect();
     assert_eq!(lost, ["s2", "s3"]);
+}
+
+#[test]
+fn a_forced_shutdown_is_given_during_a_change_and_only_once() {
+    let mut servers = Servers::new();
+    let _worker = servers.world.installed(4);
+    servers.order("w", &ask(Reinstall)).unwrap();
+    let forced = ActOnNode { force: true, ..ask(ShutDown) };
+    let first = servers.order("s1", &forced).unwrap().command;
+    assert_eq!(servers.order("s1", &forced).unwrap().command, first);
+    servers.first_answers(Vec::new());
+    assert_eq!(servers.ordered.iter().filter(|(_, action)| *action == Action::ShutDown).count(), 1);
+}
+
+#[test]
+fn a_frozen_provisioner_gives_a_forced_shutdown_and_no_other_command() {
+    let mut servers = Servers::new();
+    let worker = servers.world.installed(4);
+    let freeze = |world: &mut World| world.core.second_provisioner(world.now, [10, 77, 0, 9].into());
+    servers.order("w", &ask(Reboot)).unwrap();
+    freeze(&mut servers.world);
+    assert!(servers.order("w", &ask(ShutDown)).is_err());
+    assert!(servers.order("w", &ActOnNode { force: true, ..ask(Reboot) }).is_err());
+    servers.order("w", &ActOnNode { force: true, ..ask(ShutDown) }).unwrap();
+    let given = servers.worker(&worker, 1, false);
+    assert!(matches!(given.as_slice(), [(_, Action::ShutDown)]), "{given:?}");
+    servers.world.pass(200_000);
+    freeze(&mut servers.world);
+    assert!(servers.worker(&worker, 2, false).is_empty(), "it has expired");
 }
