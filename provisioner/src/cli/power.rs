@@ -5,6 +5,10 @@
 pub(super) mod cluster;
 /// Runs the operator's command for smart plugs and relays.
 mod plug;
+/// Finds out whether a silent machine is on.
+mod port;
+/// The steps of `muster cluster stop`.
+mod stop;
 /// Sends Wake-on-LAN packets.
 mod wake;
 
