@@ -18,6 +18,8 @@ pub(crate) mod unpacked;
 
 /// Writes and checks the encrypted copy of etcd's snapshot.
 pub(crate) mod snapshot_file;
+/// Checks that a snapshot fits on etcd's disk.
+pub(crate) mod snapshot_room;
 
 /// Parses a k3s token.
 pub mod token;

@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 pub(crate) const SNAPSHOT: &str = "/var/lib/muster/snapshot";
 
 /// So much stays free for k3s and the pods.
-const RESERVE: u64 = 1 << 30;
+pub(crate) const RESERVE: u64 = 1 << 30;
 
 /// A snapshot whose signature was checked.
 #[derive(Debug, Clone, PartialEq, Eq)]

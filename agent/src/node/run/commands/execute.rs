@@ -2,6 +2,7 @@
 
 use crate::node::k3s::files::K3S;
 use crate::node::k3s::program::call;
+use crate::node::k3s::snapshot_room::check_room;
 use crate::node::k3s::{hold, units};
 use crate::node::run::commands::{os_update, removal, shutdown, upgrade};
 use crate::state::{BootedSlot, Root};
@@ -71,6 +72,8 @@ pub(super) async fn run(
         Action::Leave => removal::leave(root).await,
         Action::Snapshot { name } => {
             let name = safe_word(name)?;
+            // No reserve: the second copy's room stays free, and a server that is short of space must be replaceable.
+            check_room(root, 0)?;
             let said = call(k3s, &["etcd-snapshot", "save", "--name", name], None, 120).await?;
             prune_snapshots(k3s).await;
             Ok(said)
@@ -234,6 +237,15 @@ mod tests {
             String::from_utf8(log).unwrap(),
             "etcd-snapshot save --name muster-17\netcd-snapshot prune --name muster- --etcd-snapshot-retention 5\n"
         );
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_that_does_not_fit_is_not_begun() {
+        let (root, database) = (scratch(), "/var/lib/rancher/k3s/server/db/etcd/member/snap/db");
+        root.write(database, b"", 0o600).unwrap();
+        std::fs::File::create(root.path(database)).unwrap().set_len(root.free_bytes().unwrap()).unwrap();
+        let refused = run(&root, &Action::Snapshot { name: "muster-17".into() }, &[]).await.outcome;
+        assert!(refused.is_err_and(|why| why.0.contains("MiB of free space")));
     }
 
     #[tokio::test]

@@ -5,6 +5,8 @@
 
 /// Asks the other nodes.
 mod ask;
+/// The pauses after failures.
+mod backoff;
 /// When a server takes a snapshot.
 mod due;
 
@@ -14,7 +16,8 @@ use crate::node::k3s::files::K3S;
 use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::gate::restore;
 use crate::node::k3s::program::call;
-use crate::node::k3s::snapshot_file::{self, KeptSnapshot, SNAPSHOT};
+use crate::node::k3s::snapshot_file::{self, KeptSnapshot, RESERVE, SNAPSHOT};
+use crate::node::k3s::snapshot_room::check_room;
 use crate::node::probe::{HOURLY, SNAPSHOTS, newest_snapshot};
 use crate::node::report::lan::{SharedStatus, http};
 use crate::node::run::problems::{Problems, Topic};
@@ -22,6 +25,7 @@ use crate::state::Root;
 use crate::tasks::{Task, blocking};
 use anyhow::{Context, anyhow};
 use ask::{Offer, ask};
+use backoff::Backoff;
 use due::Server;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::ids::Role;
@@ -35,8 +39,13 @@ const PAUSE: Duration = Duration::from_secs(9);
 /// The pause while a node starts: its network may not have been up for the first question.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const FIRST_MS: u64 = 20_000;
-/// The pause after a failure.
-const RETRY_MS: u64 = 60_000;
+
+/// How this node renews its copy.
+#[derive(Debug, PartialEq, Eq)]
+enum Job {
+    Download(Box<Offer>),
+    Take(ClusterIdentity),
+}
 
 /// Starts the task. A server with data first asks whether the cluster was restored, before its k3s may start.
 pub(super) async fn start(shared: Arc<SharedStatus>, local: &LocalState) -> Task<()> {
@@ -52,19 +61,30 @@ pub(super) async fn start(shared: Arc<SharedStatus>, local: &LocalState) -> Task
 async fn run(shared: Arc<SharedStatus>, role: Role) {
     let started_ms = uptime_ms();
     let mut work = Task::start_uncancellable(load(shared.clone()));
+    // A server that cannot take snapshots must still download those of the others at once.
+    let (mut downloads, mut takes, mut is_taking) = (Backoff::default(), Backoff::default(), false);
     let mut healthy_since_ms = None;
     loop {
         let offers = ask(&shared, role).await;
         let now_ms = uptime_ms();
-        if let Some(Ok(Err(error))) = work.try_join().await {
-            tracing::warn!("the copy of etcd's snapshot is not renewed: {error:#}");
-            work.delay_until(now_ms + RETRY_MS);
+        if let Some(Ok(ended)) = work.try_join().await {
+            let backoff = if is_taking { &mut takes } else { &mut downloads };
+            backoff.ended(ended.is_ok(), now_ms);
+            if let Err(error) = &ended {
+                tracing::warn!("the copy of etcd's snapshot is not renewed: {error:#}");
+            }
         }
         let etcd = healthy(&shared);
         healthy_since_ms = etcd.and(healthy_since_ms.or(Some(now_ms)));
-        if work.is_due(now_ms) {
-            let healthy_s = (now_ms - healthy_since_ms.unwrap_or(now_ms)) / 1000;
-            work = next(&shared, offers, etcd, healthy_s).unwrap_or_default();
+        let healthy_s = (now_ms - healthy_since_ms.unwrap_or(now_ms)) / 1000;
+        if !work.is_busy()
+            && let Some(job) = next(&shared, offers, etcd, healthy_s)
+        {
+            is_taking = matches!(job, Job::Take(_));
+            let backoff = if is_taking { &takes } else { &downloads };
+            if backoff.is_due(now_ms) {
+                work = Task::start_uncancellable(renew(shared.clone(), job));
+            }
         }
         tokio::time::sleep(if now_ms - started_ms < FIRST_MS { FIRST_PAUSE } else { PAUSE }).await;
     }
@@ -76,21 +96,20 @@ fn healthy(shared: &SharedStatus) -> Option<(ClusterIdentity, bool)> {
     Some((ClusterIdentity { ca: etcd.ca?, cluster_id: etcd.cluster_id? }, etcd.leader? == etcd.member_id))
 }
 
-/// Starts what is to be done now: a download, or a new snapshot.
+/// What is to be done now.
 fn next(
-    shared: &Arc<SharedStatus>,
+    shared: &SharedStatus,
     offers: Vec<Offer>,
     etcd: Option<(ClusterIdentity, bool)>,
     healthy_s: u64,
-) -> Option<Task<anyhow::Result<()>>> {
+) -> Option<Job> {
     let (now, kept) = (unix_ms() / 1000, shared.snapshot());
     let kept_rank = kept.as_ref().map(|kept| kept.snapshot.rank(now));
     // The leaders of two clusters would replace each other's snapshots without end.
     let is_ours = |offer: &Offer| etcd.is_none_or(|(identity, _)| offer.copy.snapshot.identity == identity);
     let best = offers.into_iter().filter(is_ours).max_by_key(|offer| offer.copy.snapshot.rank(now));
     if let Some(offer) = best.filter(|offer| Some(offer.copy.snapshot.rank(now)) > kept_rank) {
-        let shared = shared.clone();
-        return Some(Task::start_uncancellable(blocking(move || download(&shared, offer))));
+        return Some(Job::Download(Box::new(offer)));
     }
     let (identity, is_leader) = etcd?;
     let (root, roster) = (&shared.root, shared.roster()?);
@@ -98,8 +117,14 @@ fn next(
     let kept = kept.filter(|kept| ask::is_server(&roster, &kept.signed.signer));
     let other = newest_snapshot(root, |name| !name.starts_with(HOURLY)).map(|other| other.unix);
     let server = Server { identity, is_leader, healthy_s, other };
-    due::is_due(server, kept.as_ref().map(|kept| &kept.snapshot), now)
-        .then(|| Task::start_uncancellable(take(shared.clone(), identity)))
+    due::is_due(server, kept.as_ref().map(|kept| &kept.snapshot), now).then_some(Job::Take(identity))
+}
+
+async fn renew(shared: Arc<SharedStatus>, job: Job) -> anyhow::Result<()> {
+    match job {
+        Job::Download(offer) => blocking(move || download(&shared, *offer)).await,
+        Job::Take(identity) => take(shared, identity).await,
+    }
 }
 
 /// Reads the copy on the disk. A damaged one counts as none.
@@ -144,6 +169,8 @@ async fn take(shared: Arc<SharedStatus>, identity: ClusterIdentity) -> anyhow::R
     if !is_member || restore::is_old(&local.saved, local.restored) {
         return Ok(());
     }
+    // k3s's file and the encrypted copy of it.
+    check_room(&shared.root, RESERVE)?;
     let (k3s, taken_at) = (shared.root.path(K3S), unix_ms() / 1000);
     let save =
         ["etcd-snapshot", "save", "--name", HOURLY, "--etcd-s3=false", "--etcd-snapshot-compress=false"];
@@ -203,3 +230,6 @@ impl GrantedSnapshot {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
