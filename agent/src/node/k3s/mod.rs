@@ -16,6 +16,8 @@ pub(crate) mod program;
 /// Repairs and deletes what k3s has unpacked.
 pub(crate) mod unpacked;
 
+/// Keeps the last snapshot from before a restore.
+pub(crate) mod snapshot_before_restore;
 /// Writes and checks the encrypted copy of etcd's snapshot.
 pub(crate) mod snapshot_file;
 /// Checks that a snapshot fits on etcd's disk.

@@ -16,6 +16,7 @@ use crate::node::k3s::files::K3S;
 use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::gate::restore;
 use crate::node::k3s::program::call;
+use crate::node::k3s::snapshot_before_restore::keep_if_restored;
 use crate::node::k3s::snapshot_file::{self, KeptSnapshot, RESERVE, SNAPSHOT};
 use crate::node::k3s::snapshot_room::check_room;
 use crate::node::probe::{HOURLY, SNAPSHOTS, newest_snapshot};
@@ -142,6 +143,9 @@ async fn load(shared: Arc<SharedStatus>) -> anyhow::Result<()> {
 /// Tries one node after the other.
 fn download(shared: &SharedStatus, Offer { copy, from }: Offer) -> anyhow::Result<()> {
     let KeptSnapshot { signed, snapshot } = &copy;
+    if let Some(old) = shared.snapshot() {
+        keep_if_restored(&shared.root, &old.snapshot, snapshot.restored)?;
+    }
     let mut failed = anyhow!("no node has it");
     for address in from {
         let source = &mut Http::new(SocketAddr::from((address, http::PORT)));
@@ -181,6 +185,9 @@ async fn take(shared: Arc<SharedStatus>, identity: ClusterIdentity) -> anyhow::R
         let is_new = |unix: u64| (taken_at.saturating_sub(1)..=unix_ms() / 1000).contains(&unix);
         let name = hourly(root, is_new).context("k3s has left no snapshot in its folder")?;
         let version = version.map_or_else(|| local.manifest.get().k3s.version.clone(), |k3s| k3s.version);
+        if let Some(old) = shared.snapshot() {
+            keep_if_restored(root, &old.snapshot, local.restored)?;
+        }
         let kept =
             snapshot_file::seal(root, &local, &root.path(SNAPSHOTS).join(name), identity, version, taken_at)?;
         tracing::info!(bytes = kept.snapshot.bytes, "took a snapshot of etcd for all nodes");

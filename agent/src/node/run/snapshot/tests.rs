@@ -2,7 +2,9 @@ use super::*;
 use crate::detect;
 use crate::node::k3s::gate::record::DB;
 use crate::node::k3s::gate::testing::{identity, member, saved};
-use crate::testing::{Cluster, node};
+use crate::node::k3s::snapshot_file::tests::sealed;
+use crate::testing::{Cluster, loopback, node};
+use muster_protocol::snapshot::{SignedSnapshot, Snapshot};
 use std::fs::File;
 
 fn shared(root: &Root, cluster: &Cluster, n: u8) -> Arc<SharedStatus> {
@@ -23,4 +25,25 @@ async fn a_server_without_room_does_not_fill_the_disk_of_etcd() {
 
     let why = renew(shared(&root, &cluster, 2), Job::Take(identity())).await.unwrap_err().to_string();
     assert!(why.contains("MiB of free space") && !root.exists("/saved"), "{why}");
+}
+
+/// The cluster was restored from an old copy, because the worker with the newest one was off.
+#[tokio::test]
+async fn a_restore_from_an_old_copy_does_not_delete_the_newest_one() {
+    let cluster = Cluster::new();
+    let (id, (worker, newest)) = (cluster.trust.cluster, sealed(&cluster, b"all until the last hour"));
+    let (server, mut copy) = sealed(&cluster, b"what was there three weeks ago");
+    copy.snapshot = Snapshot { restored: Cluster::number(5), taken_at: 8, ..copy.snapshot };
+    copy.signed = SignedSnapshot::new(id, &cluster.node(1), &copy.snapshot);
+    let (at_server, at_worker) = (shared(&server, &cluster, 1), shared(&worker, &cluster, 4));
+    at_server.set_snapshot(Some(copy.clone()));
+    at_worker.set_snapshot(Some(newest.clone()));
+    let listener = tokio::net::TcpListener::bind((loopback(71), http::PORT)).await.unwrap();
+    let _server = Task::start(http::run(listener, at_server));
+
+    let offer = Offer { copy: copy.clone(), from: vec![loopback(71)] };
+    renew(at_worker.clone(), next(&at_worker, vec![offer], None, 0).unwrap()).await.unwrap();
+    assert_eq!(snapshot_file::load(&worker.path(SNAPSHOT), id).unwrap(), Some(copy));
+    let before = worker.path("/var/lib/muster/snapshot-before-restore-7");
+    assert_eq!(snapshot_file::load(&before, id).unwrap(), Some(newest));
 }
