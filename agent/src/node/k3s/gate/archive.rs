@@ -1,17 +1,21 @@
 //! Archives old datastores before a join, copies one before a recovery, and deletes the oldest of them.
 
 use super::record::DB;
+use crate::node::probe::HOURLY;
 use crate::remove::remove_tree;
 use crate::state::{Root, StateError};
 use muster_protocol::ids::Number;
 use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 
 /// How many old datastores are kept. Each failed join can leave a worthless one, so the last good one
-/// survives two failed joins. More would take too much space: each can have 2 GiB.
+/// survives two failed joins. More would take too much space: each can have 2 GiB, and as much in a snapshot.
 pub(super) const KEPT: usize = 3;
+
+/// How the names of automatic snapshots begin: k3s's scheduled ones, those before a change, and the hourly one.
+const AUTOMATIC: [&str; 3] = ["etcd-snapshot-", "muster-", HOURLY];
 
 /// Renames the whole datastore, so that k3s does not find it, and deletes all but the newest [`KEPT`]. If
 /// deleting fails, the join goes on, and the next call tries again.
@@ -92,6 +96,30 @@ fn delete_surplus(root: &Root) {
             tracing::warn!(path = %path.display(), %error, "cannot delete an old datastore; it is no longer needed");
         }
     }
+    for kept in archives(root) {
+        let path = root.path(DB).with_file_name(kept.name());
+        if let Err(error) = prune_snapshots(&path) {
+            tracing::warn!(path = %path.display(), %error, "cannot delete the snapshots of an old datastore");
+        }
+    }
+}
+
+/// Deletes an old datastore's automatic snapshots, which k3s no longer prunes. The newest complete one stays, because the
+/// database may be damaged. So do those that an operator took, and all behind a link or on another mount.
+fn prune_snapshots(archive: &Path) -> io::Result<()> {
+    let (folder, device) = (archive.join("snapshots"), archive.metadata()?.dev());
+    if !folder.symlink_metadata().is_ok_and(|facts| facts.is_dir() && facts.dev() == device) {
+        return Ok(());
+    }
+    let mut automatic = Vec::new();
+    for entry in fs::read_dir(&folder)?.flatten() {
+        let (name, facts) = (entry.file_name().to_string_lossy().into_owned(), entry.metadata()?);
+        if facts.is_file() && AUTOMATIC.iter().any(|prefix| name.starts_with(prefix)) {
+            automatic.push((!name.ends_with(".part"), facts.modified()?, entry.path()));
+        }
+    }
+    automatic.sort();
+    automatic.iter().rev().skip(1).try_for_each(|(_, _, path)| fs::remove_file(path))
 }
 
 /// The name of an old datastore: `db-before-<fence>`, followed by `-2`, `-3` … if one grant moved several.
@@ -229,5 +257,27 @@ mod tests {
         }
         assert!(foreign.iter().all(|name| server.join(name).is_dir()));
         assert_eq!(tags(&root).len(), KEPT);
+    }
+
+    #[test]
+    fn an_old_datastore_keeps_its_newest_automatic_snapshot_and_those_of_the_operator() {
+        let root = scratch();
+        let oldest_first =
+            ["on-demand-a-1", "muster-2-a-2", "hourly-muster-a-3", "etcd-snapshot-a-4", "muster-5-a-5.part"];
+        fs::create_dir_all(root.path(DB).join("snapshots")).unwrap();
+        for (unix, name) in (1..).zip(oldest_first) {
+            let file = fs::File::create(root.path(DB).join("snapshots").join(name)).unwrap();
+            file.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(unix)).unwrap();
+        }
+        archive(&root, Cluster::number(7)).unwrap();
+        let is_kept = |name| root.exists(&format!("{DB}-before-{}/snapshots/{name}", Cluster::number(7)));
+        assert_eq!(oldest_first.map(is_kept), [true, false, false, true, false]);
+
+        let linked = ["/nas/muster-1", "/nas/muster-2"];
+        linked.iter().for_each(|path| root.write(path, b"", 0o600).unwrap());
+        fill(&root, "x");
+        std::os::unix::fs::symlink(root.path("/nas"), root.path(DB).join("snapshots")).unwrap();
+        archive(&root, Cluster::number(8)).unwrap();
+        assert!(linked.iter().all(|path| root.exists(path)));
     }
 }

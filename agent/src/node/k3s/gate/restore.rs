@@ -4,10 +4,10 @@ use super::GRANT;
 use super::archive::archive;
 use super::record::{DB, GateState, RECOVERY, RESTORING};
 use crate::node::k3s::units::{self, unit};
-use crate::state::{Root, StateError};
+use crate::state::{HOME, Root, StateError};
 use anyhow::Context;
 use muster_protocol::etcd::GateRecord;
-use muster_protocol::ids::{Number, Role};
+use muster_protocol::ids::{Digest, Number, Role};
 use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust};
 use muster_protocol::snapshot::{FromSnapshot, Restored};
 
@@ -19,6 +19,17 @@ pub(super) const PLAIN: &str = "/var/lib/muster/restore-snapshot";
 /// Where the node service puts the encrypted snapshot of a grant, after it has checked its digest.
 pub(crate) fn downloaded(from: &FromSnapshot) -> String {
     format!("/var/lib/muster/restore-{}", from.digest)
+}
+
+/// Deletes all snapshots that were [`downloaded`], also unfinished ones.
+pub(crate) fn remove_downloads(root: &Root) -> Result<(), StateError> {
+    let entries = std::fs::read_dir(root.path(HOME)).into_iter().flatten().flatten();
+    let is_download = |name: &String| {
+        let digest = name.trim_end_matches(".part").strip_prefix("restore-");
+        digest.is_some_and(|digest| digest.parse::<Digest>().is_ok())
+    };
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names.filter(is_download).try_for_each(|name| root.remove(&format!("{HOME}/{name}")))
 }
 
 /// Whether this disk is from before the restore with this fence.

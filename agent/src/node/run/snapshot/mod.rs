@@ -14,7 +14,7 @@ use crate::clock::{unix_ms, uptime_ms};
 use crate::net::fetch::Http;
 use crate::node::k3s::files::K3S;
 use crate::node::k3s::gate::local::LocalState;
-use crate::node::k3s::gate::restore;
+use crate::node::k3s::gate::{GRANT, restore};
 use crate::node::k3s::program::call;
 use crate::node::k3s::snapshot_before_restore::keep_if_restored;
 use crate::node::k3s::snapshot_file::{self, KeptSnapshot, RESERVE, SNAPSHOT};
@@ -227,10 +227,18 @@ impl GrantedSnapshot {
             problems.check(Topic::Snapshot, ended.unwrap_or(Ok(())).context(hint));
             self.download.delay_until(uptime_ms() + 5_000);
         }
+        // Without a grant, no download is of use: the restore is over, or it was given to another server.
+        if !self.download.is_busy()
+            && !root.exists(GRANT)
+            && let Err(error) = restore::remove_downloads(root)
+        {
+            tracing::debug!(%error, "the snapshot of an earlier restore stays");
+        }
         let Some(from) = wanted else { return problems.update(Topic::Snapshot, restore::failure(root)) };
         if let Some(at) = provisioner.filter(|_| self.download.is_due(uptime_ms())) {
             let (root, path) = (root.clone(), restore::downloaded(&from));
             let work = move || {
+                restore::remove_downloads(&root)?;
                 snapshot_file::download(&root, &path, (from.digest, from.bytes), &[], &mut Http::new(at))
             };
             self.download = Task::start(blocking(work));

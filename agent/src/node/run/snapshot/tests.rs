@@ -4,6 +4,7 @@ use crate::node::k3s::gate::record::DB;
 use crate::node::k3s::gate::testing::{identity, member, saved};
 use crate::node::k3s::snapshot_file::tests::sealed;
 use crate::testing::{Cluster, loopback, node};
+use muster_protocol::ids::Digest;
 use muster_protocol::snapshot::{SignedSnapshot, Snapshot};
 use std::fs::File;
 
@@ -46,4 +47,18 @@ async fn a_restore_from_an_old_copy_does_not_delete_the_newest_one() {
     assert_eq!(snapshot_file::load(&worker.path(SNAPSHOT), id).unwrap(), Some(copy));
     let before = worker.path("/var/lib/muster/snapshot-before-restore-7");
     assert_eq!(snapshot_file::load(&before, id).unwrap(), Some(newest));
+}
+
+#[tokio::test]
+async fn the_download_for_a_restore_is_deleted_when_its_grant_is_gone() {
+    let root = node(&Cluster::new(), 1);
+    let download = format!("/var/lib/muster/restore-{}", Digest([7; 32]));
+    let files = [&download, &format!("{download}.part"), restore::RESTORED, SNAPSHOT];
+    files.iter().chain([&GRANT]).for_each(|path| root.write(path, b"", 0o600).unwrap());
+    let (mut granted, mut problems) = (GrantedSnapshot::default(), Problems::default());
+    granted.fetch(&root, None, None, &mut problems).await;
+    assert_eq!(files.map(|path| root.exists(path)), [true; 4]);
+    root.remove(GRANT).unwrap();
+    granted.fetch(&root, None, None, &mut problems).await;
+    assert_eq!(files.map(|path| root.exists(path)), [false, false, true, true]);
 }
