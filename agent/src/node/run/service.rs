@@ -226,6 +226,9 @@ impl Service {
             snapshot_taken: shared.snapshot().map(|kept| kept.snapshot.taken_at),
         };
         shared.publish(status.clone(), &extra);
+        if let Some(provisioner) = self.uplink.artifacts() {
+            shared.set_provisioner(provisioner.ip());
+        }
     }
 
     fn report(&mut self, status: Status) {

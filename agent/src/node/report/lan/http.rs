@@ -1,4 +1,4 @@
-//! Serves metrics, and the encrypted backup and snapshot, over plain HTTP on port 7482 to everybody on the LAN. The
+//! Serves plain HTTP on port 7482: metrics to everybody, and the encrypted backup and snapshot to the cluster's LAN. The
 //! number of requests is limited.
 
 use crate::node::report::lan::metrics::PROMETHEUS;
@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -32,8 +33,9 @@ pub(crate) async fn run(listener: TcpListener, shared: Arc<SharedStatus>) -> io:
     let mut open = VecDeque::<AbortHandle>::new();
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => {
-                open.push_back(connections.spawn(tokio::time::timeout(LIFE, serve(stream, shared.clone()))));
+            Ok((stream, peer)) => {
+                let served = serve(stream, peer.ip(), shared.clone());
+                open.push_back(connections.spawn(tokio::time::timeout(LIFE, served)));
             }
             Err(error) if is_temporary(&error) => {}
             Err(error) => return error,
@@ -50,13 +52,9 @@ pub(crate) async fn run(listener: TcpListener, shared: Arc<SharedStatus>) -> io:
 }
 
 /// Answers one request and closes the connection.
-async fn serve(stream: TcpStream, shared: Arc<SharedStatus>) {
+async fn serve(stream: TcpStream, peer: IpAddr, shared: Arc<SharedStatus>) {
     let service = service_fn(move |request: Request<Incoming>| {
-        let (method, path) = (request.method(), request.uri().path());
-        let answer = match path.strip_prefix("/artifact/").filter(|_| method == Method::GET) {
-            Some(digest) => snapshot::part(&shared, digest, request.headers().get("range")),
-            None => answer(&shared, method, path),
-        };
+        let answer = answer(&shared, peer, &request);
         async move { Ok::<_, Infallible>(answer) }
     });
     let served = http1::Builder::new()
@@ -69,7 +67,14 @@ async fn serve(stream: TcpStream, shared: Arc<SharedStatus>) {
     }
 }
 
-fn answer(shared: &SharedStatus, method: &Method, path: &str) -> Response<Full<Bytes>> {
+fn answer<B>(shared: &SharedStatus, peer: IpAddr, request: &Request<B>) -> Response<Full<Bytes>> {
+    let (method, path) = (request.method(), request.uri().path());
+    if path != "/metrics" && !shared.is_in_cluster_lan(peer) {
+        return text(StatusCode::FORBIDDEN, "only /metrics is served outside the cluster's LAN\n");
+    }
+    if let Some(digest) = path.strip_prefix("/artifact/").filter(|_| method == Method::GET) {
+        return snapshot::part(shared, digest, request.headers().get("range"));
+    }
     if path != "/metrics" && path != "/backup" {
         return text(StatusCode::NOT_FOUND, "not found; try /metrics\n");
     }
@@ -150,5 +155,22 @@ mod tests {
         let mut first = idle.swap_remove(0);
         let ended = tokio::time::timeout(LIFE / 2, first.read(&mut [0; 1])).await;
         assert!(ended.is_ok(), "the oldest was ended for a newer one");
+    }
+
+    #[tokio::test]
+    async fn only_the_metrics_leave_the_lan_of_the_cluster() {
+        let (_, shared) = node().await;
+        shared.publish(a_status(1), &Extra::default());
+        shared.set_roster(Cluster::new().roster());
+        let (provisioner, stranger) = (IpAddr::from([198, 51, 100, 1]), IpAddr::from([203, 0, 113, 7]));
+        shared.set_provisioner(provisioner);
+        let codes = |peer| {
+            let code = |path| answer(&shared, peer, &Request::get(path).body(()).unwrap()).status().as_u16();
+            ["/metrics", "/backup", "/artifact/0"].map(code)
+        };
+        assert_eq!(codes(stranger), [200, 403, 403]);
+        for peer in [provisioner, Cluster::address(5).into()] {
+            assert_eq!(codes(peer), [200, 404, 404], "this node has neither file");
+        }
     }
 }

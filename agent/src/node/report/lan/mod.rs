@@ -4,8 +4,8 @@
 //! and, on a server, the kubeconfig over TLS. Over TLS it also answers the provisioner, but without log and
 //! kubeconfig. Port 7482 serves metrics to everybody.
 //!
-//! Everybody may also ask for the provisioner's backup and for etcd's snapshot, which only the recovery key opens: whether
-//! there is one on 7481/udp, and the file on 7482.
+//! Everybody in the cluster's LAN may also ask for the provisioner's backup and for etcd's snapshot, which only the
+//! recovery key opens: whether there is one on 7481/udp, and the file on 7482.
 
 /// Decides whether and how to answer a question over UDP.
 pub(crate) mod answer;
@@ -15,6 +15,8 @@ pub(crate) mod http;
 mod journalctl;
 /// Writes the metrics as Prometheus text.
 pub(crate) mod metrics;
+/// Decides who is in the cluster's LAN.
+mod peers;
 /// Serves the copy of etcd's snapshot.
 pub(crate) mod snapshot;
 /// Serves status, inventory and kubeconfig over TLS.
@@ -100,6 +102,7 @@ struct Published {
     status: Option<Status>,
     metrics: Option<Bytes>,
     roster: Option<Roster>,
+    provisioner: Option<Ipv4Addr>,
     backup: Option<(Number, PathBuf)>,
     /// The backup while it is being sent. All connections share one copy in memory.
     sending: Option<Weak<[u8]>>,

@@ -4,9 +4,9 @@ use crate::clock::unix_ms;
 use crate::node::report::lan::answer::{
     Nonces, QuestionIgnored, ReceivedPacket, answer, answer_backup, check_question, delay,
 };
+use crate::node::report::lan::peers::own_subnets;
 use crate::node::report::lan::{SharedStatus, snapshot};
 use muster_identity::clock::is_synchronised;
-use muster_protocol::ids::Cidr;
 use muster_protocol::lan::MAX_PACKET;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -38,7 +38,7 @@ pub(crate) async fn run(socket: UdpSocket, shared: Arc<SharedStatus>) -> io::Err
         if let Some(answer) =
             answer_backup(bytes, shared.backup_numbers()).or_else(|| snapshot::answer(&shared, bytes))
         {
-            if matches!(from.ip(), IpAddr::V4(from) if is_on_link(from))
+            if shared.is_in_cluster_lan(from.ip())
                 && let Err(error) = socket.send_to(&answer, from).await
             {
                 tracing::debug!(%from, %error, "cannot answer");
@@ -94,12 +94,7 @@ fn trusted_time(now_ms: u64, build_epoch: u64, synchronised: bool) -> Option<u64
 
 /// Whether an address is in one of our own subnets.
 fn is_on_link(from: Ipv4Addr) -> bool {
-    let Ok(interfaces) = nix::ifaddrs::getifaddrs() else { return false };
-    let network = |interface: nix::ifaddrs::InterfaceAddress| {
-        let ip = |storage: Option<nix::sys::socket::SockaddrStorage>| Some(storage?.as_sockaddr_in()?.ip());
-        Some(Cidr::from_mask(ip(interface.address)?, ip(interface.netmask)?))
-    };
-    interfaces.filter_map(network).any(|network| network.prefix > 0 && network.contains(from))
+    own_subnets().iter().any(|subnet| subnet.contains(from))
 }
 
 #[cfg(test)]
