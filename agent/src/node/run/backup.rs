@@ -58,8 +58,7 @@ impl BackupCopy {
         &mut self,
         offer: BackupOffer,
         from: Option<SocketAddr>,
-        root: &Root,
-        trust: &Trust,
+        shared: &SharedStatus,
         now_ms: u64,
     ) {
         let kept = self.kept;
@@ -67,8 +66,12 @@ impl BackupCopy {
         if !self.download.is_due(now_ms) {
             return;
         }
-        let (root, trust) = (root.clone(), trust.clone());
-        self.download = Task::start_blocking(move || copy(&root, &trust, kept, offer, &mut Http::new(from)));
+        let Some(writing) = shared.copies.enter() else { return };
+        let (root, trust) = (shared.root.clone(), shared.trust.clone());
+        self.download = Task::start_blocking(move || {
+            let _writing = writing;
+            copy(&root, &trust, kept, offer, &mut Http::new(from))
+        });
     }
 
     pub(super) fn ended(

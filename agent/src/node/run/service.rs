@@ -256,7 +256,7 @@ impl Service {
         self.backup.is_current = reply.backup_is_current.or(self.backup.is_current);
         let artifacts = self.uplink.artifacts();
         if let Some(offer) = reply.backup {
-            self.backup.offered(offer, artifacts, &node.root, &node.local.trust, uptime_ms());
+            self.backup.offered(offer, artifacts, &node.shared, uptime_ms());
         }
         let now = Some(unix_ms() / 1000).filter(|now| *now >= node.local.trust.build_epoch);
         let changed = accept::reply(node, &reply, now);

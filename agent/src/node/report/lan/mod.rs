@@ -9,6 +9,8 @@
 
 /// Decides whether and how to answer a question over UDP.
 pub(crate) mod answer;
+/// Ends the work on the copies of snapshot and backup.
+pub(crate) mod copy_lock;
 /// Serves metrics over plain HTTP.
 pub(crate) mod http;
 /// Reads the newest lines of the log.
@@ -25,6 +27,7 @@ pub(crate) mod tls;
 pub(crate) mod udp;
 
 use crate::node::k3s::snapshot_file::KeptSnapshot;
+use crate::node::report::lan::copy_lock::CopyLock;
 use crate::node::report::lan::metrics::Extra;
 use crate::state::Root;
 use hyper::body::Bytes;
@@ -94,6 +97,7 @@ pub(crate) struct SharedStatus {
     pub trust: Trust,
     pub key: SecretKey,
     pub inventory: Inventory,
+    pub copies: CopyLock,
     inner: Mutex<Published>,
 }
 
@@ -114,7 +118,7 @@ struct Published {
 
 impl SharedStatus {
     pub(crate) fn new(root: Root, trust: Trust, key: SecretKey, inventory: Inventory) -> Self {
-        Self { root, trust, key, inventory, inner: Mutex::default() }
+        Self { root, trust, key, inventory, copies: CopyLock::default(), inner: Mutex::default() }
     }
 
     pub(crate) fn cluster(&self) -> ClusterId {

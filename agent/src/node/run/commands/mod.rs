@@ -73,12 +73,13 @@ impl CommandRunner {
         };
         tracing::info!(%fence, "running a command");
         self.is_switching = matches!(action, Action::SwitchVersions { .. });
-        let mut installing = Task::default();
+        let (mut installing, mut copies) = (Task::default(), None);
         if action == Action::Leave && is_adopted(&node.root) {
             self.leaving = Some(Leaving { fence, done: None, is_reported: false });
             // The wait for the install can take minutes, and this service could be restarted meanwhile.
             node.memory.problems.check(Topic::Leaving, leave::begin(&node.root));
             installing = std::mem::take(&mut installer.task);
+            copies = Some(node.shared.copies.clone());
         }
         let nodes = node.seen.nodes.clone();
         let context = CommandContext {
@@ -91,6 +92,9 @@ impl CommandRunner {
             artifacts,
         };
         self.task = Task::start(async move {
+            if let Some(copies) = copies {
+                copies.close().await;
+            }
             if installing.is_busy() {
                 // It would go on writing what is being removed. How it ends does not matter.
                 let _ended = installing.join().await;

@@ -8,8 +8,9 @@ use crate::node::run::prepare::{Prepared, Span};
 use crate::node::run::round::{Action, Memory};
 use crate::state::{MANIFEST, Numbers, SEEN};
 use crate::testing::{Cluster, Newer, ROOT, Scratch, loopback, node, online_key, tls_acceptor};
+use muster_protocol::backup::BackupOffer;
 use muster_protocol::grant::{self, Command};
-use muster_protocol::ids::{Cidr, InstanceId};
+use muster_protocol::ids::{Cidr, Digest, InstanceId};
 use muster_protocol::manifest::{K3s, Manifest, Network};
 use muster_protocol::sync::SyncReply;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
@@ -307,4 +308,30 @@ async fn a_machine_leaves_only_after_a_running_install_has_ended() {
     let (_, outcome) = service.commands.task.join().await.unwrap();
     assert_eq!(outcome.unwrap(), "its own system is as it was");
     assert!(!root.exists("/var/lib/rancher"), "the install went on");
+}
+
+#[tokio::test]
+async fn a_machine_leaves_only_after_a_running_download_has_ended_and_starts_no_other() {
+    let cluster = Cluster::new();
+    let root = node(&cluster, 4);
+    Journal::default().save(&root).unwrap();
+    let mut service = started(&root, None).await;
+    let writing = service.node.shared.copies.enter().unwrap();
+    let (fence, node, key) = (Cluster::number(50), Cluster::name(4), cluster.node(4).public().fingerprint());
+    let sent = [cluster.sign(&Command {
+        fence,
+        node,
+        key,
+        action: grant::Action::Leave,
+        expires_at: 1_900_000_000,
+    })];
+    service.commands.start_next(&mut service.node, &mut service.installer, None, &sent, Some(1_800_000_000));
+    tokio::task::yield_now().await;
+
+    let offer = BackupOffer { number: fence, digest: Digest([0; 32]) };
+    service.backup.offered(offer, Some((loopback(72), 80).into()), &service.node.shared, 0);
+    assert!(!service.backup.download.is_busy() && service.commands.task.try_join().await.is_none());
+    drop(writing);
+    let (_, outcome) = service.commands.task.join().await.unwrap();
+    assert!(outcome.is_ok() && service.node.shared.copies.enter().is_none(), "{outcome:?}");
 }

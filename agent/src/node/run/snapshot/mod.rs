@@ -122,6 +122,7 @@ fn next(
 }
 
 async fn renew(shared: Arc<SharedStatus>, job: Job) -> anyhow::Result<()> {
+    let Some(_writing) = shared.copies.enter() else { return Ok(()) };
     match job {
         Job::Download(offer) => blocking(move || download(&shared, *offer)).await,
         Job::Take(identity) => take(shared, identity).await,
