@@ -146,6 +146,19 @@ pub struct Evidence {
     /// Only for warnings.
     #[serde(default, skip_serializing_if = "Health::is_unknown")]
     pub health: Health,
+    /// Only for warnings. `None`: an agent that does not say it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<SnapshotCopy>,
+}
+
+/// A node's copy of etcd's snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SnapshotCopy {
+    /// Unix seconds. `None`: the node has no copy.
+    pub taken_at: Option<u64>,
+    /// Why the last attempt to renew it failed, with a hint.
+    pub failure: Option<String>,
 }
 
 impl Evidence {

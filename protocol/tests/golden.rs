@@ -20,7 +20,7 @@ use muster_protocol::registry::{Login, LoginId, Registry, SealedLogin};
 use muster_protocol::sealed::{SealedBox, Secret};
 use muster_protocol::signed::Signed;
 use muster_protocol::snapshot::{Restored, SignedSnapshot, SnapshotKeys, framed, read_box};
-use muster_protocol::status::{LocalVolume, Status};
+use muster_protocol::status::{LocalVolume, SnapshotCopy, Status};
 use muster_protocol::sync::{SyncReply, SyncRequest};
 use muster_protocol::wire::Wire;
 use samples::*;
@@ -60,6 +60,10 @@ fn growing_formats_are_read_with_and_without_new_fields() {
     let mut with_gpu = status();
     with_gpu.evidence.gpu = Some(gpu());
     growing("0.1.0/status-gpu", 1, &with_gpu);
+    let mut with_snapshot = status();
+    with_snapshot.evidence.snapshot =
+        Some(SnapshotCopy { taken_at: Some(1_795_000_000), failure: Some("it is damaged".into()) });
+    growing("0.1.0/status-snapshot", 1, &with_snapshot);
     let mut without_quorum = status();
     without_quorum.evidence.no_quorum_ms = Some(310_000);
     growing("0.1.0/status-without-quorum", 1, &without_quorum);

@@ -50,6 +50,25 @@ impl BackupPart {
     }
 }
 
+/// The newest snapshot of etcd that a node reports, for `muster status`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SnapshotPart {
+    pub taken_unix_ms: Option<u64>,
+    /// How many nodes have it.
+    pub copies: usize,
+    /// What is wrong, with a hint.
+    pub warning: Option<String>,
+}
+
+impl SnapshotPart {
+    /// In the words of [`BackupPart::describe`].
+    pub fn describe(&self, now_unix_ms: u64) -> String {
+        let part = BackupPart { made_unix_ms: self.taken_unix_ms, copies: Some(self.copies), warning: None };
+        part.describe(now_unix_ms)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@
 use super::change::ChangePart;
 use super::history::StageRow;
 use super::os_update::{RolloutPart, SystemPart};
-use super::recovery::BackupPart;
+use super::recovery::{BackupPart, SnapshotPart};
 use super::registry::RegistryPart;
 use muster_protocol::class::Fit;
 use muster_protocol::etcd::EtcdMember;
@@ -108,6 +108,8 @@ pub struct ClusterPart {
     pub registries: Vec<RegistryPart>,
     /// Only the provisioner knows it.
     pub backup: Option<BackupPart>,
+    /// Only from the provisioner, while the cluster is up and a node is heard.
+    pub snapshot: Option<SnapshotPart>,
     pub rollout: RolloutPart,
 }
 

@@ -9,14 +9,17 @@ use super::{Common, lan, now_unix_ms, print};
 use crate::api::recovery::RestoreOrder;
 use crate::api::routes;
 use crate::recovery::snapshot::{self, FoundSnapshot, Place};
+use crate::recovery::snapshot_watch::{NodeCopy, fault};
 use crate::store::keys::{read_offline_key, read_trust};
 use crate::store::state_dir::StateDir;
 use anyhow::Context;
 use clap::Args;
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{ClusterId, NodeName, Role};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::roster::Roster;
 use muster_protocol::snapshot::Snapshot;
+use muster_protocol::status::SnapshotCopy;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
@@ -153,17 +156,20 @@ pub(super) fn save(state: &StateDir, found: Vec<FoundSnapshot>) -> Option<Snapsh
     Some(snapshot)
 }
 
-/// Works without the provisioner.
+/// Works without the provisioner. Exits with 6 if the copies are missing or old.
 pub(super) fn list(common: &Common) -> Result<(), Failure> {
     let credential = Credential::load(common)?;
     let (roster, now) = (credential.known_roster()?, now_unix_ms());
     let found = snapshot::ask(&everybody(&addresses(&roster, &[])), credential.trust.cluster);
     let found = found.context("cannot ask the nodes")?;
-    let mut rows = Vec::new();
+    let (mut rows, mut copies) = (Vec::new(), Vec::new());
     for node in &roster.nodes {
         let place = node.address.map(|address| Place::Node(address.into()));
         let mut row = vec![node.name.to_string()];
-        row.extend(match found.iter().find(|found| Some(&found.place) == place.as_ref()) {
+        let its = found.iter().find(|found| Some(&found.place) == place.as_ref());
+        let copy = SnapshotCopy { taken_at: its.map(|its| its.snapshot.taken_at), failure: None };
+        copies.push(NodeCopy { node: &node.name, role: node.role, copy: Some(copy) });
+        row.extend(match its {
             Some(FoundSnapshot { snapshot, .. }) => {
                 let age = print::ago(now, snapshot.taken_at.saturating_mul(1000));
                 [age, snapshot.server.to_string(), print::bytes(snapshot.bytes)]
@@ -172,5 +178,7 @@ pub(super) fn list(common: &Common) -> Result<(), Failure> {
         });
         rows.push(row);
     }
-    Ok(print::out(&print::table(&["NODE", "TAKEN", "BY", "SIZE"], &rows))?)
+    print::out(&print::table(&["NODE", "TAKEN", "BY", "SIZE"], &rows))?;
+    fault(&copies, now / 1000)
+        .map_or(Ok(()), |fault| Err(Code::Findings.because(Hinted::of_line(&fault).two_lines())))
 }

@@ -3,7 +3,7 @@
 use super::client::Client;
 use super::exit::{Code, Failure};
 use super::{Common, Output, image, now_unix_ms, print};
-use crate::api::recovery::BackupPart;
+use crate::api::recovery::{BackupPart, SnapshotPart};
 use crate::api::routes;
 use crate::api::status::API_VERSION;
 use crate::config;
@@ -55,6 +55,7 @@ pub(super) fn report(common: &Common, config: &Config) -> Report {
     if state.trust().exists() {
         checks.extend(images(common, config));
         checks.extend(backup(common, &state));
+        checks.extend(snapshot(common, &state));
     }
     let result = checks.iter().map(|finding| finding.result).max().unwrap_or(Level::Ok);
     Report { api_version: API_VERSION, result, checks }
@@ -111,6 +112,21 @@ fn judge_backup(part: &BackupPart, now_unix_ms: u64) -> Finding {
     }
 }
 
+/// `None` if no provisioner runs, or it has no nodes to judge. The check `backup` says if it does not answer.
+fn snapshot(common: &Common, state: &StateDir) -> Option<Finding> {
+    if Store::open(&state.store()).is_ok() {
+        return None;
+    }
+    let status = Client::new(common).and_then(|mut client| client.get(routes::STATUS)).ok()?;
+    Some(judge_snapshot(&status.cluster.snapshot?, now_unix_ms()))
+}
+
+fn judge_snapshot(part: &SnapshotPart, now_unix_ms: u64) -> Finding {
+    let Some(warning) = &part.warning else { return Finding::ok("snapshot", part.describe(now_unix_ms)) };
+    let Hinted { message, hint } = Hinted::of_line(&print::clean(warning));
+    Finding::warning("snapshot", message, hint.as_deref().unwrap_or("muster cluster snapshots"))
+}
+
 pub(super) fn text(report: &Report) -> String {
     let mut rows = Vec::new();
     for finding in &report.checks {
@@ -146,5 +162,14 @@ mod tests {
             "{finding:?}"
         );
         assert!(finding.next.unwrap().starts_with("put a copy of it back"));
+    }
+
+    #[test]
+    fn a_missing_snapshot_is_a_warning_with_the_next_step() {
+        let part =
+            SnapshotPart { warning: Some("there is none (hint: look)".into()), ..SnapshotPart::default() };
+        let Finding { result, what, next, .. } = judge_snapshot(&part, 0);
+        assert_eq!((result, what.as_str(), next.as_deref()), (Level::Warning, "there is none", Some("look")));
+        assert_eq!(judge_snapshot(&SnapshotPart::default(), 0).result, Level::Ok);
     }
 }

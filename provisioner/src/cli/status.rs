@@ -194,6 +194,10 @@ fn text(status: &ClusterStatus, now_unix_ms: u64) -> String {
         }
         text.extend(backup.warning.iter().map(|warning| format!("{}\n", print::clean(warning))));
     }
+    if let Some(snapshot) = &status.cluster.snapshot {
+        text.push_str(&format!("etcd snapshot: {}\n", snapshot.describe(now_unix_ms)));
+        text.extend(snapshot.warning.iter().map(|warning| format!("warning: {}\n", print::clean(warning))));
+    }
     for registry in status.cluster.registries.iter().filter(|registry| registry.login_unix_ms.is_none()) {
         let host = print::clean(&registry.host);
         text.push_str(&format!("no password for {host} (hint: muster registry login {host})\n"));
@@ -284,7 +288,7 @@ fn paint(line: &str, state: &MachineState) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::recovery::BackupPart;
+    use crate::api::recovery::{BackupPart, SnapshotPart};
     use crate::api::registry::RegistryPart;
     use crate::api::status::ClusterPart;
     use muster_protocol::status::Progress;
@@ -339,5 +343,13 @@ mod tests {
         assert_eq!(shown(Some(0), None), ["backup: 7 h old, on 3 nodes"]);
         assert_eq!(shown(Some(0), Some("it is old")), ["backup: 7 h old, on 3 nodes", "it is old"]);
         assert_eq!(shown(None, Some("there is none")), ["there is none"]);
+    }
+
+    #[test]
+    fn the_age_of_the_snapshot_is_below_the_table_and_so_is_its_warning() {
+        let snapshot = SnapshotPart { taken_unix_ms: Some(0), copies: 3, warning: Some("it is old".into()) };
+        let cluster = ClusterPart { snapshot: Some(snapshot), ..ClusterPart::default() };
+        let text = text(&ClusterStatus { cluster, ..ClusterStatus::default() }, 7 * 3_600_000);
+        assert!(text.ends_with("etcd snapshot: 7 h old, on 3 nodes\nwarning: it is old\n"), "{text}");
     }
 }

@@ -26,8 +26,10 @@ use crate::machines::known::{name_of, operators};
 use crate::machines::window::AdmissionWindow;
 use crate::recovery::backup::schedule::Backups;
 use crate::recovery::freeze::Alarms;
+use crate::recovery::snapshot_watch::SnapshotWatch;
 use crate::status::describe::Sources;
 use crate::status::observed::Observed;
+use crate::status::snapshots::copies;
 use crate::store::artifacts::ServedFile;
 use crate::store::rows::{COMMANDS, COUNTERS, HOME};
 use crate::store::{Read, StoreError};
@@ -54,6 +56,7 @@ pub struct Core {
     observed: Observed,
     alarms: Alarms,
     backups: Backups,
+    snapshots: SnapshotWatch,
 }
 
 /// How often the time is remembered.
@@ -74,6 +77,7 @@ impl Core {
             observed: Observed::load(&view)?,
             alarms: Alarms::default(),
             backups: Backups::default(),
+            snapshots: SnapshotWatch::default(),
         })
     }
 
@@ -83,8 +87,8 @@ impl Core {
 
     /// All parts, for questions that change nothing.
     pub fn sources(&self) -> Sources<'_> {
-        let Self { cx, cluster, window, observed, alarms, backups } = self;
-        Sources { cx, cluster, window, observed, alarms, backups }
+        let Self { cx, cluster, window, observed, alarms, backups, snapshots } = self;
+        Sources { cx, cluster, window, observed, alarms, backups, snapshots }
     }
 
     /// Whether this key was admitted, or is an operator's.
@@ -100,6 +104,8 @@ impl Core {
     pub fn tick(&mut self, now: Now) -> Result<(), CoreError> {
         self.observed.save(&self.cx.store)?;
         self.backups.tick(&self.cx, now, &self.alarms);
+        let copies = copies(&self.cx.config, self.cluster.record(), &self.observed, now.mono_ms);
+        self.snapshots.tick(&copies, now.unix(), now.mono_ms);
         self.write(now, |step| {
             // A clock that later shows an earlier time is not believed.
             if now.clock && now.unix() > step.tx.get(COUNTERS, "unix")?.unwrap_or(0) + TIME_EVERY_S {

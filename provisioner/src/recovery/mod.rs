@@ -10,3 +10,5 @@ pub mod renumber;
 pub mod rotation;
 /// Finds the nodes' copies of etcd's snapshot.
 pub mod snapshot;
+/// Warns if these copies are missing or old.
+pub mod snapshot_watch;

@@ -5,7 +5,7 @@
 
 use super::live::{LiveStatus, SILENT_MS};
 use super::observed::{NEWER_AGENT, Observed};
-use super::timeline;
+use super::{snapshots, timeline};
 use crate::api::change::ChangePart;
 use crate::api::os_update::RolloutPart;
 use crate::api::status::{
@@ -27,6 +27,7 @@ use crate::machines::registries::registry_logins;
 use crate::machines::window::AdmissionWindow;
 use crate::recovery::backup::schedule::Backups;
 use crate::recovery::freeze::Alarms;
+use crate::recovery::snapshot_watch::SnapshotWatch;
 use crate::store::rows::{BootTrace, MachineRow, OrderState, PendingKey, TIMELINES};
 use crate::store::{Read, StoreError};
 use muster_protocol::class::{classify, fits};
@@ -50,6 +51,7 @@ pub struct Sources<'a> {
     pub window: &'a AdmissionWindow,
     pub alarms: &'a Alarms,
     pub backups: &'a Backups,
+    pub snapshots: &'a SnapshotWatch,
 }
 
 impl Sources<'_> {
@@ -81,6 +83,7 @@ impl Sources<'_> {
             machines.push(part);
         }
         let window = self.window.current(&view, now)?;
+        let copies = snapshots::copies(&self.cx.config, self.cluster.record(), self.observed, now.mono_ms);
         Ok(ClusterStatus {
             api_version: API_VERSION.into(),
             source: StatusSource::Provisioner,
@@ -99,6 +102,7 @@ impl Sources<'_> {
                     .collect(),
                 registries: registry_logins(self.cx, &view)?,
                 backup: Some(self.backups.report(&view, now)?),
+                snapshot: self.snapshots.report(&copies, now.unix(), now.mono_ms),
                 rollout: rollout_part(&self.cluster.record().rollout),
             },
             admission: AdmissionPart {

@@ -12,5 +12,7 @@ pub mod live;
 pub mod observed;
 /// Says what an install would do, for `muster plan`.
 pub mod plan;
+/// Collects the nodes' copies of etcd's snapshot.
+pub mod snapshots;
 /// When each stage of each boot began.
 pub mod timeline;

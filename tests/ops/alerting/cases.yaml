@@ -222,6 +222,21 @@ cases:
     summary: No node has a current snapshot of etcd
     resolved: 31m
 
+  - alert: EtcdSnapshotMissing # the first snapshot comes after 40 minutes
+    series:
+      - muster_node_ready 1x50
+      - muster_snapshot_copy_timestamp_seconds _x40 2400x10
+    silent: [6m, 29m]
+    fires: 35m
+    labels: {}
+    summary: No node has a snapshot of etcd
+    resolved: 42m
+
+  - alert: EtcdSnapshotMissing # a cluster without Muster
+    series:
+      - kubelet_running_pods 3x50
+    silent: [45m]
+
   - alert: NodeSystemOld # 90 days old 10 minutes after the beginning; then it gets a new one
     series:
       - muster_system_build_timestamp_seconds -7775400x29 1800x10

@@ -44,6 +44,7 @@ fn evidence(local: &LocalState, seen: &Seen, memory: &Memory, now_ms: u64) -> Ev
         balancer: seen.balancer,
         gpu: seen.gpu.clone(),
         health: seen.health.clone(),
+        snapshot: None,
     }
 }
 

@@ -56,6 +56,7 @@ impl NodeState {
         memory.has_kata_files |= meter.has_kata();
         let mut status = health::status(&self.root, &self.machine, &self.local, &self.seen, memory, now_ms);
         status.step = meter.read();
+        status.evidence.snapshot = Some(self.shared.snapshot_copy());
         if status.state == State::Ready && !memory.was_ready {
             memory.was_ready = true;
             let since = memory.timeline.end_of("joined").unwrap_or(now_ms);

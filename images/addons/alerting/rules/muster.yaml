@@ -77,6 +77,16 @@ groups:
           description: If all servers are lost now, everything since the last snapshot is lost with them.
           runbook: Run `muster cluster snapshots`, then `journalctl -u muster-agent` on etcd's leader.
 
+      # A node without a copy has no such metric, so EtcdSnapshotOld cannot fire. absent() would also fire without Muster.
+      - alert: EtcdSnapshotMissing
+        expr: count(muster_node_ready) unless count(muster_snapshot_copy_timestamp_seconds)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: No node has a snapshot of etcd
+          description: If all servers are lost now, the cluster cannot be restored.
+          runbook: Run `muster status`. Below the table it says why, and what to do.
+
       # A system of unknown age has no such metric.
       - alert: NodeSystemOld
         expr: time() - muster_system_build_timestamp_seconds >= 90 * 86400

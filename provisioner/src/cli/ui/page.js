@@ -225,6 +225,7 @@ function notices({ source, cluster, admission, stand_ins }) {
     notice("wait", until && `The admission window is open until ${until} (hint: muster admission close)`),
     notice("bad", cluster.rollout.stopped && `The roll-out has stopped: ${cluster.rollout.stopped}`),
     notice("wait", cluster.backup?.warning),
+    notice("wait", cluster.snapshot?.warning),
     cluster.unusable.map((text) => notice("wait", text)),
     lacking.map(({ host }) => notice("wait", `No password for ${host} (hint: muster registry login ${host})`)),
     notice("idle", stand_ins.length > 0 && "Some parts are stand-ins. The details of each machine name them."),

@@ -26,5 +26,7 @@ mod power;
 mod registries;
 /// Nodes are replaced, removed and restarted.
 mod replace;
+/// What the status says about etcd's snapshot.
+mod snapshots;
 /// Nodes get a new system.
 mod systems;

@@ -14,6 +14,7 @@ use rig::wait::clock_ms;
 use std::fs;
 use std::ops::Deref;
 use std::path::PathBuf;
+use std::time::Duration;
 
 const PAGE: &str = include_str!("../../../../docs/worst-day.md");
 const WORKER: u8 = 4;
@@ -191,7 +192,12 @@ impl Disaster {
                 ["systemctl", "enable", "--now", "muster"] => self.provisioner.serve(),
                 ["muster", "status", "--watch"] => self.wait(command, || self.is_ready()),
                 ["muster", "cluster", "snapshots"] => {
-                    self.wait(command, || !self.provisioner.must(&["cluster", "snapshots"]).contains(" -"));
+                    // It exits with 6 until the worker has a copy.
+                    self.wait(command, || {
+                        let listed =
+                            self.provisioner.check(&["cluster", "snapshots"], Duration::from_secs(60));
+                        listed.is_ok_and(|listed| !listed.stdout.contains(" -"))
+                    });
                 }
                 // Without a terminal, the option stands for the typed name. The page says to repeat the command.
                 ["muster", arguments @ ..] if arguments.starts_with(&["cluster", "restore"]) => {

@@ -113,6 +113,7 @@ struct Published {
     /// The highest number that this node has accepted.
     newest: Number,
     snapshot: Option<KeptSnapshot>,
+    snapshot_failure: Option<String>,
     restored: Option<Signed<Restored>>,
 }
 

@@ -11,6 +11,7 @@ use hyper::header::{CONTENT_RANGE, HeaderValue};
 use hyper::{Response, StatusCode};
 use muster_protocol::lan::Packet;
 use muster_protocol::snapshot::CHUNK;
+use muster_protocol::status::SnapshotCopy;
 use muster_protocol::wire;
 use std::os::unix::fs::FileExt;
 
@@ -21,6 +22,19 @@ impl SharedStatus {
 
     pub(crate) fn set_snapshot(&self, snapshot: Option<KeptSnapshot>) {
         self.with(|inner| inner.snapshot = snapshot);
+    }
+
+    /// Why the last attempt to renew the copy failed.
+    pub(crate) fn set_snapshot_failure(&self, failure: Option<String>) {
+        self.with(|inner| inner.snapshot_failure = failure);
+    }
+
+    /// What the status says about the copy.
+    pub(crate) fn snapshot_copy(&self) -> SnapshotCopy {
+        self.with(|inner| SnapshotCopy {
+            taken_at: inner.snapshot.as_ref().map(|kept| kept.snapshot.taken_at),
+            failure: inner.snapshot_failure.clone(),
+        })
     }
 
     /// Passes on what the disk says about the last restore.

@@ -29,6 +29,7 @@ use ask::{Offer, ask};
 use backoff::Backoff;
 use due::Server;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
+use muster_protocol::hint::in_one_line;
 use muster_protocol::ids::Role;
 use muster_protocol::snapshot::FromSnapshot;
 use std::net::SocketAddr;
@@ -123,10 +124,14 @@ fn next(
 
 async fn renew(shared: Arc<SharedStatus>, job: Job) -> anyhow::Result<()> {
     let Some(_writing) = shared.copies.enter() else { return Ok(()) };
-    match job {
-        Job::Download(offer) => blocking(move || download(&shared, *offer)).await,
-        Job::Take(identity) => take(shared, identity).await,
-    }
+    let for_job = shared.clone();
+    let ended = match job {
+        Job::Download(offer) => blocking(move || download(&for_job, *offer)).await,
+        Job::Take(identity) => take(for_job, identity).await,
+    };
+    let hint = Some("journalctl -u muster-agent there");
+    shared.set_snapshot_failure(ended.as_ref().err().map(|error| in_one_line(error.as_ref(), hint)));
+    ended
 }
 
 /// Reads the copy on the disk. A damaged one counts as none.

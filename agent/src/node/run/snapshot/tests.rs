@@ -24,7 +24,9 @@ async fn a_server_without_room_does_not_fill_the_disk_of_etcd() {
     File::create(root.path(&database)).unwrap().set_len(root.free_bytes().unwrap()).unwrap();
     root.write(K3S, format!("#!/bin/sh\ntouch {:?}\n", root.path("/saved")).as_bytes(), 0o755).unwrap();
 
-    let why = renew(shared(&root, &cluster, 2), Job::Take(identity())).await.unwrap_err().to_string();
+    let shared = shared(&root, &cluster, 2);
+    renew(shared.clone(), Job::Take(identity())).await.unwrap_err();
+    let why = shared.snapshot_copy().failure.unwrap();
     assert!(why.contains("MiB of free space") && !root.exists("/saved"), "{why}");
 }
 
@@ -45,6 +47,7 @@ async fn a_restore_from_an_old_copy_does_not_delete_the_newest_one() {
     let offer = Offer { copy: copy.clone(), from: vec![loopback(71)] };
     renew(at_worker.clone(), next(&at_worker, vec![offer], None, 0).unwrap()).await.unwrap();
     assert_eq!(snapshot_file::load(&worker.path(SNAPSHOT), id).unwrap(), Some(copy));
+    assert_eq!(at_worker.snapshot_copy().taken_at, Some(8));
     let before = worker.path("/var/lib/muster/snapshot-before-restore-7");
     assert_eq!(snapshot_file::load(&before, id).unwrap(), Some(newest));
 }
