@@ -9,6 +9,8 @@ mod ask;
 mod backoff;
 /// When a server takes a snapshot.
 mod due;
+/// Which nodes keep a copy.
+mod keepers;
 
 use crate::clock::{unix_ms, uptime_ms};
 use crate::net::fetch::Http;
@@ -105,6 +107,9 @@ fn next(
     etcd: Option<(ClusterIdentity, bool)>,
     healthy_s: u64,
 ) -> Option<Job> {
+    if shared.roster().is_some_and(|roster| !keepers::keeps_copy(&roster, &shared.key.public())) {
+        return None;
+    }
     let (now, kept) = (unix_ms() / 1000, shared.snapshot());
     let kept_rank = kept.as_ref().map(|kept| kept.snapshot.rank(now));
     // The leaders of two clusters would replace each other's snapshots without end.

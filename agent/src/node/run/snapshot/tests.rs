@@ -5,6 +5,7 @@ use crate::node::k3s::gate::testing::{identity, member, saved};
 use crate::node::k3s::snapshot_file::tests::sealed;
 use crate::testing::{Cluster, loopback, node};
 use muster_protocol::ids::Digest;
+use muster_protocol::roster::Member;
 use muster_protocol::snapshot::{SignedSnapshot, Snapshot};
 use std::fs::File;
 
@@ -64,4 +65,18 @@ async fn the_download_for_a_restore_is_deleted_when_its_grant_is_gone() {
     root.remove(GRANT).unwrap();
     granted.fetch(&root, None, None, &mut problems).await;
     assert_eq!(files.map(|path| root.exists(path)), [false, false, true, true]);
+}
+
+#[test]
+fn only_six_of_many_workers_download_a_snapshot() {
+    let cluster = Cluster::new();
+    let ((root, copy), mut roster) = (sealed(&cluster, b"etcd"), cluster.roster());
+    let worker = roster.nodes[3].clone();
+    roster.nodes.extend((6..=20).map(|n| Member { key: cluster.node(n).public(), ..worker.clone() }));
+    let downloads = |n: &u8| {
+        let shared = shared(&root, &cluster, *n);
+        shared.set_roster(roster.clone());
+        next(&shared, vec![Offer { copy: copy.clone(), from: vec![Cluster::address(1)] }], None, 0).is_some()
+    };
+    assert_eq!([1..=3, 4..=20].map(|nodes| nodes.filter(downloads).count()), [3, 6]);
 }
