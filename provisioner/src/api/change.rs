@@ -17,6 +17,13 @@ pub struct ChangePart {
     pub next: Vec<String>,
 }
 
+impl ChangePart {
+    /// As it stands among a machine's `reasons`.
+    pub fn reason(&self) -> String {
+        format!("{}: {}", self.phase, self.why)
+    }
+}
+
 words!(ChangeKind {
     Init = "init",
     Join = "join",

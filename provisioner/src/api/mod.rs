@@ -8,6 +8,8 @@ pub mod route;
 /// All routes.
 pub mod routes;
 
+/// Planned changes as people see them.
+pub mod activity;
 /// Approval of keys, and admission windows.
 pub mod admission;
 /// A new `cluster.toml`, and what it changes.

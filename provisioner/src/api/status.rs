@@ -1,6 +1,7 @@
 //! The data that `muster status` shows. The provisioner makes it, or `muster` itself from the nodes' answers
 //! on the LAN.
 
+use super::activity::Activity;
 use super::change::ChangePart;
 use super::history::StageRow;
 use super::os_update::{RolloutPart, SystemPart};
@@ -159,6 +160,8 @@ pub struct MachinePart {
     pub order: Option<OrderPart>,
     /// What it goes through now.
     pub change: Option<ChangePart>,
+    /// Shown in place of `state` and `reasons`. Only the provisioner knows it.
+    pub activity: Option<Activity>,
     pub evidence: Evidence,
     pub taints: Vec<String>,
     pub labels: BTreeMap<String, String>,

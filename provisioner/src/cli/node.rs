@@ -5,7 +5,9 @@ use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::node_change::{ChangeArgs, DrainArgs, RebootArgs, ReinstallArgs};
 use super::{Common, Output, lan, node_change, now_unix_ms, plan, power, print};
+use crate::api::activity::Activity;
 use crate::api::admission::{AcceptDisk, Approve};
+use crate::api::change::ChangePart;
 use crate::api::history::{StageRow, UndeclaredPart};
 use crate::api::install::{Install, PlanPart};
 use crate::api::routes;
@@ -184,16 +186,25 @@ fn list_machines(client: &mut Client, output: Output) -> Result<(), Failure> {
     for machine in &status.machines {
         let seen = machine.last_seen_unix_ms.map_or_else(|| "never".into(), |at| print::ago(now, at));
         let key = machine.key.clone().unwrap_or_else(|| "-".into());
-        rows.push(vec![machine.name.clone(), machine.state.to_string(), key, "admitted".into(), seen]);
-        if machine.key.is_none() {
-            rows.last_mut().into_iter().for_each(|row| row[3] = "-".into());
-        }
+        rows.push(vec![machine.name.clone(), state(machine), key, admission(machine).into(), seen]);
         for pending in machine.pending.iter().filter(|pending| Some(&pending.key) != machine.key.as_ref()) {
             let seen = print::ago(now, pending.last_unix_ms);
             rows.push(vec![machine.name.clone(), String::new(), pending.key.clone(), "asks".into(), seen]);
         }
     }
     Ok(print::out(&print::table(&["NAME", "STATE", "KEY", "", "SEEN"], &rows))?)
+}
+
+fn state(machine: &MachinePart) -> String {
+    machine.activity.as_ref().map_or_else(|| machine.state.to_string(), Activity::summary)
+}
+
+fn admission(machine: &MachinePart) -> &'static str {
+    match &machine.key {
+        None => "-",
+        Some(_) if machine.is_admitted => "admitted",
+        Some(_) => "not admitted",
+    }
 }
 
 fn show(client: &mut Client, named: &NodeArgs) -> Result<(), Failure> {
@@ -209,7 +220,7 @@ fn show(client: &mut Client, named: &NodeArgs) -> Result<(), Failure> {
 fn details(machine: &MachinePart, plan: Option<&PlanPart>) -> String {
     let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".into());
     let mut rows = vec![
-        ["state".to_string(), machine.state.to_string()],
+        ["state".to_string(), state(machine)],
         ["role".into(), or(&machine.role.as_ref().map(ToString::to_string))],
         [
             "class".into(),
@@ -237,7 +248,14 @@ fn details(machine: &MachinePart, plan: Option<&PlanPart>) -> String {
             .iter()
             .map(|order| ["order".into(), format!("{} {} ({})", order.number, order.state, order.disk)]),
     );
-    rows.extend(machine.reasons.iter().map(|reason| ["why".into(), reason.clone()]));
+    rows.extend(machine.shown_reasons().iter().map(|reason| ["why".into(), reason.clone()]));
+    // If a change is stuck, its symptoms may tell why.
+    if !machine.is_removed() && !machine.shown_reasons().is_empty() {
+        let phase = machine.change.as_ref().map(ChangePart::reason);
+        let is_new =
+            |reason: &&String| Some(*reason) != phase.as_ref() && !machine.shown_reasons().contains(reason);
+        rows.extend(machine.reasons.iter().filter(is_new).map(|reason| ["reported".into(), reason.clone()]));
+    }
     rows.extend(machine.warnings.iter().map(|warning| ["warning".into(), warning.clone()]));
     rows.extend(
         machine
@@ -295,4 +313,35 @@ fn explain(client: &mut Client, named: &NodeArgs) -> Result<(), Failure> {
         print::out(&text)?;
     }
     if answer.has_findings() { Err(Failure::findings()) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn symptoms_are_shown_only_for_a_change_that_is_held_up() {
+        let shown = |name: &str, steps, reasons: &[&str]| {
+            let reasons = reasons.iter().map(ToString::to_string).collect();
+            let activity =
+                Some(Activity { name: name.into(), step: 1, steps, doing: "evicting pods".into(), reasons });
+            let reasons = vec!["k3s was stopped".into()];
+            details(
+                &MachinePart { state: "degraded".into(), reasons, activity, ..MachinePart::default() },
+                None,
+            )
+        };
+        let text = shown("removing", 3, &[]);
+        assert!(text.contains("removing, step 1 of 3: evicting pods") && !text.contains("stopped"), "{text}");
+        assert!(shown("removing", 3, &["no API"]).contains("reported  k3s was stopped"));
+        let text = shown("removed", 0, &["it is not in the cluster"]);
+        assert!(!text.contains("degraded") && !text.contains("stopped"), "{text}");
+    }
+
+    #[test]
+    fn a_key_that_was_only_heard_is_not_listed_as_admitted() {
+        let heard = MachinePart { key: Some("ABCD".into()), ..MachinePart::default() };
+        assert_eq!(admission(&heard), "not admitted");
+        assert_eq!(admission(&MachinePart { is_admitted: true, ..heard }), "admitted");
+    }
 }

@@ -245,7 +245,7 @@ fn follow(client: &mut Client, name: &NodeName, action: NodeAction, timeout_s: u
             return Ok(Break(format!("{name} is {}", end?)));
         }
         let now = match (&machine.change, machine.step) {
-            (Some(change), _) => change.why.clone(),
+            (Some(change), _) => machine.activity.map_or_else(|| change.why.clone(), |it| it.line()),
             (None, Some(step)) => step.step,
             (None, None) => machine.state.to_string(),
         };

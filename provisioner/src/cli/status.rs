@@ -4,6 +4,7 @@ use super::client::{self, Client};
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, Output, lan, now_unix_ms, print};
+use crate::api::activity::Activity;
 use crate::api::routes;
 use crate::api::status::{ClassFit, ClusterStatus, EtcdMemberPart, MachinePart, MachineState, StatusSource};
 use clap::Args;
@@ -158,7 +159,12 @@ fn text(status: &ClusterStatus, now_unix_ms: u64) -> String {
     let table = print::table(&["NAME", "ROLE", "CLASS", "ARCH", "ADDRESS", "STATE", "STEP", "WHY"], &rows);
     let mut lines = table.lines();
     text.extend(lines.next().map(|head| format!("{head}\n")));
-    text.extend(lines.zip(&status.machines).map(|(line, machine)| paint(line, &machine.state) + "\n"));
+    text.extend(
+        lines.zip(&status.machines).map(|(line, machine)| paint(line, &machine.shown_state()) + "\n"),
+    );
+    // What a removed machine reported last needs no action.
+    let machines = status.machines.iter().filter(|machine| !machine.is_removed()).cloned().collect();
+    let status = &ClusterStatus { machines, ..status.clone() };
     if !status.etcd.members.is_empty() {
         let member = |part: &EtcdMemberPart| match &part.name {
             name if status.etcd.leader.as_ref() == Some(name) => format!("{name} (leader)"),
@@ -258,20 +264,21 @@ fn row(machine: &MachinePart) -> Vec<String> {
         0 => step.step.clone(),
         total => format!("{} {} %", step.step, step.done.min(total) * 100 / total),
     });
-    let more = match machine.reasons.len() {
+    let more = match machine.shown_reasons().len() {
         0 | 1 => String::new(),
         n => format!(" (+{})", n - 1),
     };
-    let why = machine.reasons.first().map(|reason| format!("{reason}{more}")).unwrap_or_default();
+    let why = machine.shown_reasons().first().map(|reason| format!("{reason}{more}"));
+    let why: Vec<String> = machine.activity.iter().filter_map(Activity::progress).chain(why).collect();
     vec![
         machine.name.clone(),
         or(&machine.role.as_ref().map(ToString::to_string)),
         class,
         or(&machine.architecture),
         or(&machine.address),
-        machine.state.to_string(),
+        machine.shown_state().to_string(),
         step,
-        why,
+        why.join("; "),
     ]
 }
 
@@ -330,6 +337,24 @@ mod tests {
         assert!(text.contains("\nno Wake-on-LAN for rtx-host: it is off\n"), "{text}");
         assert!(text.ends_with("no password for ghcr.io (hint: muster registry login ghcr.io)\n"), "{text}");
         assert!(!text.contains('\x1b'), "{text}");
+    }
+
+    #[test]
+    fn a_planned_change_is_shown_in_place_of_its_symptoms() {
+        let (name, doing) = ("reinstalling".into(), "stopping k3s".into());
+        let activity = Some(Activity { name, step: 5, steps: 9, doing, reasons: Vec::new() });
+        let reasons = vec!["etcd does not answer".into()];
+        let machine = MachinePart { state: "degraded".into(), reasons, activity, ..MachinePart::default() };
+        assert_eq!(row(&machine)[5..], ["reinstalling", "", "step 5 of 9: stopping k3s"]);
+        assert_eq!(row(&MachinePart { state: "failed".into(), ..machine })[5], "failed");
+    }
+
+    #[test]
+    fn a_removed_machine_has_no_hints_below_the_table() {
+        let activity = Some(Activity { name: Activity::REMOVED.into(), ..Activity::default() });
+        let machines = vec![MachinePart { needs_restart: true, activity, ..MachinePart::default() }];
+        let text = text(&ClusterStatus { machines, ..ClusterStatus::default() }, 0);
+        assert!(text.contains("removed") && !text.contains("hint"), "{text}");
     }
 
     #[test]

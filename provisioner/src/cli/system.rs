@@ -202,7 +202,8 @@ fn look_at_rollout(client: &mut Client) -> Result<ControlFlow<String, String>, F
 fn doing(status: &ClusterStatus) -> Option<String> {
     let changing = status.machines.iter().find_map(|machine| {
         let change = machine.change.as_ref().filter(|change| change.kind == ChangeKind::System)?;
-        Some(format!("{}: {}", machine.name, change.why))
+        let now = machine.activity.as_ref().map_or_else(|| change.why.clone(), |it| it.line());
+        Some(format!("{}: {now}", machine.name))
     });
     changing.or_else(|| {
         let next = status.cluster.rollout.left.first()?;

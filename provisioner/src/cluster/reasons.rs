@@ -1,6 +1,7 @@
 //! Why a node waits, and why a request is refused. Decisions return these values; `Display` makes the text for people.
 
 use super::phases::Work;
+use crate::api::activity::doing;
 use muster_protocol::agent_error::AgentError;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{NodeName, Number};
@@ -180,10 +181,10 @@ reasons! {
         // `muster node`.
         NoCluster(node: NodeName) => "there is no cluster yet"
             => "muster status shows what the machines wait for; muster node install {node} installs this one anew";
-        Changing(node: NodeName, work: Work) => "`{node}` is in the middle of a change: {}", work.doing()
+        Changing(node: NodeName, work: Work) => "`{node}` is in the middle of a change: {}", doing(work.kind(), work.phase())
             => "muster status --watch shows how it goes on; {} ends it", way_out(node, work);
         Locked(holder: NodeName, work: Work)
-            => "`{holder}` is in the middle of a change ({}), and one server may change at a time", work.doing()
+            => "`{holder}` is in the middle of a change ({}), and one server may change at a time", doing(work.kind(), work.phase())
             => "wait for it with muster status --watch, or end it with {}", way_out(holder, work);
         OnlyServer(node: NodeName) => "it is the only server: the cluster would be lost with it"
             => "add two more servers first; if its disk is dead, muster cluster init --abandon {node} begins a new, empty cluster";

@@ -5,7 +5,7 @@
 
 use super::live::{LiveStatus, SILENT_MS};
 use super::observed::{NEWER_AGENT, Observed};
-use super::{snapshots, timeline};
+use super::{activity, snapshots, timeline};
 use crate::api::change::ChangePart;
 use crate::api::os_update::RolloutPart;
 use crate::api::status::{
@@ -175,6 +175,8 @@ impl Sources<'_> {
             part.state = MachineState::Starting;
             part.reasons = vec!["its agent is not running yet".into()];
         }
+        // From here on, the reasons are the provisioner's.
+        let own = part.reasons.clone();
         let claims = |pending: &&PendingKey| now.unix_ms.saturating_sub(pending.last_unix_ms) < CLAIMS_MS;
         if let Some(other) = row.pending.iter().filter(|_| row.admitted.is_some()).find(claims) {
             let key = other.key.fingerprint();
@@ -188,7 +190,7 @@ impl Sources<'_> {
         let joins = matches!(work, Some(Work::Init { .. } | Work::Join { .. }));
         let leaves = part.change.as_ref().filter(|_| !joins);
         if let Some(change) = leaves {
-            part.reasons.insert(0, format!("{}: {}", change.phase, change.why));
+            part.reasons.insert(0, change.reason());
         }
         // Why k3s does not start is of interest once the installed system runs.
         let runs = matches!(
@@ -207,6 +209,13 @@ impl Sources<'_> {
         // An agent often repeats the reason that the provisioner gave it.
         let mut seen = BTreeSet::new();
         part.reasons.retain(|reason| seen.insert(reason.clone()));
+        let wait = self.cluster.waiting().get(&machine.name);
+        part.activity =
+            match work.and_then(|work| activity::of_change(work, machine.role == Role::Worker, wait)) {
+                Some(change) => Some(activity::with_reasons(change, &part, &own)),
+                None if row.is_removed() => activity::of_removed(machine, &part.state),
+                None => None,
+            };
         part
     }
 

@@ -1,6 +1,8 @@
 //! Finds out why a machine did not boot, from its DHCP and TFTP requests and from its agent's reports.
 
 use super::describe::Sources;
+use super::timeline;
+use crate::api::activity::Activity;
 use crate::api::history::Explanation;
 use crate::api::status::MachineState;
 use crate::boot::table::System;
@@ -28,12 +30,19 @@ pub struct BootFacts<'a> {
     /// What it was told or says itself.
     pub reasons: &'a [String],
     pub state: &'a MachineState,
+    pub activity: Option<&'a Activity>,
 }
 
 /// Verdict and next steps.
 pub fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
     let step =
         |verdict: &str, next: &[&str]| (verdict.to_string(), next.iter().map(ToString::to_string).collect());
+    let heard = facts.agent.unwrap_or(facts.row.last_seen_unix_ms);
+    let netboots =
+        facts.os == Os::Muster && facts.trace.and_then(timeline::newest).is_some_and(|at| at > heard);
+    if facts.activity.is_some_and(Activity::is_removed) && !netboots {
+        return ("it was removed".into(), facts.reasons.to_vec());
+    }
     if facts.os == Os::Keep && facts.agent.is_none() {
         // Muster does not boot it, so what its firmware asks for says nothing.
         return match facts.row.admitted {
@@ -58,7 +67,9 @@ pub fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
     let spoke = facts.agent.is_some_and(|at| after_file.is_none_or(|file| at >= file));
     let may_be_off = matches!(facts.state, MachineState::Silent | MachineState::Starting);
     if spoke || (facts.agent.is_some() && !may_be_off) {
-        let verdict = format!("its agent speaks: it is {}", facts.state);
+        let verdict = facts
+            .activity
+            .map_or_else(|| format!("its agent speaks: it is {}", facts.state), Activity::summary);
         let next = if facts.reasons.is_empty() {
             vec![Explanation::NOTHING_MISSING.into()]
         } else {
@@ -183,10 +194,16 @@ pub fn explain(sources: &Sources<'_>, now: Now, name: &NodeName) -> Result<Expla
         trace: observed.trace(machine, &row),
         row: &row,
         agent: observed.live(name).map(|live| live.heard_unix_ms),
-        reasons: &part.reasons,
+        reasons: part.shown_reasons(),
         state: &part.state,
+        activity: part.activity.as_ref(),
     };
-    let (verdict, next) = infer(&facts);
+    let (mut verdict, next) = infer(&facts);
+    // A reinstall may wait for a network boot that fails.
+    let change = facts.activity.filter(|activity| !activity.is_removed()).map(Activity::summary);
+    if let Some(change) = change.filter(|change| *change != verdict) {
+        verdict = format!("{change}; {verdict}");
+    }
     let events = events::of(&view, name.as_str())?;
     Ok(Explanation { name: name.to_string(), verdict, next, events })
 }
@@ -214,6 +231,7 @@ mod tests {
             agent: None,
             reasons: &[],
             state: &MachineState::Unseen,
+            activity: None,
         };
         let (verdict, next) = infer(&facts);
         format!("{verdict} | {}", next.join(" | "))

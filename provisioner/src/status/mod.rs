@@ -1,5 +1,7 @@
 //! What is known about each machine, and how `muster status` and `muster node explain` show it.
 
+/// Describes planned changes and removed machines.
+mod activity;
 /// Keeps the last packets of all boots for `muster support-bundle`.
 pub mod boot_log;
 /// Finds the state of each machine for `muster status`.

@@ -123,6 +123,11 @@ impl MachineRow {
         self.admitted.map(|admitted| admitted.key.fingerprint())
     }
 
+    /// It was admitted once, and is not now. Only an admitted key saves an inventory or an address.
+    pub fn is_removed(&self) -> bool {
+        self.admitted.is_none() && (self.inventory.is_some() || self.address.is_some())
+    }
+
     pub fn pending_key(&self, fingerprint: Fingerprint) -> Option<PublicKey> {
         self.pending.iter().map(|pending| pending.key).find(|key| key.fingerprint() == fingerprint)
     }

@@ -227,7 +227,9 @@ fn the_page_follows_a_machine_that_boots_fails_and_is_replaced() {
     assert_eq!(browser.eval("document.querySelectorAll('img, b').length"), 0);
 
     site.operator("/v1/nodes/two/act", r#"{"action":"reinstall"}"#);
-    browser.shows("#changes", "two is replaced");
+    browser.shows("#changes", "two: reinstalling");
+    browser.shows("#summary", "1 reinstalling");
+    browser.shows(TWO, " of 5: ");
     browser.shows("#changes", "its Node is deleted");
     assert_eq!(browser.eval("document.activeElement.innerText"), "two", "the focus stays");
     pictures(&mut browser, "replace");

@@ -3,6 +3,7 @@
 const EVERY_MS = 2000;
 const TONES = new Map([
   ["ready", "good"], ["degraded", "bad"], ["failed", "bad"], ["silent", "bad"], ["waiting", "wait"], ["unseen", "idle"],
+  ["removed", "idle"],
 ]);
 // The colour of a stage, what it means, and its stages. All others count as the start of the system.
 const GROUPS = [
@@ -17,8 +18,8 @@ const GROUPS = [
 const AXES_S = [4, 8, 20, 40, 60, 120, 240, 480, 720, 1200];
 const LONG_MS = 600000;
 const KINDS = new Map([
-  ["init", "makes the cluster"], ["join", "joins"], ["replace", "is replaced"], ["remove", "is removed"], ["upgrade", "is upgraded"],
-  ["system", "gets another system"],
+  ["init", "creating the cluster"], ["join", "joining"], ["replace", "reinstalling"], ["remove", "removing"], ["upgrade", "upgrading"],
+  ["system", "updating"],
 ]);
 
 // The machines whose details are shown.
@@ -79,6 +80,14 @@ function nextStep(hint) {
   return el("p.next", el("span.dim", "Next: "), isCommand ? el("code", hint) : hint);
 }
 
+// A planned change or a removal takes the place of the state and the reasons. "waiting" and "failed" need the operator.
+function withActivity(machine) {
+  const { activity, state } = machine;
+  if (!activity) return machine;
+  const doing = activity.steps > 0 ? [`step ${activity.step} of ${activity.steps}: ${activity.doing}`] : [];
+  return { ...machine, state: ["waiting", "failed"].includes(state) ? state : activity.name, reasons: [...doing, ...activity.reasons] };
+}
+
 function why(machine) {
   const { step, reasons, state, name } = machine;
   const warnings = machine.warnings ?? [];
@@ -125,10 +134,10 @@ function machines(status, now) {
 function changes({ machines, cluster, source }) {
   if (source === "lan") return el("p.dim", "Only the provisioner knows this.");
   const step = (when, what) => el("li", el("span.dim", when), el("div", what));
-  const now = machines.filter((machine) => machine.change).map(({ name, change }) =>
-    el("div", el("h3", `${name} ${KINDS.get(change.kind) ?? change.kind}`),
-      el("ol.steps", step("now", reason(change.why)), (change.next ?? []).map((what, at) => step(at ? "" : "then", what)))));
-  const others = machines.filter((machine) => !machine.change);
+  const now = machines.filter((machine) => machine.change).map(({ name, change, activity }) =>
+    el("div", el("h3", `${name}: ${activity?.name ?? KINDS.get(change.kind) ?? change.kind}`),
+      el("ol.steps", step("now", reason(activity?.doing ?? change.why)), (change.next ?? []).map((what, at) => step(at ? "" : "then", what)))));
+  const others = machines.filter((machine) => !machine.change && machine.state !== "removed");
   const those = (text, is) => {
     const names = others.filter(is).map((machine) => machine.name);
     return names.length > 0 && el("div", el("h3", text), el("p", names.join(", ")));
@@ -233,12 +242,12 @@ function notices({ source, cluster, admission, stand_ins }) {
 }
 
 export function render(answer) {
-  last = answer;
-  const { status, now_unix_ms: now } = answer;
+  last = { ...answer, status: { ...answer.status, machines: answer.status.machines.map(withActivity) } };
+  const { status, now_unix_ms: now } = last;
   const { cluster } = status;
   const counts = new Map([["ready", 0]]);
   for (const { state } of status.machines) counts.set(state, (counts.get(state) ?? 0) + 1);
-  const ready = `${counts.get("ready")} of ${status.machines.length} ready`;
+  const ready = `${counts.get("ready")} of ${status.machines.length - (counts.get("removed") ?? 0)} ready`;
   const backup = cluster.backup?.made_unix_ms && `backup made ${ago(now, cluster.backup.made_unix_ms)}`;
   const state = cluster.state === "none" ? "not made yet" : cluster.state;
   const about = ["Muster", state && `cluster ${state}`, cluster.k3s && `k3s ${cluster.k3s}`, backup];

@@ -3,6 +3,8 @@
 /// The core in a temporary directory, and machines that speak to it.
 mod sim;
 
+/// How planned changes and removed machines are shown.
+mod activity;
 /// Admission, install orders, and freezing.
 mod admission;
 /// Machines that keep their own system.

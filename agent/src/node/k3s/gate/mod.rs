@@ -69,9 +69,7 @@ const NODE_PASSWORD: &str = "/etc/rancher/node/password";
 pub enum GateError {
     #[error(transparent)]
     State(#[from] StateError),
-    #[error(
-        "k3s was stopped because this node is being replaced\nhint: muster status shows how far that is; muster node cancel ends it"
-    )]
+    #[error("k3s was stopped to reinstall or remove this node\nhint: muster status shows how far that is")]
     Held,
     #[error("k3s may not start")]
     Refused(#[from] GateRefusal),

@@ -1,0 +1,81 @@
+//! Tests that planned changes and removed machines do not look like outages.
+
+use super::cluster::Servers;
+use super::replace::ask;
+use super::sim::Sim;
+use crate::api::history::Explanation;
+use crate::api::node::NodeAction;
+use crate::api::status::MachinePart;
+use crate::status::explain::explain;
+use muster_protocol::hello::wait;
+use muster_protocol::status::State;
+
+const SYMPTOM: &str = "k3s was stopped";
+
+/// A cluster with a worker that reports as degraded.
+fn scene() -> (Servers, Sim) {
+    let mut servers = Servers::new();
+    let worker = servers.world.installed(4);
+    servers.nodes = vec!["s1", "w"];
+    while servers.does().is_some() {}
+    reports_degraded(&mut servers, &worker, 1);
+    (servers, worker)
+}
+
+fn reports_degraded(servers: &mut Servers, worker: &Sim, sequence: u64) {
+    let mut request = worker.request("w", sequence);
+    (request.status.state, request.status.reasons) = (State::Degraded.into(), vec![SYMPTOM.into()]);
+    servers.world.sync(worker, &request);
+}
+
+fn shown(servers: &Servers) -> (MachinePart, Explanation) {
+    let (sources, now) = (servers.world.core.sources(), servers.world.now);
+    let part = sources.status(now).unwrap().machines.pop().unwrap();
+    (part, explain(&sources, now, &"w".parse().unwrap()).unwrap())
+}
+
+/// The worker dies, and is removed.
+fn remove(servers: &mut Servers) {
+    servers.loses("w");
+    servers.order("w", &ask(NodeAction::Remove)).unwrap();
+    assert!(servers.deletes_a_node());
+    servers.nodes = vec!["s1"];
+    assert_eq!(servers.does(), None);
+}
+
+#[test]
+fn a_reinstall_shows_its_step_and_what_holds_it_up() {
+    let (mut servers, _worker) = scene();
+    let plan = servers.order("w", &ask(NodeAction::Reinstall)).unwrap();
+    servers.first_answers(Vec::new());
+    let (part, explained) = shown(&servers);
+    assert_eq!(explained.verdict, format!("reinstalling, step 1 of {}: evicting pods", plan.steps.len()));
+    assert_eq!(part.shown_state().to_string(), "reinstalling");
+    assert!(part.shown_reasons().is_empty() && !explained.has_findings(), "{part:?}");
+    assert!(part.state == "degraded".into() && part.reasons.contains(&SYMPTOM.into()), "scripts read these");
+
+    servers.world.pass(60_000);
+    servers.does();
+    let (part, explained) = shown(&servers);
+    let [held_up, silent] = part.shown_reasons() else { panic!("{part:?}") };
+    assert!(held_up.contains("may still run") && silent.starts_with("not heard for"), "{part:?}");
+    assert!(explained.has_findings());
+}
+
+#[test]
+fn a_removed_node_is_shown_as_removed_until_it_asks_again() {
+    let (mut servers, worker) = scene();
+    remove(&mut servers);
+    reports_degraded(&mut servers, &worker, 2);
+    for _ in 0..2 {
+        let (part, explained) = shown(&servers);
+        assert_eq!((&*part.shown_state().to_string(), &*explained.verdict), ("removed", "it was removed"));
+        let [why] = part.shown_reasons() else { panic!("{part:?}") };
+        assert!(why.contains("delete it from cluster.toml") && explained.next[0] == *why, "{why}");
+        servers.world = servers.world.restart();
+    }
+    let (now, person) = (servers.world.now, servers.world.person());
+    let _was_open = servers.world.core.close_window(now, person);
+    assert_eq!(servers.world.wait_code(&Sim::new(9, 4)), wait::NOT_ADMITTED);
+    assert_eq!(shown(&servers).0.activity, None);
+}
