@@ -171,6 +171,9 @@ fn command(
     })
 }
 
+const NOT_ERASED: &str = "The disk is not erased, and keeps secrets of the cluster: erase it before you use it elsewhere.\n\
+    Pods lose access to all data on it";
+
 fn describe(name: &NodeName, action: NodeAction, plan: &NodePlan) -> String {
     let mut text = match action {
         NodeAction::Reinstall => format!("{name} ({}) will be installed anew:\n", plan.role),
@@ -190,6 +193,7 @@ fn describe(name: &NodeName, action: NodeAction, plan: &NodePlan) -> String {
     }
     let lost = match &plan.disk {
         _ if plan.keeps_system => "Its own system and files stay. What k3s has stored on it is lost".into(),
+        _ if action == NodeAction::Remove => NOT_ERASED.into(),
         Some(disk) => format!("Everything on its disk {} is lost", print::clean(disk)),
         None => "Everything on its disk is lost (its model, serial number and size are not known)".into(),
     };
@@ -324,6 +328,13 @@ mod tests {
         let removal = |machine: &MachinePart| end(machine, NodeAction::Remove, None, Duration::ZERO);
         assert_eq!(removal(&machine("unseen")), Some(Ok("removed".into())));
         assert!(removal(&MachinePart { is_admitted: true, ..machine("ready") }).unwrap().is_err());
+    }
+
+    #[test]
+    fn a_removal_does_not_claim_to_erase_the_disk() {
+        let plan = NodePlan { disk: Some("sda".into()), ..NodePlan::default() };
+        let text = describe(&"w".parse().unwrap(), NodeAction::Remove, &plan);
+        assert!(text.contains("The disk is not erased") && !text.contains("Everything"), "{text}");
     }
 
     #[test]

@@ -7,9 +7,10 @@ use crate::cluster::controller::Request;
 use crate::cluster::phases::Work;
 use crate::config::checked::MachineConfig;
 use crate::context::{Now, OperatorId};
-use crate::machines::error::declared;
+use crate::machines::error::{MachineError, declared};
 use crate::machines::known::machine_row;
 use crate::machines::reinstall::{can_install, lost_disk};
+use crate::status::live::SILENT_MS;
 use crate::store::View;
 use muster_protocol::ids::{NodeName, Number, Role};
 use std::iter::successors;
@@ -29,6 +30,13 @@ impl Core {
         }
         let view = self.cx.store.view()?;
         let row = machine_row(&view, name)?;
+        let needs_node = matches!(
+            ask.action,
+            NodeAction::Remove | NodeAction::Drain | NodeAction::Uncordon | NodeAction::Reboot
+        );
+        if needs_node && row.admitted.is_none() && !self.is_listed(now, machine) {
+            return Err(MachineError::NotInCluster(name.clone()).into());
+        }
         let force = ask.force;
         let back;
         let request = match ask.action {
@@ -62,6 +70,20 @@ impl Core {
             }
             let command = step.save(Some(by.key), step.cluster.request(&step.moment()?, &request)?)?;
             Ok(NodePlan { command: command.map(|fence| fence.to_string()), ..plan })
+        })
+    }
+
+    /// Whether Kubernetes or etcd has it. After a restore from an old backup, they may have nodes that are not admitted.
+    fn is_listed(&self, now: Now, machine: &MachineConfig) -> bool {
+        let fresh = self
+            .cluster
+            .servers()
+            .values()
+            .filter(|latest| now.mono_ms.saturating_sub(latest.at_ms) <= SILENT_MS);
+        fresh.map(|latest| &latest.report).any(|report| {
+            let mut members = report.own.iter().flat_map(|own| own.members.iter().flatten());
+            report.nodes.iter().any(|node| node.name == machine.name)
+                || machine.address.is_some_and(|cidr| members.any(|member| member.peer == Some(cidr.address)))
         })
     }
 

@@ -23,6 +23,8 @@ pub enum MachineError {
     KeepsItsSystem(NodeName),
     #[error("`{0}` is not admitted yet\nhint: muster node approve {0} FINGERPRINT")]
     NotAdmitted(NodeName),
+    #[error("`{0}` is not in the cluster\nhint: muster node explain {0} says what to do next")]
+    NotInCluster(NodeName),
     #[error("the hardware of `{0}` is not known yet\nhint: it must boot from the network once")]
     NoInventory(NodeName),
     #[error("{0}")]

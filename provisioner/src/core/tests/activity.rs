@@ -79,3 +79,17 @@ fn a_removed_node_is_shown_as_removed_until_it_asks_again() {
     assert_eq!(servers.world.wait_code(&Sim::new(9, 4)), wait::NOT_ADMITTED);
     assert_eq!(shown(&servers).0.activity, None);
 }
+
+#[test]
+fn a_machine_that_is_not_in_the_cluster_cannot_be_removed_drained_or_restarted() {
+    let (mut servers, _worker) = scene();
+    remove(&mut servers);
+    for action in [NodeAction::Remove, NodeAction::Drain, NodeAction::Uncordon, NodeAction::Reboot] {
+        let refused = servers.order("w", &ask(action)).unwrap_err().to_string();
+        assert!(refused.starts_with("`w` is not in the cluster\nhint: "), "{refused}");
+    }
+    // Kubernetes has a Node of this name, although no key is admitted for it.
+    servers.nodes = vec!["s1", "w"];
+    servers.first_answers(Vec::new());
+    servers.order("w", &ask(NodeAction::Remove)).unwrap();
+}
