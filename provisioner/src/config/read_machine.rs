@@ -97,7 +97,7 @@ fn one(
     let sandbox = sandbox(reader, written, class, kata);
     let labels = labels(reader, &written.labels);
     let taints = match &written.taints {
-        Some(list) => list.iter().filter_map(|text| taint(reader, text)).collect(),
+        Some(list) => taints(reader, list),
         None => match class {
             Class::RtxHost => vec![GPU_TAINT.to_string()],
             Class::MiniPc | Class::DgxSpark | Class::Generic => Vec::new(),
@@ -297,6 +297,29 @@ fn labels(reader: &mut Reader<'_>, written: &BTreeMap<String, Spanned<String>>) 
         }
     }
     labels
+}
+
+/// The kubelet does not start with two taints of the same key and effect, so only the first one counts.
+fn taints(reader: &mut Reader<'_>, written: &[Spanned<String>]) -> Vec<String> {
+    fn key_and_effect(taint: &str) -> (Option<&str>, Option<&str>) {
+        (taint.split(['=', ':']).next(), taint.rsplit(':').next())
+    }
+    let mut taints: Vec<String> = Vec::new();
+    for text in written {
+        let Some(value) = taint(reader, text) else { continue };
+        let Some(first) = taints.iter().find(|first| key_and_effect(first) == key_and_effect(&value)) else {
+            taints.push(value);
+            continue;
+        };
+        let what = format!("the taint `{first}` has the same key and effect");
+        let fault = Fault {
+            span: text.span(),
+            what,
+            hint: "keep one of them; the kubelet does not start with both".into(),
+        };
+        reader.unusable.push(Unusable { key: "machine.taints".into(), value, is_left_out: true, fault });
+    }
+    taints
 }
 
 fn taint(reader: &mut Reader<'_>, text: &Spanned<String>) -> Option<String> {

@@ -44,6 +44,21 @@ fn what_was_applied_stays_in_force_and_new_mistakes_are_refused() {
 }
 
 #[test]
+fn a_second_taint_with_the_same_key_and_effect_is_refused_or_left_out() {
+    let taints = r#"taints = ["a=1:NoSchedule", "a=2:NoSchedule", "a:NoExecute"]"#;
+    let text = format!("{TOML}{taints}");
+    let mut world = World::ready();
+    world.installed(4);
+    let refused = world.apply(&text, true).unwrap_err().to_string();
+    assert!(refused.contains("`a=1:NoSchedule` has the same key and effect"), "{refused}");
+    // An earlier release has accepted it.
+    world.core.cx.config = config::parse("t", &text).unwrap();
+    assert_eq!(world.manifest(&"w".parse().unwrap()).unwrap().taints, ["a=1:NoSchedule", "a:NoExecute"]);
+    assert_eq!(world.core.sources().status(world.now).unwrap().cluster.unusable.len(), 1);
+    assert_eq!(world.apply(&text, true).unwrap().edits, []);
+}
+
+#[test]
 fn a_label_that_no_kubelet_may_set_goes_through_the_api_alone() {
     let mut world = World::new().with_artifacts();
     world.open_window();
