@@ -28,6 +28,9 @@ pub struct ApplyPlan {
     /// Pods that lose what they keep in `emptyDir` volumes, because upgrades move them away.
     #[serde(default)]
     pub empty_dirs: Vec<LocalVolume>,
+    /// Harm that the edits do to running pods.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// One difference between two configurations.

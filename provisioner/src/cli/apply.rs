@@ -39,6 +39,9 @@ pub(super) fn run(common: &Common, ApplyArgs { options: args, system }: &ApplyAr
     if !plan.empty_dirs.is_empty() {
         print::note(lost_with_pods(&plan.empty_dirs).trim_end());
     }
+    for warning in &plan.warnings {
+        print::note(&format!("warning: {}", print::clean(warning)));
+    }
     // With --force, an upgrade that waits for such pods continues.
     if args.plan || plan.edits.is_empty() && !args.force {
         return Ok(());

@@ -86,7 +86,8 @@ impl Core {
         let drained = names.into_iter().filter(|name| upgrades && Some(*name) != only);
         let drained = drained.filter_map(|name| self.observed.status(name));
         let empty_dirs = drained.flat_map(|status| status.empty_dirs.clone()).collect();
-        let plan = ApplyPlan { edits, base: digest(&view)?, empty_dirs };
+        let warnings = edits::warnings(&edits, &pinned::installed(&view, old)?);
+        let plan = ApplyPlan { edits, base: digest(&view)?, empty_dirs, warnings };
         if ask.base.is_some_and(|base| base != plan.base) {
             return Err(OperatorError::OtherBase);
         }

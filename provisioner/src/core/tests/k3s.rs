@@ -74,6 +74,20 @@ fn a_label_that_no_kubelet_may_set_goes_through_the_api_alone() {
 }
 
 #[test]
+fn a_plan_warns_of_a_new_taint_that_deletes_pods() {
+    let mut world = World::ready();
+    let warnings = |world: &mut World, taint: &str, dry_run| {
+        world.apply(&format!("{TOML}taints = [\"{taint}\"]"), dry_run).unwrap().warnings.join("\n")
+    };
+    assert_eq!(warnings(&mut world, "a:NoExecute", true), "", "it is not installed, so it has no pods");
+    world.installed(4);
+    assert_eq!(warnings(&mut world, "a:NoSchedule", true), "");
+    assert!(warnings(&mut world, "a:NoExecute", false).contains("a:NoExecute deletes every pod on w"));
+    assert_eq!(warnings(&mut world, "a:NoExecute", true), "", "it has the taint already");
+    assert!(warnings(&mut world, "a=2:NoExecute", true).contains("muster node drain w"));
+}
+
+#[test]
 fn a_node_gets_the_memory_limits_of_its_entry() {
     let mut world = World::new().with_artifacts();
     world.open_window();
