@@ -20,9 +20,9 @@ spec:
       priorityClassName: system-node-critical
       nodeSelector:
         nvidia.com/gpu.present: "true"
+      # A node with any taint must still offer its GPU to the pods that tolerate that taint.
       tolerations:
-        - key: nvidia.com/gpu
-          operator: Exists
+        - operator: Exists
       containers:
         - name: nvidia-device-plugin
           # A DGX Spark needs 0.17.4 or later: its GPU has no memory of its own.

@@ -307,8 +307,7 @@ mod tests {
     fn the_device_plugin_runs_on_labelled_nodes_whatever_their_taint() {
         let yaml = DEVICE_PLUGIN.yaml;
         assert!(yaml.contains(&format!("\n        {}: \"{}\"\n", GPU_LABEL.0, GPU_LABEL.1)), "{yaml}");
-        let taint = crate::config::checked::GPU_TAINT.split('=').next().unwrap();
-        assert!(yaml.contains(&format!("- key: {taint}\n          operator: Exists\n")), "{yaml}");
+        assert!(yaml.contains("tolerations:\n        - operator: Exists\n"), "{yaml}");
     }
 
     #[test]
