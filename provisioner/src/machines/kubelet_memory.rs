@@ -28,6 +28,7 @@ pub fn keep_free(extra: &Settings, free_mib: u64, memory_bytes: u64) -> Settings
         ours.push(format!("eviction-hard=memory.available<{free_mib}Mi,{DISK_LIMITS}"));
     }
     // The kernel keeps all pods together below the rest, also if they grow faster than the kubelet looks.
+    // The kubelet subtracts both options from what pods can request. Splitting the amount would weaken both limits.
     if !has("system-reserved") {
         ours.push(format!("system-reserved=memory={free_mib}Mi"));
     }
@@ -62,6 +63,15 @@ mod tests {
         assert_eq!(args(&[], 0, SPARK), [""; 0]);
         assert_eq!(args(&[], 4096, 8 << 30)[1], "system-reserved=memory=1024Mi");
         assert_eq!(args(&[], 4096, 0), [""; 0], "its memory is not known");
+    }
+
+    #[test]
+    fn the_docs_say_how_much_less_pods_can_request() {
+        let mib = |arg: &String| {
+            arg.split_once("Mi").unwrap().0.rsplit(['<', '=']).next().unwrap().parse::<u64>().unwrap()
+        };
+        let gib = args(&[], 4096, SPARK).iter().map(mib).sum::<u64>() >> 10;
+        assert!(include_str!("../../../docs/hardware.md").contains(&format!("can request {gib} GiB less")));
     }
 
     #[test]
