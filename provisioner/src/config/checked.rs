@@ -77,6 +77,15 @@ impl Config {
         self.machines.iter().find(|machine| machine.name == *name)
     }
 
+    /// Whether `disable` in `[k3s] extra` names this component. k3s also splits each value at commas.
+    pub fn disables(&self, component: &str) -> bool {
+        let values = self.k3s.extra.iter().filter(|(key, _)| muster_protocol::k3s::plain(key) == "disable");
+        values
+            .flat_map(|(_, values)| values)
+            .flat_map(|value| value.split(','))
+            .any(|name| name.trim() == component)
+    }
+
     /// `None` if this machine runs no sandboxes.
     pub fn kata_of(&self, machine: &MachineConfig) -> Option<&KataConfig> {
         self.kata.as_ref().filter(|_| machine.sandbox)

@@ -113,7 +113,8 @@ impl<'a> Transaction<'a> {
         let runs_sandboxes = |machine: &MachineConfig| config.kata_of(machine).is_some();
         let gpu = machines.iter().any(has_gpu).then_some(maintenance::DEVICE_PLUGIN);
         let kata = machines.iter().any(runs_sandboxes).then_some(maintenance::RUNTIME_CLASS);
-        let dns = (config.servers().count() > 1).then_some(maintenance::DNS_REPLICAS);
+        let dns = (config.servers().count() > 1 && !config.disables("coredns"))
+            .then_some(maintenance::DNS_REPLICAS);
         Ok(Facts {
             frozen: self.frozen()?.map(|why| why.to_string()),
             nonce,

@@ -1,7 +1,7 @@
 //! Values of `cluster.toml` with which k3s would not start.
 
 use super::sim::{TOML, World};
-use crate::cluster::labels;
+use crate::cluster::{labels, maintenance};
 use crate::config;
 use crate::core::apply::in_force;
 use crate::store::Store;
@@ -98,6 +98,20 @@ fn a_node_gets_the_memory_limits_of_its_entry() {
     let shared = |name: &str| world.manifest(&name.parse().unwrap()).unwrap().k3s.shared;
     let [(key, args)] = &shared("w")[..] else { panic!("{:?}", shared("w")) };
     assert!(key == "kubelet-arg" && args[0].starts_with("eviction-hard=memory.available<100Mi,"), "{args:?}");
+}
+
+#[test]
+fn no_second_dns_server_is_added_where_coredns_is_disabled() {
+    for (extra, is_added) in [
+        ("disable = [\"traefik\"]", true),
+        ("disable = [\"coredns\"]", false),
+        ("\"disable+\" = \"traefik,coredns\"", false),
+    ] {
+        let mut world = World::new();
+        world.core.cx.config = config::parse("t", &with_extra(extra)).unwrap();
+        let addons = world.core.write(world.now, |step| step.facts()).unwrap().addons;
+        assert_eq!(addons.contains(&maintenance::DNS_REPLICAS), is_added, "{extra}");
+    }
 }
 
 #[test]
