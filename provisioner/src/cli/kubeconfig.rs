@@ -16,7 +16,7 @@ use muster_identity::http::Client as Http;
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use zeroize::Zeroizing;
 
@@ -24,6 +24,16 @@ use zeroize::Zeroizing;
 const VIP: &str = "the virtual address";
 /// How long an API server may take to say that it is ready.
 const READY: Duration = Duration::from_secs(3);
+/// After the death of etcd's leader, no API server is ready for up to ten seconds.
+const ELECTION: Duration = Duration::from_secs(20);
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Health {
+    Ready,
+    /// With its HTTP status.
+    NotReady(u16),
+    Silent(String),
+}
 
 #[derive(Debug, Args)]
 pub(super) struct KubeconfigArgs {
@@ -45,21 +55,23 @@ pub(super) fn run(common: &Common, args: &KubeconfigArgs) -> Result<(), Failure>
     let mut access = Access::ask(common)?;
     access.servers.extend(access.vip.map(|vip| (VIP.to_owned(), vip)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let states = runtime.block_on(ask_servers(&access))?;
-    let ready: Vec<&str> =
-        states.iter().filter(|(_, why)| why.is_none()).map(|(server, _)| server.as_str()).collect();
-    let current = choose(&access, current_context(&old).as_deref(), &ready);
+    let states = runtime.block_on(wait_for_servers(&access, ELECTION))?;
+    let current = choose(&access, current_context(&old).as_deref(), &best(&states));
     let text = merge(&old, &entries(&access), &current)
         .with_context(|| format!("cannot change `{}`", path.display()))
         .context("the file was not changed\nhint: `--output FILE` writes a file of its own; kubectl reads several: KUBECONFIG=FILE:FILE")?;
     replace(&path, text.as_bytes())?;
-    for (server, why) in &states {
-        if let Some(why) = why {
-            print::note(&format!("{server} does not answer: {why}"));
+    for (server, health) in &states {
+        match health {
+            Health::Ready => {}
+            Health::NotReady(status) => {
+                print::note(&format!("{server}: its API server is not ready (status {status})"))
+            }
+            Health::Silent(why) => print::note(&format!("{server} does not answer: {why}")),
         }
     }
     print::note(&format!("`{}` has a context for each server; kubectl uses {current}", path.display()));
-    if ready.is_empty() {
+    if states.iter().all(|(_, health)| *health != Health::Ready) {
         return Err(Code::TimedOut.because("no API server answers now\nhint: `muster status` says why; run this command again when a server is ready"));
     }
     Ok(())
@@ -81,20 +93,43 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Zeroizing<String>> {
     }
 }
 
-/// All servers, each with the reason if it is not ready. A server whose certificate does not name its
-/// address is not ready either.
-async fn ask_servers(access: &Access) -> anyhow::Result<Vec<(String, Option<String>)>> {
+/// Asks again while servers answer but none is ready, for at most `limit`.
+async fn wait_for_servers(access: &Access, limit: Duration) -> anyhow::Result<Vec<(String, Health)>> {
+    let until = Instant::now() + limit;
+    loop {
+        let states = ask_servers(access).await?;
+        let healthiest = states.iter().map(|(_, health)| health).min();
+        if !matches!(healthiest, Some(Health::NotReady(_))) || Instant::now() >= until {
+            return Ok(states);
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+/// The servers that are ready, or else those that answer at all.
+fn best(states: &[(String, Health)]) -> Vec<&str> {
+    let any_is_ready = states.iter().any(|(_, health)| *health == Health::Ready);
+    let is_best = |health: &Health| match health {
+        Health::Ready => true,
+        Health::NotReady(_) => !any_is_ready,
+        Health::Silent(_) => false,
+    };
+    states.iter().filter(|(_, health)| is_best(health)).map(|(server, _)| server.as_str()).collect()
+}
+
+/// A server whose certificate does not name its address counts as silent.
+async fn ask_servers(access: &Access) -> anyhow::Result<Vec<(String, Health)>> {
     let config = access.admin.tls()?;
     let mut asked = JoinSet::new();
     for (server, api) in access.servers.clone() {
         let mut http = Http::new(api, config.clone());
         asked.spawn(async move {
-            let why = match http.get("/readyz", READY).await {
-                Ok(answer) if answer.status == 200 => None,
-                Ok(answer) => Some(format!("its API server is not ready (status {})", answer.status)),
-                Err(error) => Some(format!("{:#}", anyhow::Error::new(error))),
+            let health = match http.get("/readyz", READY).await {
+                Ok(answer) if answer.status == 200 => Health::Ready,
+                Ok(answer) => Health::NotReady(answer.status),
+                Err(error) => Health::Silent(format!("{:#}", anyhow::Error::new(error))),
             };
-            (server, why)
+            (server, health)
         });
     }
     let mut states = asked.join_all().await;
@@ -178,11 +213,23 @@ mod tests {
         let mut access = Fake::default().serve("127.0.0.1");
         access.servers.insert(0, off());
         let states = ask_servers(&access).await.unwrap();
-        assert!(states[0].1.is_some() && states[1].1.is_none(), "{states:?}");
+        assert!(matches!(states[..], [(_, Health::Silent(_)), (_, Health::Ready)]), "{states:?}");
         let text = merge("", &entries(&access), &choose(&access, Some("lab-off"), &["one"])).unwrap();
         assert_eq!(current_context(&text).as_deref(), Some("lab-one"));
         assert!(text.contains(&format!("server: https://{}\n", access.servers[1].1)), "{text}");
         assert_eq!(text.matches("client-key-data").count(), 1, "all contexts share one user");
+    }
+
+    #[tokio::test]
+    async fn an_election_is_waited_for_and_a_dead_server_is_the_last_choice() {
+        let fake = Fake::default();
+        let mut access = fake.serve("127.0.0.1");
+        access.servers.insert(0, off());
+        fake.get().busy = 2;
+        let states = wait_for_servers(&access, Duration::ZERO).await.unwrap();
+        assert_eq!(states[1].1, Health::NotReady(503));
+        assert_eq!(choose(&access, Some("lab-off"), &best(&states)), "lab-one");
+        assert_eq!(wait_for_servers(&access, ELECTION).await.unwrap()[1].1, Health::Ready);
     }
 
     /// Debian's `kubectl` reads the file, which has another cluster too, and uses the server that is on.
