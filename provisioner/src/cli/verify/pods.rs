@@ -146,7 +146,8 @@ impl Run {
                     "name": app,
                     "image": node.image.as_ref().ok(),
                     "imagePullPolicy": "Never",
-                    "command": ["sh", "-c", script],
+                    // Kubernetes expands `$(NAME)` here, and turns `$$` into `$`.
+                    "command": ["sh", "-c", script.replace('$', "$$")],
                     "env": variables,
                     "terminationMessagePolicy": "FallbackToLogsOnError",
                     "resources": {"requests": {"cpu": "1m", "memory": "8Mi"}},
@@ -181,6 +182,24 @@ mod tests {
             let _all_have_ended = killpg(group, Signal::SIGKILL);
             self.0.wait().unwrap();
         }
+    }
+
+    #[test]
+    fn the_shell_gets_each_script_as_it_is_written() {
+        let run = Run { namespace: "n".into(), token: "t".into(), seconds: 30 };
+        let (name, kernel) = ("a".into(), "6.18.0".into());
+        let node = Node {
+            number: 0,
+            name,
+            kernel,
+            image: Ok("busybox:1".into()),
+            kata: Ok("kata".into()),
+            has_gpu: true,
+        };
+        let pods = run.first_pods(&node).into_iter().chain([run.ask(&node, "10.43.0.7", &[])]);
+        let as_the_kubelet_expands =
+            |pod: Value| pod["spec"]["containers"][0]["command"][2].as_str().unwrap().replace("$$", "$");
+        assert_eq!(pods.map(as_the_kubelet_expands).collect::<Vec<_>>(), [WEB, KERNEL, OPEN, ASK]);
     }
 
     #[test]
