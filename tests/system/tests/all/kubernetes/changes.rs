@@ -83,5 +83,9 @@ pub(super) fn a_removed_node_leaves_no_pod_behind(cluster: &Cluster) {
     assert_eq!(shims(), 0);
     assert!(!machine.path("var/lib/kubelet").exists());
     assert!(machine.netns.ip(&["link", "show", "cni0"]).is_err(), "the pods' bridge is gone");
+    let shown = cluster.provisioner.json(&["node", "show", GPU_HOST, "-o", "json"]);
+    assert_eq!(shown["activity"]["name"], "removed", "{shown:#}");
+    let again = cluster.provisioner.refused(&["node", "remove", GPU_HOST, "--yes"]);
+    assert!(again.contains("is not in the cluster"), "{again}");
     cluster.note("removed");
 }

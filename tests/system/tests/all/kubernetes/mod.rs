@@ -13,6 +13,7 @@ use rig::cluster::{Cluster, Mode};
 use rig::config::Config;
 use rig::lan::address;
 use serde_json::Value;
+use std::time::Duration;
 
 const OLD: &str = "v1.33.4+k3s1";
 const SERVERS: [&str; 3] = ["mini-pc-1", "mini-pc-2", "mini-pc-3"];
@@ -26,10 +27,12 @@ fn muster_operates_a_real_kubernetes_cluster() {
     let Some(cluster) = Cluster::start(Mode::Full(OLD), config) else { return };
     nodes_have_their_roles(&cluster);
     addons_are_applied(&cluster);
+    the_device_plugin_gets_a_pod_despite_a_second_taint(&cluster);
     contract::check(cluster.container(SERVERS[0]), WORKER);
     cluster.apply(web::MANIFEST);
     changes::labels_and_taints_follow_the_file(&cluster, || {
         verify_passes(&cluster);
+        verify_names_a_missing_dns_server(&cluster);
         changes::a_drain_moves_pods_and_spares_those_without_a_controller(&cluster);
         changes::a_removed_node_leaves_no_pod_behind(&cluster);
     });
@@ -57,6 +60,45 @@ fn addons_are_applied(cluster: &Cluster) {
     });
     // Muster applies it only where a GPU works. The API server can judge it all the same.
     cluster.apply(include_str!("../../../../../images/addons/nvidia-device-plugin.yaml"));
+}
+
+/// The pod cannot start here, because its image cannot be pulled.
+fn the_device_plugin_gets_a_pod_despite_a_second_taint(cluster: &Cluster) {
+    cluster.kubectl(&["taint", "node", GPU_HOST, "dedicated=ml:NoSchedule"]);
+    cluster.kubectl(&["label", "node", GPU_HOST, "--overwrite", "nvidia.com/gpu.present=true"]);
+    cluster.wait("the device plugin has a pod on the GPU host", || {
+        let pods =
+            cluster.get(&["pods", "-n", "kube-system", "-l", "app.kubernetes.io/name=nvidia-device-plugin"]);
+        pods["items"].as_array().into_iter().flatten().any(|pod| pod["spec"]["nodeName"] == GPU_HOST)
+    });
+    cluster.kubectl(&["label", "node", GPU_HOST, "nvidia.com/gpu.present-"]);
+    cluster.kubectl(&["taint", "node", GPU_HOST, "dedicated:NoSchedule-"]);
+}
+
+/// The pods give up after a fifth of the timeout.
+fn verify_names_a_missing_dns_server(cluster: &Cluster) {
+    let scale =
+        |replicas| cluster.kubectl(&["scale", "deployment", "coredns", "-n", "kube-system", replicas]);
+    scale("--replicas=0");
+    cluster.wait("no DNS server runs", || {
+        cluster.get(&["pods", "-n", "kube-system", "-l", "k8s-app=kube-dns"])["items"]
+            .as_array()
+            .is_some_and(Vec::is_empty)
+    });
+    let output = cluster
+        .provisioner
+        .run(&["verify", "--timeout", "60s", "-o", "json"], Duration::from_secs(200))
+        .unwrap();
+    scale("--replicas=2");
+    assert_eq!(output.code, Some(1), "{output:?}");
+    let verified: Value = serde_json::from_str(&output.stdout).unwrap();
+    let failed = verified["checks"].as_array().unwrap().iter().filter(|check| check["result"] == "failed");
+    let failed: Vec<&Value> = failed.map(|check| &check["detail"]).collect();
+    assert_eq!(failed, ["no DNS server runs"; 5], "{verified:#}");
+    cluster.wait("two DNS servers run again", || {
+        cluster.get(&["deployment", "coredns", "-n", "kube-system"])["status"]["readyReplicas"] == 2
+    });
+    cluster.note("verified without DNS");
 }
 
 fn verify_passes(cluster: &Cluster) {
