@@ -70,10 +70,11 @@ pub fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
         let verdict = facts
             .activity
             .map_or_else(|| format!("its agent speaks: it is {}", facts.state), Activity::summary);
-        let next = if facts.reasons.is_empty() {
-            vec![Explanation::NOTHING_MISSING.into()]
-        } else {
-            facts.reasons.to_vec()
+        let next = match (facts.reasons, facts.activity) {
+            ([], None) => vec![Explanation::NOTHING_MISSING.into()],
+            // Scripts take exit code 0 to mean that the node is ready.
+            ([], Some(_)) => vec!["wait until this change has ended".into()],
+            (reasons, _) => reasons.to_vec(),
         };
         return (verdict, next);
     }

@@ -51,7 +51,8 @@ fn a_reinstall_shows_its_step_and_what_holds_it_up() {
     let (part, explained) = shown(&servers);
     assert_eq!(explained.verdict, format!("reinstalling, step 1 of {}: evicting pods", plan.steps.len()));
     assert_eq!(part.shown_state().to_string(), "reinstalling");
-    assert!(part.shown_reasons().is_empty() && !explained.has_findings(), "{part:?}");
+    assert!(part.shown_reasons().is_empty(), "{part:?}");
+    assert_eq!(explained.next, ["wait until this change has ended"], "so it does not exit with 0");
     assert!(part.state == "degraded".into() && part.reasons.contains(&SYMPTOM.into()), "scripts read these");
 
     servers.world.pass(60_000);
