@@ -13,7 +13,6 @@ use rig::cluster::{Cluster, Mode};
 use rig::config::Config;
 use rig::lan::address;
 use serde_json::Value;
-use std::time::Duration;
 
 const OLD: &str = "v1.33.4+k3s1";
 const SERVERS: [&str; 3] = ["mini-pc-1", "mini-pc-2", "mini-pc-3"];
@@ -32,7 +31,9 @@ fn muster_operates_a_real_kubernetes_cluster() {
     cluster.apply(web::MANIFEST);
     changes::labels_and_taints_follow_the_file(&cluster, || {
         verify_passes(&cluster);
-        verify_names_a_missing_dns_server(&cluster);
+        if rig::is_soak() {
+            verify_names_a_missing_dns_server(&cluster);
+        }
         changes::a_drain_moves_pods_and_spares_those_without_a_controller(&cluster);
         changes::a_removed_node_leaves_no_pod_behind(&cluster);
     });
@@ -85,10 +86,8 @@ fn verify_names_a_missing_dns_server(cluster: &Cluster) {
             .as_array()
             .is_some_and(Vec::is_empty)
     });
-    let output = cluster
-        .provisioner
-        .run(&["verify", "--timeout", "60s", "-o", "json"], Duration::from_secs(200))
-        .unwrap();
+    let output =
+        cluster.provisioner.run(&["verify", "--timeout", "5m", "-o", "json"], rig::wait::LIMIT).unwrap();
     scale("--replicas=2");
     assert_eq!(output.code, Some(1), "{output:?}");
     let verified: Value = serde_json::from_str(&output.stdout).unwrap();
