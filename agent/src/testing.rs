@@ -49,7 +49,12 @@ pub(crate) fn scratch() -> Scratch {
 
 /// What the first release wrote (see `tests/samples`).
 pub(crate) fn sample(folder: &str) -> Root {
-    Root::new(format!("{}/../tests/samples/e636d78/{folder}", env!("CARGO_MANIFEST_DIR")))
+    sample_of("e636d78", folder)
+}
+
+/// What the release with this commit wrote.
+pub(crate) fn sample_of(commit: &str, folder: &str) -> Root {
+    Root::new(format!("{}/../tests/samples/{commit}/{folder}", env!("CARGO_MANIFEST_DIR")))
 }
 
 impl Deref for Scratch {

@@ -105,7 +105,7 @@ fn parts(path: &str) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{sample, scratch};
+    use crate::testing::{sample, sample_of, scratch};
 
     #[test]
     fn new_files_are_noted_apart_from_the_folders_around_them() {
@@ -128,6 +128,12 @@ mod tests {
         assert!(journal.has_created("/usr/local/bin/k3s") && !journal.leaving);
         assert_eq!(journal.folders, ["/etc/rancher", "/var/lib/rancher"]);
         assert_eq!(journal.provisioner, Some(([10, 77, 0, 1], 7480).into()));
+    }
+
+    #[test]
+    fn a_machine_that_1d96fe6c_adopted_can_be_given_back() {
+        let journal = Journal::load(&sample_of("1d96fe6c", "nodes/dgx-spark-1")).unwrap().unwrap();
+        assert!(journal.has_created("/usr/local/bin/k3s") && !journal.leaving);
     }
 
     #[test]

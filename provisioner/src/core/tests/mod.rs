@@ -26,6 +26,8 @@ mod node;
 /// The passwords of container registries.
 mod power;
 mod registries;
+/// The state that earlier releases left.
+mod released;
 /// Nodes are replaced, removed and restarted.
 mod replace;
 /// What the status says about etcd's snapshot.

@@ -2,7 +2,7 @@ use super::record::read_datastore;
 use super::*;
 use crate::node::k3s::gate::local::ask_gate;
 use crate::state::{BOOT, BootRecord, MANIFEST, Numbers, SEEN};
-use crate::testing::{Cluster, a_boot, node, sample, scratch};
+use crate::testing::{Cluster, a_boot, node, sample_of, scratch};
 use muster_protocol::backup::Backup;
 use muster_protocol::grant::{Grant, Start};
 use muster_protocol::hint::in_one_line;
@@ -84,17 +84,24 @@ async fn an_init_grant_is_good_for_one_start_and_leaves_its_traces_first() {
 
 /// k3s starts on it as the node that it was, without the provisioner.
 #[tokio::test]
-async fn a_node_of_the_first_release_starts_with_its_files() {
-    for (name, role) in [("mini-pc-1", Role::Server), ("mini-pc-4", Role::Worker)] {
+async fn a_node_of_an_earlier_release_starts_with_its_files() {
+    for (commit, name, role) in [
+        ("e636d78", "mini-pc-1", Role::Server),
+        ("e636d78", "mini-pc-4", Role::Worker),
+        ("1d96fe6c", "mini-pc-1", Role::Server),
+        ("1d96fe6c", "mini-pc-4", Role::Worker),
+        ("1d96fe6c", "dgx-spark-1", Role::Worker),
+    ] {
         let root = scratch();
-        let from = sample(&format!("nodes/{name}")).path("/.");
+        let from = sample_of(commit, &format!("nodes/{name}")).path("/.");
         assert!(Command::new("cp").arg("-r").arg(from).arg(root.path("/")).status().unwrap().success());
         let password = text(&root, NODE_PASSWORD);
         let local = LocalState::read(&root).unwrap();
         assert_eq!((local.manifest.get().node.as_str(), local.manifest.get().role), (name, role));
         assert!(root.numbers().unwrap().manifest.is_some() && local.servers.len() == 3);
         if role == Role::Server {
-            write_wal(&root, "mini-pc-1-e17d2090");
+            let GateRecord::Member { name, .. } = &local.saved.record else { panic!("it is no member") };
+            write_wal(&root, name);
             let backup: Backup = root.load("/var/lib/muster/backup").unwrap().unwrap();
             backup.check(&local.trust, 1).unwrap();
         }

@@ -6,11 +6,12 @@ use super::super::tests::{give, pass, text};
 use super::super::{GRANT, GateError, config};
 use super::*;
 use crate::node::k3s::files::K3S;
-use crate::node::k3s::snapshot_file::SNAPSHOT;
 use crate::node::k3s::snapshot_file::tests::{opened, sealed};
-use crate::testing::{Cluster, node};
+use crate::node::k3s::snapshot_file::{SNAPSHOT, load};
+use crate::testing::{Cluster, node, sample_of, scratch};
 use muster_protocol::grant::Start;
 use muster_protocol::ids::{Digest, Number};
+use muster_protocol::keys::SecretKey;
 use muster_protocol::sealed::Secret;
 
 /// It notes what it was given, writes a database, and ends with this status.
@@ -64,4 +65,17 @@ async fn an_empty_server_starts_from_the_snapshot_of_its_grant_and_begins_again_
     assert_eq!(local().tokens(&root).open(Secret::AgentToken).unwrap().text(), keys.agent_token);
     assert!(!text(&root, config::CONFIG).contains("cluster-init") && read_datastore(&root).data.wal);
     assert!([PLAIN, GRANT, RESTORING, &downloaded(&from)].iter().all(|path| !root.exists(path)));
+}
+
+#[test]
+fn the_snapshot_that_a_node_of_1d96fe6c_kept_is_verified_and_decrypted() {
+    let (node, to) = (sample_of("1d96fe6c", "nodes/mini-pc-1"), scratch());
+    let cluster = node.trust().unwrap().unwrap().cluster;
+    let bytes = load(&node.path(SNAPSHOT), cluster).unwrap().unwrap().snapshot.bytes;
+    let hex = text(&sample_of("1d96fe6c", "muster/state"), "/keys/recovery.key");
+    let seed = std::array::from_fn(|at| u8::from_str_radix(&hex[2 * at..][..2], 16).unwrap());
+    let file = File::open(node.path(SNAPSHOT)).unwrap();
+    let (keys, _) = read_box(0, bytes, |into, at| file.read_exact_at(into, at)).unwrap().unwrap();
+    let keys = SnapshotKeys::open(&keys, cluster, &SecretKey::from_seed(seed)).unwrap();
+    decrypt(cluster, &keys, &node.path(SNAPSHOT), &to.path("/plain")).unwrap();
 }

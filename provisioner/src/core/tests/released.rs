@@ -1,0 +1,101 @@
+//! Opens what earlier releases wrote (`tests/samples`).
+
+use crate::api::status::ClusterStatus;
+use crate::context::{Context, Now};
+use crate::core::Core;
+use crate::core::apply::in_force;
+use crate::recovery::backup::{Content, find, restore};
+use crate::recovery::snapshot::{self, FoundSnapshot};
+use crate::store::Store;
+use crate::store::keys::{read_online, read_trust};
+use crate::store::state_dir::StateDir;
+use muster_protocol::keys::SecretKey;
+use muster_protocol::roster::Operator;
+use muster_protocol::snapshot::SnapshotKeys;
+use std::path::Path;
+use std::process::Command;
+use tempfile::TempDir;
+
+/// Each release's commit, and how many machines its cluster has.
+const RELEASES: [(&str, usize); 2] = [("e636d78", 4), ("1d96fe6c", 7)];
+const NOW: Now = Now { mono_ms: 1_000, unix_ms: 2_000_000_000_000, clock: true };
+
+/// A copy of one release's samples.
+struct Samples(TempDir);
+
+impl Samples {
+    fn of(commit: &str) -> Self {
+        let copy = tempfile::tempdir().unwrap();
+        let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/samples").join(commit);
+        assert!(Command::new("cp").arg("-rT").arg(from).arg(copy.path()).status().unwrap().success());
+        assert!(Command::new("chmod").args(["-R", "go="]).arg(copy.path()).status().unwrap().success());
+        Self(copy)
+    }
+
+    fn state(&self) -> StateDir {
+        StateDir::new(self.0.path().join("muster/state"))
+    }
+
+    fn of_server(&self, file: &str) -> std::path::PathBuf {
+        self.0.path().join("nodes/mini-pc-1/var/lib/muster").join(file)
+    }
+
+    fn recovery_key(&self) -> SecretKey {
+        crate::store::keys::read_key(&self.state().key("recovery")).unwrap()
+    }
+
+    /// As `muster serve` opens it.
+    fn open(&self, state: &StateDir) -> Core {
+        let (store, trust) = (Store::open(&state.store()).unwrap(), read_trust(&state.trust()).unwrap());
+        let text = std::fs::read_to_string(self.0.path().join("muster/cluster.toml")).unwrap();
+        let file = crate::config::parse("cluster.toml", &text).unwrap();
+        let config = in_force(&store, &trust.cluster_name, Ok(file), NOW.unix_ms).unwrap();
+        let online = read_online(state, &trust).unwrap();
+        Core::open(Context { store, config, trust, online, artifacts: state.artifacts() }).unwrap()
+    }
+}
+
+fn assert_knows_its_cluster(mut core: Core, machines: usize) {
+    core.tick(NOW).unwrap();
+    core.boot_table().unwrap();
+    let status = core.sources().status(NOW).unwrap();
+    let admitted = status.machines.iter().filter(|machine| machine.is_admitted).count();
+    assert_eq!((admitted, &*status.cluster.state, status.cluster.frozen), (machines, "up", None));
+}
+
+#[test]
+fn the_store_of_each_release_opens() {
+    for (commit, machines) in RELEASES {
+        let samples = Samples::of(commit);
+        assert_knows_its_cluster(samples.open(&samples.state()), machines);
+    }
+}
+
+#[test]
+fn the_backup_that_a_node_of_1d96fe6c_kept_makes_a_new_provisioner() {
+    let samples = Samples::of("1d96fe6c");
+    let backup = std::fs::read(samples.of_server("backup")).unwrap();
+    let backup = find::open(&backup, &samples.recovery_key()).unwrap();
+    let state = StateDir::new(samples.0.path().join("restored"));
+    let bob = Operator { name: "bob".into(), key: SecretKey::from_seed([0xb0; 32]).public() };
+    let (content, generation) = (Content::read(&backup.content).unwrap(), backup.number.generation + 1);
+    restore::restore(&state, &backup, &content, &bob, generation, NOW.unix_ms).unwrap();
+    assert_knows_its_cluster(samples.open(&state), 7);
+}
+
+#[test]
+fn the_snapshot_that_a_node_of_1d96fe6c_kept_opens_with_the_recovery_key() {
+    let samples = Samples::of("1d96fe6c");
+    let (path, cluster) =
+        (samples.of_server("snapshot"), read_trust(&samples.state().trust()).unwrap().cluster);
+    assert_eq!(FoundSnapshot::in_file(&path, cluster).unwrap().snapshot.k3s, "v1.36.3+k3s1");
+    let server = SecretKey::from_seed([2; 32]);
+    let from = snapshot::for_server(&path, cluster, &samples.recovery_key(), &server.public()).unwrap();
+    assert!(SnapshotKeys::open(&from.keys, cluster, &server).unwrap().server_token.starts_with("K10"));
+}
+
+#[test]
+fn the_status_that_1d96fe6c_left_with_an_operator_is_read() {
+    let text = include_str!("../../../../tests/samples/1d96fe6c/muster/xdg/muster/sharpi/status.json");
+    assert_eq!(serde_json::from_str::<ClusterStatus>(text).unwrap().machines.len(), 7);
+}
