@@ -1,6 +1,9 @@
 //! `muster cluster restore`: makes the cluster again from the snapshot that every node keeps. And `muster cluster
 //! snapshots`, which lists these copies.
 
+/// Looks for servers that the provisioner does not hear.
+mod servers;
+
 use super::client::Client;
 use super::confirm::{Confirm, confirmed};
 use super::credential::Credential;
@@ -82,6 +85,7 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
     let from =
         snapshot::for_server(&snapshot::path(&state.artifacts()), trust.cluster, &recovery, &first.key);
     let from = from.context("the snapshot cannot be opened")?;
+    servers::check(&mut client)?;
     print::note(&format!(
         "the cluster is made again from this snapshot, and what was written after it is lost:
   1. servers with an empty disk are installed; those with old data move it aside

@@ -21,6 +21,8 @@ pub mod membership;
 
 /// What one round of decisions gives.
 pub mod decision;
+/// Decides whether the cluster may still be alive.
+pub mod life;
 /// The kinds of changes, and the phases of each.
 pub mod phases;
 /// Why a node waits or a request is refused, with the texts and hints.

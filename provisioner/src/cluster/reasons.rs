@@ -122,9 +122,9 @@ reasons! {
             => "muster cluster init --abandon {node}";
         StillListed(node: NodeName, by: NodeName) => "{by} still lists {node} as a member of etcd" => "muster node reinstall {node}";
         OnlyServer(node: NodeName) => "it is the only server, and the cluster is lost with its disk"
-            => "muster cluster restore makes it again from a snapshot; muster cluster init --abandon {node} makes a new, empty cluster";
+            => "muster cluster restore --recovery-key FILE makes it again from a snapshot; muster cluster init --abandon {node} makes a new, empty cluster";
         MembershipUnknown => "no server can say whether it is still a member of etcd"
-            => "start the other servers; if all servers are lost, muster cluster restore";
+            => "start the other servers; only if the disks of all servers are lost, muster cluster restore --recovery-key FILE";
 
         // Upgrade.
         Upgrade(k3s: String, why: Box<Self>) => "its upgrade to k3s {k3s} waits: {why}";
@@ -220,12 +220,15 @@ reasons! {
         MayHoldData(node: NodeName)
             => "`{node}` has not answered that it holds no data; only when every other server has may an init be abandoned";
         NotLocked => "nothing holds the lock";
-        MayReport(node: NodeName) => "the provisioner has just started, and `{node}` may still report" => "repeat this in 15 seconds";
+        MayBeAlive(signs: String, wait_s: u64) => "the cluster may still be alive: {signs}"
+            => "if the servers only restart, wait for them; if their data is lost, leave them off and repeat this in {wait_s} seconds";
+        ReachesServer(node: NodeName) => "`{node}` has reached k3s on a server within the last 15 seconds, so the cluster is not lost"
+            => "muster status shows which servers do not report; if their data is of no use, switch them off and repeat this after two minutes";
         StillRuns(node: NodeName) => "`{node}` has reported a quorum within the last 15 seconds, so the cluster is not lost"
             => "muster cluster status";
         SeesQuorum(node: NodeName, at: Ipv4Addr) => "`{node}` sees a quorum at {at}, so the cluster is not lost" => "muster cluster status";
         HasNewerData(node: NodeName) => "`{node}` runs and has a database, which is newer than any snapshot"
-            => "muster-agent recover on {node} goes on with it; if it is damaged, switch {node} off, and repeat this after 15 seconds";
+            => "muster-agent recover on {node} goes on with it; if it is damaged, switch {node} off, and repeat this after two minutes";
         SnapshotVersion(has: String, wanted: String) => "the snapshot is from k3s {has}, and k3s {wanted} cannot start from it"
             => "set `version` in [k3s] of cluster.toml to {has}, then run muster fetch and muster apply";
 

@@ -50,11 +50,9 @@ pub fn ordered(
     }
     for server in view.declared {
         let (name, last) = (|| server.name.clone(), view.reports.get(&server.name));
-        // A server without a report may report in a moment, because the provisioner has just started.
-        let is_silent = view.now_ms.saturating_sub(last.map_or(0, |last| last.at_ms)) > SILENT_MS;
-        match last {
-            _ if is_silent => {}
-            None => return Err(Refusal::MayReport(name())),
+        match last.filter(|last| view.now_ms.saturating_sub(last.at_ms) <= SILENT_MS) {
+            // `life` decides how long a server must be silent.
+            None => {}
             Some(last) if last.report.own.as_ref().is_some_and(|own| own.members.is_ok()) => {
                 return Err(Refusal::StillRuns(name()));
             }

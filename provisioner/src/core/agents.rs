@@ -283,7 +283,8 @@ fn admitted_sync(
         })
     });
     let results = &request.results;
-    step.handle(Event::Report { node: name, results, latest, facts: facts.as_ref() })?;
+    let reaches_server = request.status.evidence.balancer == Some(true);
+    step.handle(Event::Report { node: name, results, latest, facts: facts.as_ref(), reaches_server })?;
     Ok(server)
 }
 

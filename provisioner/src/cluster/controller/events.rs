@@ -11,7 +11,7 @@ use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Cluster, LabelsAndTaints, Record};
 use crate::cluster::versions;
-use crate::config::checked::Config;
+use crate::config::checked::{Config, Os};
 use muster_protocol::grant::CommandResult;
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::manifest::Versions;
@@ -35,6 +35,8 @@ pub enum Event<'a> {
         results: &'a [CommandResult],
         latest: Option<Arc<LastReport>>,
         facts: Option<&'a Facts>,
+        /// A worker's load balancer reaches a server.
+        reaches_server: bool,
     },
     /// A machine starts its boot image. `installed` is the order under which its disk was installed.
     Boots { node: &'a NodeName, installed: Option<Number>, adopted: bool },
@@ -70,7 +72,12 @@ impl Controller {
     pub fn handle(&self, moment: &Moment<'_>, event: Event<'_>) -> Unsaved {
         let mut unsaved = Unsaved::after(self, moment);
         match event {
-            Event::Report { node, results, latest, facts } => {
+            Event::Report { node, results, latest, facts, reaches_server } => {
+                if moment.config.servers().any(|server| server.name == *node) {
+                    unsaved.next.life.note_report(moment.now_ms, node, latest.as_deref());
+                } else if reaches_server {
+                    unsaved.next.life.note_witness(moment.now_ms, node);
+                }
                 results.iter().for_each(|result| unsaved.answered(moment, node, result));
                 if let Some(latest) = latest {
                     unsaved.keep_report(moment, node, latest);
@@ -79,7 +86,14 @@ impl Controller {
                     unsaved.decide(moment, facts);
                 }
             }
-            Event::Boots { node, installed, adopted } => unsaved.boots(node, installed, adopted),
+            Event::Boots { node, installed, adopted } => {
+                if let Some(server) = moment.config.servers().find(|server| server.name == *node) {
+                    // The boot image knows nothing about the data of a system that Muster did not install.
+                    let may_have_data = installed.is_some() || adopted || server.os == Os::Keep;
+                    unsaved.next.life.note_server(moment.now_ms, node, may_have_data);
+                }
+                unsaved.boots(node, installed, adopted);
+            }
             Event::LostDisk(node) => {
                 let is_up = matches!(self.record.cluster, Cluster::Up { .. });
                 if is_up && self.record.change_of(node).is_none() {

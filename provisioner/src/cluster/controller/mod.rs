@@ -15,6 +15,7 @@ pub use requests::Request;
 use super::change::answers::is_about;
 use super::change::permission;
 use super::evidence::{ClusterView, DeclaredServer, Reports};
+use super::life::SignsOfLife;
 use super::maintenance;
 use super::reasons::Wait;
 use super::record::Record;
@@ -37,6 +38,7 @@ pub struct Controller {
     /// The same of workers. They have no say in what happens to servers.
     workers: Reports,
     quorum: QuorumWatch,
+    life: SignsOfLife,
     /// Who may start k3s, under which fence, and how.
     grants: Vec<(NodeName, Number, Start)>,
     /// Why nodes wait.

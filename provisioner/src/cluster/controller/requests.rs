@@ -174,6 +174,7 @@ impl Controller {
                 let record = self.with_view(moment, |view| repair::abandon(&self.record, view, node))?;
                 let what = match self.record.cluster {
                     Cluster::Up { .. } => {
+                        self.with_view(moment, |view| self.life.may_give_up(view))?;
                         format!("the cluster is given up, because the disk of {node} is lost")
                     }
                     Cluster::None | Cluster::Initialising { .. } => {
@@ -267,6 +268,7 @@ impl Unsaved {
         let record = before.with_view(moment, |view| {
             restore::ordered(&before.record, view, order, &config.k3s.version, fence)
         })?;
+        before.with_view(moment, |view| before.life.may_give_up(view))?;
         // What the old servers were told, and what they have said, no longer counts.
         self.end_commands(|row| config.servers().any(|server| server.name == row.node));
         self.next.servers.clear();

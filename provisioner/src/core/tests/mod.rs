@@ -32,5 +32,7 @@ mod released;
 mod replace;
 /// What the status says about etcd's snapshot.
 mod snapshots;
+/// The cluster is restored from a snapshot.
+mod restore;
 /// Nodes get a new system.
 mod systems;

@@ -1,7 +1,10 @@
 //! Opens what earlier releases wrote (`tests/samples`).
 
+use super::restore::order;
 use crate::api::status::ClusterStatus;
-use crate::context::{Context, Now};
+use crate::cluster::controller::Request;
+use crate::cluster::life::SILENCE_MS;
+use crate::context::{Context, Now, OperatorId};
 use crate::core::Core;
 use crate::core::apply::in_force;
 use crate::recovery::backup::{Content, find, restore};
@@ -68,6 +71,18 @@ fn the_store_of_each_release_opens() {
     for (commit, machines) in RELEASES {
         let samples = Samples::of(commit);
         assert_knows_its_cluster(samples.open(&samples.state()), machines);
+    }
+}
+
+#[test]
+fn the_cluster_of_each_release_can_be_restored() {
+    for (commit, _) in RELEASES {
+        let samples = Samples::of(commit);
+        let mut core = samples.open(&samples.state());
+        let by = OperatorId { key: samples.recovery_key().public().fingerprint() };
+        let now = Now { mono_ms: SILENCE_MS, ..NOW };
+        core.request(now, by, &Request::Restore(&order("mini-pc-1", "v1.36.3+k3s1"))).unwrap();
+        assert_eq!(core.sources().status(now).unwrap().cluster.state, "none");
     }
 }
 

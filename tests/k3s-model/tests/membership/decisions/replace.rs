@@ -140,7 +140,8 @@ fn what_takes_a_server_away_is_held_back_while_the_others_need_it() {
         let mut controller = Controller::new(scene.record.clone(), commands.into());
         for (node, latest) in &scene.reports {
             let (latest, facts) = (Some(latest.clone()), None);
-            let unsaved = controller.handle(&moment, Event::Report { node, results: &[], latest, facts });
+            let unsaved = controller
+                .handle(&moment, Event::Report { node, results: &[], latest, facts, reaches_server: false });
             unsaved.saved(&mut controller);
         }
         [1, 3].map(|n| controller.answer(&moment, &name(n)).commands)

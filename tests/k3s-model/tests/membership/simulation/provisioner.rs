@@ -169,7 +169,13 @@ impl Provisioner {
         let facts = is_server.then(|| self.facts(random));
         self.happens(
             now,
-            Event::Report { node, results, latest: Some(Arc::new(latest)), facts: facts.as_ref() },
+            Event::Report {
+                node,
+                results,
+                latest: Some(Arc::new(latest)),
+                facts: facts.as_ref(),
+                reaches_server: false,
+            },
         );
         if self.bug == ProvisionerBug::ReleasesEarly
             && self.store.record.change.as_ref().is_some_and(|change| is_listed(&change.work))

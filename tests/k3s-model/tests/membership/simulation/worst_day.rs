@@ -8,6 +8,7 @@ use k3s_model::ids::ClusterId;
 use k3s_model::world::Server as Machine;
 use muster::api::recovery::RestoreOrder;
 use muster::cluster::controller::Request;
+use muster::cluster::life::SILENCE_MS;
 use muster_agent::node::k3s::gate::restore::{is_old, retired};
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::{Digest, Number};
@@ -130,7 +131,7 @@ impl WorstDay {
             (random.below(SERVERS as u64) as usize, FromSnapshot { digest: Digest([0; 32]), bytes, keys });
         let order =
             RestoreOrder { first: nodes[first].server.name.clone(), k3s: provisioner.wanted().into(), from };
-        let (before, end) = (self.last_restore(), self.history.now + 60_000);
+        let (before, end) = (self.last_restore(), self.history.now + SILENCE_MS + 60_000);
         while self.last_restore() == before {
             assert!(self.history.now < end, "the order is refused");
             self.step(false)?;

@@ -1,0 +1,106 @@
+//! Tests when the cluster may be restored from a snapshot or given up, through the whole core.
+
+use super::cluster::Servers;
+use super::sim::{Sim, World};
+use crate::api::recovery::RestoreOrder;
+use crate::cluster::controller::Request;
+use crate::cluster::life::SILENCE_MS;
+use crate::config::checked::Os;
+use muster_protocol::ids::Digest;
+use muster_protocol::snapshot::FromSnapshot;
+use muster_protocol::wire;
+
+const K3S: &str = "v1.36.3+k3s1";
+
+pub(super) fn order(first: &str, k3s: &str) -> RestoreOrder {
+    let keys = wire::decode(&[[1].as_slice(), &[0; 54]].concat()).unwrap();
+    let from = FromSnapshot { digest: Digest([5; 32]), bytes: 9, keys };
+    RestoreOrder { first: first.parse().unwrap(), k3s: k3s.into(), from }
+}
+
+impl World {
+    fn ask(&mut self, request: &Request<'_>) -> Result<(), String> {
+        let (now, person) = (self.now, self.person());
+        self.core.request(now, person, request).map(drop).map_err(|why| why.to_string())
+    }
+
+    /// Orders a restore from a snapshot that this k3s has taken.
+    fn restore(&mut self, k3s: &str) -> Result<(), String> {
+        self.ask(&Request::Restore(&order("s1", k3s)))
+    }
+
+    fn worker_reports(&mut self, worker: &Sim, reaches_api: bool) {
+        let mut request = worker.request("w", self.now.mono_ms);
+        request.status.evidence.balancer = Some(reaches_api);
+        self.sync(worker, &request);
+    }
+}
+
+/// The world of a cluster whose only server is s1.
+fn single() -> World {
+    let mut world = Servers::new().world;
+    world.core.cx.config.machines.drain(1..3);
+    world
+}
+
+#[test]
+fn a_restore_waits_for_two_minutes_of_silence_and_says_when_each_server_was_heard() {
+    let mut world = Servers::new().world;
+    world.pass(20_000);
+    let told = world.restore(K3S).unwrap_err();
+    assert!(told.contains("`s1` was last heard 20 s ago") && told.contains("in 100 seconds"), "{told}");
+    world.pass(99_999);
+    assert!(world.restore(K3S).is_err());
+    world.pass(1);
+    assert_eq!(world.restore(K3S), Ok(()));
+}
+
+#[test]
+fn a_provisioner_that_has_just_started_waits_as_long() {
+    let mut world = Servers::new().world.restart();
+    world.now.mono_ms = 20_000;
+    let told = world.restore(K3S).unwrap_err();
+    assert!(told.contains("`s3` was not heard since the provisioner started 20 s ago"), "{told}");
+    world.now.mono_ms = SILENCE_MS;
+    assert_eq!(world.restore(K3S), Ok(()));
+}
+
+#[test]
+fn a_restore_is_refused_while_a_worker_reaches_the_api() {
+    let mut world = Servers::new().world;
+    let worker = world.installed(4);
+    world.pass(600_000);
+    world.worker_reports(&worker, true);
+    assert!(world.restore(K3S).unwrap_err().contains("`w` has reached k3s on a server"));
+    world.pass(20_000);
+    world.worker_reports(&worker, false);
+    assert!(world.restore(K3S).unwrap_err().contains("`w` last reached a server 20 s ago"));
+    world.pass(100_000);
+    world.worker_reports(&worker, false);
+    assert_eq!(world.restore(K3S), Ok(()));
+}
+
+#[test]
+fn a_server_that_boots_its_old_disk_is_alive_and_one_with_an_empty_disk_needs_no_waiting() {
+    let mut world = Servers::new().world;
+    let (empty, mut old) = (Sim::new(1, 1), Sim::new(1, 1));
+    old.install(&world.trust, Default::default());
+    world.pass(600_000);
+    world.hello(&old);
+    assert!(world.restore(K3S).unwrap_err().contains("`s1` was last heard 0 s ago"));
+    world.core.cx.config.machines[0].os = Os::Keep;
+    world.hello(&empty);
+    assert!(world.restore(K3S).is_err(), "the boot image knows nothing of a system that is not Muster's");
+    world.core.cx.config.machines[0].os = Os::Muster;
+    world.hello(&empty);
+    assert_eq!(world.restore(K3S), Ok(()));
+}
+
+#[test]
+fn the_cluster_of_the_only_server_is_abandoned_by_the_same_rule() {
+    let (mut world, s1) = (single(), "s1".parse().unwrap());
+    world.pass(20_000);
+    assert!(world.ask(&Request::Abandon(&s1)).unwrap_err().contains("may still be alive"));
+    world.hello(&Sim::new(1, 1));
+    assert_eq!(world.ask(&Request::Abandon(&s1)), Ok(()));
+}
