@@ -3,6 +3,8 @@
 
 /// Looks for servers that the provisioner does not hear.
 mod servers;
+#[cfg(test)]
+mod tests;
 
 use super::client::Client;
 use super::confirm::{Confirm, confirmed};
@@ -12,6 +14,7 @@ use super::{Common, lan, now_unix_ms, print};
 use crate::api::recovery::RestoreOrder;
 use crate::api::routes;
 use crate::recovery::snapshot::{self, FoundSnapshot, Place};
+use crate::recovery::snapshot_copies::{Copies, Fetched};
 use crate::recovery::snapshot_watch::{NodeCopy, fault};
 use crate::store::keys::{read_offline_key, read_trust};
 use crate::store::state_dir::StateDir;
@@ -21,7 +24,6 @@ use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{ClusterId, NodeName, Role};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::roster::Roster;
-use muster_protocol::snapshot::Snapshot;
 use muster_protocol::status::SnapshotCopy;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -72,18 +74,26 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
     };
 
     let signers: Vec<_> = servers().map(|node| node.key.fingerprint()).chain(args.signed_by).collect();
+    let copies = copies(&state, trust.cluster);
     let found = match &args.from {
         Some(file) => {
             let found = FoundSnapshot::in_file(file, trust.cluster);
             signed(vec![found.with_context(|| format!("`{}` cannot be used", file.display()))?], &signers)
         }
-        None => on_the_lan(&state, trust.cluster, &addresses(&roster, &args.node), &signers)?,
+        None => {
+            let found = on_the_lan(&copies, &addresses(&roster, &args.node), &signers)?;
+            if let Some(warning) = without_a_copy(&roster, &found) {
+                print::note(&warning);
+            }
+            found
+        }
     };
-    let Some(taken) = save(&state, found) else {
+    let Some(fetched) = fetch(&copies, found) else {
         return Err(Code::NotFound.because("there is no snapshot that can be used, and nothing was changed\nhint: switch a node on; --node ADDRESS asks one node, --from FILE takes /var/lib/muster/snapshot from a node's disk"));
     };
-    let from =
-        snapshot::for_server(&snapshot::path(&state.artifacts()), trust.cluster, &recovery, &first.key);
+    is_the_newest(&fetched, args)?;
+    note_newer(&copies, &fetched);
+    let from = snapshot::for_server(&fetched.path, trust.cluster, &recovery, &first.key);
     let from = from.context("the snapshot cannot be opened")?;
     servers::check(&mut client)?;
     print::note(&format!(
@@ -95,10 +105,55 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
         first.key.fingerprint()
     ));
     confirmed(&client, &args.confirm)?;
-    let order = RestoreOrder { first: first.name.clone(), k3s: taken.k3s, from };
+    let order = RestoreOrder { first: first.name.clone(), k3s: fetched.found.snapshot.k3s.clone(), from };
     client.call(routes::RESTORE, &order)?;
+    copies
+        .save(&fetched)
+        .context("the restore is ordered, but its snapshot cannot be saved\nhint: repeat this command")?;
+    note_newer(&copies, &fetched);
     print::note("next: switch the servers on; `muster status --watch` shows how it goes on");
     Ok(())
+}
+
+/// Names the nodes that offered no usable snapshot.
+fn without_a_copy(roster: &Roster, found: &[FoundSnapshot]) -> Option<String> {
+    let has_one = |at: Ipv4Addr| found.iter().any(|found| found.place == Place::Node(at.into()));
+    let nodes = roster.nodes.iter().filter(|node| !node.address.is_some_and(has_one));
+    let mut names: Vec<&str> = nodes.map(|node| node.name.as_str()).collect();
+    names.sort_unstable();
+    (!names.is_empty()).then(|| {
+        format!(
+            "no snapshot from {}: a node that is off or does not answer may have a newer one",
+            names.join(", ")
+        )
+    })
+}
+
+/// Only an operator who names an older snapshot gets it in place of a newer one.
+fn is_the_newest(fetched: &Fetched, args: &ClusterRestoreArgs) -> Result<(), Failure> {
+    let Some(missed) = &fetched.missed else { return Ok(()) };
+    Err(Code::Failed.because(format!(
+        "the newer snapshot of {} (UTC) could not be read, so no restore was ordered\nhint: repeat this; to use the older one: muster cluster restore --recovery-key {} --from {} --signed-by {}",
+        print::date(missed.taken_at.saturating_mul(1000)),
+        args.recovery_key.display(),
+        fetched.path.display(),
+        fetched.found.signer(),
+    )))
+}
+
+fn note_newer(copies: &Copies, fetched: &Fetched) {
+    let kept = copies.saved().into_iter().chain(copies.others());
+    for newer in kept.filter(|kept| kept.snapshot.taken_at > fetched.found.snapshot.taken_at) {
+        let taken = print::date(newer.snapshot.taken_at.saturating_mul(1000));
+        print::note(&format!(
+            "the newer snapshot of {taken} (UTC) is not used; it is kept as {}",
+            newer.place
+        ));
+    }
+}
+
+pub(super) fn copies(state: &StateDir, cluster: ClusterId) -> Copies {
+    Copies { artifacts: state.artifacts(), cluster, now_unix: now_unix_ms() / 1000 }
 }
 
 fn addresses(roster: &Roster, named: &[Ipv4Addr]) -> Vec<Ipv4Addr> {
@@ -114,13 +169,12 @@ pub(super) fn everybody(nodes: &[Ipv4Addr]) -> Vec<Ipv4Addr> {
 /// The snapshots that one of `signers` has signed, and the one that was saved here before. Its signer was checked then, and
 /// may have been replaced since.
 pub(super) fn on_the_lan(
-    state: &StateDir,
-    cluster: ClusterId,
+    copies: &Copies,
     nodes: &[Ipv4Addr],
     signers: &[Fingerprint],
 ) -> anyhow::Result<Vec<FoundSnapshot>> {
-    let saved = FoundSnapshot::in_file(&snapshot::path(&state.artifacts()), cluster).ok();
-    let mut found = snapshot::ask(&everybody(nodes), cluster).context("cannot ask the nodes")?;
+    let (saved, mut found) = (copies.saved(), copies.others());
+    found.extend(snapshot::ask(&everybody(nodes), copies.cluster).context("cannot ask the nodes")?);
     let is_saved =
         |found: &FoundSnapshot| saved.as_ref().is_some_and(|saved| saved.snapshot == found.snapshot);
     let same: Vec<_> = found.extract_if(.., |found| is_saved(found)).collect();
@@ -141,23 +195,23 @@ fn signed(found: Vec<FoundSnapshot>, signers: &[Fingerprint]) -> Vec<FoundSnapsh
     signed
 }
 
-/// Saves the newest one in the state directory, and says which it is.
-pub(super) fn save(state: &StateDir, found: Vec<FoundSnapshot>) -> Option<Snapshot> {
-    let (to, now) = (snapshot::path(&state.artifacts()), now_unix_ms());
+/// Fetches the newest one into the state directory, and says which it is.
+pub(super) fn fetch(copies: &Copies, found: Vec<FoundSnapshot>) -> Option<Fetched> {
     let unusable = |found: &FoundSnapshot, why| {
         print::note(&format!("the snapshot at {} is not used: {why:#}", found.place));
     };
-    let FoundSnapshot { snapshot, place, .. } = snapshot::save_newest(found, &to, now / 1000, unusable)?;
+    let fetched = copies.fetch_newest(found, unusable)?;
+    let FoundSnapshot { snapshot, place, .. } = &fetched.found;
     let taken = snapshot.taken_at.saturating_mul(1000);
     print::note(&format!(
         "snapshot of etcd of {} (UTC), {}: {}, taken by {} with k3s {}, found at {place}",
         print::date(taken),
-        print::ago(now, taken),
+        print::ago(now_unix_ms(), taken),
         print::bytes(snapshot.bytes),
         snapshot.server,
         print::clean(&snapshot.k3s),
     ));
-    Some(snapshot)
+    Some(fetched)
 }
 
 /// Works without the provisioner. Exits with 6 if the copies are missing or old.

@@ -76,13 +76,14 @@ hint: if it is broken, move that folder away and run this again",
     let servers: Vec<_> =
         machines.iter().filter(|(name, _)| is_server(name)).filter_map(|(_, row)| row.key()).collect();
     // The node that has it may not last until the provisioner runs.
+    let copies = cluster_restore::copies(&state, trust.cluster);
     let snapshot = match args.from {
         Some(_) => None,
-        None => cluster_restore::save(
-            &state,
-            cluster_restore::on_the_lan(&state, trust.cluster, &args.node, &servers)?,
-        ),
+        None => cluster_restore::fetch(&copies, cluster_restore::on_the_lan(&copies, &args.node, &servers)?),
     };
+    if let Some(fetched) = &snapshot {
+        copies.save(fetched).context("cannot save the snapshot")?;
+    }
     let machines: Vec<MachineRow> = machines.into_iter().map(|(_, row)| row).collect();
 
     print::out(&format!("{}\n", trust.cluster))?;

@@ -10,5 +10,7 @@ pub mod renumber;
 pub mod rotation;
 /// Finds the nodes' copies of etcd's snapshot.
 pub mod snapshot;
+/// Keeps the snapshots that were fetched for a restore.
+pub mod snapshot_copies;
 /// Warns if these copies are missing or old.
 pub mod snapshot_watch;

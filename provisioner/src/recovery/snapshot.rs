@@ -1,10 +1,9 @@
-//! Finds the newest copy of etcd's snapshot on the LAN, and saves it in the state directory (`protocol/src/snapshot.rs`).
+//! Finds the copies of etcd's snapshot on the LAN, and downloads them (`protocol/src/snapshot.rs`).
 //!
 //! Anybody can answer, and anybody can encrypt for the recovery key. So only the signature of a server counts.
 
 use super::backup::find::{ask_with, get};
 use crate::store::artifacts::digest_of;
-use crate::store::partial::Partial;
 use crate::store::regular;
 use anyhow::{Context, ensure};
 use muster_protocol::ids::{ClusterId, Digest};
@@ -17,9 +16,10 @@ use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-/// So many hosts are tried for one snapshot. Known nodes come first.
-const TRIES: usize = 16;
+/// The pauses after which a chunk is asked for again. A snapshot has thousands, and one may fail on any network.
+const RETRIES: [Duration; 3] = [Duration::ZERO, Duration::from_millis(500), Duration::from_secs(2)];
 
 /// Where the provisioner keeps the snapshot for a restore.
 pub fn path(artifacts: &Path) -> PathBuf {
@@ -62,17 +62,20 @@ impl FoundSnapshot {
         Ok(Self { signed, snapshot, place: Place::File(path.into()) })
     }
 
-    /// Copies it to `to`, which is replaced only by a complete copy.
-    fn copy(&self, to: &Path) -> anyhow::Result<()> {
+    /// Writes the whole file to `to`. Fails if it is not what was signed.
+    pub(super) fn copy(&self, to: &mut impl Write) -> anyhow::Result<()> {
         let Snapshot { digest, bytes, .. } = self.snapshot;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (mut partial, mut hash) = (Partial::create(&to.with_file_name(""))?, Sha256::new());
+        let (name, mut hash) = (format!("/artifact/{digest}"), Sha256::new());
         for first in (0..bytes).step_by(CHUNK) {
             let length = usize::try_from(bytes - first).map_or(CHUNK, |left| left.min(CHUNK));
             let chunk = match &self.place {
                 Place::Node(from) => {
                     let range = format!("bytes={first}-{}", first + length as u64 - 1);
-                    runtime.block_on(get(*from, &format!("/artifact/{digest}"), Some(&range), length))?
+                    // A host that does not even send the first chunk gets less time: others may have the same copy.
+                    let pauses = if first == 0 { &RETRIES[..1] } else { &RETRIES[..] };
+                    runtime
+                        .block_on(retried(pauses, async || get(*from, &name, Some(&range), length).await))?
                 }
                 Place::File(path) => {
                     let mut chunk = vec![0; length];
@@ -82,12 +85,21 @@ impl FoundSnapshot {
             };
             ensure!(chunk.len() == length, "it is cut short");
             hash.update(&chunk);
-            partial.write_all(&chunk)?;
+            to.write_all(&chunk)?;
         }
         ensure!(Digest(hash.finalize().into()) == digest, "it is damaged");
-        partial.write_all(&self.signed.trailer())?;
-        Ok(partial.persist(to)?)
+        Ok(to.write_all(&self.signed.trailer())?)
     }
+}
+
+async fn retried<T>(pauses: &[Duration], mut attempt: impl AsyncFnMut() -> io::Result<T>) -> io::Result<T> {
+    for pause in pauses {
+        match attempt().await {
+            Ok(done) => return Ok(done),
+            Err(_) => tokio::time::sleep(*pause).await,
+        }
+    }
+    attempt().await
 }
 
 fn open(path: &Path) -> io::Result<File> {
@@ -108,20 +120,7 @@ pub fn ask(addresses: &[Ipv4Addr], cluster: ClusterId) -> io::Result<Vec<FoundSn
     Ok(found.collect())
 }
 
-/// Saves the newest of these that is complete as `to`. `unusable` gets the reason for each one that was tried in vain.
-pub fn save_newest(
-    mut found: Vec<FoundSnapshot>,
-    to: &Path,
-    now_unix: u64,
-    mut unusable: impl FnMut(&FoundSnapshot, anyhow::Error),
-) -> Option<FoundSnapshot> {
-    found.sort_by_key(|found| std::cmp::Reverse((found.snapshot.rank(now_unix), found.snapshot.digest)));
-    let places =
-        found.chunk_by(|one, other| one.signed == other.signed).flat_map(|same| same.iter().take(TRIES));
-    places.into_iter().find(|found| found.copy(to).map_err(|why| unusable(found, why)).is_ok()).cloned()
-}
-
-/// Opens the keys of the saved snapshot with the recovery key, and encrypts them for the server that starts from it.
+/// Opens the keys of the snapshot with the recovery key, and encrypts them for the server that starts from it.
 pub fn for_server(
     path: &Path,
     cluster: ClusterId,
@@ -138,21 +137,21 @@ pub fn for_server(
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use muster_protocol::etcd::ClusterIdentity;
     use muster_protocol::ids::Number;
     use muster_protocol::snapshot::framed;
 
-    const CLUSTER: ClusterId = ClusterId([9; 16]);
-    const NOW: u64 = 1_800_000_000;
+    pub(crate) const CLUSTER: ClusterId = ClusterId([9; 16]);
+    pub(crate) const NOW: u64 = 1_800_000_000;
 
     fn key(seed: u8) -> SecretKey {
         SecretKey::from_seed([seed; 32])
     }
 
     /// Its server token says when it was taken.
-    fn write(folder: &Path, taken_at: u64, restored: u64) -> FoundSnapshot {
+    pub(crate) fn write(folder: &Path, taken_at: u64, restored: u64) -> FoundSnapshot {
         let rng = &mut rand_core::UnwrapErr(getrandom::SysRng);
         let keys = SnapshotKeys::new(&taken_at.to_string(), "", rng);
         let mut body =
@@ -174,21 +173,20 @@ mod tests {
         FoundSnapshot::in_file(&path, CLUSTER).unwrap()
     }
 
-    #[test]
-    fn of_copies_of_different_age_the_newest_complete_one_of_the_newest_cluster_is_taken() {
-        let folder = tempfile::tempdir().unwrap();
-        let (folder, to) = (folder.path(), &path(folder.path()));
-        let copies = [(NOW - 90, 5), (NOW, 0), (NOW - 30, 5), (NOW - 60, 5)];
-        let copies = copies.map(|(taken_at, restored)| write(folder, taken_at, restored));
-        let damaged = OpenOptions::new().write(true).open(folder.join((NOW - 30).to_string())).unwrap();
-        damaged.write_all_at(b"x", CHUNK as u64).unwrap();
-        let mut told = Vec::new();
-        let saved = save_newest(copies.into(), to, NOW, |found, why| {
-            told.push((found.snapshot.taken_at, why.to_string()))
-        });
-        assert_eq!(saved.unwrap().snapshot.taken_at, NOW - 60);
-        assert_eq!(told, [(NOW - 30, "it is damaged".into())]);
+    #[tokio::test]
+    async fn a_chunk_that_fails_is_asked_for_again_but_not_for_ever() {
+        for (failures, is_ok) in [(3, true), (4, false)] {
+            let mut answers = (0..failures).map(|_| Err(io::Error::other("the node is too slow")));
+            let chunk = retried(&[Duration::ZERO; RETRIES.len()], async || answers.next().unwrap_or(Ok(())));
+            assert_eq!(chunk.await.is_ok(), is_ok);
+        }
+    }
 
+    #[test]
+    fn only_the_recovery_key_opens_a_snapshot_for_a_server() {
+        let folder = tempfile::tempdir().unwrap();
+        write(folder.path(), NOW - 60, 0);
+        let to = &folder.path().join((NOW - 60).to_string());
         assert!(for_server(to, CLUSTER, &key(8), &key(2).public()).is_err(), "another recovery key");
         let from = for_server(to, CLUSTER, &key(7), &key(2).public()).unwrap();
         assert_eq!(

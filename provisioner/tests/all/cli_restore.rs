@@ -132,7 +132,20 @@ fn the_state_of_the_first_release_goes_through_a_restore() {
     write_snapshot(&home, &trust, &key_of("mini-pc-4"));
     let (is_done, said) = restore(&from);
     assert!(!is_done && said.contains("that is no server's key"), "{said}");
+    // `muster restore` has saved a newer one, and the node that had it is gone.
+    let saved = muster::recovery::snapshot::path(&home.state().artifacts());
+    write_snapshot(
+        &home,
+        &Trust { build_epoch: trust.build_epoch + 60, ..trust.clone() },
+        &key_of("mini-pc-1"),
+    );
+    let newer = std::fs::read(home.path("snapshot")).unwrap();
+    std::fs::create_dir_all(home.state().artifacts()).unwrap();
+    std::fs::write(&saved, &newer).unwrap();
     write_snapshot(&home, &trust, &key_of("mini-pc-1"));
+    let (_, said) = restore(&from[..2]);
+    assert!(said.contains("not confirmed") && said.contains("the newer snapshot of"), "{said}");
+    assert!(std::fs::read(&saved).unwrap() == newer, "the answer was no, and the newer snapshot is gone");
     // The core's tests go on from here, without waiting for two minutes.
     let (is_done, said) = restore(&from);
     assert!(is_done || said.contains("was not heard since the provisioner started"), "{said}");

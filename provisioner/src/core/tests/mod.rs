@@ -30,9 +30,9 @@ mod registries;
 mod released;
 /// Nodes are replaced, removed and restarted.
 mod replace;
-/// What the status says about etcd's snapshot.
-mod snapshots;
 /// The cluster is restored from a snapshot.
 mod restore;
+/// What the status says about etcd's snapshot.
+mod snapshots;
 /// Nodes get a new system.
 mod systems;
