@@ -13,6 +13,7 @@ use super::exit::{Code, Failure};
 use super::{Common, lan, now_unix_ms, print};
 use crate::api::recovery::RestoreOrder;
 use crate::api::routes;
+use crate::cluster::versions;
 use crate::recovery::snapshot::{self, FoundSnapshot, Place};
 use crate::recovery::snapshot_copies::{Copies, Fetched};
 use crate::recovery::snapshot_watch::{NodeCopy, fault};
@@ -95,7 +96,11 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
     note_newer(&copies, &fetched);
     let from = snapshot::for_server(&fetched.path, trust.cluster, &recovery, &first.key);
     let from = from.context("the snapshot cannot be opened")?;
-    servers::check(&mut client)?;
+    let status = client.get(routes::STATUS)?;
+    servers::check(status.machines)?;
+    if let Some(warning) = other_k3s(&fetched.found.snapshot.k3s, &status.cluster.k3s) {
+        print::note(&warning);
+    }
     print::note(&format!(
         "the cluster is made again from this snapshot, and what was written after it is lost:
   1. servers with an empty disk are installed; those with old data move it aside
@@ -139,6 +144,13 @@ fn is_the_newest(fetched: &Fetched, args: &ClusterRestoreArgs) -> Result<(), Fai
         fetched.path.display(),
         fetched.found.signer(),
     )))
+}
+
+fn other_k3s(has: &str, wanted: &str) -> Option<String> {
+    versions::gap(has, wanted)?;
+    Some(format!(
+        "k3s {wanted} of cluster.toml cannot start from this snapshot, so the servers get k3s {has}; the workers keep theirs, and may not work until the versions match\nhint: after this command, run muster fetch --k3s {has}; when the servers are ready, muster status names the next version to apply"
+    ))
 }
 
 fn note_newer(copies: &Copies, fetched: &Fetched) {

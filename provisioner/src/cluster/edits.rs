@@ -1,6 +1,7 @@
 //! What a new `cluster.toml` would change. `muster apply --plan` shows it, and `muster apply` does it.
 
 use super::labels::taint_key;
+use super::reasons::Refusal;
 use super::versions;
 use crate::api::apply::{Edit, When};
 use crate::config::checked::{
@@ -58,6 +59,10 @@ pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versi
         let may_follow = |has: &str, wanted: &str| versions::may_follow(has, wanted).is_ok();
         let (before, now) = (&old.k3s.version, &new.k3s.version);
         if let Err(why) = versions::may_follow(&has.k3s, now) {
+            if matches!(why, Refusal::Downgrade(..)) && versions::may_stay_ahead(&has.k3s, before, installed)
+            {
+                continue;
+            }
             // The version between was applied, but a machine that is off does not have it.
             let is_behind = may_follow(&has.k3s, before) && may_follow(before, now);
             found.push(match is_behind {

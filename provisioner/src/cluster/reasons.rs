@@ -148,6 +148,10 @@ reasons! {
         // After all servers were lost.
         RestoreBegins(first: NodeName) => "{first} is to start from the snapshot first";
         RestoreOtherKey => "the snapshot's keys are encrypted for the key that it had before" => "run muster cluster restore again";
+        K3sBehind(has: String, wanted: String, between: String) => "it has k3s {has}, and an upgrade to {wanted} would skip {between}"
+            => "set `version` in [k3s] of cluster.toml to a release of {between}, then muster fetch and muster apply";
+        K3sAhead(has: String, wanted: String) => "it keeps k3s {has}, which is newer than {wanted} of cluster.toml"
+            => "raise `version` in [k3s] by one minor version at a time, each time with muster fetch and muster apply";
         OldNodes => "the Nodes of the lost servers are deleted";
     }
 }
@@ -229,8 +233,6 @@ reasons! {
         SeesQuorum(node: NodeName, at: Ipv4Addr) => "`{node}` sees a quorum at {at}, so the cluster is not lost" => "muster cluster status";
         HasNewerData(node: NodeName) => "`{node}` runs and has a database, which is newer than any snapshot"
             => "muster-agent recover on {node} goes on with it; if it is damaged, switch {node} off, and repeat this after two minutes";
-        SnapshotVersion(has: String, wanted: String) => "the snapshot is from k3s {has}, and k3s {wanted} cannot start from it"
-            => "set `version` in [k3s] of cluster.toml to {has}, then run muster fetch and muster apply";
 
         // `muster apply`.
         OtherImage => "somebody registered another node image in the meantime" => "muster apply --system shows the new plan";

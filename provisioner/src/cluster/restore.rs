@@ -9,7 +9,6 @@ use super::evidence::{ClusterView, LastReport, agreed};
 use super::reasons::{Refusal, Wait};
 use super::record::{Cluster, Record, Restore};
 use super::repair::{SILENT_MS, declared};
-use super::versions::may_follow;
 use crate::api::recovery::RestoreOrder;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::grant::Action;
@@ -35,19 +34,15 @@ impl Record {
     }
 }
 
-/// The record after the order. `wanted` is the k3s of `cluster.toml`. It may be given again, for example if the first server
-/// fails: then everything from the earlier one is old, too.
+/// The record after the order. It may be given again, for example if the first server fails: then everything from the
+/// earlier one is old, too.
 pub fn ordered(
     record: &Record,
     view: &ClusterView<'_>,
     order: &RestoreOrder,
-    wanted: &str,
     fence: Number,
 ) -> Result<Record, Refusal> {
     declared(view, &order.first)?;
-    if matches!(may_follow(&order.k3s, wanted), Err(Refusal::Downgrade(..) | Refusal::SkipsMinor(..))) {
-        return Err(Refusal::SnapshotVersion(order.k3s.clone(), wanted.into()));
-    }
     for server in view.declared {
         let (name, last) = (|| server.name.clone(), view.reports.get(&server.name));
         match last.filter(|last| view.now_ms.saturating_sub(last.at_ms) <= SILENT_MS) {

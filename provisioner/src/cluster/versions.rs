@@ -2,7 +2,7 @@
 
 use super::change::upgrade::Outdated;
 use super::phases::UpgradePhase;
-use super::reasons::Refusal;
+use super::reasons::{Refusal, Wait};
 use super::record::Record;
 use crate::config::checked::{Config, MachineConfig};
 use muster_protocol::ids::NodeName;
@@ -38,7 +38,7 @@ pub fn outdated(
         }
         // Exactly what its manifest will say: the node reports when it has that.
         let to = wanted(config, machine);
-        if !runs(has, &to) {
+        if !runs(has, &to) && gap(&has.k3s, &to.k3s).is_none() {
             outdated.push(Outdated { node: machine.name.clone(), role: machine.role, to, force });
         }
     }
@@ -88,6 +88,31 @@ pub fn may_follow(has: &str, wanted: &str) -> Result<(), Refusal> {
         return Err(Refusal::SkipsMinor(has.into(), wanted.into(), between));
     }
     Ok(())
+}
+
+/// Why k3s cannot go from one version to the other in one upgrade. Only a restore leaves a node like that.
+pub fn gap(has: &str, wanted: &str) -> Option<Wait> {
+    match may_follow(has, wanted) {
+        Err(Refusal::Downgrade(has, wanted)) => Some(Wait::K3sAhead(has, wanted)),
+        Err(Refusal::SkipsMinor(has, wanted, between)) => Some(Wait::K3sBehind(has, wanted, between)),
+        Ok(()) | Err(_) => None,
+    }
+}
+
+/// What servers get in a restore: the wanted k3s if it can start from the snapshot, or else the one that took it.
+pub fn of_restore(wanted: Versions, snapshot_k3s: &str) -> Versions {
+    match gap(snapshot_k3s, &wanted.k3s) {
+        Some(_) => Versions { k3s: snapshot_k3s.into(), ..wanted },
+        None => wanted,
+    }
+}
+
+/// Whether a node with `has` may keep it while the declared version changes from `before` to an older one than its own.
+/// After a restore, `cluster.toml` must lead the nodes that are behind through each minor version.
+pub fn may_stay_ahead(has: &str, before: &str, installed: &BTreeMap<NodeName, Versions>) -> bool {
+    let is_behind = |has: &str| matches!(gap(has, before), Some(Wait::K3sBehind(..)));
+    let is_ahead = matches!(gap(has, before), Some(Wait::K3sAhead(..)));
+    is_ahead || !is_behind(has) && installed.values().any(|other| is_behind(&other.k3s))
 }
 
 /// What a node that is installed now gets: never a newer k3s than any server has, so that an upgrade reaches it in its turn.

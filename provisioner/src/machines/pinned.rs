@@ -2,11 +2,11 @@
 
 use super::known::{machine_row, update};
 use crate::cluster::record::Record;
-use crate::cluster::versions::{of_new_node, wanted};
+use crate::cluster::versions::{of_new_node, of_restore, wanted};
 use crate::config::checked::{Config, MachineConfig};
 use crate::store::rows::{COUNTERS, MachineRow};
 use crate::store::{Read, StoreError, Tx};
-use muster_protocol::ids::NodeName;
+use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::manifest::Versions;
 use std::collections::BTreeMap;
 
@@ -39,6 +39,11 @@ pub fn of_install(
     config: &Config,
     machine: &MachineConfig,
 ) -> Result<Versions, StoreError> {
+    if machine.role == Role::Server
+        && let Some(order) = view.decoded::<Record>("membership")?.as_ref().and_then(Record::restore_order)
+    {
+        return Ok(of_restore(wanted(config, machine), &order.k3s));
+    }
     let mut installed = installed(view, config)?;
     let others = config.servers().filter(|server| server.name != machine.name);
     Ok(of_new_node(wanted(config, machine), others.filter_map(|server| installed.remove(&server.name))))

@@ -1,8 +1,6 @@
 //! Looks for servers that run although the provisioner does not hear them, for example behind a firewall.
 
-use crate::api::routes;
 use crate::api::status::{MachinePart, MachineState};
-use crate::cli::client::Client;
 use crate::cli::exit::{Code, Failure};
 use crate::cli::{now_unix_ms, print};
 use crate::recovery::backup::find;
@@ -12,9 +10,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// Says when each server was last heard, and refuses if one of them is hidden. The provisioner itself judges those that it
 /// hears.
-pub(super) fn check(client: &mut Client) -> Result<(), Failure> {
-    let mut servers = client.get(routes::STATUS)?.machines;
-    servers.retain(|machine| machine.role == Some(Role::Server.into()));
+pub(super) fn check(machines: Vec<MachinePart>) -> Result<(), Failure> {
+    let servers =
+        Vec::from_iter(machines.into_iter().filter(|machine| machine.role == Some(Role::Server.into())));
     let addresses: Vec<Ipv4Addr> = servers.iter().filter_map(address).collect();
     // Nodes of every release answer this question, also to an operator whose key they do not know yet.
     let answers: Vec<IpAddr> = find::ask(&addresses).context("cannot ask the servers")?.into_keys().collect();

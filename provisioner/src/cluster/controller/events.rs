@@ -214,6 +214,11 @@ impl Unsaved {
         let (switched, outdated) =
             versions::outdated(moment.config, &state.record, &facts.versions, facts.force);
         self.to_save.versions = switched;
+        for (node, has) in &facts.versions {
+            if let Some(why) = versions::gap(&has.k3s, &moment.config.k3s.version) {
+                decision.waiting.entry(node.clone()).or_insert(why);
+            }
+        }
         let at_once = moment.config.k3s.workers_at_once;
         upgrade::begin(&mut record, &view, &state.workers, &outdated, at_once, &mut numbers, &mut decision);
         system::tidy(&mut record, &view, &state.workers, |node| moment.config.machine(node).is_some());

@@ -265,17 +265,15 @@ impl Unsaved {
         order: &RestoreOrder,
     ) -> Result<(), Refusal> {
         let (config, fence) = (moment.config, self.number());
-        let record = before.with_view(moment, |view| {
-            restore::ordered(&before.record, view, order, &config.k3s.version, fence)
-        })?;
+        let record = before.with_view(moment, |view| restore::ordered(&before.record, view, order, fence))?;
         before.with_view(moment, |view| before.life.may_give_up(view))?;
         // What the old servers were told, and what they have said, no longer counts.
         self.end_commands(|row| config.servers().any(|server| server.name == row.node));
         self.next.servers.clear();
         self.next.quorum = Default::default();
         // Also in the middle of an upgrade: the snapshot may be from a server that had the new version.
-        let wanted = config.servers().map(|server| (server.name.clone(), versions::wanted(config, server)));
-        self.to_save.versions.extend(wanted);
+        let gets = |server| versions::of_restore(versions::wanted(config, server), &order.k3s);
+        self.to_save.versions.extend(config.servers().map(|server| (server.name.clone(), gets(server))));
         self.by_hand(record, format!("the cluster is to be restored from a snapshot (fence {fence})"));
         Ok(())
     }

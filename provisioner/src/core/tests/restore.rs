@@ -1,11 +1,14 @@
 //! Tests when the cluster may be restored from a snapshot or given up, through the whole core.
 
 use super::cluster::Servers;
-use super::sim::{Sim, World};
+use super::sim::{Sim, TOML, World};
+use crate::api::artifacts::ArtifactKind;
 use crate::api::recovery::RestoreOrder;
 use crate::cluster::controller::Request;
 use crate::cluster::life::SILENCE_MS;
+use crate::cluster::versions::outdated;
 use crate::config::checked::Os;
+use crate::machines::{known, pinned};
 use muster_protocol::ids::Digest;
 use muster_protocol::snapshot::FromSnapshot;
 use muster_protocol::wire;
@@ -103,4 +106,66 @@ fn the_cluster_of_the_only_server_is_abandoned_by_the_same_rule() {
     assert!(world.ask(&Request::Abandon(&s1)).unwrap_err().contains("may still be alive"));
     world.hello(&Sim::new(1, 1));
     assert_eq!(world.ask(&Request::Abandon(&s1)), Ok(()));
+}
+
+/// The k3s that each installed machine is told to run.
+fn versions(world: &World) -> Vec<String> {
+    let installed = pinned::installed(&world.core.cx.store.view().unwrap(), &world.core.cx.config).unwrap();
+    installed.into_values().map(|has| has.k3s).collect()
+}
+
+/// Ends all upgrades that are due. Returns how many there were.
+fn upgrade(world: &World) -> usize {
+    let cx = &world.core.cx;
+    let installed = pinned::installed(&cx.store.view().unwrap(), &cx.config).unwrap();
+    let due = outdated(&cx.config, &Default::default(), &installed, false).1;
+    for node in &due {
+        cx.store
+            .write(|tx| known::update(tx, &node.node, |row| row.versions = Some(node.to.clone())))
+            .unwrap();
+    }
+    due.len()
+}
+
+#[test]
+fn after_a_restore_from_a_distant_k3s_the_hints_lead_all_nodes_to_one_version() {
+    const V34: &str = "v1.34.1+k3s1";
+    const V38: &str = "v1.38.1+k3s1";
+    for (snapshot, hint, steps) in [
+        (V34, "to a release of v1.35", ["v1.35.1+k3s1", K3S]),
+        (V38, "by one minor version at a time", ["v1.37.1+k3s1", V38]),
+    ] {
+        let mut world = Servers::new().world;
+        world.installed(4);
+        world.pass(600_000);
+        assert_eq!(world.restore(snapshot), Ok(()));
+        assert_eq!(versions(&world), [snapshot, snapshot, snapshot, K3S]);
+        assert_eq!(upgrade(&world), 0, "k3s never skips a minor version and never goes back");
+        world.core.tick(world.now).unwrap();
+        let told = world.core.cluster.waiting()[&"s1".parse().unwrap()].to_string();
+        assert!(told.contains(hint), "{told}");
+        let below_all = world.apply(&TOML.replace(K3S, "v1.33.1+k3s1"), true).unwrap_err().to_string();
+        assert!(below_all.contains("cannot go back"), "{below_all}");
+        world.register(ArtifactKind::K3s, snapshot);
+        for step in steps {
+            world.register(ArtifactKind::K3s, step);
+            world.apply(&TOML.replace(K3S, step), false).unwrap();
+            upgrade(&world);
+        }
+        assert_eq!(versions(&world), [steps[1]; 4]);
+        let back = world.apply(&TOML.replace(K3S, steps[0]), true).unwrap_err().to_string();
+        assert!(back.contains("cannot go back"), "{back}");
+    }
+}
+
+#[test]
+fn the_only_server_is_installed_with_a_k3s_that_can_start_from_the_snapshot() {
+    for (snapshot, gets) in [("v1.34.1+k3s1", "v1.34.1+k3s1"), ("v1.35.1+k3s1", K3S)] {
+        let mut world = single();
+        world.pass(600_000);
+        world.restore(snapshot).unwrap();
+        let cx = &world.core.cx;
+        let versions = pinned::of_install(&cx.store.view().unwrap(), &cx.config, &cx.config.machines[0]);
+        assert_eq!(versions.unwrap().k3s, gets);
+    }
 }

@@ -26,33 +26,29 @@ fn order() -> RestoreOrder {
 }
 
 impl Scene {
-    fn restore(&self, k3s: &str) -> Result<Record, Refusal> {
-        self.seen(3, |view| ordered(&self.record, view, &order(), k3s, FENCE))
+    fn restore(&self) -> Result<Record, Refusal> {
+        self.seen(3, |view| ordered(&self.record, view, &order(), FENCE))
     }
 }
 
 #[test]
 fn a_restore_is_refused_while_a_server_has_or_sees_newer_data() {
     let mut scene = Scene::new();
-    assert_eq!(scene.restore(K3S), Err(Refusal::StillRuns(name(1))));
+    assert_eq!(scene.restore(), Err(Refusal::StillRuns(name(1))));
     scene.latest(1).at_ms = NOW_MS - 16_000;
     scene.report(2).own = None;
-    assert_eq!(scene.restore(K3S), Err(Refusal::HasNewerData(name(2))));
+    assert_eq!(scene.restore(), Err(Refusal::HasNewerData(name(2))));
     scene.latest(2).at_ms = NOW_MS - 16_000;
     scene.report(3).outside = vec![outside(1, IDENTITY.ca, &[member(1)])];
-    assert_eq!(scene.restore(K3S), Err(Refusal::SeesQuorum(name(3), address(1))));
+    assert_eq!(scene.restore(), Err(Refusal::SeesQuorum(name(3), address(1))));
     scene.report(3).outside.clear();
-    assert_eq!(scene.restore(K3S).unwrap().cluster, Cluster::None);
-    assert!(scene.restore("v1.37.0+k3s1").is_ok());
-    for k3s in ["v1.35.9+k3s1", "v1.38.0+k3s1"] {
-        assert_eq!(scene.restore(k3s), Err(Refusal::SnapshotVersion(K3S.into(), k3s.into())));
-    }
+    assert_eq!(scene.restore().unwrap().cluster, Cluster::None);
 }
 
 #[test]
 fn only_the_chosen_server_starts_and_only_from_the_snapshot() {
     let mut scene = Scene::blank();
-    scene.record = scene.restore(K3S).unwrap();
+    scene.record = scene.restore().unwrap();
     scene.latest(2).key = Fingerprint([9; 10]);
     assert_eq!(scene.decide().waiting[&name(2)], Wait::RestoreOtherKey);
     scene.latest(2).key = order().from.keys.to;
