@@ -63,7 +63,7 @@ impl Core {
                 && let Some(live) = step.observed.live_mut(&cx.config, step.tx, now, requester, name)?
             {
                 live.restarts = matches!(answer, Answer::Boot);
-                live.note_hello(requester, now, hello.uptime_ms, wait);
+                live.note_hello(requester, now, hello, wait);
             }
             Ok(answer)
         })

@@ -246,7 +246,7 @@ impl Sources<'_> {
         part.last_seen_unix_ms = Some(live.heard_unix_ms);
         part.key = part.key.take().or(Some(live.key.to_string()));
         let told = live.hello.as_ref().and_then(|hello| hello.wait.as_ref());
-        match &live.status {
+        match live.status.as_ref().filter(|_| !live.has_rebooted) {
             Some(status) => {
                 part.add_status(status, now.unix_ms);
                 // The hello is older than a status of the installed system.

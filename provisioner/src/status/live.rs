@@ -1,7 +1,7 @@
 //! What is kept in memory about each machine: its last status, and when its kernel started.
 
 use crate::context::{Now, Requester};
-use muster_protocol::hello::Wait;
+use muster_protocol::hello::{Hello, Wait};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::status::Status;
 
@@ -15,6 +15,8 @@ pub struct LiveStatus {
     pub heard_unix_ms: u64,
     pub hello: Option<HelloSeen>,
     pub status: Option<Status>,
+    /// A hello of the boot image came after the status of its installed system, so that system no longer runs.
+    pub has_rebooted: bool,
     /// When the kernel of the status's boot started, by our clock; the earliest estimate is the best one, because
     /// every delay on the way makes it later.
     pub kernel_unix_ms: u64,
@@ -42,6 +44,7 @@ impl LiveStatus {
             heard_unix_ms: now.unix_ms,
             hello: None,
             status: None,
+            has_rebooted: false,
             kernel_unix_ms: 0,
             restarts: false,
             newer_agent: false,
@@ -60,9 +63,11 @@ impl LiveStatus {
         self.newer_agent = true;
     }
 
-    pub fn note_hello(&mut self, requester: &Requester, now: Now, uptime_ms: u64, wait: Option<Wait>) {
+    pub fn note_hello(&mut self, requester: &Requester, now: Now, hello: &Hello, wait: Option<Wait>) {
         self.heard(requester, now);
-        let kernel_unix_ms = now.unix_ms.saturating_sub(uptime_ms);
+        // The running service of an adopted machine says hello, too.
+        self.has_rebooted = !hello.adopted && self.status.as_ref().is_some_and(Status::is_of_a_node);
+        let kernel_unix_ms = now.unix_ms.saturating_sub(hello.uptime_ms);
         let let_go = wait.is_none().then_some(now.unix_ms);
         match &mut self.hello {
             // The same boot, give or take what the network adds.
@@ -95,6 +100,7 @@ impl LiveStatus {
         let known = before.is_some_and(|(boot, _)| boot == status.boot).then_some(self.kernel_unix_ms);
         self.kernel_unix_ms = known.map_or(kernel, |known| known.min(kernel));
         self.restarts &= !status.is_of_a_node();
+        self.has_rebooted = false;
         self.status = Some(status.clone());
         true
     }

@@ -11,6 +11,7 @@ use crate::config::checked::Os;
 use crate::machines::{known, pinned};
 use muster_protocol::ids::Digest;
 use muster_protocol::snapshot::FromSnapshot;
+use muster_protocol::status::State;
 use muster_protocol::wire;
 
 const K3S: &str = "v1.36.3+k3s1";
@@ -168,4 +169,23 @@ fn the_only_server_is_installed_with_a_k3s_that_can_start_from_the_snapshot() {
         let versions = pinned::of_install(&cx.store.view().unwrap(), &cx.config, &cx.config.machines[0]);
         assert_eq!(versions.unwrap().k3s, gets);
     }
+}
+
+#[test]
+fn a_wiped_server_is_not_shown_with_the_state_of_its_old_system() {
+    let mut world = World::ready();
+    let server = world.installed(1);
+    let state = |world: &World| world.core.sources().status(world.now).unwrap().machines[0].state.to_string();
+    let report = |world: &mut World, sequence| {
+        let mut request = server.request("s1", sequence);
+        request.status.state = State::Ready.into();
+        world.sync(&server, &request);
+    };
+    report(&mut world, 1);
+    world.pass(600_000);
+    world.hello(&Sim::new(1, 1));
+    assert!(["netbooted", "waiting"].contains(&&*state(&world)), "{}", state(&world));
+    report(&mut world, 2);
+    world.hello(&Sim { adopted: true, ..server.clone() });
+    assert_eq!(state(&world), "ready");
 }
