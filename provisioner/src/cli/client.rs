@@ -3,7 +3,7 @@
 
 use super::Common;
 use super::credential::Credential;
-use super::exit::{Code, Failure};
+use super::exit::{Code, Failure, Unreachable};
 use crate::api::problem::{Problem, no_such_machine};
 use crate::api::route::{Download, Route};
 use crate::api::routes;
@@ -102,22 +102,7 @@ impl Client {
         limit: Duration,
     ) -> Result<Response, Failure> {
         let asked = self.http.request(method, path, "application/json", body, limit);
-        self.runtime.block_on(asked).map_err(|error| {
-            let code = match &error {
-                RequestError::TimedOut { .. } => Code::TimedOut,
-                RequestError::NotThePeer { .. } => Code::Denied,
-                RequestError::Connect { .. }
-                | RequestError::Handshake { .. }
-                | RequestError::Broken { .. }
-                | RequestError::Answer { .. } => Code::Failed,
-            };
-            let hint = "hint: is `muster serve` running there? --server ADDRESS:PORT asks another one";
-            Failure::new(
-                code,
-                anyhow::Error::new(error)
-                    .context(format!("the provisioner at {} does not answer\n{hint}", self.server)),
-            )
-        })
+        self.runtime.block_on(asked).map_err(|error| unanswered(&self.server, error))
     }
 
     /// Saves the address and the roster, for the case that this provisioner does not answer one day.
@@ -133,6 +118,20 @@ impl Client {
 
 pub(super) fn not_declared(name: impl Display) -> Failure {
     Failure::new(Code::NotFound, anyhow::anyhow!(no_such_machine(name)))
+}
+
+fn unanswered(server: &str, error: RequestError) -> Failure {
+    let code = match &error {
+        RequestError::TimedOut { .. } => Code::TimedOut,
+        RequestError::NotThePeer { .. } => Code::Denied,
+        RequestError::Connect { .. }
+        | RequestError::Handshake { .. }
+        | RequestError::Broken { .. }
+        | RequestError::Answer { .. } => Code::Failed,
+    };
+    let hint = "hint: is `muster serve` running there? --server ADDRESS:PORT asks another one";
+    let what = Unreachable(format!("the provisioner at {server} does not answer\n{hint}"));
+    Failure::new(code, anyhow::Error::new(error).context(what))
 }
 
 fn understand<T: DeserializeOwned>(response: Response) -> Result<T, Failure> {
@@ -166,9 +165,9 @@ fn resolve(server: &str) -> Result<SocketAddr, Failure> {
         format!("{server}:{}", muster_protocol::beacon::PORT)
     };
     let unresolved = || {
-        format!(
+        Unreachable(format!(
             "the name of the provisioner, `{server}`, cannot be resolved\nhint: --server ADDRESS:PORT asks it by its address"
-        )
+        ))
     };
     let mut found = with_port.to_socket_addrs().map_err(|error| match error.kind() {
         std::io::ErrorKind::InvalidInput => {
@@ -178,4 +177,25 @@ fn resolve(server: &str) -> Result<SocketAddr, Failure> {
         _ => anyhow::Error::new(error).context(unresolved()).into(),
     })?;
     Ok(found.next().with_context(unresolved)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_request_without_an_answer_is_transient() {
+        let to = SocketAddr::from(([10, 77, 0, 1], 7480));
+        let is_transient = |error| unanswered("provisioner", error).is_transient();
+        assert!(is_transient(RequestError::Connect {
+            to,
+            source: std::io::ErrorKind::ConnectionRefused.into()
+        }));
+        assert!(is_transient(RequestError::TimedOut { to, limit: LIMIT }));
+        assert!(!is_transient(RequestError::NotThePeer { to, why: "another key".into() }));
+        for status in [200, 409, 500] {
+            let failure = understand::<u8>(Response { status, body: b"{".to_vec() }).unwrap_err();
+            assert!(failure.code == Code::Failed && !failure.is_transient(), "{status}");
+        }
+    }
 }

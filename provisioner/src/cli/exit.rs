@@ -21,6 +21,11 @@ impl Code {
     }
 }
 
+/// The context of an error that means that nobody was reached.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Unreachable(pub(super) String);
+
 /// The end of a command that has failed, or that has found something.
 #[derive(Debug)]
 pub struct Failure {
@@ -38,9 +43,10 @@ impl Failure {
         Self { code: Code::Findings, error: None }
     }
 
-    /// For a request to the provisioner: it may succeed later, or somebody else may know the answer.
+    /// Whether a request got no answer, so that it may succeed later. An error that the provisioner has sent is an answer.
     pub(super) fn is_transient(&self) -> bool {
-        matches!(self.code, Code::Failed | Code::TimedOut)
+        let is_unreachable = self.error.as_ref().is_some_and(anyhow::Error::is::<Unreachable>);
+        self.code == Code::TimedOut || (self.code == Code::Failed && is_unreachable)
     }
 
     pub(super) fn into_error(self) -> anyhow::Error {

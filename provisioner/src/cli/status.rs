@@ -2,11 +2,12 @@
 
 use super::client::{self, Client};
 use super::credential::Credential;
-use super::exit::{Code, Failure};
+use super::exit::{Code, Failure, Unreachable};
 use super::{Common, Output, lan, now_unix_ms, print};
 use crate::api::activity::Activity;
 use crate::api::routes;
 use crate::api::status::{ClassFit, ClusterStatus, EtcdMemberPart, MachinePart, MachineState, StatusSource};
+use anyhow::Context;
 use clap::Args;
 use muster_protocol::class::Fit;
 use muster_protocol::status::State;
@@ -41,10 +42,14 @@ pub(super) struct Timeouts {
 pub(super) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
     let full = args.output == Output::Json;
     let mut client = None;
-    let mut ask = |timeouts: Timeouts| {
-        let provisioner = (!args.lan).then(|| from_provisioner(common, &mut client, &timeouts));
-        or_from_lan(common, provisioner, full, &timeouts)
-    };
+    let mut ask =
+        |timeouts: Timeouts| match (!args.lan).then(|| from_provisioner(common, &mut client, &timeouts)) {
+            Some(Err(failure)) if failure.code == Code::Failed && !failure.is_transient() => {
+                let what = "the provisioner gives no status\nhint: muster status --lan asks the agents";
+                Err(Failure::from(failure.into_error().context(what)))
+            }
+            provisioner => or_from_lan(common, provisioner, full, &timeouts),
+        };
     if !args.watch {
         let status = ask(timeouts(common)?)?;
         return match args.output {
@@ -136,14 +141,22 @@ fn or_from_lan(
             credential.remember_status(&status);
             return Ok(status);
         }
-        Some(Err(failure)) if !failure.is_transient() => {
-            return Err(failure);
+        Some(Err(failure)) if !matches!(failure.code, Code::Failed | Code::TimedOut) => return Err(failure),
+        Some(Err(failure)) => {
+            // Without a roster, answers from the LAN cannot be checked.
+            let Some(roster) = credential.roster().filter(|roster| !roster.nodes.is_empty()) else {
+                return Err(failure);
+            };
+            // Commands such as `muster cluster start` must also work with a broken provisioner.
+            if !failure.is_transient() {
+                print::note(&format!("warning: the provisioner gives no status: {:#}", failure.into_error()));
+            }
+            roster
         }
-        // Without a roster, answers from the LAN cannot be checked.
-        Some(Err(failure)) => credential.roster().filter(|roster| !roster.nodes.is_empty()).ok_or(failure)?,
         None => credential.known_roster()?,
     };
-    let mut status = lan::status(&credential, &roster, full, timeouts.lan)?;
+    let mut status = lan::status(&credential, &roster, full, timeouts.lan)
+        .context(Unreachable("cannot ask the agents on the LAN".into()))?;
     if let Some(last) = credential.last_status() {
         status.complete(last);
     }
