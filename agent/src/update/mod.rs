@@ -20,4 +20,4 @@ mod fat;
 /// Restarts a trial boot whose node service does not run.
 pub mod guard;
 /// Decides whether a trial boot is confirmed or rolled back (pure).
-pub(crate) mod verdict;
+pub mod verdict;

@@ -13,7 +13,7 @@ const STEADY_MS: u64 = 10_000;
 const GRACE_MS: u64 = 60_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub enum Verdict {
     Wait,
     Confirm,
     RollBack,
@@ -21,7 +21,7 @@ pub(crate) enum Verdict {
 
 /// What the node sees of the rest of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Others {
+pub enum Others {
     /// The API answers and etcd has a quorum without this node. Also if this is the only server.
     Work,
     /// Somebody answers, but the cluster does not work without this node.
@@ -32,7 +32,7 @@ pub(crate) enum Others {
 
 /// What one round has seen.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Look {
+pub struct Look {
     pub is_ready: bool,
     /// How often k3s has restarted in this boot.
     pub restarts: u32,
@@ -41,12 +41,12 @@ pub(crate) struct Look {
 }
 
 /// Since when the node has been ready, and k3s's restarts until then.
-#[derive(Debug, Default)]
-pub(crate) struct Steady(Option<(u64, u32)>);
+#[derive(Debug, Clone, Default)]
+pub struct Steady(Option<(u64, u32)>);
 
 impl Steady {
     /// Advances the heartbeat to this round.
-    pub(crate) fn next(&mut self, heartbeat: &mut Heartbeat, look: Look, now_ms: u64) -> Verdict {
+    pub fn next(&mut self, heartbeat: &mut Heartbeat, look: Look, now_ms: u64) -> Verdict {
         // While the cluster is down, no system could become ready, and a restart could cost etcd its quorum. But a node that
         // reaches nobody helps nobody, and its new system may lack the driver of its network card.
         let time_runs = match look.others {
@@ -80,7 +80,7 @@ pub(crate) fn is_ready(manifest: &Manifest, evidence: &Evidence, node: &[u8], bo
 }
 
 /// What a server sees of the other servers. Only a member with a quorum answers with a list.
-pub(crate) fn judge_other_servers(outside: &[OtherMember]) -> Others {
+pub fn judge_other_servers(outside: &[OtherMember]) -> Others {
     let is_voter = |list: &[EtcdMember], other: &OtherMember| {
         list.iter().any(|member| !member.learner && member.peer == Some(other.address))
     };

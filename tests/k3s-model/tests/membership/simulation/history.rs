@@ -203,7 +203,7 @@ impl History {
             self.nodes.iter().map(|node| (node.machine, node.server.address)).collect();
         for at in 0..self.nodes.len() {
             self.boot(at)?;
-            self.judge_trial(at)?;
+            self.judge_trial(at, &peers[..SERVERS])?;
             self.nodes[at].supervise(&mut self.world, &peers, self.now, self.plan.gate);
             self.nodes[at].record_membership(&self.world);
             self.nodes[at].register(&mut self.world, self.now);

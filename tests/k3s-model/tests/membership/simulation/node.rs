@@ -249,6 +249,23 @@ impl Node {
         if self.is_worker {
             return ServerReport { unit, ..ServerReport::blank() };
         }
+        ServerReport {
+            data: self.disk(world).data,
+            record: self.kept.record.clone(),
+            granted: self.granted(world),
+            unit,
+            own: self.own(world, now),
+            outside: self.outside(world, nodes),
+            newest_snapshot: self.snapshot.map(|unix| SnapshotTaken { name: format!("s-{unix}"), unix }),
+            clock_offset_ms: Some(0),
+            k3s_version: None,
+            nodes: self.nodes(world, now),
+            runtime_classes: None,
+        }
+    }
+
+    /// What it sees of the other machines.
+    pub(super) fn outside(&self, world: &World, nodes: &[(Machine, Ipv4Addr)]) -> Vec<OtherMember> {
         let outside =
             nodes.iter().filter(|(machine, _)| *machine != self.machine).map(|(machine, address)| {
                 let reached = world.reaches(self.machine, *machine);
@@ -263,19 +280,7 @@ impl Node {
                     },
                 }
             });
-        ServerReport {
-            data: self.disk(world).data,
-            record: self.kept.record.clone(),
-            granted: self.granted(world),
-            unit,
-            own: self.own(world, now),
-            outside: outside.collect(),
-            newest_snapshot: self.snapshot.map(|unix| SnapshotTaken { name: format!("s-{unix}"), unix }),
-            clock_offset_ms: Some(0),
-            k3s_version: None,
-            nodes: self.nodes(world, now),
-            runtime_classes: None,
-        }
+        outside.collect()
     }
 
     fn own(&self, world: &World, now: u64) -> Option<OwnMember> {

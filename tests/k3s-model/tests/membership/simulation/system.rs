@@ -1,13 +1,17 @@
 //! Simulates the two systems on a node's disk: a new one gets one boot to become ready.
 
-use super::history::{History, SERVERS};
+use super::history::History;
 use super::invariants::Violation;
+use k3s_model::world::Server as Machine;
 use muster::cluster::controller::Request;
 use muster::cluster::phases::NewSystem;
 use muster::cluster::record::Queued;
+use muster_agent::update::guard::Heartbeat;
+use muster_agent::update::verdict::{Look, Others, Steady, Verdict, judge_other_servers};
 use muster_protocol::agent_error::AgentError;
 use muster_protocol::ids::Digest;
 use muster_protocol::system::{OtherState, OtherSystem, SystemId, SystemSeen, SystemsSeen};
+use std::net::Ipv4Addr;
 
 const READY_WITHIN_S: u32 = 30;
 
@@ -16,8 +20,8 @@ const READY_WITHIN_S: u32 = 30;
 pub(crate) struct Systems {
     running: u8,
     other: Option<(u8, OtherState)>,
-    /// The time that the running system has had to become ready.
-    trial_ms: Option<u64>,
+    /// What the agent remembers while the running system is on trial.
+    trial: Option<(Steady, Heartbeat)>,
 }
 
 pub(crate) fn new_system(n: u8) -> NewSystem {
@@ -34,14 +38,14 @@ impl Systems {
         let seen = |n| SystemSeen { id: new_system(n).id, version: None, built_at: None };
         SystemsSeen {
             running: seen(self.running),
-            on_trial: self.trial_ms.is_some(),
+            on_trial: self.trial.is_some(),
             other: self.other.map(|(n, state)| OtherSystem { system: seen(n), state }),
             keeps_boot_image: None,
         }
     }
 
     pub(crate) fn write(&mut self, to: SystemId) -> Result<(), AgentError> {
-        if self.trial_ms.is_some() {
+        if self.trial.is_some() {
             return Err("it is on trial".into());
         }
         self.other = Some((to.image.0[0], OtherState::Written));
@@ -50,7 +54,7 @@ impl Systems {
 
     /// The machine goes down. A system on trial does not come back.
     pub(crate) fn stop(&mut self) {
-        if self.trial_ms.take().is_some() {
+        if self.trial.take().is_some() {
             self.swap(OtherState::Failed);
         }
     }
@@ -77,7 +81,7 @@ impl History {
 
     pub(super) fn order_rollback(&mut self, at: usize) {
         let node = &self.nodes[at];
-        if let (Some((n, OtherState::Previous)), None) = (node.systems.other, node.systems.trial_ms) {
+        if let (Some((n, OtherState::Previous)), None) = (node.systems.other, &node.systems.trial) {
             let to = NewSystem { uki_bytes: None, ..new_system(n) };
             self.provisioner.request(
                 self.now,
@@ -97,27 +101,47 @@ impl History {
         self.restart(at);
         let systems = &mut self.nodes[at].systems;
         systems.swap(OtherState::Previous);
-        systems.trial_ms = Some(0);
+        let heartbeat = Heartbeat { at_ms: self.now, ready_within_s: READY_WITHIN_S, used_ms: 0 };
+        systems.trial = Some((Steady::default(), heartbeat));
         if systems.is_bad() {
             self.trials[usize::from(systems.running)] += 1;
         }
         Ok(())
     }
 
-    /// A node on trial keeps its system when it is ready. Its time runs only while the others have a quorum without it.
-    pub(super) fn judge_trial(&mut self, at: usize) -> Result<(), Violation> {
+    /// The agent's own rule confirms a trial or rolls it back.
+    pub(super) fn judge_trial(
+        &mut self,
+        at: usize,
+        servers: &[(Machine, Ipv4Addr)],
+    ) -> Result<(), Violation> {
         if let Some(system) = self.trials.iter().position(|trials| *trials > 1) {
             return Err(Violation::BadSystemSpread { system });
         }
-        let node = &self.nodes[at];
-        let Some(ms) = node.systems.trial_ms.filter(|_| node.powered) else { return Ok(()) };
-        let others =
-            (0..SERVERS).filter(|other| *other != at && self.world.is_ready(self.nodes[*other].machine));
-        let ms = ms + if others.count() >= 2 { super::history::STEP_MS } else { 0 };
-        let is_ready = node.agent_runs || self.world.is_ready(node.machine);
-        self.nodes[at].systems.trial_ms = (!is_ready).then_some(ms);
-        if !is_ready && ms > u64::from(READY_WITHIN_S) * 1000 {
-            self.restart(at);
+        let (node, world) = (&self.nodes[at], &self.world);
+        let Some((mut steady, mut heartbeat)) = node.systems.trial.clone() else { return Ok(()) };
+        if !node.powered {
+            // The trial's time begins with its boot.
+            self.nodes[at].systems.trial = Some((steady, Heartbeat { at_ms: self.now, ..heartbeat }));
+            return Ok(());
+        }
+        let serves =
+            |(server, _): &(Machine, _)| world.reaches(node.machine, *server) && world.is_ready(*server);
+        let others = match node.is_worker {
+            true if servers.iter().any(serves) => Others::Work,
+            true => Others::Silent,
+            false => judge_other_servers(&node.outside(world, servers)),
+        };
+        let look = Look {
+            is_ready: node.agent_runs || world.is_ready(node.machine),
+            restarts: 0,
+            others,
+            provisioner_answers: self.provisioner.alive && self.reaches_provisioner[at],
+        };
+        match steady.next(&mut heartbeat, look, self.now) {
+            Verdict::Wait => self.nodes[at].systems.trial = Some((steady, heartbeat)),
+            Verdict::Confirm => self.nodes[at].systems.trial = None,
+            Verdict::RollBack => self.restart(at),
         }
         Ok(())
     }
