@@ -37,6 +37,8 @@ pub struct Look {
     /// How often k3s has restarted in this boot.
     pub restarts: u32,
     pub others: Others,
+    /// This is a server, and its etcd does not answer.
+    pub is_etcd_down: bool,
     pub provisioner_answers: bool,
 }
 
@@ -49,7 +51,9 @@ impl Steady {
     pub fn next(&mut self, heartbeat: &mut Heartbeat, look: Look, now_ms: u64) -> Verdict {
         // While the cluster is down, no system could become ready, and a restart could cost etcd its quorum. But a node that
         // reaches nobody helps nobody, and its new system may lack the driver of its network card.
+        // A server without etcd has no vote to lose, and its old system may bring the quorum back.
         let time_runs = match look.others {
+            _ if look.is_etcd_down => true,
             Others::Work => true,
             Others::Struggle => false,
             Others::Silent => !look.provisioner_answers,
@@ -108,7 +112,13 @@ mod tests {
 
     const NODE: &[u8] = include_bytes!("../../../tests/k3s-standin/fixtures/objects/node-server.json");
     const BOOT: &str = "00000000-0000-0000-0000-000000000000";
-    const READY: Look = Look { is_ready: true, restarts: 0, others: Others::Work, provisioner_answers: true };
+    const READY: Look = Look {
+        is_ready: true,
+        restarts: 0,
+        others: Others::Work,
+        is_etcd_down: false,
+        provisioner_answers: true,
+    };
     const UNREADY: Look = Look { is_ready: false, ..READY };
 
     /// The verdicts of rounds at these seconds, with a limit of 100.
@@ -148,6 +158,14 @@ mod tests {
         }
         let needed = Look { others: Others::Struggle, ..UNREADY };
         assert_eq!(verdicts([(101, READY), (102, needed)]), [Wait, Wait], "also if it is used up");
+    }
+
+    #[test]
+    fn a_server_whose_etcd_does_not_run_rolls_back_also_without_a_quorum() {
+        for others in [Others::Struggle, Others::Silent] {
+            let broken = Look { others, is_etcd_down: true, ..UNREADY };
+            assert_eq!(verdicts([(99, broken), (100, broken)]), [Wait, RollBack]);
+        }
     }
 
     #[test]

@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 /// Older answers decide nothing.
 pub const FRESH_MS: u64 = 5_000;
+/// Advice stays the same if a few reports are late.
+const SILENT_MS: u64 = 15_000;
 /// A change is made only between clocks this close; k3s itself refuses files 3 s from the future.
 const CLOCK_LIMIT_MS: i64 = 1_000;
 
@@ -45,6 +47,13 @@ pub struct LastReport {
     pub installation: Number,
     /// The highest fence this node has accepted.
     pub seen_fence: Number,
+}
+
+impl LastReport {
+    /// For a server. One probe without an answer is not enough: k3s must not be running either.
+    pub fn is_etcd_down(&self) -> bool {
+        self.report.own.is_none() && self.report.unit != "active"
+    }
 }
 
 pub type Reports = BTreeMap<NodeName, Arc<LastReport>>;
@@ -228,7 +237,7 @@ fn lists(view: &ClusterView<'_>, except: Option<&DeclaredServer>) -> Result<Vec<
 /// Why no server gives a member list.
 fn no_list(view: &ClusterView<'_>) -> Wait {
     if view.quorum.is_lost(view.now_ms) {
-        return Wait::QuorumLost;
+        return lost_quorum(view.reports, view.now_ms);
     }
     let mut fresh = view.declared.iter().filter_map(|server| view.fresh(&server.name)).peekable();
     if fresh.peek().is_none() {
@@ -238,6 +247,15 @@ fn no_list(view: &ClusterView<'_>) -> Wait {
         true => Wait::NoMemberList,
         false => Wait::NoLeader,
     }
+}
+
+/// What to do about a lost quorum. A rollback loses no data, so it comes before a recovery.
+pub fn lost_quorum(servers: &Reports, now_ms: u64) -> Wait {
+    let broken = servers.iter().find(|(_, latest)| {
+        let is_on_trial = latest.systems.as_ref().is_some_and(|has| has.on_trial);
+        now_ms.saturating_sub(latest.at_ms) <= SILENT_MS && is_on_trial && latest.is_etcd_down()
+    });
+    broken.map_or(Wait::QuorumLost, |(name, _)| Wait::BrokenTrial(name.clone()))
 }
 
 fn own_member<'a>(view: &ClusterView<'a>, server: &DeclaredServer) -> Result<&'a OwnMember, Wait> {

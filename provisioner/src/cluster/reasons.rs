@@ -139,6 +139,8 @@ reasons! {
         OldAgent => "its agent cannot write a system" => "muster apply --system --ssh";
         OtherOnTrial(other: NodeName) => "{other} still tries a new system";
         OnTrial => "it runs the new system, and goes back by itself unless it becomes ready";
+        BrokenTrial(node: NodeName) => "etcd has no quorum, and does not start with the OS update on {node}"
+            => "muster node reboot {node} rolls it back now";
         Restarted(node: NodeName, why: NotBack) => "k3s was started on {node}, and {why}" => "muster node show {node}";
 
         // After a recovery from quorum loss.

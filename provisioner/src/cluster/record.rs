@@ -187,6 +187,11 @@ impl Change {
         matches!(self.work, Work::Replace { .. }) && self.work.leaves().is_none()
     }
 
+    /// Its node has booted an OS update, and is not ready yet.
+    pub fn is_trial(&self) -> bool {
+        matches!(self.work, Work::System { phase: UpgradePhase::Ready, fell_back: false, .. })
+    }
+
     /// The new versions, if this is an upgrade that has come to `phase`.
     pub fn upgrade_from(&self, phase: UpgradePhase) -> Option<&Versions> {
         match &self.work {

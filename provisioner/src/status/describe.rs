@@ -13,6 +13,7 @@ use crate::api::status::{
     MachineState, OrderPart, PendingPart, StatusSource, stand_ins,
 };
 use crate::cluster::controller::Controller;
+use crate::cluster::evidence::lost_quorum;
 use crate::cluster::phases::Work;
 use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Cluster, FellBack, Rollout};
@@ -204,7 +205,7 @@ impl Sources<'_> {
             part.reasons.push(why.to_string());
         }
         if self.cluster.quorum().is_lost(now.mono_ms) && self.has_member(now, &machine.name) {
-            part.reasons.insert(0, Wait::QuorumLost.to_string());
+            part.reasons.insert(0, lost_quorum(self.cluster.servers(), now.mono_ms).to_string());
         }
         // An agent often repeats the reason that the provisioner gave it.
         let mut seen = BTreeSet::new();

@@ -143,6 +143,7 @@ async fn observe_trial(
             .is_some_and(|object| is_ready(manifest, &status.evidence, &object.body, boot_id.trim())),
         restarts: node.seen.unit.restarts,
         others,
+        is_etcd_down: manifest.role == Role::Server && node.seen.own.is_none(),
         provisioner_answers,
     }
 }

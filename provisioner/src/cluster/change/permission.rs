@@ -26,6 +26,15 @@ pub fn may_begin(record: &Record, view: &ClusterView<'_>, server: &DeclaredServe
     others.and_then(|others| others.are_enough()).map_err(Refusal::OthersUnhealthy)
 }
 
+/// Whether this server has no vote that a restart could cost: it reports that its etcd does not run, and no other server
+/// reaches that etcd.
+pub fn has_no_vote(view: &ClusterView<'_>, name: &NodeName) -> bool {
+    let (Some(server), Some(latest)) = (view.server(name.as_str()), view.fresh(name)) else { return false };
+    let reports = view.declared.iter().filter_map(|other| view.fresh(&other.name));
+    let mut seen = reports.flat_map(|other| &other.report.outside);
+    latest.is_etcd_down() && !seen.any(|seen| seen.address == server.address && seen.peer_port)
+}
+
 /// Whether this server holds the lock because it joins.
 pub fn is_own_join(change: &Change, name: &NodeName) -> bool {
     matches!(change.work, Work::Join { .. }) && change.node == *name

@@ -206,12 +206,17 @@ impl Controller {
         })
     }
 
+    fn has_no_vote(&self, moment: &Moment<'_>, node: &NodeName) -> bool {
+        self.with_view(moment, |view| permission::has_no_vote(view, node))
+    }
+
     /// What this node gets with the answer to its report.
     pub fn answer(&self, moment: &Moment<'_>, node: &NodeName) -> ForNode {
         let grant = self.grants.iter().find(|(to, _, _)| to == node);
         // The evidence may have changed since a command was given. So it is asked again whether the others need the server that
         // would be down.
         let loses = |row: &CommandRow| match &row.action {
+            Action::Reboot { reinstall: false } if self.has_no_vote(moment, &row.node) => None,
             Action::StopK3s | Action::Reboot { .. } | Action::SwitchVersions { .. } => Some(row.node.clone()),
             Action::SwitchSystem { .. } => Some(row.node.clone()),
             Action::RemoveMember { .. } => self.record.change.as_ref().map(|change| change.node.clone()),

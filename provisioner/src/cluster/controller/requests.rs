@@ -70,7 +70,9 @@ impl Controller {
             Request::Replace { node, .. } if self.waits_for_install(node) => return Ok(()),
             Request::Replace { node, .. } | Request::Remove { node, .. } => (*node, true, true),
             // A single server is down for a while, and the operator was asked.
-            Request::Reboot(node) => (*node, false, moment.servers().len() > 1),
+            Request::Reboot(node) => {
+                (*node, false, moment.servers().len() > 1 && !self.has_no_vote(moment, node))
+            }
             Request::CutPower(node) if !self.may_vote(moment, node) => return Ok(()),
             Request::CutPower(node) => return self.may(moment, &Request::Reboot(node)),
             Request::ShutDown { force: true, .. } => return Ok(()),
@@ -87,7 +89,12 @@ impl Controller {
             Request::Cancel(_) | Request::Without(_) | Request::Abandon(_) => return Ok(()),
             Request::Recovered(_) | Request::Restore(_) | Request::Unlock => return Ok(()),
         };
-        self.is_free(name, leaves)?;
+        // A restart is how an operator ends a trial.
+        if !(matches!(request, Request::Reboot(_))
+            && self.record.change_of(name).is_some_and(Change::is_trial))
+        {
+            self.is_free(name, leaves)?;
+        }
         let server = moment.servers().into_iter().find(|server| server.name == *name);
         match server.filter(|_| is_about_etcd) {
             Some(server) => self.may_begin(moment, &server),

@@ -36,3 +36,5 @@ mod restore;
 mod snapshots;
 /// Nodes get a new system.
 mod systems;
+/// A server whose OS update does not start etcd.
+mod trial;

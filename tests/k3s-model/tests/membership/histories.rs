@@ -61,6 +61,19 @@ fn a_server_that_has_left_may_be_stopped_although_the_others_have_no_quorum() {
     }
 }
 
+/// k3s does not start with the first server's new system, and the third server fails. Nobody repairs anything.
+#[test]
+fn a_server_rolls_back_a_broken_system_although_another_one_has_failed() {
+    const SCRIPT: &[(u64, Fault)] =
+        &[(60_000, Fault::NewSystem { is_bad: true }), (100_000, Fault::PowerOff(2))];
+    for seed in 0..10 {
+        let menu = Menu { disks: false, copies: false, replace: false, upgrade: true };
+        let plan = Plan { script: Some(SCRIPT), menu, faults_ms: 250_000, quiet_ms: 0, ..Plan::of(seed) };
+        let outcome = History::new(plan).run().unwrap_or_else(|broken| panic!("seed {seed}: {broken:?}"));
+        assert_eq!(outcome.voters, 3, "seed {seed}: only a quorum lists the members: {outcome:?}");
+    }
+}
+
 /// Runs seeds until an invariant reports the added bug. If none does, the invariant is useless.
 fn finds(alter: impl Fn(&mut Plan), expected: impl Fn(&Violation) -> bool) -> u64 {
     for seed in 0..4_000 {

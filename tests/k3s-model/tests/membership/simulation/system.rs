@@ -136,6 +136,7 @@ impl History {
             is_ready: node.agent_runs || world.is_ready(node.machine),
             restarts: 0,
             others,
+            is_etcd_down: !node.is_worker && world.health(node.machine).is_none(),
             provisioner_answers: self.provisioner.alive && self.reaches_provisioner[at],
         };
         match steady.next(&mut heartbeat, look, self.now) {
