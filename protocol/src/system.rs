@@ -47,6 +47,18 @@ pub struct SystemSeen {
 pub struct OtherSystem {
     pub system: SystemSeen,
     pub state: OtherState,
+    /// Why its trial has failed. `None` in other states, and from an agent that does not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<TrialFailure>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrialFailure {
+    /// For people.
+    pub why: String,
+    /// The trial ended before it had a result, as after a power cut. That says nothing about the system.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub interrupted: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -97,6 +97,11 @@ fn the_two_systems_of_a_node_are_read_with_and_without_new_fields() {
             &Status { systems: Some(systems(state)), ..status() },
         );
     }
+    let mut failed = systems(muster_protocol::system::OtherState::Failed);
+    let failure =
+        muster_protocol::system::TrialFailure { why: "its trial was interrupted".into(), interrupted: true };
+    failed.other.as_mut().unwrap().failure = Some(failure);
+    growing("0.1.0/status-system-failure", 1, &Status { systems: Some(failed), ..status() });
     let waits = Status { adopted: true, image: None, needs_restart: true, ..status() };
     growing("0.1.0/status-needs-restart", 1, &waits);
 }

@@ -19,5 +19,7 @@ mod fat;
 
 /// Restarts a trial boot whose node service does not run.
 pub mod guard;
+/// Records why a trial boot has failed.
+pub mod trial_log;
 /// Decides whether a trial boot is confirmed or rolled back (pure).
 pub mod verdict;

@@ -69,7 +69,8 @@ impl Running {
         if let Some((slot, _)) = inactive.filter(|(slot, _)| has_booted(slot) && !has_booted(active)) {
             running.id.uki = slot.uki;
         }
-        let other = inactive.map(|(slot, state)| OtherSystem { system: describe(slot), state });
+        let other =
+            inactive.map(|(slot, state)| OtherSystem { system: describe(slot), state, failure: None });
         Some(SystemsSeen { running, on_trial: self.find_trial(marker).is_some(), other, keeps_boot_image })
     }
 

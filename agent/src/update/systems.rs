@@ -3,6 +3,7 @@
 use super::refusal::NO_VARIABLES;
 use super::slots::Running;
 use super::steps::{Facts, SystemDisk};
+use super::trial_log::read_failure;
 use crate::detect::disks::partition;
 use crate::disk::blockdev::BlockDevice;
 use crate::disk::busy::in_use;
@@ -16,7 +17,7 @@ use anyhow::{Context, bail};
 use muster_protocol::ids::{Arch, ClusterId};
 use muster_protocol::marker::{Marker, Trial};
 use muster_protocol::status::Progress;
-use muster_protocol::system::{SystemId, SystemsSeen};
+use muster_protocol::system::{OtherState, SystemId, SystemsSeen};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -55,7 +56,12 @@ impl Systems {
 
     pub(crate) fn summarize(&self) -> Option<SystemsSeen> {
         let keeps_boot_image = (!self.has_variables).then(|| NO_VARIABLES.into());
-        self.facts.running.summarize(self.known().marker.as_ref()?, keeps_boot_image)
+        let marker = self.known().marker.clone()?;
+        let mut systems = self.facts.running.summarize(&marker, keeps_boot_image)?;
+        if let Some(other) = systems.other.as_mut().filter(|other| other.state == OtherState::Failed) {
+            other.failure = marker.trial.map(|trial| read_failure(&self.root, &trial));
+        }
+        Some(systems)
     }
 
     /// The trial, if this boot is one and is not confirmed yet.

@@ -10,9 +10,11 @@ use muster_agent::node::k3s::gate::record::GateState;
 use muster_agent::node::kata::unpack::{self, Contents, Unpacked};
 use muster_agent::node::report::health::restarts::Boots;
 use muster_agent::state::Numbers;
+use muster_agent::update::trial_log::TrialLog;
 use muster_protocol::etcd::GateRecord;
-use muster_protocol::ids::Digest;
+use muster_protocol::ids::{Digest, InstanceId};
 use muster_protocol::signed::Accepted;
+use muster_protocol::system::{SystemId, TrialFailure};
 use samples::{identity, number, server_report};
 
 #[test]
@@ -29,6 +31,9 @@ fn what_a_node_keeps_is_read_with_and_without_new_fields() {
     growing("0.1.0/seen", 1, &seen);
     let boots = Boots { running: Some("6f1c1b0e".into()), unclean: vec![1_795_505_271] };
     growing("0.1.0/boots", 1, &boots);
+    let system = SystemId { image: Digest([2; 32]), uki: Digest([3; 32]) };
+    let failure = TrialFailure { why: "not ready after 600 s".into(), interrupted: false };
+    growing("0.1.0/trial", 1, &TrialLog { boot: Some(InstanceId([4; 8])), system, failure });
     let records = [
         GateRecord::Fresh,
         GateRecord::Initialising { nonce: [1; 16] },

@@ -48,5 +48,10 @@ pub(crate) fn systems(state: OtherState) -> SystemsSeen {
     let (running, system) = if on_trial { (new, old) } else { (old, new) };
     let keeps_boot_image =
         (state == OtherState::Failed).then(|| "its EFI variables cannot be written".into());
-    SystemsSeen { running, on_trial, other: Some(OtherSystem { system, state }), keeps_boot_image }
+    SystemsSeen {
+        running,
+        on_trial,
+        other: Some(OtherSystem { system, state, failure: None }),
+        keeps_boot_image,
+    }
 }

@@ -28,6 +28,9 @@ pub struct SystemPlan {
     pub nodes: Vec<NodeSystemPlan>,
     /// Pods that lose what they keep in `emptyDir` volumes, because they are moved away.
     pub empty_dirs: Vec<LocalVolume>,
+    /// Earlier attempts with these images.
+    #[serde(default)]
+    pub failed: Vec<FailedUpdatePart>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,4 +128,24 @@ pub struct RolloutPart {
     pub left: Vec<String>,
     /// Why the last roll-out has stopped.
     pub stopped: Option<String>,
+    /// Where the images that were registered last have failed.
+    pub failed: Vec<FailedUpdatePart>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailedUpdatePart {
+    pub node: String,
+    pub version: String,
+    pub why: String,
+    /// Installs avoid this image. `false` after an interrupted trial, and when a node has been ready with it.
+    pub is_bad: bool,
+}
+
+impl FailedUpdatePart {
+    pub fn describe(&self) -> String {
+        let Self { node, version, why, is_bad } = self;
+        let installs = if *is_bad { "avoid" } else { "still use" };
+        format!("installs {installs} the OS image {version}, which has failed on {node}: {why}")
+    }
 }

@@ -73,6 +73,9 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
     if !plan.empty_dirs.is_empty() {
         print::note(lost_with_pods(&plan.empty_dirs).trim_end());
     }
+    for failed in &plan.failed {
+        print::note(&format!("warning: {}", print::clean(&failed.describe())));
+    }
     let gets_agent = |node: &NodeSystemPlan| args.ssh && node.step == SystemStep::OldAgent;
     let are_current = plan.nodes.iter().all(|node| node.step == SystemStep::Current);
     if are_current {
@@ -242,7 +245,8 @@ pub(super) fn status_lines(status: &ClusterStatus) -> Vec<String> {
     let left =
         (!rollout.left.is_empty()).then(|| format!("a new system comes to {}", rollout.left.join(", ")));
     let stopped = rollout.stopped.iter().map(|why| format!("warning: the roll-out has stopped: {why}"));
-    groups.iter().map(line).chain(left).chain(stopped).chain(notes).collect()
+    let failed = rollout.failed.iter().map(|failed| format!("warning: {}", failed.describe()));
+    groups.iter().map(line).chain(left).chain(stopped).chain(failed).chain(notes).collect()
 }
 
 #[cfg(test)]

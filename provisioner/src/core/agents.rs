@@ -12,7 +12,7 @@ use crate::machines::known::{name_of, note_hardware, note_seen};
 use crate::machines::manifest::{NoManifest, adopt, manifest, roster};
 use crate::machines::orders::{self, InstallCase, InstallTarget};
 use crate::machines::registries::{keep_login, logins_for};
-use crate::machines::{reinstall, secrets};
+use crate::machines::{failed_updates, reinstall, secrets};
 use crate::status::observed::NEWER_AGENT;
 use crate::store::rows::CommandRow;
 use crate::store::{StoreError, Tx, events};
@@ -246,6 +246,7 @@ fn admitted_sync(
             (marker.uki, marker.image) = (kept.uki, kept.image);
         }
     })?;
+    failed_updates::note(tx, now, name, &request.status)?;
     if let Some(number) = request.installed {
         orders::close(tx, now, cx.trust.cluster, name, requester.fingerprint(), number)?;
     }

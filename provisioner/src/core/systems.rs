@@ -9,8 +9,8 @@ use crate::cluster::reasons::Refusal;
 use crate::cluster::record::Queued;
 use crate::config::checked::MachineConfig;
 use crate::context::{Now, OperatorId};
-use crate::machines::images;
 use crate::machines::known::{machine_row, update};
+use crate::machines::{failed_updates, images};
 use crate::store::View;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::system::{OtherState, SystemId};
@@ -29,7 +29,9 @@ impl Core {
         let view = self.cx.store.view()?;
         let mut machines: Vec<&MachineConfig> = self.cx.config.machines.iter().collect();
         machines.sort_by_key(|machine| machine.role != Role::Server);
-        let (mut plan, mut queue) = (SystemPlan { nodes: Vec::new(), empty_dirs: Vec::new() }, Vec::new());
+        let failed = failed_updates::current(&view, self.cluster.record())?;
+        let (mut plan, mut queue) =
+            (SystemPlan { nodes: Vec::new(), empty_dirs: Vec::new(), failed }, Vec::new());
         for machine in machines {
             let Some((node, to)) = self.newest_system(&view, machine, ask)? else { continue };
             if node.step.restarts() {

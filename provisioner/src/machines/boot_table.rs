@@ -1,5 +1,6 @@
 //! Who is answered at boot and with what, and which files are served under which names.
 
+use super::images::installable;
 use super::known::machine_row;
 use super::orders::newest_order;
 use crate::api::artifacts::{ArtifactFile, ArtifactKind};
@@ -46,7 +47,7 @@ pub fn boot_table(cx: &Context, record: &Record) -> Result<BootTable, StoreError
 
 /// An installed machine gets the very image that its marker records. If that is gone, it gets none, so that its firmware
 /// goes on to the disk: another image may have another kernel, for which the disk has no modules. A machine that is to be
-/// installed anew gets the newest one: its own may be what does not start.
+/// installed anew gets that of the install: its own may be what does not start.
 fn system(
     cx: &Context,
     record: &Record,
@@ -94,10 +95,15 @@ pub fn served(cx: &Context, record: &Record) -> Result<Vec<ServedFile>, StoreErr
         }
     }
     for arch in Arch::ALL {
-        if let Some(row) = latest(&view, ArtifactKind::Uki, *arch, None)?
-            && let Some(file) = row.files.first()
-        {
-            add(current_name(*arch), file);
+        // If nothing can be installed, the last boot image can at least show why.
+        let file = match installable(&view, *arch)? {
+            Ok(image) => Some(image.uki),
+            Err(_) => {
+                latest(&view, ArtifactKind::Uki, *arch, None)?.and_then(|row| row.files.into_iter().next())
+            }
+        };
+        if let Some(file) = file {
+            add(current_name(*arch), &file);
         }
     }
     if let Some(FromSnapshot { digest, bytes, .. }) = record.restore_order().map(|order| &order.from) {

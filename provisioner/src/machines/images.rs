@@ -1,15 +1,17 @@
 //! Finds the registered files that a machine needs, or says which one is missing.
 
 use super::known::machine_row;
-use super::pinned;
+use super::{failed_updates, pinned};
 use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use crate::cluster::versions::wanted;
 use crate::config::checked::{Config, MachineConfig, Os, archs_of};
 use crate::context::{Context, Now, OperatorId};
-use crate::store::artifacts::{self, Register, latest};
+use crate::store::artifacts::{self, Register, latest, newest_first};
+use crate::store::rows::FailedUpdate;
 use crate::store::{Read, StoreError, events};
 use muster_protocol::ids::{Arch, Digest, NodeName};
 use muster_protocol::manifest::{Kata, Versions};
+use muster_protocol::system::SystemId;
 use std::collections::BTreeSet;
 
 /// What a machine's disk would be written from.
@@ -32,6 +34,8 @@ pub enum Missing {
     Modules { kernel: String, modules: String },
     #[error("a registered image has no files")]
     Files,
+    #[error("the OS image {version} has failed on {node}, and no earlier one is registered")]
+    Failed { version: String, node: NodeName },
     /// During an upgrade, some nodes still need a version that `cluster.toml` no longer declares.
     #[error("{what} {version} for {arch} is not registered")]
     Release { what: &'static str, version: String, arch: Arch, is_declared: bool },
@@ -44,6 +48,10 @@ impl Missing {
             Self::Image { arch, .. } => format!("muster image build --arch {arch}"),
             Self::Modules { .. } => "muster image build".into(),
             Self::Files => "muster image build again".into(),
+            Self::Failed { .. } => {
+                "muster image build --fresh makes another one; muster apply --system tries this one again"
+                    .into()
+            }
             Self::Release { is_declared: true, .. } => "muster fetch".into(),
             Self::Release { what, version, .. } => {
                 format!("muster fetch --{} {version}", what.to_lowercase())
@@ -63,9 +71,45 @@ pub fn image(
     machine: &MachineConfig,
     arch: Arch,
 ) -> Result<Result<Image, Missing>, StoreError> {
-    let image = newest(view, arch)?;
+    let image = installable(view, arch)?;
     let files = files(view, config, machine, arch, &pinned::of_install(view, config, machine)?)?;
     Ok(image.and_then(|image| files.map(|_| image)))
+}
+
+/// The newest images that are not known to be bad.
+pub fn installable(view: &impl Read, arch: Arch) -> Result<Result<Image, Missing>, StoreError> {
+    let last = match newest(view, arch)? {
+        Ok(last) => last,
+        missing @ Err(_) => return Ok(missing),
+    };
+    let (failed, id) = (failed_updates::all(view)?, SystemId { image: last.index, uki: last.uki.digest });
+    let Some(cause) = failed.iter().find(|failed| failed_updates::condemns(failed, id)) else {
+        return Ok(Ok(last));
+    };
+    let nodes = newest_first(view, ArtifactKind::NodeImage, arch)?;
+    let ukis = newest_first(view, ArtifactKind::Uki, arch)?;
+    let none = || Missing::Failed { version: cause.version.clone(), node: cause.node.clone() };
+    Ok(earlier(&nodes, &ukis, &last.loader, &failed).ok_or_else(none))
+}
+
+/// The first node image and boot image with the same kernel, of which neither may have caused a failure.
+fn earlier(
+    nodes: &[ArtifactRow],
+    ukis: &[ArtifactRow],
+    loader: &ArtifactFile,
+    failed: &[FailedUpdate],
+) -> Option<Image> {
+    let is_clear = |file: &&ArtifactFile| failed.iter().all(|failed| !failed.suspects.contains(&file.digest));
+    nodes.iter().find_map(|node| {
+        let mut fitting = ukis.iter().filter(|uki| uki.kernel_release == node.kernel_release);
+        Some(Image {
+            index: node.file("index").filter(is_clear)?.digest,
+            version: node.version.clone(),
+            kernel_release: node.kernel_release.clone(),
+            uki: fitting.find_map(|uki| uki.files.first().filter(is_clear))?.clone(),
+            loader: loader.clone(),
+        })
+    })
 }
 
 /// The images that were registered last, if they fit each other.

@@ -17,6 +17,8 @@ pub mod window;
 pub mod boot_table;
 /// Chooses the disk that a machine is installed on.
 pub mod disks;
+/// Remembers which OS updates have failed.
+pub mod failed_updates;
 /// Finds the files that a machine needs.
 pub mod images;
 /// Decides whether a machine boots, is installed, or waits.

@@ -7,7 +7,7 @@ use super::live::{LiveStatus, SILENT_MS};
 use super::observed::{NEWER_AGENT, Observed};
 use super::{activity, snapshots, timeline};
 use crate::api::change::ChangePart;
-use crate::api::os_update::RolloutPart;
+use crate::api::os_update::{FailedUpdatePart, RolloutPart};
 use crate::api::status::{
     API_VERSION, AdmissionPart, ClassFit, ClassPart, ClusterPart, ClusterStatus, EtcdPart, MachinePart,
     MachineState, OrderPart, PendingPart, StatusSource, stand_ins,
@@ -21,6 +21,7 @@ use crate::config::checked::{MachineConfig, Os};
 use crate::config::read_network::networks_of_k3s;
 use crate::context::{Context, Now};
 use crate::machines::admission::take_over;
+use crate::machines::failed_updates;
 use crate::machines::keys::is_server;
 use crate::machines::known::machine_row;
 use crate::machines::orders::newest_order;
@@ -85,6 +86,7 @@ impl Sources<'_> {
         }
         let window = self.window.current(&view, now)?;
         let copies = snapshots::copies(&self.cx.config, self.cluster.record(), self.observed, now.mono_ms);
+        let failed = failed_updates::current(&view, self.cluster.record())?;
         Ok(ClusterStatus {
             api_version: API_VERSION.into(),
             source: StatusSource::Provisioner,
@@ -104,7 +106,7 @@ impl Sources<'_> {
                 registries: registry_logins(self.cx, &view)?,
                 backup: Some(self.backups.report(&view, now)?),
                 snapshot: self.snapshots.report(&copies, now.unix(), now.mono_ms),
-                rollout: rollout_part(&self.cluster.record().rollout),
+                rollout: rollout_part(&self.cluster.record().rollout, failed),
             },
             admission: AdmissionPart {
                 open: window.is_some(),
@@ -299,7 +301,7 @@ fn is_starting(unix_ms: u64, trace: Option<&BootTrace>, live: Option<&LiveStatus
     announced.max(firmware).is_some_and(|since| unix_ms.saturating_sub(since) < STARTING_MS)
 }
 
-fn rollout_part(rollout: &Rollout) -> RolloutPart {
+fn rollout_part(rollout: &Rollout, failed: Vec<FailedUpdatePart>) -> RolloutPart {
     let stopped = |FellBack { node, version }: &FellBack| {
         format!(
             "{node} did not become ready with the system {version}, and went back \
@@ -307,7 +309,7 @@ fn rollout_part(rollout: &Rollout) -> RolloutPart {
         )
     };
     let left = rollout.queue.iter().map(|next| next.node.to_string()).collect();
-    RolloutPart { left, stopped: rollout.stopped.as_ref().map(stopped) }
+    RolloutPart { left, stopped: rollout.stopped.as_ref().map(stopped), failed }
 }
 
 fn order_word(state: &OrderState) -> &'static str {

@@ -134,7 +134,11 @@ fn is_needed(view: &impl Read, artifact: &ArtifactRow) -> Result<bool, StoreErro
                     versions.is_some_and(|versions| versions.kata.as_ref() == Some(&artifact.version))
                 }
                 ArtifactKind::Uki => machine.marker.is_some_and(|marker| has_file(artifact, &marker.uki)),
-                ArtifactKind::Loader | ArtifactKind::NodeImage => false,
+                // Installs fall back to it if all newer ones have failed.
+                ArtifactKind::NodeImage => {
+                    machine.marker.is_some_and(|marker| has_file(artifact, &marker.image))
+                }
+                ArtifactKind::Loader => false,
             }
     };
     if view.all(MACHINES, "")?.iter().any(|(_, machine)| runs(machine)) {
@@ -156,7 +160,7 @@ fn is_needed(view: &impl Read, artifact: &ArtifactRow) -> Result<bool, StoreErro
     }
 }
 
-fn has_file(row: &ArtifactRow, digest: &Digest) -> bool {
+pub fn has_file(row: &ArtifactRow, digest: &Digest) -> bool {
     row.files.iter().any(|file| file.digest == *digest)
 }
 
@@ -178,6 +182,18 @@ pub fn latest(
     };
     let rows = view.all(ARTIFACTS, &prefix)?;
     Ok(rows.into_iter().map(|(_, row)| row).max_by_key(|row| row.registered_unix_ms))
+}
+
+/// All artifacts of a kind, the one that was registered last first.
+pub fn newest_first(
+    view: &impl Read,
+    kind: ArtifactKind,
+    arch: Arch,
+) -> Result<Vec<ArtifactRow>, StoreError> {
+    let mut rows: Vec<_> =
+        view.all(ARTIFACTS, &format!("{kind}/{arch}/"))?.into_iter().map(|(_, row)| row).collect();
+    rows.sort_by_key(|row| std::cmp::Reverse(row.registered_unix_ms));
+    Ok(rows)
 }
 
 /// The register that a running provisioner sent, readable in the same way as its store.

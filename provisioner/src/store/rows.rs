@@ -48,6 +48,8 @@ pub const OPERATORS: Table<Vec<Operator>> = Table::new("operators");
 pub const TRACES: Table<BootTrace> = Table::new("traces");
 /// Key: `config`.
 pub const APPLIED: Table<AppliedRow> = Table::new("applied");
+/// Key: `failed-updates`. It shares a table, because an older muster refuses a backup with a table that it does not know.
+pub const FAILED_UPDATES: Table<Vec<FailedUpdate>> = Table::new("applied");
 
 /// Key: the registry's host.
 pub const LOGINS: Table<LoginRow> = Table::new("logins");
@@ -222,6 +224,20 @@ pub struct AppliedRow {
     /// `None`: the first start of `muster serve` took it from the file.
     #[serde(default)]
     pub by: Option<Fingerprint>,
+}
+
+/// An OS update that a node has booted and not confirmed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedUpdate {
+    pub node: NodeName,
+    pub system: SystemId,
+    pub version: String,
+    pub why: String,
+    /// `false`: the node was last heard during the trial.
+    pub rolled_back: bool,
+    /// The node image and boot image that may be the cause: those that were new on the node, and with which no node has
+    /// been ready since. An interrupted trial has none.
+    pub suspects: Vec<Digest>,
 }
 
 /// The current password of a registry.

@@ -108,6 +108,15 @@ fn rows_about_machines_are_read_with_and_without_new_fields() {
     growing("0.1.0/row-machine-moved", 1, &MachineRow { moved_to: Some(print), ..upgraded.clone() });
     let next_system = Some(SystemId { image: Digest([2; 32]), uki: Digest([3; 32]) });
     growing("0.1.0/row-machine-next-system", 1, &MachineRow { next_system, ..upgraded.clone() });
+    let failed = FailedUpdate {
+        node: "mini-pc-1".parse().unwrap(),
+        system: SystemId { image: Digest([2; 32]), uki: Digest([3; 32]) },
+        version: "debian-13-20261224".into(),
+        why: "not ready after 600 s".into(),
+        rolled_back: true,
+        suspects: vec![Digest([2; 32])],
+    };
+    growing("0.1.0/row-failed-updates", 1, &[failed]);
     growing("0.1.0/row-machine-adopted", 1, &MachineRow { adopted: true, ..upgraded });
     growing("0.1.0/row-key", 1, &KeyRow { name: "mini-pc-1".parse().unwrap(), key });
     let states = [

@@ -10,6 +10,7 @@ use crate::node::run::slot;
 use crate::tasks::Task;
 use crate::update::guard::{self, Heartbeat};
 use crate::update::systems::Systems;
+use crate::update::trial_log;
 use crate::update::verdict::{Look, Others, Steady, Verdict, is_ready, judge_other_servers};
 use muster_protocol::ids::Role;
 use muster_protocol::marker::Trial;
@@ -88,7 +89,9 @@ impl OsUpdateWatch {
     ) {
         let mut heartbeat = Heartbeat::load(&node.root).unwrap_or(Heartbeat::first(trial.ready_within_s));
         let verdict = self.steady.next(&mut heartbeat, look, uptime_ms());
-        node.memory.problems.check(Topic::Trial, heartbeat.save(&node.root));
+        let saved = heartbeat.save(&node.root).map_err(anyhow::Error::from);
+        let saved = saved.and_then(|()| Ok(trial_log::record_start(&node.root, trial)?));
+        node.memory.problems.check(Topic::Trial, saved);
         match verdict {
             Verdict::Confirm if self.task.is_due(uptime_ms()) => {
                 self.task = Task::start(async move { systems.with(|disk| disk.confirm()).await });
@@ -99,6 +102,8 @@ impl OsUpdateWatch {
                 let (limit, why) = (trial.ready_within_s, status.reasons.join("; "));
                 let line = format!("the new system is not ready after {limit} s; going back");
                 tracing::error!(why, "{line}");
+                let cause = if why.is_empty() { "its Node was not Ready" } else { &why };
+                trial_log::record_rollback(&node.root, trial, format!("not ready after {limit} s: {cause}"));
                 console::say(node.root.as_path(), &line);
                 node.memory.problems.check(Topic::Trial, units::reboot(&node.root).await);
             }
@@ -154,6 +159,8 @@ mod tests {
     use crate::node::run::prepare::Meter;
     use crate::state::{BOOT, Root};
     use crate::testing::{Cluster, a_boot, a_marker, node};
+    use muster_protocol::marker::TrialState;
+    use muster_protocol::slot::SlotId;
     use serde_json::json;
 
     async fn status(root: &Root, boot: &serde_json::Value) -> Status {
@@ -193,5 +200,40 @@ mod tests {
         let systems = status(&root, &boot).await.systems.unwrap();
         assert_eq!((systems.running.id.uki, systems.on_trial), (marker.summary().uki, false));
         assert_eq!(systems.keeps_boot_image.as_deref(), Some("its EFI variables cannot be written"));
+    }
+
+    #[tokio::test]
+    async fn the_old_system_reports_that_a_trial_was_interrupted() {
+        let (root, mut marker) = (node(&Cluster::new(), 4), a_marker());
+        let (slot, mut boot) = (marker.default_slot().unwrap().clone(), json!(a_boot()));
+        let (image, trial_boot) = (slot.image, Some(a_boot().boot));
+        marker.trial = Some(Trial {
+            slot_id: SlotId::B,
+            slot,
+            state: TrialState::Started,
+            boot: trial_boot,
+            ready_within_s: 600,
+        });
+        let mut disk = vec![0; 4 << 20];
+        disk[marker.offset() as usize..][..4096].copy_from_slice(&marker.to_copy().unwrap());
+        root.publish("/disk", &disk).unwrap();
+        boot["slot"] = json!({ "disk": root.path("/disk"), "index": 1, "image": image });
+        root.publish(BOOT, boot.to_string().as_bytes()).unwrap();
+        let mut node = NodeState::start(root.clone(), &root.path(BOOT)).await.unwrap();
+        let systems =
+            Systems::read(&root, &node.machine.boot, node.machine.arch, node.local.trust.cluster).unwrap();
+        let look = Look {
+            is_ready: false,
+            restarts: 0,
+            others: Others::Silent,
+            is_etcd_down: false,
+            provisioner_answers: true,
+        };
+        let (trial, on_trial) = (systems.trial().unwrap(), node.build_status(&Meter::default()));
+        OsUpdateWatch::default().watch_trial(&mut node, systems, &trial, look, &on_trial).await;
+
+        boot["slot"]["index"] = 0.into();
+        let other = status(&root, &boot).await.systems.unwrap().other.unwrap();
+        assert!(other.failure.unwrap().interrupted);
     }
 }

@@ -233,6 +233,8 @@ function notices({ source, cluster, admission, stand_ins }) {
     notice("bad", cluster.frozen && `Frozen, nothing is handed out: ${cluster.frozen}`),
     notice("wait", until && `The admission window is open until ${until} (hint: muster admission close)`),
     notice("bad", cluster.rollout.stopped && `The roll-out has stopped: ${cluster.rollout.stopped}`),
+    (cluster.rollout.failed ?? []).map(({ node, version, why, is_bad }) =>
+      notice("wait", `Installs ${is_bad ? "avoid" : "still use"} the OS image ${version}, which has failed on ${node}: ${why}`)),
     notice("wait", cluster.backup?.warning),
     notice("wait", cluster.snapshot?.warning),
     cluster.unusable.map((text) => notice("wait", text)),

@@ -20,13 +20,13 @@ fn kernel(worker: &Sim) -> String {
     worker.request("w", 0).status.kernel
 }
 
-fn running(id: SystemId) -> SystemsSeen {
+pub(super) fn running(id: SystemId) -> SystemsSeen {
     let running = SystemSeen { id, version: None, built_at: None };
     SystemsSeen { running, on_trial: false, other: None, keeps_boot_image: None }
 }
 
 impl Servers {
-    fn build_system(&mut self, version: &str, kernel: &str) -> SystemId {
+    pub(super) fn build_system(&mut self, version: &str, kernel: &str) -> SystemId {
         let world = &self.world;
         let add = |kind, name: &str| {
             let file =
@@ -41,13 +41,13 @@ impl Servers {
         SystemId { image: add(ArtifactKind::NodeImage, "index"), uki: add(ArtifactKind::Uki, "boot.efi") }
     }
 
-    fn worker_has(&mut self, worker: &Sim, systems: Option<SystemsSeen>) {
+    pub(super) fn worker_has(&mut self, worker: &Sim, systems: Option<SystemsSeen>) {
         let mut request = worker.request("w", self.world.now.mono_ms);
         request.status.systems = systems;
         self.world.sync(worker, &request);
     }
 
-    fn apply_system(&mut self, ask: &ApplySystem) -> Result<SystemPlan, OperatorError> {
+    pub(super) fn apply_system(&mut self, ask: &ApplySystem) -> Result<SystemPlan, OperatorError> {
         self.world.core.apply_system(self.world.now, self.world.person(), ask)
     }
 
@@ -105,7 +105,8 @@ fn a_machine_is_served_a_boot_image_only_after_it_was_ready_with_it() {
     for digest in [old.uki, new.uki, new.image] {
         assert!(files.iter().any(|file| file.digest == digest), "what the roll-out needs is kept");
     }
-    let other = Some(OtherSystem { system: running(old).running, state: OtherState::Previous });
+    let other =
+        Some(OtherSystem { system: running(old).running, state: OtherState::Previous, failure: None });
     servers.worker_has(&worker, Some(SystemsSeen { on_trial: true, other: other.clone(), ..running(new) }));
     assert!(is_served(&servers, &old.uki));
     let refused = servers.order("w", &ask(NodeAction::Rollback));

@@ -52,6 +52,8 @@ fn an_os_update_keeps_all_data_and_a_broken_one_stops_at_the_first_node() {
         );
         cluster.settle();
         assert_eq!(versions(&cluster), [first.as_str(); 4]);
+        let avoided = format!("installs avoid the OS image {version}, which has failed on mini-pc-1");
+        assert!(muster.must(&["status"]).contains(&avoided), "the failure is remembered");
         let got = format!(" gets the system {version}");
         assert_eq!(muster.events().iter().filter(|event| event.ends_with(&got)).count(), 1, "nobody follows");
         cluster.note(&format!("{version}: the first node rolled back"));

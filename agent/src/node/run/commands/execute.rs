@@ -60,7 +60,10 @@ pub(super) async fn run(
         Action::StopK3s => removal::stop_with_pods(root, units::stop(unit)).await,
         // The node service starts k3s in its next round.
         Action::StartK3s => hold::release(root).map(|()| "k3s may start".into()).map_err(Error::msg),
-        Action::Reboot { reinstall } => removal::reboot(root, *cluster, slot.clone(), *reinstall).await,
+        Action::Reboot { reinstall } => {
+            os_update::record_restart(root, systems.as_ref());
+            removal::reboot(root, *cluster, slot.clone(), *reinstall).await
+        }
         Action::SwitchVersions { to } => upgrade::run(root, unit, own.clone(), to, upgrade::PATIENCE).await,
         Action::WriteSystem { to, uki_bytes } => {
             os_update::write(systems.as_ref(), *artifacts, *to, *uki_bytes).await

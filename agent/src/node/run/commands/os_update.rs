@@ -5,6 +5,7 @@ use crate::node::run::commands::upgrade;
 use crate::state::Root;
 use crate::update::steps::Switch;
 use crate::update::systems::Systems;
+use crate::update::trial_log;
 use anyhow::{Context, ensure};
 use muster_protocol::etcd::OwnMember;
 use muster_protocol::system::SystemId;
@@ -43,4 +44,11 @@ pub(super) async fn switch(
     systems.with(move |disk| disk.switch(how, ready_within_s)).await?;
     units::reboot(root).await?;
     Ok("it restarts".into())
+}
+
+/// A restart by command during a trial is a rollback, not an interruption.
+pub(super) fn record_restart(root: &Root, systems: Option<&Systems>) {
+    if let Some(trial) = systems.and_then(Systems::trial) {
+        trial_log::record_rollback(root, &trial, "the operator restarted it before it was ready".into());
+    }
 }

@@ -16,7 +16,7 @@ const NEW: u8 = 2;
 
 fn systems(running: u8, other: Option<(u8, OtherState)>) -> SystemsSeen {
     let seen = |n| SystemSeen { id: new_system(n).id, version: None, built_at: None };
-    let other = other.map(|(n, state)| OtherSystem { system: seen(n), state });
+    let other = other.map(|(n, state)| OtherSystem { system: seen(n), state, failure: None });
     SystemsSeen { running: seen(running), on_trial: false, other, keeps_boot_image: None }
 }
 

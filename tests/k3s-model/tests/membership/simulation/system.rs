@@ -39,7 +39,7 @@ impl Systems {
         SystemsSeen {
             running: seen(self.running),
             on_trial: self.trial.is_some(),
-            other: self.other.map(|(n, state)| OtherSystem { system: seen(n), state }),
+            other: self.other.map(|(n, state)| OtherSystem { system: seen(n), state, failure: None }),
             keeps_boot_image: None,
         }
     }

@@ -1,0 +1,80 @@
+//! Records why a trial boot has failed, so that the old system can report it after the rollback.
+//!
+//! A power cut leaves no time to write. So the node service records an interruption when it first sees the trial, and
+//! replaces that when it rolls back. A trial without a record did not get as far as the node service.
+
+use crate::state::{Root, StateError};
+use muster_protocol::ids::InstanceId;
+use muster_protocol::marker::Trial;
+use muster_protocol::system::{SystemId, TrialFailure};
+use muster_protocol::wire::{Growing, Wire};
+use serde::{Deserialize, Serialize};
+
+const FILE: &str = "/var/lib/muster/trial";
+const INTERRUPTED: &str = "a power cut, crash or restart interrupted its trial";
+const NOT_STARTED: &str = "it did not boot as far as the agent";
+
+/// The last trial that the node service has seen.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrialLog {
+    pub boot: Option<InstanceId>,
+    pub system: SystemId,
+    pub failure: TrialFailure,
+}
+
+impl Wire for TrialLog {
+    type Form = Growing;
+}
+
+/// Call this in every round of a trial. It writes only in the first one.
+pub(crate) fn record_start(root: &Root, trial: &Trial) -> Result<(), StateError> {
+    match load(root, trial) {
+        Some(_) => Ok(()),
+        None => save(root, trial, TrialFailure { why: INTERRUPTED.into(), interrupted: true }),
+    }
+}
+
+/// Call this before the restart that rolls back. A full disk must not prevent that, so an error is only logged.
+pub(crate) fn record_rollback(root: &Root, trial: &Trial, why: String) {
+    if let Err(error) = save(root, trial, TrialFailure { why, interrupted: false }) {
+        tracing::warn!(%error, "cannot record why the OS update has failed");
+    }
+}
+
+/// Why this trial has failed.
+pub(super) fn read_failure(root: &Root, trial: &Trial) -> TrialFailure {
+    load(root, trial).unwrap_or_else(|| TrialFailure { why: NOT_STARTED.into(), interrupted: false })
+}
+
+fn load(root: &Root, trial: &Trial) -> Option<TrialFailure> {
+    let log = root.load::<TrialLog>(FILE).ok()??;
+    (log.boot == trial.boot && log.system == trial.slot.system_id()).then_some(log.failure)
+}
+
+fn save(root: &Root, trial: &Trial, failure: TrialFailure) -> Result<(), StateError> {
+    root.save(FILE, &TrialLog { boot: trial.boot, system: trial.slot.system_id(), failure })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{a_marker, scratch};
+    use muster_protocol::marker::TrialState;
+    use muster_protocol::slot::SlotId;
+
+    #[test]
+    fn a_power_cut_is_told_from_a_rollback_and_from_a_system_that_does_not_boot() {
+        let (root, slot) = (scratch(), a_marker().default_slot().unwrap().clone());
+        let boot = Some(InstanceId([1; 8]));
+        let trial = Trial { slot_id: SlotId::B, slot, state: TrialState::Started, boot, ready_within_s: 60 };
+        let failure = |why: &str, interrupted| TrialFailure { why: why.into(), interrupted };
+        assert_eq!(read_failure(&root, &trial), failure(NOT_STARTED, false));
+        record_start(&root, &trial).unwrap();
+        assert_eq!(read_failure(&root, &trial), failure(INTERRUPTED, true));
+        record_rollback(&root, &trial, "not ready".into());
+        record_start(&root, &trial).unwrap();
+        assert_eq!(read_failure(&root, &trial), failure("not ready", false));
+        let retry = Trial { boot: Some(InstanceId([2; 8])), ..trial };
+        assert_eq!(read_failure(&root, &retry), failure(NOT_STARTED, false));
+    }
+}
