@@ -18,6 +18,8 @@ pub struct ApplySystem {
     /// Evict also pods that no controller starts again.
     pub force: bool,
     pub ready_within_s: Option<u32>,
+    /// A node may get a node image that was built before its own.
+    pub allow_older: bool,
     /// The node images that the operator agreed to. Refused if a node would get another one.
     pub images: Option<Vec<Digest>>,
 }
@@ -38,9 +40,21 @@ pub struct NodeSystemPlan {
     pub name: NodeName,
     pub from: String,
     pub to: String,
+    /// Unix seconds at which the node images were built. `None`: not known.
+    #[serde(default)]
+    pub from_built_at: Option<u64>,
+    #[serde(default)]
+    pub to_built_at: Option<u64>,
     pub image: Digest,
     #[serde(flatten)]
     pub step: SystemStep,
+}
+
+impl NodeSystemPlan {
+    /// Whether the node would get an older node image, and so lose security updates.
+    pub fn is_downgrade(&self) -> bool {
+        self.step.restarts() && self.from_built_at.zip(self.to_built_at).is_some_and(|(from, to)| to < from)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,6 +15,7 @@ use crate::api::node::{ActOnNode, NodeAction};
 use crate::api::os_update::{ApplySystem, NodeSystemPlan, SystemPart, SystemStep};
 use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart};
+use crate::cluster::reasons::Refusal;
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -34,6 +35,9 @@ pub(super) struct SystemArgs {
     /// A node that is not ready after this time rolls back: 90s, 10m [default: 10m]
     #[arg(long, value_name = "TIME", requires = "system", value_parser = duration::parse_ready_within)]
     ready_within: Option<u32>,
+    /// Also update nodes whose node image was built later than the one that they would get
+    #[arg(long, requires = "system")]
+    allow_older: bool,
     /// First send today's agent, as root over SSH, to nodes whose own one cannot write a system
     #[arg(long, requires = "system")]
     ssh: bool,
@@ -63,8 +67,13 @@ pub(super) struct PlanOptions {
 
 pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -> Result<(), Failure> {
     let mut client = Client::new(common)?;
-    let ask =
-        ApplySystem { dry_run: true, force: options.force, ready_within_s: args.ready_within, images: None };
+    let ask = ApplySystem {
+        dry_run: true,
+        force: options.force,
+        ready_within_s: args.ready_within,
+        allow_older: args.allow_older,
+        images: None,
+    };
     let plan = client.call(routes::APPLY_SYSTEM, &ask)?;
     match options.output {
         Output::Json => print::json(&plan)?,
@@ -82,6 +91,13 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
         print::note(
             "nothing changes (hint: muster image build --fresh makes a system from today's Debian packages)",
         );
+    }
+    if let Some(node) = plan.nodes.iter().find(|node| node.is_downgrade() && !args.allow_older) {
+        let refusal = Refusal::OlderImage(node.name.clone());
+        if !options.plan {
+            return Err(Code::Failed.because(refusal.to_string()));
+        }
+        print::note(&format!("warning: {refusal}"));
     }
     if options.plan {
         return Ok(());
@@ -132,9 +148,20 @@ fn table(nodes: &[NodeSystemPlan], ssh: bool) -> String {
             }
             SystemStep::OldAgent => "nothing: its agent cannot write a system (hint: add --ssh)".into(),
         };
-        vec![node.name.to_string(), node.from.clone(), node.to.clone(), what]
+        vec![
+            node.name.to_string(),
+            dated(&node.from, node.from_built_at),
+            dated(&node.to, node.to_built_at),
+            what,
+        ]
     };
     print::table(&["MACHINE", "FROM", "TO", "WHAT HAPPENS"], &nodes.iter().map(row).collect::<Vec<_>>())
+}
+
+fn dated(version: &str, built_at: Option<u64>) -> String {
+    let Some(unix) = built_at else { return version.into() };
+    let time = print::date(unix.saturating_mul(1000));
+    format!("{version} ({})", time.split(' ').next().unwrap_or_default())
 }
 
 /// Replaces the agent in the node's memory, and waits until it reports. k3s goes on running.
@@ -252,6 +279,24 @@ pub(super) fn status_lines(status: &ClusterStatus) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn planned(name: &str, step: SystemStep) -> NodeSystemPlan {
+        NodeSystemPlan {
+            name: name.parse().unwrap(),
+            from: "d-2".into(),
+            to: "d-1".into(),
+            from_built_at: Some(1_798_070_400),
+            to_built_at: Some(1_795_478_400),
+            image: muster_protocol::ids::Digest([1; 32]),
+            step,
+        }
+    }
+
+    #[test]
+    fn the_plan_shows_both_dates() {
+        let table = table(&[planned("a", SystemStep::Restart)], false);
+        assert!(table.contains("d-2 (2026-12-24)  d-1 (2026-11-24)"), "{table}");
+    }
 
     #[test]
     fn a_system_of_90_days_is_a_warning_and_one_of_unknown_age_is_none() {

@@ -53,6 +53,9 @@ impl Core {
         if ask.dry_run {
             return Ok(plan);
         }
+        if let Some(node) = plan.nodes.iter().find(|node| node.is_downgrade() && !ask.allow_older) {
+            return Err(Refusal::OlderImage(node.name.clone()).into());
+        }
         self.write(now, |step| {
             for next in &queue {
                 update(step.tx, &next.node, |row| row.next_system = Some(next.to.id))?;
@@ -102,6 +105,10 @@ impl Core {
             name: machine.name.clone(),
             from,
             to: newest.version.clone(),
+            from_built_at: systems
+                .and_then(|has| has.running.built_at)
+                .or_else(|| images::built_at(&self.cx, &has.image)),
+            to_built_at: images::built_at(&self.cx, &id.image),
             image: id.image,
             step,
         };

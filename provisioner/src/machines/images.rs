@@ -10,8 +10,10 @@ use crate::store::artifacts::{self, Register, latest, newest_first};
 use crate::store::rows::FailedUpdate;
 use crate::store::{Read, StoreError, events};
 use muster_protocol::ids::{Arch, Digest, NodeName};
+use muster_protocol::image::ImageIndex;
 use muster_protocol::manifest::{Kata, Versions};
 use muster_protocol::system::SystemId;
+use muster_protocol::wire;
 use std::collections::BTreeSet;
 
 /// What a machine's disk would be written from.
@@ -132,6 +134,12 @@ pub fn newest(view: &impl Read, arch: Arch) -> Result<Result<Image, Missing>, St
         }),
         (_, _, _) => Err(Missing::Files),
     })
+}
+
+/// When a node image was built, in Unix seconds. `None` if it is gone or does not say.
+pub fn built_at(cx: &Context, index: &Digest) -> Option<u64> {
+    let bytes = std::fs::read(artifacts::path(&cx.artifacts, index)).ok()?;
+    wire::decode::<ImageIndex>(&bytes).ok()?.built_at
 }
 
 /// The releases of k3s and, if the machine runs sandboxes, of Kata.

@@ -13,7 +13,9 @@ use crate::machines::boot_table::uki_name;
 use crate::machines::images::register;
 use crate::store::artifacts::put_bytes;
 use muster_protocol::ids::{Arch, Digest, Mac};
+use muster_protocol::image::ImageIndex;
 use muster_protocol::system::{OtherState, OtherSystem, SystemId, SystemSeen, SystemsSeen};
+use muster_protocol::wire;
 
 /// The kernel that simulated machines report.
 fn kernel(worker: &Sim) -> String {
@@ -115,4 +117,38 @@ fn a_machine_is_served_a_boot_image_only_after_it_was_ready_with_it() {
     assert!(is_served(&servers, &new.uki));
     servers.order("w", &ask(NodeAction::Rollback)).unwrap();
     assert_eq!(servers.world.core.cluster.record().rollout.queue[0].to.id, old);
+}
+
+#[test]
+fn an_older_image_needs_an_option_also_for_a_node_that_is_off() {
+    let mut servers = Servers::new();
+    let worker = servers.world.installed(4);
+    let build = |servers: &Servers, built_at| {
+        let (arch, version, kernel_release) = (Arch::X86_64, "d".to_owned(), "6.12".to_owned());
+        let row = ArtifactRow {
+            kernel_release: Some(kernel_release.clone()),
+            ..ArtifactRow::new(ArtifactKind::NodeImage, arch, &version, Vec::new(), 0)
+        };
+        let (blob, frames) = (Digest([0; 32]), Vec::new());
+        let index =
+            ImageIndex { arch, version, built_at, kernel_release, raw_bytes: 0, blob, blob_bytes: 0, frames };
+        let file =
+            put_bytes(&servers.world.state.artifacts(), &wire::encode(&index), "index", 0o644).unwrap();
+        let id = SystemId { image: file.digest, uki: Digest::of(b"boot.efi") };
+        register(&servers.world.core.cx, servers.world.now, None, &ArtifactRow { files: vec![file], ..row })
+            .unwrap();
+        id
+    };
+    let own = build(&servers, Some(200));
+    servers.worker_has(&worker, Some(running(own)));
+    servers.world = servers.world.restart();
+    for (built_at, is_refused) in [(Some(300), false), (None, false), (Some(100), true)] {
+        build(&servers, built_at);
+        let plan = servers.apply_system(&ApplySystem { dry_run: true, ..ApplySystem::default() });
+        let node = plan.unwrap().nodes.pop().unwrap();
+        assert_eq!((node.from_built_at, node.to_built_at), (Some(200), built_at));
+        let applied = servers.apply_system(&ApplySystem::default());
+        assert_eq!(matches!(applied, Err(OperatorError::Cluster(Refusal::OlderImage(_)))), is_refused);
+    }
+    servers.apply_system(&ApplySystem { allow_older: true, ..ApplySystem::default() }).unwrap();
 }

@@ -186,7 +186,7 @@ impl Disaster {
             let filled = filled.replace("NAME", &name(1)).replace("FINGERPRINT", &key);
             match filled.split(' ').collect::<Vec<_>>().as_slice() {
                 ["muster", "fetch"] => self.register_k3s(Mode::Light, K3S),
-                ["muster", "image", "build"] => {
+                ["muster", "image", "build", "--fresh"] => {
                     self.register_image(&rig::programs::node_image().unwrap(), &[])
                 }
                 ["systemctl", "enable", "--now", "muster"] => self.provisioner.serve(),
