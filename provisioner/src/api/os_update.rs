@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// The version of a system that does not say it.
 pub const UNKNOWN: &str = "unknown";
+/// How long a new system has to become ready, unless the operator says otherwise. A server needs about a minute.
+pub const READY_WITHIN_S: u32 = 600;
 /// Debian's security updates come every month. The alert `NodeSystemOld` has the same limit.
 const OLD_DAYS: u64 = 90;
 

@@ -12,7 +12,7 @@ use super::ssh::Remote;
 use super::{Common, Output, duration, print};
 use crate::api::change::ChangeKind;
 use crate::api::node::{ActOnNode, NodeAction};
-use crate::api::os_update::{ApplySystem, NodeSystemPlan, SystemPart, SystemStep};
+use crate::api::os_update::{ApplySystem, NodeSystemPlan, READY_WITHIN_S, SystemPart, SystemStep};
 use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart};
 use crate::cluster::reasons::Refusal;
@@ -26,6 +26,11 @@ use std::time::{Duration, Instant};
 const AGENT: &str = "/run/muster/bin/muster-agent";
 /// An agent that has restarted reports within seconds.
 const REPORTS: Duration = Duration::from_secs(120);
+/// What `--wait` allows each node for its download, drain and restart.
+const PER_NODE_S: u64 = 30 * 60;
+/// Printed when `--wait` ends before the roll-out does.
+const CONTINUES: &str =
+    "the roll-out continues\nhint: muster status --watch shows it; muster node cancel NAME ends it";
 
 #[derive(Debug, Args)]
 pub(super) struct SystemArgs {
@@ -47,6 +52,9 @@ pub(super) struct SystemArgs {
     /// Wait until all nodes have the new system, and fail if one goes back
     #[arg(long, requires = "system")]
     wait: bool,
+    /// Stop waiting after this time; the roll-out continues: 90m, 4h [default: for each node, 30m plus --ready-within]
+    #[arg(long, value_name = "TIME", requires = "wait", value_parser = duration::parse_wait)]
+    timeout: Option<u64>,
 }
 
 /// The options that `muster apply` has with and without `--system`.
@@ -112,18 +120,47 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
     }
     // If nothing changes, this only ends the warning about an earlier roll-out.
     let images = Some(plan.nodes.iter().map(|node| node.image).collect());
-    client.call(routes::APPLY_SYSTEM, &ApplySystem { dry_run: false, images, ..ask })?;
-    if are_current { Ok(()) } else { started(&mut client, args.wait) }
+    let plan = client.call(routes::APPLY_SYSTEM, &ApplySystem { dry_run: false, images, ..ask })?;
+    if are_current {
+        return Ok(());
+    }
+    let limit_s = args.timeout.unwrap_or_else(|| default_limit_s(plan.nodes.len(), args.ready_within));
+    started(&mut client, args.wait, limit_s, CONTINUES)?;
+    let after = if args.wait { client.call(routes::APPLY_SYSTEM, &ask)?.nodes } else { Vec::new() };
+    check_complete(&plan.nodes, &after)
+}
+
+fn default_limit_s(nodes: usize, ready_within_s: Option<u32>) -> u64 {
+    nodes as u64 * (PER_NODE_S + u64::from(ready_within_s.unwrap_or(READY_WITHIN_S)))
+}
+
+/// Fails if the plan has left out a node. `after` is the plan after the end of the roll-out, if that was awaited.
+fn check_complete(plan: &[NodeSystemPlan], after: &[NodeSystemPlan]) -> Result<(), Failure> {
+    let names = |is_meant: &dyn Fn(&NodeSystemPlan) -> bool| {
+        let names: Vec<&str> =
+            plan.iter().filter(|node| is_meant(node)).map(|node| node.name.as_str()).collect();
+        (!names.is_empty()).then(|| names.join(", "))
+    };
+    let is_still_due = |node: &NodeSystemPlan| {
+        after.iter().any(|now| now.name == node.name && now.image == node.image && now.step.restarts())
+    };
+    if let Some(names) = names(&is_still_due) {
+        let hint = "hint: muster apply --system starts it again";
+        return Err(Code::Failed.because(format!("the roll-out ended before it updated {names}\n{hint}")));
+    }
+    match names(&|node| node.step != SystemStep::Current && !node.step.restarts()) {
+        Some(names) => Err(Code::Findings.because(format!(
+            "left out of the update: {names}\nhint: muster apply --system --plan says why"
+        ))),
+        None => Ok(()),
+    }
 }
 
 pub(super) fn rollback(common: &Common, args: &ChangeArgs) -> Result<(), Failure> {
     let mut client = Client::new(common)?;
     let ask = ActOnNode { action: NodeAction::Rollback, key: None, force: args.force, dry_run: true };
     order(&mut client, &args.name, ask, args.yes)?;
-    if !args.wait {
-        return started(&mut client, false);
-    }
-    progress::wait(args.timeout, &continues("rollback", &args.name), || look_at_rollout(&mut client))
+    started(&mut client, args.wait, args.timeout, &continues("rollback", &args.name))
 }
 
 fn table(nodes: &[NodeSystemPlan], ssh: bool) -> String {
@@ -211,17 +248,18 @@ fn send_agent(machine: &MachinePart, args: &SystemArgs) -> anyhow::Result<()> {
 }
 
 /// With `wait`, shows each phase until the roll-out is over.
-fn started(client: &mut Client, wait: bool) -> Result<(), Failure> {
+fn started(client: &mut Client, wait: bool, limit_s: u64, continues: &str) -> Result<(), Failure> {
     if !wait {
         print::note("started. muster status --watch shows the progress");
         return Ok(());
     }
-    progress::show(|| look_at_rollout(client))
+    progress::wait(limit_s, continues, || judge(status_unless_away(client)?.as_ref()))
 }
 
-fn look_at_rollout(client: &mut Client) -> Result<ControlFlow<String, String>, Failure> {
-    let Some(status) = status_unless_away(client)? else { return Ok(Continue(AWAY.into())) };
-    match (doing(&status), &status.cluster.rollout.stopped) {
+/// The next line of `--wait`, or its end. `status` is `None` if the provisioner does not answer.
+fn judge(status: Option<&ClusterStatus>) -> Result<ControlFlow<String, String>, Failure> {
+    let stopped = status.and_then(|status| status.cluster.rollout.stopped.as_ref());
+    match (status.map_or(Some(AWAY.into()), doing), stopped) {
         (Some(now), _) => Ok(Continue(print::clean(&now))),
         (None, Some(why)) => Err(anyhow!("the roll-out has stopped: {}", print::clean(why)).into()),
         (None, None) => Ok(Break("the roll-out is over".into())),
@@ -296,6 +334,30 @@ mod tests {
     fn the_plan_shows_both_dates() {
         let table = table(&[planned("a", SystemStep::Restart)], false);
         assert!(table.contains("d-2 (2026-12-24)  d-1 (2026-11-24)"), "{table}");
+    }
+
+    #[test]
+    fn the_exit_code_is_0_only_if_every_node_is_updated() {
+        let code = |plan: &[_], after: &[_]| check_complete(plan, after).err().map(|failure| failure.code);
+        let (due, done) = ([planned("a", SystemStep::Restart)], [planned("a", SystemStep::Current)]);
+        assert_eq!((code(&due, &[]), code(&due, &done)), (None, None));
+        assert_eq!(code(&due, &due), Some(Code::Failed), "it was cancelled");
+        for step in [SystemStep::OldAgent, SystemStep::Impossible { why: String::new() }] {
+            let failure = check_complete(&[due[0].clone(), planned("b", step)], &done).unwrap_err();
+            assert_eq!(failure.code, Code::Findings);
+            assert!(failure.into_error().to_string().starts_with("left out of the update: b\n"));
+        }
+    }
+
+    #[test]
+    fn the_wait_for_a_node_or_a_provisioner_that_is_off_ends() {
+        let mut status = ClusterStatus::default();
+        assert!(judge(Some(&status)).unwrap().is_break());
+        status.cluster.rollout.left = vec!["w".into()];
+        for status in [Some(&status), None] {
+            assert!(judge(status).unwrap().is_continue());
+            assert_eq!(progress::wait(0, CONTINUES, || judge(status)).unwrap_err().code, Code::TimedOut);
+        }
     }
 
     #[test]

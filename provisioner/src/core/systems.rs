@@ -2,7 +2,7 @@
 
 use super::Core;
 use super::operator::OperatorError;
-use crate::api::os_update::{ApplySystem, NodeSystemPlan, SystemPlan, SystemStep, UNKNOWN};
+use crate::api::os_update::{ApplySystem, NodeSystemPlan, READY_WITHIN_S, SystemPlan, SystemStep, UNKNOWN};
 use crate::cluster::controller::Request;
 use crate::cluster::phases::NewSystem;
 use crate::cluster::reasons::Refusal;
@@ -14,9 +14,6 @@ use crate::machines::{failed_updates, images};
 use crate::store::View;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::system::{OtherState, SystemId};
-
-/// How long a new system has to become ready, unless the operator says otherwise. A server needs about a minute.
-pub const READY_WITHIN_S: u32 = 600;
 
 impl Core {
     pub fn apply_system(
