@@ -44,7 +44,7 @@ pub(super) fn run(common: &Common, args: &RestoreArgs) -> Result<(), Failure> {
     if restore::is_done(&state, &recovery.public()) {
         print::note(&format!(
             "the provisioner in `{}` was restored already, and nothing is changed
-next: `muster fetch` and `muster image build`, then `muster serve`
+next: `muster fetch` and `muster image build --fresh`, then `muster serve`
 hint: if it is broken, move that folder away and run this again",
             state.path().display()
         ));
@@ -179,7 +179,7 @@ fn image_commands(images: &[ArtifactRow], machines: &[MachineRow], declared: Opt
     };
     let older: BTreeSet<_> = k3s.chain(kata).filter(|(what, version)| !is_declared(what, version)).collect();
     commands.extend(older.iter().map(|(what, version)| format!("muster fetch --{what} {version}")));
-    commands.push("muster image build".into());
+    commands.push("muster image build --fresh".into());
     // Own images and stand-ins, which `muster fetch` cannot download.
     let own = images.iter().filter(|row| row.any_version || row.stand_in.is_some());
     let own = own.filter_map(|row| {
@@ -240,7 +240,7 @@ mod tests {
             text.lines().map(|line| line.trim().to_owned()).collect::<Vec<_>>()
         };
         let new = || machine("v1.37.0+k3s1");
-        assert_eq!(told(&[k3s(false)], &[new()]), ["muster fetch", "muster image build"]);
+        assert_eq!(told(&[k3s(false)], &[new()]), ["muster fetch", "muster image build --fresh"]);
         let own = told(&[k3s(true)], &[new()]);
         assert!(own[2].starts_with("muster image build --arch x86_64 --k3s DIR --any-version "), "{own:?}");
     }
@@ -250,6 +250,6 @@ mod tests {
         let config = config::parse("cluster.toml", CONFIG).unwrap();
         let machines = ["v1.37.0+k3s1", "v1.36.3+k3s1", "v1.36.3+k3s1"].map(machine);
         let told = image_commands(&[], &machines, Some(&config));
-        assert_eq!(told, "  muster fetch\n  muster fetch --k3s v1.36.3+k3s1\n  muster image build\n");
+        assert_eq!(told, "  muster fetch\n  muster fetch --k3s v1.36.3+k3s1\n  muster image build --fresh\n");
     }
 }
