@@ -8,7 +8,7 @@ use crate::container::{Container, Disk};
 use crate::guest::{Guest, Spec};
 use crate::lan::{Lan, address};
 use crate::provisioner::Provisioner;
-use crate::status::{Machine, Status};
+use crate::status::Machine;
 use crate::{downloads, images, or_panic, programs, wait};
 use anyhow::{Context, Result};
 use netns::{must, stop};
@@ -231,9 +231,7 @@ impl Cluster {
     /// Waits until all machines are ready, and no change is under way.
     #[track_caller]
     pub fn settle(&self) {
-        self.wait("all are ready, and no change is under way", || {
-            self.provisioner.try_status().as_ref().is_ok_and(Status::is_settled)
-        });
+        self.wait("all are ready, and no change is under way", || self.provisioner.status().is_settled());
     }
 }
 

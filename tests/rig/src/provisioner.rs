@@ -7,7 +7,7 @@ use crate::child::{Child, last_lines};
 use crate::config::Config;
 use crate::lan::PROVISIONER;
 use crate::status::Status;
-use crate::wait::wait_until;
+use crate::wait::{poll, wait_until};
 use crate::{locked, or_panic};
 use anyhow::{Context, Result, bail, ensure};
 use muster_protocol::signed::Trust;
@@ -230,9 +230,27 @@ impl<H: Host> Provisioner<H> {
         or_panic(self.try_stop());
     }
 
+    /// While the service runs, the answer is its own. After 3 s without one, `muster status` asks the nodes instead, which
+    /// know neither the lock nor the changes.
     #[track_caller]
     pub fn status(&self) -> Status {
-        or_panic(self.try_status())
+        self.ask_service(|| self.try_status(), |status| status.source == "provisioner")
+    }
+
+    /// The same as the table for operators.
+    #[track_caller]
+    pub fn status_text(&self) -> String {
+        let ask = || self.check(&["status"], START).map(|output| output.stdout);
+        self.ask_service(ask, |text| !text.contains("asked on the LAN"))
+    }
+
+    #[track_caller]
+    fn ask_service<T>(&self, ask: impl Fn() -> Result<T>, is_own: impl Fn(&T) -> bool) -> T {
+        let is_final =
+            |answer: &Result<T>| locked(&self.service).is_none() || answer.as_ref().is_ok_and(&is_own);
+        let answer = or_panic(poll(START, || self.check_running().map(|()| ask()), is_final));
+        assert!(is_final(&answer), "`muster serve` has not answered for {START:?}");
+        or_panic(answer)
     }
 
     /// The process ID of `muster serve`.

@@ -23,7 +23,7 @@ fn an_os_update_keeps_all_data_and_a_broken_one_stops_at_the_first_node() {
     let (writer, reader) =
         (Writer::start(&cluster, &servers).unwrap(), reader::start(muster, &servers).unwrap());
     let first = versions(&cluster).remove(0);
-    assert!(muster.must(&["status"]).contains(&format!("mini-pc-4: {first}, ")), "the age is shown");
+    assert!(muster.status_text().contains(&format!("mini-pc-4: {first}, ")), "the age is shown");
 
     // This one fails soonest.
     let mut broken = vec![("systemd-does-not-start", None)];
@@ -53,7 +53,7 @@ fn an_os_update_keeps_all_data_and_a_broken_one_stops_at_the_first_node() {
         cluster.settle();
         assert_eq!(versions(&cluster), [first.as_str(); 4]);
         let avoided = format!("installs avoid the OS image {version}, which has failed on mini-pc-1");
-        assert!(muster.must(&["status"]).contains(&avoided), "the failure is remembered");
+        assert!(muster.status_text().contains(&avoided), "the failure is remembered");
         let got = format!(" gets the system {version}");
         assert_eq!(muster.events().iter().filter(|event| event.ends_with(&got)).count(), 1, "nobody follows");
         cluster.note(&format!("{version}: the first node rolled back"));
@@ -62,7 +62,7 @@ fn an_os_update_keeps_all_data_and_a_broken_one_stops_at_the_first_node() {
     register(&cluster, "second", &node_image().unwrap());
     muster.must(&["apply", "--system", "--yes", "--wait"]);
     assert_eq!(versions(&cluster), ["second"; 4]);
-    assert!(!muster.must(&["status"]).contains("warning"));
+    assert!(!muster.status_text().contains("warning"));
     assert_eq!(muster.must(&["apply", "--system", "--plan"]).matches("it has the newest system").count(), 4);
     cluster.note("all are updated");
 

@@ -74,10 +74,8 @@ fn nothing_is_made_before_every_server_has_answered(cluster: &Watched) {
     cluster.provisioner.serve();
     cluster.machine(1).power_on();
     cluster.wait("it is made", || {
-        let picture = cluster.provisioner.json(&["status", "-o", "json"]);
-        picture["cluster"]["state"] == "up"
-            && picture["cluster"]["lock"].is_null()
-            && cluster.etcd.voters(&[1])
+        let known = cluster.provisioner.status().cluster;
+        known.state == "up" && known.lock.is_none() && cluster.etcd.voters(&[1])
     });
 }
 

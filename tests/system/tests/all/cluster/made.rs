@@ -197,17 +197,15 @@ fn a_lost_store_makes_no_second_cluster(cluster: &Watched, before: &Path) {
     cluster.wait("nobody believes another cluster's provisioner", || {
         (1..=3).all(|n| cluster.machine(n).count("agent.log", "is not the expected peer") > 0)
     });
-    let picture = second.json(&["status", "-o", "json"]);
-    assert_eq!(picture["cluster"]["state"], "none", "{picture}");
+    assert_eq!(second.status().cluster.state, "none");
     drop(second);
 
     fs::copy(before, cluster.provisioner.state("store.redb")).unwrap();
     cluster.provisioner.serve();
     cluster.wait("the old copy is recognised", || {
-        let picture = cluster.provisioner.json(&["status", "-o", "json"]);
-        let blank = picture["machines"][0]["reasons"].to_string();
-        picture["cluster"]["frozen"].as_str().is_some_and(|why| why.contains("put the newest copy"))
-            && blank.contains("old copy")
+        let status = cluster.provisioner.status();
+        status.cluster.frozen.is_some_and(|why| why.contains("put the newest copy"))
+            && status.machines[0].says("old copy")
     });
     for way in ["--without", "--abandon"] {
         let told = cluster.provisioner.refused(&["cluster", "init", way, &name(2), "--confirm", "lab"]);
@@ -218,8 +216,8 @@ fn a_lost_store_makes_no_second_cluster(cluster: &Watched, before: &Path) {
         cluster.machine(1).status().is_some_and(|status| status.sequence >= rounds + 5)
             && cluster.machine(1).says("no grant")
     });
-    let picture = cluster.provisioner.json(&["status", "-o", "json"]);
-    assert_eq!((&picture["cluster"]["state"], picture["cluster"]["lock"].as_str()), (&"none".into(), None));
+    let known = cluster.provisioner.status().cluster;
+    assert_eq!((&*known.state, known.lock), ("none", None));
     assert!(!cluster.machine(1).path(GRANT).exists(), "it got no grant");
     assert_eq!(cluster.machine(1).starts(), starts, "and did not start k3s");
     cluster.wait("the others carry on", || cluster.etcd.carry_on(&[2, 3]));
@@ -233,7 +231,7 @@ fn a_lost_store_makes_no_second_cluster(cluster: &Watched, before: &Path) {
     cluster.machine(1).power_on();
     cluster.wait("with the newest copy all is as it was", || cluster.etcd.three_voters());
     cluster.wait("all are ready", || (1..=4).all(|n| cluster.machine(n).is_ready()));
-    assert_eq!(cluster.provisioner.json(&["status", "-o", "json"])["cluster"]["frozen"].as_str(), None);
+    assert_eq!(cluster.provisioner.status().cluster.frozen, None);
 }
 
 /// The old databases on the third server, which the gate has moved away from k3s.

@@ -19,7 +19,7 @@ fn a_cluster_comes_back_after_a_stop_and_after_power_cuts() {
     seven().for_each(|n| cluster.machine(n).power_on());
     cluster.wait("all are ready", || is_whole(&cluster));
     cluster.wait("status says where Wake-on-LAN cannot work", || {
-        cluster.provisioner.must(&["status"]).contains("no Wake-on-LAN for mini-pc-1, mini-pc-2")
+        cluster.provisioner.status_text().contains("no Wake-on-LAN for mini-pc-1, mini-pc-2")
     });
     stop(&cluster);
     start(&cluster);
@@ -39,7 +39,7 @@ fn a_cluster_comes_back_after_a_stop_and_after_power_cuts() {
         assert_eq!(unclean_restarts(&cluster), [u32::from(cut); 7]);
     }
     cluster.wait("status counts them", || {
-        cluster.provisioner.must(&["status"]).matches("5 restarts without a shutdown this week").count() == 7
+        cluster.provisioner.status_text().matches("5 restarts without a shutdown this week").count() == 7
     });
     cluster.nothing_went_wrong();
 }

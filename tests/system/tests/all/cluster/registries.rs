@@ -37,7 +37,7 @@ fn containerd_pulls_with_the_login_that_an_operator_entered() {
     };
     cluster.provisioner.edit(|config| config.set("registries", &host, registry));
     cluster.provisioner.must(&["apply", "--yes"]);
-    assert!(cluster.provisioner.must(&["status"]).contains(&format!("no password for {host}")));
+    assert!(cluster.provisioner.status_text().contains(&format!("no password for {host}")));
     let typed = rig::child::input(&format!("{PASSWORD}\n"));
     netns::must(cluster.provisioner.muster(&["registry", "login", &host]).stdin(typed));
     cluster.wait("the login is there, and waits for k3s's next start", || {

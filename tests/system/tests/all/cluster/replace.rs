@@ -69,7 +69,7 @@ fn replace_dead(cluster: &Watched, title: &'static str, n: u8) {
     order(cluster, n);
     cluster
         .wait("it has left the cluster", || cluster.change(n).is_some_and(|(_, phase)| phase == "restart"));
-    cluster.note(&cluster.provisioner.must(&["status"]));
+    cluster.note(&cluster.provisioner.status_text());
     cluster.machine(n).seed_new_disk(&cluster.provisioner);
     cluster.machine(n).power_on();
     joins_again(cluster, n);

@@ -62,9 +62,8 @@ fn the_address_survives_a_power_cut_a_stopped_k3s_and_a_cut_cable() {
     let line = |cluster: &Watched| {
         format!("API address: {VIP}, on {}\n", name(cluster.holders().first().copied().unwrap_or(9)))
     };
-    cluster.wait("the status names its server", || {
-        cluster.provisioner.must(&["status"]).contains(&line(&cluster))
-    });
+    cluster
+        .wait("the status names its server", || cluster.provisioner.status_text().contains(&line(&cluster)));
     let file = cluster.dir.join("kubeconfig");
     cluster.provisioner.must(&["kubeconfig", "--output", file.to_str().unwrap()]);
     let written = std::fs::read_to_string(file).unwrap();
