@@ -127,7 +127,7 @@ fn trust(root: &Root, file: Option<&Path>) -> anyhow::Result<Trust> {
 }
 
 fn confirm(yes: bool) -> anyhow::Result<()> {
-    if yes || matches!(prompt("Go on? [y/N] ")?.trim(), "y" | "Y" | "yes") {
+    if yes || matches!(prompt("Continue? [y/N] ")?.trim(), "y" | "Y" | "yes") {
         return Ok(());
     }
     bail!("not confirmed, and nothing was changed\nhint: --yes answers the question in scripts")

@@ -7,7 +7,7 @@ use clap::Args;
 
 /// Asks yes or no, unless `--yes` was given.
 pub(super) fn confirm(yes: bool) -> Result<(), Failure> {
-    if yes || matches!(&*print::answer("Go on? [y/N] ")?, "y" | "Y" | "yes") {
+    if yes || matches!(&*print::answer("Continue? [y/N] ")?, "y" | "Y" | "yes") {
         return Ok(());
     }
     Err(Code::Usage.because("not confirmed\nhint: --yes answers the question in scripts"))

@@ -47,7 +47,7 @@ pub fn boot_table(cx: &Context, record: &Record) -> Result<BootTable, StoreError
 
 /// An installed machine gets the very image that its marker records. If that is gone, it gets none, so that its firmware
 /// goes on to the disk: another image may have another kernel, for which the disk has no modules. A machine that is to be
-/// installed anew gets that of the install: its own may be what does not start.
+/// reinstalled gets that of the install: its own may be what does not start.
 fn system(
     cx: &Context,
     record: &Record,

@@ -108,7 +108,7 @@ fn comes_back(cluster: &Watched, n: u8) {
     let ask = ["node", "reinstall", &name(n), "--yes"];
     cluster.wait("it is to be replaced", || cluster.provisioner.succeeds(&ask));
     cluster.wait("it is to restart", || cluster.machine(n).went_off());
-    assert!(cluster.machine(n).restart(&cluster.provisioner), "it is installed anew");
+    assert!(cluster.machine(n).restart(&cluster.provisioner), "it is reinstalled");
     cluster.wait("it is a voter", || cluster.etcd.carry_on(&[1, n]) && cluster.etcd.listed(1, n).is_some());
 }
 

@@ -55,7 +55,7 @@ fn replace_alive(cluster: &Watched, title: &'static str, n: u8) {
         cluster.etcd.listed(others[0], n).is_none() && cluster.etcd.listed(others[1], n).is_none(),
         "and left the list"
     );
-    assert!(cluster.machine(n).restart(&cluster.provisioner), "it is installed anew");
+    assert!(cluster.machine(n).restart(&cluster.provisioner), "it is reinstalled");
     joins_again(cluster, n);
     end(cluster, writer, title);
 }
@@ -113,7 +113,7 @@ fn a_worker_is_installed_anew(cluster: &Watched) {
     cluster.wait("the worker is to restart", || cluster.machine(4).went_off());
     let node = cluster.machine(1).kubectl(&["get", "node", &name(4), "-o", "name"]);
     assert_eq!(node, None, "its Node is deleted");
-    assert!(cluster.machine(4).restart(&cluster.provisioner), "it is installed anew");
+    assert!(cluster.machine(4).restart(&cluster.provisioner), "it is reinstalled");
     cluster
         .wait("the worker is ready again", || cluster.machine(4).is_ready() && cluster.change(4).is_none());
 }
