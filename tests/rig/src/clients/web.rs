@@ -5,6 +5,8 @@ use netns::Netns;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -51,10 +53,19 @@ type Request = (Duration, bool);
 pub struct Client(Repeating<Vec<JoinHandle<Request>>>);
 
 impl Client {
-    pub fn start(host: &Netns, node: Ipv4Addr) -> Self {
-        let began = Instant::now();
+    /// It calls through the first of `nodes`. After a failure it changes to the next, as a load balancer does.
+    pub fn start(host: &Netns, nodes: &[Ipv4Addr]) -> Self {
+        let (began, nodes, changes) = (Instant::now(), nodes.to_vec(), Arc::new(AtomicUsize::new(0)));
         // Each request has its own thread. Else, one that waits would hide the next ten.
-        let send = move || thread::spawn(move || (began.elapsed(), ask(node).is_some()));
+        let send = move || {
+            let (changes, seen) = (changes.clone(), changes.load(Relaxed));
+            let node = nodes[seen % nodes.len()];
+            thread::spawn(move || {
+                let request = (began.elapsed(), ask(node).is_some());
+                changes.fetch_max(seen + usize::from(!request.1), Relaxed);
+                request
+            })
+        };
         Self(Repeating::start(host, PERIOD, Vec::new(), move |requests| requests.push(send())))
     }
 

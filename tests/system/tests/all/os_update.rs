@@ -25,10 +25,8 @@ fn an_os_update_keeps_all_data_and_a_broken_one_stops_at_the_first_node() {
     let first = versions(&cluster).remove(0);
     assert!(muster.status_text().contains(&format!("mini-pc-4: {first}, ")), "the age is shown");
 
-    // This one fails soonest.
-    let mut broken = vec![("systemd-does-not-start", None)];
+    let mut broken = vec![("k3s-does-not-start", Some(k3s_fails()))];
     if rig::is_soak() {
-        let fails = format!("{DROP_IN}; echo ExecStartPre=/bin/false >>broken.conf");
         let unready = format!(
             "echo kubelet-not-ready >etc/faults; {DROP_IN}
             echo BindReadOnlyPaths=/etc/faults:/var/lib/rancher/k3s/standin-faults >>broken.conf"
@@ -37,7 +35,7 @@ fn an_os_update_keeps_all_data_and_a_broken_one_stops_at_the_first_node() {
             "agent-does-not-start",
             Some("rm etc/systemd/system/*.wants/muster-agent.service".into()),
         ));
-        broken.extend([("k3s-does-not-start", Some(fails)), ("never-ready", Some(unready))]);
+        broken.extend([("systemd-does-not-start", None), ("never-ready", Some(unready))]);
     }
     for (version, script) in broken {
         let image = script.map_or_else(
@@ -81,17 +79,22 @@ fn an_os_update_keeps_all_data_and_a_broken_one_stops_at_the_first_node() {
     assert!(reads.failed == 0 && reads.answered > 50, "{reads:?}");
 }
 
-fn versions(cluster: &Cluster) -> Vec<String> {
+/// A script for [`changed_image`].
+pub(crate) fn k3s_fails() -> String {
+    format!("{DROP_IN}; echo ExecStartPre=/bin/false >>broken.conf")
+}
+
+pub(crate) fn versions(cluster: &Cluster) -> Vec<String> {
     cluster.provisioner.status().machines.into_iter().map(|machine| machine.system.unwrap().version).collect()
 }
 
 /// Registers a node image with its own boot image.
-fn register(cluster: &Cluster, version: &str, image: &Path) {
+pub(crate) fn register(cluster: &Cluster, version: &str, image: &Path) {
     cluster.register_image(image, &["--image-version", version, "--cmdline", &format!("version={version}")]);
 }
 
 /// The node image after `script` has run in its root.
-fn changed_image(dir: &Path, script: &str) -> PathBuf {
+pub(crate) fn changed_image(dir: &Path, script: &str) -> PathBuf {
     let work = tempfile::tempdir_in(dir).unwrap();
     let script = format!(
         "mkdir lower upper work root; mount -o loop,ro \"$0\" lower

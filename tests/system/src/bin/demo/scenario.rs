@@ -94,7 +94,7 @@ fn start_application(cluster: &Cluster) -> Client {
     muster(cluster, &["verify"]);
     wait_for_replicas(cluster);
     println!("From now on, a client calls it ten times a second.");
-    Client::start(cluster.lan.provisioner(), address(1))
+    Client::start(cluster.lan.provisioner(), &[address(1)])
 }
 
 fn replace_server(cluster: &Cluster, screen: &mut Screen) {

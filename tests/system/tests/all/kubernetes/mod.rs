@@ -5,6 +5,8 @@
 mod changes;
 /// Requests that must get the same answers in the light mode.
 pub(crate) mod contract;
+/// An application with data lives through an upgrade, OS updates and the replacement of a server.
+mod lifecycle;
 /// The upgrade of k3s, and `muster cluster stop`.
 mod restarts;
 
@@ -25,6 +27,7 @@ fn muster_operates_a_real_kubernetes_cluster() {
     let config = Config::example(|name| SERVERS.contains(&name) || [WORKER, GPU_HOST].contains(&name));
     let Some(cluster) = Cluster::start(Mode::Full(OLD), config) else { return };
     nodes_have_their_roles(&cluster);
+    a_spark_offers_twice_its_free_memory_less(&cluster);
     addons_are_applied(&cluster);
     the_device_plugin_gets_a_pod_despite_a_second_taint(&cluster);
     contract::check(cluster.container(SERVERS[0]), WORKER);
@@ -50,6 +53,16 @@ fn nodes_have_their_roles(cluster: &Cluster) {
         assert_eq!(has("katacontainers.io/kata-runtime"), name != GPU_HOST, "{name}");
         assert_eq!(taints(&node).contains(&"nvidia.com/gpu"), name == GPU_HOST, "{name}");
     }
+}
+
+/// docs/hardware.md: the kubelet subtracts the amount twice, and the amount is at most an eighth of the memory.
+fn a_spark_offers_twice_its_free_memory_less(cluster: &Cluster) {
+    let status = cluster.get(&["node", WORKER])["status"].take();
+    let mib = |of: &str| {
+        status[of]["memory"].as_str()?.strip_suffix("Ki")?.parse::<u64>().ok().map(|kib| kib >> 10)
+    };
+    let (capacity, allocatable) = (mib("capacity").unwrap(), mib("allocatable").unwrap());
+    assert_eq!(capacity - allocatable, 2 * (capacity / 8).min(4096), "{status:#}");
 }
 
 fn addons_are_applied(cluster: &Cluster) {
@@ -119,5 +132,5 @@ fn taints(node: &Value) -> Vec<&str> {
 /// Starts a client of the web application, once all replicas answer.
 fn web_client(cluster: &Cluster) -> web::Client {
     web::wait_for_replicas(cluster.lan.provisioner(), address(1));
-    web::Client::start(cluster.lan.provisioner(), address(1))
+    web::Client::start(cluster.lan.provisioner(), &[address(1)])
 }

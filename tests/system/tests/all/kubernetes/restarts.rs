@@ -7,6 +7,16 @@ use rig::programs::KUBERNETES as NEW;
 use std::time::Duration;
 
 const ALL: [&str; 4] = [SERVERS[0], SERVERS[1], SERVERS[2], WORKER];
+/// What docs/power.md says is lost when the cluster stops.
+const FORGETFUL: &str = r#"---
+{apiVersion: v1, kind: Pod, metadata: {name: memory}, spec: {nodeName: NODE,
+  volumes: [{name: data, emptyDir: {medium: Memory}}],
+  containers: [{name: main, image: "muster.test/busybox:1", command: [sh, -c, "trap exit TERM; sleep inf & wait"],
+    volumeMounts: [{name: data, mountPath: /data}]}]}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: once}, spec: {nodeName: NODE, restartPolicy: Never,
+  containers: [{name: main, image: "muster.test/busybox:1", command: [sh, -c, "trap exit TERM; sleep inf & wait"]}]}}
+"#;
 
 pub(super) fn an_upgrade_keeps_the_application_answering(cluster: &Cluster) {
     let provisioner = &cluster.provisioner;
@@ -50,7 +60,12 @@ pub(super) fn an_upgrade_keeps_the_application_answering(cluster: &Cluster) {
 pub(super) fn a_stopped_cluster_stays_off_and_starts_with_its_data(cluster: &Cluster) {
     let script =
         "echo start >>/data/log; trap 'sleep 1; echo saved >>/data/log; exit 0' TERM; sleep inf & wait";
+    cluster.apply(&FORGETFUL.replace("NODE", SERVERS[1]));
     cluster.run_pod("keeper", SERVERS[1], script);
+    let in_memory =
+        |script| cluster.kubectl_command(&["exec", "memory", "--", "sh", "-c", script]).output().unwrap();
+    cluster.wait("a file is in memory", || in_memory("touch /data/file").status.success());
+    cluster.wait("all pods run", || cluster.get(&["pod", "once"])["status"]["phase"] == "Running");
     cluster.provisioner.must(&["cluster", "stop", "--yes", WORKER]);
     cluster.wait("the servers are off", || SERVERS.iter().all(|name| cluster.container(name).went_off()));
 
@@ -59,6 +74,10 @@ pub(super) fn a_stopped_cluster_stays_off_and_starts_with_its_data(cluster: &Clu
     cluster.wait("the pod had time to save, and has started again", || {
         let log = cluster.kubectl_command(&["exec", "keeper", "--", "cat", "/data/log"]).output().unwrap();
         log.stdout == b"start\nsaved\nstart\n"
+    });
+    cluster.wait("the volume in memory is empty", || in_memory("test ! -e /data/file").status.success());
+    cluster.wait("a pod that is never restarted has ended", || {
+        matches!(cluster.get(&["pod", "once"])["status"]["phase"].as_str(), Some("Failed" | "Succeeded"))
     });
     settle(cluster);
 }
