@@ -1,15 +1,17 @@
 //! All servers lose their disks, and the cluster comes back from the snapshot on a worker. The commands are read from
 //! docs/worst-day.md. The machines are containers, and are installed onto disk files by the agent's own boot.
 //!
-//! The scenarios with three servers take minutes, and run only in `make soak`.
+//! Each scenario takes minutes, so only one runs outside `make soak`.
 
 use muster::recovery::{backup::find, snapshot};
 use muster_protocol::backup::Backup;
 use muster_protocol::wire;
+use rig::clients::web;
 use rig::cluster::{Cluster, Mode};
 use rig::config::{CLUSTER, Config, K3S, name};
 use rig::container::Container;
 use rig::lan::address;
+use rig::programs::KUBERNETES;
 use rig::wait::clock_ms;
 use std::fs;
 use std::ops::Deref;
@@ -21,8 +23,9 @@ const WORKER: u8 = 4;
 const SECRET: &str = "apiVersion: v1\nkind: Secret\nmetadata:\n  name: kept\ndata:\n  password: c2VzYW1l\n";
 
 #[test]
+#[cfg_attr(not(soak), ignore = "part of `make soak`")]
 fn the_only_server_and_the_provisioner_come_back_from_a_worker() {
-    let Some(cluster) = Disaster::new(1) else { return };
+    let Some(cluster) = Disaster::new(Mode::Light, 1) else { return };
     cluster.lose_the_provisioner_and_the_servers();
     cluster.follow("Restore the provisioner");
     cluster.restore_the_cluster();
@@ -30,23 +33,35 @@ fn the_only_server_and_the_provisioner_come_back_from_a_worker() {
 
 #[test]
 #[cfg_attr(not(soak), ignore = "part of `make soak`")]
-fn three_servers_and_the_provisioner_come_back_from_a_worker() {
-    let Some(cluster) = Disaster::new(3) else { return };
-    cluster.lose_the_provisioner_and_the_servers();
-    cluster.follow("Restore the provisioner");
+fn a_deployment_and_its_secret_come_back_with_real_kubernetes() {
+    let Some(cluster) = Disaster::new(Mode::Full(KUBERNETES), 3) else { return };
+    let replicas = || web::wait_for_replicas(cluster.lan.provisioner(), address(WORKER));
+    cluster.apply(web::MANIFEST);
+    cluster.kubectl(&["set", "env", "deployment/web", "--from=secret/kept", "--keys=password"]);
+    cluster.kubectl(&["rollout", "status", "deployment/web", "--timeout=400s"]);
+    replicas();
+    cluster.lose_the_servers(&[1, 2, 3]);
     cluster.restore_the_cluster();
+    replicas();
+    cluster.note("all replicas answer");
+
+    // New pods can have the password only from the restored cluster. The kubeconfig is the one from before.
+    cluster.kubectl(&["delete", "pods", "-l", "app=web"]);
+    replicas();
+    let password = cluster.kubectl(&["exec", "deployment/web", "--", "sh", "-c", "echo $PASSWORD"]);
+    assert_eq!(password.trim(), "sesame");
 }
 
 #[test]
-#[cfg_attr(not(soak), ignore = "part of `make soak`")]
-fn three_servers_come_back_and_two_old_disks_make_no_second_cluster() {
-    let Some(cluster) = Disaster::new(3) else { return };
+fn three_servers_and_the_provisioner_come_back_and_two_old_disks_make_no_second_cluster() {
+    let Some(cluster) = Disaster::new(Mode::Light, 3) else { return };
     let (key, confirm) = (cluster.recovery_key(), ["--confirm", CLUSTER]);
     let told = cluster
         .provisioner
         .refused(&[["cluster", "restore", "--recovery-key", &key].as_slice(), &confirm].concat());
     assert!(told.contains("the cluster is not lost"), "{told}");
-    cluster.lose_the_servers(&[1, 2, 3]);
+    cluster.lose_the_provisioner_and_the_servers();
+    cluster.follow("Restore the provisioner");
     cluster.restore_the_cluster();
 
     // Together they have a quorum of the old cluster. Of the new one, they reach only the worker.
@@ -65,7 +80,7 @@ fn three_servers_come_back_and_two_old_disks_make_no_second_cluster() {
 #[test]
 #[cfg_attr(not(soak), ignore = "part of `make soak`")]
 fn a_new_machine_starts_from_the_snapshot_and_a_server_with_its_old_disk_joins() {
-    let Some(cluster) = Disaster::new(3) else { return };
+    let Some(cluster) = Disaster::new(Mode::Light, 3) else { return };
     cluster.lose_the_servers(&[1, 2]);
     fs::remove_file(cluster.machine(1).key_path()).unwrap();
     cluster.follow("Restore the cluster");
@@ -95,8 +110,8 @@ impl Deref for Disaster {
 
 impl Disaster {
     /// `None` if the test is skipped.
-    fn new(servers: u8) -> Option<Self> {
-        let cluster = Cluster::start(Mode::Light, Config::new(servers, 1))?;
+    fn new(mode: Mode, servers: u8) -> Option<Self> {
+        let cluster = Cluster::start(mode, Config::new(servers, 1))?;
         let (muster, worker_starts) = (&cluster.provisioner, cluster.machine(WORKER).starts());
         fs::rename(muster.state("keys/recovery.key"), cluster.dir.join("recovery.key")).unwrap();
         muster.must(&["admission", "close"]);
