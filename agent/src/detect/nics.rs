@@ -3,6 +3,7 @@
 use super::text;
 use muster_protocol::ids::Mac;
 use muster_protocol::inventory::Nic;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Limits the size of `hello`.
@@ -18,6 +19,28 @@ pub fn read(root: &Path) -> Vec<Nic> {
         .collect();
     nics.truncate(MAX_NICS);
     nics
+}
+
+/// The interfaces at the bottom of `name`, through any stack of bridges, bonds and VLANs. If it lies on none, itself.
+pub(crate) fn lowest(root: &Path, name: &str) -> BTreeSet<String> {
+    // The label of a second address, such as `eth0:1`, is no interface.
+    let mut open = vec![name.split(':').next().unwrap_or(name).to_owned()];
+    let (mut visited, mut lowest) = (BTreeSet::new(), BTreeSet::new());
+    while let Some(name) = open.pop() {
+        if !visited.insert(name.clone()) {
+            continue;
+        }
+        let folder = root.join("sys/class/net").join(&name);
+        let entries = text::entries(&folder, usize::MAX).into_iter();
+        let lower: Vec<String> =
+            entries.filter_map(|(entry, _)| Some(entry.strip_prefix("lower_")?.into())).collect();
+        if lower.is_empty() || is_physical(&folder) {
+            lowest.insert(name);
+        } else {
+            open.extend(lower);
+        }
+    }
+    lowest
 }
 
 fn is_physical(folder: &Path) -> bool {

@@ -125,6 +125,7 @@ fn network_unit(declared: Option<&Network>, used: Option<Mac>, linked: &[Mac]) -
         true => writeln!(unit, "Type=ether"),
         false => writeln!(unit, "MACAddress={}", list.join(" ")),
     };
+    unit.push_str(NOT_STACKED);
     unit.push_str("\n[Network]\nLinkLocalAddressing=no\nIPv6AcceptRA=no\n");
     match fixed {
         Some((network, address)) => {
@@ -141,6 +142,11 @@ fn network_unit(declared: Option<&Network>, used: Option<Mac>, linked: &[Mac]) -
     }
     unit
 }
+
+/// Interfaces on top of a port can have its MAC, and must not get its address. `PermanentMACAddress=` or `Kind=!*` would
+/// also exclude the veth that is the port of a container.
+const NOT_STACKED: &str =
+    "Kind=!bridge bond team vlan macvlan macvtap ipvlan ipvtap macsec openvswitch vxlan geneve tun dummy\n";
 
 /// k3s does not start without a default route, and then needs none. On a LAN without a router, this one leads nowhere. Every
 /// other default route goes before it.

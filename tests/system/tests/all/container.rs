@@ -28,6 +28,7 @@ fn a_blank_machine_is_installed_and_its_own_systemd_makes_it_a_ready_node() {
     let stages = cluster.provisioner.status().machines.remove(0).stages;
     let is_of_this_boot = stages.iter().all(|stage| stage.step != "kernel" && stage.ms < 300_000);
     assert!(is_of_this_boot, "the host's uptime is in {stages:#?}");
+    an_interface_with_the_mac_of_the_port_gets_no_address(&cluster);
     machine.power_off();
     power_on();
     machine.power_off();
@@ -43,4 +44,18 @@ fn a_blank_machine_is_installed_and_its_own_systemd_makes_it_a_ready_node() {
     assert_eq!(machine.key().unwrap().seed(), other.seed(), "the machine keeps its own key");
     cluster.provisioner.must(&accept.split(' ').skip(1).collect::<Vec<_>>());
     wait_until_ready(since);
+}
+
+/// A VLAN always has its port's MAC. Not every kernel has VLANs, so a bridge stands in for one.
+fn an_interface_with_the_mac_of_the_port_gets_no_address(cluster: &Cluster) {
+    let machine = cluster.machine(1);
+    let ip = |line: &str| machine.netns.ip(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    ip(&format!("link add iot index 4242 up address {} type bridge", rig::lan::mac(1)));
+    ip("link add pod0 up master iot type veth peer name pod1");
+    ip("link set pod1 up");
+    let state = || machine.run("cat /run/systemd/netif/links/4242 2>/dev/null || true");
+    cluster.wait("systemd-networkd leaves it alone", || state().contains("ADMIN_STATE=unmanaged"));
+    assert_eq!(ip("-4 address show dev iot").trim(), "");
+    ip("link delete pod0");
+    ip("link delete iot");
 }

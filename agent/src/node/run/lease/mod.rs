@@ -8,6 +8,7 @@ mod choose;
 /// Decides when k3s restarts for a new address.
 pub(super) mod node_ip;
 
+use crate::detect::nics;
 use crate::net::route::{OwnPort, all_addresses};
 use crate::node::adopted::boot_record;
 use crate::node::run::host_files;
@@ -52,7 +53,12 @@ impl LeaseWatch {
             *self = Self::default();
             return problems.update(Topic::Lease, None);
         }
-        let all: Vec<Assigned> = all_addresses().into_iter().map(|port| with_lease(root, port)).collect();
+        let mut all: Vec<Assigned> = all_addresses().into_iter().map(|port| with_lease(root, port)).collect();
+        // A VLAN or bridge has its port's MAC, but a fixed address on it is not the node's.
+        all.retain(|Assigned { port, lease }| {
+            let is_in_use = boot.address.is_some_and(|used| used.address == port.address.address);
+            is_in_use || lease.is_some() || nics::lowest(root.as_path(), &port.name).contains(&port.name)
+        });
         match self.update(root, boot, manifest, &all, now_ms) {
             Ok(()) => problems.update(Topic::Lease, self.is_lost.then(|| NO_LEASE.into())),
             Err(error) => problems.error(Topic::Lease, &error),
