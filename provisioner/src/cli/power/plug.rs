@@ -4,6 +4,7 @@
 //! which is copied from the provisioner: whoever controls the provisioner must not get to run commands here.
 
 use crate::cli::exit::{Code, Failure};
+use crate::config::text;
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use nix::sys::signal::{Signal, killpg};
@@ -63,15 +64,19 @@ impl Plug {
     }
 
     fn read(file: &Path) -> anyhow::Result<Option<Self>> {
-        let text = match std::fs::read_to_string(file) {
+        let text = match text::read(file) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             text => text?,
         };
         // Without the line itself, which may have a password.
         let settings: Settings = toml::from_str(&text).map_err(|error| {
+            let before = text.get(..error.span().unwrap_or_default().start).unwrap_or_default();
+            let number = before.matches('\n').count();
+            let hidden = text.lines().nth(number).and_then(text::invisible);
             anyhow::anyhow!(
-                "{}\nhint: it has a line such as power = \"/usr/local/bin/plug\"",
-                error.message()
+                "line {}: {}\nhint: it has a line such as power = \"/usr/local/bin/plug\", with straight quotation marks",
+                number + 1,
+                hidden.map_or_else(|| error.message().into(), |c| format!("there is an invisible character: {c}"))
             )
         })?;
         let Some(command) = settings.power else { return Ok(None) };
@@ -114,4 +119,26 @@ fn settings_file(cluster: &str) -> anyhow::Result<PathBuf> {
     let folder =
         folder.context("neither XDG_CONFIG_HOME nor HOME is set, so your settings cannot be found")?;
     Ok(folder.join("muster").join(format!("{cluster}.toml")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_settings_are_read_as_editors_save_them_or_the_message_names_the_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "# Büro\r\npower = 'plug'\r\n";
+        for (bytes, result) in [
+            (format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(), "plug"),
+            (text.replace('\n', "").into_bytes(), "plug"),
+            (text.chars().map(|c| c as u8).collect(), "line 1 is not in UTF-8"),
+            (text.replace(' ', "\u{a0}").into_bytes(), "line 2: there is an invisible character: U+00A0"),
+        ] {
+            std::fs::write(&file, bytes).unwrap();
+            let read =
+                Plug::read(file.path()).map_or_else(|error| error.to_string(), |plug| plug.unwrap().command);
+            assert!(read.starts_with(result), "{read}");
+        }
+    }
 }
