@@ -20,7 +20,7 @@ use super::status::Watcher;
 use super::{Common, print};
 use crate::api::node::{ActOnNode, NodeAction};
 use crate::api::routes;
-use crate::api::status::MachinePart;
+use crate::api::status::{MachinePart, StatusSource};
 use clap::Args;
 use muster_protocol::ids::NodeName;
 use plug::{Plug, Switch};
@@ -37,7 +37,7 @@ pub(super) struct PowerArgs {
 
 pub(super) fn wake(common: &Common, name: &NodeName) -> Result<(), Failure> {
     let machine = known_machine(common, name)?;
-    wake::send(&machine)?;
+    wake::send(common, &machine)?;
     print::note(&format!("Wake-on-LAN was sent to {name}. muster status --watch shows whether it starts"));
     if let Some(why) = &machine.cannot_wake {
         print::note(&format!("this will probably not work: {why}"));
@@ -67,11 +67,15 @@ pub(super) fn switch(common: &Common, args: &PowerArgs) -> Result<(), Failure> {
 /// Also works when everything is off.
 fn known_machine(common: &Common, name: &NodeName) -> Result<MachinePart, Failure> {
     let last = Credential::load(common)?.last_status();
-    let mut machines = match Watcher::default().look(common) {
-        Ok(status) => status.machines,
-        Err(failure) if failure.is_transient() && last.is_some() => Vec::new(),
+    let (mut machines, is_complete, failure) = match Watcher::default().look(common) {
+        Ok(status) => (status.machines, status.source == StatusSource::Provisioner, None),
+        Err(failure) if failure.is_transient() => (Vec::new(), false, last.is_none().then_some(failure)),
         Err(failure) => return Err(failure),
     };
     machines.extend(last.into_iter().flat_map(|last| last.machines));
-    machines.into_iter().find(|machine| machine.name == name.as_str()).ok_or_else(|| not_declared(name))
+    let known = match machines.into_iter().find(|machine| machine.name == name.as_str()) {
+        None if !is_complete => wake::declared(common, name.as_str())?,
+        known => known,
+    };
+    known.ok_or_else(|| failure.unwrap_or_else(|| not_declared(name)))
 }

@@ -27,6 +27,9 @@ fn a_machine_gets_its_magic_packet_also_when_the_provisioner_is_off() {
     assert_eq!(home.on(server, &["cluster", "start"]).code, Some(3), "it is no node yet");
     drop(provisioner);
     is_woken();
+    // Now only cluster.toml has the MAC address.
+    std::fs::remove_file(home.path("xdg/muster/lab/status.json")).unwrap();
+    is_woken();
     let elsewhere = lan.add_host_without_address(2);
     elsewhere.add_addresses([[10, 78, 0, 1].into()]);
     let far = home.on(&elsewhere, &["node", "wake", "one"]);

@@ -131,7 +131,7 @@ pub(in crate::cli) fn start(common: &Common, args: &StartArgs) -> Result<(), Fai
         "the machines that were woken continue to start\nhint: muster status --watch shows the progress; muster cluster stop switches them off again".into(),
     );
     for machine in &missing {
-        match wake::send(machine) {
+        match wake::send(common, machine) {
             Ok(()) => print::note(&format!("{}: Wake-on-LAN was sent", machine.name)),
             Err(error) => drop(Failure::from(error).say()),
         }
@@ -156,7 +156,10 @@ pub(in crate::cli) fn start(common: &Common, args: &StartArgs) -> Result<(), Fai
         if woken.elapsed() > WAKE_AGAIN {
             woken = Instant::now();
             // An error was shown the first time.
-            missing.iter().filter(|machine| !is_heard(machine)).for_each(|machine| drop(wake::send(machine)));
+            missing
+                .iter()
+                .filter(|machine| !is_heard(machine))
+                .for_each(|machine| drop(wake::send(common, machine)));
         }
     }
     for machine in &missing {

@@ -1,7 +1,11 @@
 //! Sends Wake-on-LAN packets.
 
 use crate::api::status::MachinePart;
+use crate::cli::Common;
+use crate::cli::credential::Credential;
+use crate::cli::exit::Failure;
 use crate::cli::lan::networks;
+use crate::config::{self, ConfigError};
 use anyhow::{Context, ensure};
 use muster_protocol::ids::{Cidr, Mac};
 use std::net::{Ipv4Addr, UdpSocket};
@@ -11,13 +15,33 @@ const PORT: u16 = 9;
 /// Nobody confirms a packet.
 const COPIES: usize = 3;
 
+/// The machine as `cluster.toml` declares it, if this host has that file for this cluster. The nodes and the roster do not
+/// tell MAC addresses.
+pub(super) fn declared(common: &Common, name: &str) -> anyhow::Result<Option<MachinePart>> {
+    let config = match config::find(common.config.as_deref()) {
+        Err(ConfigError::NotFound) => return Ok(None),
+        path => config::load(&path?)?,
+    };
+    let is_this_cluster =
+        config.name.as_str() == Credential::load(common).map_err(Failure::into_error)?.trust.cluster_name;
+    let machine = config.machines.iter().find(|machine| is_this_cluster && machine.name.as_str() == name);
+    Ok(machine.map(|machine| MachinePart {
+        name: name.into(),
+        macs: machine.macs.iter().map(ToString::to_string).collect(),
+        address: machine.address.map(|cidr| cidr.address.to_string()),
+        ..MachinePart::default()
+    }))
+}
+
 /// To each MAC address of the machine. A machine that is off does not answer ARP, so these are broadcasts.
-pub(super) fn send(machine: &MachinePart) -> anyhow::Result<()> {
+pub(super) fn send(common: &Common, machine: &MachinePart) -> anyhow::Result<()> {
     let name = &machine.name;
-    let macs: Vec<Mac> = machine.macs.iter().filter_map(|mac| mac.parse().ok()).collect();
+    let declared = if machine.macs.is_empty() { declared(common, name)? } else { None };
+    let macs: Vec<Mac> =
+        declared.as_ref().unwrap_or(machine).macs.iter().filter_map(|mac| mac.parse().ok()).collect();
     ensure!(
         !macs.is_empty(),
-        "this computer does not know the MAC address of {name}\nhint: run `muster status` while `muster serve` runs"
+        "this computer does not know the MAC address of {name}\nhint: name cluster.toml with --config, or run `muster status` while `muster serve` runs"
     );
     let broadcasts = broadcasts(&networks(), machine.address.as_ref().and_then(|text| text.parse().ok()));
     ensure!(
