@@ -13,7 +13,7 @@ pub struct GpuSeen {
     pub gpus: Vec<Gpu>,
     /// The version of the driver that the GPUs use.
     pub driver: Option<String>,
-    /// Why the installed driver does not work. Without this and `driver`, none is installed.
+    /// Why the installed driver works with none of the GPUs. Without this and `driver`, none is installed.
     pub driver_fault: Option<String>,
     /// NVIDIA's container runtime is where k3s looks for it.
     pub toolkit: bool,
@@ -21,7 +21,7 @@ pub struct GpuSeen {
     pub handler: Option<bool>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gpu {
     /// As in the inventory, such as `000f:01:00.0`.
     pub slot: String,
@@ -31,13 +31,19 @@ pub struct Gpu {
     pub memory_bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readings: Option<GpuReadings>,
+    /// An error of this GPU. If no GPU works, the agent also sets `driver_fault`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<String>,
+    /// NVIDIA's driver is not expected to use it: it is too old, or bound to another driver such as `vfio-pci`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_ignored: bool,
 }
 
 impl GpuSeen {
     /// Why containers on this node cannot use the GPUs, and what to do.
     pub fn fault(&self, role: Role) -> Option<String> {
         Some(match (&self.driver, &self.driver_fault) {
-            (_, Some(why)) => format!("the GPU's driver does not work: {why}"),
+            (_, Some(_)) => return self.driver_warning(),
             (None, None) => {
                 "the GPU has no driver: install NVIDIA's, or let the machine keep a system that has it".into()
             }
@@ -54,6 +60,22 @@ impl GpuSeen {
                 )
             }
             (Some(_), None) => return None,
+        })
+    }
+
+    pub(crate) fn driver_warning(&self) -> Option<String> {
+        Some(format!("the GPU's driver does not work: {}", self.driver_fault.as_ref()?))
+    }
+
+    /// One for each GPU that is slow, or has an error that `driver_fault` does not cover.
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.gpus.iter().filter_map(|Gpu { slot, readings, fault, .. }| match fault {
+            Some(_) if self.driver_fault.is_some() => None,
+            Some(why) => {
+                Some(format!("GPU {slot} has an error: {why} (hint: dmesg | grep NVRM there says more)"))
+            }
+            None if self.gpus.len() > 1 => readings.as_ref()?.warning(&format!("GPU {slot}")),
+            None => readings.as_ref()?.warning("GPU"),
         })
     }
 
@@ -76,7 +98,10 @@ impl fmt::Display for GpuSeen {
             f.write_str(&gpu.model)?;
             if let Some(bytes) = gpu.memory_bytes {
                 // Drivers keep a little: a card of 24 GiB has 24,564 MiB.
-                write!(f, " ({} GiB)", (bytes + (1 << 29)) >> 30)?;
+                write!(f, " ({} GiB)", bytes.saturating_add(1 << 29) >> 30)?;
+            }
+            if gpu.is_ignored && self.driver_fault.is_none() {
+                f.write_str(" (not used)")?;
             }
         }
         match (&self.driver, &self.driver_fault) {
@@ -89,7 +114,8 @@ impl fmt::Display for GpuSeen {
 
 impl Gpu {
     fn is_like(&self, other: &Self) -> bool {
-        (&self.model, self.memory_bytes) == (&other.model, other.memory_bytes)
+        (&self.model, self.memory_bytes, self.is_ignored)
+            == (&other.model, other.memory_bytes, other.is_ignored)
     }
 }
 
@@ -104,7 +130,7 @@ mod tests {
             slot: "0000:01:00.0".into(),
             model: model.into(),
             memory_bytes: mib.map(|mib| mib << 20),
-            readings: None,
+            ..Gpu::default()
         };
         let a6000 = || gpu("NVIDIA RTX A6000", Some(49_140));
         let mut seen = GpuSeen {

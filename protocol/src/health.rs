@@ -12,6 +12,9 @@ pub struct Health {
     /// The NVMe disks that `nvme` could ask.
     #[serde(deserialize_with = "first::<64, _, _>")]
     pub disks: Vec<DiskHealth>,
+    /// The disks that are dead, gone or could not be asked. None of them is in `disks`.
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "first::<64, _, _>")]
+    pub unread_disks: Vec<UnreadDisk>,
     /// Boots of the last seven days before which the system was not shut down. `None`: unknown.
     pub unclean_restarts: Option<u32>,
     /// `None`: the network card could not be asked.
@@ -40,6 +43,16 @@ pub struct DiskHealth {
     pub spare_percent: u8,
     pub celsius: Option<u16>,
     pub media_errors: u32,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UnreadDisk {
+    /// Such as `nvme0` or `sda`. The PCI slot of a disk that has no name.
+    pub name: String,
+    pub why: String,
+    /// The disk is at fault. Otherwise the node lacks the means to ask it.
+    pub is_failing: bool,
 }
 
 /// One answer of `nvidia-smi`. `None`: this GPU does not say it.
@@ -129,6 +142,20 @@ impl GpuReadings {
                 "{gpu} held at {watts} W: busy, but at {clock} (hint: shut the machine down, and unplug it for a minute; a restart does not help)"
             ),
         })
+    }
+}
+
+impl UnreadDisk {
+    pub(crate) fn warning(&self) -> String {
+        let Self { name, why, is_failing } = self;
+        match is_failing {
+            true => format!(
+                "disk {name} is failing: {why} (hint: dmesg there says more; check its connection, or replace it)"
+            ),
+            false => {
+                format!("the health of disk {name} is unknown: {why} (hint: install the package nvme-cli)")
+            }
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::class::{Class, Fit};
 use crate::etcd::NodeSeen;
 use crate::gpu::GpuSeen;
-use crate::health::{DiskHealth, Health};
+use crate::health::{DiskHealth, Health, UnreadDisk};
 use crate::ids::{Arch, Digest, InstanceId, NodeName, Number, Role, Word, words};
 use crate::keys::Fingerprint;
 use crate::signed::{Kind, Statement};
@@ -93,6 +93,16 @@ impl Status {
     pub fn is_of_a_node(&self) -> bool {
         self.image.is_some() || self.adopted
     }
+
+    /// The warnings of the evidence, and a broken GPU driver on a node that is ready without it.
+    pub fn warnings(&self) -> Vec<String> {
+        let driver = self.evidence.gpu.as_ref().and_then(GpuSeen::driver_warning);
+        driver
+            .filter(|text| !self.reasons.contains(text))
+            .into_iter()
+            .chain(self.evidence.warnings())
+            .collect()
+    }
 }
 
 impl Statement for Status {
@@ -164,18 +174,16 @@ pub struct SnapshotCopy {
 impl Evidence {
     /// What the owner should know about the hardware, and what to do.
     pub fn warnings(&self) -> Vec<String> {
-        let gpus = self.gpu.as_ref().map_or(&[][..], |seen| &seen.gpus);
-        let slow = gpus.iter().filter_map(|gpu| {
-            let name = if gpus.len() > 1 { format!("GPU {}", gpu.slot) } else { "GPU".into() };
-            gpu.readings?.warning(&name)
-        });
+        let gpus = self.gpu.iter().flat_map(GpuSeen::warnings);
+        let unread = self.health.unread_disks.iter().map(UnreadDisk::warning);
         let restarts = self.health.unclean_restarts.filter(|count| *count > 0).map(|count| {
             let s = if count == 1 { "" } else { "s" };
             format!(
                 "{count} restart{s} without a shutdown this week (hint: unless its power was cut, it hung or crashed; journalctl -b -1 there shows its last messages)"
             )
         });
-        slow.chain(self.health.disks.iter().filter_map(DiskHealth::warning)).chain(restarts).collect()
+        let disks = self.health.disks.iter().filter_map(DiskHealth::warning);
+        gpus.chain(unread).chain(disks).chain(restarts).collect()
     }
 }
 

@@ -9,7 +9,7 @@ use golden::{frozen, growing, read_frozen};
 use muster_protocol::backup::Backup;
 use muster_protocol::class::Class;
 use muster_protocol::grant::{Action, Command, Grant, Start};
-use muster_protocol::health::{DiskHealth, GpuReadings, Health, WakeOnLan};
+use muster_protocol::health::{DiskHealth, GpuReadings, Health, UnreadDisk, WakeOnLan};
 use muster_protocol::hello::Hello;
 use muster_protocol::image::ImageIndex;
 use muster_protocol::keys::SecretKey;
@@ -128,10 +128,15 @@ fn the_health_of_a_node_is_read_with_and_without_new_fields() {
     let (mut status, mut seen) = (status(), gpu());
     seen.gpus[0].readings = Some(readings);
     status.evidence.gpu = Some(seen);
-    status.evidence.health = Health { disks: vec![disk], unclean_restarts: Some(3), wake_on_lan: None };
+    status.evidence.health = Health { disks: vec![disk], unclean_restarts: Some(3), ..Health::default() };
     growing("0.1.0/status-health", 1, &status);
     status.evidence.health.wake_on_lan = Some(WakeOnLan { is_supported: true, is_on: false });
     growing("0.1.0/status-wake-on-lan", 1, &status);
+    let gpu = &mut status.evidence.gpu.as_mut().unwrap().gpus[0];
+    (gpu.fault, gpu.is_ignored) = (Some("nvidia-smi says: GPU is lost".into()), true);
+    status.evidence.health.unread_disks =
+        vec![UnreadDisk { name: "nvme1".into(), why: "it has disappeared".into(), is_failing: true }];
+    growing("0.1.0/status-hardware-errors", 1, &status);
     growing("0.1.0/command-shut-down", 1, &Command { action: Action::ShutDown, ..commands().remove(0) });
 }
 

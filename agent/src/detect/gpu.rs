@@ -3,7 +3,7 @@
 use super::text;
 use muster_protocol::gpu::{Gpu, GpuSeen};
 use muster_protocol::inventory::PciDevice;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Where k3s looks for container runtimes: folders of its own, then systemd's default `PATH` of a service
 /// (k3s: pkg/agent/containerd/config_linux.go).
@@ -22,30 +22,45 @@ const LIBRARIES: &[&str] = &["usr/lib/x86_64-linux-gnu", "usr/lib/aarch64-linux-
 const LOADED: &str = "sys/module/nvidia";
 /// k3s writes it at each start, with the runtimes that it found.
 const CONTAINERD: &str = "var/lib/rancher/k3s/agent/etc/containerd/config.toml";
+/// PCI device IDs rise with each generation. From this one on (Turing), every current driver supports a GPU.
+const FIRST_SUPPORTED: u16 = 0x1e00;
 
 /// `None` if none of these devices is an NVIDIA GPU. The memory of the GPUs is in no file.
-pub fn read(root: &Path, devices: &[PciDevice]) -> Option<GpuSeen> {
+///
+/// `known` is the last result. Its models are not read again, because that file blocks while the driver hangs.
+pub fn read(root: &Path, devices: &[PciDevice], known: &[Gpu]) -> Option<GpuSeen> {
     let devices: Vec<&PciDevice> = devices.iter().filter(|device| device.is_nvidia_gpu()).collect();
     if devices.is_empty() {
         return None;
     }
     let is_loaded = root.join(LOADED).is_dir();
     let driver = is_loaded.then(|| version(root).unwrap_or_else(|| "of unknown version".into()));
+    let is_used = |device: &PciDevice| information(root, device).exists();
+    let oldest_used = devices.iter().filter(|device| is_used(device)).map(|device| device.device).min();
     let driver_fault = match &driver {
-        Some(version) => devices.iter().find(|device| model(root, device).is_none()).map(|device| {
-            let slot = &device.slot;
+        Some(version) => oldest_used.is_none().then(|| {
+            let slots = devices.iter().map(|device| &*device.slot).collect::<Vec<_>>().join(", ");
             format!(
-                "version {version} is loaded, but does not use the GPU at {slot} (dmesg | grep NVRM says why)"
+                "version {version} is loaded, but does not use the GPU at {slots} (dmesg | grep NVRM says why)"
             )
         }),
         None => not_loaded(root, &devices),
     };
-    let gpu = |device: &&PciDevice| Gpu {
-        slot: device.slot.clone(),
-        model: model(root, device)
-            .unwrap_or_else(|| format!("NVIDIA GPU {:04x}:{:04x}", device.vendor, device.device)),
-        memory_bytes: None,
-        readings: None,
+    let gpu = |device: &&PciDevice| {
+        let id = format!("NVIDIA GPU {:04x}:{:04x}", device.vendor, device.device);
+        let known = known.iter().find(|gpu| gpu.slot == device.slot && gpu.model != id);
+        let is_unused = is_loaded && !is_used(device);
+        let is_old = device.device < FIRST_SUPPORTED && oldest_used.is_none_or(|used| device.device < used);
+        let is_ignored = is_unused
+            && ((is_old && known.is_none())
+                || bound_driver(root, device).is_some_and(|name| name != "nvidia"));
+        Gpu {
+            slot: device.slot.clone(),
+            model: known.map(|gpu| gpu.model.clone()).or_else(|| model(root, device)).unwrap_or(id),
+            fault: (is_unused && !is_ignored).then(|| "the driver does not use it".into()),
+            is_ignored,
+            ..Gpu::default()
+        }
     };
     Some(GpuSeen {
         gpus: devices.iter().map(gpu).collect(),
@@ -68,13 +83,21 @@ fn version(root: &Path) -> Option<String> {
     })
 }
 
+/// The driver has this file for each GPU that it uses.
+fn information(root: &Path, device: &PciDevice) -> PathBuf {
+    root.join("proc/driver/nvidia/gpus").join(&device.slot).join("information")
+}
+
+fn bound_driver(root: &Path, device: &PciDevice) -> Option<String> {
+    text::link_name(root.join("sys/bus/pci/devices").join(&device.slot).join("driver"))
+}
+
 /// The driver's name for a GPU that it uses.
 fn model(root: &Path, device: &PciDevice) -> Option<String> {
-    let file = root.join("proc/driver/nvidia/gpus").join(&device.slot).join("information");
-    let information = text::bytes(file)?;
+    let information = text::bytes(information(root, device))?;
     let information = String::from_utf8_lossy(&information);
     let model = information.lines().find_map(|line| line.strip_prefix("Model:"))?;
-    Some(text::clean(model.as_bytes())).filter(|model| !model.is_empty())
+    Some(text::clean(model.as_bytes())).filter(|model| !["", "Unknown"].contains(&model.as_str()))
 }
 
 /// Why an installed driver is not loaded. `None` if none is installed.
@@ -87,10 +110,7 @@ fn not_loaded(root: &Path, devices: &[&PciDevice]) -> Option<String> {
             )
         });
     }
-    let user = devices.iter().find_map(|device| {
-        text::link_name(root.join("sys/bus/pci/devices").join(&device.slot).join("driver"))
-    });
-    Some(match user {
+    Some(match devices.iter().find_map(|device| bound_driver(root, device)) {
         Some(other) => {
             format!("it is installed, but {other} uses the GPU (restart the machine without {other})")
         }

@@ -16,9 +16,9 @@ pub mod gpu;
 /// Ethernet ports.
 pub mod nics;
 /// The PCI bus.
-mod pci;
+pub(crate) mod pci;
 /// Reads and cleans text from sysfs.
-mod text;
+pub(crate) mod text;
 
 /// The status of a machine of which only the hardware is known.
 pub(crate) mod status;

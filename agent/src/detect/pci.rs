@@ -7,7 +7,7 @@ use std::path::Path;
 /// Limits the size of `hello`.
 const MAX_DEVICES: usize = 1024;
 
-pub(super) fn read(root: &Path) -> Vec<PciDevice> {
+pub(crate) fn read(root: &Path) -> Vec<PciDevice> {
     let folder = root.join("sys/bus/pci/devices");
     let mut devices: Vec<PciDevice> = text::entries(&folder, 4 * MAX_DEVICES)
         .into_iter()

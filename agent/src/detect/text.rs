@@ -10,7 +10,7 @@ const MAX_READ: u64 = 4096;
 const MAX_TEXT: usize = 128;
 
 /// One attribute as clean text. `None` if it is missing, unreadable or blank.
-pub(super) fn attribute(path: impl AsRef<Path>) -> Option<String> {
+pub(crate) fn attribute(path: impl AsRef<Path>) -> Option<String> {
     Some(clean(&bytes(path)?)).filter(|text| !text.is_empty())
 }
 
@@ -42,7 +42,7 @@ pub(super) fn link_name(path: impl AsRef<Path>) -> Option<String> {
 }
 
 /// At most `limit` entries of a folder, in natural order.
-pub(super) fn entries(folder: &Path, limit: usize) -> Vec<(String, PathBuf)> {
+pub(crate) fn entries(folder: &Path, limit: usize) -> Vec<(String, PathBuf)> {
     let Ok(entries) = std::fs::read_dir(folder) else { return Vec::new() };
     let mut found: Vec<_> = entries
         .filter_map(Result::ok)
@@ -60,7 +60,7 @@ fn natural(name: &str) -> (&str, usize, &str) {
 }
 
 /// Removes control characters, invalid UTF-8 and repeated blanks, and cuts at [`MAX_TEXT`] bytes.
-pub(super) fn clean(bytes: &[u8]) -> String {
+pub(crate) fn clean(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let mut out = String::new();
     for c in text.chars() {

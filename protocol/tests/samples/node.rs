@@ -92,7 +92,7 @@ pub(crate) fn node_seen() -> NodeSeen {
 pub(crate) fn gpu() -> GpuSeen {
     let slot = "000f:01:00.0".into();
     GpuSeen {
-        gpus: vec![Gpu { slot, model: "NVIDIA GB10".into(), memory_bytes: Some(1 << 35), readings: None }],
+        gpus: vec![Gpu { slot, model: "NVIDIA GB10".into(), memory_bytes: Some(1 << 35), ..Gpu::default() }],
         driver: Some("580.95.05".into()),
         driver_fault: Some("nvidia-smi did not answer".into()),
         toolkit: true,

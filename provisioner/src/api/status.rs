@@ -288,7 +288,7 @@ impl MachinePart {
         self.class.detected = Some(status.detected.to_string());
         self.class.fit = status.fit.map(ClassFit::Fits).or(self.class.fit.take());
         self.evidence = status.evidence.clone();
-        self.warnings = status.evidence.warnings();
+        self.warnings = status.warnings();
         self.cannot_wake = status.evidence.health.wake_on_lan.and_then(|card| card.fault()).map(Into::into);
         self.stand_ins = status.stand_ins.clone();
         self.gpu = status.evidence.gpu.as_ref().map(ToString::to_string);

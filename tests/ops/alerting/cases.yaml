@@ -40,6 +40,7 @@ sources:
       muster_provisioner_backup_current: []
       muster_system_build_timestamp_seconds: []
       muster_snapshot_copy_timestamp_seconds: []
+      muster_gpu_failing: [gpu]
       muster_gpu_slow: [gpu, reason]
       muster_disk_wear_ratio: [disk]
       muster_disk_failing: [disk]
@@ -261,6 +262,15 @@ cases:
     fires: 40m
     summary: A GPU of node mini-pc-1 is slow (held)
     resolved: 65m
+
+  - alert: GpuFailing
+    series:
+      - muster_gpu_failing{gpu="0000:05:00.0"} 0x4 1x9 0x4
+      - muster_gpu_failing{gpu="0000:01:00.0"} 0x4 1x1 0x12
+    silent: [4m, 8m]
+    fires: 12m
+    summary: GPU 0000:05:00.0 of node mini-pc-1 is failing
+    resolved: 18m
 
   - alert: DiskWorn
     series:

@@ -75,7 +75,7 @@ impl Observer {
             node.seen.certificates_end.is_some_and(is_turn) && ask_gate(&node.root, &node.local).is_ok();
         node.seen.disk_use = self.volumes.look(&node.root, now_ms);
         node.seen.gpu = self.gpus.look(&node.root, now_ms);
-        node.seen.health = self.health.look(&node.root, &node.machine.boot, now_ms);
+        node.seen.health = self.health.look(&node.root, &node.machine.boot, &manifest.network.macs, now_ms);
         let registries = Registries::new(&node.root, &node.local).problem(node.seen.unit.active == "active");
         match registries {
             Ok(problem) => node.memory.problems.update(Topic::Registries, problem),

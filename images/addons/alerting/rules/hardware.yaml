@@ -12,6 +12,16 @@ groups:
           description: It is busy, but heat or its power hold its clock down.
           runbook: Run `muster status` while the GPU works. Below the table it says why, and what to do.
 
+      # A driver upgrade with its restart takes a few minutes.
+      - alert: GpuFailing
+        expr: muster_gpu_failing == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: GPU {{ $labels.gpu }} of node {{ $labels.node }} is failing
+          description: The GPU or its driver gives an error, or no answer.
+          runbook: Run `muster status` for the error, and `dmesg | grep NVRM` on the node. Often a reboot helps.
+
       - alert: DiskWorn
         expr: muster_disk_wear_ratio >= 0.9
         for: 15m
@@ -26,8 +36,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Disk {{ $labels.disk }} of node {{ $labels.node }} is failing
-          description: The disk itself says that its data is at risk.
-          runbook: Save its local volumes now. Then replace the disk, and run `muster node reinstall NAME`.
+          description: The disk says that its data is at risk, does not answer, or has disappeared.
+          runbook: Run `muster status` for the cause, and save its local volumes now. Then replace the disk, and run `muster node reinstall NAME`.
 
       - alert: RestartsWithoutShutdown
         expr: muster_node_unclean_restarts >= 3

@@ -1,5 +1,7 @@
 //! Watches the health of the machine: its disks, its network card, and how its last boots ended.
 
+/// Finds dead disks, and collects the SMART logs.
+mod disks;
 /// Asks NVMe disks for their SMART log.
 mod nvme;
 /// Counts restarts without a shutdown.
@@ -10,7 +12,9 @@ mod wake;
 use crate::clock::unix_ms;
 use crate::state::{BootRecord, Root};
 use crate::tasks::Task;
-use muster_protocol::health::Health;
+use disks::DiskWatch;
+use muster_protocol::health::{Health, WakeOnLan};
+use muster_protocol::ids::Mac;
 use restarts::Boots;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -18,31 +22,37 @@ const AGAIN_MS: u64 = 600_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct HealthWatch {
-    /// What other programs said last.
-    found: Arc<Mutex<Health>>,
+    disks: DiskWatch,
+    /// What ethtool said last, and for which interface it was asked.
+    wake_on_lan: Arc<Mutex<Option<WakeOnLan>>>,
+    port: Option<String>,
     asking: Task<()>,
     boots: Option<Boots>,
 }
 
 impl HealthWatch {
-    /// Returns what is known, and asks again in the background when it is time.
-    pub(crate) fn look(&mut self, root: &Root, boot: &BootRecord, now_ms: u64) -> Health {
+    /// Returns what is known, and asks again in the background when it is time. `macs` are the declared ones.
+    pub(crate) fn look(&mut self, root: &Root, boot: &BootRecord, macs: &[Mac], now_ms: u64) -> Health {
         let now_unix = unix_ms() / 1000;
+        if self.port != boot.interface {
+            (self.port, self.asking) = (boot.interface.clone(), Task::default());
+        }
         self.asking.repeat(now_ms, AGAIN_MS, || {
             self.boots = self.boots.take().or_else(|| restarts::service_starts(root, now_unix));
-            let (root, found) = (root.clone(), self.found.clone());
+            let cards = self.port.as_ref().map(|port| wake::cards(root, port, macs)).unwrap_or_default();
             // The network of an adopted machine is its owner's.
-            let (port, is_ours) = (boot.interface.clone(), !boot.adopted);
+            let (root, found, is_ours) = (root.clone(), self.wake_on_lan.clone(), !boot.adopted);
             Task::start(async move {
-                let wake_on_lan = match port {
-                    Some(port) => wake::look(&root, &port, is_ours).await,
-                    None => None,
-                };
-                let new = Health { disks: nvme::disks(&root).await, wake_on_lan, ..Health::default() };
+                let new = wake::look(&root, &cards, is_ours).await;
                 *found.lock().unwrap_or_else(PoisonError::into_inner) = new;
             })
         });
-        let unclean_restarts = self.boots.as_ref().map(|boots| boots.unclean_this_week(now_unix));
-        Health { unclean_restarts, ..self.found.lock().unwrap_or_else(PoisonError::into_inner).clone() }
+        let (disks, unread_disks) = self.disks.look(root, now_ms);
+        Health {
+            disks,
+            unread_disks,
+            unclean_restarts: self.boots.as_ref().map(|boots| boots.unclean_this_week(now_unix)),
+            wake_on_lan: *self.wake_on_lan.lock().unwrap_or_else(PoisonError::into_inner),
+        }
     }
 }

@@ -1,48 +1,75 @@
 //! Asks NVMe disks for their SMART log, with nvme-cli.
 
+use crate::detect::text::clean;
 use crate::state::Root;
 use crate::tasks;
-use muster_protocol::health::DiskHealth;
+use muster_protocol::health::{DiskHealth, UnreadDisk};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::process::Command;
 
 const NVME: &str = "/usr/sbin/nvme";
-const LIMIT: Duration = Duration::from_secs(20);
+pub(super) const LIMIT: Duration = Duration::from_secs(10);
+/// A controller refuses commands during a reset, so an error counts only if it comes again after this time.
+const RETRY: Duration = Duration::from_secs(2);
 
-/// Leaves out disks that do not answer, and all if the system has no nvme-cli.
-pub(super) async fn disks(root: &Root) -> Vec<DiskHealth> {
-    let entries = std::fs::read_dir(root.path("/sys/class/nvme")).into_iter().flatten().flatten();
-    let mut names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-    names.sort();
-    let mut disks = Vec::new();
-    for name in names.iter().take(64) {
-        let mut command = Command::new(root.path(NVME));
-        command.arg("smart-log").arg(root.path("/dev").join(name)).arg("--output-format=json");
-        if let Ok(Some(done)) = tasks::output(&mut command, None, LIMIT).await {
-            disks.extend(understand(name, &done.stdout));
+pub(super) type Answer = Result<DiskHealth, UnreadDisk>;
+
+pub(super) async fn ask(root: &Root, name: &str, limit: Duration) -> Answer {
+    let unread = |why, is_failing| UnreadDisk { name: name.into(), why, is_failing };
+    let mut command = Command::new(root.path(NVME));
+    // nvme-cli groups digits as the locale says, also in JSON.
+    command.arg("smart-log").arg(root.path("/dev").join(name)).arg("--output-format=json").env("LC_ALL", "C");
+    let mut why = String::new();
+    for pause in [Duration::ZERO, RETRY.min(limit)] {
+        tokio::time::sleep(pause).await;
+        let done = tasks::output(&mut command, None, limit).await;
+        let done = done.map_err(|error| unread(format!("cannot run {NVME}: {error}"), false))?;
+        let done =
+            done.ok_or_else(|| unread(format!("it did not answer within {} s", limit.as_secs()), true))?;
+        let log = find_json(&done.stdout);
+        if let Some(health) = understand(name, &log) {
+            return Ok(health);
+        }
+        why = clean(log["error"].as_str().map_or(done.stderr.as_slice(), str::as_bytes));
+        if why.is_empty() {
+            why = format!("nvme printed no complete log ({})", done.status);
         }
     }
-    disks
+    Err(unread(format!("its SMART log cannot be read: {why}"), true))
 }
 
-fn understand(name: &str, json: &[u8]) -> Option<DiskHealth> {
-    let log: Value = serde_json::from_slice(json).ok()?;
-    // Some releases write large counters as strings, and some give the bits of a warning beside its value.
-    let number = |key: &str| match &log[key] {
-        Value::String(text) => text.parse().ok(),
-        Value::Object(bits) => bits.get("value")?.as_u64(),
-        other => other.as_u64(),
-    };
-    let byte = |key: &str| u8::try_from(number(key)?).ok();
+/// Warnings may stand before and after it.
+fn find_json(output: &[u8]) -> Value {
+    let json = &output[output.iter().position(|byte| *byte == b'{').unwrap_or(0)..];
+    serde_json::Deserializer::from_slice(json).into_iter().next().and_then(Result::ok).unwrap_or_default()
+}
+
+fn understand(name: &str, log: &Value) -> Option<DiskHealth> {
+    let byte = |key: &str| u8::try_from(number(&log[key])?).ok();
     Some(DiskHealth {
         name: name.into(),
         critical_warning: byte("critical_warning")?,
         used_percent: byte("percent_used")?,
         spare_percent: byte("avail_spare")?,
-        celsius: number("temperature").and_then(|kelvin| u16::try_from(kelvin.checked_sub(273)?).ok()),
-        media_errors: u32::try_from(number("media_errors").unwrap_or(0)).unwrap_or(u32::MAX),
+        celsius: number(&log["temperature"]).and_then(|kelvin| u16::try_from(kelvin.checked_sub(273)?).ok()),
+        media_errors: number(&log["media_errors"])?,
     })
+}
+
+/// Releases write counters as integers, floats or strings, and some give the bits of a warning beside its value.
+/// Counters have 128 bits, so the result saturates.
+fn number(value: &Value) -> Option<u32> {
+    let float = match value {
+        Value::Object(bits) => return number(bits.get("value")?),
+        Value::String(text) => match text.strip_prefix("0x") {
+            Some(hex) => return u32::from_str_radix(hex, 16).ok(),
+            // No value has a fraction, so all punctuation groups digits.
+            None => text.replace(|c: char| !c.is_alphanumeric() && c != '-', "").parse().ok()?,
+        },
+        other => other.as_f64()?,
+    };
+    (float >= 0.0).then_some(float as u32)
 }
 
 #[cfg(test)]
@@ -78,7 +105,7 @@ mod tests {
     fn said(values: &[(&str, &str)]) -> Vec<String> {
         let mut log: Value = serde_json::from_str(HEALTHY).unwrap();
         values.iter().for_each(|(key, value)| log[key] = serde_json::from_str(value).unwrap());
-        let disks = vec![understand("nvme0", log.to_string().as_bytes()).unwrap()];
+        let disks = vec![understand("nvme0", &log).unwrap()];
         let evidence = Evidence { health: Health { disks, ..Health::default() }, ..Evidence::default() };
         evidence.warnings().iter().map(|text| text.split_once(" (hint: ").unwrap().0.into()).collect()
     }
@@ -97,26 +124,46 @@ mod tests {
             ),
             (&[warning(r#"{"value":9,"available_spare":1,"ro":1}"#)], "has become read-only"),
             (&[("media_errors", "\"12\"")], "has had 12 media errors"),
+            (&[warning("\"0x8\"")], "has become read-only"),
+            (&[("media_errors", "1e30")], "has had 4294967295 media errors"),
         ] {
             assert_eq!(said(values), [format!("disk nvme0 {sentence}")]);
         }
     }
 
-    #[tokio::test]
-    async fn a_disk_without_an_answer_is_left_out() {
-        let root = scratch();
-        for name in ["nvme0", "nvme1", "nvme2"] {
-            std::fs::create_dir_all(root.path("/sys/class/nvme").join(name)).unwrap();
+    #[test]
+    fn a_number_is_the_same_in_every_locale() {
+        for json in
+            ["2318", "2318.0", r#""2,318""#, r#""2.318""#, r#""2'318""#, r#""2\u202f318""#, r#""2 318""#]
+        {
+            assert_eq!(number(&serde_json::from_str(json).unwrap()), Some(2318), "{json}");
         }
-        assert!(disks(&root).await.is_empty(), "there is no nvme-cli");
-        let script = format!(
-            "#!/bin/sh\ncase $2 in */nvme1) echo '{HEALTHY}';; */nvme2) echo '{{\"error\":\"x\"}}';; *) echo '[';; esac\n"
-        );
-        root.write(NVME, script.as_bytes(), 0o755).unwrap();
-        let found = disks(&root).await;
-        assert_eq!(
-            found.iter().map(|disk| (&*disk.name, disk.celsius)).collect::<Vec<_>>(),
-            [("nvme1", Some(42))]
+    }
+
+    #[tokio::test]
+    async fn a_disk_without_a_whole_answer_is_failing() {
+        let check = async |script: &str, limit, part: &str| {
+            let root = scratch();
+            assert!(!ask(&root, "nvme0", limit).await.unwrap_err().is_failing, "there is no nvme-cli");
+            let script = format!("#!/bin/sh\nlog() {{ echo '{HEALTHY}'; }}\n{script}\n");
+            root.write(NVME, script.as_bytes(), 0o755).unwrap();
+            match ask(&root, "nvme0", limit).await {
+                Ok(disk) => assert_eq!((part, disk.celsius), ("", Some(42)), "{script}"),
+                Err(disk) => {
+                    assert!(disk.is_failing && !part.is_empty() && disk.why.contains(part), "{disk:?}")
+                }
+            }
+        };
+        let long = Duration::from_secs(60);
+        tokio::join!(
+            check("[ $LC_ALL = C ] && echo a warning && log && echo another one", long, ""),
+            check("[ -e $0.reset ] && log; : >$0.reset", long, ""),
+            check(r#"echo '{"error":"smart log: I/O error"}'; exit 1"#, long, "I/O error"),
+            check("echo '/dev/nvme0: No such device' >&2; exit 1", long, "No such device"),
+            check("log | head -n 5", long, "no complete log"),
+            check("log | grep -v media_errors", long, "no complete log"),
+            check("", long, "no complete log"),
+            check("exec sleep 600", Duration::from_millis(50), "did not answer"),
         );
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Unknown values are left out. `docs/metrics.md` lists all metrics; alert rules depend on them.
 
-use muster_protocol::health::{DiskHealth, GpuReadings, Slow};
+use muster_protocol::health::{DiskHealth, GpuReadings, Health, Slow};
 use muster_protocol::ids::Role;
 use muster_protocol::status::{Evidence, State, Status};
 use std::fmt::{Display, Write};
@@ -56,7 +56,7 @@ pub(crate) fn text(status: &Status, extra: &Extra) -> String {
         status.evidence.gpu.as_ref().map(|gpu| u8::from(gpu.is_usable())),
     );
     gpus(&mut text, &status.evidence);
-    disks(&mut text, &status.evidence.health.disks);
+    disks(&mut text, &status.evidence.health);
     text.gauge(
         "muster_provisioner_backup_current",
         "The provisioner makes backups of itself, and nodes copy them.",
@@ -165,6 +165,19 @@ fn kata(text: &mut Text, evidence: &Evidence) {
 }
 
 fn gpus(text: &mut Text, evidence: &Evidence) {
+    if let Some(seen) =
+        evidence.gpu.as_ref().filter(|seen| seen.driver.is_some() || seen.driver_fault.is_some())
+    {
+        let used = seen.gpus.iter().filter(|gpu| !gpu.is_ignored);
+        let failing =
+            used.map(|gpu| (&*gpu.slot, f64::from(gpu.fault.is_some() || seen.driver_fault.is_some())));
+        text.each(
+            "muster_gpu_failing",
+            "The GPU or its driver gives an error, or no answer.",
+            "gpu",
+            failing,
+        );
+    }
     let all = evidence.gpu.iter().flat_map(|seen| &seen.gpus);
     let all: Vec<_> = all.filter_map(|gpu| Some((gpu.slot.as_str(), gpu.readings?))).collect();
     let mut gauge = |name, help, value: fn(&GpuReadings) -> Option<f64>| {
@@ -188,7 +201,15 @@ fn gpus(text: &mut Text, evidence: &Evidence) {
     }
 }
 
-fn disks(text: &mut Text, disks: &[DiskHealth]) {
+fn disks(text: &mut Text, Health { disks, unread_disks, .. }: &Health) {
+    let dead = unread_disks.iter().filter(|disk| disk.is_failing).map(|disk| (&*disk.name, 1.0));
+    let failing = disks.iter().map(|disk| (&*disk.name, f64::from(disk.is_failing()))).chain(dead);
+    text.each(
+        "muster_disk_failing",
+        "The disk says that its data is at risk, or does not answer.",
+        "disk",
+        failing,
+    );
     let mut metric = |name, help, value: fn(&DiskHealth) -> Option<f64>| {
         text.each(
             name,
@@ -199,9 +220,6 @@ fn disks(text: &mut Text, disks: &[DiskHealth]) {
     };
     metric("muster_disk_wear_ratio", "Share of the disk's rated life that is used.", |disk| {
         Some(f64::from(disk.used_percent) / 100.0)
-    });
-    metric("muster_disk_failing", "The disk says that its data is at risk.", |disk| {
-        Some(u8::from(disk.is_failing()).into())
     });
     metric("muster_disk_temperature_celsius", "Temperature of the disk.", |disk| disk.celsius.map(f64::from));
     metric("muster_disk_media_errors_total", "Errors that the disk could not correct.", |disk| {
@@ -287,8 +305,8 @@ mod tests {
             ..GpuReadings::default()
         };
         let (slot, model) = ("000f:01:00.0".into(), "NVIDIA GB10".into());
-        let gpus = vec![Gpu { slot, model, memory_bytes: None, readings: Some(readings) }];
-        status.evidence.gpu = Some(GpuSeen { gpus, ..GpuSeen::default() });
+        let gpus = vec![Gpu { slot, model, readings: Some(readings), ..Gpu::default() }];
+        status.evidence.gpu = Some(GpuSeen { gpus, driver: Some("580.95.05".into()), ..GpuSeen::default() });
         let disk =
             DiskHealth { name: "nvme0".into(), used_percent: 93, celsius: Some(42), ..Default::default() };
         (status.evidence.health.disks, status.evidence.health.unclean_restarts) = (vec![disk], Some(3));

@@ -25,7 +25,7 @@ impl Page {
     pub(in crate::node::run) fn of_node(manifest: &Manifest, status: &Status) -> Self {
         let state = status.state.to_string().to_ascii_uppercase();
         let reasons = status.reasons.iter().map(|reason| ("because", Hinted::of_line(reason)));
-        let warnings = status.evidence.warnings();
+        let warnings = status.warnings();
         let faults: Vec<_> =
             reasons.chain(warnings.iter().map(|warning| ("warning", Hinted::of_line(warning)))).collect();
 
