@@ -14,4 +14,5 @@ mod imports;
 mod install;
 mod kata;
 mod network;
+mod nodes;
 mod update;
