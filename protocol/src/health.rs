@@ -55,6 +55,15 @@ pub struct UnreadDisk {
     pub is_failing: bool,
 }
 
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CpuLoad {
+    /// The load average of the last minute, times 100.
+    pub hundredths: u32,
+    /// Logical CPUs.
+    pub cpus: u32,
+}
+
 /// One answer of `nvidia-smi`. `None`: this GPU does not say it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

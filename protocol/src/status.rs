@@ -3,7 +3,7 @@
 use crate::class::{Class, Fit};
 use crate::etcd::NodeSeen;
 use crate::gpu::GpuSeen;
-use crate::health::{DiskHealth, Health, UnreadDisk};
+use crate::health::{CpuLoad, DiskHealth, Health, UnreadDisk};
 use crate::ids::{Arch, Digest, InstanceId, NodeName, Number, Role, Word, words};
 use crate::keys::Fingerprint;
 use crate::signed::{Kind, Statement};
@@ -73,6 +73,11 @@ pub struct Status {
     pub memory_total: u64,
     pub memory_available: u64,
     pub data_free: Option<u64>,
+    /// The size of the file system of `data_free`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_total: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_load: Option<CpuLoad>,
     /// Local volumes of pods, which are lost with this disk.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "first::<256, _, _>")]
     pub volumes: Vec<LocalVolume>,

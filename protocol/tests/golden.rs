@@ -9,7 +9,7 @@ use golden::{frozen, growing, read_frozen};
 use muster_protocol::backup::Backup;
 use muster_protocol::class::Class;
 use muster_protocol::grant::{Action, Command, Grant, Start};
-use muster_protocol::health::{DiskHealth, GpuReadings, Health, UnreadDisk, WakeOnLan};
+use muster_protocol::health::{CpuLoad, DiskHealth, GpuReadings, Health, UnreadDisk, WakeOnLan};
 use muster_protocol::hello::Hello;
 use muster_protocol::image::ImageIndex;
 use muster_protocol::keys::SecretKey;
@@ -137,6 +137,8 @@ fn the_health_of_a_node_is_read_with_and_without_new_fields() {
     status.evidence.health.unread_disks =
         vec![UnreadDisk { name: "nvme1".into(), why: "it has disappeared".into(), is_failing: true }];
     growing("0.1.0/status-hardware-errors", 1, &status);
+    (status.data_total, status.cpu_load) = (Some(20 << 30), Some(CpuLoad { hundredths: 152, cpus: 8 }));
+    growing("0.1.0/status-usage", 1, &status);
     growing("0.1.0/command-shut-down", 1, &Command { action: Action::ShutDown, ..commands().remove(0) });
 }
 

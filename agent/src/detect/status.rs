@@ -45,6 +45,8 @@ pub(crate) fn blank_status(
         memory_total: inventory.memory_bytes,
         memory_available: memory_bytes(root, "MemAvailable"),
         data_free: None,
+        data_total: None,
+        cpu_load: None,
         volumes: Vec::new(),
         empty_dirs: Vec::new(),
         stages: Vec::new(),

@@ -156,6 +156,8 @@ pub(crate) fn status() -> Status {
         memory_total: 1 << 30,
         memory_available: 1 << 29,
         data_free: Some(9 << 30),
+        data_total: None,
+        cpu_load: None,
         volumes: Vec::new(),
         empty_dirs: Vec::new(),
         stages: vec![Stage { step: "write".into(), started_ms: 20_000, ms: 15_000, bytes: Some(500 << 20) }],

@@ -67,6 +67,8 @@ pub(crate) fn blank_status(key: Fingerprint, state: State) -> Status {
         memory_total: 0,
         memory_available: 0,
         data_free: None,
+        data_total: None,
+        cpu_load: None,
         volumes: Vec::new(),
         empty_dirs: Vec::new(),
         stages: Vec::new(),

@@ -34,3 +34,5 @@ pub mod recovery;
 pub mod registry;
 /// The data that `muster status` shows.
 pub mod status;
+/// CPU load, memory and disk space of a machine.
+pub mod usage;

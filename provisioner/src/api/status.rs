@@ -7,6 +7,7 @@ use super::history::StageRow;
 use super::os_update::{RolloutPart, SystemPart};
 use super::recovery::{BackupPart, SnapshotPart};
 use super::registry::RegistryPart;
+use super::usage::UsagePart;
 use muster_protocol::class::Fit;
 use muster_protocol::etcd::EtcdMember;
 use muster_protocol::ids::{Role, Word};
@@ -169,6 +170,7 @@ pub struct MachinePart {
     pub stand_ins: Vec<String>,
     /// Its NVIDIA GPUs and their driver, in words. The evidence has the details.
     pub gpu: Option<String>,
+    pub usage: UsagePart,
     pub versions: Versions,
     /// Only of a machine that runs Muster's node image.
     pub system: Option<SystemPart>,
@@ -292,6 +294,7 @@ impl MachinePart {
         self.cannot_wake = status.evidence.health.wake_on_lan.and_then(|card| card.fault()).map(Into::into);
         self.stand_ins = status.stand_ins.clone();
         self.gpu = status.evidence.gpu.as_ref().map(ToString::to_string);
+        self.usage = UsagePart::of(status);
         self.versions = Versions {
             agent: Some(status.agent_version.clone()),
             kernel: Some(status.kernel.clone()),

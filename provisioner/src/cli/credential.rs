@@ -170,6 +170,7 @@ impl Credential {
         for machine in &mut status.machines {
             machine.stages.clear();
             machine.evidence = Evidence::default();
+            machine.usage = Default::default();
         }
         if let Ok(json) = serde_json::to_vec(&status) {
             replace(&self.folder.join(LAST), &json);

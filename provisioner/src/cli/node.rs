@@ -12,6 +12,7 @@ use crate::api::history::{StageRow, UndeclaredPart};
 use crate::api::install::{Install, PlanPart};
 use crate::api::routes;
 use crate::api::status::MachinePart;
+use crate::api::usage::UsagePart;
 use clap::{Args, Subcommand};
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
@@ -241,6 +242,7 @@ fn details(machine: &MachinePart, plan: Option<&PlanPart>) -> String {
         rows.push(["system".into(), system.describe()]);
         rows.extend(system.previous.iter().map(|previous| ["previous system".into(), previous.clone()]));
     }
+    rows.extend(usage_rows(&machine.usage));
     rows.extend(machine.gpu.iter().map(|gpu| ["gpu".into(), gpu.clone()]));
     rows.extend(
         machine
@@ -278,6 +280,20 @@ fn details(machine: &MachinePart, plan: Option<&PlanPart>) -> String {
         text.push_str(&format!("\n{}", print::table(&["WHEN (UTC)", "STAGE", "TOOK", "BYTES"], &rows)));
     }
     text
+}
+
+fn usage_rows(usage: &UsagePart) -> [[String; 2]; 3] {
+    let load = usage.load.zip(usage.cpus).map(|(load, cpus)| format!("{load:.2} (CPUs: {cpus})"));
+    let space = |left: Option<u64>, word, total: Option<u64>| {
+        let total = total.map(|total| format!(" of {}", print::bytes(total))).unwrap_or_default();
+        Some(format!("{}{total} {word}", print::bytes(left?)))
+    };
+    [
+        ("cpu load", load),
+        ("memory", space(usage.memory_available_bytes, "available", usage.memory_bytes)),
+        ("disk", space(usage.disk_free_bytes, "free", usage.disk_bytes)),
+    ]
+    .map(|(name, value)| [name.into(), value.unwrap_or_else(|| "unknown".into())])
 }
 
 fn metrics(credential: &Credential, name: &NodeName) -> Result<(), Failure> {
@@ -336,6 +352,21 @@ mod tests {
         assert!(shown("removing", 3, &["no API"]).contains("reported  k3s was stopped"));
         let text = shown("removed", 0, &["it is not in the cluster"]);
         assert!(!text.contains("degraded") && !text.contains("stopped"), "{text}");
+    }
+
+    #[test]
+    fn usage_is_shown_as_far_as_it_is_known() {
+        let shown = |usage| usage_rows(&usage).map(|[_, value]| value);
+        assert_eq!(shown(UsagePart::default()), ["unknown"; 3]);
+        let usage = UsagePart {
+            load: Some(1.5),
+            cpus: Some(8),
+            memory_bytes: Some(16 << 30),
+            memory_available_bytes: Some(3 << 29),
+            disk_bytes: None,
+            disk_free_bytes: Some(0),
+        };
+        assert_eq!(shown(usage), ["1.50 (CPUs: 8)", "1.5 GiB of 16.0 GiB available", "0 B free"]);
     }
 
     #[test]

@@ -268,7 +268,7 @@ impl Sources<'_> {
         if let Some(ms) = live.silent_for(now.mono_ms) {
             part.reasons.insert(0, format!("not heard for {} s; it was {}", ms / 1000, part.state));
             part.state = MachineState::Silent;
-            part.step = None;
+            (part.step, part.usage) = Default::default();
         }
     }
 

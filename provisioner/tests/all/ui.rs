@@ -10,7 +10,7 @@ use muster_protocol::etcd::{
     ClusterIdentity, DataFacts, EtcdMember, GateRecord, NodeSeen, OwnMember, ServerReport,
 };
 use muster_protocol::grant::{Action, CommandResult};
-use muster_protocol::health::DiskHealth;
+use muster_protocol::health::{CpuLoad, DiskHealth};
 use muster_protocol::hello::Answer;
 use muster_protocol::ids::{Digest, InstanceId, Number};
 use muster_protocol::keys::SecretKey;
@@ -177,7 +177,7 @@ impl<'a> Agent<'a> {
 
 fn pictures(browser: &mut Browser, name: &str) {
     let Some(folder) = std::env::var_os("MUSTER_SCREENSHOTS") else { return };
-    for (scheme, width) in [("light", 1200), ("dark", 1200), ("light", 420)] {
+    for (scheme, width) in [("light", 1200), ("dark", 1200), ("light", 390)] {
         browser.prefer(scheme);
         browser.screenshot(width, &Path::new(&folder).join(format!("{name}-{scheme}-{width}.png")));
     }
@@ -218,7 +218,13 @@ fn the_page_follows_a_machine_that_boots_fails_and_is_replaced() {
     two.status.stages.push(Stage { step: MARKUP.into(), started_ms: 27_000, ms: 900, bytes: None });
     let disk = DiskHealth { name: MARKUP.into(), used_percent: 93, ..DiskHealth::default() };
     two.status.evidence.health.disks = vec![disk];
+    two.status.cpu_load = Some(CpuLoad { hundredths: 1152, cpus: 16 });
+    (two.status.memory_available, two.status.memory_total) = (101 << 30, 120 << 30);
+    (two.status.data_free, two.status.data_total) = (Some(800 << 30), Some(930 << 30));
     two.syncs(State::Degraded, None);
+    for text in ["one\tunknown", "two\t11.52", "of 16 CPUs", "\t101.0 GiB", "\t800.0 GiB", "of 930.0 GiB"] {
+        browser.shows("#usage", text);
+    }
     browser.shows(TWO, &format!("Next: {MARKUP}"));
     browser.shows(TWO, &format!("disk {MARKUP} is worn"));
     browser.shows("#versions", MARKUP);

@@ -6,6 +6,8 @@ pub mod health;
 pub(crate) mod nvidia_smi;
 /// When each stage of this boot began and how long it took.
 pub(crate) mod stages;
+/// CPU load, memory and free disk space.
+pub(crate) mod usage;
 /// Local volumes of pods, and their sizes.
 pub(crate) mod volumes;
 

@@ -1,14 +1,12 @@
-//! Builds the node's status. Pure, except that it reads the free memory and disk space, and the clock.
+//! Builds the node's status. Pure, except that it reads the clock.
 
 use crate::clock::unix_ms;
-use crate::detect::cpu::memory_bytes;
 use crate::net::arp;
 use crate::node::boot_info::MachineInfo;
 use crate::node::k3s::certificates;
 use crate::node::k3s::gate::local::LocalState;
 use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
-use crate::state::Root;
 use muster_protocol::class::{Fit, fits};
 use muster_protocol::manifest::{KataRequire, Manifest};
 use muster_protocol::ready::judge;
@@ -49,7 +47,6 @@ fn evidence(local: &LocalState, seen: &Seen, memory: &Memory, now_ms: u64) -> Ev
 }
 
 pub(super) fn status(
-    root: &Root,
     machine: &MachineInfo,
     local: &LocalState,
     seen: &Seen,
@@ -111,9 +108,11 @@ pub(super) fn status(
         manifest: Some(manifest.number),
         evidence,
         stand_ins: stand_ins(manifest, fit),
-        memory_total: memory_bytes(root.as_path(), "MemTotal"),
-        memory_available: memory_bytes(root.as_path(), "MemAvailable"),
-        data_free: root.free_bytes(),
+        memory_total: seen.usage.memory_total,
+        memory_available: seen.usage.memory_available,
+        data_free: seen.usage.data_free,
+        data_total: seen.usage.data_total,
+        cpu_load: seen.usage.cpu_load,
         volumes: seen.disk_use.volumes.clone(),
         empty_dirs: seen.disk_use.empty_dirs.clone(),
         stages: memory.timeline.stages().to_vec(),
@@ -184,20 +183,16 @@ mod tests {
     /// The status of a worker that has started k3s before, or not.
     fn run(started: bool, seen: &Seen, mut memory: Memory) -> Status {
         let root = node(&Cluster::new(), 4);
-        root.write("/proc/meminfo", b"MemTotal: 2048 kB\nMemFree: 1 kB\nMemAvailable:    1024 kB\n", 0o644)
-            .unwrap();
         let mut local = LocalState::read(&root).unwrap();
         local.saved.started = started;
         let machine = MachineInfo { boot: a_boot(), arch: Arch::X86_64 };
-        status(&root, &machine, &local, seen, &mut memory, 5)
+        status(&machine, &local, seen, &mut memory, 5)
     }
 
     #[test]
     fn a_ready_node_has_no_reasons_whatever_troubled_it() {
         let status = run(true, &ready_worker(), memory(&[(Topic::Gate, "there is no token here yet")]));
         assert_eq!((status.state, status.reasons.len()), (State::Ready.into(), 0));
-        assert_eq!((status.memory_total, status.memory_available), (2 << 20, 1 << 20));
-        assert!(status.data_free.is_some());
     }
 
     #[test]
@@ -235,7 +230,7 @@ mod tests {
         let local = LocalState::read(&root).unwrap();
         let boot = BootRecord { clash: Some(Mac([2, 0, 0, 0, 0, 9])), ..a_boot() };
         let machine = MachineInfo { boot, arch: Arch::X86_64 };
-        let status = status(&root, &machine, &local, &Seen::default(), &mut memory(&[]), 5);
+        let status = status(&machine, &local, &Seen::default(), &mut memory(&[]), 5);
         assert!(
             status.reasons[0].contains("10.99.0.11 was already used by 02:00:00:00:00:09"),
             "{:?}",
@@ -251,7 +246,7 @@ mod tests {
         let (clash, firmware_key) = (Some(Mac([2; 6])), Some(local.key.public().fingerprint()));
         let boot = BootRecord { clash, firmware_key, address: None, ..a_boot() };
         let machine = MachineInfo { boot, arch: Arch::X86_64 };
-        let reasons = status(&root, &machine, &local, &Seen::default(), &mut memory(&[]), 5).reasons;
+        let reasons = status(&machine, &local, &Seen::default(), &mut memory(&[]), 5).reasons;
         assert!(reasons[0].contains("uses DHCP") && reasons[0].contains("restart this one"), "{reasons:?}");
     }
 

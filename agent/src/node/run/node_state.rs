@@ -54,7 +54,7 @@ impl NodeState {
     pub(super) fn build_status(&mut self, meter: &Meter) -> Status {
         let (memory, now_ms) = (&mut self.memory, uptime_ms());
         memory.has_kata_files |= meter.has_kata();
-        let mut status = health::status(&self.root, &self.machine, &self.local, &self.seen, memory, now_ms);
+        let mut status = health::status(&self.machine, &self.local, &self.seen, memory, now_ms);
         status.step = meter.read();
         status.evidence.snapshot = Some(self.shared.snapshot_copy());
         if status.state == State::Ready && !memory.was_ready {

@@ -15,6 +15,7 @@ use crate::node::kata;
 use crate::node::probe::{Prober, others};
 use crate::node::report::health::HealthWatch;
 use crate::node::report::nvidia_smi::Gpus;
+use crate::node::report::usage::UsageWatch;
 use crate::node::report::volumes::Volumes;
 use crate::node::run::lease::{LeaseWatch, node_ip};
 use crate::node::run::node_state::NodeState;
@@ -33,6 +34,7 @@ pub(super) struct Observer {
     volumes: Volumes,
     gpus: Gpus,
     health: HealthWatch,
+    usage: UsageWatch,
 }
 
 impl Observer {
@@ -43,6 +45,7 @@ impl Observer {
             volumes: Volumes::default(),
             gpus: Gpus::new(&node.shared.inventory.pci),
             health: HealthWatch::default(),
+            usage: UsageWatch::start(&node.root),
         })
     }
 
@@ -76,6 +79,7 @@ impl Observer {
         node.seen.disk_use = self.volumes.look(&node.root, now_ms);
         node.seen.gpu = self.gpus.look(&node.root, now_ms);
         node.seen.health = self.health.look(&node.root, &node.machine.boot, &manifest.network.macs, now_ms);
+        node.seen.usage = self.usage.look(&node.root);
         let registries = Registries::new(&node.root, &node.local).problem(node.seen.unit.active == "active");
         match registries {
             Ok(problem) => node.memory.problems.update(Topic::Registries, problem),

@@ -9,6 +9,7 @@ use crate::node::k3s::gate::record::{DatastoreFiles, GateState};
 use crate::node::k3s::gate::restore::is_old;
 use crate::node::k3s::units::UnitState;
 use crate::node::report::stages::BootStages;
+use crate::node::report::usage::Usage;
 use crate::node::report::volumes::DiskUse;
 use crate::node::run::lease::node_ip::Restarts;
 use crate::node::run::member::{self, MemberFacts};
@@ -74,6 +75,7 @@ pub(super) struct Seen {
     pub(super) disk_use: DiskUse,
     pub(super) gpu: Option<GpuSeen>,
     pub(super) health: Health,
+    pub(super) usage: Usage,
     /// There is a grant for the gate.
     pub(super) has_grant: bool,
     pub(super) has_k3s: bool,

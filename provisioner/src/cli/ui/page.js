@@ -212,6 +212,21 @@ function boots(status, now) {
   ];
 }
 
+function size(bytes) {
+  const [unit, name] = [[2 ** 40, "TiB"], [2 ** 30, "GiB"]].find(([unit]) => bytes >= unit) ?? [2 ** 20, "MiB"];
+  return `${(Math.floor((bytes * 10) / unit) / 10).toFixed(1)} ${name}`;
+}
+
+function usage({ machines }) {
+  const cell = (value, whole, format, formatWhole = format) => value == null ? el("td.dim", "unknown")
+    : el("td", format(value), whole != null && [" ", el("span.dim", `of ${formatWhole(whole)}`)]);
+  const rows = machines.map(({ name, usage }) =>
+    el("tr", heading(name),
+      cell(usage.load, usage.cpus, (load) => load.toFixed(2), (cpus) => (cpus === 1 ? "1 CPU" : `${cpus} CPUs`)),
+      cell(usage.memory_available_bytes, usage.memory_bytes, size), cell(usage.disk_free_bytes, usage.disk_bytes, size)));
+  return table(["Name", "CPU load", "Memory available", "Disk free"], rows);
+}
+
 function versions({ machines }) {
   const hasSystem = machines.some((machine) => machine.system);
   const age = (days) => (days === 1 ? "1 day old" : `${days} days old`);
@@ -261,6 +276,7 @@ export function render(answer) {
   show("machines", machines(status, now));
   show("changes", changes(status));
   show("etcd", etcd(status));
+  show("usage", usage(status));
   show("boots", boots(status, now));
   show("versions", versions(status));
   document.querySelector("main").hidden = false;

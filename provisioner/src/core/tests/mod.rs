@@ -40,3 +40,5 @@ mod snapshots;
 mod systems;
 /// A server whose OS update does not start etcd.
 mod trial;
+/// CPU load, memory and disk space.
+mod usage;
