@@ -15,6 +15,17 @@ impl AgentError {
     pub fn is_unknown_addon(&self) -> bool {
         self.0.contains("is not built into this agent")
     }
+
+    /// Reduces the log of a failed `kubectl drain` to its last line, which names a pod. Older agents send all of it,
+    /// after the names of budgets that may not be involved.
+    #[must_use]
+    pub fn without_kubectl_log(&self) -> Self {
+        let log = self.0.split_once("k3s kubectl").map(|(_, log)| log);
+        match log.and_then(|log| log.lines().last()) {
+            Some(last) => Self(alloc::format!("kubectl drain: {}", last.trim_start_matches([':', ' ']))),
+            None => self.clone(),
+        }
+    }
 }
 
 impl<T: Into<String>> From<T> for AgentError {

@@ -91,6 +91,17 @@ pub struct ServerReport {
     pub nodes: Vec<NodeSeen>,
     /// Names of the RuntimeClasses in the cluster; `None` if not known.
     pub runtime_classes: Option<Vec<String>>,
+    /// The drains that this server runs. `None`: an older agent, which cannot stop a drain either.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drains: Option<Vec<RunningDrain>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunningDrain {
+    /// The fence of its command.
+    pub fence: Number,
+    /// The pods and budgets that it waits for, in one line. `None`: not known.
+    pub waits_for: Option<String>,
 }
 
 impl ServerReport {
@@ -108,6 +119,7 @@ impl ServerReport {
             k3s_version: None,
             nodes: Vec::new(),
             runtime_classes: None,
+            drains: None,
         }
     }
 }
@@ -158,12 +170,23 @@ pub struct NodeSeen {
     pub labels: Vec<(String, String)>,
     pub kubelet_version: String,
     pub runtime_handlers: Vec<String>,
+    /// `None`: read by an older agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cordoned: Option<bool>,
 }
 
 impl NodeSeen {
     /// A ready one, and nothing else to say of it. Tests and simulations change what they need.
     pub fn blank(name: NodeName) -> Self {
         let (taints, labels, runtime_handlers) = (Vec::new(), Vec::new(), Vec::new());
-        Self { name, ready: true, taints, labels, kubelet_version: String::new(), runtime_handlers }
+        Self {
+            name,
+            ready: true,
+            taints,
+            labels,
+            kubelet_version: String::new(),
+            runtime_handlers,
+            cordoned: None,
+        }
     }
 }

@@ -93,7 +93,8 @@ pub enum Action {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         old_taints: Vec<String>,
     },
-    /// Cordon a Node and evict its pods. `force` also deletes pods that no controller starts again.
+    /// Cordon a Node and evict its pods. `force` also deletes pods that no controller starts again. The agent stops
+    /// evicting when the provisioner no longer sends the command.
     Drain {
         node: NodeName,
         force: bool,

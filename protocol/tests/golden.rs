@@ -70,6 +70,11 @@ fn growing_formats_are_read_with_and_without_new_fields() {
     growing("0.1.0/sync-request", 1, &sync_request());
     let changing = SyncRequest { held: true, prepared: Some(versions()), ..sync_request() };
     growing("0.1.0/sync-request-changes", 1, &changing);
+    let mut draining = server_report();
+    let waits_for = Some("pod db/a is terminating".into());
+    draining.drains = Some(vec![muster_protocol::etcd::RunningDrain { fence: number(9), waits_for }]);
+    draining.nodes[0].cordoned = Some(true);
+    growing("0.1.0/sync-request-drain", 1, &SyncRequest { server: Some(draining), ..sync_request() });
     let with_backup = SyncRequest { backup: Some(number(16)), ..sync_request() };
     growing("0.1.0/sync-request-backup", 1, &with_backup);
     growing("0.1.0/sync-reply", 1, &sync_reply());

@@ -86,6 +86,7 @@ pub(crate) fn node_seen() -> NodeSeen {
         labels: vec![("a".into(), "b".into())],
         kubelet_version: "v1.36.3+k3s1".into(),
         runtime_handlers: vec!["kata-qemu-runtime-rs".into()],
+        cordoned: None,
     }
 }
 
@@ -279,6 +280,7 @@ pub(crate) fn server_report() -> ServerReport {
         k3s_version: Some("v1.36.3+k3s1".into()),
         nodes: vec![node_seen()],
         runtime_classes: Some(vec!["kata-qemu-runtime-rs".into()]),
+        drains: None,
     }
 }
 

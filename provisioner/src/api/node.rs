@@ -19,7 +19,7 @@ pub enum NodeAction {
     CutPower,
     /// For `muster cluster stop`.
     ShutDown,
-    /// End a replacement, removal or upgrade.
+    /// End a drain, replacement, removal or upgrade.
     Cancel,
 }
 
@@ -54,6 +54,8 @@ pub struct NodePlan {
     pub empty_dirs: Vec<LocalVolume>,
     /// The command that was given to a node, where that is all.
     pub command: Option<String>,
+    /// The command of the drain that is cancelled. It is pending until the evictions have stopped.
+    pub cancelled_drain: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +72,6 @@ pub enum CommandState {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CommandPart {
     pub state: CommandState,
-    /// Its output, or why it failed.
+    /// Its output, why it failed, or what a pending drain waits for.
     pub text: String,
 }

@@ -164,6 +164,8 @@ pub struct MachinePart {
     /// Shown in place of `state` and `reasons`. Only the provisioner knows it.
     pub activity: Option<Activity>,
     pub evidence: Evidence,
+    /// No new pods start on it. `None`: not known.
+    pub cordoned: Option<bool>,
     pub taints: Vec<String>,
     pub labels: BTreeMap<String, String>,
     pub stages: Vec<StageRow>,
@@ -290,6 +292,7 @@ impl MachinePart {
         self.class.detected = Some(status.detected.to_string());
         self.class.fit = status.fit.map(ClassFit::Fits).or(self.class.fit.take());
         self.evidence = status.evidence.clone();
+        self.cordoned = status.evidence.node.as_ref().and_then(|node| node.cordoned);
         self.warnings = status.warnings();
         self.cannot_wake = status.evidence.health.wake_on_lan.and_then(|card| card.fault()).map(Into::into);
         self.stand_ins = status.stand_ins.clone();

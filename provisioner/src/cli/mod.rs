@@ -35,6 +35,8 @@ mod lan;
 mod node;
 /// `muster node reinstall` and others that change a node.
 mod node_change;
+/// Waits for a drain, an uncordon or their cancellation.
+mod node_command;
 mod plan;
 /// Switches machines on and off.
 mod power;

@@ -4,7 +4,7 @@ use super::client::Client;
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::node_change::{ChangeArgs, DrainArgs, RebootArgs, ReinstallArgs};
-use super::{Common, Output, lan, node_change, now_unix_ms, plan, power, print};
+use super::{Common, Output, lan, node_change, node_command, now_unix_ms, plan, power, print};
 use crate::api::activity::Activity;
 use crate::api::admission::{AcceptDisk, Approve};
 use crate::api::change::ChangePart;
@@ -38,8 +38,8 @@ pub(super) enum NodeCommand {
     Reinstall(ReinstallArgs),
     /// Take a node out of the cluster for good
     Remove(ChangeArgs),
-    /// End a replacement, removal, upgrade or roll-out; k3s starts again where it was stopped
-    Cancel { name: NodeName },
+    /// End a drain, replacement, removal, upgrade or roll-out; k3s starts again where it was stopped
+    Cancel(node_command::CancelArgs),
     /// Evict a node's pods, and start no new ones on it
     Drain(DrainArgs),
     /// Let pods start on a node again
@@ -120,7 +120,7 @@ pub(super) fn run(common: &Common, command: &NodeCommand) -> Result<(), Failure>
         }
         NodeCommand::Reinstall(args) => node_change::reinstall(common, args),
         NodeCommand::Remove(args) => node_change::remove(common, args),
-        NodeCommand::Cancel { name } => node_change::cancel(common, name),
+        NodeCommand::Cancel(args) => node_command::cancel(common, args),
         NodeCommand::Drain(args) => node_change::drain(common, args),
         NodeCommand::Uncordon(args) => node_change::uncordon(common, args),
         NodeCommand::Reboot(args) => node_change::reboot(common, args),
@@ -238,6 +238,9 @@ fn details(machine: &MachinePart, plan: Option<&PlanPart>) -> String {
         ["k3s".into(), or(&machine.versions.k3s)],
         ["kata".into(), or(&machine.versions.kata)],
     ];
+    if machine.cordoned == Some(true) {
+        rows.push(["cordoned".into(), "yes: no new pods start on it".into()]);
+    }
     if let Some(system) = &machine.system {
         rows.push(["system".into(), system.describe()]);
         rows.extend(system.previous.iter().map(|previous| ["previous system".into(), previous.clone()]));

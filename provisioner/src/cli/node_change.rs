@@ -3,11 +3,12 @@
 
 use super::client::Client;
 use super::confirm::confirm;
-use super::exit::{Code, Failure};
+use super::exit::Failure;
+use super::node_command::command;
 use super::progress::{self, AWAY, status_unless_away};
 use super::{Common, duration, print};
 use crate::api::change::{ChangeKind, ChangePart, Phase};
-use crate::api::node::{ActOnNode, CommandState, NodeAction, NodePlan};
+use crate::api::node::{ActOnNode, NodeAction, NodePlan};
 use crate::api::routes;
 use crate::api::status::{MachinePart, MachineState};
 use clap::Args;
@@ -129,46 +130,12 @@ pub(super) fn uncordon(common: &Common, args: &UncordonArgs) -> Result<(), Failu
     command(common, &args.name, NodeAction::Uncordon, false, args.timeout)
 }
 
-pub(super) fn cancel(common: &Common, name: &NodeName) -> Result<(), Failure> {
-    let ask = ActOnNode { action: NodeAction::Cancel, key: None, force: false, dry_run: false };
-    Client::new(common)?.call(routes::ACT.at(name), &ask)?;
-    print::note(&format!("{name}: its change is ended"));
-    Ok(())
-}
-
 pub(super) fn reboot(common: &Common, args: &RebootArgs) -> Result<(), Failure> {
     let RebootArgs { name, yes } = args;
     let ask = ActOnNode { action: NodeAction::Reboot, key: None, force: false, dry_run: true };
     order(&mut Client::new(common)?, name, ask, *yes)?;
     print::note(&format!("{name} restarts"));
     Ok(())
-}
-
-fn command(
-    common: &Common,
-    name: &NodeName,
-    action: NodeAction,
-    force: bool,
-    timeout_s: u64,
-) -> Result<(), Failure> {
-    let mut client = Client::new(common)?;
-    let ask = ActOnNode { action, key: None, force, dry_run: false };
-    let plan = client.call(routes::ACT.at(name), &ask)?;
-    let number = plan.command.unwrap_or_default();
-    let (what, undo) =
-        if action == NodeAction::Drain { ("drain", "uncordon") } else { ("uncordon", "drain") };
-    let continues = format!("the {what} of {name} continues\nhint: muster node {undo} {name} reverses it");
-    progress::wait(timeout_s, &continues, || {
-        let part = client.get(routes::COMMAND.at(&number))?;
-        match part.state {
-            CommandState::Pending => Ok(Continue(format!("{name}: waiting for the {what}"))),
-            CommandState::Unanswered => {
-                Err(Code::TimedOut.because(format!("command {number} was not answered in time\nhint: muster cluster status shows whether the servers are well")))
-            }
-            CommandState::Done => Ok(Break(part.text)),
-            CommandState::Failed => Err(anyhow::anyhow!("{}", print::clean_lines(&part.text)).into()),
-        }
-    })
 }
 
 const NOT_ERASED: &str = "The disk is not erased, and keeps secrets of the cluster: erase it before you use it elsewhere.\n\

@@ -282,7 +282,9 @@ fn row(machine: &MachinePart) -> Vec<String> {
         n => format!(" (+{})", n - 1),
     };
     let why = machine.shown_reasons().first().map(|reason| format!("{reason}{more}"));
-    let why: Vec<String> = machine.activity.iter().filter_map(Activity::progress).chain(why).collect();
+    let cordoned = (machine.cordoned == Some(true) && machine.activity.is_none()).then(|| "cordoned".into());
+    let why: Vec<String> =
+        machine.activity.iter().filter_map(Activity::progress).chain(cordoned).chain(why).collect();
     vec![
         machine.name.clone(),
         or(&machine.role.as_ref().map(ToString::to_string)),

@@ -132,7 +132,7 @@ pub fn kind(action: &Action) -> CommandKind {
         Action::Apply { .. } => ("apply", 60_000, 600, true),
         Action::Label { .. } => ("label", 60_000, 600, true),
         Action::Drain { .. } => ("drain", 60_000, 600, true),
-        // Its server may still evict the node's pods.
+        // An older agent may still be evicting the node's pods.
         Action::Uncordon { .. } => ("uncordon", 10_000, 600, true),
         Action::DeleteNode { .. } => ("delete node", 10_000, 150, true),
         Action::MoveLeader { .. } => ("move leader", 10_000, 60, false),
@@ -200,6 +200,7 @@ mod tests {
             labels: labels.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect(),
             kubelet_version: String::new(),
             runtime_handlers: vec![],
+            cordoned: None,
         }
     }
 

@@ -46,7 +46,8 @@ reasons! {
         OldStore(node: NodeName, seen: Number, given: Number)
             => "{node} has seen number {seen}, this store has given {given} at most: it is an old copy, nothing is changed";
         Command(work: Work) => "{}", work.doing();
-        CommandFailed(error: AgentError) => "{error}";
+        CommandFailed(error: AgentError) => "{}", Hinted::of_error(error).one_line().replace('\n', "; ");
+        Drain(progress: String) => "{progress}";
         Locked(holder: NodeName, work: Work) => "{holder} is {}", activity(work);
         HolderNotDeclared => "it holds the lock but is no longer declared" => "muster cluster unlock";
 
@@ -198,8 +199,8 @@ reasons! {
         OtherRestarts(other: NodeName) => "`{other}` restarts, and one server may be down at a time"
             => "wait until muster status says that it is ready";
         NoApi => "{}", Wait::NoApi;
-        NothingToCancel(node: NodeName) => "`{node}` is not being replaced, removed or upgraded"
-            => "muster cluster unlock ends the join of a server";
+        NothingToCancel(node: NodeName) => "`{node}` is not being drained, replaced, removed or upgraded"
+            => "muster node uncordon {node} reverses a drain that is over; muster cluster unlock ends the join of a server";
         Uninstalls(node: NodeName) => "`{node}` has left the cluster, and its agent removes itself"
             => "muster adopt {node} --ssh USER@HOST adds it again afterwards";
 

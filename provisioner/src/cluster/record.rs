@@ -36,6 +36,21 @@ pub struct Record {
     pub restore: Option<Restore>,
     #[serde(default, skip_serializing_if = "Rollout::is_empty")]
     pub rollout: Rollout,
+    /// The Nodes that Muster has cordoned. `None` during a change: an older release wrote this record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cordons: Option<BTreeMap<NodeName, Cordon>>,
+}
+
+/// Why Muster has cordoned a Node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Cordon {
+    /// The first drain of a change. Its result may still show that the operator had cordoned the Node.
+    FirstDrain,
+    /// The Node is uncordoned when its change is over.
+    Change,
+    /// `muster node drain` is running. Unless it is cancelled, the cordon then belongs to the operator.
+    ByHand,
 }
 
 /// Nodes get another system, one after the other.

@@ -64,12 +64,14 @@ impl Core {
         if ask.dry_run {
             return Ok(plan);
         }
+        let drain = self.cluster.drain_of(name).filter(|_| ask.action == NodeAction::Cancel);
+        let cancelled_drain = drain.map(|(fence, _)| fence.to_string());
         self.write(now, |step| {
             if let Some(key) = ask.key.filter(|_| ask.action == NodeAction::Reinstall) {
                 admit_key(step, by, name, key)?;
             }
             let command = step.save(Some(by.key), step.cluster.request(&step.moment()?, &request)?)?;
-            Ok(NodePlan { command: command.map(|fence| fence.to_string()), ..plan })
+            Ok(NodePlan { command: command.map(|fence| fence.to_string()), cancelled_drain, ..plan })
         })
     }
 
@@ -136,10 +138,13 @@ impl Core {
         let volumes = if is_lost { volumes } else { Some(Vec::new()) };
         let disk = if is_lost { lost_disk(&self.cx, view, machine, ask.key)? } else { None };
         let role = machine.role.to_string();
-        Ok(NodePlan { role, steps, keeps_system, disk, volumes, empty_dirs, command: None })
+        Ok(NodePlan { role, steps, keeps_system, disk, volumes, empty_dirs, ..NodePlan::default() })
     }
 
     pub fn command(&self, number: Number) -> CommandPart {
+        if let Some(text) = self.cluster.drain_progress(number) {
+            return CommandPart { state: CommandState::Pending, text };
+        }
         let (state, text) = match self.cluster.outcome(number) {
             Some(Ok(text)) => (CommandState::Done, text.clone()),
             Some(Err(why)) => (CommandState::Failed, why.to_string()),

@@ -188,6 +188,7 @@ impl Sources<'_> {
                 take_over(machine, key)
             ));
         }
+        part.cordoned = self.cluster.is_cordoned(now.mono_ms, &machine.name);
         part.change = self.change_part(machine);
         let work = self.cluster.record().change_of(&machine.name).map(|change| &change.work);
         let joins = matches!(work, Some(Work::Init { .. } | Work::Join { .. }));

@@ -10,7 +10,9 @@ use muster::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use muster::api::history::{EventRow, StageRow};
 use muster::api::recovery::RestoreOrder;
 use muster::cluster::phases::{JoinPhase, LeavePhase, NewSystem, ReplacePhase, UpgradePhase, Work};
-use muster::cluster::record::{Change, Cluster, FellBack, LabelsAndTaints, Queued, Record, Restore, Rollout};
+use muster::cluster::record::{
+    Change, Cluster, Cordon, FellBack, LabelsAndTaints, Queued, Record, Restore, Rollout,
+};
 use muster::recovery::backup::Content;
 use muster::store::rows::*;
 use muster::store::saved::SavedRow;
@@ -64,6 +66,11 @@ fn the_record_of_the_cluster_is_read_with_and_without_new_fields() {
     assert_eq!(changed.level(), 2);
     growing("0.1.0/membership-changes", 2, &changed);
 
+    let cordoned = [Cordon::FirstDrain, Cordon::Change, Cordon::ByHand].map(|cordon| Record {
+        cordons: Some([(KEY.parse().unwrap(), cordon)].into()),
+        ..record(up(), None)
+    });
+    growing("0.1.0/membership-cordons", 1, &cordoned);
     let recovered = Record { lost: vec!["mini-pc-2".parse().unwrap()], ..record(up(), None) };
     assert_eq!(recovered.level(), 3);
     growing("0.1.0/membership-recovered", 3, &recovered);

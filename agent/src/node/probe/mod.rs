@@ -197,6 +197,12 @@ impl Prober {
         Ask::get(at(server, API), &path).tls(client.as_ref().unwrap_or(&self.any_certificate)).await
     }
 
+    /// Reads from this server's API as an admin. `None` if that fails.
+    pub async fn read(&self, path: &str) -> Option<Vec<u8>> {
+        let ask = Ask { limit: 5 * client::LIMIT, ..Ask::get(loopback(API), path) };
+        ok(ask.tls(&self.client(ADMIN)?).await)
+    }
+
     pub async fn cacerts(&self, address: Ipv4Addr) -> anyhow::Result<Vec<u8>> {
         let answer = Ask::get(at(address, API), "/cacerts").short().tls(&self.any_certificate).await?;
         ensure!(answer.status == 200, "HTTP {}", answer.status);

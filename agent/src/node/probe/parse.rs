@@ -165,6 +165,8 @@ struct Metadata {
 struct Spec {
     #[serde(default)]
     taints: Vec<Taint>,
+    #[serde(default)]
+    unschedulable: bool,
 }
 
 #[derive(Deserialize)]
@@ -218,6 +220,7 @@ impl Node {
             labels: self.metadata.labels.into_iter().collect(),
             kubelet_version: self.status.node_info.kubelet_version,
             runtime_handlers: self.status.runtime_handlers.into_iter().filter_map(named).collect(),
+            cordoned: Some(self.spec.unschedulable),
         })
     }
 }

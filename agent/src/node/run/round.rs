@@ -17,7 +17,7 @@ use crate::node::run::prepare::{PrepareError, Prepared};
 use crate::node::run::problems::{Problems, Topic};
 use crate::node::run::retries::Retries;
 use muster_protocol::etcd::{
-    DataFacts, EtcdMember, GateRecord, NodeSeen, OtherMember, OwnMember, SnapshotTaken,
+    DataFacts, EtcdMember, GateRecord, NodeSeen, OtherMember, OwnMember, RunningDrain, SnapshotTaken,
 };
 use muster_protocol::gpu::GpuSeen;
 use muster_protocol::health::Health;
@@ -89,6 +89,7 @@ pub(super) struct Seen {
     pub(super) has_outdated_node_ip: bool,
     /// A command of the provisioner is running. It may stop k3s.
     pub(super) is_in_command: bool,
+    pub(super) drains: Vec<RunningDrain>,
     /// The server's datastore. `None` on workers, and if the gate's record cannot be read.
     pub(super) disk: Option<DatastoreFiles>,
     /// Read before any member list (see `record::record_and_data`).

@@ -177,6 +177,7 @@ impl Service {
         let node = &mut self.node;
         self.observer.follow_address(node).await;
         self.observer.observe_k3s(node).await;
+        node.seen.drains = self.commands.poll_drains().await;
         self.commands.set_own_member(node.seen.own.clone());
         node.seen.is_installing = self.installer.task.is_busy();
         node.seen.is_in_command = self.commands.task.is_busy();

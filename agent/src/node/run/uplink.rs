@@ -291,6 +291,7 @@ fn server_report(
         k3s_version: memory.k3s_version.clone(),
         nodes: seen.nodes.clone(),
         runtime_classes: seen.runtime_classes.clone().filter(|names| names.len() <= MAX_CLASSES),
+        drains: Some(seen.drains.clone()),
     })
 }
 

@@ -94,9 +94,11 @@ function why(machine) {
   const progress = step?.total > 0 && set(el("progress"), { max: step.total, value: step.done, "aria-label": step.step });
   const needsHelp = ["unseen", "silent", "failed"].includes(state) && !reasons.some((text) => text.includes("hint: "));
   const help = state === "unseen" ? "switch it on, with network boot" : `muster node explain ${name}`;
-  const isQuiet = !step && !needsHelp && !reasons.length && !warnings.length;
+  const isCordoned = machine.cordoned && !machine.activity;
+  const isQuiet = !isCordoned && !step && !needsHelp && !reasons.length && !warnings.length;
   return el("td.why",
     step && el("p", step.step, progress),
+    isCordoned && reason(`cordoned: no new pods start on it (hint: muster node uncordon ${name})`),
     reasons.map((text) => reason(text)),
     needsHelp && nextStep(help),
     warnings.map((text) => reason(text, "p.warning")),

@@ -67,11 +67,14 @@ pub type Helper<'a> = Option<(&'a NodeName, &'a [NodeSeen])>;
 
 pub fn helper<'a>(view: &ClusterView<'a>, except: Option<&NodeName>) -> Helper<'a> {
     let others = view.declared.iter().filter(|server| Some(&server.name) != except);
-    others.into_iter().find_map(|server| {
+    let working = others.filter_map(|server| {
         let report = &view.fresh(&server.name).filter(|latest| !latest.held)?.report;
         let ready = report.own.as_ref().is_some_and(|own| own.ready && !own.learner);
-        (ready && !report.nodes.is_empty()).then_some((&server.name, report.nodes.as_slice()))
-    })
+        (ready && !report.nodes.is_empty()).then_some((&server.name, report))
+    });
+    // An older agent cannot stop a drain.
+    let (name, report) = working.min_by_key(|(_, report)| report.drains.is_none())?;
+    Some((name, &report.nodes))
 }
 
 pub(super) fn is_ready(nodes: &[NodeSeen], node: &NodeName) -> bool {

@@ -1,6 +1,6 @@
 //! What happens to the cluster, and what follows from it.
 
-use super::{Controller, Moment, Unsaved};
+use super::{Controller, Moment, Unsaved, cordons};
 use crate::cluster::change::{answers, system, upgrade};
 use crate::cluster::decision::{Decision, Numbers};
 use crate::cluster::evidence::{ClusterView, LastReport};
@@ -12,7 +12,7 @@ use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Cluster, LabelsAndTaints, Record};
 use crate::cluster::versions;
 use crate::config::checked::{Config, Os};
-use muster_protocol::grant::CommandResult;
+use muster_protocol::grant::{Action, CommandResult};
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::manifest::Versions;
 use std::collections::BTreeMap;
@@ -80,6 +80,7 @@ impl Controller {
                 }
                 results.iter().for_each(|result| unsaved.answered(moment, node, result));
                 if let Some(latest) = latest {
+                    unsaved.note_stopped_drains(node, results, &latest.report);
                     unsaved.keep_report(moment, node, latest);
                 }
                 if let Some(facts) = facts {
@@ -124,6 +125,10 @@ impl Unsaved {
         self.next.commands.remove(fence);
         self.to_save.commands.insert(*fence, None);
         let word = maintenance::kind(&action).word;
+        let outcome = &match (&action, outcome) {
+            (Action::Drain { .. }, Err(why)) => Err(why.without_kubectl_log()),
+            _ => outcome.clone(),
+        };
         self.note(
             Some(node),
             match outcome {
@@ -134,8 +139,9 @@ impl Unsaved {
         let next = &mut self.next;
         answers::answered(&mut next.record, node, &action, outcome);
         match outcome {
-            Ok(_) => {
+            Ok(said) => {
                 next.record.applied.extend(maintenance::applied(&action));
+                cordons::note_done(next, moment, &action, said);
                 labels::note_removed(&mut next.record, &action);
             }
             Err(why) if why.is_unknown_addon() => {
@@ -196,6 +202,7 @@ impl Unsaved {
             return;
         }
         self.next.tried.retain(|_, until| moment.now_ms < *until);
+        self.next.stopping.retain(|_, drain| moment.now_ms < drain.until_ms);
         self.expire(moment);
         let state = std::mem::take(&mut self.next);
         let view = ClusterView {
@@ -225,9 +232,11 @@ impl Unsaved {
         system::begin(&mut record, &view, &state.workers, &mut numbers, &mut decision);
         self.to_save.newest = numbers.newest;
 
-        let Decision { record: _, grants, mut commands, waiting, events } = decision;
+        let Decision { record: _, grants, mut commands, mut waiting, events } = decision;
         let recently = |subject: &str| state.tried.contains_key(subject);
         commands.retain(|(to, action)| !recently(&maintenance::subject(to, action)));
+        cordons::follow(&mut record, &view, &mut commands, &recently);
+        waiting.extend(state.waiting_drains());
         if commands.is_empty() {
             commands.extend(maintenance::next(&record, &view, &facts.labels, &facts.addons, &recently));
         }

@@ -4,6 +4,10 @@
 //! Only [`Unsaved::saved`] makes it the present state, and only the present state gives grants and commands to nodes
 //! ([`Controller::answer`]). So nothing is sent before it is saved, and a failed save changes nothing.
 
+/// Which Nodes Muster has cordoned, so that it uncordons no others.
+mod cordons;
+/// What running drains wait for, and how they are cancelled.
+mod drains;
 /// What happens: reports, restarts, a new configuration, and time that passes.
 mod events;
 /// What an operator asks for.
@@ -50,6 +54,8 @@ pub struct Controller {
     outcomes: BTreeMap<Number, Result<String, AgentError>>,
     /// The server that was restarted last, and until when no other one is.
     rebooted: Option<(NodeName, u64)>,
+    /// Drains that were cancelled, until their servers have stopped evicting.
+    stopping: BTreeMap<Number, drains::Stopping>,
 }
 
 /// The time, the configuration in force, and the newest number that the store has given.
@@ -113,11 +119,14 @@ impl Unsaved {
 
     fn after(controller: &Controller, moment: &Moment<'_>) -> Self {
         let to_save = ToSave { newest: moment.newest, ..ToSave::default() };
-        Self { next: controller.clone(), to_save, command: None }
+        let mut next = controller.clone();
+        cordons::open(&mut next.record, moment);
+        Self { next, to_save, command: None }
     }
 
     /// To be called last.
     fn compared_with(mut self, before: &Controller) -> Self {
+        cordons::close(&mut self.next.record);
         self.to_save.record = (self.next.record != before.record).then(|| self.next.record.clone());
         self
     }
@@ -133,6 +142,9 @@ impl Unsaved {
 
     /// One that was not answered in time is dropped, and given anew if it is still due.
     fn command(&mut self, moment: &Moment<'_>, node: NodeName, action: Action) -> Number {
+        if let Action::Drain { node, .. } | Action::Uncordon { node } = &action {
+            self.cancel_drain(moment, node);
+        }
         let fence = self.number();
         let expires_at = moment.now_unix + maintenance::kind(&action).valid_s;
         let row = CommandRow { node, action, expires_at };

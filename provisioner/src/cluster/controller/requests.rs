@@ -1,6 +1,6 @@
 //! What an operator asks for. Each may be refused, with the reason.
 
-use super::{Controller, Moment, Unsaved};
+use super::{Controller, Moment, Unsaved, cordons};
 use crate::api::recovery::RestoreOrder;
 use crate::cluster::change::{permission, reachable};
 use crate::cluster::evidence::DeclaredServer;
@@ -35,7 +35,7 @@ pub enum Request<'a> {
     Rollout(&'a [Queued]),
     /// The node goes back to its previous system. No further node gets a new one.
     Rollback(&'a Queued),
-    /// End a replacement, removal or upgrade, or the roll-out of a system.
+    /// End a drain, replacement, removal or upgrade, or the roll-out of a system.
     Cancel(&'a NodeName),
     Drain {
         node: &'a NodeName,
@@ -161,10 +161,11 @@ impl Controller {
             }
             Request::Cancel(node) => unsaved.cancel(self, moment, node)?,
             Request::Drain { node, force } => {
+                cordons::drain_by_hand(&mut unsaved.next, moment, node);
                 let action = Action::Drain { node: node.clone(), force };
                 unsaved.command_by_hand(moment, node, self.helper(moment)?, action);
             }
-            Request::Uncordon(node) => unsaved.uncordon(moment, node, self.helper(moment)?),
+            Request::Uncordon(node) => unsaved.uncordon(self, moment, node)?,
             Request::Reboot(node) => unsaved.reboot(moment, node)?,
             Request::CutPower(node) => {
                 if self.may_vote(moment, node) {
@@ -223,6 +224,11 @@ impl Unsaved {
         let what = format!("{node} is to be {verb} (fence {fence})");
         self.note(None, what.clone());
         self.note(Some(node), what);
+        self.cancel_drain(moment, node);
+        // A drain that failed a moment ago may have lacked `force`.
+        self.next
+            .tried
+            .remove(&maintenance::subject(node, &Action::Drain { node: node.clone(), force: false }));
         let record = &mut self.next.record;
         end_upgrade(record, node);
         match moment.config.machine(node).map(|machine| machine.role) {
@@ -310,8 +316,14 @@ impl Unsaved {
             self.next.record.rollout.queue.clear();
             self.note(None, "the roll-out of a system is ended by hand");
         }
+        self.cancel_drain(moment, node);
+        // If no server answers, a later decision uncordons it.
+        if cordons::give_back(&mut self.next.record, node) {
+            let _later = self.uncordon(before, moment, node);
+        }
         let Some(change) = change else {
-            return if is_queued { Ok(()) } else { Err(Refusal::NothingToCancel(node.clone())) };
+            let is_over = is_queued || before.drain_of(node).is_some();
+            return if is_over { Ok(()) } else { Err(Refusal::NothingToCancel(node.clone())) };
         };
         if matches!(change.work, Work::Remove { phase: RemovePhase::Uninstall, .. }) {
             return Err(Refusal::Uninstalls(node.clone()));
@@ -325,15 +337,14 @@ impl Unsaved {
         record.change.take_if(|change| change.node == *node);
         record.workers.retain(|change| change.node != *node);
         self.by_hand(record, format!("the change of {node} is ended by hand"));
-        // Without a server that answers, its Node stays cordoned.
-        if let Ok(by) = before.helper(moment) {
-            self.uncordon(moment, node, by);
-        }
         Ok(())
     }
 
-    fn uncordon(&mut self, moment: &Moment<'_>, node: &NodeName, by: NodeName) {
+    /// The server that drains the node does it, so that the drain has ended before.
+    fn uncordon(&mut self, before: &Controller, moment: &Moment<'_>, node: &NodeName) -> Result<(), Refusal> {
+        let by = before.drain_of(node).map_or_else(|| before.helper(moment), |(_, by)| Ok(by.clone()))?;
         self.command_by_hand(moment, node, by, Action::Uncordon { node: node.clone() });
+        Ok(())
     }
 
     /// Reports do not show at once that a server is down, so the next one must wait.

@@ -17,6 +17,8 @@ mod backup;
 mod boot_table;
 /// Servers join, and the cluster gets its labels and add-ons.
 mod cluster;
+/// Drains and cordons.
+mod drains;
 /// Installs after an OS update has failed.
 mod failed_updates;
 /// Machines that lie.

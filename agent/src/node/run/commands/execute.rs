@@ -4,7 +4,7 @@ use crate::node::k3s::files::K3S;
 use crate::node::k3s::program::call;
 use crate::node::k3s::snapshot_room::check_room;
 use crate::node::k3s::{hold, units};
-use crate::node::run::commands::{os_update, removal, shutdown, upgrade};
+use crate::node::run::commands::{drain, os_update, removal, shutdown, upgrade};
 use crate::state::{BootedSlot, Root};
 use crate::update::systems::Systems;
 use anyhow::{Context, Error, bail, ensure};
@@ -38,6 +38,8 @@ pub(super) struct CommandContext {
     pub systems: Option<Systems>,
     /// The provisioner's port for downloads.
     pub artifacts: Option<SocketAddr>,
+    /// Where a drain says what it waits for.
+    pub waits_for: watch::Sender<Option<String>>,
 }
 
 /// Runs an action. `nodes` are the current Nodes in Kubernetes.
@@ -46,11 +48,11 @@ pub(super) async fn run(
     action: &Action,
     nodes: &[NodeSeen],
 ) -> anyhow::Result<String> {
-    let CommandContext { root, unit, cluster, slot, own, systems, artifacts } = context;
+    let CommandContext { root, unit, cluster, slot, own, systems, artifacts, waits_for } = context;
     let k3s = &root.path(K3S);
     match action {
         Action::Unknown => bail!("this command needs a newer agent"),
-        Action::Drain { node, force } => removal::drain(k3s, node, *force).await,
+        Action::Drain { node, force } => drain::run(root, node, *force, waits_for).await,
         Action::Uncordon { node } => call(k3s, &["kubectl", "uncordon", node.as_str()], None, 30).await,
         Action::DeleteNode { node } => removal::delete_node(k3s, node).await,
         Action::MoveLeader { to } => removal::move_leader(root, *to).await,
@@ -185,6 +187,7 @@ mod tests {
             own,
             systems: None,
             artifacts: None,
+            waits_for: watch::Sender::default(),
         };
         result(Cluster::number(1), super::run(&context, action, nodes).await)
     }
@@ -201,6 +204,7 @@ mod tests {
             labels: vec![("k".into(), "v".into()), ("other".into(), "x".into())],
             kubelet_version: String::new(),
             runtime_handlers: vec![],
+            cordoned: None,
         }
     }
 

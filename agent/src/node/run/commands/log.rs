@@ -5,19 +5,21 @@
 
 use crate::node::k3s::gate::local::LocalState;
 use crate::state::{Numbers, Root, SEEN, StateError};
-use muster_protocol::grant::{Command, CommandResult};
+use muster_protocol::grant::{Action, Command, CommandResult};
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust, Verified, VerifyError};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum length of the text in a result.
 const MAX_TEXT: usize = 2048;
 
-/// The running command, and the results that are still reported.
+/// The running commands, and the results that are still reported.
 #[derive(Debug, Default)]
 pub(super) struct CommandLog {
     running: Option<Number>,
+    /// Drains take minutes, so they run beside all other commands.
+    drains: BTreeSet<Number>,
     results: BTreeMap<Number, CommandResult>,
 }
 
@@ -48,7 +50,7 @@ impl CommandLog {
             Err(refused) => return CommandCheck::Refused(refused),
         };
         let fence = verified.get().fence;
-        if self.running == Some(fence) || self.results.contains_key(&fence) {
+        if self.running == Some(fence) || self.drains.contains(&fence) || self.results.contains_key(&fence) {
             return CommandCheck::Known;
         }
         match numbers.command {
@@ -57,7 +59,7 @@ impl CommandLog {
         }
     }
 
-    /// Begins the oldest new command of a reply, unless another one is running. The provisioner sends the
+    /// Begins the oldest new command of a reply, unless it must wait for a running one. The provisioner sends the
     /// others again. `now` is the Unix time, if the clock can be right.
     pub(super) fn next(
         &mut self,
@@ -81,7 +83,9 @@ impl CommandLog {
             }
         }
         let oldest = new.into_iter().min_by_key(|command| command.get().fence);
-        let Some(command) = oldest.filter(|_| !self.is_busy()) else { return Ok(None) };
+        let Some(command) = oldest.filter(|command| is_drain(command) || self.running.is_none()) else {
+            return Ok(None);
+        };
         self.begin(root, &command)?;
         Ok(Some(command.into_inner()))
     }
@@ -91,17 +95,21 @@ impl CommandLog {
         let numbers = root.numbers()?;
         let delegation = numbers.delegation.max(command.delegation());
         root.save(SEEN, &Numbers { command: command.accepted(), delegation, ..numbers })?;
-        self.running = Some(command.get().fence);
+        match is_drain(command) {
+            true => drop(self.drains.insert(command.get().fence)),
+            false => self.running = Some(command.get().fence),
+        }
         Ok(())
     }
 
     pub(super) fn finished(&mut self, fence: Number, outcome: anyhow::Result<String>) {
         self.running = self.running.filter(|running| *running != fence);
+        self.drains.remove(&fence);
         self.results.insert(fence, result(fence, outcome));
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        self.running.is_some()
+        self.running.is_some() || !self.drains.is_empty()
     }
 
     pub(super) fn results(&self) -> Vec<CommandResult> {
@@ -109,17 +117,7 @@ impl CommandLog {
     }
 
     /// Forgets reported results of commands that the provisioner no longer sends.
-    pub(super) fn forget_reported(
-        &mut self,
-        reported: &[CommandResult],
-        sent: &[Signed<Command>],
-        trust: &Trust,
-    ) {
-        let fence = |signed: &Signed<Command>| {
-            let verified = signed.verify(SignedBy::Online(trust), &Recipient::default()).ok()?;
-            Some(verified.get().fence)
-        };
-        let still_sent: Vec<Number> = sent.iter().filter_map(fence).collect();
+    pub(super) fn forget_reported(&mut self, reported: &[CommandResult], still_sent: &[Number]) {
         for result in reported {
             if !still_sent.contains(&result.fence) {
                 self.results.remove(&result.fence);
@@ -128,13 +126,24 @@ impl CommandLog {
     }
 }
 
+fn is_drain(command: &Verified<Command>) -> bool {
+    matches!(command.get().action, Action::Drain { .. })
+}
+
+/// The fences of the valid commands among these.
+pub(super) fn fences(sent: &[Signed<Command>], trust: &Trust) -> Vec<Number> {
+    let verified =
+        sent.iter().flat_map(|signed| signed.verify(SignedBy::Online(trust), &Recipient::default()));
+    verified.map(|command| command.get().fence).collect()
+}
+
 /// The outcome as text for the provisioner: an error with its causes. `Error::msg` at a step leaves its
 /// causes out. Keep these texts as they are, because provisioners look for words in some of them.
 pub(super) fn result(fence: Number, outcome: anyhow::Result<String>) -> CommandResult {
     CommandResult { fence, outcome: outcome.map(cut).map_err(|error| cut(format!("{error:#}")).into()) }
 }
 
-fn cut(mut text: String) -> String {
+pub(super) fn cut(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(MAX_TEXT));
     text
 }
@@ -143,7 +152,6 @@ fn cut(mut text: String) -> String {
 mod tests {
     use super::*;
     use crate::testing::{Cluster, node, scratch};
-    use muster_protocol::grant::Action;
 
     fn command(n: u64) -> Command {
         Command {
@@ -176,9 +184,9 @@ mod tests {
         assert_eq!(check(&command_log, &root, &command(5), 10), CommandCheck::Known);
         let told = command_log.results();
         let cluster = Cluster::new();
-        command_log.forget_reported(&told, &[cluster.sign(&command(5))], &cluster.trust);
+        command_log.forget_reported(&told, &fences(&[cluster.sign(&command(5))], &cluster.trust));
         assert_eq!(command_log.results(), told);
-        command_log.forget_reported(&told, &[], &cluster.trust);
+        command_log.forget_reported(&told, &[]);
         assert!(command_log.results().is_empty());
     }
 
@@ -209,6 +217,20 @@ mod tests {
         };
         assert_eq!([next(None), next(None)], [Some(5), None], "the second one waits");
         assert_eq!([next(Some(5)), next(Some(6))], [Some(6), None], "each runs once");
+    }
+
+    #[test]
+    fn a_drain_neither_blocks_nor_waits_for_another_command() {
+        let cluster = Cluster::new();
+        let root = node(&cluster, 1);
+        let local = LocalState::read(&root).unwrap();
+        let drain =
+            |n| Command { action: Action::Drain { node: Cluster::name(2), force: false }, ..command(n) };
+        let sent = [drain(5), command(6), drain(7), command(8)].map(|command| cluster.sign(&command));
+        let mut log = CommandLog::default();
+        let mut next = || log.next(&root, &local, &sent, Some(10)).unwrap().map(|command| command.fence.n);
+        assert_eq!([next(), next(), next(), next()], [Some(5), Some(6), Some(7), None]);
+        assert!(log.results().is_empty());
     }
 
     #[test]

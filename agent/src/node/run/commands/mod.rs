@@ -1,5 +1,9 @@
-//! Runs the commands of the provisioner in the background, one at a time, and keeps their results.
+//! Runs the commands of the provisioner in the background, and keeps their results. Only drains run beside other commands.
 
+/// Names the pods and budgets that hold up a drain.
+mod blockers;
+/// Evicts the pods of a node.
+mod drain;
 /// Executes a command.
 mod execute;
 /// How far an adopted machine has come in leaving the cluster.
@@ -27,9 +31,9 @@ use crate::update::systems::Systems;
 use execute::CommandContext;
 use leaving::Leaving;
 use log::CommandLog;
-use muster_protocol::etcd::OwnMember;
+use muster_protocol::etcd::{OwnMember, RunningDrain};
 use muster_protocol::grant::{Action, Command, CommandResult};
-use muster_protocol::ids::Number;
+use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::signed::{Signed, Trust};
 use std::net::SocketAddr;
 use tokio::sync::watch;
@@ -38,9 +42,19 @@ use tokio::time::Instant;
 /// The fence of a command, and how the command ended.
 type Outcome = (Number, anyhow::Result<String>);
 
+/// Dropping it kills kubectl.
+#[derive(Debug)]
+struct Drain {
+    fence: Number,
+    node: NodeName,
+    task: Task<anyhow::Result<String>>,
+    waits_for: watch::Receiver<Option<String>>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct CommandRunner {
     pub(super) task: Task<Outcome>,
+    drains: Vec<Drain>,
     log: CommandLog,
     /// The newest state of this server's etcd, for commands that take long.
     own: watch::Sender<Option<OwnMember>>,
@@ -56,7 +70,7 @@ impl CommandRunner {
         Self { systems, ..Self::default() }
     }
 
-    /// Starts the oldest new command of those that were `sent`, unless one is running. `now` is the Unix time, if the
+    /// Starts the oldest new command of those that were `sent`, unless it must wait. `now` is the Unix time, if the
     /// clock can be right.
     pub(super) fn start_next(
         &mut self,
@@ -72,7 +86,10 @@ impl CommandRunner {
             Err(error) => return node.memory.problems.error(Topic::Numbers, &error),
         };
         tracing::info!(%fence, "running a command");
-        self.is_switching = matches!(action, Action::SwitchVersions { .. });
+        self.is_switching |= matches!(action, Action::SwitchVersions { .. });
+        if let Action::Drain { node, .. } | Action::Uncordon { node } = &action {
+            self.cancel_drains(|drain| drain.node == *node);
+        }
         let (mut installing, mut copies) = (Task::default(), None);
         if action == Action::Leave && is_adopted(&node.root) {
             self.leaving = Some(Leaving { fence, done: None, is_reported: false });
@@ -90,7 +107,13 @@ impl CommandRunner {
             own: self.own.subscribe(),
             systems: self.systems.clone(),
             artifacts,
+            waits_for: watch::Sender::default(),
         };
+        if let Action::Drain { node, .. } = &action {
+            let (node, waits_for) = (node.clone(), context.waits_for.subscribe());
+            let task = Task::start(async move { execute::run(&context, &action, &nodes).await });
+            return self.drains.push(Drain { fence, node, task, waits_for });
+        }
         self.task = Task::start(async move {
             if let Some(copies) = copies {
                 copies.close().await;
@@ -117,19 +140,43 @@ impl CommandRunner {
         true
     }
 
+    /// Records the results of the drains that have ended, and returns the others.
+    pub(super) async fn poll_drains(&mut self) -> Vec<RunningDrain> {
+        for drain in &mut self.drains {
+            if let Some(ended) = drain.task.try_join().await {
+                self.log.finished(drain.fence, ended.unwrap_or_else(|panic| Err(panic.into())));
+            }
+        }
+        self.drains.retain(|drain| drain.task.is_busy());
+        let running = |drain: &Drain| RunningDrain {
+            fence: drain.fence,
+            waits_for: drain.waits_for.borrow().clone().map(log::cut),
+        };
+        self.drains.iter().map(running).collect()
+    }
+
+    fn cancel_drains(&mut self, is_meant: impl Fn(&Drain) -> bool) {
+        for drain in self.drains.extract_if(.., |drain| is_meant(drain)) {
+            self.log.finished(drain.fence, Err(anyhow::anyhow!("the drain was cancelled")));
+        }
+    }
+
     /// The results for the next report.
     pub(super) fn results(&self) -> Vec<CommandResult> {
         self.log.results()
     }
 
     /// Notes that the provisioner has received the `reported` results, and has answered with the commands in `sent`.
+    /// A drain that it no longer sends is cancelled.
     pub(super) fn acknowledge(
         &mut self,
         reported: &[CommandResult],
         sent: &[Signed<Command>],
         trust: &Trust,
     ) {
-        self.log.forget_reported(reported, sent, trust);
+        let still_sent = log::fences(sent, trust);
+        self.log.forget_reported(reported, &still_sent);
+        self.cancel_drains(|drain| !still_sent.contains(&drain.fence));
         if let Some(leaving) = &mut self.leaving {
             leaving.is_reported |= reported.iter().any(|result| result.fence == leaving.fence);
         }

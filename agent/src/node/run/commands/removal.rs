@@ -1,4 +1,4 @@
-//! Commands that take a node out of the cluster: its pods, its place in etcd, its Node object, and k3s itself.
+//! Commands that take a node out of the cluster: its place in etcd, its Node object, and k3s itself.
 //!
 //! A healthy server runs those about Kubernetes and etcd. The node itself runs those about k3s's unit and the machine.
 
@@ -17,41 +17,8 @@ use muster_protocol::ids::{ClusterId, NodeName};
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-/// Evicting the pods of a node may take so long.
-const DRAIN_S: u64 = 300;
 /// k3s removes a member of etcd before it lets go of the Node. It waits up to 45 s for a lease.
 const DELETE_S: u64 = 120;
-
-/// Cordons a node and evicts its pods.
-pub(super) async fn drain(k3s: &Path, node: &NodeName, force: bool) -> anyhow::Result<String> {
-    let timeout = format!("--timeout={DRAIN_S}s");
-    let mut arguments =
-        vec!["kubectl", "drain", node.as_str(), "--ignore-daemonsets", "--delete-emptydir-data", &timeout];
-    if force {
-        arguments.push("--force");
-    }
-    let drained = call(k3s, &arguments, None, DRAIN_S + 10).await;
-    let Err(why) = drained else { return drained };
-    let budgets = call(k3s, &["kubectl", "get", "pdb", "-A", "-o", "json"], None, 20).await;
-    match budgets.map(|json| blocking_budgets(&json)).unwrap_or_default().as_slice() {
-        [] => Err(why),
-        names => Err(why.context(format!("PodDisruptionBudget {} allows no eviction", names.join(", ")))),
-    }
-}
-
-/// Those that would be violated by one more eviction, as `namespace/name`.
-fn blocking_budgets(json: &str) -> Vec<String> {
-    let Ok(list) = serde_json::from_str::<serde_json::Value>(json) else { return Vec::new() };
-    let blocks = |budget: &&serde_json::Value| {
-        let status = &budget["status"];
-        status["disruptionsAllowed"] == 0 && status["expectedPods"].as_u64().is_some_and(|pods| pods > 0)
-    };
-    let name = |budget: &serde_json::Value| {
-        let text = |key: &str| budget["metadata"][key].as_str().unwrap_or_default().to_owned();
-        format!("{}/{}", text("namespace"), text("name"))
-    };
-    list["items"].as_array().into_iter().flatten().filter(blocks).map(name).collect()
-}
 
 pub(super) async fn delete_node(k3s: &Path, node: &NodeName) -> anyhow::Result<String> {
     let timeout = format!("--timeout={DELETE_S}s");
@@ -146,17 +113,6 @@ mod tests {
     use super::*;
     use crate::testing::{Cluster, scratch};
     use std::os::unix::process::ExitStatusExt;
-
-    #[test]
-    fn only_a_budget_that_allows_no_eviction_is_named() {
-        let budget = |name: &str, allowed: u64, pods: u64| {
-            serde_json::json!({"metadata": {"namespace": "db", "name": name},
-                "status": {"disruptionsAllowed": allowed, "expectedPods": pods}})
-        };
-        let items = [budget("free", 1, 3), budget("unused", 0, 0), budget("full", 0, 3)];
-        assert_eq!(blocking_budgets(&serde_json::json!({"items": items}).to_string()), ["db/full"]);
-        assert!(blocking_budgets("error: no such resource").is_empty());
-    }
 
     #[test]
     fn a_member_is_removed_only_as_the_one_that_was_meant() {

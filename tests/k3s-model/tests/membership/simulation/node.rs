@@ -261,6 +261,7 @@ impl Node {
             k3s_version: None,
             nodes: self.nodes(world, now),
             runtime_classes: None,
+            drains: None,
         }
     }
 
