@@ -125,6 +125,11 @@ pub enum Action {
     Reboot {
         reinstall: bool,
     },
+    /// End this node's pods whose volumes other pods may serve, before any node shuts down. With `local`, also those with a
+    /// local volume. If there are any, k3s stays stopped until the next boot, or for a quarter of an hour.
+    EndVolumeUsers {
+        local: bool,
+    },
     /// End this node's pods, and switch the machine off.
     ShutDown,
     /// Use the manifest's k3s and Kata, which are on the disk already, and restart k3s. Refused if the manifest names

@@ -52,6 +52,8 @@ fn growing_formats_are_read_with_and_without_new_fields() {
     growing("0.1.0/command", 1, &commands());
     growing("0.1.0/command-changes", 1, &commands_for_changes());
     growing("0.1.0/command-leave", 1, &Command { action: Action::Leave, ..commands().remove(0) });
+    let action = Action::EndVolumeUsers { local: true };
+    growing("0.1.0/command-end-volume-users", 1, &Command { action, ..commands().remove(0) });
     growing("0.1.0/status", 1, &status());
     growing("0.1.0/status-adopted", 1, &Status { adopted: true, image: None, ..status() });
     let volumes = vec![LocalVolume { claim: "db/data-0".into(), bytes: 3 << 30 }];

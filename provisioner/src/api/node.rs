@@ -19,6 +19,10 @@ pub enum NodeAction {
     CutPower,
     /// For `muster cluster stop`.
     ShutDown,
+    /// For `muster cluster stop`, before any node shuts down. With `local`, also the pods that have only local volumes.
+    EndVolumeUsers {
+        local: bool,
+    },
     /// End a drain, replacement, removal or upgrade.
     Cancel,
 }

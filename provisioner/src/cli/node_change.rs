@@ -151,6 +151,7 @@ fn describe(name: &NodeName, action: NodeAction, plan: &NodePlan) -> String {
         | NodeAction::Rollback
         | NodeAction::Cancel
         | NodeAction::CutPower
+        | NodeAction::EndVolumeUsers { .. }
         | NodeAction::ShutDown => {
             format!("{name} ({}):\n", plan.role)
         }

@@ -107,6 +107,7 @@ pub fn subject(to: &NodeName, action: &Action) -> String {
         Action::SwitchVersions { .. } => format!("switch/{to}"),
         Action::WriteSystem { .. } => format!("write-system/{to}"),
         Action::SwitchSystem { .. } => format!("switch-system/{to}"),
+        Action::EndVolumeUsers { .. } => format!("end-volume-users/{to}"),
         Action::ShutDown => format!("shut-down/{to}"),
         Action::Leave => format!("leave/{to}"),
         Action::Unknown => "unknown".into(),
@@ -140,6 +141,7 @@ pub fn kind(action: &Action) -> CommandKind {
         Action::StopK3s => ("stop k3s", 10_000, 150, false),
         Action::StartK3s => ("start k3s", 10_000, 60, false),
         Action::Reboot { .. } => ("reboot", 10_000, 60, false),
+        Action::EndVolumeUsers { .. } => ("end pods that use volumes", 10_000, 120, false),
         Action::ShutDown => ("shut down", 10_000, 180, false),
         // All files are verified first.
         Action::SwitchVersions { .. } => ("switch versions", 10_000, 300, false),

@@ -149,8 +149,10 @@ impl Core {
         };
         if self.alarms.frozen(tx, now)?.is_some() {
             // For `muster cluster stop --force`. Nothing drops expired commands while frozen.
-            let is_due =
-                |row: &CommandRow| row.action == Action::ShutDown && row.expires_at >= now.unix_ms / 1000;
+            let is_due = |row: &CommandRow| {
+                matches!(row.action, Action::ShutDown | Action::EndVolumeUsers { .. })
+                    && row.expires_at >= now.unix_ms / 1000
+            };
             reply.commands = commands.into_iter().filter(|(_, row)| is_due(row)).map(sign).collect();
             return Ok(reply);
         }

@@ -12,6 +12,7 @@ use crate::machines::known::machine_row;
 use crate::machines::reinstall::{can_install, lost_disk};
 use crate::status::live::SILENT_MS;
 use crate::store::View;
+use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number, Role};
 use std::iter::successors;
 
@@ -25,7 +26,7 @@ impl Core {
     ) -> Result<NodePlan, OperatorError> {
         let machine = declared(&self.cx.config, name)?;
         // A shutdown rests on nothing that an old copy of the store could have wrong.
-        if !(ask.action == NodeAction::ShutDown && ask.force) {
+        if !(matches!(ask.action, NodeAction::ShutDown | NodeAction::EndVolumeUsers { .. }) && ask.force) {
             self.not_frozen(now)?;
         }
         let view = self.cx.store.view()?;
@@ -53,7 +54,10 @@ impl Core {
                 Request::Rollback(&back)
             }
             NodeAction::CutPower => Request::CutPower(name),
-            NodeAction::ShutDown => Request::ShutDown { node: name, force },
+            NodeAction::ShutDown => Request::ShutDown { node: name, force, step: &Action::ShutDown },
+            NodeAction::EndVolumeUsers { local } => {
+                Request::ShutDown { node: name, force, step: &Action::EndVolumeUsers { local } }
+            }
             NodeAction::Cancel => Request::Cancel(name),
         };
         self.cluster.may(&self.cx.moment(&view, now)?, &request)?;
@@ -132,7 +136,7 @@ impl Core {
             }
             NodeAction::CutPower => vec!["its power is cut, without a shutdown".into()],
             NodeAction::ShutDown => vec!["its pods end, and it is switched off".into()],
-            NodeAction::Cancel => Vec::new(),
+            NodeAction::Cancel | NodeAction::EndVolumeUsers { .. } => Vec::new(),
         };
         let is_lost = matches!(action, NodeAction::Reinstall | NodeAction::Remove);
         let volumes = if is_lost { volumes } else { Some(Vec::new()) };

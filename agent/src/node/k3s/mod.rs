@@ -15,6 +15,8 @@ pub(crate) mod files;
 pub(crate) mod program;
 /// Repairs and deletes what k3s has unpacked.
 pub(crate) mod unpacked;
+/// Finds the containers that use persistent volumes.
+pub(crate) mod volume_users;
 
 /// Keeps the last snapshot from before a restore.
 pub(crate) mod snapshot_before_restore;

@@ -38,27 +38,30 @@ pub(crate) fn programs() -> Vec<PathBuf> {
     outside.map(|process| process.program).collect()
 }
 
-/// Sends SIGTERM to the first process of each container, as the kubelet does, and waits for their end or for `grace`.
-pub(crate) fn terminate(root: &Root, grace: Duration) {
-    let (end, folder) = (Instant::now() + grace, resolve(&root.path(PROGRAMS[0])));
-    let containers = || {
-        let all = processes();
-        let is_shim = |process: &&Process| {
-            !process.is_in_container
-                && process.program.starts_with(&folder)
-                && process.program.ends_with(SHIM)
-        };
-        let shims: BTreeSet<i32> = all.iter().filter(is_shim).map(|process| process.pid).collect();
-        // With `pause`, the containers of a pod that share their processes would be killed.
-        let is_first =
-            |process: &Process| shims.contains(&process.parent) && !process.program.ends_with("pause");
-        all.into_iter().filter(is_first).map(|process| Pid::from_raw(process.pid)).collect::<Vec<_>>()
+/// The first process of each container.
+pub(crate) fn containers(root: &Root) -> Vec<Pid> {
+    let (all, folder) = (processes(), resolve(&root.path(PROGRAMS[0])));
+    let is_shim = |process: &&Process| {
+        !process.is_in_container && process.program.starts_with(&folder) && process.program.ends_with(SHIM)
     };
-    for pid in containers() {
-        let _gone = kill(pid, Signal::SIGTERM);
-    }
-    while Instant::now() < end && !containers().is_empty() {
+    let shims: BTreeSet<i32> = all.iter().filter(is_shim).map(|process| process.pid).collect();
+    // With `pause`, the containers of a pod that share their processes would be killed.
+    let is_first = |process: &Process| shims.contains(&process.parent) && !process.program.ends_with("pause");
+    all.into_iter().filter(is_first).map(|process| Pid::from_raw(process.pid)).collect()
+}
+
+/// Sends SIGTERM to the containers that `find` returns, as the kubelet does, and waits for their end or for `grace`.
+pub(crate) fn terminate(find: impl Fn() -> Vec<Pid>, grace: Duration) {
+    let end = Instant::now() + grace;
+    send(find(), Signal::SIGTERM);
+    while Instant::now() < end && !find().is_empty() {
         pause();
+    }
+}
+
+pub(crate) fn send(processes: Vec<Pid>, signal: Signal) {
+    for pid in processes {
+        let _gone = kill(pid, signal);
     }
 }
 

@@ -61,7 +61,8 @@ pub(in crate::cli) fn stop(common: &Common, args: &StopArgs) -> Result<(), Failu
         confirm(args.yes)?;
     }
     let _interrupt = explain_on_interrupt(
-        "shutdowns that have begun continue, and cannot be cancelled; the other machines stay on\n\
+        "shutdowns that have begun continue, and cannot be cancelled; the other machines stay on, and \
+         start their pods that use volumes again within 15 minutes\n\
          hint: the same command stops the rest; muster cluster start wakes those that are off"
             .into(),
     );
@@ -81,6 +82,12 @@ impl Lan for RealLan {
 
     fn order(&mut self, name: &str, force: bool, dry_run: bool) -> Result<String, Failure> {
         let ask = ActOnNode { action: NodeAction::ShutDown, key: None, force, dry_run };
+        Ok(self.client.call(routes::ACT.at(name), &ask)?.command.unwrap_or_default())
+    }
+
+    fn end_volume_users(&mut self, name: &str, local: bool, force: bool) -> Result<String, Failure> {
+        let ask =
+            ActOnNode { action: NodeAction::EndVolumeUsers { local }, key: None, force, dry_run: false };
         Ok(self.client.call(routes::ACT.at(name), &ask)?.command.unwrap_or_default())
     }
 

@@ -1,4 +1,4 @@
-//! The steps of `muster cluster stop`: workers, servers, plugs. Time and all I/O are behind [`Lan`].
+//! The steps of `muster cluster stop`: pods that use volumes, workers, servers, plugs. Time and all I/O are behind [`Lan`].
 
 use super::port::Port;
 use crate::api::node::{CommandPart, CommandState};
@@ -15,12 +15,16 @@ use std::time::Duration;
 const QUIET: Duration = Duration::from_secs(15);
 /// A system goes on for a while after its agent has ended. systemd gives what hangs 90 s.
 const UNMOUNT: Duration = Duration::from_secs(90);
+/// How long the nodes get to stop k3s, end the pods that use one kind of volume, and flush the volumes.
+const VOLUME_USERS: Duration = Duration::from_secs(90);
 
 /// The provisioner, the machines, their plugs and the clock.
 pub(super) trait Lan {
     fn machines(&mut self) -> Result<Vec<MachinePart>, Failure>;
     /// Orders a shutdown, and returns the number of the command.
     fn order(&mut self, name: &str, force: bool, dry_run: bool) -> Result<String, Failure>;
+    /// Orders the end of the pods that use volumes, and returns the number of the command.
+    fn end_volume_users(&mut self, name: &str, local: bool, force: bool) -> Result<String, Failure>;
     fn outcome(&mut self, command: &str) -> Result<CommandPart, Failure>;
     fn probe(&mut self, machines: &[&MachinePart]) -> Vec<Port>;
     fn has_plugs(&self) -> bool;
@@ -137,6 +141,15 @@ impl Plan {
     /// `timeout` holds for the workers, and again for the servers. A machine that stays on does not hold up the others
     /// any longer, because a UPS may run out.
     pub(super) fn run(&self, lan: &mut impl Lan, timeout: Duration) -> Result<(), Failure> {
+        let all = self.turns.iter().filter(|(turn, _)| *turn <= Turn::Server);
+        let mut names: Vec<&str> = all.map(|(_, machine)| machine.name.as_str()).collect();
+        if !names.is_empty() {
+            print::note("ending the pods that use volumes");
+        }
+        // A pod with a local volume may serve it to others.
+        for local in [false, true] {
+            names = end_volume_users(lan, &names, local, self.force, timeout.min(VOLUME_USERS));
+        }
         let (mut still_on, mut shut_down) = (Vec::new(), Vec::new());
         for wanted in [Turn::Worker, Turn::Server] {
             let group = self.turns.iter().filter(|(turn, _)| *turn == wanted);
@@ -160,6 +173,43 @@ impl Plan {
         let names = still_on.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", ");
         Err(Code::Failed
             .because(format!("these machines may still be on: {names}\nhint: run poweroff there, over SSH")))
+    }
+}
+
+/// Returns the machines that have done it. The others only get a warning: the cluster must go off all the same.
+fn end_volume_users<'a>(
+    lan: &mut impl Lan,
+    names: &[&'a str],
+    local: bool,
+    force: bool,
+    limit: Duration,
+) -> Vec<&'a str> {
+    let warn = |name: &str, why: &str| {
+        print::note(&format!(
+            "warning: pods on {name} may lose their volumes before they end: {}",
+            print::clean(why)
+        ));
+    };
+    let mut waiting: Vec<(&str, Option<String>)> = names.iter().map(|name| (*name, None)).collect();
+    let (until, mut done) = (lan.now() + limit, Vec::new());
+    loop {
+        waiting.retain_mut(|(name, command)| {
+            let ordered = command.clone().map_or_else(|| lan.end_volume_users(name, local, force), Ok);
+            match ordered.and_then(|number| lan.outcome(command.insert(number))) {
+                Ok(CommandPart { state: CommandState::Pending, .. }) => return true,
+                Err(failure) if failure.is_transient() => return true,
+                Ok(CommandPart { state: CommandState::Done, .. }) => done.push(*name),
+                Ok(CommandPart { state: CommandState::Failed, text }) => warn(name, &text),
+                Ok(CommandPart { state: CommandState::Unanswered, .. }) => warn(name, "no answer"),
+                Err(failure) => warn(name, &Hinted::of_error(failure.into_error().as_ref()).message),
+            }
+            false
+        });
+        if waiting.is_empty() || lan.now() >= until {
+            waiting.iter().for_each(|(name, _)| warn(name, "no answer in time"));
+            return done;
+        }
+        lan.pause();
     }
 }
 

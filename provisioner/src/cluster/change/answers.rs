@@ -12,7 +12,7 @@ pub fn answered(record: &mut Record, by: &NodeName, action: &Action, outcome: &R
         Action::Drain { node, .. } | Action::Uncordon { node } | Action::DeleteNode { node } => Some(node),
         Action::StopK3s | Action::SwitchVersions { .. } | Action::Reboot { .. } | Action::Leave => Some(by),
         Action::WriteSystem { .. } | Action::SwitchSystem { .. } => Some(by),
-        Action::ShutDown => return,
+        Action::ShutDown | Action::EndVolumeUsers { .. } => return,
         // These are about the server that holds the lock.
         Action::MoveLeader { .. } | Action::RemoveMember { .. } | Action::Snapshot { .. } => None,
         Action::Apply { .. } | Action::Label { .. } | Action::StartK3s | Action::Unknown => return,
@@ -61,7 +61,7 @@ fn is_for(action: &Action, work: &Work) -> bool {
         Action::Reboot { reinstall } => {
             *reinstall && matches!(work, Work::Replace { phase: ReplacePhase::Restart, .. })
         }
-        Action::ShutDown => false,
+        Action::ShutDown | Action::EndVolumeUsers { .. } => false,
         Action::Leave => matches!(work, Work::Remove { phase: RemovePhase::Uninstall, .. }),
         Action::Apply { .. } | Action::Label { .. } | Action::StartK3s | Action::Unknown => false,
     }
@@ -95,6 +95,7 @@ pub fn is_about(action: &Action, to: &NodeName, name: &NodeName) -> bool {
         | Action::Uncordon { .. }
         | Action::StartK3s
         | Action::ShutDown
+        | Action::EndVolumeUsers { .. }
         | Action::Unknown => false,
     }
 }

@@ -46,10 +46,11 @@ pub enum Request<'a> {
     /// The operator is about to cut this machine's power.
     CutPower(&'a NodeName),
     /// The whole cluster is stopped, so the quorum is given up on purpose. With `force`, also during a change, which
-    /// continues as after a power cut.
+    /// continues as after a power cut. `step` is the shutdown, or a command that prepares it.
     ShutDown {
         node: &'a NodeName,
         force: bool,
+        step: &'a Action,
     },
     /// The cluster does not wait for this server.
     Without(&'a NodeName),
@@ -173,7 +174,7 @@ impl Controller {
                 }
                 unsaved.note(Some(node), format!("the power of {node} is cut"));
             }
-            Request::ShutDown { node, .. } => unsaved.shut_down(moment, node),
+            Request::ShutDown { node, step, .. } => unsaved.shut_down(moment, node, step),
             Request::Without(node) => {
                 let record = self.with_view(moment, |view| repair::without(&self.record, view, node))?;
                 unsaved.by_hand(record, format!("the cluster does not wait for {node}"));
@@ -366,11 +367,11 @@ impl Unsaved {
     }
 
     /// A repeated request gets the same command. A second one would switch the machine off again after its next boot.
-    fn shut_down(&mut self, moment: &Moment<'_>, node: &NodeName) {
+    fn shut_down(&mut self, moment: &Moment<'_>, node: &NodeName, step: &Action) {
         let mut pending = self.next.commands.iter().filter(|(_, row)| row.node == *node);
-        match pending.find(|(_, row)| row.action == Action::ShutDown && row.expires_at >= moment.now_unix) {
+        match pending.find(|(_, row)| row.action == *step && row.expires_at >= moment.now_unix) {
             Some((fence, _)) => self.command = Some(*fence),
-            None => self.command_by_hand(moment, node, node.clone(), Action::ShutDown),
+            None => self.command_by_hand(moment, node, node.clone(), step.clone()),
         }
     }
 

@@ -64,6 +64,10 @@ pub(super) async fn run(
         Action::StartK3s => hold::release(root).map(|()| "k3s may start".into()).map_err(Error::msg),
         Action::Reboot { reinstall } => {
             os_update::record_restart(root, systems.as_ref());
+            // systemd would end all pods at once. A failure must not prevent the restart.
+            if !reinstall && let Err(why) = shutdown::end_volume_users(root, true, units::stop(unit)).await {
+                tracing::warn!("cannot end the pods that use volumes first: {why:#}");
+            }
             removal::reboot(root, *cluster, slot.clone(), *reinstall).await
         }
         Action::SwitchVersions { to } => upgrade::run(root, unit, own.clone(), to, upgrade::PATIENCE).await,
@@ -73,6 +77,7 @@ pub(super) async fn run(
         Action::SwitchSystem { to, ready_within_s } => {
             os_update::switch(root, systems.as_ref(), own.clone(), *to, *ready_within_s).await
         }
+        Action::EndVolumeUsers { local } => shutdown::end_volume_users(root, *local, units::stop(unit)).await,
         Action::ShutDown => shutdown::run(root, units::stop(unit)).await,
         Action::Leave => removal::leave(root).await,
         Action::Snapshot { name } => {

@@ -2,26 +2,33 @@
 //!
 //! Nothing is drained: the pods stay on their nodes, keep their `emptyDir` volumes, and start again with k3s.
 
+use crate::node::k3s::volume_users::VolumeUsers;
 use crate::node::k3s::{hold, pods, units};
 use crate::state::Root;
-use crate::tasks::blocking;
+use crate::tasks::{self, blocking};
+use nix::sys::signal::Signal;
 use std::time::Duration;
+use tokio::process::Command;
 
 /// Kubernetes' own default for the time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(30);
+/// How long volumes may take to write what is cached.
+const FLUSH: Duration = Duration::from_secs(20);
+/// If no shutdown follows within this time, k3s starts the pods again.
+const AWAIT_SHUTDOWN: Duration = Duration::from_secs(900);
 
 /// `stop` stops k3s, which would otherwise start the pods again. After a failure, k3s may start again.
 pub(super) async fn run(
     root: &Root,
     stop: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<String> {
-    let was_held = hold::is_held(root);
     hold::hold_until_boot(root)?;
     let done = async {
         stop.await?;
+        end_in_order(root, true).await?;
         let own = root.clone();
         blocking(move || {
-            pods::terminate(&own, GRACE);
+            pods::terminate(|| pods::containers(&own), GRACE);
             Ok(())
         })
         .await?;
@@ -29,10 +36,45 @@ pub(super) async fn run(
         units::power_off(root).await
     }
     .await;
-    if done.is_err() && !was_held {
-        hold::release(root)?;
+    if done.is_err() {
+        hold::cancel_shutdown(root)?;
     }
     done.map(|()| "its pods have ended, and it switches off".into())
+}
+
+/// Ends only the pods that use volumes. Without any, k3s keeps running.
+pub(super) async fn end_volume_users(
+    root: &Root,
+    local: bool,
+    stop: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<String> {
+    if !VolumeUsers::find(root, local).is_empty() {
+        hold::hold_for(root, AWAIT_SHUTDOWN)?;
+        stop.await?;
+        end_in_order(root, local).await?;
+    }
+    Ok("its pods that use volumes have ended".into())
+}
+
+async fn end_in_order(root: &Root, local: bool) -> anyhow::Result<()> {
+    for local in [false].into_iter().chain(local.then_some(true)) {
+        let (own, users) = (root.clone(), VolumeUsers::find(root, local));
+        let mounts = users.mounts();
+        blocking(move || {
+            pods::terminate(|| users.containers(&own), GRACE);
+            pods::send(users.containers(&own), Signal::SIGKILL);
+            Ok(())
+        })
+        .await?;
+        // The end of a container flushes nothing, because the kubelet's mount stays.
+        if !mounts.is_empty() {
+            let synced = tasks::output(Command::new("sync").arg("-f").args(mounts), None, FLUSH).await;
+            if !matches!(&synced, Ok(Some(done)) if done.status.success()) {
+                tracing::warn!(?synced, "cannot flush all volumes");
+            }
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -40,25 +82,56 @@ mod tests {
     use super::*;
     use crate::testing::scratch;
     use std::io::BufRead;
-    use std::process::{Command, Stdio};
+    use std::process::{Child, Command, Stdio};
+
+    /// Starts a pod with a volume of this plugin. After SIGTERM, it takes `seconds` to write its name to the log.
+    fn start_pod(root: &Root, plugin: &str, seconds: &str) -> Child {
+        let (log, uid) = (root.path("/log").display().to_string(), format!("{plugin:0>36}"));
+        let pod = format!(
+            "trap 'kill $!; sleep {seconds}; echo {plugin} >>{log}; exit' TERM; sleep 600 & echo $$; wait"
+        );
+        let mut command = Command::new(root.path(SHIM));
+        command.args(["-c", "/bin/sh -c \"$0\"; exit", &pod]).stdout(Stdio::piped());
+        let (mut shim, mut pid) = (command.spawn().unwrap(), String::new());
+        std::io::BufReader::new(shim.stdout.take().unwrap()).read_line(&mut pid).unwrap();
+        let directory = format!("/var/lib/kubelet/pods/{uid}");
+        root.write(&format!("{directory}/volumes/kubernetes.io~{plugin}/a/mount"), b"", 0o600).unwrap();
+        let mounts = format!("1 2 0:3 / / rw\n4 1 8:1 {directory}/containers/c/0a /dev/termination-log rw\n");
+        root.write(&format!("/proc/{}/mountinfo", pid.trim()), mounts.as_bytes(), 0o600).unwrap();
+        shim
+    }
+
+    const SHIM: &str = "/var/lib/rancher/k3s/data/0123/bin/containerd-shim-runc-v2";
 
     #[tokio::test]
-    async fn a_pod_may_finish_before_the_machine_goes_off() {
+    async fn k3s_is_held_for_a_while_and_only_where_pods_use_volumes() {
+        let root = scratch();
+        root.write("/var/lib/kubelet/pods/1/volumes/kubernetes.io~local-volume/a", b"", 0o600).unwrap();
+        for local in [false, true] {
+            end_volume_users(&root, local, async { Ok(()) }).await.unwrap();
+            assert_eq!(hold::is_held(&root), local);
+        }
+        hold::hold_for(&root, Duration::ZERO).unwrap();
+        assert!(!hold::is_held(&root));
+    }
+
+    #[tokio::test]
+    async fn pods_finish_before_the_machine_goes_off_and_users_of_volumes_first() {
         let root = scratch();
         let log = root.path("/log").display().to_string();
         root.write("/bin/systemctl", format!("#!/bin/sh\necho $1 >>{log}\n").as_bytes(), 0o755).unwrap();
-        let shim = "/var/lib/rancher/k3s/data/0123/bin/containerd-shim-runc-v2";
-        root.write(shim, &std::fs::read("/bin/sh").unwrap(), 0o755).unwrap();
-        let pod =
-            format!("trap 'kill $!; sleep 0.3; echo saved >>{log}; exit' TERM; sleep 600 & echo runs; wait");
-        let mut command = Command::new(root.path(shim));
-        command.args(["-c", "/bin/sh -c \"$0\"; exit", &pod]).stdout(Stdio::piped());
-        let mut shim = command.spawn().unwrap();
-        std::io::BufReader::new(shim.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
+        root.write(SHIM, &std::fs::read("/bin/sh").unwrap(), 0o755).unwrap();
+        let shims = [("csi", "0.6"), ("local-volume", "0.3"), ("projected", "0")]
+            .map(|(plugin, seconds)| start_pod(&root, plugin, seconds));
         let stop = async { Ok(std::fs::write(&log, "k3s stopped\n")?) };
         run(&root, stop).await.unwrap();
-        shim.wait().unwrap();
-        assert_eq!(std::fs::read_to_string(&log).unwrap(), "k3s stopped\nsaved\npoweroff\n");
+        for mut shim in shims {
+            shim.wait().unwrap();
+        }
+        assert_eq!(
+            std::fs::read_to_string(&log).unwrap(),
+            "k3s stopped\ncsi\nlocal-volume\nprojected\npoweroff\n"
+        );
         assert!(hold::is_held(&root));
         crate::remove::remove_tree(&root.path("/run")).unwrap();
         assert!(!hold::is_held(&root), "k3s starts at the next boot");

@@ -44,6 +44,9 @@ struct Simulation {
     /// The seconds of the orders and of the power cuts.
     ordered: BTreeMap<String, u64>,
     cut: BTreeMap<String, u64>,
+    /// How long each machine needs to end its pods that use volumes, and when that was ordered last.
+    users_need: BTreeMap<String, u64>,
+    users_ordered: BTreeMap<(bool, String), u64>,
 }
 
 impl Simulation {
@@ -95,8 +98,19 @@ impl Lan for Simulation {
         Ok(name.into())
     }
 
+    /// The number of this command is the second at which it is done.
+    fn end_volume_users(&mut self, name: &str, local: bool, _force: bool) -> Result<String, Failure> {
+        self.users_ordered.insert((local, name.into()), self.second);
+        let done = self.second + self.users_need.get(name).unwrap_or(&0);
+        Ok(if name == "old-agent" { name.into() } else { done.to_string() })
+    }
+
     fn outcome(&mut self, command: &str) -> Result<CommandPart, Failure> {
-        let state = if command == "old-agent" { CommandState::Failed } else { CommandState::Pending };
+        let state = match command.parse::<u64>() {
+            Ok(done) if self.second >= done => CommandState::Done,
+            _ if command == "old-agent" => CommandState::Failed,
+            _ => CommandState::Pending,
+        };
         self.answers().map(|()| CommandPart { state, text: String::new() })
     }
 
@@ -154,6 +168,19 @@ server-2   server  is left alone, because it is off
 worker     worker  cannot be switched off, because it is installing
 ";
     assert_eq!(lan.plan(&["adopted-2"], false).unwrap().describe(), expected);
+}
+
+#[test]
+fn no_machine_shuts_down_before_the_users_of_volumes_have_ended_on_all() {
+    for (need, local_at, shutdown_at) in [(20, 20, 40), (999, 90, 90)] {
+        let mut lan = Simulation::of([healthy("worker"), healthy("server")]);
+        lan.users_need.insert("server".into(), need);
+        assert_eq!(lan.stop(), Ok(()));
+        assert_eq!(
+            (lan.users_ordered[&(true, "worker".into())], lan.ordered["worker"]),
+            (local_at, shutdown_at)
+        );
+    }
 }
 
 #[test]

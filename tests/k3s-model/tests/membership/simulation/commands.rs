@@ -86,6 +86,7 @@ impl History {
             | Action::Uncordon { .. }
             | Action::Leave
             | Action::ShutDown
+            | Action::EndVolumeUsers { .. }
             | Action::Unknown => {}
         }
         Ok(())
