@@ -2,7 +2,7 @@
 
 use muster_protocol::ids::{Digest, NodeName};
 use muster_protocol::status::{LocalVolume, Status};
-use muster_protocol::system::OtherState;
+use muster_protocol::system::{OtherState, SystemId};
 use serde::{Deserialize, Serialize};
 
 /// The version of a system that does not say it.
@@ -93,6 +93,8 @@ impl SystemStep {
 #[serde(default)]
 pub struct SystemPart {
     pub version: String,
+    /// Tells two systems of the same version apart. `None`: not known.
+    pub id: Option<SystemId>,
     /// Since its node image was built. `None`: not known.
     pub age_days: Option<u64>,
     /// It is new, and the node rolls back unless it becomes ready.
@@ -114,6 +116,7 @@ impl SystemPart {
         let previous = systems.other.as_ref().filter(|other| other.state == OtherState::Previous);
         Some(Self {
             version: word(&systems.running.version),
+            id: Some(systems.running.id),
             age_days: systems.running.built_at.map(|at| (now_unix_ms / 1000).saturating_sub(at) / 86_400),
             on_trial: systems.on_trial,
             previous: previous.map(|other| word(&other.system.version)),

@@ -46,6 +46,8 @@ mod print;
 mod progress;
 mod registry;
 mod restore;
+/// `muster node rollback`.
+mod rollback;
 #[cfg(test)]
 mod saved_files;
 mod serve;

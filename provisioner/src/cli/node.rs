@@ -124,7 +124,7 @@ pub(super) fn run(common: &Common, command: &NodeCommand) -> Result<(), Failure>
         NodeCommand::Drain(args) => node_change::drain(common, args),
         NodeCommand::Uncordon(args) => node_change::uncordon(common, args),
         NodeCommand::Reboot(args) => node_change::reboot(common, args),
-        NodeCommand::Rollback(args) => super::system::rollback(common, args),
+        NodeCommand::Rollback(args) => super::rollback::run(common, args),
         NodeCommand::Wake { name } => power::wake(common, name),
         NodeCommand::Power(args) => power::switch(common, args),
         NodeCommand::Install(args) => install(&mut client()?, args),

@@ -1,4 +1,4 @@
-//! `muster apply --system` and `muster node rollback`: shows which nodes get another system, asks, and starts the roll-out.
+//! `muster apply --system`: shows which nodes get another system, asks, and starts the roll-out.
 //! Also the lines about systems in `muster status`.
 
 use super::adopt::agent_key;
@@ -6,12 +6,11 @@ use super::client::Client;
 use super::confirm::confirm;
 use super::exit::{Code, Failure};
 use super::image::parts;
-use super::node_change::{ChangeArgs, continues, lost_with_pods, order};
+use super::node_change::lost_with_pods;
 use super::progress::{self, AWAY, pause, status_unless_away};
 use super::ssh::Remote;
 use super::{Common, Output, duration, print};
 use crate::api::change::ChangeKind;
-use crate::api::node::{ActOnNode, NodeAction};
 use crate::api::os_update::{ApplySystem, NodeSystemPlan, READY_WITHIN_S, SystemPart, SystemStep};
 use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart};
@@ -156,13 +155,6 @@ fn check_complete(plan: &[NodeSystemPlan], after: &[NodeSystemPlan]) -> Result<(
     }
 }
 
-pub(super) fn rollback(common: &Common, args: &ChangeArgs) -> Result<(), Failure> {
-    let mut client = Client::new(common)?;
-    let ask = ActOnNode { action: NodeAction::Rollback, key: None, force: args.force, dry_run: true };
-    order(&mut client, &args.name, ask, args.yes)?;
-    started(&mut client, args.wait, args.timeout, &continues("rollback", &args.name))
-}
-
 fn table(nodes: &[NodeSystemPlan], ssh: bool) -> String {
     let row = |node: &NodeSystemPlan| {
         let what = match &node.step {
@@ -248,7 +240,7 @@ fn send_agent(machine: &MachinePart, args: &SystemArgs) -> anyhow::Result<()> {
 }
 
 /// With `wait`, shows each phase until the roll-out is over.
-fn started(client: &mut Client, wait: bool, limit_s: u64, continues: &str) -> Result<(), Failure> {
+pub(super) fn started(client: &mut Client, wait: bool, limit_s: u64, continues: &str) -> Result<(), Failure> {
     if !wait {
         print::note("started. muster status --watch shows the progress");
         return Ok(());
