@@ -7,6 +7,8 @@ mod changes;
 pub(crate) mod contract;
 /// An application with data lives through an upgrade, OS updates and the replacement of a server.
 mod lifecycle;
+/// Drains that wait or are cancelled, cordons, and the order in which pods end. It has a cluster of its own.
+mod drains;
 /// The upgrade of k3s, and `muster cluster stop`.
 mod restarts;
 
