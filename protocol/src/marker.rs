@@ -55,6 +55,8 @@ pub enum NotWritten {
     Newer,
     #[error("the marker is longer than {COPY_BYTES} bytes")]
     TooLong,
+    #[error("the marker has the highest sequence that can be read; the disk may be faulty")]
+    LastSequence,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,6 +169,9 @@ impl Marker {
     pub fn to_copy(&self) -> Result<[u8; COPY_BYTES], NotWritten> {
         if self.newer {
             return Err(NotWritten::Newer);
+        }
+        if self.sequence > MAX_SEQUENCE {
+            return Err(NotWritten::LastSequence);
         }
         copy_of(&wire::encode(self)).ok_or(NotWritten::TooLong)
     }
@@ -293,8 +298,11 @@ mod tests {
 
     #[test]
     fn a_sequence_that_leaves_no_next_one_is_not_believed() {
-        let copy = marker(u64::MAX, MarkerState::Installed).to_copy().unwrap();
-        assert_eq!(Marker::from_copy(&copy), None);
+        for sequence in [MAX_SEQUENCE + 1, u64::MAX] {
+            let marker = marker(sequence, MarkerState::Installed);
+            assert_eq!(Marker::from_copy(&copy_of(&wire::encode(&marker)).unwrap()), None);
+            assert_eq!(marker.to_copy(), Err(NotWritten::LastSequence), "the write would be lost");
+        }
     }
 
     #[test]
