@@ -9,7 +9,7 @@ use crate::context::{Now, Requester};
 use crate::machines::admission::Admission;
 use crate::machines::keys::{self, is_server};
 use crate::machines::known::{name_of, note_hardware, note_seen};
-use crate::machines::manifest::{NoManifest, adopt, manifest, roster};
+use crate::machines::manifest::{NoManifest, adopt, manifest};
 use crate::machines::orders::{self, InstallCase, InstallTarget};
 use crate::machines::registries::{keep_login, logins_for};
 use crate::machines::{failed_updates, reinstall, secrets};
@@ -162,7 +162,7 @@ impl Core {
         reply.backup_is_current = Some(self.backups.report(tx, now)?.warning.is_none());
         let manifest = manifest(cx, tx, now, self.cluster.record(), name, seen.manifest)?;
         reply.manifest = manifest.ok().and_then(|manifest| manifest.newer_than(seen.manifest));
-        reply.roster = roster(cx, tx)?.newer_than(seen.roster);
+        reply.roster = self.roster.newer_than(cx, tx, seen.roster)?;
         reply.grant = grant.map(|(fence, start)| cx.sign(&Grant { fence, node: name.clone(), key, start }));
         reply.commands = commands.into_iter().map(sign).collect();
         if request.lacks_logins {

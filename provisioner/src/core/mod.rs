@@ -23,6 +23,7 @@ use crate::cluster::controller::{Controller, Event};
 use crate::context::{Context, Now};
 use crate::machines::boot_table;
 use crate::machines::known::{name_of, operators};
+use crate::machines::manifest::RosterCache;
 use crate::machines::window::AdmissionWindow;
 use crate::recovery::backup::schedule::Backups;
 use crate::recovery::freeze::Alarms;
@@ -52,6 +53,7 @@ pub enum CoreError {
 pub struct Core {
     cx: Context,
     cluster: Controller,
+    roster: RosterCache,
     window: AdmissionWindow,
     observed: Observed,
     alarms: Alarms,
@@ -73,6 +75,7 @@ impl Core {
         Ok(Self {
             cx,
             cluster: Controller::new(view.decoded("membership")?.unwrap_or_default(), commands),
+            roster: RosterCache::default(),
             window: AdmissionWindow::default(),
             observed: Observed::load(&view)?,
             alarms: Alarms::default(),
@@ -87,7 +90,7 @@ impl Core {
 
     /// All parts, for questions that change nothing.
     pub fn sources(&self) -> Sources<'_> {
-        let Self { cx, cluster, window, observed, alarms, backups, snapshots } = self;
+        let Self { cx, cluster, window, observed, alarms, backups, snapshots, roster: _ } = self;
         Sources { cx, cluster, window, observed, alarms, backups, snapshots }
     }
 

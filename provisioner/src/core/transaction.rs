@@ -35,7 +35,7 @@ impl Core {
         now: Now,
         act: impl FnOnce(&mut Transaction<'_>) -> Result<R, E>,
     ) -> Result<R, E> {
-        let Self { cx, cluster, window, observed, alarms, backups: _, snapshots: _ } = self;
+        let Self { cx, cluster, window, observed, alarms, backups: _, snapshots: _, roster: _ } = self;
         let mut next = cluster.clone();
         let result = cx.store.write(|tx| {
             act(&mut Transaction { cx, now, tx, cluster: &mut next, window, observed, alarms })

@@ -57,9 +57,13 @@ pub fn note_seen(
     if let std::net::IpAddr::V4(address) = requester.address {
         row.address = Some(address);
     }
-    if row != before || now.unix_ms.saturating_sub(row.last_seen_unix_ms) > SEEN_EVERY_MS {
+    let has_changed = row != before;
+    if has_changed || now.unix_ms.saturating_sub(row.last_seen_unix_ms) > SEEN_EVERY_MS {
         row.last_seen_unix_ms = now.unix_ms;
-        tx.put(MACHINES, name.as_str(), &row)?;
+        match has_changed {
+            true => tx.put(MACHINES, name.as_str(), &row)?,
+            false => tx.put_timestamp(MACHINES, name.as_str(), &row)?,
+        }
     }
     Ok(())
 }

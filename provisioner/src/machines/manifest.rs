@@ -23,6 +23,7 @@ use muster_protocol::manifest::{K3s, Manifest, Network, PlacedFile};
 use muster_protocol::roster::{Member, Roster};
 use muster_protocol::signed::{Signed, Statement};
 use muster_protocol::wire;
+use std::cell::Cell;
 
 /// How long a statement may be accepted after it was signed (trust rules: at most 7 days).
 pub const VALID_S: u64 = 7 * 86_400;
@@ -117,6 +118,29 @@ pub fn manifest(
     let (number, expires_at) = (tx.next_number(cx.online.number)?, now.unix() + VALID_S);
     (manifest.number, manifest.expires_at) = (number, expires_at);
     save(tx, &row_key, CurrentRow { number, content, expires_at }, cx.sign(&manifest)).map(Ok)
+}
+
+/// Remembers the roster's number, and at which revision of the store it was built. Building it reads all machines, so
+/// doing that for every report would make the cost grow with the square of their number.
+#[derive(Default)]
+pub struct RosterCache(Cell<Option<(u64, Number)>>);
+
+impl RosterCache {
+    /// The roster, if it is newer than `seen`. `tx` must not have changed what the roster is built from.
+    pub fn newer_than(
+        &self,
+        cx: &Context,
+        tx: &mut Tx,
+        seen: Number,
+    ) -> Result<Option<Signed<Roster>>, StoreError> {
+        let revision = cx.store.revision();
+        if self.0.get().is_some_and(|(built_at, number)| built_at == revision && number <= seen) {
+            return Ok(None);
+        }
+        let roster = roster(cx, tx)?;
+        self.0.set(Some((revision, roster.number)));
+        Ok(roster.newer_than(seen))
+    }
 }
 
 pub fn roster(cx: &Context, tx: &mut Tx) -> Result<Numbered<Roster>, StoreError> {

@@ -37,6 +37,7 @@ use std::io::Write;
 use std::marker::PhantomData;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The level of every row. A store with a higher one is refused as a whole, because using
 /// half of it would be worse.
@@ -65,6 +66,7 @@ pub const SIGNED: Table<Vec<u8>> = Table::new("signed");
 pub struct Store {
     db: redb::Database,
     path: PathBuf,
+    revision: AtomicU64,
 }
 
 impl Store {
@@ -108,7 +110,7 @@ impl Store {
             }
             other => other.into(),
         })?;
-        let store = Self { db, path: path.to_path_buf() };
+        let store = Self { db, path: path.to_path_buf(), revision: AtomicU64::new(0) };
         store.write_owner()?;
         store.prepare()?;
         Ok(store)
@@ -149,15 +151,21 @@ impl Store {
     /// One transaction. All of it is on disk when this returns `Ok`, and nothing of it otherwise.
     pub fn write<R, E: From<StoreError>>(&self, act: impl FnOnce(&mut Tx) -> Result<R, E>) -> Result<R, E> {
         let inner = self.db.begin_write().map_err(StoreError::from)?;
-        let mut tx = Tx { inner, changed: false };
+        let mut tx = Tx { inner, changed: false, timestamped: false };
         let result = act(&mut tx)?;
         // Most hellos change nothing. Then nothing needs to be written to the disk.
-        if tx.changed {
+        if tx.changed || tx.timestamped {
+            self.revision.fetch_add(tx.changed.into(), Ordering::Relaxed);
             tx.inner.commit().map_err(StoreError::from)?;
         } else {
             tx.inner.abort().map_err(StoreError::from)?;
         }
         Ok(result)
+    }
+
+    /// Rises with every write of this process, except those of [`Tx::put_timestamp`].
+    pub fn revision(&self) -> u64 {
+        self.revision.load(Ordering::Relaxed)
     }
 
     /// A snapshot of the store, for reading.
@@ -258,6 +266,7 @@ impl Read for View {
 pub struct Tx {
     inner: redb::WriteTransaction,
     changed: bool,
+    timestamped: bool,
 }
 
 impl Read for Tx {
@@ -272,8 +281,19 @@ impl Read for Tx {
 
 impl Tx {
     pub fn put<T: Serialize>(&mut self, table: Table<T>, key: &str, value: &T) -> Result<(), StoreError> {
-        let bytes = Growing::write(LEVEL, value);
         self.changed = true;
+        self.put_timestamp(table, key, value)
+    }
+
+    /// Saves a row in which only a timestamp has changed. That keeps the [`Store::revision`].
+    pub fn put_timestamp<T: Serialize>(
+        &mut self,
+        table: Table<T>,
+        key: &str,
+        value: &T,
+    ) -> Result<(), StoreError> {
+        let bytes = Growing::write(LEVEL, value);
+        self.timestamped = true;
         self.inner.open_table(table.definition())?.insert(key, bytes.as_slice())?;
         Ok(())
     }

@@ -36,6 +36,8 @@ mod released;
 mod replace;
 /// The cluster is restored from a snapshot.
 mod restore;
+/// When the roster is built.
+mod roster;
 /// What the status says about etcd's snapshot.
 mod snapshots;
 /// Nodes get a new system.
