@@ -2,7 +2,8 @@
 # Makes a fresh Debian 12 or 13 able to build, run the lab and test. Run it as root. It installs only what is missing,
 # and says nothing if there is nothing to do.
 #
-#   setup.sh [compile] [build] [images] [foreign] [demo] [lab] [test] [ops] [lintian]     only these groups; the default is all but lintian
+#   setup.sh [compile] [build] [images] [foreign] [demo] [lab] [test] [ops] [fuzz] [lintian]
+#       only these groups; the default is all but fuzz and lintian
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 
@@ -108,7 +109,8 @@ for name in "${groups[@]}"; do
     lab) group lab $lab ;;
     test) group test $test ;;
     ops) group ops $ops ;;
+    fuzz) group fuzz g++ ;;
     lintian) group lintian lintian ;;
-    *) die "unknown group \`$name\`" "compile, build, images, foreign, demo, lab, test, ops or lintian" ;;
+    *) die "unknown group \`$name\`" "compile, build, images, foreign, demo, lab, test, ops, fuzz or lintian" ;;
     esac
 done

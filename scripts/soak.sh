@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # `make soak`: runs the tests that take hours. Among them are many random histories of the cluster, many random power
-# cuts of the installer, all fault tests in QEMU, the sandbox image of the other architecture, lintian, and the
-# README's first steps. Write the results to docs/soak.md by hand.
+# cuts of the installer, the fuzz targets, all fault tests in QEMU, the sandbox image of the other architecture, lintian,
+# and the README's first steps. Write the results to docs/soak.md by hand.
 #
 #   MUSTER_HISTORIES (default 500,000) and MUSTER_CUTS (default 50,000) set the numbers.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
-scripts/setup.sh build test
+scripts/setup.sh build test fuzz
 # The system tests and the lab run their long variants.
 export MUSTER_SOAK=1
 export MUSTER_HISTORIES=${MUSTER_HISTORIES:-500000} MUSTER_CUTS=${MUSTER_CUTS:-50000}
@@ -20,6 +20,8 @@ say "faults in the controller, which the histories must find"
 tests/k3s-model/mutants.sh
 say "$MUSTER_CUTS installs with random power cuts"
 cargo test --locked "${fast[@]}" --package muster-agent --test all install::powercut
+say "fuzzing our own parsers, two minutes each"
+tests/fuzz/run.sh
 say "the system tests that have a long variant: replacements, OS updates, the API's address, power cuts, disaster recovery, verify"
 K3S_STANDIN_ETCD=$(real_etcd)
 MUSTER_KUBERNETES=$(scripts/pods.sh 1.33.4 1.34.3)

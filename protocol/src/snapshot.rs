@@ -180,6 +180,14 @@ pub fn read_box<E>(
     Ok(wire::decode(&bytes).ok().map(|sealed| (sealed, offset + 4 + length as u64)))
 }
 
+/// The offset and the length of the HTTP range `bytes=FIRST-LAST`, if it is at most a chunk of a body with so many bytes.
+pub fn parse_range(range: &str, bytes: u64) -> Option<(u64, usize)> {
+    let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
+    let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok().filter(|last| *last < bytes)?);
+    let length = usize::try_from(last.checked_sub(first)? + 1).ok()?;
+    (length <= CHUNK).then_some((first, length))
+}
+
 fn length(bytes: &[u8]) -> [u8; 4] {
     u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_le_bytes()
 }

@@ -169,7 +169,7 @@ fn numbered(head: &[u8], block_bytes: u32) -> Option<Vec<Option<Range<u64>>>> {
 }
 
 /// CRC-32 (IEEE 802.3).
-pub(crate) fn crc32(bytes: &[u8]) -> u32 {
+pub fn crc32(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(u32::MAX, |crc, byte| (crc >> 8) ^ CRC_OF_BYTE[usize::from(crc as u8 ^ byte)])
 }
 

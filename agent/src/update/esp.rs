@@ -62,7 +62,7 @@ impl<'a> Esp<'a> {
     }
 
     /// Checks that a boot image of this size can replace the inactive one.
-    pub(super) fn check_room(&mut self, bytes: u64) -> anyhow::Result<()> {
+    pub fn check_room(&mut self, bytes: u64) -> anyhow::Result<()> {
         self.find_file(BootDirectory::Default)?;
         let old = self.find_file(BootDirectory::Inactive)?;
         self.volume.free_unused(old.as_ref())?;
@@ -72,7 +72,7 @@ impl<'a> Esp<'a> {
     }
 
     /// Replaces the inactive boot image. It gets its name last, after it was read back.
-    pub(super) fn write_inactive(&mut self, uki_name: &str, uki: &[u8]) -> anyhow::Result<()> {
+    pub fn write_inactive(&mut self, uki_name: &str, uki: &[u8]) -> anyhow::Result<()> {
         let directory = match self.find_directory(BootDirectory::Inactive)? {
             Some(directory) => directory.first,
             None => self.create_inactive()?,
@@ -85,7 +85,7 @@ impl<'a> Esp<'a> {
     }
 
     /// Makes this boot image the one that systemd-boot starts.
-    pub(super) fn make_default(&mut self, uki_name: &str) -> anyhow::Result<()> {
+    pub fn make_default(&mut self, uki_name: &str) -> anyhow::Result<()> {
         if self.locate(uki_name)?.0 == BootDirectory::Default {
             return Ok(());
         }

@@ -10,7 +10,7 @@ use hyper::body::Bytes;
 use hyper::header::{CONTENT_RANGE, HeaderValue};
 use hyper::{Response, StatusCode};
 use muster_protocol::lan::Packet;
-use muster_protocol::snapshot::CHUNK;
+use muster_protocol::snapshot::parse_range;
 use muster_protocol::status::SnapshotCopy;
 use muster_protocol::wire;
 use std::os::unix::fs::FileExt;
@@ -62,7 +62,7 @@ pub(super) fn part(
         return text(StatusCode::NOT_FOUND, "this node has no such snapshot\n");
     };
     let bytes = kept.snapshot.bytes;
-    let Some((first, length)) = range.and_then(|range| parse(range.to_str().ok()?, bytes)) else {
+    let Some((first, length)) = range.and_then(|range| parse_range(range.to_str().ok()?, bytes)) else {
         return text(StatusCode::RANGE_NOT_SATISFIABLE, "ask for a range of at most 256 KiB\n");
     };
     let mut part = vec![0; length];
@@ -78,14 +78,6 @@ pub(super) fn part(
     response
 }
 
-/// The offset and the length of `bytes=FIRST-LAST`.
-fn parse(range: &str, bytes: u64) -> Option<(u64, usize)> {
-    let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
-    let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok().filter(|last| *last < bytes)?);
-    let length = usize::try_from(last.checked_sub(first)? + 1).ok()?;
-    (length <= CHUNK).then_some((first, length))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -93,6 +85,7 @@ mod tests {
     use crate::node::k3s::snapshot_file::tests::sealed;
     use crate::testing::Cluster;
     use muster_protocol::ids::Number;
+    use muster_protocol::snapshot::CHUNK;
     use muster_protocol::snapshot::{Restored, SignedSnapshot, Snapshot};
 
     #[test]
@@ -115,12 +108,12 @@ mod tests {
 
     #[test]
     fn only_ranges_of_one_chunk_within_the_body_are_served() {
-        assert_eq!(parse("bytes=2-9", 10), Some((2, 8)));
+        assert_eq!(parse_range("bytes=2-9", 10), Some((2, 8)));
         for range in
             ["bytes=2-10", "bytes=3-2", "bytes=2-", "bytes=-2", "2-9", "bytes=0-18446744073709551615"]
         {
-            assert_eq!(parse(range, 10), None, "{range}");
+            assert_eq!(parse_range(range, 10), None, "{range}");
         }
-        assert_eq!(parse(&format!("bytes=0-{CHUNK}"), u64::MAX), None);
+        assert_eq!(parse_range(&format!("bytes=0-{CHUNK}"), u64::MAX), None);
     }
 }
