@@ -111,8 +111,19 @@ impl<'a> Esp<'a> {
         let (default, new) =
             (self.find_default()?, directory_entries(BootDirectory::Inactive.name(), 0, DIRECTORY, first, 0));
         self.volume.change(default.sector, |sector| {
-            let free = sector.chunks_exact_mut(ENTRY).find(|entry| matches!(entry[0], 0 | 0xe5));
-            free.context("other programs have filled the folder `EFI`")?.copy_from_slice(&new);
+            let entries = sector.as_chunks_mut::<ENTRY>().0;
+            let free = entries.iter().position(|entry| matches!(entry[0], 0 | 0xe5));
+            let (before, rest) =
+                entries.split_at_mut(free.context("other programs have filled the folder `EFI`")?);
+            // The long name of a deleted file would become that of the new directory.
+            for orphan in before.iter_mut().rev().take_while(|entry| entry[11] == 0x0f) {
+                orphan[0] = 0xe5;
+            }
+            // Leftovers behind the end mark would become entries.
+            if rest[0][0] == 0 {
+                rest.fill([0; ENTRY]);
+            }
+            rest[0].copy_from_slice(&new);
             Ok(())
         })?;
         Ok(first)

@@ -168,3 +168,20 @@ pub(crate) fn fat_update(input: &[u8]) -> Option<()> {
 pub(crate) fn esp_partition() -> &'static Partition {
     &PARTITIONED[0].1.esp
 }
+
+#[test]
+fn leftover_entries_in_the_efi_directory_do_not_disturb_an_update() {
+    let new = fat_volumes().swap_remove(0);
+    // `EFI` has `.`, `..`, `BOOT`, the long and the short entry of `Linux`, and then the end mark.
+    let efi = 64 + 256;
+    let (long, short, deleted, end) = (&new[efi + 96..][..32], &new[efi + 128..][..32], [0xe5; 32], [0; 32]);
+    let cases: [(&str, [&[u8]; 4]); 2] = [
+        ("a long name without its short entry", [long, &deleted, long, short]),
+        ("an entry behind the end mark", [long, short, &end, short]),
+    ];
+    for (what, entries) in cases {
+        let mut input = new.clone();
+        input[efi + 64..][..128].copy_from_slice(&entries.concat());
+        assert!(fat_update(&input).is_some(), "{what}");
+    }
+}
