@@ -1,10 +1,16 @@
 #!/usr/bin/env bash
 # Measures Muster beside other programs in one run, and prints each limit. docs/bench.md has the results.
+#
+#   bench.sh [PART]...     only these parts of provisioner/benches/serve, such as `scale`
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
 scripts/setup.sh
+if [ $# -gt 0 ]; then
+    scripts/build-static.sh "$(uname -m)" agent provisioner
+    exec cargo bench --quiet --locked --workspace --profile dev --bench serve -- "$@"
+fi
 scripts/build-static.sh agent provisioner
 dist=$repo/target/dist
 missed=0
@@ -28,7 +34,7 @@ row "boot image aarch64" target/boot-aarch64.efi 40
 # error and not a missed budget.
 cargo build --quiet --locked --workspace --bench serve --bench install_write --bin lab
 bench() { cargo bench --quiet --locked --workspace --profile dev --bench "$1"; }
-say "TFTP and HTTP beside these servers of Debian sid; status over the LAN; memory"
+say "TFTP and HTTP beside these servers of Debian sid; status over the LAN; memory; 7 and 70 nodes"
 cat "$(tests/bench/peers.sh)/versions"
 bench serve || missed=1
 say "install write, beside the shell's own pipeline; only zstd and SHA-256 are optimised, so this is a lower bound"
