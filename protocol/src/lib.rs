@@ -64,6 +64,8 @@ pub mod manifest;
 pub mod marker;
 /// Permission to install one disk.
 pub mod order;
+/// What pods keep on a node's disks.
+pub mod pod_data;
 /// How long etcd has had no quorum.
 pub mod quorum;
 /// Decides whether a node is ready.

@@ -78,7 +78,7 @@ pub struct Status {
     pub data_total: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_load: Option<CpuLoad>,
-    /// Local volumes of pods, which are lost with this disk.
+    /// Local volumes and other data of pods, which are lost with this disk.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "first::<256, _, _>")]
     pub volumes: Vec<LocalVolume>,
     /// What pods keep in `emptyDir` volumes, by the names of the pods. It is lost when they are moved away.
@@ -130,12 +130,15 @@ pub struct Stage {
     pub bytes: Option<u64>,
 }
 
-/// A volume of k3s's local-path provisioner.
+/// Data of pods in one place.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalVolume {
-    /// Namespace and name of its claim.
+    /// Namespace and name of its claim or pod, or else its path.
     pub claim: String,
     pub bytes: u64,
+    /// Measuring was cut short, so `bytes` is a lower bound.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_partial: bool,
 }
 
 /// The facts that decide whether the node is ready.

@@ -16,6 +16,7 @@ use muster_protocol::keys::SecretKey;
 use muster_protocol::lan::Packet;
 use muster_protocol::manifest::{Manifest, Registration};
 use muster_protocol::order::Order;
+use muster_protocol::pod_data::{DataKind, DataPlace, PodData, PodDataQuery};
 use muster_protocol::registry::{Login, LoginId, Registry, SealedLogin};
 use muster_protocol::sealed::{SealedBox, Secret};
 use muster_protocol::signed::Signed;
@@ -56,7 +57,7 @@ fn growing_formats_are_read_with_and_without_new_fields() {
     growing("0.1.0/command-end-volume-users", 1, &Command { action, ..commands().remove(0) });
     growing("0.1.0/status", 1, &status());
     growing("0.1.0/status-adopted", 1, &Status { adopted: true, image: None, ..status() });
-    let volumes = vec![LocalVolume { claim: "db/data-0".into(), bytes: 3 << 30 }];
+    let volumes = vec![LocalVolume { claim: "db/data-0".into(), bytes: 3 << 30, is_partial: false }];
     growing("0.1.0/status-volumes", 1, &Status { volumes: volumes.clone(), ..status() });
     growing("0.1.0/status-empty-dirs", 1, &Status { empty_dirs: volumes, ..status() });
     let mut with_gpu = status();
@@ -88,6 +89,18 @@ fn growing_formats_are_read_with_and_without_new_fields() {
     growing("0.1.0/report", 1, &report());
     growing("0.1.0/noted", 1, &noted());
     growing("0.1.0/clock", 1, &clock());
+}
+
+#[test]
+fn the_data_of_pods_is_read_with_and_without_new_fields() {
+    let volumes = vec![LocalVolume { claim: "/var/db".into(), bytes: 3 << 30, is_partial: true }];
+    growing("0.1.0/status-volumes-partial", 1, &Status { volumes, ..status() });
+    growing("0.1.0/pod-data-query", 1, &PodDataQuery { paths: vec!["/var/db".into()] });
+    let place = |kind| DataPlace { kind, path: "/var/db".into(), bytes: 3 << 30, ..DataPlace::default() };
+    let places =
+        [DataKind::Volume, DataKind::LonghornReplica, DataKind::EmptyDir, DataKind::Other].map(place);
+    growing("0.1.0/pod-data", 1, &PodData { places: places.into(), is_partial: true });
+    assert_eq!(serde_json::from_str::<DataKind>("\"newer\"").unwrap(), DataKind::Other);
 }
 
 #[test]

@@ -46,6 +46,14 @@ pub struct Edit {
     pub when: When,
 }
 
+impl Edit {
+    /// The machine and its new taint, if that deletes pods.
+    pub fn evicting_taint(&self) -> Option<(&NodeName, &str)> {
+        let evicts = self.key == "taints" && self.to.ends_with(":NoExecute");
+        self.machine.as_ref().filter(|_| evicts).map(|name| (name, self.to.as_str()))
+    }
+}
+
 /// When the machines follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -11,7 +11,7 @@ use super::usage::UsagePart;
 use muster_protocol::class::Fit;
 use muster_protocol::etcd::EtcdMember;
 use muster_protocol::ids::{Role, Word};
-use muster_protocol::status::{Evidence, Progress, State, Status};
+use muster_protocol::status::{Evidence, LocalVolume, Progress, State, Status};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -178,7 +178,19 @@ pub struct MachinePart {
     pub system: Option<SystemPart>,
     /// It keeps its own system, whose updates wait for a restart.
     pub needs_restart: bool,
+    /// `None`: it has reported none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_data: Option<ReportedPodData>,
     pub last_seen_unix_ms: Option<u64>,
+}
+
+/// The data of pods on a node's system disk. The node measures it every ten minutes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReportedPodData {
+    pub reported_unix_ms: u64,
+    pub volumes: Vec<LocalVolume>,
+    pub empty_dirs: Vec<LocalVolume>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -3,13 +3,14 @@
 use super::client::Client;
 use super::confirm::confirm;
 use super::exit::Failure;
-use super::node_change::lost_with_pods;
+use super::pod_data::{PodFacts, drained, members};
 use super::system::{self, PlanOptions, SystemArgs};
 use super::{Common, Output, print};
-use crate::api::apply::{Apply, Edit};
+use crate::api::apply::{Apply, Edit, When};
 use crate::api::routes;
 use crate::config;
 use clap::Args;
+use muster_protocol::ids::NodeName;
 
 #[derive(Debug, Args)]
 pub(super) struct ApplyArgs {
@@ -26,7 +27,12 @@ pub(super) fn run(common: &Common, ApplyArgs { options: args, system }: &ApplyAr
     let config = config::load(&config::find(common.config.as_deref())?)?;
     let mut client = Client::new(common)?;
     let ask = Apply { text: config.text, dry_run: true, force: args.force, base: None };
-    let plan = client.call(routes::APPLY, &ask)?;
+    let mut plan = client.call(routes::APPLY, &ask)?;
+    let is_resumed = args.force && plan.edits.is_empty();
+    let nodes =
+        drained(&mut client, |name| is_resumed || plan.edits.iter().any(|edit| upgrades(edit, name)))?;
+    let facts = PodFacts::gather(&mut client, &nodes)?;
+    plan.empty_dirs = facts.evicted();
     // The provisioner has refused new ones.
     for unusable in &config.unusable {
         print::note(&format!("warning: {unusable}"));
@@ -36,12 +42,11 @@ pub(super) fn run(common: &Common, ApplyArgs { options: args, system }: &ApplyAr
         Output::Table if plan.edits.is_empty() => print::note("nothing changes"),
         Output::Table => print::out(&table(&plan.edits))?,
     }
-    if !plan.empty_dirs.is_empty() {
-        print::note(lost_with_pods(&plan.empty_dirs).trim_end());
-    }
+    print::notes(&facts.describe_drain());
     for warning in &plan.warnings {
         print::note(&format!("warning: {}", print::clean(warning)));
     }
+    print::notes(&deleted_by_taints(&mut client, &plan.edits)?);
     // With --force, an upgrade that waits for such pods continues.
     if args.plan || plan.edits.is_empty() && !args.force {
         return Ok(());
@@ -50,6 +55,18 @@ pub(super) fn run(common: &Common, ApplyArgs { options: args, system }: &ApplyAr
     client.call(routes::APPLY, &Apply { dry_run: false, base: Some(plan.base), ..ask })?;
     print::note("applied. muster status --watch shows the progress");
     Ok(())
+}
+
+fn upgrades(edit: &Edit, node: &NodeName) -> bool {
+    matches!(edit.when, When::Upgrade | When::Downtime) && edit.machine.as_ref().is_none_or(|it| it == node)
+}
+
+/// Names the pods that new `NoExecute` taints delete.
+fn deleted_by_taints(client: &mut Client, edits: &[Edit]) -> Result<String, Failure> {
+    let taints: Vec<(&NodeName, &str)> = edits.iter().filter_map(Edit::evicting_taint).collect();
+    let nodes = members(client, |node| taints.iter().any(|(name, _)| *name == node))?;
+    let facts = PodFacts::gather(client, &nodes)?;
+    Ok(taints.iter().map(|(name, taint)| facts.describe_taint(name, taint)).collect())
 }
 
 fn table(edits: &[Edit]) -> String {

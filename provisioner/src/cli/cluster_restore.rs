@@ -10,6 +10,7 @@ use super::client::Client;
 use super::confirm::{Confirm, confirmed};
 use super::credential::Credential;
 use super::exit::{Code, Failure};
+use super::pod_data::PodFacts;
 use super::{Common, lan, now_unix_ms, print};
 use crate::api::recovery::RestoreOrder;
 use crate::api::routes;
@@ -109,6 +110,8 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
         first.name,
         first.key.fingerprint()
     ));
+    let nodes = Vec::from_iter(roster.nodes.iter().map(|node| node.name.clone()));
+    print::notes(&PodFacts::gather(&mut client, &nodes)?.describe_restore());
     confirmed(&client, &args.confirm)?;
     let order = RestoreOrder { first: first.name.clone(), k3s: fetched.found.snapshot.k3s.clone(), from };
     client.call(routes::RESTORE, &order)?;

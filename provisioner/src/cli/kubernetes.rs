@@ -55,9 +55,12 @@ impl Access {
     /// Asks the agents of all servers, and takes the first credential.
     pub(super) fn ask(common: &Common) -> Result<Self, Failure> {
         let credential = Credential::load(common)?;
-        let roster = newest_roster(common, &credential)?;
+        Self::of(&credential, &newest_roster(common, &credential)?)
+    }
+
+    pub(super) fn of(credential: &Credential, roster: &Roster) -> Result<Self, Failure> {
         let servers: Vec<&Member> = roster.nodes.iter().filter(|node| node.role == Role::Server).collect();
-        let refusals = match lan::get_first(&credential, &servers, "/kubeconfig")? {
+        let refusals = match lan::get_first(credential, &servers, "/kubeconfig")? {
             Ok(answer) => {
                 let text = Zeroizing::new(String::from_utf8(answer.body)?);
                 let admin = Admin::read(&text).context("a server's kubeconfig cannot be used")?;

@@ -230,7 +230,7 @@ pub(super) fn get_first(
 }
 
 /// Connects to the agent at this address, and refuses it if it is not `member`.
-fn http(
+pub(super) fn http(
     identity: &Identity,
     credential: &Credential,
     member: &Member,

@@ -38,6 +38,8 @@ mod node_change;
 /// Waits for a drain, an uncordon or their cancellation.
 mod node_command;
 mod plan;
+/// Asks what pods would lose in a change.
+mod pod_data;
 /// Switches machines on and off.
 mod power;
 /// Prints texts and tables.

@@ -5,6 +5,7 @@ use super::client::Client;
 use super::confirm::confirm;
 use super::exit::Failure;
 use super::node_command::command;
+use super::pod_data::{Loss, PodFacts};
 use super::progress::{self, AWAY, status_unless_away};
 use super::{Common, duration, print};
 use crate::api::change::{ChangeKind, ChangePart, Phase};
@@ -14,7 +15,7 @@ use crate::api::status::{MachinePart, MachineState};
 use clap::Args;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
-use muster_protocol::status::{LocalVolume, State};
+use muster_protocol::status::State;
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::{Duration, Instant};
 
@@ -108,20 +109,23 @@ pub(super) fn order(
     ask: ActOnNode,
     yes: bool,
 ) -> Result<NodePlan, Failure> {
-    print::note(&describe(name, ask.action, &client.call(routes::ACT.at(name), &ask)?));
+    let plan = client.call(routes::ACT.at(name), &ask)?;
+    print::note(&describe(name, ask.action, &plan));
+    print::notes(&pod_data(client, name, ask.action, &plan)?);
     confirm(yes)?;
     client.call(routes::ACT.at(name), &ActOnNode { dry_run: false, ..ask })
 }
 
 pub(super) fn drain(common: &Common, args: &DrainArgs) -> Result<(), Failure> {
     let ask = ActOnNode { action: NodeAction::Drain, key: None, force: args.force, dry_run: true };
-    let plan = Client::new(common)?.call(routes::ACT.at(&args.name), &ask)?;
+    let mut client = Client::new(common)?;
+    let plan = client.call(routes::ACT.at(&args.name), &ask)?;
     if args.plan {
         print::note(&describe(&args.name, NodeAction::Drain, &plan));
-        return Ok(());
     }
-    if !plan.empty_dirs.is_empty() {
-        print::note(lost_with_pods(&plan.empty_dirs).trim_end());
+    print::notes(&pod_data(&mut client, &args.name, NodeAction::Drain, &plan)?);
+    if args.plan {
+        return Ok(());
     }
     command(common, &args.name, NodeAction::Drain, args.force, args.timeout)
 }
@@ -138,8 +142,8 @@ pub(super) fn reboot(common: &Common, args: &RebootArgs) -> Result<(), Failure> 
     Ok(())
 }
 
-const NOT_ERASED: &str = "The disk is not erased, and keeps secrets of the cluster: erase it before you use it elsewhere.\n\
-    Pods lose access to all data on it";
+const NOT_ERASED: &str =
+    "The disk is not erased, and keeps secrets of the cluster: erase it before you use it elsewhere";
 
 fn describe(name: &NodeName, action: NodeAction, plan: &NodePlan) -> String {
     let mut text = match action {
@@ -160,38 +164,35 @@ fn describe(name: &NodeName, action: NodeAction, plan: &NodePlan) -> String {
         text.push_str(&format!("  {}. {step}\n", at + 1));
     }
     let lost = match &plan.disk {
+        _ if !matches!(action, NodeAction::Reinstall | NodeAction::Remove) => return text.trim_end().into(),
         _ if plan.keeps_system => "Its own system and files stay. What k3s has stored on it is lost".into(),
         _ if action == NodeAction::Remove => NOT_ERASED.into(),
         Some(disk) => format!("Everything on its disk {} is lost", print::clean(disk)),
         None => "Everything on its disk is lost (its model, serial number and size are not known)".into(),
     };
-    match &plan.volumes {
-        None => text.push_str(&format!("{lost}. It is silent, so its local volumes are not known.\n")),
-        Some(volumes)
-            if volumes.is_empty() && !matches!(action, NodeAction::Reinstall | NodeAction::Remove) => {}
-        Some(volumes) if volumes.is_empty() => {
-            text.push_str(&format!("{lost}. It has no local volumes.\n"));
-        }
-        Some(volumes) => {
-            text.push_str(&format!("{lost}, also these local volumes:\n{}", list(volumes)));
-        }
-    }
-    text.push_str(&lost_with_pods(&plan.empty_dirs));
-    text.trim_end().into()
+    format!("{text}{lost}.")
 }
 
-/// Empty if no pod loses anything.
-pub(super) fn lost_with_pods(empty_dirs: &[LocalVolume]) -> String {
-    if empty_dirs.is_empty() {
-        return String::new();
-    }
-    format!("These pods are moved away, and lose what they keep in emptyDir volumes:\n{}", list(empty_dirs))
-}
-
-fn list(volumes: &[LocalVolume]) -> String {
-    let line =
-        |volume: &LocalVolume| format!("  {}  {}\n", print::clean(&volume.claim), print::bytes(volume.bytes));
-    volumes.iter().map(line).collect()
+/// Asks the node and Kubernetes what pods would lose. The lists in `plan` can be ten minutes old.
+fn pod_data(
+    client: &mut Client,
+    name: &NodeName,
+    action: NodeAction,
+    plan: &NodePlan,
+) -> Result<String, Failure> {
+    let mut gather = || PodFacts::gather(client, std::slice::from_ref(name));
+    Ok(match action {
+        NodeAction::Reinstall => gather()?.describe_loss(Loss::Erased),
+        NodeAction::Remove if plan.keeps_system => gather()?.describe_loss(Loss::Returned),
+        NodeAction::Remove => gather()?.describe_loss(Loss::Removed),
+        NodeAction::Drain | NodeAction::Rollback => gather()?.describe_drain(),
+        NodeAction::Uncordon
+        | NodeAction::Reboot
+        | NodeAction::Cancel
+        | NodeAction::CutPower
+        | NodeAction::EndVolumeUsers { .. }
+        | NodeAction::ShutDown => String::new(),
+    })
 }
 
 /// What the operator reads when a wait ends before the change does.
@@ -314,33 +315,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_is_named_with_its_size() {
+    fn the_disk_that_is_lost_is_named() {
         let name: NodeName = "w".parse().unwrap();
-        let volume = LocalVolume { claim: "db/data-0".into(), bytes: 3 << 30 };
         let plan = NodePlan {
             role: "worker".into(),
             steps: vec!["its pods are evicted".into()],
-            volumes: Some(vec![volume]),
             ..NodePlan::default()
         };
         let text = describe(&name, NodeAction::Reinstall, &plan);
-        assert!(text.contains("1. its pods are evicted") && text.ends_with("db/data-0  3.0 GiB"), "{text}");
+        assert!(text.contains("1. its pods are evicted"), "{text}");
         let seen = NodePlan { disk: Some("sda (Samsung SSD 870, S1, 931.5 GiB)".into()), ..plan.clone() };
         let text = describe(&name, NodeAction::Reinstall, &seen);
         assert!(
             text.contains("Everything on its disk sda (Samsung SSD 870, S1, 931.5 GiB) is lost"),
             "{text}"
         );
-        let queue = vec![LocalVolume { claim: "shop/queue-0".into(), bytes: 1 << 20 }];
-        let drained = NodePlan { empty_dirs: queue, volumes: Some(vec![]), ..plan.clone() };
-        let text = describe(&name, NodeAction::Drain, &drained);
-        assert!(
-            text.contains("emptyDir volumes:\n  shop/queue-0  1.0 MiB") && !text.contains("disk"),
-            "{text}"
-        );
-        let kept = NodePlan { keeps_system: true, ..plan.clone() };
+        assert!(!describe(&name, NodeAction::Drain, &plan).contains("disk"));
+        let kept = NodePlan { keeps_system: true, ..plan };
         assert!(describe(&name, NodeAction::Remove, &kept).contains("Its own system and files stay."));
-        let silent = NodePlan { volumes: None, ..plan };
-        assert!(describe(&name, NodeAction::Remove, &silent).contains("are not known"));
     }
 }

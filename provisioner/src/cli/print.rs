@@ -29,6 +29,11 @@ pub(super) fn note(text: &str) {
     let _told = io::stderr().lock().write_all(format!("{}\n", clean_lines(text)).as_bytes());
 }
 
+/// The same for lines that end with a line break. Prints nothing if there are none.
+pub(super) fn notes(lines: &str) {
+    lines.lines().for_each(note);
+}
+
 pub(super) fn out(text: &str) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(text.as_bytes())?;

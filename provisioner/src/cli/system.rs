@@ -6,7 +6,7 @@ use super::client::Client;
 use super::confirm::confirm;
 use super::exit::{Code, Failure};
 use super::image::parts;
-use super::node_change::lost_with_pods;
+use super::pod_data::{PodFacts, drained};
 use super::progress::{self, AWAY, pause, status_unless_away};
 use super::ssh::Remote;
 use super::{Common, Output, duration, print};
@@ -81,18 +81,20 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
         allow_older: args.allow_older,
         images: None,
     };
-    let plan = client.call(routes::APPLY_SYSTEM, &ask)?;
+    let mut plan = client.call(routes::APPLY_SYSTEM, &ask)?;
+    let gets_agent = |node: &NodeSystemPlan| args.ssh && node.step == SystemStep::OldAgent;
+    let restarts = |node: &NodeSystemPlan| node.step.restarts() || gets_agent(node);
+    let nodes = drained(&mut client, |name| plan.nodes.iter().any(|it| it.name == *name && restarts(it)))?;
+    let facts = PodFacts::gather(&mut client, &nodes)?;
+    plan.empty_dirs = facts.evicted();
     match options.output {
         Output::Json => print::json(&plan)?,
         Output::Table => print::out(&table(&plan.nodes, args.ssh))?,
     }
-    if !plan.empty_dirs.is_empty() {
-        print::note(lost_with_pods(&plan.empty_dirs).trim_end());
-    }
+    print::notes(&facts.describe_drain());
     for failed in &plan.failed {
         print::note(&format!("warning: {}", print::clean(&failed.describe())));
     }
-    let gets_agent = |node: &NodeSystemPlan| args.ssh && node.step == SystemStep::OldAgent;
     let are_current = plan.nodes.iter().all(|node| node.step == SystemStep::Current);
     if are_current {
         print::note(
@@ -109,7 +111,7 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
     if options.plan {
         return Ok(());
     }
-    if plan.nodes.iter().any(|node| node.step.restarts() || gets_agent(node)) {
+    if plan.nodes.iter().any(restarts) {
         confirm(options.yes)?;
     } else if !are_current {
         return Err(anyhow!("no node can get the new system; the table says why").into());

@@ -91,16 +91,14 @@ pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versi
 
 /// What the operator must know before these edits are applied. `installed` is as for [`refusals`].
 pub fn warnings(edits: &[Edit], installed: &BTreeMap<NodeName, Versions>) -> Vec<String> {
-    let evicts = edits.iter().filter(|edit| edit.key == "taints" && edit.to.ends_with(":NoExecute"));
     let warning = |edit: &Edit| {
-        let name = edit.machine.as_ref().filter(|name| installed.contains_key(*name))?;
+        let (name, taint) = edit.evicting_taint().filter(|(name, _)| installed.contains_key(*name))?;
         Some(format!(
-            "the taint {} deletes every pod on {name} that does not tolerate it, at once, with its emptyDir data, and \
-             despite any PodDisruptionBudget (hint: run muster node drain {name} first, and muster node uncordon {name} afterwards)",
-            edit.to
+            "the taint {taint} deletes every pod on {name} that does not tolerate it, at once, with its emptyDir data, and \
+             despite any PodDisruptionBudget (hint: run muster node drain {name} first, and muster node uncordon {name} afterwards)"
         ))
     };
-    evicts.filter_map(warning).collect()
+    edits.iter().filter_map(warning).collect()
 }
 
 /// Every difference. A new key of the configuration does not compile before it has its place here.

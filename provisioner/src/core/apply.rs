@@ -14,7 +14,6 @@ use crate::machines::{pinned, registries};
 use crate::store::rows::{APPLIED, AppliedRow};
 use crate::store::{Read, Store, StoreError, events};
 use muster_protocol::ids::{Digest, NodeName};
-use std::collections::BTreeSet;
 
 #[derive(Debug, thiserror::Error)]
 pub enum InForceError {
@@ -82,16 +81,15 @@ impl Core {
         let upgrades = edits.iter().any(|edit| matches!(edit.when, When::Upgrade | When::Downtime));
         // The pods of the only server stay.
         let only = new.servers().next().filter(|_| new.servers().count() == 1).map(|server| &server.name);
-        let names: BTreeSet<_> = old.machines.iter().map(|machine| &machine.name).collect();
-        let drained = names.into_iter().filter(|name| upgrades && Some(*name) != only);
+        let mut installed = pinned::installed(&view, old)?;
+        let drained = installed.keys().filter(|name| upgrades && Some(*name) != only);
         let drained = drained.filter_map(|name| self.observed.status(name));
         let empty_dirs = drained.flat_map(|status| status.empty_dirs.clone()).collect();
-        let warnings = edits::warnings(&edits, &pinned::installed(&view, old)?);
+        let warnings = edits::warnings(&edits, &installed);
         let plan = ApplyPlan { edits, base: digest(&view)?, empty_dirs, warnings };
         if ask.base.is_some_and(|base| base != plan.base) {
             return Err(OperatorError::OtherBase);
         }
-        let mut installed = pinned::installed(&view, old)?;
         for change in self.cluster.record().changes() {
             let to = change.upgrade_from(UpgradePhase::Switch);
             installed.extend(to.map(|to| (change.node.clone(), to.clone())));

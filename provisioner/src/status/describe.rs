@@ -10,7 +10,7 @@ use crate::api::change::ChangePart;
 use crate::api::os_update::{FailedUpdatePart, RolloutPart};
 use crate::api::status::{
     API_VERSION, AdmissionPart, ClassFit, ClassPart, ClusterPart, ClusterStatus, EtcdPart, MachinePart,
-    MachineState, OrderPart, PendingPart, StatusSource, stand_ins,
+    MachineState, OrderPart, PendingPart, ReportedPodData, StatusSource, stand_ins,
 };
 use crate::cluster::controller::Controller;
 use crate::cluster::evidence::lost_quorum;
@@ -165,6 +165,7 @@ impl Sources<'_> {
         };
         if let Some(live) = live {
             self.add_live(now, &mut part, live);
+            part.pod_data = pod_data(live).filter(|_| row.admitted.is_some());
         } else if part.last_seen_unix_ms.is_some() {
             part.state = MachineState::Silent;
             part.reasons.push("not heard since this provisioner started".into());
@@ -311,6 +312,15 @@ fn rollout_part(rollout: &Rollout, failed: Vec<FailedUpdatePart>) -> RolloutPart
     };
     let left = rollout.queue.iter().map(|next| next.node.to_string()).collect();
     RolloutPart { left, stopped: rollout.stopped.as_ref().map(stopped), failed }
+}
+
+fn pod_data(live: &LiveStatus) -> Option<ReportedPodData> {
+    let status = live.status.as_ref().filter(|it| !(it.volumes.is_empty() && it.empty_dirs.is_empty()))?;
+    Some(ReportedPodData {
+        reported_unix_ms: live.kernel_unix_ms.saturating_add(status.uptime_ms),
+        volumes: status.volumes.clone(),
+        empty_dirs: status.empty_dirs.clone(),
+    })
 }
 
 fn order_word(state: &OrderState) -> &'static str {

@@ -8,7 +8,7 @@ pub(crate) mod nvidia_smi;
 pub(crate) mod stages;
 /// CPU load, memory and free disk space.
 pub(crate) mod usage;
-/// Local volumes of pods, and their sizes.
+/// The data of pods, and its size.
 pub(crate) mod volumes;
 
 /// Answers `muster status` and serves metrics.

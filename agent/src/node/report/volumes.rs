@@ -1,34 +1,56 @@
-//! What pods have stored on this node, and how much it is. Local volumes are lost with the disk, and `emptyDir` volumes as
-//! soon as their pods are moved away.
+//! Lists what pods have stored on this node, with sizes: periodically for the status, and on request for an operator.
+//! It only reads the disk, so it also works while Kubernetes is unavailable.
+
+/// Finds the places that hold data.
+mod find;
+/// Measures one place.
+mod size;
+#[cfg(test)]
+mod tests;
 
 use crate::state::Root;
 use crate::tasks::Task;
+use muster_protocol::k3s::plain;
+use muster_protocol::manifest::K3s;
+use muster_protocol::pod_data::{DataKind, DataPlace, MAX_PLACES, PodData};
 use muster_protocol::status::LocalVolume;
-use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use size::Size;
+use std::cmp::Reverse;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
-/// Where k3s's local-path provisioner keeps them, one folder for each claim.
-const STORAGE: &str = "/var/lib/rancher/k3s/storage";
-const PODS: &str = "/var/lib/kubelet/pods";
-/// The kubelet makes a folder `<namespace>_<pod>_<uid>` for each pod there.
-const LOGS: &str = "/var/log/pods";
-/// The maximum number of volumes that are reported.
-const MAX: usize = 64;
-/// Files are counted up to this number, so that a volume with millions of them does not keep the disk busy.
-const MAX_FILES: usize = 200_000;
-
-/// Counts again after this time.
+/// The maximum length of each list in the status.
+const MAX_REPORTED: usize = 64;
+/// The time limit for the status, so that a volume with millions of files does not keep the disk busy.
+const PERIODIC_LIMIT: Duration = Duration::from_secs(5);
+/// Measures again after this time.
 const AGAIN_MS: u64 = 600_000;
 
+/// Where to look on this node.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Storage {
+    /// k3s's `default-local-storage-path`.
+    paths: Vec<String>,
+    /// The rest of `/var` belongs to the machine's own system.
+    is_adopted: bool,
+}
+
+impl Storage {
+    pub(crate) fn new(k3s: &K3s, is_adopted: bool) -> Self {
+        let settings = k3s.shared.iter().filter(|(key, _)| plain(key) == "default-local-storage-path");
+        Self { paths: settings.flat_map(|(_, values)| values.clone()).collect(), is_adopted }
+    }
+}
+
+/// The lists of the status.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DiskUse {
     pub(crate) volumes: Vec<LocalVolume>,
     pub(crate) empty_dirs: Vec<LocalVolume>,
 }
 
-/// The volumes as they were counted last.
+/// The result of the last periodic measurement.
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
     found: Arc<Mutex<DiskUse>>,
@@ -36,12 +58,12 @@ pub(crate) struct Volumes {
 }
 
 impl Volumes {
-    /// Returns what was counted last, and counts anew in the background when it is time.
-    pub(crate) fn look(&mut self, root: &Root, now_ms: u64) -> DiskUse {
+    /// Returns the last result, and measures again in the background when it is time.
+    pub(crate) fn look(&mut self, root: &Root, storage: &Storage, now_ms: u64) -> DiskUse {
         self.counting.repeat(now_ms, AGAIN_MS, || {
-            let (found, root) = (self.found.clone(), root.clone());
+            let (found, root, storage) = (self.found.clone(), root.clone(), storage.clone());
             Task::start_blocking(move || {
-                let new = DiskUse { volumes: find(&root), empty_dirs: empty_dirs(&root) };
+                let new = summarize(measure(&root, &storage, &[], PERIODIC_LIMIT));
                 *found.lock().unwrap_or_else(PoisonError::into_inner) = new;
             })
         });
@@ -49,118 +71,61 @@ impl Volumes {
     }
 }
 
-/// Counts what is in each volume. This reads many folders, so do not call it often.
-fn find(root: &Root) -> Vec<LocalVolume> {
-    let Ok(entries) = std::fs::read_dir(root.path(STORAGE)) else { return Vec::new() };
-    let mut left = MAX_FILES;
-    let mut found: Vec<LocalVolume> = entries
-        .flatten()
-        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
-        .take(MAX)
-        .map(|entry| LocalVolume {
-            claim: claim(&entry.file_name().to_string_lossy()),
-            bytes: size(&entry.path(), &mut left),
-        })
-        .collect();
-    found.sort_by(|a, b| a.claim.cmp(&b.claim));
-    found
-}
-
-/// Pods with something in `emptyDir` volumes. k3s's own keep nothing there that anybody misses.
-fn empty_dirs(root: &Root) -> Vec<LocalVolume> {
-    let Ok(entries) = std::fs::read_dir(root.path(LOGS)) else { return Vec::new() };
-    let mut left = MAX_FILES;
-    let mut found = Vec::new();
-    for entry in entries.flatten() {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let mut parts = name.split('_');
-        let (Some(namespace), Some(pod), Some(uid)) = (parts.next(), parts.next(), parts.next()) else {
-            continue;
-        };
-        let volumes = root.path(PODS).join(uid).join("volumes/kubernetes.io~empty-dir");
-        if namespace == "kube-system" || !volumes.is_dir() {
-            continue;
+/// Finds and measures all pod data, and the `requested` paths. It blocks for up to `limit`.
+pub(crate) fn measure(root: &Root, storage: &Storage, requested: &[String], limit: Duration) -> PodData {
+    let end = Instant::now() + limit;
+    let mut found = find::places(root, storage, requested, end);
+    // Each place gets an equal share of the time. The second pass gives the large ones what the small ones have left.
+    for _pass in 0..2 {
+        let mut left = found.places.iter().filter(|it| it.place.is_partial).count();
+        let mut mounts = Vec::new();
+        for it in found.places.iter_mut().filter(|it| it.place.is_partial) {
+            let share = end.saturating_duration_since(Instant::now()) / u32::try_from(left).unwrap_or(1);
+            left -= 1;
+            let size = Size::of(&it.roots, Instant::now() + share);
+            (it.place.bytes, it.place.is_partial) = (size.bytes.max(it.place.bytes), size.is_partial);
+            it.is_empty = !size.has_content && !size.is_partial;
+            mounts.extend(size.mounts);
         }
-        let (all, bytes) = (left, size(&volumes, &mut left));
-        let folders = std::fs::read_dir(&volumes).map_or(0, Iterator::count);
-        if all - left > folders {
-            found.push(LocalVolume { claim: format!("{namespace}/{pod}"), bytes });
-        }
+        mounts.iter().for_each(|mount| found.add_mount(mount));
     }
-    found.sort_by(|a, b| a.claim.cmp(&b.claim));
-    found.truncate(MAX);
-    found
+    // An empty volume still has a claim.
+    let is_listed = |it: &FoundPlace| !it.is_empty || it.place.kind == DataKind::Volume;
+    let mut places: Vec<DataPlace> = found.places.into_iter().filter(is_listed).map(|it| it.place).collect();
+    places.sort_by(|a, b| (Reverse(a.bytes), &a.path).cmp(&(Reverse(b.bytes), &b.path)));
+    let is_partial = found.is_partial || places.len() > MAX_PLACES;
+    places.truncate(MAX_PLACES);
+    PodData { places, is_partial }
 }
 
-/// Folders are named `pvc-<uid>_<namespace>_<claim>`.
-fn claim(folder: &str) -> String {
-    let mut parts = folder.splitn(3, '_');
-    match (parts.next(), parts.next(), parts.next()) {
-        (Some(volume), Some(namespace), Some(claim)) if volume.starts_with("pvc-") => {
-            format!("{namespace}/{claim}")
-        }
-        _ => folder.to_owned(),
+/// A place, and what is needed to measure it.
+struct FoundPlace {
+    place: DataPlace,
+    /// Without symbolic links.
+    roots: Vec<PathBuf>,
+    is_empty: bool,
+}
+
+impl FoundPlace {
+    fn is_at(&self, path: &Path) -> bool {
+        self.roots.iter().any(|root| root == path)
     }
 }
 
-/// The blocks that are used below a folder. Links are not followed.
-fn size(folder: &Path, left: &mut usize) -> u64 {
-    let on_disk = |facts: &Metadata| facts.blocks() * 512;
-    let mut total = 0;
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-            if *left == 0 {
-                return total;
-            }
-            *left -= 1;
-            let Ok(facts) = entry.metadata() else { continue };
-            total += on_disk(&facts);
-            if facts.is_dir() {
-                folders.push(entry.path());
+/// What is lost with the system disk, largest first. The last entry of a full list sums up the rest.
+fn summarize(data: PodData) -> DiskUse {
+    let mut summary = DiskUse::default();
+    for place in data.places.into_iter().filter(|place| !place.is_on_other_disk) {
+        let DataPlace { kind, path, owner, bytes, is_partial, .. } = place;
+        let list = if kind == DataKind::EmptyDir { &mut summary.empty_dirs } else { &mut summary.volumes };
+        match list.get_mut(MAX_REPORTED - 1) {
+            None => list.push(LocalVolume { claim: owner.unwrap_or(path), bytes, is_partial }),
+            Some(rest) => {
+                rest.claim = "all others".into();
+                rest.bytes = rest.bytes.saturating_add(bytes);
+                rest.is_partial |= is_partial || data.is_partial;
             }
         }
     }
-    total
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::scratch;
-
-    #[test]
-    fn pods_with_something_in_an_empty_dir_are_named() {
-        let root = scratch();
-        assert!(empty_dirs(&root).is_empty());
-        for (pod, uid, file) in [
-            ("shop_queue-0", "1", "jobs/one"),
-            ("shop_web-5d4f", "2", ""),
-            ("kube-system_metrics-server-1", "3", "tmp-dir/cert"),
-        ] {
-            std::fs::create_dir_all(root.path(LOGS).join(format!("{pod}_{uid}"))).unwrap();
-            let volume = format!("{PODS}/{uid}/volumes/kubernetes.io~empty-dir/data");
-            std::fs::create_dir_all(root.path(&volume)).unwrap();
-            if !file.is_empty() {
-                root.write(&format!("{volume}/{file}"), &[7; 100_000], 0o600).unwrap();
-            }
-        }
-        let found = empty_dirs(&root);
-        assert_eq!(found.len(), 1, "{found:?}");
-        assert!(found[0].claim == "shop/queue-0" && found[0].bytes >= 100_000, "{found:?}");
-    }
-
-    #[test]
-    fn volumes_are_named_by_their_claim_and_have_the_size_of_their_files() {
-        let root = scratch();
-        assert!(find(&root).is_empty());
-        let path = format!("{STORAGE}/pvc-5f4d_shop_data-db-0/tables/one");
-        root.write(&path, &vec![7; 100_000], 0o600).unwrap();
-        std::fs::create_dir_all(root.path(STORAGE).join("by-hand")).unwrap();
-        std::os::unix::fs::symlink("/", root.path(STORAGE).join("by-hand/link")).unwrap();
-        let found = find(&root);
-        let claims: Vec<&str> = found.iter().map(|volume| volume.claim.as_str()).collect();
-        assert_eq!(claims, ["by-hand", "shop/data-db-0"]);
-        assert!(found[0].bytes < 10_000 && (100_000..200_000).contains(&found[1].bytes), "{found:?}");
-    }
+    summary
 }

@@ -16,7 +16,7 @@ use crate::node::probe::{Prober, others};
 use crate::node::report::health::HealthWatch;
 use crate::node::report::nvidia_smi::Gpus;
 use crate::node::report::usage::UsageWatch;
-use crate::node::report::volumes::Volumes;
+use crate::node::report::volumes::{Storage, Volumes};
 use crate::node::run::lease::{LeaseWatch, node_ip};
 use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
@@ -76,7 +76,9 @@ impl Observer {
         let is_turn = |end| certificates::is_turn(end, manifest, unix_ms() / 1000);
         node.seen.may_renew =
             node.seen.certificates_end.is_some_and(is_turn) && ask_gate(&node.root, &node.local).is_ok();
-        node.seen.disk_use = self.volumes.look(&node.root, now_ms);
+        let storage = Storage::new(&manifest.k3s, node.machine.boot.adopted);
+        node.seen.disk_use = self.volumes.look(&node.root, &storage, now_ms);
+        node.shared.set_storage(storage);
         node.seen.gpu = self.gpus.look(&node.root, now_ms);
         node.seen.health = self.health.look(&node.root, &node.machine.boot, &manifest.network.macs, now_ms);
         node.seen.usage = self.usage.look(&node.root);

@@ -2,13 +2,14 @@
 
 use super::cluster::Servers;
 use super::replace::ask;
-use super::sim::Sim;
+use super::sim::{Sim, TOML};
+use crate::api::artifacts::ArtifactKind;
 use crate::api::history::Explanation;
 use crate::api::node::NodeAction;
 use crate::api::status::MachinePart;
 use crate::status::explain::explain;
 use muster_protocol::hello::wait;
-use muster_protocol::status::State;
+use muster_protocol::status::{LocalVolume, State};
 
 const SYMPTOM: &str = "k3s was stopped";
 
@@ -79,6 +80,19 @@ fn a_removed_node_is_shown_as_removed_until_it_asks_again() {
     let _was_open = servers.world.core.close_window(now, person);
     assert_eq!(servers.world.wait_code(&Sim::new(9, 4)), wait::NOT_ADMITTED);
     assert_eq!(shown(&servers).0.activity, None);
+}
+
+#[test]
+fn the_pods_of_a_removed_node_are_not_listed() {
+    let (mut servers, worker) = scene();
+    let mut request = worker.request("w", 2);
+    request.status.empty_dirs =
+        vec![LocalVolume { claim: "shop/queue-0".into(), bytes: 5, is_partial: false }];
+    servers.world.sync(&worker, &request);
+    remove(&mut servers);
+    servers.world.register(ArtifactKind::K3s, "v1.37.0+k3s1");
+    assert_eq!(servers.world.apply(&TOML.replace("v1.36.3", "v1.37.0"), true).unwrap().empty_dirs, []);
+    assert_eq!(shown(&servers).0.pod_data, None);
 }
 
 #[test]

@@ -136,7 +136,8 @@ fn pods_that_lose_an_empty_dir_are_named_before_they_are_moved_away() {
     let mut servers = Servers::new();
     let worker = servers.world.installed(4);
     let mut request = worker.request("w", 1);
-    request.status.empty_dirs = vec![LocalVolume { claim: "shop/queue-0".into(), bytes: 5 }];
+    request.status.empty_dirs =
+        vec![LocalVolume { claim: "shop/queue-0".into(), bytes: 5, is_partial: false }];
     servers.world.sync(&worker, &request);
     for (action, is_named) in [
         (NodeAction::Drain, true),
@@ -152,6 +153,9 @@ fn pods_that_lose_an_empty_dir_are_named_before_they_are_moved_away() {
     assert_eq!(upgrade.empty_dirs, request.status.empty_dirs);
     let label = TOML.replace("role = \"worker\"", "role = \"worker\"\nlabels = { zone = \"a\" }");
     assert_eq!(servers.world.apply(&label, true).unwrap().empty_dirs, []);
+    let machines = servers.world.core.sources().status(servers.world.now).unwrap().machines;
+    let reported = machines.into_iter().find_map(|machine| machine.pod_data).unwrap();
+    assert_eq!(reported.empty_dirs, request.status.empty_dirs);
 }
 
 #[test]

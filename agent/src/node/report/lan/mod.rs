@@ -1,8 +1,8 @@
 //! Answers requests from the LAN, even when the provisioner and the API server are down.
 //!
-//! Port 7481 answers operators in the roster: a short status over UDP; full status, inventory, metrics, log
-//! and, on a server, the kubeconfig over TLS. Over TLS it also answers the provisioner, but without log and
-//! kubeconfig. Port 7482 serves metrics to everybody.
+//! Port 7481 answers operators in the roster: a short status over UDP; full status, inventory, metrics, log,
+//! pod data and, on a server, the kubeconfig over TLS. Over TLS it also answers the provisioner, but only with the
+//! first three. Port 7482 serves metrics to everybody.
 //!
 //! Everybody in the cluster's LAN may also ask for the provisioner's backup and for etcd's snapshot, which only the
 //! recovery key opens: whether there is one on 7481/udp, and the file on 7482.
@@ -19,6 +19,8 @@ mod journalctl;
 pub(crate) mod metrics;
 /// Decides who is in the cluster's LAN.
 mod peers;
+/// Measures the data of pods on request.
+mod pod_data;
 /// Serves the copy of etcd's snapshot.
 pub(crate) mod snapshot;
 /// Serves status, inventory and kubeconfig over TLS.
@@ -29,6 +31,7 @@ pub(crate) mod udp;
 use crate::node::k3s::snapshot_file::KeptSnapshot;
 use crate::node::report::lan::copy_lock::CopyLock;
 use crate::node::report::lan::metrics::Extra;
+use crate::node::report::volumes::Storage;
 use crate::state::Root;
 use hyper::body::Bytes;
 use muster_protocol::ids::{ClusterId, Number};
@@ -115,6 +118,7 @@ struct Published {
     snapshot: Option<KeptSnapshot>,
     snapshot_failure: Option<String>,
     restored: Option<Signed<Restored>>,
+    storage: Option<Storage>,
 }
 
 impl SharedStatus {

@@ -2,10 +2,10 @@
 //! operators in the roster and to the provisioner.
 //!
 //! `/kubeconfig` is for operators only. It has the credential of the cluster's admin, which the provisioner
-//! must not get.
+//! must not get. So is `/pod-data`, which reads the whole disk.
 
 use crate::node::report::lan::metrics::PROMETHEUS;
-use crate::node::report::lan::{SharedStatus, journalctl};
+use crate::node::report::lan::{SharedStatus, journalctl, pod_data};
 use crate::state::Root;
 use anyhow::Context;
 use http_body_util::Full;
@@ -15,6 +15,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use muster_identity::{Identity, IdentityError, Peer, PeerRole, peer_of, server_config};
+use muster_protocol::pod_data::ROUTE;
 use muster_protocol::roster::Roster;
 use muster_protocol::signed::Signed;
 use muster_protocol::wire;
@@ -28,6 +29,7 @@ use tokio_rustls::TlsAcceptor;
 
 /// Written by k3s on servers, with the credential of the cluster's admin.
 const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
+pub(super) const WIRE: &str = "application/octet-stream";
 /// The maximum number of connections. Others wait.
 const MAX_CONNECTIONS: usize = 16;
 const HANDSHAKE: Duration = Duration::from_secs(5);
@@ -80,7 +82,7 @@ async fn serve(stream: TcpStream, acceptor: TlsAcceptor, shared: Arc<SharedStatu
     let peer = peer_of(stream.get_ref().1, &shared.trust)?;
     let service = service_fn(move |request: Request<Incoming>| {
         let shared = shared.clone();
-        async move { Ok::<_, Infallible>(answer(&shared, peer, request.method(), request.uri().path()).await) }
+        async move { Ok::<_, Infallible>(answer(&shared, peer, request).await) }
     });
     http1::Builder::new()
         .timer(TokioTimer::new())
@@ -102,10 +104,16 @@ fn may_ask(peer: Peer, roster: Option<&Roster>) -> bool {
     }
 }
 
-async fn answer(shared: &SharedStatus, peer: Peer, method: &Method, path: &str) -> Response<Full<Bytes>> {
-    const WIRE: &str = "application/octet-stream";
+async fn answer(shared: &SharedStatus, peer: Peer, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    let (method, path) = (request.method(), request.uri().path());
     if !may_ask(peer, shared.roster().as_ref()) {
         return text(StatusCode::FORBIDDEN, "only operators in the roster get answers\n");
+    }
+    if method == Method::POST && path == ROUTE {
+        return match peer.role == PeerRole::Operator {
+            true => pod_data::answer(shared, request.into_body()).await,
+            false => text(StatusCode::FORBIDDEN, "only operators may list the data of pods\n"),
+        };
     }
     if method != Method::GET {
         return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is allowed\n");
@@ -178,6 +186,7 @@ mod tests {
     use muster_identity::{Expect, client_config};
     use muster_protocol::inventory::Inventory;
     use muster_protocol::keys::SecretKey;
+    use muster_protocol::pod_data::{PodData, PodDataQuery};
     use muster_protocol::signed::{Recipient, SignedBy};
     use muster_protocol::status::Status;
     use std::net::SocketAddr;
@@ -188,6 +197,7 @@ mod tests {
         let shared = SharedStatus::new(root.clone(), cluster.trust.clone(), cluster.node(1), inventory);
         shared.publish(a_status(1), &Extra::default());
         shared.set_roster(cluster.roster());
+        shared.set_storage(Default::default());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
         let acceptor = acceptor(&shared).unwrap();
@@ -241,6 +251,31 @@ mod tests {
         let mut client = client(at, &identity);
         assert_eq!(get(&mut client, "/status").await.0, 200);
         assert_eq!(get(&mut client, "/log").await.0, 403);
+    }
+
+    #[tokio::test]
+    async fn only_an_operator_gets_the_pod_data_as_it_is_now() {
+        let (cluster, root) = (Cluster::new(), scratch());
+        let (at, id) = (node(&root).await, cluster.trust.cluster);
+        let post = async |identity: Result<Identity, IdentityError>, query: Vec<u8>| {
+            let mut client = client(at, &identity.unwrap());
+            client.request(Method::POST, ROUTE, WIRE, query, LIFE).await.unwrap()
+        };
+        let query = || wire::encode(&PodDataQuery::default());
+        let operator = || Identity::operator(id, &cluster.operator());
+        for places in [0, 1] {
+            let data: PodData = wire::decode(&post(operator(), query()).await.body).unwrap();
+            assert_eq!(data.places.len(), places);
+            root.write("/var/shop/orders", b"1", 0o600).unwrap();
+        }
+        assert_eq!(post(operator(), b"{".into()).await.status, 400);
+        for other in [
+            Identity::provisioner(id, &cluster.online),
+            Identity::agent(id, &cluster.node(2)),
+            Identity::operator(id, &SecretKey::from_seed([88; 32])),
+        ] {
+            assert_eq!(post(other, query()).await.status, 403);
+        }
     }
 
     #[tokio::test]
