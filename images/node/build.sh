@@ -71,6 +71,7 @@ rm -rf "$root"/etc/ssh/ssh_host_* "$root"/etc/{hosts,resolv.conf,hostname,machin
     "$root"/usr/lib/udev/hwdb.{d,bin} \
     "$root"/usr/lib/udev/rules.d/*-{alsa,v4l,sound-card,camera,sensor,joystick,mouse,touchpad,fido-id,seat,seat-late,uaccess,mtd,probe_mtd,autosuspend}.rules \
     "$root"/etc/{passwd,group,shadow,gshadow,subuid,subgid}-
+rmdir "$root"/{mnt,srv} # they become links into /var
 cp -a --no-preserve=ownership "$here/root/." "$root/"
 chown -hR 0:0 "$root"/etc/{ssh,systemd,sysctl.d,tmpfiles.d,modprobe.d,chrony,rancher,iscsi} "$root"/usr/local/bin "$root"/opt
 find "$root" -name .keep -delete

@@ -29,8 +29,17 @@ fn a_blank_machine_is_installed_and_its_own_systemd_makes_it_a_ready_node() {
     let is_of_this_boot = stages.iter().all(|stage| stage.step != "kernel" && stage.ms < 300_000);
     assert!(is_of_this_boot, "the host's uptime is in {stages:#?}");
     an_interface_with_the_mac_of_the_port_gets_no_address(&cluster);
+    let kept = "/mnt/kept /srv/kept /opt/cni/bin/kept /etc/cni/net.d/kept";
+    machine.run(&format!("touch {kept}; sync"));
     machine.power_off();
     power_on();
+    machine.run(&format!("ls {kept}"));
+    // A container cannot set sysctls, so this reads what systemd would set. The last line counts.
+    let sysctls = machine.run("/usr/lib/systemd/systemd-sysctl --cat-config");
+    for (name, value) in [("kernel.panic =", "10"), ("vm.overcommit_memory =", "1")] {
+        let set = sysctls.lines().rev().find_map(|line| line.strip_prefix(name));
+        assert_eq!(set.map(str::trim), Some(value), "{sysctls}");
+    }
     machine.power_off();
     assert_eq!(machine.installs(), 1);
 
