@@ -56,20 +56,25 @@ fn sender(arp: &[u8]) -> Option<(Ipv4Addr, Mac)> {
 
 pub(super) fn judge(fixed: &[FixedAddress], users: &Users, own: &[Cidr]) -> Finding {
     let next = "take that device off this address, or declare another one in cluster.toml";
-    for machine in fixed {
+    let clashes = fixed.iter().filter_map(|machine| {
         let (name, address) = (&machine.name, machine.address.address);
         if own.iter().any(|own| own.address == address) {
-            return Finding::problem(CHECK, format!("{address} of `{name}` is this machine's own"), next);
+            return Some((machine, format!("{address} of {name} is this machine's own")));
         }
         // A machine that is already installed answers itself.
-        let strange = |mac: &&Mac| !machine.macs.contains(mac);
-        if let Some(mac) = users.get(&address).and_then(|macs| macs.iter().find(strange)) {
-            return Finding::problem(
-                CHECK,
-                format!("{address} of `{name}` is in use by another device, {mac}"),
-                format!("{next}; if it is `{name}` itself, add this MAC there"),
-            );
-        }
+        let mac = users.get(&address)?.iter().find(|mac| !machine.macs.contains(mac))?;
+        Some((machine, format!("{address} of {name} is in use by another device, {mac}")))
+    });
+    let (machines, texts): (Vec<_>, Vec<_>) = clashes.unzip();
+    if machines.iter().any(|machine| !machine.is_external) {
+        let next = format!("{next}; if it is the declared machine itself, add this MAC there");
+        return Finding::problem(CHECK, texts.join("; "), next);
+    } else if !machines.is_empty() {
+        return Finding::warning(
+            CHECK,
+            texts.join("; "),
+            format!("unless that is your load balancer, {next}"),
+        );
     }
     match fixed.len() {
         0 => Finding::ok(CHECK, "no machine has a fixed address"),
@@ -100,7 +105,8 @@ mod tests {
     #[test]
     fn only_a_strange_device_is_a_problem() {
         let address: Cidr = "10.0.0.9/24".parse().unwrap();
-        let fixed = [FixedAddress { name: "one".parse().unwrap(), address, macs: vec![MAC] }];
+        let fixed =
+            [FixedAddress { name: "one".parse().unwrap(), address, macs: vec![MAC], is_external: false }];
         let used_by = |mac| Users::from([(address.address, BTreeSet::from([mac]))]);
         assert_eq!(judge(&fixed, &Users::new(), &[]).result, Level::Ok);
         assert_eq!(judge(&fixed, &used_by(MAC), &[]).result, Level::Ok);
@@ -110,5 +116,7 @@ mod tests {
             "{finding:?}"
         );
         assert_eq!(judge(&fixed, &Users::new(), &[address]).result, Level::Problem);
+        let balanced = fixed.map(|fixed| FixedAddress { is_external: true, ..fixed });
+        assert_eq!(judge(&balanced, &used_by(Mac([2; 6])), &[]).result, Level::Warning);
     }
 }

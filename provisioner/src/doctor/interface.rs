@@ -80,12 +80,12 @@ pub(super) fn judge(interface: &str, links: &[LinkFacts], fixed: &[FixedAddress]
     };
     let elsewhere = |machine: &&FixedAddress| {
         let same = |own: &Cidr| own.contains(machine.address.address) && own.prefix == machine.address.prefix;
-        !link.addresses.iter().any(same)
+        !machine.is_external && !link.addresses.iter().any(same)
     };
     if let Some(far) = fixed.iter().find(elsewhere) {
         return Finding::problem(
             CHECK,
-            format!("{interface} has {own}, but `{}` has {} in another network", far.name, far.address),
+            format!("{interface} has {own}, but {} has {} in another network", far.name, far.address),
             "correct `address` in cluster.toml, or the address of this machine",
         );
     }
@@ -109,6 +109,7 @@ mod tests {
                 name: "one".parse().unwrap(),
                 address: address.parse().unwrap(),
                 macs: Vec::new(),
+                is_external: false,
             }]
         };
         for (link, address, words) in [

@@ -19,7 +19,7 @@ use crate::serve::ports::{self, PortError};
 use crate::serve::privileges::OWN_USER;
 use crate::store::state_dir::StateDir;
 use muster_protocol::hint::Hinted;
-use muster_protocol::ids::{Cidr, Mac, NodeName};
+use muster_protocol::ids::{Cidr, Mac};
 use muster_protocol::words;
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{User, geteuid};
@@ -56,25 +56,34 @@ impl Finding {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct FixedAddress {
-    name: NodeName,
+    /// Whose it is, for messages.
+    name: String,
     address: Cidr,
     macs: Vec<Mac>,
+    /// A virtual address that the servers do not move. The owner's load balancer may have it.
+    is_external: bool,
+}
+
+/// Those of the machines, and the virtual one, for which any server may answer.
+fn fixed_addresses(config: &Config) -> Vec<FixedAddress> {
+    let machines = config.machines.iter().filter_map(|machine| {
+        let (name, macs) = (format!("`{}`", machine.name), machine.macs.clone());
+        Some(FixedAddress { name, address: machine.address?, macs, is_external: false })
+    });
+    let lan = config.servers().find_map(|server| server.address);
+    let vip = config.k3s.registration.vip().zip(lan).map(|(address, lan)| FixedAddress {
+        name: "the Kubernetes API".into(),
+        address: Cidr { address, ..lan },
+        macs: config.servers().flat_map(|server| server.macs.clone()).collect(),
+        is_external: !config.k3s.move_vip,
+    });
+    machines.chain(vip).collect()
 }
 
 /// Makes all checks of this host and its LAN. Takes some seconds, because DHCP servers are slow.
 pub fn examine(config: &Config, state: &StateDir) -> Vec<Finding> {
     let interface = config.provisioner.interface.as_str();
-    let fixed: Vec<FixedAddress> = config
-        .machines
-        .iter()
-        .filter_map(|machine| {
-            Some(FixedAddress {
-                name: machine.name.clone(),
-                address: machine.address?,
-                macs: machine.macs.clone(),
-            })
-        })
-        .collect();
+    let fixed = fixed_addresses(config);
     let links = interface::links();
     let mut findings = vec![interface::judge(interface, &links, &fixed)];
     findings.push(judge_ports(&ports::test(&config.provisioner)));

@@ -112,7 +112,7 @@ fn judge_dhcp(interface: &str, offers: &[Offer], fixed: &[FixedAddress]) -> Find
         (_, Some((machine, server))) => Finding::problem(
             CHECK,
             format!(
-                "{server} hands out {}, which is the fixed address of `{}`",
+                "{server} hands out {}, which is the fixed address of {}",
                 machine.address.address, machine.name
             ),
             "make the range of that DHCP server smaller, or declare addresses outside of it",
@@ -192,6 +192,7 @@ mod tests {
             name: "one".parse().unwrap(),
             address: "10.0.0.11/24".parse().unwrap(),
             macs: vec![MAC],
+            is_external: false,
         }];
         let offer = |host: u8, address: Option<u8>, boot: Option<&str>| Offer {
             server: Ipv4Addr::new(10, 0, 0, host),
