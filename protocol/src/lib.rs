@@ -74,6 +74,8 @@ pub mod ready;
 pub mod registry;
 /// The list of nodes and operators.
 pub mod roster;
+/// The owner's sysctls, kernel modules, time servers and files.
+pub mod settings;
 /// The names of a disk's two root partitions.
 pub mod slot;
 /// The encrypted copy of etcd's snapshot.

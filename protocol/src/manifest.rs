@@ -4,6 +4,7 @@ use crate::class::Class;
 use crate::ids::{Cidr, Digest, Mac, NodeName, Number, Role};
 use crate::keys::Fingerprint;
 use crate::registry::Registry;
+use crate::settings::Settings;
 use crate::signed::{Kind, Statement};
 use crate::wire::{Growing, Wire};
 use alloc::{string::String, vec::Vec};
@@ -22,6 +23,8 @@ pub struct Manifest {
     pub k3s: K3s,
     /// `None`: this node gets no Kata.
     pub kata: Option<Kata>,
+    #[serde(default, skip_serializing_if = "Settings::is_empty")]
+    pub settings: Settings,
     pub labels: Vec<(String, String)>,
     pub taints: Vec<String>,
     pub authorized_keys: Vec<String>,

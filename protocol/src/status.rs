@@ -6,6 +6,7 @@ use crate::gpu::GpuSeen;
 use crate::health::{CpuLoad, DiskHealth, Health, UnreadDisk};
 use crate::ids::{Arch, Digest, InstanceId, NodeName, Number, Role, Word, words};
 use crate::keys::Fingerprint;
+use crate::settings::SettingsSeen;
 use crate::signed::{Kind, Statement};
 use crate::system::SystemsSeen;
 use crate::wire::{Growing, Wire, first};
@@ -158,6 +159,9 @@ pub struct Evidence {
     pub holds_vip: bool,
     /// A worker's load balancer reached a server.
     pub balancer: Option<bool>,
+    /// Only for warnings. `None`: an agent that ignores the settings in its manifest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<SettingsSeen>,
     /// `None`: the machine has no NVIDIA GPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpu: Option<GpuSeen>,

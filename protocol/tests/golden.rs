@@ -191,6 +191,19 @@ fn a_box_that_was_sealed_then_opens_now() {
 }
 
 #[test]
+fn settings_are_read_with_and_without_new_fields() {
+    let (mut manifest, mut status) = (manifest(), status());
+    let settings = &mut manifest.settings;
+    settings.sysctls.insert("vm.max_map_count".into(), "262144".into());
+    settings.files.insert("resolv.conf".into(), "nameserver 10.77.0.1\n".into());
+    (settings.modules, settings.ntp_names) = (vec!["nbd".into()], vec!["ntp.lan".into()]);
+    settings.k3s = vec![("resolv-conf".into(), vec!["/run/muster/files/resolv.conf".into()])];
+    growing("0.1.0/manifest-settings", 1, &manifest);
+    status.evidence.settings.get_or_insert_default().failures.push("cannot load nbd".into());
+    growing("0.1.0/status-settings", 1, &status);
+}
+
+#[test]
 fn registries_and_their_logins_are_read_with_and_without_new_fields() {
     let id = LoginId([7; 16]);
     let mirrors = vec!["https://10.77.0.5:5000".into()];

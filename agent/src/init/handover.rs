@@ -10,6 +10,7 @@ use crate::state::{BOOT, BootRecord, BootedSlot, Root, TIME_SERVERS};
 use anyhow::Context;
 use muster_protocol::ids::{Mac, NodeName};
 use muster_protocol::manifest::Network;
+use muster_protocol::settings::is_host_name;
 use muster_protocol::slot::SlotId;
 use std::fmt::Write as _;
 use std::fs;
@@ -41,7 +42,8 @@ pub(super) fn write(machine: &Machine, slot: SlotId, is_trial: bool) -> anyhow::
     let hosts = hosts(&own_disk.marker.node, address.map(|address| address.cidr.address));
     root.write("/run/muster/hosts", hosts.as_bytes(), 0o644)?;
     root.write("/run/muster/resolv.conf", resolv(network, address).as_bytes(), 0o644)?;
-    root.write(TIME_SERVERS, time_servers(network, address).as_bytes(), 0o644)?;
+    let names = machine.manifest.as_ref().map_or(&[][..], |manifest| &manifest.settings.ntp_names);
+    root.write(TIME_SERVERS, time_servers(network, names, address).as_bytes(), 0o644)?;
     let seen: Vec<Mac> = ports.iter().filter(|port| port.carrier).map(|port| port.mac).collect();
     root.write(NETWORK_UNIT, network_unit(network, port.map(|port| port.mac), &seen).as_bytes(), 0o644)?;
 
@@ -93,11 +95,15 @@ fn resolv(declared: Option<&Network>, address: Option<&Address>) -> String {
     dns.iter().take(3).fold(String::new(), |text, server| text + &format!("nameserver {server}\n"))
 }
 
-/// The declared time servers, else those of the lease, else Debian's public ones.
-fn time_servers(declared: Option<&Network>, address: Option<&Address>) -> String {
-    let declared = declared.map(|network| network.ntp.as_slice()).filter(|ntp| !ntp.is_empty());
-    let ntp = declared.or(address.map(|address| address.ntp.as_slice())).unwrap_or_default();
-    match ntp {
+/// The declared time servers, else those of the lease, else Debian's public ones. chronyd resolves `names` in the
+/// background, and tries again while DNS is unavailable.
+fn time_servers(declared: Option<&Network>, names: &[String], address: Option<&Address>) -> String {
+    let mut ntp: Vec<String> = declared.iter().flat_map(|it| &it.ntp).map(ToString::to_string).collect();
+    ntp.extend(names.iter().filter(|name| is_host_name(name)).cloned());
+    if ntp.is_empty() {
+        ntp.extend(address.iter().flat_map(|address| &address.ntp).map(ToString::to_string));
+    }
+    match &*ntp {
         [] => "pool 2.debian.pool.ntp.org iburst\n".into(),
         ntp => ntp.iter().map(|server| format!("server {server} iburst\n")).collect(),
     }
@@ -219,13 +225,18 @@ mod tests {
         let two =
             Network { ntp: vec![Ipv4Addr::new(10, 77, 0, 1), Ipv4Addr::new(10, 77, 0, 3)], ..declared(None) };
         let servers = "server 10.77.0.1 iburst\nserver 10.77.0.3 iburst\n";
-        assert_eq!(time_servers(Some(&two), Some(&router)), servers);
-        assert_eq!(time_servers(Some(&declared(None)), Some(&router)), "server 10.77.0.2 iburst\n");
+        assert_eq!(time_servers(Some(&two), &[], Some(&router)), servers);
+        assert_eq!(time_servers(Some(&declared(None)), &[], Some(&router)), "server 10.77.0.2 iburst\n");
         assert_eq!(
-            time_servers(Some(&declared(None)), Some(&lease(&[]))),
+            time_servers(Some(&declared(None)), &[], Some(&lease(&[]))),
             "pool 2.debian.pool.ntp.org iburst\n"
         );
-        assert_eq!(time_servers(None, None), "pool 2.debian.pool.ntp.org iburst\n");
+        let names = ["ntp.lan".into(), "x\nallow all".into()];
+        assert_eq!(
+            time_servers(None, &names, Some(&lease(&[Ipv4Addr::LOCALHOST]))),
+            "server ntp.lan iburst\n"
+        );
+        assert_eq!(time_servers(None, &[], None), "pool 2.debian.pool.ntp.org iburst\n");
     }
 
     #[test]

@@ -110,6 +110,7 @@ impl Cluster {
                 require: KataRequire::Files,
                 stand_in: None,
             }),
+            settings: Default::default(),
             labels: vec![("muster.dev/class".into(), "mini-pc".into())],
             taints: vec![],
             authorized_keys: vec![],

@@ -92,7 +92,7 @@ pub const ALL: &[ReservedKey] = &[
     nobody("etcd-s3-access-key", SECRET, S3),
     nobody("etcd-s3-secret-key", SECRET, S3),
     nobody("etcd-s3-session-token", SECRET, S3),
-    nobody("vpn-auth", SECRET, "name a file in `vpn-auth-file`"),
+    nobody("vpn-auth", SECRET, "on adopted machines, name a file in `vpn-auth-file`"),
     nobody("https-listen-port", PORT, TAKE_OUT),
     nobody("supervisor-port", PORT, TAKE_OUT),
     nobody("lb-server-port", PORT, TAKE_OUT),

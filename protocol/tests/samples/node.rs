@@ -56,6 +56,7 @@ pub(crate) fn manifest() -> Manifest {
             require: KataRequire::Kvm,
             stand_in: None,
         }),
+        settings: Default::default(),
         labels: vec![("katacontainers.io/kata-runtime".into(), "true".into())],
         taints: vec!["nvidia.com/gpu=present:NoSchedule".into()],
         authorized_keys: vec!["ssh-ed25519 AAAA operator@example".into()],

@@ -85,6 +85,7 @@ fn manifest(n: u8) -> Manifest {
             any_version: false,
         },
         kata: None,
+        settings: Default::default(),
         labels: vec![],
         taints: vec![],
         authorized_keys: vec![],

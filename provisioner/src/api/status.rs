@@ -306,6 +306,7 @@ impl MachinePart {
         self.evidence = status.evidence.clone();
         self.cordoned = status.evidence.node.as_ref().and_then(|node| node.cordoned);
         self.warnings = status.warnings();
+        self.warnings.extend(status.evidence.settings.iter().flat_map(|seen| seen.failures.clone()));
         self.cannot_wake = status.evidence.health.wake_on_lan.and_then(|card| card.fault()).map(Into::into);
         self.stand_ins = status.stand_ins.clone();
         self.gpu = status.evidence.gpu.as_ref().map(ToString::to_string);

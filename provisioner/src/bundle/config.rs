@@ -8,6 +8,7 @@ const HARMLESS: &[(&str, &[&str])] = &[
     ("cluster", &["name", "topology"]),
     ("provisioner", &["interface", "dhcp", "user", "api_port", "clock"]),
     ("network", &["gateway", "dns", "ntp"]),
+    ("node", &["sysctls", "modules"]),
     ("k3s", &["version", "registration", "move_vip"]),
     ("kata", &["version", "require"]),
     ("hardware", &["class", "vendor", "product"]),

@@ -5,12 +5,12 @@ use super::reasons::Refusal;
 use super::versions;
 use crate::api::apply::{Edit, When};
 use crate::config::checked::{
-    Config, DiskRule, KataConfig, MachineConfig, NetworkConfig, ProvisionerConfig, Quirk, RegistryConfig,
-    Topology, Unusable,
+    Config, DiskRule, KataConfig, MachineConfig, NetworkConfig, NodeConfig, ProvisionerConfig, Quirk,
+    RegistryConfig, Topology, Unusable,
 };
 use crate::config::read_extra::setting;
 use muster_protocol::class::DmiRule;
-use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::ids::{Digest, NodeName, Role};
 use muster_protocol::k3s::plain;
 use muster_protocol::manifest::{Registration, Versions};
 use std::collections::BTreeMap;
@@ -109,6 +109,7 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
         topology,
         provisioner,
         network,
+        node,
         k3s,
         kata,
         authorized_keys,
@@ -122,6 +123,7 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
     found.value("cluster.topology", old.topology.word(), topology.word(), When::Now);
     of_provisioner(&mut found, &old.provisioner, provisioner);
     of_network(&mut found, &old.network, network);
+    of_node(&mut found, "node.", &old.node, node);
     let upgrade = if *topology == Topology::Single { When::Downtime } else { When::Upgrade };
     found.value("k3s.version", &old.k3s.version, &k3s.version, upgrade);
     let (was, is) = (registration(&old.k3s.registration), registration(&k3s.registration));
@@ -130,6 +132,11 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
     found.value("k3s.workers_at_once", &old.k3s.workers_at_once, &k3s.workers_at_once, When::Now);
     let extra = |(key, values): &(String, Vec<String>)| setting(key, values);
     found.list("k3s.extra", &old.k3s.extra, &k3s.extra, extra, When::K3sStart);
+    let files = |files: &BTreeMap<String, String>| -> Vec<String> {
+        let digest = |text: &String| Digest::of(text.as_bytes()).to_string();
+        files.iter().map(|(name, text)| format!("{name} (SHA-256 {:.12})", digest(text))).collect()
+    };
+    found.list("k3s.files", &files(&old.k3s.files), &files(&k3s.files), String::clone, When::K3sStart);
     // Otherwise a file that only lacks them could not be applied.
     let is_gone = |one: &&Unusable| one.is_left_out && !unusable.iter().any(|other| other.is_same(one));
     for gone in old.unusable.iter().filter(is_gone) {
@@ -188,10 +195,23 @@ fn of_provisioner(found: &mut Found, old: &ProvisionerConfig, new: &ProvisionerC
 
 fn of_network(found: &mut Found, old: &NetworkConfig, new: &NetworkConfig) {
     // `muster check` reads the pool from the file.
-    let NetworkConfig { gateway, dns, ntp, dhcp_pool: _ } = new;
+    let NetworkConfig { gateway, dns, ntp, ntp_names, dhcp_pool: _ } = new;
     found.value("network.gateway", &or_empty(&old.gateway), &or_empty(gateway), When::Boot);
     found.value("network.dns", &joined(&old.dns), &joined(dns), When::Now);
     found.value("network.ntp", &joined(&old.ntp), &joined(ntp), When::Boot);
+    found.value("network.ntp", &joined(&old.ntp_names), &joined(ntp_names), When::Boot);
+}
+
+fn of_node(found: &mut Found, section: &str, old: &NodeConfig, new: &NodeConfig) {
+    let NodeConfig { sysctls, modules } = new;
+    let texts = |all: &BTreeMap<String, String>| -> Vec<String> {
+        all.iter().map(|(name, value)| format!("{name}={value}")).collect()
+    };
+    let name = |text: &str| text.split('=').next().unwrap_or_default().to_owned();
+    found.on_node(&format!("{section}sysctls"), &texts(&old.sysctls), &texts(sysctls), name);
+    // No module is unloaded.
+    let when = if old.modules.iter().all(|name| modules.contains(name)) { When::Now } else { When::Boot };
+    found.value(&format!("{section}modules"), &joined(&old.modules), &joined(modules), when);
 }
 
 fn of_machine(found: &mut Found, old: &MachineConfig, new: &MachineConfig) {
@@ -209,9 +229,11 @@ fn of_machine(found: &mut Found, old: &MachineConfig, new: &MachineConfig) {
         sandbox,
         labels,
         taints,
+        node,
         free_memory_mib,
         quirks,
     } = new;
+    of_node(found, "", &old.node, node);
     found.value("class", &old.class, class, When::Now);
     found.value("role", &old.role, role, When::Boot);
     found.value("mac", &joined(&old.macs), &joined(macs), When::Boot);

@@ -5,6 +5,7 @@ use muster_protocol::class::{Class, DmiRule};
 use muster_protocol::ids::{Arch, Cidr, Digest, Mac, NodeName, Role};
 use muster_protocol::manifest::{KataRequire, Registration};
 use muster_protocol::words;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::Ipv4Addr;
 
@@ -21,6 +22,7 @@ pub struct Config {
     pub topology: Topology,
     pub provisioner: ProvisionerConfig,
     pub network: NetworkConfig,
+    pub node: NodeConfig,
     pub k3s: K3sConfig,
     pub kata: Option<KataConfig>,
     pub authorized_keys: Vec<String>,
@@ -152,8 +154,17 @@ pub struct NetworkConfig {
     pub gateway: Option<Ipv4Addr>,
     pub dns: Vec<Ipv4Addr>,
     pub ntp: Vec<Ipv4Addr>,
+    /// The time servers that are written as names.
+    pub ntp_names: Vec<String>,
     /// The addresses that the site's DHCP server gives to others: the first and the last one.
     pub dhcp_pool: Option<(Ipv4Addr, Ipv4Addr)>,
+}
+
+/// Settings of the kernel, for all nodes or for one.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeConfig {
+    pub sysctls: BTreeMap<String, String>,
+    pub modules: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -165,6 +176,8 @@ pub struct K3sConfig {
     pub workers_at_once: usize,
     /// Other settings of k3s, each with its values, sorted by key.
     pub extra: Vec<(String, Vec<String>)>,
+    /// The text of the files that `extra` can name, by their names.
+    pub files: BTreeMap<String, String>,
 }
 
 impl K3sConfig {
@@ -207,6 +220,8 @@ pub struct MachineConfig {
     pub sandbox: bool,
     pub labels: Vec<(String, String)>,
     pub taints: Vec<String>,
+    /// Adds to [`Config::node`], and overrides its sysctls.
+    pub node: NodeConfig,
     /// How much memory the kubelet keeps free, in MiB. 0: as k3s does it.
     pub free_memory_mib: u64,
     pub quirks: Vec<Quirk>,

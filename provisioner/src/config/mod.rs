@@ -8,14 +8,20 @@
 pub mod checked;
 /// Mistakes in the file, and how they are shown.
 pub mod faults;
+/// What the options of k3s need of a node.
+mod needs;
 /// Checks the sections of the file.
 mod read;
 /// Checks what is passed through to k3s.
 pub mod read_extra;
 /// Checks the machines, and adds the defaults of their class.
 mod read_machine;
+/// Checks that the nodes have what the options of k3s need.
+mod read_needs;
 /// Checks addresses and networks.
 pub mod read_network;
+/// Checks sysctls, kernel modules and files.
+pub mod read_node;
 /// Checks the registries.
 mod read_registry;
 /// Checks the SSH keys.

@@ -5,7 +5,7 @@ use super::checked::{Clock, Config, Dhcp, K3sConfig, KataConfig, ProvisionerConf
 use super::faults::{Fault, did_you_mean};
 use super::reader::Reader;
 use super::wire;
-use super::{read_extra, read_machine, read_network, read_registry, read_ssh, shape};
+use super::{read_extra, read_machine, read_needs, read_network, read_node, read_registry, read_ssh, shape};
 use muster_protocol::class::{Class, DmiRule};
 use muster_protocol::ids::{Arch, NodeName, Role};
 use muster_protocol::manifest::{KataRequire, Registration};
@@ -21,6 +21,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
     let topology = reader.word_or(&file.cluster.topology, "topology", Topology::WORDS, Topology::Ha);
     let provisioner = provisioner(reader, &file.provisioner);
     let network = read_network::network(reader, file.network.as_ref());
+    let node = read_node::node(reader, &file.node.sysctls, &file.node.modules);
     let k3s = k3s(reader, &file.k3s);
     let kata = file.kata.as_ref().and_then(|written| kata(reader, written));
     let authorized_keys = read_ssh::keys(reader, file.ssh.as_ref());
@@ -29,6 +30,10 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
     let machines = read_machine::machines(reader, &file.machine, &network, kata.is_some());
     let extra = k3s.as_ref().map_or(&[][..], |k3s| &k3s.extra);
     read_network::addresses(reader, file, extra);
+    read_network::resolvable(reader, file, &network, &machines);
+    if let Some(k3s) = &k3s {
+        read_needs::check(reader, &file.k3s, k3s, &machines);
+    }
     let needs_template = kata.is_some() && machines.iter().any(|machine| machine.sandbox);
     if k3s.is_some() && needs_template && !has_containerd_2(file.k3s.version.get_ref()) {
         reader.cannot_work(
@@ -63,6 +68,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
                 topology,
                 provisioner,
                 network,
+                node,
                 k3s,
                 kata,
                 authorized_keys,
@@ -140,6 +146,7 @@ fn k3s(reader: &mut Reader<'_>, written: &wire::K3s) -> Option<K3sConfig> {
         move_vip,
         workers_at_once: at_once.into(),
         extra,
+        files: read_node::files(reader, &written.files),
     })
 }
 

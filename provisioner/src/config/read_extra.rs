@@ -23,6 +23,10 @@ pub(super) fn extra(
             );
             continue;
         };
+        // k3s's hardening guide asks for it, and the gate always sets it.
+        if options::is_on(&[(key.clone(), values.clone())], "secrets-encryption") {
+            continue;
+        }
         match options::check(key, &values) {
             Ok(()) => {}
             Err(Unfit::Reserved(reserved)) => {

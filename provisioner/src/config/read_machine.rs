@@ -4,6 +4,7 @@ use super::checked::{
     DiskBus, DiskRule, GPU_TAINT, Install, MachineConfig, NetworkConfig, Os, Quirk, Replace, Unusable,
 };
 use super::faults::Fault;
+use super::read_node;
 use super::reader::Reader;
 use super::wire;
 use muster_protocol::class::Class;
@@ -103,6 +104,7 @@ fn one(
             Class::MiniPc | Class::DgxSpark | Class::Generic => Vec::new(),
         },
     };
+    let node = read_node::node(reader, &written.sysctls, &written.modules);
     let free_memory_mib = match &written.free_memory {
         Some(text) => free_memory(reader, text),
         None if class == Class::DgxSpark => Some(SPARK_FREE_MIB),
@@ -123,6 +125,7 @@ fn one(
         sandbox,
         labels,
         taints,
+        node,
         free_memory_mib: free_memory_mib?,
         quirks,
     })

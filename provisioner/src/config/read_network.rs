@@ -7,16 +7,48 @@ use super::wire;
 use muster_protocol::ids::{Cidr, Role};
 use muster_protocol::k3s::networks::{self, PODS, Range, SERVICES};
 use muster_protocol::k3s::plain;
+use muster_protocol::settings::is_host_name;
 use std::net::{IpAddr, Ipv4Addr};
 use toml::Spanned;
 
 pub(super) fn network(reader: &mut Reader<'_>, written: Option<&wire::Network>) -> NetworkConfig {
     let Some(written) = written else { return NetworkConfig::default() };
+    let (mut ntp, mut ntp_names) = (Vec::new(), Vec::new());
+    for text in &written.ntp {
+        let server = text.get_ref();
+        match server.parse() {
+            Ok(address) => ntp.push(address),
+            Err(_) if is_host_name(server) && server != "localhost" => ntp_names.push(server.clone()),
+            Err(_) => {
+                let what =
+                    format!("`{server}` is neither an IPv4 address nor a host name of another machine");
+                reader.fault(text, what, "write it as 10.77.0.1 or ntp.example.org");
+            }
+        }
+    }
     NetworkConfig {
         gateway: written.gateway.as_ref().and_then(|text| reader.address(text)),
         dns: written.dns.iter().filter_map(|text| reader.address(text)).collect(),
-        ntp: written.ntp.iter().filter_map(|text| reader.address(text)).collect(),
+        ntp,
+        ntp_names,
         dhcp_pool: written.dhcp_pool.as_ref().and_then(|text| pool(reader, text)),
+    }
+}
+
+/// A machine with a fixed address gets no name servers from DHCP, and needs one for a time server's name.
+pub(super) fn resolvable(
+    reader: &mut Reader<'_>,
+    file: &wire::File,
+    network: &NetworkConfig,
+    machines: &[MachineConfig],
+) {
+    let mut written = file.network.iter().flat_map(|network| &network.ntp);
+    if network.dns.is_empty()
+        && let Some(name) = written.find(|text| network.ntp_names.contains(text.get_ref()))
+        && let Some(machine) = machines.iter().find(|it| it.os == Os::Muster && it.address.is_some())
+    {
+        let what = format!("`{}` cannot resolve `{}`: [network] has no `dns`", machine.name, name.get_ref());
+        reader.fault(name, what, "add `dns`, or write the time server's address");
     }
 }
 

@@ -12,6 +12,8 @@ pub struct File {
     pub cluster: Cluster,
     pub provisioner: Provisioner,
     pub network: Option<Network>,
+    #[serde(default)]
+    pub node: Node,
     pub k3s: K3s,
     pub kata: Option<Kata>,
     pub ssh: Option<Spanned<Ssh>>,
@@ -51,6 +53,13 @@ pub struct Network {
     pub dhcp_pool: Option<Text>,
 }
 
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Node {
+    pub sysctls: BTreeMap<String, Spanned<toml::Value>>,
+    pub modules: Vec<Text>,
+}
+
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct K3s {
@@ -60,6 +69,8 @@ pub struct K3s {
     pub workers_at_once: Option<Spanned<u16>>,
     #[serde(default)]
     pub extra: BTreeMap<String, Spanned<toml::Value>>,
+    #[serde(default)]
+    pub files: BTreeMap<String, Text>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -114,6 +125,10 @@ pub struct Machine {
     #[serde(default)]
     pub labels: BTreeMap<String, Text>,
     pub taints: Option<Vec<Text>>,
+    #[serde(default)]
+    pub sysctls: BTreeMap<String, Spanned<toml::Value>>,
+    #[serde(default)]
+    pub modules: Vec<Text>,
     pub free_memory: Option<Text>,
     #[serde(default)]
     pub quirks: Vec<Text>,

@@ -8,6 +8,7 @@ use super::known::{machine_row, operators, update};
 use super::kubelet_memory::keep_free;
 use super::pinned;
 use super::registries::registries;
+use super::settings::{settings, withhold};
 use crate::api::artifacts::ArtifactFile;
 use crate::cluster::record::Record;
 use crate::config::checked::{Config, MachineConfig};
@@ -100,6 +101,7 @@ pub fn manifest(
             any_version: k3s.any_version,
         },
         kata,
+        settings: settings(config, machine),
         // All labels are set through the API. Agents of the first release write what is here into k3s's configuration.
         labels: machine.labels.iter().filter(|(key, _)| kubelet_may_set(key)).cloned().collect(),
         taints: machine.taints.clone(),
@@ -109,6 +111,7 @@ pub fn manifest(
         moved_to: row.moved_to,
         expires_at: 0,
     };
+    manifest.settings.k3s = withhold(&mut manifest.k3s.shared);
     let (row_key, content) = (format!("manifest/{name}"), Digest::of(&wire::encode(&manifest)));
     if let Some((saved, expires_at)) = saved(cx, tx, &row_key, content)?
         && (saved.number == taken || expires_at > now.unix() + RENEW_S)

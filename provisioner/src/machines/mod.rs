@@ -38,3 +38,5 @@ pub mod pinned;
 pub mod registries;
 /// Relays k3s's sealed tokens.
 pub mod secrets;
+/// The owner's sysctls, kernel modules and files for each node.
+pub mod settings;

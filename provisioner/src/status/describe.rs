@@ -26,6 +26,7 @@ use crate::machines::keys::is_server;
 use crate::machines::known::machine_row;
 use crate::machines::orders::newest_order;
 use crate::machines::registries::registry_logins;
+use crate::machines::settings;
 use crate::machines::window::AdmissionWindow;
 use crate::recovery::backup::schedule::Backups;
 use crate::recovery::freeze::Alarms;
@@ -76,6 +77,8 @@ impl Sources<'_> {
                     admitted.key.fingerprint()
                 ));
             }
+            part.warnings
+                .extend(status.and_then(|status| settings::ignored(&self.cx.config, machine, status)));
             part.stages = view.get(TIMELINES, machine.name.as_str())?.unwrap_or_default();
             part.order = newest_order(&view, &machine.name)?.map(|row| OrderPart {
                 number: row.order.number.to_string(),

@@ -6,7 +6,7 @@
 use super::journal::{AGENT, ENABLED, JOURNAL, Journal, SERVICE, UNIT, is_replaced};
 use super::{firewall, hosts};
 use crate::node::k3s::units::systemctl_blocking;
-use crate::node::k3s::{hold, pods, unmount};
+use crate::node::k3s::{hold, pods, sysctls, unmount};
 use crate::remove::{Mounted, remove_tree};
 use crate::state::{HOME, MANIFEST, Root};
 use crate::tasks::blocking;
@@ -42,6 +42,7 @@ pub(crate) fn undo(root: &Root) -> anyhow::Result<()> {
     }
     pods::kill_all(root)?;
     unmount::unmount_all(root)?;
+    sysctls::apply(root, &Default::default());
     if root.is_system() {
         firewall::remove(root);
     }

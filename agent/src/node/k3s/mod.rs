@@ -9,6 +9,9 @@ pub mod hold;
 /// Starts and watches k3s's systemd unit.
 pub(crate) mod units;
 
+/// Sets the owner's sysctls.
+pub(crate) mod sysctls;
+
 /// Installs k3s's files.
 pub(crate) mod files;
 /// Asks a new k3s for its version.

@@ -40,6 +40,7 @@ fn evidence(local: &LocalState, seen: &Seen, memory: &Memory, now_ms: u64) -> Ev
         no_quorum_ms: memory.quorum.missing_ms(now_ms),
         holds_vip: crate::node::vip::is_held(manifest),
         balancer: seen.balancer,
+        settings: None,
         gpu: seen.gpu.clone(),
         health: seen.health.clone(),
         snapshot: None,

@@ -37,7 +37,7 @@ pub(super) fn write_time_servers(
     manifest: &Manifest,
     leased: &[Ipv4Addr],
 ) -> Result<bool, StateError> {
-    if leased.is_empty() || !manifest.network.ntp.is_empty() {
+    if leased.is_empty() || !manifest.network.ntp.is_empty() || !manifest.settings.ntp_names.is_empty() {
         return Ok(false);
     }
     let text: String = leased.iter().map(|server| format!("server {server} iburst\n")).collect();
@@ -91,6 +91,13 @@ mod tests {
             10.99.0.11 mini-pc-1\n10.99.0.12 mini-pc-2\n10.99.0.13 mini-pc-3\n\
             10.99.0.11 k3s.sharpi.muster\n10.99.0.12 k3s.sharpi.muster\n10.99.0.13 k3s.sharpi.muster\n";
         assert_eq!(hosts(&Cluster::new().manifest(4), None), expected);
+    }
+
+    #[test]
+    fn time_servers_that_are_declared_by_name_stay_when_a_lease_has_others() {
+        let mut manifest = Cluster::new().manifest(4);
+        manifest.settings.ntp_names.push("ntp.lan".into());
+        assert!(!write_time_servers(&scratch(), &manifest, &[Ipv4Addr::new(10, 0, 0, 1)]).unwrap());
     }
 
     #[test]

@@ -41,6 +41,8 @@ mod lease;
 mod prepare;
 /// Retries of failed steps.
 mod retries;
+/// Applies the owner's kernel modules and sysctls.
+mod settings;
 /// Marks the booted slot as good.
 mod slot;
 

@@ -18,6 +18,7 @@ use crate::node::run::observe::Observer;
 use crate::node::run::os_update_watch::OsUpdateWatch;
 use crate::node::run::problems::Topic;
 use crate::node::run::screen::{Consoles, Page};
+use crate::node::run::settings::AppliedSettings;
 use crate::node::run::snapshot::{self, GrantedSnapshot};
 use crate::node::run::time_sync::Samples;
 use crate::node::run::uplink::{Exchange, Uplink, listen_for_beacons};
@@ -52,6 +53,7 @@ struct Service {
     node: NodeState,
     observer: Observer,
     clocks: Samples,
+    settings: AppliedSettings,
     keepalived: Keepalived,
     installer: FileInstaller,
     granted_snapshot: GrantedSnapshot,
@@ -147,6 +149,7 @@ impl Service {
         Ok(Self {
             observer,
             clocks: Samples::default(),
+            settings: AppliedSettings::default(),
             keepalived: Keepalived::find(root),
             installer: FileInstaller::default(),
             granted_snapshot: GrantedSnapshot::default(),
@@ -162,6 +165,7 @@ impl Service {
     /// Returns the pause until the next round.
     async fn round(&mut self) -> Duration {
         let began = Instant::now();
+        self.settings.follow(&self.node.root, self.node.local.manifest.get()).await;
         let now_ms = self.observe().await;
         self.act(now_ms).await;
         let status = self.build_status().await;
@@ -205,6 +209,7 @@ impl Service {
     /// A trial boot is judged by the status, so this also confirms it or rolls it back.
     async fn build_status(&mut self) -> Status {
         let mut status = self.node.build_status(&self.installer.meter);
+        status.evidence.settings = Some(self.settings.seen.clone());
         self.os_update
             .watch(&mut self.node, &self.observer.prober, self.uplink.is_answering(), &mut status)
             .await;

@@ -61,6 +61,7 @@ impl World {
                 network,
                 k3s,
                 kata,
+                settings,
                 labels,
                 taints,
                 authorized_keys,
@@ -84,7 +85,10 @@ impl World {
             add(name, "address", address);
             add(name, "network.gateway", gateway);
             add(name, "network.dns", dns);
-            add(name, "network.ntp", ntp);
+            add(name, "network.ntp", &(ntp, &settings.ntp_names));
+            add(name, "node.sysctls", &settings.sysctls);
+            add(name, "node.modules", &settings.modules);
+            add(name, "k3s.files", &settings.files);
             add(name, "order of servers", servers);
             add(name, "k3s.registration", registration);
             add(name, "k3s.move_vip", move_vip);
@@ -134,6 +138,11 @@ const EDITS: &[(&str, &str, &str)] = &[
     ("its mirror", "https://hub.lan", "https://hub2.lan"),
     ("name servers", "[k3s]", "[network]\ndns = [\"10.77.0.1\"]\n[k3s]"),
     ("a gateway", "dns = [", "gateway = \"10.77.0.1\"\ndns = ["),
+    ("a time server's name", "dns = [", "ntp = [\"ntp.lan\"]\ndns = ["),
+    ("a sysctl", "[k3s]", "[node]\nsysctls = { \"vm.swappiness\" = 1 }\n[k3s]"),
+    ("a module", "[k3s]", "modules = [\"nbd\"]\n[k3s]"),
+    ("a file", "[kata]", "files = { a = \"one\" }\n[kata]"),
+    ("its text", "a = \"one\"", "a = \"two\""),
     ("an option of k3s", "[kata]", "extra = { disable = [\"traefik\"] }\n[kata]"),
     ("another way to the servers", "[kata]", "registration = \"dns:k3s.lan\"\n[kata]"),
     ("a virtual address", "dns:k3s.lan", "vip:10.77.0.10"),

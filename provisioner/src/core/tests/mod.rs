@@ -1,6 +1,7 @@
 //! Tests of the whole core, with simulated machines.
 
 /// The core in a temporary directory, and machines that speak to it.
+mod settings;
 mod sim;
 
 /// How planned changes and removed machines are shown.

@@ -103,7 +103,9 @@ type Setting = (String, Vec<String>);
 
 /// The settings of `[k3s] extra` with which k3s can start.
 fn settings(manifest: &Manifest) -> impl Iterator<Item = &Setting> {
-    manifest.k3s.shared.iter().filter(|(key, values)| options::can_start_with(key, values))
+    let complete = &manifest.settings.k3s;
+    let shared = manifest.k3s.shared.iter().filter(|(key, _)| complete.iter().all(|(other, _)| other != key));
+    shared.chain(complete).filter(|(key, values)| options::can_start_with(key, values))
 }
 
 /// The others. An earlier provisioner may still send them.

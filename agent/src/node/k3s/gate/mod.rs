@@ -53,6 +53,7 @@ use dropin::no_drop_in;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::ids::{Digest, NodeName, Role};
 use muster_protocol::sealed::Secret;
+use muster_protocol::settings::{FILES, is_plain_name};
 use muster_protocol::signed::VerifyError;
 use record::GateState;
 use refusal::GateRefusal;
@@ -229,6 +230,9 @@ fn common(root: &Root, local: &LocalState, address: Option<Ipv4Addr>, yaml: &str
     let flannel = port.map(|port| config::flannel(local.manifest.get(), &port.name)).unwrap_or_default();
     // The node password must stay the same after a reinstall. Otherwise k3s answers "Node password rejected".
     root.write_if_other(NODE_PASSWORD, local.key.node_password().as_bytes(), 0o600)?;
+    for (name, text) in local.manifest.get().settings.files.iter().filter(|(name, _)| is_plain_name(name)) {
+        root.write_if_other(&format!("{FILES}/{name}"), text.as_bytes(), 0o600)?;
+    }
     root.write_if_other(CONFIG, format!("{yaml}{flannel}").as_bytes(), 0o600)?;
     for key in config::left_out(local.manifest.get()) {
         tracing::warn!(key, "k3s could not start with this setting of [k3s] extra, so it is left out");

@@ -111,6 +111,22 @@ async fn a_node_of_an_earlier_release_starts_with_its_files() {
 }
 
 #[tokio::test]
+async fn k3s_gets_the_owner_s_files_with_the_options_that_name_them() {
+    let cluster = Cluster::new();
+    let (root, mut manifest) = (node(&cluster, 4), cluster.manifest(4));
+    receive(&root, Secret::AgentToken, &"a".repeat(64));
+    manifest.k3s.shared = vec![("kubelet-arg".into(), vec!["v=2".into()])];
+    manifest.settings.k3s = vec![("kubelet-arg".into(), vec!["config=/run/muster/files/a".into()])];
+    manifest.settings.files = [("a".into(), "text".into()), ("../b".into(), "text".into())].into();
+    root.save(MANIFEST, &cluster.sign(&manifest)).unwrap();
+    pass(&root).await.unwrap();
+    let yaml = text(&root, CONFIG);
+    assert!(yaml.contains("kubelet-arg: \"config=") && !yaml.contains("v=2"), "{yaml}");
+    assert_eq!(text(&root, "/run/muster/files/a"), "text");
+    assert!(!root.exists("/run/muster/b"));
+}
+
+#[tokio::test]
 async fn a_disk_in_another_machine_starts_k3s_only_after_it_was_accepted_there() {
     let cluster = Cluster::new();
     let root = node(&cluster, 4);

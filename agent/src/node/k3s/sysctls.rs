@@ -1,0 +1,74 @@
+//! Keeps the sysctls of the manifest set, and restores those that it no longer names.
+
+use crate::state::Root;
+use anyhow::{Context, ensure};
+use muster_protocol::settings::sysctl_path;
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Write;
+
+/// The values that the sysctls had before Muster set them in this boot, as JSON.
+const ORIGINAL: &str = "/run/muster/sysctls";
+
+type Sysctls = BTreeMap<String, String>;
+
+/// Sets every sysctl that differs. Returns a line for each one that fails.
+pub(crate) fn apply(root: &Root, wanted: &Sysctls) -> Vec<String> {
+    let saved = root.read(ORIGINAL).ok().flatten().and_then(|json| serde_json::from_slice(&json).ok());
+    let mut original: Sysctls = saved.unwrap_or_default();
+    let dropped: Sysctls = original.extract_if(.., |name, _| !wanted.contains_key(name)).collect();
+    for (name, value) in &dropped {
+        // The kernel refuses some of its own initial values, such as 0 for vm.dirty_bytes.
+        if let Err(error) = set(root, name, value, |_| Ok(())) {
+            tracing::warn!("the sysctl {name} keeps its value until the next boot: {error:#}");
+        }
+    }
+    let mut failures = Vec::new();
+    if !dropped.is_empty() {
+        failures.extend(save(root, &original).err().map(|error| format!("{error:#}")));
+    }
+    for (name, value) in wanted {
+        let remember = |current| match original.contains_key(name) {
+            true => Ok(()),
+            false => {
+                original.insert(name.clone(), current);
+                save(root, &original)
+            }
+        };
+        if let Err(error) = set(root, name, value, remember) {
+            failures.push(format!(
+                "cannot set the sysctl {name} to {value}: {error:#} (hint: correct `sysctls` in cluster.toml, or add its module to `modules`; then muster apply)"
+            ));
+        }
+    }
+    failures
+}
+
+/// A container shares the kernel of its host, whose settings are not ours to change.
+pub(crate) fn ensure_own_kernel(root: &Root) -> anyhow::Result<()> {
+    ensure!(!root.exists("/run/systemd/container"), "this node is a container");
+    Ok(())
+}
+
+/// Calls `before_write` with the current value if that differs.
+fn set(
+    root: &Root,
+    name: &str,
+    value: &str,
+    before_write: impl FnOnce(String) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let path = root.path(&sysctl_path(name).context("this is no name of a sysctl")?);
+    ensure!(path.is_file(), "this kernel does not have it");
+    let current = fs::read_to_string(&path)?;
+    if current.split_whitespace().eq(value.split_whitespace()) {
+        return Ok(());
+    }
+    ensure_own_kernel(root)?;
+    before_write(current.trim().into())?;
+    let mut file = fs::File::options().write(true).truncate(true).open(path)?;
+    Ok(file.write_all(format!("{value}\n").as_bytes())?)
+}
+
+fn save(root: &Root, original: &Sysctls) -> anyhow::Result<()> {
+    root.publish(ORIGINAL, &serde_json::to_vec(original)?).with_context(|| format!("cannot write {ORIGINAL}"))
+}

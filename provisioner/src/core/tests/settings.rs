@@ -1,0 +1,53 @@
+//! The owner's settings, from `cluster.toml` to the manifest and the status.
+
+use super::sim::{TOML, World};
+use crate::machines::settings::ignored;
+use muster_protocol::ids::Digest;
+use muster_protocol::settings::SettingsSeen;
+use muster_protocol::status::State;
+
+/// The options of k3s's hardening guide, with shorter lists.
+const HARDENED: &str = r#"
+[k3s.extra]
+protect-kernel-defaults = true
+secrets-encryption = true
+kube-apiserver-arg = [
+    "enable-admission-plugins=NodeRestriction,EventRateLimit",
+    "admission-control-config-file=/run/muster/files/psa.yaml",
+    "audit-log-path=/var/lib/rancher/k3s/server/logs/audit.log",
+    "audit-policy-file=/run/muster/files/audit.yaml",
+]
+[k3s.files]
+"psa.yaml" = "kind: AdmissionConfiguration"
+"audit.yaml" = "kind: Policy"
+[node]
+sysctls = { "vm.max_map_count" = 262144, "vm.swappiness" = 1 }
+modules = ["nbd"]
+"#;
+
+#[test]
+fn a_node_gets_its_settings_and_an_older_agent_is_named_and_can_still_start_k3s() {
+    let mut world = World::new().with_artifacts();
+    world.open_window();
+    let worker = world.installed(4);
+    let own = "role = \"worker\"\nsysctls = { \"vm.swappiness\" = 9 }\nmodules = [\"tun\", \"nbd\"]";
+    world.apply(&(TOML.replace("role = \"worker\"", own) + HARDENED), false).unwrap();
+    let manifest = world.manifest(&"w".parse().unwrap()).unwrap();
+    let settings = &manifest.settings;
+    let values = ["vm.max_map_count", "vm.swappiness", "kernel.panic"].map(|name| &settings.sysctls[name]);
+    assert_eq!(values, ["262144", "9", "10"]);
+    assert_eq!(settings.modules, ["nbd", "tun"]);
+    assert_eq!(settings.k3s, world.core.cx.config.k3s.extra);
+    let for_old: Vec<&String> = manifest.k3s.shared.iter().flat_map(|(_, values)| values).collect();
+    assert_eq!(for_old, ["audit-log-path=/var/lib/rancher/k3s/server/logs/audit.log"]);
+
+    let config = &world.core.cx.config;
+    let machine = config.machine(&manifest.node).unwrap();
+    let mut status = worker.status("w", 1, State::Ready);
+    (status.image, status.evidence.settings) = (Some(Digest([1; 32])), None);
+    let warning = ignored(config, machine, &status).unwrap();
+    let all = "`sysctls`, `modules`, [k3s.files], `kube-apiserver-arg`, `protect-kernel-defaults`";
+    assert!(warning.contains(all), "{warning}");
+    status.evidence.settings = Some(SettingsSeen::default());
+    assert_eq!(ignored(config, machine, &status), None);
+}

@@ -1,0 +1,77 @@
+//! Collects the owner's settings for one node, and names those that an older agent ignores.
+
+use crate::config::checked::{Config, MachineConfig, Os};
+use crate::config::read_node::KUBELET_SYSCTLS;
+use muster_protocol::k3s::options::{argument_name, is_on};
+use muster_protocol::k3s::plain;
+use muster_protocol::settings::{FILES, Settings, linked_directories};
+use muster_protocol::status::Status;
+
+type Options = Vec<(String, Vec<String>)>;
+
+const PROTECT: &str = "protect-kernel-defaults";
+
+/// The settings of this machine's manifest, without [`Settings::k3s`].
+pub fn settings(config: &Config, machine: &MachineConfig) -> Settings {
+    let extra = &config.k3s.extra;
+    let is_protected = is_on(extra, PROTECT)
+        || extra.iter().flat_map(|(_, values)| values).any(|value| argument_name(value) == PROTECT);
+    let kubelet = KUBELET_SYSCTLS.iter().filter(|_| is_protected);
+    let kubelet = kubelet.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    let (all, own) = (&config.node, &machine.node);
+    let more = own.modules.iter().filter(|name| !all.modules.contains(name));
+    Settings {
+        sysctls: kubelet.chain(all.sysctls.clone()).chain(own.sysctls.clone()).collect(),
+        modules: all.modules.iter().chain(more).cloned().collect(),
+        // The clock of an adopted machine is its owner's.
+        ntp_names: config.network.ntp_names.iter().filter(|_| machine.os == Os::Muster).cloned().collect(),
+        files: config.k3s.files.clone(),
+        k3s: Vec::new(),
+    }
+}
+
+/// Removes from `shared` what would keep k3s from starting under an older agent, which writes no files and sets no
+/// sysctls. Returns the complete options for [`Settings::k3s`].
+pub fn withhold(shared: &mut Options) -> Options {
+    let (mut complete, is_protected) = (Vec::new(), is_on(shared, PROTECT));
+    for (key, values) in shared.iter_mut() {
+        let needs_agent = |value: &String| {
+            value.contains(FILES) || argument_name(value) == PROTECT || is_protected && plain(key) == PROTECT
+        };
+        if values.iter().any(needs_agent) {
+            complete.push((key.clone(), values.clone()));
+            // Some admission plugins, such as EventRateLimit, do not start without their file.
+            let has_plugin_file =
+                values.iter().any(|it| argument_name(it) == "admission-control-config-file");
+            let is_plugin =
+                |value: &String| has_plugin_file && argument_name(value) == "enable-admission-plugins";
+            values.retain(|value| !needs_agent(value) && !is_plugin(value));
+        }
+    }
+    complete
+}
+
+/// A warning for `muster status` if this node's agent is too old for something in `cluster.toml`.
+pub fn ignored(config: &Config, machine: &MachineConfig, status: &Status) -> Option<String> {
+    if !status.is_of_a_node() || status.evidence.settings.is_some() {
+        return None;
+    }
+    let Settings { sysctls, modules, ntp_names, files, k3s: _ } = settings(config, machine);
+    let lacking = [
+        (!sysctls.is_empty(), "`sysctls`"),
+        (!modules.is_empty(), "`modules`"),
+        (!ntp_names.is_empty(), "names in `ntp`"),
+        (!files.is_empty(), "[k3s.files]"),
+    ];
+    let mut names: Vec<String> = lacking.iter().filter(|it| it.0).map(|it| it.1.to_owned()).collect();
+    let withheld = withhold(&mut config.k3s.extra.clone());
+    // An old agent comes with an old node image.
+    let linked = linked_directories(&config.k3s.extra).into_iter().filter(|_| !status.adopted);
+    let options = withheld.iter().map(|(key, _)| plain(key)).chain(linked.map(|(key, _)| key));
+    names.extend(options.map(|key| format!("`{key}`")));
+    let hint = match status.adopted {
+        true => format!("muster adopt {} --ssh USER@HOST", machine.name),
+        false => "muster image build, then muster apply --system".into(),
+    };
+    (!names.is_empty()).then(|| format!("its agent is too old to apply {} (hint: {hint})", names.join(", ")))
+}
