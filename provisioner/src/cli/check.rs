@@ -6,7 +6,9 @@ use crate::config;
 use crate::config::checked::{Config, MachineConfig, Os};
 use crate::config::read_network::network_of_k3s;
 use crate::serve::link;
+use muster_protocol::k3s::options::is_on;
 use muster_protocol::k3s::plain;
+use muster_protocol::settings::linked_directories;
 use std::net::Ipv4Addr;
 
 pub(super) fn run(common: &Common) -> Result<(), Failure> {
@@ -21,10 +23,47 @@ pub(super) fn run(common: &Common) -> Result<(), Failure> {
         config.servers().count(),
     );
     print::out(&text)?;
-    for warning in warnings(&config).iter().map(String::as_str).chain(encryption(&config)) {
+    for warning in
+        warnings(&config).iter().chain(&notes(&config)).map(String::as_str).chain(encryption(&config))
+    {
         print::note(warning);
     }
     Ok(())
+}
+
+/// Options that work, but leave something to the owner.
+fn notes(config: &Config) -> Vec<String> {
+    let extra = &config.k3s.extra;
+    let has_image = config.machines.iter().any(|machine| machine.os == Os::Muster);
+    let linked = linked_directories(extra).into_iter().filter(|_| has_image);
+    let mut notes: Vec<String> = linked
+        .map(|(option, directory)| {
+            let effect = match option {
+                "flannel-backend" => "no node is ready until you install a CNI plugin. It can write to",
+                _ => "this is on the system disk unless another disk is mounted there. Nodes can write to",
+            };
+            format!(
+                "note: `{option}`: {effect} {directory}, except in older node images\n\
+                 hint: muster status names such nodes, and muster apply --system updates them"
+            )
+        })
+        .collect();
+    let has_interface = extra.iter().any(|(key, _)| plain(key) == "flannel-iface");
+    for (is_set, note) in [
+        (has_interface, "`flannel-iface`: k3s does not start on a node without this interface"),
+        (
+            is_on(extra, "flannel-external-ip"),
+            "`flannel-external-ip`: it needs `node-external-ip` on each node",
+        ),
+        (is_on(extra, "disable-kube-proxy"), "`disable-kube-proxy`: Services work only once you replace it"),
+        (
+            is_on(extra, "protect-kernel-defaults"),
+            "`protect-kernel-defaults`: the agent sets the kubelet's sysctls, also on adopted machines",
+        ),
+    ] {
+        notes.extend(is_set.then(|| format!("note: {note}")));
+    }
+    notes
 }
 
 /// A note about unencrypted traffic between the nodes. The choice cannot be changed later.
@@ -43,6 +82,7 @@ fn warnings(config: &Config) -> Vec<String> {
     warnings
         .chain(own.and_then(|own| taken_by_provisioner(config, own)))
         .chain(taken_by_dhcp(config))
+        .chain(unusual_vip(config))
         .collect()
 }
 
@@ -65,12 +105,37 @@ fn taken_by_provisioner(config: &Config, own: Ipv4Addr) -> Option<String> {
              hint: before the first install, set `cluster-cidr` and `service-cidr` in [k3s] extra"
         ));
     }
+    if config.k3s.registration.vip() == Some(own) {
+        let unless = if config.k3s.move_vip { "is not the provisioner" } else { "runs your load balancer" };
+        return Some(format!(
+            "warning: {own}, the virtual address, is the address of this computer\n\
+             hint: choose a free one, unless this computer {unless}"
+        ));
+    }
     let has_own = |machine: &&MachineConfig| machine.address.is_some_and(|cidr| cidr.address == own);
     let machine = config.machines.iter().filter(|machine| machine.os == Os::Muster).find(has_own)?;
     Some(format!(
         "warning: {own}, the address of `{}`, is the address of this computer\n\
          hint: choose a free one, unless this computer is not the provisioner",
         machine.name
+    ))
+}
+
+/// Without `move_vip`, a load balancer may have the virtual address anywhere. With it, these are mistakes in the file.
+fn unusual_vip(config: &Config) -> Option<String> {
+    let (vip, network) = (config.k3s.registration.vip()?, &config.network);
+    let why = if network.dhcp_pool.is_some_and(|(first, last)| (first..=last).contains(&vip)) {
+        "is in the range of your DHCP server"
+    } else if network.gateway.iter().chain(&network.dns).chain(&network.ntp).any(|taken| *taken == vip) {
+        "belongs to a machine that [network] names"
+    } else if !config.servers().filter_map(|server| server.address).any(|cidr| cidr.contains(vip)) {
+        "is not in the servers' network"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "warning: {vip}, the virtual address, {why}\n\
+         hint: choose a free one of the servers' network, unless your load balancer has this one for good"
     ))
 }
 
@@ -113,6 +178,18 @@ fn taken_by_dhcp(config: &Config) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_virtual_address_that_the_servers_do_not_move_is_checked_too() {
+        let file = include_str!("../../tests/fixtures/check/ok-plain.toml").replace("move_vip = true", "");
+        for (vip, said) in
+            [("1.10", ""), ("1.150", "DHCP server"), ("1.1", "[network] names"), ("2.10", "is not in the")]
+        {
+            let text = file.replace("vip:192.168.1.10", &format!("vip:192.168.{vip}"));
+            let warning = unusual_vip(&config::parse("t", &text).unwrap()).unwrap_or_default();
+            assert!(warning.contains(said) && warning.is_empty() == said.is_empty(), "{vip}: {warning}");
+        }
+    }
 
     #[test]
     fn the_provisioner_has_an_address_of_its_own() {
