@@ -99,6 +99,11 @@ impl Root {
         self.path(absolute).symlink_metadata().is_ok()
     }
 
+    /// Whether a device works. Its file may exist although the kernel has no driver for it.
+    pub(crate) fn can_open(&self, device: &str) -> bool {
+        fs::File::options().read(true).write(true).open(self.path(device)).is_ok()
+    }
+
     /// Free bytes below `/var`.
     pub(crate) fn free_bytes(&self) -> Option<u64> {
         let facts = nix::sys::statvfs::statvfs(&self.path("/var")).ok()?;

@@ -1,5 +1,6 @@
 # Sandboxed pods: `runtimeClassName: kata-qemu-runtime-rs`. The handler is the one of the containerd drop-in that the
-# agent puts in place; the overhead is upstream's for QEMU; only nodes with the sandbox label are asked.
+# agent puts in place; only nodes with the sandbox label are asked. The overhead is upstream's 320Mi for QEMU, plus the
+# 224Mi that Muster adds to each guest.
 apiVersion: node.k8s.io/v1
 kind: RuntimeClass
 metadata:
@@ -9,7 +10,7 @@ metadata:
 handler: kata-qemu-runtime-rs
 overhead:
   podFixed:
-    memory: 320Mi
+    memory: 544Mi
     cpu: 250m
 scheduling:
   nodeSelector:

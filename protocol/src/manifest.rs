@@ -120,12 +120,26 @@ pub struct Kata {
     pub archive_bytes: u64,
     pub require: KataRequire,
     pub stand_in: Option<String>,
+    /// Settings for Kata's configuration: a key with its table, such as `runtime.enable_debug`, and a TOML value.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<(String, String)>,
+}
+
+impl Kata {
+    /// Whether this is 4.0.0 or later, where the Rust shim with QEMU became the default on both architectures.
+    pub fn is_supported(version: &str) -> bool {
+        version.split_once('.').is_some_and(|(major, _)| major.parse::<u32>().is_ok_and(|major| major >= 4))
+    }
 }
 
 crate::ids::words!(
     /// What a node with Kata needs in order to be ready.
     KataRequire { Kvm = "kvm", Files = "files" }
 );
+
+/// The devices without which Kata starts no guest.
+pub const KVM: &str = "/dev/kvm";
+pub const VSOCK: &str = "/dev/vhost-vsock";
 
 /// The versions that a node runs, or is to run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

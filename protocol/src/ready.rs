@@ -2,7 +2,7 @@
 
 use crate::class::Class;
 use crate::ids::Role;
-use crate::manifest::{Kata, KataRequire, Manifest};
+use crate::manifest::{Kata, Manifest};
 use crate::status::{Evidence, State};
 use alloc::{format, string::String, vec::Vec};
 
@@ -83,10 +83,5 @@ fn kata_missing(wanted: &Kata, evidence: &Evidence) -> Option<String> {
     if !kata.files || !kata.handler {
         return Some("Kata's files or its containerd configuration were changed".into());
     }
-    match wanted.require {
-        KataRequire::Kvm if !kata.kvm => {
-            Some("/dev/kvm is missing: turn on virtualisation in the firmware".into())
-        }
-        KataRequire::Kvm | KataRequire::Files => None,
-    }
+    kata.missing_device(wanted.require)
 }

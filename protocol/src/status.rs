@@ -6,6 +6,7 @@ use crate::gpu::GpuSeen;
 use crate::health::{CpuLoad, DiskHealth, Health, UnreadDisk};
 use crate::ids::{Arch, Digest, InstanceId, NodeName, Number, Role, Word, words};
 use crate::keys::Fingerprint;
+use crate::manifest::{KVM, KataRequire, VSOCK};
 use crate::settings::SettingsSeen;
 use crate::signed::{Kind, Statement};
 use crate::system::SystemsSeen;
@@ -229,8 +230,26 @@ pub struct KataSeen {
     /// Every file has the digest that was recorded when it was installed.
     pub files: bool,
     pub kvm: bool,
+    /// `/dev/vhost-vsock` can be opened. `None`: an agent that neither checks that nor writes Kata's settings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vsock: Option<bool>,
     /// Milliseconds since kernel start when Kata was installed, or found installed.
     pub in_place_ms: u64,
     /// containerd's configuration for Kata exists.
     pub handler: bool,
+}
+
+impl KataSeen {
+    /// Why no guest can start on this node, if it is required to start one. The text begins with the missing device.
+    pub fn missing_device(&self, require: KataRequire) -> Option<String> {
+        match require {
+            KataRequire::Kvm if !self.kvm => {
+                Some(format!("{KVM} is missing: turn on virtualisation in the firmware"))
+            }
+            KataRequire::Kvm if self.vsock == Some(false) => {
+                Some(format!("{VSOCK} is missing (hint: run modprobe vhost_vsock on the node)"))
+            }
+            KataRequire::Kvm | KataRequire::Files => None,
+        }
+    }
 }

@@ -35,6 +35,11 @@ fn growing_formats_are_read_with_and_without_new_fields() {
     let mut any_version = manifest();
     any_version.k3s.any_version = true;
     growing("0.1.0/manifest-any-version", 1, &any_version);
+    let (mut tuned, mut with_vsock) = (manifest(), status());
+    tuned.kata.as_mut().unwrap().settings = vec![("runtime.enable_debug".into(), "true".into())];
+    with_vsock.evidence.kata.as_mut().unwrap().vsock = Some(true);
+    growing("0.1.0/manifest-kata-settings", 1, &tuned);
+    growing("0.1.0/status-vsock", 1, &with_vsock);
     let moved_to = Some(node_key().public().fingerprint());
     growing("0.1.0/manifest-moved", 1, &Manifest { moved_to, ..manifest() });
     let (vip, mut moving, mut holding) = ([10, 77, 0, 10].into(), manifest(), status());

@@ -109,6 +109,7 @@ impl Cluster {
                 archive_bytes: 7,
                 require: KataRequire::Files,
                 stand_in: None,
+                settings: vec![],
             }),
             settings: Default::default(),
             labels: vec![("muster.dev/class".into(), "mini-pc".into())],

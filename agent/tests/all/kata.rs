@@ -3,6 +3,7 @@
 
 use muster_agent::net::fetch::{FetchError, Source};
 use muster_agent::node::artifacts::download::Fetcher;
+use muster_agent::node::kata::layout::{CONFIG, SHIM};
 use muster_agent::node::kata::{files_are_intact, install};
 use muster_agent::state::Root;
 use muster_protocol::ids::Digest;
@@ -83,6 +84,7 @@ fn run(root: &Path) -> bool {
         archive_bytes: bytes.len() as u64,
         require: KataRequire::Files,
         stand_in: None,
+        settings: vec![],
     };
     let mut source = MemorySource(bytes);
     let mut fetcher = Fetcher { source: &mut source, progress: &mut |_, _| {} };
@@ -94,6 +96,11 @@ fn archive(dir: &Path) -> Vec<u8> {
     fs::create_dir_all(&folder).unwrap();
     for n in 0..FILES {
         fs::write(folder.join(n.to_string()), format!("{n} ").repeat(2000)).unwrap();
+    }
+    for needed in [SHIM, CONFIG] {
+        let path = dir.join("files/opt/kata").join(needed);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, "").unwrap();
     }
     let tar = Command::new("tar").arg("-C").arg(dir.join("files")).args(["-c", "opt"]).output().unwrap();
     assert!(tar.status.success());

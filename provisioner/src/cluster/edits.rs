@@ -147,6 +147,10 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
     found.value("kata.version", &version(&old.kata), &version(kata), upgrade);
     let require = |kata: &Option<KataConfig>| kata.as_ref().map_or("", |kata| kata.require.word()).to_owned();
     found.value("kata.require", &require(&old.kata), &require(kata), When::Now);
+    let settings =
+        |kata: &Option<KataConfig>| kata.as_ref().map(|kata| kata.settings.clone()).unwrap_or_default();
+    let tuned = |(key, value): &(String, String)| format!("{key} = {value}");
+    found.list("kata.settings", &settings(&old.kata), &settings(kata), tuned, When::Now);
     found.list("ssh.authorized_keys", &old.authorized_keys, authorized_keys, |key| short_key(key), When::Now);
     found.list("registries", &old.registries, registries, registry, When::K3sStart);
     let rule =

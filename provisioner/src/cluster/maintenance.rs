@@ -9,12 +9,19 @@ use super::record::{Cluster, LabelsAndTaints, Record};
 use muster_protocol::etcd::{NodeSeen, ServerReport};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{Digest, NodeName};
+use muster_protocol::manifest::SANDBOX_LABEL;
 
 /// The RuntimeClass of the sandboxes.
 pub const RUNTIME_CLASS: Addon = Addon {
     name: "runtimeclass-kata",
     class: Some("kata-qemu-runtime-rs"),
     yaml: include_str!("../../../images/addons/runtimeclass-kata.yaml"),
+};
+/// The same under the name `kata`, unless the cluster has its own.
+pub const RUNTIME_CLASS_ALIAS: Addon = Addon {
+    name: "runtimeclass-kata-alias",
+    class: Some("kata"),
+    yaml: include_str!("../../../images/addons/runtimeclass-kata-alias.yaml"),
 };
 /// A second DNS server, on another node.
 pub const DNS_REPLICAS: Addon = Addon {
@@ -51,11 +58,12 @@ pub fn applied(action: &Action) -> Option<(String, Digest)> {
 }
 
 /// The next command, while nobody joins and none is under way. `recently` tells whether a subject (see [`subject`]) had a
-/// command a moment ago.
+/// command a moment ago. The nodes `without_kvm` lose Kata's label, unless it is among their wanted ones.
 pub fn next(
     record: &Record,
     view: &ClusterView<'_>,
     wanted: &[LabelsAndTaints],
+    without_kvm: &[NodeName],
     addons: &[Addon],
     recently: &dyn Fn(&str) -> bool,
 ) -> Option<(NodeName, Action)> {
@@ -74,11 +82,17 @@ pub fn next(
     let labels = wanted.iter().filter_map(|wanted| {
         let seen = nodes.iter().find(|seen| seen.name == wanted.node)?;
         let old = record.dropped.iter().find(|old| old.node == wanted.node);
-        (old.is_some() || differs(seen, wanted)).then(|| Action::Label {
+        let sandbox = (SANDBOX_LABEL.0.to_owned(), SANDBOX_LABEL.1.to_owned());
+        let untrue = Some(sandbox).filter(|label| {
+            without_kvm.contains(&wanted.node)
+                && seen.labels.contains(label)
+                && !wanted.labels.contains(label)
+        });
+        (old.is_some() || untrue.is_some() || differs(seen, wanted)).then(|| Action::Label {
             node: wanted.node.clone(),
             labels: wanted.labels.clone(),
             taints: wanted.taints.clone(),
-            old_labels: old.map(|old| old.labels.clone()).unwrap_or_default(),
+            old_labels: old.iter().flat_map(|old| old.labels.clone()).chain(untrue).collect(),
             old_taints: old.map(|old| old.taints.clone()).unwrap_or_default(),
         })
     });
@@ -172,7 +186,7 @@ mod tests {
     use muster_protocol::etcd::{ClusterIdentity, OwnMember};
     use muster_protocol::ids::Number;
     use muster_protocol::keys::Fingerprint;
-    use muster_protocol::manifest::{GPU_LABEL, SANDBOX_LABEL};
+    use muster_protocol::manifest::GPU_LABEL;
     use muster_protocol::quorum::QuorumWatch;
     use std::collections::BTreeMap;
     use std::net::Ipv4Addr;
@@ -258,7 +272,7 @@ mod tests {
             newest: Number::default(),
             pending: &BTreeMap::new(),
         };
-        let (server, action) = next(record, &view, &[gpu()], addons, &|_| recently)?;
+        let (server, action) = next(record, &view, &[gpu()], &[name("gpu")], addons, &|_| recently)?;
         assert_eq!(server, name("s1"));
         Some(action)
     }
@@ -296,6 +310,14 @@ mod tests {
         let action = due(true, seen(RIGHT.0, RIGHT.1), &[], false, &record).unwrap();
         let Action::Label { old_labels, old_taints, .. } = action else { panic!("{action:?}") };
         assert_eq!((old_labels, old_taints), (old.labels, old.taints));
+    }
+
+    #[test]
+    fn a_node_without_kvm_loses_kata_s_label() {
+        let action =
+            due(true, seen(&[RIGHT.0, &[SANDBOX_LABEL]].concat(), RIGHT.1), &[], false, &up()).unwrap();
+        let Action::Label { old_labels, .. } = action else { panic!("{action:?}") };
+        assert_eq!(old_labels, [(SANDBOX_LABEL.0.to_owned(), SANDBOX_LABEL.1.to_owned())]);
     }
 
     #[test]

@@ -193,6 +193,8 @@ pub struct KataConfig {
     pub require: KataRequire,
     /// The archives' digests, if the operator has given them.
     pub sha256: Vec<(Arch, Digest)>,
+    /// Keys of Kata's configuration with their table, and their values as TOML.
+    pub settings: Vec<(String, String)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

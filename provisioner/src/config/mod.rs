@@ -14,6 +14,8 @@ mod needs;
 mod read;
 /// Checks what is passed through to k3s.
 pub mod read_extra;
+/// Checks the settings for Kata's configuration.
+mod read_kata;
 /// Checks the machines, and adds the defaults of their class.
 mod read_machine;
 /// Checks that the nodes have what the options of k3s need.
@@ -148,6 +150,7 @@ mod tests {
             include_str!("../../tests/fixtures/config/extra-wrong-argument.txt"),
             include_str!("../../tests/fixtures/config/invisible-character.txt"),
             include_str!("../../tests/fixtures/config/k3s-networks-that-do-not-fit.txt"),
+            include_str!("../../tests/fixtures/config/kata-too-old.txt"),
             include_str!("../../tests/fixtures/config/kata-with-an-old-k3s.txt"),
             include_str!("../../tests/fixtures/config/lan-of-pods.txt"),
             include_str!("../../tests/fixtures/config/registry-mirror-with-a-path.txt"),
@@ -174,6 +177,19 @@ mod tests {
         ] {
             let is_missing = |key: &&&str| !forms.iter().any(|form| text.contains(&form.replace("KEY", key)));
             assert_eq!(keys.iter().filter(is_missing).collect::<Vec<_>>(), [] as [&&str; 0], "{forms:?}");
+        }
+    }
+
+    /// Each example continues the `[kata]` section or the last machine of a valid file.
+    #[test]
+    fn the_examples_of_the_workloads_page_are_accepted() {
+        let blocks = include_str!("../../../docs/workloads.md").split("```toml\n").skip(1);
+        let examples: Vec<&str> = blocks.map(|rest| rest.split_once("```").unwrap().0).collect();
+        assert!(!examples.is_empty());
+        for example in examples {
+            let checked =
+                parse("t", &format!("{SOUND}\n{example}")).and_then(|config| config.usable("t", &[]));
+            checked.unwrap_or_else(|faults| panic!("{faults}"));
         }
     }
 

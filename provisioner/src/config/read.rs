@@ -5,10 +5,12 @@ use super::checked::{Clock, Config, Dhcp, K3sConfig, KataConfig, ProvisionerConf
 use super::faults::{Fault, did_you_mean};
 use super::reader::Reader;
 use super::wire;
-use super::{read_extra, read_machine, read_needs, read_network, read_node, read_registry, read_ssh, shape};
+use super::{
+    read_extra, read_kata, read_machine, read_needs, read_network, read_node, read_registry, read_ssh, shape,
+};
 use muster_protocol::class::{Class, DmiRule};
 use muster_protocol::ids::{Arch, NodeName, Role};
-use muster_protocol::manifest::{KataRequire, Registration};
+use muster_protocol::manifest::{Kata, KataRequire, Registration};
 use std::net::Ipv4Addr;
 use toml::Spanned;
 
@@ -198,7 +200,16 @@ fn kata(reader: &mut Reader<'_>, written: &wire::Kata) -> Option<KataConfig> {
         || version.contains("..")
     {
         reader.fault(&written.version, format!("`{version}` is not a Kata version"), "write it as 4.1.0");
+    } else if !Kata::is_supported(version) {
+        let hint = "write the number of a newer release, such as 4.1.0, then run muster fetch";
+        reader.cannot_work(
+            &written.version,
+            ("kata.version", version),
+            "Muster needs Kata 4.0.0 or newer",
+            hint,
+        );
     }
+    let settings = read_kata::settings(reader, written);
     let require = reader.word_or(&written.require, "requirement", KataRequire::WORDS, KataRequire::Kvm)?;
     let mut sha256 = Vec::new();
     for (arch, text) in &written.sha256 {
@@ -213,7 +224,7 @@ fn kata(reader: &mut Reader<'_>, written: &wire::Kata) -> Option<KataConfig> {
             }
         }
     }
-    Some(KataConfig { version: version.clone(), require, sha256 })
+    Some(KataConfig { version: version.clone(), require, sha256, settings })
 }
 
 fn hardware(reader: &mut Reader<'_>, line: &wire::Hardware) -> Option<DmiRule> {

@@ -80,7 +80,16 @@ pub struct Kata {
     pub require: Option<Text>,
     #[serde(default)]
     pub sha256: BTreeMap<String, Text>,
+    #[serde(default)]
+    pub hypervisor: BTreeMap<String, KataTable>,
+    #[serde(default)]
+    pub agent: BTreeMap<String, KataTable>,
+    #[serde(default)]
+    pub runtime: KataTable,
 }
+
+/// A table of Kata's own configuration.
+pub type KataTable = BTreeMap<String, Spanned<toml::Value>>;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -100,10 +100,15 @@ impl<'a> Transaction<'a> {
         getrandom::fill(&mut nonce).map_err(|_| CoreError::Random)?;
         let config = &self.cx.config;
         let evidence = |machine: &MachineConfig| Some(&self.observed.status(&machine.name)?.evidence);
+        let lacks_kvm = |machine: &MachineConfig| {
+            let kata = evidence(machine).and_then(|evidence| evidence.kata.as_ref());
+            kata.zip(config.kata_of(machine))
+                .is_some_and(|(kata, wanted)| kata.missing_device(wanted.require).is_some())
+        };
         // A Node that was joined by hand has the name, but no Kata: pods for sandboxes must not get there.
         let has_kata = |machine: &MachineConfig| {
             let kata = evidence(machine).and_then(|evidence| evidence.kata.as_ref());
-            kata.is_some_and(|kata| kata.files && kata.handler)
+            kata.is_some_and(|kata| kata.files && kata.handler) && !lacks_kvm(machine)
         };
         let has_gpu = |machine: &MachineConfig| {
             let gpu = evidence(machine).and_then(|evidence| evidence.gpu.as_ref());
@@ -112,7 +117,10 @@ impl<'a> Transaction<'a> {
         let machines = &config.machines;
         let runs_sandboxes = |machine: &MachineConfig| config.kata_of(machine).is_some();
         let gpu = machines.iter().any(has_gpu).then_some(maintenance::DEVICE_PLUGIN);
-        let kata = machines.iter().any(runs_sandboxes).then_some(maintenance::RUNTIME_CLASS);
+        let kata = machines
+            .iter()
+            .any(runs_sandboxes)
+            .then_some([maintenance::RUNTIME_CLASS, maintenance::RUNTIME_CLASS_ALIAS]);
         let dns = (config.servers().count() > 1 && !config.disables("coredns"))
             .then_some(maintenance::DNS_REPLICAS);
         Ok(Facts {
@@ -121,7 +129,12 @@ impl<'a> Transaction<'a> {
             versions: pinned::installed(self.tx, config)?,
             force: pinned::is_forced(self.tx)?,
             labels: labels::of_nodes(config, has_kata, has_gpu),
-            addons: kata.into_iter().chain(dns).chain(gpu).collect(),
+            addons: kata.into_iter().flatten().chain(dns).chain(gpu).collect(),
+            without_kvm: machines
+                .iter()
+                .filter(|machine| lacks_kvm(machine))
+                .map(|machine| machine.name.clone())
+                .collect(),
         })
     }
 }

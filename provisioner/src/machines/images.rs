@@ -169,6 +169,7 @@ pub fn files(
         archive_bytes: archive.bytes,
         require: wanted.require,
         stand_in: row.stand_in.clone(),
+        settings: wanted.settings.clone(),
     };
     Ok(Ok((k3s, Some(kata))))
 }

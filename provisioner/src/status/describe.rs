@@ -79,6 +79,13 @@ impl Sources<'_> {
             }
             part.warnings
                 .extend(status.and_then(|status| settings::ignored(&self.cx.config, machine, status)));
+            let has_settings = self.cx.config.kata_of(machine).is_some_and(|kata| !kata.settings.is_empty());
+            let kata = status.and_then(|status| status.evidence.kata.as_ref());
+            if has_settings && kata.is_some_and(|kata| kata.vsock.is_none()) {
+                part.warnings.push(
+                    "its agent is too old for the settings in [kata] (hint: muster apply --system, or muster adopt if it keeps its own system)".into(),
+                );
+            }
             part.stages = view.get(TIMELINES, machine.name.as_str())?.unwrap_or_default();
             part.order = newest_order(&view, &machine.name)?.map(|row| OrderPart {
                 number: row.order.number.to_string(),

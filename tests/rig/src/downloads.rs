@@ -9,6 +9,8 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
+const KATA_CONFIG: &str = "# stand-in\n[hypervisor.qemu]\npath = \"/opt/kata/bin/qemu-system\"\n";
+
 /// Registers the stand-in as this version of k3s, from `dir`. `remark` ends its label in `muster status`.
 pub(crate) fn register_k3s(provisioner: &Provisioner, dir: &Path, version: &str, remark: &str) {
     if !dir.exists() {
@@ -38,7 +40,9 @@ pub(crate) fn register_kata(provisioner: &Provisioner, dir: &Path) {
     if !archive.exists() {
         for (path, text) in [
             ("runtime-rs/bin/containerd-shim-kata-v2", "#!/bin/sh\necho stand-in\n"),
-            ("share/defaults/kata-containers/runtime-rs/configuration-qemu-runtime-rs.toml", "# stand-in\n"),
+            ("share/defaults/kata-containers/runtime-rs/configuration-qemu-runtime-rs.toml", KATA_CONFIG),
+            ("bin/qemu-system", "stand-in\n"),
+            ("bin/cloud-hypervisor", "stand-in for a file that nodes skip\n"),
         ] {
             let path = dir.join("opt/kata").join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();

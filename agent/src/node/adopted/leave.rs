@@ -7,6 +7,7 @@ use super::journal::{AGENT, ENABLED, JOURNAL, Journal, SERVICE, UNIT, is_replace
 use super::{firewall, hosts};
 use crate::node::k3s::units::systemctl_blocking;
 use crate::node::k3s::{hold, pods, sysctls, unmount};
+use crate::node::kata::shm;
 use crate::remove::{Mounted, remove_tree};
 use crate::state::{HOME, MANIFEST, Root};
 use crate::tasks::blocking;
@@ -43,6 +44,9 @@ pub(crate) fn undo(root: &Root) -> anyhow::Result<()> {
     pods::kill_all(root)?;
     unmount::unmount_all(root)?;
     sysctls::apply(root, &Default::default());
+    if let Err(error) = shm::restore(root) {
+        tracing::warn!("/dev/shm keeps its size until the next restart: {error:#}");
+    }
     if root.is_system() {
         firewall::remove(root);
     }

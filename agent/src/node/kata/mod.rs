@@ -6,21 +6,31 @@
 
 /// containerd's configuration for Kata.
 mod containerd;
+/// The files that the shim needs.
+pub mod layout;
+/// The drop-in file with Kata's settings.
+mod settings;
+/// The size of `/dev/shm`.
+pub(crate) mod shm;
 /// Unpacks the archive into a folder.
 pub mod unpack;
+/// Notices changed files, and kata-deploy.
+pub(crate) mod watch;
 
 use crate::durable::make_folder;
 use crate::node::artifacts::download::{DownloadError, Fetcher, digest_of};
 use crate::node::artifacts::versions::{Version, VersionError};
 use crate::state::{Root, StateError};
 use containerd::CONTAINERD;
-use muster_protocol::manifest::Kata;
+use muster_protocol::manifest::{KVM, Kata, VSOCK};
 use muster_protocol::status::KataSeen;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::BufReader;
+use std::path::Path;
 use unpack::{Contents, UnpackError, unpack};
 
 pub const BASE: &str = "/var/lib/muster/kata";
+const CURRENT: &str = "/var/lib/muster/kata/current";
 const MODULES: &str = "/run/modules-load.d/50-muster-kata.conf";
 /// The host's kernel modules that Kata needs.
 const MODULE_NAMES: &[&str] = &["vhost_vsock", "vhost_net", "kvm_intel", "kvm_amd"];
@@ -35,6 +45,16 @@ pub enum KataError {
     NoSource,
     #[error("cannot unpack the Kata archive")]
     Unpack(#[from] UnpackError),
+    #[error(
+        "the Kata archive has no {path}\nhint: on the provisioner, run muster fetch, or register Kata's kata-static archive with muster image build --kata FILE"
+    )]
+    Incomplete { path: String },
+    #[error(
+        "/var has {} MiB free, and Kata needs {} MiB\nhint: on the node, delete unused container images with k3s crictl rmi --prune",
+        free >> 20,
+        needed >> 20
+    )]
+    NoRoom { free: u64, needed: u64 },
     #[error(transparent)]
     State(#[from] StateError),
     #[error("cannot open the Kata archive")]
@@ -69,19 +89,28 @@ pub fn install(
         make_folder(&root.path(BASE))
             .map_err(|source| StateError::Write { path: root.path(BASE), source })?;
         version.make_room()?;
+        version.clear_partial()?;
         let archive = root.path(&archive_path);
+        check_room(root.free_bytes(), kata.archive_bytes, archive.metadata().map_or(0, |found| found.len()))?;
         match source {
             Some(source) => source.fetch(kata.archive, kata.archive_bytes, &archive)?,
             // It was downloaded already, but perhaps a power cut came before its digest was verified.
             None if digest_of(&archive).is_ok_and(|found| found == kata.archive) => {}
             None => return Err(KataError::NoSource),
         }
-        version.clear_partial()?;
-        let partial = version.open_partial()?;
-        let file = File::open(&archive).map_err(KataError::Open)?;
-        unpack(kata.archive, BufReader::with_capacity(256 << 10, file), &partial)?;
+        if let Err(error) = unpack_checked(kata, &archive, &version.open_partial()?) {
+            // It may have filled the disk.
+            version.clear_partial()?;
+            return Err(error);
+        }
+        if version.path().exists() {
+            tracing::warn!(
+                "replacing Kata's files, which differ from the archive; settings belong in cluster.toml"
+            );
+        }
         version.complete()?;
     }
+    let tuned = settings::write(root, &format!("{BASE}/{}", kata.version), &kata.settings)?;
     // Also removes an archive that is left from before a crash.
     root.remove(&archive_path)?;
     version.clear_damaged()?;
@@ -90,7 +119,27 @@ pub fn install(
     let configured = containerd::configure(root, k3s_version, may_replace)?;
     let modules: String = MODULE_NAMES.iter().map(|name| format!("{name}\n")).collect();
     root.write_if_other(MODULES, modules.as_bytes(), 0o644)?;
-    Ok(Installed { changed: !complete || configured || (current && !was_current), current })
+    Ok(Installed { changed: !complete || tuned || configured || (current && !was_current), current })
+}
+
+/// There must be room for the archive three times: for itself, for the files that are unpacked from it, and as a reserve
+/// for etcd and the kubelet. Unknown free space stops nothing: writing then reports what is wrong.
+fn check_room(free: Option<u64>, archive_bytes: u64, downloaded: u64) -> Result<(), KataError> {
+    let needed = archive_bytes.saturating_mul(3).saturating_sub(downloaded);
+    free.filter(|free| *free < needed).map_or(Ok(()), |free| Err(KataError::NoRoom { free, needed }))
+}
+
+fn unpack_checked(kata: &Kata, archive: &Path, into: &Path) -> Result<(), KataError> {
+    let file = File::open(archive).map_err(KataError::Open)?;
+    unpack(kata.archive, BufReader::with_capacity(256 << 10, file), into)?;
+    // An older version was applied before it was refused. It must not keep k3s from starting after a reinstall.
+    let missing = layout::missing(into).filter(|_| Kata::is_supported(&kata.version));
+    missing.map_or(Ok(()), |path| Err(KataError::Incomplete { path }))
+}
+
+/// Gives the settings to the version in use, which may be older than the manifest's.
+pub(crate) fn write_settings(root: &Root, kata: &Kata) -> Result<bool, StateError> {
+    Ok(root.path(CURRENT).join(layout::CONFIG).exists() && settings::write(root, CURRENT, &kata.settings)?)
 }
 
 /// The version that this node uses.
@@ -109,14 +158,13 @@ pub fn state(root: &Root, k3s_version: &str) -> Option<KataSeen> {
         let rendered = String::from_utf8_lossy(&rendered);
         rendered.contains("config-v3.toml.d") || rendered.contains("kata-qemu-runtime-rs")
     });
-    let kvm = OpenOptions::new().read(true).write(true).open(root.path("/dev/kvm")).is_ok();
-    Some(KataSeen { version, files: false, kvm, in_place_ms: 0, handler: written && read })
+    let (kvm, vsock) = (root.can_open(KVM), Some(root.can_open(VSOCK)));
+    Some(KataSeen { version, files: false, kvm, vsock, in_place_ms: 0, handler: written && read })
 }
 
 /// Verifies all files of the current version.
 pub fn files_are_intact(root: &Root) -> bool {
-    let current = root.path(BASE).join("current");
-    let Ok(folder) = fs::canonicalize(current) else { return false };
+    let Ok(folder) = fs::canonicalize(root.path(CURRENT)) else { return false };
     Contents::read(&folder).is_some_and(|contents| contents.is_intact(&folder))
 }
 
@@ -167,155 +215,18 @@ pub(crate) mod testing {
     pub(crate) fn zst(bytes: &[u8]) -> Vec<u8> {
         zstd::bulk::compress(bytes, 1).unwrap()
     }
+
+    /// The smallest archive that is accepted.
+    pub(crate) fn release(version: &str) -> Vec<u8> {
+        let [shim, config] =
+            [super::layout::SHIM, super::layout::CONFIG].map(|path| format!("opt/kata/{path}"));
+        zst(&tar(&[
+            (&shim, '0', &format!("shim {version}")),
+            (&config, '0', ""),
+            ("opt/kata/VERSION", '0', version),
+        ]))
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::testing::{tar, zst};
-    use super::*;
-    use crate::node::artifacts::download::tests::MemoryArtifacts;
-    use crate::testing::{files_below, scratch};
-    use muster_protocol::ids::Digest;
-    use muster_protocol::manifest::KataRequire;
-    use std::collections::BTreeMap;
-    use std::os::unix::fs::MetadataExt;
-    use std::path::PathBuf;
-
-    const K3S: &str = "v1.36.3+k3s1";
-    const SHIM: &str = "opt/kata/runtime-rs/bin/containerd-shim-kata-v2";
-
-    fn archive(version: &str) -> (Kata, Vec<u8>) {
-        let bytes = zst(&tar(&[(SHIM, '0', &format!("shim {version}")), ("opt/kata/VERSION", '0', version)]));
-        let kata = Kata {
-            version: version.into(),
-            archive: Digest::of(&bytes),
-            archive_bytes: bytes.len() as u64,
-            require: KataRequire::Files,
-            stand_in: None,
-        };
-        (kata, bytes)
-    }
-
-    fn run(
-        root: &Root,
-        kata: &Kata,
-        artifacts: &mut MemoryArtifacts,
-        may_replace: bool,
-    ) -> Result<Installed, KataError> {
-        let mut source = Fetcher { source: artifacts, progress: &mut |_, _| {} };
-        install(root, kata, K3S, Some(&mut source), may_replace)
-    }
-
-    /// All paths with inode and time of change.
-    fn all(root: &Root) -> BTreeMap<PathBuf, (u64, i64, i64)> {
-        files_below(root.as_path(), &|_, facts| (facts.ino(), facts.ctime(), facts.ctime_nsec()))
-    }
-
-    #[test]
-    fn a_second_run_changes_no_inode_and_asks_for_nothing() {
-        let root = scratch();
-        let (kata, bytes) = archive("4.1.0");
-        let mut artifacts = MemoryArtifacts::new(vec![bytes]);
-        assert_eq!(
-            run(&root, &kata, &mut artifacts, false).unwrap(),
-            Installed { changed: true, current: true }
-        );
-        let before = all(&root);
-        let asked = artifacts.asked;
-        assert_eq!(
-            run(&root, &kata, &mut artifacts, false).unwrap(),
-            Installed { changed: false, current: true }
-        );
-        assert!(!install(&root, &kata, K3S, None, false).unwrap().changed);
-        assert_eq!(all(&root), before);
-        assert_eq!(artifacts.asked, asked);
-        let seen = state(&root, K3S).unwrap();
-        assert_eq!((seen.version.as_str(), files_are_intact(&root), seen.handler), ("4.1.0", true, true));
-        let shim = root.path("/var/lib/muster/kata/current/runtime-rs/bin/containerd-shim-kata-v2");
-        assert_eq!(fs::read(shim).unwrap(), b"shim 4.1.0");
-        assert!(!root.path(&format!("{BASE}/4.1.0.archive")).exists());
-    }
-
-    #[test]
-    fn every_state_a_crash_can_leave_is_healed() {
-        let (kata, bytes) = archive("4.1.0");
-        let artifacts = || MemoryArtifacts::new(vec![bytes.clone()]);
-        let base = |root: &Root| root.path(BASE);
-        type Crash<'a> = &'a dyn Fn(&Root);
-        let crashes: &[Crash<'_>] = &[
-            &|root| drop(fs::write(base(root).join("4.1.0.archive"), &bytes[..10])),
-            &|root| {
-                drop(fs::write(
-                    base(root).join("4.1.0.archive"),
-                    b"other bytes, and too many of them".repeat(50),
-                ))
-            },
-            &|root| {
-                make_folder(&base(root).join("4.1.0.partial/runtime-rs")).unwrap();
-                fs::write(base(root).join("4.1.0.partial/runtime-rs/bin"), "half").unwrap();
-            },
-            &|root| {
-                run(root, &kata, &mut artifacts(), false).unwrap();
-                fs::remove_file(base(root).join("current")).unwrap();
-            },
-            &|root| {
-                run(root, &kata, &mut artifacts(), false).unwrap();
-                fs::remove_file(base(root).join("4.1.0/VERSION")).unwrap();
-            },
-            &|root| {
-                run(root, &kata, &mut artifacts(), false).unwrap();
-                fs::rename(base(root).join("4.1.0"), base(root).join("4.1.0.damaged")).unwrap();
-            },
-            &|root| {
-                run(root, &kata, &mut artifacts(), false).unwrap();
-                fs::remove_file(root.path(&format!("{CONTAINERD}/config-v3.toml.d/50-kata.toml"))).unwrap();
-            },
-        ];
-        for (at, crash) in crashes.iter().enumerate() {
-            let root = scratch();
-            make_folder(&base(&root)).unwrap();
-            crash(&root);
-            assert!(run(&root, &kata, &mut artifacts(), false).unwrap().changed, "{at}");
-            assert!(files_are_intact(&root), "{at}");
-            assert!(state(&root, K3S).unwrap().handler, "{at}");
-            assert!(!run(&root, &kata, &mut artifacts(), false).unwrap().changed, "{at}");
-        }
-    }
-
-    #[test]
-    fn an_archive_from_before_a_crash_is_verified_also_without_a_provisioner() {
-        let root = scratch();
-        let (kata, bytes) = archive("4.1.0");
-        root.write(&format!("{BASE}/4.1.0.archive"), &bytes, 0o600).unwrap();
-        // The file has the expected size, but other contents.
-        let other = Kata { archive: Digest([1; 32]), ..kata.clone() };
-        assert!(matches!(install(&root, &other, K3S, None, false), Err(KataError::NoSource)));
-        assert!(install(&root, &kata, K3S, None, false).unwrap().changed);
-    }
-
-    #[test]
-    fn a_running_node_keeps_its_version_until_an_upgrade() {
-        let root = scratch();
-        let (old, old_bytes) = archive("4.1.0");
-        let (new, new_bytes) = archive("4.2.0");
-        let mut artifacts = MemoryArtifacts::new(vec![old_bytes, new_bytes]);
-        run(&root, &old, &mut artifacts, false).unwrap();
-        assert!(!run(&root, &new, &mut artifacts, false).unwrap().current);
-        assert_eq!(state(&root, K3S).unwrap().version, "4.1.0");
-        assert!(run(&root, &new, &mut artifacts, true).unwrap().current);
-    }
-
-    #[test]
-    fn a_rendered_config_without_the_import_is_noticed() {
-        let root = scratch();
-        let (kata, bytes) = archive("4.1.0");
-        run(&root, &kata, &mut MemoryArtifacts::new(vec![bytes]), false).unwrap();
-        let rendered = format!("{CONTAINERD}/config.toml");
-        let recorded =
-            concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/k3s/containerd-config-rendered.toml");
-        root.write(&rendered, &fs::read(recorded).unwrap(), 0o644).unwrap();
-        assert!(state(&root, K3S).unwrap().handler);
-        root.write(&rendered, b"version = 3\n", 0o644).unwrap();
-        assert!(!state(&root, K3S).unwrap().handler);
-    }
-}
+mod tests;

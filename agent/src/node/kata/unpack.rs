@@ -1,5 +1,6 @@
 //! Unpacks a verified `tar.zst` into a folder and saves a list of all files with their digests.
 
+use super::layout::is_unused;
 use crate::durable::make_folder;
 use crate::node::artifacts::download::{copy_hashed, digest_of};
 use muster_protocol::ids::Digest;
@@ -80,7 +81,7 @@ impl Contents {
     }
 }
 
-/// Unpacks into `folder`, which must be empty.
+/// Unpacks into `folder`, which must be empty. Skips what only other shims use.
 pub fn unpack(archive: Digest, zst: impl BufRead, folder: &Path) -> Result<(), UnpackError> {
     let mut tar = Archive::new(Frames::Between(zst));
     let mut files = Vec::new();
@@ -96,6 +97,9 @@ pub fn unpack(archive: Digest, zst: impl BufRead, folder: &Path) -> Result<(), U
             None if kind == EntryType::Directory => continue,
             None => return Err(UnpackError::Path { path: named }),
         };
+        if is_unused(&path) {
+            continue;
+        }
         let to = folder.join(&path);
         let io = |source| UnpackError::Write { path: to.clone(), source };
         if let Some(parent) = to.parent() {
@@ -247,11 +251,13 @@ mod tests {
             ("./opt/kata/", '5', ""),
             ("./opt/kata/bin/shim", '0', "binary"),
             ("opt/kata/bin/kata", '2', "shim"),
+            ("opt/kata/bin/cloud-hypervisor", '0', "unused"),
             ("opt/kata/bin/again", '1', "opt/kata/bin/shim"),
         ];
         run(&entries, &folder).unwrap();
         let contents = Contents::read(&folder).unwrap();
         assert_eq!(contents.files.len(), 3);
+        assert!(!folder.join("bin/cloud-hypervisor").exists());
         assert!(contents.is_intact(&folder));
         assert_eq!(fs::read(folder.join("bin/kata")).unwrap(), b"binary");
         fs::write(folder.join("bin/shim"), "bXnary").unwrap();

@@ -2,12 +2,15 @@
 
 /// Sends single requests.
 pub mod client;
+/// Finds kata-deploy in the cluster.
+pub mod kata_deploy;
 /// Parses the answers.
 pub mod parse;
 mod peers;
 
 use anyhow::{Context, ensure};
 use client::{Ask, Client, TlsSetupError, any_certificate, signed_by};
+use kata_deploy::{DAEMON_SETS, Traces};
 use muster_identity::http::{RequestError, Response};
 use muster_protocol::etcd::{ClusterIdentity, EtcdMember, NodeSeen, OtherMember, OwnMember, SnapshotTaken};
 use muster_protocol::ids::{Digest, NodeName, Role};
@@ -76,6 +79,7 @@ struct Api {
     ready: bool,
     nodes: Option<Vec<NodeSeen>>,
     runtime_classes: Option<Vec<String>>,
+    kata_deploy: Option<Traces>,
 }
 
 /// Queries k3s and etcd.
@@ -87,6 +91,8 @@ pub struct Prober {
     peers: Peers,
     nodes_due_ms: u64,
     classes_due_ms: u64,
+    /// From the last time that the RuntimeClasses were read.
+    pub kata_deploy: Traces,
     /// When each peer port was checked without a certificate, and whether it was open.
     peer_ports: BTreeMap<Ipv4Addr, (u64, bool)>,
 }
@@ -100,6 +106,7 @@ impl Prober {
             peers: Peers::default(),
             nodes_due_ms: 0,
             classes_due_ms: 0,
+            kata_deploy: Traces::default(),
             peer_ports: BTreeMap::new(),
         })
     }
@@ -116,7 +123,10 @@ impl Prober {
             self.etcd("/v3/maintenance/status", "{}", false),
             self.api(due),
         );
-        let Api { ready, nodes, runtime_classes } = api;
+        let Api { ready, nodes, runtime_classes, kata_deploy } = api;
+        if let Some(traces) = kata_deploy {
+            self.kata_deploy = traces;
+        }
         if let Some(nodes) = &nodes {
             // Read a long list less often. Changes of etcd's members do not depend on it.
             self.nodes_due_ms = now_ms + (nodes.len() as u64) * 50;
@@ -241,10 +251,15 @@ impl Prober {
             true => ok(Ask::get(loopback(API), path).tls(&admin).await),
             false => None,
         };
-        let (nodes, runtime_classes) =
-            tokio::join!(list("/api/v1/nodes", due.nodes), list(RUNTIME_CLASSES, due.classes));
+        let (nodes, runtime_classes, daemon_sets) = tokio::join!(
+            list("/api/v1/nodes", due.nodes),
+            list(RUNTIME_CLASSES, due.classes),
+            list(DAEMON_SETS, due.classes)
+        );
+        let daemon_sets = daemon_sets.unwrap_or_default();
         Api {
             ready,
+            kata_deploy: runtime_classes.as_ref().map(|classes| kata_deploy::traces(classes, &daemon_sets)),
             nodes: nodes.and_then(|body| parse::nodes(&body)),
             runtime_classes: runtime_classes.and_then(|body| parse::names(&body)),
         }

@@ -35,7 +35,11 @@ fn evidence(local: &LocalState, seen: &Seen, memory: &Memory, now_ms: u64) -> Ev
     Evidence {
         k3s,
         etcd,
-        kata: kata.map(|kata| KataSeen { files: memory.has_kata_files, in_place_ms, ..kata }),
+        kata: kata.map(|kata| KataSeen {
+            files: memory.has_kata_files && !seen.is_kata_damaged,
+            in_place_ms,
+            ..kata
+        }),
         node: here.or(seen.node_elsewhere.as_ref()).cloned(),
         no_quorum_ms: memory.quorum.missing_ms(now_ms),
         holds_vip: crate::node::vip::is_held(manifest),
@@ -63,6 +67,7 @@ pub(super) fn status(
         reasons = problems.lines(|about| {
             use Topic::{Lease, Manifest, Registries, Roster, Slot, Vip};
             matches!(about, Lease | Manifest | Roster | Registries | Slot | Vip)
+                || matches!(about, Topic::Files | Topic::Kata | Topic::KataDeploy | Topic::Shm)
         });
     } else {
         let away = problems.lines(|about| about == Topic::Provisioner);
@@ -163,6 +168,7 @@ mod tests {
                 version: "4.1.0".into(),
                 files: false,
                 kvm: false,
+                vsock: None,
                 in_place_ms: 0,
                 handler: true,
             }),
@@ -222,6 +228,15 @@ mod tests {
         let status = run(true, &ready_worker(), memory(&[(Topic::Manifest, refused)]));
         assert!(status.state == State::Ready, "{}", status.state);
         assert_eq!(status.reasons, [refused]);
+    }
+
+    #[test]
+    fn a_node_with_changed_kata_files_is_degraded_and_kata_s_other_problems_are_shown() {
+        let damaged = Seen { is_kata_damaged: true, ..ready_worker() };
+        assert_eq!(run(true, &damaged, Memory { was_ready: true, ..memory(&[]) }).state, State::Degraded);
+        for topic in [Topic::Files, Topic::Kata, Topic::KataDeploy, Topic::Shm] {
+            assert_eq!(run(true, &ready_worker(), memory(&[(topic, "why")])).reasons, ["why"]);
+        }
     }
 
     #[test]

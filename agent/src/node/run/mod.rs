@@ -17,6 +17,8 @@ mod observe;
 mod problems;
 /// Decides what the node does next.
 mod round;
+/// Keeps a sandbox node fit for Kata pods.
+mod sandbox;
 /// Shows the status on the screen and the serial ports.
 mod screen;
 

@@ -12,6 +12,7 @@ use crate::node::k3s::gate::{GRANT, restore};
 use crate::node::k3s::units::{self, unit};
 use crate::node::k3s::{certificates, hold, program};
 use crate::node::kata;
+use crate::node::kata::watch::FileWatch;
 use crate::node::probe::{Prober, others};
 use crate::node::report::health::HealthWatch;
 use crate::node::report::nvidia_smi::Gpus;
@@ -21,6 +22,7 @@ use crate::node::run::lease::{LeaseWatch, node_ip};
 use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
+use crate::node::run::sandbox;
 use crate::state::Root;
 use anyhow::Context;
 use muster_protocol::ids::Role;
@@ -31,6 +33,7 @@ use std::net::Ipv4Addr;
 pub(super) struct Observer {
     pub(super) prober: Prober,
     lease: LeaseWatch,
+    kata_files: FileWatch,
     volumes: Volumes,
     gpus: Gpus,
     health: HealthWatch,
@@ -42,6 +45,7 @@ impl Observer {
         Ok(Self {
             prober: Prober::new(node.root.clone()).context("setting up probes")?,
             lease: LeaseWatch::default(),
+            kata_files: FileWatch::default(),
             volumes: Volumes::default(),
             gpus: Gpus::new(&node.shared.inventory.pci),
             health: HealthWatch::default(),
@@ -67,6 +71,11 @@ impl Observer {
     /// Probes k3s, etcd and the gate. This can take seconds.
     pub(super) async fn observe_k3s(&mut self, node: &mut NodeState) {
         node.seen.observe(&node.root, &mut node.local, &mut self.prober, &mut node.memory).await;
+    }
+
+    /// Checks Kata's files, its settings and `/dev/shm`, and looks for kata-deploy.
+    pub(super) async fn follow_kata(&mut self, node: &mut NodeState) {
+        sandbox::maintain(node, &mut self.kata_files, &self.prober.kata_deploy).await;
     }
 
     /// Checks k3s's certificates, the volumes, the hardware and the registries.

@@ -161,13 +161,13 @@ fn steps(
 mod tests {
     use super::*;
     use crate::node::artifacts::download::tests::MemoryArtifacts;
-    use crate::node::kata::testing::{tar, zst};
+    use crate::node::kata::testing::release;
     use crate::testing::{Cluster, scratch};
     use muster_protocol::ids::Digest;
 
     fn manifest() -> (Manifest, MemoryArtifacts) {
         let mut manifest = Cluster::new().manifest(4);
-        let archive = zst(&tar(&[("opt/kata/VERSION", '0', "4.1.0")]));
+        let archive = release("4.1.0");
         let kata = manifest.kata.as_mut().unwrap();
         (kata.archive, kata.archive_bytes) = (Digest::of(&archive), archive.len() as u64);
         (manifest, MemoryArtifacts::new(vec![archive, b"k3s binary".to_vec()]))

@@ -81,6 +81,8 @@ pub(super) struct Seen {
     pub(super) has_k3s: bool,
     /// Kata's state, if it is installed.
     pub(super) kata: Option<KataSeen>,
+    /// Kata's files have changed since they were installed.
+    pub(super) is_kata_damaged: bool,
     pub(super) is_installing: bool,
     /// NTP or the provisioner confirmed the clock.
     pub(super) clock_is_right: bool,

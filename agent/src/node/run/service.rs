@@ -185,6 +185,7 @@ impl Service {
         self.commands.set_own_member(node.seen.own.clone());
         node.seen.is_installing = self.installer.task.is_busy();
         node.seen.is_in_command = self.commands.task.is_busy();
+        self.observer.follow_kata(node).await;
         node.seen.clock_is_right = self.clocks.are_right();
         let now_ms = uptime_ms();
         node.memory.problems.check(Topic::ClockFile, self.clocks.save(&node.root, now_ms));

@@ -66,6 +66,8 @@ pub struct Facts {
     /// What Nodes and cluster should carry.
     pub labels: Vec<LabelsAndTaints>,
     pub addons: Vec<Addon>,
+    /// Sandbox nodes whose agent reports that no guest can start.
+    pub without_kvm: Vec<NodeName>,
 }
 
 impl Controller {
@@ -238,7 +240,14 @@ impl Unsaved {
         cordons::follow(&mut record, &view, &mut commands, &recently);
         waiting.extend(state.waiting_drains());
         if commands.is_empty() {
-            commands.extend(maintenance::next(&record, &view, &facts.labels, &facts.addons, &recently));
+            commands.extend(maintenance::next(
+                &record,
+                &view,
+                &facts.labels,
+                &facts.without_kvm,
+                &facts.addons,
+                &recently,
+            ));
         }
         let was_removed = |change: &&Change| {
             matches!(change.work, Work::Remove { .. }) && record.change_of(&change.node).is_none()

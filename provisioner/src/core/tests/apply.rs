@@ -94,6 +94,7 @@ impl World {
             add(name, "k3s.move_vip", move_vip);
             add(name, "k3s.extra", shared);
             add(name, "kata.require", &kata.as_ref().map(|kata| kata.require));
+            add(name, "kata.settings", &kata.as_ref().map(|kata| &kata.settings));
             add(name, "labels", labels);
             add(name, "taints", taints);
             add(name, "ssh.authorized_keys", authorized_keys);
@@ -165,6 +166,7 @@ const EDITS: &[(&str, &str, &str)] = &[
         "",
     ),
     ("a new k3s", "v1.36.3+k3s1", "v1.37.0+k3s1"),
+    ("a setting of Kata", "require = \"kvm\"", "require = \"kvm\"\nruntime.enable_debug = true"),
     ("a new Kata", "4.1.0", "4.2.0"),
 ];
 

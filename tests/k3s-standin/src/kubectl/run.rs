@@ -37,7 +37,7 @@ async fn try_run(args: &[String], paths: &Paths) -> Result<(), KubectlError> {
         "label" => change_node(&api, &call, |node, specs| nodes::label(node, specs, call.overwrite)).await,
         "taint" => change_node(&api, &call, |node, specs| nodes::taint(node, specs, call.overwrite)).await,
         "delete" => delete(&api, &call).await,
-        "apply" => apply(&api, &call).await,
+        "apply" | "create" => apply(&api, &call).await,
         other => Err(KubectlError::Usage(format!("unknown command {other:?} for \"kubectl\" (stand-in)"))),
     }
 }
@@ -176,7 +176,8 @@ async fn wait_until_gone(api: &Api, place: &Place, until: Option<Instant>) -> Re
 }
 
 async fn apply(api: &Api, call: &Call) -> Result<(), KubectlError> {
-    if !call.server_side {
+    let creates = call.verb == "create";
+    if !call.server_side && !creates {
         return Err(KubectlError::Usage("the stand-in applies with --server-side only".into()));
     }
     let file = call.file.as_deref().ok_or_else(|| KubectlError::Usage("must specify -f".into()))?;
@@ -193,8 +194,11 @@ async fn apply(api: &Api, call: &Call) -> Result<(), KubectlError> {
         let place = Place::of(&object).ok_or_else(|| {
             KubectlError::Usage(format!("{file}: an object lacks apiVersion, kind or metadata.name"))
         })?;
+        if creates && api.get(&place.path()).await.is_ok() {
+            return Err(KubectlError::Usage(format!("{} already exists", place.shown())));
+        }
         api.apply(&place.path(), &call.field_manager, &object).await?;
-        say!("{} serverside-applied", place.shown());
+        say!("{} {}", place.shown(), if creates { "created" } else { "serverside-applied" });
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use crate::state::Root;
 use muster_protocol::ids::NodeName;
 use muster_protocol::k3s::labels::kubelet_may_set;
 use muster_protocol::k3s::options;
-use muster_protocol::manifest::{Manifest, Registration, SANDBOX_LABEL};
+use muster_protocol::manifest::{KVM, KataRequire, Manifest, Registration, SANDBOX_LABEL, VSOCK};
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -37,6 +37,14 @@ impl TokenFiles {
     pub fn below(root: &Root) -> Self {
         Self { token: root.path(TOKEN), agent_token: root.path(AGENT_TOKEN) }
     }
+}
+
+/// The manifest without Kata if this node can start no guest. k3s sets the labels of its configuration at each start, and
+/// Kata's label attracts pods.
+pub(super) fn usable(manifest: &Manifest, root: &Root) -> Manifest {
+    let has_devices = || root.can_open(KVM) && root.can_open(VSOCK);
+    let kata = manifest.kata.clone().filter(|kata| kata.require == KataRequire::Files || has_devices());
+    Manifest { kata, ..manifest.clone() }
 }
 
 pub fn server(manifest: &Manifest, address: Ipv4Addr, datastore: Datastore, files: &TokenFiles) -> String {
@@ -183,9 +191,8 @@ impl Yaml {
         // The provisioner sets all labels through the API as well.
         let free = manifest.labels.iter().filter(|(key, _)| kubelet_may_set(key));
         let mut labels: Vec<String> = free.map(|(key, value)| format!("{key}={value}")).collect();
-        let sandbox = format!("{}={}", SANDBOX_LABEL.0, SANDBOX_LABEL.1);
-        if manifest.kata.is_some() && !labels.contains(&sandbox) {
-            labels.push(sandbox);
+        if manifest.kata.is_some() && manifest.labels.iter().all(|(key, _)| key != SANDBOX_LABEL.0) {
+            labels.push(format!("{}={}", SANDBOX_LABEL.0, SANDBOX_LABEL.1));
         }
         self.some("node-label", &labels);
         self.some("node-taint", &manifest.taints);
@@ -315,6 +322,22 @@ docker: "true"
             vec![("node-role.kubernetes.io/worker".into(), "true".into()), ("rack".into(), "1".into())];
         let text = worker(&manifest, None);
         assert!(text.contains("rack=1") && !text.contains("node-role"), "{text}");
+    }
+
+    #[test]
+    fn kata_s_label_needs_both_devices_and_yields_to_the_owner_s() {
+        let (root, mut manifest) = (crate::testing::scratch(), Cluster::new().manifest(4));
+        let is_labelled =
+            |manifest: &Manifest| worker(&usable(manifest, &root), None).contains("kata-runtime=true");
+        assert!(is_labelled(&manifest), "only files are required");
+        manifest.kata.as_mut().unwrap().require = KataRequire::Kvm;
+        for device in [KVM, VSOCK] {
+            assert!(!is_labelled(&manifest), "{device}");
+            root.write(device, b"", 0o600).unwrap();
+        }
+        assert!(is_labelled(&manifest));
+        manifest.labels.push((SANDBOX_LABEL.0.into(), "false".into()));
+        assert!(!is_labelled(&manifest));
     }
 
     #[test]

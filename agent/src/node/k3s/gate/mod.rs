@@ -166,7 +166,7 @@ async fn server(root: &Root, local: LocalState) -> Result<(), GateError> {
             (Datastore::Resume(server), server_token, agent_token)
         }
     };
-    let yaml = config::server(manifest, address, datastore, &TokenFiles::below(root));
+    let yaml = config::server(&config::usable(manifest, root), address, datastore, &TokenFiles::below(root));
 
     // Move the data before saving the record. The other way round, a power cut in between would leave old
     // data with a new record.
@@ -195,7 +195,8 @@ fn write_with(
     datastore: Datastore,
     tokens: (&Token, &Token),
 ) -> Result<(), GateError> {
-    let yaml = config::server(local.manifest.get(), local.address()?, datastore, &TokenFiles::below(root));
+    let manifest = config::usable(local.manifest.get(), root);
+    let yaml = config::server(&manifest, local.address()?, datastore, &TokenFiles::below(root));
     write_server(root, local, &yaml, tokens)
 }
 
@@ -215,7 +216,7 @@ fn worker(root: &Root, local: &LocalState, address: Option<Ipv4Addr>) -> Result<
     let manifest = local.manifest.get();
     let token = local.tokens(root).open(Secret::AgentToken)?;
     let address = manifest.network.address.map(|cidr| cidr.address).or(address);
-    let yaml = config::worker(manifest, address, &TokenFiles::below(root));
+    let yaml = config::worker(&config::usable(manifest, root), address, &TokenFiles::below(root));
     // A worker's fence says after which restore its k3s has started.
     if !local.saved.started || restore::is_old(&local.saved, local.restored) {
         GateState { started: true, fence: local.restored, ..local.saved.clone() }.save(root)?;

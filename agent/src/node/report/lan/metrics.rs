@@ -291,8 +291,14 @@ mod tests {
         if let Some(etcd) = &mut status.evidence.etcd {
             (etcd.leader, etcd.ready, etcd.members) = (Some(1), true, [1, 2, 3].map(member).into());
         }
-        status.evidence.kata =
-            Some(KataSeen { version: "4.1.0".into(), files: true, kvm: true, in_place_ms: 1, handler: true });
+        status.evidence.kata = Some(KataSeen {
+            version: "4.1.0".into(),
+            files: true,
+            kvm: true,
+            vsock: Some(true),
+            in_place_ms: 1,
+            handler: true,
+        });
         let id = SystemId { image: Digest([1; 32]), uki: Digest([2; 32]) };
         let running = SystemSeen { id, version: None, built_at: Some(1_795_478_400) };
         status.systems = Some(SystemsSeen { running, on_trial: false, other: None, keeps_boot_image: None });

@@ -4,7 +4,7 @@ use crate::node::k3s::files::K3S;
 use crate::node::k3s::program::call;
 use crate::node::k3s::snapshot_room::check_room;
 use crate::node::k3s::{hold, units};
-use crate::node::run::commands::{drain, os_update, removal, shutdown, upgrade};
+use crate::node::run::commands::{addon, drain, os_update, removal, shutdown, upgrade};
 use crate::state::{BootedSlot, Root};
 use crate::update::systems::Systems;
 use anyhow::{Context, Error, bail, ensure};
@@ -17,7 +17,8 @@ use tokio::sync::watch;
 
 /// The only add-ons that may be applied.
 /// With any other, the provisioner could make itself an admin of the cluster.
-const ADDONS: [(&str, &str); 3] = [
+const ADDONS: [(&str, &str); 4] = [
+    ("runtimeclass-kata-alias", include_str!("../../../../../images/addons/runtimeclass-kata-alias.yaml")),
     ("runtimeclass-kata", include_str!("../../../../../images/addons/runtimeclass-kata.yaml")),
     ("dns-replicas", include_str!("../../../../../images/addons/dns-replicas.yaml")),
     ("nvidia-device-plugin", include_str!("../../../../../images/addons/nvidia-device-plugin.yaml")),
@@ -93,9 +94,7 @@ pub(super) async fn run(
                 ADDONS.contains(&(name, yaml)),
                 "add-on {name} is not built into this agent\nhint: provisioner and agent must have the same release"
             );
-            let apply = "kubectl apply --server-side --force-conflicts --field-manager=muster -f -";
-            let said = call(k3s, &apply.split(' ').collect::<Vec<_>>(), Some(yaml), 60).await;
-            said.with_context(|| format!("add-on {name}"))
+            addon::apply(k3s, name, yaml).await.with_context(|| format!("add-on {name}"))
         }
         Action::Label { node, labels, taints, old_labels, old_taints } => {
             let seen = nodes.iter().find(|seen| seen.name == *node);
@@ -266,7 +265,7 @@ mod tests {
         let script =
             "#!/bin/sh\ncase \"$1\" in kubectl) cat; echo \" $*\";; *) echo broken >&2; exit 1;; esac\n";
         root.write(K3S, script.as_bytes(), 0o755).unwrap();
-        let [(name, yaml), ..] = ADDONS;
+        let [.., (name, yaml)] = ADDONS;
         let apply = Action::Apply { name: name.into(), yaml: yaml.into() };
         let said = run(&root, &apply, &[]).await.outcome.unwrap();
         assert!(said.starts_with(yaml.trim()) && said.contains("--server-side --force-conflicts"), "{said}");

@@ -1,5 +1,7 @@
 //! Runs the commands of the provisioner in the background, and keeps their results. Only drains run beside other commands.
 
+/// Puts an add-on into the cluster.
+mod addon;
 /// Names the pods and budgets that hold up a drain.
 mod blockers;
 /// Evicts the pods of a node.

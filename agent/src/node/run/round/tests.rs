@@ -273,7 +273,14 @@ fn a_failed_installation_is_retried_with_back_off_or_when_the_provisioner_answer
 fn the_time_when_kata_was_installed_is_saved_once() {
     let mut node = Node::new(4);
     node.unit("active");
-    let kata = KataSeen { version: "4.1.0".into(), files: false, kvm: false, in_place_ms: 0, handler: true };
+    let kata = KataSeen {
+        version: "4.1.0".into(),
+        files: false,
+        kvm: false,
+        vsock: Some(true),
+        in_place_ms: 0,
+        handler: true,
+    };
     node.seen.kata = Some(kata);
     assert_eq!(node.next(), [Action::SaveTimeline]);
     node.now_ms += 1_000;

@@ -145,8 +145,14 @@ mod tests {
 
     /// A worker after `change`, with the state and the reasons of the ready decision.
     fn worker(was_ready: bool, change: impl FnOnce(&mut Evidence)) -> Status {
-        let kata =
-            KataSeen { version: "4.1.0".into(), files: true, kvm: true, in_place_ms: 0, handler: true };
+        let kata = KataSeen {
+            version: "4.1.0".into(),
+            files: true,
+            kvm: true,
+            vsock: Some(true),
+            in_place_ms: 0,
+            handler: true,
+        };
         let mut evidence = Evidence { k3s: a_status(4).evidence.k3s, kata: Some(kata), ..a_ready_worker() };
         change(&mut evidence);
         let (state, reasons) = judge(&Cluster::new().manifest(4), &evidence, was_ready);

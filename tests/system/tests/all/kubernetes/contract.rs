@@ -41,6 +41,12 @@ pub(crate) fn check(server: &Container, node: &str) {
     }
     must("delete node nobody --ignore-not-found --timeout=120s");
 
+    for is_new in [true, false] {
+        let mut create = server.inside("k3s");
+        create.args("kubectl create --field-manager=muster -f -".split(' ')).stdin(rig::child::input(CLASS));
+        assert_eq!(create.output().unwrap().status.success(), is_new);
+    }
+    assert!(get("runtimeclass")["items"].as_array().unwrap().iter().any(|one| one["handler"] == "contract"));
     for _twice in 0..2 {
         let mut apply = server.inside("k3s");
         apply.args("kubectl apply --server-side --force-conflicts --field-manager=muster -f -".split(' '));

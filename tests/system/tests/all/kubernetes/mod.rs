@@ -5,10 +5,10 @@
 mod changes;
 /// Requests that must get the same answers in the light mode.
 pub(crate) mod contract;
-/// An application with data lives through an upgrade, OS updates and the replacement of a server.
-mod lifecycle;
 /// Drains that wait or are cancelled, cordons, and the order in which pods end. It has a cluster of its own.
 mod drains;
+/// An application with data lives through an upgrade, OS updates and the replacement of a server.
+mod lifecycle;
 /// The upgrade of k3s, and `muster cluster stop`.
 mod restarts;
 

@@ -1,0 +1,59 @@
+//! Keeps a sandbox node fit for Kata pods while the agent runs, and reports kata-deploy.
+
+use crate::detect::cpu::memory_bytes;
+use crate::node::adopted::journal::Journal;
+use crate::node::kata::watch::{FileWatch, kata_deploy_file};
+use crate::node::kata::{self, shm};
+use crate::node::probe::kata_deploy::Traces;
+use crate::node::run::node_state::NodeState;
+use crate::node::run::problems::Topic;
+use anyhow::Context;
+use muster_protocol::hint::in_one_line;
+
+const DAMAGED: &str = "Kata's files were changed; Muster restores them unless kata-deploy is on this node \
+                       (hint: put settings into [kata] of cluster.toml)";
+
+/// Runs in each round, before k3s may be started. `traces` are those that this server has found in the cluster.
+pub(super) async fn maintain(node: &mut NodeState, watch: &mut FileWatch, traces: &Traces) {
+    let NodeState { root, local, seen, memory, .. } = node;
+    let wanted = local.manifest.get().kata.as_ref();
+    let file = wanted.and_then(|_| kata_deploy_file(root));
+    // A cluster without Muster's Kata may use kata-deploy.
+    let object = traces.object.clone().filter(|_| wanted.is_some() || traces.has_muster_class);
+    memory.problems.update(Topic::KataDeploy, file.clone().or(object).as_deref().map(kata_deploy_warning));
+    let Some(wanted) = wanted else {
+        [Topic::Kata, Topic::Shm].into_iter().for_each(|topic| memory.problems.update(topic, None));
+        return;
+    };
+
+    let is_leaving =
+        || Journal::load(root).is_ok_and(|journal| journal.is_some_and(|journal| journal.leaving));
+    let sized = shm::enlarge(root, memory_bytes(root.as_path(), "MemTotal"), is_leaving);
+    memory.problems.check(Topic::Shm, sized.context("Kata pods may run out of memory"));
+
+    // An installation, an upgrade and leaving change the files themselves.
+    if !memory.has_kata_files || seen.is_installing || seen.is_in_command {
+        return;
+    }
+    watch.look(root).await;
+    seen.is_kata_damaged = watch.is_damaged;
+    // A repair would delete the files that containerd uses as long as kata-deploy's configuration is there.
+    if file.is_none() && std::mem::take(&mut watch.needs_repair) {
+        memory.install_again();
+    }
+    let problem = match (watch.is_damaged, &watch.missing) {
+        (true, _) => Some(DAMAGED.into()),
+        (false, Some(path)) => Some(format!(
+            "Kata pods cannot start without {path} (hint: set a new [kata] version, then run muster fetch and muster apply)"
+        )),
+        (false, None) => kata::write_settings(root, wanted).err().map(|error| in_one_line(&error, None)),
+    };
+    memory.problems.update(Topic::Kata, problem);
+}
+
+fn kata_deploy_warning(trace: &str) -> String {
+    format!(
+        "kata-deploy is installed ({trace}): it overwrites Muster's Kata and restarts k3s \
+         (hint: uninstall it, for example with helm uninstall kata-deploy -n kube-system)"
+    )
+}
