@@ -11,10 +11,10 @@ use super::exit::{Code, Failure};
 use super::kubernetes::{Access, Api};
 use super::status::{self, Timeouts};
 use super::{Common, Output, duration, lan, print};
-use crate::api::status::API_VERSION;
+use crate::api::status::{API_VERSION, MachinePart};
 use crate::store::founding::random;
 use clap::Args;
-use judge::{CHECKS, Check, CheckResult, Outcome, overall};
+use judge::{CHECKS, Check, CheckResult, Outcome, fail_without_kvm, overall};
 use limits::Limits;
 use muster_protocol::text::AsText;
 use plan::StandIns;
@@ -59,7 +59,9 @@ pub(super) fn run(common: &Common, args: &VerifyArgs) -> Result<(), Failure> {
         poll: Duration::from_millis(500),
         heartbeat: Duration::from_secs(5),
     };
-    let stand_ins = stand_ins(common);
+    let machines = machines(common);
+    let stand_ins: StandIns =
+        machines.iter().map(|machine| (machine.name.clone(), machine.stand_ins.clone())).collect();
     print::note("starting a few small pods on every node");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut verifier = Verifier::new(api, run, limits);
@@ -69,10 +71,11 @@ pub(super) fn run(common: &Common, args: &VerifyArgs) -> Result<(), Failure> {
             "the namespace `{namespace}` may still be there; the next `muster verify` deletes it"
         ));
     }
-    let findings = findings.map_err(|error| match error {
+    let mut findings = findings.map_err(|error| match error {
         RunError::Api(_) | RunError::NoAccount(_) => Failure::new(Code::TimedOut, error),
         RunError::Interrupted => Failure::new(Code::Failed, error),
     })?;
+    machines.iter().for_each(|machine| fail_without_kvm(&mut findings, &machine.name, &machine.reasons));
     let result = overall(&findings);
     let report = Verified { api_version: API_VERSION, cluster: &access.cluster, result, checks: &findings };
     match args.output {
@@ -86,11 +89,10 @@ pub(super) fn run(common: &Common, args: &VerifyArgs) -> Result<(), Failure> {
     }
 }
 
-/// The stand-ins on each node. They only explain results, so it does not matter if nobody answers.
-fn stand_ins(common: &Common) -> StandIns {
+/// What the agents report. It only explains why a check cannot run, so the checks also run if nobody answers.
+fn machines(common: &Common) -> Vec<MachinePart> {
     let timeouts = Timeouts { provisioner: Duration::from_secs(1), lan: lan::ROUNDS };
-    let machines = status::get(common, &timeouts).map(|status| status.machines);
-    machines.unwrap_or_default().into_iter().map(|machine| (machine.name, machine.stand_ins)).collect()
+    status::get(common, &timeouts).map(|status| status.machines).unwrap_or_default()
 }
 
 /// Waits for a signal that ends this program.

@@ -1,10 +1,11 @@
 //! Decides from the states of the pods which checks have passed. Pure.
 
-use super::plan::{GPU, Node, is_ready, items, name, text};
+use super::plan::{GPU, Node, Skip, is_ready, items, name, text};
 use super::pods::KERNEL_CODE;
 use Check::{Dns, Gpu, Kata, Network, Pod, Service};
 use Outcome::{Failed, Passed, Skipped};
 use Progress::Ended;
+use muster_protocol::manifest::{KVM, VSOCK};
 use muster_protocol::words;
 use serde::Serialize;
 use serde_json::Value;
@@ -18,7 +19,7 @@ words!(
         Network = "network",
         Service = "service",
         Kata = "kata",
-        /// Only on nodes with a GPU for pods.
+        /// Only on nodes with a GPU for pods, or with its label.
         Gpu = "gpu",
     }
 );
@@ -171,7 +172,7 @@ pub(super) fn judge(nodes: &[Node], seen: &Seen) -> Vec<CheckResult> {
     let webs: Vec<&Node> = seen.webs(nodes).into_iter().map(|(node, _)| node).collect();
     let mut findings = Vec::new();
     for node in nodes {
-        let has_gpu = node.has_gpu && node.image.is_ok();
+        let has_gpu = (node.has_gpu || node.lacks_gpu) && node.image.is_ok();
         for (check, app) in CHECKS.into_iter().filter(|(check, _)| *check != Gpu || has_gpu) {
             let (result, detail) = verdict(check, node, &node.pod(app), &webs, seen);
             findings.push(CheckResult { node: node.name.clone(), check, result, detail });
@@ -212,11 +213,28 @@ fn verdict(check: Check, node: &Node, name: &str, webs: &[&Node], seen: &Seen) -
         Kata if said == node.kernel => (Failed, format!("the pod runs on the host's kernel {said}")),
         Kata => (Passed, format!("kernel {said}, the host has {}", node.kernel)),
 
+        Gpu if node.lacks_gpu => (
+            Failed,
+            "the node has the GPU label, but offers no GPU (hint: kubectl logs -n kube-system -l app.kubernetes.io/name=nvidia-device-plugin)".into(),
+        ),
         Gpu if pod.is_some_and(Progress::waits_for_gpu) => {
             (Skipped, "other pods use all GPUs of the node".into())
         }
         Gpu if code == Some(0) && said.contains("opened") => (Passed, said.into()),
         Gpu => seen.why(&seen.pods, name),
+    }
+}
+
+/// A sandbox node without KVM has no label, so the cluster shows it as one without Kata. Its agent's `reasons` tell.
+pub(super) fn fail_without_kvm(findings: &mut [CheckResult], node: &str, reasons: &[String]) {
+    let Some(reason) = reasons.iter().find(|reason| reason.starts_with(KVM) || reason.starts_with(VSOCK))
+    else {
+        return;
+    };
+    for finding in
+        findings.iter_mut().filter(|one| one.node == node && one.detail == Skip::NoKata.to_string())
+    {
+        (finding.result, finding.detail) = (Failed, reason.clone());
     }
 }
 
@@ -232,7 +250,15 @@ mod tests {
 
     fn node(number: usize) -> Node {
         let (name, kernel) = (["a", "b", "c"][number].into(), "6.18.0".into());
-        Node { number, name, kernel, image: Ok("busybox:1".into()), kata: Ok("kata".into()), has_gpu: false }
+        Node {
+            number,
+            name,
+            kernel,
+            image: Ok("busybox:1".into()),
+            kata: Ok("kata".into()),
+            has_gpu: false,
+            lacks_gpu: false,
+        }
     }
 
     fn runs(number: u8) -> Progress {
@@ -288,6 +314,19 @@ mod tests {
         assert_eq!(judged(ended(0, "opened /dev/nvidia0")), Passed);
         assert_eq!(judged(ended(1, "sh: can't open /dev/nvidia0: Input/output error")), Failed);
         assert_eq!(judged(Progress::Waiting("ContainerCreating".into())), Failed);
+    }
+
+    #[test]
+    fn a_node_that_should_offer_a_gpu_or_kata_and_does_not_fails() {
+        let node = Node { lacks_gpu: true, kata: Err(Skip::NoKata), ..node(0) };
+        let mut findings = judge(&[node], &Seen::default());
+        assert!(findings[5].result == Failed && findings[5].detail.contains("offers no GPU"), "{findings:?}");
+        for (node, reason, result) in
+            [("a", "k3s is inactive", Skipped), ("b", KVM, Skipped), ("a", VSOCK, Failed)]
+        {
+            fail_without_kvm(&mut findings, node, &[reason.into()]);
+            assert_eq!((findings[4].check, findings[4].result), (Kata, result));
+        }
     }
 
     #[test]

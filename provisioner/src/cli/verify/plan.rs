@@ -1,5 +1,6 @@
 //! Decides which checks can run on which node. Pure.
 
+use muster_protocol::manifest::GPU_LABEL;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -39,6 +40,8 @@ pub(super) struct Node {
     pub(super) kata: Result<String, Skip>,
     /// Whether pods can get a GPU here.
     pub(super) has_gpu: bool,
+    /// The node has the GPU label, but the device plugin offers nothing there.
+    pub(super) lacks_gpu: bool,
 }
 
 impl Node {
@@ -72,6 +75,10 @@ pub(super) fn plan(nodes: &Value, classes: &Value, stand_ins: &StandIns) -> Vec<
         // As text, because it may come with a suffix such as `k`.
         let gpus = text(&node["status"]["allocatable"][GPU]);
         let has_gpu = !matches!(&*gpus, "" | "0");
+        // A shared or partitioned GPU has another name, such as `nvidia.com/gpu.shared`.
+        let mut offers = node["status"]["allocatable"].as_object().into_iter().flatten();
+        let lacks_gpu = node["metadata"]["labels"][GPU_LABEL.0] == GPU_LABEL.1
+            && !offers.any(|(resource, count)| resource.starts_with("nvidia.com/") && count != "0");
         Node {
             number,
             kernel: text(&node["status"]["nodeInfo"]["kernelVersion"]),
@@ -79,6 +86,7 @@ pub(super) fn plan(nodes: &Value, classes: &Value, stand_ins: &StandIns) -> Vec<
             image,
             kata,
             has_gpu,
+            lacks_gpu,
         }
     };
     nodes.iter().enumerate().map(node).collect()
@@ -196,6 +204,22 @@ pub(super) mod tests {
             plan(&list(&[node]), &json!({}), &StandIns::new()).remove(0).has_gpu
         };
         assert_eq!([json!("1"), json!("0"), Value::Null].map(offers), [true, false, false]);
+    }
+
+    #[test]
+    fn a_labelled_node_must_offer_a_gpu() {
+        for (label, resource, count, lacks) in [
+            ("true", GPU, "0", true),
+            ("true", "cpu", "4", true),
+            ("true", GPU, "1", false),
+            ("true", "nvidia.com/gpu.shared", "4", false),
+            ("false", GPU, "0", false),
+        ] {
+            let mut node = worker();
+            node["metadata"]["labels"][GPU_LABEL.0] = label.into();
+            node["status"]["allocatable"][resource] = count.into();
+            assert_eq!(plan(&list(&[node]), &json!({}), &StandIns::new())[0].lacks_gpu, lacks, "{resource}");
+        }
     }
 
     #[test]

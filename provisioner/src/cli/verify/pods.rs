@@ -101,6 +101,8 @@ impl Run {
         if let Ok(class) = &node.kata {
             let mut pod = self.pod("kata", node, KERNEL, &json!([]));
             pod["spec"]["runtimeClassName"] = class.as_str().into();
+            // With only a CPU limit, Kata starts its smallest guest.
+            pod["spec"]["containers"][0]["resources"]["limits"] = json!({"cpu": "1"});
             pods.push(pod);
         }
         if node.has_gpu {
@@ -195,6 +197,7 @@ mod tests {
             image: Ok("busybox:1".into()),
             kata: Ok("kata".into()),
             has_gpu: true,
+            lacks_gpu: false,
         };
         let pods = run.first_pods(&node).into_iter().chain([run.ask(&node, "10.43.0.7", &[])]);
         let as_the_kubelet_expands =

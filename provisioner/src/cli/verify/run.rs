@@ -219,7 +219,10 @@ mod tests {
                     &format!("{}service\ndns\nend\n", peers.split_whitespace().map(peer).collect::<String>()),
                 )
             }
-            ("kata", _) => ended(42, "6.12.47\n"),
+            ("kata", _) => {
+                assert_eq!(pod["spec"]["containers"][0]["resources"]["limits"], json!({"cpu": "1"}));
+                ended(42, "6.12.47\n")
+            }
             ("gpu", _) => {
                 assert_eq!(pod["spec"]["runtimeClassName"], "nvidia");
                 assert_eq!(pod["spec"]["containers"][0]["resources"]["limits"]["nvidia.com/gpu"], "1");
