@@ -67,10 +67,10 @@ cluster() {
     if [ -n "$stand_in" ]; then
         options+=(--stand-in)
         notes+=("not real: k3s and Kata Containers are stand-ins from a local server (docs/stand-in.md)")
-        notes+=("left out: pods, the Kata pod, nested KVM, and [kata] require = \"kvm\"")
+        notes+=("left out: pods, the Kata pods, nested KVM, and [kata] require = \"kvm\"")
     else
         need_nested_kvm
-        # The worker also needs room for Kata's guest.
+        # The worker also needs room for Kata's guests. One has only a CPU limit, one fills 55 % of the node's memory.
         options+=(--memory 3072)
     fi
     notes+=("not real: the hardware and the LAN, which are QEMU and network namespaces")

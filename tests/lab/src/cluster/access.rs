@@ -79,7 +79,7 @@ impl Run<'_> {
         Ok(self.site.last.machines.iter().find(asked).map(|machine| machine.name.clone()))
     }
 
-    fn kubectl(&self, args: &[&str]) -> Result<String> {
+    pub(super) fn kubectl(&self, args: &[&str]) -> Result<String> {
         let mut command = self.site.provisioner.command(kubectl()?);
         command.arg("--request-timeout=30s").args(args);
         Ok(self.site.provisioner.finish("kubectl", command, KUBECTL)?.stdout)

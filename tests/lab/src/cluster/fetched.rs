@@ -61,7 +61,20 @@ impl Run<'_> {
             }
         }
         let must_run_pods = if self.real_k3s { &self.site.declared[..] } else { &[] };
-        Ok(complaints(&checks, must_run_pods))
+        let mut complaints = complaints(&checks, must_run_pods);
+        // A server needs more of its memory for itself.
+        for worker in must_run_pods.iter().filter(|machine| machine.role == "worker") {
+            let passed = |check: &str| {
+                checks
+                    .iter()
+                    .find(|one| one.node == worker.name && one.check == check && one.result == "passed")
+            };
+            // The detail of the check `pod` is its image.
+            if let (Some(pod), Some(_)) = (passed("pod"), passed("kata")) {
+                complaints.extend(self.kata_pods(&worker.name, &pod.detail)?);
+            }
+        }
+        Ok(complaints)
     }
 }
 

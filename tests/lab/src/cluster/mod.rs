@@ -10,6 +10,7 @@ mod fetched;
 mod given_k3s;
 mod hardware;
 mod hold;
+mod kata;
 mod prepare;
 mod reinstall;
 mod report;

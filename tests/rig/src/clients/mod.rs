@@ -2,6 +2,8 @@
 
 /// Requests to the API servers.
 pub mod api;
+/// Pods that test the size of Kata's guests.
+pub mod kata;
 /// The operator's kubectl.
 pub mod kubectl;
 /// Reads all the time.
