@@ -7,6 +7,8 @@ mod changes;
 pub(crate) mod contract;
 /// Drains that wait or are cancelled, cordons, and the order in which pods end. It has a cluster of its own.
 mod drains;
+/// What sandbox nodes write and mount, and where Kata pods are scheduled.
+mod kata;
 /// An application with data lives through an upgrade, OS updates and the replacement of a server.
 mod lifecycle;
 /// The upgrade of k3s, and `muster cluster stop`.
@@ -31,7 +33,8 @@ fn muster_operates_a_real_kubernetes_cluster() {
     nodes_have_their_roles(&cluster);
     a_spark_offers_twice_its_free_memory_less(&cluster);
     addons_are_applied(&cluster);
-    the_device_plugin_gets_a_pod_despite_a_second_taint(&cluster);
+    the_device_plugin_gets_a_pod_despite_any_taint(&cluster, GPU_HOST);
+    the_examples_of_the_workloads_page_are_accepted(&cluster);
     contract::check(cluster.container(SERVERS[0]), WORKER);
     cluster.apply(web::MANIFEST);
     changes::labels_and_taints_follow_the_file(&cluster, || {
@@ -74,21 +77,36 @@ fn addons_are_applied(cluster: &Cluster) {
     cluster.wait("two DNS servers run", || {
         cluster.get(&["deployment", "coredns", "-n", "kube-system"])["status"]["readyReplicas"] == 2
     });
-    // Muster applies it only where a GPU works. The API server can judge it all the same.
-    cluster.apply(include_str!("../../../../../images/addons/nvidia-device-plugin.yaml"));
 }
 
 /// The pod cannot start here, because its image cannot be pulled.
-fn the_device_plugin_gets_a_pod_despite_a_second_taint(cluster: &Cluster) {
-    cluster.kubectl(&["taint", "node", GPU_HOST, "dedicated=ml:NoSchedule"]);
-    cluster.kubectl(&["label", "node", GPU_HOST, "--overwrite", "nvidia.com/gpu.present=true"]);
+fn the_device_plugin_gets_a_pod_despite_any_taint(cluster: &Cluster, node: &str) {
+    // Muster applies it only where a GPU works. The API server can judge it all the same.
+    cluster.apply(include_str!("../../../../../images/addons/nvidia-device-plugin.yaml"));
+    cluster.kubectl(&["taint", "node", node, "dedicated=ml:NoSchedule", "dedicated=ml:NoExecute"]);
+    cluster.kubectl(&["label", "node", node, "--overwrite", "nvidia.com/gpu.present=true"]);
     cluster.wait("the device plugin has a pod on the GPU host", || {
         let pods =
             cluster.get(&["pods", "-n", "kube-system", "-l", "app.kubernetes.io/name=nvidia-device-plugin"]);
-        pods["items"].as_array().into_iter().flatten().any(|pod| pod["spec"]["nodeName"] == GPU_HOST)
+        pods["items"].as_array().into_iter().flatten().any(|pod| pod["spec"]["nodeName"] == node)
     });
-    cluster.kubectl(&["label", "node", GPU_HOST, "nvidia.com/gpu.present-"]);
-    cluster.kubectl(&["taint", "node", GPU_HOST, "dedicated:NoSchedule-"]);
+    cluster.kubectl(&["label", "node", node, "nvidia.com/gpu.present-"]);
+    cluster.kubectl(&["taint", "node", node, "dedicated-"]);
+}
+
+/// None of their pods starts here: there is no Kata guest, no GPU and no provisioner of volumes.
+fn the_examples_of_the_workloads_page_are_accepted(cluster: &Cluster) {
+    cluster.wait("the RuntimeClass `kata` exists", || cluster.get(&["runtimeclass", "kata"]).is_object());
+    let blocks = include_str!("../../../../../docs/workloads.md").split("```yaml\n").skip(1);
+    let examples: Vec<&str> = blocks.map(|rest| rest.split_once("```").unwrap().0).collect();
+    assert!(examples.len() >= 4, "{examples:?}");
+    let all = examples.join("---\n");
+    // The server refuses unknown fields.
+    for line in ["apply --server-side --validate=strict -f -", "delete --force --wait=false -f -"] {
+        let mut kubectl = cluster.kubectl_command(&line.split(' ').collect::<Vec<_>>());
+        netns::must(kubectl.stdin(rig::child::input(&all)));
+    }
+    cluster.note("the examples were applied");
 }
 
 /// The pods give up after a fifth of the timeout.
