@@ -16,7 +16,7 @@ debian13=$repo/scripts/debian13.sh
 "$debian13" update
 release=$("$debian13" kernel "$arch")
 base=$("$here/base.sh" "$arch")
-firmware=(firmware-realtek firmware-misc-nonfree firmware-intel-misc)
+firmware=(firmware-realtek firmware-misc-nonfree firmware-intel-misc firmware-intel-graphics)
 kernel=linux-image-$release
 # mkfs.erofs of Debian 13, because Debian 12's makes larger images. It runs here, so it is this machine's.
 tools=$("$debian13" closure "$(uname -m)" erofs-utils)
@@ -43,13 +43,27 @@ tar -C "$root" --numeric-owner -xpf "$base"
 # --- modules of the boot image's kernel, without those no node needs; zstd, because xz takes five times as long
 # to unpack at each boot (and from files, not pipes: kmod wants the size in the frame's header) ---
 modules=$debs/usr/lib/modules/$release
+# Intel's graphics drivers depend on modules in pruned folders, such as HDMI's remote control.
+keep() { # MODULE
+    local file needed
+    file=$(find "$modules" -name "${1//[-_]/[-_]}.ko.xz" -printf '%P')
+    if [ -z "$file" ] || [ -e "$work/kept/$file" ]; then return; fi
+    install -D -m 644 "$modules/$file" "$work/kept/$file"
+    for needed in $(modinfo -F depends "$modules/$file" | tr , ' '); do keep "$needed"; done
+}
+mkdir "$work/kept"
+keep i915
+keep xe
 while read -r folder; do rm -rf "$modules/kernel/$folder"; done < <(column "$here/modules.pruned")
+cp -a "$work/kept/." "$modules/"
 # shellcheck disable=SC2016 # for the inner shell
 find "$modules" -name '*.ko.xz' -print0 |
     xargs -0 -n 64 -P "$(nproc)" sh -ec 'xz -d "$@"; for f; do zstd -q -9 --rm "${f%.xz}"; done' sh
 mkdir -p "$root/usr/lib/modules" "$root/usr/lib/firmware"
 cp -a "$modules" "$root/usr/lib/modules/"
 depmod -b "$root" "$release"
+# Longhorn reads the kernel's configuration to find out whether it supports NFS and dm-crypt.
+install -D -m 644 "$debs/boot/config-$release" "$root/boot/config-$release"
 find "$root/usr/lib/modules/$release" -name '*.ko.zst' -exec modinfo -F firmware {} + | sort -u | while read -r name; do
     from=$debs/usr/lib/firmware/$name
     [ -e "$from" ] || continue
@@ -73,7 +87,7 @@ rm -rf "$root"/etc/ssh/ssh_host_* "$root"/etc/{hosts,resolv.conf,hostname,machin
     "$root"/etc/{passwd,group,shadow,gshadow,subuid,subgid}-
 rmdir "$root"/{mnt,srv} # they become links into /var
 cp -a --no-preserve=ownership "$here/root/." "$root/"
-chown -hR 0:0 "$root"/etc/{ssh,systemd,sysctl.d,tmpfiles.d,modprobe.d,chrony,rancher,iscsi} "$root"/usr/local/bin "$root"/opt
+chown -hR 0:0 "$root"/etc/{ssh,systemd,sysctl.d,tmpfiles.d,modprobe.d,modules-load.d,chrony,rancher,iscsi} "$root"/usr/local/bin "$root"/opt
 find "$root" -name .keep -delete
 ln -s ../proc/self/mounts "$root/etc/mtab"
 for unit in $(column "$here/masked"); do ln -sfn /dev/null "$root/etc/systemd/system/$unit"; done
