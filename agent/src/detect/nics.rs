@@ -1,6 +1,6 @@
 //! Physical Ethernet ports from `/sys/class/net`, without bridges, bonds, virtual functions and Wi-Fi.
 
-use super::text;
+use super::{pci, text};
 use muster_protocol::ids::Mac;
 use muster_protocol::inventory::Nic;
 use std::collections::BTreeSet;
@@ -10,6 +10,8 @@ use std::path::Path;
 const MAX_NICS: usize = 128;
 /// ARPHRD_ETHER (include/uapi/linux/if_arp.h).
 const ETHERNET: u64 = 1;
+/// The PCI class and subclass of Ethernet controllers.
+const ETHERNET_CLASS: u32 = 0x0200;
 
 pub fn read(root: &Path) -> Vec<Nic> {
     let mut nics: Vec<Nic> = text::entries(&root.join("sys/class/net"), 4 * MAX_NICS)
@@ -41,6 +43,17 @@ pub(crate) fn lowest(root: &Path, name: &str) -> BTreeSet<String> {
         }
     }
     lowest
+}
+
+/// The PCI IDs of the Ethernet controllers that have no driver, such as `10ec:8127`.
+pub(crate) fn without_driver(root: &Path) -> Vec<String> {
+    let has_driver =
+        |slot: &str| text::link_name(root.join("sys/bus/pci/devices").join(slot).join("driver")).is_some();
+    let found =
+        pci::read(root).into_iter().filter(|one| one.class >> 8 == ETHERNET_CLASS && !has_driver(&one.slot));
+    let mut ids: Vec<String> = found.map(|one| format!("{:04x}:{:04x}", one.vendor, one.device)).collect();
+    ids.dedup();
+    ids
 }
 
 fn is_physical(folder: &Path) -> bool {

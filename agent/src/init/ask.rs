@@ -8,6 +8,7 @@ use super::network::Net;
 use super::ports::{Port, port_to};
 use super::{inventory, own_disk};
 use crate::clock::uptime_ms;
+use crate::detect::nics;
 use crate::net::find::{ConnectionAttempts, Found};
 use crate::talk::Provisioner;
 use anyhow::Context;
@@ -122,6 +123,7 @@ async fn find(
     loop {
         let ports = net.ports.borrow_and_update().clone();
         let (reason, addressed) = why_no_provisioner(&ports);
+        let reason = with_missing_drivers(reason, Path::new("/"));
         let reason = failed.as_ref().filter(|_| addressed).unwrap_or(&reason);
         machine.set_state(State::Netbooted, Some(reason));
         if let Some(found) = last_beacon.take_if(|_| addressed) {
@@ -167,6 +169,16 @@ fn why_no_provisioner(ports: &[Port]) -> (String, bool) {
         ("no address from DHCP yet".into(), false)
     } else {
         ("no provisioner found yet; is `muster serve` running on this LAN?".into(), true)
+    }
+}
+
+/// The cable may be in a NIC without a driver, also if another NIC has one.
+fn with_missing_drivers(reason: String, root: &Path) -> String {
+    match nics::without_driver(root).join(", ") {
+        ids if ids.is_empty() => reason,
+        ids => format!(
+            "no driver for the NIC with PCI ID {ids} (hint: kernel = \"backports\" in [image] may have one); {reason}"
+        ),
     }
 }
 
@@ -261,6 +273,26 @@ mod tests {
     use muster_protocol::beacon::{Beacon, BeaconMessage, PORT};
     use muster_protocol::ids::{Cidr, InstanceId, Mac};
     use muster_protocol::wire;
+
+    #[test]
+    fn a_nic_without_a_driver_is_named() {
+        let root = tempfile::tempdir().unwrap();
+        let add = |slot: &str, device: &str, class: &str| {
+            let folder = root.path().join("sys/bus/pci/devices").join(slot);
+            std::fs::create_dir_all(&folder).unwrap();
+            for (name, value) in [("vendor", "0x10ec"), ("device", device), ("class", class)] {
+                std::fs::write(folder.join(name), value).unwrap();
+            }
+            folder
+        };
+        std::os::unix::fs::symlink("r8169", add("0000:01:00.0", "0x8168", "0x020000").join("driver"))
+            .unwrap();
+        let _wifi = add("0000:02:00.0", "0xb852", "0x028000");
+        assert_eq!(with_missing_drivers("no link".into(), root.path()), "no link");
+        add("0000:03:00.0", "0x8127", "0x020000");
+        let reason = with_missing_drivers("no link".into(), root.path());
+        assert!(reason.starts_with("no driver for the NIC with PCI ID 10ec:8127 ("), "{reason}");
+    }
 
     #[test]
     fn retries_are_five_seconds_give_or_take_a_fifth() {
