@@ -6,15 +6,19 @@
 #   debian13.sh versions ARCH PACKAGE...      `package version` of each, sorted
 #   debian13.sh closure ARCH PACKAGE...       the same with all dependencies
 #   debian13.sh kernel ARCH                   the release of the current kernel, or MUSTER_KERNEL if Debian has it
+#   debian13.sh kernel-packages ARCH          the packages that have this kernel and its modules
+#   debian13.sh require ARCH PACKAGE...       fails unless each is the exact name of a package
 #   debian13.sh kernels ARCH                  the releases of all its usual kernels, the oldest first
 #   debian13.sh unpack ARCH FOLDER PACKAGE... download and unpack these packages (not their dependencies)
 #
-# ARCH is x86_64 or aarch64.
+# ARCH is x86_64 or aarch64. With MUSTER_IMAGE_KERNEL=backports, kernel and firmware come from trixie-backports.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 root=$cache/debian13
+# It has lists of its own, so that other builds work with a mirror that lacks backports.
+if wants_backports; then root=$cache/debian13-backports; fi
 
 # Makes apt use the packages of this architecture.
 choose() { # ARCH
@@ -43,6 +47,11 @@ deb [signed-by=$keyring] $mirror trixie main non-free-firmware
 deb [signed-by=$keyring] $mirror trixie-updates main non-free-firmware
 deb [signed-by=$keyring] $security trixie-security main non-free-firmware
 LIST
+    if wants_backports; then
+        echo "deb [signed-by=$keyring] $mirror trixie-backports main non-free-firmware" >>"$settings/sources.list"
+        printf '%s\n' 'Package: linux-* firmware-*' 'Pin: release n=trixie-backports' 'Pin-Priority: 990' >"$settings/preferences"
+        mv "$settings/preferences" "$folder/etc/apt/"
+    fi
     {
         cat <<CONF
 Dir "$folder/";
@@ -109,6 +118,28 @@ kernel() { # ARCH
         die "Debian 13 names no kernel for $1"
 }
 
+# Newer kernels are split into several packages.
+kernel-packages() { # ARCH
+    local release part
+    release=$(kernel "$1")
+    choose "$1"
+    for part in image base binary modules; do
+        if exists "linux-$part-$release"; then echo "linux-$part-$release"; fi
+    done
+}
+
+# apt itself would read an unknown name as a regular expression, and a last `-` as "remove".
+exists() { [[ $1 =~ ^[a-z0-9][a-z0-9+.-]+$ ]] && apt-cache pkgnames "$1" | grep -Fx -- "$1" >/dev/null; }
+
+require() { # ARCH PACKAGE...
+    choose "$1"
+    local package
+    for package in "${@:2}"; do
+        exists "$package" || die "Debian 13 has no package \`$package\` for $1 in main or non-free-firmware" \
+            "correct \`packages\` in [image] of cluster.toml; https://packages.debian.org/trixie/ has the names"
+    done
+}
+
 kernels() { # ARCH
     choose "$1"
     apt-cache pkgnames linux-image- | sed -n "s/^linux-image-\([0-9][^-]*-$(debian_arch "$1")\)\$/\1/p" | sort -V
@@ -132,11 +163,11 @@ unpack() { # ARCH FOLDER PACKAGE...
     done
 }
 
-[ $# -ge 1 ] || die "no command is given" "update, versions, closure, kernel, kernels or unpack"
+[ $# -ge 1 ] || die "no command is given" "the first lines of $0 list them"
 action=$1
 shift
 case $action in
 update) update ;;
-versions | closure | kernel | kernels | unpack) "$action" "$@" ;;
-*) die "unknown command \`$action\`" "update, versions, closure, kernel, kernels or unpack" ;;
+versions | closure | kernel | kernel-packages | kernels | require | unpack) "$action" "$@" ;;
+*) die "unknown command \`$action\`" "the first lines of $0 list them" ;;
 esac

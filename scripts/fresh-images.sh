@@ -2,13 +2,67 @@
 # Makes the parts of a boot image and a node image from the newest packages of Debian 13. `muster image build --fresh` runs
 # it. Prints two folders: that of images/netboot/build.sh, and that of images/node/build.sh.
 #
-#   fresh-images.sh ARCH     x86_64 or aarch64; as root
+#   fresh-images.sh ARCH [KERNEL [PACKAGE...]]    x86_64 or aarch64, then `kernel` and `packages` of [image]; as root
+#   fresh-images.sh --to DIR ARCH ...             also copies them to DIR, for `muster image build --parts DIR` on another host
+#   fresh-images.sh --check ARCH                  only prints why this host cannot build them, if it cannot
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 
+obstacle() { # ARCH
+    local binfmt=/proc/sys/fs/binfmt_misc probe=$cache/.probe-$$
+    if [ "$(id -u)" != 0 ]; then
+        echo "it needs root"
+    elif ! command -v apt-get >/dev/null || ! command -v dpkg >/dev/null; then
+        echo "it needs Debian's apt-get and dpkg"
+    elif ! mkdir -p "$cache" 2>/dev/null || [ ! -w "$cache" ]; then
+        echo "it cannot write to $cache"
+    elif ! { mknod "$probe" c 1 3 && rm "$probe" && chroot / true; } 2>/dev/null; then
+        echo "it may not create device files or call chroot, as in an unprivileged container"
+    elif [ "$1" != "$(uname -m)" ] && [ ! -e "$binfmt/qemu-$1" ] && [ ! -w $binfmt/register ] &&
+        ! unshare --mount mount -t binfmt_misc none $binfmt 2>/dev/null; then
+        echo "it must emulate $1 programs, and binfmt_misc is not available"
+    fi
+}
+
+to=
+case ${1:-} in
+--check) obstacle "${2:?usage: fresh-images.sh --check ARCH}" && exit ;;
+--to) to=${2:?usage: fresh-images.sh --to DIR ARCH} && shift 2 ;;
+esac
+arch=${1:?usage: fresh-images.sh [--to DIR] ARCH [KERNEL [PACKAGE...]]}
+debian_arch "$arch" >/dev/null
+export MUSTER_IMAGE_KERNEL=${2:-stable} MUSTER_IMAGE_PACKAGES=${*:3}
+wants_backports || [ "$MUSTER_IMAGE_KERNEL" = stable ] || die "unknown kernel \`$2\`" "stable or backports"
+why=$(obstacle "$arch")
+[ -z "$why" ] || die "the build cannot run here: $why"
+[ -z "$to" ] || mkdir -p "$to"
+
 groups=(images)
-if [ "$1" != "$(uname -m)" ]; then groups+=(foreign); fi
+if [ "$arch" != "$(uname -m)" ]; then groups+=(foreign); fi
 "$repo/scripts/setup.sh" "${groups[@]}"
-MUSTER_LISTS_DAYS=${MUSTER_LISTS_DAYS:-0} "$repo/scripts/debian13.sh" update
-"$repo/images/netboot/build.sh" "$1"
-"$repo/images/node/build.sh" "$1"
+for kernel in stable ${MUSTER_IMAGE_KERNEL#stable}; do
+    MUSTER_IMAGE_KERNEL=$kernel MUSTER_LISTS_DAYS=${MUSTER_LISTS_DAYS:-0} "$repo/scripts/debian13.sh" update
+done
+# The node image comes first, because it checks the packages.
+node=$("$repo/images/node/build.sh" "$arch")
+# After a return to earlier settings, the cached image has an older date than the nodes' own, and would count as a downgrade.
+last=$cache/fresh-$arch
+if [ "$(cat "$last" 2>/dev/null)" != "$node" ]; then
+    if [ "$node/manifest.json" -ot "$last" ]; then
+        rm -rf "$node"
+        node=$("$repo/images/node/build.sh" "$arch")
+    fi
+    echo "$node" >"$last"
+fi
+netboot=$("$repo/images/netboot/build.sh" "$arch")
+
+if [ -n "$to" ]; then
+    # Each manifest is written last, so that an interrupted copy is not used.
+    mkdir -p "$to"/{netboot,node}-"$arch"
+    rm -f "$to"/{netboot,node}-"$arch"/manifest.json
+    zstd -q -f -T0 "$node/root.erofs" -o "$to/node-$arch/root.erofs.zst"
+    cp "$node/manifest.json" "$to/node-$arch/"
+    find "$netboot" -type f ! -name manifest.json -exec cp -t "$to/netboot-$arch" {} +
+    cp "$netboot/manifest.json" "$to/netboot-$arch/"
+fi
+printf '%s\n' "$netboot" "$node"

@@ -108,6 +108,12 @@ debian_mirror() { # debian|debian-security
     echo "${!asked:-${found%/}}"
 }
 
+# [image] of cluster.toml, as fresh-images.sh passes it to the scripts in images/. Builds with these settings go into
+# folders of the cache that end in `-custom`, because tests take the newest build for the default one.
+wants_backports() { [ "${MUSTER_IMAGE_KERNEL:-stable}" = backports ]; }
+# shellcheck disable=SC2034 # for those who source this
+read -ra extra_packages <<<"${MUSTER_IMAGE_PACKAGES:-}"
+
 # Whether the source of core, alloc and std is installed for Debian's Rust.
 has_library_source() { [ -d "$(/usr/bin/rustc --print sysroot 2>/dev/null)/lib/rustlib/src/rust/library" ]; }
 

@@ -16,8 +16,10 @@ column() { sed 's/#.*//; s/[[:space:]].*//; /^$/d' "$@"; }
 mapfile -t packages < <(column "$here/packages")
 
 "$debian13" update
-kernel=linux-image-$("$debian13" kernel "$arch")
-packages+=("$kernel")
+kernel_packages=$("$debian13" kernel-packages "$arch")
+mapfile -t -O ${#packages[@]} packages <<<"$kernel_packages"
+builds=$cache/netboot
+if wants_backports; then builds+=-custom; fi
 # x86's bzImage unpacks itself; arm64's Image is plain, and gets a program around it where one can be compiled.
 pack=
 if [ "$arch" = aarch64 ]; then
@@ -30,13 +32,13 @@ recipe=("$here/build.sh" "$here/modules.common" "$here/modules.$arch")
 [ ! -e "$microcode" ] || recipe+=("$microcode")
 [ -z "$pack" ] || recipe+=("$here/pack-kernel.sh" "$here"/unpack/Cargo.lock "$here"/unpack/src/*)
 key=$({ cat "${recipe[@]}" && echo "$versions"; } | short_hash)
-out=$cache/netboot/$arch-$key
+out=$builds/$arch-$key
 lock "netboot-$arch"
 if [ -e "$out/manifest.json" ]; then finished "$out"; exit 0; fi
 
 say "building $out"
-mkdir -p "$cache/netboot"
-work=$(mktemp -d "$cache/netboot/.build-XXXXXX")
+mkdir -p "$builds"
+work=$(mktemp -d "$builds/.build-XXXXXX")
 trap 'rm -rf "$work"' EXIT
 debs=$work/debs root=$work/root parts=$work/parts
 mkdir -p "$debs" "$root"/{bin,dev,etc,proc,run,sys,tmp,mnt,lib/firmware} "$parts"
@@ -139,19 +141,21 @@ mknod -m 666 "$root/dev/null" c 1 3
 find "$root" -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +
 (cd "$root" && find . -print0 | sort -z | cpio --quiet --null -o -H newc --reproducible --owner 0:0) >"$work/initrd"
 zstd -q -19 --single-thread -c "$work/initrd" >"$parts/initrd.base.zst"
+linux=$debs/boot/vmlinuz-$release
+[ -e "$linux" ] || linux=$debs/usr/lib/modules/$release/vmlinuz
 if [ -n "$pack" ]; then
-    "$here/pack-kernel.sh" "$debs/boot/vmlinuz-$release" "$parts/linux"
+    "$here/pack-kernel.sh" "$linux" "$parts/linux"
 else
-    cp "$debs/boot/vmlinuz-$release" "$parts/linux"
+    cp "$linux" "$parts/linux"
 fi
 cp "$debs/usr/lib/systemd/boot/efi/linux$efi.efi.stub" "$parts/stub.efi"
 cp "$debs/usr/lib/systemd/boot/efi/systemd-boot$efi.efi" "$parts/systemd-boot.efi"
 echo "$release" >"$parts/release"
-python3 "$repo/scripts/manifest.py" "$parts" arch="$arch" kernel_release="$release" \
+python3 "$repo/scripts/manifest.py" "$parts" arch="$arch" kernel_release="$release" kernel="${MUSTER_IMAGE_KERNEL:-stable}" \
     modules="$(wc -l <"$work/files")" missing="${missing[*]}" packages="$versions" >"$work/manifest.json"
 mv "$work/manifest.json" "$parts/manifest.json"
 publish "$parts" "$out"
 say "$arch $release: $(wc -l <"$work/files") modules, initramfs $(($(stat -c %s "$work/initrd") / 1024)) KiB," \
     "compressed $(($(stat -c %s "$out/initrd.base.zst") / 1024)) KiB; not in this kernel: ${missing[*]:-none}"
 finished "$out"
-forget_old "$cache/netboot/$arch-"
+forget_old "$builds/$arch-"

@@ -11,6 +11,10 @@ debian=$(debian_arch "$arch")
 here=$repo/images/node
 debian13=$repo/scripts/debian13.sh
 mapfile -t packages < <(sed 's/#.*//; s/[[:space:]]*$//; /^$/d' "$here/packages")
+packages+=("${extra_packages[@]}")
+builds=$cache/node-base${extra_packages[*]:+-custom}
+# The base has no kernel, and nothing from backports.
+unset MUSTER_IMAGE_KERNEL
 
 # No manuals and translations; the licences in /usr/share/doc/*/copyright stay.
 options=(--variant=essential --mode=root --format=tar
@@ -19,8 +23,9 @@ options=(--variant=essential --mode=root --format=tar
     --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-include=/usr/share/doc/*/copyright')
 
 "$debian13" update
+"$debian13" require "$arch" "${extra_packages[@]}"
 key=$({ echo "${options[@]}" && "$debian13" closure "$arch" "${packages[@]}"; } | short_hash)
-tar=$cache/node-base/$arch-$key.tar
+tar=$builds/$arch-$key.tar
 lock "node-base-$arch"
 if [ -e "$tar" ]; then finished "$tar"; exit 0; fi
 
@@ -28,14 +33,14 @@ can_run "$arch"
 
 mirror=$(debian_mirror debian)
 security=$(debian_mirror debian-security)
-mkdir -p "$cache/node-base"
+mkdir -p "$builds"
 say "mmdebstrap for $arch (half a minute natively, seven minutes under qemu-user)"
 started=$SECONDS
 mmdebstrap --quiet "${options[@]}" --architectures="$debian" \
     --include="$(IFS=,; echo "${packages[*]}")" --keyring=/usr/share/keyrings/debian-archive-keyring.gpg \
     trixie "$tar.partial" \
-    "deb $mirror trixie main" "deb $mirror trixie-updates main" "deb $security trixie-security main" >&2
+    "deb $mirror trixie"{,-updates}" main non-free-firmware" "deb $security trixie-security main non-free-firmware" >&2
 mv "$tar.partial" "$tar"
 say "$arch base: $(($(stat -c %s "$tar") / 1048576)) MiB in $((SECONDS - started)) s"
 finished "$tar"
-forget_old "$cache/node-base/$arch-"
+forget_old "$builds/$arch-"

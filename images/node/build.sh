@@ -17,32 +17,38 @@ debian13=$repo/scripts/debian13.sh
 release=$("$debian13" kernel "$arch")
 base=$("$here/base.sh" "$arch")
 firmware=(firmware-realtek firmware-misc-nonfree firmware-intel-misc firmware-intel-graphics)
-kernel=linux-image-$release
+kernel_packages=$("$debian13" kernel-packages "$arch")
+mapfile -t kernel <<<"$kernel_packages"
+builds=$cache/node
+if wants_backports || [ ${#extra_packages[@]} != 0 ]; then builds+=-custom; fi
 # mkfs.erofs of Debian 13, because Debian 12's makes larger images. It runs here, so it is this machine's.
 tools=$("$debian13" closure "$(uname -m)" erofs-utils)
 key=$({
     (cd "$here" && find . -type f ! -name base.sh -exec sha256sum {} + | sort -k2 && find . -type l -printf '%p %l\n' | sort)
     basename "$base"
-    "$debian13" versions "$arch" "$kernel" "${firmware[@]}"
-    echo "$tools"
+    "$debian13" versions "$arch" "${kernel[@]}" "${firmware[@]}"
+    echo "$tools" "${extra_packages[@]}"
 } | short_hash)
-out=$cache/node/$arch-$key
+out=$builds/$arch-$key
 lock "node-$arch"
 if [ -e "$out/manifest.json" ]; then finished "$out"; exit 0; fi
 
 say "building $out"
-mkdir -p "$cache/node"
-work=$(mktemp -d "$cache/node/.build-XXXXXX")
+mkdir -p "$builds"
+work=$(mktemp -d "$builds/.build-XXXXXX")
 trap 'rm -rf "$work"' EXIT
 root=$work/root debs=$work/debs parts=$work/parts
 mkdir -p "$root" "$debs" "$parts"
 column() { sed 's/#.*//; s/[[:space:]].*//; /^$/d' "$1"; }
 tar -C "$root" --numeric-owner -xpf "$base"
-"$debian13" unpack "$arch" "$debs" "$kernel" "${firmware[@]}"
+"$debian13" unpack "$arch" "$debs" "${kernel[@]}" "${firmware[@]}"
 
 # --- modules of the boot image's kernel, without those no node needs; zstd, because xz takes five times as long
 # to unpack at each boot (and from files, not pipes: kmod wants the size in the frame's header) ---
 modules=$debs/usr/lib/modules/$release
+# Newer packages have the kernel and its configuration beside the modules.
+rm -f "$modules"/vmlinuz*
+[ ! -e "$modules/config" ] || install -D "$modules/config" "$debs/boot/config-$release"
 # Intel's graphics drivers depend on modules in pruned folders, such as HDMI's remote control.
 keep() { # MODULE
     local file needed
@@ -101,8 +107,10 @@ ln -s /var/lib/kubelet/plugins-exec "$root/usr/libexec/kubernetes/kubelet-plugin
 
 # --- /var is the data partition: what must be there at first goes to the factory folder ---
 mkdir -p "$root/usr/lib/muster" "$root/usr/share/factory"
-rm -rf "$root"/var/lib/{apt,ucf,systemd} "$root"/var/{cache,log,backups,tmp,spool} "$root/var/lib/dbus/machine-id" \
+rm -rf "$root"/var/lib/{apt,ucf,systemd} "$root"/var/{{cache,log}/apt,backups,tmp} "$root/var/lib/dbus/machine-id" \
     "$root"/var/lib/dpkg/{lock*,triggers/Lock,*-old,updates} "$root/var/lib/shells.state"
+# The service of an added package may expect its directories here.
+find "$root"/var/{cache,log,spool} ! -type d -delete
 mv "$root/var/lib/dpkg" "$root/usr/lib/muster/dpkg"
 ln -s ../../usr/lib/muster/dpkg "$root/var/lib/dpkg"
 mkdir -p "$root"/var/{cache,log/journal,tmp,spool,lib/systemd}
@@ -120,12 +128,13 @@ library=$(dirname "$(find "$work/tools" -name liblz4.so.1)")
 # A node unpacks files when it reads them: LZ4 is fastest at that, and with small clusters it unpacks little else.
 "$loader" --library-path "$library" "$work/tools/usr/bin/mkfs.erofs" --quiet -z lz4hc,level=9 -C 4096 -b 4096 \
     -L muster-root -U clear -T "$SOURCE_DATE_EPOCH" "$parts/root.erofs" "$root"
+# The space keeps a package name such as `2048` from becoming a number.
 python3 "$repo/scripts/manifest.py" "$parts" arch="$arch" kernel_release="$release" version="debian-13-$key" \
-    built_at="$(date +%s)" \
+    built_at="$(date +%s)" extra_packages="${extra_packages[*]} " \
     packages="$(sed -n '/^Package: /{s///;h}; /^Version: /{s///;H;g;s/\n/ /p}' "$root/usr/lib/muster/dpkg/status" | sort)" \
     >"$work/manifest.json"
 mv "$work/manifest.json" "$parts/manifest.json"
 publish "$parts" "$out"
 say "$arch: $(($(stat -c %s "$out/root.erofs") / 1048576)) MiB, modules of $release"
 finished "$out"
-forget_old "$cache/node/$arch-"
+forget_old "$builds/$arch-"
