@@ -28,7 +28,7 @@ pub struct ApplyPlan {
     /// Pods that lose what they keep in `emptyDir` volumes, because upgrades move them away.
     #[serde(default)]
     pub empty_dirs: Vec<LocalVolume>,
-    /// Harm that the edits do to running pods.
+    /// Harm that the edits do to running pods, and images that do not match the new configuration.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
@@ -51,6 +51,14 @@ impl Edit {
     pub fn evicting_taint(&self) -> Option<(&NodeName, &str)> {
         let evicts = self.key == "taints" && self.to.ends_with(":NoExecute");
         self.machine.as_ref().filter(|_| evicts).map(|name| (name, self.to.as_str()))
+    }
+
+    pub fn when_words(&self) -> &'static str {
+        // `When` is a released enumeration, so it gets no value for this.
+        match self.key.starts_with("image.") {
+            true => "after muster image build and muster apply --system",
+            false => self.when.words(),
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The artifacts that machines download: boot images, node images, k3s and Kata.
 
+use super::recipe::Recipe;
 use muster_protocol::ids::{Arch, Digest};
 use muster_protocol::words;
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,9 @@ pub struct ArtifactRow {
     /// Whether k3s may report another version.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub any_version: bool,
+    /// A UKI has the kernel and its arguments, a node image has the packages.
+    #[serde(default, skip_serializing_if = "Recipe::is_default")]
+    pub recipe: Recipe,
     pub registered_unix_ms: u64,
 }
 
@@ -39,6 +43,7 @@ impl ArtifactRow {
             kernel_release: None,
             stand_in: None,
             any_version: false,
+            recipe: Recipe::default(),
             registered_unix_ms,
         }
     }

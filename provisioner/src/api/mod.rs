@@ -28,6 +28,8 @@ pub mod node;
 pub mod os_update;
 /// The reply to a request that was refused or has failed.
 pub mod problem;
+/// What `[image]` of `cluster.toml` asks for.
+pub mod recipe;
 /// Repairs, restores and backups.
 pub mod recovery;
 /// Logins of container registries.

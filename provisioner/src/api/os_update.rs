@@ -1,5 +1,6 @@
 //! OS updates: the request and plan of `muster apply --system`, the OS that each node runs, and the roll-out.
 
+use super::recipe::Recipe;
 use muster_protocol::ids::{Digest, NodeName};
 use muster_protocol::status::{LocalVolume, Status};
 use muster_protocol::system::{OtherState, SystemId};
@@ -24,6 +25,8 @@ pub struct ApplySystem {
     pub allow_older: bool,
     /// The node images that the operator agreed to. Refused if a node would get another one.
     pub images: Option<Vec<Digest>>,
+    /// `[image]` of the operator's `cluster.toml`, if there is one. Refused if it was not applied.
+    pub recipe: Option<Recipe>,
 }
 
 /// What changes, or would. It has the nodes in their order.
@@ -149,6 +152,9 @@ pub struct RolloutPart {
     pub stopped: Option<String>,
     /// Where the images that were registered last have failed.
     pub failed: Vec<FailedUpdatePart>,
+    /// Images and nodes that do not match `[image]` of `cluster.toml`, each with a hint.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub behind: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

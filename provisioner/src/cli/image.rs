@@ -3,6 +3,8 @@
 //! This program writes the files into the state directory. A running provisioner only
 //! adds them to its register.
 
+/// Builds parts from Debian's current packages.
+mod fresh;
 /// Tells what a given file is.
 mod inspect;
 /// Registers a folder with k3s.
@@ -65,10 +67,11 @@ pub(super) struct BuildArgs {
     /// x86_64 or aarch64 [default: what the files say, or all that the declared machines can have]
     #[arg(long)]
     arch: Option<Arch>,
-    /// The folder that `make dist` made [default: beside this program, then /usr/local/lib/muster and /usr/lib/muster]
+    /// The folder that `make dist` or `fresh-images.sh --to` made [default: beside this program, then /usr/local/lib/muster and /usr/lib/muster]
     #[arg(long, value_name = "DIR", conflicts_with_all = ["netboot", "node_image", "kata", "k3s"])]
     parts: Option<PathBuf>,
-    /// First make new parts from the current packages of Debian, with the scripts of the package `muster`; as root
+    /// First make new parts from the current packages of Debian, with the scripts of the package `muster`; as root.
+    /// `packages` and `kernel` of `[image]` need this
     #[arg(long, conflicts_with_all = ["netboot", "node_image", "kata", "k3s"])]
     fresh: bool,
     /// Compose the boot image from the base parts in this folder (images/netboot/build.sh)
@@ -77,7 +80,7 @@ pub(super) struct BuildArgs {
     /// The static muster-agent for the boot image
     #[arg(long, value_name = "FILE", requires = "netboot")]
     agent: Option<PathBuf>,
-    /// Kernel command line of the boot image, in place of the default
+    /// Kernel command line of the boot image, in place of the default; `kernel_args` of `[image]` are added
     #[arg(long, value_name = "TEXT", requires = "netboot")]
     cmdline: Option<String>,
     /// Pack this root file system (images/node/build.sh) into a node image
@@ -125,7 +128,7 @@ pub(super) fn run(common: &Common, command: &ImageCommand) -> Result<(), Failure
 fn build_images(common: &Common, build: &BuildArgs) -> Result<(), Failure> {
     let config = config::load(&config::find(common.config.as_deref())?)?;
     let state = StateDir::new(&common.state);
-    let rows = make(build, &config, &state)?;
+    let rows = make(common, build, &config, &state)?;
     register_all(common, &state, &rows)
 }
 

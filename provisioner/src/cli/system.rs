@@ -12,9 +12,11 @@ use super::ssh::Remote;
 use super::{Common, Output, duration, print};
 use crate::api::change::ChangeKind;
 use crate::api::os_update::{ApplySystem, NodeSystemPlan, READY_WITHIN_S, SystemPart, SystemStep};
+use crate::api::recipe::Recipe;
 use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart};
 use crate::cluster::reasons::Refusal;
+use crate::config::{self, ConfigError};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -80,6 +82,7 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
         ready_within_s: args.ready_within,
         allow_older: args.allow_older,
         images: None,
+        recipe: recipe_of_file(common),
     };
     let mut plan = client.call(routes::APPLY_SYSTEM, &ask)?;
     let gets_agent = |node: &NodeSystemPlan| args.ssh && node.step == SystemStep::OldAgent;
@@ -121,7 +124,7 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
     }
     // If nothing changes, this only ends the warning about an earlier roll-out.
     let images = Some(plan.nodes.iter().map(|node| node.image).collect());
-    let plan = client.call(routes::APPLY_SYSTEM, &ApplySystem { dry_run: false, images, ..ask })?;
+    let plan = client.call(routes::APPLY_SYSTEM, &ApplySystem { dry_run: false, images, ..ask.clone() })?;
     if are_current {
         return Ok(());
     }
@@ -129,6 +132,18 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
     started(&mut client, args.wait, limit_s, CONTINUES)?;
     let after = if args.wait { client.call(routes::APPLY_SYSTEM, &ask)?.nodes } else { Vec::new() };
     check_complete(&plan.nodes, &after)
+}
+
+/// An operator's host needs no `cluster.toml`, and a mistake in it must not hold up a security update.
+fn recipe_of_file(common: &Common) -> Option<Recipe> {
+    let path = config::find(common.config.as_deref()).ok()?;
+    let loaded = config::load(&path);
+    if matches!(loaded, Err(ConfigError::Faulty(_))) {
+        print::note(
+            "warning: cluster.toml has mistakes, so its [image] is not compared (hint: muster check)",
+        );
+    }
+    Some(loaded.ok()?.image)
 }
 
 fn default_limit_s(nodes: usize, ready_within_s: Option<u32>) -> u64 {
@@ -166,11 +181,11 @@ fn table(nodes: &[NodeSystemPlan], ssh: bool) -> String {
                 "it restarts, and Kubernetes's API is away meanwhile; volumes stay".into()
             }
             SystemStep::NodeImageOnly { why } => {
-                format!("it restarts, but keeps its kernel and agent: {why}")
+                format!("it restarts, but keeps its kernel, kernel arguments and agent: {why}")
             }
             SystemStep::Impossible { why } => {
                 format!(
-                    "nothing: it cannot try a new kernel: {why} (hint: muster node reinstall {})",
+                    "nothing: it cannot try a new kernel or kernel arguments: {why} (hint: muster node reinstall {})",
                     node.name
                 )
             }
@@ -305,7 +320,8 @@ pub(super) fn status_lines(status: &ClusterStatus) -> Vec<String> {
         (!rollout.left.is_empty()).then(|| format!("a new system comes to {}", rollout.left.join(", ")));
     let stopped = rollout.stopped.iter().map(|why| format!("warning: the roll-out has stopped: {why}"));
     let failed = rollout.failed.iter().map(|failed| format!("warning: {}", failed.describe()));
-    groups.iter().map(line).chain(left).chain(stopped).chain(failed).chain(notes).collect()
+    let behind = rollout.behind.iter().map(|why| format!("warning: {why}"));
+    groups.iter().map(line).chain(left).chain(stopped).chain(failed).chain(behind).chain(notes).collect()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use super::labels::taint_key;
 use super::reasons::Refusal;
 use super::versions;
 use crate::api::apply::{Edit, When};
+use crate::api::recipe::Recipe;
 use crate::config::checked::{
     Config, DiskRule, KataConfig, MachineConfig, NetworkConfig, NodeConfig, ProvisionerConfig, Quirk,
     RegistryConfig, Topology, Unusable,
@@ -115,6 +116,7 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
         authorized_keys,
         registries,
         hardware,
+        image,
         machines,
         unusable,
     } = new;
@@ -156,6 +158,7 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
     let rule =
         |rule: &DmiRule| format!("{}: {} {}", rule.class, rule.vendor, rule.product).trim_end().to_owned();
     found.list("hardware", &old.hardware, hardware, rule, When::Boot);
+    of_image(&mut found, &old.image, image);
 
     for machine in machines {
         found.machine = Some(machine.name.clone());
@@ -186,6 +189,12 @@ fn registry(registry: &RegistryConfig) -> String {
 
 fn what(machine: &MachineConfig) -> String {
     format!("{}, {}", machine.role, machine.class)
+}
+
+fn of_image(found: &mut Found, old: &Recipe, Recipe { kernel_args, packages, kernel }: &Recipe) {
+    found.value("image.kernel_args", &old.kernel_args.join(" "), &kernel_args.join(" "), When::Boot);
+    found.list("image.packages", &old.packages, packages, String::clone, When::Boot);
+    found.value("image.kernel", &old.kernel, kernel, When::Boot);
 }
 
 fn of_provisioner(found: &mut Found, old: &ProvisionerConfig, new: &ProvisionerConfig) {

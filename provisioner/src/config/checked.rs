@@ -1,6 +1,7 @@
 //! Defines the configuration after every check. No value in it is invalid, except those in `unusable`.
 
 use super::faults::{Fault, Faults};
+use crate::api::recipe::Recipe;
 use muster_protocol::class::{Class, DmiRule};
 use muster_protocol::ids::{Arch, Cidr, Digest, Mac, NodeName, Role};
 use muster_protocol::manifest::{KataRequire, Registration};
@@ -28,6 +29,7 @@ pub struct Config {
     pub authorized_keys: Vec<String>,
     pub registries: Vec<RegistryConfig>,
     pub hardware: Vec<DmiRule>,
+    pub image: Recipe,
     pub machines: Vec<MachineConfig>,
     pub unusable: Vec<Unusable>,
 }

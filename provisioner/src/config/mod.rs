@@ -14,6 +14,8 @@ mod needs;
 mod read;
 /// Checks what is passed through to k3s.
 pub mod read_extra;
+/// Checks what goes into the images.
+mod read_image;
 /// Checks the settings for Kata's configuration.
 mod read_kata;
 /// Checks the machines, and adds the defaults of their class.

@@ -6,7 +6,8 @@ use super::faults::{Fault, did_you_mean};
 use super::reader::Reader;
 use super::wire;
 use super::{
-    read_extra, read_kata, read_machine, read_needs, read_network, read_node, read_registry, read_ssh, shape,
+    read_extra, read_image, read_kata, read_machine, read_needs, read_network, read_node, read_registry,
+    read_ssh, shape,
 };
 use muster_protocol::class::{Class, DmiRule};
 use muster_protocol::ids::{Arch, NodeName, Role};
@@ -29,6 +30,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
     let authorized_keys = read_ssh::keys(reader, file.ssh.as_ref());
     let registries = read_registry::registries(reader, &file.registries);
     let hardware = file.hardware.iter().filter_map(|line| hardware(reader, line)).collect();
+    let image = read_image::recipe(reader, file.image.as_ref());
     let machines = read_machine::machines(reader, &file.machine, &network, kata.is_some());
     let extra = k3s.as_ref().map_or(&[][..], |k3s| &k3s.extra);
     read_network::addresses(reader, file, extra);
@@ -76,6 +78,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
                 authorized_keys,
                 registries,
                 hardware,
+                image,
                 machines,
                 unusable: std::mem::take(&mut reader.unusable),
             })

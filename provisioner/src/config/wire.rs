@@ -17,6 +17,7 @@ pub struct File {
     pub k3s: K3s,
     pub kata: Option<Kata>,
     pub ssh: Option<Spanned<Ssh>>,
+    pub image: Option<Image>,
     #[serde(default)]
     pub registries: BTreeMap<String, Spanned<Registry>>,
     #[serde(default)]
@@ -96,6 +97,16 @@ pub type KataTable = BTreeMap<String, Spanned<toml::Value>>;
 pub struct Ssh {
     #[serde(default)]
     pub authorized_keys: Vec<Text>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Image {
+    #[serde(default)]
+    pub kernel_args: Vec<Text>,
+    #[serde(default)]
+    pub packages: Vec<Text>,
+    pub kernel: Option<Text>,
 }
 
 #[derive(Debug, Deserialize)]

@@ -10,7 +10,7 @@ use crate::config::checked::Config;
 use crate::config::{self, ConfigError};
 use crate::context::{Now, OperatorId};
 use crate::machines::images::{Missing, missing_files};
-use crate::machines::{pinned, registries};
+use crate::machines::{pinned, recipes, registries};
 use crate::store::rows::{APPLIED, AppliedRow};
 use crate::store::{Read, Store, StoreError, events};
 use muster_protocol::ids::{Digest, NodeName};
@@ -86,6 +86,7 @@ impl Core {
         let drained = drained.filter_map(|name| self.observed.status(name));
         let empty_dirs = drained.flat_map(|status| status.empty_dirs.clone()).collect();
         let warnings = edits::warnings(&edits, &installed);
+        let warnings = [warnings, recipes::warnings(&view, &new)?].concat();
         let plan = ApplyPlan { edits, base: digest(&view)?, empty_dirs, warnings };
         if ask.base.is_some_and(|base| base != plan.base) {
             return Err(OperatorError::OtherBase);

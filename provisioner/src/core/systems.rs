@@ -10,6 +10,7 @@ use crate::cluster::record::Queued;
 use crate::config::checked::MachineConfig;
 use crate::context::{Now, OperatorId};
 use crate::machines::known::{machine_row, update};
+use crate::machines::recipes::Registered;
 use crate::machines::{failed_updates, images};
 use crate::store::View;
 use muster_protocol::ids::{NodeName, Role};
@@ -23,6 +24,10 @@ impl Core {
         ask: &ApplySystem,
     ) -> Result<SystemPlan, OperatorError> {
         self.not_frozen(now)?;
+        if ask.recipe.as_ref().is_some_and(|recipe| *recipe != self.cx.config.image) {
+            let why = "[image] in cluster.toml has changes that are not applied\nhint: muster apply";
+            return Err(OperatorError::Edits(vec![why.into()]));
+        }
         let view = self.cx.store.view()?;
         let mut machines: Vec<&MachineConfig> = self.cx.config.machines.iter().collect();
         machines.sort_by_key(|machine| machine.role != Role::Server);
@@ -78,6 +83,10 @@ impl Core {
         let (Some(marker), Some(inventory)) = (marker, &row.inventory) else { return Ok(None) };
         let newest = images::newest(view, inventory.arch)?;
         let newest = newest.map_err(|missing| OperatorError::Edits(vec![missing.with_hint()]))?;
+        let (registered, wanted) = (Registered::read(view, inventory.arch)?, &self.cx.config.image);
+        if let Some(behind) = registered.behind(wanted) {
+            return Err(OperatorError::Edits(vec![behind]));
+        }
         // Of a machine that is off, only what it ran last is known.
         let status = self.observed.status(&machine.name).filter(|status| status.is_of_a_node());
         let systems = status.and_then(|status| status.systems.as_ref());
@@ -89,7 +98,9 @@ impl Core {
         if keeps.is_some() && has_its_kernel {
             id.uki = has.uki;
         }
+        let lacks_arguments = registered.of(has).unwrap_or_default().kernel_args != wanted.kernel_args;
         let step = match keeps {
+            Some(why) if has == id && lacks_arguments => SystemStep::Impossible { why },
             _ if has == id => SystemStep::Current,
             Some(why) if has_its_kernel => SystemStep::NodeImageOnly { why },
             Some(why) => SystemStep::Impossible { why },

@@ -3,6 +3,7 @@
 //! The digest of every file is checked. So an incomplete copy is refused here, and not only
 //! by a machine's firmware.
 
+use crate::api::recipe::Kernel;
 use muster_protocol::ids::{Arch, Digest};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ pub struct BaseParts {
     pub arch: Arch,
     /// As `uname -r` prints it. It must match the kernel modules of the node image.
     pub kernel_release: String,
+    pub kernel: Kernel,
     pub linux: Vec<u8>,
     /// An uncompressed archive. Empty for arm64.
     pub microcode: Vec<u8>,
@@ -40,6 +42,8 @@ pub enum BaseError {
 struct Manifest {
     arch: Arch,
     kernel_release: String,
+    #[serde(default)]
+    kernel: Kernel,
     files: BTreeMap<String, Listed>,
 }
 
@@ -66,6 +70,7 @@ pub fn read(folder: &Path) -> Result<BaseParts, BaseError> {
         loader: file("systemd-boot.efi")?,
         arch: manifest.arch,
         kernel_release: manifest.kernel_release,
+        kernel: manifest.kernel,
     })
 }
 

@@ -94,12 +94,14 @@ const AGENT_LEVEL: i32 = 19;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::recipe::Kernel;
     use crate::image::pe::fake_stub;
 
     fn base() -> BaseParts {
         BaseParts {
             arch: Arch::X86_64,
             kernel_release: "6.12.1-amd64".into(),
+            kernel: Kernel::Stable,
             linux: b"kernel".to_vec(),
             microcode: vec![],
             initrd: b"base!".to_vec(),

@@ -25,6 +25,8 @@ pub mod images;
 pub mod install_rules;
 /// Makes install orders, and records who claims and finishes them.
 pub mod orders;
+/// Compares images with `[image]` of `cluster.toml`.
+pub mod recipes;
 /// Checks a machine before it is installed anew.
 pub mod reinstall;
 

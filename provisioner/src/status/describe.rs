@@ -25,6 +25,7 @@ use crate::machines::failed_updates;
 use crate::machines::keys::is_server;
 use crate::machines::known::machine_row;
 use crate::machines::orders::newest_order;
+use crate::machines::recipes;
 use crate::machines::registries::registry_logins;
 use crate::machines::settings;
 use crate::machines::window::AdmissionWindow;
@@ -97,6 +98,7 @@ impl Sources<'_> {
         let window = self.window.current(&view, now)?;
         let copies = snapshots::copies(&self.cx.config, self.cluster.record(), self.observed, now.mono_ms);
         let failed = failed_updates::current(&view, self.cluster.record())?;
+        let behind = recipes::warnings(&view, &self.cx.config)?;
         Ok(ClusterStatus {
             api_version: API_VERSION.into(),
             source: StatusSource::Provisioner,
@@ -116,7 +118,7 @@ impl Sources<'_> {
                 registries: registry_logins(self.cx, &view)?,
                 backup: Some(self.backups.report(&view, now)?),
                 snapshot: self.snapshots.report(&copies, now.unix(), now.mono_ms),
-                rollout: rollout_part(&self.cluster.record().rollout, failed),
+                rollout: rollout_part(&self.cluster.record().rollout, failed, behind),
             },
             admission: AdmissionPart {
                 open: window.is_some(),
@@ -313,7 +315,7 @@ fn is_starting(unix_ms: u64, trace: Option<&BootTrace>, live: Option<&LiveStatus
     announced.max(firmware).is_some_and(|since| unix_ms.saturating_sub(since) < STARTING_MS)
 }
 
-fn rollout_part(rollout: &Rollout, failed: Vec<FailedUpdatePart>) -> RolloutPart {
+fn rollout_part(rollout: &Rollout, failed: Vec<FailedUpdatePart>, behind: Vec<String>) -> RolloutPart {
     let stopped = |FellBack { node, version }: &FellBack| {
         format!(
             "{node} did not become ready with the system {version}, and went back \
@@ -321,7 +323,7 @@ fn rollout_part(rollout: &Rollout, failed: Vec<FailedUpdatePart>) -> RolloutPart
         )
     };
     let left = rollout.queue.iter().map(|next| next.node.to_string()).collect();
-    RolloutPart { left, stopped: rollout.stopped.as_ref().map(stopped), failed }
+    RolloutPart { left, stopped: rollout.stopped.as_ref().map(stopped), failed, behind }
 }
 
 fn pod_data(live: &LiveStatus) -> Option<ReportedPodData> {

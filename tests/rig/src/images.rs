@@ -15,17 +15,23 @@ pub fn small_root() -> Vec<u8> {
     image
 }
 
-/// Registers [`small_root`] from a directory that is laid out as by `make dist`.
-pub(crate) fn register_small(provisioner: &Provisioner, dir: &Path) {
-    let (release, arch, dist) = (kernel(), arch(), dir.join("dist"));
+/// Writes the parts of a boot image and a small node image into a directory that is laid out as by `make dist`.
+pub fn small_parts(dist: &Path) {
+    let (release, arch) = (kernel(), arch());
     let node = dist.join(format!("node-{arch}"));
     let packed =
         ruzstd::encoding::compress_to_vec(&*small_root(), ruzstd::encoding::CompressionLevel::Fastest);
     put(&node.join("root.erofs.zst"), &packed);
     let manifest = format!(r#"{{"arch": "{arch}", "kernel_release": "{release}", "version": "lab"}}"#);
     put(&node.join("manifest.json"), manifest.as_bytes());
-    boot_image(&dist);
-    provisioner.must(&["image", "build", "--arch", arch.word(), "--parts", dist.to_str().unwrap()]);
+    boot_image(dist);
+}
+
+/// Registers [`small_root`].
+pub(crate) fn register_small(provisioner: &Provisioner, dir: &Path) {
+    let dist = dir.join("dist");
+    small_parts(&dist);
+    provisioner.must(&["image", "build", "--arch", arch().word(), "--parts", dist.to_str().unwrap()]);
 }
 
 /// Registers a node image that can be started on the host's kernel, with more options of `muster image build`.

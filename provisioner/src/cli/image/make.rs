@@ -1,12 +1,16 @@
 //! Makes the images that were asked for, and writes their files into the state directory.
 
+use super::fresh::Fresh;
 use super::inspect::{elf_arch, stand_in};
-use super::{BuildArgs, k3s, parts};
+use super::parts::{self, Parts};
+use super::{BuildArgs, k3s, registered};
 use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
-use crate::cli::{now_unix_ms, print};
+use crate::api::recipe::Recipe;
+use crate::cli::{Common, now_unix_ms, print};
 use crate::config::checked::{Config, Os};
 use crate::image::{base, compose, pack};
-use crate::store::artifacts::{self, put_bytes, put_file};
+use crate::machines::recipes::Registered;
+use crate::store::artifacts::{self, Register, put_bytes, put_file};
 use crate::store::keys::read_trust;
 use crate::store::partial::Partial;
 use crate::store::state_dir::StateDir;
@@ -14,26 +18,30 @@ use anyhow::Context;
 use muster_protocol::ids::Arch;
 use muster_protocol::wire;
 use serde::Deserialize;
+use std::collections::BTreeSet;
 use std::io::{BufReader, BufWriter, IntoInnerError, Read};
 use std::path::Path;
 
-pub(super) fn make(build: &BuildArgs, config: &Config, state: &StateDir) -> anyhow::Result<Vec<ArtifactRow>> {
+pub(super) fn make(
+    common: &Common,
+    build: &BuildArgs,
+    config: &Config,
+    state: &StateDir,
+) -> anyhow::Result<Vec<ArtifactRow>> {
     let folder = state.artifacts();
     let mut rows = Vec::new();
     if build.names_nothing() {
-        for arch in archs_to_boot(build.arch, config)? {
-            let find = if build.fresh { parts::make } else { parts::find };
-            let parts = find(build.parts.as_deref(), arch)?;
+        for (arch, parts) in all_parts(common, build, config, state)? {
             print::note(&format!("building the images for {arch}"));
-            rows.extend(boot_image(build, &parts.netboot, &parts.agent, state)?);
-            rows.push(node_image(build, &parts.node_image, &folder)?);
+            rows.extend(boot_image(build, &config.image, &parts.netboot, &parts.agent, state)?);
+            rows.push(node_image(build, &config.image, &parts.node_image, &folder)?);
         }
     }
     if let (Some(netboot), Some(agent)) = (&build.netboot, &build.agent) {
-        rows.extend(boot_image(build, netboot, agent, state)?);
+        rows.extend(boot_image(build, &config.image, netboot, agent, state)?);
     }
     if let Some(image) = &build.node_image {
-        rows.push(node_image(build, image, &folder)?);
+        rows.push(node_image(build, &config.image, image, &folder)?);
     }
     if let Some(archive) = &build.kata {
         let version = config.kata.as_ref().map(|kata| kata.version.clone());
@@ -55,6 +63,54 @@ pub(super) fn make(build: &BuildArgs, config: &Config, state: &StateDir) -> anyh
     Ok(rows)
 }
 
+/// Whatever can be refused is refused before the first long build.
+fn all_parts(
+    common: &Common,
+    build: &BuildArgs,
+    config: &Config,
+    state: &StateDir,
+) -> anyhow::Result<Vec<(Arch, Parts)>> {
+    let (archs, named) = (archs_to_boot(build.arch, config)?, build.parts.as_deref());
+    if !build.fresh {
+        let find = |arch| {
+            let parts = parts::find(named, arch)?;
+            check_recipe(common, &parts, arch, &config.image)?;
+            Ok((arch, parts))
+        };
+        return archs.into_iter().map(find).collect();
+    }
+    let checked = archs.iter().map(|arch| Fresh::check(named, *arch, &config.image));
+    let checked = checked.collect::<anyhow::Result<Vec<_>>>()?;
+    read_trust(&state.trust())?;
+    archs.into_iter().zip(checked).map(|(arch, fresh)| Ok((arch, fresh.build()?))).collect()
+}
+
+/// Parts without the packages or the kernel of `[image]` are only a warning, so that disaster recovery needs no internet access.
+/// But installs take the newest images, so such parts must not replace images that have them.
+fn check_recipe(common: &Common, parts: &Parts, arch: Arch, wanted: &Recipe) -> anyhow::Result<()> {
+    let has = Recipe {
+        packages: NodeImageManifest::beside(&parts.node_image)?.added_packages(wanted),
+        kernel: base::read(&parts.netboot)?.kernel,
+        ..wanted.clone()
+    };
+    let Some(difference) = has.difference(wanted) else { return Ok(()) };
+    let what = format!("the parts for {arch} do not match [image] in cluster.toml: they have {difference}");
+    let current = Registered::read(&Register::of(&registered(common).unwrap_or_default()), arch)?.newest();
+    let loses = |current: Recipe| {
+        let is_lost = |name| current.packages.contains(name) && !has.packages.contains(name);
+        wanted.packages.iter().any(is_lost)
+            || (current.kernel == wanted.kernel && has.kernel != wanted.kernel)
+    };
+    anyhow::ensure!(
+        !current.is_some_and(loses),
+        "{what}\nhint: muster image build --fresh; or name parts that another host has built with --parts"
+    );
+    print::note(&format!(
+        "warning: {what}; installs use them, but muster apply --system does not (hint: muster image build --fresh)"
+    ));
+    Ok(())
+}
+
 /// The architectures of the machines that run Muster's own system.
 fn archs_to_boot(asked: Option<Arch>, config: &Config) -> anyhow::Result<Vec<Arch>> {
     let archs = asked.map_or_else(|| config.archs(|machine| machine.os == Os::Muster), |arch| vec![arch]);
@@ -68,6 +124,7 @@ fn archs_to_boot(asked: Option<Arch>, config: &Config) -> anyhow::Result<Vec<Arc
 /// Makes a boot image, and registers it with its boot loader.
 fn boot_image(
     build: &BuildArgs,
+    wanted: &Recipe,
     netboot: &Path,
     agent: &Path,
     state: &StateDir,
@@ -88,12 +145,10 @@ fn boot_image(
     );
     let trust = wire::encode(&read_trust(&state.trust())?);
     let version = env!("CARGO_PKG_VERSION");
-    let own = compose::ClusterParts {
-        agent: &program,
-        trust: &trust,
-        version,
-        command_line: build.cmdline.as_deref(),
-    };
+    let own_line = build.cmdline.clone().unwrap_or_else(|| compose::command_line(arch));
+    let command_line = [&[own_line], wanted.kernel_args.as_slice()].concat().join(" ");
+    let own =
+        compose::ClusterParts { agent: &program, trust: &trust, version, command_line: Some(&command_line) };
     let uki = compose::boot_image(&base, &own)?;
     let folder = state.artifacts();
     let uki = put_bytes(&folder, &uki, &format!("boot-{arch}.efi"), 0o644)?;
@@ -102,7 +157,9 @@ fn boot_image(
         kernel_release: Some(base.kernel_release.clone()),
         ..ArtifactRow::new(kind, arch, version, vec![file], now_unix_ms())
     };
-    Ok([of(ArtifactKind::Uki, uki), of(ArtifactKind::Loader, loader)])
+    let recipe =
+        Recipe { kernel_args: wanted.kernel_args.clone(), kernel: base.kernel, packages: Vec::new() };
+    Ok([ArtifactRow { recipe, ..of(ArtifactKind::Uki, uki) }, of(ArtifactKind::Loader, loader)])
 }
 
 /// Kata's archives have Go's names for the architectures in their names.
@@ -124,16 +181,38 @@ struct NodeImageManifest {
     kernel_release: Option<String>,
     version: Option<String>,
     built_at: Option<u64>,
+    /// The names from `[image]`, with spaces between them.
+    #[serde(default)]
+    extra_packages: String,
+    /// The version of each installed package.
+    #[serde(default)]
+    packages: serde_json::Value,
 }
 
-fn node_image(build: &BuildArgs, image: &Path, folder: &Path) -> anyhow::Result<ArtifactRow> {
-    let beside = image.with_file_name("manifest.json");
-    let manifest: NodeImageManifest = match std::fs::read(&beside) {
-        Ok(text) => {
-            serde_json::from_slice(&text).with_context(|| format!("cannot read `{}`", beside.display()))?
-        }
-        Err(_) => NodeImageManifest::default(),
-    };
+impl NodeImageManifest {
+    fn beside(image: &Path) -> anyhow::Result<Self> {
+        let path = image.with_file_name("manifest.json");
+        let Ok(text) = std::fs::read(&path) else { return Ok(Self::default()) };
+        serde_json::from_slice(&text).with_context(|| format!("cannot read `{}`", path.display()))
+    }
+
+    /// Those that it was built with, and the wanted ones that it has anyway.
+    fn added_packages(&self, wanted: &Recipe) -> Vec<String> {
+        let anyway =
+            wanted.packages.iter().map(String::as_str).filter(|name| self.packages.get(name).is_some());
+        let names: BTreeSet<&str> = self.extra_packages.split_whitespace().chain(anyway).collect();
+        names.into_iter().map(String::from).collect()
+    }
+}
+
+fn node_image(
+    build: &BuildArgs,
+    wanted: &Recipe,
+    image: &Path,
+    folder: &Path,
+) -> anyhow::Result<ArtifactRow> {
+    let manifest = NodeImageManifest::beside(image)?;
+    let recipe = Recipe { packages: manifest.added_packages(wanted), ..Recipe::default() };
     let hint = "or manifest.json beside the image";
     let arch = build.arch.or(manifest.arch);
     let arch =
@@ -162,6 +241,7 @@ fn node_image(build: &BuildArgs, image: &Path, folder: &Path) -> anyhow::Result<
     let index = put_bytes(folder, &wire::encode(&index), "index", 0o644)?;
     Ok(ArtifactRow {
         kernel_release: Some(release),
+        recipe,
         ..ArtifactRow::new(ArtifactKind::NodeImage, arch, &version, vec![index, blob], now_unix_ms())
     })
 }

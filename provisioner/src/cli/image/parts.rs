@@ -1,10 +1,8 @@
 //! Finds the folder that `make dist` makes. It has the parts of a cluster's images, and the agent for
 //! machines that keep their own system. The Debian package has the same parts.
 
-use anyhow::Context;
 use muster_protocol::ids::Arch;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 /// The parts of one architecture.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,26 +35,15 @@ fn node_image(folder: &Path) -> PathBuf {
 /// Looks in the folder that was named, or beside this program and where packages install it.
 pub(super) fn find(named: Option<&Path>, arch: Arch) -> anyhow::Result<Parts> {
     let folders = folders(named);
-    let found = folders.iter().map(|folder| Parts::below(folder, arch)).find(Parts::are_there);
+    let parts = |folder: &PathBuf| {
+        let parts = Parts::below(folder, arch);
+        // Parts that another host has built come without an agent.
+        let installed = agent(None, arch).ok().filter(|_| named.is_some() && !parts.agent.is_file());
+        Parts { agent: installed.unwrap_or(parts.agent), ..parts }
+    };
+    let found = folders.iter().map(parts).find(Parts::are_there);
     found.ok_or_else(|| missing(&format!("the parts of the images for {arch} are"), &folders))
 }
-
-/// Makes the parts from current packages of Debian. Only the agent is that of the folder.
-pub(super) fn make(named: Option<&Path>, arch: Arch) -> anyhow::Result<Parts> {
-    let agent = agent(named, arch)?;
-    let folders = folders(named);
-    let script = folders.iter().map(|folder| folder.join(SCRIPT)).find(|script| script.is_file());
-    let script = script.with_context(|| {
-        format!("`{SCRIPT}` is not in {}\nhint: the Debian package `muster` has it; in a clone, `make install` makes new images", list(&folders))
-    })?;
-    let made = Command::new("bash").arg(script).arg(arch.to_string()).stderr(Stdio::inherit()).output();
-    let made = made.context("cannot run `bash`")?;
-    anyhow::ensure!(made.status.success(), "no images for {arch} were made; the messages above say why");
-    let made = String::from_utf8(made.stdout)?;
-    let (netboot, node) = made.trim_end().split_once('\n').context("the script names no two folders")?;
-    Ok(Parts { netboot: netboot.into(), agent, node_image: Path::new(node).join("root.erofs") })
-}
-const SCRIPT: &str = "recipes/scripts/fresh-images.sh";
 
 /// Finds only the agent.
 pub(in crate::cli) fn agent(named: Option<&Path>, arch: Arch) -> anyhow::Result<PathBuf> {
@@ -72,12 +59,12 @@ fn missing(what: &str, folders: &[PathBuf]) -> anyhow::Error {
     )
 }
 
-fn list(folders: &[PathBuf]) -> String {
+pub(super) fn list(folders: &[PathBuf]) -> String {
     let folders: Vec<String> = folders.iter().map(|folder| format!("`{}`", folder.display())).collect();
     folders.join(" or ")
 }
 
-fn folders(named: Option<&Path>) -> Vec<PathBuf> {
+pub(super) fn folders(named: Option<&Path>) -> Vec<PathBuf> {
     match named {
         Some(folder) => vec![folder.to_path_buf()],
         None => places(std::env::current_exe().ok().as_deref()),
@@ -104,24 +91,6 @@ mod tests {
         // An older `make install` does not hide the package's images.
         let package = ["/usr/lib/muster", "/usr/local/lib/muster"].map(PathBuf::from);
         assert_eq!(places("/usr/lib/muster/muster-x86_64"), package);
-    }
-
-    #[test]
-    fn fresh_parts_come_from_the_scripts_and_the_agent_from_the_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        let make = || make(Some(folder.path()), Arch::X86_64);
-        let agent = folder.path().join("muster-agent-x86_64");
-        std::fs::write(&agent, "").unwrap();
-        let refused = make().unwrap_err().to_string();
-        assert!(refused.contains("hint: the Debian package `muster` has it"), "{refused}");
-
-        let script = folder.path().join(SCRIPT);
-        std::fs::create_dir_all(script.parent().unwrap()).unwrap();
-        std::fs::write(&script, "echo /netboot-$1; echo /node-$1").unwrap();
-        let node_image = "/node-x86_64/root.erofs".into();
-        assert_eq!(make().unwrap(), Parts { netboot: "/netboot-x86_64".into(), agent, node_image });
-        std::fs::write(&script, "exit 1").unwrap();
-        assert!(make().is_err());
     }
 
     #[test]

@@ -30,6 +30,7 @@ mod k3s;
 mod node;
 /// The passwords of container registries.
 mod power;
+mod recipes;
 mod registries;
 /// The state that earlier releases left.
 mod released;
