@@ -36,6 +36,8 @@ scripts/faults.sh
 scripts/pulled-cable.sh
 say "a server gets new systems, with power cuts and systems that do not start"
 scripts/faults.sh --only new-system --folder target/new-system
+say "a server gets a kernel argument, a package and the backports kernel, and rolls back a fatal argument"
+scripts/faults.sh --only custom-image --folder target/custom-image
 say "a cluster of the first release is updated"
 scripts/faults.sh --only first-release --folder target/first-release
 say "a machine is installed from a USB stick"

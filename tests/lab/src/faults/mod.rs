@@ -10,6 +10,7 @@ mod machine;
 mod servers;
 
 // the tests
+mod custom_image;
 mod first_release;
 mod hung_system;
 mod joins;
@@ -67,6 +68,7 @@ words!(
         Secrets = "secrets",
         OwnSystem = "own-system",
         NewSystem = "new-system",
+        CustomImage = "custom-image",
         UsbStick = "usb-stick",
         FirstRelease = "first-release",
         OrdinaryPc = "ordinary-pc",
@@ -98,7 +100,7 @@ impl FaultTest {
             Self::OwnSystem => own_system::hardware(&mut spec, site)?,
             Self::UsbStick => spec.direct = Some(Direct::Stick(usb_stick::file(site))),
             // They boot dozens of times, which is fastest with virtio.
-            Self::NewSystem | Self::FirstRelease => {}
+            Self::NewSystem | Self::CustomImage | Self::FirstRelease => {}
             Self::OrdinaryPc => spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]),
             Self::RealPod => {
                 spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]);
@@ -125,6 +127,7 @@ impl FaultTest {
             Self::UsbStick => usb_stick::run_test(site),
             Self::OwnSystem => own_system::run_test(site, &asked.inputs.bin, seed),
             Self::NewSystem => new_system::run_test(site, &asked.inputs.bin, is_soak, seed),
+            Self::CustomImage => custom_image::run_test(site, &asked.inputs.bin),
             Self::FirstRelease => first_release::run_test(site, &asked.inputs.bin, seed),
         }
     }
