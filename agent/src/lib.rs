@@ -32,6 +32,8 @@ pub mod adopt;
 pub mod clock;
 /// Writes files that survive a power cut.
 pub mod durable;
+/// The immutable flag of files.
+mod immutable;
 /// The service of an installed node, and the k3s gate.
 pub mod node;
 /// Deletes folders, but nothing that is mounted in them.

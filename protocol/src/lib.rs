@@ -36,6 +36,8 @@ pub mod backup;
 pub mod beacon;
 /// How a boot image knows itself.
 pub mod build_id;
+/// How data disks are named, and where they may be mounted.
+pub mod data_disk;
 /// DHCP packets, for the boot answers and for the agent's own client.
 pub mod dhcp;
 /// What servers report about etcd.

@@ -1,6 +1,7 @@
 //! The signed description of what one node should be. It holds no secrets: anyone on the LAN may read it.
 
 use crate::class::Class;
+use crate::data_disk::DataDisk;
 use crate::ids::{Cidr, Digest, Mac, NodeName, Number, Role};
 use crate::keys::Fingerprint;
 use crate::registry::Registry;
@@ -37,6 +38,8 @@ pub struct Manifest {
     /// An operator has moved this node's disk into the machine that has this key in its firmware.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_to: Option<Fingerprint>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub data_disks: Vec<DataDisk>,
     /// Unix seconds until which it may be accepted. Once accepted, it stays valid.
     pub expires_at: u64,
 }
@@ -164,6 +167,11 @@ impl Manifest {
 
 impl Wire for Manifest {
     type Form = Growing;
+    const LEVEL: u8 = 2;
+    /// Under an agent that ignores data disks, pods would write to the system disk, and an install could erase them.
+    fn level(&self) -> u8 {
+        if self.data_disks.is_empty() { 1 } else { 2 }
+    }
 }
 
 impl Statement for Manifest {

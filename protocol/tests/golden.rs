@@ -8,6 +8,7 @@ mod samples;
 use golden::{frozen, growing, read_frozen};
 use muster_protocol::backup::Backup;
 use muster_protocol::class::Class;
+use muster_protocol::data_disk::{DataDisk, DiskName};
 use muster_protocol::grant::{Action, Command, Grant, Start};
 use muster_protocol::health::{CpuLoad, DiskHealth, GpuReadings, Health, UnreadDisk, WakeOnLan};
 use muster_protocol::hello::Hello;
@@ -206,6 +207,13 @@ fn settings_are_read_with_and_without_new_fields() {
     growing("0.1.0/manifest-settings", 1, &manifest);
     status.evidence.settings.get_or_insert_default().failures.push("cannot load nbd".into());
     growing("0.1.0/status-settings", 1, &status);
+}
+
+#[test]
+fn a_manifest_with_data_disks_needs_level_2() {
+    let disks = [(DiskName::Serial("S6XYZ".into()), "/mnt/data"), (DiskName::Wwn("eui.0025".into()), "/srv")];
+    let data_disks = disks.map(|(disk, mount)| DataDisk { disk, mount: mount.into() }).into();
+    growing("0.1.0/manifest-data-disks", 2, &Manifest { data_disks, ..manifest() });
 }
 
 #[test]

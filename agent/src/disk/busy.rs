@@ -26,6 +26,12 @@ pub fn in_use(root: &Path, name: &str) -> Vec<String> {
     uses
 }
 
+/// The kernel's names of the disk's partitions.
+pub(crate) fn partitions(root: &Path, name: &str) -> Vec<String> {
+    let parts = parts(&root.join("sys/block").join(name), name).unwrap_or_default();
+    parts.into_iter().skip(1).map(|part| part.name).collect()
+}
+
 /// The disk itself or one of its partitions.
 struct Part {
     name: String,

@@ -16,6 +16,10 @@ pub mod plan;
 
 /// What a disk is currently used for.
 pub mod busy;
+/// What is on a data disk, and how a blank one is formatted.
+pub(crate) mod data;
+/// Checks an ext4 file system before it is mounted.
+pub(crate) mod fsck;
 /// Whether another system has taken a disk since its marker was written.
 pub mod owner;
 /// Magic bytes of file systems, volume managers and RAIDs.

@@ -1,6 +1,6 @@
 //! Recognises file systems, volume managers and RAIDs by their magic bytes.
 //!
-//! This only serves to describe a disk to people. Whether a disk is empty is decided by its bytes being zero.
+//! This describes a disk to people, and tells how to mount a data disk. Whether a disk is empty is decided by its bytes being zero.
 
 /// How much of the start of a disk or partition [`found`] needs. ZFS's first label ends there.
 pub(crate) const HEAD: usize = 256 << 10;
@@ -26,6 +26,8 @@ const AT_START: &[Magic] = &[
     Magic { name: "bcache", at: 0x1018, bytes: b"\xc6\x85\x73\xf6\x4e\x1a\x45\xca" },
     Magic { name: "Ceph OSD", at: 0, bytes: b"bluestore block device" },
     Magic { name: "ext file system", at: 0x438, bytes: b"\x53\xef" },
+    // The label that `data::format` gives.
+    Magic { name: "Muster data disk", at: 0x478, bytes: b"muster-disk" },
     Magic { name: "XFS", at: 0, bytes: b"XFSB" },
     Magic { name: "Btrfs", at: 0x1_0040, bytes: b"_BHRfS_M" },
     Magic { name: "F2FS", at: 0x400, bytes: b"\x10\x20\xf5\xf2" },

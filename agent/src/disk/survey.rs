@@ -47,7 +47,7 @@ pub fn survey(
 }
 
 /// The ranges to read: both ends of the disk, and sample blocks between them. They depend only on the size.
-fn ranges_to_read(size: u64, sizes: &Sizes) -> Vec<Range<u64>> {
+pub(super) fn ranges_to_read(size: u64, sizes: &Sizes) -> Vec<Range<u64>> {
     let mut ranges = Vec::new();
     let behind = OFFSET + LENGTH;
     let mut chunks = |range: Range<u64>| {
@@ -160,12 +160,12 @@ fn counted(table: &str, partitions: usize) -> String {
     format!("{table} with {partitions} partition{}", if partitions == 1 { "" } else { "s" })
 }
 
-fn head_of(disk: &mut dyn Disk, part: Range<u64>) -> io::Result<Vec<u8>> {
+pub(super) fn head_of(disk: &mut dyn Disk, part: Range<u64>) -> io::Result<Vec<u8>> {
     let length = (part.end - part.start).min(signatures::HEAD as u64);
     read(disk, part.start, usize::try_from(length).unwrap_or(0))
 }
 
-fn tail_of(disk: &mut dyn Disk, part: Range<u64>) -> io::Result<Vec<u8>> {
+pub(super) fn tail_of(disk: &mut dyn Disk, part: Range<u64>) -> io::Result<Vec<u8>> {
     let length = (part.end - part.start).min(signatures::TAIL as u64);
     read(disk, part.end - length, usize::try_from(length).unwrap_or(0))
 }

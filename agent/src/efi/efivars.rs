@@ -5,11 +5,10 @@
 //! readable by everybody (0644), so the mode of one with a secret must be changed at each boot.
 
 use super::bootentry::Variables;
+use crate::immutable::{is_immutable, set_immutable};
 use nix::sys::statfs::{FsType, fstatfs};
-use std::ffi::c_long;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -19,8 +18,6 @@ pub const GLOBAL: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
 const ATTRIBUTES: u32 = 7;
 /// EFIVARFS_MAGIC
 const EFIVARFS: FsType = FsType(0xde5e_81e4);
-/// FS_IMMUTABLE_FL
-const IMMUTABLE: c_long = 0x10;
 /// The mode of all variables that we write. Only the node key needs it.
 const SECRET: u32 = 0o600;
 /// The maximum length of a variable that is read.
@@ -55,8 +52,8 @@ impl Efivars {
         }
         let was = make_mutable(&path)?;
         fs::set_permissions(&path, fs::Permissions::from_mode(SECRET))?;
-        if let Some(flags) = was {
-            set_flags_of(&File::open(&path)?, flags)?;
+        if was {
+            set_immutable(&File::open(&path)?, true)?;
         }
         let mode = fs::metadata(&path)?.permissions().mode() & 0o777;
         let stuck = io::Error::other(format!("its mode is still {mode:o}"));
@@ -124,28 +121,11 @@ impl Variables for Efivars {
     }
 }
 
-nix::ioctl_read!(flags_of, b'f', 1, c_long);
-nix::ioctl_write_ptr!(set_flags, b'f', 2, c_long);
-
-/// Clears the immutable flag. Returns the old flags if it was set.
-/// File systems without flags (in tests) are fine.
-fn make_mutable(path: &Path) -> io::Result<Option<c_long>> {
+/// Clears the immutable flag. Returns whether it was set.
+fn make_mutable(path: &Path) -> io::Result<bool> {
     let file = File::open(path)?;
-    let mut flags: c_long = 0;
-    // SAFETY: the descriptor is open for the whole call, and `flags` is a long, the type these two requests are
-    // defined with (linux/fs.h; kernels write 32 of its bits). No safe wrapper exists in our dependencies.
-    let have = unsafe { flags_of(file.as_raw_fd(), &raw mut flags) };
-    if have.is_err() || flags & IMMUTABLE == 0 {
-        return Ok(None);
-    }
-    set_flags_of(&file, flags & !IMMUTABLE)?;
-    Ok(Some(flags))
-}
-
-fn set_flags_of(file: &File, flags: c_long) -> io::Result<()> {
-    // SAFETY: as in `make_mutable`; the kernel only reads `flags`.
-    unsafe { set_flags(file.as_raw_fd(), &raw const flags) }.map_err(io::Error::from)?;
-    Ok(())
+    let was = is_immutable(&file);
+    set_immutable(&file, false).map(|()| was)
 }
 
 #[cfg(test)]

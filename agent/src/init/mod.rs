@@ -17,8 +17,6 @@ mod background;
 pub mod coldplug;
 /// The clock is never earlier than the build time of the image.
 pub mod earliest_time;
-/// Checks the data partition before it is mounted.
-mod fsck;
 /// Detects the hardware and what is on the disks.
 mod inventory;
 /// The node key.

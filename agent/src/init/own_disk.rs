@@ -1,13 +1,13 @@
 //! Finds the disk that this cluster installed, by its marker, and mounts its data partition.
 
 use super::coldplug::Coldplug;
+use super::key;
 use super::timeline::timed;
-use super::{fsck, key};
 use crate::detect::disks::{self, partition};
 use crate::disk::blockdev::BlockDevice;
 use crate::disk::marker::{read_marker, write_one};
-use crate::disk::owner;
 use crate::disk::plan::{DATA_NUMBER, Sizes};
+use crate::disk::{fsck, owner};
 use anyhow::Context;
 use muster_protocol::ids::ClusterId;
 use muster_protocol::inventory::Disk;

@@ -2,6 +2,7 @@
 //!
 //! [`choose`] finds the disk. [`permit`] checks what is on it, and whether the install starts or resumes.
 
+use muster_protocol::data_disk::{DataDisk, declared_as};
 use muster_protocol::ids::{ClusterId, Number};
 use muster_protocol::inventory::{Contents, Disk, DiskId};
 use muster_protocol::marker::{Marker, MarkerState};
@@ -25,6 +26,8 @@ pub enum DiskRefusal {
     Ambiguous { wanted: String, names: String },
     #[error("disk `{name}` is removable or on USB; such disks are never installed on")]
     Removable { name: String },
+    #[error("disk `{name}` is the data disk {data}; such disks are never installed on")]
+    DataDisk { name: String, data: String },
     #[error("disk `{name}` is in use: {uses}")]
     InUse { name: String, uses: String },
     #[error("disk `{name}` changed during the checks: {what}")]
@@ -71,6 +74,12 @@ pub fn choose<'a>(wanted: &DiskId, disks: &'a [Candidate]) -> Result<&'a Candida
         return Err(DiskRefusal::InUse { name, uses: one.in_use.join(", ") });
     }
     Ok(one)
+}
+
+/// Refuses a disk that the node's manifest names as a data disk.
+pub fn not_data(disk: &Disk, data_disks: &[DataDisk]) -> Result<(), DiskRefusal> {
+    let refusal = |data: &DataDisk| DiskRefusal::DataDisk { name: disk.name.clone(), data: data.to_string() };
+    declared_as(data_disks, &disk.id).map(refusal).map_or(Ok(()), Err)
 }
 
 /// Size must match, and so must WWN and serial number if the order has them.

@@ -94,7 +94,7 @@ struct Target {
 pub fn run(job: &Job<'_>, env: &mut dyn Env, report: &mut dyn FnMut(Event)) -> Result<(), Failed> {
     let mut steps = Steps { report };
     let claimed = steps.run(Step::Claim, env, |env, _| take(job, env).map(without_bytes))?;
-    let mut target = steps.run(Step::Choose, env, |env, _| choose(job, env).map(without_bytes))?;
+    let mut target = steps.run(Step::Choose, env, |env, _| choose(job, &claimed, env).map(without_bytes))?;
     let marker = match (target.begin, target.marker.take()) {
         // The install is complete. Only the final report or the marker's second copy is missing.
         (Begin::Done, Some(marker)) => marker,
@@ -205,10 +205,11 @@ fn take(job: &Job<'_>, env: &mut dyn Env) -> Result<ClaimedOrder, Cause> {
     claim::verify_answer(answer, job.order, job.trust, job.now).map_err(Cause::Claim)
 }
 
-fn choose(job: &Job<'_>, env: &mut dyn Env) -> Result<Target, Cause> {
+fn choose(job: &Job<'_>, claimed: &ClaimedOrder, env: &mut dyn Env) -> Result<Target, Cause> {
     let order = job.order.get();
     let cluster = job.trust.cluster;
     let candidate = choose::choose(&order.disk, &env.disks()).map_err(Cause::Refused)?.clone();
+    choose::not_data(&candidate.disk, &claimed.manifest.get().data_disks).map_err(Cause::Refused)?;
     let mut disk = env.open(&candidate).map_err(Cause::Disk)?;
     // Check again now that the disk is open exclusively:
     // the device name may have moved to another disk meanwhile.

@@ -8,6 +8,8 @@ pub mod run;
 
 /// What differs on a machine that keeps its own system.
 pub(crate) mod adopted;
+/// Mounts the data disks.
+pub(crate) mod data_disks;
 /// k3s's files, tokens and unit, and the gate.
 pub mod k3s;
 /// Installs Kata Containers.

@@ -118,6 +118,7 @@ impl Cluster {
             detected: None,
             registries: vec![],
             moved_to: None,
+            data_disks: Vec::new(),
             expires_at: u64::MAX,
         }
     }

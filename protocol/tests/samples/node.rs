@@ -64,6 +64,7 @@ pub(crate) fn manifest() -> Manifest {
         detected: None,
         registries: Vec::new(),
         moved_to: None,
+        data_disks: Vec::new(),
         expires_at: 1_795_600_000,
     }
 }

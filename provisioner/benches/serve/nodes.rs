@@ -92,6 +92,7 @@ fn manifest(n: u8) -> Manifest {
         detected: None,
         registries: vec![],
         moved_to: None,
+        data_disks: Vec::new(),
         expires_at: u64::MAX,
     }
 }

@@ -24,6 +24,9 @@ pub struct ArtifactRow {
     /// A UKI has the kernel and its arguments, a node image has the packages.
     #[serde(default, skip_serializing_if = "Recipe::is_default")]
     pub recipe: Recipe,
+    /// Whether the agent in a UKI mounts data disks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub mounts_data_disks: bool,
     pub registered_unix_ms: u64,
 }
 
@@ -44,6 +47,7 @@ impl ArtifactRow {
             stand_in: None,
             any_version: false,
             recipe: Recipe::default(),
+            mounts_data_disks: false,
             registered_unix_ms,
         }
     }

@@ -39,6 +39,9 @@ pub struct DiskPart {
     pub found: Vec<String>,
     /// Confirms this disk with what is on it now.
     pub plan_id: Option<String>,
+    /// The mount point, if it is a data disk. Then it has no plan ID.
+    #[serde(default)]
+    pub data_disk: Option<String>,
     /// The rule in cluster.toml means this one.
     pub chosen: bool,
 }

@@ -52,6 +52,8 @@ pub struct NodePlan {
     /// Name, model, serial number and size of the disk whose data is lost, as the machine reported them last.
     /// `None`: unknown, or no disk is lost.
     pub disk: Option<String>,
+    /// Its data disks, which keep their data.
+    pub data_disks: Vec<String>,
     /// Local volumes that are lost. `None`: the node is silent, so nobody knows.
     pub volumes: Option<Vec<LocalVolume>>,
     /// Pods that lose what they keep in `emptyDir` volumes, because they are moved away.

@@ -15,8 +15,19 @@ const HARMLESS: &[(&str, &[&str])] = &[
     (
         "machine",
         &[
-            "name", "class", "role", "mac", "serial", "address", "disk", "install", "os", "sandbox",
-            "taints", "quirks",
+            "name",
+            "class",
+            "role",
+            "mac",
+            "serial",
+            "address",
+            "disk",
+            "install",
+            "os",
+            "sandbox",
+            "taints",
+            "quirks",
+            "data_disks",
         ],
     ),
 ];

@@ -170,7 +170,11 @@ fn describe(name: &NodeName, action: NodeAction, plan: &NodePlan) -> String {
         Some(disk) => format!("Everything on its disk {} is lost", print::clean(disk)),
         None => "Everything on its disk is lost (its model, serial number and size are not known)".into(),
     };
-    format!("{text}{lost}.")
+    let kept = plan
+        .data_disks
+        .iter()
+        .map(|disk| format!("\nThe data disk {} is kept, with all its data.", print::clean(disk)));
+    format!("{text}{lost}.{}", kept.collect::<String>())
 }
 
 /// Asks the node and Kubernetes what pods would lose. The lists in `plan` can be ten minutes old.

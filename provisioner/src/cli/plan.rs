@@ -61,6 +61,6 @@ fn row(disk: &DiskPart) -> Vec<String> {
         or(&disk.serial.clone().or_else(|| disk.wwn.clone())),
         print::bytes(disk.size_bytes),
         or(&disk.plan_id),
-        on_it,
+        disk.data_disk.iter().map(|mount| format!("data disk for {mount}: ")).chain([on_it]).collect(),
     ]
 }

@@ -236,6 +236,7 @@ fn of_machine(found: &mut Found, old: &MachineConfig, new: &MachineConfig) {
         serial,
         address,
         disk,
+        data_disks,
         install,
         replace,
         os,
@@ -253,6 +254,10 @@ fn of_machine(found: &mut Found, old: &MachineConfig, new: &MachineConfig) {
     found.value("serial", &or_empty(&old.serial), &or_empty(serial), When::Boot);
     found.value("address", &or_empty(&old.address), &or_empty(address), When::Boot);
     found.value("disk", &disk_rule(&old.disk), &disk_rule(disk), When::Boot);
+    // A node mounts a disk at once, but never unmounts one.
+    let adds_only = old.data_disks.iter().all(|was| data_disks.contains(was));
+    let when = if adds_only { When::Now } else { When::Boot };
+    found.list("data_disks", &old.data_disks, data_disks, ToString::to_string, when);
     found.value("install", old.install.word(), install.word(), When::Boot);
     found.value("replace", old.replace.word(), replace.word(), When::Boot);
     found.value("os", old.os.word(), os.word(), When::Boot);

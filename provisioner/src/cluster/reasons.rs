@@ -241,6 +241,8 @@ reasons! {
         OtherImage => "somebody registered another node image in the meantime" => "muster apply --system shows the new plan";
         OlderImage(node: NodeName) => "the image that was registered last is older than the one on `{node}`, and may lack security updates"
             => "muster image build --fresh makes a current one; muster apply --system --allow-older takes this one";
+        IgnoresDataDisks(node: NodeName) => "`{node}` has data disks, and the agent of that OS image is too old to mount them"
+            => "make a newer one with muster image build, then muster apply --system";
         Incomparable(has: String, wanted: String) => "`{has}` and `{wanted}` cannot be compared";
         Downgrade(has: String, wanted: String) => "it has k3s {has}, and k3s cannot go back to {wanted}";
         SkipsMinor(has: String, wanted: String, between: String) => "from k3s {has} to {wanted}, {between} would be skipped"

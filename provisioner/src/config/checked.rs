@@ -3,6 +3,7 @@
 use super::faults::{Fault, Faults};
 use crate::api::recipe::Recipe;
 use muster_protocol::class::{Class, DmiRule};
+use muster_protocol::data_disk::DataDisk;
 use muster_protocol::ids::{Arch, Cidr, Digest, Mac, NodeName, Role};
 use muster_protocol::manifest::{KataRequire, Registration};
 use muster_protocol::words;
@@ -79,6 +80,11 @@ impl Config {
 
     pub fn machine(&self, name: &NodeName) -> Option<&MachineConfig> {
         self.machines.iter().find(|machine| machine.name == *name)
+    }
+
+    /// The data disks of all machines. None of them is installed on, whichever machine it is in.
+    pub fn data_disks(&self) -> Vec<DataDisk> {
+        self.machines.iter().flat_map(|machine| machine.data_disks.clone()).collect()
     }
 
     /// Whether `disable` in `[k3s] extra` names this component. k3s also splits each value at commas.
@@ -218,6 +224,7 @@ pub struct MachineConfig {
     /// Servers always have a fixed address.
     pub address: Option<Cidr>,
     pub disk: DiskRule,
+    pub data_disks: Vec<DataDisk>,
     pub install: Install,
     pub replace: Replace,
     pub os: Os,

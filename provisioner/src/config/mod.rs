@@ -12,6 +12,8 @@ pub mod faults;
 mod needs;
 /// Checks the sections of the file.
 mod read;
+/// Checks the data disks of the machines.
+mod read_data_disks;
 /// Checks what is passed through to k3s.
 pub mod read_extra;
 /// Checks what goes into the images.

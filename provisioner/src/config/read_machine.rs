@@ -4,9 +4,9 @@ use super::checked::{
     DiskBus, DiskRule, GPU_TAINT, Install, MachineConfig, NetworkConfig, Os, Quirk, Replace, Unusable,
 };
 use super::faults::Fault;
-use super::read_node;
 use super::reader::Reader;
 use super::wire;
+use super::{read_data_disks, read_node};
 use muster_protocol::class::Class;
 use muster_protocol::ids::{Cidr, Mac, NodeName, Role};
 use muster_protocol::k3s::taints::is_kubernetes_own;
@@ -21,7 +21,10 @@ pub(super) fn machines(
     kata: bool,
 ) -> Vec<MachineConfig> {
     let mut taken = Taken::default();
-    written.iter().filter_map(|machine| one(reader, machine, network, kata, &mut taken)).collect()
+    let mut machines: Vec<_> =
+        written.iter().filter_map(|machine| one(reader, machine, network, kata, &mut taken)).collect();
+    read_data_disks::add(reader, written, &mut machines);
+    machines
 }
 
 /// Values that only one machine may have, and which machine has them.
@@ -119,6 +122,7 @@ fn one(
         serial,
         address,
         disk: disk?,
+        data_disks: Vec::new(),
         install: install?,
         replace: replace?,
         os: os?,

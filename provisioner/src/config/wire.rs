@@ -119,6 +119,14 @@ pub struct Registry {
     pub password: Option<toml::Value>,
 }
 
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DataDisk {
+    pub serial: Option<Text>,
+    pub wwn: Option<Text>,
+    pub mount: Text,
+}
+
 /// An addition to the table of known hardware.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -138,6 +146,8 @@ pub struct Machine {
     pub serial: Option<Text>,
     pub address: Option<Text>,
     pub disk: Option<Text>,
+    #[serde(default)]
+    pub data_disks: Vec<Spanned<DataDisk>>,
     pub install: Option<Text>,
     pub replace: Option<Text>,
     pub os: Option<Text>,

@@ -219,7 +219,7 @@ fn admitted_hello(
         // Muster installed it before `os` was changed to "keep".
         return Ok(Answer::Boot);
     }
-    if reinstall::is_automatic(step.tx, machine, hello)? {
+    if reinstall::is_automatic(&cx.config, step.tx, machine, hello)? {
         step.handle(Event::LostDisk(name))?;
     }
     let target = InstallTarget { machine, key, inventory: &hello.inventory, marker: hello.marker.as_ref() };

@@ -10,7 +10,7 @@ use crate::config::checked::Config;
 use crate::config::{self, ConfigError};
 use crate::context::{Now, OperatorId};
 use crate::machines::images::{Missing, missing_files};
-use crate::machines::{pinned, recipes, registries};
+use crate::machines::{data_disks, pinned, recipes, registries};
 use crate::store::rows::{APPLIED, AppliedRow};
 use crate::store::{Read, Store, StoreError, events};
 use muster_protocol::ids::{Digest, NodeName};
@@ -86,7 +86,7 @@ impl Core {
         let drained = drained.filter_map(|name| self.observed.status(name));
         let empty_dirs = drained.flat_map(|status| status.empty_dirs.clone()).collect();
         let warnings = edits::warnings(&edits, &installed);
-        let warnings = [warnings, recipes::warnings(&view, &new)?].concat();
+        let warnings = [warnings, recipes::warnings(&view, &new)?, data_disks::warnings(old, &new)].concat();
         let plan = ApplyPlan { edits, base: digest(&view)?, empty_dirs, warnings };
         if ask.base.is_some_and(|base| base != plan.base) {
             return Err(OperatorError::OtherBase);
@@ -97,6 +97,7 @@ impl Core {
         }
         let mut refusals = edits::refusals(old, &new, &installed);
         refusals.extend(missing_files(&view, &new)?.iter().map(Missing::with_hint));
+        refusals.extend(data_disks::refusals(&view, self.cluster.record(), old, &new)?);
         if !refusals.is_empty() {
             return Err(OperatorError::Edits(refusals));
         }

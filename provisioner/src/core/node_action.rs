@@ -5,10 +5,11 @@ use super::operator::{OperatorError, admit_key};
 use crate::api::node::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
 use crate::cluster::controller::Request;
 use crate::cluster::phases::Work;
+use crate::cluster::reasons::Refusal;
 use crate::config::checked::MachineConfig;
 use crate::context::{Now, OperatorId};
 use crate::machines::error::{MachineError, declared};
-use crate::machines::known::machine_row;
+use crate::machines::known::{ignores_data_disks, machine_row};
 use crate::machines::reinstall::{can_install, lost_disk};
 use crate::status::live::SILENT_MS;
 use crate::store::View;
@@ -51,6 +52,9 @@ impl Core {
             NodeAction::Reboot => Request::Reboot(name),
             NodeAction::Rollback => {
                 back = self.previous_system(name, force)?;
+                if ignores_data_disks(&view, machine, &back.to.id.uki)? {
+                    return Err(Refusal::IgnoresDataDisks(name.clone()).into());
+                }
                 Request::Rollback(&back)
             }
             NodeAction::CutPower => Request::CutPower(name),
@@ -142,7 +146,17 @@ impl Core {
         let volumes = if is_lost { volumes } else { Some(Vec::new()) };
         let disk = if is_lost { lost_disk(&self.cx, view, machine, ask.key)? } else { None };
         let role = machine.role.to_string();
-        Ok(NodePlan { role, steps, keeps_system, disk, volumes, empty_dirs, ..NodePlan::default() })
+        let data_disks = machine.data_disks.iter().filter(|_| is_lost).map(ToString::to_string).collect();
+        Ok(NodePlan {
+            role,
+            steps,
+            keeps_system,
+            disk,
+            data_disks,
+            volumes,
+            empty_dirs,
+            ..NodePlan::default()
+        })
     }
 
     pub fn command(&self, number: Number) -> CommandPart {

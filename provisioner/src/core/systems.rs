@@ -9,7 +9,7 @@ use crate::cluster::reasons::Refusal;
 use crate::cluster::record::Queued;
 use crate::config::checked::MachineConfig;
 use crate::context::{Now, OperatorId};
-use crate::machines::known::{machine_row, update};
+use crate::machines::known::{ignores_data_disks, machine_row, update};
 use crate::machines::recipes::Registered;
 use crate::machines::{failed_updates, images};
 use crate::store::View;
@@ -37,6 +37,9 @@ impl Core {
         for machine in machines {
             let Some((node, to)) = self.newest_system(&view, machine, ask)? else { continue };
             if node.step.restarts() {
+                if ignores_data_disks(&view, machine, &to.id.uki)? {
+                    return Err(Refusal::IgnoresDataDisks(node.name).into());
+                }
                 let drained = self.observed.status(&node.name).filter(|_| !self.is_only_server(machine));
                 plan.empty_dirs.extend(drained.iter().flat_map(|status| status.empty_dirs.clone()));
                 queue.push(Queued { node: node.name.clone(), to, force: ask.force });

@@ -3,6 +3,7 @@
 //! Disks are identified by WWN or serial number and size, never by a name such as `sda`.
 
 use crate::config::checked::{DiskBus, DiskRule, MIN_DISK_BYTES};
+use muster_protocol::data_disk::{DataDisk, DiskName, declared_as};
 use muster_protocol::inventory::{Bus, Disk, DiskId};
 use muster_protocol::order::PlanId;
 
@@ -37,30 +38,49 @@ pub enum NoDisk {
         "no disk has the plan id {plan} now: it names the disk and what is on it, and one of the two has changed"
     )]
     NoSuchPlan { plan: PlanId },
+    #[error(
+        "no disk can be used: data disks are never installed on ({}) (hint: connect a system disk that fits `disk` in cluster.toml, and restart the machine)",
+        .disks.join(", ")
+    )]
+    OnlyDataDisks { disks: Vec<String> },
+    #[error("the data disk {disk} is never installed on (hint: muster plan shows the other disks)")]
+    DataDisk { disk: String },
     #[error("{disk} was not looked at")]
     NotLookedAt { disk: String },
 }
 
-/// The disk that the rule means.
-pub fn choose<'a>(rule: &DiskRule, disks: &'a [Disk]) -> Result<&'a Disk, NoDisk> {
+/// The disk that the rule means. `data` are the data disks, which are no candidates.
+pub fn choose<'a>(rule: &DiskRule, data: &[DataDisk], disks: &'a [Disk]) -> Result<&'a Disk, NoDisk> {
+    let is_data = |disk: &&Disk| declared_as(data, &disk.id).is_some();
+    let (kept, others): (Vec<&Disk>, Vec<&Disk>) = fixed(disks).into_iter().partition(is_data);
     let one = match rule {
-        DiskRule::Only => only(&fixed(disks), disks.len())?,
+        DiskRule::Only => only(&others, disks.len()),
         DiskRule::Bus(bus) => {
-            let on_bus: Vec<&Disk> = fixed(disks).into_iter().filter(|disk| fits(*bus, disk.bus)).collect();
-            only(&on_bus, disks.len())?
+            let on_bus: Vec<&Disk> = others.into_iter().filter(|disk| fits(*bus, disk.bus)).collect();
+            only(&on_bus, disks.len())
         }
-        DiskRule::Largest => extreme(&fixed(disks), disks.len(), |size| size)?,
-        DiskRule::Smallest => extreme(&fixed(disks), disks.len(), |size| u64::MAX - size)?,
-        DiskRule::Serial(serial) => numbered(disks, serial, |id| id.serial.as_deref())?,
-        DiskRule::Wwn(wwn) => numbered(disks, wwn, |id| id.wwn.as_deref())?,
+        DiskRule::Largest => extreme(&others, disks.len(), |size| size),
+        DiskRule::Smallest => extreme(&others, disks.len(), |size| u64::MAX - size),
+        DiskRule::Serial(serial) => numbered(disks, &DiskName::Serial(serial.clone())),
+        DiskRule::Wwn(wwn) => numbered(disks, &DiskName::Wwn(wwn.clone())),
     };
-    usable(one, disks)
+    match one {
+        Err(NoDisk::None { .. }) if !kept.is_empty() => {
+            Err(NoDisk::OnlyDataDisks { disks: kept.iter().map(ToString::to_string).collect() })
+        }
+        one => usable(one?, data, disks),
+    }
 }
 
 /// The disk that a plan id names: its identity and what was found on it are both in the id.
-pub fn by_plan(plan: PlanId, disks: &[Disk]) -> Result<&Disk, NoDisk> {
+pub fn by_plan<'a>(plan: PlanId, data: &[DataDisk], disks: &'a [Disk]) -> Result<&'a Disk, NoDisk> {
     let one = disks.iter().find(|disk| plan_of(disk) == Some(plan)).ok_or(NoDisk::NoSuchPlan { plan })?;
-    usable(one, disks)
+    usable(one, data, disks)
+}
+
+/// Refuses a data disk.
+pub fn not_data(data: &[DataDisk], disk: &DiskId) -> Result<(), NoDisk> {
+    declared_as(data, disk).map_or(Ok(()), |data| Err(NoDisk::DataDisk { disk: data.to_string() }))
 }
 
 /// What a person confirms; `None` when the disk was not looked at.
@@ -69,10 +89,15 @@ pub fn plan_of(disk: &Disk) -> Option<PlanId> {
 }
 
 /// The disk that a reinstall erases: the one with the install, or else the one that the rule means.
-pub fn to_reinstall<'a>(rule: &DiskRule, disks: &'a [Disk], installed: Option<&DiskId>) -> Option<&'a Disk> {
+pub fn to_reinstall<'a>(
+    rule: &DiskRule,
+    data: &[DataDisk],
+    disks: &'a [Disk],
+    installed: Option<&DiskId>,
+) -> Option<&'a Disk> {
     match installed {
         Some(id) => disks.iter().find(|disk| disk.id == *id),
-        None => choose(rule, disks).ok(),
+        None => choose(rule, data, disks).ok(),
     }
 }
 
@@ -109,18 +134,8 @@ fn extreme<'a>(disks: &[&'a Disk], seen: usize, rank: impl Fn(u64) -> u64) -> Re
 }
 
 /// The only disk with this number.
-fn numbered<'a>(
-    disks: &'a [Disk],
-    written: &str,
-    number: impl Fn(&DiskId) -> Option<&str>,
-) -> Result<&'a Disk, NoDisk> {
-    let with = |is: &dyn Fn(&str) -> bool| -> Vec<&Disk> {
-        disks.iter().filter(|disk| number(&disk.id).is_some_and(is)).collect()
-    };
-    let mut found = with(&|number| number == written);
-    if found.is_empty() {
-        found = with(&|number| plain(number) == plain(written));
-    }
+fn numbered<'a>(disks: &'a [Disk], name: &DiskName) -> Result<&'a Disk, NoDisk> {
+    let (found, written) = (name.find(disks), name.number());
     let list = |disks: &[&Disk]| disks.iter().map(|disk| with_wwn(disk)).collect();
     match &*found {
         [one] => Ok(one),
@@ -136,18 +151,6 @@ fn numbered<'a>(
     }
 }
 
-/// A number without what differs between `lsblk`, a label and a firmware menu: letter case, separators, and the words that
-/// say what kind of number it is.
-fn plain(number: &str) -> String {
-    let letters = number.chars().filter(char::is_ascii_alphanumeric);
-    let all: String = letters.map(|c| c.to_ascii_lowercase()).collect();
-    let kinds = ["naa", "eui", "uuid", "0x"];
-    let rest = kinds.iter().find_map(|kind| all.strip_prefix(kind));
-    // The disks of one maker say `WD-WX…`, and their labels only `WX…`.
-    let rest = rest.or_else(|| all.strip_prefix("wd").filter(|rest| rest.starts_with('w')));
-    rest.filter(|rest| !rest.is_empty()).unwrap_or(&all).to_owned()
-}
-
 fn with_wwn(disk: &Disk) -> String {
     match &disk.id.wwn {
         Some(wwn) => format!("{disk}, wwn:{wwn}"),
@@ -156,7 +159,8 @@ fn with_wwn(disk: &Disk) -> String {
 }
 
 /// Refusals that no rule and no person can overrule.
-fn usable<'a>(disk: &'a Disk, all: &[Disk]) -> Result<&'a Disk, NoDisk> {
+fn usable<'a>(disk: &'a Disk, data: &[DataDisk], all: &[Disk]) -> Result<&'a Disk, NoDisk> {
+    not_data(data, &disk.id)?;
     let text = || disk.to_string();
     if !disk.is_fixed() {
         return Err(NoDisk::NotFixed { disk: text() });
@@ -201,6 +205,11 @@ mod tests {
         }
     }
 
+    /// Without data disks.
+    fn choose<'a>(rule: &DiskRule, disks: &'a [Disk]) -> Result<&'a Disk, NoDisk> {
+        super::choose(rule, &[], disks)
+    }
+
     fn name(result: Result<&Disk, NoDisk>) -> String {
         result.map(|disk| disk.name.clone()).unwrap()
     }
@@ -229,7 +238,7 @@ mod tests {
     fn a_reinstall_is_for_the_installed_disk_whatever_the_rule_says() {
         let mut disks = [disk("a", 100), disk("b", 200)];
         disks[0].contents = None;
-        let installed = |id| to_reinstall(&DiskRule::Largest, &disks, id).map(|disk| disk.name.as_str());
+        let installed = |id| to_reinstall(&DiskRule::Largest, &[], &disks, id).map(|disk| disk.name.as_str());
         assert_eq!(installed(Some(&disks[0].id)), Some("a"));
         assert_eq!(installed(None), Some("b"));
         assert_eq!(installed(Some(&disk("gone", 100).id)), None);
@@ -303,12 +312,27 @@ mod tests {
     }
 
     #[test]
+    fn no_rule_and_no_plan_id_chooses_a_data_disk() {
+        let data = [DataDisk { disk: DiskName::Serial("s data".into()), mount: "/mnt/data".into() }];
+        let mut disks = [disk("system", 100), disk("data", 200)];
+        disks[1].id.wwn = Some("eui.01".into());
+        for rule in [DiskRule::Only, DiskRule::Largest, DiskRule::Smallest, DiskRule::Bus(DiskBus::Nvme)] {
+            assert_eq!(name(super::choose(&rule, &data, &disks)), "system");
+            assert!(matches!(super::choose(&rule, &data, &disks[1..]), Err(NoDisk::OnlyDataDisks { .. })));
+        }
+        let by_wwn = super::choose(&DiskRule::Wwn("eui.01".into()), &data, &disks);
+        for chosen in [by_wwn, by_plan(plan_of(&disks[1]).unwrap(), &data, &disks)] {
+            assert!(matches!(chosen, Err(NoDisk::DataDisk { .. })), "{chosen:?}");
+        }
+    }
+
+    #[test]
     fn a_plan_id_is_void_once_the_disk_changed() {
         let before = disk("a", 100);
         let plan = plan_of(&before).unwrap();
         let mut after = before.clone();
         after.contents.as_mut().unwrap().evidence = Digest([9; 32]);
-        assert_eq!(name(by_plan(plan, &[disk("b", 100), before])), "a");
-        assert_eq!(by_plan(plan, &[after]), Err(NoDisk::NoSuchPlan { plan }));
+        assert_eq!(name(by_plan(plan, &[], &[disk("b", 100), before])), "a");
+        assert_eq!(by_plan(plan, &[], &[after]), Err(NoDisk::NoSuchPlan { plan }));
     }
 }

@@ -1,6 +1,6 @@
 //! Finds the registered files that a machine needs, or says which one is missing.
 
-use super::known::machine_row;
+use super::known::{ignores_data_disks, machine_row};
 use super::{failed_updates, pinned};
 use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use crate::cluster::versions::wanted;
@@ -36,6 +36,8 @@ pub enum Missing {
     Modules { kernel: String, modules: String },
     #[error("a registered image has no files")]
     Files,
+    #[error("the agent in the boot image is too old to mount data disks")]
+    DataDisks,
     #[error("the OS image {version} has failed on {node}, and no earlier one is registered")]
     Failed { version: String, node: NodeName },
     /// During an upgrade, some nodes still need a version that `cluster.toml` no longer declares.
@@ -48,7 +50,7 @@ impl Missing {
     pub fn hint(&self) -> String {
         match self {
             Self::Image { arch, .. } => format!("muster image build --arch {arch}"),
-            Self::Modules { .. } => "muster image build".into(),
+            Self::Modules { .. } | Self::DataDisks => "muster image build".into(),
             Self::Files => "muster image build again".into(),
             Self::Failed { .. } => {
                 "muster image build --fresh makes another one; muster apply --system tries this one again"
@@ -73,7 +75,10 @@ pub fn image(
     machine: &MachineConfig,
     arch: Arch,
 ) -> Result<Result<Image, Missing>, StoreError> {
-    let image = installable(view, arch)?;
+    let image = match installable(view, arch)? {
+        Ok(image) if ignores_data_disks(view, machine, &image.uki.digest)? => Err(Missing::DataDisks),
+        image => image,
+    };
     let files = files(view, config, machine, arch, &pinned::of_install(view, config, machine)?)?;
     Ok(image.and_then(|image| files.map(|_| image)))
 }

@@ -9,6 +9,7 @@ use super::images::Missing;
 use crate::cluster::reasons;
 use crate::config::checked::{Install, MachineConfig};
 use crate::store::rows::{OrderRow, OrderState};
+use muster_protocol::data_disk::DataDisk;
 use muster_protocol::hello::{MarkerSummary, Wait, wait};
 use muster_protocol::ids::{ClusterId, Digest, Number};
 use muster_protocol::inventory::{Disk, DiskId, Inventory};
@@ -21,6 +22,8 @@ pub struct Situation<'a> {
     pub cluster: ClusterId,
     pub key: Fingerprint,
     pub machine: &'a MachineConfig,
+    /// Those of all machines.
+    pub data_disks: &'a [DataDisk],
     pub inventory: &'a Inventory,
     pub marker: Option<&'a MarkerSummary>,
     /// The newest order of this machine.
@@ -95,6 +98,20 @@ impl Situation<'_> {
 }
 
 pub fn next(now: &Situation<'_>) -> NextStep {
+    // A disk may have become a data disk after its order was made, and then that order no longer counts.
+    let is_void =
+        |row: &&OrderRow| row.state.is_open() && disks::not_data(now.data_disks, &row.order.disk).is_err();
+    let step = next_by_order(&Situation { order: now.order.filter(|row| !is_void(row)), ..*now });
+    match &step {
+        NextStep::Issue { disk, .. } | NextStep::Reinstall { disk, .. } => {
+            disks::not_data(now.data_disks, disk)
+                .map_or_else(|why| stop(wait::NO_DISK, why.to_string()), |()| step.clone())
+        }
+        NextStep::Boot | NextStep::Give(_) | NextStep::Wait(_) => step,
+    }
+}
+
+fn next_by_order(now: &Situation<'_>) -> NextStep {
     if let Some(installed) = now.installed() {
         // An order to overwrite an install counts only while the node is being replaced, not after a cancel.
         let is_wanted = |row: &&OrderRow| match now.replacement {
@@ -200,7 +217,7 @@ fn unordered(now: &Situation<'_>) -> NextStep {
     if let Err(missing) = now.image {
         return stop(wait::NO_IMAGE, missing.with_hint());
     }
-    let disk = match disks::choose(&now.machine.disk, &now.inventory.disks) {
+    let disk = match disks::choose(&now.machine.disk, now.data_disks, &now.inventory.disks) {
         Ok(disk) => disk,
         Err(why) => return stop(wait::NO_DISK, why.to_string()),
     };
@@ -259,11 +276,11 @@ pub fn on_request(now: &Situation<'_>, plan: Option<PlanId>) -> Result<(DiskId, 
     now.member.map_err(|why| InstallRefused::Member { why: why.clone() })?;
     match plan {
         Some(plan) => {
-            let disk = disks::by_plan(plan, &now.inventory.disks)?;
+            let disk = disks::by_plan(plan, now.data_disks, &now.inventory.disks)?;
             Ok((disk.id.clone(), Wipe::Plan(plan)))
         }
         None => {
-            let disk = disks::choose(&now.machine.disk, &now.inventory.disks)?;
+            let disk = disks::choose(&now.machine.disk, now.data_disks, &now.inventory.disks)?;
             match not_empty(now, disk) {
                 Some(reason) => Err(InstallRefused::NotEmpty { reason }),
                 None => Ok((disk.id.clone(), Wipe::OnlyEmpty)),

@@ -116,6 +116,7 @@ impl World {
             cluster: CLUSTER,
             key: KEY,
             machine: &self.machine,
+            data_disks: &self.machine.data_disks,
             inventory: &self.inventory,
             marker: self.marker.as_ref(),
             order: self.order.as_ref(),

@@ -1,10 +1,14 @@
 //! What the store knows about each machine.
 
+use crate::api::artifacts::ArtifactKind;
+use crate::config::checked::MachineConfig;
 use crate::context::{Now, Requester};
-use crate::store::rows::{KEYS, MACHINES, MachineRow, OPERATORS};
+use crate::store::rows::{
+    ARTIFACTS, DATA_DISK_AGENTS, KEYS, MACHINES, MachineRow, OPERATORS, data_disk_agent_key,
+};
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::hello::Hello;
-use muster_protocol::ids::NodeName;
+use muster_protocol::ids::{Digest, NodeName};
 use muster_protocol::keys::PublicKey;
 use muster_protocol::roster::Operator;
 use muster_protocol::wire;
@@ -33,6 +37,20 @@ pub fn name_of(view: &impl Read, key: &PublicKey) -> Result<Option<NodeName>, St
 
 pub fn operators(view: &impl Read) -> Result<Vec<Operator>, StoreError> {
     Ok(view.get(OPERATORS, "operators")?.unwrap_or_default())
+}
+
+/// Whether this machine has data disks, and the agent in this boot image is not known to mount them.
+pub fn ignores_data_disks(
+    view: &impl Read,
+    machine: &MachineConfig,
+    uki: &Digest,
+) -> Result<bool, StoreError> {
+    if machine.data_disks.is_empty() || view.get(DATA_DISK_AGENTS, &data_disk_agent_key(uki))?.is_some() {
+        return Ok(false);
+    }
+    // `muster check` has only the artifacts.
+    let mut rows = view.all(ARTIFACTS, ArtifactKind::Uki.word())?.into_iter();
+    Ok(!rows.any(|(_, row)| row.mounts_data_disks && row.files.iter().any(|file| file.digest == *uki)))
 }
 
 /// Takes over what a machine says about its hardware and its disk.

@@ -109,6 +109,8 @@ pub fn manifest(
         detected: class_by_rule(inventory, &config.hardware),
         registries: registries(tx, config)?,
         moved_to: row.moved_to,
+        // A machine with `os = "muster"` can still run its own system.
+        data_disks: if row.adopted { Vec::new() } else { machine.data_disks.clone() },
         expires_at: 0,
     };
     manifest.settings.k3s = withhold(&mut manifest.k3s.shared);

@@ -15,6 +15,8 @@ pub mod window;
 
 /// Who is answered at boot, and which files are served.
 pub mod boot_table;
+/// Checks and explains changes of `data_disks`.
+pub mod data_disks;
 /// Chooses the disk that a machine is installed on.
 pub mod disks;
 /// Remembers which OS updates have failed.

@@ -1,9 +1,10 @@
 //! Makes install orders, and records who claims and finishes them. `install_rules` decides about them.
 
+use super::disks::not_data;
 use super::error::MachineError;
 use super::images::{Image, Missing, image};
 use super::install_rules::{self, ClaimOutcome, InstallRefused, NextStep, Replacement, Situation};
-use super::known::{machine_row, name_of, update};
+use super::known::{ignores_data_disks, machine_row, name_of, update};
 use super::manifest::{NoManifest, Numbered, VALID_S, class_by_rule, manifest, roster};
 use super::pinned;
 use crate::cluster::change::permission::{has_left, may_install};
@@ -13,6 +14,7 @@ use crate::config::checked::MachineConfig;
 use crate::context::{Context, Now, OperatorId, Requester};
 use crate::store::rows::{ORDERS, OrderRow, OrderState, number_key};
 use crate::store::{Read, StoreError, Tx, events};
+use muster_protocol::data_disk::DataDisk;
 use muster_protocol::hello::{Answer, MarkerSummary, Wait, wait};
 use muster_protocol::ids::{ClusterId, NodeName, Number};
 use muster_protocol::inventory::{DiskId, Inventory};
@@ -40,6 +42,7 @@ pub struct InstallCase<'a> {
     image: Result<Image, Missing>,
     member: Result<(), reasons::Wait>,
     replacement: Option<Replacement>,
+    data_disks: Vec<DataDisk>,
 }
 
 impl<'a> InstallCase<'a> {
@@ -60,7 +63,7 @@ impl<'a> InstallCase<'a> {
         // A restore names no disk, so it installs only an empty one.
         let replacement =
             replacement.or(cluster.record().awaits(name).map(|fence| Replacement { fence, disk: None }));
-        Ok(Self { cx, now, target, order, image, member, replacement })
+        Ok(Self { cx, now, target, order, image, member, replacement, data_disks: cx.config.data_disks() })
     }
 
     pub fn situation(&self) -> Situation<'_> {
@@ -69,6 +72,7 @@ impl<'a> InstallCase<'a> {
             cluster: self.cx.trust.cluster,
             key,
             machine,
+            data_disks: &self.data_disks,
             inventory,
             marker,
             order: self.order.as_ref(),
@@ -179,6 +183,18 @@ pub fn claim(
     }
     let (key, number) = (requester.fingerprint(), claim.order);
     let row = tx.get(ORDERS, &number_key(number))?;
+    // The order may be older than the data disks.
+    if let Err(why) = not_data(&cx.config.data_disks(), &claim.disk) {
+        return refused(&why);
+    }
+    if let Some(row) = &row
+        && ignores_data_disks(tx, machine, &row.order.uki)?
+    {
+        return refused(&format!(
+            "{} (hint: muster image build, then muster node install {name})",
+            Missing::DataDisks
+        ));
+    }
     match (install_rules::claim(number, row.as_ref(), key, &claim.disk, now.unix()), row) {
         (Err(why), _) => return refused(&why),
         (Ok(ClaimOutcome::Take), Some(row)) => {

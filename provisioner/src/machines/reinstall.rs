@@ -29,6 +29,9 @@ pub fn can_install(
         Some(key) if row.pending_key(key).is_none() => return Err(MachineError::NoSuchKey { name, key }),
         Some(_) | None => {}
     }
+    if let Some(disk) = installed_disk(view, &name, row.marker.as_ref())? {
+        disks::not_data(&config.data_disks(), &disk).map_err(InstallRefused::Disk)?;
+    }
     if let Some(inventory) = &row.inventory {
         image(view, config, machine, inventory.arch)?.map_err(InstallRefused::NoImage)?;
     }
@@ -47,17 +50,24 @@ pub fn lost_disk(
     let Some(inventory) = row.inventory.filter(|_| is_same && !row.adopted) else { return Ok(None) };
     let marker = row.marker.filter(|marker| marker.cluster == cx.trust.cluster);
     let installed = installed_disk(view, &machine.name, marker.as_ref())?;
-    Ok(disks::to_reinstall(&machine.disk, &inventory.disks, installed.as_ref()).map(ToString::to_string))
+    let disk =
+        disks::to_reinstall(&machine.disk, &cx.config.data_disks(), &inventory.disks, installed.as_ref());
+    Ok(disk.map(ToString::to_string))
 }
 
 /// Whether this is a worker with `replace = "auto"` that was installed and comes back with an empty disk.
-pub fn is_automatic(view: &impl Read, machine: &MachineConfig, hello: &Hello) -> Result<bool, StoreError> {
+pub fn is_automatic(
+    config: &Config,
+    view: &impl Read,
+    machine: &MachineConfig,
+    hello: &Hello,
+) -> Result<bool, StoreError> {
     if machine.role != Role::Worker || machine.replace != Replace::Auto || hello.marker.is_some() {
         return Ok(false);
     }
     let order = newest_order(view, &machine.name)?;
     let was_installed = order.is_some_and(|row| matches!(row.state, OrderState::Done { .. }));
-    let disk = disks::choose(&machine.disk, &hello.inventory.disks).ok();
+    let disk = disks::choose(&machine.disk, &config.data_disks(), &hello.inventory.disks).ok();
     let is_empty = disk.and_then(|disk| disk.contents.as_ref()).is_some_and(|contents| contents.empty);
     Ok(was_installed && is_empty)
 }

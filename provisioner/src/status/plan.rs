@@ -10,6 +10,7 @@ use crate::machines::known::machine_row;
 use crate::machines::orders::{InstallCase, InstallTarget};
 use crate::store::rows::MachineRow;
 use crate::store::{Read, StoreError};
+use muster_protocol::data_disk::{DataDisk, declared_as};
 use muster_protocol::order::Wipe;
 
 pub fn plan(sources: &Sources<'_>, now: Now) -> Result<Vec<PlanPart>, StoreError> {
@@ -22,7 +23,7 @@ pub fn plan(sources: &Sources<'_>, now: Now) -> Result<Vec<PlanPart>, StoreError
             role: machine.role.to_string(),
             class: machine.class.to_string(),
             next: next_step(sources, now, &view, machine, &row)?,
-            disks: disk_parts(machine, &row),
+            disks: disk_parts(machine, &sources.cx.config.data_disks(), &row),
         });
     }
     Ok(parts)
@@ -69,9 +70,9 @@ fn next_step(
     })
 }
 
-fn disk_parts(machine: &MachineConfig, row: &MachineRow) -> Vec<DiskPart> {
+fn disk_parts(machine: &MachineConfig, data: &[DataDisk], row: &MachineRow) -> Vec<DiskPart> {
     let Some(inventory) = &row.inventory else { return Vec::new() };
-    let chosen = disks::choose(&machine.disk, &inventory.disks).ok().map(|disk| disk.id.clone());
+    let chosen = disks::choose(&machine.disk, data, &inventory.disks).ok().map(|disk| disk.id.clone());
     let part = |disk: &muster_protocol::inventory::Disk| DiskPart {
         name: disk.name.clone(),
         model: disk.model.clone(),
@@ -81,7 +82,10 @@ fn disk_parts(machine: &MachineConfig, row: &MachineRow) -> Vec<DiskPart> {
         removable: disk.removable,
         empty: disk.contents.as_ref().map(|contents| contents.empty),
         found: disk.contents.as_ref().map(|contents| contents.found.clone()).unwrap_or_default(),
-        plan_id: disks::plan_of(disk).map(|plan| plan.to_string()),
+        plan_id: disks::plan_of(disk)
+            .filter(|_| declared_as(data, &disk.id).is_none())
+            .map(|plan| plan.to_string()),
+        data_disk: declared_as(data, &disk.id).map(|data| data.mount.clone()),
         chosen: chosen.as_ref() == Some(&disk.id),
     };
     inventory.disks.iter().map(part).collect()

@@ -5,7 +5,7 @@
 
 use super::partial::{Partial, digest};
 use super::regular::Folder;
-use super::rows::{APPLIED, ARTIFACTS, MACHINES, MachineRow, ORDERS};
+use super::rows::{APPLIED, ARTIFACTS, DATA_DISK_AGENTS, MACHINES, MachineRow, ORDERS, data_disk_agent_key};
 use super::{Read, StoreError, Tx};
 use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use muster_protocol::ids::{Arch, Digest};
@@ -90,6 +90,9 @@ pub fn register(tx: &mut Tx, folder: &Path, row: &ArtifactRow) -> Result<(), Sto
     let last = latest(tx, row.kind, row.arch, None)?.map_or(0, |last| last.registered_unix_ms);
     let registered_unix_ms = row.registered_unix_ms.max(last.saturating_add(1));
     tx.put(ARTIFACTS, &key(row), &ArtifactRow { registered_unix_ms, ..row.clone() })?;
+    if let Some(uki) = row.files.first().filter(|_| row.mounts_data_disks) {
+        tx.put(DATA_DISK_AGENTS, &data_disk_agent_key(&uki.digest), &true)?;
+    }
     remove_old(tx, folder, row.kind, row.arch)
 }
 

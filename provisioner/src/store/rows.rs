@@ -50,6 +50,9 @@ pub const TRACES: Table<BootTrace> = Table::new("traces");
 pub const APPLIED: Table<AppliedRow> = Table::new("applied");
 /// Key: `failed-updates`. It shares a table, because an older muster refuses a backup with a table that it does not know.
 pub const FAILED_UPDATES: Table<Vec<FailedUpdate>> = Table::new("applied");
+/// Key: [`data_disk_agent_key`]. The boot images whose agent mounts data disks. A row outlives its artifact, because a node
+/// can still roll back to that.
+pub const DATA_DISK_AGENTS: Table<bool> = Table::new("applied");
 
 /// Key: the registry's host.
 pub const LOGINS: Table<LoginRow> = Table::new("logins");
@@ -82,6 +85,10 @@ pub(super) const TABLES: &[&str] = &[
 /// A key that sorts in the order of the numbers.
 pub fn number_key(number: Number) -> String {
     format!("{:010}.{:010}.{:020}", number.delegation, number.generation, number.n)
+}
+
+pub fn data_disk_agent_key(uki: &Digest) -> String {
+    format!("mounts-data-disks/{uki}")
 }
 
 /// The keys to which this store belongs. A store that was copied beside other keys is refused.

@@ -83,6 +83,12 @@ pub(super) fn status(
             state = State::Degraded;
         }
     }
+    for (at, fault) in seen.data_disks.faults().enumerate() {
+        reasons.insert(at, fault);
+        if state == State::Ready {
+            state = State::Degraded;
+        }
+    }
     let address = manifest.network.address.map(|cidr| cidr.address);
     if let (Some(address), Some(other)) = (address, machine.boot.clash) {
         let boot = &machine.boot;

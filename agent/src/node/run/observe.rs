@@ -4,6 +4,7 @@
 use crate::clock::{unix_ms, uptime_ms};
 use crate::node::adopted::boot_record;
 use crate::node::artifacts::versions::Version;
+use crate::node::data_disks::DataDisks;
 use crate::node::k3s::files::{self, K3S};
 use crate::node::k3s::gate::local::{LocalState, ask_gate};
 use crate::node::k3s::gate::record::{GateState, read_datastore, record_and_data};
@@ -34,6 +35,7 @@ pub(super) struct Observer {
     pub(super) prober: Prober,
     lease: LeaseWatch,
     kata_files: FileWatch,
+    data_disks: DataDisks,
     volumes: Volumes,
     gpus: Gpus,
     health: HealthWatch,
@@ -46,6 +48,7 @@ impl Observer {
             prober: Prober::new(node.root.clone()).context("setting up probes")?,
             lease: LeaseWatch::default(),
             kata_files: FileWatch::default(),
+            data_disks: DataDisks::default(),
             volumes: Volumes::default(),
             gpus: Gpus::new(&node.shared.inventory.pci),
             health: HealthWatch::default(),
@@ -66,6 +69,14 @@ impl Observer {
         node.seen.address = declared.or(found);
         node.seen.has_outdated_node_ip =
             declared.is_none() && found.is_some_and(|found| node_ip::is_outdated(root, found, boot.adopted));
+    }
+
+    /// Mounts the data disks. The gate's answer depends on this.
+    pub(super) fn follow_data_disks(&mut self, node: &mut NodeState) {
+        let system = node.machine.boot.slot.as_ref().map(|slot| slot.disk.as_path());
+        let running_ms = uptime_ms().saturating_sub(node.memory.started_ms);
+        node.seen.data_disks =
+            self.data_disks.follow(&node.root, node.local.manifest.get(), system, running_ms);
     }
 
     /// Probes k3s, etcd and the gate. This can take seconds.

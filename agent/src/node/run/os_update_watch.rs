@@ -65,6 +65,7 @@ impl OsUpdateWatch {
             let look = observe_trial(node, prober, provisioner_answers, status).await;
             return self.watch_trial(node, systems, &trial, look, status).await;
         }
+        node.memory.problems.check(Topic::Trial, node.seen.data_disks.save(&node.root));
         if status.systems.is_some() && Heartbeat::load(&node.root).is_some() {
             guard::release(&node.root);
             console::say(node.root.as_path(), "the new system is confirmed");
@@ -144,8 +145,9 @@ async fn observe_trial(
     let boot_id = node.root.read(BOOT_ID).ok().flatten().unwrap_or_default();
     let boot_id = String::from_utf8_lossy(&boot_id);
     Look {
-        is_ready: object
-            .is_some_and(|object| is_ready(manifest, &status.evidence, &object.body, boot_id.trim())),
+        is_ready: !node.seen.data_disks.has_lost_one(&node.root)
+            && object
+                .is_some_and(|object| is_ready(manifest, &status.evidence, &object.body, boot_id.trim())),
         restarts: node.seen.unit.restarts,
         others,
         is_etcd_down: manifest.role == Role::Server && node.seen.own.is_none(),

@@ -4,6 +4,7 @@
 //! A new kind of action needs a variant of [`Action`], its condition in [`next`], and its execution in
 //! `actions::carry_out`.
 
+use crate::node::data_disks::DataDisksSeen;
 use crate::node::k3s::gate::local::{LocalState, Refused};
 use crate::node::k3s::gate::record::{DatastoreFiles, GateState};
 use crate::node::k3s::gate::restore::is_old;
@@ -73,6 +74,7 @@ pub(super) struct Seen {
     /// A command stopped k3s, and the gate refuses to start it.
     pub(super) is_held: bool,
     pub(super) disk_use: DiskUse,
+    pub(super) data_disks: DataDisksSeen,
     pub(super) gpu: Option<GpuSeen>,
     pub(super) health: Health,
     pub(super) usage: Usage,
@@ -193,7 +195,7 @@ pub(super) fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms:
         let clock_is_checked = seen.clock_is_right || now_ms.saturating_sub(memory.started_ms) >= CLOCK_MS;
         // Two servers that were removed could form their old cluster again. So they wait for a grant to join anew.
         let is_cut_off = memory.is_removed && !seen.has_grant;
-        if gate.is_ok() && clock_is_checked && !is_cut_off {
+        if gate.is_ok() && clock_is_checked && !is_cut_off && !seen.data_disks.is_awaited {
             actions.push(Action::StartK3s);
         }
     }

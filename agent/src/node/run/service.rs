@@ -180,6 +180,7 @@ impl Service {
     async fn observe(&mut self) -> u64 {
         let node = &mut self.node;
         self.observer.follow_address(node).await;
+        self.observer.follow_data_disks(node);
         self.observer.observe_k3s(node).await;
         node.seen.drains = self.commands.poll_drains().await;
         self.commands.set_own_member(node.seen.own.clone());

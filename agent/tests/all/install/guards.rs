@@ -9,6 +9,7 @@ use muster_agent::disk::survey::survey;
 use muster_agent::install::choose::Candidate;
 use muster_agent::install::claim::{ClaimError, verify_answer};
 use muster_protocol::class::Class;
+use muster_protocol::data_disk::{AGENT_MARK, DataDisk, DiskName};
 use muster_protocol::ids::{Arch, ClusterId, Digest};
 use muster_protocol::inventory::{Bus, DiskId};
 use muster_protocol::keys::SecretKey;
@@ -60,6 +61,17 @@ fn a_disk_in_use_is_refused_whatever_uses_it() {
     ] {
         refused(uses, |case| with_candidate(case, |one| one.in_use = vec![uses.into()]));
     }
+}
+
+#[test]
+fn a_data_disk_is_refused_even_when_the_order_names_it() {
+    for disk in [DiskName::Serial("s1".into()), DiskName::Wwn("0x0011223344556677".into())] {
+        refused("is the data disk", |case| {
+            case.world.data_disks = vec![DataDisk { disk, mount: "/srv".into() }]
+        });
+    }
+    let program = std::fs::read(env!("CARGO_BIN_EXE_muster-agent")).unwrap();
+    assert!(String::from_utf8_lossy(&program).contains(AGENT_MARK), "`muster image build` looks for it");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use muster_agent::install::choose::Candidate;
 use muster_agent::install::failed::Failed;
 use muster_agent::install::run::{Env, Event, Job, run};
 use muster_protocol::class::Class;
+use muster_protocol::data_disk::DataDisk;
 use muster_protocol::ids::{Arch, ClusterId, Digest, Number};
 use muster_protocol::image::{Frame, ImageIndex, Stored};
 use muster_protocol::inventory::{self, Bus, DiskId};
@@ -39,6 +40,7 @@ pub struct World {
     pub artifacts: BTreeMap<Digest, Vec<u8>>,
     pub image: Vec<u8>,
     pub order: Order,
+    pub data_disks: Vec<DataDisk>,
     pub sizes: Sizes,
     signed: Mutex<Option<(Verified<Order>, ClaimAnswer)>>,
 }
@@ -79,7 +81,16 @@ impl World {
             expires_at: 1_800_000_000,
         };
         let artifacts = [index, blob, loader, uki].map(|bytes| (Digest::of(&bytes), bytes)).into();
-        Self { cluster, key, artifacts, image: raw.to_vec(), order, sizes: SMALL, signed: Mutex::default() }
+        Self {
+            cluster,
+            key,
+            artifacts,
+            image: raw.to_vec(),
+            order,
+            data_disks: Vec::new(),
+            sizes: SMALL,
+            signed: Mutex::default(),
+        }
     }
 
     /// The verified order and the answer to its claim. They are signed again only after the order has changed.
@@ -110,6 +121,7 @@ impl World {
             key: self.order.key,
             class: self.order.class,
             authorized_keys: vec!["ssh-ed25519 AAAA operator".into()],
+            data_disks: self.data_disks.clone(),
             ..self.cluster.manifest(1)
         };
         let roster = Roster { version: number(3), operators: vec![], nodes: vec![], vip: None };

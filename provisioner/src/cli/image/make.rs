@@ -15,6 +15,7 @@ use crate::store::keys::read_trust;
 use crate::store::partial::Partial;
 use crate::store::state_dir::StateDir;
 use anyhow::Context;
+use muster_protocol::data_disk::AGENT_MARK;
 use muster_protocol::ids::Arch;
 use muster_protocol::wire;
 use serde::Deserialize;
@@ -157,9 +158,13 @@ fn boot_image(
         kernel_release: Some(base.kernel_release.clone()),
         ..ArtifactRow::new(kind, arch, version, vec![file], now_unix_ms())
     };
+    let mounts_data_disks = program.windows(AGENT_MARK.len()).any(|bytes| bytes == AGENT_MARK.as_bytes());
     let recipe =
         Recipe { kernel_args: wanted.kernel_args.clone(), kernel: base.kernel, packages: Vec::new() };
-    Ok([ArtifactRow { recipe, ..of(ArtifactKind::Uki, uki) }, of(ArtifactKind::Loader, loader)])
+    Ok([
+        ArtifactRow { recipe, mounts_data_disks, ..of(ArtifactKind::Uki, uki) },
+        of(ArtifactKind::Loader, loader),
+    ])
 }
 
 /// Kata's archives have Go's names for the architectures in their names.

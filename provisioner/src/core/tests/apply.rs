@@ -68,6 +68,7 @@ impl World {
                 registries,
                 detected: _,
                 moved_to: _,
+                data_disks,
             } = &manifest;
             let Network { macs: _, address, gateway, dns, ntp } = network;
             let K3s {
@@ -95,6 +96,7 @@ impl World {
             add(name, "k3s.extra", shared);
             add(name, "kata.require", &kata.as_ref().map(|kata| kata.require));
             add(name, "kata.settings", &kata.as_ref().map(|kata| &kata.settings));
+            add(name, "data_disks", data_disks);
             add(name, "labels", labels);
             add(name, "taints", taints);
             add(name, "ssh.authorized_keys", authorized_keys);

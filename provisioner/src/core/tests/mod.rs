@@ -18,6 +18,8 @@ mod backup;
 mod boot_table;
 /// Servers join, and the cluster gets its labels and add-ons.
 mod cluster;
+/// Data disks.
+mod data_disks;
 /// Drains and cordons.
 mod drains;
 /// Installs after an OS update has failed.

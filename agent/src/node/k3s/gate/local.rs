@@ -5,6 +5,7 @@ use super::dropin::no_drop_in;
 use super::record::{GateState, RECOVERY, read_datastore};
 use super::refusal::GateRefusal;
 use super::{GRANT, GateError, restore};
+use crate::node::data_disks;
 use crate::node::k3s::hold;
 use crate::node::k3s::token_store::{Tokens, server_keys};
 use crate::state::{BOOT, KEY, MANIFEST, Root, StateError, TRUST};
@@ -147,6 +148,12 @@ pub(crate) fn ask_gate(root: &Root, local: &LocalState) -> Result<(), Refused> {
     }
     if let Err(refusal) = local.is_in_its_machine() {
         return Err(Refused { why: in_one_line(&refusal, None), wants_grant: false });
+    }
+    if let Some(mount) = data_disks::unprotected(root, local.manifest.get()) {
+        return Err(Refused {
+            why: in_one_line(&GateError::DataDisk(mount.into()), None),
+            wants_grant: false,
+        });
     }
     let needed: &[Secret] = match local.manifest.get().role {
         Role::Worker => &[Secret::AgentToken],

@@ -36,6 +36,7 @@ pub(crate) mod testing;
 
 use crate::clock::unix_ms;
 use crate::net::route::port_with;
+use crate::node::data_disks;
 use crate::node::k3s::gate::registries::Registries;
 use crate::node::k3s::token::{Malformed, Token, token_hash};
 use crate::node::k3s::token_store::{K3S_AGENT_TOKEN, K3S_TOKEN, TokenError, Tokens, system_rng};
@@ -72,6 +73,8 @@ pub enum GateError {
     State(#[from] StateError),
     #[error("k3s was stopped to reinstall or remove this node\nhint: muster status shows how far that is")]
     Held,
+    #[error("k3s may not start while {0} is writable without its data disk\nhint: muster status shows why")]
+    DataDisk(String),
     #[error("k3s may not start")]
     Refused(#[from] GateRefusal),
     #[error("the grant in {GRANT} is not valid")]
@@ -132,6 +135,9 @@ async fn pass(
         return Err(GateError::Held);
     }
     local.is_in_its_machine()?;
+    if let Some(mount) = data_disks::unprotected(root, local.manifest.get()) {
+        return Err(GateError::DataDisk(mount.into()));
+    }
     unpacked::set_aside_damaged(root);
     match local.manifest.get().role {
         Role::Server => server(root, local).await,

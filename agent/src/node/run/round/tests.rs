@@ -57,6 +57,9 @@ fn k3s_starts_when_the_gate_allows_it() {
     assert_eq!(node.next(), []);
     assert_eq!(node.problems(), ["no grant"]);
     node.seen.gate = Some(Ok(()));
+    node.seen.data_disks.is_awaited = true;
+    assert_eq!(node.next(), []);
+    node.seen.data_disks.is_awaited = false;
     assert_eq!(node.next(), [Action::StartK3s]);
     assert!(node.problems().is_empty());
     node.unit("activating");

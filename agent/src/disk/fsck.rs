@@ -1,4 +1,4 @@
-//! Checks the data partition with `e2fsck` before it is mounted.
+//! Checks an ext4 file system with `e2fsck` before it is mounted.
 
 use anyhow::bail;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 /// Replays the journal after a power cut, and repairs what can be repaired without losing files. This takes
 /// long only if the kernel has found errors before. `Err` means damage that only a person may repair.
-pub(super) fn repair(partition: &Path) -> anyhow::Result<()> {
+pub(crate) fn repair(partition: &Path) -> anyhow::Result<()> {
     let output = match Command::new("e2fsck").arg("-p").arg(partition).stdin(Stdio::null()).output() {
         Ok(output) => output,
         Err(error) => {
@@ -18,7 +18,7 @@ pub(super) fn repair(partition: &Path) -> anyhow::Result<()> {
     let said = String::from_utf8_lossy(&said).trim().replace('\n', "; ");
     match output.status.code() {
         Some(0) => tracing::debug!(said, "e2fsck: nothing to repair"),
-        Some(1..4) => tracing::warn!(said, "e2fsck has repaired the data partition"),
+        Some(1..4) => tracing::warn!(said, "e2fsck has repaired {}", partition.display()),
         Some(4..8) => bail!("e2fsck cannot repair it without losing files: {said}"),
         // It could not check. Mounting then shows whether something is wrong.
         Some(_) | None => tracing::warn!(said, status = %output.status, "e2fsck failed"),

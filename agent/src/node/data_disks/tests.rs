@@ -1,0 +1,199 @@
+//! Real loop devices and mounts, in a mount namespace of their own.
+
+use super::*;
+use crate::node::k3s::gate::local::{LocalState, ask_gate};
+use crate::state::MANIFEST;
+use crate::testing::{Cluster, Scratch, has_own_mounts, node};
+use muster_protocol::data_disk::DiskName;
+use nix::mount::umount;
+use std::os::unix::fs::{FileExt, symlink};
+use std::process::Command;
+use std::time::Duration;
+
+const SIZE: u64 = 32 << 20;
+const MOUNT: &str = "/var/lib/data";
+
+struct Node {
+    root: Scratch,
+    manifest: Manifest,
+    disks: DataDisks,
+    /// A loop device exists as long as it is open.
+    devices: Vec<File>,
+}
+
+fn run(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap().trim().into()
+}
+
+impl Node {
+    /// It has a blank disk `sda`, which is declared.
+    fn new() -> Self {
+        let cluster = Cluster::new();
+        let (root, mut manifest) = (node(&cluster, 4), cluster.manifest(4));
+        manifest.data_disks = vec![DataDisk { disk: DiskName::Serial("a-1".into()), mount: MOUNT.into() }];
+        root.save(MANIFEST, &cluster.sign(&manifest)).unwrap();
+        symlink("/proc", root.path("/proc")).unwrap();
+        let mut new = Self { root, manifest, disks: DataDisks::default(), devices: Vec::new() };
+        new.add_device("sda", &[("size", &(SIZE / 512).to_string()), ("serial", "A1")]);
+        new
+    }
+
+    /// `path` is below `/sys/block`.
+    fn add_device(&mut self, path: &str, attributes: &[(&str, &str)]) {
+        let name = path.rsplit('/').next().unwrap();
+        let file = self.root.path(&format!("/{name}.img"));
+        File::create(&file).unwrap().set_len(SIZE).unwrap();
+        let device = run(Command::new("losetup").args(["--find", "--show"]).arg(file));
+        self.devices.push(File::open(&device).unwrap());
+        run(Command::new("losetup").args(["--detach", &device]));
+        fs::create_dir_all(self.root.path("/dev")).unwrap();
+        symlink(&device, self.root.path("/dev").join(name)).unwrap();
+        let number = fs::read_to_string(device.replace("/dev", "/sys/block") + "/dev").unwrap();
+        for (key, value) in attributes.iter().chain(&[("dev", number.as_str())]) {
+            self.root.write(&format!("/sys/block/{path}/{key}"), value.as_bytes(), 0o644).unwrap();
+        }
+    }
+
+    fn write_disk(&self, at: u64, bytes: &[u8]) {
+        let disk = File::options().write(true).open(self.root.path("/dev/sda")).unwrap();
+        disk.write_all_at(bytes, at).and_then(|()| disk.sync_all()).unwrap();
+    }
+
+    fn follow(&mut self, running_ms: u64) -> DataDisksSeen {
+        self.disks.follow(&self.root, &self.manifest, None, running_ms)
+    }
+
+    /// The faults after a new start of the service, when its attempts have ended.
+    fn settle(&mut self) -> String {
+        self.disks = DataDisks::default();
+        loop {
+            let seen = self.follow(MISSING_MS);
+            if !seen.is_awaited
+                && self.disks.0.values().flat_map(|it| &it.thread).all(JoinHandle::is_finished)
+            {
+                return self.follow(MISSING_MS).faults().collect();
+            }
+            std::thread::park_timeout(Duration::from_millis(20));
+        }
+    }
+
+    #[track_caller]
+    fn says(&mut self, what: &str) {
+        let said = self.settle();
+        assert!(said.contains(what), "{said}");
+    }
+
+    fn can_write(&self) -> bool {
+        fs::write(self.root.path(MOUNT).join("file"), "data").is_ok()
+    }
+
+    fn unmount(&self) {
+        umount(&self.root.path(MOUNT)).unwrap();
+    }
+}
+
+#[test]
+fn a_disk_is_formatted_once_and_nothing_is_written_in_its_place() {
+    if !has_own_mounts(concat!(
+        module_path!(),
+        "::a_disk_is_formatted_once_and_nothing_is_written_in_its_place"
+    )) {
+        return;
+    }
+    let mut node = Node::new();
+    let gate = |node: &Node| ask_gate(&node.root, &LocalState::read(&node.root).unwrap()).unwrap_err().why;
+    assert!(gate(&node).contains("writable without its data disk"));
+    assert_eq!(node.settle(), "");
+    assert!(node.can_write());
+    node.follow(0).save(&node.root).unwrap();
+
+    node.unmount();
+    assert!(!node.can_write(), "not even before the next round");
+    let (plugged, unplugged) = (node.root.path("/sys/block/sda"), node.root.path("/unplugged"));
+    fs::rename(&plugged, &unplugged).unwrap();
+    node.says("the disk is missing, and pods cannot write there");
+    node.says("muster node reboot mini-pc-4");
+    assert!(node.follow(0).is_awaited && !node.follow(MISSING_MS).is_awaited);
+    assert!(!gate(&node).contains("data disk"), "k3s may start without it");
+    assert!(node.follow(0).has_lost_one(&node.root), "a trial boot is not confirmed");
+    node.follow(0).save(&node.root).unwrap();
+    assert!(!node.follow(0).has_lost_one(&node.root), "unless it was missing before");
+
+    fs::rename(&unplugged, &plugged).unwrap();
+    assert_eq!(node.settle(), "");
+    assert_eq!(fs::read(node.root.path(MOUNT).join("file")).unwrap(), b"data");
+    node.root.write("/sys/fs/ext4/sda/errors_count", b"1\n", 0o644).unwrap();
+    node.says("has errors");
+
+    for (mount, said) in [("/var/other", "sda is mounted as"), ("/var/lib/data/in", "inside another mount")] {
+        node.manifest.data_disks[0].mount = mount.into();
+        node.says(said);
+    }
+    assert!(!node.root.exists("/var/lib/data/in"));
+    node.unmount();
+    node.write_disk(0, &[0; 4096]);
+    node.says("data of an unknown kind");
+    node.write_disk(0, &vec![0; SIZE as usize]);
+    node.says("now reads as blank");
+}
+
+#[test]
+fn files_and_links_at_a_mount_point_stay_as_they_are() {
+    if !has_own_mounts(concat!(module_path!(), "::files_and_links_at_a_mount_point_stay_as_they_are")) {
+        return;
+    }
+    let mut node = Node::new();
+    let path = node.root.path(MOUNT);
+    symlink("muster", &path).unwrap();
+    node.says("without links");
+    assert_eq!(unprotected(&node.root, &node.manifest), Some(MOUNT));
+    fs::remove_file(&path).unwrap();
+
+    node.root.write(&format!("{MOUNT}/old/file"), b"old", 0o644).unwrap();
+    node.says("the system disk has files there");
+    assert!(!node.can_write() && fs::write(path.join("old/file"), "new").is_err());
+    assert_eq!(fs::read(path.join("old/file")).unwrap(), b"old");
+    assert_eq!(unprotected(&node.root, &node.manifest), None);
+    // As the hint says.
+    node.unmount();
+    fs::rename(&path, path.with_extension("old")).unwrap();
+    assert_eq!(node.settle(), "");
+
+    node.unmount();
+    node.manifest.data_disks[0].mount = "/mnt/data".into();
+    node.says("this OS image has no link");
+    symlink("var/mnt", node.root.path("/mnt")).unwrap();
+    assert_eq!(node.settle(), "");
+}
+
+#[test]
+fn only_a_single_partition_with_a_file_system_is_mounted() {
+    if !has_own_mounts(concat!(module_path!(), "::only_a_single_partition_with_a_file_system_is_mounted")) {
+        return;
+    }
+    let mut node = Node::new();
+    node.write_disk(450, b"\x83");
+    node.write_disk(510, b"\x55\xaa");
+    ["sda/sda1", "sda/sda2"].iter().for_each(|path| node.add_device(path, &[("partition", "1")]));
+    let format =
+        |node: &Node, path| run(Command::new("mke2fs").args(["-qt", "ext4"]).arg(node.root.path(path)));
+    node.says("a partition table");
+    format(&node, "/dev/sda2");
+    assert_eq!(node.settle(), "");
+    assert!(node.can_write());
+    node.unmount();
+    format(&node, "/dev/sda1");
+    node.says("sda1: ext file system; sda2: ext file system");
+}
+
+#[test]
+fn a_number_must_name_one_disk_that_has_no_other_use() {
+    let disk = crate::testing::blank_machine(1, muster_protocol::ids::Mac([2; 6])).inventory.disks.remove(0);
+    let twins = [disk.clone(), Disk { name: "sdb".into(), ..disk }];
+    let data = DataDisk { disk: DiskName::Serial("disk 1".into()), mount: MOUNT.into() };
+    assert!(matches!(find(&data, &[], &twins, None), Err(Fault::Ambiguous(_))));
+    assert!(matches!(find(&data, &[], &twins[1..], Some(Path::new("/dev/sdb"))), Err(Fault::SystemDisk)));
+    assert!(matches!(find(&data, std::slice::from_ref(&data), &twins[1..], None), Err(Fault::Twice(_))));
+}
