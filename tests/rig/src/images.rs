@@ -2,6 +2,7 @@
 
 use crate::programs::arch;
 use crate::provisioner::Provisioner;
+use muster_protocol::data_disk::AGENT_MARK;
 use muster_protocol::ids::{Arch, Digest};
 use netns::must;
 use std::fs;
@@ -77,8 +78,8 @@ fn boot_image(dir: &Path) {
         r#"{{"arch": "{arch}", "kernel_release": "{release}", "packages": {{}}, "files": {{{files}}}}}"#
     );
     put(&format!("netboot-{arch}/manifest.json"), manifest.as_bytes());
-    // Any program of this architecture will do, because nobody starts it.
-    put(&format!("muster-agent-{arch}"), &elf(arch));
+    // Any program of this architecture will do, because nobody starts it. Machines run the agent of this build.
+    put(&format!("muster-agent-{arch}"), &[&elf(arch)[..], AGENT_MARK.as_bytes()].concat());
 }
 
 fn elf(arch: Arch) -> Vec<u8> {

@@ -12,6 +12,8 @@ pub const DISK_BYTES: u64 = 24 << 30;
 /// The boot image's trust file.
 pub const TRUST: &str = "etc/muster/trust";
 pub const DISK: &str = "dev/nvme0n1";
+/// A second disk, if [`Container::add_data_disk`] has put it in.
+pub const DATA_DISK: &str = "dev/sda";
 const EFIVARS: &str = "sys/firmware/efi/efivars";
 /// Where the agent keeps its key until the disk is installed.
 const KEY: &str = "MusterNodeKey-5b0f6a2e-9a53-4c1f-8e21-6d7573746572";
@@ -56,6 +58,23 @@ impl Container {
     /// Puts in a new disk.
     pub fn empty_disk(&self) {
         File::create(self.disk_path()).unwrap().set_len(DISK_BYTES).unwrap();
+    }
+
+    /// Puts in a second, blank disk. It is large enough for an install. The machine must be off.
+    pub fn add_data_disk(&self, serial: &str) {
+        for (path, text) in
+            [("size", &*(DISK_BYTES / 512).to_string()), ("dev", "8:4242"), ("device/serial", serial)]
+        {
+            self.put(&format!("sys/block/sda/{path}"), text.as_bytes());
+        }
+        File::create(self.path(DATA_DISK)).unwrap().set_len(DISK_BYTES).unwrap();
+    }
+
+    /// Runs `work` while the kernel does not list the disk with this name. The machine must be off before and after.
+    pub fn without_disk(&self, name: &str, work: impl FnOnce()) {
+        self.rename(&format!("sys/block/{name}"), "unplugged");
+        work();
+        self.rename("unplugged", &format!("sys/block/{name}"));
     }
 
     pub fn make_device(&self, name: &str, kind: char, (major, minor): (u64, u64)) {

@@ -33,7 +33,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::unistd::chroot;
-use rig::container::blank::DISK;
+use rig::container::blank::{DATA_DISK, DISK};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
@@ -46,6 +46,8 @@ const USAGE: &str = "usage: boot-machine FOLDER [AGENT NSPAWN SYSTEM [IMAGE]] | 
 const INSIDE: &str = "--inside";
 /// Only this program uses it: from the firmware to the end of the installed system.
 const ONCE: &str = "--once";
+/// The block device of the data disk, for the installed system.
+const DATA_DEVICE: &str = "dev/data-loop";
 /// A container that may not call reboot(2) ends the same way after a restart and after a shutdown. This unit tells them apart.
 const STAY_OFF: &str = "[Unit]\nDefaultDependencies=no\nBefore=shutdown.target\n[Service]\nType=oneshot\nExecStart=touch /run/machine/run/off\n";
 
@@ -114,6 +116,9 @@ fn written() -> anyhow::Result<u64> {
 /// Boots again and again, until the machine is shut down. It also plays the guard of a trial, which would restart the computer.
 fn live(root: &Path, nspawn: &Path, args: &[PathBuf]) -> anyhow::Result<()> {
     let own = std::env::current_exe().context("finding this program")?;
+    let data_disk = root.join(DATA_DISK);
+    let _in_use =
+        data_disk.exists().then(|| make_loop(&data_disk, &[], &root.join(DATA_DEVICE))).transpose()?;
     loop {
         empty_memory(root)?;
         let mut machine = Command::new(&own).arg(ONCE).args(args).spawn().context("booting")?;
@@ -169,7 +174,11 @@ fn boot_installed(root: &Path, agent: &Path, nspawn: &Path, system: &Path) -> an
             continue;
         }
         let mut container = installed(root, "held/var", agent, nspawn, system)?;
-        for path in [DISK, "sys/firmware"] {
+        if root.join(DATA_DISK).exists() {
+            container.arg(format!("--bind={}:/{DATA_DISK}", root.join(DATA_DEVICE).display()));
+        }
+        // With `sys/block`, it does not see the host's disks.
+        for path in [DISK, "sys/block", "sys/firmware"] {
             container.arg(format!("--bind={}:/{path}", root.join(path).display()));
         }
         let error = container.exec();
@@ -234,16 +243,19 @@ fn make_partitions(root: &Path, plan: &Plan) -> anyhow::Result<Vec<File>> {
     let mut used = Vec::new();
     for part in plan.slots.iter().chain([&plan.data]) {
         let (offset, size) = (part.bytes.start, part.bytes.end - part.bytes.start);
-        let device = run(Command::new("losetup")
-            .args(["--find", "--show", "--offset", &offset.to_string(), "--sizelimit", &size.to_string()])
-            .arg(&path))?;
-        let file = File::open(device.trim()).context("opening a partition")?;
-        // Takes effect when nobody uses it any more.
-        run(Command::new("losetup").args(["--detach", device.trim()]))?;
-        let node = root.join(format!("{DISK}p{}", part.number));
-        let _old = fs::remove_file(&node);
-        mknod(&node, SFlag::S_IFBLK, Mode::S_IRUSR | Mode::S_IWUSR, file.metadata()?.rdev())?;
-        used.push(file);
+        let range = ["--offset", &offset.to_string(), "--sizelimit", &size.to_string()];
+        used.push(make_loop(&path, &range, &root.join(format!("{DISK}p{}", part.number)))?);
     }
     Ok(used)
+}
+
+/// Makes a block device for a file. It exists as long as the returned file is open, or something else uses it.
+fn make_loop(path: &Path, options: &[&str], node: &Path) -> anyhow::Result<File> {
+    let device = run(Command::new("losetup").args(["--find", "--show"]).args(options).arg(path))?;
+    let file = File::open(device.trim()).context("opening a loop device")?;
+    // Takes effect when nobody uses it any more.
+    run(Command::new("losetup").args(["--detach", device.trim()]))?;
+    let _old = fs::remove_file(node);
+    mknod(node, SFlag::S_IFBLK, Mode::S_IRUSR | Mode::S_IWUSR, file.metadata()?.rdev())?;
+    Ok(file)
 }

@@ -5,6 +5,8 @@
 mod changes;
 /// Requests that must get the same answers in the light mode.
 pub(crate) mod contract;
+/// A volume on a data disk. It has a cluster of its own.
+mod data_disk;
 /// Drains that wait or are cancelled, cordons, and the order in which pods end. It has a cluster of its own.
 mod drains;
 /// What sandbox nodes write and mount, and where Kata pods are scheduled.
