@@ -2,6 +2,7 @@
 //! end. Needs root, `unshare`, `ip` and `dnsmasq`. Without them the tests say so and pass.
 
 use crate::cluster::Cluster;
+use crate::support::tools::in_own_namespace;
 use muster_agent::net::arp;
 use muster_agent::net::dhcp::{self, LeaseEvent};
 use muster_agent::net::find::Beacons;
@@ -17,14 +18,10 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-const INSIDE: &str = "MUSTER_TEST_NAMESPACE";
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// Runs the named test again in an empty network namespace. Returns `true` in the run inside the namespace.
 fn inside(test: &str) -> bool {
-    if std::env::var_os(INSIDE).is_some() {
-        return true;
-    }
     let has = |tool: &str| {
         Command::new(tool).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
     };
@@ -34,16 +31,7 @@ fn inside(test: &str) -> bool {
         eprintln!("SKIP: needs root, unshare, ip and dnsmasq");
         return false;
     }
-    let output = Command::new("unshare")
-        .args(["--net", "--"])
-        .arg(std::env::current_exe().unwrap())
-        .args(["--exact", &format!("network::{test}"), "--nocapture", "--test-threads=1"])
-        .env(INSIDE, "1")
-        .output()
-        .unwrap();
-    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.contains("1 passed"), "{said}");
-    false
+    in_own_namespace("--net", &format!("network::{test}"))
 }
 
 fn ip(line: &str) -> String {

@@ -33,6 +33,24 @@ pub(crate) fn losetup_works(why: &str) -> bool {
     works
 }
 
+/// Runs the named test again under `unshare` with this option. Returns `true` in that run.
+pub(crate) fn in_own_namespace(option: &str, test: &str) -> bool {
+    const INSIDE: &str = "MUSTER_TEST_NAMESPACE";
+    if std::env::var_os(INSIDE).is_some() {
+        return true;
+    }
+    let output = Command::new("unshare")
+        .args([option, "--"])
+        .arg(std::env::current_exe().unwrap())
+        .args(["--exact", test, "--nocapture", "--test-threads=1"])
+        .env(INSIDE, "1")
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains("1 passed"), "{said}");
+    false
+}
+
 /// Runs a program that must succeed, and returns its output.
 pub(crate) fn tool(program: &str, args: &[&str]) -> String {
     let output =

@@ -1,6 +1,6 @@
 //! Tests block devices, firmware variables and the survey of a disk with real files and tools.
 
-use crate::support::tools::{Loop, losetup_works, tool};
+use crate::support::tools::{Loop, in_own_namespace, losetup_works, tool};
 use crate::support::world::CLUSTER;
 use muster_agent::disk::blockdev::BlockDevice;
 use muster_agent::disk::busy::in_use;
@@ -17,7 +17,9 @@ use tempfile::tempdir;
 
 #[test]
 fn a_mounted_or_held_disk_cannot_even_be_opened() {
-    if !losetup_works("a mounted disk") {
+    // In the host's mount namespace, every container that starts meanwhile would keep a copy of the mount.
+    let name = "install::real::edges::a_mounted_or_held_disk_cannot_even_be_opened";
+    if !losetup_works("a mounted disk") || !in_own_namespace("--mount", name) {
         return;
     }
     let folder = tempdir().unwrap();
