@@ -30,8 +30,7 @@ const ELECTION: Duration = Duration::from_secs(20);
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Health {
     Ready,
-    /// With its HTTP status.
-    NotReady(u16),
+    NotReady(String),
     Silent(String),
 }
 
@@ -64,9 +63,7 @@ pub(super) fn run(common: &Common, args: &KubeconfigArgs) -> Result<(), Failure>
     for (server, health) in &states {
         match health {
             Health::Ready => {}
-            Health::NotReady(status) => {
-                print::note(&format!("{server}: its API server is not ready (status {status})"))
-            }
+            Health::NotReady(why) => print::note(&format!("{server}: its API server is not ready ({why})")),
             Health::Silent(why) => print::note(&format!("{server} does not answer: {why}")),
         }
     }
@@ -122,12 +119,14 @@ async fn ask_servers(access: &Access) -> anyhow::Result<Vec<(String, Health)>> {
     let config = access.admin.tls()?;
     let mut asked = JoinSet::new();
     for (server, api) in access.servers.clone() {
-        let mut http = Http::new(api, config.clone());
+        let [mut http, mut second] = [(); 2].map(|()| Http::new(api, config.clone()));
         asked.spawn(async move {
-            let health = match http.get("/readyz", READY).await {
-                Ok(answer) if answer.status == 200 => Health::Ready,
-                Ok(answer) => Health::NotReady(answer.status),
-                Err(error) => Health::Silent(format!("{:#}", anyhow::Error::new(error))),
+            // `/readyz` blocks while etcd has no leader. k3s answers `/ping` by itself.
+            let health = match tokio::join!(http.get("/readyz", READY), second.get("/ping", READY)) {
+                (Ok(answer), _) if answer.status == 200 => Health::Ready,
+                (Ok(answer), _) => Health::NotReady(format!("status {}", answer.status)),
+                (Err(_), Ok(_)) => Health::NotReady("its check does not finish".into()),
+                (Err(error), Err(_)) => Health::Silent(format!("{:#}", anyhow::Error::new(error))),
             };
             (server, health)
         });
@@ -225,11 +224,20 @@ mod tests {
         let fake = Fake::default();
         let mut access = fake.serve("127.0.0.1");
         access.servers.insert(0, off());
-        fake.get().busy = 2;
+        fake.get().busy = 4;
         let states = wait_for_servers(&access, Duration::ZERO).await.unwrap();
-        assert_eq!(states[1].1, Health::NotReady(503));
+        assert_eq!(states[1].1, Health::NotReady("status 503".into()));
         assert_eq!(choose(&access, Some("lab-off"), &best(&states)), "lab-one");
         assert_eq!(wait_for_servers(&access, ELECTION).await.unwrap()[1].1, Health::Ready);
+    }
+
+    #[tokio::test]
+    async fn a_server_whose_check_waits_for_etcd_is_asked_again() {
+        let fake = Fake::default();
+        let access = fake.serve("127.0.0.1");
+        fake.get().check_hangs_once = true;
+        assert_eq!(wait_for_servers(&access, ELECTION).await.unwrap()[0].1, Health::Ready);
+        assert!(!fake.get().check_hangs_once);
     }
 
     /// Debian's `kubectl` reads the file, which has another cluster too, and uses the server that is on.

@@ -29,6 +29,8 @@ pub(in crate::cli) struct Objects {
     pub(in crate::cli) asked: Vec<hyper::Method>,
     /// So many requests are first answered with status 503.
     pub(in crate::cli) busy: usize,
+    /// The next request for `/readyz` gets no answer.
+    pub(in crate::cli) check_hangs_once: bool,
     /// The delay before anything is made.
     pub(in crate::cli) slow: Duration,
     /// Whether the API of the metrics server is off.
@@ -82,6 +84,9 @@ impl Fake {
         if head.method == "POST" {
             let slow = self.get().slow;
             tokio::time::sleep(slow).await;
+        }
+        if head.uri.path() == "/readyz" && std::mem::take(&mut self.get().check_hangs_once) {
+            std::future::pending::<()>().await;
         }
         let path: Vec<&str> = head.uri.path().split('/').skip(1).collect();
         let answer = self.get().answer(head.method.as_str(), &path, body);

@@ -88,12 +88,16 @@ fn an_application_keeps_its_data_and_its_budget_through_all_changes() {
     // The stand-in runs CoreDNS all the same, so Muster's second replica would show.
     let dns = cluster.get(&["deployment", "coredns", "-n", "kube-system"]);
     assert_eq!(dns["spec"]["replicas"], 1, "a disabled CoreDNS is left alone");
-    kubeconfig_takes_a_live_server_right_after_the_first_one_died(&cluster);
 }
 
-fn kubeconfig_takes_a_live_server_right_after_the_first_one_died(cluster: &Cluster) {
+#[test]
+#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+fn kubeconfig_takes_a_live_server_right_after_the_leader_died() {
+    let Some(cluster) = Cluster::start(Mode::Full(OLD), Config::new(3, 0)) else { return };
     let context = || cluster.kubectl(&["config", "current-context"]);
     assert!(context().contains("mini-pc-1"));
+    // It has made the cluster, so it leads etcd unless the host is very busy.
+    cluster.note(&cluster.provisioner.status_text());
     cluster.machine(1).power_off();
     cluster.provisioner.must(&["kubeconfig"]);
     assert!(!context().contains("mini-pc-1"));
