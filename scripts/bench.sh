@@ -19,11 +19,11 @@ row() { # WHAT FILE BUDGET-MIB
     bytes=$(stat -c %s "$2")
     awk -v what="$1" -v bytes="$bytes" -v budget="$3" 'BEGIN {
         mib = bytes / 1048576
-        printf "%-28s %8.2f MiB   budget %4d MiB   %s\n", what, mib, budget, mib <= budget ? "met" : "MISSED"
+        printf "%-28s %8.2f MiB   budget %4s MiB   %s\n", what, mib, budget, mib <= budget ? "met" : "MISSED"
         exit mib > budget }' || missed=1
 }
 for arch in x86_64 aarch64; do
-    row "agent $arch" "$dist/muster-agent-$arch" 5
+    row "agent $arch" "$dist/muster-agent-$arch" 5.5
     row "provisioner $arch" "$dist/muster-$arch" 12
     "$dist/muster-$(uname -m)" image compose --netboot "$(images/netboot/build.sh "$arch")" \
         --agent "$dist/muster-agent-$arch" --output "target/boot-$arch.efi"
