@@ -109,7 +109,11 @@ fn replace_server(cluster: &Cluster, screen: &mut Screen) {
         !matches!(state, Some("ready" | "degraded" | "installed" | "joining"))
     });
     println!("Muster does not reinstall a server without being asked, because etcd still counts on it:");
-    muster(cluster, &["node", "reinstall", UNLUCKY, "--yes"]);
+    println!("$ muster node reinstall {UNLUCKY} --yes");
+    // On a busy host, another server may miss one health check just now. The command is then refused.
+    rig::wait::wait("the reinstall is accepted", || {
+        cluster.provisioner.succeeds(&["node", "reinstall", UNLUCKY, "--yes"])
+    });
     screen.until(cluster, "it is back", Status::is_settled);
 }
 
