@@ -1,6 +1,7 @@
 //! Data disks: how `cluster.toml` names a disk, and where a node may mount it.
 
 use crate::inventory::{Disk, DiskId};
+use crate::settings::is_below;
 use alloc::{format, string::String, vec::Vec};
 use core::fmt;
 use serde::{Deserialize, Serialize};
@@ -128,23 +129,19 @@ pub fn real_path(mount: &str) -> Result<String, BadMount> {
     if mount.len() > 200 || !mount.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name)) {
         return Err(BadMount::Spelling);
     }
-    if is_within(mount, "/mnt") || is_within(mount, "/srv") {
+    if is_below(mount, "/mnt") || is_below(mount, "/srv") {
         return Ok(format!("/var{mount}"));
     }
     match STATE.iter().find(|state| overlap(mount, state)) {
-        Some(state) if !is_within(mount, LOCAL_PATH) => Err(BadMount::State(state)),
-        _ if is_within(mount, "/var") => Ok(mount.into()),
+        Some(state) if !is_below(mount, LOCAL_PATH) => Err(BadMount::State(state)),
+        _ if is_below(mount, "/var") => Ok(mount.into()),
         _ => Err(BadMount::ReadOnly),
     }
 }
 
 /// Whether two paths are the same, or one is inside the other.
 pub fn overlap(a: &str, b: &str) -> bool {
-    is_within(a, b) || is_within(b, a)
-}
-
-fn is_within(path: &str, directory: &str) -> bool {
-    path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    is_below(a, b) || is_below(b, a)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use muster_protocol::ready::judge;
 use muster_protocol::status::{Evidence, State, Status};
 
 /// `tests/fixtures/gpu` has a folder for each case, and beside it what `muster status` shows. `MUSTER_BLESS=1`
-/// writes that anew.
+/// rewrites that.
 #[tokio::test]
 async fn each_state_of_a_gpu_host_has_its_own_words() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/gpu");
