@@ -25,6 +25,9 @@ pub struct Hello {
     /// It keeps its own system, which was adopted: it asks to join, and never to be installed.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub adopted: bool,
+    /// Its key is new, and goes to the firmware only when the answer shows that the machine is declared.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub key_is_unsaved: bool,
 }
 
 impl Wire for Hello {
@@ -148,6 +151,8 @@ pub mod wait {
     pub const NO_UEFI: u16 = 13;
     /// Its hardware does not match its name or key: it has another serial number, or another machine's MAC address.
     pub const OTHER_MACHINE: u16 = 14;
+    /// It was only discovered, and is to restart into its own system.
+    pub const DISMISSED: u16 = 15;
 }
 
 #[cfg(test)]

@@ -1,18 +1,19 @@
 //! Finds the provisioner and asks it until there is something to do.
 //!
-//! A machine whose disk can boot stops asking after a time limit and boots. Any other machine asks for ever.
+//! A machine whose disk can boot stops asking after a time limit and boots. A machine that is not known to be declared
+//! restarts into its own system when it is dismissed or nobody answers. Any other machine asks for ever.
 
 use super::decide::{self, Next};
 use super::machine::Machine;
 use super::network::Net;
 use super::ports::{Port, port_to};
-use super::{inventory, own_disk};
+use super::{inventory, own_disk, phases};
 use crate::clock::uptime_ms;
 use crate::detect::nics;
 use crate::net::find::{ConnectionAttempts, Found};
 use crate::talk::Provisioner;
 use anyhow::Context;
-use muster_protocol::hello::Answer;
+use muster_protocol::hello::{Answer, wait};
 use muster_protocol::order::Order;
 use muster_protocol::signed::Verified;
 use muster_protocol::slot::SlotId;
@@ -33,7 +34,12 @@ pub(super) enum Decision {
     },
     /// A disk of this cluster appeared late: run the phases again.
     StartOver,
+    /// This is somebody else's PC.
+    Leave,
 }
+
+/// How long a stranger waits without an answer. Spanning tree and a slow DHCP server together take about half of it.
+const STRANGER_WAITS: Duration = Duration::from_secs(120);
 
 /// How long a machine that can boot waits for an answer. It waits longer if a reinstall was announced, because
 /// spanning tree in the network switch can block the port for 30 s.
@@ -60,16 +66,21 @@ pub(super) async fn ask(machine: &mut Machine, net: &mut Net) -> anyhow::Result<
         }
         (Next::Boot { .. } | Next::Install(_) | Next::Wait { .. }, _) => None,
     };
-    let mut failed = None;
+    let (mut failed, mut answered) = (None, Instant::now());
     loop {
-        let (found, provisioner) = match within(deadline, find(machine, net, failed)).await {
+        let leave = machine.is_stranger().then(|| answered + STRANGER_WAITS);
+        let (found, provisioner) = match within(deadline.or(leave), find(machine, net, failed)).await {
             Some(found) => match found? {
                 Some(found) => found,
                 None => return Ok(Decision::StartOver),
             },
+            None if leave.is_some() => {
+                tracing::info!("no provisioner answers; restarting, and nothing was written to this machine");
+                return Ok(Decision::Leave);
+            }
             None => return boot_without_answer(without_answer),
         };
-        match within(deadline, ask_until_decided(machine, net, found, provisioner)).await {
+        match within(deadline, ask_until_decided(machine, net, found, provisioner, &mut answered)).await {
             Some(Ok(decision)) => return Ok(decision),
             Some(Err(error)) => {
                 tracing::warn!(provisioner = %found.api, "{error:#}");
@@ -188,6 +199,7 @@ async fn ask_until_decided(
     net: &mut Net,
     found: Found,
     mut provisioner: Provisioner,
+    answered: &mut Instant,
 ) -> anyhow::Result<Decision> {
     machine.provisioner = Some(found.api);
     machine.http_port = found.http.port();
@@ -195,7 +207,14 @@ async fn ask_until_decided(
     loop {
         let ports = net.ports.borrow().clone();
         let mac = port_to(&ports, Some(found.api.ip())).context("no Ethernet port")?.mac;
-        let answer = provisioner.hello(&machine.hello(mac)?).await?;
+        let hello = machine.hello(mac)?;
+        let answer = provisioner.hello(&hello).await?;
+        *answered = Instant::now();
+        machine.is_declared |= decide::is_declared(&answer);
+        if hello.key_is_unsaved && machine.is_declared {
+            phases::node_key(machine)?;
+            continue;
+        }
         let now = uptime_ms();
         if machine.timeline.follow("agent", now) {
             tracing::info!("step admitted begins");
@@ -216,6 +235,10 @@ async fn ask_until_decided(
             Next::Install(order) => {
                 let provisioner = Box::new(provisioner);
                 return Ok(Decision::Install { order, provisioner, found });
+            }
+            Next::Wait { code: wait::DISMISSED, reason } => {
+                tracing::info!("{reason}; restarting");
+                return Ok(Decision::Leave);
             }
             Next::Wait { code, reason } => {
                 // The same answer comes every few seconds. Log it once.

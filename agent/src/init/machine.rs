@@ -61,6 +61,8 @@ pub(super) struct Machine {
     /// The error of the last install. Reported until the next install starts.
     pub failure: Option<String>,
     pub attempts: Attempts,
+    /// An answer in this boot has shown that the machine is in `cluster.toml`.
+    pub is_declared: bool,
     sequence: u64,
     state: State,
     reason: Option<String>,
@@ -91,6 +93,7 @@ impl Machine {
             http_port: 80,
             failure: None,
             attempts: Attempts::default(),
+            is_declared: false,
             sequence: 0,
             state: State::Netbooted,
             reason: None,
@@ -104,6 +107,11 @@ impl Machine {
 
     pub(super) fn key(&self) -> anyhow::Result<&NodeKey> {
         self.key.as_ref().context("there is no node key")
+    }
+
+    /// It may be somebody else's PC that has netbooted in a discovery window.
+    pub(super) fn is_stranger(&self) -> bool {
+        !self.is_declared && self.own_disk.is_none()
     }
 
     pub(super) fn inventory(&self) -> anyhow::Result<&Inventory> {
@@ -173,6 +181,7 @@ impl Machine {
             uptime_ms: uptime_ms(),
             mac,
             adopted: false,
+            key_is_unsaved: self.key()?.storage == KeyStorage::Unsaved,
         })
     }
 

@@ -102,7 +102,7 @@ fn run_until_error(machine: &mut Machine) -> anyhow::Error {
 /// How a boot of the boot image ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BootOutcome {
-    /// The install is complete: reboot from the disk.
+    /// Reboot from the disk: the install is complete, or the machine is not to be installed.
     Restart,
     /// Switch into the first of these slots that can be mounted.
     Boot { slots: Vec<SlotId> },
@@ -133,6 +133,7 @@ pub fn rehearse(log: &'static Log, kernel: Option<String>, prepare: bool) -> any
 fn ask_and_act(machine: &mut Machine) -> anyhow::Result<Option<BootOutcome>> {
     match timeline::timed("ask", || in_background(machine))? {
         Decision::StartOver => start_over(machine),
+        Decision::Leave => Ok(Some(BootOutcome::Restart)),
         Decision::Install { order, provisioner, found } => {
             trial::give_up(machine);
             match install::install(machine, &order, provisioner, found) {

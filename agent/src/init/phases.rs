@@ -220,7 +220,7 @@ fn earliest_time(machine: &mut Machine) -> anyhow::Result<()> {
     earliest_time::floor(machine.trust()?, &Machine::data_root())
 }
 
-fn node_key(machine: &mut Machine) -> anyhow::Result<()> {
+pub(super) fn node_key(machine: &mut Machine) -> anyhow::Result<()> {
     let mounted = machine.own_disk.as_ref().is_some_and(|own_disk| own_disk.mounted);
     let on_disk = if mounted { Machine::data_root().key() } else { Ok(None) };
     let on_disk = on_disk.unwrap_or_else(|error| {
@@ -229,7 +229,8 @@ fn node_key(machine: &mut Machine) -> anyhow::Result<()> {
     });
     let mut variables = Efivars::at(Path::new("/"), key::VENDOR);
     let firmware = variables.as_mut().map(|variables| variables as &mut dyn Variables);
-    let key = key::find(on_disk, firmware, machine.key.take().map(|key| key.secret), || {
+    let had = machine.key.take().map(|key| key.secret);
+    let key = key::find(on_disk, firmware, had, !machine.is_stranger(), || {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).context("asking for random bytes")?;
         Ok(seed)

@@ -71,6 +71,7 @@ pub(crate) fn hello() -> Hello {
         uptime_ms: 5_000,
         mac: Mac([2, 0, 0, 0, 0, 1]),
         adopted: false,
+        key_is_unsaved: false,
     }
 }
 

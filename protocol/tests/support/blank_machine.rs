@@ -36,7 +36,15 @@ pub(crate) fn blank_machine(seed: u8, mac: Mac) -> Hello {
         firmware: Firmware { uefi: true, secure_boot: None, variables: true },
         kvm: false,
     };
-    Hello { inventory, marker: None, seen: HighestSeen::default(), uptime_ms: 5_000, mac, adopted: false }
+    Hello {
+        inventory,
+        marker: None,
+        seen: HighestSeen::default(),
+        uptime_ms: 5_000,
+        mac,
+        adopted: false,
+        key_is_unsaved: false,
+    }
 }
 
 pub(crate) fn blank_status(key: Fingerprint, state: State) -> Status {

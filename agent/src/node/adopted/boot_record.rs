@@ -25,6 +25,7 @@ pub(crate) fn record(
         provisioner,
         http_port,
         adopted: true,
+        key_is_unsaved: false,
         ..unknown
     }
 }
@@ -38,6 +39,7 @@ pub(crate) fn hello(inventory: &Inventory, seen: HighestSeen, mac: Option<Mac>) 
         uptime_ms: uptime_ms(),
         mac: mac.unwrap_or(Mac([0; 6])),
         adopted: true,
+        key_is_unsaved: false,
     }
 }
 

@@ -246,6 +246,7 @@ impl Sim {
             uptime_ms: self.uptime_ms,
             mac: self.inventory.nics[0].mac,
             adopted: self.adopted,
+            key_is_unsaved: false,
         }
     }
 
