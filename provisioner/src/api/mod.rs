@@ -18,6 +18,8 @@ pub mod apply;
 pub mod artifacts;
 /// The kinds and phases of changes.
 pub mod change;
+/// Undeclared machines that wait to be added.
+pub mod discovery;
 /// Events, boot stages and boot attempts.
 pub mod history;
 /// Install orders and plans.

@@ -3,6 +3,7 @@
 use super::admission::{AcceptDisk, Approve, OpenWindow, WindowRow};
 use super::apply::{Apply, ApplyPlan};
 use super::artifacts::ArtifactRow;
+use super::discovery::DiscoveredMachine;
 use super::history::{BootLine, EventRow, Explanation, UndeclaredPart};
 use super::install::{Install, Installed, PlanPart};
 use super::node::{ActOnNode, CommandPart, NodePlan};
@@ -32,6 +33,10 @@ pub const APPLY: Route<Apply, ApplyPlan> = Route::new(Method::POST, "/v1/apply")
 pub const APPLY_SYSTEM: Route<ApplySystem, SystemPlan> = Route::new(Method::POST, "/v1/apply-system");
 pub const OPEN_WINDOW: Route<OpenWindow, WindowRow> = Route::new(Method::POST, "/v1/admission");
 pub const CLOSE_WINDOW: Route<(), ()> = Route::new(Method::DELETE, "/v1/admission");
+pub const OPEN_DISCOVERY: Route<OpenWindow, WindowRow> = Route::new(Method::POST, "/v1/discovery");
+pub const CLOSE_DISCOVERY: Route<(), ()> = Route::new(Method::DELETE, "/v1/discovery");
+pub const DISCOVERED: Route<(), Vec<DiscoveredMachine>> = Route::new(Method::GET, "/v1/discovery");
+pub const DISMISS: ItemRoute<(), ()> = ItemRoute::new(Method::POST, "/v1/discovery/*/dismiss");
 pub const IMAGES: Route<(), Vec<ArtifactRow>> = Route::new(Method::GET, "/v1/images");
 pub const REGISTER_IMAGE: Route<ArtifactRow, ()> = Route::new(Method::POST, "/v1/images");
 pub const REGISTRIES: Route<(), Vec<RegistryPart>> = Route::new(Method::GET, "/v1/registries");

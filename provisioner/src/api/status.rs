@@ -3,6 +3,7 @@
 
 use super::activity::Activity;
 use super::change::ChangePart;
+use super::discovery::DiscoveryPart;
 use super::history::StageRow;
 use super::os_update::{RolloutPart, SystemPart};
 use super::recovery::{BackupPart, SnapshotPart};
@@ -24,6 +25,8 @@ pub struct ClusterStatus {
     pub source: StatusSource,
     pub cluster: ClusterPart,
     pub admission: AdmissionPart,
+    #[serde(skip_serializing_if = "DiscoveryPart::is_idle")]
+    pub discovery: DiscoveryPart,
     pub machines: Vec<MachinePart>,
     pub etcd: EtcdPart,
     /// What is not the real thing somewhere, in words.

@@ -1,5 +1,5 @@
 //! Answers one DHCP packet: with a boot file for a declared machine that boots over the
-//! network, otherwise with nothing.
+//! network, or for any machine in a discovery window, otherwise with nothing.
 //!
 //! We are a proxy (PXE 2.1 §2.2.3): another server gives the addresses, and we add where the boot file is.
 //! `docs/boot.md` shows the exchange step by step.
@@ -60,6 +60,8 @@ pub enum IgnoreReason {
     NoUefi,
     #[error("not in cluster.toml")]
     Undeclared,
+    #[error("it has booted once in this discovery window (hint: muster discovery close, then open)")]
+    Discovered,
     #[error("boots from its own disk")]
     Keeps,
     #[error("`no-http`: it is to boot by PXE")]
@@ -122,7 +124,11 @@ pub fn answer(
 
 fn file(mac: Mac, firmware: Firmware, table: &BootTable) -> Result<BootFile, IgnoreReason> {
     let own = match table.machines.get(&mac).map(|machine| &machine.system) {
-        None => return Err(IgnoreReason::Undeclared),
+        None => match &table.discovery {
+            None => return Err(IgnoreReason::Undeclared),
+            Some(except) if except.contains(&mac) => return Err(IgnoreReason::Discovered),
+            Some(_) => None,
+        },
         Some(System::Keep) => return Err(IgnoreReason::Keeps),
         Some(System::Muster { image }) => image.clone(),
     };

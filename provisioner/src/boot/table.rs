@@ -2,7 +2,10 @@
 //! used for every boot answer.
 
 use muster_protocol::ids::{Arch, Mac, NodeName};
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 /// Which machines are answered, and with what.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -11,6 +14,8 @@ pub struct BootTable {
     pub machines: BTreeMap<Mac, DeclaredMachine>,
     /// What a machine boots if it has no image of its own.
     pub images: BTreeMap<Arch, BootFile>,
+    /// While a discovery window is open, all undeclared machines are answered except these.
+    pub discovery: Option<BTreeSet<Mac>>,
 }
 
 /// What the boot servers need to know about a machine of `cluster.toml`.

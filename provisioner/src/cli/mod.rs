@@ -15,6 +15,7 @@ mod cluster_restore;
 mod confirm;
 /// Keeps the operator's credential on this computer.
 mod credential;
+mod discovery;
 mod doctor;
 /// Parses the options that take a time.
 mod duration;
@@ -134,6 +135,9 @@ enum Command {
     /// For a limited time, admit the first key of each declared machine without a check
     #[command(subcommand)]
     Admission(admission::AdmissionCommand),
+    /// For a limited time, let machines that are not in cluster.toml boot and describe themselves
+    #[command(subcommand)]
+    Discovery(discovery::DiscoveryCommand),
     /// Download the k3s and Kata of cluster.toml, check and register them
     Fetch(fetch::FetchArgs),
     /// Make and list boot images and node images, and register Kata and k3s
@@ -172,6 +176,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Adopt(args) => adopt::run(&common, &args),
         Command::Node(args) => node::run(&common, &args),
         Command::Admission(args) => admission::run(&common, &args),
+        Command::Discovery(args) => discovery::run(&common, &args),
         Command::Fetch(args) => fetch::run(&common, &args),
         Command::Image(args) => image::run(&common, &args),
         Command::Registry(args) => registry::run(&common, &args),

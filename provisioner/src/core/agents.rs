@@ -6,7 +6,8 @@ use crate::cluster::controller::{Event, ForNode};
 use crate::cluster::evidence::LastReport;
 use crate::config::checked::Os;
 use crate::context::{Now, Requester};
-use crate::machines::admission::Admission;
+use crate::machines::admission::{Admission, AdmissionRefusal};
+use crate::machines::discovery::dismissal;
 use crate::machines::keys::{self, is_server};
 use crate::machines::known::{name_of, note_hardware, note_seen};
 use crate::machines::manifest::{NoManifest, adopt, manifest};
@@ -40,7 +41,8 @@ impl Core {
         self.write(now, |step| {
             let cx = step.cx;
             step.window.expire(step.tx, now)?;
-            let window = step.window.current(step.tx, now)?;
+            // A power cut would lose a key that is only in memory. The machine saves it and asks again.
+            let window = step.window.current(step.tx, now)?.filter(|_| !hello.key_is_unsaved);
             let who = keys::identify(cx, step.tx, now, requester, hello, window)?;
             if let Some(name) = who.name() {
                 step.observed.note_name(requester.fingerprint(), name);
@@ -49,6 +51,17 @@ impl Core {
                 step.alarms.compare_numbers(cx, step.tx, now, name, server, numbers)?;
             }
             let answer = match &who {
+                Admission::Refused(AdmissionRefusal::NotDeclared { .. })
+                    if installed.is_none() && !hello.adopted =>
+                {
+                    Answer::Wait(step.discovery.hello(&cx.config, step.tx, now, requester, hello)?)
+                }
+                // It was answered on a port that is not declared.
+                Admission::Refused(AdmissionRefusal::KeepsItsSystem { .. })
+                    if step.discovery.has_booted(hello) =>
+                {
+                    Answer::Wait(dismissal())
+                }
                 Admission::Refused(refusal) => Answer::Wait(refusal.wait()),
                 Admission::Admitted(name) | Admission::ByWindow(name) => {
                     admitted_hello(step, requester, hello, name, installed)?

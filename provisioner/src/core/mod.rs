@@ -22,9 +22,10 @@ use crate::boot::table::BootTable;
 use crate::cluster::controller::{Controller, Event};
 use crate::context::{Context, Now};
 use crate::machines::boot_table;
-use crate::machines::known::{name_of, operators};
+use crate::machines::discovery::Discovery;
+use crate::machines::known::{machine_row, name_of, operators};
 use crate::machines::manifest::RosterCache;
-use crate::machines::window::AdmissionWindow;
+use crate::machines::window::{Window, WindowKind};
 use crate::recovery::backup::schedule::Backups;
 use crate::recovery::freeze::Alarms;
 use crate::recovery::snapshot_watch::SnapshotWatch;
@@ -33,9 +34,11 @@ use crate::status::observed::Observed;
 use crate::status::snapshots::copies;
 use crate::store::artifacts::ServedFile;
 use crate::store::rows::{COMMANDS, COUNTERS, HOME};
-use crate::store::{Read, StoreError};
+use crate::store::{Read, Store, StoreError};
+use muster_protocol::ids::Mac;
 use muster_protocol::keys::PublicKey;
 use muster_protocol::signed::{Signed, Trust};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +57,8 @@ pub struct Core {
     cx: Context,
     cluster: Controller,
     roster: RosterCache,
-    window: AdmissionWindow,
+    window: Window,
+    discovery: Discovery,
     observed: Observed,
     alarms: Alarms,
     backups: Backups,
@@ -76,7 +80,8 @@ impl Core {
             cx,
             cluster: Controller::new(view.decoded("membership")?.unwrap_or_default(), commands),
             roster: RosterCache::default(),
-            window: AdmissionWindow::default(),
+            window: Window::new(WindowKind::Admission),
+            discovery: Discovery::load(&view)?,
             observed: Observed::load(&view)?,
             alarms: Alarms::default(),
             backups: Backups::default(),
@@ -90,8 +95,8 @@ impl Core {
 
     /// All parts, for questions that change nothing.
     pub fn sources(&self) -> Sources<'_> {
-        let Self { cx, cluster, window, observed, alarms, backups, snapshots, roster: _ } = self;
-        Sources { cx, cluster, window, observed, alarms, backups, snapshots }
+        let Self { cx, cluster, window, discovery, observed, alarms, backups, snapshots, roster: _ } = self;
+        Sources { cx, cluster, window, discovery, observed, alarms, backups, snapshots }
     }
 
     /// Whether this key was admitted, or is an operator's.
@@ -115,6 +120,7 @@ impl Core {
                 step.tx.put(COUNTERS, "unix", &now.unix())?;
             }
             step.window.expire(step.tx, now)?;
+            step.discovery.tick(step.tx, now)?;
             Ok(step.handle(Event::Tick(&step.facts()?))?)
         })
     }
@@ -127,6 +133,22 @@ impl Core {
 
     pub fn boot_table(&self) -> Result<BootTable, StoreError> {
         boot_table::boot_table(&self.cx, self.cluster.record())
+    }
+
+    /// The undeclared MAC addresses that the open discovery window does not answer. Among them are the other ports of known
+    /// machines, which might otherwise boot an image that does not fit their disk.
+    pub fn not_to_discover(&self, now: Now) -> Result<Option<BTreeSet<Mac>>, StoreError> {
+        let view = self.cx.store.view()?;
+        let Some(mut macs) = self.discovery.answered(&view, now)? else { return Ok(None) };
+        for machine in &self.cx.config.machines {
+            let inventory = machine_row(&view, &machine.name)?.inventory;
+            macs.extend(inventory.iter().flat_map(|inventory| &inventory.nics).map(|nic| nic.mac));
+        }
+        Ok(Some(macs.into_iter().collect()))
+    }
+
+    pub fn discovery(&mut self) -> (&mut Discovery, &Store) {
+        (&mut self.discovery, &self.cx.store)
     }
 
     /// All files that machines may download.

@@ -71,6 +71,13 @@ impl Core {
         replace: bool,
     ) -> Result<(), MachineError> {
         self.write(now, |step| {
+            // A machine that was declared a moment ago has not asked under its name yet.
+            let macs = &declared(&step.cx.config, name)?.macs;
+            if let Some((requester, found)) = step.discovery.find(key)
+                && let Some(mac) = found.macs.iter().find(|mac| macs.contains(mac))
+            {
+                keys::note_pending(step.tx, now, requester, name, (*mac, found.class), "it was discovered")?;
+            }
             keys::may_replace(step.tx, step.cluster, &step.moment()?, name, key, replace)?;
             admit_key(step, by, name, key)
         })

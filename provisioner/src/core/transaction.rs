@@ -5,8 +5,9 @@ use crate::cluster::controller::{Controller, Event, Facts, Moment, ToSave, Unsav
 use crate::cluster::{labels, maintenance};
 use crate::config::checked::MachineConfig;
 use crate::context::{Context, Now};
+use crate::machines::discovery::Discovery;
 use crate::machines::known::update;
-use crate::machines::window::AdmissionWindow;
+use crate::machines::window::Window;
 use crate::machines::{keys, pinned};
 use crate::recovery::freeze::{Alarms, Frozen};
 use crate::status::observed::Observed;
@@ -23,7 +24,8 @@ pub(super) struct Transaction<'a> {
     pub(super) tx: &'a mut Tx,
     /// A copy, with all that `tx` has so far. Grants and commands never come from it.
     pub(super) cluster: &'a mut Controller,
-    pub(super) window: &'a mut AdmissionWindow,
+    pub(super) window: &'a mut Window,
+    pub(super) discovery: &'a mut Discovery,
     pub(super) observed: &'a mut Observed,
     pub(super) alarms: &'a mut Alarms,
 }
@@ -35,10 +37,11 @@ impl Core {
         now: Now,
         act: impl FnOnce(&mut Transaction<'_>) -> Result<R, E>,
     ) -> Result<R, E> {
-        let Self { cx, cluster, window, observed, alarms, backups: _, snapshots: _, roster: _ } = self;
+        let Self { cx, cluster, window, discovery, observed, alarms, backups: _, snapshots: _, roster: _ } =
+            self;
         let mut next = cluster.clone();
         let result = cx.store.write(|tx| {
-            act(&mut Transaction { cx, now, tx, cluster: &mut next, window, observed, alarms })
+            act(&mut Transaction { cx, now, tx, cluster: &mut next, window, discovery, observed, alarms })
         })?;
         *cluster = next;
         Ok(result)

@@ -43,6 +43,8 @@ pub enum MachineError {
         "the applied cluster.toml has no registry `{host}` with the user `{username}`\nhint: add it to [registries], then run muster apply"
     )]
     NoSuchRegistry { host: String, username: String },
+    #[error("no machine with key {0} waits to be added\nhint: muster discovery list")]
+    NotWaiting(Fingerprint),
     #[error("a window can be open for 1 minute to 24 hours")]
     WindowLength,
     #[error("no window is open")]

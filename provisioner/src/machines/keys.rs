@@ -60,7 +60,9 @@ pub fn identify(
         tx.put(WINDOW, "window", &window)?;
         events::note(tx, now.unix_ms, name.as_str(), format!("key {key} admitted by the open window"), None)?;
     }
-    if let (Admission::Refused(refusal), Some(name)) = (&admission, admission.name()) {
+    if let (Admission::Refused(refusal), Some(name), false) =
+        (&admission, admission.name(), hello.key_is_unsaved)
+    {
         note_pending(tx, now, requester, name, (hello.mac, detected), &refusal.to_string())?;
     }
     Ok(admission)

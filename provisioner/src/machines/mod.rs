@@ -4,13 +4,15 @@
 
 /// Recognises machines, and decides whether their keys are admitted.
 pub mod admission;
+/// Lets undeclared machines boot once, and lists them.
+pub mod discovery;
 /// Why an operator's request about a machine is refused.
 pub mod error;
 /// Saves admitted keys, and those that wait for an operator.
 pub mod keys;
 /// What the store knows about each machine.
 pub mod known;
-/// The admission window, in which new machines are admitted without an operator.
+/// The admission window, in which new machines are admitted without an operator, and the discovery window.
 pub mod window;
 
 /// Who is answered at boot, and which files are served.

@@ -1,4 +1,4 @@
-//! The admission window: how long it is open does not depend on what happens to the wall clock.
+//! The admission window and the discovery window: how long one is open does not depend on what happens to the wall clock.
 
 use super::error::MachineError;
 use crate::api::admission::{WINDOW_MINUTES, WindowRow};
@@ -6,13 +6,30 @@ use crate::context::{Now, OperatorId};
 use crate::store::rows::WINDOW;
 use crate::store::{Read, Store, StoreError, Tx, events};
 
-#[derive(Debug, Default)]
-pub struct AdmissionWindow {
+#[derive(Debug, Clone, Copy)]
+pub enum WindowKind {
+    Admission,
+    Discovery,
+}
+
+#[derive(Debug)]
+pub struct Window {
+    /// Of its row in the store.
+    key: &'static str,
+    name: &'static str,
     /// When the window in the store ends, on the monotonic clock.
     ends_ms: Option<u64>,
 }
 
-impl AdmissionWindow {
+impl Window {
+    pub fn new(kind: WindowKind) -> Self {
+        let (key, name) = match kind {
+            WindowKind::Admission => ("window", "admission window"),
+            WindowKind::Discovery => ("discovery", "discovery window"),
+        };
+        Self { key, name, ends_ms: None }
+    }
+
     pub fn open(
         &mut self,
         store: &Store,
@@ -30,8 +47,8 @@ impl AdmissionWindow {
             taken: Vec::new(),
         };
         store.write(|tx| -> Result<(), StoreError> {
-            tx.put(WINDOW, "window", &window)?;
-            let what = format!("admission window opened for {minutes} min");
+            tx.put(WINDOW, self.key, &window)?;
+            let what = format!("{} opened for {minutes} min", self.name);
             events::note(tx, now.unix_ms, events::CLUSTER, what, Some(by.key))
         })?;
         self.ends_ms = Some(now.mono_ms + minutes * 60_000);
@@ -42,29 +59,34 @@ impl AdmissionWindow {
         store.write(|tx| self.expire(tx, now))?;
         store.write(|tx| {
             // This also closes a window whose end is unknown because the clock is not synchronised yet.
-            tx.get(WINDOW, "window")?.ok_or(MachineError::NoWindow)?;
-            tx.delete(WINDOW, "window")?;
-            Ok(events::note(tx, now.unix_ms, events::CLUSTER, "admission window closed", Some(by.key))?)
+            tx.get(WINDOW, self.key)?.ok_or(MachineError::NoWindow)?;
+            tx.delete(WINDOW, self.key)?;
+            Ok(events::note(tx, now.unix_ms, events::CLUSTER, format!("{} closed", self.name), Some(by.key))?)
         })
     }
 
     /// Deletes a window that is over, so that no change of the clock can open it again.
     pub fn expire(&mut self, tx: &mut Tx, now: Now) -> Result<(), StoreError> {
-        let Some(window) = tx.get(WINDOW, "window")? else { return Ok(()) };
+        let Some(window) = tx.get(WINDOW, self.key)? else { return Ok(()) };
         // If it was opened before this process started, only a clock that is right tells how much of it is left.
         if self.ends_ms.is_none() && now.clock {
             self.ends_ms = Some(now.mono_ms + window.until_unix_ms.saturating_sub(now.unix_ms));
         }
         if self.ends_ms.is_some_and(|ends_ms| now.mono_ms >= ends_ms) {
-            tx.delete(WINDOW, "window")?;
-            events::note(tx, now.unix_ms, events::CLUSTER, "admission window is over", None)?;
+            tx.delete(WINDOW, self.key)?;
+            events::note(tx, now.unix_ms, events::CLUSTER, format!("{} is over", self.name), None)?;
         }
         Ok(())
+    }
+
+    /// Whether it is open, or may turn out to be once the clock is synchronised.
+    pub fn is_saved(&self, view: &impl Read) -> Result<bool, StoreError> {
+        Ok(view.get(WINDOW, self.key)?.is_some())
     }
 
     /// The window, if it is open now.
     pub fn current(&self, view: &impl Read, now: Now) -> Result<Option<WindowRow>, StoreError> {
         let is_open = self.ends_ms.is_some_and(|ends_ms| now.mono_ms < ends_ms);
-        Ok(view.get(WINDOW, "window")?.filter(|_| is_open))
+        Ok(view.get(WINDOW, self.key)?.filter(|_| is_open))
     }
 }

@@ -38,7 +38,9 @@ pub(super) fn failed(error: &CoreError) -> Answer {
 
 pub(super) fn refused(refusal: OperatorError) -> Answer {
     let status = match refusal {
-        OperatorError::Machine(MachineError::NoSuchMachine(_) | MachineError::NoSuchKey { .. }) => 404,
+        OperatorError::Machine(
+            MachineError::NoSuchMachine(_) | MachineError::NoSuchKey { .. } | MachineError::NotWaiting(_),
+        ) => 404,
         OperatorError::Machine(MachineError::WindowLength) | OperatorError::Config(_) => 422,
         OperatorError::Machine(MachineError::Store(error)) | OperatorError::Store(error) => {
             return failed(&error.into());

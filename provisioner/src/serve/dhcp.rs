@@ -117,7 +117,7 @@ async fn respond(
             Err(error) => warn!(mac = %packet.mac, %peer, %error, "boot answer not sent"),
         },
         // A person can help these.
-        Err(why @ (IgnoreReason::NoImage(_) | IgnoreReason::NoUefi)) => {
+        Err(why @ (IgnoreReason::NoImage(_) | IgnoreReason::NoUefi | IgnoreReason::Discovered)) => {
             warn!(mac = %packet.mac, %peer, %why, "no boot answer")
         }
         Err(why) => debug!(mac = %packet.mac, %peer, %why, "no boot answer"),

@@ -23,6 +23,8 @@ pub mod events;
 pub mod kernel;
 /// Finds the provisioning interface.
 pub mod link;
+/// Finds the MAC address behind a download.
+mod neighbours;
 /// Tells systemd when the service is ready.
 pub mod notify;
 /// The requests of operators.

@@ -52,6 +52,22 @@ fn endpoints() -> Vec<Endpoint> {
             Ok(call.core.open_window(call.now, call.operator(), ask.minutes)?)
         }),
         handle(routes::CLOSE_WINDOW, |call, ()| Ok(call.core.close_window(call.now, call.operator())?)),
+        handle(routes::OPEN_DISCOVERY, |call, ask| {
+            let (now, by, (discovery, store)) = (call.now, call.operator(), call.core.discovery());
+            Ok(discovery.open(store, now, by, ask.minutes)?)
+        }),
+        handle(routes::CLOSE_DISCOVERY, |call, ()| {
+            let (now, by, (discovery, store)) = (call.now, call.operator(), call.core.discovery());
+            Ok(discovery.close(store, now, by)?)
+        }),
+        handle_item(routes::DISMISS, |call, key, ()| {
+            let (now, by, (discovery, store)) = (call.now, call.operator(), call.core.discovery());
+            Ok(discovery.dismiss(store, now, by, key)?)
+        }),
+        handle(routes::DISCOVERED, |call, ()| {
+            let sources = call.core.sources();
+            Ok(sources.discovery.waiting(&sources.cx.config).into_iter().cloned().collect())
+        }),
         handle(routes::IMAGES, |call, ()| {
             let rows = call.core.context().store.view()?.all(ARTIFACTS, "")?;
             Ok(rows.into_iter().map(|(_, row)| row).collect())

@@ -5,7 +5,7 @@ use super::beacon::{self, BeaconError, BeaconState};
 use super::notify::Notify;
 use super::ports::{PortError, PortKind, explain};
 use super::shared::Shared;
-use super::{api, boot_http, dhcp, events, privileges, tftp};
+use super::{api, boot_http, dhcp, events, neighbours, privileges, tftp};
 use crate::boot::event::BootEvent;
 use crate::boot::published::Published;
 use crate::boot::table::BootTable;
@@ -269,7 +269,12 @@ impl Refresher {
                         anyhow::bail!("the queue of boot events was closed");
                     }
                     let batch = std::mem::take(&mut events);
-                    self.shared.ask(move |core, _| batch.iter().for_each(|event| core.note_boot(event))).await?;
+                    self.shared.ask(move |core, now| {
+                        batch.iter().for_each(|event| core.note_boot(event));
+                        let (discovery, store) = core.discovery();
+                        let mut visits = batch.iter().filter_map(neighbours::visit);
+                        visits.try_for_each(|visit| discovery.note_visit(&store.view()?, now, visit))
+                    }).await??;
                 }
             }
         }
@@ -280,7 +285,10 @@ impl Refresher {
             .shared
             .ask(|core, now| {
                 core.tick(now)?;
-                Ok::<_, CoreError>((core.boot_table()?, core.served()?))
+                Ok::<_, CoreError>((
+                    BootTable { discovery: core.not_to_discover(now)?, ..core.boot_table()? },
+                    core.served()?,
+                ))
             })
             .await??;
         let served: BTreeSet<ServedFile> = served.into_iter().collect();

@@ -21,6 +21,7 @@ use crate::config::checked::{MachineConfig, Os};
 use crate::config::read_network::networks_of_k3s;
 use crate::context::{Context, Now};
 use crate::machines::admission::take_over;
+use crate::machines::discovery::Discovery;
 use crate::machines::failed_updates;
 use crate::machines::keys::is_server;
 use crate::machines::known::machine_row;
@@ -28,7 +29,7 @@ use crate::machines::orders::newest_order;
 use crate::machines::recipes;
 use crate::machines::registries::registry_logins;
 use crate::machines::settings;
-use crate::machines::window::AdmissionWindow;
+use crate::machines::window::Window;
 use crate::recovery::backup::schedule::Backups;
 use crate::recovery::freeze::Alarms;
 use crate::recovery::snapshot_watch::SnapshotWatch;
@@ -52,7 +53,8 @@ pub struct Sources<'a> {
     pub cx: &'a Context,
     pub cluster: &'a Controller,
     pub observed: &'a Observed,
-    pub window: &'a AdmissionWindow,
+    pub window: &'a Window,
+    pub discovery: &'a Discovery,
     pub alarms: &'a Alarms,
     pub backups: &'a Backups,
     pub snapshots: &'a SnapshotWatch,
@@ -128,6 +130,7 @@ impl Sources<'_> {
                     .flat_map(|window| window.taken.iter().map(ToString::to_string))
                     .collect(),
             },
+            discovery: self.discovery.part(&self.cx.config, &view, now)?,
             etcd: self.etcd_part(now),
             stand_ins: stand_ins(&machines),
             machines,

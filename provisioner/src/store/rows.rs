@@ -17,7 +17,7 @@ use muster_protocol::roster::Operator;
 use muster_protocol::system::SystemId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 pub const COUNTERS: Table<u64> = Table::new("counters");
 /// Key: the node's name.
@@ -39,8 +39,10 @@ pub const COMMANDS: Table<CommandRow> = Table::new("commands");
 pub const SEALED_SECRETS: Table<SealedSecretRow> = Table::new("boxes");
 /// Key: what it is, such as `uki/x86_64` or `k3s/v1.36.3+k3s1/x86_64`.
 pub const ARTIFACTS: Table<ArtifactRow> = Table::new("artifacts");
-/// Key: `window`, `frozen`, `home`, `operators`.
+/// Key: `window` and `discovery`, `frozen`, `home`, `operators`.
 pub const WINDOW: Table<WindowRow> = Table::new("window");
+/// Key: `visits`. It shares a table, like [`FAILED_UPDATES`].
+pub const VISITS: Table<Visits> = Table::new("window");
 pub const FROZEN: Table<FrozenRow> = Table::new("frozen");
 pub const HOME: Table<StoreIdentity> = Table::new("home");
 pub const OPERATORS: Table<Vec<Operator>> = Table::new("operators");
@@ -266,6 +268,21 @@ pub struct FrozenRow {
     /// A person has ended it. The same node does not start it again.
     #[serde(default)]
     pub thawed: bool,
+}
+
+/// The undeclared machines of the last discovery window.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Visits {
+    /// These get no second boot answer. The oldest is first.
+    pub booted: Vec<Visit>,
+    pub dismissed: Vec<Fingerprint>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Visit {
+    pub address: IpAddr,
+    pub macs: Vec<Mac>,
 }
 
 /// What DHCP, TFTP and HTTP saw of a machine's last attempt to boot.

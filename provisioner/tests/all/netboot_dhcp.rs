@@ -35,6 +35,7 @@ fn table(machines: &[(Mac, PxeMode)]) -> BootTable {
             (Arch::Aarch64, BootFile::new("boot-aarch64.efi").unwrap()),
         ]
         .into(),
+        discovery: None,
     }
 }
 

@@ -40,6 +40,7 @@ fn table() -> BootTable {
             (Arch::Aarch64, BootFile::new("boot-aarch64.efi").unwrap()),
         ]
         .into(),
+        discovery: None,
     }
 }
 
@@ -301,4 +302,17 @@ proptest! {
             prop_assert_eq!(Packet::decode(&sent), Ok(reply.packet));
         }
     }
+}
+
+#[test]
+fn a_discovery_window_answers_new_strangers_and_no_machine_that_keeps_its_system() {
+    let firmware = Firmware { method: BootMethod::Pxe, arch: FirmwareArch::Uefi(Arch::X86_64) };
+    let in_window = |mac, except: &[Mac]| {
+        let table = BootTable { discovery: Some(except.iter().copied().collect()), ..table() };
+        file(mac, firmware, &table).map(|file| file.to_string())
+    };
+    assert_eq!(in_window(STRANGER, &[]).unwrap(), "boot-x86_64.efi");
+    assert_eq!(in_window(STRANGER, &[STRANGER]), Err(IgnoreReason::Discovered));
+    assert_eq!(in_window(KEEPER, &[]), Err(IgnoreReason::Keeps));
+    assert!(in_window(X64, &[X64]).is_ok(), "a declared machine is always answered");
 }

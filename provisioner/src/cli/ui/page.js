@@ -241,7 +241,7 @@ function versions({ machines }) {
   return table(["Name", ...(hasSystem ? ["System"] : []), "k3s", "Kata", "Kernel", "Agent"], rows);
 }
 
-function notices({ source, cluster, admission, stand_ins }) {
+function notices({ source, cluster, admission, discovery, stand_ins }) {
   const notice = (tone, text) => text && el(`div.notice.${tone}`, reason(text));
   const until = admission.open && admission.until_unix_ms && new Date(admission.until_unix_ms).toLocaleTimeString();
   const lacking = cluster.registries.filter((registry) => registry.login_unix_ms == null);
@@ -249,6 +249,8 @@ function notices({ source, cluster, admission, stand_ins }) {
     notice("wait", source === "lan" && "The provisioner does not answer. The nodes were asked on the LAN."),
     notice("bad", cluster.frozen && `Frozen, nothing is handed out: ${cluster.frozen}`),
     notice("wait", until && `The admission window is open until ${until} (hint: muster admission close)`),
+    notice("wait", discovery?.until_unix_ms && "The discovery window is open: any PC that netboots starts Muster (hint: muster discovery close)"),
+    notice("wait", discovery?.waiting > 0 && `Machines that wait to be added: ${discovery.waiting} (hint: muster discovery list)`),
     notice("bad", cluster.rollout.stopped && `The roll-out has stopped: ${cluster.rollout.stopped}`),
     (cluster.rollout.failed ?? []).map(({ node, version, why, is_bad }) =>
       notice("wait", `Installs ${is_bad ? "avoid" : "still use"} the OS image ${version}, which has failed on ${node}: ${why}`)),

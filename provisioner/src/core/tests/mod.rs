@@ -20,6 +20,8 @@ mod boot_table;
 mod cluster;
 /// Data disks.
 mod data_disks;
+/// Undeclared machines in a discovery window.
+mod discovery;
 /// Drains and cordons.
 mod drains;
 /// Installs after an OS update has failed.
@@ -30,9 +32,10 @@ mod hostile;
 mod k3s;
 /// Running nodes, and what `muster status` shows of them.
 mod node;
-/// The passwords of container registries.
+/// Power cuts by a plug.
 mod power;
 mod recipes;
+/// The passwords of container registries.
 mod registries;
 /// The state that earlier releases left.
 mod released;

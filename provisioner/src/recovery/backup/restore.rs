@@ -125,7 +125,7 @@ fn renew(
 ) -> Result<Vec<ArtifactRow>, RestoreError> {
     tx.put(COUNTERS, "generation", &u64::from(generation))?;
     tx.delete(FROZEN, "frozen")?;
-    tx.delete(WINDOW, "window")?;
+    tx.delete_all(WINDOW, "")?;
     renumber(tx, delegation)?;
     let mut operators = tx.get(OPERATORS, "operators")?.unwrap_or_default();
     if !operators.iter().any(|known| known.key == operator.key) {

@@ -1,0 +1,41 @@
+//! Machines that run the boot image and are not in `cluster.toml`.
+
+use muster_protocol::class::Class;
+use muster_protocol::ids::{Arch, Mac};
+use muster_protocol::inventory::Disk;
+use muster_protocol::keys::Fingerprint;
+use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+
+/// Only the key and the address are proven. All else is what the machine says.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiscoveredMachine {
+    /// Its screen shows this, too.
+    pub key: Fingerprint,
+    pub address: IpAddr,
+    /// The first one is that of the port in use.
+    pub macs: Vec<Mac>,
+    pub arch: Arch,
+    pub class: Class,
+    /// Vendor and product.
+    pub model: String,
+    pub serial: Option<String>,
+    pub memory_bytes: u64,
+    pub disks: Vec<Disk>,
+    pub first_unix_ms: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiscoveryPart {
+    /// When the discovery window closes. `None` if it is not open.
+    pub until_unix_ms: Option<u64>,
+    /// How many machines wait to be added.
+    pub waiting: usize,
+}
+
+impl DiscoveryPart {
+    pub fn is_idle(&self) -> bool {
+        *self == Self::default()
+    }
+}

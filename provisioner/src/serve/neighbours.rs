@@ -1,0 +1,38 @@
+//! Finds the MAC address behind a download. TFTP and HTTP know only the IP address, but the kernel has just sent it packets.
+
+use crate::boot::event::{BootEvent, BootEventKind};
+use crate::store::rows::Visit;
+use std::net::IpAddr;
+
+/// Who has downloaded a boot image, if that is what happened.
+pub fn visit(event: &BootEvent) -> Option<Visit> {
+    let (BootEventKind::TftpDone { name, .. } | BootEventKind::HttpDone { name, .. }) = &event.what else {
+        return None;
+    };
+    let table = name.ends_with(".efi").then(|| std::fs::read_to_string("/proc/self/net/arp").ok())??;
+    find(&table, event.peer)
+}
+
+/// The columns are address, type, flags and MAC address. Flags of 0 mean that nobody has answered.
+fn find(table: &str, address: IpAddr) -> Option<Visit> {
+    table.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [ip, _, flags, mac, ..] if ip.parse() == Ok(address) && flags != "0x0" => {
+            Some(Visit { address, macs: vec![mac.parse().ok()?] })
+        }
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_neighbour_that_has_answered_is_found() {
+        let table = "IP address       HW type     Flags       HW address            Mask     Device
+10.77.0.101      0x1         0x0         00:00:00:00:00:00     *        eth0
+10.77.0.10       0x1         0x2         02:00:00:00:00:0a     *        eth0";
+        let mac = |n| find(table, [10, 77, 0, n].into()).map(|visit| visit.macs[0].to_string());
+        assert_eq!([mac(10), mac(101), mac(1)], [Some("02:00:00:00:00:0a".into()), None, None]);
+    }
+}
