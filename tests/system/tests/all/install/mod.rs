@@ -4,6 +4,8 @@
 
 /// Runs one boot of the boot image, and reads the disk.
 mod boot;
+/// An undeclared machine is left as it was.
+mod bystander;
 /// When to kill.
 mod cut;
 /// Only the confirmed disk is written to.
