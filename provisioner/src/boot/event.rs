@@ -90,6 +90,10 @@ impl BootEventKind {
         let name = name.escape_ascii().take(100).map(char::from).collect();
         Self::FileRefused { name, why: why.into() }
     }
+
+    pub fn is_boot_image_sent(&self) -> bool {
+        matches!(self, Self::TftpDone { name, .. } | Self::HttpDone { name, .. } if name.ends_with(".efi"))
+    }
 }
 
 impl fmt::Display for BootEventKind {

@@ -78,6 +78,11 @@ impl Config {
         self.machines.iter().filter(|machine| machine.role == Role::Server)
     }
 
+    /// Whether a machine is declared with this MAC address.
+    pub fn declares(&self, mac: &Mac) -> bool {
+        self.machines.iter().any(|machine| machine.macs.contains(mac))
+    }
+
     pub fn machine(&self, name: &NodeName) -> Option<&MachineConfig> {
         self.machines.iter().find(|machine| machine.name == *name)
     }

@@ -35,7 +35,10 @@ impl Core {
     /// Answers the first message of a booting machine: boot, install or wait. A disk that was installed for this cluster
     /// is never told to wait.
     pub fn hello(&mut self, now: Now, requester: &Requester, hello: &Hello) -> Result<Answer, CoreError> {
-        self.observed.note_agent(now, requester, hello.mac);
+        // Downloads from this address are then stored under this MAC address, so it must not be an invented one.
+        if self.cx.config.declares(&hello.mac) {
+            self.observed.note_agent(now, requester, hello.mac);
+        }
         let marker = hello.marker.filter(|marker| marker.cluster == self.cx.trust.cluster);
         let installed = marker.filter(|marker| marker.installed).map(|marker| marker.order);
         self.write(now, |step| {

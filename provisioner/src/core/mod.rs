@@ -8,6 +8,8 @@
 mod agents;
 /// Applies a new `cluster.toml`.
 pub mod apply;
+/// The discovery window.
+mod discovery;
 /// Replaces, removes, drains and restarts nodes.
 pub mod node_action;
 /// The other requests of operators.
@@ -23,7 +25,7 @@ use crate::cluster::controller::{Controller, Event};
 use crate::context::{Context, Now};
 use crate::machines::boot_table;
 use crate::machines::discovery::Discovery;
-use crate::machines::known::{machine_row, name_of, operators};
+use crate::machines::known::{name_of, operators};
 use crate::machines::manifest::RosterCache;
 use crate::machines::window::{Window, WindowKind};
 use crate::recovery::backup::schedule::Backups;
@@ -34,11 +36,9 @@ use crate::status::observed::Observed;
 use crate::status::snapshots::copies;
 use crate::store::artifacts::ServedFile;
 use crate::store::rows::{COMMANDS, COUNTERS, HOME};
-use crate::store::{Read, Store, StoreError};
-use muster_protocol::ids::Mac;
+use crate::store::{Read, StoreError};
 use muster_protocol::keys::PublicKey;
 use muster_protocol::signed::{Signed, Trust};
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 #[derive(Debug, thiserror::Error)]
@@ -133,22 +133,6 @@ impl Core {
 
     pub fn boot_table(&self) -> Result<BootTable, StoreError> {
         boot_table::boot_table(&self.cx, self.cluster.record())
-    }
-
-    /// The undeclared MAC addresses that the open discovery window does not answer. Among them are the other ports of known
-    /// machines, which might otherwise boot an image that does not fit their disk.
-    pub fn not_to_discover(&self, now: Now) -> Result<Option<BTreeSet<Mac>>, StoreError> {
-        let view = self.cx.store.view()?;
-        let Some(mut macs) = self.discovery.answered(&view, now)? else { return Ok(None) };
-        for machine in &self.cx.config.machines {
-            let inventory = machine_row(&view, &machine.name)?.inventory;
-            macs.extend(inventory.iter().flat_map(|inventory| &inventory.nics).map(|nic| nic.mac));
-        }
-        Ok(Some(macs.into_iter().collect()))
-    }
-
-    pub fn discovery(&mut self) -> (&mut Discovery, &Store) {
-        (&mut self.discovery, &self.cx.store)
     }
 
     /// All files that machines may download.

@@ -76,7 +76,7 @@ impl Core {
             if let Some((requester, found)) = step.discovery.find(key)
                 && let Some(mac) = found.macs.iter().find(|mac| macs.contains(mac))
             {
-                keys::note_pending(step.tx, now, requester, name, (*mac, found.class), "it was discovered")?;
+                keys::note_picked(step.tx, now, requester, name, (*mac, found.class))?;
             }
             keys::may_replace(step.tx, step.cluster, &step.moment()?, name, key, replace)?;
             admit_key(step, by, name, key)

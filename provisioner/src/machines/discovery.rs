@@ -2,7 +2,8 @@
 //! added or dismissed.
 //!
 //! Keys and MAC addresses cost nothing, but a download and a hello need a working IP address. So all limits count per
-//! address, and a host that invents machines only replaces its own entries.
+//! address, and a host that invents machines only replaces its own entries. If it has hundreds of addresses, machines
+//! that have downloaded the boot image come first.
 
 use super::error::MachineError;
 use super::window::{Window, WindowKind};
@@ -10,14 +11,14 @@ use crate::api::admission::WindowRow;
 use crate::api::discovery::{DiscoveredMachine, DiscoveryPart};
 use crate::config::checked::Config;
 use crate::context::{Now, OperatorId, Requester};
-use crate::store::rows::{VISITS, Visit, Visits};
+use crate::store::rows::{VISITS, Visit};
 use crate::store::{Read, Store, StoreError, Tx, events};
 use muster_protocol::class::classify;
 use muster_protocol::hello::{Hello, Wait, wait};
 use muster_protocol::ids::Mac;
 use muster_protocol::inventory::{Contents, Disk, DiskId};
 use muster_protocol::keys::Fingerprint;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// Waiting machines, and visits. Each takes a few KiB of memory at most.
@@ -31,13 +32,17 @@ const CHARACTERS: usize = 80;
 const GONE_MS: u64 = 60_000;
 /// For this long after the window, its machines are told to restart. One that cannot ask restarts by itself sooner.
 const REMEMBER_MS: u64 = 600_000;
+/// A flood causes one write in this time, besides that of each tick.
+const SAVE_MS: u64 = 1000;
 
 pub struct Discovery {
     window: Window,
-    visits: Visits,
+    visits: Vec<Visit>,
     /// The store lacks some of `visits`.
     is_unsaved: bool,
-    /// On the monotonic clock.
+    /// These three are on the monotonic clock.
+    next_save_ms: u64,
+    last_open_ms: Option<u64>,
     forget_at_ms: u64,
     waiting: BTreeMap<IpAddr, Waiting>,
 }
@@ -46,13 +51,22 @@ struct Waiting {
     requester: Requester,
     machine: DiscoveredMachine,
     heard_ms: u64,
+    has_downloaded: bool,
 }
 
 impl Discovery {
     pub fn load(view: &impl Read) -> Result<Self, StoreError> {
-        let (window, visits) = (Window::new(WindowKind::Discovery), view.get(VISITS, "visits")?);
-        let (visits, waiting) = (visits.unwrap_or_default(), BTreeMap::new());
-        Ok(Self { window, visits, is_unsaved: false, forget_at_ms: REMEMBER_MS, waiting })
+        let window = Window::new(WindowKind::Discovery);
+        let visits = view.get(VISITS, "visits")?.unwrap_or_default();
+        Ok(Self {
+            forget_at_ms: if window.is_saved(view)? || !visits.is_empty() { REMEMBER_MS } else { 0 },
+            window,
+            visits,
+            is_unsaved: false,
+            next_save_ms: 0,
+            last_open_ms: None,
+            waiting: BTreeMap::new(),
+        })
     }
 
     /// A new window answers every machine once more. One that is still open only gets a new end.
@@ -63,11 +77,11 @@ impl Discovery {
         by: OperatorId,
         minutes: u64,
     ) -> Result<WindowRow, MachineError> {
-        let was_open = self.is_open(&store.view()?, now)?;
+        store.write(|tx| self.tick(tx, now))?;
+        let is_new = !self.window.is_saved(&store.view()?)?;
         let window = self.window.open(store, now, by, minutes)?;
-        if !was_open {
-            self.visits.booted.clear();
-            self.is_unsaved = true;
+        if is_new {
+            self.forget_visits();
         }
         store.write(|tx| self.tick(tx, now))?;
         Ok(window)
@@ -84,80 +98,132 @@ impl Discovery {
         by: OperatorId,
         key: Fingerprint,
     ) -> Result<(), MachineError> {
-        self.find(key).ok_or(MachineError::NotWaiting(key))?;
-        let mut visits = self.visits.clone();
-        visits.dismissed.push(key);
-        store.write(|tx| {
-            tx.put(VISITS, "visits", &visits)?;
+        let (_, machine) = self.find(key).ok_or(MachineError::NotWaiting(key))?;
+        let (address, macs) = (machine.address, machine.macs.clone());
+        self.visits.retain(|visit| visit.key != Some(key));
+        self.add(Visit { address, macs, key: Some(key), is_dismissed: true });
+        self.waiting.remove(&address);
+        self.forget_at_ms = now.mono_ms + REMEMBER_MS;
+        Ok(store.write(|tx| {
+            self.save(tx)?;
             events::note(tx, now.unix_ms, events::CLUSTER, format!("key {key} dismissed"), Some(by.key))
-        })?;
-        (self.visits, self.forget_at_ms) = (visits, now.mono_ms + REMEMBER_MS);
-        self.waiting.retain(|_, waiting| waiting.machine.key != key);
-        Ok(())
+        })?)
     }
 
-    /// Saves new visits. That happens only here, once a second, so that a flood cannot wear out the disk.
     pub fn tick(&mut self, tx: &mut Tx, now: Now) -> Result<(), StoreError> {
         self.window.expire(tx, now)?;
         self.waiting.retain(|_, waiting| now.mono_ms.saturating_sub(waiting.heard_ms) < GONE_MS);
         if self.is_open(tx, now)? {
-            self.forget_at_ms = now.mono_ms + REMEMBER_MS;
-        } else if now.mono_ms >= self.forget_at_ms && !self.window.is_saved(tx)? {
-            self.is_unsaved |= std::mem::take(&mut self.visits) != Visits::default();
+            (self.last_open_ms, self.forget_at_ms) = (Some(now.mono_ms), now.mono_ms + REMEMBER_MS);
+        } else if !self.is_recent(now) && !self.window.is_saved(tx)? {
+            self.forget_visits();
         }
-        if std::mem::take(&mut self.is_unsaved) { tx.put(VISITS, "visits", &self.visits) } else { Ok(()) }
+        self.save(tx)
+    }
+
+    /// Visits are worth no new backup, so they keep the store's revision.
+    fn save(&mut self, tx: &mut Tx) -> Result<(), StoreError> {
+        match std::mem::take(&mut self.is_unsaved) {
+            true => tx.put_timestamp(VISITS, "visits", &self.visits),
+            false => Ok(()),
+        }
+    }
+
+    fn forget_visits(&mut self) {
+        self.is_unsaved |= !std::mem::take(&mut self.visits).is_empty();
     }
 
     fn is_open(&self, view: &impl Read, now: Now) -> Result<bool, StoreError> {
         Ok(self.window.current(view, now)?.is_some())
     }
 
+    /// Whether a window is open, or machines of the last one may still be booting.
+    pub fn is_recent(&self, now: Now) -> bool {
+        now.mono_ms < self.forget_at_ms
+    }
+
     /// The MAC addresses that have had their boot in this window. `None` if it is not open.
-    pub fn answered(&self, view: &impl Read, now: Now) -> Result<Option<Vec<Mac>>, StoreError> {
-        let macs = || self.visits.booted.iter().flat_map(|visit| &visit.macs).copied().collect();
+    pub fn answered(&self, view: &impl Read, now: Now) -> Result<Option<BTreeSet<Mac>>, StoreError> {
+        let macs = || self.visits.iter().flat_map(|visit| &visit.macs).copied().collect();
         Ok(self.is_open(view, now)?.then(macs))
     }
 
-    /// A machine has downloaded the boot image, or runs it.
-    pub fn note_visit(&mut self, view: &impl Read, now: Now, visit: Visit) -> Result<(), StoreError> {
-        if !self.is_open(view, now)? || self.visits.booted.contains(&visit) {
+    /// An undeclared machine has downloaded the boot image. That counts as its boot, because it may never say hello.
+    pub fn note_download(
+        &mut self,
+        store: &Store,
+        now: Now,
+        (address, mac): (IpAddr, Mac),
+    ) -> Result<(), StoreError> {
+        if !self.is_recent(now) || self.visits.iter().any(|visit| visit.macs.contains(&mac)) {
             return Ok(());
         }
-        let booted = &mut self.visits.booted;
-        let own: Vec<usize> = (0..booted.len()).filter(|at| booted[*at].address == visit.address).collect();
-        if own.len() >= VISITS_PER_ADDRESS || booted.len() >= MOST {
-            booted.remove(own.first().copied().unwrap_or(0));
+        self.add(Visit { address, macs: vec![mac], key: None, is_dismissed: false });
+        if now.mono_ms < self.next_save_ms {
+            return Ok(());
         }
-        booted.push(visit);
+        self.next_save_ms = now.mono_ms + SAVE_MS;
+        store.write(|tx| self.save(tx))
+    }
+
+    /// If there is no room, the address with the most visits loses its oldest.
+    fn add(&mut self, visit: Visit) {
+        self.visits.push(visit);
+        let mut counts = BTreeMap::<IpAddr, usize>::new();
+        self.visits.iter().for_each(|visit| *counts.entry(visit.address).or_default() += 1);
+        let most = counts.values().copied().max().unwrap_or(0);
+        if (most > VISITS_PER_ADDRESS || self.visits.len() > MOST)
+            && let Some(at) = self.visits.iter().position(|visit| counts.get(&visit.address) == Some(&most))
+        {
+            self.visits.remove(at);
+        }
         self.is_unsaved = true;
-        Ok(())
     }
 
     /// Whether the boot image that says this hello came from a discovery window.
     pub fn has_booted(&self, hello: &Hello) -> bool {
-        self.visits.booted.iter().any(|visit| macs(hello).iter().any(|mac| visit.macs.contains(mac)))
+        let macs = macs(hello);
+        self.visits.iter().any(|visit| macs.iter().any(|mac| visit.macs.contains(mac)))
     }
 
     /// Answers the boot image of an undeclared machine. Without a window, that can only come from a USB stick.
     pub fn hello(
         &mut self,
         config: &Config,
-        view: &impl Read,
+        tx: &mut Tx,
         now: Now,
         requester: &Requester,
         hello: &Hello,
     ) -> Result<Wait, StoreError> {
         let (key, address) = (requester.fingerprint(), requester.address);
-        let first_unix_ms = self.find(key).map_or(now.unix_ms, |(_, machine)| machine.first_unix_ms);
+        let known = self.waiting.values().find(|waiting| waiting.machine.key == key);
+        let first_unix_ms = known.map_or(now.unix_ms, |known| known.machine.first_unix_ms);
+        let had_downloaded = known.is_some_and(|known| known.has_downloaded);
         self.waiting.retain(|at, waiting| *at != address && waiting.machine.key != key);
-        let is_open = self.is_open(view, now)?;
-        if self.visits.dismissed.contains(&key) || !is_open && self.has_booted(hello) {
+
+        self.window.expire(tx, now)?;
+        // After a restart, the end of the window is unknown until the clock is synchronised.
+        let is_open = self.is_open(tx, now)? || self.window.is_saved(tx)? && self.is_recent(now);
+        let started_ms = now.mono_ms.saturating_sub(hello.uptime_ms);
+        let ran_in_window = self.is_recent(now) && self.last_open_ms.is_some_and(|at| started_ms <= at);
+        let visit = self.visit_of(key, hello);
+        let has_downloaded = had_downloaded || visit.is_some();
+        if visit.is_some_and(|visit| visit.is_dismissed)
+            || !is_open && (ran_in_window || self.has_booted(hello))
+        {
             return Ok(dismissal());
         }
-        self.note_visit(view, now, Visit { address, macs: macs(hello) })?;
+
+        if self.waiting.len() >= MOST
+            && has_downloaded
+            && let Some((&other, _)) = self.waiting.iter().find(|(_, other)| !other.has_downloaded)
+        {
+            self.waiting.remove(&other);
+        }
         if self.waiting.len() < MOST {
             let machine = DiscoveredMachine { first_unix_ms, ..describe(config, requester, hello) };
-            self.waiting.insert(address, Waiting { requester: *requester, machine, heard_ms: now.mono_ms });
+            let waiting = Waiting { requester: *requester, machine, heard_ms: now.mono_ms, has_downloaded };
+            self.waiting.insert(address, waiting);
         }
         let then = if is_open { ", and it restarts by itself when the discovery window closes" } else { "" };
         let reason = format!(
@@ -167,6 +233,18 @@ impl Discovery {
         Ok(Wait { code: wait::NOT_DECLARED, reason })
     }
 
+    /// A download belongs to the first key that names its MAC address. Then the machine's other ports get no answer either.
+    fn visit_of(&mut self, key: Fingerprint, hello: &Hello) -> Option<&Visit> {
+        if let Some(at) = self.visits.iter().position(|visit| visit.key == Some(key)) {
+            return self.visits.get(at);
+        }
+        let macs = macs(hello);
+        let is_its = |visit: &Visit| visit.key.is_none() && visit.macs.iter().all(|mac| macs.contains(mac));
+        let visit = self.visits.iter_mut().find(|visit| is_its(visit))?;
+        (visit.key, visit.macs, self.is_unsaved) = (Some(key), macs, true);
+        Some(visit)
+    }
+
     pub fn find(&self, key: Fingerprint) -> Option<(&Requester, &DiscoveredMachine)> {
         let found = self.waiting.values().find(|waiting| waiting.machine.key == key)?;
         Some((&found.requester, &found.machine))
@@ -174,9 +252,9 @@ impl Discovery {
 
     /// The machines that wait to be added, in the order in which they came.
     pub fn waiting(&self, config: &Config) -> Vec<&DiscoveredMachine> {
-        let is_declared = |mac| config.machines.iter().any(|machine| machine.macs.contains(mac));
         let machines = self.waiting.values().map(|waiting| &waiting.machine);
-        let mut machines: Vec<_> = machines.filter(|machine| !machine.macs.iter().any(is_declared)).collect();
+        let mut machines: Vec<_> =
+            machines.filter(|machine| !machine.macs.iter().any(|mac| config.declares(mac))).collect();
         machines.sort_by_key(|machine| machine.first_unix_ms);
         machines
     }

@@ -124,6 +124,18 @@ pub fn note_pending(
     tx.put(MACHINES, name.as_str(), &row)
 }
 
+/// Remembers the key of a discovered machine that an operator has picked, also if others have taken all places.
+pub fn note_picked(
+    tx: &mut Tx,
+    now: Now,
+    requester: &Requester,
+    name: &NodeName,
+    hardware: (Mac, Class),
+) -> Result<(), StoreError> {
+    update(tx, name, |row| row.pending.truncate(PENDING - 1))?;
+    note_pending(tx, now, requester, name, hardware, "it was discovered")
+}
+
 /// Drops the key that has been silent longest, if it has gone. Tells whether there is room now.
 fn make_room(pending: &mut Vec<PendingKey>, unix_ms: u64) -> bool {
     let oldest = (0..pending.len()).min_by_key(|at| pending[*at].last_unix_ms);

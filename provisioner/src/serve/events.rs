@@ -22,14 +22,16 @@ pub struct Events {
 
 /// Makes the queue. The core takes events from the `Receiver`.
 pub fn queue() -> (Events, Receiver<BootEvent>) {
-    let (queue, heard) = channel(MOST);
+    let (queue, heard) = channel(MOST + RESERVED);
     (Events { queue, lost: Arc::default() }, heard)
 }
 
 impl Events {
     /// Never waits: when the queue is full, the event is dropped and counted.
     pub fn send(&self, mac: Option<Mac>, peer: IpAddr, what: BootEventKind) {
-        match self.queue.try_send(BootEvent { at: SystemTime::now(), mac, peer, what }) {
+        let has_room = what.is_boot_image_sent() || self.queue.capacity() > RESERVED;
+        let event = BootEvent { at: SystemTime::now(), mac, peer, what };
+        match if has_room { self.queue.try_send(event) } else { Err(TrySendError::Full(event)) } {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => {
                 let lost = self.lost.fetch_add(1, Ordering::Relaxed) + 1;
@@ -49,6 +51,8 @@ impl Events {
 
 /// A thousand machines that boot at once cause a few events each. This needs about 1 MB.
 const MOST: usize = 4096;
+/// For finished downloads, which a discovery window must not miss in a flood of packets.
+const RESERVED: usize = 512;
 
 #[cfg(test)]
 mod tests {
@@ -65,5 +69,8 @@ mod tests {
         assert_eq!(heard.try_recv().unwrap().what, name(0), "the oldest are kept");
         events.send(None, IpAddr::from([10, 0, 0, 1]), name(7));
         assert_eq!(heard.len(), MOST);
+        let done = BootEventKind::TftpDone { name: "a.efi".into(), bytes: 1, ms: 1 };
+        events.send(None, IpAddr::from([10, 0, 0, 1]), done);
+        assert_eq!(heard.len(), MOST + 1, "a finished download still has room");
     }
 }

@@ -53,16 +53,13 @@ fn endpoints() -> Vec<Endpoint> {
         }),
         handle(routes::CLOSE_WINDOW, |call, ()| Ok(call.core.close_window(call.now, call.operator())?)),
         handle(routes::OPEN_DISCOVERY, |call, ask| {
-            let (now, by, (discovery, store)) = (call.now, call.operator(), call.core.discovery());
-            Ok(discovery.open(store, now, by, ask.minutes)?)
+            Ok(call.core.open_discovery(call.now, call.operator(), ask.minutes)?)
         }),
         handle(routes::CLOSE_DISCOVERY, |call, ()| {
-            let (now, by, (discovery, store)) = (call.now, call.operator(), call.core.discovery());
-            Ok(discovery.close(store, now, by)?)
+            Ok(call.core.close_discovery(call.now, call.operator())?)
         }),
         handle_item(routes::DISMISS, |call, key, ()| {
-            let (now, by, (discovery, store)) = (call.now, call.operator(), call.core.discovery());
-            Ok(discovery.dismiss(store, now, by, key)?)
+            Ok(call.core.dismiss(call.now, call.operator(), key)?)
         }),
         handle(routes::DISCOVERED, |call, ()| {
             let sources = call.core.sources();

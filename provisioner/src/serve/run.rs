@@ -271,9 +271,7 @@ impl Refresher {
                     let batch = std::mem::take(&mut events);
                     self.shared.ask(move |core, now| {
                         batch.iter().for_each(|event| core.note_boot(event));
-                        let (discovery, store) = core.discovery();
-                        let mut visits = batch.iter().filter_map(neighbours::visit);
-                        visits.try_for_each(|visit| discovery.note_visit(&store.view()?, now, visit))
+                        core.note_downloads(now, || neighbours::downloads(&batch))
                     }).await??;
                 }
             }
@@ -286,7 +284,7 @@ impl Refresher {
             .ask(|core, now| {
                 core.tick(now)?;
                 Ok::<_, CoreError>((
-                    BootTable { discovery: core.not_to_discover(now)?, ..core.boot_table()? },
+                    BootTable { discovery: core.discovery_table(now)?, ..core.boot_table()? },
                     core.served()?,
                 ))
             })

@@ -82,7 +82,7 @@ impl Observed {
     pub fn note_boot(&mut self, config: &Config, event: &BootEvent) {
         self.boot_log.note(event);
         let unix_ms = event.at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
-        let declared = |mac: &Mac| config.machines.iter().any(|machine| machine.macs.contains(mac));
+        let declared = |mac: &Mac| config.declares(mac);
         if let (Some(mac), BootEventKind::DhcpDiscover { firmware }) = (event.mac, &event.what)
             && !declared(&mac)
         {

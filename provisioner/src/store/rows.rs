@@ -41,8 +41,8 @@ pub const SEALED_SECRETS: Table<SealedSecretRow> = Table::new("boxes");
 pub const ARTIFACTS: Table<ArtifactRow> = Table::new("artifacts");
 /// Key: `window` and `discovery`, `frozen`, `home`, `operators`.
 pub const WINDOW: Table<WindowRow> = Table::new("window");
-/// Key: `visits`. It shares a table, like [`FAILED_UPDATES`].
-pub const VISITS: Table<Visits> = Table::new("window");
+/// Key: `visits`; the oldest is first. It shares a table, like [`FAILED_UPDATES`].
+pub const VISITS: Table<Vec<Visit>> = Table::new("window");
 pub const FROZEN: Table<FrozenRow> = Table::new("frozen");
 pub const HOME: Table<StoreIdentity> = Table::new("home");
 pub const OPERATORS: Table<Vec<Operator>> = Table::new("operators");
@@ -270,19 +270,17 @@ pub struct FrozenRow {
     pub thawed: bool,
 }
 
-/// The undeclared machines of the last discovery window.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Visits {
-    /// These get no second boot answer. The oldest is first.
-    pub booted: Vec<Visit>,
-    pub dismissed: Vec<Fingerprint>,
-}
-
+/// An undeclared machine that has had its boot in the last discovery window.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Visit {
     pub address: IpAddr,
+    /// These get no second boot answer.
     pub macs: Vec<Mac>,
+    /// The first key that said hello for it.
+    #[serde(default)]
+    pub key: Option<Fingerprint>,
+    #[serde(default)]
+    pub is_dismissed: bool,
 }
 
 /// What DHCP, TFTP and HTTP saw of a machine's last attempt to boot.

@@ -188,6 +188,8 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
     let taken = vec!["mini-pc-1".parse().unwrap()];
     let window = WindowRow { opened_unix_ms: 6, until_unix_ms: 7, by: print, taken };
     growing("0.1.0/row-window", 1, &window);
+    let (address, macs) = ([10, 77, 0, 100].into(), vec![Mac([2; 6])]);
+    growing("0.1.0/row-visits", 1, &vec![Visit { address, macs, key: Some(print), is_dismissed: true }]);
     let (heard, own) = (number(99), number(15));
     let frozen = FrozenRow { at_unix_ms: 8, heard, own, from: "mini-pc-1".into(), thawed: true };
     growing("0.1.0/row-frozen", 1, &frozen);

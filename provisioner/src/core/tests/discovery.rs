@@ -1,15 +1,30 @@
 //! Undeclared machines in a discovery window.
 
 use super::sim::{Sim, TOML, World};
-use crate::api::apply::Apply;
+use crate::boot::event::{BootEvent, BootEventKind};
+use crate::boot::firmware::{BootMethod, Firmware, FirmwareArch};
 use crate::context::Requester;
 use crate::store::Read;
-use crate::store::rows::{VISITS, Visit};
+use crate::store::rows::{EVENTS, KEYS, MACHINES, TIMELINES, TRACES, VISITS};
 use muster_protocol::hello::{Answer, Hello, wait};
-use muster_protocol::ids::Mac;
+use muster_protocol::ids::{Arch, Mac};
 use muster_protocol::keys::{Fingerprint, SecretKey};
+use std::net::IpAddr;
+use std::time::SystemTime;
 
-const STRANGER: Mac = Mac([2, 0, 0, 0, 0, 9]);
+const NEW: &str = "[[machine]]\nname = 'new'\nclass = 'mini-pc'\nrole = 'worker'\nmac = ['02:00:00:00:00:09']\ninstall = 'auto'\n";
+
+fn mac(n: u8) -> Mac {
+    Mac([2, 0, 0, 0, 0, n])
+}
+
+fn address(n: u8) -> IpAddr {
+    [10, 77, 0, n].into()
+}
+
+fn key(n: u8) -> Fingerprint {
+    Sim::new(n, n).key.public().fingerprint()
+}
 
 impl World {
     fn discovering() -> Self {
@@ -19,8 +34,7 @@ impl World {
     }
 
     fn open_discovery(&mut self) {
-        let (now, by, (discovery, store)) = (self.now, self.person(), self.core.discovery());
-        discovery.open(store, now, by, 30).unwrap();
+        self.core.open_discovery(self.now, self.person(), 30).unwrap();
     }
 
     fn tick_after(&mut self, ms: u64) {
@@ -28,8 +42,22 @@ impl World {
         self.core.tick(now).unwrap();
     }
 
-    fn is_answered(&self, mac: Mac) -> bool {
-        self.core.not_to_discover(self.now).unwrap().is_some_and(|except| !except.contains(&mac))
+    fn download(&mut self, n: u8) {
+        self.core.note_downloads(self.now, || vec![(address(n), mac(n))]).unwrap();
+    }
+
+    /// Machine `n` says hello from its own address. Returns why it waits.
+    fn asks(&mut self, n: u8) -> u16 {
+        let sim = Sim::new(n, n);
+        let from = Requester { address: address(n), ..sim.requester() };
+        match self.core.hello(self.now, &from, &sim.hello()).unwrap() {
+            Answer::Wait(wait) => wait.code,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn is_answered(&self, n: u8) -> bool {
+        self.core.discovery_table(self.now).unwrap().is_some_and(|except| !except.contains(&mac(n)))
     }
 
     fn discovered(&self) -> Vec<Fingerprint> {
@@ -39,104 +67,152 @@ impl World {
 
 #[test]
 fn a_machine_is_answered_once_per_window_also_after_a_restart() {
-    let mut world = World::new();
-    assert!(!world.is_answered(STRANGER));
-    world.open_discovery();
-    assert!(world.is_answered(STRANGER));
+    let mut world = World::discovering();
+    assert!(world.is_answered(9));
     // It has no driver for its NIC, so only the download is seen.
-    let (now, (discovery, store)) = (world.now, world.core.discovery());
-    let visit = Visit { address: [10, 77, 0, 100].into(), macs: vec![STRANGER] };
-    discovery.note_visit(&store.view().unwrap(), now, visit).unwrap();
-    world.tick_after(1000);
+    world.download(9);
 
     let mut world = world.restart();
     world.tick_after(1000);
-    assert!(!world.is_answered(STRANGER) && world.is_answered(Mac([2; 6])));
+    assert!(!world.is_answered(9) && world.is_answered(8));
     world.open_discovery();
-    assert!(!world.is_answered(STRANGER), "the window is only extended");
+    assert!(!world.is_answered(9), "the window is only extended");
     world.tick_after(31 * 60_000);
-    assert!(!world.is_answered(Mac([2; 6])));
+    assert!(!world.is_answered(8));
     world.open_discovery();
-    assert!(world.is_answered(STRANGER));
+    assert!(world.is_answered(9));
 }
 
 #[test]
 fn a_machine_restarts_when_it_is_dismissed_or_the_window_ends() {
-    let (mut world, dismissed, left) = (World::discovering(), Sim::new(8, 8), Sim::new(9, 9));
-    let key = dismissed.key.public().fingerprint();
-    assert_eq!(world.wait_code(&dismissed), wait::NOT_DECLARED);
+    let mut world = World::discovering();
+    assert_eq!(world.asks(8), wait::NOT_DECLARED);
     assert_eq!(world.core.sources().status(world.now).unwrap().discovery.waiting, 1);
-    let (now, by, (discovery, store)) = (world.now, world.person(), world.core.discovery());
-    discovery.dismiss(store, now, by, key).unwrap();
-    assert!(discovery.dismiss(store, now, by, key).is_err());
+    world.core.dismiss(world.now, world.person(), key(8)).unwrap();
+    assert!(world.core.dismiss(world.now, world.person(), key(8)).is_err());
 
     let mut world = world.restart();
+    assert_eq!([8, 9].map(|n| world.asks(n)), [wait::DISMISSED, wait::NOT_DECLARED]);
+    assert!(!world.is_answered(8));
+    world.tick_after(30 * 60_000 - 1000);
     world.tick_after(1000);
-    assert_eq!([&dismissed, &left].map(|sim| world.wait_code(sim)), [wait::DISMISSED, wait::NOT_DECLARED]);
-    world.tick_after(29 * 60_000);
-    world.tick_after(60_000);
-    assert_eq!(world.wait_code(&left), wait::DISMISSED);
+    assert_eq!(world.asks(9), wait::DISMISSED);
     assert!(world.discovered().is_empty());
-    // Later it can come only from a USB stick, which somebody has plugged in on purpose.
-    world.tick_after(10 * 60_000);
-    assert_eq!(world.wait_code(&left), wait::NOT_DECLARED);
-    assert_eq!(world.discovered().len(), 1);
+
+    // It was answered in the last second.
+    world.download(10);
+    world.tick_after(60_000);
+    assert_eq!(world.asks(10), wait::DISMISSED);
+    // This one can come only from a USB stick, which somebody has plugged in on purpose.
+    assert_eq!(world.asks(11), wait::NOT_DECLARED);
+    assert_eq!(world.discovered(), [key(11)]);
 }
 
 #[test]
-fn a_picked_machine_is_admitted_at_once_and_one_with_the_same_mac_is_not() {
-    let (mut world, picked, twin) = (World::discovering(), Sim::new(9, 9), Sim::new(10, 9));
-    world.hello(&picked);
-    let from = Requester { address: [10, 77, 0, 101].into(), ..twin.requester() };
-    world.core.hello(world.now, &from, &twin.hello()).unwrap();
-    let key = picked.key.public().fingerprint();
-    assert_eq!(world.discovered().len(), 2);
-    assert!(world.core.approve(world.now, world.person(), &"s1".parse().unwrap(), key, false).is_err());
+fn a_machine_stays_while_the_window_is_extended_also_after_a_restart_without_the_time() {
+    let mut world = World::discovering();
+    world.download(9);
+    let mut world = world.restart();
+    world.now.clock = false;
+    world.tick_after(1000);
+    assert_eq!((world.asks(9), world.is_answered(8)), (wait::NOT_DECLARED, false));
+    for _ in 0..3 {
+        world.open_discovery();
+        world.tick_after(20 * 60_000);
+        assert_eq!((world.asks(9), world.is_answered(9)), (wait::NOT_DECLARED, false));
+    }
+}
 
-    let entry =
-        "[[machine]]\nname = 'new'\nclass = 'mini-pc'\nrole = 'worker'\nmac = ['02:00:00:00:00:09']\n";
-    let apply =
-        Apply { text: format!("{TOML}{entry}install = 'auto'"), dry_run: false, force: false, base: None };
-    world.core.apply(world.now, world.person(), &apply).unwrap();
-    world.core.approve(world.now, world.person(), &"new".parse().unwrap(), key, false).unwrap();
+#[test]
+fn a_picked_machine_is_admitted_at_once_and_those_with_the_same_mac_are_not() {
+    let (mut world, name) = (World::discovering(), "new".parse().unwrap());
+    world.asks(9);
+    assert!(world.core.approve(world.now, world.person(), &"s1".parse().unwrap(), key(9), false).is_err());
+    world.apply(&format!("{TOML}{NEW}"), false).unwrap();
+    // They take all places for keys that wait.
+    (20..30).for_each(|seed| assert_eq!(world.wait_code(&Sim::new(seed, 9)), wait::NOT_ADMITTED));
+    world.core.approve(world.now, world.person(), &name, key(9), false).unwrap();
     assert!(world.discovered().is_empty());
-    assert!(matches!(world.hello(&picked), Answer::Install(_)));
-    assert_eq!(world.wait_code(&twin), wait::OTHER_KEY);
+    assert!(matches!(world.hello(&Sim::new(9, 9)), Answer::Install(_)));
+    assert_eq!(world.wait_code(&Sim::new(20, 9)), wait::OTHER_KEY);
+}
+
+#[test]
+fn a_dismissed_machine_can_still_be_declared() {
+    let mut world = World::discovering();
+    world.download(9);
+    world.asks(9);
+    world.core.dismiss(world.now, world.person(), key(9)).unwrap();
+    world.apply(&format!("{TOML}{NEW}"), false).unwrap();
+    assert!(world.core.boot_table().unwrap().machines.contains_key(&mac(9)));
+    assert_eq!(world.asks(9), wait::NOT_ADMITTED);
+}
+
+/// Each invented machine has its own key and MAC address, and sends a DHCP request, a hello and a TFTP request.
+fn flood(world: &mut World, addresses: u16, downloads: bool) {
+    let firmware = Firmware { method: BootMethod::Pxe, arch: FirmwareArch::Uefi(Arch::X86_64) };
+    let mut invented = Sim::new(7, 7);
+    invented.inventory.dmi.product = Some("x".repeat(10_000));
+    for n in 0..700_u16 {
+        let ([high, low], [net, host], mut seed) = (n.to_be_bytes(), (n % addresses).to_be_bytes(), [7; 32]);
+        let (mac, peer) = (Mac([6, 0, 0, 0, high, low]), IpAddr::from([10, 78, net, host]));
+        (seed[0], seed[1], invented.inventory.nics[0].mac) = (high, low, mac);
+        let event = |mac, what| BootEvent { at: SystemTime::now(), mac, peer, what };
+        world.core.note_boot(&event(Some(mac), BootEventKind::DhcpDiscover { firmware }));
+        if downloads {
+            world.core.note_downloads(world.now, || vec![(peer, mac)]).unwrap();
+        }
+        let from = Requester { key: SecretKey::from_seed(seed).public(), address: peer };
+        world.core.hello(world.now, &from, &invented.hello()).unwrap();
+        world.core.note_boot(&event(None, BootEventKind::TftpStart { name: "boot-x86_64.efi".into() }));
+    }
+    world.tick_after(1000);
 }
 
 #[test]
 fn a_flood_neither_hides_a_machine_nor_fills_the_store() {
-    let (mut world, before, after) = (World::discovering(), Sim::new(8, 8), Sim::new(9, 9));
-    world.hello(&before);
-    let mut invented = Sim::new(7, 7);
-    invented.inventory.dmi.product = Some("x".repeat(10_000));
-    for n in 0..1000_u16 {
-        let ([high, low], mut seed) = (n.to_be_bytes(), [7; 32]);
-        (seed[0], seed[1], invented.inventory.nics[0].mac) = (high, low, Mac([6, 0, 0, 0, high, low]));
-        let from =
-            Requester { key: SecretKey::from_seed(seed).public(), address: [10, 77, 1, low % 10].into() };
-        world.core.hello(world.now, &from, &invented.hello()).unwrap();
+    // Its addresses and whether it downloads; then the machines in the list and the stored visits.
+    for (addresses, downloads, listed, visits) in
+        [(1, true, 1 + 2, 4 + 2), (250, true, 250 + 2, 512), (700, false, 512, 2)]
+    {
+        let mut world = World::discovering();
+        let rows = |world: &World| {
+            let view = world.core.cx.store.view().unwrap();
+            [
+                view.all(EVENTS, "").unwrap().len(),
+                view.all(KEYS, "").unwrap().len(),
+                view.all(MACHINES, "").unwrap().len(),
+                view.all(TIMELINES, "").unwrap().len(),
+                view.all(TRACES, "").unwrap().len(),
+            ]
+        };
+        let before = rows(&world);
+        for real in [8, 9] {
+            world.download(real);
+            world.asks(real);
+            flood(&mut world, addresses, downloads);
+        }
+        assert_eq!(world.discovered().len(), listed);
+        assert!([8, 9].iter().all(|n| world.discovered().contains(&key(*n)) && !world.is_answered(*n)));
+        assert!(world.is_answered(10));
+        assert!(world.core.discovery.waiting(&world.core.cx.config).iter().all(|it| it.model.len() < 200));
+        let saved = world.core.cx.store.view().unwrap().get(VISITS, "visits").unwrap().unwrap();
+        assert_eq!((saved.len(), rows(&world)), (visits, before));
+        assert!(world.core.observed.boot_lines().len() <= 1000);
     }
-    let from = Requester { address: [10, 77, 0, 101].into(), ..after.requester() };
-    world.core.hello(world.now, &from, &after.hello()).unwrap();
-    world.tick_after(1000);
-
-    assert_eq!(world.discovered().len(), 10 + 2);
-    assert!([before, after].iter().all(|sim| world.discovered().contains(&sim.key.public().fingerprint())));
-    assert!(world.core.discovery.waiting(&world.core.cx.config).iter().all(|it| it.model.len() < 200));
-    let saved = world.core.cx.store.view().unwrap().get(VISITS, "visits").unwrap().unwrap();
-    assert_eq!(saved.booted.len(), 10 * 4 + 2);
-    assert!(!world.is_answered(Mac([2, 0, 0, 0, 0, 8])));
 }
 
 #[test]
-fn the_other_ports_of_a_known_machine_are_not_answered() {
+fn the_other_ports_of_a_known_or_discovered_machine_are_not_answered() {
     let mut world = World::discovering();
     world.open_window();
-    let mut known = Sim::new(1, 1);
-    known.inventory.nics.extend(Sim::new(9, 9).inventory.nics);
-    world.hello(&known);
-    assert!(!world.is_answered(STRANGER));
+    world.download(8);
+    for (n, other) in [(1, 9), (8, 10)] {
+        let mut machine = Sim::new(n, n);
+        machine.inventory.nics.extend(Sim::new(other, other).inventory.nics);
+        world.hello(&machine);
+        assert!(!world.is_answered(other));
+    }
 }
 
 #[test]

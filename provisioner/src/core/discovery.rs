@@ -1,0 +1,55 @@
+//! The discovery window: what operators and the boot servers ask of it.
+
+use super::Core;
+use crate::api::admission::WindowRow;
+use crate::context::{Now, OperatorId};
+use crate::machines::error::MachineError;
+use crate::machines::known::machine_row;
+use crate::store::StoreError;
+use muster_protocol::ids::Mac;
+use muster_protocol::keys::Fingerprint;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+impl Core {
+    pub fn open_discovery(
+        &mut self,
+        now: Now,
+        by: OperatorId,
+        minutes: u64,
+    ) -> Result<WindowRow, MachineError> {
+        self.discovery.open(&self.cx.store, now, by, minutes)
+    }
+
+    pub fn close_discovery(&mut self, now: Now, by: OperatorId) -> Result<(), MachineError> {
+        self.discovery.close(&self.cx.store, now, by)
+    }
+
+    pub fn dismiss(&mut self, now: Now, by: OperatorId, key: Fingerprint) -> Result<(), MachineError> {
+        self.discovery.dismiss(&self.cx.store, now, by, key)
+    }
+
+    /// `downloads` finds the machines that have just downloaded a boot image. It is called only around a window.
+    pub fn note_downloads(
+        &mut self,
+        now: Now,
+        downloads: impl FnOnce() -> Vec<(IpAddr, Mac)>,
+    ) -> Result<(), StoreError> {
+        let Self { cx, discovery, .. } = self;
+        let downloads = if discovery.is_recent(now) { downloads() } else { Vec::new() };
+        let mut undeclared = downloads.into_iter().filter(|(_, mac)| !cx.config.declares(mac));
+        undeclared.try_for_each(|download| discovery.note_download(&cx.store, now, download))
+    }
+
+    /// The undeclared MAC addresses that the open window does not answer. Among them are the other ports of known
+    /// machines, which might otherwise boot an image that does not fit their disk.
+    pub fn discovery_table(&self, now: Now) -> Result<Option<BTreeSet<Mac>>, StoreError> {
+        let view = self.cx.store.view()?;
+        let Some(mut except) = self.discovery.answered(&view, now)? else { return Ok(None) };
+        for machine in &self.cx.config.machines {
+            let inventory = machine_row(&view, &machine.name)?.inventory;
+            except.extend(inventory.iter().flat_map(|inventory| &inventory.nics).map(|nic| nic.mac));
+        }
+        Ok(Some(except))
+    }
+}
