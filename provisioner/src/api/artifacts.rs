@@ -27,6 +27,9 @@ pub struct ArtifactRow {
     /// Whether the agent in a UKI mounts data disks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub mounts_data_disks: bool,
+    /// Whether the agent in a UKI may run on somebody else's PC.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub supports_discovery: bool,
     pub registered_unix_ms: u64,
 }
 
@@ -48,6 +51,7 @@ impl ArtifactRow {
             any_version: false,
             recipe: Recipe::default(),
             mounts_data_disks: false,
+            supports_discovery: false,
             registered_unix_ms,
         }
     }

@@ -62,6 +62,8 @@ pub enum IgnoreReason {
     Undeclared,
     #[error("it has booted once in this discovery window (hint: muster discovery close, then open)")]
     Discovered,
+    #[error("the boot image for {0} is too old for discovery (hint: muster image build --arch {0})")]
+    OldAgent(Arch),
     #[error("boots from its own disk")]
     Keeps,
     #[error("`no-http`: it is to boot by PXE")]
@@ -126,7 +128,7 @@ fn file(mac: Mac, firmware: Firmware, table: &BootTable) -> Result<BootFile, Ign
     let own = match table.machines.get(&mac).map(|machine| &machine.system) {
         None => match &table.discovery {
             None => return Err(IgnoreReason::Undeclared),
-            Some(except) if except.contains(&mac) => return Err(IgnoreReason::Discovered),
+            Some(discovery) if discovery.except.contains(&mac) => return Err(IgnoreReason::Discovered),
             Some(_) => None,
         },
         Some(System::Keep) => return Err(IgnoreReason::Keeps),
@@ -137,7 +139,9 @@ fn file(mac: Mac, firmware: Firmware, table: &BootTable) -> Result<BootFile, Ign
         FirmwareArch::Bios => return Err(IgnoreReason::NoUefi),
         FirmwareArch::Other(number) => return Err(IgnoreReason::Architecture(number)),
     };
-    own.or_else(|| table.images.get(&arch).cloned()).ok_or(IgnoreReason::NoImage(arch))
+    let file = own.or_else(|| table.images.get(&arch).cloned()).ok_or(IgnoreReason::NoImage(arch))?;
+    let is_safe = table.discovery.as_ref().is_some_and(|discovery| discovery.archs.contains(&arch));
+    if is_safe || table.machines.contains_key(&mac) { Ok(file) } else { Err(IgnoreReason::OldAgent(arch)) }
 }
 
 fn reply(

@@ -14,8 +14,15 @@ pub struct BootTable {
     pub machines: BTreeMap<Mac, DeclaredMachine>,
     /// What a machine boots if it has no image of its own.
     pub images: BTreeMap<Arch, BootFile>,
-    /// While a discovery window is open, all undeclared machines are answered except these.
-    pub discovery: Option<BTreeSet<Mac>>,
+    /// `None` unless a discovery window is open.
+    pub discovery: Option<DiscoveryTable>,
+}
+
+/// Which undeclared machines are answered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DiscoveryTable {
+    pub archs: Vec<Arch>,
+    pub except: BTreeSet<Mac>,
 }
 
 /// What the boot servers need to know about a machine of `cluster.toml`.

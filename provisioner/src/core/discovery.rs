@@ -2,13 +2,14 @@
 
 use super::Core;
 use crate::api::admission::WindowRow;
+use crate::boot::table::DiscoveryTable;
 use crate::context::{Now, OperatorId};
+use crate::machines::boot_table::discoverable;
 use crate::machines::error::MachineError;
 use crate::machines::known::machine_row;
 use crate::store::StoreError;
 use muster_protocol::ids::Mac;
 use muster_protocol::keys::Fingerprint;
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 impl Core {
@@ -18,6 +19,11 @@ impl Core {
         by: OperatorId,
         minutes: u64,
     ) -> Result<WindowRow, MachineError> {
+        let view = self.cx.store.view()?;
+        if discoverable(&view)?.is_empty() {
+            let has_none = self.boot_table()?.images.is_empty();
+            return Err(if has_none { MachineError::NoBootImage } else { MachineError::OldBootImage });
+        }
         self.discovery.open(&self.cx.store, now, by, minutes)
     }
 
@@ -41,15 +47,15 @@ impl Core {
         undeclared.try_for_each(|download| discovery.note_download(&cx.store, now, download))
     }
 
-    /// The undeclared MAC addresses that the open window does not answer. Among them are the other ports of known
+    /// Which undeclared machines the open window answers. It leaves out the other ports of known
     /// machines, which might otherwise boot an image that does not fit their disk.
-    pub fn discovery_table(&self, now: Now) -> Result<Option<BTreeSet<Mac>>, StoreError> {
+    pub fn discovery_table(&self, now: Now) -> Result<Option<DiscoveryTable>, StoreError> {
         let view = self.cx.store.view()?;
         let Some(mut except) = self.discovery.answered(&view, now)? else { return Ok(None) };
         for machine in &self.cx.config.machines {
             let inventory = machine_row(&view, &machine.name)?.inventory;
             except.extend(inventory.iter().flat_map(|inventory| &inventory.nics).map(|nic| nic.mac));
         }
-        Ok(Some(except))
+        Ok(Some(DiscoveryTable { archs: discoverable(&view)?, except }))
     }
 }

@@ -95,14 +95,7 @@ pub fn served(cx: &Context, record: &Record) -> Result<Vec<ServedFile>, StoreErr
         }
     }
     for arch in Arch::ALL {
-        // If nothing can be installed, the last boot image can at least show why.
-        let file = match installable(&view, *arch)? {
-            Ok(image) => Some(image.uki),
-            Err(_) => {
-                latest(&view, ArtifactKind::Uki, *arch, None)?.and_then(|row| row.files.into_iter().next())
-            }
-        };
-        if let Some(file) = file {
+        if let Some(file) = current(&view, *arch)? {
             add(current_name(*arch), &file);
         }
     }
@@ -113,7 +106,27 @@ pub fn served(cx: &Context, record: &Record) -> Result<Vec<ServedFile>, StoreErr
     Ok(served)
 }
 
+/// The architectures whose current boot image may be given to undeclared machines. An older agent would write its key
+/// into their firmware, and never leave.
+pub fn discoverable(view: &impl Read) -> Result<Vec<Arch>, StoreError> {
+    let mut archs = Vec::new();
+    for (_, row) in view.all(ARTIFACTS, ArtifactKind::Uki.word())? {
+        if row.supports_discovery && current(view, row.arch)?.is_some_and(|file| row.files.contains(&file)) {
+            archs.push(row.arch);
+        }
+    }
+    Ok(archs)
+}
+
 /// What a machine boots that has nothing of its own.
+fn current(view: &impl Read, arch: Arch) -> Result<Option<ArtifactFile>, StoreError> {
+    Ok(match installable(view, arch)? {
+        Ok(image) => Some(image.uki),
+        // If nothing can be installed, the last boot image can at least show why.
+        Err(_) => latest(view, ArtifactKind::Uki, arch, None)?.and_then(|row| row.files.into_iter().next()),
+    })
+}
+
 fn current_name(arch: Arch) -> String {
     format!("boot-{arch}.efi")
 }

@@ -45,6 +45,12 @@ pub enum MachineError {
     NoSuchRegistry { host: String, username: String },
     #[error("no machine with key {0} waits to be added\nhint: muster discovery list")]
     NotWaiting(Fingerprint),
+    #[error("discovery needs a boot image, and none is registered\nhint: muster image build")]
+    NoBootImage,
+    #[error(
+        "the agent in the boot image is too old for discovery: it would write to the firmware of any PC that netboots\nhint: muster image build"
+    )]
+    OldBootImage,
     #[error("a window can be open for 1 minute to 24 hours")]
     WindowLength,
     #[error("no window is open")]

@@ -117,7 +117,12 @@ async fn respond(
             Err(error) => warn!(mac = %packet.mac, %peer, %error, "boot answer not sent"),
         },
         // A person can help these.
-        Err(why @ (IgnoreReason::NoImage(_) | IgnoreReason::NoUefi | IgnoreReason::Discovered)) => {
+        Err(
+            why @ (IgnoreReason::NoImage(_)
+            | IgnoreReason::NoUefi
+            | IgnoreReason::Discovered
+            | IgnoreReason::OldAgent(_)),
+        ) => {
             warn!(mac = %packet.mac, %peer, %why, "no boot answer")
         }
         Err(why) => debug!(mac = %packet.mac, %peer, %why, "no boot answer"),

@@ -176,6 +176,7 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
         stand_in: Some("it holds no kernel".into()),
         any_version: false,
         mounts_data_disks: false,
+        supports_discovery: false,
         recipe: Recipe::default(),
         registered_unix_ms: 5,
     };
@@ -184,6 +185,7 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
         Recipe { kernel_args: vec!["a=b".into()], packages: vec!["htop".into()], kernel: Kernel::Backports };
     growing("0.1.0/row-artifact-recipe", 1, &ArtifactRow { recipe, ..artifact.clone() });
     growing("0.1.0/row-artifact-data-disks", 1, &ArtifactRow { mounts_data_disks: true, ..artifact.clone() });
+    growing("0.1.0/row-artifact-discovery", 1, &ArtifactRow { supports_discovery: true, ..artifact.clone() });
     growing("0.1.0/row-artifact-any-version", 1, &ArtifactRow { any_version: true, ..artifact });
     let taken = vec!["mini-pc-1".parse().unwrap()];
     let window = WindowRow { opened_unix_ms: 6, until_unix_ms: 7, by: print, taken };

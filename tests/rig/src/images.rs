@@ -3,6 +3,7 @@
 use crate::programs::arch;
 use crate::provisioner::Provisioner;
 use muster_protocol::data_disk::AGENT_MARK;
+use muster_protocol::hello::DISCOVERY_MARK;
 use muster_protocol::ids::{Arch, Digest};
 use netns::must;
 use std::fs;
@@ -79,7 +80,10 @@ fn boot_image(dir: &Path) {
     );
     put(&format!("netboot-{arch}/manifest.json"), manifest.as_bytes());
     // Any program of this architecture will do, because nobody starts it. Machines run the agent of this build.
-    put(&format!("muster-agent-{arch}"), &[&elf(arch)[..], AGENT_MARK.as_bytes()].concat());
+    put(
+        &format!("muster-agent-{arch}"),
+        &[&elf(arch)[..], AGENT_MARK.as_bytes(), DISCOVERY_MARK.as_bytes()].concat(),
+    );
 }
 
 fn elf(arch: Arch) -> Vec<u8> {

@@ -10,6 +10,7 @@ use muster_agent::install::choose::Candidate;
 use muster_agent::install::claim::{ClaimError, verify_answer};
 use muster_protocol::class::Class;
 use muster_protocol::data_disk::{AGENT_MARK, DataDisk, DiskName};
+use muster_protocol::hello::DISCOVERY_MARK;
 use muster_protocol::ids::{Arch, ClusterId, Digest};
 use muster_protocol::inventory::{Bus, DiskId};
 use muster_protocol::keys::SecretKey;
@@ -71,7 +72,11 @@ fn a_data_disk_is_refused_even_when_the_order_names_it() {
         });
     }
     let program = std::fs::read(env!("CARGO_BIN_EXE_muster-agent")).unwrap();
-    assert!(String::from_utf8_lossy(&program).contains(AGENT_MARK), "`muster image build` looks for it");
+    let text = String::from_utf8_lossy(&program);
+    assert!(
+        text.contains(AGENT_MARK) && text.contains(DISCOVERY_MARK),
+        "`muster image build` looks for them"
+    );
 }
 
 #[test]

@@ -306,13 +306,20 @@ proptest! {
 
 #[test]
 fn a_discovery_window_answers_new_strangers_and_no_machine_that_keeps_its_system() {
-    let firmware = Firmware { method: BootMethod::Pxe, arch: FirmwareArch::Uefi(Arch::X86_64) };
-    let in_window = |mac, except: &[Mac]| {
-        let table = BootTable { discovery: Some(except.iter().copied().collect()), ..table() };
-        file(mac, firmware, &table).map(|file| file.to_string())
+    let in_window = |mac, arch, except: &[Mac]| {
+        let except = except.iter().copied().collect();
+        let discovery = Some(crate::boot::table::DiscoveryTable { archs: vec![Arch::X86_64], except });
+        let [by_pxe, by_http] = [BootMethod::Pxe, BootMethod::Http].map(|method| {
+            let firmware = Firmware { method, arch: FirmwareArch::Uefi(arch) };
+            file(mac, firmware, &BootTable { discovery: discovery.clone(), ..table() })
+        });
+        assert_eq!(by_pxe, by_http);
+        by_pxe.map(|file| file.to_string())
     };
-    assert_eq!(in_window(STRANGER, &[]).unwrap(), "boot-x86_64.efi");
-    assert_eq!(in_window(STRANGER, &[STRANGER]), Err(IgnoreReason::Discovered));
-    assert_eq!(in_window(KEEPER, &[]), Err(IgnoreReason::Keeps));
-    assert!(in_window(X64, &[X64]).is_ok(), "a declared machine is always answered");
+    let (new, old) = (Arch::X86_64, Arch::Aarch64);
+    assert_eq!(in_window(STRANGER, new, &[]).unwrap(), "boot-x86_64.efi");
+    assert_eq!(in_window(STRANGER, new, &[STRANGER]), Err(IgnoreReason::Discovered));
+    assert_eq!(in_window(STRANGER, old, &[]), Err(IgnoreReason::OldAgent(old)));
+    assert_eq!(in_window(KEEPER, new, &[]), Err(IgnoreReason::Keeps));
+    assert!(in_window(X64, old, &[X64]).is_ok(), "a declared machine is always answered");
 }

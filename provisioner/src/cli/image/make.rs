@@ -16,6 +16,7 @@ use crate::store::partial::Partial;
 use crate::store::state_dir::StateDir;
 use anyhow::Context;
 use muster_protocol::data_disk::AGENT_MARK;
+use muster_protocol::hello::DISCOVERY_MARK;
 use muster_protocol::ids::Arch;
 use muster_protocol::wire;
 use serde::Deserialize;
@@ -158,11 +159,12 @@ fn boot_image(
         kernel_release: Some(base.kernel_release.clone()),
         ..ArtifactRow::new(kind, arch, version, vec![file], now_unix_ms())
     };
-    let mounts_data_disks = program.windows(AGENT_MARK.len()).any(|bytes| bytes == AGENT_MARK.as_bytes());
+    let has = |mark: &str| program.windows(mark.len()).any(|bytes| bytes == mark.as_bytes());
+    let (mounts_data_disks, supports_discovery) = (has(AGENT_MARK), has(DISCOVERY_MARK));
     let recipe =
         Recipe { kernel_args: wanted.kernel_args.clone(), kernel: base.kernel, packages: Vec::new() };
     Ok([
-        ArtifactRow { recipe, mounts_data_disks, ..of(ArtifactKind::Uki, uki) },
+        ArtifactRow { recipe, mounts_data_disks, supports_discovery, ..of(ArtifactKind::Uki, uki) },
         of(ArtifactKind::Loader, loader),
     ])
 }

@@ -1,10 +1,13 @@
 //! Undeclared machines in a discovery window.
 
 use super::sim::{Sim, TOML, World};
+use crate::api::artifacts::{ArtifactKind, ArtifactRow};
 use crate::boot::event::{BootEvent, BootEventKind};
 use crate::boot::firmware::{BootMethod, Firmware, FirmwareArch};
 use crate::context::Requester;
+use crate::machines::images::register;
 use crate::store::Read;
+use crate::store::artifacts::put_bytes;
 use crate::store::rows::{EVENTS, KEYS, MACHINES, TIMELINES, TRACES, VISITS};
 use muster_protocol::hello::{Answer, Hello, wait};
 use muster_protocol::ids::{Arch, Mac};
@@ -29,8 +32,16 @@ fn key(n: u8) -> Fingerprint {
 impl World {
     fn discovering() -> Self {
         let mut world = Self::new().with_artifacts();
+        world.register_boot_image("new", true);
         world.open_discovery();
         world
+    }
+
+    fn register_boot_image(&self, text: &str, supports_discovery: bool) {
+        let file = put_bytes(&self.state.artifacts(), text.as_bytes(), "boot.efi", 0o644).unwrap();
+        let row = ArtifactRow::new(ArtifactKind::Uki, Arch::X86_64, "1", vec![file], self.now.unix_ms);
+        let row = ArtifactRow { kernel_release: Some("6.12".into()), supports_discovery, ..row };
+        register(&self.core.cx, self.now, None, &row).unwrap();
     }
 
     fn open_discovery(&mut self) {
@@ -57,12 +68,27 @@ impl World {
     }
 
     fn is_answered(&self, n: u8) -> bool {
-        self.core.discovery_table(self.now).unwrap().is_some_and(|except| !except.contains(&mac(n)))
+        let table = self.core.discovery_table(self.now).unwrap();
+        table.is_some_and(|table| table.archs == [Arch::X86_64] && !table.except.contains(&mac(n)))
     }
 
     fn discovered(&self) -> Vec<Fingerprint> {
         self.core.discovery.waiting(&self.core.cx.config).iter().map(|machine| machine.key).collect()
     }
+}
+
+#[test]
+fn no_stranger_gets_an_agent_that_is_too_old() {
+    let refusal = |world: &mut World| {
+        let said = world.core.open_discovery(world.now, world.person(), 30).unwrap_err().to_string();
+        assert!(said.ends_with("hint: muster image build") && !world.is_answered(9), "{said}");
+        said
+    };
+    assert!(refusal(&mut World::new()).contains("none is registered"));
+    assert!(refusal(&mut World::new().with_artifacts()).contains("too old"));
+    let mut world = World::discovering();
+    world.register_boot_image("old", false);
+    assert!(refusal(&mut world).contains("too old"));
 }
 
 #[test]
