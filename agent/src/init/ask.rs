@@ -1,12 +1,13 @@
 //! Finds the provisioner and asks it until there is something to do.
 //!
-//! A machine whose disk can boot stops asking after a time limit and boots. A machine that is not known to be declared
+//! A machine whose disk can boot stops asking after a time limit and boots. One that may be somebody else's
 //! restarts into its own system when it is dismissed or nobody answers. Any other machine asks for ever.
 
 use super::decide::{self, Next};
 use super::machine::Machine;
 use super::network::Net;
 use super::ports::{Port, port_to};
+use super::stranger::{self, Standing};
 use super::{inventory, own_disk, phases};
 use crate::clock::uptime_ms;
 use crate::detect::nics;
@@ -38,8 +39,8 @@ pub(super) enum Decision {
     Leave,
 }
 
-/// How long a stranger waits without an answer. Spanning tree and a slow DHCP server together take about half of it.
-const STRANGER_WAITS: Duration = Duration::from_secs(120);
+/// Time to read why the machine restarts.
+const BEFORE_LEAVING: Duration = Duration::from_secs(10);
 
 /// How long a machine that can boot waits for an answer. It waits longer if a reinstall was announced, because
 /// spanning tree in the network switch can block the port for 30 s.
@@ -70,15 +71,15 @@ pub(super) async fn ask(machine: &mut Machine, net: &mut Net) -> anyhow::Result<
     };
     let (mut failed, mut answered) = (None, Instant::now());
     loop {
-        let leave = machine.is_stranger().then(|| answered + STRANGER_WAITS);
+        let leave = machine.leaves()?.then(|| answered + stranger::WAITS);
         let (found, provisioner) = match within(deadline.or(leave), find(machine, net, failed)).await {
             Some(found) => match found? {
                 Some(found) => found,
                 None => return Ok(Decision::StartOver),
             },
             None if leave.is_some() => {
-                tracing::info!("no provisioner answers; restarting, and nothing was written to this machine");
-                return Ok(Decision::Leave);
+                let why = machine.console_status().reason.unwrap_or_default();
+                return Ok(leave_after(machine, &format!("nothing was written to this machine; {why}")).await);
             }
             None => return boot_without_answer(without_answer),
         };
@@ -93,6 +94,15 @@ pub(super) async fn ask(machine: &mut Machine, net: &mut Net) -> anyhow::Result<
             None => return boot_without_answer(without_answer),
         }
     }
+}
+
+/// Shows why the machine restarts, long enough to read it.
+async fn leave_after(machine: &mut Machine, why: &str) -> Decision {
+    let reason = format!("restarting in {} seconds: {why}", BEFORE_LEAVING.as_secs());
+    tracing::info!("{reason}");
+    machine.show(State::Waiting, Some(&reason));
+    sleep(BEFORE_LEAVING).await;
+    Decision::Leave
 }
 
 fn boot_without_answer(without_answer: Next) -> anyhow::Result<Decision> {
@@ -212,8 +222,9 @@ async fn ask_until_decided(
         let hello = machine.hello(mac)?;
         let answer = provisioner.hello(&hello).await?;
         *answered = Instant::now();
-        machine.is_declared |= decide::is_declared(&answer);
-        if hello.key_is_unsaved && machine.is_declared {
+        machine.standing = Standing::of(&answer);
+        machine.note_progress();
+        if hello.key_is_unsaved && !machine.is_stranger() {
             phases::node_key(machine)?;
             continue;
         }
@@ -238,10 +249,7 @@ async fn ask_until_decided(
                 let provisioner = Box::new(provisioner);
                 return Ok(Decision::Install { order, provisioner, found });
             }
-            Next::Wait { code: wait::DISMISSED, reason } => {
-                tracing::info!("{reason}; restarting");
-                return Ok(Decision::Leave);
-            }
+            Next::Wait { code: wait::DISMISSED, reason } => return Ok(leave_after(machine, &reason).await),
             Next::Wait { code, reason } => {
                 // The same answer comes every few seconds. Log it once.
                 if logged.as_ref() != Some(&reason) {
@@ -269,6 +277,7 @@ async fn send_report(machine: &mut Machine, provisioner: &mut Provisioner) {
 
 /// Looks for disks that appeared late. True if this changes which disk or install order the machine has.
 fn disks_changed(machine: &mut Machine) -> bool {
+    machine.note_progress();
     machine.coldplug.pass();
     let Ok(trust) = machine.trust() else { return false };
     let cluster = trust.cluster;

@@ -13,15 +13,26 @@ pub(super) struct Coldplug {
     index: Index,
     seen: BTreeSet<String>,
     loaded: BTreeSet<PathBuf>,
+    allows_pstore: bool,
+    /// It was to be loaded before it was allowed.
+    wants_pstore: bool,
 }
 
 /// How deep to search `/sys/devices`. A USB device behind three hubs is 15 folders deep.
 const DEPTH: usize = 32;
+/// Writes a kernel panic to the firmware's variables, which must not happen on somebody else's PC.
+pub(super) const PSTORE: &str = "efi_pstore";
 
 impl Coldplug {
     pub(super) fn new(release: &str) -> Self {
         let index = Index::read(&Path::new("/lib/modules").join(release));
-        Self { index, seen: BTreeSet::new(), loaded: BTreeSet::new() }
+        Self {
+            index,
+            seen: BTreeSet::new(),
+            loaded: BTreeSet::new(),
+            allows_pstore: false,
+            wants_pstore: false,
+        }
     }
 
     pub(super) fn has_modules(&self) -> bool {
@@ -43,8 +54,20 @@ impl Coldplug {
         self.loaded.len() - before
     }
 
+    /// From now on, a kernel panic may be written to the firmware.
+    pub(super) fn allow_pstore(&mut self) {
+        self.allows_pstore = true;
+        if std::mem::take(&mut self.wants_pstore) {
+            self.load(PSTORE);
+        }
+    }
+
     /// Loads one module by name, after its dependencies. Errors are only logged.
     pub(super) fn load(&mut self, module: &str) {
+        if !self.allows_pstore && module.replace('-', "_") == PSTORE {
+            self.wants_pstore = true;
+            return;
+        }
         for file in self.index.files(module).unwrap_or_default() {
             if self.loaded.contains(&file) {
                 continue;
@@ -133,6 +156,15 @@ fn insert(file: &Path) -> Result<(), Errno> {
 mod tests {
     use super::*;
     use crate::testing::scratch;
+
+    #[test]
+    fn pstore_is_held_back_until_it_is_allowed() {
+        let mut coldplug = Coldplug::new("no kernel");
+        coldplug.load("efi-pstore");
+        assert!(coldplug.wants_pstore);
+        coldplug.allow_pstore();
+        assert!(!coldplug.wants_pstore);
+    }
 
     #[test]
     fn an_emmc_names_its_driver_only_in_its_uevent() {

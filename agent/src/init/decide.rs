@@ -104,11 +104,6 @@ pub(super) fn next(facts: &BootFacts<'_>, answer: Option<&Answer>) -> Next {
     }
 }
 
-/// Whether the answer shows that this machine is in `cluster.toml`.
-pub(super) fn is_declared(answer: &Answer) -> bool {
-    !matches!(answer, Answer::Wait(waiting) if matches!(waiting.code, wait::NOT_DECLARED | wait::DISMISSED))
-}
-
 /// Whether the answer shows that the provisioner has admitted this machine's key.
 pub(super) fn is_admitted(answer: &Answer) -> bool {
     match answer {

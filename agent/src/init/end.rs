@@ -36,7 +36,7 @@ pub(super) fn show_and_reboot(status: &ConsoleStatus, why: &str) -> ! {
 }
 
 /// Runs in the panic hook, so neither it nor what it calls may take the log's lock.
-fn count_down(status: &ConsoleStatus, why: &str) -> ! {
+pub(super) fn count_down(status: &ConsoleStatus, why: &str) -> ! {
     let reason = Some(why.replace('\n', " - "));
     show(&console::block(&ConsoleStatus { state: "failed".into(), reason, ..status.clone() }));
     show(&format!("muster: rebooting in {} seconds\n", READING_TIME.as_secs()));

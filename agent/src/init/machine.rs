@@ -10,6 +10,7 @@ use super::network::Net;
 use super::own_disk::{self, OwnDisk};
 use super::ports::{Port, port_to};
 use super::power_button::PowerButton;
+use super::stranger::{Standing, StuckTimer};
 use super::timeline::{Timeline, timed};
 use crate::clock::uptime_ms;
 use crate::console::{ConsoleStatus, block};
@@ -61,8 +62,9 @@ pub(super) struct Machine {
     /// The error of the last install. Reported until the next install starts.
     pub failure: Option<String>,
     pub attempts: Attempts,
-    /// An answer in this boot has shown that the machine is in `cluster.toml`.
-    pub is_declared: bool,
+    pub standing: Standing,
+    /// Runs while the machine is a stranger.
+    pub stuck_timer: Option<StuckTimer>,
     sequence: u64,
     state: State,
     reason: Option<String>,
@@ -93,7 +95,8 @@ impl Machine {
             http_port: 80,
             failure: None,
             attempts: Attempts::default(),
-            is_declared: false,
+            standing: Standing::Unknown,
+            stuck_timer: None,
             sequence: 0,
             state: State::Netbooted,
             reason: None,
@@ -111,7 +114,23 @@ impl Machine {
 
     /// It may be somebody else's PC that has netbooted in a discovery window.
     pub(super) fn is_stranger(&self) -> bool {
-        !self.is_declared && self.own_disk.is_none()
+        self.standing != Standing::Declared && self.own_disk.is_none()
+    }
+
+    /// Whether it restarts into its own system when nobody answers.
+    pub(super) fn leaves(&self) -> anyhow::Result<bool> {
+        let disks = self.inventory.as_ref().map_or(&[][..], |inventory| &inventory.disks);
+        Ok(self.own_disk.is_none() && self.standing.leaves(self.key()?.storage, disks))
+    }
+
+    /// Call this after each step. Ends the precautions for a stranger once the machine is known to be none.
+    pub(super) fn note_progress(&mut self) {
+        if self.is_stranger() && !self.is_guarded {
+            self.stuck_timer.iter().for_each(StuckTimer::reset);
+        } else {
+            self.stuck_timer = None;
+            self.coldplug.allow_pstore();
+        }
     }
 
     pub(super) fn inventory(&self) -> anyhow::Result<&Inventory> {

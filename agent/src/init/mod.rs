@@ -38,6 +38,8 @@ mod ports;
 mod ask;
 /// Decides what to do after an answer, or without one (pure).
 mod decide;
+/// Protects a machine that is not known to be declared.
+mod stranger;
 
 /// Counts failed attempts to install.
 mod attempts;
@@ -81,6 +83,10 @@ pub fn run() -> ! {
     // The first line: its time stamp shows when PID 1 started.
     tracing::info!("muster-agent {} as PID 1, kernel {kernel}", env!("CARGO_PKG_VERSION"));
     let mut machine = Machine::new(log, kernel, began_ms);
+    match stranger::StuckTimer::start() {
+        Ok(timer) => machine.stuck_timer = Some(timer),
+        Err(error) => tracing::warn!(%error, "cannot start the timer that restarts a stuck boot"),
+    }
     let failed = run_until_error(&mut machine);
     end::show_and_reboot(&machine.console_status(), &format!("{failed:#}"))
 }

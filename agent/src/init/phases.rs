@@ -75,6 +75,7 @@ pub(super) fn run<'a>(
 ) -> anyhow::Result<()> {
     for phase in phases {
         let done = timed(phase.name, || (phase.run)(machine));
+        machine.note_progress();
         match (done, phase.on_failure) {
             (Ok(()), _) => {}
             (Err(error), Reboot) => {
@@ -109,7 +110,7 @@ fn modules(machine: &mut Machine) -> anyhow::Result<()> {
             new => loaded += new,
         }
     }
-    machine.coldplug.load("efi_pstore");
+    machine.coldplug.load(coldplug::PSTORE);
     tracing::info!(loaded, "drivers");
     machine.power_button = PowerButton::open(Path::new("/"));
     Ok(())
@@ -159,6 +160,8 @@ fn disks(machine: &mut Machine) -> anyhow::Result<()> {
     let already = machine.own_disk.take().filter(|own_disk| own_disk.mounted);
     let mut ranked = ranked.into_iter();
     machine.own_disk = ranked.next();
+    // The check of its data partition may take long.
+    machine.note_progress();
     let Some(own_disk) = &mut machine.own_disk else { return Ok(()) };
     let marker = &own_disk.marker;
     tracing::info!(disk = own_disk.name, node = %marker.node, order = %marker.order, state = ?marker.state, "marker");
