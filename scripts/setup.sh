@@ -17,7 +17,7 @@ images="mmdebstrap mount debian-archive-keyring dpkg-dev cpio zstd xz-utils kmod
 foreign="qemu-user-static binfmt-support arch-test" # for images of the other architecture
 demo="dnsmasq-base iproute2 nftables ethtool openssh-client"
 lab="qemu-system-x86 qemu-system-arm qemu-utils ovmf qemu-efi-aarch64 ipxe-qemu dnsmasq-base iproute2 nftables
-    tcpdump socat ethtool nbdkit nbdkit-plugin-python iputils-ping curl openssh-client"
+    tcpdump socat ethtool nbdkit nbdkit-plugin-python iputils-ping curl openssh-client mtools fdisk"
 test="procps atftp tftp-hpa isc-dhcp-client udhcpc mtools dosfstools fdisk gdisk shellcheck busybox strace
     chromium fonts-dejavu-core"
 # What tests/ops runs beside the tools that it keeps in the cache.

@@ -45,6 +45,8 @@ scripts/faults.sh --only usb-stick --folder target/usb-stick
 say "a PC without a serial port, and machines with unusual hardware"
 scripts/faults.sh --only ordinary-pc --folder target/ordinary-pc
 scripts/faults.sh --only odd-hardware --folder target/odd-hardware
+say "PCs of other people netboot in a discovery window"
+scripts/faults.sh --only bystander --folder target/bystander
 say "a PC in QEMU runs a pod, and so does a container machine on a host with only cgroup v2"
 scripts/faults.sh --only real-pod --folder target/real-pod
 tests/system/cgroup2.sh

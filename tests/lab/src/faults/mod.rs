@@ -8,8 +8,11 @@ mod disk;
 mod machine;
 /// The other machines of the cluster.
 mod servers;
+/// Reads the variables in a machine's firmware.
+mod variables;
 
 // the tests
+mod bystander;
 mod custom_image;
 mod first_release;
 mod hung_system;
@@ -74,6 +77,7 @@ words!(
         OrdinaryPc = "ordinary-pc",
         OddHardware = "odd-hardware",
         RealPod = "real-pod",
+        Bystander = "bystander",
     }
 );
 
@@ -87,6 +91,9 @@ impl FaultTest {
     fn open(self, setup: &Setup, folder: &Path) -> Result<Site> {
         let mut site = Site::open(setup, &folder.join(self.word()))?;
         self.specs(setup, &site)?.into_iter().try_for_each(|spec| site.add_guest(spec))?;
+        if self == Self::Bystander {
+            return Ok(site);
+        }
         site.admit()?;
         servers::start(&mut site, (self == Self::RealPod).then(real_pod::kubernetes).transpose()?)?;
         Ok(site)
@@ -97,6 +104,7 @@ impl FaultTest {
         let mut spec = fleet::spec(setup.declared.last().context("no machine is declared")?, 0)?;
         match self {
             Self::OddHardware => return odd_hardware::specs(setup, site),
+            Self::Bystander => return bystander::specs(site),
             Self::OwnSystem => own_system::hardware(&mut spec, site)?,
             Self::UsbStick => spec.direct = Some(Direct::Stick(usb_stick::file(site))),
             // They boot dozens of times, which is fastest with virtio.
@@ -123,6 +131,7 @@ impl FaultTest {
             Self::OrdinaryPc => ordinary_pc::run_test(site),
             Self::OddHardware => odd_hardware::run_test(site),
             Self::RealPod => real_pod::run_test(site),
+            Self::Bystander => bystander::run_test(site),
             Self::Secrets => secrets::run_test(site),
             Self::UsbStick => usb_stick::run_test(site),
             Self::OwnSystem => own_system::run_test(site, &asked.inputs.bin, seed),
@@ -194,6 +203,7 @@ fn setup(asked: &Faults) -> Result<Setup> {
     };
     let mut setup = match asked.only[..] {
         [FaultTest::OddHardware] => odd_hardware::setup(&asked.inputs)?,
+        [FaultTest::Bystander] => bystander::setup(declare(&MACHINES[..1])?),
         [FaultTest::OrdinaryPc] => declare(&[MACHINES[0], MACHINES[3]])?,
         [one] if one.runs_alone() => declare(&MACHINES[..1])?,
         _ => declare(&MACHINES)?,
