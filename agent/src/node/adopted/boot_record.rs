@@ -25,7 +25,6 @@ pub(crate) fn record(
         provisioner,
         http_port,
         adopted: true,
-        key_is_unsaved: false,
         ..unknown
     }
 }
