@@ -4,7 +4,7 @@ use super::client::Client;
 use super::exit::Failure;
 use super::{Common, Output, duration, print};
 use crate::api::admission::OpenWindow;
-use crate::api::discovery::DiscoveredMachine;
+use crate::api::discovery::{DiscoveredMachine, DiscoveryPart};
 use crate::api::routes;
 use clap::Subcommand;
 use muster_protocol::keys::Fingerprint;
@@ -64,6 +64,15 @@ pub(super) fn run(common: &Common, command: &DiscoveryCommand) -> Result<(), Fai
         }
     }
     Ok(())
+}
+
+/// The lines for `muster status`.
+pub(super) fn notices(part: &DiscoveryPart) -> String {
+    let open =
+        part.until_unix_ms.map(|until| format!("discovery window open until {} UTC\n", print::date(until)));
+    let waiting = (part.waiting > 0)
+        .then(|| format!("machines that wait to be added: {} (hint: muster discovery list)\n", part.waiting));
+    open.into_iter().chain(waiting).collect()
 }
 
 /// Some lines about one machine, safe for a terminal.

@@ -261,12 +261,7 @@ fn head(status: &ClusterStatus) -> String {
     for unusable in &cluster.unusable {
         text.push_str(&format!("warning: {}\n", print::clean(unusable)));
     }
-    if let Some(until) = status.discovery.until_unix_ms {
-        text.push_str(&format!("discovery window open until {} UTC\n", print::date(until)));
-    }
-    if let waiting @ 1.. = status.discovery.waiting {
-        text.push_str(&format!("machines that wait to be added: {waiting} (hint: muster discovery list)\n"));
-    }
+    text.push_str(&super::discovery::notices(&status.discovery));
     if let Some(until) = status.admission.until_unix_ms.filter(|_| status.admission.open) {
         text.push_str(&format!("admission window open until {} UTC\n", print::date(until)));
     }
