@@ -1,5 +1,6 @@
 //! `muster check`: checks cluster.toml.
 
+use super::credential::Credential;
 use super::exit::Failure;
 use super::{Common, print};
 use crate::config;
@@ -10,6 +11,11 @@ use muster_protocol::k3s::options::is_on;
 use muster_protocol::k3s::plain;
 use muster_protocol::settings::linked_directories;
 use std::net::Ipv4Addr;
+
+/// Shown until this host knows a node of the cluster.
+const FINAL: &str = "note: some choices are final after the first install, such as the cluster's name, the networks of pods and \
+    Services, the CNI, and whether ServiceLB runs\n\
+    hint: \"Choices that are final\" in docs/configuration.md lists them all";
 
 pub(super) fn run(common: &Common) -> Result<(), Failure> {
     let path = config::find(common.config.as_deref())?;
@@ -27,6 +33,13 @@ pub(super) fn run(common: &Common) -> Result<(), Failure> {
         warnings(&config).iter().chain(&notes(&config)).map(String::as_str).chain(encryption(&config))
     {
         print::note(warning);
+    }
+    // The configuration may come from a pipe, which can be read only once.
+    let cluster = common.cluster.clone().unwrap_or_else(|| config.name.to_string());
+    let common = &Common { cluster: Some(cluster), ..common.clone() };
+    let roster = Credential::load(common).ok().and_then(|credential| credential.roster());
+    if roster.is_none_or(|roster| roster.nodes.is_empty()) {
+        print::note(FINAL);
     }
     Ok(())
 }

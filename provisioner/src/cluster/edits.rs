@@ -2,7 +2,7 @@
 
 use super::labels::taint_key;
 use super::reasons::Refusal;
-use super::versions;
+use super::{final_options, versions};
 use crate::api::apply::{Edit, When};
 use crate::api::recipe::Recipe;
 use crate::config::checked::{
@@ -12,34 +12,18 @@ use crate::config::checked::{
 use crate::config::read_extra::setting;
 use muster_protocol::class::DmiRule;
 use muster_protocol::ids::{Digest, NodeName, Role};
-use muster_protocol::k3s::plain;
 use muster_protocol::manifest::{Registration, Versions};
 use std::collections::BTreeMap;
 use std::fmt::Display;
-
-/// k3s refuses to start a server that has other values than the running ones (k3s: CriticalControlArgs).
-const CRITICAL: &[&str] = &[
-    "cluster-cidr",
-    "service-cidr",
-    "cluster-dns",
-    "cluster-domain",
-    "disable-cloud-controller",
-    "disable-helm-controller",
-    "disable-network-policy",
-    "secrets-encryption-provider",
-    "embedded-registry",
-    "supervisor-metrics",
-    "flannel-backend",
-    "flannel-ipv6-masq",
-    "flannel-external-ip",
-    "egress-selector-mode",
-];
 
 /// Why the new configuration cannot be applied. `installed` has the versions that each installed machine runs.
 pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versions>) -> Vec<String> {
     let mut found = Vec::new();
     if old.name != new.name {
-        found.push(format!("the cluster is called `{}`, and its name cannot change", old.name));
+        let name = &old.name;
+        found.push(format!(
+            "the cluster is called `{name}`, and its name cannot change\nhint: write name = \"{name}\" again"
+        ));
     }
     for was in old.machines.iter().filter(|machine| installed.contains_key(&machine.name)) {
         let name = &was.name;
@@ -75,17 +59,8 @@ pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versi
             });
         }
     }
-    let of = |config: &Config, key: &str| -> Vec<String> {
-        let all = config.k3s.extra.iter().filter(|(known, _)| plain(known) == key);
-        all.flat_map(|(_, values)| values.clone()).collect()
-    };
-    let service_lb = |config: &Config| of(config, "disable").iter().any(|name| name == "servicelb");
-    let critical = CRITICAL.iter().filter(|key| of(old, key) != of(new, key)).copied();
-    let critical = critical.chain((service_lb(old) != service_lb(new)).then_some("disable = servicelb"));
     if !installed.is_empty() {
-        found.extend(critical.map(|key| {
-            format!("`{key}` in [k3s] extra must be equal on all servers, so a running cluster keeps it")
-        }));
+        found.extend(final_options::refusals(old, new));
     }
     found
 }

@@ -2,6 +2,8 @@
 
 /// What a new `cluster.toml` changes.
 pub mod edits;
+/// The options of k3s that a cluster keeps for good.
+mod final_options;
 /// Which version of k3s may follow which.
 pub mod versions;
 

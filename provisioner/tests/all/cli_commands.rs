@@ -22,7 +22,8 @@ fn check_accepts_the_example_and_shows_every_fault_of_another() {
     let chosen = chosen.replace("authorized_keys = []", &format!("authorized_keys = [\"{KEY}\"]"));
     std::fs::write(home.path("cluster.toml"), chosen).unwrap();
     let (code, _, err) = home.run(&["check"]);
-    assert_eq!((code, err.as_str()), (0, ""), "there is nothing left to choose");
+    assert_eq!((code, err.lines().count()), (0, 2), "there is nothing left to choose: {err}");
+    assert!(err.starts_with("note: some choices are final"), "{err}");
     std::fs::write(home.path("cluster.toml"), text.replace("role = \"worker\"", "rolle = \"worker\""))
         .unwrap();
     let (code, out, err) = home.run(&["check"]);
