@@ -5,13 +5,14 @@
 
 use super::live::{LiveStatus, SILENT_MS};
 use super::observed::{NEWER_AGENT, Observed};
-use super::{activity, snapshots, timeline};
+use super::{activity, boot_failure, snapshots, timeline};
 use crate::api::change::ChangePart;
 use crate::api::os_update::{FailedUpdatePart, RolloutPart};
 use crate::api::status::{
     API_VERSION, AdmissionPart, ClassFit, ClassPart, ClusterPart, ClusterStatus, EtcdPart, MachinePart,
     MachineState, OrderPart, PendingPart, ReportedPodData, StatusSource, stand_ins,
 };
+use crate::boot::table::BootTable;
 use crate::cluster::controller::Controller;
 use crate::cluster::evidence::lost_quorum;
 use crate::cluster::phases::Work;
@@ -22,6 +23,7 @@ use crate::config::read_network::networks_of_k3s;
 use crate::context::{Context, Now};
 use crate::machines::admission::take_over;
 use crate::machines::discovery::Discovery;
+use crate::machines::boot_table::boot_table;
 use crate::machines::failed_updates;
 use crate::machines::keys::is_server;
 use crate::machines::known::machine_row;
@@ -63,10 +65,11 @@ pub struct Sources<'a> {
 impl Sources<'_> {
     pub fn status(&self, now: Now) -> Result<ClusterStatus, StoreError> {
         let view = self.cx.store.view()?;
+        let table = boot_table(self.cx, self.cluster.record())?;
         let mut machines = Vec::new();
         for machine in &self.cx.config.machines {
             let row = machine_row(&view, &machine.name)?;
-            let mut part = self.machine_part(now, machine, &row);
+            let mut part = self.machine_part(now, machine, &row, &table);
             let status = self.observed.status(&machine.name);
             let runs = status.is_some_and(Status::is_of_a_node);
             if let Some(admitted) = row.admitted
@@ -137,7 +140,13 @@ impl Sources<'_> {
         })
     }
 
-    fn machine_part(&self, now: Now, machine: &MachineConfig, row: &MachineRow) -> MachinePart {
+    fn machine_part(
+        &self,
+        now: Now,
+        machine: &MachineConfig,
+        row: &MachineRow,
+        table: &BootTable,
+    ) -> MachinePart {
         let live = self.observed.live(&machine.name);
         let detected = row.inventory.as_ref().map(|inventory| classify(inventory, &self.cx.config.hardware));
         let mut part = MachinePart {
@@ -190,12 +199,17 @@ impl Sources<'_> {
         }
         let trace = self.observed.trace(machine, row);
         let is_unheard = matches!(part.state, MachineState::Silent | MachineState::Unseen);
+        let (dhcp, heard) = (self.cx.config.provisioner.dhcp, part.last_seen_unix_ms);
+        let failure = trace
+            .filter(|_| is_unheard)
+            .and_then(|trace| boot_failure::reason(machine, dhcp, table, trace, heard, now.unix_ms));
         if is_unheard && is_starting(now.unix_ms, trace, live) {
             part.state = MachineState::Starting;
-            part.reasons = vec!["its agent is not running yet".into()];
+            part.reasons = Vec::from_iter(failure.is_none().then(|| "its agent is not running yet".into()));
         }
         // From here on, the reasons are the provisioner's.
         let own = part.reasons.clone();
+        part.reasons.splice(..0, failure);
         let claims = |pending: &&PendingKey| now.unix_ms.saturating_sub(pending.last_unix_ms) < CLAIMS_MS;
         if let Some(other) = row.pending.iter().filter(|_| row.admitted.is_some()).find(claims) {
             let key = other.key.fingerprint();

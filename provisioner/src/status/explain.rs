@@ -1,11 +1,11 @@
 //! Finds out why a machine did not boot, from its DHCP and TFTP requests and from its agent's reports.
 
+use super::boot_failure::{Diagnosis, boots_disk, diagnose, without_outdated};
 use super::describe::Sources;
 use super::timeline;
 use crate::api::activity::Activity;
 use crate::api::history::Explanation;
 use crate::api::status::MachineState;
-use crate::boot::table::System;
 use crate::config::checked::{Dhcp, Os};
 use crate::context::Now;
 use crate::machines::boot_table::boot_table;
@@ -94,88 +94,8 @@ pub fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
             ],
         );
     };
-    // The boot server's own reasons say more than a guess.
-    let unanswered = |(verdict, next): (String, Vec<String>)| match trace.ignored.is_empty() {
-        true => (verdict, next),
-        false => (verdict, trace.ignored.keys().cloned().collect()),
-    };
-    if let Some(done) = &trace.file_done {
-        if trace.hello.is_some_and(|at| at >= done.at_unix_ms) {
-            return step(
-                "the boot image ran and its agent spoke, then fell silent",
-                &[
-                    "look at the machine's console: the agent's last words stay for 30 s",
-                    "is the cable still plugged in?",
-                ],
-            );
-        }
-        return step(
-            "the boot file was sent whole, but the agent did not speak",
-            &[
-                "Secure Boot may have refused it: the firmware then shows its menu or the next boot entry",
-                "a kernel without a driver for this network card, or a panic: look at the console",
-                "an agent of another cluster's image finds no beacon that it believes: was the image built with this state directory's trust?",
-            ],
-        );
-    }
-    if let Some((_, why)) = &trace.file_failed {
-        if trace.file_start.is_none() {
-            return step("it asked for a boot file and did not get it", &[why]);
-        }
-        let mut answer = step(
-            "the boot file was begun and broke off",
-            &["packet loss or a bad cable; a firewall that drops UDP after the first packets"],
-        );
-        answer.1.insert(0, why.clone());
-        return answer;
-    }
-    if trace.file_start.is_some() {
-        return step(
-            "the boot file is being sent, or the machine went away in the middle",
-            &["wait a minute and ask again"],
-        );
-    }
-    if trace.ack_4011.is_some() {
-        return step(
-            "it was told its boot file, but did not ask for it",
-            &[
-                "a firewall in front of port 69/udp (TFTP), on this host or between",
-                "`nft list ruleset` on this host",
-            ],
-        );
-    }
-    if trace.request_4011.is_some() {
-        return unanswered(step(
-            "it asked on port 4011 and was not answered",
-            &["see the log of `muster serve` for the reason"],
-        ));
-    }
-    if trace.offer.is_some() {
-        let mut next = vec!["a firewall in front of port 4011/udp, on this host or between"];
-        if facts.dhcp == Dhcp::Proxy {
-            next.insert(0, "no other DHCP server gave it an address: proxy mode needs one on the LAN");
-        }
-        return step("it was offered a boot, but did not ask on port 4011", &next);
-    }
-    if facts.boots_disk {
-        return step(
-            "its boot image is no longer here, so it is to start from its disk",
-            &[&format!("if that disk is dead: muster node reinstall {}", facts.name)],
-        );
-    }
-    if trace.discover.is_some() {
-        return unanswered(step(
-            "it asked for an address (DISCOVER) and was not answered by muster",
-            &[
-                "see the log of `muster serve` for the reason",
-                "DHCP snooping may drop answers from this port of the switch",
-            ],
-        ));
-    }
-    step(
-        "only packets that muster ignores came from it",
-        &["it asks for an address, but not for a network boot: is PXE on in its firmware?"],
-    )
+    let Diagnosis { verdict, next, .. } = diagnose(facts.name, facts.dhcp, facts.boots_disk, trace);
+    (verdict.into(), next)
 }
 
 pub fn explain(sources: &Sources<'_>, now: Now, name: &NodeName) -> Result<Explanation, MachineError> {
@@ -184,15 +104,15 @@ pub fn explain(sources: &Sources<'_>, now: Now, name: &NodeName) -> Result<Expla
     let view = cx.store.view()?;
     let row = machine_row(&view, name)?;
     let table = boot_table(cx, cluster.record())?;
-    let no_answer = table.machines.values().any(|found| found.node == *name && found.system == System::Keep);
+    let trace = observed.trace(machine, &row).map(|trace| without_outdated(trace, machine, &table));
     let status = sources.status(now)?;
     let part = status.machines.into_iter().find(|part| part.name == name.as_str()).unwrap_or_default();
     let facts = BootFacts {
         name,
         os: machine.os,
-        boots_disk: machine.os == Os::Muster && no_answer,
+        boots_disk: boots_disk(machine, &table),
         dhcp: cx.config.provisioner.dhcp,
-        trace: observed.trace(machine, &row),
+        trace: trace.as_ref(),
         row: &row,
         agent: observed.live(name).map(|live| live.heard_unix_ms),
         reasons: part.shown_reasons(),

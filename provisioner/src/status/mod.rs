@@ -2,6 +2,8 @@
 
 /// Describes planned changes and removed machines.
 mod activity;
+/// Says why a network boot got no answer or stopped.
+mod boot_failure;
 /// Keeps the last packets of all boots for `muster support-bundle`.
 pub mod boot_log;
 /// Finds the state of each machine for `muster status`.

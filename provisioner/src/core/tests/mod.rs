@@ -14,6 +14,8 @@ mod adopt;
 mod apply;
 /// Backup and restore.
 mod backup;
+/// What the status says about network boots.
+mod boot_status;
 /// Which boot image a machine gets.
 mod boot_table;
 /// Servers join, and the cluster gets its labels and add-ons.

@@ -1,0 +1,90 @@
+//! What the status says about network boots.
+
+use super::sim::{Sim, World};
+use crate::boot::answer::IgnoreReason;
+use crate::boot::event::{BootEvent, BootEventKind as Kind};
+use crate::boot::firmware::{BootMethod, Firmware, FirmwareArch};
+use crate::status::explain::explain;
+use muster_protocol::ids::{Arch, Mac};
+use std::net::Ipv4Addr;
+use std::time::{Duration, UNIX_EPOCH};
+
+const DISCOVER: Kind = Kind::DhcpDiscover {
+    firmware: Firmware { method: BootMethod::Pxe, arch: FirmwareArch::Uefi(Arch::X86_64) },
+};
+const STARTING: &str = "its agent is not running yet";
+
+impl World {
+    fn boots(&mut self, mac: u16, events: &[Kind]) {
+        let [high, low] = mac.to_be_bytes();
+        let at = UNIX_EPOCH + Duration::from_millis(self.now.unix_ms);
+        for what in events.iter().cloned() {
+            let mac = Some(Mac([2, 0, 0, 0, high, low]));
+            self.core.note_boot(&BootEvent { at, mac, peer: Ipv4Addr::UNSPECIFIED.into(), what });
+        }
+    }
+
+    /// What the row of `s1` shows.
+    fn first_reason(&self) -> String {
+        let status = self.core.sources().status(self.now).unwrap();
+        status.machines[0].shown_reasons().first().cloned().unwrap_or_default()
+    }
+}
+
+#[test]
+fn a_missing_boot_image_is_in_the_row_until_there_is_one() {
+    let mut world = World::new();
+    world.boots(1, &[DISCOVER, Kind::Ignored { why: IgnoreReason::NoImage(Arch::X86_64) }]);
+    let missing = "no boot answer: there is no boot image for x86_64 (hint: muster image build)";
+    assert_eq!(world.first_reason(), missing);
+    world.pass(30_000);
+    let mut world = world.with_artifacts();
+    assert_eq!(world.first_reason(), "no boot answer: the cause is fixed (hint: restart the machine)");
+    let explained = explain(&world.core.sources(), world.now, &"s1".parse().unwrap()).unwrap();
+    assert_eq!(explained.next, ["the cause is fixed (hint: restart the machine)"]);
+    world.boots(1, &[DISCOVER, Kind::DhcpOffer { file: "boot.efi".into() }]);
+    assert_eq!(world.first_reason(), STARTING);
+}
+
+#[test]
+fn a_boot_that_goes_no_further_is_in_the_row_until_the_agent_is_heard() {
+    let file = || "boot.efi".to_string();
+    let healthy = [
+        DISCOVER,
+        Kind::DhcpOffer { file: file() },
+        Kind::Request4011 { ciaddr: Ipv4Addr::UNSPECIFIED },
+        Kind::Ack4011 { file: file() },
+        Kind::TftpStart { name: file() },
+        Kind::TftpDone { name: file(), bytes: 1, ms: 1 },
+    ];
+    let mut world = World::new().with_artifacts();
+    for (steps, failure, words) in [
+        (1, Some(Kind::Ignored { why: IgnoreReason::NoUefi }), "no boot answer: it asks for a BIOS boot"),
+        (1, None, "was not answered by muster"),
+        (2, None, "did not ask on port 4011"),
+        (3, None, "asked on port 4011 and was not answered"),
+        (4, None, "69/udp"),
+        (4, Some(Kind::refused(b"grub.efi", "no such file")), "`grub.efi`: no such file"),
+        (5, None, "went away in the middle"),
+        (5, Some(Kind::TftpFailed { name: file(), why: "timeout".into() }), "broke off: boot.efi: timeout"),
+        (6, None, "Secure Boot"),
+    ] {
+        world.boots(1, &healthy[..steps]);
+        world.boots(1, failure.as_slice());
+        let at_once = world.first_reason();
+        assert!(at_once.contains(if failure.is_some() { words } else { STARTING }), "{words}: {at_once}");
+        // The state is `starting` at first, then `unseen`.
+        for ms in [120_000, 3_600_000] {
+            world.pass(ms);
+            assert!(world.first_reason().contains(words), "{words}: {}", world.first_reason());
+        }
+    }
+    world.hello(&Sim::new(1, 1));
+    for ms in [0, 3_600_000] {
+        world.pass(ms);
+        assert!(!world.first_reason().contains("boot file"), "{}", world.first_reason());
+    }
+    world.boots(1, &[DISCOVER, Kind::Ignored { why: IgnoreReason::NoUefi }]);
+    world.pass(3_600_000);
+    assert!(world.first_reason().contains("BIOS"), "also for a silent machine: {}", world.first_reason());
+}
