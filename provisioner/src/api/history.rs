@@ -45,6 +45,21 @@ pub struct UndeclaredPart {
     pub last_unix_ms: u64,
 }
 
+/// Undeclared machines that have recently asked to boot, and got no answer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UnknownMachines {
+    pub count: usize,
+    /// Only the newest few.
+    pub macs: Vec<String>,
+}
+
+impl UnknownMachines {
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+}
+
 /// The reply to `muster node explain`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {

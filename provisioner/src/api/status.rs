@@ -4,7 +4,7 @@
 use super::activity::Activity;
 use super::change::ChangePart;
 use super::discovery::DiscoveryPart;
-use super::history::StageRow;
+use super::history::{StageRow, UnknownMachines};
 use super::os_update::{RolloutPart, SystemPart};
 use super::recovery::{BackupPart, SnapshotPart};
 use super::registry::RegistryPart;
@@ -29,6 +29,8 @@ pub struct ClusterStatus {
     pub discovery: DiscoveryPart,
     pub machines: Vec<MachinePart>,
     pub etcd: EtcdPart,
+    #[serde(skip_serializing_if = "UnknownMachines::is_empty")]
+    pub unknown_machines: UnknownMachines,
     /// What is not the real thing somewhere, in words.
     pub stand_ins: Vec<String>,
 }

@@ -5,8 +5,10 @@ use super::credential::Credential;
 use super::exit::{Code, Failure, Unreachable};
 use super::{Common, Output, lan, now_unix_ms, print};
 use crate::api::activity::Activity;
+use crate::api::history::UnknownMachines;
 use crate::api::routes;
 use crate::api::status::{ClassFit, ClusterStatus, EtcdMemberPart, MachinePart, MachineState, StatusSource};
+use crate::boot::seen;
 use anyhow::Context;
 use clap::Args;
 use muster_protocol::class::Fit;
@@ -175,6 +177,7 @@ fn text(status: &ClusterStatus, now_unix_ms: u64) -> String {
     text.extend(
         lines.zip(&status.machines).map(|(line, machine)| paint(line, &machine.shown_state()) + "\n"),
     );
+    text.extend(unknown(&status.unknown_machines).map(|line| print::clean(&line) + "\n"));
     // What a removed machine reported last needs no action.
     let machines = status.machines.iter().filter(|machine| !machine.is_removed()).cloned().collect();
     let status = &ClusterStatus { machines, ..status.clone() };
@@ -225,6 +228,19 @@ fn text(status: &ClusterStatus, now_unix_ms: u64) -> String {
         text.push_str(&format!("stand-in: {}\n", print::clean(stand_in)));
     }
     text
+}
+
+fn unknown(UnknownMachines { count, macs }: &UnknownMachines) -> Option<String> {
+    let (who, them) = match *count {
+        0 => return None,
+        1 => ("1 unknown machine".into(), "it"),
+        seen::MOST.. => (format!("at least {count} unknown machines"), "them"),
+        _ => (format!("{count} unknown machines"), "them"),
+    };
+    let (first, more) = (macs.join(", "), if *count > macs.len() { ", ..." } else { "" });
+    Some(format!(
+        "{who} asked to boot: {first}{more} (hint: muster up adds {them}; muster node list --seen lists {them})"
+    ))
 }
 
 fn vip(status: &ClusterStatus) -> Option<String> {

@@ -23,7 +23,14 @@ fn endpoints() -> Vec<Endpoint> {
         handle(routes::STATUS, |call, ()| Ok(call.core.sources().status(call.now)?)),
         handle(routes::PLAN, |call, ()| Ok(plan(&call.core.sources(), call.now)?)),
         handle(routes::SEEN, |call, ()| {
-            Ok(call.core.sources().observed.undeclared().iter().map(undeclared).collect())
+            Ok(call
+                .core
+                .sources()
+                .observed
+                .undeclared(&call.core.context().config)
+                .iter()
+                .map(undeclared)
+                .collect())
         }),
         handle(routes::BOOTS, |call, ()| Ok(call.core.sources().observed.boot_lines())),
         handle(routes::EVENTS, |call, ()| {

@@ -136,6 +136,7 @@ impl Sources<'_> {
             discovery: self.discovery.part(&self.cx.config, &view, now)?,
             etcd: self.etcd_part(now),
             stand_ins: stand_ins(&machines),
+            unknown_machines: self.observed.unknown(&self.cx.config, now),
             machines,
         })
     }

@@ -3,7 +3,7 @@
 use super::boot_log::BootLog;
 use super::live::LiveStatus;
 use super::timeline::{self, Traces};
-use crate::api::history::BootLine;
+use crate::api::history::{BootLine, UnknownMachines};
 use crate::boot::event::{BootEvent, BootEventKind};
 use crate::boot::seen::{UndeclaredMachine, UndeclaredMachines};
 use crate::config::checked::{Config, MachineConfig};
@@ -15,11 +15,13 @@ use muster_protocol::ids::{Mac, NodeName};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::status::Status;
 use std::collections::BTreeMap;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 pub const NEWER_AGENT: &str = "its agent is newer than this muster: update muster";
 /// Unadmitted keys whose names are remembered; the rest must say hello again.
 const NAMED: usize = 4096;
+/// How many unknown machines the status names.
+const SHOWN_MACS: usize = 3;
 
 #[derive(Default)]
 pub struct Observed {
@@ -62,8 +64,19 @@ impl Observed {
     }
 
     /// Machines that netboot here and are not declared, newest first.
-    pub fn undeclared(&self) -> Vec<(Mac, UndeclaredMachine)> {
-        self.undeclared.list()
+    pub fn undeclared(&self, config: &Config) -> Vec<(Mac, UndeclaredMachine)> {
+        let mut list = self.undeclared.list();
+        list.retain(|(mac, _)| !config.declares(mac));
+        list
+    }
+
+    /// Those of them that have asked recently, and got no answer.
+    pub fn unknown(&self, config: &Config, now: Now) -> UnknownMachines {
+        let now = UNIX_EPOCH + Duration::from_millis(now.unix_ms);
+        let mut list = self.undeclared(config);
+        list.retain(|(_, machine)| machine.is_recent(now) && !machine.is_answered);
+        let macs = list.iter().take(SHOWN_MACS).map(|(mac, _)| mac.to_string()).collect();
+        UnknownMachines { count: list.len(), macs }
     }
 
     /// The machine that this key is admitted for, or else the one that it said it is.
@@ -82,14 +95,17 @@ impl Observed {
     pub fn note_boot(&mut self, config: &Config, event: &BootEvent) {
         self.boot_log.note(event);
         let unix_ms = event.at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
-        let declared = |mac: &Mac| config.declares(mac);
-        if let (Some(mac), BootEventKind::DhcpDiscover { firmware }) = (event.mac, &event.what)
-            && !declared(&mac)
-        {
-            self.undeclared.note(event.at, mac, *firmware);
-        }
-        if event.mac.as_ref().is_none_or(declared) {
+        let Some(mac) = event.mac.filter(|mac| !config.declares(mac)) else {
             self.traces.note(u64::try_from(unix_ms).unwrap_or(0), event.mac, event.peer, &event.what);
+            return;
+        };
+        if let BootEventKind::DhcpDiscover { firmware } = event.what
+            && self.undeclared.note(event.at, mac, firmware)
+        {
+            tracing::info!(%mac, %firmware, "an unknown machine asks to boot (hint: muster node list --seen)");
+        }
+        if matches!(event.what, BootEventKind::DhcpOffer { .. }) {
+            self.undeclared.note_answer(mac);
         }
     }
 

@@ -83,3 +83,16 @@ fn the_age_of_the_snapshot_is_below_the_table_and_so_is_its_warning() {
     let text = text(&ClusterStatus { cluster, ..ClusterStatus::default() }, 7 * 3_600_000);
     assert!(text.ends_with("etcd snapshot: 7 h old, on 3 nodes\nwarning: it is old\n"), "{text}");
 }
+
+#[test]
+fn unknown_machines_get_one_line() {
+    for (count, start) in [
+        (0, ""),
+        (1, "1 unknown machine asked to boot: MAC (hint: muster up adds it;"),
+        (2, "2 unknown machines asked to boot: MAC, ... (hint: muster up adds them;"),
+        (1024, "at least 1024 unknown machines"),
+    ] {
+        let line = unknown(&UnknownMachines { count, macs: vec!["MAC".into()] }).unwrap_or_default();
+        assert!(line.starts_with(start) && line.is_empty() == start.is_empty(), "{line}");
+    }
+}

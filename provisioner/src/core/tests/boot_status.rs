@@ -1,6 +1,6 @@
 //! What the status says about network boots.
 
-use super::sim::{Sim, World};
+use super::sim::{Sim, TOML, World};
 use crate::boot::answer::IgnoreReason;
 use crate::boot::event::{BootEvent, BootEventKind as Kind};
 use crate::boot::firmware::{BootMethod, Firmware, FirmwareArch};
@@ -87,4 +87,24 @@ fn a_boot_that_goes_no_further_is_in_the_row_until_the_agent_is_heard() {
     world.boots(1, &[DISCOVER, Kind::Ignored { why: IgnoreReason::NoUefi }]);
     world.pass(3_600_000);
     assert!(world.first_reason().contains("BIOS"), "also for a silent machine: {}", world.first_reason());
+}
+
+#[test]
+fn unknown_machines_are_counted_until_they_are_declared_answered_or_long_gone() {
+    let mut world = World::new().with_artifacts();
+    let unknown = |world: &World| world.core.sources().status(world.now).unwrap().unknown_machines;
+    for mac in [1, 7, 8, 9] {
+        world.boots(mac, &[DISCOVER]);
+    }
+    assert_eq!(unknown(&world).count, 3);
+    world.boots(8, &[Kind::DhcpOffer { file: "boot.efi".into() }]);
+    world.apply(&TOML.replace("00:04", "00:07"), false).unwrap();
+    assert_eq!(unknown(&world).macs, ["02:00:00:00:00:09"]);
+    assert_eq!(world.core.observed.undeclared(&world.core.cx.config).len(), 2);
+    for mac in 100..1200 {
+        world.boots(mac, &[DISCOVER]);
+    }
+    assert_eq!((unknown(&world).count, unknown(&world).macs.len()), (1024, 3));
+    world.pass(1_800_000);
+    assert!(unknown(&world).is_empty());
 }
