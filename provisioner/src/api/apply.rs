@@ -33,6 +33,30 @@ pub struct ApplyPlan {
     pub warnings: Vec<String>,
 }
 
+/// Asks how a `cluster.toml` differs from the configuration in force. Changes nothing.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Compare {
+    pub text: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Difference {
+    pub edits: Vec<Edit>,
+    /// Why `muster apply` would refuse the file. It may have several lines.
+    pub refusal: Option<String>,
+}
+
+/// The operator's `cluster.toml` is not the one in force.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Unapplied {
+    /// `None` if the file is invalid.
+    pub changes: Option<usize>,
+    /// One line, with its hint.
+    pub warning: String,
+}
+
 /// One difference between two configurations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edit {

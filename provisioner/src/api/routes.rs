@@ -1,7 +1,7 @@
 //! All routes of the API. Only operators may use the typed ones, and only node keys the agents' routes.
 
 use super::admission::{AcceptDisk, Approve, OpenWindow, WindowRow};
-use super::apply::{Apply, ApplyPlan};
+use super::apply::{Apply, ApplyPlan, Compare, Difference};
 use super::artifacts::ArtifactRow;
 use super::discovery::DiscoveredMachine;
 use super::history::{BootLine, EventRow, Explanation, UndeclaredPart};
@@ -29,6 +29,7 @@ pub const INSTALL: ItemRoute<Install, Installed> = ItemRoute::new(Method::POST, 
 pub const ACT: ItemRoute<ActOnNode, NodePlan> = ItemRoute::new(Method::POST, "/v1/nodes/*/act");
 pub const COMMAND: ItemRoute<(), CommandPart> = ItemRoute::new(Method::GET, "/v1/commands/*");
 
+pub const COMPARE: Route<Compare, Difference> = Route::new(Method::POST, "/v1/compare");
 pub const APPLY: Route<Apply, ApplyPlan> = Route::new(Method::POST, "/v1/apply");
 pub const APPLY_SYSTEM: Route<ApplySystem, SystemPlan> = Route::new(Method::POST, "/v1/apply-system");
 pub const OPEN_WINDOW: Route<OpenWindow, WindowRow> = Route::new(Method::POST, "/v1/admission");

@@ -2,6 +2,7 @@
 //! on the LAN.
 
 use super::activity::Activity;
+use super::apply::Unapplied;
 use super::change::ChangePart;
 use super::discovery::DiscoveryPart;
 use super::history::{StageRow, UnknownMachines};
@@ -31,6 +32,9 @@ pub struct ClusterStatus {
     pub etcd: EtcdPart,
     #[serde(skip_serializing_if = "UnknownMachines::is_empty")]
     pub unknown_machines: UnknownMachines,
+    /// `muster status` adds it, because the file is on the operator's host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unapplied: Option<Unapplied>,
     /// What is not the real thing somewhere, in words.
     pub stand_ins: Vec<String>,
 }

@@ -1,8 +1,9 @@
 //! `muster check`: checks cluster.toml.
 
+use super::client::Client;
 use super::credential::Credential;
 use super::exit::Failure;
-use super::{Common, print};
+use super::{Common, print, unapplied};
 use crate::config;
 use crate::config::checked::{Config, MachineConfig, Os};
 use crate::config::read_network::network_of_k3s;
@@ -37,9 +38,14 @@ pub(super) fn run(common: &Common) -> Result<(), Failure> {
     // The configuration may come from a pipe, which can be read only once.
     let cluster = common.cluster.clone().unwrap_or_else(|| config.name.to_string());
     let common = &Common { cluster: Some(cluster), ..common.clone() };
+    let unapplied =
+        Client::new(common).ok().and_then(|mut client| unapplied::of_config(&path, &config, &mut client));
     let roster = Credential::load(common).ok().and_then(|credential| credential.roster());
     if roster.is_none_or(|roster| roster.nodes.is_empty()) {
         print::note(FINAL);
+    }
+    if let Some(unapplied) = unapplied {
+        print::note(&format!("warning: {}", unapplied.warning));
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use super::client::Client;
 use super::exit::{Code, Failure};
-use super::{Common, Output, image, now_unix_ms, print};
+use super::{Common, Output, image, now_unix_ms, print, unapplied};
 use crate::api::recovery::{BackupPart, SnapshotPart};
 use crate::api::routes;
 use crate::api::status::API_VERSION;
@@ -18,6 +18,7 @@ use clap::Args;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::NodeName;
 use serde::Serialize;
+use std::path::Path;
 
 #[derive(Debug, Args)]
 pub(super) struct DoctorArgs {
@@ -37,8 +38,14 @@ pub(super) struct Report {
 
 /// Exits with 1 if there is a problem.
 pub(super) fn run(common: &Common, args: &DoctorArgs) -> Result<(), Failure> {
-    let config = config::load(&config::find(common.config.as_deref())?)?;
-    let report = report(common, &config);
+    let path = config::find(common.config.as_deref())?;
+    let config = config::load(&path)?;
+    let mut report = report(common, &config);
+    // Not part of `report`, which support bundles contain: a refusal may quote a value of the file.
+    if let Some(finding) = edits(common, &path, &config) {
+        report.result = report.result.max(finding.result);
+        report.checks.push(finding);
+    }
     match args.output {
         Output::Json => print::json(&report)?,
         Output::Table => print::out(&text(&report))?,
@@ -59,6 +66,15 @@ pub(super) fn report(common: &Common, config: &Config) -> Report {
     }
     let result = checks.iter().map(|finding| finding.result).max().unwrap_or(Level::Ok);
     Report { api_version: API_VERSION, result, checks }
+}
+
+fn edits(common: &Common, path: &Path, config: &Config) -> Option<Finding> {
+    let unapplied = match Store::open(&StateDir::new(&common.state).store()) {
+        Ok(store) => unapplied::of_stopped(path, config, &store),
+        Err(_) => unapplied::of_config(path, config, &mut Client::new(common).ok()?),
+    };
+    let Hinted { message, hint } = Hinted::of_line(&unapplied?.warning);
+    Some(Finding::warning("config", message, hint?))
 }
 
 fn images(common: &Common, config: &Config) -> Vec<Finding> {

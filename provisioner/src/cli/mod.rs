@@ -60,6 +60,8 @@ mod status;
 mod support_bundle;
 mod system;
 mod ui;
+/// Finds edits of `cluster.toml` that are not applied.
+mod unapplied;
 mod verify;
 
 use crate::store::state_dir;

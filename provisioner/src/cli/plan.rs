@@ -2,7 +2,7 @@
 
 use super::client::{Client, not_declared};
 use super::exit::Failure;
-use super::{Common, Output, print};
+use super::{Common, Output, print, unapplied};
 use crate::api::install::{DiskPart, PlanPart};
 use crate::api::routes;
 use clap::Args;
@@ -16,7 +16,12 @@ pub(super) struct PlanArgs {
 }
 
 pub(super) fn run(common: &Common, args: &PlanArgs) -> Result<(), Failure> {
-    let mut plans = Client::new(common)?.get(routes::PLAN)?;
+    let mut client = Client::new(common)?;
+    let mut plans = client.get(routes::PLAN)?;
+    let cluster = client.credential().trust.cluster_name.clone();
+    if let Some(unapplied) = unapplied::of_file(common, &cluster, Some(&mut client)) {
+        print::note(&format!("warning: {}", unapplied.warning));
+    }
     if let Some(name) = &args.node {
         plans.retain(|plan| plan.name == *name);
         if plans.is_empty() {

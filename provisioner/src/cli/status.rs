@@ -3,7 +3,7 @@
 use super::client::{self, Client};
 use super::credential::Credential;
 use super::exit::{Code, Failure, Unreachable};
-use super::{Common, Output, lan, now_unix_ms, print};
+use super::{Common, Output, lan, now_unix_ms, print, unapplied};
 use crate::api::activity::Activity;
 use crate::api::history::UnknownMachines;
 use crate::api::routes;
@@ -44,14 +44,17 @@ pub(super) struct Timeouts {
 pub(super) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
     let full = args.output == Output::Json;
     let mut client = None;
-    let mut ask =
-        |timeouts: Timeouts| match (!args.lan).then(|| from_provisioner(common, &mut client, &timeouts)) {
+    let mut ask = |timeouts: Timeouts| -> Result<ClusterStatus, Failure> {
+        let mut status = match (!args.lan).then(|| from_provisioner(common, &mut client, &timeouts)) {
             Some(Err(failure)) if failure.code == Code::Failed && !failure.is_transient() => {
                 let what = "the provisioner gives no status\nhint: muster status --lan asks the agents";
-                Err(Failure::from(failure.into_error().context(what)))
+                return Err(failure.into_error().context(what).into());
             }
-            provisioner => or_from_lan(common, provisioner, full, &timeouts),
+            provisioner => or_from_lan(common, provisioner, full, &timeouts)?,
         };
+        status.unapplied = unapplied::of_file(common, &status.cluster.name, client.as_mut());
+        Ok(status)
+    };
     if !args.watch {
         let status = ask(timeouts(common)?)?;
         return match args.output {
@@ -178,6 +181,7 @@ fn text(status: &ClusterStatus, now_unix_ms: u64) -> String {
         lines.zip(&status.machines).map(|(line, machine)| paint(line, &machine.shown_state()) + "\n"),
     );
     text.extend(unknown(&status.unknown_machines).map(|line| print::clean(&line) + "\n"));
+    text.extend(status.unapplied.iter().map(|it| format!("warning: {}\n", print::clean(&it.warning))));
     // What a removed machine reported last needs no action.
     let machines = status.machines.iter().filter(|machine| !machine.is_removed()).cloned().collect();
     let status = &ClusterStatus { machines, ..status.clone() };

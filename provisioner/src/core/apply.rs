@@ -2,7 +2,7 @@
 
 use super::Core;
 use super::operator::OperatorError;
-use crate::api::apply::{Apply, ApplyPlan, When};
+use crate::api::apply::{Apply, ApplyPlan, Difference, When};
 use crate::cluster::controller::Event;
 use crate::cluster::edits;
 use crate::cluster::phases::UpgradePhase;
@@ -72,6 +72,24 @@ fn digest(view: &impl Read) -> Result<Digest, StoreError> {
 }
 
 impl Core {
+    /// Unlike a dry run, this refuses nothing if the file has no changes, not even while the provisioner is frozen.
+    pub fn compare(&mut self, now: Now, by: OperatorId, text: String) -> Result<Difference, OperatorError> {
+        let old = &self.cx.config;
+        let edits = match config::parse("cluster.toml", &text)
+            .and_then(|new| new.usable("cluster.toml", &old.unusable))
+        {
+            Ok(new) => edits::edits(old, &new),
+            Err(faults) => return Ok(Difference { edits: Vec::new(), refusal: Some(faults.to_string()) }),
+        };
+        if edits.iter().all(|edit| edit.when == When::Serve) {
+            return Ok(Difference { edits, refusal: None });
+        }
+        match self.apply(now, by, &Apply { text, dry_run: true, force: false, base: None }) {
+            Err(error @ OperatorError::Store(_)) => Err(error),
+            planned => Ok(Difference { edits, refusal: planned.err().map(|error| error.to_string()) }),
+        }
+    }
+
     /// Compares a new configuration with the one in force, and takes it unless this is a dry run.
     pub fn apply(&mut self, now: Now, by: OperatorId, ask: &Apply) -> Result<ApplyPlan, OperatorError> {
         let (old, view) = (&self.cx.config, self.cx.store.view()?);

@@ -53,6 +53,7 @@ fn endpoints() -> Vec<Endpoint> {
             call.core.act_on_node(call.now, call.operator(), &name, &ask)
         }),
         handle_item(routes::COMMAND, |call, number, ()| Ok(call.core.command(number))),
+        handle(routes::COMPARE, |call, ask| call.core.compare(call.now, call.operator(), ask.text)),
         handle(routes::APPLY, |call, ask| call.core.apply(call.now, call.operator(), &ask)),
         handle(routes::APPLY_SYSTEM, |call, ask| call.core.apply_system(call.now, call.operator(), &ask)),
         handle(routes::OPEN_WINDOW, |call, ask| {

@@ -137,6 +137,7 @@ impl Sources<'_> {
             etcd: self.etcd_part(now),
             stand_ins: stand_ins(&machines),
             unknown_machines: self.observed.unknown(&self.cx.config, now),
+            unapplied: None,
             machines,
         })
     }

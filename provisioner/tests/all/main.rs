@@ -9,6 +9,7 @@ mod cli_image;
 mod cli_power;
 mod cli_restore;
 mod cli_serve;
+mod cli_status;
 mod cli_usb;
 mod doctor;
 mod fetch;

@@ -1,0 +1,79 @@
+//! Tests what `muster status` and other commands say without being asked, with a running `muster serve`.
+
+use crate::support::home::{Home, config};
+use crate::support::lan::QuietLan;
+use crate::support::pxe::{self, Rom};
+use muster_protocol::dhcp::MessageType;
+use muster_protocol::ids::Mac;
+use rig::child::Child;
+use rig::wait::wait;
+use std::fs;
+use std::time::Duration;
+
+#[test]
+fn edits_that_are_not_applied_are_mentioned() {
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let (host, applied) = (lan.provisioner(), config("lab"));
+    let home = Home::new(&applied);
+    home.register_images(b"boot");
+    let service = home.serve(host);
+    let (file, edited) = (home.path("cluster.toml"), format!("{applied}labels = {{ a = 'b', c = 'd' }}\n"));
+    let warning = || {
+        let status: serde_json::Value = service.json(&["status", "--cluster", "lab", "-o", "json"]);
+        status["unapplied"]["warning"].as_str().unwrap_or_default().to_owned()
+    };
+    let two = "cluster.toml has 2 changes that are not applied";
+    for (text, words) in [
+        (format!("# a comment\n\n{}", applied.replace('"', "'").replace('\n', "\r\n")), ""),
+        (edited.clone(), two),
+        (applied.replace("\"local\"", "\"ntp\""), "1 change that is not applied (hint: restart muster serve"),
+        (
+            applied.replace("v1.36.3", "v1.36.4"),
+            "cannot be applied: k3s v1.36.4+k3s1 for x86_64 is not registered",
+        ),
+        (applied.replace("role", "rolle"), "is invalid: unknown key `rolle`"),
+        (format!("{applied}[[oops"), "is invalid"),
+        (edited.replace("\"lab\"", "\"other\""), ""),
+        (format!("{}[[oops", config("other")), ""),
+    ] {
+        fs::write(&file, &text).unwrap();
+        let said = warning();
+        assert!(said.contains(words) && said.lines().count() == words.lines().count(), "{text}: {said}");
+    }
+    fs::remove_file(&file).unwrap();
+    assert_eq!(warning(), "");
+
+    let log = home.path("watch.log");
+    let _watch = Child::start("watch", service.muster(&["status", "--watch"]), &log).unwrap();
+    let shows = |words: &str| fs::read_to_string(&log).unwrap().contains(words);
+    wait("it shows the status", || shows("cluster lab"));
+    fs::write(&file, &edited).unwrap();
+    wait("it shows the edit", || shows(&format!("{two} (hint: muster apply)\n")));
+    let mentions = |command: &str| {
+        let output = home.on(host, &[command]);
+        let said = output.stdout + &output.stderr;
+        assert!(said.contains(two), "{command}: {said}");
+    };
+    ["check", "plan", "doctor"].into_iter().for_each(mentions);
+    service.stop();
+    mentions("doctor");
+    let _service = home.serve(host);
+    service.must(&["apply", "--yes"]);
+    assert_eq!(warning(), "");
+}
+
+#[test]
+fn machines_that_get_no_boot_answer_are_mentioned() {
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let home = Home::new(&config("lab"));
+    let (service, machine) = (home.serve(lan.provisioner()), lan.add_host(99));
+    let discover = |n| Rom::edk2(Mac([2, 0, 0, 0, 0, n])).packet(MessageType::Discover).encode();
+    wait("both are mentioned", || {
+        pxe::broadcast(&machine, vec![discover(1), discover(9), discover(9)], Duration::from_millis(100));
+        let text = service.status_text();
+        text.contains("no boot answer: there is no boot image for x86_64")
+            && text.contains("\n1 unknown machine asked to boot: 02:00:00:00:00:09 (hint: ")
+    });
+    let log = fs::read_to_string(service.serve_log()).unwrap();
+    assert_eq!(log.matches("an unknown machine asks to boot").count(), 1, "{log}");
+}
