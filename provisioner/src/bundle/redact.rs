@@ -21,7 +21,7 @@ const WORDS: &[&str] = &[
     "api_key",
     "api-key",
 ];
-const GONE: &str = "(left out)";
+pub const GONE: &str = "(left out)";
 
 /// Redacts every text in `value`, and everything below a key that names a secret.
 pub fn json(value: &mut Value) {

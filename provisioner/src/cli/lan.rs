@@ -52,12 +52,20 @@ pub(super) fn get(
     limit: Duration,
 ) -> anyhow::Result<Option<Response>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let alone = Roster { nodes: vec![member.clone()], ..roster.clone() };
-    let briefs = runtime.block_on(ask(credential, &alone, ROUNDS))?;
-    let Some((_, from)) = briefs.get(member.name.as_str()) else { return Ok(None) };
+    let Some(from) = runtime.block_on(find(credential, roster, member))? else { return Ok(None) };
     let identity = Identity::operator(credential.trust.cluster, &credential.key)?;
-    let response = runtime.block_on(http(&identity, credential, member, *from)?.get(path, limit))?;
+    let response = runtime.block_on(http(&identity, credential, member, from)?.get(path, limit))?;
     Ok(Some(response))
+}
+
+/// The address from which this node answers on the LAN.
+pub(super) async fn find(
+    credential: &Credential,
+    roster: &Roster,
+    member: &Member,
+) -> anyhow::Result<Option<SocketAddr>> {
+    let alone = Roster { nodes: vec![member.clone()], ..roster.clone() };
+    Ok(ask(credential, &alone, ROUNDS).await?.get(member.name.as_str()).map(|(_, from)| *from))
 }
 
 type Briefs = BTreeMap<String, (BriefStatus, SocketAddr)>;

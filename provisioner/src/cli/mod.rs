@@ -33,6 +33,8 @@ mod kubeconfig;
 mod kubernetes;
 /// Asks the agents over the LAN.
 mod lan;
+/// `muster node logs`.
+mod logs;
 mod node;
 /// `muster node reinstall` and others that change a node.
 mod node_change;

@@ -4,7 +4,7 @@ use super::client::Client;
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::node_change::{ChangeArgs, DrainArgs, RebootArgs, ReinstallArgs};
-use super::{Common, Output, lan, node_change, node_command, now_unix_ms, plan, power, print};
+use super::{Common, Output, lan, logs, node_change, node_command, now_unix_ms, plan, power, print};
 use crate::api::activity::Activity;
 use crate::api::admission::{AcceptDisk, Approve};
 use crate::api::change::ChangePart;
@@ -26,6 +26,8 @@ pub(super) enum NodeCommand {
     Show(NodeArgs),
     /// Say why a machine does not boot, and what to check
     Explain(NodeArgs),
+    /// Print the log of a node's agent, k3s or kernel; its agent is asked over the LAN
+    Logs(logs::LogsArgs),
     /// Print a node's metrics for Prometheus; its agent is asked over the LAN
     Metrics { name: NodeName },
     /// Admit a machine's key; first compare its fingerprint with the one on the machine's screen
@@ -102,7 +104,8 @@ pub(super) fn run(common: &Common, command: &NodeCommand) -> Result<(), Failure>
         NodeCommand::List(list) => list_machines(&mut client()?, list.output),
         NodeCommand::Show(named) => show(&mut client()?, named),
         NodeCommand::Explain(named) => explain(&mut client()?, named),
-        // This works without the provisioner.
+        // These work without the provisioner.
+        NodeCommand::Logs(args) => logs::run(common, args),
         NodeCommand::Metrics { name } => metrics(&Credential::load(common)?, name),
         NodeCommand::Approve(approval) => {
             let body = Approve { key: approval.fingerprint, replace: approval.replace_key };

@@ -1,9 +1,11 @@
 //! Tests what `muster status` and other commands say without being asked, with a running `muster serve`.
 
-use crate::support::home::{Home, config};
+use crate::support::api::hello;
+use crate::support::home::{Home, ask, config};
 use crate::support::lan::QuietLan;
 use crate::support::pxe::{self, Rom};
 use muster_protocol::dhcp::MessageType;
+use muster_protocol::hello::Answer;
 use muster_protocol::ids::Mac;
 use rig::child::Child;
 use rig::wait::wait;
@@ -76,4 +78,21 @@ fn machines_that_get_no_boot_answer_are_mentioned() {
     });
     let log = fs::read_to_string(service.serve_log()).unwrap();
     assert_eq!(log.matches("an unknown machine asks to boot").count(), 1, "{log}");
+}
+
+#[test]
+fn the_log_of_a_machine_without_a_journal_is_its_events_or_an_error() {
+    let Some(lan) = QuietLan::with(&[]) else { return };
+    let (host, home) = (lan.provisioner(), Home::new(&config("lab")));
+    let service = home.serve(host);
+    let logs = |args: &[&str], code, words: &str| {
+        let output = home.on(host, &[&["node", "logs"], args].concat());
+        assert!(output.code == Some(code) && output.stderr.contains(words), "{args:?}: {}", output.stderr);
+        output.stdout
+    };
+    logs(&["nobody"], 3, "no machine `nobody`");
+    logs(&["one"], 5, "the agent of `one` does not answer");
+    let _wait: Answer = ask(&lan.add_host(99), &service.trust(), "/agent/hello", &hello(1, 1));
+    assert_eq!(logs(&["one", "-n", "1"], 0, "runs the installer").lines().count(), 1);
+    logs(&["one", "-u", "kernel"], 1, "has no journal");
 }

@@ -3,7 +3,7 @@
 use muster_protocol::keys::SecretKey;
 use rig::cluster::{Cluster, Mode};
 use rig::config::Config;
-use rig::wait::clock_ms;
+use rig::wait::{LIMIT, clock_ms};
 
 /// Its LAN has no router, and k3s does not start without a default route.
 #[test]
@@ -31,8 +31,12 @@ fn a_blank_machine_is_installed_and_its_own_systemd_makes_it_a_ready_node() {
     an_interface_with_the_mac_of_the_port_gets_no_address(&cluster);
     let kept = "/mnt/kept /srv/kept /opt/cni/bin/kept /etc/cni/net.d/kept";
     machine.run(&format!("touch {kept}; sync"));
-    machine.power_off();
-    power_on();
+    crate::logs::are_followed_across(&cluster, machine, || {
+        machine.power_off();
+        power_on();
+    });
+    let checked = cluster.provisioner.check(&["check"], LIMIT).unwrap().stderr;
+    assert!(!checked.contains("choices are final"), "it is too late for them: {checked}");
     machine.run(&format!("ls {kept}"));
     // A container cannot set sysctls, so this reads what systemd would set. The last line counts.
     let sysctls = machine.run("/usr/lib/systemd/systemd-sysctl --cat-config");

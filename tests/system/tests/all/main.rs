@@ -19,6 +19,8 @@ mod install;
 mod kubernetes;
 /// A worker follows its DHCP lease.
 mod lease;
+/// The steps of other scenarios that check `muster node logs`.
+mod logs;
 /// OS updates and rollbacks.
 mod os_update;
 /// The Debian package.

@@ -132,7 +132,9 @@ mod tests {
         assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
         assert!(answer.contains("content-type: text/plain; version=0.0.4; charset=utf-8\r\n"), "{answer}");
         assert!(answer.contains("\nmuster_node_ready 0\n"), "{answer}");
-        assert!(ask(at, &get("/status")).await.starts_with("HTTP/1.1 404 "));
+        for path in ["/status", "/log", "/journal/agent"] {
+            assert!(ask(at, &get(path)).await.starts_with("HTTP/1.1 404 "));
+        }
         assert!(
             ask(at, "POST /metrics HTTP/1.1\r\ncontent-length: 0\r\n\r\n").await.starts_with("HTTP/1.1 405 ")
         );

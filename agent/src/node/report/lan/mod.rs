@@ -13,7 +13,7 @@ pub(crate) mod answer;
 pub(crate) mod copy_lock;
 /// Serves metrics over plain HTTP.
 pub(crate) mod http;
-/// Reads the newest lines of the log.
+/// Reads the journal.
 mod journalctl;
 /// Writes the metrics as Prometheus text.
 pub(crate) mod metrics;

@@ -1,8 +1,8 @@
-//! Serves `/status`, `/inventory`, `/metrics` and `/log` over TLS on port 7481 to
+//! Serves `/status`, `/inventory` and `/metrics` over TLS on port 7481 to
 //! operators in the roster and to the provisioner.
 //!
 //! `/kubeconfig` is for operators only. It has the credential of the cluster's admin, which the provisioner
-//! must not get. So is `/pod-data`, which reads the whole disk.
+//! must not get. So are `/pod-data`, which reads the whole disk, and the logs: `/log` and `/journal/UNIT`.
 
 use crate::node::report::lan::metrics::PROMETHEUS;
 use crate::node::report::lan::{SharedStatus, journalctl, pod_data};
@@ -12,7 +12,7 @@ use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use muster_identity::{Identity, IdentityError, Peer, PeerRole, peer_of, server_config};
 use muster_protocol::pod_data::ROUTE;
@@ -121,6 +121,9 @@ async fn answer(shared: &SharedStatus, peer: Peer, request: Request<Incoming>) -
     if path == "/kubeconfig" {
         return kubeconfig(&shared.root, peer);
     }
+    if path == "/log" || path.starts_with("/journal/") {
+        return log(peer, request.uri()).await;
+    }
     let (Some(status), Some(metrics)) = (shared.status(), shared.metrics()) else {
         return text(StatusCode::SERVICE_UNAVAILABLE, "no status yet; try again in a few seconds\n");
     };
@@ -128,16 +131,27 @@ async fn answer(shared: &SharedStatus, peer: Peer, request: Request<Incoming>) -
         "/status" => body(wire::encode(&Signed::by_key(shared.cluster(), &shared.key, &status)), WIRE),
         "/inventory" => body(wire::encode(&shared.inventory), WIRE),
         "/metrics" => body(metrics, PROMETHEUS),
-        // The provisioner needs none, and a stolen one should not get any.
-        "/log" if peer.role != PeerRole::Operator => {
-            text(StatusCode::FORBIDDEN, "only operators may read the log\n")
-        }
-        "/log" => match journalctl::newest().await {
-            Some(lines) => body(lines, "text/plain; charset=utf-8"),
-            None => text(StatusCode::SERVICE_UNAVAILABLE, "this node has no journal\n"),
-        },
         _unknown => {
             text(StatusCode::NOT_FOUND, "not found; try /status, /inventory, /metrics, /log or /kubeconfig\n")
+        }
+    }
+}
+
+async fn log(peer: Peer, uri: &Uri) -> Response<Full<Bytes>> {
+    // The provisioner needs none, and a stolen one should not get any.
+    if peer.role != PeerRole::Operator {
+        return text(StatusCode::FORBIDDEN, "only operators may read the log\n");
+    }
+    let read = match uri.path().strip_prefix("/journal/").map(|unit| journalctl::selection(unit, uri.query()))
+    {
+        None => journalctl::newest().await,
+        Some(Some(selection)) => journalctl::entries(&selection).await,
+        Some(None) => return text(StatusCode::BAD_REQUEST, "unknown unit or query\n"),
+    };
+    match read {
+        Some(lines) => body(lines, "text/plain; charset=utf-8"),
+        None => {
+            text(StatusCode::SERVICE_UNAVAILABLE, "journalctl is missing, has failed, or takes too long\n")
         }
     }
 }
@@ -233,6 +247,7 @@ mod tests {
         assert_eq!(code, 200);
         assert!(String::from_utf8(body).unwrap().contains("muster_node_state"));
         assert_eq!(get(&mut client, "/etc/passwd").await.0, 404);
+        assert_eq!(get(&mut client, "/journal/ssh").await.0, 400);
     }
 
     #[test]
@@ -250,7 +265,9 @@ mod tests {
         let identity = Identity::provisioner(cluster.trust.cluster, &cluster.online).unwrap();
         let mut client = client(at, &identity);
         assert_eq!(get(&mut client, "/status").await.0, 200);
-        assert_eq!(get(&mut client, "/log").await.0, 403);
+        for path in ["/log", "/journal/agent", "/journal/kernel?lines=1"] {
+            assert_eq!(get(&mut client, path).await.0, 403);
+        }
     }
 
     #[tokio::test]
@@ -287,7 +304,7 @@ mod tests {
             Identity::operator(cluster.trust.cluster, &SecretKey::from_seed([88; 32])),
         ] {
             let mut client = client(at, &identity.unwrap());
-            for path in ["/status", "/inventory", "/metrics", "/log", "/kubeconfig", "/x"] {
+            for path in ["/status", "/inventory", "/metrics", "/log", "/journal/k3s", "/kubeconfig", "/x"] {
                 assert_eq!(get(&mut client, path).await.0, 403);
             }
         }
