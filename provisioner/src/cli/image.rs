@@ -18,7 +18,7 @@ mod usb;
 
 use super::client::Client;
 use super::exit::Failure;
-use super::{Common, Output, print};
+use super::{Common, Output, print, spinner};
 use crate::api::artifacts::ArtifactRow;
 use crate::api::routes;
 use crate::config;
@@ -134,7 +134,7 @@ fn build_images(common: &Common, build: &BuildArgs) -> Result<(), Failure> {
 
 /// Registers artifacts whose files are in place, and prints them.
 pub(super) fn register_all(common: &Common, state: &StateDir, rows: &[ArtifactRow]) -> Result<(), Failure> {
-    announce(common, state, rows)?;
+    spinner::during("registering the files", || announce(common, state, rows))?;
     for row in rows {
         let bytes: u64 = row.files.iter().map(|file| file.bytes).sum();
         let line = format!("{} {} {} {}", row.kind, row.arch, row.version, print::bytes(bytes));

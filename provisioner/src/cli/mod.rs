@@ -56,6 +56,8 @@ mod rollback;
 #[cfg(test)]
 mod saved_files;
 mod serve;
+/// Shows that a slow step is running.
+mod spinner;
 /// Runs the system's `ssh`.
 mod ssh;
 mod status;

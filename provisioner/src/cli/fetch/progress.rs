@@ -2,44 +2,38 @@
 
 use super::print;
 use crate::fetch::download::Meter;
-use std::io::{self, IsTerminal, Write};
+use indicatif::{ProgressBar, ProgressStyle};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Shows the progress of these files until the other end of `until` is dropped.
 pub(super) fn show(files: &[(&str, &Meter)], until: &Receiver<()>) {
-    let terminal = io::stderr().is_terminal();
-    let pause = if terminal { Duration::from_millis(200) } else { Duration::from_secs(10) };
-    let started = Instant::now();
-    let say = |text: &str| {
-        // It does not matter if nobody reads this.
-        let _told = io::stderr().lock().write_all(text.as_bytes());
-    };
+    let bar = ProgressBar::no_length();
+    let pause = if bar.is_hidden() { Duration::from_secs(10) } else { Duration::from_millis(200) };
     while until.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-        if terminal {
-            say(&format!("\r{}\x1b[K", bar(files, started.elapsed())));
+        if bar.is_hidden() {
+            files.iter().filter_map(|(name, meter)| line(name, meter)).for_each(|line| print::note(&line));
         } else {
-            files.iter().filter_map(|(name, meter)| line(name, meter)).for_each(|line| say(&line));
+            update(&bar, files, bar.elapsed());
         }
     }
-    if terminal {
-        say("\r\x1b[K");
-    }
+    bar.finish_and_clear();
 }
 
-fn bar(files: &[(&str, &Meter)], elapsed: Duration) -> String {
-    const WIDTH: u64 = 30;
+fn update(bar: &ProgressBar, files: &[(&str, &Meter)], elapsed: Duration) {
     let sum = |of: fn(&Meter) -> u64| files.iter().map(|(_, meter)| of(meter)).sum::<u64>();
-    let (have, total) = (sum(Meter::have), sum(Meter::total));
+    let template = match files.iter().all(|(_, meter)| meter.total() > 0) {
+        true => "[{wide_bar}] {bytes} of {total_bytes}  {msg}",
+        false => "{spinner} {bytes}  {msg}",
+    };
+    bar.set_style(ProgressStyle::with_template(template).expect("both are valid").progress_chars("#."));
+    bar.update(|state| {
+        state.set_len(sum(Meter::total));
+        state.set_pos(sum(Meter::have));
+    });
+    // The bar's own rate would include what an earlier run has downloaded.
     let rate = u128::from(sum(Meter::received)) * 1000 / elapsed.as_millis().max(1);
-    let rate = print::bytes(u64::try_from(rate).unwrap_or(u64::MAX));
-    let known = files.iter().all(|(_, meter)| meter.total() > 0) && total > 0;
-    if !known {
-        return format!("{}  {rate}/s", print::bytes(have));
-    }
-    let full = usize::try_from(have.min(total) * WIDTH / total).unwrap_or(0);
-    let (done, open) = ("#".repeat(full), ".".repeat(WIDTH as usize - full));
-    format!("[{done}{open}] {} of {}  {rate}/s", print::bytes(have), print::bytes(total))
+    bar.set_message(format!("{}/s", print::bytes(u64::try_from(rate).unwrap_or(u64::MAX))));
 }
 
 /// `None` if the file has not begun or is complete.
@@ -49,7 +43,7 @@ fn line(name: &str, meter: &Meter) -> Option<String> {
         return None;
     }
     let of = if total > 0 { format!(" of {}", print::bytes(total)) } else { String::new() };
-    Some(format!("{name}: {}{of}\n", print::bytes(have)))
+    Some(format!("{name}: {}{of}", print::bytes(have)))
 }
 
 #[cfg(test)]
@@ -62,12 +56,14 @@ mod tests {
         let files = [("a", &first), ("b", &second)];
         first.begin(10 << 20, Some(20 << 20));
         first.add(5 << 20);
-        assert_eq!(bar(&files, Duration::from_secs(1)), "15.0 MiB  5.0 MiB/s");
-        assert_eq!(line("a", &first).unwrap(), "a: 15.0 MiB of 20.0 MiB\n");
+        let bar = ProgressBar::hidden();
+        update(&bar, &files, Duration::from_secs(1));
+        assert_eq!(bar.message(), "5.0 MiB/s");
+        assert_eq!(line("a", &first).unwrap(), "a: 15.0 MiB of 20.0 MiB");
         assert_eq!(line("b", &second), None);
         second.begin(0, Some(10 << 20));
-        let text = bar(&files, Duration::from_secs(5));
-        assert_eq!(text, "[###############...............] 15.0 MiB of 30.0 MiB  1.0 MiB/s");
+        update(&bar, &files, Duration::from_secs(5));
+        assert_eq!((bar.position(), bar.length(), &*bar.message()), (15 << 20, Some(30 << 20), "1.0 MiB/s"));
         first.add(5 << 20);
         assert_eq!(line("a", &first), None, "complete");
     }

@@ -6,7 +6,7 @@ use super::parts::{self, Parts};
 use super::{BuildArgs, k3s, registered};
 use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use crate::api::recipe::Recipe;
-use crate::cli::{Common, now_unix_ms, print};
+use crate::cli::{Common, now_unix_ms, print, spinner};
 use crate::config::checked::{Config, Os};
 use crate::image::{base, compose, pack};
 use crate::machines::recipes::Registered;
@@ -31,26 +31,34 @@ pub(super) fn make(
     state: &StateDir,
 ) -> anyhow::Result<Vec<ArtifactRow>> {
     let folder = state.artifacts();
+    let boot_image = |netboot: &Path, agent: &Path| {
+        spinner::during("composing the boot image", || {
+            boot_image(build, &config.image, netboot, agent, state)
+        })
+    };
+    let node_image = |image: &Path| {
+        spinner::during("packing the node image", || node_image(build, &config.image, image, &folder))
+    };
     let mut rows = Vec::new();
     if build.names_nothing() {
         for (arch, parts) in all_parts(common, build, config, state)? {
             print::note(&format!("building the images for {arch}"));
-            rows.extend(boot_image(build, &config.image, &parts.netboot, &parts.agent, state)?);
-            rows.push(node_image(build, &config.image, &parts.node_image, &folder)?);
+            rows.extend(boot_image(&parts.netboot, &parts.agent)?);
+            rows.push(node_image(&parts.node_image)?);
         }
     }
     if let (Some(netboot), Some(agent)) = (&build.netboot, &build.agent) {
-        rows.extend(boot_image(build, &config.image, netboot, agent, state)?);
+        rows.extend(boot_image(netboot, agent)?);
     }
     if let Some(image) = &build.node_image {
-        rows.push(node_image(build, &config.image, image, &folder)?);
+        rows.push(node_image(image)?);
     }
     if let Some(archive) = &build.kata {
         let version = config.kata.as_ref().map(|kata| kata.version.clone());
         let version = version
             .context("cluster.toml has no [kata] section, so there is no version to register it for")?;
         let stand_in = stand_in(build, archive.parent())?;
-        let file = put_file(&folder, archive, "kata.tar.zst", 0o644)?;
+        let file = spinner::during("copying Kata", || put_file(&folder, archive, "kata.tar.zst", 0o644))?;
         for arch in archs_of_name(build.arch, archive) {
             let files = vec![file.clone()];
             rows.push(ArtifactRow {
@@ -60,7 +68,9 @@ pub(super) fn make(
         }
     }
     if let Some(source) = &build.k3s {
-        rows.extend(k3s::rows(build, source, &config.k3s.version, &folder)?);
+        rows.extend(spinner::during("copying k3s", || {
+            k3s::rows(build, source, &config.k3s.version, &folder)
+        })?);
     }
     Ok(rows)
 }
@@ -84,7 +94,12 @@ fn all_parts(
     let checked = archs.iter().map(|arch| Fresh::check(named, *arch, &config.image));
     let checked = checked.collect::<anyhow::Result<Vec<_>>>()?;
     read_trust(&state.trust())?;
-    archs.into_iter().zip(checked).map(|(arch, fresh)| Ok((arch, fresh.build()?))).collect()
+    let build = |(arch, fresh): (Arch, Fresh)| {
+        // No spinner, because the script prints its own messages.
+        print::note(&format!("building the parts for {arch} from Debian's current packages"));
+        Ok((arch, fresh.build()?))
+    };
+    archs.into_iter().zip(checked).map(build).collect()
 }
 
 /// Parts without the packages or the kernel of `[image]` are only a warning, so that disaster recovery needs no internet access.
