@@ -17,7 +17,6 @@ fn edits_that_are_not_applied_are_mentioned() {
     let Some(lan) = QuietLan::with(&[]) else { return };
     let (host, applied) = (lan.provisioner(), config("lab"));
     let home = Home::new(&applied);
-    home.register_images(b"boot");
     let service = home.serve(host);
     let (file, edited) = (home.path("cluster.toml"), format!("{applied}labels = {{ a = 'b', c = 'd' }}\n"));
     let warning = || {
@@ -29,10 +28,7 @@ fn edits_that_are_not_applied_are_mentioned() {
         (format!("# a comment\n\n{}", applied.replace('"', "'").replace('\n', "\r\n")), ""),
         (edited.clone(), two),
         (applied.replace("\"local\"", "\"ntp\""), "1 change that is not applied (hint: restart muster serve"),
-        (
-            applied.replace("v1.36.3", "v1.36.4"),
-            "cannot be applied: k3s v1.36.4+k3s1 for x86_64 is not registered",
-        ),
+        (format!("{applied}taints = ['node.kubernetes.io/unschedulable:NoSchedule']"), "cannot be applied: "),
         (applied.replace("role", "rolle"), "is invalid: unknown key `rolle`"),
         (format!("{applied}[[oops"), "is invalid"),
         (edited.replace("\"lab\"", "\"other\""), ""),

@@ -264,8 +264,20 @@ fn what_would_harm_a_running_cluster_is_refused_with_a_way_out() {
             let refused = world.apply(&text, dry_run).unwrap_err().to_string();
             assert!(refused.contains(why), "{new}: {refused}");
         }
+        let revision = world.core.cx.store.revision();
+        let compared = world.core.compare(world.now, world.person(), text).unwrap();
+        assert!(compared.refusal.is_some_and(|refused| refused.contains(why)), "{new}");
+        assert_eq!(world.core.cx.store.revision(), revision);
     }
     assert_eq!(world.core.cx.config, config::parse("cluster.toml", TOML).unwrap());
+}
+
+#[test]
+fn a_frozen_provisioner_does_not_complain_of_an_unchanged_file() {
+    let mut world = World::new();
+    world.core.second_provisioner(world.now, [10, 77, 0, 9].into());
+    assert!(world.apply(TOML, true).is_err());
+    assert_eq!(world.core.compare(world.now, world.person(), TOML.into()).unwrap(), Default::default());
 }
 
 #[test]
