@@ -28,7 +28,7 @@ MUSTER_KUBERNETES=$(scripts/pods.sh 1.33.4 1.34.3)
 export K3S_STANDIN_ETCD MUSTER_KUBERNETES
 cargo build --locked --workspace --bins --examples
 cargo test --locked --package system-tests --test all -- --nocapture --test-threads 1 \
-    a_replacement_goes_on_after_any_fault os_update:: cluster::vip cluster::power disaster_recovery:: kubernetes::
+    a_replacement_goes_on_after_any_fault os_update:: cluster::one_by_one cluster::vip cluster::power disaster_recovery:: kubernetes::
 say "ten demos in a row"
 for run in {1..10}; do logged "$repo/target/demo-$run.log" scripts/demo.sh; done
 say "all fault tests of the lab, and a cluster with a pulled cable that must fail"

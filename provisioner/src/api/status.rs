@@ -104,6 +104,8 @@ pub struct ClusterPart {
     pub topology: String,
     /// `none`, `initialising` or `up`.
     pub state: String,
+    /// How many servers `cluster.toml` lacks before the cluster is created.
+    pub missing_servers: usize,
     /// Who makes or joins the cluster now.
     pub lock: Option<String>,
     /// Why nothing is handed out.

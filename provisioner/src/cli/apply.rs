@@ -5,7 +5,7 @@ use super::confirm::confirm;
 use super::exit::Failure;
 use super::pod_data::{PodFacts, drained, members};
 use super::system::{self, PlanOptions, SystemArgs};
-use super::{Common, Output, print};
+use super::{Common, Output, check, print};
 use crate::api::apply::{Apply, Edit, When};
 use crate::api::routes;
 use crate::config;
@@ -26,6 +26,7 @@ pub(super) fn run(common: &Common, ApplyArgs { options: args, system }: &ApplyAr
     }
     let config = config::load(&config::find(common.config.as_deref())?)?;
     let mut client = Client::new(common)?;
+    let incomplete = check::missing_servers(&config);
     let ask = Apply { text: config.text, dry_run: true, force: args.force, base: None };
     let mut plan = client.call(routes::APPLY, &ask)?;
     let is_resumed = args.force && plan.edits.is_empty();
@@ -37,6 +38,7 @@ pub(super) fn run(common: &Common, ApplyArgs { options: args, system }: &ApplyAr
     for unusable in &config.unusable {
         print::note(&format!("warning: {unusable}"));
     }
+    incomplete.iter().for_each(|warning| print::note(warning));
     match args.output {
         Output::Json => print::json(&plan)?,
         Output::Table if plan.edits.is_empty() => print::note("nothing changes"),

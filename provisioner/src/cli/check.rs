@@ -88,7 +88,7 @@ fn notes(config: &Config) -> Vec<String> {
 /// A note about unencrypted traffic between the nodes. The choice cannot be changed later.
 fn encryption(config: &Config) -> Option<&'static str> {
     let is_chosen = config.k3s.extra.iter().any(|(key, _)| plain(key) == "flannel-backend");
-    (!is_chosen && config.machines.len() > 1).then_some(
+    (!is_chosen && config.machines.len() + config.missing_servers() > 1).then_some(
         "note: pods on different nodes talk unencrypted, and a running cluster cannot change that\n\
          hint: if devices that you do not trust share this network, write extra = { flannel-backend = \"wireguard-native\" } into [k3s]. It costs some speed. \"vxlan\" keeps it as it is, without this note",
     )
@@ -97,12 +97,26 @@ fn encryption(config: &Config) -> Option<&'static str> {
 /// What Muster accepts, but what may cause problems.
 fn warnings(config: &Config) -> Vec<String> {
     let own = link::look(&config.provisioner.interface).map(|link| link.address);
-    let warnings = without_internet(config).into_iter().chain(without_login(config));
+    let warnings =
+        missing_servers(config).into_iter().chain(without_internet(config)).chain(without_login(config));
     warnings
         .chain(own.and_then(|own| taken_by_provisioner(config, own)))
         .chain(taken_by_dhcp(config))
         .chain(unusual_vip(config))
         .collect()
+}
+
+pub(super) fn missing_servers(config: &Config) -> Option<String> {
+    let (has, needs) = (config.servers().count(), config.topology.fewest_servers());
+    let single = if has == 1 { "; or write topology = \"single\" into [cluster]" } else { "" };
+    (has < needs).then(|| {
+        format!(
+            "warning: no cluster is created yet: topology `{}` needs {needs} machine{} with role = \"server\", and the file has {has}\n\
+             hint: muster node add, or add a [[machine]] and run muster apply{single}",
+            config.topology,
+            if needs == 1 { "" } else { "s" }
+        )
+    })
 }
 
 fn without_login(config: &Config) -> Option<String> {
@@ -147,7 +161,9 @@ fn unusual_vip(config: &Config) -> Option<String> {
         "is in the range of your DHCP server"
     } else if network.gateway.iter().chain(&network.dns).chain(&network.ntp).any(|taken| *taken == vip) {
         "belongs to a machine that [network] names"
-    } else if !config.servers().filter_map(|server| server.address).any(|cidr| cidr.contains(vip)) {
+    } else if config.servers().next().is_some()
+        && !config.servers().filter_map(|server| server.address).any(|cidr| cidr.contains(vip))
+    {
         "is not in the servers' network"
     } else {
         return None;

@@ -6,10 +6,11 @@ use super::{Common, Output, image, now_unix_ms, print, unapplied};
 use crate::api::recovery::{BackupPart, SnapshotPart};
 use crate::api::routes;
 use crate::api::status::API_VERSION;
+use crate::cluster::reasons::Wait;
 use crate::config;
 use crate::config::checked::Config;
 use crate::doctor::{Finding, Level, examine};
-use crate::machines::images::{Missing, missing};
+use crate::machines::images::{Missing, missing, newest};
 use crate::recovery::backup::report::of_stopped;
 use crate::store::Store;
 use crate::store::artifacts::Register;
@@ -59,6 +60,11 @@ pub(super) fn run(common: &Common, args: &DoctorArgs) -> Result<(), Failure> {
 pub(super) fn report(common: &Common, config: &Config) -> Report {
     let state = StateDir::new(&common.state);
     let mut checks = examine(config, &state);
+    if config.missing_servers() > 0 {
+        let Hinted { message, hint } =
+            Hinted::of_line(&Wait::MissingServers(config.missing_servers()).to_string());
+        checks.push(Finding::warning("servers", message, hint.unwrap_or_default()));
+    }
     if state.trust().exists() {
         checks.extend(images(common, config));
         checks.extend(backup(common, &state));
@@ -83,10 +89,13 @@ fn images(common: &Common, config: &Config) -> Vec<Finding> {
         Ok(rows) => rows,
         Err(failure) => return vec![not_checked(CHECK, failure, "muster image list")],
     };
-    match missing(&Register::of(&rows), config) {
-        Ok(all) if all.is_empty() => {
-            vec![Finding::ok(CHECK, "everything that the declared machines need is here")]
-        }
+    let register = Register::of(&rows);
+    let awaited = config.awaited_arch().and_then(|arch| newest(&register, arch).ok()?.err());
+    match missing(&register, config) {
+        Ok(all) if all.is_empty() => vec![match awaited {
+            Some(what) => Finding::warning(CHECK, what.to_string(), what.hint()),
+            None => Finding::ok(CHECK, "everything that the declared machines need is here"),
+        }],
         Ok(all) => all.iter().map(|(what, names)| missing_image(CHECK, what, names)).collect(),
         Err(error) => vec![Finding::warning(CHECK, format!("not checked: {error}"), "muster image list")],
     }

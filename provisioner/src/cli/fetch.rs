@@ -3,9 +3,10 @@
 /// Shows the progress.
 mod progress;
 
+use super::archs::{Need, Reported};
 use super::exit::{Code, Failure};
 use super::{Common, image, now_unix_ms, print};
-use crate::api::artifacts::{ArtifactFile, ArtifactRow};
+use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use crate::config::{self, checked::Config};
 use crate::fetch::download::{Meter, download};
 use crate::fetch::plan::{self, Digests, Location, Release, ReleaseFile};
@@ -56,7 +57,13 @@ struct Job<'a> {
 pub(super) fn run(common: &Common, args: &FetchArgs) -> Result<(), Failure> {
     let mut config = config::load(&config::find(common.config.as_deref())?)?;
     choose(&mut config, args);
-    let releases = plan::releases(&config, args.arch);
+    let reported = Reported::read(common, &config);
+    let need = |release: &Release| match args.arch {
+        Some(_) => Need::Yes,
+        None => reported.need(&config, release.arch, |it| release.kind != ArtifactKind::Kata || it.sandbox),
+    };
+    let mut releases = plan::releases(&config, args.arch);
+    releases.retain(|release| need(release) != Need::No);
     let mirror = args.mirror.clone().filter(|url| !url.is_empty());
     if args.list {
         return Ok(print::out(&(plan::urls(&releases, mirror.as_deref()).join("\n") + "\n"))?);
@@ -95,6 +102,14 @@ pub(super) fn run(common: &Common, args: &FetchArgs) -> Result<(), Failure> {
     let rows: Vec<ArtifactRow> = releases.iter().enumerate().filter_map(whole).collect();
     image::register_all(common, &state, &rows)?;
     let Some(last) = failures.pop() else { return Ok(()) };
+    let is_here =
+        |release: &Release| rows.iter().any(|row| (row.kind, row.arch) == (release.kind, release.arch));
+    if releases.iter().all(|release| is_here(release) || need(release) == Need::Perhaps) {
+        print::note(
+            "note: files for aarch64 were not fetched; only an arm64 machine needs them (hint: muster fetch --arch aarch64)",
+        );
+        return Ok(());
+    }
     for failure in failures {
         failure.say();
     }

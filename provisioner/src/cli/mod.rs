@@ -5,6 +5,8 @@
 mod admission;
 mod adopt;
 mod apply;
+/// Decides which architectures need files.
+mod archs;
 mod backup;
 mod check;
 /// Sends an operator's requests to the provisioner.

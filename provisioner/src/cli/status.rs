@@ -9,6 +9,7 @@ use crate::api::history::UnknownMachines;
 use crate::api::routes;
 use crate::api::status::{ClassFit, ClusterStatus, EtcdMemberPart, MachinePart, MachineState, StatusSource};
 use crate::boot::seen;
+use crate::cluster::reasons::Wait;
 use anyhow::Context;
 use clap::Args;
 use muster_protocol::class::Fit;
@@ -275,6 +276,9 @@ fn head(status: &ClusterStatus) -> String {
         text.push_str(&format!(", {} is changing it", print::clean(holder)));
     }
     text.push('\n');
+    if cluster.missing_servers > 0 {
+        text.push_str(&format!("{}\n", Wait::MissingServers(cluster.missing_servers)));
+    }
     if let Some(why) = &cluster.frozen {
         text.push_str(&format!("frozen, nothing is handed out: {}\n", print::clean(why)));
     }

@@ -27,7 +27,12 @@ pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versi
     }
     for was in old.machines.iter().filter(|machine| installed.contains_key(&machine.name)) {
         let name = &was.name;
-        let way_out = format!("hint: muster node remove {name}, then muster apply again");
+        let way_out = match old.missing_servers() {
+            0 => format!("hint: muster node remove {name}, then muster apply again"),
+            _ => {
+                format!("hint: take `{name}` out of cluster.toml and run muster apply, then declare it again")
+            }
+        };
         match new.machine(name) {
             None => found.push(format!("`{name}` is still a node of the cluster\n{way_out}")),
             Some(is) if is.role != was.role => found.push(format!(
@@ -59,7 +64,7 @@ pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versi
             });
         }
     }
-    if !installed.is_empty() {
+    if !installed.is_empty() && old.missing_servers() == 0 {
         found.extend(final_options::refusals(old, new));
     }
     found

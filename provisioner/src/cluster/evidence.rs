@@ -67,6 +67,8 @@ pub struct ClusterView<'a> {
     pub now_unix: u64,
     /// In the order of `cluster.toml`.
     pub declared: &'a [DeclaredServer],
+    /// How many more the topology needs.
+    pub missing_servers: usize,
     /// Since this process started.
     pub reports: &'a Reports,
     pub quorum: QuorumWatch,

@@ -267,6 +267,7 @@ mod tests {
             now_ms: 2000,
             now_unix: 0,
             declared: &declared,
+            missing_servers: 0,
             reports: &reports,
             quorum: QuorumWatch::default(),
             newest: Number::default(),

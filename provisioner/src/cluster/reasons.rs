@@ -2,6 +2,7 @@
 
 use super::phases::Work;
 use crate::api::activity::doing;
+use crate::config::checked::Topology;
 use muster_protocol::agent_error::AgentError;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{NodeName, Number};
@@ -83,6 +84,8 @@ reasons! {
         ClockOff(node: NodeName, ms: i64) => "the clock of {node} is off by {ms} ms";
 
         // Init.
+        MissingServers(count: usize) => "waiting for {count} more server{} in cluster.toml", if *count == 1 { "" } else { "s" }
+            => "muster node add, or add a [[machine]] with role = \"server\" and run muster apply";
         NotMade(why: NotBlank) => "the cluster is not made yet: {why}";
         Initialising(first: NodeName) => "{first} is making the cluster";
         FirstIsSilent => "it is making the cluster but does not report";
@@ -209,6 +212,8 @@ reasons! {
             => "muster apply --system brings the one that was registered last; a node on trial goes back with muster node reboot {node}";
 
         // `muster cluster`.
+        Incomplete(missing: usize) => "the applied cluster.toml lacks {missing} of the cluster's servers"
+            => "declare all of them, run muster apply, and repeat this";
         NotAServer(node: NodeName) => "`{node}` is not a declared server";
         AlreadyUp(node: NodeName) => "the cluster is already made, and other servers may still have its data"
             => "muster node reinstall {node} replaces this server; if that is refused, muster status says what is missing";
@@ -238,6 +243,10 @@ reasons! {
             => "muster-agent recover on {node} goes on with it; if it is damaged, switch {node} off, and repeat this after two minutes";
 
         // `muster apply`.
+        TooFewServers(topology: Topology, declared: usize)
+            => "topology `{topology}` needs {}, not {declared}: the cluster exists or is being created",
+                if *topology == Topology::Ha { "3 or 5 servers" } else { "one server" }
+            => "declare all servers in cluster.toml; to replace one, add the new one in the same edit";
         OtherImage => "somebody registered another node image in the meantime" => "muster apply --system shows the new plan";
         OlderImage(node: NodeName) => "the image that was registered last is older than the one on `{node}`, and may lack security updates"
             => "muster image build --fresh makes a current one; muster apply --system --allow-older takes this one";

@@ -148,6 +148,11 @@ pub enum Cluster {
 }
 
 impl Record {
+    /// Whether the cluster exists, is being restored, or a server may hold the grant to create it.
+    pub fn has_begun(&self) -> bool {
+        self.cluster != Cluster::None || self.restore.is_some()
+    }
+
     /// Whether this server was lost, and runs or could start with the data from then. One that asks to join does neither.
     pub fn has_old_data(&self, name: &NodeName, latest: &LastReport) -> bool {
         let is_member = matches!(latest.report.record, GateRecord::Member { .. });

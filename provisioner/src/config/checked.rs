@@ -83,6 +83,16 @@ impl Config {
         self.machines.iter().any(|machine| machine.macs.contains(mac))
     }
 
+    /// How many servers the topology still lacks. No cluster is created before they are declared.
+    pub fn missing_servers(&self) -> usize {
+        self.topology.fewest_servers().saturating_sub(self.servers().count())
+    }
+
+    /// The architecture that is assumed for the machines that are not declared yet.
+    pub fn awaited_arch(&self) -> Option<Arch> {
+        (self.missing_servers() > 0).then_some(Arch::X86_64)
+    }
+
     pub fn machine(&self, name: &NodeName) -> Option<&MachineConfig> {
         self.machines.iter().find(|machine| machine.name == *name)
     }
@@ -106,11 +116,15 @@ impl Config {
         self.kata.as_ref().filter(|_| machine.sandbox)
     }
 
-    /// The architectures of the machines that `which` chooses.
+    /// The architectures of the machines that `which` chooses, and [`Self::awaited_arch`].
     pub fn archs(&self, which: impl Fn(&MachineConfig) -> bool) -> Vec<Arch> {
         let machines = || self.machines.iter().filter(|machine| which(machine));
         let can_have = |arch: &Arch| machines().any(|machine| archs_of(machine.class).contains(arch));
-        Arch::ALL.iter().copied().filter(can_have).collect()
+        Arch::ALL
+            .iter()
+            .copied()
+            .filter(|arch| can_have(arch) || self.awaited_arch() == Some(*arch))
+            .collect()
     }
 }
 
@@ -127,6 +141,16 @@ words!(
     /// One server, or 3 or 5 of them.
     Topology { Ha = "ha", Single = "single" }
 );
+
+impl Topology {
+    pub fn fewest_servers(self) -> usize {
+        match self {
+            Self::Ha => 3,
+            Self::Single => 1,
+        }
+    }
+}
+
 words!(
     /// Whether the provisioner answers on the DHCP ports.
     Dhcp { Proxy = "proxy", Off = "off" }

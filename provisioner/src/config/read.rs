@@ -48,9 +48,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
         );
     }
     shape::hidden(reader, text);
-    if let Some(topology) = topology {
-        server_count(reader, file, topology);
-    }
+    let is_complete = topology.is_none_or(|topology| server_count(reader, file, topology));
     if let (Some(k3s), Some(network_of_vip)) = (&k3s, file.k3s.registration.as_ref())
         && let Registration::Vip(vip) = k3s.registration
         && machines.iter().any(|machine| machine.address.is_some_and(|cidr| cidr.address == vip))
@@ -62,7 +60,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
         );
     }
     if let (Some(k3s), Some(key)) = (&k3s, file.k3s.move_vip.as_ref().filter(|on| *on.get_ref())) {
-        read_network::moved_vip(reader, key, k3s.registration.vip(), &network, &machines);
+        read_network::moved_vip(reader, key, k3s.registration.vip(), &network, &machines, is_complete);
     }
     match (name, topology, provisioner, k3s) {
         (Some(name), Some(topology), Some(provisioner), Some(k3s)) if reader.faults.is_empty() => {
@@ -238,20 +236,23 @@ fn hardware(reader: &mut Reader<'_>, line: &wire::Hardware) -> Option<DmiRule> {
     })
 }
 
-fn server_count(reader: &mut Reader<'_>, file: &wire::File, topology: Topology) {
+/// Returns whether there are enough servers. Too few are no mistake in the file: they are declared one by one, and only the
+/// provisioner knows whether the cluster exists.
+fn server_count(reader: &mut Reader<'_>, file: &wire::File, topology: Topology) -> bool {
     let servers = file.machine.iter().filter(|machine| machine.role.get_ref() == Role::Server.word()).count();
     let at = file.cluster.topology.as_ref().unwrap_or(&file.cluster.name);
     match topology {
-        Topology::Ha if servers != 3 && servers != 5 => reader.fault(
+        Topology::Ha if servers > 3 && servers != 5 => reader.fault(
             at,
             format!("topology `ha` needs 3 or 5 servers, not {servers}"),
             "etcd keeps its quorum only with an odd number; give 3 or 5 machines `role = \"server\"`, or write topology = \"single\"",
         ),
-        Topology::Single if servers != 1 => reader.fault(
+        Topology::Single if servers > 1 => reader.fault(
             at,
             format!("topology `single` needs one server, not {servers}"),
             "give one machine `role = \"server\"`, or write topology = \"ha\" with 3 or 5 servers",
         ),
         Topology::Ha | Topology::Single => {}
     }
+    servers >= topology.fewest_servers()
 }

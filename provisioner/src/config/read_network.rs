@@ -109,12 +109,13 @@ pub(super) fn moved_vip(
     vip: Option<Ipv4Addr>,
     network: &NetworkConfig,
     machines: &[MachineConfig],
+    has_all_servers: bool,
 ) {
     const FREE: &str = "write a free address of the servers' network: registration = \"vip:ADDRESS\"";
     let Some(vip) = vip else { return reader.fault(key, "there is no virtual address to move", FREE) };
     let servers = machines.iter().filter(|machine| machine.role == Role::Server);
     let mut movers = servers.filter(|machine| machine.os == Os::Muster).peekable();
-    if movers.peek().is_none() {
+    if has_all_servers && movers.peek().is_none() {
         let hint = "take `move_vip` out, and let a load balancer or your own keepalived move the address";
         reader.fault(key, "only servers that Muster installs move the address, and there is none", hint);
     }

@@ -6,11 +6,13 @@ use crate::api::apply::{Apply, ApplyPlan, Difference, When};
 use crate::cluster::controller::Event;
 use crate::cluster::edits;
 use crate::cluster::phases::UpgradePhase;
+use crate::cluster::reasons::Refusal;
+use crate::cluster::record::Record;
 use crate::config::checked::Config;
 use crate::config::{self, ConfigError};
 use crate::context::{Now, OperatorId};
 use crate::machines::images::{Missing, missing_files};
-use crate::machines::{data_disks, pinned, recipes, registries};
+use crate::machines::{data_disks, keys, pinned, recipes, registries};
 use crate::store::rows::{APPLIED, AppliedRow};
 use crate::store::{Read, Store, StoreError, events};
 use muster_protocol::ids::{Digest, NodeName};
@@ -25,6 +27,8 @@ pub enum InForceError {
     OtherName { file: NodeName, keys: String },
     #[error("the configuration that was applied last cannot be read\nhint: start the muster that applied it")]
     Applied(#[source] config::faults::Faults),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
     #[error(transparent)]
     Store(#[from] StoreError),
 }
@@ -42,6 +46,10 @@ pub fn in_force(
         // From then on the name could not be changed back.
         if config.name.as_str() != cluster {
             return Err(InForceError::OtherName { file: config.name, keys: cluster.into() });
+        }
+        // The first release did not save the applied configuration.
+        if store.view()?.decoded::<Record>("membership")?.is_some_and(|record| record.has_begun()) {
+            has_all_servers(&config)?;
         }
         let text = config.text.clone();
         store.write(|tx| tx.put(APPLIED, "config", &AppliedRow { text, at_unix_ms: unix_ms, by: None }))?;
@@ -64,6 +72,13 @@ pub fn in_force(
         tracing::warn!("cluster.toml has changes that are not applied (hint: muster apply --plan)");
     }
     Ok(Config { provisioner, ..config })
+}
+
+fn has_all_servers(config: &Config) -> Result<(), Refusal> {
+    match config.missing_servers() {
+        0 => Ok(()),
+        _ => Err(Refusal::TooFewServers(config.topology, config.servers().count())),
+    }
 }
 
 fn digest(view: &impl Read) -> Result<Digest, StoreError> {
@@ -95,6 +110,10 @@ impl Core {
         let (old, view) = (&self.cx.config, self.cx.store.view()?);
         let new = config::parse("cluster.toml", &ask.text)?.usable("cluster.toml", &old.unusable)?;
         self.not_frozen(now)?;
+        let has_begun = self.cluster.has_begun();
+        if has_begun {
+            has_all_servers(&new)?;
+        }
         let edits = edits::edits(old, &new);
         let upgrades = edits.iter().any(|edit| matches!(edit.when, When::Upgrade | When::Downtime));
         // The pods of the only server stay.
@@ -113,6 +132,10 @@ impl Core {
             let to = change.upgrade_from(UpgradePhase::Switch);
             installed.extend(to.map(|to| (change.node.clone(), to.clone())));
         }
+        // `muster node remove` needs a cluster. While servers are missing, no k3s has run, and a machine can simply go.
+        let is_dropped =
+            |name: &NodeName| !has_begun && old.missing_servers() > 0 && new.machine(name).is_none();
+        let dropped: Vec<_> = installed.extract_if(.., |name, _| is_dropped(name)).collect();
         let mut refusals = edits::refusals(old, &new, &installed);
         refusals.extend(missing_files(&view, &new)?.iter().map(Missing::with_hint));
         refusals.extend(data_disks::refusals(&view, self.cluster.record(), old, &new)?);
@@ -127,6 +150,7 @@ impl Core {
             step.tx.put(APPLIED, "config", &row)?;
             registries::forget_old(step.tx, &new)?;
             pinned::pin_all(step.tx, &step.cx.config)?;
+            dropped.iter().try_for_each(|(name, _)| keys::forget(step.tx, name))?;
             pinned::force(step.tx, ask.force)?;
             let what = format!("a new cluster.toml is applied: {} changes", plan.edits.len());
             events::note(step.tx, now.unix_ms, events::CLUSTER, what, Some(by.key))?;

@@ -112,6 +112,7 @@ impl Sources<'_> {
                 id: self.cx.trust.cluster.to_string(),
                 topology: self.cx.config.topology.word().into(),
                 state: cluster_word(&self.cluster.record().cluster).into(),
+                missing_servers: self.cx.config.missing_servers(),
                 lock: self.cluster.record().change.as_ref().map(|change| change.node.to_string()),
                 frozen: self.alarms.frozen(&view, now)?.map(|why| why.to_string()),
                 unusable: self.cx.config.unusable.iter().map(ToString::to_string).collect(),

@@ -93,6 +93,19 @@ impl Site {
 }
 
 #[test]
+fn without_machines_and_for_a_generic_one_the_files_for_x86_64_are_enough() {
+    for config in [
+        CONFIG.split("[[machine]]").next().unwrap(),
+        &CONFIG.replace("mini-pc\"", "generic\"\nsandbox = true"),
+    ] {
+        let site = Site::new(config);
+        site.github.set(|state| state.files.retain(|name, _| !name.contains("arm64")));
+        site.must(&["fetch"]);
+        assert_eq!(site.registered(), ["k3s x86_64", "kata x86_64"]);
+    }
+}
+
+#[test]
 fn a_file_that_both_architectures_have_is_downloaded_once() {
     let site = Site::new(&format!("{CONFIG}{SPARK}"));
     site.github.set(|state| {

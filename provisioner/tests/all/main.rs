@@ -13,6 +13,7 @@ mod cli_status;
 mod cli_usb;
 mod doctor;
 mod fetch;
+mod few_machines;
 mod golden;
 mod hostile_host;
 mod netboot_dhcp;

@@ -7,6 +7,7 @@ use super::{BuildArgs, k3s, registered};
 use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use crate::api::recipe::Recipe;
 use crate::cli::{Common, now_unix_ms, print, spinner};
+use crate::cli::archs::{Need, Reported};
 use crate::config::checked::{Config, Os};
 use crate::image::{base, compose, pack};
 use crate::machines::recipes::Registered;
@@ -82,7 +83,7 @@ fn all_parts(
     config: &Config,
     state: &StateDir,
 ) -> anyhow::Result<Vec<(Arch, Parts)>> {
-    let (archs, named) = (archs_to_boot(build.arch, config)?, build.parts.as_deref());
+    let (archs, named) = (archs_to_boot(common, build, config)?, build.parts.as_deref());
     if !build.fresh {
         let find = |arch| {
             let parts = parts::find(named, arch)?;
@@ -129,8 +130,18 @@ fn check_recipe(common: &Common, parts: &Parts, arch: Arch, wanted: &Recipe) -> 
 }
 
 /// The architectures of the machines that run Muster's own system.
-fn archs_to_boot(asked: Option<Arch>, config: &Config) -> anyhow::Result<Vec<Arch>> {
-    let archs = asked.map_or_else(|| config.archs(|machine| machine.os == Os::Muster), |arch| vec![arch]);
+fn archs_to_boot(common: &Common, build: &BuildArgs, config: &Config) -> anyhow::Result<Vec<Arch>> {
+    if let Some(asked) = build.arch {
+        return Ok(vec![asked]);
+    }
+    let (reported, named) = (Reported::read(common, config), build.parts.as_deref());
+    let is_built = |arch: &Arch| match reported.need(config, *arch, |machine| machine.os == Os::Muster) {
+        Need::Yes => true,
+        Need::Perhaps if build.fresh => Fresh::check(named, *arch, &config.image).is_ok(),
+        Need::Perhaps => parts::find(named, *arch).is_ok(),
+        Need::No => false,
+    };
+    let archs: Vec<Arch> = Arch::ALL.iter().copied().filter(is_built).collect();
     anyhow::ensure!(
         !archs.is_empty(),
         "all declared machines keep their own system, so they need no images\nhint: name an architecture with --arch to build them all the same"

@@ -13,6 +13,10 @@ use muster_protocol::snapshot::FromSnapshot;
 
 /// No cluster yet: every declared server must have answered that it holds no data, or a person vouched for it.
 pub fn begin(next: &mut Record, view: &ClusterView<'_>, numbers: &mut Numbers, decision: &mut Decision) {
+    if view.missing_servers > 0 {
+        let why = Wait::MissingServers(view.missing_servers);
+        return view.declared.iter().for_each(|server| decision.wait(&server.name, why.clone()));
+    }
     let must_answer = || view.declared.iter().filter(|server| !next.without.contains(&server.name));
     let Some(first) = must_answer().next() else { return };
     let obstacle = must_answer().find_map(|server| blank(view, server).err());

@@ -211,6 +211,7 @@ impl Unsaved {
             now_ms: moment.now_ms,
             now_unix: moment.now_unix,
             declared: &servers,
+            missing_servers: moment.config.missing_servers(),
             reports: &state.servers,
             quorum: state.quorum,
             newest: moment.newest,

@@ -26,6 +26,7 @@ use super::record::Record;
 use crate::config::checked::Config;
 use crate::store::rows::{CommandRow, Commands};
 use muster_protocol::agent_error::AgentError;
+use muster_protocol::etcd::GateRecord;
 use muster_protocol::grant::{Action, Start};
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::manifest::Versions;
@@ -182,6 +183,12 @@ impl Controller {
         &self.record
     }
 
+    /// As [`Record::has_begun`], or a server says so: the store may be an old copy.
+    pub fn has_begun(&self) -> bool {
+        let mut reports = self.servers.values().map(|latest| &latest.report);
+        self.record.has_begun() || reports.any(|it| it.record != GateRecord::Fresh || it.granted.is_some())
+    }
+
     /// Why a node waits.
     pub fn waiting(&self) -> &BTreeMap<NodeName, Wait> {
         &self.waiting
@@ -211,6 +218,7 @@ impl Controller {
             now_ms: moment.now_ms,
             now_unix: moment.now_unix,
             declared: &moment.servers(),
+            missing_servers: moment.config.missing_servers(),
             reports: &self.servers,
             quorum: self.quorum,
             newest: moment.newest,

@@ -86,6 +86,9 @@ impl Controller {
             Request::Rollout(_) => return self.may_roll_out(),
             // It waits for its turn, and for the quorum.
             Request::Rollback(back) => (&back.node, false, false),
+            Request::Recovered(_) | Request::Restore(_) if moment.config.missing_servers() > 0 => {
+                return Err(Refusal::Incomplete(moment.config.missing_servers()));
+            }
             // Their own functions decide.
             Request::Cancel(_) | Request::Without(_) | Request::Abandon(_) => return Ok(()),
             Request::Recovered(_) | Request::Restore(_) | Request::Unlock => return Ok(()),

@@ -30,6 +30,8 @@ mod drains;
 mod failed_updates;
 /// Machines that lie.
 mod hostile;
+/// A `cluster.toml` that lacks servers.
+mod incomplete;
 /// What k3s cannot take.
 mod k3s;
 /// Running nodes, and what `muster status` shows of them.

@@ -125,6 +125,7 @@ impl Scene {
             now_ms: NOW_MS,
             now_unix: NOW_UNIX,
             declared: &declared,
+            missing_servers: 0,
             reports: &self.reports,
             quorum: QuorumWatch::default(),
             newest: NEWEST,

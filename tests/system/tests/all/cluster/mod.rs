@@ -13,6 +13,8 @@ mod faults;
 mod joins;
 /// A cluster is made, fails in many ways, and is never made again.
 mod made;
+/// Machines are declared one by one.
+mod one_by_one;
 /// All machines are stopped and started, and lose their power.
 mod power;
 /// Asks all nodes on the LAN.
