@@ -57,6 +57,10 @@ fn a_debian_with_docker_and_a_firewall_is_adopted_and_removed() {
     assert_eq!(run("sudo nft list table inet own"), firewall);
     let told = adopt(&cluster, "one");
     assert!(told.contains("Nothing had to be changed"), "{told}");
+    // The rule lasts until the power cut.
+    run("sudo nft insert rule inet own input tcp dport 7481 accept");
+    let log = cluster.provisioner.must(&["node", "logs", NAME]);
+    assert!(log.contains(" muster-agent: "), "{log}");
 
     machine.power_off();
     crate::cluster::unpacked::truncate(&machine.dir, &["k3s"]);
