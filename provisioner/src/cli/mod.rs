@@ -18,6 +18,8 @@ mod confirm;
 /// Keeps the operator's credential on this computer.
 mod credential;
 mod discovery;
+/// Adds one machine to cluster.toml and applies it.
+mod declare;
 mod doctor;
 /// Parses the options that take a time.
 mod duration;

@@ -6,6 +6,8 @@
 
 /// The configuration after every check.
 pub mod checked;
+/// Adds machines and sets values, and keeps the rest of the file.
+pub mod edit;
 /// Mistakes in the file, and how they are shown.
 pub mod faults;
 /// What the options of k3s need of a node.

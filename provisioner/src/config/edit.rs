@@ -1,0 +1,220 @@
+//! Changes `cluster.toml` and keeps every other byte of it.
+//!
+//! `toml_edit` normalises line ends when it prints a document. So it only finds the places here, and the new text is
+//! spliced in.
+
+/// Checks a changed file, and saves it.
+mod draft;
+#[cfg(test)]
+mod tests;
+
+pub use draft::Draft;
+
+use super::ConfigError;
+use super::checked::{Install, Os};
+use super::faults::{Faults, of_toml};
+use super::text::invisible;
+use muster_protocol::class::Class;
+use muster_protocol::ids::{Cidr, Mac, NodeName, Role};
+use std::ops::Range;
+use std::path::PathBuf;
+use toml_edit::{Array, Document, Item, Key, TableLike, Value};
+
+#[derive(Debug, thiserror::Error)]
+pub enum EditError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error("`{}` is not changed, because it would be invalid: {}", .0.file, .0)]
+    Invalid(Faults),
+    #[error("cluster.toml already has a machine `{0}`\nhint: choose another name")]
+    Declared(NodeName),
+    #[error("cluster.toml has no machine `{0}`")]
+    NotDeclared(NodeName),
+    #[error(
+        "`{0}` in cluster.toml has an unexpected type or form\nhint: run muster check, or edit the file by hand"
+    )]
+    Form(String),
+    #[error("`{}` has changed since it was read, so it is not saved\nhint: run the command again", .0.display())]
+    Changed(PathBuf),
+    #[error(
+        "`{}` is mounted as a single file, so it cannot be replaced safely\nhint: mount its directory instead, or edit it by hand",
+        .0.display()
+    )]
+    Mounted(PathBuf),
+    #[error(
+        "cannot save `{}`\nhint: this needs write access to the file and its directory, as its owner or as root",
+        path.display()
+    )]
+    Unwritable { path: PathBuf, source: std::io::Error },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewMachine {
+    pub name: NodeName,
+    pub class: Class,
+    pub role: Role,
+    pub macs: Vec<Mac>,
+    pub address: Option<Cidr>,
+    pub os: Os,
+    pub install: Install,
+    /// What the machine said about itself (model); untrusted.
+    pub comment: Option<String>,
+}
+
+impl NewMachine {
+    /// Its entry as a `[[machine]]` table.
+    pub fn entry(&self) -> String {
+        format!("{}[[machine]]\n{}\n", self.comment_line(""), self.pairs().join("\n"))
+    }
+
+    fn pairs(&self) -> Vec<String> {
+        let pair = |key: &str, text: &str| format!("{key} = {}", Value::from(text));
+        let macs: Array = self.macs.iter().map(ToString::to_string).collect();
+        let mut pairs = vec![
+            pair("name", self.name.as_str()),
+            pair("class", self.class.word()),
+            pair("role", self.role.word()),
+            format!("mac = {macs}"),
+        ];
+        pairs.extend(self.address.map(|address| pair("address", &address.to_string())));
+        pairs.push(pair("os", self.os.word()));
+        pairs.extend((self.install != Install::Manual).then(|| pair("install", self.install.word())));
+        pairs
+    }
+
+    /// One short line of visible characters, or nothing.
+    fn comment_line(&self, indent: &str) -> String {
+        let visible = |c: char| if invisible(c.encode_utf8(&mut [0; 4])).is_some() { ' ' } else { c };
+        let text: String = self.comment.iter().flat_map(|text| text.chars()).map(visible).collect();
+        let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        match words.chars().take(COMMENT_CHARS).collect::<String>().trim_end() {
+            "" => String::new(),
+            text => format!("{indent}# {text}\n"),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Place<'a> {
+    /// Such as `cluster` or `k3s.extra`.
+    Table(&'a str),
+    Machine(&'a NodeName),
+}
+
+/// Declares a machine after all others.
+pub fn add_machine(text: &str, machine: &NewMachine) -> Result<String, EditError> {
+    let document = parse(text)?;
+    if find_machine(&document, &machine.name).is_some() {
+        return Err(EditError::Declared(machine.name.clone()));
+    }
+    let (list, span) = match document.get("machine").map(|item| (item, item.span())) {
+        None | Some((Item::ArrayOfTables(_), _)) => return Ok(append(text, &lines(text, &machine.entry()))),
+        Some((Item::Value(Value::Array(list)), Some(span))) => (list, span),
+        Some(_) => return Err(EditError::Form("machine".into())),
+    };
+    // TOML cannot continue `machine = [...]` with `[[machine]]`.
+    let bracket = span.end - 1;
+    let indented = text[..bracket].trim_end_matches([' ', '\t']);
+    let (at, start) = if indented.ends_with('\n') { (indented.len(), "") } else { (bracket, "\n") };
+    let entry = format!("{start}{}  {{ {} }},\n", machine.comment_line("  "), machine.pairs().join(", "));
+    let added = splice(text, at..at, &lines(text, &entry));
+    Ok(match list.iter().last().and_then(Value::span).filter(|_| !list.trailing_comma()) {
+        Some(last) => splice(&added, last.end..last.end, ","),
+        None => added,
+    })
+}
+
+/// Adds or replaces a value. A missing table is added.
+pub fn set(text: &str, place: Place<'_>, key: &str, value: Value) -> Result<String, EditError> {
+    let document = parse(text)?;
+    let (start, mut path) = match place {
+        Place::Table(name) => (document.as_item(), name.split('.').collect()),
+        Place::Machine(name) => {
+            (find_machine(&document, name).ok_or_else(|| EditError::NotDeclared(name.clone()))?, Vec::new())
+        }
+    };
+    let value = value.decorated("", "");
+    let form = |name: &str| EditError::Form(name.into());
+    // `owner` is the last table on the way that has a header or braces, `depth` how much of the path leads to it.
+    let (mut table, mut owner, mut depth) = (Some(start), start, 0);
+    for (at, name) in path.iter().enumerate() {
+        table = table.and_then(|table| table.get(*name));
+        if let Some(item) = table {
+            let is_dotted = item.as_table_like().ok_or_else(|| form(name))?.is_dotted();
+            (owner, depth) = if is_dotted { (owner, depth) } else { (item, at + 1) };
+        }
+    }
+    if let Some(old) = table.and_then(|table| table.get(key)) {
+        let is_dotted = old.as_table_like().is_some_and(TableLike::is_dotted);
+        let span = old.as_value().filter(|_| !is_dotted).and_then(Value::span).ok_or_else(|| form(key))?;
+        return Ok(splice(text, span, &value.to_string()));
+    }
+    let has_no_header = |item: &Item| item.as_table().is_some_and(|it| it.is_implicit() && !it.is_dotted());
+    if !owner.is_inline_table() && table.is_none_or(has_no_header) {
+        let start = lines(text, &format!("[{}]\n{} = ", dotted(&path), Key::new(key)));
+        return Ok(append(text, &format!("{start}{value}{}", line_end(text))));
+    }
+    path.push(key);
+    let pair = format!("{} = {value}", dotted(&path[depth..]));
+    let values = owner.as_table_like().map(TableLike::get_values).unwrap_or_default();
+    let last = values.iter().filter_map(|(_, value)| Some(value.span()?.end)).max();
+    let first = owner.span().ok_or_else(|| form(key))?.start;
+    let (at, new) = match (owner.is_inline_table(), last) {
+        (true, Some(last)) => (last, format!(", {pair}")),
+        (true, None) => (first + 1, format!(" {pair} ")),
+        (false, last) => {
+            let last = last.unwrap_or(first);
+            match text[last..].find('\n') {
+                Some(end) => (last + end + 1, format!("{pair}{}", line_end(text))),
+                None => (text.len(), format!("{}{pair}", line_end(text))),
+            }
+        }
+    };
+    Ok(splice(text, at..at, &new))
+}
+
+/// Whether the text has an entry with this name.
+pub fn declares(text: &str, name: &NodeName) -> bool {
+    parse(text).is_ok_and(|document| find_machine(&document, name).is_some())
+}
+
+fn parse(text: &str) -> Result<Document<&str>, EditError> {
+    Document::parse(text).map_err(|_| {
+        // Both crates use the same parser. The errors of `toml` have our hints.
+        let faults = toml::de::DeTable::parse(text).err().iter().map(|error| of_toml(error, text)).collect();
+        ConfigError::Faulty(Faults { file: "cluster.toml".into(), text: text.into(), faults }).into()
+    })
+}
+
+fn find_machine<'a>(document: &'a Document<&str>, name: &NodeName) -> Option<&'a Item> {
+    let all = document.get("machine")?;
+    let mut machines = (0..usize::MAX).map_while(|at| all.get(at));
+    machines.find(|machine| machine.get("name").and_then(Item::as_str) == Some(name.as_str()))
+}
+
+fn dotted(path: &[&str]) -> String {
+    path.iter().map(|name| Key::new(*name).to_string()).collect::<Vec<_>>().join(".")
+}
+
+fn splice(text: &str, span: Range<usize>, new: &str) -> String {
+    [&text[..span.start], new, &text[span.end..]].concat()
+}
+
+/// Adds a table at the end, after an empty line.
+fn append(text: &str, table: &str) -> String {
+    let blanks = &text[text.trim_end().len()..];
+    let missing = if text.is_empty() { 0 } else { 2_usize.saturating_sub(blanks.matches('\n').count()) };
+    [text, &line_end(text).repeat(missing), table].concat()
+}
+
+/// `new` with the line ends of `text`.
+fn lines(text: &str, new: &str) -> String {
+    new.replace('\n', line_end(text))
+}
+
+/// That of most lines.
+fn line_end(text: &str) -> &'static str {
+    if 2 * text.matches("\r\n").count() > text.matches('\n').count() { "\r\n" } else { "\n" }
+}
+
+const COMMENT_CHARS: usize = 100;
