@@ -23,7 +23,7 @@ static TABLE: LazyLock<BootTable> = LazyLock::new(|| {
     let (node, system) = ("one".parse().unwrap(), System::Muster { image: None });
     let machine = DeclaredMachine { node, system, pxe_mode: PxeMode::Bypass, http: true };
     let image = BootFile::new("boot.efi").unwrap();
-    BootTable { machines: [(MAC, machine)].into(), images: [(Arch::X86_64, image)].into() }
+    BootTable { machines: [(MAC, machine)].into(), images: [(Arch::X86_64, image)].into(), discovery: None }
 });
 
 pub(crate) fn dhcp_requests() -> Vec<Vec<u8>> {

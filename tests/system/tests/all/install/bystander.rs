@@ -2,7 +2,7 @@
 
 use super::boot::boot;
 use rig::cluster::{Cluster, Mode};
-use rig::config::{Config, Declared, mac};
+use rig::config::{Config, Declared};
 use rig::container::Disk;
 use rig::programs::built;
 use rig::wait::LIMIT;
@@ -12,7 +12,8 @@ use std::sync::mpsc::channel;
 #[test]
 fn a_dismissed_machine_restarts_unchanged_and_gets_no_second_answer() {
     let Some(mut cluster) = Cluster::new(Mode::Installer, Config::new(1, 0)) else { return };
-    let pc = Declared { mac: vec![mac(9).to_string()], ..Declared::new("mini-pc-9", "mini-pc", "worker") };
+    let pc =
+        Declared { mac: vec!["02:00:00:00:00:09".into()], ..Declared::new("mini-pc-9", "mini-pc", "worker") };
     cluster.add_container(&pc, Disk::Blank).unwrap();
     let (muster, pc) = (&cluster.provisioner, cluster.machine(9));
     muster.must(&["discovery", "open"]);
