@@ -21,6 +21,9 @@ const OWN_SYSTEM: &str = "this PC runs its own system";
 const PCS: [(&str, &str); 2] = [("dismissed", "52:54:00:00:00:51"), ("no-driver", "52:54:00:00:00:52")];
 /// The firmware counts its starts in this variable.
 const COUNTER: &str = "MTC";
+/// The start of EFI_IP4_CONFIG2_PROTOCOL_GUID. Before it loads a file by HTTP, the firmware stores the gateway and the name
+/// server of its lease under this vendor (edk2, NetworkPkg/HttpBootDxe).
+const IP4_CONFIG: [u8; 4] = [0xd1, 0x6e, 0x44, 0x5b];
 
 /// The boot image has a driver for every NIC that this firmware can boot from, so one is forbidden.
 pub(super) fn setup(mut setup: Setup) -> Setup {
@@ -80,6 +83,8 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
         ensure!(site.guests[at].disk(0)?.counters()?.changes == 0, "the disk of {name} was written to");
         let (before, after) = (&without_muster[at], &with_muster[at]);
         let differ = before.keys().chain(after.keys()).filter(|key| before.get(*key) != after.get(*key));
+        let is_http = site.guests[at].spec().http;
+        let differ = differ.filter(|(_, vendor)| !(is_http && vendor.starts_with(&IP4_CONFIG)));
         let differ: Vec<&String> = differ.map(|(name, _)| name).filter(|name| *name != COUNTER).collect();
         ensure!(differ.is_empty(), "these firmware variables of {name} differ: {differ:?}");
     }
