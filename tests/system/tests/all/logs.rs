@@ -40,7 +40,12 @@ pub(crate) fn are_followed_across(cluster: &Cluster, machine: &Container, restar
     cluster.provisioner.serve();
 
     let (file, errors) = (cluster.dir.join("followed.log"), cluster.dir.join("piped.log"));
-    let follow = || cluster.provisioner.muster(&logs(&["--follow"]));
+    let follow = || {
+        // If the tests run as a background job, their children inherit that SIGINT is ignored.
+        let mut command = cluster.provisioner.command("env");
+        command.args(["--default-signal=INT", "muster"]).args(logs(&["--follow"]));
+        command
+    };
     let (piped, output) = Child::start_piped("logs", follow(), &errors).unwrap();
     assert!(BufReader::new(output).lines().any(|line| line.unwrap().ends_with("[2J")));
     assert!(piped.wait(LIMIT).unwrap().unwrap().success(), "a closed pipe ends it");
