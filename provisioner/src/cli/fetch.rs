@@ -105,9 +105,11 @@ pub(super) fn run(common: &Common, args: &FetchArgs) -> Result<(), Failure> {
     let is_here =
         |release: &Release| rows.iter().any(|row| (row.kind, row.arch) == (release.kind, release.arch));
     if releases.iter().all(|release| is_here(release) || need(release) == Need::Perhaps) {
-        print::note(
-            "note: files for aarch64 were not fetched; only an arm64 machine needs them (hint: muster fetch --arch aarch64)",
-        );
+        let why = format!("{:#}", last.into_error());
+        print::note(&format!(
+            "note: the files for aarch64 were not fetched, and only an arm64 machine needs them: {}",
+            why.lines().next().unwrap_or_default()
+        ));
         return Ok(());
     }
     for failure in failures {

@@ -150,7 +150,11 @@ impl Core {
             step.tx.put(APPLIED, "config", &row)?;
             registries::forget_old(step.tx, &new)?;
             pinned::pin_all(step.tx, &step.cx.config)?;
-            dropped.iter().try_for_each(|(name, _)| keys::forget(step.tx, name))?;
+            for (name, _) in &dropped {
+                keys::forget(step.tx, name)?;
+                // Its last report must not count if the name is declared again.
+                step.handle(Event::NewKey(name))?;
+            }
             pinned::force(step.tx, ask.force)?;
             let what = format!("a new cluster.toml is applied: {} changes", plan.edits.len());
             events::note(step.tx, now.unix_ms, events::CLUSTER, what, Some(by.key))?;

@@ -5,7 +5,10 @@ use crate::support::lan::QuietLan;
 
 #[test]
 fn every_command_works_without_machines_and_a_generic_pc_needs_no_arm64_images() {
-    let Some(lan) = QuietLan::with(&["ss"]).filter(|_| cfg!(target_arch = "x86_64")) else { return };
+    let Some(lan) = QuietLan::with(&["dnsmasq", "ss"]).filter(|_| cfg!(target_arch = "x86_64")) else {
+        return;
+    };
+    lan.start_dhcp(&[]).unwrap();
     let whole = config("lab").replace("class = \"mini-pc\"", "class = \"generic\"");
     let home = Home::new(whole.split("[[machine]]").next().unwrap());
     let said = |args: &[&str]| {

@@ -109,6 +109,16 @@ fn until_then_topology_machines_and_the_options_of_k3s_can_change() {
 }
 
 #[test]
+fn a_server_that_is_taken_out_and_declared_again_must_report_again() {
+    let mut it = Growing::with(&[1]);
+    assert!(it.grants().is_empty());
+    it.world.apply(&file(&[]), false).unwrap();
+    it.world.apply(&single(&[1]), false).unwrap();
+    assert!(it.grants().is_empty());
+    assert_eq!(it.world.core.cluster.record().cluster, Cluster::None);
+}
+
+#[test]
 fn a_cluster_that_exists_refuses_too_few_servers() {
     let mut world = Servers::new().world;
     let too_few = file(&[1, 2, 4]);
