@@ -4,6 +4,9 @@
 //! Every step can be repeated, so the same command continues after an interruption. A newer
 //! muster sends a newer agent.
 
+/// Declares a machine that is not in cluster.toml.
+mod undeclared;
+
 use super::client::Client;
 use super::exit::{Code, Failure};
 use super::image::parts;
@@ -14,9 +17,10 @@ use super::{Common, duration, print};
 use crate::api::admission::Approve;
 use crate::api::routes;
 use crate::api::status::{MachinePart, MachineState};
+use crate::cluster::reasons::Wait;
 use anyhow::{Context, bail};
 use clap::Args;
-use muster_protocol::ids::{Arch, NodeName};
+use muster_protocol::ids::{Arch, NodeName, Role};
 use muster_protocol::k3s::networks::{self, PODS, SERVICES};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::status::State;
@@ -25,14 +29,18 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::ControlFlow::{Break, Continue};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use undeclared::Undeclared;
 
 #[derive(Debug, Args)]
 pub(super) struct AdoptArgs {
-    /// The machine's name in cluster.toml
+    /// The machine's name. If it is not in cluster.toml, it is added there
     name: NodeName,
     /// Where `ssh` reaches the machine; a user other than root needs `sudo`
     #[arg(long, value_name = "USER@HOST")]
     ssh: String,
+    /// The role of a machine that is not in cluster.toml yet: worker or server [default: worker]
+    #[arg(long)]
+    role: Option<Role>,
     /// Its SSH port
     #[arg(long)]
     port: Option<u16>,
@@ -57,31 +65,46 @@ const AGENT: &str = "/var/lib/muster/bin/muster-agent";
 pub(super) fn run(common: &Common, args: &AdoptArgs) -> Result<(), Failure> {
     let name = &args.name;
     let mut client = Client::new(common)?;
-    let declared = client.machine(name)?;
-    if !declared.keeps_system {
+    let status = client.get(routes::STATUS)?;
+    let declared = status.machines.iter().find(|machine| machine.name == name.as_str());
+    if declared.is_some_and(|machine| !machine.keeps_system) {
         let hint = format!("hint: write os = \"keep\" for {name} in cluster.toml, then muster apply");
         return Err(Code::Usage.because(format!("`{name}` is to run Muster's own system\n{hint}")));
     }
+    if let Some(role) = args.role.filter(|role| declared.is_some_and(|it| it.role != Some((*role).into()))) {
+        let hint = "hint: leave out --role, or change `role` in cluster.toml and run muster apply";
+        return Err(Code::Usage.because(format!("`{name}` is declared, but not as a {role}\n{hint}")));
+    }
     let ssh = Remote::new(&args.ssh, args.port)?;
     let host = Host::ask(&ssh)?;
-    host.is_declared_as(&declared, ssh.target())?;
+    declared.map(|machine| host.is_declared_as(machine, ssh.target())).transpose()?;
     let agent = parts::agent(args.parts.as_deref(), host.arch)?;
     let agent = std::fs::read(&agent).with_context(|| format!("reading {}", agent.display()))?;
+    let new = (name, args.role.unwrap_or(Role::Worker), host.arch);
+    let new = declared.is_none().then(|| Undeclared::propose(common, &mut client, &ssh, new)).transpose()?;
 
     print::note(&format!("sending the agent for {} to {}", host.arch, ssh.target()));
     let trust = wire::encode(&client.credential().trust);
-    let networks = networks(&client.get(routes::STATUS)?.cluster.networks);
+    let networks = networks(&status.cluster.networks);
     let options = [provisioner(client.at(), host.operator), networks, args.yes.then(|| "--yes".into())];
     run_agent(&ssh, host.is_root, &agent, &trust, &options.into_iter().flatten().collect::<Vec<_>>())?;
 
     let _interrupt = explain_on_interrupt(format!(
         "the agent keeps running on {name}\nhint: the same command continues; after that, muster node remove {name} undoes it"
     ));
+    new.iter().try_for_each(|new| new.declare(common, &mut client))?;
     let key = key(&ssh)?;
     admit(&mut client, &ssh, name, key)?;
     // Ctrl-C during the long wait would leave the connection open.
     drop(ssh);
-    follow(&mut client, name, args.timeout)
+    new.iter().try_for_each(|new| new.check_files(&mut client))?;
+    match client.get(routes::STATUS)?.cluster.missing_servers {
+        0 => follow(&mut client, name, args.timeout),
+        count => {
+            print::note(&format!("{name} is adopted; the cluster is {}", Wait::MissingServers(count)));
+            Ok(())
+        }
+    }
 }
 
 /// Runs `muster-agent adopt` on the machine. Nothing of it stays there if it fails.

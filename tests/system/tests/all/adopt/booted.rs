@@ -96,6 +96,29 @@ fn a_debian_with_docker_and_a_firewall_is_adopted_and_removed() {
     let differ: Vec<&String> = before.symmetric_difference(&after).collect();
     assert!(differ.is_empty(), "{differ:#?}");
     cluster.wait_for(NAME, "it may be adopted again", |it| it.says("muster adopt mini-pc-4"));
+    adopt_undeclared(&cluster);
+}
+
+/// `muster adopt` adds the entry, and applies no other edit.
+fn adopt_undeclared(cluster: &Cluster) {
+    let muster = &cluster.provisioner;
+    let file = || fs::read_to_string(muster.config_file()).unwrap();
+    muster.edit(|config| config.machines().truncate(1));
+    muster.must(&["apply", "--yes"]);
+    muster.edit(|config| config.set("k3s", "workers_at_once", 2));
+    let (before, parts) = (file(), cluster.dir.join("two"));
+    let args = ["adopt", NAME, "--ssh", ADMIN, "--parts", parts.to_str().unwrap()];
+    let refused = muster.refused(&[&args[..], &["--yes"]].concat());
+    assert!(refused.contains("other changes that are not applied\nhint: muster apply"), "{refused}");
+    muster.must(&["apply", "--yes"]);
+    let unconfirmed = muster.refused(&args);
+    assert!(unconfirmed.contains("[[machine]]") && file() == before, "{unconfirmed}");
+
+    let entry = unconfirmed.split("\n\n").find(|part| part.contains("[[machine]]")).unwrap();
+    let after = format!("{before}\n{entry}\n");
+    assert!(entry.contains(&rig::lan::mac(4).to_string()) && entry.ends_with("os = \"keep\""), "{entry}");
+    adopt(cluster, "two");
+    assert_eq!(file(), after);
 }
 
 /// Pods use a folder of the machine's owner, who then mounts a disk in it. It appears below the pods' folders, too.
