@@ -103,6 +103,7 @@ fn warnings(config: &Config) -> Vec<String> {
         .chain(own.and_then(|own| taken_by_provisioner(config, own)))
         .chain(taken_by_dhcp(config))
         .chain(unusual_vip(config))
+        .chain(example_macs(config))
         .collect()
 }
 
@@ -189,6 +190,17 @@ fn without_internet(config: &Config) -> Option<String> {
         "warning: `{name}` has a fixed address and cannot download container images: [network] has no {missing}\n\
          hint: write your router's address there: gateway = \"192.168.1.1\", dns = [\"192.168.1.1\"]"
     ))
+}
+
+/// The docs use the addresses that are reserved for documentation (RFC 7042, section 2.1.2).
+fn example_macs(config: &Config) -> impl Iterator<Item = String> {
+    let all = config.machines.iter().flat_map(|it| it.macs.iter().map(move |mac| (&it.name, mac)));
+    all.filter(|(_, mac)| mac.0.starts_with(&[0, 0, 0x5e, 0, 0x53])).map(|(name, mac)| {
+        format!(
+            "warning: {mac}, the MAC address of `{name}`, is only an example\n\
+             hint: write the one on its label or in its firmware; muster node list --seen shows those that ask to boot"
+        )
+    })
 }
 
 /// A DHCP server can reserve addresses in its range, or give them to others.

@@ -186,19 +186,6 @@ mod tests {
         }
     }
 
-    /// Each example continues the `[kata]` section or the last machine of a valid file.
-    #[test]
-    fn the_examples_of_the_workloads_page_are_accepted() {
-        let blocks = include_str!("../../../docs/workloads.md").split("```toml\n").skip(1);
-        let examples: Vec<&str> = blocks.map(|rest| rest.split_once("```").unwrap().0).collect();
-        assert!(!examples.is_empty());
-        for example in examples {
-            let checked =
-                parse("t", &format!("{SOUND}\n{example}")).and_then(|config| config.usable("t", &[]));
-            checked.unwrap_or_else(|faults| panic!("{faults}"));
-        }
-    }
-
     #[test]
     fn the_example_is_accepted() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/cluster.toml");

@@ -11,6 +11,7 @@ mod cli_restore;
 mod cli_serve;
 mod cli_status;
 mod cli_usb;
+mod doc_examples;
 mod doctor;
 mod fetch;
 mod few_machines;
