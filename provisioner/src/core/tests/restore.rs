@@ -7,7 +7,7 @@ use crate::api::recovery::RestoreOrder;
 use crate::cluster::controller::Request;
 use crate::cluster::life::SILENCE_MS;
 use crate::cluster::versions::outdated;
-use crate::config::checked::Os;
+use crate::config::checked::{Os, Topology};
 use crate::machines::{known, pinned};
 use muster_protocol::ids::Digest;
 use muster_protocol::snapshot::FromSnapshot;
@@ -44,6 +44,7 @@ impl World {
 fn single() -> World {
     let mut world = Servers::new().world;
     world.core.cx.config.machines.drain(1..3);
+    world.core.cx.config.topology = Topology::Single;
     world
 }
 
