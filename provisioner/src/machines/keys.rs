@@ -2,7 +2,7 @@
 
 use super::admission::{Admission, Candidate, KnownMachines, OwnSystem, recognise, take_over};
 use super::error::{MachineError, declared};
-use super::known::{SEEN_EVERY_MS, machine_row, name_of, update};
+use super::known::{machine_row, name_of, update};
 use super::orders;
 use crate::api::admission::WindowRow;
 use crate::cluster::change::reachable;
@@ -22,6 +22,8 @@ use std::collections::BTreeMap;
 
 /// Keys per machine that wait for a person.
 const PENDING: usize = 8;
+/// How often it is saved that such a key still asks.
+const PENDING_SEEN_EVERY_MS: u64 = 60_000;
 /// A waiting key that was not heard for this long makes room for another one; a live one is not pushed out by a flood.
 const GONE_MS: u64 = 180_000;
 /// Network cards that are looked at. No machine has more.
@@ -102,7 +104,7 @@ pub fn note_pending(
         return Ok(());
     }
     match row.pending.iter_mut().find(|pending| pending.key == requester.key) {
-        Some(known) if now.unix_ms.saturating_sub(known.last_unix_ms) < SEEN_EVERY_MS => {
+        Some(known) if now.unix_ms.saturating_sub(known.last_unix_ms) < PENDING_SEEN_EVERY_MS => {
             return Ok(());
         }
         Some(known) => known.last_unix_ms = now.unix_ms,

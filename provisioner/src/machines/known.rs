@@ -13,8 +13,9 @@ use muster_protocol::keys::PublicKey;
 use muster_protocol::roster::Operator;
 use muster_protocol::wire;
 
-/// `last_seen_unix_ms` is saved no more often than this: it is for people, not for decisions.
-pub(super) const SEEN_EVERY_MS: u64 = 60_000;
+/// `last_seen_unix_ms` is saved no more often than this, because each commit wears an SD card. It is only shown for a machine
+/// that has been silent since the provisioner started, and decides nothing.
+const SEEN_EVERY_MS: u64 = 30 * 60_000;
 /// The longest inventory that is kept, in bytes. A machine has a few KiB.
 const INVENTORY: usize = 128 << 10;
 

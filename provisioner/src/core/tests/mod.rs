@@ -30,6 +30,8 @@ mod drains;
 mod failed_updates;
 /// Machines that lie.
 mod hostile;
+/// What an idle provisioner writes.
+mod idle;
 /// A `cluster.toml` that lacks servers.
 mod incomplete;
 /// What k3s cannot take.

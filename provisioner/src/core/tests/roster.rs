@@ -34,8 +34,8 @@ fn a_report_reads_no_other_machine_unless_the_roster_may_have_changed() {
     assert!(nodes.iter().any(|node| node.address == Some(address.into())));
     assert_eq!(new_roster(&mut world, &mut server), None);
 
-    // Reading the worker's row now fails. After a minute, the report also saves when the server was last seen.
+    // Reading the worker's row now fails. After half an hour, the report also saves when the server was last seen.
     world.core.cx.store.write(|tx| tx.put_timestamp(Table::new("machines"), "w", &0)).unwrap();
-    world.pass(61_000);
+    world.pass(31 * 60_000);
     assert_eq!(new_roster(&mut world, &mut server), None);
 }

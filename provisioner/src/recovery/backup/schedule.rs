@@ -138,13 +138,15 @@ impl Backups {
     }
 }
 
-/// Changes if a row changed that a backup is made for: not if time passed or a machine was heard.
+/// Changes if a row changed that a backup is made for: not if time passed, a machine was heard, or a server
+/// encrypted the same token or login again, which each does every ten minutes.
 fn digest(rows: &[SavedRow]) -> Digest {
     let mut all = Vec::new();
     for row in rows.iter().filter(|row| row.table != "counters") {
         let body = row.value.get(1..).filter(|_| row.table == "machines");
         let value = match body.and_then(|body| Growing::read::<MachineRow>(body).ok()) {
             Some(machine) => Growing::write(1, &MachineRow { last_seen_unix_ms: 0, ..machine }),
+            None if is_sealed(row) => Vec::new(),
             None => row.value.clone(),
         };
         for part in [row.table.as_bytes(), row.key.as_bytes(), &value] {
@@ -153,6 +155,14 @@ fn digest(rows: &[SavedRow]) -> Digest {
         }
     }
     Digest::of(&all)
+}
+
+fn is_sealed(row: &SavedRow) -> bool {
+    match row.table.as_str() {
+        "boxes" | "sealed-logins" => true,
+        "signed" => row.key.starts_with("box/"),
+        _ => false,
+    }
 }
 
 /// Old backups, also those of earlier processes.
