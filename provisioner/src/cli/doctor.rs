@@ -2,6 +2,7 @@
 
 use super::client::Client;
 use super::exit::{Code, Failure};
+use super::store_access::{is_served, open_store};
 use super::{Common, Output, image, now_unix_ms, print, unapplied};
 use crate::api::recovery::{BackupPart, SnapshotPart};
 use crate::api::routes;
@@ -12,7 +13,6 @@ use crate::config::checked::Config;
 use crate::doctor::{Finding, Level, examine};
 use crate::machines::images::{Missing, missing, newest};
 use crate::recovery::backup::report::of_stopped;
-use crate::store::Store;
 use crate::store::artifacts::Register;
 use crate::store::state_dir::StateDir;
 use clap::Args;
@@ -59,7 +59,7 @@ pub(super) fn run(common: &Common, args: &DoctorArgs) -> Result<(), Failure> {
 
 pub(super) fn report(common: &Common, config: &Config) -> Report {
     let state = StateDir::new(&common.state);
-    let mut checks = examine(config, &state);
+    let mut checks = examine(config, &state, || is_served(common));
     if config.missing_servers() > 0 {
         let Hinted { message, hint } =
             Hinted::of_line(&Wait::MissingServers(config.missing_servers()).to_string());
@@ -68,7 +68,7 @@ pub(super) fn report(common: &Common, config: &Config) -> Report {
     if state.trust().exists() {
         checks.extend(images(common, config));
         checks.extend(backup(common, &state));
-        checks.extend(snapshot(common, &state));
+        checks.extend(snapshot(common));
     }
     let result = checks.iter().map(|finding| finding.result).max().unwrap_or(Level::Ok);
     Report { api_version: API_VERSION, result, checks }
@@ -113,7 +113,7 @@ fn not_checked(check: &'static str, failure: Failure, next: &str) -> Finding {
 
 /// `None` if the provisioner is older and says nothing about its backups.
 fn backup(common: &Common, state: &StateDir) -> Option<Finding> {
-    let part = match Store::open(&state.store()) {
+    let part = match open_store(common) {
         Ok(store) => of_stopped(&store, state).map(Some).map_err(Failure::from),
         // A provisioner uses the store.
         Err(_) => Client::new(common)
@@ -138,8 +138,8 @@ fn judge_backup(part: &BackupPart, now_unix_ms: u64) -> Finding {
 }
 
 /// `None` if no provisioner runs, or it has no nodes to judge. The check `backup` says if it does not answer.
-fn snapshot(common: &Common, state: &StateDir) -> Option<Finding> {
-    if Store::open(&state.store()).is_ok() {
+fn snapshot(common: &Common) -> Option<Finding> {
+    if open_store(common).is_ok() {
         return None;
     }
     let status = Client::new(common).and_then(|mut client| client.get(routes::STATUS)).ok()?;

@@ -18,6 +18,7 @@ mod usb;
 
 use super::client::Client;
 use super::exit::Failure;
+use super::store_access::open_store;
 use super::{Common, Output, print, spinner};
 use crate::api::artifacts::ArtifactRow;
 use crate::api::routes;
@@ -27,7 +28,7 @@ use crate::store::artifacts::register;
 use crate::store::keys::read_trust;
 use crate::store::rows::ARTIFACTS;
 use crate::store::state_dir::StateDir;
-use crate::store::{Read, Store, StoreError};
+use crate::store::{Read, StoreError};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use make::make;
@@ -159,7 +160,7 @@ fn compose_file(netboot: &Path, agent: &Path, trust: Option<&Path>, output: &Pat
 
 /// Sends the new artifacts to the running provisioner. If none runs, adds them to the store itself.
 fn announce(common: &Common, state: &StateDir, rows: &[ArtifactRow]) -> Result<(), Failure> {
-    match Store::open(&state.store()) {
+    match open_store(common) {
         Ok(store) => {
             let folder = state.artifacts();
             Ok(store.write(|tx| rows.iter().try_for_each(|row| register(tx, &folder, row)))?)
@@ -181,7 +182,7 @@ fn announce(common: &Common, state: &StateDir, rows: &[ArtifactRow]) -> Result<(
 
 /// The registered artifacts, from the store or from the provisioner that uses it.
 pub(super) fn registered(common: &Common) -> Result<Vec<ArtifactRow>, Failure> {
-    match Store::open(&StateDir::new(&common.state).store()) {
+    match open_store(common) {
         Ok(store) => Ok(store.view()?.all(ARTIFACTS, "")?.into_iter().map(|(_, row)| row).collect()),
         // A provisioner uses the store, or it is on another computer. Ask it.
         Err(_) => Client::new(common)?.get(routes::IMAGES),

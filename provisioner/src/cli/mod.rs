@@ -17,9 +17,9 @@ mod cluster_restore;
 mod confirm;
 /// Keeps the operator's credential on this computer.
 mod credential;
-mod discovery;
 /// Adds one machine to cluster.toml and applies it.
 mod declare;
+mod discovery;
 mod doctor;
 /// Parses the options that take a time.
 mod duration;
@@ -65,6 +65,8 @@ mod spinner;
 /// Runs the system's `ssh`.
 mod ssh;
 mod status;
+/// Opens the store beside a provisioner that may be starting.
+mod store_access;
 mod support_bundle;
 mod system;
 mod ui;

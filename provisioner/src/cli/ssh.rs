@@ -75,7 +75,9 @@ impl Remote {
         let mark = format!("muster:{}", self.id);
         let script = format!("echo {mark}; ( {script} ); code=$?; echo {mark}; exit $code");
         command.arg(line("sh", &script)).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().context("running ssh\nhint: apt-get install openssh-client")?;
+        let mut child = command.spawn().context(
+            "running ssh\nhint: install OpenSSH's client, the package `openssh-client` on Debian and Ubuntu",
+        )?;
         // If ssh ends early, its exit code says more than the broken pipe.
         let _broken = child.stdin.take().map(|mut stdin| stdin.write_all(input));
         let done = child.wait_with_output().context("running ssh")?;

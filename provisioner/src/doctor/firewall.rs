@@ -15,7 +15,7 @@ pub(super) fn check(interface: &str) -> Finding {
         None => Finding::warning(
             CHECK,
             "not checked: `nft` is missing, or may not list the rules",
-            "run `muster doctor` as root, and apt install nftables if you use a firewall",
+            "if this host has a firewall, allow everything from the machines; as root and with nftables installed, `muster doctor` checks that",
         ),
     }
 }

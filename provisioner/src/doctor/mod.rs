@@ -80,13 +80,14 @@ fn fixed_addresses(config: &Config) -> Vec<FixedAddress> {
     machines.chain(vip).collect()
 }
 
-/// Makes all checks of this host and its LAN. Takes some seconds, because DHCP servers are slow.
-pub fn examine(config: &Config, state: &StateDir) -> Vec<Finding> {
+/// Makes all checks of this host and its LAN. Takes some seconds, because DHCP servers are slow. `is_served` tells whether this
+/// state's provisioner runs.
+pub fn examine(config: &Config, state: &StateDir, is_served: impl FnOnce() -> bool) -> Vec<Finding> {
     let interface = config.provisioner.interface.as_str();
     let fixed = fixed_addresses(config);
     let links = interface::links();
     let mut findings = vec![interface::judge(interface, &links, &fixed)];
-    findings.push(judge_ports(&ports::test(&config.provisioner)));
+    findings.push(judge_ports(&ports::test(&config.provisioner), is_served));
     findings.push(judge_clock(config.provisioner.clock, muster_identity::clock::is_synchronised()));
     findings.push(firewall::check(interface));
     // Without an address, the other checks would only say the same.
@@ -148,8 +149,14 @@ fn not_checked(check: &'static str, error: &std::io::Error) -> Finding {
     Finding::warning(check, format!("not checked: {error}"), next)
 }
 
-fn judge_ports(failed: &[PortError]) -> Finding {
-    let ours = |error: &&PortError| matches!(error, PortError::Taken { holder: Some((name, _)), .. } if name == "muster");
+fn judge_ports(failed: &[PortError], is_served: impl FnOnce() -> bool) -> Finding {
+    // In a container, root may not see who holds a port. But a provisioner runs only if it has got all of its ports.
+    let is_hidden = |error: &PortError| matches!(error, PortError::Taken { holder: None, .. });
+    let hidden_are_ours = failed.iter().any(is_hidden) && is_served();
+    let ours = |error: &&PortError| {
+        matches!(error, PortError::Taken { holder: Some((name, _)), .. } if name == "muster")
+            || (hidden_are_ours && is_hidden(error))
+    };
     let (serving, others): (Vec<_>, Vec<_>) = failed.iter().partition(ours);
     if others.is_empty() {
         let who = if serving.is_empty() { "free" } else { "held by `muster serve`" };
@@ -176,7 +183,7 @@ pub fn judge_clock(clock: Clock, synchronised: bool) -> Finding {
         (Clock::Ntp, false) => Finding::problem(
             "clock",
             "not synchronised by NTP, so no server can join",
-            "apt install chrony, then wait a minute",
+            "turn on NTP on this host, with `timedatectl set-ntp true` or by installing chrony, then wait a minute",
         ),
     }
 }
@@ -252,14 +259,17 @@ mod tests {
 
     #[test]
     fn our_own_service_may_hold_the_ports_and_nobody_else() {
-        assert_eq!(judge_ports(&[]).what, "all ports are free");
+        assert_eq!(judge_ports(&[], || false).what, "all ports are free");
         let ours = taken(67, "muster", 7);
-        assert_eq!(judge_ports(&[ours]).result, Level::Ok);
-        let finding = judge_ports(&[taken(67, "muster", 7), taken(69, "in.tftpd", 8)]);
+        assert_eq!(judge_ports(&[ours], || false).result, Level::Ok);
+        let hidden = [PortError::Taken { kind: PortKind::Tcp, port: 80, holder: None }];
+        assert_eq!(judge_ports(&hidden, || true).result, Level::Ok);
+        assert_eq!(judge_ports(&hidden, || false).result, Level::Problem);
+        let finding = judge_ports(&[taken(67, "muster", 7), taken(69, "in.tftpd", 8)], || true);
         assert_eq!(finding.result, Level::Problem);
         assert_eq!(finding.what, "port 69/udp is taken by `in.tftpd` (process 8)");
         assert!(finding.next.is_some_and(|next| next.starts_with("stop that program")));
-        let finding = judge_ports(&[PortError::NoInterface, PortError::NoInterface]);
+        let finding = judge_ports(&[PortError::NoInterface, PortError::NoInterface], || false);
         assert_eq!(finding.what, "this machine has no network interface with the name in cluster.toml");
     }
 

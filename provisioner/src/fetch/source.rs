@@ -51,7 +51,7 @@ pub enum SourceError {
     #[error("cannot read `{}`", path.display())]
     Read { path: PathBuf, source: io::Error },
     #[error(
-        "no root certificates were found\nhint: apt-get install ca-certificates, or name a file with SSL_CERT_FILE"
+        "no root certificates were found\nhint: install the package `ca-certificates`, or name a file with SSL_CERT_FILE"
     )]
     NoRoots,
     #[error(

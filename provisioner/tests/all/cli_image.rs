@@ -33,3 +33,17 @@ fn every_build_has_the_kernel_arguments_and_plain_parts_do_not_replace_fresh_one
     let uki = std::fs::read(uki).unwrap();
     assert!(section(&uki, ".cmdline").unwrap().unwrap().ends_with(b" panic=30 loglevel=4 a=b"));
 }
+
+/// As a provisioner does that is starting, or that fails because a port is taken.
+#[test]
+fn a_command_waits_for_a_holder_of_the_store_that_does_not_answer() {
+    let home = Home::new(&config("lab"));
+    let store = muster::store::Store::open(&home.state().store()).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let _timeout = nix::poll::poll(&mut [], 2000_u16);
+            drop(store);
+        });
+        home.must(&["image", "list"]);
+    });
+}

@@ -1,0 +1,37 @@
+//! Opens the store for a command that can also ask the provisioner that holds it.
+
+use super::Common;
+use super::client::Client;
+use super::exit::{Code, Failure};
+use crate::api::routes;
+use crate::store::state_dir::StateDir;
+use crate::store::{Store, StoreError};
+use std::time::{Duration, Instant};
+
+const PATIENCE: Duration = Duration::from_secs(10);
+const PROBE: Duration = Duration::from_secs(2);
+
+/// Like [`Store::open`], but waits while its holder cannot be reached. That is another command, a provisioner that has not
+/// opened its ports yet, or one that is about to exit. A container or systemd may start one at any moment.
+pub(super) fn open_store(common: &Common) -> Result<Store, StoreError> {
+    let (path, began) = (StateDir::new(&common.state).store(), Instant::now());
+    loop {
+        let opened = Store::open(&path);
+        let is_held = matches!(opened, Err(StoreError::Held { .. }));
+        // After a timeout it listens, and the caller has its own limit.
+        let is_absent = |failure: Failure| failure.is_transient() && failure.code != Code::TimedOut;
+        if !is_held || began.elapsed() > PATIENCE || !probe(common, PROBE).is_err_and(is_absent) {
+            return opened;
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+/// Whether a provisioner holds this state directory, and answers.
+pub(super) fn is_served(common: &Common) -> bool {
+    matches!(open_store(common), Err(StoreError::Held { .. })) && probe(common, PATIENCE).is_ok()
+}
+
+fn probe(common: &Common, limit: Duration) -> Result<(), Failure> {
+    Client::new(common)?.call_within(routes::IMAGES, &(), limit).map(drop)
+}
