@@ -34,7 +34,7 @@ row "boot image aarch64" target/boot-aarch64.efi 40
 # error and not a missed budget.
 cargo build --quiet --locked --workspace --bench serve --bench install_write --bin lab
 bench() { cargo bench --quiet --locked --workspace --profile dev --bench "$1"; }
-say "TFTP and HTTP beside these servers of Debian sid; status over the LAN; memory; 7 and 70 nodes"
+say "TFTP and HTTP beside these servers of Debian sid; status over the LAN; memory; 7 and 70 nodes; writes while idle"
 cat "$(tests/bench/peers.sh)/versions"
 bench serve || missed=1
 say "install write, beside the shell's own pipeline; only zstd and SHA-256 are optimised, so this is a lower bound"

@@ -1,6 +1,6 @@
 //! Measures the static programs in `target/dist` (or `MUSTER_DIST`), and prints each limit beside its result.
 //!
-//! `cargo bench --profile dev -p muster --bench serve [-- tftp|loss|http|nodes|storm|scale]...`; needs root. Exits
+//! `cargo bench --profile dev -p muster --bench serve [-- tftp|loss|http|nodes|storm|scale|writes]...`; needs root. Exits
 //! with 1 if a limit is missed. This program only plays the clients, which spend their time in the kernel. So
 //! it needs no optimised build.
 #![allow(clippy::unwrap_used, reason = "a bench that cannot run ends")]
@@ -16,6 +16,8 @@ mod storm;
 #[allow(dead_code, reason = "the tests use the rest")]
 #[path = "../../tests/all/support/mod.rs"]
 mod support;
+/// What an idle provisioner writes to its disk.
+mod writes;
 
 use std::process::ExitCode;
 use support::lan::QuietLan;
@@ -25,7 +27,7 @@ const BOOT_FILE: &str = "boot-x86_64.efi";
 fn main() -> ExitCode {
     let mut parts: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();
     if parts.is_empty() {
-        parts = ["tftp", "loss", "http", "nodes", "storm", "scale"].map(String::from).into();
+        parts = ["tftp", "loss", "http", "nodes", "storm", "scale", "writes"].map(String::from).into();
     }
     let mut met = true;
     for part in parts {
@@ -37,6 +39,7 @@ fn main() -> ExitCode {
             "nodes" => nodes::measure(&lan),
             "storm" => storm::measure(&lan),
             "scale" => scale::measure(&lan),
+            "writes" => writes::measure(&lan),
             other => panic!("there is no part `{other}`"),
         };
     }

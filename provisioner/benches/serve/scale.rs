@@ -28,9 +28,10 @@ use rig::wait::wait;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-const SERVERS: u8 = 3;
+pub(super) const SERVERS: u8 = 3;
 const IDENTITY: ClusterIdentity = ClusterIdentity { ca: Digest([4; 32]), cluster_id: 2 };
 const FIGURES: [&str; 4] = [
     "provisioner, CPU ms per minute",
@@ -53,31 +54,56 @@ pub(super) fn measure(lan: &QuietLan) -> bool {
 
 /// What the simulated nodes share.
 #[derive(Default)]
-struct Fleet {
+pub(super) struct Fleet {
     reports: AtomicU32,
     is_stopped: AtomicBool,
 }
 
-/// Returns the [`FIGURES`].
-fn measure_with(lan: &QuietLan, hosts: &[Netns], nodes: u8) -> [f64; 4] {
-    let (home, program) = (Home::new(&configuration(nodes)), dist("muster"));
-    let machines = || (1..=nodes).zip(hosts.iter().cycle());
+impl Fleet {
+    pub(super) fn stop(&self, threads: Vec<JoinHandle<()>>) {
+        self.is_stopped.store(true, Relaxed);
+        threads.into_iter().for_each(|thread| thread.join().unwrap());
+    }
+}
+
+/// The state of a cluster that is up, and the order of each node.
+pub(super) fn installed(lan: &QuietLan, hosts: &[Netns], nodes: u8) -> (Home, Vec<Number>) {
+    let home = Home::new(&configuration(nodes));
     home.register_images(b"boot");
-    let service = home.serve_with(lan.provisioner(), &program, &[]);
+    let service = home.serve_with(lan.provisioner(), &dist("muster"), &[]);
     service.must(&["admission", "open", "--for", "30m"]);
-    let orders = Vec::from_iter(machines().map(|(n, host)| {
+    let orders = Vec::from_iter((1..=nodes).zip(hosts.iter().cycle()).map(|(n, host)| {
         let trust = home.local.trust();
         host.run(move || block_on(install(n, &trust))).join().unwrap()
     }));
     service.stop();
     let record = wire::encode(&Record { cluster: Cluster::Up { identity: IDENTITY }, ..Record::default() });
     Store::open(&home.state().store()).unwrap().write(|tx| tx.put_signed("membership", &record)).unwrap();
+    (home, orders)
+}
 
-    let (service, fleet) = (home.serve_with(lan.provisioner(), &program, &[]), Arc::new(Fleet::default()));
-    let threads = Vec::from_iter(machines().zip(orders).map(|((n, host), order)| {
+pub(super) fn start_reports(
+    home: &Home,
+    hosts: &[Netns],
+    orders: &[Number],
+    fleet: &Arc<Fleet>,
+) -> Vec<JoinHandle<()>> {
+    let nodes = u8::try_from(orders.len()).unwrap();
+    Vec::from_iter((1..=nodes).zip(hosts.iter().cycle()).zip(orders).map(|((n, host), &order)| {
         let (trust, fleet) = (home.local.trust(), fleet.clone());
         host.run(move || block_on(report(n, nodes, order, &trust, &fleet)))
-    }));
+    }))
+}
+
+pub(super) fn sleep(time: Duration) {
+    block_on(async { tokio::time::sleep(time).await });
+}
+
+/// Returns the [`FIGURES`].
+fn measure_with(lan: &QuietLan, hosts: &[Netns], nodes: u8) -> [f64; 4] {
+    let ((home, orders), program) = (installed(lan, hosts, nodes), dist("muster"));
+    let (service, fleet) = (home.serve_with(lan.provisioner(), &program, &[]), Arc::new(Fleet::default()));
+    let threads = start_reports(&home, hosts, &orders, &fleet);
     let mut command = service.command(&program);
     command.arg("status");
     let mut status = || text(&command.output().unwrap().stdout);
@@ -87,7 +113,7 @@ fn measure_with(lan: &QuietLan, hosts: &[Netns], nodes: u8) -> [f64; 4] {
     let clock = clock_getcpuclockid(service.pid()).unwrap();
     let cpu_ms = || Duration::from(clock.now().unwrap()).as_secs_f64() * 1000.0;
     let (cpu_before, reports_before) = (cpu_ms(), fleet.reports.load(Relaxed));
-    block_on(async { tokio::time::sleep(Duration::from_secs(60)).await });
+    sleep(Duration::from_secs(60));
     let (cpu, reports) = (cpu_ms() - cpu_before, fleet.reports.load(Relaxed) - reports_before);
     println!("{nodes} nodes sent {reports} reports in a minute");
     assert!(reports >= 11 * u32::from(nodes), "the host is too busy: each node should send 12");
@@ -100,8 +126,7 @@ fn measure_with(lan: &QuietLan, hosts: &[Netns], nodes: u8) -> [f64; 4] {
     }));
     let command_cpu = (children_cpu_ms() - command_before) / 20.0;
     let memory = memory_mib(service.pid(), "VmHWM");
-    fleet.is_stopped.store(true, Relaxed);
-    threads.into_iter().for_each(|thread| thread.join().unwrap());
+    fleet.stop(threads);
     [cpu, memory, percentile(times, 50), command_cpu]
 }
 
@@ -157,21 +182,26 @@ async fn report(n: u8, nodes: u8, order: Number, trust: &Trust, fleet: &Fleet) {
         request.status.uptime_ms += pause;
         let reply: SyncReply = ask(&mut client, "/agent/v1/sync", &request).await.unwrap();
         fleet.reports.fetch_add(1, Relaxed);
-        let seen = &mut request.seen;
-        seen.manifest = reply.manifest.map_or(seen.manifest, |it| verified(&it, trust).number);
-        seen.roster = reply.roster.map_or(seen.roster, |it| verified(&it, trust).version);
-        let done = |command: &Signed<Command>| CommandResult {
-            fence: verified(command, trust).fence,
-            outcome: Ok("done".into()),
-        };
-        request.results = reply.commands.iter().map(done).collect();
-        request.backup = reply.backup.map(|offer| offer.number);
         pause = reply.next_ms.into();
+        accept(&mut request, reply, trust);
     }
 }
 
+/// The next request says that the node has taken and done all of the reply.
+pub(super) fn accept(request: &mut SyncRequest, reply: SyncReply, trust: &Trust) {
+    let seen = &mut request.seen;
+    seen.manifest = reply.manifest.map_or(seen.manifest, |it| verified(&it, trust).number);
+    seen.roster = reply.roster.map_or(seen.roster, |it| verified(&it, trust).version);
+    let done = |command: &Signed<Command>| CommandResult {
+        fence: verified(command, trust).fence,
+        outcome: Ok("done".into()),
+    };
+    request.results = reply.commands.iter().map(done).collect();
+    request.backup = reply.backup.map(|offer| offer.number);
+}
+
 /// The protocol's sample of a request, changed to that of a healthy node.
-fn first_request(n: u8, nodes: u8, order: Number) -> SyncRequest {
+pub(super) fn first_request(n: u8, nodes: u8, order: Number) -> SyncRequest {
     let sample = include_str!("../../../protocol/tests/golden/0.1.0/sync-request.json");
     let mut sample: serde_json::Value = serde_json::from_str(sample).unwrap();
     let mut request: SyncRequest = serde_json::from_value(sample["value"].take()).unwrap();
@@ -225,14 +255,14 @@ fn verified<T: Statement>(signed: &Signed<T>, trust: &Trust) -> T {
     signed.verify(SignedBy::Online(trust), &Recipient::default()).unwrap().into_inner()
 }
 
-fn name(n: u8) -> NodeName {
+pub(super) fn name(n: u8) -> NodeName {
     format!("node-{n}").parse().unwrap()
 }
 
-fn address(n: u8) -> Ipv4Addr {
+pub(super) fn address(n: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, 10 + n)
 }
 
-fn key(n: u8) -> SecretKey {
+pub(super) fn key(n: u8) -> SecretKey {
     SecretKey::from_seed([n; 32])
 }

@@ -21,7 +21,7 @@ pub const EVERY: Duration = Duration::from_secs(2);
 /// How long a starting provisioner listens for another one.
 const LISTEN: Duration = Duration::from_millis(900);
 /// Sequence numbers are reserved in blocks, so that the store is written only once in half an hour.
-const BLOCK: u64 = 1000;
+pub const BLOCK: u64 = 1000;
 /// So many proofs are signed in a second, however many challenges arrive.
 const PROOFS_PER_S: u32 = 20;
 /// So many challenges can wait for an answer.
