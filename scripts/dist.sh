@@ -8,15 +8,17 @@
 #   notices/                              the licences and sources of the third-party software in all of these
 #   install.sh  SHA256SUMS
 #
-#   dist.sh [x86_64|aarch64]...           `muster` and images only for these; for both when none is named
+#   dist.sh [x86_64|aarch64]...           images only for these machines; for both when none is named
+#
+# PROVISIONERS names the architectures for which `muster` is built; the default is both.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
-asked=" ${*:-x86_64 aarch64} "
+asked=" ${*:-x86_64 aarch64} " provisioners=" ${PROVISIONERS:-x86_64 aarch64} "
 groups=(build images)
+for arch in $asked $provisioners; do debian_arch "$arch" >/dev/null; done
 for arch in $asked; do
-    debian_arch "$arch" >/dev/null
     if [ "$arch" != "$(uname -m)" ]; then groups+=(foreign); fi
 done
 scripts/setup.sh "${groups[@]}"
@@ -40,7 +42,7 @@ images() {
 beside images images
 for arch in x86_64 aarch64; do
     programs=(agent)
-    if [[ $asked = *" $arch "* ]]; then programs+=(provisioner); fi
+    if [[ $provisioners = *" $arch "* ]]; then programs+=(provisioner); fi
     scripts/build-static.sh "$arch" "${programs[@]}"
     scripts/agent-package.sh "$arch" "$dist/muster-agent-$arch" "$dist"
 done

@@ -9,6 +9,11 @@ set -eu
 umask 022
 cd "$(dirname "$0")"
 sha256sum --check --quiet SHA256SUMS
+if [ ! -f "muster-$(uname -m)" ]; then
+    echo "install: this directory has no \`muster\` for $(uname -m)" >&2
+    echo "hint: a provisioner needs a 64-bit system, x86_64 or aarch64; \`make dist\` builds for both" >&2
+    exit 1
+fi
 prefix=${PREFIX:-/usr/local}
 to=$prefix/lib/muster
 mkdir -p "$prefix/bin" "$prefix/lib"

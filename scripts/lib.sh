@@ -250,7 +250,8 @@ debian_package() { # ROOT NAME ARCH FOLDER NOTICES...
         cat
     } >"$1/DEBIAN/control"
     find "$1" -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +
-    SOURCE_DATE_EPOCH=$SOURCE_DATE_EPOCH dpkg-deb --root-owner-group -Zxz -z1 --build "$1" "$4/$2_${version}_$3.deb" >&2
+    # The images are compressed already, and xz would spend minutes on them.
+    SOURCE_DATE_EPOCH=$SOURCE_DATE_EPOCH dpkg-deb --root-owner-group -Zgzip -z6 --build "$1" "$4/$2_${version}_$3.deb" >&2
 }
 
 # Installs programs from PyPI into a folder of the cache, if other versions are there. Needs no root.

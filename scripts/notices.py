@@ -4,6 +4,7 @@
 notices.py program CRATE TARGET RUSTC ZIG     RUSTC is the compiler that built it, ZIG the directory of the zig that linked it
 notices.py images NETBOOT NODE BASE DEBS      NETBOOT and NODE are from images/*/build.sh, BASE is from images/node/base.sh,
                                               and DEBS is the directory in which debian13.sh keeps its downloads
+notices.py container ROOT DEBS                the packages that are unpacked in ROOT; stdin has a line "NAME VERSION" for each
 """
 
 import html
@@ -99,7 +100,7 @@ def images(netboot: Path, node: Path, base: Path, debs: Path) -> list[Component]
         tree = Tree(stream)
     controls = [message_from_string(stanza) for stanza in tree.files["var/lib/dpkg/status"].strip().split("\n\n")]
     for name, version in boot_manifest["packages"].items():
-        deb = next(debs.glob(f"{name}_{version.replace(':', '%3a')}_*.deb"), None)
+        deb = find_deb(debs, name, version)
         if deb is None:
             raise Incomplete(f"`{name} {version}` is not in {debs}; delete {netboot}, so that it is built again")
         controls.append(message_from_string(output("dpkg-deb", "--field", str(deb))))
@@ -114,6 +115,20 @@ def images(netboot: Path, node: Path, base: Path, debs: Path) -> list[Component]
         components.append(Component(f"{name} {version}", debian_sources(known[name, version]), tree.copyright(name)))
     common = {f"/{path}": text for path, text in sorted(tree.files.items()) if path.startswith(COMMON_LICENCES)}
     return [*components, Component("The licences that Debian's copyright files refer to", [], common)]
+
+
+def container(root: Path, debs: Path, lines: list[str]) -> Iterator[Component]:
+    """The container image has /usr/share/common-licenses, to which these texts refer."""
+    for name, version in map(str.split, lines):
+        deb, directory = find_deb(debs, name, version), root / "usr/share/doc" / name
+        if deb is None:
+            raise Incomplete(f"`{name} {version}` is not in {debs}")
+        control = message_from_string(output("dpkg-deb", "--field", str(deb)))
+        yield Component(f"{name} {version}", debian_sources(control), read(directory, list(directory.glob("copyright"))))
+
+
+def find_deb(debs: Path, name: str, version: str) -> Path | None:
+    return next(debs.glob(f"{name}_{version.replace(':', '%3a')}_*.deb"), None)
 
 
 def debian_sources(control: Message) -> list[str]:
@@ -164,6 +179,8 @@ def main(arguments: list[str]) -> None:
             components = program(crate, target, rustc, Path(zig))
         case ["images", netboot, node, base, debs]:
             components = images(Path(netboot), Path(node), Path(base), Path(debs))
+        case ["container", root, debs]:
+            components = list(container(Path(root), Path(debs), sys.stdin.readlines()))
         case _:
             sys.exit(__doc__)
     print("\n".join(render(components)))

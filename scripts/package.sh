@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Makes Muster's Debian packages from the folder that `make dist` made:
 #
-#   muster_VERSION_amd64.deb              everything for a provisioner, but no images for arm64
+#   muster_VERSION_ARCH.deb               for each `muster` in DIST: everything for a provisioner, but no images for arm64
 #   muster-images-arm64_VERSION_all.deb   these, if DIST has them
 #   muster-agent_VERSION_ARCH.deb         the agent for machines that keep their system, as in DIST
 #   contents.txt  SHA256SUMS              every crate and every Debian package inside, with its version; and sums
@@ -17,33 +17,40 @@ cd "$repo"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-root=$work/muster lib=$work/muster/usr/lib/muster
-mkdir -p "$lib/recipes"/{images,scripts} "$root"/usr/{bin,share/doc/muster}
-cp -r "$dist"/muster* "$dist"/{netboot,node}-x86_64 "$lib"
-# `muster` looks for all this beside itself, before it looks in /usr/local.
-ln -s ../lib/muster/muster-x86_64 "$root/usr/bin/muster"
-# For `muster image build --fresh`.
-cp -r images/{netboot,node} "$lib/recipes/images"
-cp scripts/{lib,setup,debian13,fresh-images}.sh scripts/manifest.py "$lib/recipes/scripts"
-chmod 644 "$lib/recipes/scripts/lib.sh"
-cp examples/cluster.toml "$root/usr/share/doc/muster"
+[ -e "$dist/muster-x86_64" ] || [ -e "$dist/muster-aarch64" ] || die "\`$1\` has no \`muster\`" "make dist"
+[ -e "$dist/node-x86_64" ] || die "the package \`muster\` needs the images for x86_64" "make package IMAGES=x86_64"
 if [ -z "$manuals" ]; then
     cargo build --workspace --locked --quiet --example manuals
     manuals=${CARGO_TARGET_DIR:-target}/debug/examples/manuals
 fi
-"$manuals" "$root/usr/share"
-notices=("$dist/notices/images-x86_64.txt")
-for program in "$lib"/muster*; do
-    if [[ $program != *.deb ]]; then notices+=("$dist/notices/${program##*/}.txt"); fi
-done
-debian_package "$root" muster amd64 "$to" "${notices[@]}" <<'CONTROL'
-Depends: systemd
+
+for arch in x86_64 aarch64; do
+    [ -e "$dist/muster-$arch" ] || continue
+    root=$work/muster lib=$work/muster/usr/lib/muster
+    mkdir -p "$lib/recipes"/{images,scripts} "$root"/usr/{bin,share/doc/muster}
+    # The other architecture's `muster` is for the operator's laptop.
+    cp -r "$dist"/muster* "$dist"/{netboot,node}-x86_64 "$lib"
+    # `muster` looks for all this beside itself, before it looks in /usr/local.
+    ln -s "../lib/muster/muster-$arch" "$root/usr/bin/muster"
+    # For `muster image build --fresh`.
+    cp -r images/{netboot,node} "$lib/recipes/images"
+    cp scripts/{lib,setup,debian13,fresh-images}.sh scripts/manifest.py "$lib/recipes/scripts"
+    chmod 644 "$lib/recipes/scripts/lib.sh"
+    cp examples/cluster.toml "$root/usr/share/doc/muster"
+    "$manuals" "$root/usr/share"
+    notices=("$dist/notices/images-x86_64.txt")
+    for program in "$lib"/muster*; do
+        if [[ $program != *.deb ]]; then notices+=("$dist/notices/${program##*/}.txt"); fi
+    done
+    debian_package "$root" muster "$(debian_arch "$arch")" "$to" "${notices[@]}" <<'CONTROL'
+Depends: systemd | systemd-standalone-sysusers | systemd-sysusers
 Recommends: ca-certificates, openssh-client
 Description: turns bare machines into a k3s cluster
  This is the provisioner. It boots machines over the network, installs them, and
- joins them to the cluster. Installing it starts nothing: list your machines in
- /etc/muster/cluster.toml first.
+ joins them to the cluster. Installing it starts nothing: run "muster up".
 CONTROL
+    rm -r "$root"
+done
 
 root=$work/arm64
 if [ -e "$dist/node-aarch64" ]; then

@@ -2,8 +2,8 @@
 # Makes a fresh Debian 12 or 13 able to build, run the lab and test. Run it as root. It installs only what is missing,
 # and says nothing if there is nothing to do.
 #
-#   setup.sh [compile] [build] [images] [foreign] [demo] [lab] [test] [ops] [fuzz] [lintian]
-#       only these groups; the default is all but fuzz and lintian
+#   setup.sh [compile] [build] [images] [foreign] [container] [demo] [lab] [test] [ops] [fuzz] [lintian]
+#       only these groups; the default is all but container, fuzz and lintian
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 
@@ -15,6 +15,7 @@ build_optional="rustc-web cargo-web rust-web-src"
 images="mmdebstrap mount debian-archive-keyring dpkg-dev cpio zstd xz-utils kmod binutils e2fsprogs lz4
     python3"
 foreign="qemu-user-static binfmt-support arch-test" # for images of the other architecture
+container="umoci debian-archive-keyring python3"
 demo="dnsmasq-base iproute2 nftables ethtool openssh-client"
 lab="qemu-system-x86 qemu-system-arm qemu-utils ovmf qemu-efi-aarch64 ipxe-qemu dnsmasq-base iproute2 nftables
     tcpdump socat ethtool nbdkit nbdkit-plugin-python iputils-ping curl openssh-client mtools fdisk"
@@ -105,12 +106,13 @@ for name in "${groups[@]}"; do
         ;;
     images) group images $images ;;
     foreign) group foreign $foreign ;;
+    container) group container $container ;;
     demo) group demo $demo ;;
     lab) group lab $lab ;;
     test) group test $test ;;
     ops) group ops $ops ;;
     fuzz) group fuzz g++ ;;
     lintian) group lintian lintian ;;
-    *) die "unknown group \`$name\`" "compile, build, images, foreign, demo, lab, test, ops, fuzz or lintian" ;;
+    *) die "unknown group \`$name\`" "compile, build, images, foreign, container, demo, lab, test, ops, fuzz or lintian" ;;
     esac
 done

@@ -22,6 +22,8 @@ rm -f /etc/dpkg/dpkg.cfg.d/*
 step="an older make install, with the unit that the docs had"
 printf '#!/bin/sh\necho old\n' >/dist/muster-x86_64
 (cd /dist && find . -type f -exec sha256sum {} + >/sums && mv /sums SHA256SUMS)
+says "a 32-bit system gets a hint" "needs a 64-bit system" "$(setarch i686 /dist/install.sh 2>&1)"
+is "and no files" "" "$(find /usr/local -name 'muster*')"
 is "the old one runs" old "$(/dist/install.sh)"
 mkdir /var/lib/muster-provisioner
 echo key >/var/lib/muster-provisioner/key
@@ -90,9 +92,15 @@ for package in muster muster-agent; do
 done
 is "only the provisioner links clap" "1 0" "$(for name in muster muster-agent; do notices muster $name-x86_64 | grep -c '^clap [^:]*$' || true; done | xargs)"
 
+step="the package for arm64 has the same files, and runs another one"
+dpkg --extract /packages/muster_*_arm64.deb /arm64
+is "its command" /arm64/usr/lib/muster/muster-aarch64 "$(readlink -e /arm64/usr/bin/muster)"
+files() { dpkg --fsys-tarfile /packages/muster_*_"$1".deb | tar -t | sort; }
+is "its files" "$(files amd64)" "$(files arm64)"
+
 step="an upgrade"
 printf '[Service]\nExecStart=/usr/local/bin/muster --config /x serve\n' >$unit
-says "a unit that the owner has changed stays" "$unit differs" "$(install /packages/*.deb)"
+says "a unit that the owner has changed stays" "$unit differs" "$(install /packages/*_{amd64,all}.deb)"
 says "as it was" "--config /x" "$(cat $unit)"
 cp /usr/lib/systemd/system/muster.service $unit
 says "a copy of the package's unit is renamed; if this fails, add its hash to postinst" "renamed $unit" \

@@ -26,7 +26,9 @@ fn the_packages_carry_their_licences_and_leave_the_administrators_files() {
         must(Command::new("bash").current_dir(REPO).args(["-c", &script]).arg(&notices));
     }
     // The package only copies these, so stand-ins are enough.
-    fs::write(dist.join("muster-agent-aarch64"), "a stand-in").unwrap();
+    for program in ["muster-aarch64", "muster-agent-aarch64"] {
+        fs::write(dist.join(program), "a stand-in").unwrap();
+    }
     for part in ["netboot-x86_64", "node-x86_64", "netboot-aarch64", "node-aarch64"] {
         fs::create_dir(dist.join(part)).unwrap();
         fs::write(dist.join(part).join("manifest.json"), r#"{"packages": {"libc6": "2.41-12"}}"#).unwrap();
@@ -36,7 +38,7 @@ fn the_packages_carry_their_licences_and_leave_the_administrators_files() {
     must(agent_package.arg("x86_64").args([&dist.join("muster-agent-x86_64"), &dist]));
     let mut package = Command::new(format!("{REPO}/scripts/package.sh"));
     package.args([&dist, &packages]).arg(built("examples/manuals"));
-    for part in ["images-x86_64", "images-aarch64", "muster-agent-aarch64"] {
+    for part in ["images-x86_64", "images-aarch64", "muster-aarch64", "muster-agent-aarch64"] {
         fs::write(notices.join(format!("{part}.txt")), part).unwrap();
     }
     must(&mut package);
