@@ -1,4 +1,5 @@
-# Builds the Debian packages of a version tag, such as v0.2.0, and publishes them as a release.
+# Builds the Debian packages and container images of a version tag, such as v0.2.0. Publishes all of them as a release, and the
+# images also on ghcr.io.
 name: Packages
 
 on:
@@ -29,7 +30,7 @@ jobs:
           git config --global --add safe.directory "$PWD"
           version=$(. scripts/lib.sh && package_version)
           [ "v$version" = "$GITHUB_REF_NAME" ] || { echo "the packages would have the version $version"; exit 1; }
-      - run: make package
+      - run: MUSTER_CONTAINER_NAME="ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}" make package
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: packages
@@ -39,9 +40,10 @@ jobs:
   publish:
     needs: build
     runs-on: ubuntu-24.04
-    timeout-minutes: 10
+    timeout-minutes: 20
     permissions:
       contents: write
+      packages: write
     env:
       GH_TOKEN: ${{ github.token }}
       GH_REPO: ${{ github.repository }}
@@ -50,6 +52,15 @@ jobs:
         with:
           name: packages
           path: packages
-      - run: |
-          (cd packages && sha256sum --check SHA256SUMS)
-          gh release create "$GITHUB_REF_NAME" --verify-tag --title "Muster $GITHUB_REF_NAME" packages/*
+      - run: cd packages && sha256sum --check SHA256SUMS
+      # The release comes last, because its compose.yaml names this image.
+      - name: Push one image for both architectures
+        run: |
+          image=ghcr.io/${GITHUB_REPOSITORY,,} version=${GITHUB_REF_NAME#v}
+          buildah login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          buildah manifest create both
+          for arch in amd64 arm64; do
+              buildah manifest add both "oci-archive:packages/muster-container_${version}_$arch.tar"
+          done
+          for tag in "$version" latest; do buildah manifest push --all both "docker://$image:$tag"; done
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --title "Muster $GITHUB_REF_NAME" packages/*
