@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # `make soak`: runs the tests that take hours. Among them are many random histories of the cluster, many random power
 # cuts of the installer, the fuzz targets, all fault tests in QEMU, the sandbox image of the other architecture, lintian,
-# and the README's first steps. Write the results to docs/soak.md by hand.
+# the README's first steps, and the provisioner on arm64 and in a container. Write the results to docs/soak.md by hand.
 #
 #   MUSTER_HISTORIES (default 500,000) and MUSTER_CUTS (default 50,000) set the numbers.
 # shellcheck source=scripts/lib.sh
@@ -59,7 +59,8 @@ other=aarch64
 if [ "$(uname -m)" = aarch64 ]; then other=x86_64; fi
 say "the sandbox image for $other"
 tests/ops/sandbox/build.sh "$other" >/dev/null
-say "lintian and the README's first steps, with the packages"
+say "lintian, the README's first steps, an arm64 provisioner and one in a container, with the packages"
 make package IMAGES=x86_64
 scripts/lintian.sh target/packages
 scripts/first-steps.sh
+cargo test --locked --package system-tests --test all -- --nocapture --test-threads 1 hosts::
