@@ -50,12 +50,18 @@ pub fn is_free(state: &StateDir) -> Result<(), FoundingError> {
     if state.trust().exists() {
         return Err(FoundingError::Exists { path });
     }
-    let begun =
-        [state.store(), state.delegation(), state.key("root"), state.key("online"), state.key("recovery")];
-    if begun.iter().any(|path| path.exists()) {
+    if files(state).iter().any(|path| path.exists()) && !path.join(UNFINISHED).exists() {
         return Err(FoundingError::Half { path });
     }
     Ok(())
+}
+
+/// The trust file has this name until all other files are written. So keys beside it have never been used.
+const UNFINISHED: &str = "trust.unfinished";
+
+fn files(state: &StateDir) -> Vec<PathBuf> {
+    let keys = ["root", "online", "recovery"].map(|name| state.key(name));
+    [state.store(), state.delegation(), state.signed_trust()].into_iter().chain(keys).collect()
 }
 
 /// Returns the folder that cannot be made, and why.
@@ -79,6 +85,12 @@ pub fn create(
 ) -> Result<Trust, FoundingError> {
     is_free(state)?;
     make_folders(state).map_err(|(path, source)| FoundingError::Folder { path, source })?;
+    let failed = |source| FoundingError::Folder { path: state.path().into(), source };
+    // A second command would take this one for interrupted.
+    let directory = std::fs::File::open(state.path()).map_err(failed)?;
+    directory.lock().map_err(failed)?;
+    is_free(state)?;
+    files(state).iter().filter(|path| path.exists()).try_for_each(std::fs::remove_file).map_err(failed)?;
     let (root, online, recovery) =
         (SecretKey::from_seed(random()?), SecretKey::from_seed(random()?), SecretKey::from_seed(random()?));
     let cluster = ClusterId(random()?);
@@ -89,6 +101,8 @@ pub fn create(
         recovery: recovery.public(),
         build_epoch: now_unix,
     };
+    let unfinished = state.path().join(UNFINISHED);
+    replace_private(&unfinished, &wire::encode(&trust))?;
     let delegation = Delegation { number: 1, online: online.public().verify };
     let delegation = Signed::by_key(cluster, &root, &delegation);
     for (name, key) in [("root", &root), ("online", &online), ("recovery", &recovery)] {
@@ -102,8 +116,10 @@ pub fn create(
         tx.put(COUNTERS, "generation", &0)?;
         tx.put(OPERATORS, "operators", &vec![operator])
     })?;
-    // Written last, because with it the state directory counts as complete.
-    replace_private(&state.trust(), &wire::encode(&trust))?;
+    // A provisioner that waits for the trust file opens the store at once.
+    drop(store);
+    // With it, the state directory counts as complete.
+    std::fs::rename(unfinished, state.trust()).and_then(|()| directory.sync_all()).map_err(failed)?;
     Ok(trust)
 }
 
@@ -164,7 +180,20 @@ mod tests {
     }
 
     #[test]
-    fn an_init_that_was_broken_off_says_so_and_is_not_overwritten() {
+    fn an_init_that_was_killed_at_any_point_starts_over() {
+        let folder = tempfile::tempdir().unwrap();
+        for written in 0..=6 {
+            let state = StateDir::new(folder.path().join(written.to_string()));
+            create(&state, "lab", alice(), 1_000).unwrap();
+            std::fs::rename(state.trust(), state.path().join(UNFINISHED)).unwrap();
+            files(&state).iter().skip(written).for_each(|path| std::fs::remove_file(path).unwrap());
+            let trust = create(&state, "lab", alice(), 1_000).unwrap();
+            assert!(read_online(&state, &trust).is_ok() && !state.path().join(UNFINISHED).exists());
+        }
+    }
+
+    #[test]
+    fn keys_whose_trust_file_is_lost_are_not_overwritten() {
         let folder = tempfile::tempdir().unwrap();
         let state = StateDir::new(folder.path().join("state"));
         create(&state, "lab", alice(), 1_000).unwrap();
