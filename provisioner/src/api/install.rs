@@ -23,6 +23,9 @@ pub struct PlanPart {
     pub class: String,
     /// What happens at its next hello, in words.
     pub next: String,
+    /// It was never installed, and waits for `muster node install`.
+    #[serde(default)]
+    pub needs_order: bool,
     pub disks: Vec<DiskPart>,
 }
 

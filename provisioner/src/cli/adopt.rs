@@ -18,8 +18,10 @@ use crate::api::admission::Approve;
 use crate::api::routes;
 use crate::api::status::{MachinePart, MachineState};
 use crate::cluster::reasons::Wait;
+use crate::config::checked::Config;
 use anyhow::{Context, bail};
 use clap::Args;
+use muster_protocol::class::Class;
 use muster_protocol::ids::{Arch, NodeName, Role};
 use muster_protocol::k3s::networks::{self, PODS, SERVICES};
 use muster_protocol::keys::Fingerprint;
@@ -63,8 +65,40 @@ const DEGRADED: Duration = Duration::from_secs(30);
 const AGENT: &str = "/var/lib/muster/bin/muster-agent";
 
 pub(super) fn run(common: &Common, args: &AdoptArgs) -> Result<(), Failure> {
+    let (name, mut client) = (&args.name, Client::new(common)?);
+    let new = install(common, &mut client, args, || Remote::new(&args.ssh, args.port))?;
+    new.iter().try_for_each(|new| new.check_files(&mut client))?;
+    match client.get(routes::STATUS)?.cluster.missing_servers {
+        0 => follow(&mut client, name, args.timeout),
+        count => {
+            print::note(&format!("{name} is adopted; the cluster is {}", Wait::MissingServers(count)));
+            Ok(())
+        }
+    }
+}
+
+/// For `muster up`: returns once the key is admitted. `name` gets the detected class.
+pub(super) fn begin(
+    common: &Common,
+    client: &mut Client,
+    (target, config): (&str, &Config),
+    name: impl FnOnce(Class) -> Result<NodeName, Failure>,
+) -> Result<(), Failure> {
+    let ssh = Remote::new(target, None)?;
+    let name = name(Undeclared::class(config, client, &ssh, Host::ask(&ssh)?.arch)?)?;
+    let args =
+        AdoptArgs { name, ssh: target.into(), role: None, port: None, parts: None, timeout: 0, yes: false };
+    install(common, client, &args, || Ok(ssh)).map(drop)
+}
+
+/// Installs the agent and admits its key. Returns the machine if it had to be declared.
+fn install(
+    common: &Common,
+    client: &mut Client,
+    args: &AdoptArgs,
+    connect: impl FnOnce() -> anyhow::Result<Remote>,
+) -> Result<Option<Undeclared>, Failure> {
     let name = &args.name;
-    let mut client = Client::new(common)?;
     let status = client.get(routes::STATUS)?;
     let declared = status.machines.iter().find(|machine| machine.name == name.as_str());
     if declared.is_some_and(|machine| !machine.keeps_system) {
@@ -75,13 +109,13 @@ pub(super) fn run(common: &Common, args: &AdoptArgs) -> Result<(), Failure> {
         let hint = "hint: leave out --role, or change `role` in cluster.toml and run muster apply";
         return Err(Code::Usage.because(format!("`{name}` is declared, but not as a {role}\n{hint}")));
     }
-    let ssh = Remote::new(&args.ssh, args.port)?;
+    let ssh = connect()?;
     let host = Host::ask(&ssh)?;
     declared.map(|machine| host.is_declared_as(machine, ssh.target())).transpose()?;
     let agent = parts::agent(args.parts.as_deref(), host.arch)?;
     let agent = std::fs::read(&agent).with_context(|| format!("reading {}", agent.display()))?;
     let new = (name, args.role.unwrap_or(Role::Worker), host.arch);
-    let new = declared.is_none().then(|| Undeclared::propose(common, &mut client, &ssh, new)).transpose()?;
+    let new = declared.is_none().then(|| Undeclared::propose(common, client, &ssh, new)).transpose()?;
 
     print::note(&format!("sending the agent for {} to {}", host.arch, ssh.target()));
     let trust = wire::encode(&client.credential().trust);
@@ -92,19 +126,10 @@ pub(super) fn run(common: &Common, args: &AdoptArgs) -> Result<(), Failure> {
     let _interrupt = explain_on_interrupt(format!(
         "the agent keeps running on {name}\nhint: the same command continues; after that, muster node remove {name} undoes it"
     ));
-    new.iter().try_for_each(|new| new.declare(common, &mut client))?;
+    new.iter().try_for_each(|new| new.declare(common, client))?;
     let key = key(&ssh)?;
-    admit(&mut client, &ssh, name, key)?;
-    // Ctrl-C during the long wait would leave the connection open.
-    drop(ssh);
-    new.iter().try_for_each(|new| new.check_files(&mut client))?;
-    match client.get(routes::STATUS)?.cluster.missing_servers {
-        0 => follow(&mut client, name, args.timeout),
-        count => {
-            print::note(&format!("{name} is adopted; the cluster is {}", Wait::MissingServers(count)));
-            Ok(())
-        }
-    }
+    admit(client, &ssh, name, key)?;
+    Ok(new)
 }
 
 /// Runs `muster-agent adopt` on the machine. Nothing of it stays there if it fails.

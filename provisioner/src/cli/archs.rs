@@ -2,8 +2,10 @@
 
 use super::Common;
 use super::client::Client;
+use crate::api::artifacts::ArtifactKind;
 use crate::api::routes;
 use crate::config::checked::{Config, MachineConfig, archs_of};
+use crate::fetch::plan::Release;
 use crate::store::rows::MACHINES;
 use crate::store::state_dir::StateDir;
 use crate::store::{Read, Store};
@@ -38,6 +40,10 @@ impl Reported {
         let status = Client::new(common).and_then(|mut client| client.get(routes::STATUS));
         let machines = status.into_iter().flat_map(|status| status.machines);
         Self(machines.filter_map(|it| Some((it.name, it.architecture?.parse().ok()?))).collect())
+    }
+
+    pub(super) fn need_of(&self, config: &Config, release: &Release) -> Need {
+        self.need(config, release.arch, |machine| release.kind != ArtifactKind::Kata || machine.sandbox)
     }
 
     /// Whether the machines that `which` chooses need files for `arch`.

@@ -7,7 +7,7 @@ use super::exit::{Code, Failure};
 use crate::api::status::ClusterStatus;
 use crate::config;
 use crate::store::founding::random;
-use crate::store::keys::{key_text, read_key, read_trust, replace_private, write_key};
+use crate::store::keys::{key_text, read_key, read_trust, replace_private};
 use anyhow::Context;
 use muster_protocol::ids::Number;
 use muster_protocol::keys::SecretKey;
@@ -44,10 +44,14 @@ pub(super) fn folder(cluster: &str) -> anyhow::Result<PathBuf> {
     Ok(home()?.join(cluster))
 }
 
-/// Writes the key of a new operator. The trust file is added later.
-pub(super) fn create(folder: &Path, key: &SecretKey) -> anyhow::Result<()> {
+/// The operator's key in this directory; a new one if there is none. The trust file is added later.
+pub(super) fn key_or_new(folder: &Path) -> anyhow::Result<SecretKey> {
     make_folder(folder)?;
-    Ok(write_key(&folder.join("operator.key"), key)?)
+    let path = folder.join("operator.key");
+    if !path.exists() {
+        replace_private(&path, key_text(&SecretKey::from_seed(random()?)).as_bytes())?;
+    }
+    Ok(read_key(&path)?)
 }
 
 pub(super) fn make_folder(folder: &Path) -> anyhow::Result<()> {
@@ -64,8 +68,6 @@ pub(super) fn add_trust(folder: &Path, trust: &Trust, server: &str) -> anyhow::R
 /// The credential for a restored provisioner: the one on this computer, or a new one.
 pub(super) fn for_restored(trust: &Trust, server: &str) -> anyhow::Result<(PathBuf, SecretKey)> {
     let folder = folder(&trust.cluster_name)?;
-    make_folder(&folder)?;
-    let path = folder.join("operator.key");
     if read_trust(&folder.join("trust")).is_ok_and(|known| known.cluster != trust.cluster) {
         anyhow::bail!(
             "this computer has an operator credential for another cluster `{}`\nhint: if that cluster is no more, move `{}` away",
@@ -73,11 +75,9 @@ pub(super) fn for_restored(trust: &Trust, server: &str) -> anyhow::Result<(PathB
             folder.display()
         );
     }
-    if !path.exists() {
-        replace_private(&path, key_text(&SecretKey::from_seed(random()?)).as_bytes())?;
-    }
+    let key = key_or_new(&folder)?;
     add_trust(&folder, trust, server)?;
-    Ok((folder, read_key(&path)?))
+    Ok((folder, key))
 }
 
 /// The name of the person who runs this command.

@@ -3,7 +3,7 @@
 use super::Common;
 use super::client::Client;
 use super::exit::{Code, Failure};
-use crate::api::apply::{Apply, ApplyPlan, Edit, When};
+use crate::api::apply::{Apply, Edit, When};
 use crate::api::routes;
 use crate::config;
 use crate::config::checked::MachineConfig;
@@ -12,21 +12,13 @@ use muster_protocol::ids::NodeName;
 
 /// Saves the file, then applies it. After an interruption, a second call with the same machine does the rest.
 pub(super) fn declare(common: &Common, client: &mut Client, machine: &NewMachine) -> Result<(), Failure> {
-    let (draft, plan) = dry_run(common, client, machine)?;
+    let draft = dry_run(common, client, machine)?;
     draft.save()?;
-    if plan.edits.iter().any(|edit| adds(edit, &machine.name)) {
-        let ask = Apply { text: draft.config.text, dry_run: false, force: false, base: Some(plan.base) };
-        client.call(routes::APPLY, &ask)?;
-    }
-    Ok(())
+    apply_only(client, draft.config.text, |edit| adds(edit, &machine.name))
 }
 
 /// Refuses what [`declare`] would refuse, and changes nothing.
-pub(super) fn dry_run(
-    common: &Common,
-    client: &mut Client,
-    machine: &NewMachine,
-) -> Result<(Draft, ApplyPlan), Failure> {
+pub(super) fn dry_run(common: &Common, client: &mut Client, machine: &NewMachine) -> Result<Draft, Failure> {
     let (path, name) = (config::find(common.config.as_deref())?, &machine.name);
     let draft = Draft::new(&path, |text| match declares(text, name) {
         true => Ok(text.into()),
@@ -48,7 +40,23 @@ pub(super) fn dry_run(
              hint: muster apply shows and applies them; then run this command again"
         )));
     }
-    Ok((draft, plan))
+    Ok(draft)
+}
+
+/// Applies a saved file, if it has only the `expected` changes.
+pub(super) fn apply_only(
+    client: &mut Client,
+    text: String,
+    expected: impl Fn(&Edit) -> bool,
+) -> Result<(), Failure> {
+    let ask = Apply { text, dry_run: true, force: false, base: None };
+    let plan = client.call(routes::APPLY, &ask)?;
+    if plan.edits.iter().any(|edit| !expected(edit) && edit.when != When::Serve) {
+        return Err(
+            Code::Failed.because("cluster.toml has other changes that are not applied\nhint: muster apply")
+        );
+    }
+    client.call(routes::APPLY, &Apply { dry_run: false, base: Some(plan.base), ..ask }).map(drop)
 }
 
 fn adds(edit: &Edit, name: &NodeName) -> bool {

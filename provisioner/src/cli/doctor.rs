@@ -34,7 +34,7 @@ pub(super) struct Report {
     api_version: &'static str,
     /// The worst result of all checks.
     result: Level,
-    checks: Vec<Finding>,
+    pub(super) checks: Vec<Finding>,
 }
 
 /// Exits with 1 if there is a problem.

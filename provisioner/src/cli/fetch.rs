@@ -6,7 +6,7 @@ mod progress;
 use super::archs::{Need, Reported};
 use super::exit::{Code, Failure};
 use super::{Common, image, now_unix_ms, print};
-use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
+use crate::api::artifacts::{ArtifactFile, ArtifactRow};
 use crate::config::{self, checked::Config};
 use crate::fetch::download::{Meter, download};
 use crate::fetch::plan::{self, Digests, Location, Release, ReleaseFile};
@@ -60,7 +60,7 @@ pub(super) fn run(common: &Common, args: &FetchArgs) -> Result<(), Failure> {
     let reported = Reported::read(common, &config);
     let need = |release: &Release| match args.arch {
         Some(_) => Need::Yes,
-        None => reported.need(&config, release.arch, |it| release.kind != ArtifactKind::Kata || it.sandbox),
+        None => reported.need_of(&config, release),
     };
     let mut releases = plan::releases(&config, args.arch);
     releases.retain(|release| need(release) != Need::No);

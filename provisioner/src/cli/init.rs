@@ -1,11 +1,13 @@
 //! `muster init`: makes the keys, the store and the first operator of a new cluster.
 
+use super::ask::has_terminal;
 use super::exit::{Code, Failure};
+use super::first_file::{FirstFileArgs, find_or_write};
 use super::{Common, credential, print};
 use crate::config;
 use crate::config::checked::Config;
 use crate::doctor::{Finding, check_user, judge_clock};
-use crate::store::founding::{create, is_free, random};
+use crate::store::founding::{create, is_free};
 use crate::store::keys::{read_key, read_trust};
 use crate::store::rows::OPERATORS;
 use crate::store::state_dir::StateDir;
@@ -16,15 +18,11 @@ use muster_protocol::signed::Trust;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(super) fn run(common: &Common) -> Result<(), Failure> {
-    let config = config::load_new(&config::find(common.config.as_deref())?)?;
-    let state = StateDir::new(&common.state);
+pub(super) fn run(common: &Common, args: &FirstFileArgs) -> Result<(), Failure> {
+    let file = find_or_write(common, args, !has_terminal())?;
+    let (config, state) = (config::load_new(&file)?, StateDir::new(&common.state));
+    let (key, trust) = generate(&config, &state)?;
     let folder = credential::folder(config.name.as_str())?;
-    let (key, trust) = match interrupted(&state, &folder)? {
-        Some(made) => made,
-        None => make(&config, &state, &folder)?,
-    };
-    credential::add_trust(&folder, &trust, &format!("127.0.0.1:{}", config.provisioner.api_port))?;
     print::out(&format!("{}\n", trust.cluster))?;
     print::note(&format!(
         "the keys of cluster `{name}` are made
@@ -35,11 +33,12 @@ move these two keys to a safe place offline; Muster does not need them to run:
   {root}      replaces the online key if this machine is stolen (muster key rotate)
   {recovery}  opens the backups (muster restore)
 
-next:
+next: `muster up` does the rest. Its single steps are:
   muster fetch                      (k3s and Kata)
   muster image build                (boot images and node images)
-  muster serve
-  muster admission open --for 30m   (or, per machine: muster node approve NAME FINGERPRINT)",
+  muster doctor
+  systemctl enable --now muster     (or: muster serve)
+  muster discovery open             (then: muster node add)",
         name = config.name,
         state = state.path().display(),
         folder = folder.display(),
@@ -68,6 +67,17 @@ If the real time is earlier, k3s will not start in this cluster. Then, before th
     Ok(())
 }
 
+/// Generates the keys, or finishes what an interrupted command began. Returns the operator's key.
+pub(super) fn generate(config: &Config, state: &StateDir) -> Result<(SecretKey, Trust), Failure> {
+    let folder = credential::folder(config.name.as_str())?;
+    let (key, trust) = match interrupted(state, &folder)? {
+        Some(made) => made,
+        None => make(config, state, &folder)?,
+    };
+    credential::add_trust(&folder, &trust, &format!("127.0.0.1:{}", config.provisioner.api_port))?;
+    Ok((key, trust))
+}
+
 /// What an earlier `muster init` has made, if it was killed before it wrote this operator's trust file.
 fn interrupted(state: &StateDir, folder: &Path) -> Result<Option<(SecretKey, Trust)>, Failure> {
     let path = folder.join("operator.key");
@@ -82,7 +92,7 @@ fn interrupted(state: &StateDir, folder: &Path) -> Result<Option<(SecretKey, Tru
 
 fn make(config: &Config, state: &StateDir, folder: &Path) -> Result<(SecretKey, Trust), Failure> {
     is_free(state)?;
-    if folder.join("operator.key").exists() {
+    if folder.join("trust").exists() {
         return Err(Failure::new(
             Code::Failed,
             anyhow::anyhow!(
@@ -92,17 +102,9 @@ fn make(config: &Config, state: &StateDir, folder: &Path) -> Result<(SecretKey, 
             ),
         ));
     }
-    let key = SecretKey::from_seed(random()?);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     // The operator's key is written first, because nobody could control a cluster without one.
-    credential::create(folder, &key)?;
+    let key = credential::key_or_new(folder)?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let operator = Operator { name: credential::person(), key: key.public() };
-    match create(state, config.name.as_str(), operator, now) {
-        Ok(trust) => Ok((key, trust)),
-        Err(error) => {
-            // It is safe to delete: it was made a moment ago and belongs to no cluster.
-            std::fs::remove_file(folder.join("operator.key"))?;
-            Err(error.into())
-        }
-    }
+    Ok((key, create(state, config.name.as_str(), operator, now)?))
 }

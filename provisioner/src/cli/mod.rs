@@ -7,6 +7,8 @@ mod adopt;
 mod apply;
 /// Decides which architectures need files.
 mod archs;
+/// Asks questions on a terminal.
+mod ask;
 mod backup;
 mod check;
 /// Sends an operator's requests to the provisioner.
@@ -26,6 +28,8 @@ mod duration;
 /// Defines the exit codes.
 pub mod exit;
 mod fetch;
+/// Writes a first cluster.toml.
+mod first_file;
 mod image;
 mod init;
 /// Says on Ctrl-C what continues.
@@ -40,6 +44,8 @@ mod lan;
 /// `muster node logs`.
 mod logs;
 mod node;
+/// `muster node add`.
+mod node_add;
 /// `muster node reinstall` and others that change a node.
 mod node_change;
 /// Waits for a drain, an uncordon or their cancellation.
@@ -72,6 +78,7 @@ mod system;
 mod ui;
 /// Finds edits of `cluster.toml` that are not applied.
 mod unapplied;
+mod up;
 mod verify;
 
 use crate::store::state_dir;
@@ -115,8 +122,10 @@ enum Output {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make a new cluster's keys and your operator key
-    Init,
+    /// Install a cluster, or add machines to it: every step, with questions; it can be run again
+    Up(up::UpArgs),
+    /// Generate a new cluster's keys and your operator key; writes a first cluster.toml if there is none
+    Init(first_file::FirstFileArgs),
     /// Check cluster.toml
     Check,
     /// Check this machine and its LAN before the first machine boots
@@ -173,7 +182,8 @@ enum Command {
 pub fn run(cli: Cli) -> Result<(), Failure> {
     let Cli { common, command } = cli;
     match command {
-        Command::Init => init::run(&common),
+        Command::Up(args) => up::run(&common, &args),
+        Command::Init(args) => init::run(&common, &args),
         Command::Check => check::run(&common),
         Command::Doctor(args) => doctor::run(&common, &args),
         Command::Serve => serve::run(&common),

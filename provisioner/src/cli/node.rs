@@ -30,6 +30,8 @@ pub(super) enum NodeCommand {
     Logs(logs::LogsArgs),
     /// Print a node's metrics for Prometheus; its agent is asked over the LAN
     Metrics { name: NodeName },
+    /// Add a machine of `muster discovery list` to cluster.toml, and admit it; an empty disk is installed at once
+    Add(super::node_add::AddArgs),
     /// Admit a machine's key; first compare its fingerprint with the one on the machine's screen
     Approve(ApproveArgs),
     /// Let a node run in the machine into which you have moved its disk
@@ -107,6 +109,7 @@ pub(super) fn run(common: &Common, command: &NodeCommand) -> Result<(), Failure>
         // These work without the provisioner.
         NodeCommand::Logs(args) => logs::run(common, args),
         NodeCommand::Metrics { name } => metrics(&Credential::load(common)?, name),
+        NodeCommand::Add(args) => super::node_add::run(common, args),
         NodeCommand::Approve(approval) => {
             let body = Approve { key: approval.fingerprint, replace: approval.replace_key };
             client()?.call(routes::APPROVE.at(&approval.name), &body)?;

@@ -57,6 +57,8 @@ pub struct NewMachine {
     pub address: Option<Cidr>,
     pub os: Os,
     pub install: Install,
+    /// The value of `disk`.
+    pub disk: Option<String>,
     /// What the machine said about itself (model); untrusted.
     pub comment: Option<String>,
 }
@@ -77,6 +79,7 @@ impl NewMachine {
             format!("mac = {macs}"),
         ];
         pairs.extend(self.address.map(|address| pair("address", &address.to_string())));
+        pairs.extend(self.disk.iter().map(|rule| pair("disk", rule)));
         pairs.push(pair("os", self.os.word()));
         pairs.extend((self.install != Install::Manual).then(|| pair("install", self.install.word())));
         pairs

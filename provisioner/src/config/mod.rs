@@ -47,12 +47,14 @@ use checked::Config;
 use faults::Faults;
 use std::path::{Path, PathBuf};
 
+pub const SYSTEM_FILE: &str = "/etc/muster/cluster.toml";
+
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("cannot read `{}`", path.display())]
     Unreadable { path: PathBuf, source: std::io::Error },
     #[error(
-        "no cluster.toml in this directory nor in /etc/muster\nhint: write one, as /usr/share/doc/muster/cluster.toml shows, or name it with --config FILE or MUSTER_CONFIG"
+        "no cluster.toml in this directory nor in /etc/muster\nhint: `muster up` and `muster init` write one; or name it with --config FILE or MUSTER_CONFIG"
     )]
     NotFound,
     #[error("{0}")]
@@ -64,7 +66,7 @@ pub fn find(named: Option<&Path>) -> Result<PathBuf, ConfigError> {
     if let Some(path) = named {
         return Ok(path.to_path_buf());
     }
-    ["cluster.toml", "/etc/muster/cluster.toml"]
+    ["cluster.toml", SYSTEM_FILE]
         .iter()
         .map(PathBuf::from)
         .find(|path| path.exists())

@@ -9,23 +9,23 @@ use nix::net::if_::InterfaceFlags;
 const CHECK: &str = "interface";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct LinkFacts {
-    pub(super) name: String,
-    pub(super) up: bool,
+pub struct LinkFacts {
+    pub name: String,
+    pub up: bool,
     /// Whether the cable is plugged in and the other end is on.
-    pub(super) carrier: bool,
+    pub carrier: bool,
     /// The bridge or bond that it is a part of.
-    pub(super) master: Option<String>,
-    pub(super) addresses: Vec<Cidr>,
+    pub master: Option<String>,
+    pub addresses: Vec<Cidr>,
 }
 
 impl LinkFacts {
-    pub(super) fn works(&self) -> bool {
+    pub fn works(&self) -> bool {
         self.up && self.carrier && !self.addresses.is_empty()
     }
 }
 
-pub(super) fn links() -> Vec<LinkFacts> {
+pub fn links() -> Vec<LinkFacts> {
     let mut links: Vec<LinkFacts> = Vec::new();
     for entry in getifaddrs().into_iter().flatten() {
         let ip = |storage: Option<nix::sys::socket::SockaddrStorage>| Some(storage?.as_sockaddr_in()?.ip());

@@ -8,7 +8,7 @@ mod arp;
 /// Looks for a firewall that drops the packets of machines.
 mod firewall;
 /// Checks the interface to the machines.
-mod interface;
+pub mod interface;
 /// Finds other DHCP and boot servers.
 mod offers;
 /// Sends and receives Ethernet frames.
@@ -99,6 +99,31 @@ pub fn examine(config: &Config, state: &StateDir, is_served: impl FnOnce() -> bo
     findings.push(judge_keys(state));
     findings.extend(check_user(config));
     findings
+}
+
+/// This host's addresses on an interface.
+pub fn own_addresses(interface: &str) -> Vec<Cidr> {
+    let all =
+        interface::links().into_iter().filter(|link| link.name == interface).flat_map(|link| link.addresses);
+    all.filter(|own| !own.address.is_link_local()).collect()
+}
+
+/// Those of these addresses for which a device answers.
+pub fn in_use(interface: &str, addresses: &[Ipv4Addr]) -> std::io::Result<Vec<Ipv4Addr>> {
+    Ok(arp::ask(interface, addresses)?.into_keys().collect())
+}
+
+/// Why the machine with these MAC addresses cannot have this fixed address. The text follows the address.
+pub fn why_unavailable(interface: &str, address: Ipv4Addr, macs: &[Mac]) -> std::io::Result<Option<String>> {
+    let (offers, users) = std::thread::scope(|scope| {
+        let users = scope.spawn(|| arp::ask(interface, &[address]));
+        (offers::ask(interface, &[address]), users.join())
+    });
+    let users = users.map_err(|_| std::io::Error::other("the check itself failed"))??;
+    let user = users.into_values().flatten().find(|mac| !macs.contains(mac));
+    let offer = offers?.into_iter().find(|offer| offer.address == Some(address));
+    let offered = offer.map(|offer| format!("is in the range of the DHCP server {}", offer.server));
+    Ok(user.map(|mac| format!("is in use by {mac}")).or(offered))
 }
 
 /// The free space where the state directory is or will be.

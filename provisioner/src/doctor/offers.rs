@@ -36,6 +36,10 @@ pub(super) fn ask(interface: &str, wanted: &[Ipv4Addr]) -> io::Result<Vec<Offer>
     let wishes = [wanted.iter().min(), wanted.iter().max()];
     let mut offers: Vec<Offer> = Vec::new();
     for (round, (wait, wish)) in ROUNDS.into_iter().zip(wishes).enumerate() {
+        // The same wish would get the same answers.
+        if round > 0 && wanted.len() == 1 && !offers.is_empty() {
+            break;
+        }
         // Some switches drop DHCP packets with another MAC address than the sender's.
         let mac = if round > 0 && offers.is_empty() { socket.own } else { stranger };
         let packet = discover(xid, mac, wish.copied()).encode();

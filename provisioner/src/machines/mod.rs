@@ -29,6 +29,8 @@ pub mod images;
 pub mod install_rules;
 /// Makes install orders, and records who claims and finishes them.
 pub mod orders;
+/// Proposes the role, name and address of a new machine.
+pub mod proposal;
 /// Compares images with `[image]` of `cluster.toml`.
 pub mod recipes;
 /// Checks a machine before it is installed anew.

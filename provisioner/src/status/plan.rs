@@ -8,9 +8,10 @@ use crate::machines::disks;
 use crate::machines::install_rules::{self, NextStep};
 use crate::machines::known::machine_row;
 use crate::machines::orders::{InstallCase, InstallTarget};
-use crate::store::rows::MachineRow;
+use crate::store::rows::{MachineRow, OrderState};
 use crate::store::{Read, StoreError};
 use muster_protocol::data_disk::{DataDisk, declared_as};
+use muster_protocol::hello::{Wait, wait};
 use muster_protocol::order::Wipe;
 
 pub fn plan(sources: &Sources<'_>, now: Now) -> Result<Vec<PlanPart>, StoreError> {
@@ -18,42 +19,51 @@ pub fn plan(sources: &Sources<'_>, now: Now) -> Result<Vec<PlanPart>, StoreError
     let mut parts = Vec::new();
     for machine in &sources.cx.config.machines {
         let row = machine_row(&view, &machine.name)?;
+        let (next, needs_order) = next_step(sources, now, &view, machine, &row)?;
         parts.push(PlanPart {
             name: machine.name.to_string(),
             role: machine.role.to_string(),
             class: machine.class.to_string(),
-            next: next_step(sources, now, &view, machine, &row)?,
+            next,
+            needs_order,
             disks: disk_parts(machine, &sources.cx.config.data_disks(), &row),
         });
     }
     Ok(parts)
 }
 
+/// Returns the step in words, and whether the first install needs the operator's order.
 fn next_step(
     sources: &Sources<'_>,
     now: Now,
     view: &impl Read,
     machine: &MachineConfig,
     row: &MachineRow,
-) -> Result<String, StoreError> {
+) -> Result<(String, bool), StoreError> {
+    let said = |text: String| Ok((text, false));
     if machine.os == Os::Keep && row.admitted.is_some() {
-        return Ok("keeps its own system".into());
+        return said("keeps its own system".into());
     }
     if machine.os == Os::Keep && row.pending.is_empty() {
-        return Ok(not_adopted(&machine.name));
+        return said(not_adopted(&machine.name));
     }
     let (Some(key), Some(inventory)) = (row.key(), row.inventory.as_ref()) else {
-        return Ok(match row.pending.last() {
+        return said(match row.pending.last() {
             Some(pending) => format!("waits for approval of key {}", pending.key.fingerprint()),
             None => "not seen yet".into(),
         });
     };
     if let Some(why) = sources.alarms.frozen(view, now)? {
-        return Ok(format!("nothing: {why}"));
+        return said(format!("nothing: {why}"));
     }
     let target = InstallTarget { machine, key, inventory, marker: row.marker.as_ref() };
     let case = InstallCase::read(sources.cx, view, now, sources.cluster, target)?;
-    Ok(match install_rules::next(&case.situation()) {
+    let situation = case.situation();
+    let step = install_rules::next(&situation);
+    let has_begun = row.installed || situation.order.is_some_and(|order| order.state != OrderState::Open);
+    let is_about_disk = |code| [wait::NO_DISK, wait::DISK_NOT_EMPTY, wait::INSTALL_BY_HAND].contains(code);
+    let needs_order = !has_begun && matches!(&step, NextStep::Wait(Wait { code, .. }) if is_about_disk(code));
+    let text = match step {
         NextStep::Boot => "boots from its disk".into(),
         NextStep::Give(number) => format!("installs by order {number}"),
         NextStep::Issue { disk, wipe } => {
@@ -67,7 +77,8 @@ fn next_step(
             format!("is installed anew on {}", disk.serial.or(disk.wwn).unwrap_or_default())
         }
         NextStep::Wait(wait) => format!("waits: {}", wait.reason),
-    })
+    };
+    Ok((text, needs_order))
 }
 
 fn disk_parts(machine: &MachineConfig, data: &[DataDisk], row: &MachineRow) -> Vec<DiskPart> {

@@ -13,8 +13,6 @@ const SSH_KEY: (&str, &str) = (
     "ssh-ed25519 AAAA...",
     "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIFDYWOCYXsx/YEGKrwzFq1h/QsJXCohAlanozKzQ9lRc",
 );
-/// The examples of these pages only have to be accepted.
-const LENIENT: &[&str] = &["install.md"];
 
 #[test]
 fn every_example_is_accepted_and_its_mac_addresses_get_a_warning() {
@@ -33,9 +31,6 @@ fn every_example_is_accepted_and_its_mac_addresses_get_a_warning() {
             let (code, _, said) = Home::before_init(&file).run(&["check"]);
             assert_eq!(code, 0, "{name}: {said}");
             count += 1;
-            if LENIENT.contains(&name) {
-                continue;
-            }
             for mac in &macs {
                 assert!(
                     said.contains(&format!("warning: {mac}, ")),

@@ -15,7 +15,7 @@ use crate::config::{self, ConfigError};
 use crate::machines::images;
 use crate::store::artifacts::Register;
 use anyhow::{Context, ensure};
-use muster_protocol::class::classify;
+use muster_protocol::class::{Class, classify};
 use muster_protocol::ids::{Arch, Cidr, Mac, NodeName, Role};
 use muster_protocol::inventory::{Cpu, Dmi, Firmware, Inventory, PciDevice};
 use std::net::{IpAddr, Ipv4Addr};
@@ -45,7 +45,7 @@ impl Undeclared {
         let said = ssh.output(&script("/sys"))?;
         let machine = entry(&said, (name, role, arch), &config::load(&path)?, client.at().ip())
             .with_context(|| format!("cannot declare {}", ssh.target()))?;
-        let (draft, _) = dry_run(common, client, &machine)?;
+        let draft = dry_run(common, client, &machine)?;
         let (path, entry) = (path.display(), machine.entry());
         print::note(&format!(
             "`{name}` is not declared yet. This entry will be added to {path}:\n\n{entry}\n"
@@ -56,6 +56,11 @@ impl Undeclared {
             ));
         }
         Ok(Self { machine, arch, config: draft.config })
+    }
+
+    pub(super) fn class(config: &Config, client: &Client, ssh: &Remote, arch: Arch) -> anyhow::Result<Class> {
+        let any = (&config.name, Role::Worker, arch);
+        Ok(entry(&ssh.output(&script("/sys"))?, any, config, client.at().ip())?.class)
     }
 
     pub(super) fn declare(&self, common: &Common, client: &mut Client) -> Result<(), Failure> {
@@ -151,6 +156,7 @@ fn entry(
         address,
         os: Os::Keep,
         install: Install::Manual,
+        disk: None,
         comment: Some(model),
     })
 }

@@ -45,6 +45,10 @@ pub(super) fn find(named: Option<&Path>, arch: Arch) -> anyhow::Result<Parts> {
     found.ok_or_else(|| missing(&format!("the parts of the images for {arch} are"), &folders))
 }
 
+pub(in crate::cli) fn are_installed(arch: Arch) -> bool {
+    find(None, arch).is_ok()
+}
+
 /// Finds only the agent.
 pub(in crate::cli) fn agent(named: Option<&Path>, arch: Arch) -> anyhow::Result<PathBuf> {
     let folders = folders(named);

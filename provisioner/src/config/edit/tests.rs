@@ -16,6 +16,7 @@ fn machine() -> NewMachine {
         address: "10.77.0.19/24".parse().ok(),
         os: Os::Muster,
         install: Install::Auto,
+        disk: None,
         comment: Some("Beelink EQ13".into()),
     }
 }

@@ -1,0 +1,231 @@
+//! Opens a discovery window, lists the machines that netboot, and adds those that the operator picks.
+
+use super::disks::DiskChoice;
+use super::{Up, heading};
+use crate::api::admission::OpenWindow;
+use crate::api::discovery::DiscoveredMachine;
+use crate::api::routes;
+use crate::cli::ask::{discard_input, has_terminal, question};
+use crate::cli::client::Client;
+use crate::cli::discovery::{RISK, describe};
+use crate::cli::exit::{Code, Failure};
+use crate::cli::interrupt::explain_on_interrupt;
+use crate::cli::{declare, node_add, now_unix_ms, print, progress, spinner};
+use crate::config::checked::{Config, Os, Topology};
+use crate::config::edit::{self, Draft, NewMachine, Place};
+use crate::doctor;
+use crate::machines::proposal;
+use muster_protocol::ids::{Cidr, NodeName, Role};
+use muster_protocol::keys::Fingerprint;
+use nix::poll::{PollFd, PollFlags, poll};
+use std::io;
+use std::os::fd::AsFd;
+
+const WINDOW: OpenWindow = OpenWindow { minutes: 30 };
+/// The questions about one machine need less time than this.
+const EXTEND_BELOW_MS: u64 = 15 * 60_000;
+/// ARP probes for a proposal, all sent at once.
+const PROBES: usize = 32;
+const IN_SCRIPTS: &str =
+    "cluster.toml lacks servers: declare them there, or use `muster discovery open` and `muster node add`";
+
+impl Up<'_> {
+    /// Ends when `cluster.toml` has its servers, and no machine waits to be added.
+    pub(super) fn discover(&mut self, client: &mut Client) -> Result<(), Failure> {
+        let status = client.get(routes::STATUS)?;
+        let lacks_servers = self.config()?.missing_servers() > 0;
+        if !has_terminal() && !lacks_servers {
+            return Ok(());
+        }
+        let ask = question("Open a discovery window for 30 minutes?", IN_SCRIPTS);
+        if !has_terminal() {
+            return Err(ask.unanswered());
+        }
+        heading("Finding machines");
+        if status.discovery.until_unix_ms.is_none() {
+            print::note(RISK);
+            if ask.yes_or_no(lacks_servers)? {
+                client.call(routes::OPEN_DISCOVERY, &WINDOW)?;
+            } else if status.discovery.waiting == 0 {
+                return self.settle_servers(client)?.then_some(()).ok_or_else(too_few_servers);
+            }
+        }
+        let _interrupt = explain_on_interrupt(
+            "the discovery window stays open\nhint: `muster up` continues from here; `muster discovery close` closes it".into(),
+        );
+        loop {
+            let shown = list_until_enter(client)?;
+            self.pick_all(client, &shown)?;
+            let has_more = client.get(routes::DISCOVERED)?.iter().any(|found| !shown.contains(&found.key));
+            if !has_more && self.settle_servers(client)? {
+                break;
+            }
+            if !has_more && !question("Wait for more machines?", IN_SCRIPTS).yes_or_no(true)? {
+                client.call(routes::CLOSE_DISCOVERY, &())?;
+                return Err(too_few_servers());
+            }
+        }
+        client.call(routes::CLOSE_DISCOVERY, &())?;
+        print::note("\nThe discovery window is closed.");
+        self.add_missing_artifacts()
+    }
+
+    /// Whether `cluster.toml` has enough servers. If it has one, the operator may settle for that.
+    fn settle_servers(&self, client: &mut Client) -> Result<bool, Failure> {
+        let config = self.config()?;
+        let missing = config.missing_servers();
+        if missing == 0 {
+            return Ok(true);
+        }
+        if config.topology == Topology::Ha && config.servers().count() == 1 {
+            print::note("\nWith one server, the cluster stops when that machine fails. Three survive that.");
+            if question("Create the cluster with one server?", IN_SCRIPTS).yes_or_no(true)? {
+                let single = Topology::Single.word().into();
+                Draft::new(&self.file, |text| edit::set(text, Place::Table("cluster"), "topology", single))?
+                    .save()?;
+                declare::apply_only(client, self.config()?.text, |edit| edit.key.ends_with("topology"))?;
+                return Ok(true);
+            }
+        }
+        print::note(&format!("Servers that the cluster still needs: {missing}."));
+        Ok(false)
+    }
+
+    fn pick_all(&mut self, client: &mut Client, shown: &[Fingerprint]) -> Result<(), Failure> {
+        for (at, key) in shown.iter().enumerate() {
+            let until = client.get(routes::STATUS)?.discovery.until_unix_ms;
+            if until.is_some_and(|until| until < now_unix_ms() + EXTEND_BELOW_MS) {
+                client.call(routes::OPEN_DISCOVERY, &WINDOW)?;
+            }
+            let waiting = client.get(routes::DISCOVERED)?;
+            let Some(found) = waiting.iter().find(|found| found.key == *key) else {
+                print::note(&format!("\n{key} is no longer waiting."));
+                continue;
+            };
+            let is_left = |other: &&DiscoveredMachine| {
+                shown[at..].contains(&other.key) && proposal::os(other.class) == Os::Muster
+            };
+            let role = proposal::role(&self.config()?, waiting.iter().filter(is_left).count());
+            print::note(&format!("\nMachine {} of {}: {}", at + 1, shown.len(), describe(found).trim_end()));
+            loop {
+                let Some(machine) = self.pick(found, role)? else {
+                    client.call(routes::DISMISS.at(key), &())?;
+                    print::note("Skipped. It restarts into its own system, and nothing was written to it.");
+                    break;
+                };
+                // Another answer may help, for example after a fourth server was refused.
+                if let Err(refusal) = declare::dry_run(&self.common, client, &machine) {
+                    refusal.say();
+                    continue;
+                }
+                node_add::add(&self.common, client, found, &machine)?;
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` if the machine is to be left as it is.
+    fn pick(&mut self, found: &DiscoveredMachine, role: Role) -> Result<Option<NewMachine>, Failure> {
+        let config = self.config()?;
+        let default = if proposal::os(found.class) == Os::Keep { "adopt" } else { role.word() };
+        let choice =
+            question("Role: server, worker, adopt (keep its OS) or skip", "").value(default, |typed| {
+                match typed {
+                    "server" if config.topology == Topology::Single && config.servers().count() > 0 => {
+                        anyhow::bail!("cluster.toml says topology = \"single\", and has its server")
+                    }
+                    "server" => Ok(Some((Role::Server, Os::Muster))),
+                    "worker" => Ok(Some((Role::Worker, Os::Muster))),
+                    "adopt" => Ok(Some((Role::Worker, Os::Keep))),
+                    "skip" => Ok(None),
+                    _ => anyhow::bail!("Type server, worker, adopt or skip."),
+                }
+            })?;
+        let Some((role, os)) = choice else { return Ok(None) };
+        let name = ask_name(&config, &proposal::name(&config, found.class))?;
+        let disk = match os {
+            Os::Keep => None,
+            Os::Muster => match self.choose_disk(&name, &found.disks)? {
+                DiskChoice::Install(rule) => rule,
+                DiskChoice::Leave => return Ok(None),
+            },
+        };
+        let address = if role == Role::Server { Some(ask_address(&config, found)?) } else { None };
+        Ok(Some(NewMachine { role, address, disk, ..node_add::entry(name, found, os) }))
+    }
+}
+
+fn too_few_servers() -> Failure {
+    Code::Failed.because("cluster.toml has too few servers, so no cluster is created yet\nhint: run `muster up` again when the machines are there")
+}
+
+pub(super) fn ask_name(config: &Config, default: &str) -> Result<NodeName, Failure> {
+    question("Name", "").value(default, |typed| {
+        let name: NodeName = typed.parse()?;
+        anyhow::ensure!(config.machine(&name).is_none(), "cluster.toml already has a machine `{name}`");
+        Ok(name)
+    })
+}
+
+fn ask_address(config: &Config, found: &DiscoveredMachine) -> Result<Cidr, Failure> {
+    let interface = &config.provisioner.interface;
+    let mut candidates = proposal::addresses(config, &doctor::own_addresses(interface));
+    candidates.truncate(PROBES);
+    let addresses: Vec<_> = candidates.iter().map(|cidr| cidr.address).collect();
+    // If the probes fail, `free_address` says so.
+    let used = spinner::during("looking for a free address", || doctor::in_use(interface, &addresses))
+        .unwrap_or_default();
+    let mut default = addresses.iter().find(|address| !used.contains(address)).map(ToString::to_string);
+    loop {
+        let cidr = question("Fixed address", "").value(&default.take().unwrap_or_default(), |typed| {
+            spinner::during("checking that it is free", || node_add::free_address(config, found, typed))
+        })?;
+        let text = format!("Is {} outside your router's DHCP range?", cidr.address);
+        if config.network.dhcp_pool.is_some() || question(&text, "").yes_or_no(false)? {
+            return Ok(cidr);
+        }
+        print::note("The router could give it to another device. Its DHCP or LAN settings show the range.");
+    }
+}
+
+/// Shows each machine when it appears. Returns their keys when the operator presses Enter.
+fn list_until_enter(client: &mut Client) -> Result<Vec<Fingerprint>, Failure> {
+    discard_input()?;
+    print::note(
+        "
+Power on your machines, and let them boot from the network (PXE, Secure Boot off).
+Each shows its fingerprint on its screen. Press Enter when all of them are listed.",
+    );
+    let (mut shown, mut was_open) = (Vec::new(), false);
+    loop {
+        let is_done = is_enter_pressed()?;
+        let Some(status) = progress::status_unless_away(client)? else { continue };
+        for found in client.get(routes::DISCOVERED)? {
+            if !shown.contains(&found.key) {
+                print::notes(&describe(&found));
+                shown.push(found.key);
+            }
+        }
+        if was_open && status.discovery.until_unix_ms.is_none() {
+            return Err(Code::TimedOut
+                .because("the discovery window has closed\nhint: `muster up` opens another one"));
+        }
+        was_open = status.discovery.until_unix_ms.is_some();
+        if is_done {
+            return Ok(shown);
+        }
+    }
+}
+
+/// Waits for up to a second. The terminal passes on only whole lines.
+fn is_enter_pressed() -> io::Result<bool> {
+    let stdin = io::stdin();
+    if poll(&mut [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)], 1000_u16)? == 0 {
+        return Ok(false);
+    }
+    match nix::unistd::read(&stdin, &mut [0; 4096])? {
+        0 => Err(io::Error::other("the terminal was closed")),
+        _ => Ok(true),
+    }
+}
