@@ -20,17 +20,7 @@ mkdir -p "$k3s_assets" "$kata_assets" "$kata_data"
 
 # k3s is released as one program that unpacks itself, so this packs the stand-in and its etcd in the same way.
 one_program() { # FOLDER
-    cat <<'HEAD'
-#!/bin/sh
-data=/var/lib/rancher/k3s/data/stand-in
-if [ ! -e "$data" ]; then
-    mkdir -p "${data%/*}"
-    new=$(mktemp -d "$data.XXXXXX")
-    tail -n +10 "$0" | tar -x -C "$new" && sync -f "$new"
-    mv -T "$new" "$data" 2>/dev/null || rm -rf "$new"
-fi
-exec "$data/k3s" "$@"
-HEAD
+    cat "$repo/images/lab/k3s-head.sh"
     # The stand-in restores snapshots with etcdutl.
     tar -c -C "$1" k3s etcd -C "${etcd%/*}" etcdutl
 }

@@ -99,7 +99,8 @@ impl Cluster {
         Ok(Self { guests, containers, provisioner, lan, dir: dir.into(), temporary: None, began })
     }
 
-    fn temporary() -> Self {
+    /// Only the LAN and a provisioner without state.
+    pub fn temporary() -> Self {
         let dir = programs::temporary_dir();
         let mut cluster = or_panic(Self::open(dir.path(), &programs::built("muster")));
         cluster.temporary = Some(dir);
@@ -252,7 +253,7 @@ impl Drop for Cluster {
 
 impl Mode {
     /// Checks that this host has what the mode needs, and prints what is missing. Returns the directory with Kubernetes.
-    fn requirements(self) -> Option<Option<PathBuf>> {
+    pub fn requirements(self) -> Option<Option<PathBuf>> {
         let tools =
             ["dnsmasq", "e2fsck", "ethtool", "losetup", "mke2fs", "mknod", "ssh", "ssh-keygen", "strip"];
         netns::able(&tools).then_some(())?;

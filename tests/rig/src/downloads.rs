@@ -1,30 +1,59 @@
 //! Registers what the nodes download: the stand-in with etcd as k3s, and an archive with Kata's layout.
 
+use crate::child::Child;
+use crate::lan::listens;
+use crate::or_panic;
 use crate::programs::{built, etcd};
 use crate::provisioner::Provisioner;
-use netns::must;
+use netns::{Netns, must};
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
+/// For `MUSTER_RELEASES`.
+pub const MIRROR: &str = "http://127.0.0.1:8000";
+
 const KATA_CONFIG: &str = "# stand-in\n[hypervisor.qemu]\npath = \"/opt/kata/bin/qemu-system\"\n";
 
 /// Registers the stand-in as this version of k3s, from `dir`. `remark` ends its label in `muster status`.
 pub(crate) fn register_k3s(provisioner: &Provisioner, dir: &Path, version: &str, remark: &str) {
     if !dir.exists() {
-        let etcd = etcd().unwrap();
-        fs::create_dir_all(dir).unwrap();
-        fs::write(dir.join("standin-version"), version).unwrap();
-        // etcdutl restores snapshots.
-        let programs =
-            [("k3s", built("k3s-standin")), ("etcdutl", etcd.with_file_name("etcdutl")), ("etcd", etcd)];
-        for (name, program) in programs.iter().filter(|(_, program)| program.exists()) {
-            symlink(program, dir.join(name)).unwrap();
-        }
+        link_stand_in(dir, version);
     }
     build(provisioner, "--k3s", dir, &format!("k3s: stand-in{remark}"));
+}
+
+fn link_stand_in(dir: &Path, version: &str) {
+    let etcd = etcd().unwrap();
+    fs::create_dir_all(dir).unwrap();
+    fs::write(dir.join("standin-version"), version).unwrap();
+    // etcdutl restores snapshots.
+    let programs =
+        [("k3s", built("k3s-standin")), ("etcdutl", etcd.with_file_name("etcdutl")), ("etcd", etcd)];
+    for (name, program) in programs.iter().filter(|(_, program)| program.exists()) {
+        symlink(program, dir.join(name)).unwrap();
+    }
+}
+
+/// Serves the stand-in as this release of k3s at [`MIRROR`] on this host, with GitHub's paths.
+pub fn serve_k3s_release(host: &Netns, dir: &Path, version: &str) -> Child {
+    let (files, assets) = (dir.join("files"), dir.join("k3s-io/k3s/releases/download").join(version));
+    link_stand_in(&files, version);
+    fs::create_dir_all(&assets).unwrap();
+    let (program, arch) =
+        if cfg!(target_arch = "aarch64") { ("k3s-arm64", "arm64") } else { ("k3s", "amd64") };
+    let script = format!(
+        r#"{{ printf %s "$1"; tar -chC "$0" .; }} >{program}
+        tar -cC "$0" standin-version | zstd -q >k3s-airgap-images-{arch}.tar.zst
+        sha256sum k3s* >sha256sum-{arch}.txt"#
+    );
+    let head = include_str!("../../../images/lab/k3s-head.sh");
+    must(Command::new("sh").current_dir(assets).args(["-ec", &script]).arg(files).arg(head));
+    let mut server = host.command("python3");
+    server.args(["-m", "http.server", "--bind", "127.0.0.1", "8000", "--directory"]).arg(dir);
+    or_panic(Child::start_server("the mirror", server, &dir.join("log"), || listens(host, 8000)))
 }
 
 /// For machines that are installed, but never run k3s.

@@ -29,6 +29,13 @@ pub fn small_parts(dist: &Path) {
     boot_image(dist);
 }
 
+/// The same with a node image that can be started.
+pub fn real_parts(dist: &Path, image: &Path) {
+    small_parts(dist);
+    let packed = dist.join(format!("node-{}/root.erofs.zst", arch()));
+    must(Command::new("zstd").args(["-qf", "--fast=20", "-o"]).args([&packed, image]));
+}
+
 /// Registers [`small_root`].
 pub(crate) fn register_small(provisioner: &Provisioner, dir: &Path) {
     let dist = dir.join("dist");

@@ -35,6 +35,8 @@ pub mod programs;
 
 /// Starts and ends programs.
 pub mod child;
+/// Runs a program on a pseudo-terminal.
+pub mod terminal;
 /// Waits, and work that repeats meanwhile.
 pub mod wait;
 

@@ -27,6 +27,8 @@ mod logs;
 mod os_update;
 /// The Debian package.
 mod package;
+/// `muster up` on a terminal.
+mod up;
 
 #[test]
 fn the_example_in_contributing_is_a_scenario_that_runs() {

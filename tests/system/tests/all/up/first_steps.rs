@@ -1,0 +1,93 @@
+//! Types the README's first steps on a clean Debian with its own systemd. `scripts/first-steps.sh` provides that system and the
+//! package. A second `muster up` then adopts a machine.
+
+use super::{add_machines, operate};
+use netns::must;
+use rig::cluster::{Cluster, Mode};
+use rig::config::Declared;
+use rig::container::{Container, Disk};
+use rig::downloads::{MIRROR, serve_k3s_release};
+use rig::lan::{PROVISIONER, address, mac, set_address};
+use rig::programs::KUBERNETES;
+use rig::terminal::Terminal;
+use std::env::var_os;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::process::Command;
+
+#[test]
+#[ignore = "scripts/first-steps.sh runs it"]
+fn the_readmes_first_steps_end_with_running_pods() {
+    let kubernetes = Mode::Full(KUBERNETES).requirements().unwrap().unwrap();
+    let mut cluster = Cluster::temporary();
+    add_machines(&mut cluster, Some(&kubernetes));
+    for (name, n) in [("host", 8), ("gpu", 9)] {
+        let declared =
+            Declared { mac: vec![mac(n).to_string()], ..Declared::new(&format!("mini-pc-{n}"), name, "") };
+        cluster.add_container(&declared, Disk::Kept).unwrap();
+    }
+    cluster.containers[5].kubernetes = Some(kubernetes);
+    let (host, kept) = (cluster.machine(8), cluster.machine(9));
+    boot_clean_debian(&cluster, host);
+    let _mirror = serve_k3s_release(&host.netns, &cluster.dir.join("releases"), KUBERNETES);
+    let typed = |line: &str, answers| {
+        println!("# {line}");
+        let mut command = host.inside("setsid");
+        command.args(["--ctty", "--wait", "bash", "-c", &format!("cd && {line}")]);
+        command.env("HOME", "/root").env("MUSTER_RELEASES", MIRROR);
+        assert_eq!(operate(&cluster, &Terminal::start(command).unwrap(), answers, |_| false), Some(0));
+    };
+
+    let readme = include_str!("../../../../../README.md").split_once("## First steps").unwrap().1;
+    let steps: Vec<&str> = readme.split("```\n").nth(1).unwrap().lines().collect();
+    let [install, up] = steps[..] else { panic!("{steps:?} are not two commands") };
+    typed(install, &[]);
+    if let Some(program) = var_os("MUSTER_PROGRAM") {
+        // Cargo's directory comes first in the PATH of whoever has Rust.
+        fs::copy(program, host.path("usr/local/bin/muster")).unwrap();
+        host.run("rm /usr/lib/muster/muster-x86_64");
+    }
+    // The stand-in has real Kubernetes only in this version.
+    typed(up, &[("Use these settings", "n"), ("k3s [", KUBERNETES)]);
+    assert_eq!(host.run("systemctl is-enabled muster"), "enabled\n");
+    assert!((1..=4).all(|n| cluster.machine(n).installs() == 1));
+    host.run(&format!("ssh -o StrictHostKeyChecking=no root@{} true", address(1)));
+
+    kept.put("home/admin/.ssh/authorized_keys", host.run("cat /root/.ssh/id_ed25519.pub").as_bytes());
+    kept.disable_firewall();
+    kept.power_on();
+    let login = format!("admin@{}", address(kept.n));
+    let scan = format!("ssh-keyscan {} >>/root/.ssh/known_hosts", address(kept.n));
+    cluster.wait("its SSH server runs", || host.inside("sh").args(["-c", &scan]).status().unwrap().success());
+    typed(up, &[("SSH login", &login), ("Continue", "y"), ("Continue", "y")]);
+    assert!(host.run("HOME=/root muster status").lines().filter(|line| line.contains(" ready")).count() >= 5);
+}
+
+/// Replaces the machine's system, and gives it what an operator has before the first step.
+fn boot_clean_debian(cluster: &Cluster, host: &Container) {
+    fs::remove_dir_all(&host.dir).unwrap();
+    must(Command::new("cp").arg("-aT").arg(var_os("MUSTER_CLEAN_DEBIAN").unwrap()).arg(&host.dir));
+    must(Command::new("cp").arg(var_os("MUSTER_PACKAGE").unwrap()).arg(host.path("root")));
+    // The clock and the kernel are not this machine's to change, and nobody sits at its console.
+    for unit in [
+        "systemd-timesyncd",
+        "systemd-modules-load",
+        "systemd-sysctl",
+        "systemd-udevd",
+        "console-getty",
+        "systemd-firstboot",
+    ] {
+        std::os::unix::fs::symlink("/dev/null", host.path(&format!("etc/systemd/system/{unit}.service")))
+            .unwrap();
+    }
+    host.put("etc/resolv.conf", format!("nameserver {PROVISIONER}\n").as_bytes());
+    set_address(&host.netns, Ipv4Addr::new(10, 77, 0, 5)).unwrap();
+    host.netns.ip(&["route", "add", "default", "via", &PROVISIONER.to_string()]).unwrap();
+    host.power_on();
+    let has_booted =
+        || host.inside("systemctl").args(["is-active", "--quiet", "multi-user.target"]).output().unwrap();
+    cluster.wait("the clean Debian runs", || has_booted().status.success());
+    host.run(
+        "mkdir -p /root/.ssh && ssh-keygen -q -t ed25519 -N '' -C alice@laptop -f /root/.ssh/id_ed25519",
+    );
+}

@@ -1,0 +1,106 @@
+//! `muster up` is killed at each new step and question, and run again. Once, the provisioner is killed, too.
+
+use super::{WINDOWS, add_machines, operate};
+use rig::cluster::{Cluster, Mode};
+use rig::config::{Config, K3S, name};
+use rig::downloads::{MIRROR, serve_k3s_release};
+use rig::lan::address;
+use rig::programs::{built, node_image};
+use rig::terminal::Terminal;
+use rig::wait::LIMIT;
+use std::collections::BTreeSet;
+use std::fs;
+
+/// Such a model must not become part of `cluster.toml`, nor a command for the terminal.
+const MODEL: &str = "11JN\x1b]0;owned\x07\"\n[[machine]]";
+
+#[test]
+fn killed_at_each_step_it_creates_one_cluster_and_installs_nothing_twice() {
+    let Some(_) = Mode::Light.requirements() else { return };
+    let mut cluster = Cluster::temporary();
+    add_machines(&mut cluster, None);
+    cluster.machine(4).put("sys/class/dmi/id/product_name", MODEL.as_bytes());
+    let (muster, dist) = (&cluster.provisioner, cluster.dir.join("dist"));
+    // It looks for the parts of the images beside itself.
+    rig::images::real_parts(&dist, &node_image().unwrap());
+    fs::hard_link(built("muster"), dist.join("muster")).unwrap();
+    muster.use_program(&dist.join("muster")).unwrap();
+    let _mirror = serve_k3s_release(&muster.netns, &cluster.dir.join("releases"), K3S);
+    let up = |options: &[&str]| {
+        // The light mode has no pods.
+        let mut command = muster.muster(&[&["up", "--no-verify"], options].concat());
+        command.env("MUSTER_RELEASES", MIRROR).env("HOME", &muster.dir).env_remove("SUDO_USER");
+        command
+    };
+    let scripted = |options: &[&str]| muster.finish("muster up", up(options), LIMIT).unwrap();
+    let refused = scripted(&[]);
+    assert!(refused.code == Some(2) && refused.stderr.contains("hint: --yes"), "{refused:?}");
+    assert!(!muster.config_file().exists());
+
+    // The first address is in the DHCP server's range, the second one is its own. A "y" erases nothing.
+    let answers = [("Fixed address", "10.77.0.150"), ("Fixed address", "10.77.0.2"), ("Type \"erase", "y")];
+    let (mut seen, mut screens, mut trusts) = (BTreeSet::new(), String::new(), BTreeSet::new());
+    let code = loop {
+        // These checks listen for seconds.
+        let options: &[&str] =
+            if screens.contains("Starting the provisioner") { &["--no-doctor"] } else { &[] };
+        let terminal = Terminal::start(up(options)).unwrap();
+        let is_step = |line: &str| {
+            ["==> ", "Wrote ", "Added ", "Name ", "Type ", "Open ", "SSH "]
+                .iter()
+                .any(|it| line.starts_with(it))
+        };
+        let answers = if screens.contains("Added ") && screens.contains("Type \"erase nvme0n1\" or") {
+            &[][..]
+        } else if screens.contains("Added ") {
+            &answers[2..]
+        } else {
+            &answers[..]
+        };
+        let code = operate(&cluster, &terminal, answers, |line| {
+            // A question is the same with its answer.
+            let step = line.split_once(": ").map_or(line, |(question, _)| question);
+            (is_step(line) || line.ends_with("installing")) && seen.insert(step.to_owned())
+        });
+        terminal.program.kill();
+        assert!(!terminal.raw().contains("\x1b]0;"), "{:?}", terminal.raw());
+        let screen = terminal.lines().join("\n");
+        if screen.contains("==> Waiting") && !screens.contains("==> Waiting") {
+            let serve = muster.netns.pids().unwrap().into_iter().find(|pid| {
+                fs::read(format!("/proc/{pid}/cmdline"))
+                    .is_ok_and(|line| line.windows(7).any(|word| word == b"\0serve\0"))
+            });
+            nix::sys::signal::kill(nix::unistd::Pid::from_raw(serve.unwrap()), nix::sys::signal::SIGKILL)
+                .unwrap();
+        }
+        screens.push_str(&screen);
+        trusts.extend(fs::read(muster.state("trust")));
+        if let Some(code) = code {
+            break code;
+        }
+    };
+    assert_eq!((code, trusts.len()), (0, 1));
+    assert!(seen.len() >= 20, "{seen:?}");
+    for text in
+        ["is in the range of the DHCP server", "10.77.0.2 is in use", "partition 3: NTFS", "recovery.key"]
+    {
+        assert!(screens.contains(text), "{text}");
+    }
+
+    let mut config = Config::read(&muster.config_file()).unwrap();
+    assert_eq!(config.declared().len(), 4);
+    for n in 1..=4 {
+        let (entry, is_server) = (config.machine(&name(n)), n <= 3);
+        assert_eq!(entry["role"].as_str(), Some(if is_server { "server" } else { "worker" }));
+        assert_eq!(
+            entry.get("address").and_then(|it| it.as_str()),
+            is_server.then_some(&*format!("{}/24", address(n)))
+        );
+        assert_eq!(cluster.machine(n).installs(), 1, "{n}, of which {WINDOWS} had Windows");
+    }
+    assert_eq!(muster.json(&["status", "-o", "json"])["etcd"]["members"].as_array().unwrap().len(), 3);
+    // On a complete cluster, it needs no terminal and changes nothing.
+    let (file, again) = (fs::read(muster.config_file()).unwrap(), scripted(&["--no-doctor"]));
+    assert!(again.code == Some(0) && !again.stderr.contains("muster image build"), "{again:?}");
+    assert_eq!(fs::read(muster.config_file()).unwrap(), file);
+}

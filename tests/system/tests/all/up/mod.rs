@@ -1,0 +1,109 @@
+//! Four unknown machines, one of them with Windows, become a cluster. The operator only answers `muster up`.
+
+/// The README's first steps, with the package in a clean Debian.
+mod first_steps;
+/// `muster up` is killed at each step.
+mod killed;
+
+use netns::must;
+use rig::child::input;
+use rig::cluster::Cluster;
+use rig::config::{Declared, name};
+use rig::container::{Container, Disk};
+use rig::lan::{dhcp, mac};
+use rig::terminal::Terminal;
+use rig::wait::{poll_every, wait};
+use std::fs::File;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// The machine that has Windows.
+const WINDOWS: u8 = 2;
+const POWER_ON: &str = "Press Enter when all of them are listed.";
+
+/// An answer, and the beginning of its question. Every other question gets its default.
+type Answers<'a> = &'a [(&'a str, &'a str)];
+
+const USUAL: Answers<'static> =
+    &[("Trust this clock", "y"), ("Is 10.77.0.", "y"), ("Type \"erase nvme0n1\"", "erase nvme0n1")];
+
+fn add_machines(cluster: &mut Cluster, kubernetes: Option<&PathBuf>) {
+    cluster.lan.start_dhcp(&dhcp::servers()).unwrap();
+    for n in 1..=4 {
+        let declared = Declared { mac: vec![mac(n).to_string()], ..Declared::new(&name(n), "", "") };
+        cluster.add_container(&declared, Disk::Blank).unwrap().kubernetes = kubernetes.cloned();
+    }
+    put_windows(cluster.machine(WINDOWS));
+}
+
+/// Windows's partitions and the signatures of its file systems, without its files.
+fn put_windows(machine: &Container) {
+    let table = "label: gpt\nstart=1MiB, size=100MiB, type=uefi\nsize=16MiB, type=E3C9E316-0B5C-4DB8-817D-F92DF00215AE\n\
+                 type=EBD0A0A2-B9E5-4433-87C0-68B6B72699C7\n";
+    must(Command::new("sfdisk").arg("--quiet").arg(machine.disk_path()).stdin(input(table)));
+    let disk = File::options().write(true).open(machine.disk_path()).unwrap();
+    disk.write_all_at(b"FAT32   ", (1 << 20) + 82).unwrap();
+    disk.write_all_at(b"NTFS    ", (117 << 20) + 3).unwrap();
+}
+
+/// Plays the operator until the program ends, and returns its exit code. `None` if `stops` has accepted a line before that.
+fn operate(
+    cluster: &Cluster,
+    terminal: &Terminal,
+    answers: Answers<'_>,
+    mut stops: impl FnMut(&str) -> bool,
+) -> Option<i32> {
+    let windows = || cluster.machine(WINDOWS).disk_path().metadata().unwrap();
+    let (mut read, mut answered, began, before) = (0, None, Instant::now(), windows());
+    let mut answers: Vec<_> = answers.iter().collect();
+    let ended = poll_every(Duration::from_millis(50), || {
+        let (ended, lines) = (terminal.program.ended(), terminal.lines());
+        let (last, complete) = lines.split_last().unwrap();
+        anyhow::ensure!(began.elapsed() < 3 * rig::wait::LIMIT, "it does not end:\n{}", lines.join("\n"));
+        for line in complete.iter().skip(read) {
+            read += 1;
+            if stops(line) {
+                return Ok(Some(None));
+            }
+            if line.ends_with(POWER_ON) {
+                power_on(cluster, terminal);
+            }
+        }
+        if (last.ends_with("]: ") || last.ends_with("\": ") || last == "Fixed address: ")
+            && answered != Some(lines.len())
+        {
+            if stops(last) {
+                return Ok(Some(None));
+            }
+            if last.starts_with("Type \"erase") {
+                assert_eq!(
+                    windows().mtime_nsec(),
+                    before.mtime_nsec(),
+                    "nothing is written before the answer"
+                );
+            }
+            let given = answers.iter().position(|(question, _)| last.starts_with(question));
+            let usual = || USUAL.iter().find(|(question, _)| last.starts_with(question));
+            terminal
+                .enter(given.map(|at| answers.remove(at)).or_else(usual).map_or("", |(_, answer)| answer));
+            answered = Some(lines.len());
+        }
+        Ok(ended.map(|status| status.code()))
+    });
+    let screen = terminal.lines().join("\n");
+    println!("{screen}");
+    ended.unwrap()
+}
+
+/// One after the other, so that they get the names of their containers.
+fn power_on(cluster: &Cluster, terminal: &Terminal) {
+    for machine in cluster.containers.iter().filter(|machine| machine.disk == Disk::Blank && !machine.is_on())
+    {
+        machine.netboot();
+        machine.power_on();
+        wait("the machine is listed", || terminal.raw().contains(&mac(machine.n).to_string()));
+    }
+    terminal.enter("");
+}
