@@ -106,11 +106,11 @@ impl When {
     pub fn words(self) -> &'static str {
         match self {
             Self::Now => "now",
-            Self::Upgrade => "one node after the other, servers first",
-            Self::Downtime => "now; the Kubernetes API is away while the only server restarts k3s",
+            Self::Upgrade => "one node at a time, servers first",
+            Self::Downtime => "now; the Kubernetes API is unavailable while the only server restarts k3s",
             Self::K3sStart => "when k3s next starts on each node",
             Self::Boot => "when the machine next boots or is installed",
-            Self::Serve => "when muster serve next starts, from the file on its computer",
+            Self::Serve => "when muster serve next starts, from the file on its host",
         }
     }
 }

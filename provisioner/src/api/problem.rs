@@ -16,6 +16,6 @@ pub struct Problem {
 /// The message for an undeclared name. The command line also uses it for names that it looks up itself.
 pub fn no_such_machine(name: impl Display) -> String {
     format!(
-        "the applied cluster.toml has no machine `{name}`\nhint: if you have added it, run muster apply; muster node list shows all"
+        "the applied cluster.toml has no machine `{name}`\nhint: if you just added it, run muster apply; muster node list shows all machines"
     )
 }

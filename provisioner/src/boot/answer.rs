@@ -44,19 +44,19 @@ pub enum IgnoreReason {
     NotRequest,
     #[error("not netbooting")]
     NotNetbooting,
-    #[error("`{0}` cannot be the address of one machine")]
+    #[error("`{0}` is not a unicast MAC address")]
     BadMac(Mac),
     #[error("relayed by {0}: only this LAN is served")]
     Relayed(Ipv4Addr),
     #[error("no message type: BOOTP")]
     NoMessage,
-    #[error("{0:?} is answered by the address server")]
+    #[error("{0:?} is left to the DHCP server")]
     NotOurs(MessageType),
     #[error("meant for the server {0}")]
     OtherServer(Ipv4Addr),
     #[error("architecture {0} is not served")]
     Architecture(u16),
-    #[error("it asks for a BIOS boot (hint: set its firmware to UEFI)")]
+    #[error("it requests a BIOS boot (hint: set its firmware to UEFI)")]
     NoUefi,
     #[error("not in cluster.toml")]
     Undeclared,
@@ -66,7 +66,7 @@ pub enum IgnoreReason {
     OldAgent(Arch),
     #[error("boots from its own disk")]
     Keeps,
-    #[error("`no-http`: it is to boot by PXE")]
+    #[error("`no-http`: it must boot by PXE")]
     NoHttp,
     #[error("there is no boot image for {0} (hint: muster image build)")]
     NoImage(Arch),

@@ -99,22 +99,26 @@ impl BootEventKind {
 impl fmt::Display for BootEventKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::DhcpDiscover { firmware } => write!(f, "DHCP: asks for an address ({firmware})"),
+            Self::DhcpDiscover { firmware } => write!(f, "DHCP: requests an address ({firmware})"),
             Self::DhcpOffer { file } => write!(f, "DHCP: was offered {file}"),
             Self::DhcpRequest { server: Some(server), .. } => {
-                write!(f, "DHCP: takes the address of {server}")
+                write!(f, "DHCP: accepts the address from {server}")
             }
-            Self::DhcpRequest { server: None, .. } => f.write_str("DHCP: asks for its old address"),
-            Self::Request4011 { ciaddr } => write!(f, "port 4011: asks for its boot file as {ciaddr}"),
+            Self::DhcpRequest { server: None, .. } => f.write_str("DHCP: requests its previous address"),
+            Self::Request4011 { ciaddr } => write!(f, "port 4011: requests its boot file as {ciaddr}"),
             Self::Ack4011 { file } => write!(f, "port 4011: was given {file}"),
             Self::Ignored { why } => write!(f, "not answered: {why}"),
-            Self::FileRefused { name, why } => write!(f, "asks for the file `{name}`: {why}"),
-            Self::TftpProbe { name } => write!(f, "TFTP: asks for the size of {name}"),
-            Self::TftpStart { name } => write!(f, "TFTP: asks for {name}"),
-            Self::TftpDone { name, bytes, ms } => write!(f, "TFTP: has {name}, {bytes} bytes in {ms} ms"),
+            Self::FileRefused { name, why } => write!(f, "requests the file `{name}`: {why}"),
+            Self::TftpProbe { name } => write!(f, "TFTP: requests the size of {name}"),
+            Self::TftpStart { name } => write!(f, "TFTP: requests {name}"),
+            Self::TftpDone { name, bytes, ms } => {
+                write!(f, "TFTP: received {name}, {bytes} bytes in {ms} ms")
+            }
             Self::TftpFailed { name, why } => write!(f, "TFTP: {name} failed: {why}"),
-            Self::HttpStart { name } => write!(f, "HTTP: asks for {name}"),
-            Self::HttpDone { name, bytes, ms } => write!(f, "HTTP: has {name}, {bytes} bytes in {ms} ms"),
+            Self::HttpStart { name } => write!(f, "HTTP: requests {name}"),
+            Self::HttpDone { name, bytes, ms } => {
+                write!(f, "HTTP: received {name}, {bytes} bytes in {ms} ms")
+            }
             Self::HttpFailed { name, why } => write!(f, "HTTP: {name} failed: {why}"),
         }
     }

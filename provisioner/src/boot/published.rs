@@ -34,7 +34,9 @@ pub struct Opened {
 
 #[derive(Debug, thiserror::Error)]
 pub enum NotServed {
-    #[error("there is no such file (hint: if another DHCP server names it as boot file, remove it there)")]
+    #[error(
+        "there is no such file (hint: if another DHCP server names it as the boot file, remove it there)"
+    )]
     Unknown,
     #[error("cannot open {}", path.display())]
     Open { path: PathBuf, source: io::Error },

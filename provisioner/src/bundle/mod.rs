@@ -21,8 +21,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Checks that an archive can be written there, before minutes are spent on recording.
 pub fn test_place(path: &Path) -> anyhow::Result<()> {
-    let hint = "cannot write there\nhint: name another place with `--output FILE`";
-    anyhow::ensure!(!path.is_dir(), "`{}` is a folder\nhint: name a file in it", path.display());
+    let hint = "cannot write there\nhint: choose another path with `--output FILE`";
+    anyhow::ensure!(!path.is_dir(), "`{}` is a directory\nhint: name a file in it", path.display());
     let partial = partial(path);
     write_private(&partial, b"").context(hint)?;
     std::fs::remove_file(&partial).context(hint)

@@ -321,13 +321,10 @@ mod tests {
     #[test]
     fn the_disk_that_is_lost_is_named() {
         let name: NodeName = "w".parse().unwrap();
-        let plan = NodePlan {
-            role: "worker".into(),
-            steps: vec!["its pods are evicted".into()],
-            ..NodePlan::default()
-        };
+        let plan =
+            NodePlan { role: "worker".into(), steps: vec!["evicting pods".into()], ..NodePlan::default() };
         let text = describe(&name, NodeAction::Reinstall, &plan);
-        assert!(text.contains("1. its pods are evicted"), "{text}");
+        assert!(text.contains("1. evicting pods"), "{text}");
         let seen = NodePlan { disk: Some("sda (Samsung SSD 870, S1, 931.5 GiB)".into()), ..plan.clone() };
         let text = describe(&name, NodeAction::Reinstall, &seen);
         assert!(

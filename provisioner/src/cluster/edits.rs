@@ -22,7 +22,7 @@ pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versi
     if old.name != new.name {
         let name = &old.name;
         found.push(format!(
-            "the cluster is called `{name}`, and its name cannot change\nhint: write name = \"{name}\" again"
+            "the cluster is called `{name}`, and its name cannot change\nhint: restore name = \"{name}\""
         ));
     }
     for was in old.machines.iter().filter(|machine| installed.contains_key(&machine.name)) {
@@ -30,17 +30,17 @@ pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versi
         let way_out = match old.missing_servers() {
             0 => format!("hint: muster node remove {name}, then muster apply again"),
             _ => {
-                format!("hint: take `{name}` out of cluster.toml and run muster apply, then declare it again")
+                format!("hint: remove `{name}` from cluster.toml and run muster apply, then declare it again")
             }
         };
         match new.machine(name) {
             None => found.push(format!("`{name}` is still a node of the cluster\n{way_out}")),
             Some(is) if is.role != was.role => found.push(format!(
-                "`{name}` is installed as a {}, and cannot become a {} as it is\n{way_out}",
+                "`{name}` is installed as a {} and cannot become a {} in place\n{way_out}",
                 was.role, is.role
             )),
             Some(is) if is.role == Role::Server && is.address != was.address => {
-                found.push(format!("etcd knows `{name}` by its address, which cannot change\n{way_out}"))
+                found.push(format!("etcd identifies `{name}` by its address, which cannot change\n{way_out}"))
             }
             Some(_) => {}
         }
@@ -57,7 +57,7 @@ pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versi
             let is_behind = may_follow(&has.k3s, before) && may_follow(before, now);
             found.push(match is_behind {
                 true => format!(
-                    "`{name}` still has k3s {}, and must get {before} before {now}\nhint: switch it on and wait until muster status shows it ready; or muster node remove {name}",
+                    "`{name}` still has k3s {} and must be upgraded to {before} before {now}\nhint: power it on and wait until muster status shows it ready; or muster node remove {name}",
                     has.k3s
                 ),
                 false => format!("`{name}`: {why}"),
@@ -75,8 +75,9 @@ pub fn warnings(edits: &[Edit], installed: &BTreeMap<NodeName, Versions>) -> Vec
     let warning = |edit: &Edit| {
         let (name, taint) = edit.evicting_taint().filter(|(name, _)| installed.contains_key(*name))?;
         Some(format!(
-            "the taint {taint} deletes every pod on {name} that does not tolerate it, at once, with its emptyDir data, and \
-             despite any PodDisruptionBudget (hint: run muster node drain {name} first, and muster node uncordon {name} afterwards)"
+            "the taint {taint} deletes every pod on {name} that does not tolerate it, immediately, with \
+             its emptyDir data, and despite any PodDisruptionBudget (hint: run muster node drain {name} \
+             first, and muster node uncordon {name} afterwards)"
         ))
     };
     edits.iter().filter_map(warning).collect()

@@ -31,7 +31,7 @@ pub(super) fn refusals(old: &Config, new: &Config) -> Vec<String> {
     for (key, default) in OPTIONS {
         let was = value(old, key);
         if was.as_deref().unwrap_or(default) != value(new, key).as_deref().unwrap_or(default) {
-            let undo = was.map_or_else(|| "remove it".into(), |was| format!("set it to `{was}` again"));
+            let undo = was.map_or_else(|| "remove it".into(), |was| format!("set it back to `{was}`"));
             changed.push((*key, undo));
         }
     }
@@ -41,8 +41,9 @@ pub(super) fn refusals(old: &Config, new: &Config) -> Vec<String> {
     }
     let refusal = |(key, undo)| {
         format!(
-            "`{key}` in [k3s] extra must be equal on all servers, so a running cluster keeps it\n\
-             hint: {undo}; only a new cluster can change it (see \"Choices that are final\" in docs/configuration.md)"
+            "`{key}` in [k3s] extra must be the same on all servers, so it cannot change in a running \
+             cluster\nhint: {undo}; only a new cluster can change it (see \"Choices that are final\" in \
+             docs/configuration.md)"
         )
     };
     changed.into_iter().map(refusal).collect()
@@ -95,7 +96,7 @@ mod tests {
             (none, ("disable", "traefik,servicelb"), Some("remove `servicelb`")),
             (("disable+", "servicelb"), none, Some("add `servicelb` again")),
             (none, ("flannel-backend", "none"), Some("remove it")),
-            (("cluster-cidr", "10.52.0.0/16"), none, Some("set it to `10.52.0.0/16` again")),
+            (("cluster-cidr", "10.52.0.0/16"), none, Some("set it back to `10.52.0.0/16`")),
         ] {
             let refused = refusals(&with(&[old]), &with(&[new])).concat();
             let said = refused.split_once("\nhint: ").and_then(|(_, hint)| hint.split(';').next());

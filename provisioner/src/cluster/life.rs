@@ -57,9 +57,9 @@ impl SignsOfLife {
             let name = &server.name;
             match self.servers.get(name) {
                 Some(Heard { may_have_data: false, .. }) => {}
-                Some(heard) => signs.push((since(heard.at_ms), format!("`{name}` was last heard"))),
+                Some(heard) => signs.push((since(heard.at_ms), format!("`{name}` last reported"))),
                 None => {
-                    signs.push((since(0), format!("`{name}` was not heard since the provisioner started")))
+                    signs.push((since(0), format!("`{name}` has not reported since the provisioner started")))
                 }
             }
         }

@@ -155,13 +155,13 @@ pub fn kind(action: &Action) -> CommandKind {
         Action::StopK3s => ("stop k3s", 10_000, 150, false),
         Action::StartK3s => ("start k3s", 10_000, 60, false),
         Action::Reboot { .. } => ("reboot", 10_000, 60, false),
-        Action::EndVolumeUsers { .. } => ("end pods that use volumes", 10_000, 120, false),
+        Action::EndVolumeUsers { .. } => ("stop pods that use volumes", 10_000, 120, false),
         Action::ShutDown => ("shut down", 10_000, 180, false),
         // All files are verified first.
         Action::SwitchVersions { .. } => ("switch versions", 10_000, 300, false),
-        Action::WriteSystem { .. } => ("write system", 30_000, 1_800, false),
+        Action::WriteSystem { .. } => ("write OS image", 30_000, 1_800, false),
         // The machine restarts some seconds after its answer.
-        Action::SwitchSystem { .. } => ("switch system", 60_000, 150, false),
+        Action::SwitchSystem { .. } => ("switch slots", 60_000, 150, false),
         Action::Leave => ("leave", 10_000, 600, false),
         Action::Unknown => ("unknown", 60_000, 600, false),
     };

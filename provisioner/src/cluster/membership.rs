@@ -159,7 +159,7 @@ fn initialise(next: &mut Record, view: &ClusterView<'_>, decision: &mut Decision
         Next::Wait(why) => decision.wait(node, why),
         Next::Grant(start) => decision.grants.push((node.clone(), fence, start)),
         Next::Made(identity) => {
-            decision.events.push(format!("{node} made the cluster {}", identity.cluster_id));
+            decision.events.push(format!("{node} created the cluster {}", identity.cluster_id));
             next.is_back(&node.clone());
             next.cluster = Cluster::Up { identity };
             next.changed_at = view.now_unix;

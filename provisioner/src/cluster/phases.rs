@@ -155,9 +155,9 @@ impl LeavePhase {
             Self::Snapshot => SNAPSHOT,
             Self::Drain => DRAIN,
             Self::Leader => LEADER,
-            Self::Stop => (Phase::Stop, "k3s is stopped on it"),
-            Self::Member => (Phase::Member, "it is removed from etcd's members"),
-            Self::Node => (Phase::Node, "its Node is deleted"),
+            Self::Stop => (Phase::Stop, "stopping k3s"),
+            Self::Member => (Phase::Member, "removing its etcd member"),
+            Self::Node => (Phase::Node, "deleting its Node"),
         }
     }
 }
@@ -181,21 +181,21 @@ impl UpgradePhase {
         match self {
             Self::Check => CHECK,
             Self::Snapshot => SNAPSHOT,
-            Self::Fetch => (Phase::Fetch, "it downloads the new versions"),
+            Self::Fetch => (Phase::Fetch, "downloading the new versions"),
             Self::Drain => DRAIN,
             Self::Leader => LEADER,
-            Self::Switch => (Phase::Switch, "k3s restarts with the new versions"),
-            Self::Ready => (Phase::Ready, "k3s becomes ready on it"),
-            Self::Uncordon => (Phase::Uncordon, "new pods may start on it"),
-            Self::Settle => (Phase::Settle, "all servers agree again"),
+            Self::Switch => (Phase::Switch, "restarting k3s with the new versions"),
+            Self::Ready => (Phase::Ready, "waiting for k3s to become ready"),
+            Self::Uncordon => (Phase::Uncordon, "uncordoning the node"),
+            Self::Settle => (Phase::Settle, "waiting for etcd to settle"),
         }
     }
 }
 
-const CHECK: (Phase, &str) = (Phase::Check, "the other servers are asked whether they have a quorum");
-const SNAPSHOT: (Phase, &str) = (Phase::Snapshot, "a snapshot of etcd is taken");
-const DRAIN: (Phase, &str) = (Phase::Drain, "its pods are evicted");
-const LEADER: (Phase, &str) = (Phase::Leader, "another server becomes etcd's leader");
+const CHECK: (Phase, &str) = (Phase::Check, "checking etcd's quorum");
+const SNAPSHOT: (Phase, &str) = (Phase::Snapshot, "taking a snapshot of etcd");
+const DRAIN: (Phase, &str) = (Phase::Drain, "evicting pods");
+const LEADER: (Phase, &str) = (Phase::Leader, "moving etcd's leadership");
 
 impl Work {
     pub const INIT: Self = Self::Init { phase: InitPhase::Begun };
@@ -301,22 +301,22 @@ impl Work {
 
     fn shown(&self) -> (Phase, &'static str) {
         match self {
-            Self::Init { phase: InitPhase::Begun } => (Phase::Begun, "it joins"),
-            Self::Join { phase: JoinPhase::Begun } => (Phase::Begun, "it joins"),
-            Self::Join { phase: JoinPhase::Listed } => (Phase::Listed, "it joins"),
-            Self::Join { phase: JoinPhase::Started } => (Phase::Started, "it joins"),
+            Self::Init { phase: InitPhase::Begun } => (Phase::Begun, "joining the cluster"),
+            Self::Join { phase: JoinPhase::Begun } => (Phase::Begun, "joining the cluster"),
+            Self::Join { phase: JoinPhase::Listed } => (Phase::Listed, "joining the cluster"),
+            Self::Join { phase: JoinPhase::Started } => (Phase::Started, "joining the cluster"),
             Self::Replace { phase: ReplacePhase::Leave(leave), .. } => leave.shown(),
-            Self::Replace { phase: ReplacePhase::Restart, .. } => (Phase::Restart, "the machine restarts"),
-            Self::Replace { phase: ReplacePhase::Install, .. } => (Phase::Install, "it is installed"),
+            Self::Replace { phase: ReplacePhase::Restart, .. } => (Phase::Restart, "restarting the machine"),
+            Self::Replace { phase: ReplacePhase::Install, .. } => (Phase::Install, "installing the OS"),
             Self::Remove { phase: RemovePhase::Leave(leave), .. } => leave.shown(),
             Self::Remove { phase: RemovePhase::Uninstall | RemovePhase::Uninstalled, .. } => {
-                (Phase::Leave, "k3s, the agent and their files are removed from its system")
+                (Phase::Leave, "uninstalling k3s and the agent")
             }
             Self::System { phase: UpgradePhase::Fetch, .. } => {
-                (Phase::Fetch, "it writes and verifies the new system")
+                (Phase::Fetch, "writing and verifying the OS image")
             }
             Self::System { phase: UpgradePhase::Switch, .. } => {
-                (Phase::Switch, "it restarts with the other system")
+                (Phase::Switch, "restarting into the other slot")
             }
             Self::Upgrade { phase, .. } | Self::System { phase, .. } => phase.shown(),
         }

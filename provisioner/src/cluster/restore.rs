@@ -89,7 +89,7 @@ pub(super) fn begin(
         Err(why) => decision.wait(node, Wait::NotMade(why)),
         Ok(()) if latest.key != order.from.keys.to => decision.wait(node, Wait::RestoreOtherKey),
         Ok(()) => {
-            decision.events.push(format!("{node} makes the cluster from the snapshot"));
+            decision.events.push(format!("{node} is restoring the cluster from the snapshot"));
             init::lock(next, node, latest.installation, numbers);
         }
     }

@@ -48,7 +48,7 @@ pub struct Unusable {
 
 impl fmt::Display for Unusable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let effect = if self.is_left_out { "no node gets it" } else { "it may not work" };
+        let effect = if self.is_left_out { "it is not applied to any node" } else { "it may not work" };
         let Self { key, value, fault: Fault { what, hint, .. }, .. } = self;
         write!(
             f,

@@ -24,7 +24,7 @@ use toml_edit::{Array, Document, Item, Key, TableLike, Value};
 pub enum EditError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    #[error("`{}` is not changed, because it would be invalid: {}", .0.file, .0)]
+    #[error("`{}` was not changed, because the result would be invalid: {}", .0.file, .0)]
     Invalid(Faults),
     #[error("cluster.toml already has a machine `{0}`\nhint: choose another name")]
     Declared(NodeName),
@@ -34,7 +34,7 @@ pub enum EditError {
         "`{0}` in cluster.toml has an unexpected type or form\nhint: run muster check, or edit the file by hand"
     )]
     Form(String),
-    #[error("`{}` has changed since it was read, so it is not saved\nhint: run the command again", .0.display())]
+    #[error("`{}` has changed since it was read, so it was not saved\nhint: run the command again", .0.display())]
     Changed(PathBuf),
     #[error(
         "`{}` is mounted as a single file, so it cannot be replaced safely\nhint: mount its directory instead, or edit it by hand",

@@ -126,16 +126,16 @@ fn syntax(message: &str, line: &str) -> (String, String) {
         return (what, "delete the line and type it again".into());
     }
     if let Some(mark) = code.chars().find(|c| "“”„‟«»‘’‚‛′″".contains(*c)) {
-        let hint = "word processors change them; write straight ones: \"…\"".into();
-        return (format!("`{mark}` is not a quotation mark of TOML"), hint);
+        let hint = "word processors replace quotes; use straight ones: \"…\"".into();
+        return (format!("`{mark}` is not a TOML quotation mark"), hint);
     }
     let hint = match message {
         _ if message.starts_with("duplicate key") => {
-            "take one of them out, and begin each machine with [[machine]]"
+            "remove one of them, and begin each machine with [[machine]]"
         }
         _ if message.starts_with("invalid boolean") => "write true or false in lower case",
         _ if message.starts_with("key with no value") => "write each setting as KEY = VALUE",
-        _ => "write texts and addresses in quotes, and [[machine]] above each machine",
+        _ => "put strings and addresses in quotes, and write [[machine]] above each machine",
     };
     (format!("not valid TOML: {message}"), hint.into())
 }
@@ -146,7 +146,10 @@ pub fn did_you_mean(unknown: &str, known: &[&str]) -> String {
         Some(word) => format!("did you mean `{word}`?"),
         None if known.is_empty() => String::new(),
         None => {
-            format!("known are {}", known.iter().map(|w| format!("`{w}`")).collect::<Vec<_>>().join(", "))
+            format!(
+                "expected one of {}",
+                known.iter().map(|w| format!("`{w}`")).collect::<Vec<_>>().join(", ")
+            )
         }
     }
 }
@@ -192,7 +195,7 @@ mod tests {
     #[test]
     fn a_near_word_is_proposed_and_a_far_one_is_not() {
         assert_eq!(did_you_mean("nmae", &["name", "mac"]), "did you mean `name`?");
-        assert_eq!(did_you_mean("colour", &["name", "mac"]), "known are `name`, `mac`");
+        assert_eq!(did_you_mean("colour", &["name", "mac"]), "expected one of `name`, `mac`");
     }
 
     #[test]

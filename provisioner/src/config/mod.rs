@@ -54,7 +54,7 @@ pub enum ConfigError {
     #[error("cannot read `{}`", path.display())]
     Unreadable { path: PathBuf, source: std::io::Error },
     #[error(
-        "no cluster.toml in this directory nor in /etc/muster\nhint: `muster up` and `muster init` write one; or name it with --config FILE or MUSTER_CONFIG"
+        "no cluster.toml in this directory or in /etc/muster\nhint: `muster up` and `muster init` create one; or specify it with --config FILE or MUSTER_CONFIG"
     )]
     NotFound,
     #[error("{0}")]

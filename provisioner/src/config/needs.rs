@@ -76,9 +76,9 @@ fn of_option(key: &str, value: &str) -> Option<Need> {
         }
         "rootless" => Breaking(OFF, "muster runs k3s as root, in the node's own network"),
         "advertise-port" => Breaking(&["0", "6443"], "the API server listens on port 6443"),
-        "disable-apiserver-lb" => Breaking(OFF, "a worker is ready only if this load balancer works"),
+        "disable-apiserver-lb" => Breaking(OFF, "workers need this load balancer to become ready"),
         "disable-scheduler" | "disable-controller-manager" => {
-            Breaking(OFF, "all servers get it, so no pod would start")
+            Breaking(OFF, "it applies to all servers, so no pod would start")
         }
         _ => return None,
     })
@@ -112,9 +112,7 @@ fn of_argument(key: &str, name: &str, value: &str) -> Option<Need> {
         }
         "node-ip" | "address" | "listen-peer-urls" => OwnAddress,
         _ if ends(&["bind-address"]) || name.starts_with("listen-") => Listener,
-        "root-dir" => {
-            Breaking(&["/var/lib/kubelet"], "muster looks for the data of pods in /var/lib/kubelet")
-        }
+        "root-dir" => Breaking(&["/var/lib/kubelet"], "muster looks for pod data in /var/lib/kubelet"),
         "cert-dir" => Storage,
         "audit-log-path" | "log-file" | "log-outputs" | "lock-file" | "debug-socket-path"
         | "pod-manifest-path" => Output,

@@ -19,7 +19,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
     let reader = &mut Reader { text, faults: Vec::new(), unusable: Vec::new() };
     let name = reader.parse::<NodeName>(
         &file.cluster.name,
-        "the cluster's name is a DNS label: it becomes part of host names",
+        "the cluster name must be a DNS label, because it becomes part of host names",
     );
     let topology = reader.word_or(&file.cluster.topology, "topology", Topology::WORDS, Topology::Ha);
     let provisioner = provisioner(reader, &file.provisioner);
@@ -43,8 +43,8 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
         reader.cannot_work(
             &file.k3s.version,
             ("k3s.version", file.k3s.version.get_ref()),
-            "the containerd of this k3s does not start Muster's Kata containers",
-            "take v1.31.6, v1.32.2 or a newer release, or take out [kata]",
+            "the containerd in this k3s version cannot start Muster's Kata containers",
+            "use v1.31.6, v1.32.2 or a newer release, or remove [kata]",
         );
     }
     shape::hidden(reader, text);
@@ -56,7 +56,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
         reader.fault(
             network_of_vip,
             format!("the virtual address {vip} is a machine's own address"),
-            "give the servers' virtual address a free address of the same network",
+            "choose a free address on the same network",
         );
     }
     if let (Some(k3s), Some(key)) = (&k3s, file.k3s.move_vip.as_ref().filter(|on| *on.get_ref())) {
@@ -100,15 +100,19 @@ fn provisioner(reader: &mut Reader<'_>, written: &wire::Provisioner) -> Option<P
     if !valid {
         reader.fault(
             &written.interface,
-            format!("`{interface}` is not the name of a network interface"),
-            "the interface that the machines boot from, as `ip link` shows it",
+            format!("`{interface}` is not a valid network interface name"),
+            "use the interface that the machines boot from, as `ip link` shows it",
         );
     }
     let dhcp = reader.word_or(&written.dhcp, "dhcp mode", Dhcp::WORDS, Dhcp::Proxy)?;
-    let clock = reader.word_or(&written.clock, "source for `clock`", Clock::WORDS, Clock::Ntp)?;
+    let clock = reader.word_or(&written.clock, "value for `clock`", Clock::WORDS, Clock::Ntp)?;
     if let Some(taken) = written.api_port.as_ref().filter(|port| [0, 80].contains(port.get_ref())) {
         let what = format!("`api_port` cannot be {}", taken.get_ref());
-        reader.fault(taken, what, "0 is no port, and 80 serves boot files; leave it out for 7480");
+        reader.fault(
+            taken,
+            what,
+            "0 is not a valid port, and 80 serves boot files; omit the key to use 7480",
+        );
     }
     let port = |port: &Option<Spanned<u16>>, default| port.as_ref().map_or(default, |port| *port.get_ref());
     Some(ProvisionerConfig {
@@ -126,7 +130,7 @@ fn k3s(reader: &mut Reader<'_>, written: &wire::K3s) -> Option<K3sConfig> {
         reader.fault(
             &written.version,
             format!("`{version}` is not a k3s version"),
-            "write it as k3s names its releases: v1.36.3+k3s1",
+            "use the name of a k3s release, such as v1.36.3+k3s1",
         );
     }
     let registration = match &written.registration {
@@ -138,7 +142,7 @@ fn k3s(reader: &mut Reader<'_>, written: &wire::K3s) -> Option<K3sConfig> {
         reader.fault(
             zero,
             "no worker could be upgraded",
-            "leave `workers_at_once` out for one after the other",
+            "omit `workers_at_once` to upgrade one worker at a time",
         );
     }
     let extra = read_extra::extra(reader, &written.extra);
@@ -187,7 +191,7 @@ fn registration(reader: &mut Reader<'_>, text: &Spanned<String>) -> Option<Regis
             address.parse().ok().map(Registration::Vip)
         }
         _ => {
-            reader.fault(text, format!("`{}` is no way to find the servers", text.get_ref()), HINT);
+            reader.fault(text, format!("`{}` is not a valid value for `registration`", text.get_ref()), HINT);
             None
         }
     }
@@ -202,7 +206,7 @@ fn kata(reader: &mut Reader<'_>, written: &wire::Kata) -> Option<KataConfig> {
     {
         reader.fault(&written.version, format!("`{version}` is not a Kata version"), "write it as 4.1.0");
     } else if !Kata::is_supported(version) {
-        let hint = "write the number of a newer release, such as 4.1.0, then run muster fetch";
+        let hint = "use a newer release, such as 4.1.0, then run muster fetch";
         reader.cannot_work(
             &written.version,
             ("kata.version", version),
@@ -221,7 +225,11 @@ fn kata(reader: &mut Reader<'_>, written: &wire::Kata) -> Option<KataConfig> {
             }
             None => {
                 let known: Vec<&str> = Arch::WORDS.iter().map(|(word, _)| *word).collect();
-                reader.fault(text, format!("`{arch}` is no architecture"), did_you_mean(arch, &known));
+                reader.fault(
+                    text,
+                    format!("`{arch}` is not a known architecture"),
+                    did_you_mean(arch, &known),
+                );
             }
         }
     }
@@ -245,7 +253,7 @@ fn server_count(reader: &mut Reader<'_>, file: &wire::File, topology: Topology) 
         Topology::Ha if servers > 3 && servers != 5 => reader.fault(
             at,
             format!("topology `ha` needs 3 or 5 servers, not {servers}"),
-            "etcd keeps its quorum only with an odd number; give 3 or 5 machines `role = \"server\"`, or write topology = \"single\"",
+            "etcd needs an odd number of members; give 3 or 5 machines `role = \"server\"`, or write topology = \"single\"",
         ),
         Topology::Single if servers > 1 => reader.fault(
             at,

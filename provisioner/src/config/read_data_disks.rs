@@ -15,8 +15,8 @@ pub(super) fn add(reader: &mut Reader<'_>, written: &[wire::Machine], machines: 
             if machines[at].os == Os::Keep {
                 reader.fault(
                     entry,
-                    format!("`{owner}` keeps its own system, and Muster does not manage its disks"),
-                    "leave `data_disks` out, and mount the disk in /etc/fstab there",
+                    format!("`{owner}` keeps its own OS, so Muster does not manage its disks"),
+                    "remove `data_disks` and mount the disk in /etc/fstab there",
                 );
                 break;
             }
@@ -43,18 +43,18 @@ fn name(
     let number = name.number();
     // Disks without a number report zeros, which the agent ignores.
     if !number.chars().any(|c| c.is_ascii_alphanumeric() && c != '0') || number.contains(char::is_control) {
-        reader.fault(text, format!("{number:?} is not the number of a disk"), WHERE);
+        reader.fault(text, format!("{number:?} is not a valid serial number or WWN"), WHERE);
         return None;
     }
     for MachineConfig { name: other, disk, data_disks, .. } in machines {
         if data_disks.iter().any(|data| data.disk.resembles(number)) {
-            let what = format!("`{number}` is a data disk of `{other}` already");
+            let what = format!("`{number}` is already a data disk of `{other}`");
             reader.fault(text, what, "name each disk once; virtual disks need different serial numbers");
             return None;
         }
         if matches!(disk, DiskRule::Serial(system) | DiskRule::Wwn(system) if name.resembles(system)) {
             let what = format!("`{number}` is also the `disk` that `{other}` is installed on");
-            reader.fault(text, what, "an install erases `disk`, so a data disk must be another one");
+            reader.fault(text, what, "an install erases `disk`, so a data disk must be a different disk");
             return None;
         }
     }
@@ -104,9 +104,9 @@ mod tests {
             (with("{ serial = 'B', wwn = 'B', mount = '/mnt/b' }"), "either `serial` or `wwn`"),
             (with("{ serial = 'B' }"), "`mount` is missing"),
             (with("{ serial = 'B', mount = '/mnt/b', format = true }"), "unknown key `format`"),
-            (with("{ serial = ' - ', mount = '/mnt/b' }"), "is not the number of a disk"),
-            (with("{ serial = \"B\\n1\", mount = '/mnt/b' }"), "is not the number of a disk"),
-            (with("{ serial = 'a1', mount = '/mnt/b' }"), "is a data disk of `one` already"),
+            (with("{ serial = ' - ', mount = '/mnt/b' }"), "is not a valid serial number or WWN"),
+            (with("{ serial = \"B\\n1\", mount = '/mnt/b' }"), "is not a valid serial number or WWN"),
+            (with("{ serial = 'a1', mount = '/mnt/b' }"), "is already a data disk of `one`"),
             (with("{ serial = 'sys 1', mount = '/mnt/b' }"), "is also the `disk`"),
             (with("{ serial = 'B', mount = '/var/mnt/a' }"), "overlaps with the data disk serial:A-1"),
             (with("{ serial = 'B', mount = '/mnt/a/b' }"), "overlaps"),

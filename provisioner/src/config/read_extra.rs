@@ -18,7 +18,7 @@ pub(super) fn extra(
         let Some(values) = values(reader.text, key, value) else {
             reader.fault(
                 value,
-                format!("`{key}` is neither text, number, true/false nor a list of them"),
+                format!("`{key}` must be a string, a number, a boolean or a list of these"),
                 "k3s's configuration has no nested tables",
             );
             continue;
@@ -65,26 +65,26 @@ fn describe(key: &str, unfit: &Unfit) -> (String, String) {
             (format!("k3s has no option `{key}`"), hint)
         }
         Unfit::Removed(instead) => {
-            (format!("k3s has no option `{key}` any more"), format!("write {instead}"))
+            (format!("k3s no longer has the option `{key}`"), format!("write {instead}"))
         }
-        Unfit::Several => (format!("`{key}` takes one value"), "k3s would use the last one".into()),
+        Unfit::Several => (format!("`{key}` takes one value"), "k3s would use only the last one".into()),
         Unfit::Value(value, kind) => {
             let hint = match kind {
                 Kind::Flag => "write true or false".into(),
                 Kind::Number => "write a whole number".into(),
                 Kind::Duration => "write it as \"5m\" or \"1h30m\"".into(),
                 Kind::Ports => "write the first and the last port: \"30000-32767\"".into(),
-                Kind::Mode => "write its octal digits: \"0640\"".into(),
+                Kind::Mode => "write the mode in octal: \"0640\"".into(),
                 Kind::OneOf(words) => did_you_mean(value, words),
                 Kind::Addresses => "write an address, such as \"10.53.0.10\"".into(),
                 Kind::Networks => "write a network, such as \"10.52.0.0/16\"".into(),
                 Kind::Arguments if argument_name(value) == "node-labels" => {
-                    "write it into the `labels` of the machines".into()
+                    "set it in the machines' `labels`".into()
                 }
                 Kind::Arguments => "write it as \"name=value\"".into(),
                 Kind::Text | Kind::List => String::new(),
             };
-            (format!("k3s does not take `{value}` for `{key}`"), hint)
+            (format!("k3s does not accept `{value}` for `{key}`"), hint)
         }
     }
 }

@@ -34,7 +34,7 @@ pub(super) fn recipe(reader: &mut Reader<'_>, written: Option<&wire::Image>) -> 
         bytes += arg.get_ref().len() + 1;
         if count == MAX_ARGS || bytes > MAX_BYTES {
             let hint = format!("write at most {MAX_ARGS} arguments, with {MAX_BYTES} bytes in all");
-            reader.fault(arg, "the kernel's command line gets too long", hint);
+            reader.fault(arg, "the kernel command line is too long", hint);
             break;
         }
         if let Err((what, hint)) = check_kernel_arg(arg.get_ref()) {
@@ -44,7 +44,7 @@ pub(super) fn recipe(reader: &mut Reader<'_>, written: Option<&wire::Image>) -> 
     for package in written.packages.iter().filter(|package| !is_package_name(package.get_ref())) {
         reader.fault(
             package,
-            format!("`{}` is not the name of a Debian package", package.get_ref().escape_debug()),
+            format!("`{}` is not a valid Debian package name", package.get_ref().escape_debug()),
             "write one name per entry, without a version, suite or pattern: [\"htop\", \"smartmontools\"]",
         );
     }
@@ -65,7 +65,7 @@ fn check_kernel_arg(arg: &str) -> Result<(), (String, &'static str)> {
         && value.bytes().all(|c| c.is_ascii_graphic() && !b"\"'\\".contains(&c));
     if !is_one_word {
         return Err((
-            format!("`{}` is not one kernel argument", arg.escape_debug()),
+            format!("`{}` is not a single kernel argument", arg.escape_debug()),
             "write one NAME or NAME=VALUE per entry, in ASCII, without spaces, quotes or backslashes: [\"pcie_aspm=off\", \"nomodeset\"]",
         ));
     }

@@ -49,8 +49,8 @@ fn one(
     {
         reader.fault(
             &written.name,
-            format!("a machine `{name}` was declared above"),
-            "every machine has its own name",
+            format!("the machine `{name}` is declared twice"),
+            "machine names must be unique",
         );
     }
     let owner = written.name.get_ref();
@@ -62,7 +62,7 @@ fn one(
         reader.fault(
             &written.role,
             format!("server `{owner}` has no address"),
-            "servers need a static one, such as address = \"10.77.0.11/24\": etcd's members are known by address",
+            "servers need a static address, such as address = \"10.77.0.11/24\": etcd identifies its members by address",
         );
     }
     let serial = written.serial.as_ref().map(|text| text.get_ref().trim().to_string());
@@ -71,27 +71,27 @@ fn one(
     {
         reader.fault(
             text,
-            format!("serial `{serial}` is also that of `{other}`"),
-            "leave `serial` out where it is a placeholder",
+            format!("serial `{serial}` is also used by `{other}`"),
+            "omit `serial` if the firmware reports a placeholder",
         );
     }
     let class = class?;
     let default_os = default_os(class, written.install.as_ref().map(|text| text.get_ref().as_str()));
-    let os = reader.word_or(&written.os, "choice for `os`", Os::WORDS, default_os);
-    let install = reader.word_or(&written.install, "choice for `install`", Install::WORDS, Install::Manual);
+    let os = reader.word_or(&written.os, "value for `os`", Os::WORDS, default_os);
+    let install = reader.word_or(&written.install, "value for `install`", Install::WORDS, Install::Manual);
     if let (Some(text), Some(Install::Auto), Some(Os::Keep)) = (&written.install, install, os) {
         reader.fault(
             text,
-            format!("`{owner}` keeps its system, so nothing can be installed on it"),
-            "leave `install` out, or write os = \"muster\"",
+            format!("`{owner}` keeps its own OS, so nothing can be installed on it"),
+            "remove `install`, or write os = \"muster\"",
         );
     }
-    let replace = reader.word_or(&written.replace, "choice for `replace`", Replace::WORDS, Replace::Manual);
+    let replace = reader.word_or(&written.replace, "value for `replace`", Replace::WORDS, Replace::Manual);
     if let (Some(text), Some(Replace::Auto), Some(Role::Server)) = (&written.replace, replace, role) {
         reader.fault(
             text,
-            format!("`{owner}` is a server, and only a person may replace a server"),
-            "leave `replace` out; `muster status` shows the command when it is needed",
+            format!("`{owner}` is a server, and servers are never replaced automatically"),
+            "remove `replace`; `muster status` shows the command when it is needed",
         );
     }
     let disk = match &written.disk {
@@ -152,7 +152,7 @@ fn free_memory(reader: &mut Reader<'_>, text: &Spanned<String>) -> Option<u64> {
     if size.is_none() {
         reader.fault(
             text,
-            format!("`{written}` is no amount of memory to keep free"),
+            format!("`{written}` is not a valid amount of memory to reserve"),
             "write it as \"4Gi\" or \"500Mi\", at least \"100Mi\"; \"0\" leaves it to k3s",
         );
     }
@@ -180,7 +180,7 @@ fn macs(
         reader.fault(
             list,
             format!("`{owner}` has no MAC address"),
-            "muster recognises a machine by one; it is on the label and in the firmware's network menu",
+            "muster identifies a machine by its MAC address; look on its label or in the firmware's network menu",
         );
     }
     let mut macs = Vec::new();
@@ -190,14 +190,14 @@ fn macs(
         if mac.0[0] & 1 == 1 || mac.0 == [0; 6] {
             reader.fault(
                 text,
-                format!("{mac} is not one machine's address"),
-                "group addresses and all zeros belong to nobody",
+                format!("{mac} is not a unicast MAC address"),
+                "multicast and all-zero addresses cannot identify a machine",
             );
         } else if let Some(other) = taken.macs.insert(mac, owner.to_string()) {
             reader.fault(
                 text,
                 format!("{mac} is also an address of `{other}`"),
-                "every MAC address belongs to one machine",
+                "MAC addresses must be unique",
             );
         } else {
             macs.push(mac);
@@ -213,14 +213,14 @@ fn address(
     network: &NetworkConfig,
     taken: &mut Taken,
 ) -> Option<Cidr> {
-    let cidr = reader.parse::<Cidr>(text, "an address and the length of its network's prefix, 8 to 30")?;
+    let cidr = reader.parse::<Cidr>(text, "write an address with a prefix length from 8 to 30")?;
     let host_bits = u32::MAX >> cidr.prefix;
     let host = u32::from(cidr.address) & host_bits;
     if host == 0 || host == host_bits {
         reader.fault(
             text,
-            format!("{} is the network's own or its broadcast address", cidr.address),
-            "choose one in between",
+            format!("{} is the network or broadcast address", cidr.address),
+            "choose a host address",
         );
     }
     if let Some(gateway) = network.gateway {
@@ -238,7 +238,7 @@ fn address(
         reader.fault(
             text,
             format!("{} is also the address of `{other}`", cidr.address),
-            "every machine has its own address",
+            "addresses must be unique",
         );
     }
     Some(cidr)
@@ -259,7 +259,7 @@ fn disk(reader: &mut Reader<'_>, text: &Spanned<String>) -> Option<DiskRule> {
     }
     reader.fault(
         text,
-        format!("`{}` does not choose a disk", text.get_ref()),
+        format!("`{}` is not a valid disk selector", text.get_ref()),
         "write serial:X, wwn:X, smallest, largest, or bus:nvme, bus:sata, bus:virtio, bus:mmc",
     );
     None
@@ -271,7 +271,7 @@ fn sandbox(reader: &mut Reader<'_>, written: &wire::Machine, class: Class, kata:
         (Some(flag), Class::RtxHost) if *flag.get_ref() => {
             reader.fault(
                 flag,
-                format!("`{owner}` is an rtx-host: it runs GPU work and no sandboxes"),
+                format!("`{owner}` is an rtx-host: it runs GPU workloads, not sandboxes"),
                 "leave `sandbox` out",
             );
             false
@@ -339,8 +339,8 @@ fn taint(reader: &mut Reader<'_>, text: &Spanned<String>) -> Option<String> {
         if !is_kubernetes_own(key) {
             return Some(text.get_ref().clone());
         }
-        let what = format!("Kubernetes sets and removes the taint `{key}` by itself");
-        let hint = "take it out; `kubectl cordon NODE` keeps new pods away".into();
+        let what = format!("Kubernetes sets and removes the taint `{key}` automatically");
+        let hint = "remove it; `kubectl cordon NODE` keeps new pods away".into();
         let fault = Fault { span: text.span(), what, hint };
         let (key, value) = ("machine.taints".into(), text.get_ref().clone());
         reader.unusable.push(Unusable { key, value, is_left_out: true, fault });

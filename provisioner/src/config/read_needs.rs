@@ -87,7 +87,7 @@ fn unmet(need: Need, value: &str, nodes: &[&MachineConfig], k3s: &K3sConfig) -> 
             (format!("nodes cannot write to `{value}`"), "write a path below /var, such as /var/log")
         }
         Need::Storage if has_image && !is_persistent(value) => (
-            format!("`{value}` is read-only on the nodes, or lost at a reboot"),
+            format!("`{value}` is read-only on the nodes, or lost on reboot"),
             "write a path below /var, /mnt or /srv",
         ),
         Need::Interface
@@ -103,7 +103,7 @@ fn unmet(need: Need, value: &str, nodes: &[&MachineConfig], k3s: &K3sConfig) -> 
             "remove it from `extra`, or write 0.0.0.0 as the address",
         ),
         Need::Identity if is_shared => {
-            (format!("`{value}` can belong to one machine, but {} nodes get it", nodes.len()), DROP_IN)
+            (format!("`{value}` can belong to one machine, but {} nodes would get it", nodes.len()), DROP_IN)
         }
         Need::Lacking(fine, why) if has_image && !fine.contains(&value) => (why.into(), DROP_IN),
         Need::Breaking(fine, why) if !fine.contains(&value) => (why.into(), REMOVE),
@@ -126,7 +126,7 @@ fn missing_file(need: Need, path: &str, has_image: bool, k3s: &K3sConfig) -> Opt
     let name = path.rsplit('/').next().unwrap_or_default();
     (!exists).then(|| match need {
         Need::SecretFile => (
-            format!("`{path}` holds a secret, which muster cannot bring to the nodes"),
+            format!("`{path}` holds a secret, which muster cannot distribute to the nodes"),
             "remove it from `extra`; on each node, copy the file to /etc/rancher/k3s and set the option in config.yaml.d there".into(),
         ),
         _ => (

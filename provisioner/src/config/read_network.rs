@@ -21,7 +21,7 @@ pub(super) fn network(reader: &mut Reader<'_>, written: Option<&wire::Network>) 
             Err(_) if is_host_name(server) && server != "localhost" => ntp_names.push(server.clone()),
             Err(_) => {
                 let what =
-                    format!("`{server}` is neither an IPv4 address nor a host name of another machine");
+                    format!("`{server}` is neither an IPv4 address nor the host name of another machine");
                 reader.fault(text, what, "write it as 10.77.0.1 or ntp.example.org");
             }
         }
@@ -61,8 +61,8 @@ fn pool(reader: &mut Reader<'_>, text: &Spanned<String>) -> Option<(Ipv4Addr, Ip
     if pool.is_none() {
         reader.fault(
             text,
-            format!("`{}` is not a range of addresses", text.get_ref()),
-            "write the first and the last one: 10.77.0.100-10.77.0.199",
+            format!("`{}` is not an address range", text.get_ref()),
+            "write the first and the last address: 10.77.0.100-10.77.0.199",
         );
     }
     pool
@@ -85,7 +85,7 @@ pub(super) fn addresses(reader: &mut Reader<'_>, file: &wire::File, extra: &Extr
         let Ok(Cidr { address, prefix }) = text.get_ref().parse() else { continue };
         let (key, range) = ("machine.address", Range::of(address, prefix));
         if let Some(why) = no_host(address, &[]) {
-            reader.cannot_work(text, (key, text.get_ref()), why, "choose a free address of your network");
+            reader.cannot_work(text, (key, text.get_ref()), why, "choose a free address on your network");
         }
         places.push(WrittenRange { key, text, value: format!("{}/{prefix}", range.first), range });
     }
@@ -111,12 +111,12 @@ pub(super) fn moved_vip(
     machines: &[MachineConfig],
     has_all_servers: bool,
 ) {
-    const FREE: &str = "write a free address of the servers' network: registration = \"vip:ADDRESS\"";
+    const FREE: &str = "write a free address on the servers' network: registration = \"vip:ADDRESS\"";
     let Some(vip) = vip else { return reader.fault(key, "there is no virtual address to move", FREE) };
     let servers = machines.iter().filter(|machine| machine.role == Role::Server);
     let mut movers = servers.filter(|machine| machine.os == Os::Muster).peekable();
     if has_all_servers && movers.peek().is_none() {
-        let hint = "take `move_vip` out, and let a load balancer or your own keepalived move the address";
+        let hint = "remove `move_vip`, and let a load balancer or your own keepalived move the address";
         reader.fault(key, "only servers that Muster installs move the address, and there is none", hint);
     }
     let is_outside = |cidr: Cidr| !Range::of(cidr.address, cidr.prefix).overlaps(&Range::of(vip, 32));
@@ -124,7 +124,7 @@ pub(super) fn moved_vip(
         reader.fault(key, format!("{vip} is not in the network of `{}`", server.name), FREE);
     }
     if network.gateway.iter().chain(&network.dns).chain(&network.ntp).any(|taken| *taken == vip) {
-        reader.fault(key, format!("[network] names {vip} as the address of another machine"), FREE);
+        reader.fault(key, format!("[network] lists {vip} as the address of another machine"), FREE);
     }
     if network.dhcp_pool.is_some_and(|(first, last)| (first..=last).contains(&vip)) {
         reader.fault(key, format!("your DHCP server may give {vip} to another machine"), FREE);
@@ -134,9 +134,9 @@ pub(super) fn moved_vip(
 fn others(file: &wire::File) -> impl Iterator<Item = (&'static str, &Spanned<String>, &'static str)> {
     const GATEWAY: &str = "write your router's address; `ip route` shows it after `default via`";
     const DNS: &str =
-        "write the address of your router or of another name server; `resolvectl status` shows those in use";
-    const NTP: &str = "write the address of a time server, or leave `ntp` out";
-    const VIP: &str = "write a free address of the servers' network";
+        "write the address of your router or of another DNS server; `resolvectl status` shows those in use";
+    const NTP: &str = "write the address of a time server, or omit `ntp`";
+    const VIP: &str = "write a free address on the servers' network";
     let network = file.network.iter();
     let gateway = network.clone().flat_map(|network| &network.gateway);
     let dns = network.clone().flat_map(|network| &network.dns);
@@ -151,13 +151,13 @@ fn others(file: &wire::File) -> impl Iterator<Item = (&'static str, &Spanned<Str
 /// Why no other machine can be reached at this address.
 fn no_host(address: Ipv4Addr, lans: &[Range]) -> Option<String> {
     let why = if address.is_loopback() {
-        "is a loopback address: each machine would ask itself"
+        "is a loopback address: each machine would query itself"
     } else if address.is_link_local() {
         "is a link-local address, and routers do not forward it"
     } else if address.octets()[0] == 0 || address.octets()[0] >= 224 {
-        "is not the address of a single machine"
+        "is not a unicast address"
     } else if lans.iter().any(|lan| address == lan.first || address == lan.last) {
-        "is the network's own or its broadcast address"
+        "is the network or broadcast address"
     } else {
         return None;
     };
@@ -184,7 +184,9 @@ fn in_k3s_networks(reader: &mut Reader<'_>, places: &[WrittenRange<'_>], extra: 
             for WrittenRange { key, text, value, range } in places {
                 // One message about a LAN is enough.
                 if network.overlaps(range) && !found.iter().any(|found| found.overlaps(range)) {
-                    let why = format!("k3s uses {written} for {what}, so nodes reach no other machine there");
+                    let why = format!(
+                        "k3s uses {written} for {what}, so nodes cannot reach other machines in that range"
+                    );
                     reader.cannot_work(text, (key, value), why, &*hint);
                     found.push(*range);
                 }
@@ -215,20 +217,20 @@ fn k3s_networks(reader: &mut Reader<'_>, file: &wire::File, extra: &Extra) {
     };
     for (key, _) in [PODS, SERVICES] {
         if values(extra, key).any(|value| value.contains(':')) {
-            let why = "the nodes have only IPv4 addresses, and k3s wants the same kind for pods and Services";
-            wrong(key, why, "leave the IPv6 network out");
+            let why = "the nodes have only IPv4 addresses, and k3s needs the same address family for pods and Services";
+            wrong(key, why, "remove the IPv6 network");
         }
     }
     let (pods, services) = (ranges(extra, PODS), ranges(extra, SERVICES));
     let is_service = |range: &Range| services.iter().any(|(services, _)| services.overlaps(range));
     if pods.iter().any(|(pods, _)| is_service(pods)) {
         let key = if values(extra, PODS.0).next().is_some() { PODS.0 } else { SERVICES.0 };
-        wrong(key, "pods and Services would have the same addresses", "write another network");
+        wrong(key, "the pod and Service networks overlap", "choose a different network");
     }
     let mut dns = values(extra, "cluster-dns").filter_map(|value| value.parse().ok());
     if !dns.all(|address| is_service(&Range::of(address, 32))) {
-        let why = "the cluster's DNS server is a Service, and Services have other addresses";
-        wrong("cluster-dns", why, "leave it out: k3s takes the tenth address of `service-cidr`");
+        let why = "the cluster's DNS server is a Service, so its address must be in the Service network";
+        wrong("cluster-dns", why, "remove it: k3s uses the tenth address of `service-cidr`");
     }
 }
 

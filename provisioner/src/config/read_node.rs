@@ -45,7 +45,7 @@ pub(super) fn node(
         let name = written.get_ref();
         if !is_plain_name(name) || name.contains('.') {
             let hint = "write it as `lsmod` shows it, without parameters: \"nbd\"";
-            reader.fault(written, format!("`{name}` is not the name of a kernel module"), hint);
+            reader.fault(written, format!("`{name}` is not a valid kernel module name"), hint);
         } else if !node.modules.contains(name) {
             node.modules.push(name.clone());
         }
@@ -57,7 +57,7 @@ pub(super) fn node(
 fn sysctl(name: &str, written: &Value) -> Result<String, (String, &'static str)> {
     const FORM: &str = "write the name in quotes, as `sysctl -a` shows it: \"vm.max_map_count\" = 262144";
     if sysctl_path(name).is_none() || written.is_table() {
-        return Err((format!("`{name}` is not the name of a sysctl"), FORM));
+        return Err((format!("`{name}` is not a valid sysctl name"), FORM));
     }
     let is_line = |text: &str| text.len() <= 1024 && text.bytes().all(|c| matches!(c, b'\t' | b' '..=b'~'));
     let value = match written {
@@ -80,7 +80,7 @@ fn sysctl(name: &str, written: &Value) -> Result<String, (String, &'static str)>
     } else if is_for_pods && !value.parse::<u64>().is_ok_and(|most| most > 0) {
         format!("no pod starts with `{name}` = {value}")
     } else if ["kernel.hostname", "vm.drop_caches", "vm.compact_memory"].contains(&name) {
-        format!("`{name}` is not a setting that nodes can keep")
+        format!("`{name}` is not a persistent setting")
     } else {
         return Ok(value);
     };
@@ -98,11 +98,11 @@ pub(super) fn files(
             let hint = format!("write a name such as \"audit.yaml\"; nodes have the file in {FILES}");
             reader.fault(text, format!("`{name}` is not a plain file name"), hint);
         } else if text.get_ref().contains("PRIVATE KEY-----") {
-            let what = format!("`{name}` has a private key, and anyone on the LAN can read these files");
+            let what = format!("`{name}` contains a private key, and anyone on the LAN can read these files");
             reader.fault(text, what, "copy it to /etc/rancher/k3s on each node yourself");
         } else if bytes > MAX_FILE_BYTES {
-            let what = format!("with `{name}`, the files have more than {} KiB", MAX_FILE_BYTES >> 10);
-            reader.fault(text, what, "remove comments, or files that no option names");
+            let what = format!("with `{name}`, the files exceed {} KiB", MAX_FILE_BYTES >> 10);
+            reader.fault(text, what, "remove comments, or files that no option refers to");
         }
     }
     written.iter().map(|(name, text)| (name.clone(), text.get_ref().clone())).collect()
@@ -123,17 +123,17 @@ mod tests {
             ("[node.sysctls]\n\"net.ipv4.tcp_rmem\" = \"4096 131072 6291456\"", ""),
             ("[node]\nsysctls = { vm.max_map_count = 1 }", "write the name in quotes"),
             ("[node.sysctls]\nvm.max_map_count = 1", "write the name in quotes"),
-            ("sysctls = { \"vm.//.x\" = 1 }", "not the name of a sysctl"),
+            ("sysctls = { \"vm.//.x\" = 1 }", "not a valid sysctl name"),
             ("sysctls = { \"vm.swappiness\" = \"1\\n2\" }", "cannot have this value"),
             ("sysctls = { \"vm.swappiness\" = true }", "cannot have this value"),
             ("sysctls = { \"kernel.panic\" = 30 }", "protect-kernel-defaults"),
             ("[node]\nsysctls = { \"net.ipv4.ip_forward\" = 0 }", "k3s needs"),
             ("sysctls = { \"user.max_net_namespaces\" = 0 }", "no pod starts"),
-            ("modules = [\"nbd max_part=8\"]", "not the name of a kernel module"),
-            ("[node]\nmodules = [\"-r\"]", "not the name of a kernel module"),
+            ("modules = [\"nbd max_part=8\"]", "not a valid kernel module name"),
+            ("[node]\nmodules = [\"-r\"]", "not a valid kernel module name"),
             ("[k3s.files]\n\"../token\" = \"\"", "not a plain file name"),
-            ("[k3s.files]\na = \"-----BEGIN EC PRIVATE KEY-----\"", "has a private key"),
-            (large.as_str(), "more than 64 KiB"),
+            ("[k3s.files]\na = \"-----BEGIN EC PRIVATE KEY-----\"", "contains a private key"),
+            (large.as_str(), "exceed 64 KiB"),
         ] {
             let refused = parse("t", &format!("{SOUND}{added}\n")).err().map(|faults| faults.to_string());
             assert_eq!(refused.is_some(), !said.is_empty(), "{added}: {refused:?}");
@@ -148,9 +148,9 @@ mod tests {
         assert_eq!((network.ntp.len(), network.ntp_names), (1, vec!["ntp.lan".to_owned()]));
         for (network, said) in [
             ("ntp = [\"ntp.lan\"]", "`one` cannot resolve `ntp.lan`"),
-            ("ntp = [\"ntp.lan\\nallow\"]", "neither an IPv4 address nor a host name"),
-            ("ntp = [\"10.77.0.256\"]", "neither an IPv4 address nor a host name"),
-            ("ntp = [\"localhost\"]", "neither an IPv4 address nor a host name"),
+            ("ntp = [\"ntp.lan\\nallow\"]", "neither an IPv4 address nor the host name"),
+            ("ntp = [\"10.77.0.256\"]", "neither an IPv4 address nor the host name"),
+            ("ntp = [\"localhost\"]", "neither an IPv4 address nor the host name"),
         ] {
             assert!(with(network).unwrap_err().to_string().contains(said), "{network}");
         }

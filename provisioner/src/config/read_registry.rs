@@ -18,16 +18,16 @@ fn one(reader: &mut Reader<'_>, host: &str, written: &Spanned<wire::Registry>) -
     if !is_host(host) {
         reader.fault(
             written,
-            format!("`{host}` is not the host of a registry"),
-            "write it as in the names of its images: ghcr.io, docker.io, 10.77.0.5:5000",
+            format!("`{host}` is not a valid registry host"),
+            "write it as in image names: ghcr.io, docker.io, 10.77.0.5:5000",
         );
     }
     // Mistakes are shown and logged with their line. So these two point at the section, not at the password.
     if password.is_some() {
         reader.fault(
             written,
-            "this file is no place for a password",
-            format!("take it out, and run muster registry login {host} after muster apply"),
+            "passwords do not belong in this file",
+            format!("remove it, and run muster registry login {host} after muster apply"),
         );
     }
     for mirror in mirrors {
@@ -36,20 +36,20 @@ fn one(reader: &mut Reader<'_>, host: &str, written: &Spanned<wire::Registry>) -
         if address.is_some_and(|address| address.contains('@')) {
             reader.fault(
                 written,
-                "the address of a mirror has a user or a password",
+                "the mirror URL contains a user name or password",
                 "give the mirror a [registries] section of its own, with `username`",
             );
         } else if !address.is_some_and(|address| is_host(address.split('/').next().unwrap_or_default())) {
             reader.fault(
                 mirror,
-                format!("`{}` is not the address of a mirror", mirror.get_ref()),
+                format!("`{}` is not a valid mirror URL", mirror.get_ref()),
                 "write it as https://HOST, https://HOST:PORT or http://HOST:PORT",
             );
         } else if address.is_some_and(lacks_api) {
             reader.cannot_work(
                 mirror,
                 ("registries.mirrors", mirror.get_ref()),
-                "k3s asks below exactly this path, and registries answer only below /v2",
+                "k3s uses exactly this path, but registries serve only paths under /v2",
                 "write the whole path, such as https://HOST/v2/PROJECT for Harbor",
             );
         }
@@ -59,15 +59,15 @@ fn one(reader: &mut Reader<'_>, host: &str, written: &Spanned<wire::Registry>) -
     }) {
         reader.fault(
             name,
-            format!("`{}` is no user name", name.get_ref()),
-            "it has no `:` and no line breaks",
+            format!("`{}` is not a valid user name", name.get_ref()),
+            "a user name cannot contain `:` or line breaks",
         );
     }
     if mirrors.is_empty() && username.is_none() && password.is_none() {
         reader.fault(
             written,
-            format!("nothing is said about the registry `{host}`"),
-            "give it `mirrors` or `username`, or take it out",
+            format!("the registry `{host}` has no settings"),
+            "give it `mirrors` or `username`, or remove it",
         );
     }
     RegistryConfig {

@@ -19,28 +19,32 @@ pub(super) fn keys(reader: &mut Reader<'_>, written: Option<&Spanned<wire::Ssh>>
         if PRIVATE.iter().any(|private| key.contains(private)) {
             reader.fault(
                 section,
-                "`authorized_keys` has a private key",
-                "take it out: it stays on its computer. Here belongs the line of its .pub file",
+                "`authorized_keys` contains a private key",
+                "remove it and keep it secret; use the line from the matching .pub file",
             );
             continue;
         }
         let Some(blob) = blob.filter(|_| !key.contains('\n') && KINDS.iter().any(|k| kind.starts_with(k)))
         else {
-            reader.fault(text, "this is not an SSH public key", "one line of an id_ed25519.pub file");
+            reader.fault(
+                text,
+                "this is not an SSH public key",
+                "use the line from a file such as id_ed25519.pub",
+            );
             continue;
         };
         if blob.contains("...") || blob.contains('…') {
             reader.cannot_work(
                 text,
                 ("ssh.authorized_keys", key),
-                "this is only an example of an SSH key, and nobody can log in with it",
-                "write the line that `cat ~/.ssh/id_ed25519.pub` shows; `ssh-keygen -t ed25519` makes this file",
+                "this SSH key is only a placeholder, so nobody can log in with it",
+                "use the output of `cat ~/.ssh/id_ed25519.pub`; `ssh-keygen -t ed25519` creates this file",
             );
         } else if !is_complete(kind, blob) {
             reader.cannot_work(
                 text,
                 ("ssh.authorized_keys", key),
-                "this SSH key is not complete, and nobody can log in with it",
+                "this SSH key is incomplete, so nobody can log in with it",
                 "copy the whole line of the .pub file again",
             );
         }

@@ -57,7 +57,7 @@ impl Reader<'_> {
         let found = words.iter().find(|(word, _)| word == text.get_ref()).map(|(_, value)| *value);
         if found.is_none() {
             let known: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-            let what = format!("`{}` is no {key}", text.get_ref());
+            let what = format!("`{}` is not a valid {key}", text.get_ref());
             self.fault(text, what, did_you_mean(text.get_ref(), &known));
         }
         found

@@ -66,8 +66,8 @@ fn in_value(reader: &mut Reader<'_>, path: &str, value: &Spanned<DeValue<'_>>) {
 
 fn in_text<T>(reader: &mut Reader<'_>, path: &str, at: &Spanned<T>, text: &str) {
     if let Some(c) = invisible(text) {
-        let what = format!("there is an invisible character in this text: {c}");
-        reader.cannot_work(at, (path, text), what, "delete the text and type it again");
+        let what = format!("there is an invisible character in this string: {c}");
+        reader.cannot_work(at, (path, text), what, "delete the string and type it again");
     }
 }
 

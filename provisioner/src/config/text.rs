@@ -6,9 +6,9 @@ use zeroize::Zeroizing;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
-    #[error("line {line} is not in UTF-8\nhint: save the file again with the encoding UTF-8")]
+    #[error("line {line} is not valid UTF-8\nhint: save the file as UTF-8")]
     OtherEncoding { line: usize },
-    #[error("it is no text, but has the byte 0")]
+    #[error("it contains a NUL byte, so it is not a text file")]
     Binary,
 }
 

@@ -273,7 +273,7 @@ fn admitted_sync(
         request.boxes.iter().try_for_each(|sealed| secrets::keep(cx, tx, now, requester, name, sealed))?;
         request.logins.iter().try_for_each(|login| keep_login(cx, tx, requester, login))?;
     } else if !request.boxes.is_empty() {
-        let what = "its sealed secrets were not relayed: only installed servers make tokens";
+        let what = "its sealed secrets were not relayed: only installed servers generate tokens";
         events::note(tx, now.unix_ms, name.as_str(), what, None)?;
     }
     step.alarms.compare_numbers(cx, tx, now, name, server, (&request.seen, request.installed))?;
@@ -317,7 +317,7 @@ fn unadmitted_sync(
     let Some(name) = claimed.or(step.observed.name(tx, requester)?) else { return Ok(()) };
     step.alarms.compare_numbers(cx, tx, now, &name, false, (&request.seen, request.installed))?;
     if let Some(mac) = cx.config.machine(&name).and_then(|machine| machine.macs.first()) {
-        let why = "it runs, but its key is not admitted here";
+        let why = "it is running, but its key is not admitted here";
         keys::note_pending(tx, now, requester, &name, (*mac, request.status.detected), why)?;
     }
     step.observed.note_name(requester.fingerprint(), &name);

@@ -22,10 +22,12 @@ pub enum InForceError {
     #[error(transparent)]
     File(#[from] ConfigError),
     #[error(
-        "cluster.toml is for the cluster `{file}`, but `muster init` made the keys of `{keys}`\nhint: write name = \"{keys}\" there; or move the state directory away and run muster init again"
+        "cluster.toml is for the cluster `{file}`, but `muster init` generated the keys for `{keys}`\nhint: write name = \"{keys}\" there; or move the state directory away and run muster init again"
     )]
     OtherName { file: NodeName, keys: String },
-    #[error("the configuration that was applied last cannot be read\nhint: start the muster that applied it")]
+    #[error(
+        "the last applied configuration cannot be read\nhint: start the version of muster that applied it"
+    )]
     Applied(#[source] config::faults::Faults),
     #[error(transparent)]
     Refused(#[from] Refusal),
@@ -62,14 +64,14 @@ pub fn in_force(
     let file = match file {
         Ok(file) => file,
         Err(error) => {
-            tracing::warn!("cluster.toml is not used, the configuration that was applied last is: {error}");
+            tracing::warn!("ignoring cluster.toml and using the last applied configuration: {error}");
             return Ok(config);
         }
     };
     let provisioner = file.provisioner.clone();
     let file = Config { provisioner: config.provisioner.clone(), ..file };
     if !edits::edits(&config, &file).is_empty() {
-        tracing::warn!("cluster.toml has changes that are not applied (hint: muster apply --plan)");
+        tracing::warn!("cluster.toml has unapplied changes (hint: muster apply --plan)");
     }
     Ok(Config { provisioner, ..config })
 }
@@ -156,7 +158,7 @@ impl Core {
                 step.handle(Event::NewKey(name))?;
             }
             pinned::force(step.tx, ask.force)?;
-            let what = format!("a new cluster.toml is applied: {} changes", plan.edits.len());
+            let what = format!("applied a new cluster.toml: {} changes", plan.edits.len());
             events::note(step.tx, now.unix_ms, events::CLUSTER, what, Some(by.key))?;
             step.handle(Event::Configured { new: &new, force: ask.force })
         })?;

@@ -46,10 +46,10 @@ pub enum CoreError {
     #[error("the store")]
     Store(#[from] StoreError),
     #[error(
-        "the store belongs to another cluster than the keys\nhint: --state names one directory with both"
+        "the store belongs to a different cluster than the keys\nhint: point --state at the directory that holds both"
     )]
     OtherCluster,
-    #[error("the system gives no random bytes")]
+    #[error("cannot get random bytes from the OS")]
     Random,
 }
 

@@ -115,7 +115,7 @@ impl Core {
             status.filter(|_| is_drained).map(|status| status.empty_dirs.clone()).unwrap_or_default();
         let steps: Vec<String> = match action {
             NodeAction::Reinstall if self.cluster.waits_for_install(name) => {
-                vec!["it has left the cluster already: it restarts and is installed".into()]
+                vec!["restarting and installing (it has already left the cluster)".into()]
             }
             NodeAction::Reinstall | NodeAction::Remove => {
                 let is_worker = machine.role == Role::Worker;
@@ -130,16 +130,16 @@ impl Core {
                 steps.dedup();
                 steps
             }
-            NodeAction::Drain => vec!["its pods are evicted".into()],
-            NodeAction::Uncordon => vec!["new pods may start on it".into()],
-            NodeAction::Reboot => vec!["the machine restarts".into()],
+            NodeAction::Drain => vec!["evicting pods".into()],
+            NodeAction::Uncordon => vec!["uncordoning the node".into()],
+            NodeAction::Reboot => vec!["restarting the machine".into()],
             NodeAction::Rollback => {
                 let previous = self.previous_system(name, ask.force)?.to.version;
-                let restarts = format!("it restarts with its previous system, {previous}; its volumes stay");
-                vec!["no further node gets a new system".into(), "its pods are evicted".into(), restarts]
+                let restarts = format!("restarting into the previous OS image, {previous}; volumes are kept");
+                vec!["stopping the OS update on the remaining nodes".into(), "evicting pods".into(), restarts]
             }
-            NodeAction::CutPower => vec!["its power is cut, without a shutdown".into()],
-            NodeAction::ShutDown => vec!["its pods end, and it is switched off".into()],
+            NodeAction::CutPower => vec!["cutting the power without a shutdown".into()],
+            NodeAction::ShutDown => vec!["stopping pods and powering off".into()],
             NodeAction::Cancel | NodeAction::EndVolumeUsers { .. } => Vec::new(),
         };
         let is_lost = matches!(action, NodeAction::Reinstall | NodeAction::Remove);

@@ -30,16 +30,14 @@ pub enum OperatorError {
     Cluster(#[from] Refusal),
     #[error("{0}")]
     Config(#[from] Faults),
-    #[error(
-        "somebody applied another configuration in the meantime\nhint: muster apply shows the new difference"
-    )]
+    #[error("another configuration was applied in the meantime\nhint: muster apply shows the new changes")]
     OtherBase,
     /// One text for each change of `cluster.toml` that cannot be made.
     #[error("{}", .0.join("\n"))]
     Edits(Vec<String>),
-    #[error("nothing is handed out now: {0}")]
+    #[error("the provisioner is frozen: {0}")]
     Frozen(Frozen),
-    #[error("nothing is frozen because of an old copy of the store")]
+    #[error("the provisioner is not frozen because of an old copy of the store")]
     NotFrozen,
     #[error("{}", BackupError::NoTrust)]
     NoBackups,

@@ -25,7 +25,7 @@ impl Core {
     ) -> Result<SystemPlan, OperatorError> {
         self.not_frozen(now)?;
         if ask.recipe.as_ref().is_some_and(|recipe| *recipe != self.cx.config.image) {
-            let why = "[image] in cluster.toml has changes that are not applied\nhint: muster apply";
+            let why = "[image] in cluster.toml has unapplied changes\nhint: muster apply";
             return Err(OperatorError::Edits(vec![why.into()]));
         }
         let view = self.cx.store.view()?;

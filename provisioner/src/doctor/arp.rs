@@ -55,11 +55,11 @@ fn sender(arp: &[u8]) -> Option<(Ipv4Addr, Mac)> {
 }
 
 pub(super) fn judge(fixed: &[FixedAddress], users: &Users, own: &[Cidr]) -> Finding {
-    let next = "take that device off this address, or declare another one in cluster.toml";
+    let next = "give that device another address, or change the address in cluster.toml";
     let clashes = fixed.iter().filter_map(|machine| {
         let (name, address) = (&machine.name, machine.address.address);
         if own.iter().any(|own| own.address == address) {
-            return Some((machine, format!("{address} of {name} is this machine's own")));
+            return Some((machine, format!("{address} of {name} is this host's own address")));
         }
         // A machine that is already installed answers itself.
         let mac = users.get(&address)?.iter().find(|mac| !machine.macs.contains(mac))?;
@@ -77,8 +77,8 @@ pub(super) fn judge(fixed: &[FixedAddress], users: &Users, own: &[Cidr]) -> Find
         );
     }
     match fixed.len() {
-        0 => Finding::ok(CHECK, "no machine has a fixed address"),
-        _ => Finding::ok(CHECK, "nobody else uses a declared address"),
+        0 => Finding::ok(CHECK, "no machine has a static address"),
+        _ => Finding::ok(CHECK, "no other device uses a declared address"),
     }
 }
 

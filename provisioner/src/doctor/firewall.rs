@@ -14,7 +14,7 @@ pub(super) fn check(interface: &str) -> Finding {
         Some(rules) => judge(interface, &rules),
         None => Finding::warning(
             CHECK,
-            "not checked: `nft` is missing, or may not list the rules",
+            "not checked: `nft` is missing, or is not allowed to list the rules",
             "if this host has a firewall, allow everything from the machines; as root and with nftables installed, `muster doctor` checks that",
         ),
     }
@@ -33,16 +33,16 @@ fn judge(interface: &str, rules: &Value) -> Finding {
     };
     let closed = items("chain").any(|chain| chain["hook"] == "input" && drops(chain));
     if !closed {
-        return Finding::ok(CHECK, "no rule drops all other packets to this machine");
+        return Finding::ok(CHECK, "no rule drops incoming packets by default");
     }
     if items("rule").any(|rule| accepts_all_of(interface, rule)) {
-        return Finding::ok(CHECK, format!("lets everything in on {interface}"));
+        return Finding::ok(CHECK, format!("allows all traffic on {interface}"));
     }
     Finding::warning(
         CHECK,
-        "packets that no rule allows are dropped, and machines may be among them",
+        "incoming packets are dropped by default, which may block the machines",
         format!(
-            "allow everything from the machines, such as with `ufw allow in on {interface}` or `firewall-cmd --zone=trusted --change-interface={interface}`, and again with `--permanent` for the next start"
+            "allow all traffic from the machines, such as with `ufw allow in on {interface}` or `firewall-cmd --zone=trusted --change-interface={interface}`, and again with `--permanent` to keep the rule"
         ),
     )
 }

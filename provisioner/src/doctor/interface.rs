@@ -50,32 +50,38 @@ pub(super) fn judge(interface: &str, links: &[LinkFacts], fixed: &[FixedAddress]
             links.iter().map(|link| link.name.as_str()).filter(|name| *name != "lo").collect();
         return Finding::problem(
             CHECK,
-            format!("there is no interface `{interface}`; this machine has {}", others.join(", ")),
+            format!("there is no interface `{interface}`; this host has {}", others.join(", ")),
             "correct `interface` in cluster.toml",
         );
     };
     if let Some(master) = &link.master {
         return Finding::problem(
             CHECK,
-            format!("{interface} belongs to {master}, which gets all its packets"),
-            format!("write interface = \"{master}\" into cluster.toml"),
+            format!("{interface} belongs to {master}, which receives all its packets"),
+            format!("set interface = \"{master}\" in cluster.toml"),
         );
     }
     if !link.up {
-        return Finding::problem(CHECK, format!("{interface} is off"), format!("ip link set {interface} up"));
+        return Finding::problem(
+            CHECK,
+            format!("{interface} is down"),
+            format!("ip link set {interface} up"),
+        );
     }
     if !link.carrier {
         return Finding::problem(
             CHECK,
             format!("{interface} has no link"),
-            "plug its cable in, and look whether the switch is on",
+            "plug in its cable, and check that the switch is on",
         );
     }
     let Some(own) = link.addresses.first() else {
         return Finding::problem(
             CHECK,
             format!("{interface} has no IPv4 address"),
-            format!("give it a fixed one in the machines' network: ip addr add ADDRESS/24 dev {interface}"),
+            format!(
+                "give it a static address in the machines' network: ip addr add ADDRESS/24 dev {interface}"
+            ),
         );
     };
     let elsewhere = |machine: &&FixedAddress| {
@@ -86,7 +92,7 @@ pub(super) fn judge(interface: &str, links: &[LinkFacts], fixed: &[FixedAddress]
         return Finding::problem(
             CHECK,
             format!("{interface} has {own}, but {} has {} in another network", far.name, far.address),
-            "correct `address` in cluster.toml, or the address of this machine",
+            "correct `address` in cluster.toml, or the address of this host",
         );
     }
     Finding::ok(CHECK, format!("{interface} is up with {own}"))
@@ -125,9 +131,9 @@ mod tests {
         }
         let port = LinkFacts { master: Some("br0".into()), ..link(true, true, "") };
         let finding = judge("eth0", &[port], &[]);
-        assert_eq!(finding.next.as_deref(), Some("write interface = \"br0\" into cluster.toml"));
+        assert_eq!(finding.next.as_deref(), Some("set interface = \"br0\" in cluster.toml"));
         let finding = judge("eth1", &[link(true, true, "")], &[]);
-        assert_eq!(finding.what, "there is no interface `eth1`; this machine has eth0");
+        assert_eq!(finding.what, "there is no interface `eth1`; this host has eth0");
         assert_eq!(
             judge("eth0", &[link(true, true, "10.0.0.1/24")], &fixed("10.0.0.9/24")).result,
             Level::Ok

@@ -160,7 +160,7 @@ fn look_around(link: &interface::LinkFacts, fixed: &[FixedAddress], proxy: bool)
         Ok(Ok(users)) => arp::judge(fixed, &users, &link.addresses),
         Ok(Err(error)) => not_checked("addresses", &error),
         Err(_) => {
-            Finding::warning("addresses", "not checked: the check itself failed", "tell the developers")
+            Finding::warning("addresses", "not checked: the check itself failed", "report this as a bug")
         }
     });
     findings
@@ -169,7 +169,7 @@ fn look_around(link: &interface::LinkFacts, fixed: &[FixedAddress], proxy: bool)
 fn not_checked(check: &'static str, error: &std::io::Error) -> Finding {
     let next = match error.kind() {
         std::io::ErrorKind::PermissionDenied => "run `muster doctor` as root",
-        _ => "run `muster doctor` again; if it stays, look at the interface with `ip link`",
+        _ => "run `muster doctor` again; if the problem persists, check the interface with `ip link`",
     };
     Finding::warning(check, format!("not checked: {error}"), next)
 }
@@ -221,12 +221,12 @@ fn judge_keys(state: &StateDir) -> Finding {
     }
     let here = state.offline_keys();
     if here.is_empty() {
-        return Finding::ok("keys", "the root and recovery keys are not on this machine");
+        return Finding::ok("keys", "the root and recovery keys are not on this host");
     }
     let names: Vec<String> = here.iter().map(|key| key.display().to_string()).collect();
     Finding::warning(
         "keys",
-        "keys that belong offline are still on this machine",
+        "keys that should be stored offline are still on this host",
         format!("mv {} /media/USB-STICK/", names.join(" ")),
     )
 }
@@ -250,7 +250,7 @@ fn judge_user(named: Option<&str>, exists: impl Fn(&str) -> bool) -> Finding {
         }
         None => Finding::warning(
             "user",
-            "`muster serve` runs as root: whoever breaks into it owns this machine",
+            "`muster serve` runs as root: an attacker who compromises it controls this host",
             next,
         ),
     }
@@ -292,10 +292,10 @@ mod tests {
         assert_eq!(judge_ports(&hidden, || false).result, Level::Problem);
         let finding = judge_ports(&[taken(67, "muster", 7), taken(69, "in.tftpd", 8)], || true);
         assert_eq!(finding.result, Level::Problem);
-        assert_eq!(finding.what, "port 69/udp is taken by `in.tftpd` (process 8)");
+        assert_eq!(finding.what, "port 69/udp is in use by `in.tftpd` (process 8)");
         assert!(finding.next.is_some_and(|next| next.starts_with("stop that program")));
         let finding = judge_ports(&[PortError::NoInterface, PortError::NoInterface], || false);
-        assert_eq!(finding.what, "this machine has no network interface with the name in cluster.toml");
+        assert_eq!(finding.what, "this host has no network interface with the name in cluster.toml");
     }
 
     #[test]

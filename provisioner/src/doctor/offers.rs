@@ -28,7 +28,7 @@ pub(super) struct Offer {
 pub(super) fn ask(interface: &str, wanted: &[Ipv4Addr]) -> io::Result<Vec<Offer>> {
     let socket = PacketSocket::open(interface, EtherType::Ipv4, &[CLIENT_PORT])?;
     let mut random = [0; 10];
-    getrandom::fill(&mut random).map_err(|_| io::Error::other("the system gives no random bytes"))?;
+    getrandom::fill(&mut random).map_err(|_| io::Error::other("cannot get random bytes from the OS"))?;
     let [a, b, c, d, e, x @ ..] = random;
     let xid = u32::from_be_bytes([x[0], x[1], x[2], x[3]]);
     // Locally administered, so that no device has it.
@@ -111,15 +111,15 @@ fn judge_dhcp(interface: &str, offers: &[Offer], fixed: &[FixedAddress]) -> Find
         ([], _) => Finding::problem(
             CHECK,
             format!("no DHCP server answers on {interface}, so machines get no address"),
-            "turn DHCP on in your router, or plug this machine into the same LAN",
+            "enable DHCP on your router, or connect this host to the same LAN",
         ),
         (_, Some((machine, server))) => Finding::problem(
             CHECK,
             format!(
-                "{server} hands out {}, which is the fixed address of {}",
+                "{server} hands out {}, which is the static address of {}",
                 machine.address.address, machine.name
             ),
-            "make the range of that DHCP server smaller, or declare addresses outside of it",
+            "shrink that DHCP server's range, or declare addresses outside it",
         ),
         ([server], None) => Finding::ok(CHECK, format!("{server} hands out addresses")),
         (several, None) => {
@@ -127,7 +127,7 @@ fn judge_dhcp(interface: &str, offers: &[Offer], fixed: &[FixedAddress]) -> Find
             Finding::warning(
                 CHECK,
                 format!("several DHCP servers answer: {}", names.join(", ")),
-                "turn all but one off, unless you run them as a pair",
+                "disable all but one, unless you run them as a failover pair",
             )
         }
     }
@@ -137,22 +137,22 @@ fn judge_boot(offers: &[Offer], proxy: bool) -> Finding {
     const CHECK: &str = "boot-servers";
     let rival = offers.iter().find_map(|offer| Some((offer.server, offer.boot.as_ref()?)));
     match (rival, proxy) {
-        (None, true) => Finding::ok(CHECK, "nobody else answers network boots"),
+        (None, true) => Finding::ok(CHECK, "no other server answers network boot requests"),
         (None, false) => Finding::problem(
             CHECK,
-            "nobody answers network boots, and cluster.toml says dhcp = \"off\"",
-            "write dhcp = \"proxy\", or let your DHCP server name the boot file",
+            "no server answers network boot requests, and cluster.toml says dhcp = \"off\"",
+            "write dhcp = \"proxy\", or let your DHCP server provide the boot file",
         ),
         (Some((server, file)), _) => {
             let file = if file.is_empty() { String::new() } else { format!(" with `{file}`") };
-            let what = format!("{server} answers network boots{file}");
+            let what = format!("{server} answers network boot requests{file}");
             if !proxy {
                 return Finding::ok(CHECK, what);
             }
             Finding::problem(
                 CHECK,
-                format!("{what}, and machines may take its answer"),
-                "turn network boot off there: it is called PXE, TFTP, or DHCP options 66 and 67",
+                format!("{what}, and machines may boot from it"),
+                "disable network boot there: look for PXE, TFTP, or DHCP options 66 and 67",
             )
         }
     }

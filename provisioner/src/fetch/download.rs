@@ -16,10 +16,10 @@ pub enum DownloadError {
     #[error(transparent)]
     Source(#[from] SourceError),
     #[error(
-        "`{url}` has the digest {have} instead of {want}: it was not taken\nhint: download it again; if cluster.toml has [kata] sha256, that may be of another version"
+        "`{url}` has the digest {have} instead of {want}, so it was discarded\nhint: download it again; if cluster.toml has [kata] sha256, it may be for another version"
     )]
     Digest { url: String, have: Digest, want: Digest },
-    #[error("`{url}` is larger than any release file: it was not taken")]
+    #[error("`{url}` is larger than any release file, so it was discarded")]
     Endless { url: String },
     #[error("cannot write `{}`", path.display())]
     Write { path: PathBuf, source: io::Error },

@@ -30,13 +30,13 @@ pub enum SourceError {
     Missing { url: String },
     #[error("`{url}` was refused with HTTP status {status}{}", hint(*status))]
     Status { url: String, status: u16 },
-    #[error("`{url}` was sent from byte {sent} on, asked was for byte {asked}")]
+    #[error("`{url}` was sent from byte {sent}, but byte {asked} was requested")]
     Range { url: String, asked: u64, sent: u64 },
     #[error(
-        "cannot download `{url}`\nhint: without a direct way to it, use a proxy (HTTPS_PROXY), a mirror (--mirror URL) or a folder (--from DIR)"
+        "cannot download `{url}`\nhint: without direct internet access, use a proxy (HTTPS_PROXY), a mirror (--mirror URL) or a directory (--from DIR)"
     )]
     Web { url: String, source: Box<ureq::Error> },
-    #[error("the download of `{url}` broke")]
+    #[error("the download of `{url}` was interrupted")]
     Broke { url: String, source: io::Error },
     #[error(
         "`{}` has no file `{name}`\nhint: `muster fetch --list` prints where each file can be downloaded",
@@ -44,7 +44,7 @@ pub enum SourceError {
     )]
     NotInFolder { folder: PathBuf, name: String },
     #[error(
-        "`{}` has no file `{name}` with the digest of Kata's archive\nhint: write the digest into cluster.toml, as [kata] sha256",
+        "`{}` has no file `{name}` with the digest of Kata's archive\nhint: set the digest in cluster.toml as [kata] sha256",
         folder.display()
     )]
     NoReleaseData { folder: PathBuf, name: String },
@@ -55,7 +55,7 @@ pub enum SourceError {
     )]
     NoRoots,
     #[error(
-        "`{url}` is not the address of a mirror\nhint: write https://HOST/PATH; for a folder use --from DIR"
+        "`{url}` is not a valid mirror URL\nhint: write https://HOST/PATH; for a directory use --from DIR"
     )]
     NotAMirror { url: String },
 }
@@ -63,7 +63,7 @@ pub enum SourceError {
 fn hint(status: u16) -> &'static str {
     match status {
         403 | 429 => {
-            "\nhint: GitHub answers few requests per hour without a login; wait, or write the digest into cluster.toml, as [kata] sha256"
+            "\nhint: GitHub rate-limits anonymous requests; wait, or set the digest in cluster.toml as [kata] sha256"
         }
         _ => "",
     }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 pub enum SumsError {
     #[error("`{list}` does not list `{name}`\nhint: check the version in cluster.toml")]
     Unlisted { list: String, name: String },
-    #[error("`{list}` has no digest for `{name}`\nhint: write it into cluster.toml, as [kata] sha256")]
+    #[error("`{list}` has no digest for `{name}`\nhint: set it in cluster.toml as [kata] sha256")]
     NoDigest { list: String, name: String },
     #[error("`{list}` is not the description of a GitHub release")]
     Malformed { list: String, source: serde_json::Error },

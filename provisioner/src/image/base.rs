@@ -28,13 +28,13 @@ pub struct BaseParts {
 
 #[derive(Debug, thiserror::Error)]
 pub enum BaseError {
-    #[error("cannot read `{}`\nhint: images/netboot/build.sh makes the base parts of a boot image", path.display())]
+    #[error("cannot read `{}`\nhint: images/netboot/build.sh builds the base parts of a boot image", path.display())]
     Read { path: PathBuf, source: std::io::Error },
     #[error("`{}` is not a manifest of base parts", path.display())]
     Manifest { path: PathBuf, source: serde_json::Error },
     #[error("the manifest in `{}` does not list `{name}`", folder.display())]
     Unlisted { folder: PathBuf, name: &'static str },
-    #[error("`{}` has the digest {have}, its manifest says {want}\nhint: copy or build the folder again", path.display())]
+    #[error("`{}` has the digest {have}, its manifest says {want}\nhint: copy or build the directory again", path.display())]
     Digest { path: PathBuf, have: Digest, want: Digest },
 }
 

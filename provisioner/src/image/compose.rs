@@ -27,7 +27,7 @@ pub enum ComposeError {
     Pack(#[from] CpioError),
     #[error("cannot compress the agent")]
     Compress(#[source] std::io::Error),
-    #[error("cannot put the boot image together")]
+    #[error("cannot assemble the boot image")]
     Uki(#[from] UkiError),
 }
 

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 pub enum CpioError {
     #[error("`{path}` is not a relative path without `.`, `..`, empty parts and NUL")]
     Path { path: String },
-    #[error("`{path}` is in the archive already")]
+    #[error("`{path}` is already in the archive")]
     Twice { path: String },
     #[error("`{path}` has {bytes} bytes, an initramfs file has at most 4 GiB")]
     TooLarge { path: String, bytes: usize },

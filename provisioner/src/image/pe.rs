@@ -7,11 +7,11 @@
 pub enum PeError {
     #[error("the file has {bytes} bytes and ends inside its {what}")]
     Short { what: &'static str, bytes: usize },
-    #[error("no `{magic}` where a PE file has one")]
+    #[error("not a PE file: `{magic}` is missing")]
     Magic { magic: &'static str },
-    #[error("the {what} is {value:#x}, which no EFI program has")]
+    #[error("the {what} is {value:#x}, which is invalid for an EFI program")]
     Value { what: &'static str, value: u64 },
-    #[error("section `{name}` reaches beyond the end of the file")]
+    #[error("section `{name}` extends beyond the end of the file")]
     Section { name: String },
 }
 

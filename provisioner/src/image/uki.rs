@@ -22,13 +22,13 @@ pub struct UkiParts<'a> {
 pub enum UkiError {
     #[error("the stub cannot be read")]
     Stub(#[source] PeError),
-    #[error("the stub has a section `{name}` already: this is a UKI, not a stub")]
+    #[error("the stub already has a section `{name}`: this is a UKI, not a stub")]
     NotAStub { name: String },
     #[error("nothing was given for section `{name}`")]
     Empty { name: &'static str },
     #[error("the stub's headers have room for {room} more sections, {need} are needed")]
     NoRoom { room: usize, need: usize },
-    #[error("the image would be larger than the 2 GiB that PE addresses reach")]
+    #[error("the image would exceed the 2 GiB limit of the PE format")]
     TooLarge,
 }
 

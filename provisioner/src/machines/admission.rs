@@ -67,15 +67,15 @@ pub enum AdmissionRefusal {
     #[error("its MAC addresses belong to more than one declared machine ({})", list(.names))]
     Ambiguous { names: Vec<NodeName> },
     #[error(
-        "`{name}` keeps its own system: nothing is installed on it (hint: start that system, then muster adopt {name} --ssh USER@HOST)"
+        "`{name}` keeps its own OS, so nothing is installed on it (hint: boot that OS, then muster adopt {name} --ssh USER@HOST)"
     )]
     KeepsItsSystem { name: NodeName },
     #[error(
-        "`{name}` is to run Muster's system, but this machine keeps its own (hint: write os = \"keep\" for it in cluster.toml, then muster apply)"
+        "`{name}` is declared to run Muster's OS, but this machine keeps its own (hint: write os = \"keep\" for it in cluster.toml, then muster apply)"
     )]
     ToBeInstalled { name: NodeName },
     #[error(
-        "`{name}` is declared with serial `{declared}`, this machine reports {} (hint: correct `serial` in cluster.toml, or leave it out)",
+        "`{name}` is declared with serial `{declared}`, this machine reports {} (hint: correct `serial` in cluster.toml, or remove it)",
         .reported.as_ref().map_or("none".into(), |serial| format!("`{serial}`"))
     )]
     OtherSerial { name: NodeName, declared: String, reported: Option<String> },
@@ -86,7 +86,7 @@ pub enum AdmissionRefusal {
     #[error("waiting for approval (hint: muster node approve {name} {key})")]
     Pending { name: NodeName, key: Fingerprint },
     #[error(
-        "`{name}` was admitted with key {admitted}, this machine has key {key} (hint: if it takes its place, {hint})"
+        "`{name}` was admitted with key {admitted}, but this machine has key {key} (hint: if it is the replacement, {hint})"
     )]
     OtherKey { name: NodeName, key: Fingerprint, admitted: Fingerprint, hint: String },
     #[error("this key is admitted as `{name}`, but its MAC addresses belong to `{other}`")]

@@ -59,8 +59,7 @@ pub fn warnings(old: &Config, new: &Config) -> Vec<String> {
         let (name, now) = (&machine.name, of(new, &machine.name));
         for DataDisk { disk, mount } in machine.data_disks.iter().filter(|data| !now.contains(data)) {
             let is_protected = remaining.iter().any(|data| data.disk.resembles(disk.number()));
-            let wipe =
-                if is_protected { "" } else { ", but muster node install --wipe can erase it from now on" };
+            let wipe = if is_protected { "" } else { ", but muster node install --wipe can now erase it" };
             found.push(format!(
                 "{disk} stays mounted at {mount} until {name} restarts. Without a disk, {mount} is unwritable. The disk keeps its data{wipe} (hint: muster node reboot {name})"
             ));

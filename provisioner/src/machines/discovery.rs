@@ -225,7 +225,8 @@ impl Discovery {
             let waiting = Waiting { requester: *requester, machine, heard_ms: now.mono_ms, has_downloaded };
             self.waiting.insert(address, waiting);
         }
-        let then = if is_open { ", and it restarts by itself when the discovery window closes" } else { "" };
+        let then =
+            if is_open { ", and it restarts automatically when the discovery window closes" } else { "" };
         let reason = format!(
             "{} is not declared in cluster.toml. Nothing is written to this machine{then} (hint: muster node add NAME --key {key})",
             hello.mac
@@ -269,7 +270,7 @@ impl Discovery {
 pub fn dismissal() -> Wait {
     Wait {
         code: wait::DISMISSED,
-        reason: "this machine is not to be installed; nothing was written to it".into(),
+        reason: "this machine is not marked for install; nothing was written to it".into(),
     }
 }
 

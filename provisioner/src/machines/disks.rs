@@ -10,42 +10,40 @@ use muster_protocol::order::PlanId;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoDisk {
     #[error(
-        "no disk can be used ({seen} seen): it must be fixed, have at least 24 GiB and fit `disk` in cluster.toml (hint: muster plan shows the disks; RAID, RST or VMD in the firmware can hide some)"
+        "no usable disk ({seen} seen): it must be fixed, have at least 24 GiB and match `disk` in cluster.toml (hint: muster plan shows the disks; RAID, RST or VMD in the firmware can hide some)"
     )]
     None { seen: usize },
-    #[error("there are {} fixed disks ({}), and cluster.toml does not say which (hint: disk = \"serial:…\")", .disks.len(), .disks.join(", "))]
+    #[error("there are {} fixed disks ({}), and cluster.toml does not say which to use (hint: disk = \"serial:…\")", .disks.len(), .disks.join(", "))]
     Several { disks: Vec<String> },
-    #[error("two disks are of equal size ({}), so neither is the one (hint: disk = \"serial:…\")", .disks.join(", "))]
+    #[error("two disks have the same size ({}), so the choice is ambiguous (hint: disk = \"serial:…\")", .disks.join(", "))]
     EqualSize { disks: Vec<String> },
-    #[error("no disk has the number `{number}`; there are: {}", .disks.join("; "))]
+    #[error("no disk has the serial or WWN `{number}`; found: {}", .disks.join("; "))]
     NoSuchNumber { number: String, disks: Vec<String> },
     #[error(
-        "{} disks have the number `{number}`: {} (hint: disk = \"wwn:…\", with a number that only one of them has)",
+        "{} disks have the serial or WWN `{number}`: {} (hint: disk = \"wwn:…\", with a WWN that is unique)",
         .disks.len(), .disks.join("; ")
     )]
     SameNumber { number: String, disks: Vec<String> },
     #[error("two disks have the same identity ({disk}): they cannot be told apart")]
     Twins { disk: String },
-    #[error("{disk} tells neither WWN nor serial, so no order can name it")]
+    #[error("{disk} reports neither a WWN nor a serial number, so it cannot be identified safely")]
     Nameless { disk: String },
     #[error("{disk} is too small: at least 24 GiB are needed")]
     TooSmall { disk: String },
-    #[error("{disk} is a card or hangs on USB")]
+    #[error("{disk} is a memory card or a USB device")]
     NotFixed { disk: String },
     #[error("{disk} is in use: {}", .found.join(", "))]
     Busy { disk: String, found: Vec<String> },
-    #[error(
-        "no disk has the plan id {plan} now: it names the disk and what is on it, and one of the two has changed"
-    )]
+    #[error("no disk matches the plan id {plan} any more: the disk or its contents have changed")]
     NoSuchPlan { plan: PlanId },
     #[error(
-        "no disk can be used: data disks are never installed on ({}) (hint: connect a system disk that fits `disk` in cluster.toml, and restart the machine)",
+        "no usable disk: data disks are never installed on ({}) (hint: connect a system disk that matches `disk` in cluster.toml, and restart the machine)",
         .disks.join(", ")
     )]
     OnlyDataDisks { disks: Vec<String> },
     #[error("the data disk {disk} is never installed on (hint: muster plan shows the other disks)")]
     DataDisk { disk: String },
-    #[error("{disk} was not looked at")]
+    #[error("{disk} was not inspected")]
     NotLookedAt { disk: String },
 }
 

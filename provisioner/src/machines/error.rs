@@ -13,12 +13,12 @@ pub enum MachineError {
     NoSuchMachine(NodeName),
     #[error("key {key} has not asked to be `{name}`\nhint: muster node show {name} lists the keys that have")]
     NoSuchKey { name: NodeName, key: Fingerprint },
-    #[error("key {key} is admitted as `{other}` already")]
+    #[error("key {key} is already admitted as `{other}`")]
     KeyOfAnother { key: Fingerprint, other: NodeName },
     #[error("`{name}` is installed under key {admitted}\nhint: {hint}")]
     Installed { name: NodeName, admitted: Fingerprint, hint: String },
     #[error(
-        "`{0}` keeps its own system: nothing is installed on it\nhint: muster adopt {0} --ssh USER@HOST; or write os = \"muster\" in cluster.toml and muster apply, to give that system up"
+        "`{0}` keeps its own OS, so nothing is installed on it\nhint: muster adopt {0} --ssh USER@HOST; or write os = \"muster\" in cluster.toml and muster apply, to replace that OS"
     )]
     KeepsItsSystem(NodeName),
     #[error("`{0}` is not admitted yet\nhint: muster node approve {0} FINGERPRINT")]
@@ -30,20 +30,20 @@ pub enum MachineError {
     #[error("{0}")]
     Order(#[from] InstallRefused),
     #[error(
-        "Kubernetes still has the Node of the old `{name}`, and refuses another key for it\nhint: {hint}"
+        "Kubernetes still has the Node of the old `{name}`, and rejects a different key for it\nhint: {hint}"
     )]
     OldNode { name: NodeName, hint: String },
-    #[error("`{0}` began to make the cluster with another key\nhint: muster cluster init --abandon {0}")]
+    #[error("`{0}` started creating the cluster with another key\nhint: muster cluster init --abandon {0}")]
     BeganCluster(NodeName),
     #[error(
-        "`{0}` still runs its own system, and would only start that again\nhint: muster node remove {0} gives it back; then boot it from the network"
+        "`{0}` still runs its own OS, and would only boot it again\nhint: muster node remove {0} releases it; then boot it from the network"
     )]
     StillAdopted(NodeName),
     #[error(
         "the applied cluster.toml has no registry `{host}` with the user `{username}`\nhint: add it to [registries], then run muster apply"
     )]
     NoSuchRegistry { host: String, username: String },
-    #[error("no machine with key {0} waits to be added\nhint: muster discovery list")]
+    #[error("no machine with key {0} is waiting to be added\nhint: muster discovery list")]
     NotWaiting(Fingerprint),
     #[error("discovery needs a boot image, and none is registered\nhint: muster image build")]
     NoBootImage,

@@ -75,7 +75,7 @@ fn reported(node: &NodeName, systems: &SystemsSeen) -> Option<FailedUpdate> {
             Some(failed(&other.system, running.id, &end.why, !end.interrupted))
         }
         (OtherState::Failed, None) => {
-            Some(failed(&other.system, running.id, "its agent does not say why", true))
+            Some(failed(&other.system, running.id, "its agent reported no reason", true))
         }
         (OtherState::Written | OtherState::Previous, _) => None,
     }

@@ -53,8 +53,7 @@ impl Missing {
             Self::Modules { .. } | Self::DataDisks => "muster image build".into(),
             Self::Files => "muster image build again".into(),
             Self::Failed { .. } => {
-                "muster image build --fresh makes another one; muster apply --system tries this one again"
-                    .into()
+                "muster image build --fresh builds a new one; muster apply --system retries this one".into()
             }
             Self::Release { is_declared: true, .. } => "muster fetch".into(),
             Self::Release { what, version, .. } => {

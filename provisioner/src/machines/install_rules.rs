@@ -144,8 +144,8 @@ fn next_by_order(now: &Situation<'_>) -> NextStep {
         Some((row, OrderState::Held { .. })) => stop(
             wait::INSTALL_BY_HAND,
             format!(
-                "order {} is held by key {} (hint: muster node install {name})",
-                row.order.number, row.order.key
+                "the install was started by a machine with another key, {} (hint: muster node install {name})",
+                row.order.key
             ),
         ),
         Some((row, OrderState::Done { .. })) => stop(wait::INSTALL_BY_HAND, lost(now, row)),
@@ -172,7 +172,7 @@ fn open(now: &Situation<'_>, row: &OrderRow) -> NextStep {
         (Wipe::Plan(plan), _) if !wiped_as_planned => stop(
             wait::DISK_NOT_EMPTY,
             format!(
-                "the disk is no longer as it was when plan {plan} was approved (hint: muster plan {})",
+                "the disk has changed since plan {plan} was approved (hint: muster plan {})",
                 now.machine.name
             ),
         ),
@@ -188,13 +188,13 @@ fn held(now: &Situation<'_>, row: &OrderRow, disk: &DiskId) -> NextStep {
     if !now.inventory.disks.iter().any(|seen| seen.id == *disk) {
         return stop(
             wait::NO_DISK,
-            format!("order {number} is for a disk that is gone (hint: muster node install {name})"),
+            format!("the disk on which the install started is gone (hint: muster node install {name})"),
         );
     }
     if row.order.expires_at <= now.now_unix {
         return stop(
             wait::INSTALL_BY_HAND,
-            format!("order {number} was begun and has expired (hint: muster node install {name})"),
+            format!("the install started, but its order has expired (hint: muster node install {name})"),
         );
     }
     NextStep::Give(number)
@@ -202,13 +202,13 @@ fn held(now: &Situation<'_>, row: &OrderRow, disk: &DiskId) -> NextStep {
 
 /// The install is gone: its disk is missing or empty, or another system has taken it.
 fn lost(now: &Situation<'_>, row: &OrderRow) -> String {
-    let (name, number) = (&now.machine.name, row.order.number);
+    let name = &now.machine.name;
     let disk = now.inventory.disks.iter().find(|disk| disk.id == row.order.disk && !is_empty(disk));
     let now_has = match disk.and_then(|disk| Some((disk, disk.contents.as_ref()?))) {
         Some((disk, contents)) => format!("{disk} now has other data: {}", contents.found.join(", ")),
-        None => "its disk does not say so".into(),
+        None => "its disk has no record of that".into(),
     };
-    format!("it was installed by order {number}, but {now_has} (hint: muster node reinstall {name})")
+    format!("it was installed, but {now_has} (hint: muster node reinstall {name})")
 }
 
 /// An empty disk is ordered at admission, if the machine's entry says so.
@@ -261,7 +261,7 @@ pub enum InstallRefused {
     NotEmpty { reason: String },
     #[error("{}", .0.with_hint())]
     NoImage(Missing),
-    #[error("{why}: writing its disk would lose a member of etcd")]
+    #[error("{why}: installing would destroy an etcd member")]
     Member { why: reasons::Wait },
     #[error("its firmware is not UEFI: it could not boot from its disk")]
     NoUefi,

@@ -119,7 +119,7 @@ pub fn note_pending(
                 first_unix_ms: now.unix_ms,
                 last_unix_ms: now.unix_ms,
             });
-            let what = format!("key {} asks from {mac}: {why}", requester.fingerprint());
+            let what = format!("key {} requests admission from {mac}: {why}", requester.fingerprint());
             events::note(tx, now.unix_ms, name.as_str(), what, None)?;
         }
     }
@@ -191,8 +191,8 @@ pub fn may_replace(
     }
     let same_disk = format!("muster node approve {name} {key} --replace-key");
     let hint = match is_up {
-        true => format!("{new_disk}; if it runs as that node already, {same_disk}"),
-        false => format!("if that key is lost for good, {same_disk}"),
+        true => format!("{new_disk}; if it already runs as that node, {same_disk}"),
+        false => format!("if that key is permanently lost, {same_disk}"),
     };
     if replace { Ok(()) } else { Err(MachineError::Installed { name: name.clone(), admitted, hint }) }
 }
@@ -232,7 +232,7 @@ pub fn approve(
         let fence = tx.next_number(cx.online.number)?;
         orders::supersede(tx, name, fence)?;
         update(tx, name, |row| (row.order, row.installed, row.adopted) = (None, false, false))?;
-        note(tx, format!("key {old} is replaced"))?;
+        note(tx, format!("key {old} was replaced"))?;
     }
     admit(tx, now, name, new, how)?;
     Ok(note(tx, format!("key {key} approved"))?)
@@ -250,7 +250,7 @@ pub fn accept_disk(
     declared(&cx.config, name)?;
     cx.store.write(|tx| {
         update(tx, name, |row| row.moved_to = Some(machine))?;
-        let what = format!("its disk may run in the machine with key {machine}");
+        let what = format!("its disk may now be in the machine with key {machine}");
         events::note(tx, now.unix_ms, name.as_str(), what, Some(by.key))?;
         Ok(())
     })

@@ -37,7 +37,7 @@ pub enum NoManifest {
     NotDeclared(NodeName),
     #[error("`{0}` is not admitted")]
     NotAdmitted(NodeName),
-    #[error("its hardware is not known yet: it has not said hello to this provisioner")]
+    #[error("its hardware is not known yet: it has not contacted this provisioner")]
     NoInventory,
     #[error("{}", .0.with_hint())]
     Missing(Missing),

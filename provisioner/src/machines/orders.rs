@@ -89,7 +89,7 @@ impl<'a> InstallCase<'a> {
             NextStep::Boot => return Ok(Answer::Boot),
             NextStep::Wait(wait) => return Ok(Answer::Wait(wait)),
             NextStep::Give(number) => {
-                let reason = format!("order {number} is missing in the store: it is damaged");
+                let reason = format!("order {number} is missing: the store is damaged");
                 let damaged = Answer::Wait(Wait { code: wait::GATE_CLOSED, reason });
                 return Ok(tx.decoded(&order_key(number))?.map_or(damaged, Answer::Install));
             }
@@ -148,7 +148,7 @@ impl<'a> InstallCase<'a> {
         let signed = cx.sign(&order);
         tx.put_signed(&order_key(number), &wire::encode(&signed))?;
         let disk = order.disk.serial.clone().or(order.disk.wwn.clone()).unwrap_or_default();
-        let what = format!("order {number} to install on disk {disk}");
+        let what = format!("install ordered on disk {disk} (order {number})");
         events::note(tx, now.unix_ms, name.as_str(), what, by)?;
         let row = OrderRow { order, state: OrderState::Open, made_unix_ms: now.unix_ms, by };
         tx.put(ORDERS, &number_key(number), &row)?;
@@ -200,7 +200,7 @@ pub fn claim(
         (Ok(ClaimOutcome::Take), Some(row)) => {
             let state = OrderState::Held { key, disk: claim.disk.clone(), at_unix_ms: now.unix_ms };
             tx.put(ORDERS, &number_key(number), &OrderRow { state, ..row })?;
-            events::note(tx, now.unix_ms, name.as_str(), format!("order {number} is held"), None)?;
+            events::note(tx, now.unix_ms, name.as_str(), format!("install started (order {number})"), None)?;
             pinned::pin_install(tx, &cx.config, machine)?;
         }
         (Ok(ClaimOutcome::Take | ClaimOutcome::Again), _) => {}
@@ -230,7 +230,7 @@ pub fn close(
     let Order { uki, image, .. } = row.order;
     let marker = MarkerSummary { cluster, order: number, installed: true, uki, image };
     update(tx, name, |machine| (machine.installed, machine.marker) = (true, Some(marker)))?;
-    events::note(tx, now.unix_ms, name.as_str(), format!("order {number} is done: installed"), None)
+    events::note(tx, now.unix_ms, name.as_str(), format!("install finished (order {number})"), None)
 }
 
 /// Ends this machine's order, if it is not finished.

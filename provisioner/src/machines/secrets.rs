@@ -22,7 +22,7 @@ enum NotRelayed {
     NotDeclared(NodeName),
     #[error("`{0}` is a worker: it gets no server token")]
     Worker(NodeName),
-    #[error("servers do not send a {0} to nodes this way")]
+    #[error("servers cannot send a {0} to nodes this way")]
     NoToken(Secret),
     #[error(transparent)]
     Store(#[from] StoreError),

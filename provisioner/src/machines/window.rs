@@ -74,7 +74,7 @@ impl Window {
         }
         if self.ends_ms.is_some_and(|ends_ms| now.mono_ms >= ends_ms) {
             tx.delete(WINDOW, self.key)?;
-            events::note(tx, now.unix_ms, events::CLUSTER, format!("{} is over", self.name), None)?;
+            events::note(tx, now.unix_ms, events::CLUSTER, format!("{} expired", self.name), None)?;
         }
         Ok(())
     }

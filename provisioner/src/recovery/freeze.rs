@@ -18,10 +18,10 @@ const SECOND_MS: u64 = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Frozen {
-    #[error("another provisioner of this cluster is alive at {0}: stop one of the two")]
+    #[error("another provisioner of this cluster is running at {0}: stop one of the two")]
     SecondProvisioner(IpAddr),
     #[error(
-        "{from} has seen number {heard}, this store had given {own} at most: it is an old copy ({NEWEST})"
+        "the provisioner's store is an old copy: {from} has seen number {heard}, but the store only reached {own} ({NEWEST})"
     )]
     OldCopy { from: String, heard: Number, own: Number },
 }
@@ -37,7 +37,7 @@ impl Alarms {
     /// A live provisioner of this cluster proved itself from there.
     pub fn second_provisioner(&mut self, now: Now, from: IpAddr) {
         if self.second.is_none_or(|(at, _)| now.mono_ms.saturating_sub(at) > SECOND_MS) {
-            tracing::error!(%from, "another provisioner of this cluster is alive: no orders, no cluster steps until one is gone");
+            tracing::error!(%from, "another provisioner of this cluster is running: installs and cluster changes are paused until one stops");
         }
         self.second = Some((now.mono_ms, from));
     }
@@ -71,7 +71,7 @@ impl Alarms {
         }
         let known = tx.get(FROZEN, "frozen")?;
         let thawed = known.as_ref().is_some_and(|known| known.thawed && known.from == name.as_str());
-        let says = format!("{name} says it has seen number {heard}, this store has given {own} at most");
+        let says = format!("{name} claims to have seen number {heard}, but the store only reached {own}");
         if !server || thawed {
             if self.warned.insert(name.clone()) {
                 let what = format!("{says}: is it an old copy? ({NEWEST})");
@@ -97,6 +97,6 @@ pub fn thaw(tx: &mut Tx, now: Now, by: OperatorId) -> Result<bool, StoreError> {
     tx.delete_all(CURRENT, "")?;
     // The row stays, so that the same node does not freeze the store again.
     tx.put(FROZEN, "frozen", &FrozenRow { thawed: true, ..frozen })?;
-    events::note(tx, now.unix_ms, events::CLUSTER, "thawed by hand", Some(by.key))?;
+    events::note(tx, now.unix_ms, events::CLUSTER, "thawed manually", Some(by.key))?;
     Ok(true)
 }

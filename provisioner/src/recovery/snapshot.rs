@@ -83,7 +83,7 @@ impl FoundSnapshot {
                     chunk
                 }
             };
-            ensure!(chunk.len() == length, "it is cut short");
+            ensure!(chunk.len() == length, "it is truncated");
             hash.update(&chunk);
             to.write_all(&chunk)?;
         }

@@ -46,7 +46,7 @@ pub fn fault(nodes: &[NodeCopy<'_>], now_unix: u64) -> Option<String> {
     Some(match failure {
         Some((node, why)) => format!("{what}: on {node}, {why}"),
         None if with_role(at_fault).all(|node| node.copy.is_none()) => format!(
-            "{what} (hint: the {at_fault}s are off, or their agents are too old; muster cluster snapshots asks each node)"
+            "{what} (hint: the {at_fault}s are off, or their agents are too old; muster cluster snapshots queries each node)"
         ),
         None => {
             format!("{what} (hint: if the {at_fault}s are on, `journalctl -u muster-agent` there says why)")

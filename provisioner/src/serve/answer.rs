@@ -33,7 +33,7 @@ pub(super) fn problem(status: u16, title: &str, hint: Option<&str>) -> Answer {
 pub(super) fn failed(error: &CoreError) -> Answer {
     let chain = anyhow::Chain::new(error).map(ToString::to_string).collect::<Vec<_>>().join(": ");
     tracing::error!(error = chain, "answering a request failed");
-    problem(500, "the provisioner failed to answer; its log says why", None)
+    problem(500, "the provisioner failed to handle the request; see its log", None)
 }
 
 pub(super) fn refused(refusal: OperatorError) -> Answer {

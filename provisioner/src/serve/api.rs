@@ -102,7 +102,7 @@ fn respond(
 ) -> Answer {
     let (route, segment) = match find(method, path) {
         RouteMatch::Route(route, segment) => (route, segment),
-        RouteMatch::OtherMethod => return problem(405, "this path needs another method", None),
+        RouteMatch::OtherMethod => return problem(405, "method not allowed for this path", None),
         RouteMatch::Nothing => return problem(404, "there is no such path", None),
     };
     let Some(key) = peer.key else { return problem(403, "this API is not for provisioners", None) };
@@ -111,11 +111,11 @@ fn respond(
         (ApiRoute::Agent(route), PeerRole::Agent) => agent_api::respond(core, now, &requester, route, body),
         (ApiRoute::Operator(endpoint), PeerRole::Operator) => match core.is_operator(&key) {
             Ok(true) => endpoint.respond(Call { core, now, requester: &requester, segment, body }),
-            Ok(false) => problem(403, "this operator key is not known here", None),
+            Ok(false) => problem(403, "this operator key is not authorized", None),
             Err(error) => failed(&error),
         },
         (ApiRoute::Agent(_) | ApiRoute::Operator(_), _) => {
-            problem(403, "this path is not for your role", None)
+            problem(403, "your role may not use this path", None)
         }
     }
 }
@@ -219,7 +219,7 @@ pub async fn run(
                     connections.spawn(serve(context.clone(), stream, slots.take(from)));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "accepting failed");
+                    tracing::warn!(%error, "cannot accept a connection");
                     // Out of file descriptors: wait, instead of trying again at once.
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
@@ -273,7 +273,7 @@ struct ApiClient {
 async fn connection(context: ApiContext, stream: TcpStream, slot: Arc<ConnectionSlot>) -> anyhow::Result<()> {
     prepare(&stream)?;
     let handshake = tokio::time::timeout(HANDSHAKE, context.tls.accept(stream)).await;
-    let stream = handshake.context("no handshake in time")??;
+    let stream = handshake.context("handshake timed out")??;
     let peer = peer_of(stream.get_ref().1, &context.trust)?;
     let mut stop = context.stop.clone();
     let client = Arc::new(ApiClient { peer, slot, known: AtomicBool::new(false) });
@@ -321,9 +321,9 @@ async fn answer(
     let (head, body) = request.into_parts();
     let (method, path): (Method, String) = (head.method, head.uri.path().to_string());
     let answer = match tokio::time::timeout(patience, Limited::new(body, most).collect()).await {
-        Err(_) => problem(408, "the body did not come in time", None),
+        Err(_) => problem(408, "timed out reading the request body", None),
         Ok(Err(_)) => {
-            problem(413, &format!("the body is longer than {} KiB, or broke off", most >> 10), None)
+            problem(413, &format!("the body is longer than {} KiB, or incomplete", most >> 10), None)
         }
         Ok(Ok(body)) => {
             let (body, logged, peer, from) =
@@ -331,7 +331,7 @@ async fn answer(
             let asked = context
                 .ask(client, move |core, now| respond(core, now, peer, from, method.as_str(), &path, &body));
             asked.await.unwrap_or_else(|error| {
-                tracing::error!(%error, path = logged, "answering a request failed: this is a fault of muster");
+                tracing::error!(%error, path = logged, "answering a request failed: this is a bug in muster");
                 problem(500, "answering failed", None)
             })
         }

@@ -157,12 +157,12 @@ impl BeaconState {
 #[derive(Debug, thiserror::Error)]
 pub enum BeaconError {
     #[error(
-        "another provisioner of this cluster is alive at {0}\nhint: stop it first; two would hand out orders against each other"
+        "another provisioner of this cluster is running at {0}\nhint: stop it first; two would issue conflicting orders"
     )]
     Second(IpAddr),
     #[error("the beacon's socket")]
     Io(#[from] io::Error),
-    #[error("the system gives no random bytes")]
+    #[error("cannot get random bytes from the OS")]
     Random,
     #[error("the store")]
     Store(#[from] StoreError),

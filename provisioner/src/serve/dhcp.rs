@@ -55,7 +55,7 @@ pub fn open(interface: &str) -> io::Result<Sockets> {
 fn warn_of_no_address(interface: &str) {
     match master(interface) {
         Some(master) => warn!(
-            "`{interface}` belongs to `{master}`: no machine can boot (hint: write interface = \"{master}\" into cluster.toml, and start muster serve again)"
+            "`{interface}` belongs to `{master}`: no machine can boot (hint: set interface = \"{master}\" in cluster.toml and restart muster serve)"
         ),
         None => {
             warn!(
@@ -177,11 +177,11 @@ fn refresh(mut sockets: Sockets) -> Sockets {
     if link.index != sockets.index {
         match (listen(interface, 67), listen(interface, 4011)) {
             (Ok(dhcp), Ok(boot)) => {
-                info!(interface, "interface came back: sockets opened again");
+                info!(interface, "interface is back: reopened the sockets");
                 (sockets.dhcp, sockets.boot, sockets.index) = (dhcp, boot, link.index);
             }
             (Err(error), _) | (_, Err(error)) => {
-                warn!(interface, %error, "cannot open the DHCP sockets again");
+                warn!(interface, %error, "cannot reopen the DHCP sockets");
                 return sockets;
             }
         }

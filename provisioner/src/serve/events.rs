@@ -37,10 +37,7 @@ impl Events {
                 let lost = self.lost.fetch_add(1, Ordering::Relaxed) + 1;
                 // Logged at 1, 2, 4, 8 and so on, so that the log stays short, too.
                 if lost.is_power_of_two() {
-                    tracing::warn!(
-                        lost,
-                        "too many boot events: `muster node explain` does not know all of them"
-                    );
+                    tracing::warn!(lost, "too many boot events: `muster node explain` will miss some");
                 }
             }
             // The provisioner is ending.

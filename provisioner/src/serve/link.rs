@@ -81,10 +81,10 @@ impl<S> InterfacePort<S> {
         if link.index != self.index {
             match (self.listen)(interface, port) {
                 Ok(socket) => {
-                    info!(interface, "interface came back: port {port} opened again");
+                    info!(interface, "interface is back: reopened port {port}");
                     (self.socket, self.index) = (socket, link.index);
                 }
-                Err(error) => warn!(interface, %error, "cannot open port {port} again"),
+                Err(error) => warn!(interface, %error, "cannot reopen port {port}"),
             }
         }
         Some(link)

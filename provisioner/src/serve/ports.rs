@@ -15,16 +15,16 @@ words!(PortKind { Tcp = "tcp", Udp = "udp" });
 #[derive(Debug, thiserror::Error)]
 pub enum PortError {
     #[error(
-        "port {port}/{kind} is taken by {}\nhint: stop that program, or configure it not to use this interface",
+        "port {port}/{kind} is in use by {}\nhint: stop that program, or configure it not to use this interface",
         holder.as_ref().map_or("another program".into(), |(name, pid)| format!("`{name}` (process {pid})"))
     )]
     Taken { kind: PortKind, port: u16, holder: Option<(String, u32)> },
     #[error(
-        "port {port}/{kind} may not be opened by this user\nhint: run as root; rights are given up once the ports are open"
+        "this user may not open port {port}/{kind}\nhint: run as root; muster drops its privileges once the ports are open"
     )]
     NotAllowed { kind: PortKind, port: u16 },
     #[error(
-        "this machine has no network interface with the name in cluster.toml\nhint: correct `interface` there; `ip link` shows the names"
+        "this host has no network interface with the name in cluster.toml\nhint: correct `interface` there; `ip link` shows the names"
     )]
     NoInterface,
     #[error("cannot open port {port}/{kind}")]
@@ -106,6 +106,6 @@ mod tests {
         assert_eq!(found.1, std::process::id());
         let again = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap_err();
         let text = explain(PortKind::Tcp, port, again).to_string();
-        assert!(text.contains("is taken by"), "{text}");
+        assert!(text.contains("is in use by"), "{text}");
     }
 }

@@ -18,18 +18,18 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub enum PrivilegeError {
     #[error(
-        "there is no user `{0}` on this host\nhint: create it, or take `user` out of [provisioner] in cluster.toml"
+        "there is no user `{0}` on this host\nhint: create it, or remove `user` from [provisioner] in cluster.toml"
     )]
     NoUser(String),
-    #[error("cannot give `{}` to `{user}`", path.display())]
+    #[error("cannot change the owner of `{}` to `{user}`", path.display())]
     Chown { path: PathBuf, user: String, source: io::Error },
     #[error(
-        "without root's rights `{}` cannot be read\nhint: the state directory must lie where {who} can reach it", path.display()
+        "`{}` cannot be read without root privileges\nhint: move the state directory to where {who} can access it", path.display()
     )]
     OutOfReach { path: PathBuf, who: String, source: io::Error },
-    #[error("cannot become `{user}`")]
+    #[error("cannot switch to the user `{user}`")]
     Become { user: String, source: nix::Error },
-    #[error("cannot give up capabilities")]
+    #[error("cannot drop capabilities")]
     Capabilities(#[source] io::Error),
 }
 
@@ -43,7 +43,7 @@ const OFFLINE_MODE: Mode = Mode::S_IRUSR;
 /// Returns what it did, for the log. The new user owns `state`, and can still reach it.
 pub fn drop_to(user: Option<&str>, state: &Path) -> Result<&'static str, PrivilegeError> {
     if !geteuid().is_root() {
-        return Ok("not started as root: nothing to give up");
+        return Ok("not started as root: no privileges to drop");
     }
     let user = user.or_else(|| User::from_name(OWN_USER).ok().flatten().map(|_| OWN_USER));
     let give = |name: &str, owner| {
@@ -59,15 +59,15 @@ pub fn drop_to(user: Option<&str>, state: &Path) -> Result<&'static str, Privile
             let user = user.ok_or_else(|| PrivilegeError::NoUser(name.into()))?;
             give(name, (user.uid, user.gid))?;
             become_user(&user).map_err(|source| PrivilegeError::Become { user: name.into(), source })?;
-            "became another user, kept the right to bind low ports"
+            "dropped privileges, except for binding low ports"
         }
         None => {
             // Without capabilities, root cannot read the files of the person who ran `init`.
             give("root", ROOT)?;
             tracing::warn!(
-                "it stays root: whoever breaks into it owns this host (hint: useradd --system {OWN_USER}, then start muster again)"
+                "running as root: an attacker who compromises muster controls this host (hint: useradd --system {OWN_USER}, then restart muster)"
             );
-            "stayed root without its rights, kept the one to bind low ports"
+            "running as root with all capabilities dropped, except for binding low ports"
         }
     };
     kernel::keep_only_low_ports().map_err(PrivilegeError::Capabilities)?;

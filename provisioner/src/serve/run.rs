@@ -53,7 +53,7 @@ fn core_with(
     let mut core = Core::open(Context { store, config, trust, online, artifacts: state.artifacts() })?;
     match signed_trust {
         Some(signed) => core.make_backups(signed),
-        None => tracing::warn!("no backups are made: {}", OperatorError::NoBackups),
+        None => tracing::warn!("backups are disabled: {}", OperatorError::NoBackups),
     }
     Ok(core)
 }
@@ -96,7 +96,7 @@ fn warn_of_keys(state: &StateDir) {
     let here: Vec<String> = state.offline_keys().iter().map(|key| key.display().to_string()).collect();
     if !here.is_empty() {
         tracing::warn!(
-            "keys that belong offline are still on this host: whoever breaks into it owns the cluster for good (hint: mv {} /media/USB-STICK/)",
+            "keys that should be stored offline are still on this host: an attacker who compromises it controls the cluster permanently (hint: mv {} /media/USB-STICK/)",
             here.join(" ")
         );
     }
@@ -110,7 +110,7 @@ fn raise_descriptors() {
     });
     if !raised.is_ok_and(|most| most >= DESCRIPTORS) {
         tracing::warn!(
-            "this process may open fewer than {DESCRIPTORS} files: with many machines it refuses some (hint: LimitNOFILE={DESCRIPTORS} in its systemd unit)"
+            "the open file limit is below {DESCRIPTORS}, so connections may be refused in a large cluster (hint: LimitNOFILE={DESCRIPTORS} in its systemd unit)"
         );
     }
 }
@@ -178,7 +178,7 @@ async fn prepare_beacon(core: &Core, ports: &Ports, config: &Config) -> anyhow::
     match beacon::check_alone(&ports.beacon, &mut beacon_state).await {
         Ok(()) => {}
         // The interface may have no carrier yet. Start anyway: the beacon repeats the question later.
-        Err(BeaconError::Io(error)) => tracing::warn!(%error, "cannot ask for other provisioners yet"),
+        Err(BeaconError::Io(error)) => tracing::warn!(%error, "cannot check for other provisioners yet"),
         Err(
             other
             @ (BeaconError::Second(_) | BeaconError::Random | BeaconError::Store(_) | BeaconError::Core),
@@ -227,7 +227,7 @@ async fn run_until_stopped(
             Some(ended) = tasks.join_next() => {
                 // No server ends by itself, so this is always an error. It may be a panic.
                 break ended.context("a server panicked").and_then(|ended| ended)
-                    .and_then(|()| Err(anyhow::anyhow!("a server ended by itself")));
+                    .and_then(|()| Err(anyhow::anyhow!("a server stopped unexpectedly")));
             }
         }
     };

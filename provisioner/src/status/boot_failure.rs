@@ -93,76 +93,76 @@ pub(super) fn diagnose(name: &NodeName, dhcp: Dhcp, boots_disk: bool, trace: &Bo
     if let Some(done) = &trace.file_done {
         if trace.hello.is_some_and(|at| at >= done.at_unix_ms) {
             return guess(
-                "the boot image ran and its agent spoke, then fell silent",
+                "the boot image started and its agent reported, then stopped responding",
                 LOAD_MS,
                 &[
-                    "look at the machine's console: the agent's last words stay for 30 s",
+                    "check the machine's console: the agent's last messages stay for 30 s",
                     "is the cable still plugged in?",
                 ],
             );
         }
         return guess(
-            "the boot file was sent whole, but the agent did not speak",
+            "the boot file was sent completely, but the agent never reported",
             LOAD_MS,
             &[
-                "Secure Boot may have refused it: the firmware then shows its menu or the next boot entry",
-                "a kernel without a driver for this network card, or a panic: look at the console",
-                "an agent of another cluster's image finds no beacon that it believes: was the image built with this state directory's trust?",
+                "Secure Boot may have rejected it: the firmware then shows its menu or the next boot entry",
+                "the kernel may have panicked, or may lack a driver for this NIC: check the console",
+                "an agent from another cluster's image ignores this provisioner: was the image built with this state directory?",
             ],
         );
     }
     if let Some((_, why)) = &trace.file_failed {
         if trace.file_start.is_none() {
-            return failed("it asked for a boot file and did not get it", &[why]);
+            return failed("it requested a boot file but did not receive it", &[why]);
         }
         return failed(
-            "the boot file was begun and broke off",
+            "the transfer of the boot file was interrupted",
             &[why, "packet loss or a bad cable; a firewall that drops UDP after the first packets"],
         );
     }
     if trace.file_start.is_some() {
         return guess(
-            "the boot file is being sent, or the machine went away in the middle",
+            "the boot file is still being sent, or the machine disconnected during the transfer",
             LOAD_MS,
-            &["wait a minute and ask again"],
+            &["wait a minute and try again"],
         );
     }
     if trace.ack_4011.is_some() {
         return guess(
-            "it was told its boot file, but did not ask for it",
+            "it was offered a boot file, but did not request it",
             NEXT_PACKET_MS,
             &[
-                "a firewall in front of port 69/udp (TFTP), on this host or between",
+                "a firewall may block port 69/udp (TFTP), on this host or on the way",
                 "`nft list ruleset` on this host",
             ],
         );
     }
     if trace.request_4011.is_some() {
         return unanswered(
-            "it asked on port 4011 and was not answered",
+            "its request on port 4011 was not answered",
             &["see the log of `muster serve` for the reason"],
         );
     }
     if trace.offer.is_some() {
-        let mut next = vec!["a firewall in front of port 4011/udp, on this host or between"];
+        let mut next = vec!["a firewall may block port 4011/udp, on this host or on the way"];
         if dhcp == Dhcp::Proxy {
             next.insert(0, "no other DHCP server gave it an address: proxy mode needs one on the LAN");
         }
-        let verdict = "it was offered a boot, but did not ask on port 4011";
+        let verdict = "it received a boot offer, but sent no request to port 4011";
         // Neither cause is more likely.
-        let line = format!("{verdict} (hint: muster doctor looks for a DHCP server and for a firewall)");
+        let line = format!("{verdict} (hint: muster doctor checks the DHCP server and the firewall)");
         return Diagnosis { line, ..guess(verdict, NEXT_PACKET_MS, &next) };
     }
     if boots_disk {
         return guess(
-            "its boot image is no longer here, so it is to start from its disk",
+            "its boot image is no longer available, so it must boot from its disk",
             FROM_DISK_MS,
             &[&format!("if that disk is dead: muster node reinstall {name}")],
         );
     }
     if trace.discover.is_some() {
         return unanswered(
-            "it asked for an address (DISCOVER) and was not answered by muster",
+            "it requested an address (DISCOVER), and muster did not answer",
             &[
                 "see the log of `muster serve` for the reason",
                 "DHCP snooping may drop answers from this port of the switch",
@@ -170,8 +170,8 @@ pub(super) fn diagnose(name: &NodeName, dhcp: Dhcp, boots_disk: bool, trace: &Bo
         );
     }
     guess(
-        "only packets that muster ignores came from it",
+        "it sent only packets that muster ignores",
         0,
-        &["it asks for an address, but not for a network boot: is PXE on in its firmware?"],
+        &["it requests an address, but not a network boot: is PXE enabled in its firmware?"],
     )
 }

@@ -75,7 +75,7 @@ mod tests {
         assert_eq!((lines.len(), lines[0].times, lines[0].at_unix_ms), (2, 5, 4000));
         (0..2000).for_each(|n| log.note(&event(9, 1, tftp(&format!("{n}.efi")))));
         let lines = log.lines();
-        assert_eq!((lines.len(), &*lines[0].what), (KEPT, "TFTP: asks for 1000.efi"));
+        assert_eq!((lines.len(), &*lines[0].what), (KEPT, "TFTP: requests 1000.efi"));
     }
 
     #[test]

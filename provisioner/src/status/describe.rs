@@ -78,7 +78,7 @@ impl Sources<'_> {
                 && !is_server(&self.cx.config, &view, &machine.name)?
             {
                 part.reasons.push(format!(
-                    "its key was admitted by a window, and no install under an order is known: it takes no part in the cluster (hint: muster node approve {} {})",
+                    "its key was admitted by an admission window, but no install is on record, so it cannot join the cluster (hint: muster node approve {} {})",
                     machine.name,
                     admitted.key.fingerprint()
                 ));
@@ -89,7 +89,7 @@ impl Sources<'_> {
             let kata = status.and_then(|status| status.evidence.kata.as_ref());
             if has_settings && kata.is_some_and(|kata| kata.vsock.is_none()) {
                 part.warnings.push(
-                    "its agent is too old for the settings in [kata] (hint: muster apply --system, or muster adopt if it keeps its own system)".into(),
+                    "its agent is too old for the settings in [kata] (hint: muster apply --system, or muster adopt if it keeps its own OS)".into(),
                 );
             }
             part.stages = view.get(TIMELINES, machine.name.as_str())?.unwrap_or_default();
@@ -195,7 +195,7 @@ impl Sources<'_> {
             part.pod_data = pod_data(live).filter(|_| row.admitted.is_some());
         } else if part.last_seen_unix_ms.is_some() {
             part.state = MachineState::Silent;
-            part.reasons.push("not heard since this provisioner started".into());
+            part.reasons.push("not seen since the provisioner started".into());
         }
         if machine.os == Os::Keep && row.admitted.is_none() && row.pending.is_empty() {
             part.reasons = vec![not_adopted(&machine.name)];
@@ -217,7 +217,7 @@ impl Sources<'_> {
         if let Some(other) = row.pending.iter().filter(|_| row.admitted.is_some()).find(claims) {
             let key = other.key.fingerprint();
             part.reasons.push(format!(
-                "another machine asks for this name with key {key} (hint: if it takes its place, {})",
+                "another machine claims this name with key {key} (hint: if it is the replacement, {})",
                 take_over(machine, key)
             ));
         }
@@ -300,7 +300,7 @@ impl Sources<'_> {
             part.reasons.insert(0, NEWER_AGENT.into());
         }
         if let Some(ms) = live.silent_for(now.mono_ms) {
-            part.reasons.insert(0, format!("not heard for {} s; it was {}", ms / 1000, part.state));
+            part.reasons.insert(0, format!("not seen for {} s; it was {}", ms / 1000, part.state));
             part.state = MachineState::Silent;
             (part.step, part.usage) = Default::default();
         }
@@ -324,7 +324,7 @@ impl Sources<'_> {
 
 /// What is to be done with a machine that keeps its system.
 pub fn not_adopted(name: &NodeName) -> String {
-    format!("it keeps its own system and is not adopted yet (hint: muster adopt {name} --ssh USER@HOST)")
+    format!("it keeps its own OS and is not adopted yet (hint: muster adopt {name} --ssh USER@HOST)")
 }
 
 /// A machine without a word from its agent is starting if it announced a restart or its firmware loads a boot file.
@@ -338,8 +338,8 @@ fn is_starting(unix_ms: u64, trace: Option<&BootTrace>, live: Option<&LiveStatus
 fn rollout_part(rollout: &Rollout, failed: Vec<FailedUpdatePart>, behind: Vec<String>) -> RolloutPart {
     let stopped = |FellBack { node, version }: &FellBack| {
         format!(
-            "{node} did not become ready with the system {version}, and went back \
-             (hint: `journalctl -b -1` on it may say why; muster apply --system tries again)"
+            "{node} did not become ready with the OS image {version} and rolled back (hint: `journalctl \
+             -b -1` on it may say why; muster apply --system tries again)"
         )
     };
     let left = rollout.queue.iter().map(|next| next.node.to_string()).collect();

@@ -47,17 +47,17 @@ pub fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
         // Muster does not boot it, so what its firmware asks for says nothing.
         return match facts.row.admitted {
             None => step(
-                "it keeps its own system and is not adopted yet",
+                "it keeps its own OS and is not adopted yet",
                 &[
                     &format!("muster adopt {} --ssh USER@HOST adds it to the cluster", facts.name),
-                    "os = \"muster\" in cluster.toml would replace its system instead",
+                    "os = \"muster\" in cluster.toml would replace its OS instead",
                 ],
             ),
             Some(_) => step(
-                "it keeps its own system, and its agent was not heard since this provisioner started",
+                "it keeps its own OS, and its agent has not reported since the provisioner started",
                 &[
-                    "is it switched on, and its cable plugged in?",
-                    "`systemctl status muster-agent` on it says what its agent does",
+                    "is it powered on, and is its cable plugged in?",
+                    "`systemctl status muster-agent` on it shows what its agent is doing",
                 ],
             ),
         };
@@ -69,11 +69,11 @@ pub fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
     if spoke || (facts.agent.is_some() && !may_be_off) {
         let verdict = facts
             .activity
-            .map_or_else(|| format!("its agent speaks: it is {}", facts.state), Activity::summary);
+            .map_or_else(|| format!("its agent is reporting: it is {}", facts.state), Activity::summary);
         let next = match (facts.reasons, facts.activity) {
             ([], None) => vec![Explanation::NOTHING_MISSING.into()],
             // Scripts take exit code 0 to mean that the node is ready.
-            ([], Some(_)) => vec!["wait until this change has ended".into()],
+            ([], Some(_)) => vec!["wait until this operation has finished".into()],
             (reasons, _) => reasons.to_vec(),
         };
         return (verdict, next);
@@ -81,16 +81,16 @@ pub fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
     let Some(trace) = trace.filter(|trace| **trace != BootTrace::default()) else {
         if facts.row.last_seen_unix_ms > 0 {
             return step(
-                "it was known before, but nothing was heard of it since this provisioner started",
-                &["is it switched on, and its cable plugged in?"],
+                "it was known before, but has not been seen since the provisioner started",
+                &["is it powered on, and is its cable plugged in?"],
             );
         }
         return step(
-            "nothing was heard from its MAC addresses",
+            "no packets were received from its MAC addresses",
             &[
-                "is it switched on, its cable plugged in, and network boot (PXE) on in its firmware?",
-                "are its MAC addresses in cluster.toml right, and applied with `muster apply`? `muster node list --seen` shows what else asks",
-                "DHCP snooping or another VLAN would hide it, too",
+                "is it powered on, is its cable plugged in, and is network boot (PXE) enabled in its firmware?",
+                "are its MAC addresses in cluster.toml correct, and applied with `muster apply`? `muster node list --seen` shows other machines that try to boot",
+                "DHCP snooping or another VLAN could also hide it",
             ],
         );
     };
@@ -185,13 +185,13 @@ mod tests {
         let spoke = BootTrace { hello: Some(10), ..sent.clone() };
         let refused = BootTrace { file_failed: Some((5, "x.efi: why".into())), ..ack.clone() };
         for (trace, word) in [
-            (refused, "it asked for a boot file and did not get it | x.efi: why"),
-            (BootTrace::default(), "nothing was heard"),
+            (refused, "it requested a boot file but did not receive it | x.efi: why"),
+            (BootTrace::default(), "no packets were received"),
             (discover, "snooping"),
             (offer, "4011/udp"),
             (ack, "69/udp"),
             (sent, "Secure Boot"),
-            (spoke, "fell silent"),
+            (spoke, "stopped responding"),
         ] {
             let text = verdict(trace);
             assert!(text.contains(word), "{word}: {text}");

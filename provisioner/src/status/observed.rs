@@ -102,7 +102,7 @@ impl Observed {
         if let BootEventKind::DhcpDiscover { firmware } = event.what
             && self.undeclared.note(event.at, mac, firmware)
         {
-            tracing::info!(%mac, %firmware, "an unknown machine asks to boot (hint: muster node list --seen)");
+            tracing::info!(%mac, %firmware, "an unknown machine is trying to boot (hint: muster node list --seen)");
         }
         if matches!(event.what, BootEventKind::DhcpOffer { .. }) {
             self.undeclared.note_answer(mac);

@@ -125,7 +125,7 @@ fn take(trace: &mut BootTrace, unix_ms: u64, what: &BootEventKind) -> bool {
         }
         // Any name: the wrong one may come from another DHCP server, or from odd firmware.
         BootEventKind::FileRefused { name, why } if trace.file_start.is_none() => {
-            trace.file_failed = Some((unix_ms, format!("it asked for the file `{name}`: {why}")));
+            trace.file_failed = Some((unix_ms, format!("it requested the file `{name}`: {why}")));
         }
         BootEventKind::FileRefused { .. }
         | BootEventKind::TftpStart { .. }
@@ -327,7 +327,7 @@ mod tests {
         let refused = BootEventKind::refused(b"undionly.kpxe\xff", "there is no such file");
         assert!(take(&mut trace, 1, &refused));
         let (_, why) = trace.file_failed.clone().unwrap();
-        assert_eq!(why, r"it asked for the file `undionly.kpxe\xff`: there is no such file");
+        assert_eq!(why, r"it requested the file `undionly.kpxe\xff`: there is no such file");
         assert!(take(&mut trace, 2, &start()) && trace.file_failed.is_none());
         assert!(!take(&mut trace, 3, &refused), "the boot file is on its way");
     }

@@ -82,7 +82,8 @@ pub fn register(tx: &mut Tx, folder: &Path, row: &ArtifactRow) -> Result<(), Sto
         let path = path(folder, &file.digest);
         let size = std::fs::metadata(&path).map_err(failed(&path))?.len();
         if size != file.bytes {
-            let wrong = std::io::Error::other(format!("it has {size} bytes, {} were registered", file.bytes));
+            let wrong =
+                std::io::Error::other(format!("it has {size} bytes, but {} were registered", file.bytes));
             return Err(failed(&path)(wrong));
         }
     }

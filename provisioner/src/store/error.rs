@@ -6,13 +6,13 @@ use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    #[error("the store `{}` is in use by {holder}\nhint: one provisioner per state directory; stop it first, or ask it with `muster status`", path.display())]
+    #[error("the store `{}` is in use by {holder}\nhint: one provisioner per state directory; stop it first, or query it with `muster status`", path.display())]
     Held { path: PathBuf, holder: String },
-    #[error("there is no store at `{}`\nhint: `muster init` makes one; --state DIR or MUSTER_STATE names another place", path.display())]
+    #[error("there is no store at `{}`\nhint: `muster init` creates one; --state DIR or MUSTER_STATE selects another directory", path.display())]
     Missing { path: PathBuf },
-    #[error("the store `{}` is lost: the keys beside it are of a cluster that may be running\nhint: put the newest copy of this file back; or move the directory away and run muster restore --recovery-key FILE", path.display())]
+    #[error("the store `{}` is missing, but the keys next to it belong to a cluster that may be running\nhint: put the newest copy of this file back; or move the directory away and run muster restore --recovery-key FILE", path.display())]
     Lost { path: PathBuf },
-    #[error("the store `{}` needs a newer muster\nhint: update this one", path.display())]
+    #[error("the store `{}` needs a newer muster\nhint: update muster", path.display())]
     Newer { path: PathBuf, source: Undecodable },
     #[error("the store's row `{table}/{key}` cannot be read")]
     Row { table: &'static str, key: String, source: Undecodable },

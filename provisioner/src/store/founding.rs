@@ -15,19 +15,19 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
 pub enum FoundingError {
-    #[error("`{}` already holds a cluster; it is left as it is\nhint: --state DIR makes another one elsewhere", path.display())]
+    #[error("`{}` already holds a cluster; nothing was changed\nhint: --state DIR creates another one elsewhere", path.display())]
     Exists { path: PathBuf },
     #[error(
-        "`{}` holds a cluster whose store is lost; that cluster may be running and is not made again\nhint: put the newest copy of `store.redb` back there; or move the directory away and run `muster restore --recovery-key FILE`", path.display()
+        "`{}` holds a cluster whose store is lost; that cluster may be running and will not be created again\nhint: put the newest copy of `store.redb` back there; or move the directory away and run `muster restore --recovery-key FILE`", path.display()
     )]
     StoreLost { path: PathBuf },
     #[error(
         "`{}` has keys but no `trust`: an `init` or `restore` was interrupted there, or that file was lost\nhint: run `muster restore` again if it was interrupted; if no machine ever booted from it, remove the directory and run `muster init` again; if one did, put the copy of `trust` back", path.display()
     )]
     Half { path: PathBuf },
-    #[error("cannot make `{}`\nhint: run this as root, or name another place with --state DIR", path.display())]
+    #[error("cannot create `{}`\nhint: run this as root, or choose another directory with --state DIR", path.display())]
     Folder { path: PathBuf, source: std::io::Error },
-    #[error("the system gives no random bytes")]
+    #[error("cannot get random bytes from the OS")]
     Random,
     #[error(transparent)]
     Key(#[from] KeyError),

@@ -24,22 +24,22 @@ pub enum KeyError {
     Unwritable { path: PathBuf, source: std::io::Error },
     #[error("`{}` is not 64 hexadecimal digits", path.display())]
     NotAKey { path: PathBuf },
-    #[error("`{}` may be read by others (mode {mode:04o})\nhint: chmod 600 {}", path.display(), path.display())]
+    #[error("`{}` is readable by others (mode {mode:04o})\nhint: chmod 600 {}", path.display(), path.display())]
     Open { path: PathBuf, mode: u32 },
     #[error("`{}` cannot be decoded: {source}", path.display())]
     Undecodable { path: PathBuf, source: Undecodable },
-    #[error("the delegation in `{}` is not this cluster's: {source}", path.display())]
+    #[error("the delegation in `{}` does not belong to this cluster: {source}", path.display())]
     Delegation { path: PathBuf, source: VerifyError },
-    #[error("`{}` delegates another online key than `{}`\nhint: if `muster key rotate` was interrupted, run it again", delegation.display(), key.display())]
+    #[error("`{}` delegates a different online key than `{}`\nhint: if `muster key rotate` was interrupted, run it again", delegation.display(), key.display())]
     OtherOnline { delegation: PathBuf, key: PathBuf },
     #[error("`{}` is not this cluster's root key", path.display())]
     OtherRoot { path: PathBuf },
 }
 
 const ASK_INIT: &str =
-    "\nhint: `muster init` makes the keys; --state DIR or MUSTER_STATE names another place";
+    "\nhint: `muster init` generates the keys; --state DIR or MUSTER_STATE selects another directory";
 /// For offline keys: `muster init` would only make those of another cluster.
-const ASK_PERSON: &str = "\nhint: name the file in which you keep this key";
+const ASK_PERSON: &str = "specify the file that holds this key";
 
 fn hint(error: &std::io::Error, otherwise: &'static str) -> &'static str {
     match denied(error) {

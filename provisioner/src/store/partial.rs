@@ -55,10 +55,13 @@ impl Partial {
             let mut file =
                 folder.open_file(options.read(true).write(true).create(true).truncate(false), &path)?;
             if file.metadata()?.nlink() > 1 {
-                return Err(Unexpected { path, what: "a file with a second name elsewhere" }.into());
+                return Err(Unexpected { path, what: "a file with other hard links" }.into());
             }
             if let Err(TryLockError::WouldBlock) = file.try_lock() {
-                return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another muster is writing it"));
+                return Err(io::Error::new(
+                    io::ErrorKind::ResourceBusy,
+                    "another muster process is writing it",
+                ));
             }
             // Between the two steps above, another run may have completed and renamed it.
             let found = std::fs::symlink_metadata(folder.pin(&path));
@@ -138,7 +141,7 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 fn random() -> io::Result<u64> {
-    getrandom::u64().map_err(|_| io::Error::other("the system gives no random bytes"))
+    getrandom::u64().map_err(|_| io::Error::other("cannot get random bytes from the OS"))
 }
 
 fn sweep(folder: &Path, which: impl Fn(&str) -> bool) -> io::Result<()> {

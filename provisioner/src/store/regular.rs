@@ -53,7 +53,7 @@ impl Folder {
         let planter = std::fs::metadata(path.with_file_name("."))?.uid();
         match [0, nix::unistd::geteuid().as_raw(), folder.metadata()?.uid()].contains(&planter) {
             true => Ok(Self(folder)),
-            false => Err(Unexpected { path: path.into(), what: "a link to another user's folder" }.into()),
+            false => Err(Unexpected { path: path.into(), what: "a link to another user's directory" }.into()),
         }
     }
 

@@ -23,13 +23,13 @@ fn a_missing_permission_is_not_reported_as_a_missing_store() {
     assert!(matches!(Store::open(&file.join("store.redb")), Err(StoreError::File { .. })));
     for (kind, hint) in [
         (std::io::ErrorKind::PermissionDenied, "hint: run this as root"),
-        (std::io::ErrorKind::NotFound, "hint: `muster init` makes the keys"),
+        (std::io::ErrorKind::NotFound, "hint: `muster init` generates the keys"),
     ] {
         let error = keys::KeyError::Unreadable { path: file.clone(), source: kind.into() };
         assert!(error.to_string().contains(hint), "{error}");
     }
     let offline = keys::read_offline_key(&folder.path().join("recovery.key")).map(drop).unwrap_err();
-    assert!(offline.to_string().ends_with("hint: name the file in which you keep this key"), "{offline}");
+    assert!(offline.to_string().ends_with("hint: specify the file that holds this key"), "{offline}");
 }
 
 #[test]

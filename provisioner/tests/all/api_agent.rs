@@ -63,7 +63,7 @@ async fn ten_machines_that_claim_one_order_at_once_give_exactly_one_holder() {
         .as_array()
         .unwrap()
         .iter()
-        .filter(|event| event["what"].as_str().unwrap().contains("is held"));
+        .filter(|event| event["what"].as_str().unwrap().contains("install started"));
     assert_eq!(held.count(), 1);
     served.stop().await;
 }

@@ -105,7 +105,7 @@ fn init_makes_private_keys_once() {
     std::fs::remove_dir_all(home.path("xdg")).unwrap();
     let (code, _, err) = home.run(&["init"]);
     assert_eq!(code, 1);
-    assert!(err.contains("left as it is"), "{err}");
+    assert!(err.contains("nothing was changed"), "{err}");
     assert_eq!(std::fs::read(home.path("state/trust")).unwrap(), before);
 }
 
@@ -126,7 +126,7 @@ fn an_init_that_was_killed_near_its_end_is_finished_by_the_next_one() {
     std::fs::remove_file(credential.join("trust")).unwrap();
     std::fs::write(credential.join("operator.key"), "11".repeat(32)).unwrap();
     let (code, _, err) = home.run(&["init"]);
-    assert!(code == 1 && err.contains("left as it is"), "{err}");
+    assert!(code == 1 && err.contains("nothing was changed"), "{err}");
 }
 
 #[test]

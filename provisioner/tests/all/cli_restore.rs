@@ -148,7 +148,7 @@ fn the_state_of_the_first_release_goes_through_a_restore() {
     assert!(std::fs::read(&saved).unwrap() == newer, "the answer was no, and the newer snapshot is gone");
     // The core's tests go on from here, without waiting for two minutes.
     let (is_done, said) = restore(&from);
-    assert!(is_done || said.contains("was not heard since the provisioner started"), "{said}");
+    assert!(is_done || said.contains("has not reported since the provisioner started"), "{said}");
 }
 
 /// The file `snapshot`, with keys and without chunks.
@@ -181,7 +181,7 @@ fn a_backup_of_somebody_else_or_for_another_key_is_refused() {
     for (key, file, why) in [
         ("recovery", "backup", "not a backup for this recovery key"),
         ("root", "backup", "not a backup for this recovery key"),
-        ("recovery", "noise", "not a backup of muster"),
+        ("recovery", "noise", "not a muster backup"),
         ("recovery", "nothing", "cannot read `nothing`"),
         ("noise", "backup", "is not 64 hexadecimal digits"),
     ] {

@@ -40,7 +40,7 @@ fn one_store_has_one_provisioner_and_a_taken_port_names_its_holder() {
     let taken = other.on(host, &["serve"]);
     assert_eq!(taken.code, Some(1));
     let said = taken.stderr;
-    assert!(said.contains("port 7480/tcp is taken by `muster` (process"), "{said}");
+    assert!(said.contains("port 7480/tcp is in use by `muster` (process"), "{said}");
     let began = Instant::now();
     service.stop();
     let took = began.elapsed();
@@ -102,7 +102,7 @@ fn a_provisioner_without_an_address_starts_and_answers_once_it_has_one() {
     for once in ["`eth0` has no IPv4 address", "`eth0` belongs to `br0`"] {
         assert_eq!(log().matches(once).count(), 1, "{}", log());
     }
-    assert!(!log().contains("cannot open"), "{}", log());
+    assert!(!log().contains("cannot reopen"), "{}", log());
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_copied_provisioner_does_not_start_beside_the_first() {
     let refused = copy.on(&elsewhere, &["serve"]);
     assert_eq!(refused.code, Some(1));
     let said = refused.stderr;
-    assert!(said.contains("another provisioner of this cluster is alive at 10.77.0.1"), "{said}");
+    assert!(said.contains("another provisioner of this cluster is running at 10.77.0.1"), "{said}");
 }
 
 #[test]

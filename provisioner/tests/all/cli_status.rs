@@ -73,7 +73,7 @@ fn machines_that_get_no_boot_answer_are_mentioned() {
             && text.contains("\n1 unknown machine asked to boot: 02:00:00:00:00:09 (hint: ")
     });
     let log = fs::read_to_string(service.serve_log()).unwrap();
-    assert_eq!(log.matches("an unknown machine asks to boot").count(), 1, "{log}");
+    assert_eq!(log.matches("an unknown machine is trying to boot").count(), 1, "{log}");
 }
 
 #[test]

@@ -61,9 +61,9 @@ fn each_fault_of_a_lan_is_named() {
     let (code, of) = doctor(&home, ours);
     assert_eq!(code, 1);
     for (check, words) in [
-        ("ports", format!("port 69/udp is taken by `{}", comm())),
-        ("dhcp", "10.77.0.2 hands out 10.77.0.11, which is the fixed address of `one`".into()),
-        ("boot-servers", "10.77.0.2 answers network boots with `pxelinux.0`".into()),
+        ("ports", format!("port 69/udp is in use by `{}", comm())),
+        ("dhcp", "10.77.0.2 hands out 10.77.0.11, which is the static address of `one`".into()),
+        ("boot-servers", "10.77.0.2 answers network boot requests with `pxelinux.0`".into()),
         ("images", "the boot image for x86_64 is not registered, needed by one".into()),
     ] {
         let (result, what) = of(check);
@@ -87,7 +87,7 @@ fn a_second_boot_server_and_a_taken_address_are_found_without_any_dhcp_server() 
     let (code, of) = doctor(&home, ours);
     assert_eq!((code, of("dhcp").0), (1, "problem".into()));
     let (result, what) = of("boot-servers");
-    assert!(result == "problem" && what.starts_with("10.77.0.2 answers network boots"), "{what}");
+    assert!(result == "problem" && what.starts_with("10.77.0.2 answers network boot requests"), "{what}");
     let (result, what) = of("addresses");
     assert!(result == "problem" && what.contains(&printer.mac().to_string()), "{what}");
 }

@@ -167,7 +167,7 @@ fn a_place_that_cannot_be_written_is_refused_before_anything_is_collected() {
             .output()
             .unwrap();
         let said = text(&output.stderr);
-        assert!(output.status.code() == Some(1) && said.contains("hint: name "), "{said}");
+        assert!(output.status.code() == Some(1) && said.contains("hint: "), "{said}");
         assert!(!said.contains("recording"), "{said}");
     }
 }

@@ -236,7 +236,7 @@ fn the_page_follows_a_machine_that_boots_fails_and_is_replaced() {
     browser.shows("#changes", "two: reinstalling");
     browser.shows("#summary", "1 reinstalling");
     browser.shows(TWO, " of 5: ");
-    browser.shows("#changes", "its Node is deleted");
+    browser.shows("#changes", "deleting its Node");
     assert_eq!(browser.eval("document.activeElement.innerText"), "two", "the focus stays");
     pictures(&mut browser, "replace");
     wait("it restarts", || {

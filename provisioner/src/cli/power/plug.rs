@@ -132,7 +132,7 @@ mod tests {
         for (bytes, result) in [
             (format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(), "plug"),
             (text.replace('\n', "").into_bytes(), "plug"),
-            (text.chars().map(|c| c as u8).collect(), "line 1 is not in UTF-8"),
+            (text.chars().map(|c| c as u8).collect(), "line 1 is not valid UTF-8"),
             (text.replace(' ', "\u{a0}").into_bytes(), "line 2: there is an invisible character: U+00A0"),
         ] {
             std::fs::write(&file, bytes).unwrap();

@@ -26,7 +26,7 @@ pub fn begin(next: &mut Record, view: &ClusterView<'_>, numbers: &mut Numbers, d
     }
     let Some(installation) = view.reports.get(&first.name).map(|latest| latest.installation) else { return };
     let node = &first.name;
-    decision.events.push(format!("every server answered that it holds no data: {node} makes the cluster"));
+    decision.events.push(format!("no server holds cluster data: {node} is creating the cluster"));
     lock(next, node, installation, numbers);
 }
 

@@ -170,7 +170,7 @@ pub fn next(
         Some(_) => JoinPhase::Started,
     };
     if phase == JoinPhase::Begun && gone(view, joiner, change.fence, last) {
-        let what = format!("{} is gone from every list; the lock is released", change.node);
+        let what = format!("{} is no longer an etcd member; the lock is released", change.node);
         return step(last, Next::Done(what));
     }
     let next = match joiner_may(identity, view, joiner, &seen, Some(change.fence)) {

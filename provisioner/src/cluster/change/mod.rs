@@ -69,12 +69,12 @@ fn done(change: &Change) -> String {
     let node = &change.node;
     match &change.work {
         Work::Init { .. } | Work::Join { .. } => format!("{node} has joined"),
-        Work::Replace { .. } => format!("{node} is replaced"),
-        Work::Remove { .. } => format!("{node} is removed from the cluster"),
+        Work::Replace { .. } => format!("{node} was replaced"),
+        Work::Remove { .. } => format!("{node} was removed from the cluster"),
         Work::Upgrade { to, .. } => format!("{node} runs {}", releases(to)),
-        Work::System { to, fell_back: false, .. } => format!("{node} runs the system {}", to.version),
+        Work::System { to, fell_back: false, .. } => format!("{node} runs the OS image {}", to.version),
         Work::System { to, .. } => {
-            format!("{node} went back from the system {}, so the roll-out stops", to.version)
+            format!("{node} rolled back from the OS image {}, so the rollout has stopped", to.version)
         }
     }
 }

@@ -183,7 +183,7 @@ fn uninstall(node: &NodeName, life: Life) -> Result<(), Next> {
         Life::Runs { .. } => Err(Next::Command(node.clone(), Action::Leave)),
         Life::Unclear => Err(Next::Wait(Wait::Silent(node.clone()))),
         Life::Off => Err(Next::Done(format!(
-            "{node} is removed from the cluster; run `muster-agent leave` on it when it is back"
+            "{node} was removed from the cluster; run `muster-agent leave` on it when it is back"
         ))),
     }
 }

@@ -112,7 +112,7 @@ fn may_server_begin(identity: ClusterIdentity, view: &ClusterView<'_>, next: &Qu
 }
 
 fn start(next: &Queued, numbers: &mut Numbers, decision: &mut Decision) -> Change {
-    decision.events.push(format!("{} gets the system {}", next.node, next.to.version));
+    decision.events.push(format!("{} is being updated to the OS image {}", next.node, next.to.version));
     let change = Change::new(next.node.clone(), numbers.number(), Work::system(next.to.clone()));
     Change { force: next.force, ..change }
 }

@@ -75,7 +75,7 @@ pub fn begin(
 }
 
 fn start(next: &Outdated, numbers: &mut Numbers, decision: &mut Decision) -> Change {
-    decision.events.push(format!("{} is upgraded to {}", next.node, releases(&next.to)));
+    decision.events.push(format!("{} is being upgraded to {}", next.node, releases(&next.to)));
     let change = Change::new(next.node.clone(), numbers.number(), Work::upgrade(next.to.clone()));
     Change { force: next.force, ..change }
 }
@@ -96,7 +96,7 @@ pub fn next(
     server: &DeclaredServer,
 ) -> Step {
     if has_left(identity, view, server) {
-        let what = format!("{} is no member of etcd any more, so its upgrade is over", change.node);
+        let what = format!("{} is no longer an etcd member, so its upgrade has ended", change.node);
         return advance(change, Err(Next::Done(what)), false);
     }
     let (latest, helper) = (view.fresh(&server.name), helper(view, None));

@@ -185,7 +185,7 @@ impl Unsaved {
         };
         if self.next.record.workers.extract_if(.., has_its_disk).count() > 0 {
             self.end_change_of(node);
-            self.note(Some(node), format!("{node} has its old disk again, so it is not replaced"));
+            self.note(Some(node), format!("{node} has its old disk again, so it will not be replaced"));
         }
         let change = self.next.record.change_of(node);
         if change.is_some_and(Change::waits_for_install) {
@@ -282,7 +282,7 @@ impl Unsaved {
         });
         for (fence, row) in over {
             let word = maintenance::kind(&row.action).word;
-            self.note(Some(&row.node), format!("command {fence} ({word}) was not answered in time"));
+            self.note(Some(&row.node), format!("command {fence} ({word}) timed out"));
         }
     }
 }

@@ -99,7 +99,7 @@ pub struct ToSave {
 
 /// The state after an event, which does not count yet.
 #[derive(Debug)]
-#[must_use = "it changes nothing until it is saved"]
+#[must_use = "changes are paused until the state is saved"]
 pub struct Unsaved {
     next: Controller,
     to_save: ToSave,

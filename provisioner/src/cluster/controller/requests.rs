@@ -175,22 +175,22 @@ impl Controller {
                 if self.may_vote(moment, node) {
                     unsaved.goes_down(moment, node)?;
                 }
-                unsaved.note(Some(node), format!("the power of {node} is cut"));
+                unsaved.note(Some(node), format!("cutting the power of {node}"));
             }
             Request::ShutDown { node, step, .. } => unsaved.shut_down(moment, node, step),
             Request::Without(node) => {
                 let record = self.with_view(moment, |view| repair::without(&self.record, view, node))?;
-                unsaved.by_hand(record, format!("the cluster does not wait for {node}"));
+                unsaved.by_hand(record, format!("the cluster no longer waits for {node}"));
             }
             Request::Abandon(node) => {
                 let record = self.with_view(moment, |view| repair::abandon(&self.record, view, node))?;
                 let what = match self.record.cluster {
                     Cluster::Up { .. } => {
                         self.with_view(moment, |view| self.life.may_give_up(view))?;
-                        format!("the cluster is given up, because the disk of {node} is lost")
+                        format!("the cluster was abandoned because the disk of {node} is lost")
                     }
                     Cluster::None | Cluster::Initialising { .. } => {
-                        format!("the init on {node} is abandoned")
+                        format!("the init on {node} was abandoned")
                     }
                 };
                 unsaved.by_hand(record, what);
@@ -204,7 +204,7 @@ impl Controller {
             Request::Unlock => {
                 let record = repair::unlock(&self.record)?;
                 unsaved.release(None);
-                unsaved.by_hand(record, "the lock is released by hand".into());
+                unsaved.by_hand(record, "the lock was released manually".into());
             }
         }
         Ok(unsaved.compared_with(self))
@@ -223,9 +223,9 @@ impl Unsaved {
     }
 
     pub(super) fn begin(&mut self, moment: &Moment<'_>, change: Change) {
-        let Change { node, fence, work, .. } = &change;
+        let Change { node, work, .. } = &change;
         let verb = if matches!(work, Work::Remove { .. }) { "removed" } else { "replaced" };
-        let what = format!("{node} is to be {verb} (fence {fence})");
+        let what = format!("{node} will be {verb}");
         self.note(None, what.clone());
         self.note(Some(node), what);
         self.cancel_drain(moment, node);
@@ -244,7 +244,10 @@ impl Unsaved {
 
     fn roll_out(&mut self, queue: Vec<Queued>) {
         for next in &queue {
-            self.note(Some(&next.node), format!("{} is to get the system {}", next.node, next.to.version));
+            self.note(
+                Some(&next.node),
+                format!("{} will be updated to the OS image {}", next.node, next.to.version),
+            );
             let record = &mut self.next.record;
             let running = record.change.iter_mut().chain(&mut record.workers);
             for change in
@@ -291,7 +294,7 @@ impl Unsaved {
         // Also in the middle of an upgrade: the snapshot may be from a server that had the new version.
         let gets = |server| versions::of_restore(versions::wanted(config, server), &order.k3s);
         self.to_save.versions.extend(config.servers().map(|server| (server.name.clone(), gets(server))));
-        self.by_hand(record, format!("the cluster is to be restored from a snapshot (fence {fence})"));
+        self.by_hand(record, "the cluster will be restored from a snapshot".into());
         Ok(())
     }
 
@@ -307,7 +310,7 @@ impl Unsaved {
                 change.fence = self.number();
             }
         }
-        self.by_hand(record, format!("{node} is to be installed again"));
+        self.by_hand(record, format!("{node} will be reinstalled"));
     }
 
     /// k3s that was stopped starts again, and a server that had left asks to join. An upgrade begins anew when all servers are
@@ -318,7 +321,7 @@ impl Unsaved {
         let is_queued = before.record.rollout.queue.iter().any(|next| next.node == *node);
         if change.map_or(is_queued, |change| matches!(change.work, Work::System { .. })) {
             self.next.record.rollout.queue.clear();
-            self.note(None, "the roll-out of a system is ended by hand");
+            self.note(None, "the OS update was cancelled");
         }
         self.cancel_drain(moment, node);
         // If no server answers, a later decision uncordons it.
@@ -340,7 +343,7 @@ impl Unsaved {
         let mut record = self.next.record.clone();
         record.change.take_if(|change| change.node == *node);
         record.workers.retain(|change| change.node != *node);
-        self.by_hand(record, format!("the change of {node} is ended by hand"));
+        self.by_hand(record, format!("the operation on {node} was cancelled"));
         Ok(())
     }
 

@@ -30,7 +30,8 @@ impl Draft {
         let old = fs::read(path).map_err(unreadable)?;
         let text = decode(&old)?;
         let encoding = Encoding::of(&old, &text);
-        let encoding = encoding.ok_or_else(|| unreadable(io::Error::other("its encoding cannot be kept")))?;
+        let encoding =
+            encoding.ok_or_else(|| unreadable(io::Error::other("its encoding cannot be preserved")))?;
         let new = encoding.encode(&change(&text)?);
         let name = path.display().to_string();
         let accepted = parse(&name, &text).map(|config| config.unusable).unwrap_or_default();

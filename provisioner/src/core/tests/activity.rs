@@ -53,14 +53,14 @@ fn a_reinstall_shows_its_step_and_what_holds_it_up() {
     assert_eq!(explained.verdict, format!("reinstalling, step 1 of {}: evicting pods", plan.steps.len()));
     assert_eq!(part.shown_state().to_string(), "reinstalling");
     assert!(part.shown_reasons().is_empty(), "{part:?}");
-    assert_eq!(explained.next, ["wait until this change has ended"], "so it does not exit with 0");
+    assert_eq!(explained.next, ["wait until this operation has finished"], "so it does not exit with 0");
     assert!(part.state == "degraded".into() && part.reasons.contains(&SYMPTOM.into()), "scripts read these");
 
     servers.world.pass(60_000);
     servers.does();
     let (part, explained) = shown(&servers);
     let [held_up, silent] = part.shown_reasons() else { panic!("{part:?}") };
-    assert!(held_up.contains("may still run") && silent.starts_with("not heard for"), "{part:?}");
+    assert!(held_up.contains("may still be running") && silent.starts_with("not seen for"), "{part:?}");
     assert!(explained.has_findings());
 }
 

@@ -139,7 +139,11 @@ fn ten_claims_of_one_order_hold_it_once_and_ten_other_keys_get_nothing() {
     let answers: Vec<ClaimAnswer> = (0..10).map(|_| world.claim(&machine, &order)).collect();
     assert!(answers.iter().all(|answer| matches!(answer, ClaimAnswer::Held { .. }) && *answer == answers[0]));
     let view = world.core.cx.store.view().unwrap();
-    let held = events::of(&view, "s1").unwrap().iter().filter(|event| event.what.contains("is held")).count();
+    let held = events::of(&view, "s1")
+        .unwrap()
+        .iter()
+        .filter(|event| event.what.contains("install started"))
+        .count();
     assert_eq!(held, 1);
 }
 

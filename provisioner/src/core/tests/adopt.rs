@@ -68,7 +68,10 @@ fn a_removed_machine_is_given_back_before_its_key_is_forgotten() {
     while servers.does().is_some() {}
     servers.worker(&machine, 1, false);
     let plan = servers.order("w", &ask(NodeAction::Remove)).unwrap();
-    assert!(plan.keeps_system && plan.steps.last().unwrap().contains("removed from its system"), "{plan:?}");
+    assert!(
+        plan.keeps_system && plan.steps.last().unwrap().contains("uninstalling k3s and the agent"),
+        "{plan:?}"
+    );
 
     let tick = |servers: &mut Servers| {
         servers.world.pass(100);

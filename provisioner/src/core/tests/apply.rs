@@ -249,13 +249,13 @@ fn what_would_harm_a_running_cluster_is_refused_with_a_way_out() {
     for (old, new, why) in [
         ("name = \"lab\"", "name = \"other\"", "its name cannot change"),
         (machine, "", "muster node remove w"),
-        ("10.77.0.11/24", "10.77.0.21/24", "etcd knows `s1` by its address"),
-        ("v1.36.3", "v1.36.2", "cannot go back"),
-        ("v1.36.3", "v1.38.0", "v1.37 would be skipped"),
+        ("10.77.0.11/24", "10.77.0.21/24", "etcd identifies `s1` by its address"),
+        ("v1.36.3", "v1.36.2", "cannot be downgraded"),
+        ("v1.36.3", "v1.38.0", "would skip v1.37"),
         ("v1.36.3", "v1.37.0", "k3s v1.37.0+k3s1 for x86_64 is not registered (hint: muster fetch)"),
         ("4.1.0", "4.2.0", "Kata 4.2.0 for x86_64 is not registered (hint: muster fetch)"),
-        ("[kata]", "extra = { flannel-backend = \"host-gw\" }\n[kata]", "must be equal on all servers"),
-        ("[kata]", "extra = { disable = [\"servicelb\"] }\n[kata]", "must be equal on all servers"),
+        ("[kata]", "extra = { flannel-backend = \"host-gw\" }\n[kata]", "must be the same on all servers"),
+        ("[kata]", "extra = { disable = [\"servicelb\"] }\n[kata]", "must be the same on all servers"),
         ("role = \"server\"", "rolle = \"server\"", "unknown key `rolle`"),
     ] {
         assert!(TOML.contains(old), "{old}");
@@ -290,7 +290,7 @@ fn a_machine_that_is_off_for_two_versions_is_named_with_a_way_out() {
     }
     world.apply(&TOML.replace("v1.36.3", "v1.37.0"), false).unwrap();
     let refused = world.apply(&TOML.replace("v1.36.3", "v1.38.0"), false).unwrap_err().to_string();
-    assert!(refused.contains("must get v1.37.0+k3s1 before v1.38.0+k3s1\nhint: "), "{refused}");
+    assert!(refused.contains("must be upgraded to v1.37.0+k3s1 before v1.38.0+k3s1\nhint: "), "{refused}");
     assert!(refused.contains("muster node remove w"), "{refused}");
 }
 
@@ -313,7 +313,7 @@ fn only_the_first_start_takes_the_file() {
     let store = Store::create(&folder.path().join("store.redb")).unwrap();
     let file = |text: String| Ok(config::parse("cluster.toml", &text).unwrap());
     let renamed = in_force(&store, "home", file(TOML.into()), 1).unwrap_err().to_string();
-    assert!(renamed.contains("hint: write name = \"home\""), "{renamed}");
+    assert!(renamed.contains("hint: restore name = \"home\""), "{renamed}");
     let first = in_force(&store, "lab", file(TOML.into()), 1).unwrap();
     assert_eq!(first, config::parse("cluster.toml", TOML).unwrap());
     let edited = TOML.replace("v1.36.3", "v1.37.0").replace("\"lo\"", "\"eth7\"");

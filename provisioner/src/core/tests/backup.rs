@@ -124,7 +124,7 @@ fn a_fresh_cluster_has_no_warning_and_the_age_of_its_backup_survives_a_restart()
     let failed = told(&mut world);
     assert_eq!(failed.made_unix_ms, first.made_unix_ms);
     let warning = failed.warning.unwrap();
-    assert!(warning.starts_with("newer changes are in no backup of this provisioner: "), "{warning}");
+    assert!(warning.starts_with("recent changes to this provisioner are not backed up: "), "{warning}");
     std::fs::remove_file(&folder).unwrap();
     world.pass(60_000);
     assert_eq!(told(&mut world).warning, None, "it works again");

@@ -59,13 +59,13 @@ fn a_boot_that_goes_no_further_is_in_the_row_until_the_agent_is_heard() {
     ];
     let mut world = World::new().with_artifacts();
     for (steps, failure, words) in [
-        (1, Some(Kind::Ignored { why: IgnoreReason::NoUefi }), "no boot answer: it asks for a BIOS boot"),
-        (1, None, "was not answered by muster"),
-        (2, None, "did not ask on port 4011"),
-        (3, None, "asked on port 4011 and was not answered"),
+        (1, Some(Kind::Ignored { why: IgnoreReason::NoUefi }), "no boot answer: it requests a BIOS boot"),
+        (1, None, "muster did not answer"),
+        (2, None, "sent no request to port 4011"),
+        (3, None, "its request on port 4011 was not answered"),
         (4, None, "69/udp"),
         (4, Some(Kind::refused(b"grub.efi", "no such file")), "`grub.efi`: no such file"),
-        (5, None, "went away in the middle"),
+        (5, None, "disconnected during the transfer"),
         (5, Some(Kind::TftpFailed { name: file(), why: "timeout".into() }), "broke off: boot.efi: timeout"),
         (6, None, "Secure Boot"),
     ] {

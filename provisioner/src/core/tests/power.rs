@@ -40,7 +40,7 @@ fn a_minute_passes_between_the_power_cuts_of_two_servers() {
     all_are_well(&mut servers);
     for action in [CutPower, Reboot] {
         let told = servers.order("s3", &ask(action)).unwrap_err().to_string();
-        assert!(told.contains("`s2`") && told.contains("one server may be down at a time"), "{told}");
+        assert!(told.contains("`s2`") && told.contains("only one server can be down at a time"), "{told}");
     }
     servers.world.pass(2_000);
     all_are_well(&mut servers);

@@ -50,7 +50,7 @@ fn kernel_arguments_alone_are_an_os_update() {
     let recipe = Recipe { kernel_args: vec!["a=b".into()], ..Recipe::default() };
     let ask = ApplySystem { dry_run: true, recipe: Some(recipe.clone()), ..ApplySystem::default() };
     let refused = servers.apply_system(&ask).unwrap_err().to_string();
-    assert!(refused.contains("not applied\nhint: muster apply"), "{refused}");
+    assert!(refused.contains("unapplied changes\nhint: muster apply"), "{refused}");
 
     servers.apply_image("kernel_args = ['a=b']");
     let cx = &servers.world.core.cx;

@@ -183,7 +183,7 @@ fn a_worker_that_only_the_provisioner_has_lost_is_not_taken_out() {
     assert!(told.iter().all(|action| matches!(action, Action::Label { .. })), "{told:?}");
     let name: NodeName = "w".parse().unwrap();
     let why = servers.world.core.cluster.waiting()[&name].to_string();
-    assert!(why.contains("may still run (hint: "), "{why}");
+    assert!(why.contains("may still be running (hint: "), "{why}");
     servers.worker(&worker, 2, false);
     assert!((0..2).filter_map(|_| servers.does()).any(|action| matches!(action, Action::Drain { .. })));
 }

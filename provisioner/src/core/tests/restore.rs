@@ -53,7 +53,7 @@ fn a_restore_waits_for_two_minutes_of_silence_and_says_when_each_server_was_hear
     let mut world = Servers::new().world;
     world.pass(20_000);
     let told = world.restore(K3S).unwrap_err();
-    assert!(told.contains("`s1` was last heard 20 s ago") && told.contains("in 100 seconds"), "{told}");
+    assert!(told.contains("`s1` last reported 20 s ago") && told.contains("in 100 seconds"), "{told}");
     world.pass(99_999);
     assert!(world.restore(K3S).is_err());
     world.pass(1);
@@ -65,7 +65,7 @@ fn a_provisioner_that_has_just_started_waits_as_long() {
     let mut world = Servers::new().world.restart();
     world.now.mono_ms = 20_000;
     let told = world.restore(K3S).unwrap_err();
-    assert!(told.contains("`s3` was not heard since the provisioner started 20 s ago"), "{told}");
+    assert!(told.contains("`s3` has not reported since the provisioner started 20 s ago"), "{told}");
     world.now.mono_ms = SILENCE_MS;
     assert_eq!(world.restore(K3S), Ok(()));
 }
@@ -92,7 +92,7 @@ fn a_server_that_boots_its_old_disk_is_alive_and_one_with_an_empty_disk_needs_no
     old.install(&world.trust, Default::default());
     world.pass(600_000);
     world.hello(&old);
-    assert!(world.restore(K3S).unwrap_err().contains("`s1` was last heard 0 s ago"));
+    assert!(world.restore(K3S).unwrap_err().contains("`s1` last reported 0 s ago"));
     world.core.cx.config.machines[0].os = Os::Keep;
     world.hello(&empty);
     assert!(world.restore(K3S).is_err(), "the boot image knows nothing of a system that is not Muster's");
@@ -147,7 +147,7 @@ fn after_a_restore_from_a_distant_k3s_the_hints_lead_all_nodes_to_one_version() 
         let told = world.core.cluster.waiting()[&"s1".parse().unwrap()].to_string();
         assert!(told.contains(hint), "{told}");
         let below_all = world.apply(&TOML.replace(K3S, "v1.33.1+k3s1"), true).unwrap_err().to_string();
-        assert!(below_all.contains("cannot go back"), "{below_all}");
+        assert!(below_all.contains("cannot be downgraded"), "{below_all}");
         world.register(ArtifactKind::K3s, snapshot);
         for step in steps {
             world.register(ArtifactKind::K3s, step);
@@ -156,7 +156,7 @@ fn after_a_restore_from_a_distant_k3s_the_hints_lead_all_nodes_to_one_version() 
         }
         assert_eq!(versions(&world), [steps[1]; 4]);
         let back = world.apply(&TOML.replace(K3S, steps[0]), true).unwrap_err().to_string();
-        assert!(back.contains("cannot go back"), "{back}");
+        assert!(back.contains("cannot be downgraded"), "{back}");
     }
 }
 

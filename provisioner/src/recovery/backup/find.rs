@@ -33,7 +33,7 @@ pub const MAX_ANSWERS: usize = 1024;
 pub enum UnusableCopy {
     #[error("it cannot be downloaded")]
     Download(#[from] io::Error),
-    #[error("it is not a backup of muster")]
+    #[error("it is not a muster backup")]
     Undecodable(#[from] Undecodable),
     #[error(transparent)]
     Refused(#[from] BackupError),
@@ -144,7 +144,7 @@ pub async fn get(from: IpAddr, path: &str, range: Option<&str>, most: usize) -> 
         let mut connection = Connection::plain((from, HTTP_PORT).into()).await?;
         let response = connection.send(Method::GET, path, &headers, Vec::new()).await?;
         if !matches!(response.head.status.as_u16(), 200 | 206) {
-            return Err(io::Error::other("the node does not send it"));
+            return Err(io::Error::other("the node did not send it"));
         }
         Ok(response.collect(most).await?.body)
     };

@@ -54,7 +54,7 @@ impl std::fmt::Debug for Content {
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     #[error(
-        "`trust.signed` is missing in keys/ of the state directory\nhint: put a copy of it back and restart muster; without one, move the state directory away and run muster restore, which brings it back"
+        "`trust.signed` is missing from keys/ of the state directory\nhint: put a copy of it back and restart muster; without one, move the state directory away and run muster restore, which recreates it"
     )]
     NoTrust,
     #[error("the store")]
@@ -64,7 +64,7 @@ pub enum BackupError {
     #[error("cannot encrypt it for the recovery key")]
     Seal(#[from] SealError),
     #[error(
-        "it has {have} bytes, but nodes keep at most {MAX_BYTES}\nhint: copy the state directory instead, while muster is stopped; `muster support-bundle` collects what a developer needs to mend it"
+        "it has {have} bytes, but nodes keep at most {MAX_BYTES}\nhint: copy the state directory instead, while muster is stopped; `muster support-bundle` collects what a developer needs to fix it"
     )]
     TooLong { have: usize },
 }

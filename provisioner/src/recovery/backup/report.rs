@@ -34,7 +34,7 @@ pub fn warning(now_unix_ms: u64, facts: &BackupFacts<'_>) -> Option<String> {
     if let Some(why) = lacks_trust.as_deref().or(facts.failure.filter(|_| is_late)) {
         let what = match facts.made_unix_ms {
             None => "there is no backup of this provisioner",
-            Some(_) => "newer changes are in no backup of this provisioner",
+            Some(_) => "recent changes to this provisioner are not backed up",
         };
         return Some(format!("{what}: {why}"));
     }
@@ -53,7 +53,7 @@ pub fn of_stopped(store: &Store, state: &StateDir) -> Result<BackupPart, StoreEr
 
 pub fn failure_text(error: &BackupError) -> String {
     let why = hint::in_one_line(error, Some("journalctl -u muster"));
-    if matches!(error, BackupError::Store(_)) { why } else { format!("cannot make a backup: {why}") }
+    if matches!(error, BackupError::Store(_)) { why } else { format!("cannot create a backup: {why}") }
 }
 
 #[cfg(test)]

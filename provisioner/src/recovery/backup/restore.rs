@@ -27,15 +27,15 @@ const RESTORED: &str = "restored from backup";
 
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    #[error("`{}` is not empty, so nothing is restored there\nhint: if this provisioner is broken, move that folder away; --state DIR names another place", path.display())]
+    #[error("`{}` is not empty, so nothing was restored there\nhint: if this provisioner is broken, move that directory away; --state DIR selects another directory", path.display())]
     NotEmpty { path: PathBuf },
     #[error("cannot use `{}`", path.display())]
     Folder { path: PathBuf, source: io::Error },
     #[error(
-        "the backup needs a newer muster: it has the table `{table}`\nhint: install the version that made it"
+        "the backup needs a newer muster: it has the table `{table}`\nhint: install the version that created it"
     )]
     Newer { table: String },
-    #[error("the backup's online key is not this cluster's")]
+    #[error("the backup's online key belongs to another cluster")]
     Online(#[source] VerifyError),
     #[error(transparent)]
     Key(#[from] KeyError),

@@ -56,7 +56,7 @@ impl Backups {
         self.next_ms = now.mono_ms + EVERY_MS;
         self.failure = self.make_if_changed(cx, now, alarms).err().map(|error| failure_text(&error));
         if let Some(why) = &self.failure {
-            tracing::warn!("no backup of this provisioner was made: {why}");
+            tracing::warn!("cannot back up this provisioner: {why}");
         }
     }
 
@@ -170,7 +170,7 @@ fn remove_others(folder: &Path, kept: &[PathBuf]) {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     for path in entries.map(|entry| entry.path()).filter(|path| !kept.contains(path)) {
         if let Err(error) = std::fs::remove_file(&path) {
-            tracing::debug!(%error, path = %path.display(), "an old backup stays");
+            tracing::debug!(%error, path = %path.display(), "cannot delete an old backup");
         }
     }
 }

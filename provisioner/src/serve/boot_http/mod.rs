@@ -72,7 +72,7 @@ pub async fn run(mut listener: HttpPort, published: Published, events: Events) -
                 });
             }
             Err(error) => {
-                debug!(%error, "accepting failed");
+                debug!(%error, "cannot accept a connection");
                 // Out of file descriptors, or the interface is down: wait before the next try.
                 looks.tick().await;
                 listener.refresh();

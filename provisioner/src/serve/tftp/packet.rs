@@ -40,7 +40,7 @@ pub enum Malformed {
     Short(usize),
     #[error("operation {0} is unknown")]
     Operation(u16),
-    #[error("a text without its end")]
+    #[error("an unterminated string")]
     Unended,
     #[error("the name has {0} bytes")]
     LongName(usize),

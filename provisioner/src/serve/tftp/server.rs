@@ -131,7 +131,7 @@ impl TftpServer {
             && let Some(session) = earlier.session.upgrade()
             && lock(&session).take_as_copy(earlier.asked == asked)
         {
-            return debug!(%peer, "a copy of a request");
+            return debug!(%peer, "duplicate request");
         }
         self.stop(peer.into(), End::AskedAgain);
         if request.mode != Mode::Octet {
@@ -172,7 +172,7 @@ impl TftpServer {
         socket.set_send_buffer_size(1 << 20)?;
         let (began, size) = (Instant::now(), file.size);
         let terms = agree(request, size, self.largest_block);
-        debug!(%peer, name, block = terms.block, window = terms.window, "transfer asked for");
+        debug!(%peer, name, block = terms.block, window = terms.window, "transfer requested");
         let slot = self.slots.take(peer.into());
         let shared = Arc::new(Mutex::new(Session {
             blocks: BlockSender::new(file, terms.block),

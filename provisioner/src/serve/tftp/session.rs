@@ -136,13 +136,13 @@ impl Session {
             Ok(End::Complete) => BootEventKind::TftpDone { name, bytes: self.size, ms },
             Ok(End::Probe) => BootEventKind::TftpProbe { name },
             Ok(End::NeverAnswered) => failed("the client never answered: does a firewall drop UDP packets?"),
-            Ok(End::LastAckMissing) => failed("all was sent, the last acknowledgement is missing"),
+            Ok(End::LastAckMissing) => failed("all data was sent, but the last acknowledgement is missing"),
             Ok(End::Silent { arrived, of }) => {
-                failed(&format!("the client fell silent after block {arrived} of {of}"))
+                failed(&format!("the client stopped responding after block {arrived} of {of}"))
             }
-            Ok(End::Aborted { code }) => failed(&format!("the client gave up with error {code}")),
-            Ok(End::Evicted) => failed("its address had too many transfers at a time"),
-            Ok(End::AskedAgain) if self.transfer.proven() => failed("the client began again"),
+            Ok(End::Aborted { code }) => failed(&format!("the client aborted with error {code}")),
+            Ok(End::Evicted) => failed("too many concurrent transfers from its address"),
+            Ok(End::AskedAgain) if self.transfer.proven() => failed("the client restarted the transfer"),
             // The client sent another request before it acknowledged anything. Nothing was lost.
             Ok(End::AskedAgain) => return debug!(%peer, name, "asked again"),
             Ok(End::Cancelled) => return,

@@ -61,7 +61,7 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     ensure!(listed[0]["disks"][0]["contents"]["empty"] == false, "its system is not seen: {listed}");
     site.provisioner.check(&["discovery", "dismiss", key], LONG)?;
     for ((pc, mark), why) in
-        site.guests.iter().zip(marks).zip(["not to be installed", "no driver for the NIC"])
+        site.guests.iter().zip(marks).zip(["not marked for install", "no driver for the NIC"])
     {
         pc.wait_off(LONG).context("it does not restart")?;
         let said = pc.wait_console_after(mark, "seconds: ", LONG)?.text;

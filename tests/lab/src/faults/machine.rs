@@ -136,7 +136,7 @@ impl Site {
         let of_machine = format!("machine=\"{}\"", self.vm().name());
         let lines = || text.lines().filter(|line| line.contains(&of_machine));
         let count = |words: &str| lines().filter(|line| line.contains(words)).count();
-        Ok(Orders { made: count(" to install on disk "), done: count(" is done: installed") })
+        Ok(Orders { made: count("install ordered on disk "), done: count("install finished (order ") })
     }
 
     /// Checks that one order was made and carried out, by the log and by the store. Returns its number.

@@ -103,7 +103,7 @@ fn cable_out(site: &mut Site, since: Since) -> Result<()> {
         seen.state.as_deref() == Some("silent")
     })?;
     let reason = away.reasons.first().cloned().unwrap_or_default();
-    ensure!(reason.contains("not heard for"), "the status says: {}", away.reasons.join(", "));
+    ensure!(reason.contains("not seen for"), "the status says: {}", away.reasons.join(", "));
     ensure!(site.orders()?.done == 0, "the install was over before the cable was out");
     site.vm_mut().plug_link()
 }

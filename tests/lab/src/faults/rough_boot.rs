@@ -57,7 +57,7 @@ fn cable_in_firmware(site: &mut Site, is_soak: bool) -> Result<String> {
     // Waiting firmware keeps a processor busy, and without a cable the provisioner sees no difference.
     site.vm_mut().power_cut(2)?;
     // The TFTP server waits half a minute for a silent client.
-    let verdict = verdict(site, "broke off")?;
+    let verdict = verdict(site, "was interrupted")?;
     let disk = site.disk()?.counters()?;
     ensure!(disk.changes == 0, "the disk was written to before any install: {disk:?}");
     site.vm_mut().plug_link()?;

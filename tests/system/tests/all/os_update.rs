@@ -45,14 +45,14 @@ fn an_os_update_keeps_all_data_and_a_broken_one_stops_at_the_first_node() {
         register(&cluster, version, &image);
         let told = muster.refused(&["apply", "--system", "--yes", "--wait", "--ready-within", "40"]);
         assert!(
-            told.contains(&format!("mini-pc-1 did not become ready with the system {version}")),
+            told.contains(&format!("mini-pc-1 did not become ready with the OS image {version}")),
             "{told}"
         );
         cluster.settle();
         assert_eq!(versions(&cluster), [first.as_str(); 4]);
         let avoided = format!("installs avoid the OS image {version}, which has failed on mini-pc-1");
         assert!(muster.status_text().contains(&avoided), "the failure is remembered");
-        let got = format!(" gets the system {version}");
+        let got = format!(" is being updated to the OS image {version}");
         assert_eq!(muster.events().iter().filter(|event| event.ends_with(&got)).count(), 1, "nobody follows");
         cluster.note(&format!("{version}: the first node rolled back"));
     }

@@ -238,7 +238,7 @@ fn a_joiner_that_started_and_was_evicted_loses_the_lock() {
     silent.third_runs(true);
     silent.latest(3).at_ms = NOW_MS - 60_000;
     let decision = silent.decide();
-    assert_eq!(decision.events, ["mini-pc-3 is gone from every list; the lock is released"]);
+    assert_eq!(decision.events, ["mini-pc-3 is no longer an etcd member; the lock is released"]);
     assert_eq!(decision.record.unwrap().change, None);
     // A disk that was replaced since then can join, so it keeps the lock. So does a server that has not reported yet.
     let mut replaced = Scene::joining(JoinPhase::Started);

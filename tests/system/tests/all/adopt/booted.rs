@@ -75,9 +75,9 @@ fn a_debian_with_docker_and_a_firewall_is_adopted_and_removed() {
     assert_eq!(digest(&runs), digest(&agent(&cluster, "two")));
 
     let refused = cluster.provisioner.refused(&["node", "reinstall", NAME, "--yes"]);
-    assert!(refused.contains("keeps its own system"), "{refused}");
+    assert!(refused.contains("keeps its own OS"), "{refused}");
     let plan = cluster.provisioner.refused(&["node", "remove", NAME]);
-    assert!(plan.contains("k3s, the agent and their files are removed"), "{plan}");
+    assert!(plan.contains("uninstalling k3s and the agent"), "{plan}");
 
     // Make what k3s makes on a real node, beside the rules of Docker.
     run("sudo ip link add cni0 type bridge; sudo iptables -N KUBE-TEST; sudo iptables -N OTHER");

@@ -64,7 +64,7 @@ fn nothing_is_made_before_every_server_has_answered(cluster: &Watched) {
     cluster.machine(1).power_off();
     fs::remove_file(database).unwrap();
     cluster.wait("the first is to make the cluster", || {
-        cluster.provisioner.events().iter().any(|event| event.contains("mini-pc-1 makes the cluster"))
+        cluster.provisioner.events().iter().any(|event| event.contains("mini-pc-1 is creating the cluster"))
     });
     cluster.machine(2).power_off();
     cluster.machine(3).power_off();
@@ -188,7 +188,7 @@ fn nobody_joins_beside_a_silent_voter_or_an_unknown_member(cluster: &Watched) {
     let reasons_without_second = [
         "mini-pc-2 has not reported for 5 s",
         "is not healthy",
-        "knows no leader",
+        "sees no etcd leader",
         "etcd has no leader",
         "etcd lists no members",
     ];

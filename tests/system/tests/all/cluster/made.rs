@@ -48,7 +48,7 @@ fn servers_that_start_at_once_join_one_by_one(cluster: &Watched) {
     }
     let events = cluster.provisioner.events();
     let told = |what: &str| events.iter().filter(|event| event.contains(what)).count();
-    assert_eq!((told("made the cluster"), told("may join"), told("is a voter")), (1, 2, 2), "{events:#?}");
+    assert_eq!((told("created the cluster"), told("may join"), told("is a voter")), (1, 2, 2), "{events:#?}");
     declared_labels_and_the_runtime_class_are_restored(cluster);
     tokens_are_only_where_they_belong(cluster);
     an_operator_gets_access_and_the_provisioner_does_not(cluster);

@@ -103,7 +103,7 @@ impl Watched {
         self.etcd.assert_one_cluster_and_one_change_at_a_time();
         let events = self.provisioner.events();
         one_change_at_a_time(&events);
-        let gone = events.iter().filter(|event| event.contains("is gone from every list")).count();
+        let gone = events.iter().filter(|event| event.contains("is no longer an etcd member;")).count();
         let evictions: usize = self.containers.iter().map(|machine| machine.said("Removed learner ")).sum();
         assert!(gone <= evictions, "{evictions} learners were evicted: {events:#?}");
         self.wait("every server knows itself as a member of the one cluster", || {

@@ -28,7 +28,7 @@ fn k3s_starts_only_when_all_servers_are_declared_and_every_node_knows_them() {
     add(3);
     cluster.settle();
     assert_eq!([1, 2, 3, 4].map(|n| cluster.machine(n).starts()), [1; 4]);
-    assert_eq!(muster.events().iter().filter(|event| event.contains("made the cluster")).count(), 1);
+    assert_eq!(muster.events().iter().filter(|event| event.contains("created the cluster")).count(), 1);
     let read = |n: u8, path: &str| fs::read_to_string(cluster.machine(n).path(path)).unwrap();
     assert!(read(1, "etc/rancher/k3s/config.yaml").contains("\"10.77.0.13\""));
     assert_eq!(read(4, "run/muster/hosts").matches("k3s.lab.muster").count(), 3);

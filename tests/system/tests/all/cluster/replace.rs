@@ -48,7 +48,7 @@ fn replace_alive(cluster: &Watched, title: &'static str, n: u8) {
     let writer = Writer::start(cluster, &[others[0], others[1]].map(address)).unwrap();
     order(cluster, n);
     let told = cluster.provisioner.refused(&["node", "reinstall", &name(others[0]), "--yes"]);
-    assert!(told.contains("in the middle of a change"), "{told}");
+    assert!(told.contains("is busy"), "{told}");
     cluster.wait("it is to restart", || cluster.machine(n).went_off());
     assert!(cluster.etcd.own(n).is_none(), "its etcd has ended");
     assert!(

@@ -66,7 +66,8 @@ fn an_upgrade_goes_from_node_to_node_and_stops_if_one_does_not_become_ready() {
     assert!(written.names.len() > 50, "only {} writes", written.names.len());
     cluster.note(&format!("upgrade: the longest time without a write was {:?}", written.longest_gap));
     let events = cluster.provisioner.events();
-    let upgraded = events.iter().filter_map(|event| event.split_once(" is upgraded to ")).map(|(who, _)| who);
+    let upgraded =
+        events.iter().filter_map(|event| event.split_once(" is being upgraded to ")).map(|(who, _)| who);
     let order: Vec<String> = (1..=4).map(name).collect();
     assert_eq!(upgraded.collect::<Vec<_>>(), order, "{events:#?}");
     for n in 1..=4 {
@@ -80,7 +81,7 @@ fn an_upgrade_goes_from_node_to_node_and_stops_if_one_does_not_become_ready() {
     let told = cluster.provisioner.must(&["apply", "--plan"]);
     assert_eq!(told, "", "nothing is left to do");
     cluster.provisioner.edit(|config| config.set("k3s", "version", OLD));
-    assert!(cluster.provisioner.refused(&["apply", "--yes"]).contains("cannot go back"));
+    assert!(cluster.provisioner.refused(&["apply", "--yes"]).contains("cannot be downgraded"));
     cluster.nothing_went_wrong();
 }
 

@@ -161,9 +161,10 @@ fn install(cluster: Cluster, image: &[u8], cut: Option<(Exchange, Moment)>) -> W
     assert_eq!((order.order.number, order.order.key), (marker.order, marker.key));
     assert!(matches!(order.state, OrderState::Done { .. }), "{order:?}");
     let events = rows::events(provisioner);
-    for once in
-        [format!("order {} is held", marker.order), format!("order {} is done: installed", marker.order)]
-    {
+    for once in [
+        format!("install started (order {})", marker.order),
+        format!("install finished (order {})", marker.order),
+    ] {
         assert_eq!(events.iter().filter(|event| **event == once).count(), 1, "{once}: {events:#?}");
     }
     Work { bytes_written: first.bytes_written, attempts }
