@@ -1,5 +1,6 @@
 //! The kinds of changes, the phases of each, and which phase follows. A phase of one kind cannot be written down for another.
 
+use crate::api::activity::doing;
 use crate::api::change::{ChangeKind, Phase};
 use muster_protocol::manifest::Versions;
 use muster_protocol::system::SystemId;
@@ -149,15 +150,15 @@ impl LeavePhase {
         }
     }
 
-    fn shown(self) -> (Phase, &'static str) {
+    fn phase(self) -> Phase {
         match self {
-            Self::Check => CHECK,
-            Self::Snapshot => SNAPSHOT,
-            Self::Drain => DRAIN,
-            Self::Leader => LEADER,
-            Self::Stop => (Phase::Stop, "stopping k3s"),
-            Self::Member => (Phase::Member, "removing its etcd member"),
-            Self::Node => (Phase::Node, "deleting its Node"),
+            Self::Check => Phase::Check,
+            Self::Snapshot => Phase::Snapshot,
+            Self::Drain => Phase::Drain,
+            Self::Leader => Phase::Leader,
+            Self::Stop => Phase::Stop,
+            Self::Member => Phase::Member,
+            Self::Node => Phase::Node,
         }
     }
 }
@@ -177,25 +178,20 @@ impl UpgradePhase {
         }
     }
 
-    fn shown(self) -> (Phase, &'static str) {
+    fn phase(self) -> Phase {
         match self {
-            Self::Check => CHECK,
-            Self::Snapshot => SNAPSHOT,
-            Self::Fetch => (Phase::Fetch, "downloading the new versions"),
-            Self::Drain => DRAIN,
-            Self::Leader => LEADER,
-            Self::Switch => (Phase::Switch, "restarting k3s with the new versions"),
-            Self::Ready => (Phase::Ready, "waiting for k3s to become ready"),
-            Self::Uncordon => (Phase::Uncordon, "uncordoning the node"),
-            Self::Settle => (Phase::Settle, "waiting for etcd to settle"),
+            Self::Check => Phase::Check,
+            Self::Snapshot => Phase::Snapshot,
+            Self::Fetch => Phase::Fetch,
+            Self::Drain => Phase::Drain,
+            Self::Leader => Phase::Leader,
+            Self::Switch => Phase::Switch,
+            Self::Ready => Phase::Ready,
+            Self::Uncordon => Phase::Uncordon,
+            Self::Settle => Phase::Settle,
         }
     }
 }
-
-const CHECK: (Phase, &str) = (Phase::Check, "checking etcd's quorum");
-const SNAPSHOT: (Phase, &str) = (Phase::Snapshot, "taking a snapshot of etcd");
-const DRAIN: (Phase, &str) = (Phase::Drain, "evicting pods");
-const LEADER: (Phase, &str) = (Phase::Leader, "moving etcd's leadership");
 
 impl Work {
     pub const INIT: Self = Self::Init { phase: InitPhase::Begun };
@@ -291,34 +287,21 @@ impl Work {
 
     /// The phase as the API reports it.
     pub fn phase(&self) -> Phase {
-        self.shown().0
-    }
-
-    /// What is done in this phase, for people.
-    pub fn doing(&self) -> &'static str {
-        self.shown().1
-    }
-
-    fn shown(&self) -> (Phase, &'static str) {
         match self {
-            Self::Init { phase: InitPhase::Begun } => (Phase::Begun, "joining the cluster"),
-            Self::Join { phase: JoinPhase::Begun } => (Phase::Begun, "joining the cluster"),
-            Self::Join { phase: JoinPhase::Listed } => (Phase::Listed, "joining the cluster"),
-            Self::Join { phase: JoinPhase::Started } => (Phase::Started, "joining the cluster"),
-            Self::Replace { phase: ReplacePhase::Leave(leave), .. } => leave.shown(),
-            Self::Replace { phase: ReplacePhase::Restart, .. } => (Phase::Restart, "restarting the machine"),
-            Self::Replace { phase: ReplacePhase::Install, .. } => (Phase::Install, "installing the OS"),
-            Self::Remove { phase: RemovePhase::Leave(leave), .. } => leave.shown(),
-            Self::Remove { phase: RemovePhase::Uninstall | RemovePhase::Uninstalled, .. } => {
-                (Phase::Leave, "uninstalling k3s and the agent")
-            }
-            Self::System { phase: UpgradePhase::Fetch, .. } => {
-                (Phase::Fetch, "writing and verifying the OS image")
-            }
-            Self::System { phase: UpgradePhase::Switch, .. } => {
-                (Phase::Switch, "restarting into the other slot")
-            }
-            Self::Upgrade { phase, .. } | Self::System { phase, .. } => phase.shown(),
+            Self::Init { phase: InitPhase::Begun } | Self::Join { phase: JoinPhase::Begun } => Phase::Begun,
+            Self::Join { phase: JoinPhase::Listed } => Phase::Listed,
+            Self::Join { phase: JoinPhase::Started } => Phase::Started,
+            Self::Replace { phase: ReplacePhase::Leave(leave), .. }
+            | Self::Remove { phase: RemovePhase::Leave(leave), .. } => leave.phase(),
+            Self::Replace { phase: ReplacePhase::Restart, .. } => Phase::Restart,
+            Self::Replace { phase: ReplacePhase::Install, .. } => Phase::Install,
+            Self::Remove { phase: RemovePhase::Uninstall | RemovePhase::Uninstalled, .. } => Phase::Leave,
+            Self::Upgrade { phase, .. } | Self::System { phase, .. } => phase.phase(),
         }
+    }
+
+    /// What is happening in this phase.
+    pub fn doing(&self) -> &'static str {
+        doing(self.kind(), self.phase())
     }
 }

@@ -1,7 +1,6 @@
 //! Why a node waits, and why a request is refused. Decisions return these values; `Display` makes the text for people.
 
 use super::phases::Work;
-use crate::api::activity::doing;
 use crate::config::checked::Topology;
 use muster_protocol::agent_error::AgentError;
 use muster_protocol::hint::Hinted;
@@ -191,10 +190,10 @@ reasons! {
         // `muster node`.
         NoCluster(node: NodeName) => "there is no cluster yet"
             => "muster status shows what the machines are waiting for; muster node install {node} reinstalls this one";
-        Changing(node: NodeName, work: Work) => "`{node}` is busy: {}", doing(work.kind(), work.phase())
+        Changing(node: NodeName, work: Work) => "`{node}` is busy: {}", work.doing()
             => "muster status --watch shows the progress; {} cancels it", way_out(node, work);
         Locked(holder: NodeName, work: Work)
-            => "`{holder}` is busy ({}), and only one server can change at a time", doing(work.kind(), work.phase())
+            => "`{holder}` is busy ({}), and only one server can change at a time", work.doing()
             => "wait for it with muster status --watch, or cancel it with {}", way_out(holder, work);
         OnlyServer(node: NodeName) => "it is the only server: the cluster would be lost with it"
             => "add two more servers first; if its disk is dead, muster cluster init --abandon {node} creates a new, empty cluster";
