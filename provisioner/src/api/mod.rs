@@ -36,6 +36,8 @@ pub mod recipe;
 pub mod recovery;
 /// Logins of container registries.
 pub mod registry;
+/// Suggestions for mistyped words.
+pub mod spelling;
 /// The data that `muster status` shows.
 pub mod status;
 /// CPU load, memory and disk space of a machine.

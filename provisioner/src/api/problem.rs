@@ -1,5 +1,6 @@
 //! The reply to a request that was refused or has failed: problem+json (RFC 9457).
 
+use super::spelling::nearest;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 
@@ -15,7 +16,26 @@ pub struct Problem {
 
 /// The message for an undeclared name. The command line also uses it for names that it looks up itself.
 pub fn no_such_machine(name: impl Display) -> String {
-    format!(
-        "the applied cluster.toml has no machine `{name}`\nhint: if you just added it, run muster apply; muster node list shows all machines"
-    )
+    no_such_machine_among(name, &[])
+}
+
+/// The same, with the declared name that was probably meant.
+pub fn no_such_machine_among(name: impl Display, names: &[&str]) -> String {
+    let hint = match nearest(&name.to_string(), names) {
+        Some(meant) => format!("did you mean `{meant}`? If you just added `{name}`, run muster apply"),
+        None => "if you just added it, run muster apply; muster node list shows all machines".into(),
+    };
+    format!("the applied cluster.toml has no machine `{name}`\nhint: {hint}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_similar_name_is_suggested() {
+        let said = |name: &str| no_such_machine_among(name, &["mini-pc-1", "mini-pc-4"]);
+        assert!(said("minipc-4").contains("hint: did you mean `mini-pc-4`?"));
+        assert!(!said("rtx-host").contains("did you mean"));
+    }
 }

@@ -4,7 +4,7 @@
 use super::Common;
 use super::credential::Credential;
 use super::exit::{Code, Failure, Unreachable};
-use crate::api::problem::{Problem, no_such_machine};
+use crate::api::problem::{Problem, no_such_machine, no_such_machine_among};
 use crate::api::route::{Download, Route};
 use crate::api::routes;
 use crate::api::status::MachinePart;
@@ -91,7 +91,10 @@ impl Client {
     /// This machine's part of the cluster's status.
     pub(super) fn machine(&mut self, name: &NodeName) -> Result<MachinePart, Failure> {
         let machines = self.get(routes::STATUS)?.machines;
-        machines.into_iter().find(|machine| machine.name == name.as_str()).ok_or_else(|| not_declared(name))
+        machines.iter().find(|machine| machine.name == name.as_str()).cloned().ok_or_else(|| {
+            let names: Vec<&str> = machines.iter().map(|machine| machine.name.as_str()).collect();
+            Failure::new(Code::NotFound, anyhow::anyhow!(no_such_machine_among(name, &names)))
+        })
     }
 
     fn request(

@@ -2,6 +2,7 @@
 //! and what to write instead.
 
 use super::text::invisible;
+use crate::api::spelling::nearest;
 use std::fmt;
 use std::ops::Range;
 
@@ -85,8 +86,7 @@ pub fn of_toml(error: &toml::de::Error, text: &str) -> Fault {
         let known: Vec<&str> = names.filter(|name| *name != "password").collect();
         (format!("unknown key `{unknown}`"), did_you_mean(unknown, &known))
     } else if message.starts_with("missing field") {
-        let missing = names.next().unwrap_or_default();
-        (format!("`{missing}` is missing"), format!("add `{missing} = …` here; {EXAMPLE}"))
+        missing(names.next().unwrap_or_default())
     } else if let Some(start) = message.strip_suffix("expected a sequence") {
         (
             format!("{start}expected a list"),
@@ -100,6 +100,20 @@ pub fn of_toml(error: &toml::de::Error, text: &str) -> Fault {
     // If a key is missing, the parser returns the span of a whole table. Its first line is enough. At the end
     // of an empty file, there is no character to mark.
     Fault { span: span.start.min(text.len())..span.end, what, hint }
+}
+
+/// The parser reports a missing section like a missing key, at the start of the file.
+fn missing(name: &str) -> (String, String) {
+    let key = match name {
+        "cluster" => "name",
+        "provisioner" => "interface",
+        "k3s" => "version",
+        _ => return (format!("`{name}` is missing"), format!("add `{name} = …` here; {EXAMPLE}")),
+    };
+    (
+        format!("the section [{name}] is missing"),
+        format!("add a [{name}] section with `{key} = …`; {EXAMPLE}"),
+    )
 }
 
 /// A name of a registry, a label or an option that TOML takes for several names, or for none.
@@ -154,37 +168,6 @@ pub fn did_you_mean(unknown: &str, known: &[&str]) -> String {
     }
 }
 
-/// The known word that was probably meant.
-pub(super) fn nearest<'a>(unknown: &str, known: &[&'a str]) -> Option<&'a str> {
-    let unknown = &unknown.to_lowercase();
-    let (far, word) = known.iter().map(|word| (distance(unknown, word), *word)).min()?;
-    (far <= 1 + word.chars().count() / 4).then_some(word)
-}
-
-/// The Damerau–Levenshtein distance in its simple form (optimal string alignment): two
-/// swapped letters count once.
-fn distance(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().take(64).collect(), b.chars().take(64).collect());
-    let mut rows = vec![vec![0; b.len() + 1]; a.len() + 1];
-    for (i, row) in rows.iter_mut().enumerate() {
-        row[0] = i;
-    }
-    for (j, cell) in rows[0].iter_mut().enumerate() {
-        *cell = j;
-    }
-    for i in 1..=a.len() {
-        for j in 1..=b.len() {
-            let same = usize::from(a[i - 1] != b[j - 1]);
-            let mut best = (rows[i - 1][j] + 1).min(rows[i][j - 1] + 1).min(rows[i - 1][j - 1] + same);
-            if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                best = best.min(rows[i - 2][j - 2] + 1);
-            }
-            rows[i][j] = best;
-        }
-    }
-    rows[a.len()][b.len()]
-}
-
 const EXAMPLE: &str =
     "/usr/share/doc/muster/cluster.toml (in a clone: examples/cluster.toml) shows every key";
 
@@ -196,6 +179,13 @@ mod tests {
     fn a_near_word_is_proposed_and_a_far_one_is_not() {
         assert_eq!(did_you_mean("nmae", &["name", "mac"]), "did you mean `name`?");
         assert_eq!(did_you_mean("colour", &["name", "mac"]), "expected one of `name`, `mac`");
+    }
+
+    #[test]
+    fn a_missing_section_is_not_called_a_key() {
+        let text = "[cluster]\nname = 'lab'\n[provisioner]\ninterface = 'eth0'\n";
+        let said = crate::config::parse("t", text).unwrap_err().to_string();
+        assert!(said.contains("hint: add a [k3s] section with `version = …`"), "{said}");
     }
 
     #[test]

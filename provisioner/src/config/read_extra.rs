@@ -1,8 +1,9 @@
 //! Checks `[k3s] extra` by k3s's own rules.
 
 use super::checked::Unusable;
-use super::faults::{did_you_mean, nearest};
+use super::faults::did_you_mean;
 use super::reader::Reader;
+use crate::api::spelling::nearest;
 use muster_protocol::k3s::options::{self, Kind, Unfit, argument_name};
 use muster_protocol::k3s::plain;
 use std::collections::BTreeMap;

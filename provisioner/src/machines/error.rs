@@ -1,7 +1,7 @@
 //! Why an operator's request about a machine is refused.
 
 use super::install_rules::InstallRefused;
-use crate::api::problem::no_such_machine;
+use crate::api::problem::no_such_machine_among;
 use crate::config::checked::{Config, MachineConfig};
 use crate::store::StoreError;
 use muster_protocol::ids::NodeName;
@@ -9,8 +9,8 @@ use muster_protocol::keys::Fingerprint;
 
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
-    #[error("{}", no_such_machine(.0))]
-    NoSuchMachine(NodeName),
+    #[error("{0}")]
+    NoSuchMachine(String),
     #[error("key {key} has not asked to be `{name}`\nhint: muster node show {name} lists the keys that have")]
     NoSuchKey { name: NodeName, key: Fingerprint },
     #[error("key {key} is already admitted as `{other}`")]
@@ -60,5 +60,8 @@ pub enum MachineError {
 }
 
 pub fn declared<'a>(config: &'a Config, name: &NodeName) -> Result<&'a MachineConfig, MachineError> {
-    config.machine(name).ok_or_else(|| MachineError::NoSuchMachine(name.clone()))
+    config.machine(name).ok_or_else(|| {
+        let names: Vec<&str> = config.machines.iter().map(|machine| machine.name.as_str()).collect();
+        MachineError::NoSuchMachine(no_such_machine_among(name, &names))
+    })
 }
