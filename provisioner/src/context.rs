@@ -14,7 +14,7 @@ pub struct Context {
     pub config: Config,
     pub trust: Trust,
     pub online: OnlineKey,
-    /// The folder with the files that machines download.
+    /// The directory with the files that machines download.
     pub artifacts: PathBuf,
 }
 

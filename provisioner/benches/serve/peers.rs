@@ -33,7 +33,7 @@ const NGINX_CONFIG: &str = "daemon off; worker_processes 1; pid ROOT/nginx.pid; 
         uwsgi_temp_path ROOT/d; scgi_temp_path ROOT/e;
         server { listen 80; location /boot/ { alias ROOT/; } }
     }";
-/// Many short turns, because a computer's speed changes from one second to the next.
+/// Many short turns, because a host's speed changes from one second to the next.
 const SHORT_TURNS: &[Duration] = &[Duration::from_millis(100); 41];
 /// Fifty connections need some time to reach their speed.
 const HTTP_TURNS: &[Duration] = &[Duration::from_millis(1500); 5];

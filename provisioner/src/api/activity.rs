@@ -1,4 +1,4 @@
-//! What people see in place of a machine's state while it goes through a planned change, or after its removal.
+//! What operators see in place of a machine's state while it goes through a planned change, or after its removal.
 
 use super::change::{ChangeKind, Phase};
 use super::status::{MachinePart, MachineState};
@@ -67,7 +67,7 @@ pub fn doing(kind: ChangeKind, phase: Phase) -> &'static str {
 }
 
 impl MachinePart {
-    /// The state for people. `waiting` and `failed` need the operator, so no activity hides them.
+    /// The state for display. `waiting` and `failed` need the operator, so no activity hides them.
     pub fn shown_state(&self) -> MachineState {
         match (&self.activity, &self.state) {
             (None, _) | (_, MachineState::Reported(State::Waiting | State::Failed)) => self.state.clone(),

@@ -8,7 +8,7 @@ pub mod route;
 /// All routes.
 pub mod routes;
 
-/// Planned changes as people see them.
+/// Planned changes as operators see them.
 pub mod activity;
 /// Approval of keys, and admission windows.
 pub mod admission;

@@ -38,7 +38,7 @@ fn partial(path: &Path) -> PathBuf {
 /// The files of one bundle, and a list of what is missing.
 #[derive(Debug)]
 pub struct Bundle {
-    /// The folder in the archive.
+    /// The directory in the archive.
     name: String,
     files: Vec<(String, Vec<u8>)>,
     missing: Vec<String>,

@@ -95,7 +95,7 @@ pub fn decide_workers(
 }
 
 /// After a recovery from a lost quorum, servers with the old data could form the old cluster again. Their k3s stays stopped
-/// until they are installed anew.
+/// until they are reinstalled.
 fn keep_stopped(record: &Record, view: &ClusterView<'_>, decision: &mut Decision) {
     for server in view.declared.iter().filter(|server| record.change_of(&server.name).is_none()) {
         let Some(latest) =
@@ -115,7 +115,7 @@ fn keep_stopped(record: &Record, view: &ClusterView<'_>, decision: &mut Decision
     }
 }
 
-/// k3s that was stopped for a change that is over, or was ended by a person, starts again.
+/// k3s that was stopped for a change that is over, or was ended by an operator, starts again.
 fn release<'a>(
     record: &Record,
     reports: impl Iterator<Item = (&'a NodeName, &'a LastReport)>,

@@ -14,7 +14,7 @@ pub enum Work {
     Init { phase: InitPhase },
     /// A further server joins.
     Join { phase: JoinPhase },
-    /// The node leaves the cluster, is installed anew, and joins.
+    /// The node leaves the cluster, is reinstalled, and joins.
     Replace {
         phase: ReplacePhase,
         /// Nobody asked for it: the node came back with an empty disk.
@@ -44,7 +44,7 @@ pub enum Work {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewSystem {
     pub id: SystemId,
-    /// For people.
+    /// For display.
     pub version: String,
     /// `None`: nothing is downloaded, because the node goes back to its previous system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -72,7 +72,7 @@ pub enum JoinPhase {
     Begun,
     /// Listed, etcd not started: its k3s may still be in its join loop.
     Listed,
-    /// Started: there is a WAL on its disk, so it cannot join anew without the gate.
+    /// Started: there is a WAL on its disk, so it cannot join again without the gate.
     Started,
 }
 

@@ -1,4 +1,4 @@
-//! Why a node waits, and why a request is refused. Decisions return these values; `Display` makes the text for people.
+//! Why a node waits, and why a request is refused. Decisions return these values; `Display` turns them into text.
 
 use super::phases::Work;
 use crate::config::checked::Topology;

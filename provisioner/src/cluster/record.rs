@@ -16,7 +16,7 @@ pub struct Record {
     pub cluster: Cluster,
     /// The one change of a server that is under way. It is the lock, and never expires: evidence or an operator ends it.
     pub change: Option<Change>,
-    /// Declared servers that a person said need not answer before init.
+    /// Declared servers that an operator said need not answer before init.
     pub without: Vec<NodeName>,
     /// Unix seconds of the last change of the member list: a snapshot must be younger.
     pub changed_at: u64,

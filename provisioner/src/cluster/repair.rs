@@ -26,7 +26,7 @@ pub fn without(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Resu
 }
 
 /// `muster cluster init --abandon NODE`: the disk of an init died. Every other server must have answered "no data". Or the disk
-/// of the only server died, and the cluster with it: then everything begins anew.
+/// of the only server died, and the cluster with it: then everything starts over.
 pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, Refusal> {
     declared(view, name)?;
     match &record.cluster {
@@ -63,7 +63,7 @@ pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Resu
 
 /// `muster cluster recovered NAME`: most servers were lost, and this one was made the only member of etcd on the machine itself
 /// (`muster-agent recover`). Its cluster counts from now on, and servers with the old data stay stopped until they are installed
-/// anew.
+/// again.
 pub fn recovered(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, Refusal> {
     declared(view, name)?;
     if let Cluster::Initialising { node, .. } = &record.cluster {
@@ -101,8 +101,8 @@ fn other_quorum(view: &ClusterView<'_>, name: &NodeName) -> Option<String> {
     own.map(|(server, _)| server.name.to_string()).into_iter().chain(seen).next()
 }
 
-/// `muster cluster unlock`: a person says that the holder will not go on. The caller forgets the holder's last report,
-/// so that the next join waits until it has reported anew what is on its disk: its grant may still be there.
+/// `muster cluster unlock`: an operator says that the holder will not go on. The caller forgets the holder's last report,
+/// so that the next join waits until it has reported again what is on its disk: its grant may still be there.
 pub fn unlock(record: &Record) -> Result<Record, Refusal> {
     match (&record.change, &record.cluster) {
         (None, _) => Err(Refusal::NotLocked),

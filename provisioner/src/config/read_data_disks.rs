@@ -116,7 +116,7 @@ mod tests {
             (second("data_disks = [{ serial = 'B', mount = '/mnt/a' }]"), "/etc/fstab"),
             (
                 second("os = 'muster'\ndata_disks = [{ serial = 'A-1', mount = '/mnt/a' }]"),
-                "of `one` already",
+                "already a data disk of `one`",
             ),
             (second("os = 'muster'\ndisk = 'wwn:0x0025'"), "`disk` that `two` is installed on"),
         ] {

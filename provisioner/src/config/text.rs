@@ -1,4 +1,4 @@
-//! Text as people, editors and Windows save it, paste it and send it through a pipe.
+//! Text as users, editors and Windows save it, paste it and send it through a pipe.
 
 use std::io;
 use std::path::Path;

@@ -36,7 +36,7 @@ pub enum InForceError {
 }
 
 /// The configuration in force when `muster serve` starts. The first start takes the whole file, later ones only its
-/// `[provisioner]` section, which is about this computer. `cluster` is the name in the trust file.
+/// `[provisioner]` section, which is about this host. `cluster` is the name in the trust file.
 pub fn in_force(
     store: &Store,
     cluster: &str,

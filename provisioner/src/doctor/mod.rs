@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_counts_as_right_by_ntp_or_by_a_person() {
+    fn a_clock_counts_as_right_by_ntp_or_by_an_operator() {
         assert_eq!(judge_clock(Clock::Ntp, true).result, Level::Ok);
         assert_eq!(judge_clock(Clock::Ntp, false).result, Level::Problem);
         assert_eq!(judge_clock(Clock::Local, false).result, Level::Ok);

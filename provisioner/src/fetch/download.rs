@@ -72,7 +72,7 @@ const MOST_BYTES: u64 = 4 << 30;
 const TRIES: u32 = 5;
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 
-/// Puts the file with this digest into the folder of artifacts. Returns its size.
+/// Puts the file with this digest into the directory of artifacts. Returns its size.
 pub fn download(
     source: &Source,
     location: &Location,

@@ -4,7 +4,7 @@
 pub mod download;
 /// Lists the files that are needed. Pure.
 pub mod plan;
-/// Reads files from GitHub, a mirror or a folder.
+/// Reads files from GitHub, a mirror or a directory.
 pub mod source;
 /// Reads the published digests. Pure.
 pub mod sums;

@@ -54,7 +54,7 @@ impl Location {
         }
     }
 
-    /// The path below a folder that has the same layout as a mirror.
+    /// The path below a directory that has the same layout as a mirror.
     pub fn path(&self) -> &str {
         &self.path
     }

@@ -1,4 +1,4 @@
-//! Reads release files from GitHub, from a mirror with the same paths, or from a folder.
+//! Reads release files from GitHub, from a mirror with the same paths, or from a directory.
 
 use super::plan::Location;
 use super::web::Web;
@@ -180,7 +180,7 @@ impl Source {
     }
 }
 
-/// The folder has the layout of a mirror, or all files are beside each other.
+/// The directory has the layout of a mirror, or all files are beside each other.
 fn found(folder: &Path, location: &Location) -> Option<PathBuf> {
     [location.path(), location.name()].map(|name| folder.join(name)).into_iter().find(|path| path.is_file())
 }

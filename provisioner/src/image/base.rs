@@ -1,4 +1,4 @@
-//! Reads the base parts of a boot image: the folder that `images/netboot/build.sh` makes, with its manifest.
+//! Reads the base parts of a boot image: the directory that `images/netboot/build.sh` makes, with its manifest.
 //!
 //! The digest of every file is checked. So an incomplete copy is refused here, and not only
 //! by a machine's firmware.

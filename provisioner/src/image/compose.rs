@@ -15,7 +15,7 @@ pub struct ClusterParts<'a> {
     pub agent: &'a [u8],
     /// The trust file, for `/etc/muster/trust`. Empty for an image of no cluster.
     pub trust: &'a [u8],
-    /// The release of Muster, for people who see the boot menu.
+    /// The release of Muster, for users who see the boot menu.
     pub version: &'a str,
     /// Replaces the result of [`command_line`].
     pub command_line: Option<&'a str>,

@@ -16,7 +16,7 @@ pub enum CpioError {
     TooLarge { path: String, bytes: usize },
 }
 
-/// An archive that is being written. Missing parent folders are added, because the kernel does not make them.
+/// An archive that is being written. Missing parent directories are added, because the kernel does not make them.
 #[derive(Debug, Default)]
 pub struct Archive {
     bytes: Vec<u8>,

@@ -1,4 +1,4 @@
-//! Decides where the files of a k3s release belong in a node's folder.
+//! Decides where the files of a k3s release belong in a node's directory.
 
 use muster_protocol::ids::Arch;
 
@@ -27,7 +27,7 @@ pub enum K3sFile {
     Unknown,
 }
 
-/// `path` is relative to the folder, `program` is the name of this architecture's program in it.
+/// `path` is relative to the directory, `program` is the name of this architecture's program in it.
 pub fn place(path: &str, program: &str, arch: Arch) -> K3sFile {
     const ARCHIVES: &str = "k3s-airgap-images-";
     const PROGRAMS: &[&str] = &["k3s", "k3s-arm64", "k3s-armhf", "k3s-s390x", "k3s-riscv64"];

@@ -81,7 +81,7 @@ pub fn not_data(data: &[DataDisk], disk: &DiskId) -> Result<(), NoDisk> {
     declared_as(data, disk).map_or(Ok(()), |data| Err(NoDisk::DataDisk { disk: data.to_string() }))
 }
 
-/// What a person confirms; `None` when the disk was not looked at.
+/// What an operator confirms; `None` when the disk was not looked at.
 pub fn plan_of(disk: &Disk) -> Option<PlanId> {
     disk.contents.as_ref().map(|contents| PlanId::of(&disk.id, &contents.evidence))
 }
@@ -156,7 +156,7 @@ fn with_wwn(disk: &Disk) -> String {
     }
 }
 
-/// Refusals that no rule and no person can overrule.
+/// Refusals that no rule and no operator can overrule.
 fn usable<'a>(disk: &'a Disk, data: &[DataDisk], all: &[Disk]) -> Result<&'a Disk, NoDisk> {
     not_data(data, &disk.id)?;
     let text = || disk.to_string();

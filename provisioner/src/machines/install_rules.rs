@@ -1,8 +1,8 @@
 //! Decides whether a machine boots from its disk, is installed under an order, or waits.
 //!
-//! An order is open, then held by one key for one disk, then done, unless a person's newer order supersedes
-//! it. A disk whose marker says `installed` boots, unless a person has ordered something else. Without a
-//! person, a machine gets an order only once, and only for an empty disk.
+//! An order is open, then held by one key for one disk, then done, unless an operator's newer order supersedes
+//! it. A disk whose marker says `installed` boots, unless an operator has ordered something else. Without an
+//! operator, a machine gets an order only once, and only for an empty disk.
 
 use super::disks::{self, NoDisk};
 use super::images::Missing;
@@ -36,7 +36,7 @@ pub struct Situation<'a> {
     pub now_unix: u64,
 }
 
-/// A person ordered this machine to be replaced, and it has left the cluster.
+/// An operator ordered this machine to be replaced, and it has left the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replacement {
     /// Only orders with a higher number belong to it.
@@ -176,7 +176,7 @@ fn open(now: &Situation<'_>, row: &OrderRow) -> NextStep {
                 now.machine.name
             ),
         ),
-        // The person's choice stands; only number, expiry and image are renewed.
+        // The operator's choice stands; only number, expiry and image are renewed.
         (Wipe::Plan(plan), Some(disk)) => NextStep::Issue { disk: disk.id.clone(), wipe: Wipe::Plan(plan) },
         (Wipe::OnlyEmpty, _) | (Wipe::Plan(_), None) => unordered(now),
     }
@@ -252,7 +252,7 @@ fn not_empty(now: &Situation<'_>, disk: &Disk) -> Option<String> {
     Some(format!("{} is not empty: {found}{hint}", disk))
 }
 
-/// Why a person's order is refused.
+/// Why an operator's order is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InstallRefused {
     #[error("{0}")]

@@ -151,7 +151,7 @@ fn an_empty_disk_is_ordered_at_admission() {
 }
 
 #[test]
-fn a_disk_with_anything_on_it_waits_for_a_person_who_saw_the_plan() {
+fn a_disk_with_anything_on_it_waits_for_an_operator_who_saw_the_plan() {
     let world = World::new("auto", vec![disk("s", false)]);
     let NextStep::Wait(wait) = world.next() else { panic!() };
     assert_eq!(wait.code, wait::DISK_NOT_EMPTY);
@@ -211,7 +211,7 @@ fn a_held_order_is_given_again_until_it_is_done() {
 }
 
 #[test]
-fn a_held_order_for_a_dead_disk_waits_for_a_person() {
+fn a_held_order_for_a_dead_disk_waits_for_an_operator() {
     let mut world = World::new("auto", vec![disk("new", true)]);
     world.order = Some(row(5, "old", Wipe::OnlyEmpty, held("old")));
     assert_eq!(world.code(), wait::NO_DISK);

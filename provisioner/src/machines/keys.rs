@@ -20,7 +20,7 @@ use muster_protocol::ids::{Mac, NodeName, Role};
 use muster_protocol::keys::{Fingerprint, PublicKey};
 use std::collections::BTreeMap;
 
-/// Keys per machine that wait for a person.
+/// Keys per machine that wait for an operator.
 const PENDING: usize = 8;
 /// How often it is saved that such a key still asks.
 const PENDING_SEEN_EVERY_MS: u64 = 60_000;
@@ -90,7 +90,7 @@ fn admitted_near(
     Ok(near)
 }
 
-/// Remembers a key that was refused, so that a person can compare and approve it.
+/// Remembers a key that was refused, so that an operator can compare and approve it.
 pub fn note_pending(
     tx: &mut Tx,
     now: Now,

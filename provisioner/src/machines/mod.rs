@@ -33,7 +33,7 @@ pub mod orders;
 pub mod proposal;
 /// Compares images with `[image]` of `cluster.toml`.
 pub mod recipes;
-/// Checks a machine before it is installed anew.
+/// Checks a machine before it is reinstalled.
 pub mod reinstall;
 
 /// Makes the kubelet keep memory free.

@@ -1,4 +1,4 @@
-//! What must be known before a machine is installed anew. Here, `key` is that of a machine that takes over the name.
+//! What must be known before a machine is reinstalled. Here, `key` is that of a machine that takes over the name.
 
 use super::disks;
 use super::error::MachineError;

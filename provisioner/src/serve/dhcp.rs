@@ -116,7 +116,7 @@ async fn respond(
             Ok(()) => info!(mac = %packet.mac, %peer, file = %reply.file, ?port, "boot answer sent"),
             Err(error) => warn!(mac = %packet.mac, %peer, %error, "boot answer not sent"),
         },
-        // A person can help these.
+        // An operator can help these.
         Err(
             why @ (IgnoreReason::NoImage(_)
             | IgnoreReason::NoUefi

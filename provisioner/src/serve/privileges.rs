@@ -37,7 +37,7 @@ pub enum PrivilegeError {
 pub const OWN_USER: &str = "muster";
 /// Nothing here needs these keys, so they stay root's.
 const OFFLINE: [&CStr; 2] = [c"root.key", c"recovery.key"];
-/// The service owns their folder and can rename them, but it cannot change their mode. So the mode shows which files they are.
+/// The service owns their directory and can rename them, but it cannot change their mode. So the mode shows which files they are.
 const OFFLINE_MODE: Mode = Mode::S_IRUSR;
 
 /// Returns what it did, for the log. The new user owns `state`, and can still reach it.
@@ -62,7 +62,7 @@ pub fn drop_to(user: Option<&str>, state: &Path) -> Result<&'static str, Privile
             "dropped privileges, except for binding low ports"
         }
         None => {
-            // Without capabilities, root cannot read the files of the person who ran `init`.
+            // Without capabilities, root cannot read the files of the operator who ran `init`.
             give("root", ROOT)?;
             tracing::warn!(
                 "running as root: an attacker who compromises muster controls this host (hint: useradd --system {OWN_USER}, then restart muster)"
@@ -86,7 +86,7 @@ fn become_user(user: &User) -> nix::Result<()> {
     setresuid(user.uid, user.uid, user.uid)
 }
 
-/// Gives a folder and everything in it to this user and group. It may already belong to an unprivileged user,
+/// Gives a directory and everything in it to this user and group. It may already belong to an unprivileged user,
 /// who could replace files while this runs. So each name is opened only once, and never through a link, and
 /// the opened file is given away.
 fn give(path: &Path, owner: (Uid, Gid)) -> nix::Result<()> {
@@ -100,7 +100,7 @@ fn give_folder(mut folder: Dir, owner: (Uid, Gid)) -> nix::Result<()> {
     for name in names.iter().filter(|name| ![c".", c".."].contains(&name.as_c_str())) {
         match Dir::openat(&folder, name.as_c_str(), FOLDER, Mode::empty()) {
             Ok(inner) => give_folder(inner, owner)?,
-            // Not a folder, or a link.
+            // Not a directory, or a link.
             Err(Errno::ENOTDIR | Errno::ELOOP) => give_file(&folder, name, owner)?,
             Err(Errno::ENOENT) => {}
             Err(errno) => return Err(errno),
@@ -172,7 +172,7 @@ mod tests {
             }
             over.store(true, Ordering::Relaxed);
         });
-        // On a busy computer, the folder may always have been away.
+        // On a busy host, the directory may always have been away.
         give(&state, (Uid::from_raw(65_534), Gid::from_raw(65_534))).unwrap();
         let owner = |path: PathBuf| std::fs::symlink_metadata(path).unwrap().uid();
         assert_eq!(owner(inner.join("7")), 65_534);

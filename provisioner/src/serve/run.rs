@@ -91,7 +91,7 @@ fn open(config: &Config, main: &Runtime, files: &Runtime) -> anyhow::Result<Port
     Ok(Ports { api, beacon, dhcp, tftp, http })
 }
 
-/// Warns of the root and recovery keys. `muster init` made them here, and only a person can take them away.
+/// Warns of the root and recovery keys. `muster init` made them here, and only an operator can take them away.
 fn warn_of_keys(state: &StateDir) {
     let here: Vec<String> = state.offline_keys().iter().map(|key| key.display().to_string()).collect();
     if !here.is_empty() {

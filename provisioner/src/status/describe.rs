@@ -338,8 +338,8 @@ fn is_starting(unix_ms: u64, trace: Option<&BootTrace>, live: Option<&LiveStatus
 fn rollout_part(rollout: &Rollout, failed: Vec<FailedUpdatePart>, behind: Vec<String>) -> RolloutPart {
     let stopped = |FellBack { node, version }: &FellBack| {
         format!(
-            "{node} did not become ready with the OS image {version} and rolled back (hint: `journalctl \
-             -b -1` on it may say why; muster apply --system tries again)"
+            "{node} did not become ready with the OS image {version} and rolled back \
+             (hint: `journalctl -b -1` on it may say why; muster apply --system tries again)"
         )
     };
     let left = rollout.queue.iter().map(|next| next.node.to_string()).collect();

@@ -33,7 +33,7 @@ fn failed(path: &Path) -> impl FnOnce(std::io::Error) -> StoreError + use<> {
     move |source| StoreError::File { path, source }
 }
 
-/// Copies a file into the folder, and returns its digest and size.
+/// Copies a file into the directory, and returns its digest and size.
 pub fn put_file(folder: &Path, source: &Path, name: &str, mode: u32) -> Result<ArtifactFile, StoreError> {
     let mut from = std::fs::File::open(source).map_err(failed(source))?;
     put(folder, name, mode, |chunk| from.read(chunk).map_err(failed(source)))

@@ -64,7 +64,7 @@ fn files(state: &StateDir) -> Vec<PathBuf> {
     [state.store(), state.delegation(), state.signed_trust()].into_iter().chain(keys).collect()
 }
 
-/// Returns the folder that cannot be made, and why.
+/// Returns the directory that cannot be made, and why.
 pub(crate) fn make_folders(state: &StateDir) -> Result<(), (PathBuf, std::io::Error)> {
     for path in [state.path().to_path_buf(), state.keys(), state.artifacts()] {
         make_folder(&path).map_err(|source| (path, source))?;
@@ -76,7 +76,7 @@ pub(crate) fn make_folder(path: &Path) -> std::io::Result<()> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Makes the state directory. The operator's private key belongs to a person and is made elsewhere.
+/// Makes the state directory. The operator's private key belongs to an operator and is made elsewhere.
 pub fn create(
     state: &StateDir,
     cluster_name: &str,

@@ -97,7 +97,7 @@ pub fn read_key(path: &Path) -> Result<SecretKey, KeyError> {
     read_offline_key(path)
 }
 
-/// Reads a root or recovery key from the place where a person keeps it. Its mode is not checked: a USB stick
+/// Reads a root or recovery key from the place where an operator keeps it. Its mode is not checked: a USB stick
 /// may have no permissions.
 pub fn read_offline_key(path: &Path) -> Result<SecretKey, KeyError> {
     let unreadable = |source| KeyError::UnreadableOffline { path: path.to_path_buf(), source };

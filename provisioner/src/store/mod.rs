@@ -72,7 +72,7 @@ pub struct Store {
 impl Store {
     /// Makes a new store. An existing one is left alone.
     pub fn create(path: &Path) -> Result<Self, StoreError> {
-        // Others may read the folder if it was there before.
+        // Others may read the directory if it was there before.
         let file = std::fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
         file.map_err(|source| StoreError::File { path: path.to_path_buf(), source })?;
         Self::start(path, |builder| builder.create(path))

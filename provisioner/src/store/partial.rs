@@ -24,12 +24,12 @@ pub struct Partial {
 }
 
 impl Partial {
-    /// Makes a new file in this folder. Files of dead writers are removed first, because
+    /// Makes a new file in this directory. Files of dead writers are removed first, because
     /// they can have gigabytes.
     pub fn create(folder: &Path) -> io::Result<Self> {
         sweep(folder, |name| name.starts_with(PREFIX))?;
         loop {
-            // Without the process ID: it is the same in all containers that share the folder.
+            // Without the process ID: it is the same in all containers that share the directory.
             let path = folder.join(format!("{PREFIX}{:016x}", random()?));
             let folder = Folder::open(folder)?;
             let partial = Self { file: File::create_new(folder.pin(&path))?, folder, path, resumable: false };
@@ -105,7 +105,7 @@ impl Partial {
         written
     }
 
-    /// Flushes the file, makes it readable for all, and renames it within its folder. An existing file is replaced.
+    /// Flushes the file, makes it readable for all, and renames it within its directory. An existing file is replaced.
     pub fn persist(mut self, complete: &Path) -> io::Result<()> {
         // The user who serves it may not be the one who registered it. So the umask must not matter.
         self.file.set_permissions(PermissionsExt::from_mode(0o644))?;

@@ -1,4 +1,4 @@
-//! Opens files in folders that belong to the service's user, for root as well. That user may have put a link
+//! Opens files in directories that belong to the service's user, for root as well. That user may have put a link
 //! to a file of root there, or a pipe that nobody writes to.
 
 use nix::fcntl::OFlag;
@@ -36,13 +36,13 @@ fn open_as(options: &mut OpenOptions, path: &Path, shown: &Path) -> io::Result<F
     if file.metadata()?.is_file() { Ok(file) } else { Err(unexpected("not a regular file")) }
 }
 
-/// An open folder. It stays the same folder if somebody puts a link in its place later.
+/// An open directory. It stays the same directory if somebody puts a link in its place later.
 #[derive(Debug)]
 pub struct Folder(File);
 
 impl Folder {
-    /// Makes the folder if it is missing. It may be a link, for example to a larger disk. But if another user than root
-    /// and ourselves can have planted the link, it must lead to a folder of that user.
+    /// Makes the directory if it is missing. It may be a link, for example to a larger disk. But if another user than root
+    /// and ourselves can have planted the link, it must lead to a directory of that user.
     pub fn open(path: &Path) -> io::Result<Self> {
         let open = |flags: OFlag| File::options().read(true).custom_flags(flags.bits()).open(path);
         std::fs::create_dir_all(path)?;
@@ -57,17 +57,17 @@ impl Folder {
         }
     }
 
-    /// A path to the very folder that was opened.
+    /// A path to the very directory that was opened.
     pub fn pinned(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
     }
 
-    /// A path to the file of this name in the very folder that was opened.
+    /// A path to the file of this name in the very directory that was opened.
     pub fn pin(&self, file: &Path) -> PathBuf {
         self.pinned().join(file.file_name().unwrap_or_default())
     }
 
-    /// As [`open`], for a file in this folder.
+    /// As [`open`], for a file in this directory.
     pub fn open_file(&self, options: &mut OpenOptions, file: &Path) -> io::Result<File> {
         open_as(options, &self.pin(file), file)
     }

@@ -160,7 +160,7 @@ pub struct KeyRow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum AdmissionMethod {
-    /// A person compared the fingerprint.
+    /// An operator compared the fingerprint.
     Approved { by: Fingerprint },
     /// It was the first key of a declared machine in an admission window.
     Window,
@@ -265,7 +265,7 @@ pub struct FrozenRow {
     pub heard: Number,
     pub own: Number,
     pub from: String,
-    /// A person has ended it. The same node does not start it again.
+    /// An operator has ended it. The same node does not start it again.
     #[serde(default)]
     pub thawed: bool,
 }

@@ -240,7 +240,7 @@ fn a_mirror_and_a_folder_have_the_same_paths_as_github() {
     );
     assert!(String::from_utf8(fetch("mirror.test").stderr).unwrap().contains("--from DIR"));
 
-    // In folders, as `wget --force-directories` makes them, and all in one folder.
+    // In directories, as `wget --force-directories` makes them, and all in one directory.
     let (tree, flat) = (site.home.path("tree"), site.home.path("flat"));
     for url in site.must(&["fetch", "--list"]).lines() {
         let path = url.splitn(4, '/').last().unwrap();

@@ -35,7 +35,7 @@ use tokio_rustls::TlsConnector;
 
 const ADDRESSES: u16 = 64;
 /// For all requests of the machine together. Without the other host they take a tenth of a second, and 10 s
-/// if it has to wait until the API closes silent connections. Nothing in between would be right on every computer.
+/// if it has to wait until the API closes silent connections. Nothing in between would be right on every host.
 const DEADLINE: Duration = Duration::from_secs(9);
 const MOST_MIB: f64 = 256.0;
 

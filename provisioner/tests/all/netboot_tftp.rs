@@ -93,7 +93,7 @@ fn a_megabyte_in_lockstep_takes_no_three_seconds() {
     // shim asks like this: 512 bytes, no options.
     let Some(room) = room(&["tftp"]) else { return };
     let bytes = room.folder.publish(&room.published, "shim", 1 << 20);
-    // A busy computer is slow at times. A server that waits for a timer before each block always is.
+    // A busy host is slow at times. A server that waits for a timer before each block always is.
     let is_fast = (0..10).any(|_| fetch(&room, "shim", &bytes, HPA) < Duration::from_secs(3));
     assert!(is_fast);
 }

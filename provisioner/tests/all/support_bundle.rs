@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
-/// Has passwords where people write them: in an option of k3s, and in a comment.
+/// Has passwords where users write them: in an option of k3s, and in a comment.
 const SECRETIVE: &str = r#"
 [k3s.extra]
 kube-apiserver-arg = ["etcd-password=extra-option-Hunter2-Hunter2"]
@@ -147,7 +147,7 @@ fn packets_of_a_boot_are_recorded() {
     let (host, machine) = (lan.provisioner(), lan.add_host_without_address(2));
     let _asks = machine.start("udhcpc", &["-f", "-i", "eth0", "-s", "/bin/true", "-T", "1", "-A", "1"]);
     let record = || muster::bundle::capture::record("eth0", std::time::Duration::from_secs(2)).unwrap();
-    // A busy computer may start the client late. Without a packet, there is only the file's header.
+    // A busy host may start the client late. Without a packet, there is only the file's header.
     let packets = (0..30).map(|_| host.call(record)).find(|packets| packets.len() > 24).unwrap();
     let file = lan.folder.path("boots.pcap");
     std::fs::write(&file, packets).unwrap();

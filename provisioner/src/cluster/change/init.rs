@@ -11,7 +11,7 @@ use muster_protocol::grant::Start;
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::snapshot::FromSnapshot;
 
-/// No cluster yet: every declared server must have answered that it holds no data, or a person vouched for it.
+/// No cluster yet: every declared server must have answered that it holds no data, or an operator vouched for it.
 pub fn begin(next: &mut Record, view: &ClusterView<'_>, numbers: &mut Numbers, decision: &mut Decision) {
     if view.missing_servers > 0 {
         let why = Wait::MissingServers(view.missing_servers);

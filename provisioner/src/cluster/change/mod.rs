@@ -39,7 +39,7 @@ pub enum Next {
     Continue,
     /// Give a node's agent this command.
     Command(NodeName, Action),
-    /// The replaced server is installed anew and may join.
+    /// The replaced server is reinstalled and may join.
     Join,
     /// The node may start k3s.
     Grant(Start),

@@ -1,4 +1,4 @@
-//! Replace and remove: a node leaves the cluster in order. To be replaced, it is then installed anew and joins.
+//! Replace and remove: a node leaves the cluster in order. To be replaced, it is then reinstalled and joins.
 //!
 //! Servers go through all of [`LeavePhase`], workers through those that are not about etcd. A phase is over when the evidence
 //! says so, so each can be repeated after a crash. A machine that was adopted ends its removal with [`RemovePhase::Uninstall`].
@@ -18,7 +18,7 @@ use muster_protocol::ids::NodeName;
 const SETTLE_S: u64 = 10;
 
 /// Its k3s was stopped, and then the others lost their quorum. With its vote they may have one again, so it starts, and the
-/// change begins anew.
+/// change starts over.
 fn give_back(change: &Change, view: &ClusterView<'_>, server: &DeclaredServer) -> Option<Step> {
     let is_held = view.fresh(&server.name).is_some_and(|latest| latest.held);
     let others = view.declared.iter().filter(|other| other.name != server.name);

@@ -53,7 +53,7 @@ fn cordons(record: &mut Record) -> &mut BTreeMap<NodeName, Cordon> {
     record.cordons.get_or_insert_default()
 }
 
-/// Notes the cordons of the drains among `commands`, drops the uncordons of other people's cordons, and adds those that
+/// Notes the cordons of the drains among `commands`, drops the uncordons of cordons that others set, and adds those that
 /// are left to do after a change.
 pub(super) fn follow(
     record: &mut Record,

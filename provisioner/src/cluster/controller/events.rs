@@ -22,7 +22,7 @@ use std::sync::Arc;
 const OUTCOMES: usize = 64;
 /// A server that has not reported for so long may have died in the middle of a command.
 const SILENT_MS: u64 = 30_000;
-/// An agent of another release refuses an add-on until its server is installed anew. It is asked only this often, so
+/// An agent of another release refuses an add-on until its server is reinstalled. It is asked only this often, so
 /// that the refusals do not fill the event log.
 const OTHER_RELEASE_MS: u64 = 3_600_000;
 

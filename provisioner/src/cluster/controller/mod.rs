@@ -99,7 +99,7 @@ pub struct ToSave {
 
 /// The state after an event, which does not count yet.
 #[derive(Debug)]
-#[must_use = "changes are paused until the state is saved"]
+#[must_use = "it changes nothing until it is saved"]
 pub struct Unsaved {
     next: Controller,
     to_save: ToSave,
@@ -141,7 +141,7 @@ impl Unsaved {
         self.to_save.newest
     }
 
-    /// One that was not answered in time is dropped, and given anew if it is still due.
+    /// One that was not answered in time is dropped, and given again if it is still due.
     fn command(&mut self, moment: &Moment<'_>, node: NodeName, action: Action) -> Number {
         if let Action::Drain { node, .. } | Action::Uncordon { node } = &action {
             self.cancel_drain(moment, node);

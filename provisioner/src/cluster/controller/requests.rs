@@ -18,7 +18,7 @@ const REBOOT_MS: u64 = 60_000;
 /// With `force`, pods that no controller starts again are evicted, too.
 #[derive(Debug, Clone, Copy)]
 pub enum Request<'a> {
-    /// Take the node out of the cluster, and install it anew. Ordered once more while it waits for its install, it is
+    /// Take the node out of the cluster, and reinstall it. Ordered once more while it waits for its install, it is
     /// installed again. `installed` is the order under which its disk was installed last.
     Replace {
         node: &'a NodeName,
@@ -135,7 +135,7 @@ impl Controller {
     /// It goes through no change, or through one that this ends.
     fn is_free(&self, node: &NodeName, leaves: bool) -> Result<(), Refusal> {
         let Some(change) = self.record.change_of(node) else { return Ok(()) };
-        // A node that does not come back from an upgrade may be installed anew, and so may a server that fails to join.
+        // A node that does not come back from an upgrade may be reinstalled, and so may a server that fails to join.
         if leaves && (change.work.upgrade_phase().is_some() || permission::is_own_join(change, node)) {
             return Ok(());
         }
@@ -259,7 +259,7 @@ impl Unsaved {
         self.next.record.rollout = Rollout { queue, stopped: None };
     }
 
-    /// A person's change of the record. The next decision begins with it.
+    /// An operator's change of the record. The next decision begins with it.
     fn by_hand(&mut self, record: Record, what: String) {
         self.to_save.forget_secrets = record.cluster == Cluster::None;
         self.note(None, what);
@@ -313,7 +313,7 @@ impl Unsaved {
         self.by_hand(record, format!("{node} will be reinstalled"));
     }
 
-    /// k3s that was stopped starts again, and a server that had left asks to join. An upgrade begins anew when all servers are
+    /// k3s that was stopped starts again, and a server that had left asks to join. An upgrade starts over when all servers are
     /// well. It does no harm if the node has switched its files already.
     fn cancel(&mut self, before: &Controller, moment: &Moment<'_>, node: &NodeName) -> Result<(), Refusal> {
         let change = before.record.change_of(node);

@@ -248,7 +248,7 @@ fn an_old_copy_of_the_store_freezes_orders_and_cluster_steps() {
 }
 
 #[test]
-fn a_person_ends_the_freeze_and_the_numbers_go_on_above_all_that_were_seen() {
+fn an_operator_ends_the_freeze_and_the_numbers_go_on_above_all_that_were_seen() {
     let (mut world, mut first, second) = with_an_old_copy();
     let person = world.person();
     assert!(matches!(world.core.cluster_thaw(world.now, person), Err(OperatorError::NotFrozen)));

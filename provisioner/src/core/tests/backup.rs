@@ -111,12 +111,12 @@ fn a_fresh_cluster_has_no_warning_and_the_age_of_its_backup_survives_a_restart()
         world.pass(86_400_000);
     }
     let mut world = world.restart();
-    // Before anything is made anew.
+    // Before anything is made again.
     assert_eq!(
         world.core.sources().status(world.now).unwrap().cluster.backup.unwrap().made_unix_ms,
         first.made_unix_ms
     );
-    // A new one fails, because a file is in the place of its folder.
+    // A new one fails, because a file is in the place of its directory.
     let folder = world.state.artifacts().join("backups");
     std::fs::rename(&folder, world.folder().join("aside")).unwrap();
     std::fs::write(&folder, "").unwrap();

@@ -66,7 +66,11 @@ fn a_boot_that_goes_no_further_is_in_the_row_until_the_agent_is_heard() {
         (4, None, "69/udp"),
         (4, Some(Kind::refused(b"grub.efi", "no such file")), "`grub.efi`: no such file"),
         (5, None, "disconnected during the transfer"),
-        (5, Some(Kind::TftpFailed { name: file(), why: "timeout".into() }), "broke off: boot.efi: timeout"),
+        (
+            5,
+            Some(Kind::TftpFailed { name: file(), why: "timeout".into() }),
+            "was interrupted: boot.efi: timeout",
+        ),
         (6, None, "Secure Boot"),
     ] {
         world.boots(1, &healthy[..steps]);

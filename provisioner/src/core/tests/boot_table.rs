@@ -12,7 +12,7 @@ use muster_protocol::hello::Answer;
 use muster_protocol::ids::Mac;
 
 #[test]
-fn an_installed_machine_without_its_own_image_boots_its_disk_until_it_is_to_be_installed_anew() {
+fn an_installed_machine_without_its_own_image_boots_its_disk_until_it_is_to_be_reinstalled() {
     let mut world = Servers::new().world;
     let system =
         |world: &World| world.core.boot_table().unwrap().machines[&Mac([2, 0, 0, 0, 0, 4])].system.clone();
@@ -29,7 +29,7 @@ fn an_installed_machine_without_its_own_image_boots_its_disk_until_it_is_to_be_i
 }
 
 #[test]
-fn a_machine_whose_own_image_does_not_start_can_be_installed_anew() {
+fn a_machine_whose_own_image_does_not_start_can_be_reinstalled() {
     let mut servers = Servers::new();
     let system = |servers: &Servers| {
         servers.world.core.boot_table().unwrap().machines[&Mac([2, 0, 0, 0, 0, 4])].system.clone()
@@ -50,7 +50,7 @@ fn a_machine_whose_own_image_does_not_start_can_be_installed_anew() {
     assert_eq!(system(&servers), System::Muster { image: None });
     let own = install(&mut servers, &mut machine);
     assert_eq!(system(&servers), own, "its new disk has the modules of this one");
-    // It does not start, so the person repeats the command.
+    // It does not start, so the operator repeats the command.
     servers.order("w", &ask(NodeAction::Reinstall)).unwrap();
     assert_eq!(system(&servers), System::Muster { image: None });
     install(&mut servers, &mut machine);

@@ -1,4 +1,4 @@
-//! Tests running nodes, and what people see of them, with simulated machines.
+//! Tests running nodes, and what operators see of them, with simulated machines.
 
 use super::sim::{Sim, World, ready_node};
 use crate::machines::keys::accept_disk;
@@ -111,7 +111,7 @@ fn whoever_only_said_hello_in_a_window_makes_no_cluster() {
     let reasons = world.core.sources().status(world.now).unwrap().machines[0].reasons.join(", ");
     let print = stranger.key.public().fingerprint();
     assert!(reasons.contains(&format!("muster node approve s1 {print}")), "{reasons}");
-    // A person confirms that it is the right machine.
+    // An operator confirms that it is the right machine.
     world.core.approve(world.now, world.person(), &"s1".parse().unwrap(), print, false).unwrap();
     ask(&mut world, &stranger, "s1", 4);
     assert!(ask(&mut world, &stranger, "s1", 5).is_some());

@@ -1,4 +1,4 @@
-//! Makes and reads the provisioner's backup: all that a new computer needs to take its
+//! Makes and reads the provisioner's backup: all that a new host needs to take its
 //! place, except for images.
 //!
 //! It is encrypted for the recovery key. The nodes keep the newest copy (`protocol/src/backup.rs`).

@@ -18,7 +18,7 @@ pub const MADE: &str = "backup-unix-ms";
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BackupFacts<'a> {
     pub made_unix_ms: Option<u64>,
-    /// `trust.signed` is missing, and only a person can put it back.
+    /// `trust.signed` is missing, and only an operator can put it back.
     pub lacks_trust: bool,
     /// Why the last attempt failed. Without a change since the last good backup, there is no attempt.
     pub failure: Option<&'a str>,

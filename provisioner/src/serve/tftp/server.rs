@@ -202,7 +202,7 @@ impl TftpServer {
         if let Some(session) = session.upgrade() {
             lock(&session).stop(why);
         }
-        // A flood of requests must not start threads faster than they end. But on a busy computer, waiting for
+        // A flood of requests must not start threads faster than they end. But on a busy host, waiting for
         // each one would hold up port 69.
         self.ending.push_back(thread);
         if self.ending.len() > MOST_ENDING {
@@ -218,7 +218,7 @@ impl TftpServer {
     fn refuse_file(&self, peer: SocketAddrV4, request: &ReadRequest, code: ErrorCode, why: &str) {
         let what = BootEventKind::refused(request.name, why);
         info!(%peer, "{what}");
-        // The client does not get the reason, which may name a path on this computer.
+        // The client does not get the reason, which may name a path on this host.
         self.refuse(peer, code, if code == ErrorCode::NotFound { "no such file" } else { "not served" });
         self.events.send(None, (*peer.ip()).into(), what);
     }

@@ -80,7 +80,7 @@ impl Browser {
         answer["result"]["value"].take()
     }
 
-    /// Waits until a person can read this in the first element that fits the selector.
+    /// Waits until an operator can read this in the first element that fits the selector.
     #[track_caller]
     pub(crate) fn shows(&mut self, selector: &str, text: &str) {
         let mut last = Value::Null;

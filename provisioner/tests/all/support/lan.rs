@@ -138,7 +138,7 @@ impl HostExt for Netns {
     }
 }
 
-/// A folder that is deleted when this is dropped.
+/// A directory that is deleted when this is dropped.
 pub(crate) struct Folder(TempDir);
 
 impl Folder {
@@ -160,7 +160,7 @@ impl Folder {
     }
 }
 
-/// The path of a file that is kept after the test, so that a person can look at it.
+/// The path of a file that is kept after the test, so that an operator can look at it.
 pub(crate) fn kept(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("netboot");
     std::fs::create_dir_all(&folder).unwrap();

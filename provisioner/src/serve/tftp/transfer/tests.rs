@@ -160,7 +160,7 @@ fn acknowledgements_of_other_blocks_mean_nothing() {
 }
 
 #[test]
-fn a_gap_in_a_window_is_mended_once() {
+fn a_gap_in_a_window_is_retransmitted_once() {
     let now = Instant::now();
     let mut transfer = Transfer::new(now, 1 << 20, terms(512, 8, true));
     transfer.poll_output();
@@ -194,7 +194,7 @@ fn a_client_that_acknowledges_each_block_is_not_flooded() {
 }
 
 #[test]
-fn a_gap_at_the_start_of_a_window_is_mended_without_the_timer() {
+fn a_gap_at_the_start_of_a_window_is_retransmitted_without_the_timer() {
     let now = Instant::now();
     let mut transfer = Transfer::new(now, 1 << 20, terms(512, 8, true));
     transfer.poll_output();

@@ -204,7 +204,7 @@ fn nobody_joins_beside_a_silent_voter_or_an_unknown_member(cluster: &Watched) {
     cluster.etcd.add_stranger(cluster.machine(1), STRANGER);
     cluster.machine(3).power_on();
     cluster.wait("the third waits for the stranger", || {
-        cluster.reasons(3).contains("is listed but has not started")
+        cluster.reasons(3).contains("etcd member has not started yet")
     });
     assert_eq!(
         (cluster.joins_granted(), cluster.provisioner.lock(), cluster.machine(3).starts()),

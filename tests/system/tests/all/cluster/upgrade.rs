@@ -44,7 +44,7 @@ fn an_upgrade_goes_from_node_to_node_and_stops_if_one_does_not_become_ready() {
     cluster.provisioner.must(&["apply", "--yes"]);
     cluster.wait("the second server does not come back", || {
         cluster.change(2) == Some(("upgrade".into(), "ready".into()))
-            && cluster.reasons(2).contains(&format!("k3s {NEW} was started on mini-pc-2, and "))
+            && cluster.reasons(2).contains(&format!("k3s {NEW} was started on mini-pc-2, but "))
     });
     assert_eq!([1, 3, 4].map(|n| version(&cluster, n)), [NEW, OLD, OLD].map(|text| Some(text.to_owned())));
     cluster.wait("the others carry on", || cluster.etcd.carry_on(&[1, 3]));
