@@ -267,6 +267,14 @@ fn the_page_follows_a_machine_that_boots_fails_and_is_replaced() {
     })()";
     assert!(browser.eval(with_system).as_str().unwrap().contains("1f2e3d · 41 days old"));
 
+    let phone = json!({ "width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": false });
+    browser.call("Emulation.setDeviceMetricsOverride", phone);
+    let is_below = "(() => {
+        const [name, why] = ['tbody th', 'td.why'].map((it) => document.querySelector(`#machines ${it}`).getBoundingClientRect());
+        return why.top >= name.bottom - 1 && why.right <= 390;
+    })()";
+    assert_eq!(browser.eval(is_below), true, "on a phone, the reasons are below the name");
+
     site.ui.kill();
     browser.shows("#lost", "muster ui does not answer");
 }

@@ -263,7 +263,8 @@ function notices({ source, cluster, admission, discovery, stand_ins }) {
 }
 
 export function render(answer) {
-  last = { ...answer, status: { ...answer.status, machines: answer.status.machines.map(withActivity) } };
+  const byName = (a, b) => a.name.localeCompare(b.name, "en", { numeric: true });
+  last = { ...answer, status: { ...answer.status, machines: answer.status.machines.map(withActivity).sort(byName) } };
   const { status, now_unix_ms: now } = last;
   const { cluster } = status;
   const counts = new Map([["ready", 0]]);
