@@ -27,8 +27,8 @@ pub(super) fn measure(lan: &QuietLan) -> bool {
     status.args(["status", "--lan"]);
     let mut all_answer = || {
         let table = text(&status.output().unwrap().stdout);
-        table.lines().filter(|line| line.starts_with("node-") && !line.contains(" silent ")).count()
-            == agents.len()
+        let rows = table.lines().take_while(|line| !line.is_empty());
+        rows.filter(|line| line.starts_with("node-") && !line.ends_with(" silent")).count() == agents.len()
     };
     wait("all agents answer", &mut all_answer);
     let times = (0..20).map(|_| {

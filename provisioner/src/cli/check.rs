@@ -3,51 +3,78 @@
 use super::client::Client;
 use super::credential::Credential;
 use super::exit::Failure;
-use super::{Common, print, unapplied};
+use super::{Common, Output, print, unapplied};
 use crate::config;
 use crate::config::checked::{Config, MachineConfig, Os};
 use crate::config::read_network::network_of_k3s;
 use crate::serve::link;
+use clap::Args;
+use muster_protocol::hint::Hinted;
 use muster_protocol::k3s::options::is_on;
 use muster_protocol::k3s::plain;
 use muster_protocol::settings::linked_directories;
+use serde_json::{Value, json};
 use std::net::Ipv4Addr;
+use std::path::Path;
 
 /// Shown until this host knows a node of the cluster.
 const FINAL: &str = "note: some choices are final after the first install, such as the cluster's name, the networks of pods and \
     Services, the CNI, and whether ServiceLB runs\n\
     hint: \"Choices that are final\" in docs/configuration.md lists them all";
 
-pub(super) fn run(common: &Common) -> Result<(), Failure> {
+#[derive(Debug, Args)]
+pub(super) struct CheckArgs {
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: Output,
+}
+
+pub(super) fn run(common: &Common, args: &CheckArgs) -> Result<(), Failure> {
     let path = config::find(common.config.as_deref())?;
     let config = config::load_new(&path)?;
-    let kept = config.machines.iter().filter(|machine| machine.os == Os::Keep).count();
-    let text = format!(
-        "{}: cluster `{}`, {} machines, {} of them servers, {kept} keep their own system\n",
+    let (machines, servers) = (config.machines.len(), config.servers().count());
+    let adopted = config.machines.iter().filter(|machine| machine.os == Os::Keep).count();
+    if args.output == Output::Json {
+        let findings: Vec<Value> =
+            findings(common, &path, &config).iter().map(|text| to_json(text)).collect();
+        return Ok(print::json(&json!({
+            "file": path.display().to_string(),
+            "cluster": config.name.as_str(),
+            "machines": machines,
+            "servers": servers,
+            "adopted": adopted,
+            "findings": findings,
+        }))?);
+    }
+    print::out(&format!(
+        "{}: cluster `{}`, {machines} machines, {servers} of them servers, {adopted} keep their own OS\n",
         path.display(),
         config.name,
-        config.machines.len(),
-        config.servers().count(),
-    );
-    print::out(&text)?;
-    for warning in
-        warnings(&config).iter().chain(&notes(&config)).map(String::as_str).chain(encryption(&config))
-    {
-        print::note(warning);
-    }
+    ))?;
+    findings(common, &path, &config).iter().for_each(|text| print::note(text));
+    Ok(())
+}
+
+/// Each starts with "warning: " or "note: ".
+fn findings(common: &Common, path: &Path, config: &Config) -> Vec<String> {
+    let mut findings = [warnings(config), notes(config)].concat();
+    findings.extend(encryption(config).map(String::from));
     // The configuration may come from a pipe, which can be read only once.
     let cluster = common.cluster.clone().unwrap_or_else(|| config.name.to_string());
     let common = &Common { cluster: Some(cluster), ..common.clone() };
     let unapplied =
-        Client::new(common).ok().and_then(|mut client| unapplied::of_config(&path, &config, &mut client));
+        Client::new(common).ok().and_then(|mut client| unapplied::of_config(path, config, &mut client));
     let roster = Credential::load(common).ok().and_then(|credential| credential.roster());
     if roster.is_none_or(|roster| roster.nodes.is_empty()) {
-        print::note(FINAL);
+        findings.push(FINAL.into());
     }
-    if let Some(unapplied) = unapplied {
-        print::note(&format!("warning: {}", unapplied.warning));
-    }
-    Ok(())
+    findings.extend(unapplied.map(|it| format!("warning: {}", Hinted::of_line(&it.warning).two_lines())));
+    findings
+}
+
+fn to_json(finding: &str) -> Value {
+    let (level, text) = finding.split_once(": ").unwrap_or(("note", finding));
+    let (message, hint) = text.split_once("\nhint: ").unzip();
+    json!({ "level": level, "message": message.unwrap_or(text), "hint": hint })
 }
 
 /// Options that work, but leave something to the owner.

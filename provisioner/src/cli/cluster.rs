@@ -36,7 +36,10 @@ pub(super) enum ClusterCommand {
     /// Make the cluster again from the snapshot that the nodes keep, after all servers were lost
     Restore(ClusterRestoreArgs),
     /// Show how old each node's copy of etcd's snapshot is
-    Snapshots,
+    Snapshots {
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: Output,
+    },
     /// Free the lock of a server that will not come back
     Unlock {
         #[command(flatten)]
@@ -75,7 +78,7 @@ pub(super) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failu
         ClusterCommand::Stop(args) => power::cluster::stop(common, args),
         ClusterCommand::Start(args) => power::cluster::start(common, args),
         ClusterCommand::Restore(args) => cluster_restore::run(common, args),
-        ClusterCommand::Snapshots => cluster_restore::list(common),
+        ClusterCommand::Snapshots { output } => cluster_restore::list(common, *output),
         ClusterCommand::Init(InitArgs { way, confirm }) => match (&way.without, &way.abandon) {
             (Some(name), _) => repair(common, confirm, routes::WITHOUT, &node(name)),
             (None, Some(name)) => repair(common, confirm, routes::ABANDON, &node(name)),
@@ -112,7 +115,8 @@ fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
         return Ok(print::json(&value)?);
     }
     let cluster = &status.cluster;
-    let mut text = format!("cluster {} ({}): {}\n", cluster.name, cluster.topology, cluster.state);
+    let state = if cluster.state == "none" { "not created yet" } else { cluster.state.as_str() };
+    let mut text = format!("cluster {} ({}): {state}\n", cluster.name, cluster.topology);
     text.push_str(&match &cluster.lock {
         Some(holder) => format!("lock: {}\n", print::clean(holder)),
         None => "lock: free\n".into(),

@@ -11,7 +11,7 @@ use super::confirm::{Confirm, confirmed};
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::pod_data::PodFacts;
-use super::{Common, lan, now_unix_ms, print};
+use super::{Common, Output, lan, now_unix_ms, print};
 use crate::api::recovery::RestoreOrder;
 use crate::api::routes;
 use crate::cluster::versions;
@@ -230,12 +230,13 @@ pub(super) fn fetch(copies: &Copies, found: Vec<FoundSnapshot>) -> Option<Fetche
 }
 
 /// Works without the provisioner. Exits with 6 if the copies are missing or old.
-pub(super) fn list(common: &Common) -> Result<(), Failure> {
+pub(super) fn list(common: &Common, output: Output) -> Result<(), Failure> {
     let credential = Credential::load(common)?;
-    let (roster, now) = (credential.known_roster()?, now_unix_ms());
+    let (mut roster, now) = (credential.known_roster()?, now_unix_ms());
+    roster.nodes.sort_by_cached_key(|node| print::name_order(node.name.as_str()));
     let found = snapshot::ask(&everybody(&addresses(&roster, &[])), credential.trust.cluster);
     let found = found.context("cannot ask the nodes")?;
-    let (mut rows, mut copies) = (Vec::new(), Vec::new());
+    let (mut rows, mut objects, mut copies) = (Vec::new(), Vec::new(), Vec::new());
     for node in &roster.nodes {
         let place = node.address.map(|address| Place::Node(address.into()));
         let mut row = vec![node.name.to_string()];
@@ -250,8 +251,17 @@ pub(super) fn list(common: &Common) -> Result<(), Failure> {
             None => ["-"; 3].map(String::from),
         });
         rows.push(row);
+        objects.push(serde_json::json!({
+            "node": node.name.as_str(),
+            "taken_unix_ms": its.map(|its| its.snapshot.taken_at.saturating_mul(1000)),
+            "taken_by": its.map(|its| its.snapshot.server.to_string()),
+            "bytes": its.map(|its| its.snapshot.bytes),
+        }));
     }
-    print::out(&print::table(&["NODE", "TAKEN", "BY", "SIZE"], &rows))?;
+    match output {
+        Output::Json => print::json(&objects)?,
+        Output::Table => print::out(&print::table(&["NODE", "TAKEN", "BY", "SIZE"], &rows))?,
+    }
     fault(&copies, now / 1000)
         .map_or(Ok(()), |fault| Err(Code::Findings.because(Hinted::of_line(&fault).two_lines())))
 }

@@ -41,6 +41,7 @@ pub(super) enum ImageCommand {
     /// Make and register images; without options, from the parts that came with this program
     Build(Box<BuildArgs>),
     /// Write a boot image to a file and register nothing; without a trust file it belongs to no cluster
+    #[command(hide = true)]
     Compose {
         /// Base parts of one architecture (images/netboot/build.sh)
         #[arg(long, value_name = "DIR")]
@@ -102,10 +103,10 @@ pub(super) struct BuildArgs {
     #[arg(long, value_name = "DIR")]
     k3s: Option<PathBuf>,
     /// Register all files in the k3s folder, and let nodes run it whatever its version
-    #[arg(long, requires = "k3s")]
+    #[arg(long, requires = "k3s", hide = true)]
     any_version: bool,
     /// Accept a stand-in for Kata or k3s, and say what it is [default: the file STAND-IN beside it]
-    #[arg(long, value_name = "TEXT", num_args = 0..=1)]
+    #[arg(long, value_name = "TEXT", num_args = 0..=1, hide = true)]
     stand_in: Option<Option<String>>,
 }
 

@@ -23,23 +23,22 @@ pub(super) fn run(common: &Common, args: &FirstFileArgs) -> Result<(), Failure> 
     let (config, state) = (config::load_new(&file)?, StateDir::new(&common.state));
     let (key, trust) = generate(&config, &state)?;
     let folder = credential::folder(config.name.as_str())?;
+    print::note(&format!("generated the keys and the ID of cluster `{}`:", config.name));
     print::out(&format!("{}\n", trust.cluster))?;
     print::note(&format!(
-        "the keys of cluster `{name}` are made
-  state      {state}
+        "  state      {state}
   your key   {folder} (fingerprint {print})
 
 move these two keys to a safe place offline; Muster does not need them to run:
   {root}      replaces the online key if this machine is stolen (muster key rotate)
   {recovery}  opens the backups (muster restore)
 
-next: `muster up` does the rest. Its single steps are:
+next: `muster up` does the rest. Or run its steps yourself:
   muster fetch                      (k3s and Kata)
   muster image build                (boot images and node images)
   muster doctor
   systemctl enable --now muster     (or: muster serve)
   muster discovery open             (then: muster node add)",
-        name = config.name,
         state = state.path().display(),
         folder = folder.display(),
         print = key.public().fingerprint(),

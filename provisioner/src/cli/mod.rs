@@ -30,6 +30,8 @@ pub mod exit;
 mod fetch;
 /// Writes a first cluster.toml.
 mod first_file;
+/// Parses the command line and lays out the help.
+pub mod help;
 mod image;
 mod init;
 /// Says on Ctrl-C what continues.
@@ -50,6 +52,8 @@ mod node_add;
 mod node_change;
 /// Waits for a drain, an uncordon or their cancellation.
 mod node_command;
+/// `muster node show`.
+mod node_show;
 mod plan;
 /// Asks what pods would lose in a change.
 mod pod_data;
@@ -80,16 +84,18 @@ mod ui;
 mod unapplied;
 mod up;
 mod verify;
+/// Wraps messages to 80 columns.
+mod wrap;
 
 use crate::store::state_dir;
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use exit::Failure;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Turns bare machines into a k3s cluster.
 #[derive(Debug, Parser)]
-#[command(name = "muster", version, disable_help_subcommand = true)]
+#[command(name = "muster", version, after_help = help::EXAMPLES)]
 pub struct Cli {
     #[command(flatten)]
     common: Common,
@@ -99,17 +105,18 @@ pub struct Cli {
 
 /// Options of all commands.
 #[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Global options")]
 struct Common {
-    /// The configuration [default: ./cluster.toml, then /etc/muster/cluster.toml]
+    /// The configuration file [default: ./cluster.toml, then /etc/muster/cluster.toml]
     #[arg(long, global = true, env = "MUSTER_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     /// The provisioner's state directory
     #[arg(long, global = true, env = "MUSTER_STATE", value_name = "DIR", default_value = state_dir::DEFAULT)]
     state: PathBuf,
-    /// The provisioner to ask, as ADDRESS:PORT [default: the one asked last]
+    /// The provisioner, as ADDRESS:PORT [default: the last one used]
     #[arg(long, global = true, env = "MUSTER_SERVER", value_name = "ADDRESS")]
     server: Option<String>,
-    /// The cluster to ask, if you have keys for several
+    /// The cluster to use, if you have keys for several
     #[arg(long, global = true, env = "MUSTER_CLUSTER", value_name = "NAME")]
     cluster: Option<String>,
 }
@@ -122,61 +129,63 @@ enum Output {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Install a cluster, or add machines to it: every step, with questions; it can be run again
+    /// Install a cluster or add machines, guided step by step
     Up(up::UpArgs),
-    /// Generate a new cluster's keys and your operator key; writes a first cluster.toml if there is none
+    /// Generate a new cluster's keys, and cluster.toml if missing
     Init(first_file::FirstFileArgs),
-    /// Check cluster.toml
-    Check,
-    /// Check this machine and its LAN before the first machine boots
+    /// Validate cluster.toml
+    Check(check::CheckArgs),
+    /// Check this host and its network before the first boot
     Doctor(doctor::DoctorArgs),
-    /// Run the provisioner until it is stopped
+    /// Run the provisioner in the foreground
     Serve,
-    /// Show what a changed cluster.toml changes, ask, and do it
+    /// Apply changes to cluster.toml, or roll out an OS update
     Apply(apply::ApplyArgs),
-    /// Show every machine, from the provisioner or, without one, from the LAN
+    /// Show the state of every machine
     Status(status::StatusArgs),
-    /// Show every machine on a page in your browser
+    /// Show the cluster's status in your browser
     Ui(ui::UiArgs),
-    /// Collect what a developer needs when a boot does not work, without secrets
+    /// Collect logs and diagnostics, without secrets
     SupportBundle(support_bundle::BundleArgs),
-    /// Let kubectl use the cluster: write the access to your kubeconfig
+    /// Add the cluster to your kubeconfig
     Kubeconfig(kubeconfig::KubeconfigArgs),
-    /// Check pods, DNS, network, Services and Kata from inside the cluster
+    /// Test pods, DNS, networking, Services and Kata in the cluster
     Verify(verify::VerifyArgs),
-    /// Print the machines as an inventory for Ansible
+    /// Print an Ansible inventory
     Inventory(inventory::InventoryArgs),
-    /// Show what each machine would do next, its disks and their plan IDs
+    /// Show each machine's disks, their plan IDs, and its next step
     Plan(plan::PlanArgs),
-    /// Add a machine that keeps its own system (DGX OS, Ubuntu, Debian) to the cluster, over SSH
+    /// Add a machine over SSH, keeping its OS (DGX OS, Ubuntu, ...)
     Adopt(adopt::AdoptArgs),
-    /// Show and change single machines
+    /// Inspect, add, reinstall, drain or remove a machine
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// For a limited time, admit the first key of each declared machine without a check
+    /// Temporarily admit declared machines without a key check
     #[command(subcommand)]
     Admission(admission::AdmissionCommand),
-    /// For a limited time, let machines that are not in cluster.toml boot and describe themselves
+    /// Temporarily let unknown machines boot, so you can add them
     #[command(subcommand)]
     Discovery(discovery::DiscoveryCommand),
-    /// Download the k3s and Kata of cluster.toml, check and register them
+    /// Download and verify k3s and Kata
     Fetch(fetch::FetchArgs),
-    /// Make and list boot images and node images, and register Kata and k3s
+    /// Build and list boot images and node images
     #[command(subcommand)]
     Image(image::ImageCommand),
-    /// Log in to private registries of container images
+    /// Log in to private container registries
     #[command(subcommand)]
     Registry(registry::RegistryCommand),
-    /// Show the k3s cluster, and help when it cannot go on by itself
+    /// Inspect, stop, start or recover the cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Write the provisioner's backup to a file; the nodes also keep one
+    /// Write a backup of the provisioner to a file
     Backup(backup::BackupArgs),
-    /// Make this computer the provisioner, from the backup that the nodes keep
+    /// Restore the provisioner on this host from the nodes' backup
     Restore(restore::RestoreArgs),
-    /// Replace the provisioner's online key
+    /// Rotate the provisioner's online key
     #[command(subcommand)]
     Key(key::KeyCommand),
+    /// Print the version
+    Version,
 }
 
 pub fn run(cli: Cli) -> Result<(), Failure> {
@@ -184,7 +193,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
     match command {
         Command::Up(args) => up::run(&common, &args),
         Command::Init(args) => init::run(&common, &args),
-        Command::Check => check::run(&common),
+        Command::Check(args) => check::run(&common, &args),
         Command::Doctor(args) => doctor::run(&common, &args),
         Command::Serve => serve::run(&common),
         Command::Apply(args) => apply::run(&common, &args),
@@ -206,6 +215,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Backup(args) => backup::run(&common, &args),
         Command::Restore(args) => restore::run(&common, &args),
         Command::Key(args) => key::run(&common, &args),
+        Command::Version => Ok(print::out(&Cli::command().render_version())?),
     }
 }
 

@@ -4,15 +4,14 @@ use super::client::Client;
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::node_change::{ChangeArgs, DrainArgs, RebootArgs, ReinstallArgs};
-use super::{Common, Output, lan, logs, node_change, node_command, now_unix_ms, plan, power, print};
-use crate::api::activity::Activity;
+use super::{
+    Common, Output, lan, logs, node_change, node_command, node_show, now_unix_ms, plan, power, print,
+};
 use crate::api::admission::{AcceptDisk, Approve};
-use crate::api::change::ChangePart;
-use crate::api::history::{StageRow, UndeclaredPart};
-use crate::api::install::{Install, PlanPart};
+use crate::api::history::UndeclaredPart;
+use crate::api::install::Install;
 use crate::api::routes;
 use crate::api::status::MachinePart;
-use crate::api::usage::UsagePart;
 use clap::{Args, Subcommand};
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
@@ -23,7 +22,9 @@ pub(super) enum NodeCommand {
     /// Show the declared machines, or the unknown ones that try to boot
     List(ListArgs),
     /// Show everything about one machine
-    Show(NodeArgs),
+    Show(node_show::ShowArgs),
+    /// Show each machine's disks and their plan IDs; the same as `muster plan`
+    Disks(plan::PlanArgs),
     /// Say why a machine does not boot, and what to check
     Explain(NodeArgs),
     /// Print the log of a node's agent, k3s or kernel; its agent is asked over the LAN
@@ -104,9 +105,10 @@ pub(super) fn run(common: &Common, command: &NodeCommand) -> Result<(), Failure>
     match command {
         NodeCommand::List(list) if list.seen => seen(&mut client()?, list.output),
         NodeCommand::List(list) => list_machines(&mut client()?, list.output),
-        NodeCommand::Show(named) => show(&mut client()?, named),
+        NodeCommand::Disks(args) => plan::run(common, args),
         NodeCommand::Explain(named) => explain(&mut client()?, named),
         // These work without the provisioner.
+        NodeCommand::Show(args) => node_show::run(common, args),
         NodeCommand::Logs(args) => logs::run(common, args),
         NodeCommand::Metrics { name } => metrics(&Credential::load(common)?, name),
         NodeCommand::Add(args) => super::node_add::run(common, args),
@@ -193,7 +195,13 @@ fn list_machines(client: &mut Client, output: Output) -> Result<(), Failure> {
     for machine in &status.machines {
         let seen = machine.last_seen_unix_ms.map_or_else(|| "never".into(), |at| print::ago(now, at));
         let key = machine.key.clone().unwrap_or_else(|| "-".into());
-        rows.push(vec![machine.name.clone(), state(machine), key, admission(machine).into(), seen]);
+        rows.push(vec![
+            machine.name.clone(),
+            node_show::state(machine),
+            key,
+            admission(machine).into(),
+            seen,
+        ]);
         for pending in machine.pending.iter().filter(|pending| Some(&pending.key) != machine.key.as_ref()) {
             let seen = print::ago(now, pending.last_unix_ms);
             rows.push(vec![machine.name.clone(), String::new(), pending.key.clone(), "asks".into(), seen]);
@@ -202,107 +210,12 @@ fn list_machines(client: &mut Client, output: Output) -> Result<(), Failure> {
     Ok(print::out(&print::table(&["NAME", "STATE", "KEY", "", "SEEN"], &rows))?)
 }
 
-fn state(machine: &MachinePart) -> String {
-    machine.activity.as_ref().map_or_else(|| machine.state.to_string(), Activity::summary)
-}
-
 fn admission(machine: &MachinePart) -> &'static str {
     match &machine.key {
         None => "-",
         Some(_) if machine.is_admitted => "admitted",
         Some(_) => "not admitted",
     }
-}
-
-fn show(client: &mut Client, named: &NodeArgs) -> Result<(), Failure> {
-    let machine = &client.machine(&named.name)?;
-    if named.output == Output::Json {
-        return Ok(print::json(machine)?);
-    }
-    let plans = client.get(routes::PLAN)?;
-    let plan = plans.iter().find(|plan| plan.name == named.name.as_str());
-    Ok(print::out(&details(machine, plan))?)
-}
-
-fn details(machine: &MachinePart, plan: Option<&PlanPart>) -> String {
-    let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".into());
-    let mut rows = vec![
-        ["state".to_string(), state(machine)],
-        ["role".into(), or(&machine.role.as_ref().map(ToString::to_string))],
-        [
-            "class".into(),
-            format!(
-                "{} ({})",
-                or(&machine.class.declared),
-                or(&machine.class.fit.as_ref().map(ToString::to_string))
-            ),
-        ],
-        ["address".into(), or(&machine.address)],
-        ["key".into(), or(&machine.key)],
-        ["agent".into(), or(&machine.versions.agent)],
-        ["kernel".into(), or(&machine.versions.kernel)],
-        ["k3s".into(), or(&machine.versions.k3s)],
-        ["kata".into(), or(&machine.versions.kata)],
-    ];
-    if machine.cordoned == Some(true) {
-        rows.push(["cordoned".into(), "yes: no new pods start on it".into()]);
-    }
-    if let Some(system) = &machine.system {
-        rows.push(["system".into(), system.describe()]);
-        rows.extend(system.previous.iter().map(|previous| ["previous system".into(), previous.clone()]));
-    }
-    rows.extend(usage_rows(&machine.usage));
-    rows.extend(machine.gpu.iter().map(|gpu| ["gpu".into(), gpu.clone()]));
-    rows.extend(
-        machine
-            .order
-            .iter()
-            .map(|order| ["order".into(), format!("{} {} ({})", order.number, order.state, order.disk)]),
-    );
-    rows.extend(machine.shown_reasons().iter().map(|reason| ["why".into(), reason.clone()]));
-    // If a change is stuck, its symptoms may tell why.
-    if !machine.is_removed() && !machine.shown_reasons().is_empty() {
-        let phase = machine.change.as_ref().map(ChangePart::reason);
-        let is_new =
-            |reason: &&String| Some(*reason) != phase.as_ref() && !machine.shown_reasons().contains(reason);
-        rows.extend(machine.reasons.iter().filter(is_new).map(|reason| ["reported".into(), reason.clone()]));
-    }
-    rows.extend(machine.warnings.iter().map(|warning| ["warning".into(), warning.clone()]));
-    rows.extend(
-        machine
-            .pending
-            .iter()
-            .map(|pending| ["asks".into(), format!("{} from {}", pending.key, pending.mac)]),
-    );
-    rows.extend(machine.stand_ins.iter().map(|what| ["stand-in".into(), what.clone()]));
-    let rows: Vec<Vec<String>> = rows.into_iter().map(Vec::from).collect();
-    let mut text = print::table(&["NAME", &print::clean(&machine.name)], &rows);
-    if let Some(plan) = plan {
-        text.push_str(&format!("\n{}", plan::text(plan)));
-    }
-    if !machine.stages.is_empty() {
-        let row = |stage: &StageRow| {
-            let bytes = stage.bytes.map_or_else(String::new, print::bytes);
-            vec![print::date(stage.at_unix_ms), stage.step.clone(), format!("{} ms", stage.ms), bytes]
-        };
-        let rows: Vec<Vec<String>> = machine.stages.iter().map(row).collect();
-        text.push_str(&format!("\n{}", print::table(&["WHEN (UTC)", "STAGE", "TOOK", "BYTES"], &rows)));
-    }
-    text
-}
-
-fn usage_rows(usage: &UsagePart) -> [[String; 2]; 3] {
-    let load = usage.load.zip(usage.cpus).map(|(load, cpus)| format!("{load:.2} (CPUs: {cpus})"));
-    let space = |left: Option<u64>, word, total: Option<u64>| {
-        let total = total.map(|total| format!(" of {}", print::bytes(total))).unwrap_or_default();
-        Some(format!("{}{total} {word}", print::bytes(left?)))
-    };
-    [
-        ("cpu load", load),
-        ("memory", space(usage.memory_available_bytes, "available", usage.memory_bytes)),
-        ("disk", space(usage.disk_free_bytes, "free", usage.disk_bytes)),
-    ]
-    .map(|(name, value)| [name.into(), value.unwrap_or_else(|| "unknown".into())])
 }
 
 fn metrics(credential: &Credential, name: &NodeName) -> Result<(), Failure> {
@@ -343,40 +256,6 @@ fn explain(client: &mut Client, named: &NodeArgs) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn symptoms_are_shown_only_for_a_change_that_is_held_up() {
-        let shown = |name: &str, steps, reasons: &[&str]| {
-            let reasons = reasons.iter().map(ToString::to_string).collect();
-            let activity =
-                Some(Activity { name: name.into(), step: 1, steps, doing: "evicting pods".into(), reasons });
-            let reasons = vec!["k3s was stopped".into()];
-            details(
-                &MachinePart { state: "degraded".into(), reasons, activity, ..MachinePart::default() },
-                None,
-            )
-        };
-        let text = shown("removing", 3, &[]);
-        assert!(text.contains("removing, step 1 of 3: evicting pods") && !text.contains("stopped"), "{text}");
-        assert!(shown("removing", 3, &["no API"]).contains("reported  k3s was stopped"));
-        let text = shown("removed", 0, &["it is not in the cluster"]);
-        assert!(!text.contains("degraded") && !text.contains("stopped"), "{text}");
-    }
-
-    #[test]
-    fn usage_is_shown_as_far_as_it_is_known() {
-        let shown = |usage| usage_rows(&usage).map(|[_, value]| value);
-        assert_eq!(shown(UsagePart::default()), ["unknown"; 3]);
-        let usage = UsagePart {
-            load: Some(1.5),
-            cpus: Some(8),
-            memory_bytes: Some(16 << 30),
-            memory_available_bytes: Some(3 << 29),
-            disk_bytes: None,
-            disk_free_bytes: Some(0),
-        };
-        assert_eq!(shown(usage), ["1.50 (CPUs: 8)", "1.5 GiB of 16.0 GiB available", "0 B free"]);
-    }
 
     #[test]
     fn a_key_that_was_only_heard_is_not_listed_as_admitted() {

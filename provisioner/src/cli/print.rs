@@ -78,6 +78,11 @@ pub(super) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
+/// The sort key of a machine's name: `pc-2` comes before `pc-10`.
+pub(super) fn name_order(name: &str) -> (String, usize, String) {
+    (name.trim_end_matches(|c: char| c.is_ascii_digit()).into(), name.len(), name.into())
+}
+
 /// Lists the last events below an answer. Nothing if there are none.
 pub(super) fn events(events: &[EventRow]) -> String {
     let last = &events[events.len().saturating_sub(20)..];

@@ -290,8 +290,9 @@ fn doing(status: &ClusterStatus) -> Option<String> {
     })
 }
 
-/// The lines below the table of `muster status`. Nodes with the same system share one.
-pub(super) fn status_lines(status: &ClusterStatus) -> Vec<String> {
+/// The lines below the table of `muster status`. Nodes with the same OS image share one, which is shown only
+/// with `verbose` or if the image is old.
+pub(super) fn status_lines(status: &ClusterStatus, verbose: bool) -> Vec<String> {
     let mut groups: Vec<(&SystemPart, Vec<&str>)> = Vec::new();
     let mut notes = Vec::new();
     for machine in &status.machines {
@@ -309,7 +310,7 @@ pub(super) fn status_lines(status: &ClusterStatus) -> Vec<String> {
         }
     }
     let line = |(system, names): &(&SystemPart, Vec<&str>)| {
-        let text = format!("system of {}: {}", names.join(", "), system.describe());
+        let text = format!("OS image of {}: {}", names.join(", "), system.describe());
         match system.is_old() {
             true => format!("warning: {text} (hint: muster image build --fresh, then muster apply --system)"),
             false => text,
@@ -321,7 +322,8 @@ pub(super) fn status_lines(status: &ClusterStatus) -> Vec<String> {
     let stopped = rollout.stopped.iter().map(|why| format!("warning: the roll-out has stopped: {why}"));
     let failed = rollout.failed.iter().map(|failed| format!("warning: {}", failed.describe()));
     let behind = rollout.behind.iter().map(|why| format!("warning: {why}"));
-    groups.iter().map(line).chain(left).chain(stopped).chain(failed).chain(behind).chain(notes).collect()
+    let shown = groups.iter().filter(|(system, _)| verbose || system.is_old());
+    shown.map(line).chain(left).chain(stopped).chain(failed).chain(behind).chain(notes).collect()
 }
 
 #[cfg(test)]
@@ -384,12 +386,14 @@ mod tests {
             machine("d", "unknown", None),
             MachinePart { name: "spark".into(), needs_restart: true, ..MachinePart::default() },
         ];
+        let status = ClusterStatus { machines, ..ClusterStatus::default() };
+        assert_eq!(status_lines(&status, false).len(), 2, "only what needs attention");
         assert_eq!(
-            status_lines(&ClusterStatus { machines, ..ClusterStatus::default() }),
+            status_lines(&status, true),
             [
-                "system of a, c: d-2, 89 days old",
-                "warning: system of b: d-1, 90 days old (hint: muster image build --fresh, then muster apply --system)",
-                "system of d: unknown version, unknown age",
+                "OS image of a, c: d-2, 89 days old",
+                "warning: OS image of b: d-1, 90 days old (hint: muster image build --fresh, then muster apply --system)",
+                "OS image of d: unknown version, unknown age",
                 "updates on spark wait for a restart (hint: muster node reboot spark)",
             ]
         );

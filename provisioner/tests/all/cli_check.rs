@@ -2,7 +2,7 @@
 //!
 //! Their comments say what the output must name (`# names:`), and which addresses are in use on the LAN.
 
-use crate::support::home::Home;
+use crate::support::home::{EXAMPLE, Home};
 use crate::support::lan::QuietLan;
 use std::path::Path;
 
@@ -52,4 +52,17 @@ fn each_file_is_refused_or_accepted_with_the_right_words() {
         let is_named = |words: &str| said.lines().any(|line| line.contains(level) && line.contains(words));
         assert!(comment("# names: ").map_or(!said.contains("warning"), is_named), "{name}: {said}");
     }
+}
+
+#[test]
+fn the_json_has_the_counts_and_every_finding() {
+    let (code, out, err) = Home::before_init(EXAMPLE).run(&["check", "-o", "json"]);
+    assert_eq!((code, err.as_str()), (0, ""));
+    let json: serde_json::Value = serde_json::from_str(&out).unwrap();
+    assert!(json["machines"] == 7 && json["servers"] == 3, "{out}");
+    let first = &json["findings"][0];
+    assert!(
+        first["level"] == "warning" && first["hint"].as_str().unwrap().contains("authorized_keys"),
+        "{out}"
+    );
 }

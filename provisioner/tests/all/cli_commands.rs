@@ -83,6 +83,7 @@ fn init_makes_private_keys_once() {
     let (code, out, err) = home.run(&["init"]);
     assert_eq!(code, 0, "{err}");
     assert_eq!(out.trim().len(), 32, "the cluster's id is the data: {out}");
+    assert!(err.contains("generated the keys and the ID") && err.contains("muster doctor"), "{err}");
     assert!(err.contains("offline") && err.contains("muster serve"), "{err}");
     // In the example, the clock is right only if it is synchronised by NTP.
     let synchronised = muster_identity::clock::is_synchronised();
@@ -149,8 +150,6 @@ fn exit_codes_tell_what_kind_of_failure_it_was() {
     assert_eq!((code, out.as_str()), (1, ""), "nobody could be believed");
     assert!(err.contains("this computer does not know the nodes yet\nhint: "), "{err}");
     assert_eq!(home.run(&["cluster", "unlock"]).0, 2, "not confirmed");
-    assert_eq!(home.run(&["--help"]).0, 0);
-    assert_eq!(home.run(&["--version"]).0, 0);
 }
 
 #[test]

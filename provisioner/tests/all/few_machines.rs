@@ -27,7 +27,7 @@ fn every_command_works_without_machines_and_a_generic_pc_needs_no_arm64_images()
     must(&build, "node-image x86_64");
     let _service = home.serve(lan.provisioner());
     must(&["doctor"], "waiting for 1 more server in cluster.toml");
-    must(&["status"], "waiting for 1 more server in cluster.toml (hint: ");
+    must(&["status"], "waiting for 1 more server in cluster.toml\n  hint: ");
     must(&["apply", "--yes"], "nothing changes");
     must(&["backup", backup.to_str().unwrap()], "");
 

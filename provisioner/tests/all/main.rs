@@ -5,6 +5,7 @@ mod api_agent;
 mod api_operator;
 mod cli_check;
 mod cli_commands;
+mod cli_help;
 mod cli_image;
 mod cli_power;
 mod cli_restore;

@@ -243,7 +243,7 @@ impl Drop for Cluster {
         }
         self.containers.iter().for_each(|machine| eprint!("{}", machine.logs()));
         eprint!("{}", self.provisioner.log());
-        if let Ok(status) = self.provisioner.run(&["status"], Duration::from_secs(20)) {
+        if let Ok(status) = self.provisioner.run(&["status", "--verbose"], Duration::from_secs(20)) {
             eprint!("--- muster status\n{}", status.stdout);
         }
         self.temporary.iter_mut().for_each(|dir| dir.disable_cleanup(true));

@@ -237,10 +237,11 @@ impl<H: Host> Provisioner<H> {
         self.ask_service(|| self.try_status(), |status| status.source == "provisioner")
     }
 
-    /// The same as the table for operators.
+    /// The same for `muster status --verbose`, with its wrapped lines joined.
     #[track_caller]
     pub fn status_text(&self) -> String {
-        let ask = || self.check(&["status"], START).map(|output| output.stdout);
+        let ask =
+            || self.check(&["status", "--verbose"], START).map(|output| output.stdout.replace("\n    ", " "));
         self.ask_service(ask, |text| !text.contains("asked on the LAN"))
     }
 

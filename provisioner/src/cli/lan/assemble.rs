@@ -6,7 +6,7 @@ use crate::api::status::{
     stand_ins,
 };
 use crate::cli::credential::Credential;
-use crate::cli::now_unix_ms;
+use crate::cli::{now_unix_ms, print};
 use crate::cluster::reasons::Wait;
 use muster_protocol::ids::Role;
 use muster_protocol::lan::BriefStatus;
@@ -52,6 +52,7 @@ pub(super) fn assemble(
         part.name = name;
         machines.push(part);
     }
+    machines.sort_by_cached_key(|machine| print::name_order(&machine.name));
     let etcd = statuses
         .values()
         .filter_map(|status| status.evidence.etcd.as_ref())
@@ -110,14 +111,15 @@ mod tests {
 
     #[test]
     fn a_node_that_did_not_answer_is_shown_as_silent() {
-        let (credential, roster) = world();
+        let (credential, mut roster) = world();
+        roster.nodes.reverse();
         let brief =
             verify_answer(&credential, &members(&roster), &[NONCE], &answer("one", &key(1), NONCE)).unwrap();
         let from = SocketAddr::from(([10, 77, 0, 11], PORT));
         let briefs = Briefs::from([("one".to_string(), (brief, from))]);
         let status = assemble(&credential, &roster, &briefs, &BTreeMap::new());
         let states: Vec<_> = status.machines.iter().map(|machine| machine.state.to_string()).collect();
-        assert_eq!(states, ["ready", "silent"]);
+        assert_eq!(states, ["ready", "silent"], "sorted by name");
         assert_eq!(status.source, StatusSource::Lan);
     }
 

@@ -87,7 +87,7 @@ impl Run<'_> {
     /// Keeps what Muster's commands print, as text and as JSON. The files are also searched for secrets.
     pub(super) fn keep_answers(&self) -> Result<()> {
         let mut questions: Vec<Vec<&str>> = [
-            &["status"][..],
+            &["status", "--verbose"][..],
             &["plan"],
             &["node", "list"],
             &["node", "list", "--seen"],
@@ -96,7 +96,7 @@ impl Run<'_> {
         .map(<[&str]>::to_vec)
         .into();
         for machine in &self.site.declared {
-            questions.push(vec!["node", "show", &machine.name]);
+            questions.push(vec!["node", "show", &machine.name, "--verbose"]);
             questions.push(vec!["node", "explain", &machine.name]);
         }
         for question in questions {

@@ -52,7 +52,7 @@ pub(super) fn run_test(site: &mut Site, bin: &Path) -> Result<Passed> {
     ensure!(now.running.id == custom.running.id && !command_line.contains(FATAL), "it runs {now:?}");
     let tried = now.other.context("it has only one system")?.system.id;
     ensure!(tried.image == custom.running.id.image, "more than the arguments has changed");
-    let status = site.provisioner.run(&["status"], LONG)?.stdout;
+    let status = site.provisioner.run(&["status", "--verbose"], LONG)?.stdout.replace("\n    ", " ");
     ensure!(status.contains("the roll-out has stopped") && status.contains("has not reached"), "{status}");
     site.one_install()?;
     let line =
