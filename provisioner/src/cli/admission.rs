@@ -9,15 +9,15 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AdmissionCommand {
-    /// Admit the first key of each declared machine, for a limited time
+    /// Admit the first key that each declared machine presents, for a limited time
     Open(OpenArgs),
-    /// End this now
+    /// Close the admission window now
     Close,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct OpenArgs {
-    /// For how long: 30m, 2h; at most 24h
+    /// How long the window stays open, such as 30m or 2h; at most 24h
     #[arg(long = "for", value_name = "TIME", value_parser = duration::parse_window)]
     minutes: u64,
 }
@@ -29,7 +29,7 @@ pub(super) fn run(common: &Common, command: &AdmissionCommand) -> Result<(), Fai
             let window = client.call(routes::OPEN_WINDOW, &OpenWindow { minutes: open.minutes })?;
             print::note(&format!(
                 "the admission window is open until {} UTC
-risk: until then, the first device on this network that claims a declared machine's MAC address is taken for that machine. One that takes a server's place and pretends to install gets the token with which it can control the whole cluster.
+risk: until then, the first device on this network that claims a declared machine's MAC address is accepted as that machine. A device that impersonates a server and fakes an install gets the token that controls the whole cluster.
 Open a window only where you trust every device on the network. Then compare the fingerprints on the machines' consoles with `muster node list`, and close the window with `muster admission close`.",
                 print::date(window.until_unix_ms)
             ));

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
 pub(super) struct BackupArgs {
-    /// Where to write it; an older backup there is replaced
+    /// The file to write; an existing backup is replaced
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -21,7 +21,7 @@ pub(super) fn run(common: &Common, args: &BackupArgs) -> Result<(), Failure> {
     let bytes = Client::new(common)?.download(routes::BACKUP)?;
     write(&args.file, &bytes).with_context(|| format!("cannot write `{}`", args.file.display()))?;
     print::note(&format!(
-        "{} written to `{}`; only the recovery key opens it",
+        "{} written to `{}`; only the recovery key can decrypt it",
         print::bytes(bytes.len() as u64),
         args.file.display()
     ));
@@ -35,7 +35,7 @@ pub(super) fn write(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
         return Err(std::io::ErrorKind::NotADirectory.into());
     }
     let folder = file.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."));
-    // This fails if the folder is missing. Otherwise it would be made here, and not on the missing USB stick.
+    // This fails if the directory is missing. Otherwise it would be made here, and not on the missing USB stick.
     let mut partial = Partial::create(&folder.canonicalize()?)?;
     partial.write_all(bytes)?;
     partial.persist(file)

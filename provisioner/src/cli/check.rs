@@ -116,8 +116,8 @@ fn notes(config: &Config) -> Vec<String> {
 fn encryption(config: &Config) -> Option<&'static str> {
     let is_chosen = config.k3s.extra.iter().any(|(key, _)| plain(key) == "flannel-backend");
     (!is_chosen && config.machines.len() + config.missing_servers() > 1).then_some(
-        "note: pods on different nodes talk unencrypted, and a running cluster cannot change that\n\
-         hint: if devices that you do not trust share this network, write extra = { flannel-backend = \"wireguard-native\" } into [k3s]. It costs some speed. \"vxlan\" keeps it as it is, without this note",
+        "note: traffic between pods on different nodes is unencrypted, and this cannot be changed in a running cluster\n\
+         hint: if devices that you do not trust share this network, write extra = { flannel-backend = \"wireguard-native\" } into [k3s]. It costs some speed. \"vxlan\" keeps the default and hides this note",
     )
 }
 
@@ -158,26 +158,26 @@ fn without_login(config: &Config) -> Option<String> {
     })
 }
 
-/// `own` is the address of this computer, which usually is the provisioner.
+/// `own` is the address of this host, which usually is the provisioner.
 fn taken_by_provisioner(config: &Config, own: Ipv4Addr) -> Option<String> {
     if let Some(network) = network_of_k3s(&config.k3s.extra, own) {
         return Some(format!(
-            "warning: k3s uses {network}, so its nodes do not reach this computer at {own}\n\
+            "warning: k3s uses {network}, so its nodes cannot reach this host at {own}\n\
              hint: before the first install, set `cluster-cidr` and `service-cidr` in [k3s] extra"
         ));
     }
     if config.k3s.registration.vip() == Some(own) {
         let unless = if config.k3s.move_vip { "is not the provisioner" } else { "runs your load balancer" };
         return Some(format!(
-            "warning: {own}, the virtual address, is the address of this computer\n\
-             hint: choose a free one, unless this computer {unless}"
+            "warning: {own}, the virtual address, is the address of this host\n\
+             hint: choose a free one, unless this host {unless}"
         ));
     }
     let has_own = |machine: &&MachineConfig| machine.address.is_some_and(|cidr| cidr.address == own);
     let machine = config.machines.iter().filter(|machine| machine.os == Os::Muster).find(has_own)?;
     Some(format!(
-        "warning: {own}, the address of `{}`, is the address of this computer\n\
-         hint: choose a free one, unless this computer is not the provisioner",
+        "warning: {own}, the address of `{}`, is the address of this host\n\
+         hint: choose a free one, unless this host is not the provisioner",
         machine.name
     ))
 }
@@ -198,7 +198,7 @@ fn unusual_vip(config: &Config) -> Option<String> {
     };
     Some(format!(
         "warning: {vip}, the virtual address, {why}\n\
-         hint: choose a free one of the servers' network, unless your load balancer has this one for good"
+         hint: choose a free one of the servers' network, unless your load balancer owns this address"
     ))
 }
 
@@ -235,7 +235,7 @@ fn taken_by_dhcp(config: &Config) -> Vec<String> {
     let addresses =
         || config.machines.iter().filter_map(|machine| Some((&machine.name, machine.address?.address)));
     let Some((first, last)) = config.network.dhcp_pool else {
-        let text = "warning: `muster check` does not know which addresses your DHCP server gives away\n\
+        let text = "warning: `muster check` does not know which addresses your DHCP server assigns\n\
                     hint: write the range into cluster.toml: [network] dhcp_pool = \"FIRST-LAST\"";
         return addresses().next().map(|_| text.to_owned()).into_iter().collect();
     };
@@ -270,7 +270,7 @@ mod tests {
         let config = config::parse("t", include_str!("../../tests/fixtures/config/sound.toml")).unwrap();
         let warned = |own: [u8; 4]| taken_by_provisioner(&config, own.into()).unwrap_or_default();
         assert_eq!(warned([10, 77, 0, 1]), "");
-        assert!(warned([10, 77, 0, 11]).contains("the address of `one`, is the address of this computer"));
+        assert!(warned([10, 77, 0, 11]).contains("the address of `one`, is the address of this host"));
         assert!(warned([10, 43, 7, 1]).contains("k3s uses 10.43.0.0/16"));
     }
 }

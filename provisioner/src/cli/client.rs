@@ -132,7 +132,7 @@ fn unanswered(server: &str, error: RequestError) -> Failure {
         | RequestError::Broken { .. }
         | RequestError::Answer { .. } => Code::Failed,
     };
-    let hint = "hint: is `muster serve` running there? --server ADDRESS:PORT asks another one";
+    let hint = "hint: is `muster serve` running there? --server ADDRESS:PORT selects another one";
     let what = Unreachable(format!("the provisioner at {server} does not answer\n{hint}"));
     Failure::new(code, anyhow::Error::new(error).context(what))
 }
@@ -169,7 +169,7 @@ fn resolve(server: &str) -> Result<SocketAddr, Failure> {
     };
     let unresolved = || {
         Unreachable(format!(
-            "the name of the provisioner, `{server}`, cannot be resolved\nhint: --server ADDRESS:PORT asks it by its address"
+            "the name of the provisioner, `{server}`, cannot be resolved\nhint: use --server ADDRESS:PORT with its IP address"
         ))
     };
     let mut found = with_port.to_socket_addrs().map_err(|error| match error.kind() {

@@ -1,4 +1,4 @@
-//! `muster cluster`: shows etcd's members, and lets a person help when the cluster cannot go on by itself.
+//! `muster cluster`: shows etcd's members, and lets the operator help when the cluster cannot go on by itself.
 
 use super::client::Client;
 use super::cluster_restore::{self, ClusterRestoreArgs};
@@ -16,36 +16,36 @@ use serde::Serialize;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
-    /// Show etcd's members, changes and the last events
+    /// Show the etcd members, the change in progress and recent events
     Status {
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,
     },
-    /// End all pods, and switch the workers and then the servers off
+    /// Stop all pods, then power off the workers and the servers
     Stop(power::cluster::StopArgs),
-    /// Wake all nodes, wait until they are ready, and say who is missing
+    /// Wake all nodes, wait until they are ready, and report any that are missing
     Start(power::cluster::StartArgs),
-    /// Make the cluster although a server is missing
+    /// Create the cluster even though a server is missing
     Init(InitArgs),
-    /// Go on with the server that `muster-agent recover` made the only one, after most servers were lost
+    /// After quorum loss, continue with the server on which you ran `muster-agent recover`
     Recovered {
         name: NodeName,
         #[command(flatten)]
         confirm: Confirm,
     },
-    /// Make the cluster again from the snapshot that the nodes keep, after all servers were lost
+    /// Restore the cluster from the nodes' etcd snapshot, after all servers were lost
     Restore(ClusterRestoreArgs),
-    /// Show how old each node's copy of etcd's snapshot is
+    /// Show the age of each node's copy of the etcd snapshot
     Snapshots {
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,
     },
-    /// Free the lock of a server that will not come back
+    /// Release the lock held by a server that will not come back
     Unlock {
         #[command(flatten)]
         confirm: Confirm,
     },
-    /// Go on with an old copy of the store; only if no newer one exists
+    /// Continue with an outdated copy of the store; use only if no newer one exists
     Thaw {
         #[command(flatten)]
         confirm: Confirm,
@@ -122,7 +122,7 @@ fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
         None => "lock: free\n".into(),
     });
     if let Some(why) = &cluster.frozen {
-        text.push_str(&format!("frozen, nothing is handed out: {}\n", print::clean(why)));
+        text.push_str(&format!("frozen, installs and joins are blocked: {}\n", print::clean(why)));
     }
     if let Some(id) = &status.etcd.cluster_id {
         text.push_str(&format!("etcd cluster id: {id}\n"));

@@ -35,19 +35,19 @@ const SHOWN: usize = 4;
 
 #[derive(Debug, Args)]
 pub(super) struct ClusterRestoreArgs {
-    /// The recovery key that `muster init` made
+    /// The recovery key that `muster init` generated
     #[arg(long, value_name = "FILE")]
     recovery_key: PathBuf,
     /// The server that starts from the snapshot [default: the first one by name]
     #[arg(long, value_name = "NAME")]
     first: Option<NodeName>,
-    /// Use this copy of a node's /var/lib/muster/snapshot, and ask no nodes
+    /// Use this copy of a node's /var/lib/muster/snapshot instead of querying the nodes
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
-    /// Also ask the node at this address; for networks that drop broadcasts
+    /// Also query the node at this address; for networks that drop broadcasts
     #[arg(long, value_name = "ADDRESS", conflicts_with = "from")]
     node: Vec<Ipv4Addr>,
-    /// Also accept a snapshot that this key has signed, because it belonged to a server
+    /// Also accept a snapshot signed by this key of a former server
     #[arg(long, value_name = "FINGERPRINT")]
     signed_by: Option<Fingerprint>,
     #[command(flatten)]
@@ -58,7 +58,7 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
     let (state, mut client) = (StateDir::new(&common.state), Client::new(common)?);
     let (trust, recovery) = (client.credential().trust.clone(), read_offline_key(&args.recovery_key)?);
     if trust.recovery != recovery.public() {
-        return Err(Code::Denied.because("this is not the recovery key of this cluster\nhint: --recovery-key names the file recovery.key that `muster init` made"));
+        return Err(Code::Denied.because("this is not the recovery key of this cluster\nhint: --recovery-key names the file recovery.key that `muster init` generated"));
     }
     if !read_trust(&state.trust()).is_ok_and(|own| own == trust) {
         return Err(Code::Usage.because(format!(
@@ -91,7 +91,7 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
         }
     };
     let Some(fetched) = fetch(&copies, found) else {
-        return Err(Code::NotFound.because("there is no snapshot that can be used, and nothing was changed\nhint: switch a node on; --node ADDRESS asks one node, --from FILE takes /var/lib/muster/snapshot from a node's disk"));
+        return Err(Code::NotFound.because("there is no snapshot that can be used, and nothing was changed\nhint: power on a node; --node ADDRESS queries one node; --from FILE reads /var/lib/muster/snapshot from a node's disk"));
     };
     is_the_newest(&fetched, args)?;
     note_newer(&copies, &fetched);
@@ -103,7 +103,7 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
         print::note(&warning);
     }
     print::note(&format!(
-        "the cluster is made again from this snapshot, and what was written after it is lost:
+        "the cluster will be restored from this snapshot, and everything written since will be lost:
   1. servers with an empty disk are installed; those with old data move it aside
   2. {} (key {}) starts from the snapshot
   3. the other servers join, and the workers restart their k3s",
@@ -119,7 +119,7 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
         .save(&fetched)
         .context("the restore is ordered, but its snapshot cannot be saved\nhint: repeat this command")?;
     note_newer(&copies, &fetched);
-    print::note("next: switch the servers on; `muster status --watch` shows how it goes on");
+    print::note("next: power on the servers; `muster status --watch` shows the progress");
     Ok(())
 }
 
@@ -141,7 +141,7 @@ fn without_a_copy(roster: &Roster, found: &[FoundSnapshot]) -> Option<String> {
 fn is_the_newest(fetched: &Fetched, args: &ClusterRestoreArgs) -> Result<(), Failure> {
     let Some(missed) = &fetched.missed else { return Ok(()) };
     Err(Code::Failed.because(format!(
-        "the newer snapshot of {} (UTC) could not be read, so no restore was ordered\nhint: repeat this; to use the older one: muster cluster restore --recovery-key {} --from {} --signed-by {}",
+        "the newer snapshot of {} (UTC) could not be read, so no restore was ordered\nhint: try again; to use the older one: muster cluster restore --recovery-key {} --from {} --signed-by {}",
         print::date(missed.taken_at.saturating_mul(1000)),
         args.recovery_key.display(),
         fetched.path.display(),
@@ -175,7 +175,7 @@ fn addresses(roster: &Roster, named: &[Ipv4Addr]) -> Vec<Ipv4Addr> {
     roster.nodes.iter().filter_map(|node| node.address).chain(named.iter().copied()).collect()
 }
 
-/// These nodes, and everybody on this computer's networks.
+/// These nodes, and everybody on this host's networks.
 pub(super) fn everybody(nodes: &[Ipv4Addr]) -> Vec<Ipv4Addr> {
     let broadcasts = lan::networks().into_iter().map(|network| network.broadcast());
     broadcasts.chain([Ipv4Addr::BROADCAST]).chain(nodes.iter().copied()).collect()
@@ -189,7 +189,7 @@ pub(super) fn on_the_lan(
     signers: &[Fingerprint],
 ) -> anyhow::Result<Vec<FoundSnapshot>> {
     let (saved, mut found) = (copies.saved(), copies.others());
-    found.extend(snapshot::ask(&everybody(nodes), copies.cluster).context("cannot ask the nodes")?);
+    found.extend(snapshot::ask(&everybody(nodes), copies.cluster).context("cannot query the nodes")?);
     let is_saved =
         |found: &FoundSnapshot| saved.as_ref().is_some_and(|saved| saved.snapshot == found.snapshot);
     let same: Vec<_> = found.extract_if(.., |found| is_saved(found)).collect();
@@ -201,7 +201,7 @@ fn signed(found: Vec<FoundSnapshot>, signers: &[Fingerprint]) -> Vec<FoundSnapsh
         found.into_iter().partition(|found| signers.contains(&found.signer()));
     for other in others.iter().take(SHOWN) {
         print::note(&format!(
-            "the snapshot at {} of {} (UTC) is not used: {key} has signed it, and that is no server's key\nhint: only if you know that it was one: muster cluster restore --signed-by {key}",
+            "the snapshot at {} of {} (UTC) is not used: {key} signed it, which is not a server's key\nhint: only if you know that it was a server's key: muster cluster restore --signed-by {key}",
             other.place,
             print::date(other.snapshot.taken_at.saturating_mul(1000)),
             key = other.signer()
@@ -219,7 +219,7 @@ pub(super) fn fetch(copies: &Copies, found: Vec<FoundSnapshot>) -> Option<Fetche
     let FoundSnapshot { snapshot, place, .. } = &fetched.found;
     let taken = snapshot.taken_at.saturating_mul(1000);
     print::note(&format!(
-        "snapshot of etcd of {} (UTC), {}: {}, taken by {} with k3s {}, found at {place}",
+        "etcd snapshot of {} (UTC), {}: {}, taken by {} with k3s {}, found at {place}",
         print::date(taken),
         print::ago(now_unix_ms(), taken),
         print::bytes(snapshot.bytes),
@@ -235,7 +235,7 @@ pub(super) fn list(common: &Common, output: Output) -> Result<(), Failure> {
     let (mut roster, now) = (credential.known_roster()?, now_unix_ms());
     roster.nodes.sort_by_cached_key(|node| print::name_order(node.name.as_str()));
     let found = snapshot::ask(&everybody(&addresses(&roster, &[])), credential.trust.cluster);
-    let found = found.context("cannot ask the nodes")?;
+    let found = found.context("cannot query the nodes")?;
     let (mut rows, mut objects, mut copies) = (Vec::new(), Vec::new(), Vec::new());
     for node in &roster.nodes {
         let place = node.address.map(|address| Place::Node(address.into()));

@@ -10,7 +10,7 @@ pub(super) fn confirm(yes: bool) -> Result<(), Failure> {
     if yes || matches!(&*print::answer("Continue? [y/N] ")?, "y" | "Y" | "yes") {
         return Ok(());
     }
-    Err(Code::Usage.because("not confirmed\nhint: --yes answers the question in scripts"))
+    Err(Code::Usage.because("not confirmed\nhint: --yes confirms without a prompt"))
 }
 
 #[derive(Debug, Args)]
@@ -25,10 +25,10 @@ pub(super) fn confirmed(client: &Client, confirm: &Confirm) -> Result<(), Failur
     let name = &client.credential().trust.cluster_name;
     let typed = match &confirm.confirm {
         Some(typed) => typed.clone(),
-        None => print::answer("this may cost data if it is wrong; type the cluster's name to go on: ")?,
+        None => print::answer("a mistake here can lose data; type the cluster's name to continue: ")?,
     };
     if typed == *name {
         return Ok(());
     }
-    Err(Code::Usage.because("not confirmed\nhint: --confirm with the cluster's name"))
+    Err(Code::Usage.because("not confirmed\nhint: --confirm CLUSTER confirms without a prompt"))
 }

@@ -1,4 +1,4 @@
-//! Keeps the operator's credential on this computer: a directory for each cluster below
+//! Keeps the operator's credential on this host: a directory for each cluster below
 //! `$XDG_STATE_HOME/muster`. It has the operator's key, the trust file, the last roster, the provisioner's
 //! address, and the last status.
 
@@ -18,7 +18,7 @@ use muster_protocol::wire;
 use std::path::{Path, PathBuf};
 
 const NO_KEY: &str =
-    "hint: run this as root on the provisioner, or copy the folder ~/.local/state/muster from there";
+    "hint: run this as root on the provisioner, or copy the directory ~/.local/state/muster from there";
 /// The last status that `muster status` or `muster inventory` received.
 const LAST: &str = "status.json";
 
@@ -34,12 +34,12 @@ fn home() -> anyhow::Result<PathBuf> {
         (Some(state), _) => Ok(state.join("muster")),
         (None, Some(home)) => Ok(home.join(".local/state/muster")),
         (None, None) => {
-            anyhow::bail!("neither XDG_STATE_HOME nor HOME is set, so there is no place for credentials")
+            anyhow::bail!("neither XDG_STATE_HOME nor HOME is set, so credentials cannot be stored")
         }
     }
 }
 
-/// The folder of this cluster's credential, whether it exists or not.
+/// The directory of this cluster's credential, whether it exists or not.
 pub(super) fn folder(cluster: &str) -> anyhow::Result<PathBuf> {
     Ok(home()?.join(cluster))
 }
@@ -56,7 +56,7 @@ pub(super) fn key_or_new(folder: &Path) -> anyhow::Result<SecretKey> {
 
 pub(super) fn make_folder(folder: &Path) -> anyhow::Result<()> {
     let made = crate::store::founding::make_folder(folder);
-    made.with_context(|| format!("cannot make `{}`", folder.display()))
+    made.with_context(|| format!("cannot create `{}`", folder.display()))
 }
 
 /// Writes the trust file last, because with it the credential is complete.
@@ -65,12 +65,12 @@ pub(super) fn add_trust(folder: &Path, trust: &Trust, server: &str) -> anyhow::R
     Ok(replace_private(&folder.join("trust"), &wire::encode(trust))?)
 }
 
-/// The credential for a restored provisioner: the one on this computer, or a new one.
+/// The credential for a restored provisioner: the one on this host, or a new one.
 pub(super) fn for_restored(trust: &Trust, server: &str) -> anyhow::Result<(PathBuf, SecretKey)> {
     let folder = folder(&trust.cluster_name)?;
     if read_trust(&folder.join("trust")).is_ok_and(|known| known.cluster != trust.cluster) {
         anyhow::bail!(
-            "this computer has an operator credential for another cluster `{}`\nhint: if that cluster is no more, move `{}` away",
+            "this host has an operator credential for another cluster `{}`\nhint: if that cluster no longer exists, move `{}` away",
             trust.cluster_name,
             folder.display()
         );
@@ -110,7 +110,7 @@ fn cluster_name(common: &Common) -> Result<String, Failure> {
             Err(Code::Denied.because(format!("there is no operator key in `{}`\n{NO_KEY}", home.display())))
         }
         several => Err(Code::Usage.because(format!(
-            "there are credentials of several clusters ({})\nhint: choose one with --cluster NAME",
+            "there are credentials for several clusters ({})\nhint: choose one with --cluster NAME",
             several.join(", ")
         ))),
     }
@@ -184,7 +184,7 @@ impl Credential {
     /// The roster, or an error with a hint. Without it, answers from the LAN cannot be checked.
     pub(super) fn known_roster(&self) -> anyhow::Result<Roster> {
         self.roster().context(
-            "this computer does not know the nodes yet\nhint: run `muster status` while `muster serve` runs; from then on, the nodes can be asked without it",
+            "this host does not know the nodes yet\nhint: run `muster status` once while `muster serve` is running; after that, the nodes can be queried without it",
         )
     }
 

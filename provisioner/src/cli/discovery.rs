@@ -10,25 +10,25 @@ use clap::Subcommand;
 use muster_protocol::keys::Fingerprint;
 
 /// What the operator must know before a window opens.
-pub(super) const RISK: &str = "While the window is open, any PC on this network that boots from the network starts Muster, once. Nothing is written to it, and it restarts into its own system when you dismiss it or the window closes. BitLocker may then ask for its recovery key.";
+pub(super) const RISK: &str = "While the window is open, any PC on this network that boots from the network starts Muster, once. Nothing is written to it, and it reboots into its own OS when you dismiss it or the window closes. BitLocker may then ask for its recovery key.";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DiscoveryCommand {
     /// Let unknown machines boot from the network, for a limited time
     #[command(after_help = RISK)]
     Open {
-        /// For how long: 30m, 2h; at most 24h
+        /// How long the window stays open, such as 30m or 2h; at most 24h
         #[arg(long = "for", value_name = "TIME", value_parser = duration::parse_window, default_value = "30m")]
         minutes: u64,
     },
-    /// Show the machines that wait to be added, with their disks
+    /// List the machines waiting to be added, with their disks
     List {
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,
     },
-    /// Make a waiting machine restart into its own system
+    /// Reboot a waiting machine into its own OS
     Dismiss { fingerprint: Fingerprint },
-    /// Close the window; the machines that still wait restart into their own systems
+    /// Close the window; machines that are still waiting reboot into their own OS
     Close,
 }
 
@@ -45,7 +45,7 @@ pub(super) fn run(common: &Common, command: &DiscoveryCommand) -> Result<(), Fai
         DiscoveryCommand::List { output } => match (client.get(routes::DISCOVERED)?, output) {
             (machines, Output::Json) => print::json(&machines)?,
             (machines, Output::Table) if machines.is_empty() => print::note(
-                "no machine waits to be added\nhint: `muster discovery open` lets unknown machines boot; `muster node list --seen` shows who has tried",
+                "no machines are waiting to be added\nhint: `muster discovery open` lets unknown machines boot; `muster node list --seen` shows which have tried",
             ),
             (machines, Output::Table) => {
                 print::out(&machines.iter().map(describe).collect::<String>())?;
@@ -56,7 +56,7 @@ pub(super) fn run(common: &Common, command: &DiscoveryCommand) -> Result<(), Fai
         },
         DiscoveryCommand::Dismiss { fingerprint } => {
             client.call(routes::DISMISS.at(&fingerprint), &())?;
-            print::note(&format!("the machine with key {fingerprint} restarts into its own system"));
+            print::note(&format!("the machine with key {fingerprint} is rebooting into its own OS"));
         }
         DiscoveryCommand::Close => {
             client.call(routes::CLOSE_DISCOVERY, &())?;
@@ -71,7 +71,7 @@ pub(super) fn notices(part: &DiscoveryPart) -> String {
     let open =
         part.until_unix_ms.map(|until| format!("discovery window open until {} UTC\n", print::date(until)));
     let waiting = (part.waiting > 0)
-        .then(|| format!("machines that wait to be added: {} (hint: muster discovery list)\n", part.waiting));
+        .then(|| format!("machines waiting to be added: {} (hint: muster discovery list)\n", part.waiting));
     open.into_iter().chain(waiting).collect()
 }
 

@@ -28,16 +28,16 @@ pub(super) struct FetchArgs {
     /// Only for this architecture, x86_64 or aarch64 [default: all that the declared machines can have]
     #[arg(long)]
     arch: Option<Arch>,
-    /// This k3s instead of the one in cluster.toml, for nodes that are not upgraded yet
+    /// Fetch this k3s version instead of the one in cluster.toml, for nodes that are not upgraded yet
     #[arg(long, value_name = "VERSION")]
     k3s: Option<String>,
-    /// The same for Kata
+    /// Fetch this Kata version instead of the one in cluster.toml
     #[arg(long, value_name = "VERSION")]
     kata: Option<String>,
-    /// Take the files from this folder instead of downloading them
+    /// Take the files from this directory instead of downloading them
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
-    /// Print the addresses of all files and do nothing else
+    /// Only print the URLs of the files
     #[arg(long, conflicts_with = "from")]
     list: bool,
     /// A mirror to download from instead of GitHub, with the same paths
@@ -83,7 +83,7 @@ pub(super) fn run(common: &Common, args: &FetchArgs) -> Result<(), Failure> {
     };
     if source.is_open_to_changes() {
         print::note(
-            "warning: this mirror has no TLS: anybody on the way can replace programs that run as root on all nodes\nhint: use an address with https://, or a folder (--from DIR)",
+            "warning: this mirror has no TLS: an attacker on the network path can replace programs that run as root on all nodes\nhint: use a URL with https://, or a directory (--from DIR)",
         );
     }
     let mut failures = Vec::new();
@@ -141,7 +141,7 @@ fn refuse_old_digests(releases: &[Release], registered: &[ArtifactRow]) -> anyho
         let mut others = registered.iter().filter(is_other);
         if let Some(row) = others.find(|row| row.files.iter().any(|file| file.digest == digest)) {
             anyhow::bail!(
-                "[kata] sha256 in cluster.toml is the digest of Kata {}, not of {}\nhint: write the one of the new archive, or delete sha256",
+                "[kata] sha256 in cluster.toml is the digest of Kata {}, not of {}\nhint: set it to the digest of the new archive, or delete sha256",
                 row.version,
                 release.version
             );

@@ -7,11 +7,11 @@
 mod fresh;
 /// Tells what a given file is.
 mod inspect;
-/// Registers a folder with k3s.
+/// Registers a directory with k3s.
 mod k3s;
 /// Makes and registers the images and archives.
 mod make;
-/// Finds the folder that `make dist` makes.
+/// Finds the directory that `make dist` makes.
 pub(super) mod parts;
 /// Writes the image of a USB stick.
 mod usb;
@@ -38,9 +38,9 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ImageCommand {
-    /// Make and register images; without options, from the parts that came with this program
+    /// Build and register images; without options, from the parts that came with this program
     Build(Box<BuildArgs>),
-    /// Write a boot image to a file and register nothing; without a trust file it belongs to no cluster
+    /// Write a boot image to a file without registering it; without a trust file it belongs to no cluster
     #[command(hide = true)]
     Compose {
         /// Base parts of one architecture (images/netboot/build.sh)
@@ -49,15 +49,15 @@ pub(super) enum ImageCommand {
         /// The static muster-agent for it
         #[arg(long, value_name = "FILE")]
         agent: PathBuf,
-        /// The cluster's trust file, as `muster init` made it
+        /// The cluster's trust file, as created by `muster init`
         #[arg(long, value_name = "FILE")]
         trust: Option<PathBuf>,
         #[arg(long, value_name = "FILE")]
         output: PathBuf,
     },
-    /// Write the image of a USB stick to a file, for machines whose network boot fails
+    /// Write a USB boot image to a file, for machines whose network boot fails
     Usb { file: PathBuf },
-    /// Show what is registered
+    /// List the registered images, and the k3s and Kata releases
     List {
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,
@@ -69,14 +69,14 @@ pub(super) struct BuildArgs {
     /// x86_64 or aarch64 [default: what the files say, or all that the declared machines can have]
     #[arg(long)]
     arch: Option<Arch>,
-    /// The folder that `make dist` or `fresh-images.sh --to` made [default: beside this program, then /usr/local/lib/muster and /usr/lib/muster]
+    /// The directory that `make dist` or `fresh-images.sh --to` made [default: beside this program, then /usr/local/lib/muster and /usr/lib/muster]
     #[arg(long, value_name = "DIR", conflicts_with_all = ["netboot", "node_image", "kata", "k3s"])]
     parts: Option<PathBuf>,
-    /// First make new parts from the current packages of Debian, with the scripts of the package `muster`; as root.
+    /// First build new parts from current Debian packages, with the scripts of the package `muster`; as root.
     /// `packages` and `kernel` of `[image]` need this
     #[arg(long, conflicts_with_all = ["netboot", "node_image", "kata", "k3s"])]
     fresh: bool,
-    /// Compose the boot image from the base parts in this folder (images/netboot/build.sh)
+    /// Compose the boot image from the base parts in this directory (images/netboot/build.sh)
     #[arg(long, value_name = "DIR", requires = "agent")]
     netboot: Option<PathBuf>,
     /// The static muster-agent for the boot image
@@ -91,18 +91,18 @@ pub(super) struct BuildArgs {
     /// The kernel whose modules the node image has [default: manifest.json beside it]
     #[arg(long, value_name = "RELEASE", requires = "node_image")]
     kernel_release: Option<String>,
-    /// The node image's version, shown to people [default: manifest.json beside it]
+    /// The node image's version, for display [default: manifest.json beside it]
     #[arg(long, value_name = "VERSION", requires = "node_image")]
     image_version: Option<String>,
     /// Register this archive (tar.zst with opt/kata) as the Kata of cluster.toml; for all architectures,
     /// unless --arch or its name says which
     #[arg(long, value_name = "FILE")]
     kata: Option<PathBuf>,
-    /// Register the k3s release in this folder as the k3s of cluster.toml; it may have folders x86_64 and
+    /// Register the k3s release in this directory as the k3s of cluster.toml; it may have directories x86_64 and
     /// aarch64, one for each architecture
     #[arg(long, value_name = "DIR")]
     k3s: Option<PathBuf>,
-    /// Register all files in the k3s folder, and let nodes run it whatever its version
+    /// Register all files in the k3s directory, and let nodes run it whatever its version
     #[arg(long, requires = "k3s", hide = true)]
     any_version: bool,
     /// Accept a stand-in for Kata or k3s, and say what it is [default: the file STAND-IN beside it]
@@ -185,7 +185,7 @@ fn announce(common: &Common, state: &StateDir, rows: &[ArtifactRow]) -> Result<(
 pub(super) fn registered(common: &Common) -> Result<Vec<ArtifactRow>, Failure> {
     match open_store(common) {
         Ok(store) => Ok(store.view()?.all(ARTIFACTS, "")?.into_iter().map(|(_, row)| row).collect()),
-        // A provisioner uses the store, or it is on another computer. Ask it.
+        // A provisioner uses the store, or it is on another host. Ask it.
         Err(_) => Client::new(common)?.get(routes::IMAGES),
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn run(common: &Common, args: &FirstFileArgs) -> Result<(), Failure> 
 
 move these two keys to a safe place offline; Muster does not need them to run:
   {root}      replaces the online key if this machine is stolen (muster key rotate)
-  {recovery}  opens the backups (muster restore)
+  {recovery}  decrypts the backups (muster restore)
 
 next: `muster up` does the rest. Or run its steps yourself:
   muster fetch                      (k3s and Kata)
@@ -53,7 +53,7 @@ next: `muster up` does the rest. Or run its steps yourself:
         // This is no error, because the clock is often right without NTP, for example in a container.
         print::note(&format!(
             "
-WARNING: the clock of this machine is not synchronised by NTP. It said {now} UTC.
+WARNING: the clock of this machine is not synchronised by NTP. It reads {now} UTC.
 If the real time is earlier, k3s will not start in this cluster. Then, before the first machine boots:
   correct the clock ({next})
   remove {state} and {folder}
@@ -95,7 +95,7 @@ fn make(config: &Config, state: &StateDir, folder: &Path) -> Result<(SecretKey, 
         return Err(Failure::new(
             Code::Failed,
             anyhow::anyhow!(
-                "this computer already has an operator credential for a cluster `{}`\nhint: move `{}` away if that cluster is no more",
+                "this host already has an operator credential for a cluster `{}`\nhint: move `{}` away if that cluster no longer exists",
                 config.name,
                 folder.display()
             ),

@@ -70,7 +70,7 @@ fn inventory(status: &ClusterStatus, now_unix_ms: u64) -> Value {
     let mut inventory: Map<String, Value> =
         groups.into_iter().map(|(group, hosts)| (group, json!({ "hosts": hosts }))).collect();
     // Variables of the group, so that `group_vars` can name another user. Ansible puts its modules into the
-    // home folder, but on a node that Muster has installed only /var can be written.
+    // home directory, but on a node that Muster has installed only /var can be written.
     inventory["muster"]["vars"] = json!({ "ansible_user": "root", "ansible_remote_tmp": "/var/tmp" });
     inventory.insert("k3s_cluster".into(), json!({ "children": ["server", "agent"] }));
     inventory.insert("_meta".into(), json!({ "hostvars": hostvars }));

@@ -15,16 +15,16 @@ use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyCommand {
-    /// Replace the online key, for example after a provisioner was stolen: machines then refuse the old one
+    /// Replace the online key, for example after a provisioner was stolen; machines then reject the old key
     Rotate(RotateArgs),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct RotateArgs {
-    /// The root key that `muster init` made
+    /// The root key that `muster init` generated
     #[arg(long, value_name = "FILE")]
     root_key: PathBuf,
-    /// Also refuse all operator keys other than yours: the thief may have one
+    /// Also revoke all operator keys except yours, in case one was stolen
     #[arg(long)]
     forget_other_operators: bool,
 }
@@ -42,7 +42,7 @@ pub(super) fn run(common: &Common, command: &KeyCommand) -> Result<(), Failure> 
         let own = Credential::load(common)?.key.public();
         operators.retain(|operator| operator.key == own);
         if operators.is_empty() {
-            return Err(Code::Denied.because("your operator key is not one of this cluster's, so nobody could command it any more\nhint: run this as the person who ran `muster restore` or `muster init`"));
+            return Err(Code::Denied.because("your operator key does not belong to this cluster, so nobody could manage it afterwards\nhint: run this as the user who ran `muster restore` or `muster init`"));
         }
     }
     let now = now_unix_ms();
@@ -58,11 +58,11 @@ pub(super) fn run(common: &Common, command: &KeyCommand) -> Result<(), Failure> 
     rotation.finish(&state)?;
     let forgotten = match before - operators.len() {
         0 => String::new(),
-        count => format!("\n{count} other operator keys are refused now"),
+        count => format!("\n{count} other operator keys are now revoked"),
     };
     print::note(&format!(
-        "the online key is replaced (delegation {number}){forgotten}
-take the root key offline again, then start `muster serve`: nodes refuse the old key once they have heard from it"
+        "the online key was replaced{forgotten}
+take the root key offline again, then start `muster serve`: nodes reject the old key once they have contacted it"
     ));
     Ok(())
 }

@@ -58,7 +58,7 @@ pub(super) fn run(common: &Common, args: &KubeconfigArgs) -> Result<(), Failure>
     let current = choose(&access, current_context(&old).as_deref(), &best(&states));
     let text = merge(&old, &entries(&access), &current)
         .with_context(|| format!("cannot change `{}`", path.display()))
-        .context("the file was not changed\nhint: `--output FILE` writes a file of its own; kubectl reads several: KUBECONFIG=FILE:FILE")?;
+        .context("the file was not changed\nhint: `--output FILE` writes a separate file; kubectl can read several: KUBECONFIG=FILE:FILE")?;
     replace(&path, text.as_bytes())?;
     for (server, health) in &states {
         match health {
@@ -69,7 +69,7 @@ pub(super) fn run(common: &Common, args: &KubeconfigArgs) -> Result<(), Failure>
     }
     print::note(&format!("`{}` has a context for each server; kubectl uses {current}", path.display()));
     if states.iter().all(|(_, health)| *health != Health::Ready) {
-        return Err(Code::TimedOut.because("no API server answers now\nhint: `muster status` says why; run this command again when a server is ready"));
+        return Err(Code::TimedOut.because("no API server is responding\nhint: `muster status` says why; run this command again when a server is ready"));
     }
     Ok(())
 }
@@ -125,7 +125,7 @@ async fn ask_servers(access: &Access) -> anyhow::Result<Vec<(String, Health)>> {
             let health = match tokio::join!(http.get("/readyz", READY), second.get("/ping", READY)) {
                 (Ok(answer), _) if answer.status == 200 => Health::Ready,
                 (Ok(answer), _) => Health::NotReady(format!("status {}", answer.status)),
-                (Err(_), Ok(_)) => Health::NotReady("its check does not finish".into()),
+                (Err(_), Ok(_)) => Health::NotReady("its health check timed out".into()),
                 (Err(error), Err(_)) => Health::Silent(format!("{:#}", anyhow::Error::new(error))),
             };
             (server, health)
@@ -186,7 +186,7 @@ fn replace(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     match write_private(&lock, bytes) {
         Err(KeyError::Unwritable { source, .. }) if source.kind() == ErrorKind::AlreadyExists => {
             anyhow::bail!(
-                "`{}` exists: another program changes the file now\nhint: if none does, remove it",
+                "`{}` exists: another program is changing the file\nhint: if none is, remove it",
                 lock.display()
             );
         }

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use yaml_rust2::{Yaml, YamlLoader};
 use zeroize::Zeroizing;
 
-/// How long to wait for the provisioner. Without it, the roster on this computer is used.
+/// How long to wait for the provisioner. Without it, the roster on this host is used.
 const PROVISIONER: Duration = Duration::from_secs(1);
 /// How long to wait for one API server before the next one is asked.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -145,7 +145,7 @@ pub(super) enum ApiError {
     Silent(#[source] RequestError),
     #[error("the API server refuses {request}: {message}")]
     Refused { request: String, status: u16, message: String },
-    #[error("there is no API server to ask")]
+    #[error("no API server is known")]
     NoServers,
 }
 

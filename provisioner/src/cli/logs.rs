@@ -31,14 +31,14 @@ const EVERY_MS: u16 = 1000;
 #[derive(Debug, Args)]
 pub(super) struct LogsArgs {
     name: NodeName,
-    /// Whose log to print
+    /// The unit whose log to print
     #[arg(short, long, value_enum, default_value = "agent")]
     unit: Unit,
-    /// How many of the last lines to print, also from previous boots
+    /// How many recent lines to print, including previous boots
     #[arg(short = 'n', long, visible_alias = "tail", value_name = "N", default_value_t = 100)]
     #[arg(value_parser = clap::value_parser!(u32).range(..=1_000_000))]
     lines: u32,
-    /// Keep printing new lines, also after a reboot, until interrupted
+    /// Keep printing new lines until interrupted, even across reboots
     #[arg(short, long)]
     follow: bool,
 }
@@ -113,7 +113,7 @@ fn refused(name: &NodeName, response: &Response) -> Failure {
     match response.status {
         404 => Code::Failed.because(format!(
             "the agent of `{name}` is too old for `muster node logs`\n\
-             hint: muster support-bundle gets its last lines. muster apply --system updates it, or muster adopt if it keeps its own system"
+             hint: muster support-bundle gets its last lines. muster apply --system updates it, or muster adopt if it keeps its own OS"
         )),
         403 => Code::Denied.because(format!("the agent of `{name}` says: {said}")),
         _ => Code::Failed.because(format!("the agent of `{name}` says: {said}")),
@@ -132,7 +132,7 @@ fn without_agent(
     };
     if !machines.map(find).transpose()?.as_ref().is_some_and(runs_installer) {
         let what = format!(
-            "the agent of `{name}` does not answer\nhint: muster status shows whether it runs; a firewall must allow port {PORT}/tcp"
+            "the agent of `{name}` does not answer\nhint: muster status shows whether it is running; a firewall must allow port {PORT}/tcp"
         );
         return Err(Failure::new(Code::TimedOut, error.context(what)));
     }

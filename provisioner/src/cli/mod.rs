@@ -17,7 +17,7 @@ mod cluster;
 mod cluster_restore;
 /// Asks the operator to confirm a command.
 mod confirm;
-/// Keeps the operator's credential on this computer.
+/// Keeps the operator's credential on this host.
 mod credential;
 /// Adds one machine to cluster.toml and applies it.
 mod declare;

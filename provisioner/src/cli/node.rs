@@ -19,49 +19,49 @@ use muster_protocol::order::PlanId;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum NodeCommand {
-    /// Show the declared machines, or the unknown ones that try to boot
+    /// List the declared machines, or unknown ones that tried to boot
     List(ListArgs),
     /// Show everything about one machine
     Show(node_show::ShowArgs),
     /// Show each machine's disks and their plan IDs; the same as `muster plan`
     Disks(plan::PlanArgs),
-    /// Say why a machine does not boot, and what to check
+    /// Explain why a machine does not boot, and what to check
     Explain(NodeArgs),
-    /// Print the log of a node's agent, k3s or kernel; its agent is asked over the LAN
+    /// Print the log of a node's agent, k3s or kernel; works without the provisioner
     Logs(logs::LogsArgs),
-    /// Print a node's metrics for Prometheus; its agent is asked over the LAN
+    /// Print a node's metrics for Prometheus; works without the provisioner
     Metrics { name: NodeName },
-    /// Add a machine of `muster discovery list` to cluster.toml, and admit it; an empty disk is installed at once
+    /// Add a machine from `muster discovery list` to cluster.toml, and admit it; an empty disk is installed at once
     Add(super::node_add::AddArgs),
     /// Admit a machine's key; first compare its fingerprint with the one on the machine's screen
     Approve(ApproveArgs),
-    /// Let a node run in the machine into which you have moved its disk
+    /// Let a node run after you moved its disk to another machine
     AcceptDisk(AcceptDiskArgs),
     /// Order an install; it replaces an earlier order
     Install(InstallArgs),
-    /// Take a node out of the cluster, install it anew, and let it join again
+    /// Drain a node, reinstall it, and rejoin it to the cluster
     Reinstall(ReinstallArgs),
-    /// Take a node out of the cluster for good
+    /// Remove a node from the cluster permanently
     Remove(ChangeArgs),
-    /// End a drain, replacement, removal, upgrade or roll-out; k3s starts again where it was stopped
+    /// Cancel a drain, reinstall, removal, upgrade or roll-out; k3s restarts if it was stopped
     Cancel(node_command::CancelArgs),
-    /// Evict a node's pods, and start no new ones on it
+    /// Cordon a node and evict its pods
     Drain(DrainArgs),
-    /// Let pods start on a node again
+    /// Allow pods to be scheduled on a node again
     Uncordon(node_change::UncordonArgs),
-    /// Restart a machine
+    /// Reboot a machine
     Reboot(RebootArgs),
-    /// Restart a node with the system that it had before `muster apply --system`
+    /// Roll a node back to the OS that it ran before `muster apply --system`
     Rollback(ChangeArgs),
-    /// Switch a machine on by Wake-on-LAN
+    /// Power a machine on with Wake-on-LAN
     Wake { name: NodeName },
-    /// Switch a machine's power with your own command, for example at a smart plug
+    /// Control a machine's power with your own command, for example through a smart plug
     Power(power::PowerArgs),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct ListArgs {
-    /// Show unknown machines that try to boot, the newest first
+    /// List unknown machines that tried to boot, newest first
     #[arg(long)]
     seen: bool,
     #[arg(short, long, value_enum, default_value = "table")]
@@ -80,7 +80,7 @@ pub(super) struct ApproveArgs {
     name: NodeName,
     /// The fingerprint on the machine's console: ABCD-EFGH-IJKL-MNOP
     fingerprint: Fingerprint,
-    /// Replace the key under which the machine is installed, because it is lost
+    /// Replace the key of an installed machine that has lost it
     #[arg(long)]
     replace_key: bool,
 }
@@ -148,7 +148,7 @@ fn install(client: &mut Client, args: &InstallArgs) -> Result<(), Failure> {
     let done = client.call(routes::INSTALL.at(name), &Install { plan: *wipe })?;
     print::out(&format!("{}\n", done.order))?;
     print::note(&format!(
-        "order {} for {name}{}: a machine that waits begins within seconds, another one at its next network boot",
+        "order {} for {name}{}: a waiting machine starts within seconds, any other at its next network boot",
         done.order,
         erased.unwrap_or_default()
     ));
@@ -204,7 +204,7 @@ fn list_machines(client: &mut Client, output: Output) -> Result<(), Failure> {
         ]);
         for pending in machine.pending.iter().filter(|pending| Some(&pending.key) != machine.key.as_ref()) {
             let seen = print::ago(now, pending.last_unix_ms);
-            rows.push(vec![machine.name.clone(), String::new(), pending.key.clone(), "asks".into(), seen]);
+            rows.push(vec![machine.name.clone(), String::new(), pending.key.clone(), "pending".into(), seen]);
         }
     }
     Ok(print::out(&print::table(&["NAME", "STATE", "KEY", "", "SEEN"], &rows))?)
@@ -222,13 +222,13 @@ fn metrics(credential: &Credential, name: &NodeName) -> Result<(), Failure> {
     let roster = credential.known_roster()?;
     let Some(member) = roster.nodes.iter().find(|member| member.name == *name) else {
         let unknown = anyhow::anyhow!(
-            "no node `{name}` is in the roster that this computer keeps\nhint: a node is in it once its key is admitted; `muster node list` asks the provisioner"
+            "no node `{name}` is in the roster that this host keeps\nhint: a node is in it once its key is admitted; `muster node list` asks the provisioner"
         );
         return Err(Failure::new(Code::NotFound, unknown));
     };
     let Some(response) = lan::get(credential, &roster, member, "/metrics", lan::FULL)? else {
         let silent = anyhow::anyhow!(
-            "the agent of `{name}` does not answer on this LAN\nhint: `muster status --lan` shows who does"
+            "the agent of `{name}` does not answer on this LAN\nhint: `muster status --lan` shows which nodes do"
         );
         return Err(Failure::new(Code::TimedOut, silent));
     };

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 pub(super) struct ReinstallArgs {
     #[command(flatten)]
     change: ChangeArgs,
-    /// The key of another machine that takes over this name, as its console shows it
+    /// The key of a replacement machine that takes over this name, as shown on its console
     #[arg(long, value_name = "FINGERPRINT")]
     key: Option<Fingerprint>,
 }
@@ -37,10 +37,10 @@ pub(super) struct ChangeArgs {
     /// Stop waiting after this time; the change continues
     #[arg(long, value_name = "TIME", default_value = "1h", requires = "wait", value_parser = duration::parse_wait)]
     pub(super) timeout: u64,
-    /// Also evict pods that no controller starts again
+    /// Also evict pods that no controller will recreate
     #[arg(long)]
     pub(super) force: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub(super) yes: bool,
 }
@@ -48,7 +48,7 @@ pub(super) struct ChangeArgs {
 #[derive(Debug, Args)]
 pub(super) struct DrainArgs {
     name: NodeName,
-    /// Also evict pods that no controller starts again
+    /// Also evict pods that no controller will recreate
     #[arg(long)]
     force: bool,
     /// Only show what would happen
@@ -70,7 +70,7 @@ pub(super) struct UncordonArgs {
 #[derive(Debug, Args)]
 pub(super) struct RebootArgs {
     name: NodeName,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
 }
@@ -143,12 +143,14 @@ pub(super) fn reboot(common: &Common, args: &RebootArgs) -> Result<(), Failure> 
 }
 
 const NOT_ERASED: &str =
-    "The disk is not erased, and keeps secrets of the cluster: erase it before you use it elsewhere";
+    "The disk is not erased and still holds cluster secrets: erase it before you use it elsewhere";
 
 fn describe(name: &NodeName, action: NodeAction, plan: &NodePlan) -> String {
     let mut text = match action {
-        NodeAction::Reinstall => format!("{name} ({}) will be installed anew:\n", plan.role),
-        NodeAction::Remove => format!("{name} ({}) will leave the cluster for good:\n", plan.role),
+        NodeAction::Reinstall => format!("{name} ({}) will be reinstalled:\n", plan.role),
+        NodeAction::Remove => {
+            format!("{name} ({}) will be permanently removed from the cluster:\n", plan.role)
+        }
         NodeAction::Drain
         | NodeAction::Uncordon
         | NodeAction::Reboot
@@ -165,7 +167,7 @@ fn describe(name: &NodeName, action: NodeAction, plan: &NodePlan) -> String {
     }
     let lost = match &plan.disk {
         _ if !matches!(action, NodeAction::Reinstall | NodeAction::Remove) => return text.trim_end().into(),
-        _ if plan.keeps_system => "Its own system and files stay. What k3s has stored on it is lost".into(),
+        _ if plan.keeps_system => "Its own OS and files are kept. What k3s has stored on it is lost".into(),
         _ if action == NodeAction::Remove => NOT_ERASED.into(),
         Some(disk) => format!("Everything on its disk {} is lost", print::clean(disk)),
         None => "Everything on its disk is lost (its model, serial number and size are not known)".into(),
@@ -235,10 +237,10 @@ fn follow(client: &mut Client, name: &NodeName, action: NodeAction, timeout_s: u
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Unfinished {
-    #[error("somebody has ended the change of {name}\nhint: muster node {command} {name} begins it again")]
+    #[error("the change of {name} was cancelled\nhint: muster node {command} {name} starts it again")]
     Cancelled { name: String, command: &'static str },
     #[error(
-        "the change of {name} is over, but it is not back; it is {state}\nhint: muster node explain {name}"
+        "the change of {name} has ended, but the node is not back; it is {state}\nhint: muster node explain {name}"
     )]
     NotBack { name: String, state: String },
 }
@@ -333,6 +335,6 @@ mod tests {
         );
         assert!(!describe(&name, NodeAction::Drain, &plan).contains("disk"));
         let kept = NodePlan { keeps_system: true, ..plan };
-        assert!(describe(&name, NodeAction::Remove, &kept).contains("Its own system and files stay."));
+        assert!(describe(&name, NodeAction::Remove, &kept).contains("Its own OS and files are kept."));
     }
 }

@@ -15,7 +15,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 #[derive(Debug, Args)]
 pub(super) struct CancelArgs {
     name: NodeName,
-    /// Stop waiting for the end of the evictions and for the uncordon after this time
+    /// Stop waiting after this time for evictions to end and the node to be uncordoned
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_wait)]
     timeout: u64,
 }
@@ -45,7 +45,7 @@ pub(super) fn cancel(common: &Common, CancelArgs { name, timeout }: &CancelArgs)
     let ask = ActOnNode { action: NodeAction::Cancel, key: None, force: false, dry_run: false };
     let plan = client.call(routes::ACT.at(name), &ask)?;
     let again = match change.is_some_and(|change| change.kind == ChangeKind::Upgrade) {
-        true => "; its upgrade begins again when all servers are healthy",
+        true => "; its upgrade restarts when all servers are healthy",
         false => "",
     };
     let continues =
@@ -79,7 +79,7 @@ fn judge(name: &NodeName, what: &str, part: CommandPart) -> Result<ControlFlow<S
         CommandState::Pending if text.is_empty() => Ok(Continue(format!("{name}: waiting for the {what}"))),
         CommandState::Pending => Ok(Continue(format!("{name}: {text}"))),
         CommandState::Unanswered => Err(Code::TimedOut.because(format!(
-            "the {what} of {name} was not answered in time\nhint: muster cluster status shows whether the servers are well"
+            "the {what} of {name} was not answered in time\nhint: muster cluster status shows whether the servers are healthy"
         ))),
         CommandState::Done => Ok(Break(text)),
         CommandState::Failed => Err(Code::Failed.because(Hinted::of_line(&text).two_lines())),

@@ -70,8 +70,8 @@ fn details(machine: &MachinePart, plan: Option<&PlanPart>, verbose: bool) -> Str
         rows.push(["cordoned".into(), "yes: no new pods start on it".into()]);
     }
     if let Some(system) = &machine.system {
-        rows.push(["system".into(), system.describe()]);
-        rows.extend(system.previous.iter().map(|previous| ["previous system".into(), previous.clone()]));
+        rows.push(["OS image".into(), system.describe()]);
+        rows.extend(system.previous.iter().map(|previous| ["previous OS image".into(), previous.clone()]));
     }
     rows.extend(usage_rows(&machine.usage));
     rows.extend(machine.gpu.iter().map(|gpu| ["gpu".into(), gpu.clone()]));
@@ -81,7 +81,7 @@ fn details(machine: &MachinePart, plan: Option<&PlanPart>, verbose: bool) -> Str
             .iter()
             .map(|order| ["order".into(), format!("{} {} ({})", order.number, order.state, order.disk)]),
     );
-    rows.extend(machine.shown_reasons().iter().map(|reason| ["why".into(), reason.clone()]));
+    rows.extend(machine.shown_reasons().iter().map(|reason| ["reason".into(), reason.clone()]));
     // If a change is stuck, its symptoms may tell why.
     if !machine.is_removed() && !machine.shown_reasons().is_empty() {
         let phase = machine.change.as_ref().map(ChangePart::reason);
@@ -94,7 +94,7 @@ fn details(machine: &MachinePart, plan: Option<&PlanPart>, verbose: bool) -> Str
         machine
             .pending
             .iter()
-            .map(|pending| ["asks".into(), format!("{} from {}", pending.key, pending.mac)]),
+            .map(|pending| ["pending".into(), format!("{} from {}", pending.key, pending.mac)]),
     );
     rows.extend(machine.stand_ins.iter().map(|what| ["stand-in".into(), what.clone()]));
     let rows: Vec<Vec<String>> = rows.into_iter().map(Vec::from).collect();

@@ -1,4 +1,4 @@
-//! `muster node wake` and `muster node power`: switches one machine on and off. The operator's own computer does it; the
+//! `muster node wake` and `muster node power`: switches one machine on and off. The operator's own host does it; the
 //! provisioner only says whether the cluster can do without the machine.
 
 /// `muster cluster stop` and `muster cluster start`.
@@ -30,7 +30,7 @@ pub(super) struct PowerArgs {
     name: NodeName,
     #[arg(value_enum)]
     switch: Switch,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
 }

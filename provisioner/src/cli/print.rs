@@ -1,4 +1,4 @@
-//! Prints texts and tables for people. Control characters from machines are replaced, and no meaning
+//! Prints texts and tables for the operator. Control characters from machines are replaced, and no meaning
 //! depends on colour alone.
 
 use crate::api::history::EventRow;

@@ -43,7 +43,7 @@ pub(super) fn run(common: &Common, command: &RegistryCommand) -> Result<(), Fail
     let credential = client.credential();
     let roster = credential.verify_roster(&roster).context("the provisioner's roster is not valid")?;
     if !roster.nodes.iter().any(|node| node.role == Role::Server) {
-        return Err(Code::Failed.because("no server is admitted yet, and only servers can pass the password on to later nodes\nhint: run this again when `muster status` shows a server that installs"));
+        return Err(Code::Failed.because("no server is admitted yet, and only servers can pass the password on to later nodes\nhint: run this again when `muster status` shows that a server is installing"));
     }
     let login = Login {
         id: LoginId(random()?),
@@ -93,21 +93,21 @@ fn password(host: &str) -> Result<String, Failure> {
 
 /// The password in what was typed, pasted or saved in a file, and a note if it looks wrong.
 pub(super) fn checked(typed: &[u8]) -> anyhow::Result<(String, Option<&'static str>)> {
-    let text = Zeroizing::new(text::decode(typed).context("that is no password")?);
+    let text = Zeroizing::new(text::decode(typed).context("invalid password")?);
     let password = text.trim_end_matches(['\r', '\n']);
     ensure!(
         !password.is_empty() && !password.contains(['\r', '\n', '\t']),
-        "that is no password: it is empty, or has a tab or more than one line"
+        "invalid password: it is empty, or has a tab or more than one line"
     );
-    ensure!(typed.len() < MAX_BYTES as usize, "that is no password: it is too long");
+    ensure!(typed.len() < MAX_BYTES as usize, "invalid password: it is too long");
     if let Some(c) = text::invisible(password) {
         bail!("the password has an invisible character, {c}\nhint: copy it from another place, or type it");
     }
     let is_quoted = |quote| password.len() > 1 && password.starts_with(quote) && password.ends_with(quote);
     let note = if password.trim() != password {
-        Some("note: the password begins or ends with a blank, and the registry gets it like this")
+        Some("note: the password begins or ends with a space, which is sent to the registry too")
     } else if is_quoted('"') || is_quoted('\'') {
-        Some("note: the password is in quotes, and the registry gets them, too")
+        Some("note: the password is in quotes, which are sent to the registry too")
     } else {
         None
     };

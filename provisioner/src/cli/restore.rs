@@ -26,13 +26,13 @@ const SHOWN: usize = 8;
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
-    /// The recovery key that `muster init` made
+    /// The recovery key that `muster init` generated
     #[arg(long, value_name = "FILE")]
     recovery_key: PathBuf,
-    /// Use this file of `muster backup`, and ask no nodes
+    /// Restore from this `muster backup` file instead of from the nodes
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
-    /// Also ask the node at this address; for networks that drop broadcasts
+    /// Also query the node at this address; for networks that drop broadcasts
     #[arg(long, value_name = "ADDRESS", conflicts_with = "from")]
     node: Vec<Ipv4Addr>,
 }
@@ -43,9 +43,9 @@ pub(super) fn run(common: &Common, args: &RestoreArgs) -> Result<(), Failure> {
     // The last run may have been killed just before its end.
     if restore::is_done(&state, &recovery.public()) {
         print::note(&format!(
-            "the provisioner in `{}` was restored already, and nothing is changed
+            "the provisioner in `{}` was restored already; nothing was changed
 next: `muster fetch` and `muster image build --fresh`, then `muster serve`
-hint: if it is broken, move that folder away and run this again",
+hint: if it is broken, move that directory away and run this again",
             state.path().display()
         ));
         return Ok(());
@@ -119,13 +119,13 @@ fn read(file: &Path, recovery: &SecretKey) -> anyhow::Result<OpenedBackup> {
 
 /// The newest backup on the LAN, and the highest numbers that the nodes have seen.
 fn ask(nodes: &[Ipv4Addr], recovery: &SecretKey) -> Result<(OpenedBackup, Vec<Number>), Failure> {
-    let claims = find::ask(&cluster_restore::everybody(nodes)).context("cannot ask the nodes")?;
+    let claims = find::ask(&cluster_restore::everybody(nodes)).context("cannot query the nodes")?;
     if claims.is_empty() {
-        return Err(Code::NotFound.because("no node on this network has a backup\nhint: --node ADDRESS asks one node, --from FILE takes a file of `muster backup`"));
+        return Err(Code::NotFound.because("no node on this network has a backup\nhint: --node ADDRESS queries one node; --from FILE reads a `muster backup` file"));
     }
     if claims.len() >= find::MAX_ANSWERS {
         print::note(&format!(
-            "more than {} addresses answered, so somebody forges them, and some are not asked\nhint: --node ADDRESS names a node that is always asked",
+            "more than {} addresses answered, so some are probably forged, and not all are queried\nhint: --node ADDRESS names a node that is always queried",
             find::MAX_ANSWERS
         ));
     }
@@ -139,7 +139,7 @@ fn ask(nodes: &[Ipv4Addr], recovery: &SecretKey) -> Result<(OpenedBackup, Vec<Nu
     }
     let Some((from, backup)) = newest else {
         return Err(Code::Denied.because(
-            "no backup that the nodes have can be used\nhint: is this the recovery key of this cluster?",
+            "none of the nodes' backups can be used\nhint: is this the recovery key of this cluster?",
         ));
     };
     print::note(&format!("{} nodes answered; the newest backup is from {from}", claims.len()));
@@ -153,7 +153,7 @@ fn write_config(path: &Path, text: &str) -> anyhow::Result<String> {
         Ok(known) if known == text => return Ok(path.display().to_string()),
         Ok(_) => (
             path.with_extension("toml.restored"),
-            format!(" (`{}` is another one and stays)", path.display()),
+            format!(" (`{}` is a different file and was kept)", path.display()),
         ),
         Err(error) if error.kind() == ErrorKind::NotFound => (path.to_path_buf(), String::new()),
         Err(error) => return Err(error).with_context(cannot),

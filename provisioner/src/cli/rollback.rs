@@ -16,7 +16,7 @@ pub(super) fn run(common: &Common, args: &ChangeArgs) -> Result<(), Failure> {
     started(&mut client, args.wait, args.timeout, &continues("rollback", name))?;
     if args.wait && !has_changed(before.as_ref(), client.machine(name)?.system.as_ref()) {
         return Err(Code::Failed.because(format!(
-            "the rollback of {name} was cancelled before it ran its previous system\nhint: muster node show {name}"
+            "the rollback of {name} was cancelled before it booted its previous OS\nhint: muster node show {name}"
         )));
     }
     Ok(())

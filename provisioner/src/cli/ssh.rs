@@ -50,7 +50,7 @@ impl Remote {
         let mut command = Command::new(&self.program);
         // The path of a socket has 108 bytes at most.
         let socket = format!("ControlPath=\"{}/s\"", self.folder.display());
-        // The person's own settings may name a command for each login.
+        // The operator's own settings may name a command for each login.
         for option in ["RemoteCommand=none", "ControlMaster=auto", "ControlPersist=60", &socket] {
             command.args(["-o", option]);
         }
@@ -86,12 +86,12 @@ impl Remote {
         match (done.status.code(), parts.next(), parts.next(), parts.next()) {
             (Some(0), _, Some(printed), Some(_)) => Ok(printed.trim_start_matches('\n').into()),
             (Some(255), _, None, _) => bail!(
-                "cannot reach {} by ssh\nhint: `ssh {}` must work from this computer; --port names another port",
+                "cannot reach {} over SSH\nhint: `ssh {}` must work from this host; --port names another port",
                 self.target,
                 self.target
             ),
             (_, Some(said), None, _) => bail!(
-                "{} runs no commands by ssh ({}): {}\nhint: `ssh {} true` must work from this computer",
+                "{} does not run commands over SSH ({}): {}\nhint: `ssh {} true` must work from this host",
                 self.target,
                 done.status,
                 said.trim(),
@@ -107,7 +107,7 @@ impl Remote {
         let done = self.command(&[terminal]).arg(line(shell, script)).status().context("running ssh")?;
         ensure!(
             done.success(),
-            "{} was not adopted\nhint: the reason is above; the same command tries again",
+            "{} was not adopted\nhint: the reason is above; run the same command to retry",
             self.target
         );
         Ok(())

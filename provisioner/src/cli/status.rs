@@ -23,10 +23,10 @@ const EVERY: Duration = Duration::from_secs(2);
 pub(super) struct StatusArgs {
     #[arg(short, long, value_enum, default_value = "table")]
     output: Output,
-    /// Show it again and again, until interrupted
+    /// Keep refreshing until interrupted
     #[arg(short, long)]
     watch: bool,
-    /// Ask the agents, not the provisioner
+    /// Query the nodes' agents instead of the provisioner
     #[arg(long)]
     lan: bool,
     /// Also show every reason, etcd members, OS images, GPUs, Wake-on-LAN, backups and stand-ins
@@ -48,7 +48,8 @@ pub(super) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
     let mut ask = |timeouts: Timeouts| -> Result<ClusterStatus, Failure> {
         let mut status = match (!args.lan).then(|| from_provisioner(common, &mut client, &timeouts)) {
             Some(Err(failure)) if failure.code == Code::Failed && !failure.is_transient() => {
-                let what = "the provisioner gives no status\nhint: muster status --lan asks the agents";
+                let what =
+                    "the provisioner cannot report the status\nhint: muster status --lan queries the agents";
                 return Err(failure.into_error().context(what).into());
             }
             provisioner => or_from_lan(common, provisioner, full, &timeouts)?,
@@ -77,7 +78,7 @@ pub(super) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
                 }
                 shown = text;
             }
-            // It may come back. The person who watches decides how long to wait.
+            // It may come back. The operator who watches decides how long to wait.
             Err(failure) if failure.is_transient() => {
                 if !failure.say() {
                     return Ok(());
@@ -169,14 +170,17 @@ fn or_from_lan(
             };
             // Commands such as `muster cluster start` must also work with a broken provisioner.
             if !failure.is_transient() {
-                print::note(&format!("warning: the provisioner gives no status: {:#}", failure.into_error()));
+                print::note(&format!(
+                    "warning: the provisioner cannot report the status: {:#}",
+                    failure.into_error()
+                ));
             }
             roster
         }
         None => credential.known_roster()?,
     };
     let mut status = lan::status(&credential, &roster, full, timeouts.lan)
-        .context(Unreachable("cannot ask the agents on the LAN".into()))?;
+        .context(Unreachable("cannot query the agents on the LAN".into()))?;
     if let Some(last) = credential.last_status() {
         status.complete(last);
     }

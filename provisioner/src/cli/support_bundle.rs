@@ -28,7 +28,7 @@ pub(super) struct BundleArgs {
     /// The file to write [default: muster-support-TIME.tar.zst here]
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// First record the packets of network boots for a while, such as 5m; start the machine meanwhile
+    /// First capture network boot packets for this long, such as 5m; boot the machine during that time
     #[arg(long, value_name = "TIME", value_parser = duration::parse_capture)]
     capture: Option<u64>,
 }
@@ -37,8 +37,8 @@ pub(super) struct BundleArgs {
 const LOG: Duration = Duration::from_secs(15);
 
 const README: &str = "\
-A support bundle of Muster. It was made without secrets, but it names your machines: host names, addresses, MAC
-addresses and serial numbers. Look through it before you give it to somebody.
+A Muster support bundle. It contains no secrets, but it names your machines: host names, addresses, MAC
+addresses and serial numbers. Review it before you share it.
 
 versions.json       what runs here
 cluster.toml        only keys that hold no secrets
@@ -46,7 +46,7 @@ doctor.txt          what `muster doctor` says
 boots.txt           the last network boots, packet by packet (UTC)
 boots.pcap          recorded packets, with --capture
 status.json         every machine, as the provisioner sees it
-lan.json            every machine, as it answers itself
+lan.json            every machine, as its own agent reports it
 nodes/NAME.json     why a machine does not boot, and its last events
 nodes/NAME.log      the last lines of its log
 events.json, plan.json, images.json, unknown-machines.json
@@ -66,7 +66,7 @@ pub(super) fn run(common: &Common, args: &BundleArgs) -> Result<(), Failure> {
     match config::load(&path) {
         Ok(config) => add_all(&mut bundle, common, args, &config),
         // The error would show a line of the file, which may contain a secret.
-        Err(_) => bundle.missing("everything else", &"cluster.toml has mistakes; `muster check` shows them"),
+        Err(_) => bundle.missing("everything else", &"cluster.toml has errors; `muster check` shows them"),
     }
     bundle.write(&output)?;
     print::out(&format!("{}\n", output.display()))?;
@@ -186,7 +186,7 @@ fn add_nodes(bundle: &mut Bundle, common: &Common) -> anyhow::Result<()> {
                 bundle.text(&name, &String::from_utf8_lossy(&answer.body))
             }
             Ok(Some(answer)) => bundle.missing(&name, &String::from_utf8_lossy(&answer.body).trim()),
-            Ok(None) => bundle.missing(&name, &"the node does not answer any more"),
+            Ok(None) => bundle.missing(&name, &"the node stopped answering"),
             Err(error) => bundle.missing(&name, &format!("{error:#}")),
         }
     }

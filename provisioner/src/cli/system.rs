@@ -30,27 +30,26 @@ const REPORTS: Duration = Duration::from_secs(120);
 /// What `--wait` allows each node for its download, drain and restart.
 const PER_NODE_S: u64 = 30 * 60;
 /// Printed when `--wait` ends before the roll-out does.
-const CONTINUES: &str =
-    "the roll-out continues\nhint: muster status --watch shows it; muster node cancel NAME ends it";
+const CONTINUES: &str = "the roll-out continues\nhint: muster status --watch shows the progress; muster node cancel NAME cancels it";
 
 #[derive(Debug, Args)]
 pub(super) struct SystemArgs {
-    /// Do not apply cluster.toml, but bring the newest node image and boot image to one node after the other
+    /// Roll out an OS update (the newest node image and boot image), one node at a time, instead of applying cluster.toml
     #[arg(long)]
     pub(super) system: bool,
-    /// A node that is not ready after this time rolls back: 90s, 10m [default: 10m]
+    /// Roll back a node that is not ready after this time: 90s, 10m [default: 10m]
     #[arg(long, value_name = "TIME", requires = "system", value_parser = duration::parse_ready_within)]
     ready_within: Option<u32>,
-    /// Also update nodes whose node image was built later than the one that they would get
+    /// Also update nodes that run a newer node image than the one being rolled out
     #[arg(long, requires = "system")]
     allow_older: bool,
-    /// First send today's agent, as root over SSH, to nodes whose own one cannot write a system
+    /// First copy the current agent, as root over SSH, to nodes whose agent is too old for OS updates
     #[arg(long, requires = "system")]
     ssh: bool,
-    /// The folder with muster-agent-ARCH [default: beside this program, then /usr/local/lib/muster and /usr/lib/muster]
+    /// The directory with muster-agent-ARCH [default: beside this program, then /usr/local/lib/muster and /usr/lib/muster]
     #[arg(long, value_name = "DIR", requires = "ssh")]
     parts: Option<PathBuf>,
-    /// Wait until all nodes have the new system, and fail if one goes back
+    /// Wait until all nodes are updated, and fail if one rolls back
     #[arg(long, requires = "system")]
     wait: bool,
     /// Stop waiting after this time; the roll-out continues: 90m, 4h [default: for each node, 30m plus --ready-within]
@@ -64,10 +63,10 @@ pub(super) struct PlanOptions {
     /// Only show what would change
     #[arg(long)]
     pub(super) plan: bool,
-    /// Upgrades also evict pods that no controller starts again
+    /// Upgrades also evict pods that no controller will recreate
     #[arg(long)]
     pub(super) force: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub(super) yes: bool,
     #[arg(short, long, value_enum, default_value = "table")]
@@ -101,7 +100,7 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
     let are_current = plan.nodes.iter().all(|node| node.step == SystemStep::Current);
     if are_current {
         print::note(
-            "nothing changes (hint: muster image build --fresh makes a system from today's Debian packages)",
+            "nothing changes (hint: muster image build --fresh builds an OS image from current Debian packages)",
         );
     }
     if let Some(node) = plan.nodes.iter().find(|node| node.is_downgrade() && !args.allow_older) {
@@ -117,7 +116,7 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
     if plan.nodes.iter().any(restarts) {
         confirm(options.yes)?;
     } else if !are_current {
-        return Err(anyhow!("no node can get the new system; the table says why").into());
+        return Err(anyhow!("no node can be updated; the table shows why").into());
     }
     for node in plan.nodes.iter().filter(|node| gets_agent(node)) {
         renew_agent(&mut client, args, &ask, node)?;
@@ -139,9 +138,7 @@ fn recipe_of_file(common: &Common) -> Option<Recipe> {
     let path = config::find(common.config.as_deref()).ok()?;
     let loaded = config::load(&path);
     if matches!(loaded, Err(ConfigError::Faulty(_))) {
-        print::note(
-            "warning: cluster.toml has mistakes, so its [image] is not compared (hint: muster check)",
-        );
+        print::note("warning: cluster.toml has errors, so its [image] is not compared (hint: muster check)");
     }
     Some(loaded.ok()?.image)
 }
@@ -175,13 +172,13 @@ fn check_complete(plan: &[NodeSystemPlan], after: &[NodeSystemPlan]) -> Result<(
 fn table(nodes: &[NodeSystemPlan], ssh: bool) -> String {
     let row = |node: &NodeSystemPlan| {
         let what = match &node.step {
-            SystemStep::Current => "nothing: it has the newest system".into(),
-            SystemStep::Restart => "its pods move away, and it restarts; volumes stay".into(),
+            SystemStep::Current => "nothing: it has the newest OS image".into(),
+            SystemStep::Restart => "it is drained and rebooted; volumes are kept".into(),
             SystemStep::Downtime => {
-                "it restarts, and Kubernetes's API is away meanwhile; volumes stay".into()
+                "it reboots, and the Kubernetes API is unavailable meanwhile; volumes are kept".into()
             }
             SystemStep::NodeImageOnly { why } => {
-                format!("it restarts, but keeps its kernel, kernel arguments and agent: {why}")
+                format!("it reboots, but keeps its kernel, kernel arguments and agent: {why}")
             }
             SystemStep::Impossible { why } => {
                 format!(
@@ -190,9 +187,9 @@ fn table(nodes: &[NodeSystemPlan], ssh: bool) -> String {
                 )
             }
             SystemStep::OldAgent if ssh => {
-                "it gets today's agent over SSH, and restarts; volumes stay".into()
+                "it gets the current agent over SSH, and reboots; volumes are kept".into()
             }
-            SystemStep::OldAgent => "nothing: its agent cannot write a system (hint: add --ssh)".into(),
+            SystemStep::OldAgent => "nothing: its agent is too old for OS updates (hint: add --ssh)".into(),
         };
         vec![
             node.name.to_string(),
@@ -223,8 +220,7 @@ fn renew_agent(
     let is_old = |node: &NodeSystemPlan| node.name == *name && node.step == SystemStep::OldAgent;
     while client.call(routes::APPLY_SYSTEM, ask)?.nodes.iter().any(is_old) {
         if Instant::now() > until {
-            let hint =
-                "hint: `systemctl status muster-agent` there says why; a restart brings the old one back";
+            let hint = "hint: `systemctl status muster-agent` on the node shows why; a reboot restores the old agent";
             return Err(Code::TimedOut.because(format!("the new agent on {name} does not report\n{hint}")));
         }
         pause();
@@ -247,7 +243,7 @@ fn send_agent(machine: &MachinePart, args: &SystemArgs) -> anyhow::Result<()> {
         agent_key(&ssh, AGENT)?.is_some_and(|key| machine.key == Some(key)),
         "the machine at {address} does not have the key of `{name}`\nhint: muster node explain {name}"
     );
-    print::note(&format!("sending today's agent to {name}"));
+    print::note(&format!("sending the current agent to {name}"));
     let (new, length) = (format!("{AGENT}.new"), agent.len());
     let script = format!(
         "cat >{new} && test $(wc -c <{new}) = {length} && chmod 755 {new} && {new} version && mv {new} {AGENT} \
@@ -256,7 +252,7 @@ fn send_agent(machine: &MachinePart, args: &SystemArgs) -> anyhow::Result<()> {
     ssh.send(&script, &agent).map(drop)
 }
 
-/// With `wait`, shows each phase until the roll-out is over.
+/// With `wait`, shows each phase until the roll-out is complete.
 pub(super) fn started(client: &mut Client, wait: bool, limit_s: u64, continues: &str) -> Result<(), Failure> {
     if !wait {
         print::note("started. muster status --watch shows the progress");
@@ -271,7 +267,7 @@ fn judge(status: Option<&ClusterStatus>) -> Result<ControlFlow<String, String>, 
     match (status.map_or(Some(AWAY.into()), doing), stopped) {
         (Some(now), _) => Ok(Continue(print::clean(&now))),
         (None, Some(why)) => Err(anyhow!("the roll-out has stopped: {}", print::clean(why)).into()),
-        (None, None) => Ok(Break("the roll-out is over".into())),
+        (None, None) => Ok(Break("the roll-out is complete".into())),
     }
 }
 
@@ -298,7 +294,7 @@ pub(super) fn status_lines(status: &ClusterStatus, verbose: bool) -> Vec<String>
     for machine in &status.machines {
         let name = machine.name.as_str();
         if machine.needs_restart {
-            notes.push(format!("updates on {name} wait for a restart (hint: muster node reboot {name})"));
+            notes.push(format!("updates on {name} need a reboot (hint: muster node reboot {name})"));
         }
         let Some(system) = &machine.system else { continue };
         notes.extend(
@@ -318,7 +314,7 @@ pub(super) fn status_lines(status: &ClusterStatus, verbose: bool) -> Vec<String>
     };
     let rollout = &status.cluster.rollout;
     let left =
-        (!rollout.left.is_empty()).then(|| format!("a new system comes to {}", rollout.left.join(", ")));
+        (!rollout.left.is_empty()).then(|| format!("OS update pending for {}", rollout.left.join(", ")));
     let stopped = rollout.stopped.iter().map(|why| format!("warning: the roll-out has stopped: {why}"));
     let failed = rollout.failed.iter().map(|failed| format!("warning: {}", failed.describe()));
     let behind = rollout.behind.iter().map(|why| format!("warning: {why}"));
@@ -394,7 +390,7 @@ mod tests {
                 "OS image of a, c: d-2, 89 days old",
                 "warning: OS image of b: d-1, 90 days old (hint: muster image build --fresh, then muster apply --system)",
                 "OS image of d: unknown version, unknown age",
-                "updates on spark wait for a restart (hint: muster node reboot spark)",
+                "updates on spark need a reboot (hint: muster node reboot spark)",
             ]
         );
     }

@@ -39,7 +39,7 @@ pub(super) struct UiArgs {
     /// The port on 127.0.0.1 [default: a free one]
     #[arg(long)]
     port: Option<u16>,
-    /// Only print the address
+    /// Only print the URL; do not open a browser
     #[arg(long)]
     no_open: bool,
 }
@@ -55,12 +55,12 @@ pub(super) fn run(common: &Common, args: &UiArgs) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let port = args.port.unwrap_or(0);
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, port))).with_context(|| {
-        format!("cannot listen on 127.0.0.1:{port}\nhint: without --port, a free port is taken")
+        format!("cannot listen on 127.0.0.1:{port}\nhint: without --port, a free port is chosen")
     })?;
     let secret = random::<16>()?.to_text();
     let address = format!("http://{}/{secret}/", listener.local_addr()?);
     print::out(&format!("{address}\n"))?;
-    print::note("whoever has this address can see the cluster from this computer; Ctrl-C ends it");
+    print::note("anyone on this host who has this URL can see the cluster; press Ctrl-C to stop");
     if !args.no_open
         && let Err(error) = open(&credential, &address)
     {
@@ -75,7 +75,7 @@ pub(super) fn run(common: &Common, args: &UiArgs) -> Result<(), Failure> {
 /// All users can read the arguments of a program. So the browser gets a private file that leads to the address.
 fn open(credential: &Credential, address: &str) -> anyhow::Result<()> {
     let has_screen = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
-    anyhow::ensure!(has_screen, "there is no desktop here");
+    anyhow::ensure!(has_screen, "no desktop session was found");
     let file = credential::folder(&credential.trust.cluster_name)?.join("ui.html");
     let page = format!("<!doctype html><meta http-equiv=\"refresh\" content=\"0; url={address}\">\n");
     replace_private(&file, page.as_bytes())?;

@@ -67,7 +67,7 @@ fn describe(path: &Path, Difference { edits, refusal }: &Difference, hint: &str)
     let warning = match refusal {
         Some(refusal) => {
             let why = Hinted::of_line(refusal.lines().next().unwrap_or_default());
-            let hint = why.hint.as_deref().unwrap_or("muster apply --plan says more");
+            let hint = why.hint.as_deref().unwrap_or("muster apply --plan shows details");
             format!("{path} cannot be applied: {} (hint: {hint})", why.message)
         }
         None if edits.is_empty() => return None,

@@ -136,7 +136,7 @@ fn exit_codes_tell_what_kind_of_failure_it_was() {
     assert_eq!(home.run(&["no-such-command"]).0, 2);
     assert_eq!(home.run(&["node", "show", "NOT_A_NAME"]).0, 2);
     assert_eq!(home.run(&["admission", "open", "--for", "soon"]).0, 2);
-    assert_eq!(home.run(&["node", "list"]).0, 4, "no credential on this computer");
+    assert_eq!(home.run(&["node", "list"]).0, 4, "no credential on this host");
     assert_eq!(home.run(&["serve"]).0, 1, "no state");
     assert_eq!(home.run(&["init"]).0, 0);
     assert_eq!(home.run(&["image", "build", "--any-version"]).0, 2, "of nothing");
@@ -148,7 +148,7 @@ fn exit_codes_tell_what_kind_of_failure_it_was() {
     );
     let (code, out, err) = home.run(&["node", "metrics", "mini-pc-1"]);
     assert_eq!((code, out.as_str()), (1, ""), "nobody could be believed");
-    assert!(err.contains("this computer does not know the nodes yet\nhint: "), "{err}");
+    assert!(err.contains("this host does not know the nodes yet\nhint: "), "{err}");
     assert_eq!(home.run(&["cluster", "unlock"]).0, 2, "not confirmed");
 }
 

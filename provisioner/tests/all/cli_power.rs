@@ -66,9 +66,9 @@ fn the_power_command_gets_each_word_and_may_fail_or_hang() {
     assert_eq!(read("called"), "plug on one\nplug off one\nplug cycle one\n");
 
     set("power = 'echo no such plug; exit 7;'");
-    fails(&["one", "on"], 1, "no such plug\nmuster: the power command has failed for one (exit status: 7)");
+    fails(&["one", "on"], 1, "no such plug\nmuster: the power command failed for one (exit status: 7)");
     set("power = 'sleep 600 & echo $! >pid; wait; :'\npower_timeout_seconds = 2");
-    fails(&["one", "on"], 5, "did not end within 2 s");
+    fails(&["one", "on"], 5, "did not finish within 2 s");
     let state =
         || std::fs::read_to_string(format!("/proc/{}/cmdline", read("pid").trim())).unwrap_or_default();
     wait("what it has started ends, too", || !state().starts_with("sleep"));

@@ -131,7 +131,7 @@ fn the_state_of_the_first_release_goes_through_a_restore() {
     let from = ["--from", "snapshot", "--confirm", "lab"];
     write_snapshot(&home, &trust, &key_of("mini-pc-4"));
     let (is_done, said) = restore(&from);
-    assert!(!is_done && said.contains("that is no server's key"), "{said}");
+    assert!(!is_done && said.contains("is not a server's key"), "{said}");
     // `muster restore` has saved a newer one, and the node that had it is gone.
     let saved = muster::recovery::snapshot::path(&home.state().artifacts());
     write_snapshot(

@@ -250,7 +250,8 @@ fn the_page_follows_a_machine_that_boots_fails_and_is_replaced() {
     wait("it is back", || {
         two.syncs(State::Ready, None);
         one.leads();
-        browser.eval("document.querySelector('#changes').innerText") == "Nothing changes, and nothing waits."
+        browser.eval("document.querySelector('#changes').innerText")
+            == "No changes are in progress or pending."
     });
     browser.shows("#summary", "2 of 2 ready");
 

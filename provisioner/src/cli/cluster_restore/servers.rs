@@ -15,14 +15,15 @@ pub(super) fn check(machines: Vec<MachinePart>) -> Result<(), Failure> {
         Vec::from_iter(machines.into_iter().filter(|machine| machine.role == Some(Role::Server.into())));
     let addresses: Vec<Ipv4Addr> = servers.iter().filter_map(address).collect();
     // Nodes of every release answer this question, also to an operator whose key they do not know yet.
-    let answers: Vec<IpAddr> = find::ask(&addresses).context("cannot ask the servers")?.into_keys().collect();
+    let answers: Vec<IpAddr> =
+        find::ask(&addresses).context("cannot query the servers")?.into_keys().collect();
     for server in &servers {
         let heard = server.last_seen_unix_ms.map_or("never".into(), |at| print::ago(now_unix_ms(), at));
         print::note(&format!("server {}: {}, last heard {heard}", server.name, server.state));
     }
     let Some((name, at)) = hidden(&servers, &answers) else { return Ok(()) };
     Err(Code::Failed.because(format!(
-        "`{name}` answers at {at} but does not report to the provisioner, so the cluster may still be alive\nhint: muster node explain {name}; if its data is lost for good, switch it off and repeat this"
+        "`{name}` answers at {at} but does not report to the provisioner, so the cluster may still be alive\nhint: muster node explain {name}; if its data is permanently lost, power it off and try again"
     )))
 }
 

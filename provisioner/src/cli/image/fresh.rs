@@ -43,7 +43,7 @@ impl Fresh {
     /// Only the agent is not built.
     pub(super) fn build(self) -> anyhow::Result<Parts> {
         let made = run(&self.script, &self.arguments)?;
-        let (netboot, node) = made.split_once('\n').context("the script names no two folders")?;
+        let (netboot, node) = made.split_once('\n').context("the script did not print two directories")?;
         Ok(Parts {
             netboot: netboot.into(),
             agent: self.agent,
@@ -56,7 +56,7 @@ impl Fresh {
 fn run(script: &Path, arguments: &[String]) -> anyhow::Result<String> {
     let done = Command::new("bash").arg(script).args(arguments).stderr(Stdio::inherit()).output();
     let done = done.context("cannot run `bash`")?;
-    ensure!(done.status.success(), "`{}` has failed; the messages above say why", script.display());
+    ensure!(done.status.success(), "`{}` failed; see the messages above", script.display());
     Ok(String::from_utf8(done.stdout)?.trim_end().into())
 }
 

@@ -1,4 +1,4 @@
-//! Tells for which architecture a program is, and whether a folder has a stand-in.
+//! Tells for which architecture a program is, and whether a directory has a stand-in.
 
 use super::BuildArgs;
 use muster_protocol::ids::Arch;
@@ -30,7 +30,7 @@ pub(super) fn stand_in(build: &BuildArgs, folder: Option<&Path>) -> anyhow::Resu
     let words = text.trim();
     anyhow::ensure!(
         build.stand_in.is_some(),
-        "`{}` says that this is not the real thing: {words}\nhint: `muster fetch` downloads k3s and Kata; --stand-in takes this one all the same",
+        "`{}` marks this as a stand-in: {words}\nhint: `muster fetch` downloads k3s and Kata; --stand-in accepts this one anyway",
         path.display()
     );
     Ok(Some(words.to_string()).filter(|words| !words.is_empty()))

@@ -1,4 +1,4 @@
-//! Registers the files of a k3s folder, for each architecture.
+//! Registers the files of a k3s directory, for each architecture.
 
 use super::BuildArgs;
 use super::inspect::{STAND_IN, elf_arch, stand_in};
@@ -12,7 +12,7 @@ use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// `source` has the released files of one or more architectures, or a folder for each.
+/// `source` has the released files of one or more architectures, or a directory for each.
 pub(super) fn rows(
     build: &BuildArgs,
     source: &Path,
@@ -31,7 +31,11 @@ pub(super) fn rows(
     } else {
         folders.retain(|(arch, _)| build.arch.is_none_or(|asked| asked == *arch));
         if let (Some(asked), true) = (build.arch, folders.is_empty()) {
-            anyhow::bail!("`{}` has no folder `{}`, which was asked for", source.display(), asked.word());
+            anyhow::bail!(
+                "`{}` has no directory `{}` for the requested architecture",
+                source.display(),
+                asked.word()
+            );
         }
         for (arch, folder) in folders {
             for (arch, name) in programs_in(&folder, Some(arch))? {
@@ -54,7 +58,7 @@ pub(super) fn rows(
     Ok(rows)
 }
 
-/// The architectures whose k3s program is in this folder, each with the program's name.
+/// The architectures whose k3s program is in this directory, each with the program's name.
 fn programs_in(folder: &Path, asked: Option<Arch>) -> anyhow::Result<Vec<(Arch, &'static str)>> {
     let plain = folder.join("k3s");
     let mut found = Vec::new();
@@ -102,7 +106,7 @@ impl Folder<'_> {
         for name in names {
             let below = below.join(&name);
             let path = self.source.join(&below);
-            // Links are followed, because the folder may consist of links into a cache.
+            // Links are followed, because the directory may consist of links into a cache.
             let metadata = std::fs::metadata(&path).with_context(|| cannot_read(&path))?;
             if metadata.is_dir() {
                 self.add(&below, files)?;
@@ -118,7 +122,7 @@ impl Folder<'_> {
                 K3sFile::Nowhere => continue,
                 K3sFile::Unknown if self.as_it_is => text.into(),
                 K3sFile::Unknown => anyhow::bail!(
-                    "k3s does not use the file `{}`\nhint: archives with container images belong into `{}`; --any-version takes the folder as it is",
+                    "k3s does not use the file `{}`\nhint: container image archives belong in `{}`; --any-version takes the directory as it is",
                     path.display(),
                     self.source.join("images").display()
                 ),

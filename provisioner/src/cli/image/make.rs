@@ -121,7 +121,7 @@ fn check_recipe(common: &Common, parts: &Parts, arch: Arch, wanted: &Recipe) -> 
     };
     anyhow::ensure!(
         !current.is_some_and(loses),
-        "{what}\nhint: muster image build --fresh; or name parts that another host has built with --parts"
+        "{what}\nhint: muster image build --fresh; or use --parts with parts built on another host"
     );
     print::note(&format!(
         "warning: {what}; installs use them, but muster apply --system does not (hint: muster image build --fresh)"
@@ -144,7 +144,7 @@ fn archs_to_boot(common: &Common, build: &BuildArgs, config: &Config) -> anyhow:
     let archs: Vec<Arch> = Arch::ALL.iter().copied().filter(is_built).collect();
     anyhow::ensure!(
         !archs.is_empty(),
-        "all declared machines keep their own system, so they need no images\nhint: name an architecture with --arch to build them all the same"
+        "all declared machines keep their own OS, so they need no images\nhint: name an architecture with --arch to build them anyway"
     );
     Ok(archs)
 }
@@ -162,7 +162,7 @@ fn boot_image(
     let asked = build.arch.unwrap_or(arch);
     anyhow::ensure!(
         arch == asked,
-        "`{}` holds base parts for {arch}, asked was for {asked}",
+        "`{}` holds base parts for {arch}, but {asked} was requested",
         netboot.display()
     );
     let program = std::fs::read(agent).with_context(|| format!("cannot read `{}`", agent.display()))?;

@@ -1,4 +1,4 @@
-//! Finds the folder that `make dist` makes. It has the parts of a cluster's images, and the agent for
+//! Finds the directory that `make dist` makes. It has the parts of a cluster's images, and the agent for
 //! machines that keep their own system. The Debian package has the same parts.
 
 use muster_protocol::ids::Arch;
@@ -32,7 +32,7 @@ fn node_image(folder: &Path) -> PathBuf {
     if !now.is_file() && first.is_file() { first } else { now }
 }
 
-/// Looks in the folder that was named, or beside this program and where packages install it.
+/// Looks in the directory that was named, or beside this program and where packages install it.
 pub(super) fn find(named: Option<&Path>, arch: Arch) -> anyhow::Result<Parts> {
     let folders = folders(named);
     let parts = |folder: &PathBuf| {
@@ -58,7 +58,7 @@ pub(in crate::cli) fn agent(named: Option<&Path>, arch: Arch) -> anyhow::Result<
 
 fn missing(what: &str, folders: &[PathBuf]) -> anyhow::Error {
     anyhow::anyhow!(
-        "{what} not in {}\nhint: install the Debian packages `muster` and, for arm64's images, `muster-images-arm64`; or name the folder that `make dist` made with --parts",
+        "{what} not in {}\nhint: install the Debian packages `muster` and, for arm64's images, `muster-images-arm64`; or name the directory that `make dist` made with --parts",
         list(folders)
     )
 }
@@ -75,7 +75,7 @@ pub(super) fn folders(named: Option<&Path>) -> Vec<PathBuf> {
     }
 }
 
-/// `program` must be a path without links, because `/usr/local/bin/muster` may be a link into the folder.
+/// `program` must be a path without links, because `/usr/local/bin/muster` may be a link into the directory.
 fn places(program: Option<&Path>) -> Vec<PathBuf> {
     let beside = program.and_then(Path::parent);
     let usual = ["/usr/local/lib/muster", "/usr/lib/muster"].map(Path::new);

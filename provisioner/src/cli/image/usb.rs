@@ -36,7 +36,7 @@ pub(super) fn run(common: &Common, file: &Path) -> Result<(), Failure> {
     write(file, &image)?;
     let arches: Vec<&str> = boot_images.iter().map(|(arch, _)| arch.word()).collect();
     print::note(&format!(
-        "{name} has the boot image for {} ({}). This erases a stick and copies it there; lsblk shows the stick's name:\n  dd if={name} of=/dev/STICK {COPY}",
+        "{name} has the boot image for {} ({}). To write it to a USB stick, which erases the stick (lsblk shows its name):\n  dd if={name} of=/dev/STICK {COPY}",
         arches.join(" and "),
         print::bytes(image.len() as u64)
     ));

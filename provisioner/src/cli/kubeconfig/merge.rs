@@ -192,7 +192,7 @@ mod tests {
         ]
     }
 
-    /// A file that kubectl has written and a person has edited.
+    /// A file that kubectl has written and the operator has edited.
     const MINE: &str = "# my clusters
 apiVersion: v1
 clusters:

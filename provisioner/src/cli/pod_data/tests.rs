@@ -134,7 +134,7 @@ fn without_kubernetes_the_names_of_directories_tell_the_claims() {
     let mut facts = PodFacts { objects: Err("it is off".into()), ..facts() };
     let text = facts.describe_loss(Loss::Erased);
     assert!(
-        text.contains("delete pvc -n shop db-claim") && text.contains("Kubernetes cannot be asked"),
+        text.contains("delete pvc -n shop db-claim") && text.contains("Kubernetes cannot be queried"),
         "{text}"
     );
     assert!(facts.describe_drain().contains("may include pods of DaemonSets"));

@@ -21,7 +21,7 @@ pub(in crate::cli) enum Loss {
 
 /// What an adopted machine deletes when it leaves, besides the kubelet's directory.
 const K3S_DATA: &str = "/var/lib/rancher/k3s";
-const AFTERWARDS: &str = "A StatefulSet then creates a new claim. Create other claims and hand-made volumes again, and \
+const AFTERWARDS: &str = "A StatefulSet then creates a new claim. Create other claims and manually created volumes again, and \
     delete pods that still wait for the old ones.\n";
 
 impl Loss {
@@ -73,7 +73,7 @@ impl PodFacts {
             );
             text += &self.gaps(node, false);
         }
-        text + "Pods that the snapshot does not know lose their emptyDir volumes, and newer claims are forgotten.\n\
+        text + "Pods that are not in the snapshot lose their emptyDir volumes, and newer claims are forgotten.\n\
             The claims of local volumes on a replaced disk are orphaned. When the cluster is back, run for each:\n  \
             kubectl delete pvc -n NAMESPACE CLAIM --wait=false\n  kubectl delete pod -n NAMESPACE POD\n"
     }
@@ -92,7 +92,7 @@ impl PodFacts {
 
     pub(in crate::cli) fn describe_drain(&self) -> String {
         let evicted = self.evicted();
-        let heading = "These pods are moved away, and lose what they keep in emptyDir volumes:";
+        let heading = "These pods are evicted, and lose the data in their emptyDir volumes:";
         let mut text = section(heading, evicted.iter().map(row));
         text.extend(self.nodes.iter().map(|node| self.gaps(node, true)));
         if !evicted.is_empty() {
@@ -174,7 +174,8 @@ impl PodFacts {
     }
 
     fn api_gap(&self, effect: &str) -> String {
-        let gap = |why: &String| format!("Kubernetes cannot be asked, so {effect}: {}.\n", print::clean(why));
+        let gap =
+            |why: &String| format!("Kubernetes cannot be queried, so {effect}: {}.\n", print::clean(why));
         self.objects.as_ref().err().map_or_else(String::new, gap)
     }
 

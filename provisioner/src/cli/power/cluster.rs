@@ -26,17 +26,17 @@ const WAKE_AGAIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct StopArgs {
-    /// Adopted machines that are switched off, too; the others stay on
+    /// Adopted machines to power off as well; other adopted machines stay on
     #[arg(value_name = "ADOPTED")]
     also: Vec<NodeName>,
-    /// Also during a reinstall, removal, upgrade or join, and while the provisioner is frozen
+    /// Stop even during a reinstall, removal, upgrade or join, or while the provisioner is frozen
     #[arg(long)]
     force: bool,
     /// How long to wait for the workers, and then for the servers
     // k3s may take 90 s to stop, and pods 30 s.
     #[arg(long, value_name = "TIME", default_value = "200s", value_parser = duration::parse_timeout)]
     timeout: u64,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
 }
@@ -135,7 +135,7 @@ pub(in crate::cli) fn start(common: &Common, args: &StartArgs) -> Result<(), Fai
         missing.iter().map(|machine| (machine.name.clone(), machine.last_seen_unix_ms)).collect();
     let is_heard = |machine: &MachinePart| before.get(&machine.name) != Some(&machine.last_seen_unix_ms);
     let _interrupt = explain_on_interrupt(
-        "the machines that were woken continue to start\nhint: muster status --watch shows the progress; muster cluster stop switches them off again".into(),
+        "the machines that were woken are still starting\nhint: muster status --watch shows the progress; muster cluster stop powers them off again".into(),
     );
     for machine in &missing {
         match wake::send(common, machine) {
@@ -189,7 +189,7 @@ fn why_missing(machine: &MachinePart, is_heard: bool) -> String {
         (true, _, Some(reason)) => format!("{}: {reason}", machine.state),
         (true, _, None) => machine.state.to_string(),
         (false, Some(why), _) => format!("missing; press its power button. Wake-on-LAN cannot work: {why}"),
-        (false, None, _) => "missing; press its power button, and allow Wake-on-LAN in its firmware".into(),
+        (false, None, _) => "missing; press its power button, and enable Wake-on-LAN in its firmware".into(),
     }
 }
 

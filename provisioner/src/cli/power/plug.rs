@@ -1,6 +1,6 @@
 //! Runs the operator's command for smart plugs and relays.
 //!
-//! It comes from a file on the operator's computer. Not from `cluster.toml`, and not from the folder with the operator's key,
+//! It comes from a file on the operator's host. Not from `cluster.toml`, and not from the directory with the operator's key,
 //! which is copied from the provisioner: whoever controls the provisioner must not get to run commands here.
 
 use crate::cli::exit::{Code, Failure};
@@ -21,7 +21,7 @@ pub(super) enum Switch {
     On,
     /// Cut the power, without a shutdown
     Off,
-    /// Cut the power, and switch it on again
+    /// Cut the power, then restore it
     Cycle,
 }
 
@@ -100,14 +100,14 @@ impl Plug {
         let Ok(status) = ended.recv_timeout(self.limit) else {
             let _gone = killpg(group, Signal::SIGKILL);
             return Err(Code::TimedOut.because(format!(
-                "the power command did not end within {} s and was killed; {name} may be on or off\nhint: try it by hand with `{word} {name}`; power_timeout_seconds in `{file}` gives it more time",
+                "the power command did not finish within {} s and was killed; {name} may be on or off\nhint: try it by hand with `{word} {name}`; power_timeout_seconds in `{file}` gives it more time",
                 self.limit.as_secs()
             )));
         };
         match status? {
             status if status.success() => Ok(()),
             status => Err(Code::Failed.because(format!(
-                "the power command has failed for {name} ({status})\nhint: try the command in `{file}` by hand, with `{word} {name}`"
+                "the power command failed for {name} ({status})\nhint: try the command in `{file}` by hand, with `{word} {name}`"
             ))),
         }
     }

@@ -53,7 +53,7 @@ fn turn(machine: &MachinePart, is_named: bool, port: Option<Port>) -> Turn {
         _ if !machine.is_admitted => Turn::Skipped("it is not in the cluster"),
         _ if machine.keeps_system && !is_named => Turn::Skipped("it is adopted and was not named"),
         Some(Port::Off) => Turn::Skipped("it is off"),
-        Some(Port::Closed) => Turn::OutOfReach("it is on, but its agent does not run".into()),
+        Some(Port::Closed) => Turn::OutOfReach("it is on, but its agent is not running".into()),
         Some(Port::Unknown) => {
             Turn::OutOfReach("it is silent, and this host cannot tell whether it is off".into())
         }
@@ -82,7 +82,7 @@ impl Plan {
             if !machine.ok_or_else(|| not_declared(name))?.keeps_system {
                 return Err(Code::Usage.because(format!(
                     "`{name}` is not an adopted machine, and this command stops the whole cluster\n\
-                     hint: leave the name out; to switch off only {name}, run poweroff there"
+                     hint: leave the name out; to power off only {name}, run poweroff there"
                 )));
             }
         }
@@ -121,10 +121,10 @@ impl Plan {
     pub(super) fn describe(&self) -> String {
         let row = |(turn, machine): &(Turn, MachinePart)| {
             let mut what = match turn {
-                Turn::Worker => "first: its pods end, and it is switched off".into(),
-                Turn::Server => "then: its pods end, and it is switched off".into(),
+                Turn::Worker => "first: its pods are stopped, and it is powered off".into(),
+                Turn::Server => "then: its pods are stopped, and it is powered off".into(),
                 Turn::Skipped(why) => format!("is left alone, because {why}"),
-                Turn::OutOfReach(why) => format!("cannot be switched off, because {why}"),
+                Turn::OutOfReach(why) => format!("cannot be powered off, because {why}"),
             };
             if *turn <= Turn::Server && machine.cannot_wake.is_some() {
                 what.push_str("; Wake-on-LAN cannot start it");
@@ -144,7 +144,7 @@ impl Plan {
         let all = self.turns.iter().filter(|(turn, _)| *turn <= Turn::Server);
         let mut names: Vec<&str> = all.map(|(_, machine)| machine.name.as_str()).collect();
         if !names.is_empty() {
-            print::note("ending the pods that use volumes");
+            print::note("stopping the pods that use volumes");
         }
         // A pod with a local volume may serve it to others.
         for local in [false, true] {
@@ -186,7 +186,7 @@ fn end_volume_users<'a>(
 ) -> Vec<&'a str> {
     let warn = |name: &str, why: &str| {
         print::note(&format!(
-            "warning: pods on {name} may lose their volumes before they end: {}",
+            "warning: pods on {name} may lose their volumes before they stop: {}",
             print::clean(why)
         ));
     };
@@ -324,8 +324,8 @@ fn wait_until_off(lan: &mut impl Lan, all: &mut [Shutdown<'_>], force: bool, tim
         let why = match (shutdown.refusal.take(), &shutdown.command) {
             (Some(why), _) => why,
             (None, None) => "the provisioner does not answer".into(),
-            (None, Some(_)) if shutdown.has_command => "it does not go off".into(),
-            (None, Some(_)) => "it does not reach the provisioner, so it did not receive the command".into(),
+            (None, Some(_)) if shutdown.has_command => "it did not power off".into(),
+            (None, Some(_)) => "it cannot reach the provisioner, so it did not receive the command".into(),
         };
         shutdown.finish(End::StillOn(why));
     }

@@ -41,12 +41,12 @@ pub(super) fn send(common: &Common, machine: &MachinePart) -> anyhow::Result<()>
         declared.as_ref().unwrap_or(machine).macs.iter().filter_map(|mac| mac.parse().ok()).collect();
     ensure!(
         !macs.is_empty(),
-        "this computer does not know the MAC address of {name}\nhint: name cluster.toml with --config, or run `muster status` while `muster serve` runs"
+        "this host does not know the MAC address of {name}\nhint: name cluster.toml with --config, or run `muster status` while `muster serve` runs"
     );
     let broadcasts = broadcasts(&networks(), machine.address.as_ref().and_then(|text| text.parse().ok()));
     ensure!(
         !broadcasts.is_empty(),
-        "this computer is not in the network of {name}, and Wake-on-LAN does not pass routers\nhint: run this on the provisioner"
+        "this host is not in the network of {name}, and Wake-on-LAN does not cross routers\nhint: run this on the provisioner"
     );
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.set_broadcast(true)?;

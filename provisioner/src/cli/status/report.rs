@@ -51,7 +51,7 @@ fn head(status: &ClusterStatus) -> Vec<String> {
     if cluster.missing_servers > 0 {
         lines.push(Wait::MissingServers(cluster.missing_servers).to_string());
     }
-    lines.extend(cluster.frozen.iter().map(|why| format!("frozen, nothing is handed out: {why}")));
+    lines.extend(cluster.frozen.iter().map(|why| format!("frozen, installs and joins are blocked: {why}")));
     lines.extend(discovery::notices(&status.discovery).lines().map(String::from));
     if let Some(until) = status.admission.until_unix_ms.filter(|_| status.admission.open) {
         lines.push(format!("admission window open until {} UTC", print::date(until)));

@@ -8,10 +8,10 @@ const TONES = new Map([
 // The colour of a stage, what it means, and its stages. All others count as the start of the system.
 const GROUPS = [
   ["netboot", "network boot", ["dhcp", "boot-file"]],
-  ["start", "kernel and system", []],
-  ["admission", "asking the provisioner", ["admitted"]],
+  ["start", "kernel and OS", []],
+  ["admission", "admission", ["admitted"]],
   ["install", "install", ["claim", "choose", "wipe", "partition", "write", "verify", "esp", "seed", "bootentry", "mark", "reboot"]],
-  ["prepare", "files of Kata and k3s", ["kata", "k3s"]],
+  ["prepare", "Kata and k3s", ["kata", "k3s"]],
   ["join", "joining", ["joined", "ready"]],
 ];
 // The end of the time line is the first of these that the longest boot fits in.
@@ -93,7 +93,7 @@ function why(machine) {
   const warnings = machine.warnings ?? [];
   const progress = step?.total > 0 && set(el("progress"), { max: step.total, value: step.done, "aria-label": step.step });
   const needsHelp = ["unseen", "silent", "failed"].includes(state) && !reasons.some((text) => text.includes("hint: "));
-  const help = state === "unseen" ? "switch it on, with network boot" : `muster node explain ${name}`;
+  const help = state === "unseen" ? "power it on and boot it from the network" : `muster node explain ${name}`;
   const isCordoned = machine.cordoned && !machine.activity;
   const isQuiet = !isCordoned && !step && !needsHelp && !reasons.length && !warnings.length;
   return el("td.why",
@@ -102,12 +102,12 @@ function why(machine) {
     reasons.map((text) => reason(text)),
     needsHelp && nextStep(help),
     warnings.map((text) => reason(text, "p.warning")),
-    isQuiet && el("p.dim", state === "ready" ? "nothing to do" : "goes on by itself"));
+    isQuiet && el("p.dim", state === "ready" ? "nothing to do" : "in progress"));
 }
 
 function details(machine, now) {
   const facts = [
-    ["last heard", machine.last_seen_unix_ms ? ago(now, machine.last_seen_unix_ms) : "never"],
+    ["last seen", machine.last_seen_unix_ms ? ago(now, machine.last_seen_unix_ms) : "never"],
     ["key", machine.key],
     ["MAC", machine.macs.join(", ")],
     ["no Wake-on-LAN", machine.cannot_wake],
@@ -149,15 +149,15 @@ function changes({ machines, cluster, source }) {
     those("Being installed", (machine) => machine.state === "installing"),
     those("Waiting for you", (machine) => machine.state === "waiting"),
     those("Still to join", (machine) => ["installed", "joining"].includes(machine.state)),
-    those("Still to get a new system", (machine) => cluster.rollout.left.includes(machine.name)),
-    those("Updates wait for a restart", (machine) => machine.needs_restart),
+    those("OS update pending", (machine) => cluster.rollout.left.includes(machine.name)),
+    those("Updates need a reboot", (machine) => machine.needs_restart),
     those(`Not yet on k3s ${cluster.k3s}`, (machine) => machine.versions.k3s && machine.versions.k3s !== cluster.k3s),
   ].filter(Boolean);
-  return all.length ? all : el("p.dim", "Nothing changes, and nothing waits.");
+  return all.length ? all : el("p.dim", "No changes are in progress or pending.");
 }
 
 function etcd({ etcd, machines }) {
-  if (!etcd.members.length) return el("p.dim", "No server reports a list of members.");
+  if (!etcd.members.length) return el("p.dim", "No server has reported the etcd members.");
   const rows = etcd.members.map((member) => {
     // k3s names a member after its node, and adds eight digits.
     const machine = machines.find(({ name }) => member.name.replace(/-[0-9a-f]{8}$/, "") === name);
@@ -166,8 +166,8 @@ function etcd({ etcd, machines }) {
   });
   const voters = etcd.members.filter((member) => !member.learner).length;
   return [
-    el("div.scroll", table(["Member", "Part", "Machine"], rows)),
-    el("p.dim", `The cluster needs ${Math.floor(voters / 2) + 1} of ${voters}.`, !etcd.leader && " There is no leader."),
+    el("div.scroll", table(["Member", "Role", "Machine"], rows)),
+    el("p.dim", `Quorum needs ${Math.floor(voters / 2) + 1} of ${voters}.`, !etcd.leader && " There is no leader."),
   ];
 }
 
@@ -238,7 +238,7 @@ function versions({ machines }) {
   const rows = machines.map((machine) =>
     el("tr", heading(machine.name), hasSystem && system(machine),
       ["k3s", "kata", "kernel", "agent"].map((part) => el("td.mono", machine.versions[part] ?? "-"))));
-  return table(["Name", ...(hasSystem ? ["System"] : []), "k3s", "Kata", "Kernel", "Agent"], rows);
+  return table(["Name", ...(hasSystem ? ["OS image"] : []), "k3s", "Kata", "Kernel", "Agent"], rows);
 }
 
 function notices({ source, cluster, admission, discovery, stand_ins }) {
@@ -246,11 +246,11 @@ function notices({ source, cluster, admission, discovery, stand_ins }) {
   const until = admission.open && admission.until_unix_ms && new Date(admission.until_unix_ms).toLocaleTimeString();
   const lacking = cluster.registries.filter((registry) => registry.login_unix_ms == null);
   return [
-    notice("wait", source === "lan" && "The provisioner does not answer. The nodes were asked on the LAN."),
-    notice("bad", cluster.frozen && `Frozen, nothing is handed out: ${cluster.frozen}`),
+    notice("wait", source === "lan" && "The provisioner does not answer. This status comes directly from the nodes."),
+    notice("bad", cluster.frozen && `Frozen, installs and joins are blocked: ${cluster.frozen}`),
     notice("wait", until && `The admission window is open until ${until} (hint: muster admission close)`),
     notice("wait", discovery?.until_unix_ms && "The discovery window is open: any PC that netboots starts Muster (hint: muster discovery close)"),
-    notice("wait", discovery?.waiting > 0 && `Machines that wait to be added: ${discovery.waiting} (hint: muster discovery list)`),
+    notice("wait", discovery?.waiting > 0 && `Machines waiting to be added: ${discovery.waiting} (hint: muster discovery list)`),
     notice("bad", cluster.rollout.stopped && `The roll-out has stopped: ${cluster.rollout.stopped}`),
     (cluster.rollout.failed ?? []).map(({ node, version, why, is_bad }) =>
       notice("wait", `Installs ${is_bad ? "avoid" : "still use"} the OS image ${version}, which has failed on ${node}: ${why}`)),
@@ -270,8 +270,8 @@ export function render(answer) {
   const counts = new Map([["ready", 0]]);
   for (const { state } of status.machines) counts.set(state, (counts.get(state) ?? 0) + 1);
   const ready = `${counts.get("ready")} of ${status.machines.length - (counts.get("removed") ?? 0)} ready`;
-  const backup = cluster.backup?.made_unix_ms && `backup made ${ago(now, cluster.backup.made_unix_ms)}`;
-  const state = cluster.state === "none" ? "not made yet" : cluster.state;
+  const backup = cluster.backup?.made_unix_ms && `last backup ${ago(now, cluster.backup.made_unix_ms)}`;
+  const state = cluster.state === "none" ? "not created yet" : cluster.state;
   const about = ["Muster", state && `cluster ${state}`, cluster.k3s && `k3s ${cluster.k3s}`, backup];
   document.title = `${ready} · ${cluster.name} · Muster`;
   show("cluster", el("h1", cluster.name), el("p.dim", about.filter(Boolean).join(" · ")));
@@ -292,7 +292,7 @@ async function refresh() {
   try {
     answer = await (await fetch("status")).json();
   } catch {
-    answer = { error: "muster ui does not answer", hints: ["start it again, and open its new address"] };
+    answer = { error: "muster ui does not answer", hints: ["start it again, and open its new URL"] };
   }
   setTimeout(refresh, EVERY_MS);
   document.querySelector("main").classList.toggle("stale", !answer.status);
@@ -300,7 +300,7 @@ async function refresh() {
     show("lost");
     return render(answer);
   }
-  const since = last && el("p", `This is how it was at ${new Date(last.now_unix_ms).toLocaleTimeString()}.`);
+  const since = last && el("p", `Showing the status as of ${new Date(last.now_unix_ms).toLocaleTimeString()}.`);
   document.title = "no answer · Muster";
   show("summary", pill("bad", "no answer"));
   show("lost", el("div.notice.bad", el("p", answer.error), answer.hints.map(nextStep), since));

@@ -1,4 +1,4 @@
-//! Decides which request gets which answer. Other users of this computer can reach the port, and so can every web page
+//! Decides which request gets which answer. Other users of this host can reach the port, and so can every web page
 //! in a browser there: the secret keeps both out, and the check of the host name stops DNS rebinding.
 
 use hyper::Method;
@@ -19,10 +19,10 @@ pub(super) fn route(secret: &str, method: &Method, host: Option<&str>, path: &st
     let (given, file) = path.strip_prefix('/').and_then(|rest| rest.split_once('/')).unwrap_or_default();
     // The time that this takes tells nothing about the secret.
     if Digest::of(given.as_bytes()) != Digest::of(secret.as_bytes()) {
-        return refused(403, "open the whole address that `muster ui` has printed; each start has a new one");
+        return refused(403, "open the full URL that `muster ui` printed; it changes with each start");
     }
     if method != Method::GET {
-        return refused(405, "this page only reads");
+        return refused(405, "this page is read-only");
     }
     match file {
         "" => Route::File { content_type: "text/html", text: include_str!("page.html") },

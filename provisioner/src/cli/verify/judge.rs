@@ -96,7 +96,7 @@ fn progress(pod: &Value) -> Progress {
     }
     let conditions = status["conditions"].as_array().into_iter().flatten();
     let unmet = conditions.filter(|one| one["status"] == "False").map(sentence).find(|text| !text.is_empty());
-    Progress::Waiting(unmet.unwrap_or_else(|| "no node has taken it yet".into()))
+    Progress::Waiting(unmet.unwrap_or_else(|| "it is not scheduled yet".into()))
 }
 
 /// `Reason: message`, or only one of them.
@@ -120,7 +120,7 @@ pub(super) fn no_dns(list: &Value) -> Option<String> {
     }
     let nodes: Vec<&str> = pods.iter().filter_map(|pod| pod["spec"]["nodeName"].as_str()).collect();
     Some(match nodes.is_empty() {
-        true => "no DNS server runs".into(),
+        true => "no DNS server is running".into(),
         false => format!(
             "the DNS server on {} is not ready. If that node is off, Kubernetes starts another one after 5 minutes",
             nodes.join(", ")
@@ -153,13 +153,13 @@ impl Seen {
         match pods.get(name) {
             Some(Progress::NoImage) => (Skipped, "the node has no busybox image".into()),
             Some(Ended { code: -1, message }) => (Failed, format!("the pod failed: {message}")),
-            Some(Ended { code, message }) => (Failed, format!("the pod ended with code {code}: {message}")),
-            Some(Progress::Runs(_)) => (Failed, "the pod did not end in time".into()),
+            Some(Ended { code, message }) => (Failed, format!("the pod exited with code {code}: {message}")),
+            Some(Progress::Runs(_)) => (Failed, "the pod did not finish in time".into()),
             Some(Progress::Waiting(reason)) => {
                 let reason = self.warnings.get(name).unwrap_or(reason);
                 (Failed, format!("the pod did not start in time: {reason}"))
             }
-            None => (Failed, "the pod was not made in time".into()),
+            None => (Failed, "the pod was not created in time".into()),
         }
     }
 }

@@ -192,7 +192,7 @@ pub(super) mod tests {
         assert_eq!([&planned[0].name, &planned[1].name], ["mini-pc-1", "mini-pc-4"]);
         assert_eq!(planned[0].kernel, "6.18.0");
         assert_eq!(planned[0].image.as_deref(), Ok("docker.io/rancher/mirrored-library-busybox:1.37.0"));
-        assert_eq!(planned[0].kata, Err(Skip::NoKata), "containerd knows no handler for it");
+        assert_eq!(planned[0].kata, Err(Skip::NoKata), "containerd has no handler for it");
         assert_eq!(planned[1].kata.as_deref(), Ok("kata"), "the class whose handler the node has");
     }
 

@@ -25,7 +25,7 @@ pub(super) enum RunError {
     Api(#[from] ApiError),
     #[error("interrupted")]
     Interrupted,
-    #[error("the cluster made no service account within {} s\nhint: `muster status` shows whether the servers are ready", .0.as_secs())]
+    #[error("the cluster created no service account within {} s\nhint: `muster status` shows whether the servers are ready", .0.as_secs())]
     NoAccount(Duration),
 }
 

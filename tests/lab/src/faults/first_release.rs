@@ -42,7 +42,7 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, seed: u64) -> Result<Passed>
     site.provisioner.check(&parts::build(ARCH, &today.options(bin, ARCH)?), LONG)?;
     site.see("its report to the new provisioner", LONG, |_, seen| seen.is_ready())?;
     let plan = site.provisioner.run(&["apply", "--system", "--plan"], LONG)?.stdout;
-    ensure!(plan.contains("its agent cannot write a system"), "this is not the first release: {plan}");
+    ensure!(plan.contains("its agent is too old for OS updates"), "this is not the first release: {plan}");
     let bin = std::path::absolute(bin)?.display().to_string();
     site.provisioner.check(&["apply", "--system", "--ssh", "--parts", &bin, "--yes"], LONG)?;
     site.vm().wait_off(LONG).context("it does not restart")?;

@@ -61,7 +61,10 @@ fn an_os_update_keeps_all_data_and_a_broken_one_stops_at_the_first_node() {
     muster.must(&["apply", "--system", "--yes", "--wait"]);
     assert_eq!(versions(&cluster), ["second"; 4]);
     assert!(!muster.status_text().contains("warning"));
-    assert_eq!(muster.must(&["apply", "--system", "--plan"]).matches("it has the newest system").count(), 4);
+    assert_eq!(
+        muster.must(&["apply", "--system", "--plan"]).matches("it has the newest OS image").count(),
+        4
+    );
     cluster.note("all are updated");
 
     muster.must(&["node", "rollback", &name(4), "--yes", "--wait"]);

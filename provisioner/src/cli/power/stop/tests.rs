@@ -160,12 +160,12 @@ fn workers_go_first_and_adopted_machines_only_if_they_are_named() {
     lan.machines[0].part.cannot_wake = None;
     let expected = "\
 NAME       ROLE    WHAT HAPPENS
-adopted-2  worker  first: its pods end, and it is switched off; Wake-on-LAN cannot start it
-server-1   server  then: its pods end, and it is switched off
+adopted-2  worker  first: its pods are stopped, and it is powered off; Wake-on-LAN cannot start it
+server-1   server  then: its pods are stopped, and it is powered off
 adopted-1  worker  is left alone, because it is adopted and was not named
 adopted-3  worker  is left alone, because it is not in the cluster
 server-2   server  is left alone, because it is off
-worker     worker  cannot be switched off, because it is installing
+worker     worker  cannot be powered off, because it is installing
 ";
     assert_eq!(lan.plan(&["adopted-2"], false).unwrap().describe(), expected);
 }

@@ -220,7 +220,8 @@ fn nobody_joins_beside_a_silent_voter_or_an_unknown_member(cluster: &Watched) {
 /// `cluster status` says that nothing is handed out, why, and what helps.
 fn is_refused(cluster: &Watched) -> bool {
     let told = cluster.provisioner.must(&["cluster", "status"]);
-    told.contains("frozen, nothing is handed out") && told.contains("put the newest copy of store.redb back")
+    told.contains("frozen, installs and joins are blocked")
+        && told.contains("put the newest copy of store.redb back")
 }
 
 /// Puts the newest copy back, and waits until the current join is finished.

@@ -118,7 +118,7 @@ fn verify_names_a_missing_dns_server(cluster: &Cluster) {
     let scale =
         |replicas| cluster.kubectl(&["scale", "deployment", "coredns", "-n", "kube-system", replicas]);
     scale("--replicas=0");
-    cluster.wait("no DNS server runs", || {
+    cluster.wait("no DNS server is running", || {
         cluster.get(&["pods", "-n", "kube-system", "-l", "k8s-app=kube-dns"])["items"]
             .as_array()
             .is_some_and(Vec::is_empty)
@@ -130,7 +130,7 @@ fn verify_names_a_missing_dns_server(cluster: &Cluster) {
     let verified: Value = serde_json::from_str(&output.stdout).unwrap();
     let failed = verified["checks"].as_array().unwrap().iter().filter(|check| check["result"] == "failed");
     let failed: Vec<&Value> = failed.map(|check| &check["detail"]).collect();
-    assert_eq!(failed, ["no DNS server runs"; 5], "{verified:#}");
+    assert_eq!(failed, ["no DNS server is running"; 5], "{verified:#}");
     cluster.wait("two DNS servers run again", || {
         cluster.get(&["deployment", "coredns", "-n", "kube-system"])["status"]["readyReplicas"] == 2
     });
