@@ -16,8 +16,9 @@ use std::sync::Arc;
 
 /// Older answers decide nothing.
 pub const FRESH_MS: u64 = 5_000;
-/// Advice stays the same if a few reports are late.
-const SILENT_MS: u64 = 15_000;
+/// A machine counts as silent only after this long, because a few reports may be late. It is longer than [`FRESH_MS`], so
+/// every fresh member list is newer than a silent machine's last report.
+pub(super) const SILENT_MS: u64 = 15_000;
 /// A change is made only between clocks this close; k3s itself refuses files 3 s from the future.
 const CLOCK_LIMIT_MS: i64 = 1_000;
 

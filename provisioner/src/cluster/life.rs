@@ -3,9 +3,8 @@
 //! A server that reports an empty disk is lost at once. Silence counts only after [`SILENCE_MS`], because servers that
 //! restart after a power cut are silent, too.
 
-use super::evidence::{ClusterView, LastReport};
+use super::evidence::{ClusterView, LastReport, SILENT_MS};
 use super::reasons::Refusal;
-use super::repair::SILENT_MS;
 use muster_protocol::ids::NodeName;
 use std::collections::BTreeMap;
 

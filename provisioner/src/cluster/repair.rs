@@ -1,13 +1,10 @@
 //! Repairs of the cluster that only an operator may order: the commands of `muster cluster`.
 
-use super::evidence::ClusterView;
+use super::evidence::{ClusterView, SILENT_MS};
 use super::reasons::Refusal;
 use super::record::{Cluster, Record};
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::NodeName;
-
-/// Only a server that was silent for so long can have lost its disk.
-pub(super) const SILENT_MS: u64 = 15_000;
 
 /// `muster cluster init --without NAME`: nothing need wait for an answer of this server. Once the cluster is up it only
 /// means that a join does not wait for its first report; a listed member is always asked.

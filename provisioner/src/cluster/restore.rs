@@ -5,10 +5,10 @@
 
 use super::change::{init, reachable};
 use super::decision::{Decision, Numbers};
-use super::evidence::{ClusterView, LastReport, agreed};
+use super::evidence::{ClusterView, LastReport, SILENT_MS, agreed};
 use super::reasons::{Refusal, Wait};
 use super::record::{Cluster, Record, Restore};
-use super::repair::{SILENT_MS, declared};
+use super::repair::declared;
 use crate::api::recovery::RestoreOrder;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::grant::Action;

@@ -2,7 +2,9 @@
 
 use super::{Next, Step};
 use crate::cluster::decision::{Decision, Numbers};
-use crate::cluster::evidence::{Agreed, ClusterView, DeclaredServer, LastReport, agreed, clocks, is_same};
+use crate::cluster::evidence::{
+    Agreed, ClusterView, DeclaredServer, LastReport, SILENT_MS, agreed, clocks, is_same,
+};
 use crate::cluster::phases::{JoinPhase, Work};
 use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Record};
@@ -10,8 +12,6 @@ use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::grant::{Action, Start};
 use muster_protocol::ids::{NodeName, Number};
 
-/// If the joiner has been silent for this long, all fresh member lists are newer than its last report.
-const SILENT_MS: u64 = 15_000;
 /// A change needs a snapshot that is at most this old.
 const SNAPSHOT_LIMIT_S: u64 = 3600;
 

@@ -1,11 +1,9 @@
 //! Finds out from the reports whether a node can be reached, and which server's Kubernetes API works.
 
-use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, Others};
+use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, Others, SILENT_MS};
 use muster_protocol::etcd::NodeSeen;
 use muster_protocol::ids::{NodeName, Number};
 
-/// Only a machine that was silent for so long can count as switched off.
-const SILENT_MS: u64 = 15_000;
 /// A worker reports every five seconds, or less often when the provisioner is busy.
 pub const WORKER_FRESH_MS: u64 = 15_000;
 
