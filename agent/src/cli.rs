@@ -67,32 +67,25 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, l
     let mut networks = vec![PODS.1.to_owned(), SERVICES.1.to_owned()];
     let (mut snapshot, mut confirm) = (None, None);
     while let Some(argument) = parser.next()? {
-        match argument {
-            Short('h') | Long("help") => return Ok(Command::Help),
-            Long("root") if takes_root(command.as_deref()) => root = Some(PathBuf::from(parser.value()?)),
-            Long("boot") if command.as_deref() == Some("node") => boot = Some(PathBuf::from(parser.value()?)),
-            Long("provisioner") if matches!(command.as_deref(), Some("node" | "adopt")) => {
-                provisioner = Some(parser.value()?.parse()?)
-            }
-            Long("trust") if command.as_deref() == Some("adopt") => {
-                trust = Some(PathBuf::from(parser.value()?))
-            }
-            Long("networks") if command.as_deref() == Some("adopt") => {
+        match (command.as_deref(), argument) {
+            (_, Short('h') | Long("help")) => return Ok(Command::Help),
+            (
+                Some("detect" | "adopt" | "leave" | "recover" | "node" | "k3s-gate" | "status"),
+                Long("root"),
+            ) => root = Some(PathBuf::from(parser.value()?)),
+            (Some("node"), Long("boot")) => boot = Some(PathBuf::from(parser.value()?)),
+            (Some("node" | "adopt"), Long("provisioner")) => provisioner = Some(parser.value()?.parse()?),
+            (Some("adopt"), Long("trust")) => trust = Some(PathBuf::from(parser.value()?)),
+            (Some("adopt"), Long("networks")) => {
                 networks = parser.value()?.string()?.split(',').map(str::to_owned).collect();
             }
-            Long("plan") if command.as_deref() == Some("adopt") => only_plan = true,
-            Long("yes") if matches!(command.as_deref(), Some("adopt" | "leave")) => yes = true,
-            Long("snapshot") if command.as_deref() == Some("recover") => {
-                snapshot = Some(PathBuf::from(parser.value()?))
-            }
-            Long("confirm") if command.as_deref() == Some("recover") => {
-                confirm = Some(parser.value()?.string()?)
-            }
-            Value(word) if command.is_none() => command = Some(word.string()?),
-            Value(address) if command.as_deref() == Some("vip-check") && vip.is_none() => {
-                vip = Some(address.parse()?)
-            }
-            other => return Err(other.unexpected()),
+            (Some("adopt"), Long("plan")) => only_plan = true,
+            (Some("adopt" | "leave"), Long("yes")) => yes = true,
+            (Some("recover"), Long("snapshot")) => snapshot = Some(PathBuf::from(parser.value()?)),
+            (Some("recover"), Long("confirm")) => confirm = Some(parser.value()?.string()?),
+            (None, Value(word)) => command = Some(word.string()?),
+            (Some("vip-check"), Value(address)) if vip.is_none() => vip = Some(address.parse()?),
+            (_, other) => return Err(other.unexpected()),
         }
     }
     match command.as_deref() {
@@ -114,10 +107,6 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, l
         Some(other) => Err(format!("unknown command `{other}`").into()),
         None => Err("no command".into()),
     }
-}
-
-fn takes_root(command: Option<&str>) -> bool {
-    matches!(command, Some("detect" | "adopt" | "leave" | "recover" | "node" | "k3s-gate" | "status"))
 }
 
 /// The systemd units pass no arguments, so the lab uses an environment variable.

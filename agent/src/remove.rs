@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn nothing_that_is_mounted_is_deleted() {
-        if !has_own_mounts(concat!(module_path!(), "::nothing_that_is_mounted_is_deleted")) {
+        if !has_own_mounts() {
             return;
         }
         let root = scratch();

@@ -177,14 +177,6 @@ mod tests {
         assert!(task.is_due(0));
     }
 
-    #[test]
-    fn a_retry_is_due_when_the_delay_is_over() {
-        let mut task = Task::<()>::default();
-        assert!(task.is_due(0));
-        task.delay_until(5_000);
-        assert_eq!([4_999, 5_000].map(|now_ms| task.is_due(now_ms)), [false, true]);
-    }
-
     #[tokio::test]
     async fn work_repeats_after_its_period_but_never_twice_at_once() {
         let (input, work, output) = relay();

@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 
 use crate::efi::bootentry::Variables;
 use crate::node::boot_info::unknown_boot;
+use crate::node::report::lan::SharedStatus;
 use crate::state::{BootRecord, KEY, MANIFEST, ROSTER, Root, TRUST};
 pub(crate) use blank_machine::{blank_machine, blank_status};
 pub(crate) use cluster::{Cluster, ROOT, a_marker, a_slot, online_key};
@@ -15,7 +16,7 @@ use muster_protocol::etcd::{ClusterIdentity, EtcdMember, OwnMember};
 use muster_protocol::ids::Mac;
 use muster_protocol::ids::{Digest, InstanceId};
 use muster_protocol::signed::{Kind, Signed, Statement};
-use muster_protocol::status::{EtcdSeen, Evidence, K3sSeen, State, Status};
+use muster_protocol::status::{EtcdSeen, Evidence, K3sSeen, KataSeen, State, Status};
 use muster_protocol::wire::{self, Growing, Wire};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -64,10 +65,10 @@ impl Deref for Scratch {
     }
 }
 
-/// Runs the named test again in a mount namespace of its own. Returns `true` in that run.
+/// Runs the current test again in a mount namespace of its own. Returns `true` in that run.
 ///
 /// There, no mount reaches the machine's real ones, and temporary folders are in memory.
-pub(crate) fn has_own_mounts(test: &str) -> bool {
+pub(crate) fn has_own_mounts() -> bool {
     const OUTSIDE: &str = "MUSTER_TEST_OUTER_MOUNTS";
     let namespace = std::fs::read_link("/proc/self/ns/mnt").unwrap();
     if let Some(outside) = std::env::var_os(OUTSIDE) {
@@ -79,11 +80,12 @@ pub(crate) fn has_own_mounts(test: &str) -> bool {
         eprintln!("SKIP: needs root");
         return false;
     }
-    let test = test.strip_prefix("muster_agent::").unwrap();
+    // The test harness names each thread after its test.
+    let test = std::thread::current().name().unwrap().to_owned();
     let output = Command::new("unshare")
         .args(["--mount", "--propagation", "private", "--"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture", "--test-threads=1"])
+        .args(["--exact", &test, "--nocapture", "--test-threads=1"])
         .env(OUTSIDE, namespace)
         .output()
         .unwrap();
@@ -179,6 +181,24 @@ pub(crate) fn a_ready_worker() -> Evidence {
     let k3s = K3sSeen { version: String::new(), unit: "active".into(), restarts: 0, started_ms: None };
     let node = NodeSeen::blank(Cluster::name(4));
     Evidence { k3s: Some(k3s), node: Some(node), balancer: Some(true), ..Evidence::default() }
+}
+
+/// Kata, installed and working.
+pub(crate) fn a_kata() -> KataSeen {
+    KataSeen {
+        version: "4.1.0".into(),
+        files: true,
+        kvm: true,
+        vsock: Some(true),
+        in_place_ms: 0,
+        handler: true,
+    }
+}
+
+/// What node `n` serves on the LAN, before its first round.
+pub(crate) fn shared_status(root: &Root, n: u8) -> Arc<SharedStatus> {
+    let (cluster, inventory) = (Cluster::new(), crate::detect::inventory(root.as_path()));
+    Arc::new(SharedStatus::new(root.clone(), cluster.trust.clone(), cluster.node(n), inventory))
 }
 
 pub(crate) fn a_boot() -> BootRecord {

@@ -148,7 +148,7 @@ fn machine_with_a_disk(link: Option<&str>) -> Scratch {
 
 #[test]
 fn what_a_pod_has_mounted_is_unmounted_and_survives() {
-    if !has_own_mounts(concat!(module_path!(), "::what_a_pod_has_mounted_is_unmounted_and_survives")) {
+    if !has_own_mounts() {
         return;
     }
     for link in [None, Some("/var"), Some("/var/lib")] {
@@ -167,7 +167,7 @@ fn what_a_pod_has_mounted_is_unmounted_and_survives() {
 /// The owner has moved the kubelet's folder to a disk.
 #[test]
 fn a_disk_of_the_owner_behind_a_link_stays_mounted() {
-    if !has_own_mounts(concat!(module_path!(), "::a_disk_of_the_owner_behind_a_link_stays_mounted")) {
+    if !has_own_mounts() {
         return;
     }
     let root = machine_with_a_disk(None);
@@ -183,7 +183,7 @@ fn a_disk_of_the_owner_behind_a_link_stays_mounted() {
 
 #[test]
 fn leaving_names_what_is_still_mounted_and_goes_on_later() {
-    if !has_own_mounts(concat!(module_path!(), "::leaving_names_what_is_still_mounted_and_goes_on_later")) {
+    if !has_own_mounts() {
         return;
     }
     let root = machine_with_a_disk(Some("/var"));

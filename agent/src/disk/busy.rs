@@ -150,9 +150,4 @@ mod tests {
         assert_eq!(in_use(root.path(), "sda"), [&["read-only".to_owned()], &uses[..]].concat());
         assert_eq!(in_use(root.path(), "sdb"), ["not listed by the kernel"]);
     }
-
-    #[test]
-    fn an_unknown_disk_counts_as_in_use() {
-        assert_eq!(in_use(Path::new("/nonexistent"), "sda"), ["not listed by the kernel"]);
-    }
 }

@@ -185,14 +185,9 @@ mod tests {
 
     #[test]
     fn another_clusters_call_is_ignored() {
-        assert!(matches!(
-            verify_beacon(&call(ClusterId([8; 16]), ROOT, 5), FROM, &trust(), 0),
-            Err(BeaconIgnored::Refused(_))
-        ));
-        assert!(matches!(
-            verify_beacon(&call(CLUSTER, 7, 5), FROM, &trust(), 0),
-            Err(BeaconIgnored::Refused(_))
-        ));
+        for call in [call(ClusterId([8; 16]), ROOT, 5), call(CLUSTER, 7, 5)] {
+            assert!(matches!(verify_beacon(&call, FROM, &trust(), 0), Err(BeaconIgnored::Refused(_))));
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use crate::state::{BootRecord, Root, StateError};
 use muster_protocol::class::classify;
 use muster_protocol::ids::{Arch, InstanceId};
 use muster_protocol::inventory::Inventory;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 #[derive(Debug, Clone)]
@@ -16,6 +17,13 @@ impl MachineInfo {
     pub(crate) fn read(root: &Root, path: &Path, inventory: &Inventory) -> Result<Self, StateError> {
         let boot = root.boot(path)?.unwrap_or_else(|| unknown_boot(inventory));
         Ok(Self { boot, arch: inventory.arch })
+    }
+}
+
+impl BootRecord {
+    pub(crate) fn provisioner_ipv4(&self) -> Option<Ipv4Addr> {
+        let SocketAddr::V4(at) = self.provisioner? else { return None };
+        Some(*at.ip())
     }
 }
 

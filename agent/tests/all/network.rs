@@ -20,8 +20,8 @@ use tokio::time::timeout;
 
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Runs the named test again in an empty network namespace. Returns `true` in the run inside the namespace.
-fn inside(test: &str) -> bool {
+/// Runs the current test again in an empty network namespace. Returns `true` in the run inside the namespace.
+fn inside() -> bool {
     let has = |tool: &str| {
         Command::new(tool).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
     };
@@ -31,7 +31,7 @@ fn inside(test: &str) -> bool {
         eprintln!("SKIP: needs root, unshare, ip and dnsmasq");
         return false;
     }
-    in_own_namespace("--net", &format!("network::{test}"))
+    in_own_namespace("--net")
 }
 
 fn ip(line: &str) -> String {
@@ -88,7 +88,7 @@ fn dnsmasq() -> Dnsmasq {
 
 #[tokio::test]
 async fn a_lease_from_dnsmasq_becomes_address_and_route() {
-    if !inside("a_lease_from_dnsmasq_becomes_address_and_route") {
+    if !inside() {
         return;
     }
     wire_up();
@@ -117,7 +117,7 @@ async fn a_lease_from_dnsmasq_becomes_address_and_route() {
 
 #[tokio::test]
 async fn an_address_that_another_machine_has_is_found() {
-    if !inside("an_address_that_another_machine_has_is_found") {
+    if !inside() {
         return;
     }
     wire_up();
@@ -132,7 +132,7 @@ async fn an_address_that_another_machine_has_is_found() {
 
 #[tokio::test]
 async fn a_beacon_is_heard_before_there_is_an_address() {
-    if !inside("a_beacon_is_heard_before_there_is_an_address") {
+    if !inside() {
         return;
     }
     wire_up();

@@ -8,7 +8,7 @@ use muster_protocol::hello::{Hello, HighestSeen};
 use muster_protocol::ids::Mac;
 use muster_protocol::inventory::Inventory;
 use muster_protocol::manifest::Manifest;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 
 pub(crate) fn record(
     port: Option<OwnPort>,
@@ -46,11 +46,7 @@ pub(crate) fn hello(inventory: &Inventory, seen: HighestSeen, mac: Option<Mac>) 
 pub(crate) fn refresh(root: &Root, boot: &mut BootRecord, manifest: &Manifest) -> Option<String> {
     let declared = manifest.network.address.map(|cidr| cidr.address);
     let others = manifest.k3s.servers.iter().filter(|(name, _)| *name != manifest.node);
-    let provisioner = boot.provisioner.and_then(|at| match at.ip() {
-        IpAddr::V4(address) => Some(address),
-        IpAddr::V6(_) => None,
-    });
-    let targets: Vec<Ipv4Addr> = others.map(|(_, address)| *address).chain(provisioner).collect();
+    let targets: Vec<Ipv4Addr> = others.map(|(_, address)| *address).chain(boot.provisioner_ipv4()).collect();
     let port = declared.and_then(port_with).or_else(|| port_towards(&targets));
     let found = port.as_ref().map(|port| port.address.address);
     if let Some(OwnPort { name, address, mac }) = port {

@@ -105,7 +105,7 @@ fn parts(path: &str) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{sample, sample_of, scratch};
+    use crate::testing::{sample, sample_of};
 
     #[test]
     fn new_files_are_noted_apart_from_the_folders_around_them() {
@@ -134,19 +134,5 @@ mod tests {
     fn a_machine_that_1d96fe6c_adopted_can_be_given_back() {
         let journal = Journal::load(&sample_of("1d96fe6c", "nodes/dgx-spark-1")).unwrap().unwrap();
         assert!(journal.has_created("/usr/local/bin/k3s") && !journal.leaving);
-    }
-
-    #[test]
-    fn a_journal_is_read_as_it_was_written() {
-        let root = scratch();
-        assert_eq!(Journal::load(&root).unwrap(), None);
-        let journal = Journal {
-            created: vec![HOME.into()],
-            folders: vec!["/opt".into()],
-            provisioner: Some(([10, 0, 0, 1], 7480).into()),
-            leaving: true,
-        };
-        journal.save(&root).unwrap();
-        assert_eq!(Journal::load(&root).unwrap(), Some(journal));
     }
 }

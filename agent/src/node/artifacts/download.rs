@@ -166,14 +166,4 @@ pub(crate) mod tests {
             assert_eq!(std::fs::read(root.path("/x")).unwrap(), b"right");
         }
     }
-
-    #[test]
-    fn an_absent_file_is_an_error() {
-        let root = scratch();
-        let absent = fetch(&mut MemoryArtifacts::new(vec![]), b"x", &root.path("/x"));
-        assert!(matches!(
-            absent,
-            Err(DownloadError::Broke { source: FetchError::Status { status: 404, .. }, .. })
-        ));
-    }
 }

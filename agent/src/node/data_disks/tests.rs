@@ -96,10 +96,7 @@ impl Node {
 
 #[test]
 fn a_disk_is_formatted_once_and_nothing_is_written_in_its_place() {
-    if !has_own_mounts(concat!(
-        module_path!(),
-        "::a_disk_is_formatted_once_and_nothing_is_written_in_its_place"
-    )) {
+    if !has_own_mounts() {
         return;
     }
     let mut node = Node::new();
@@ -141,7 +138,7 @@ fn a_disk_is_formatted_once_and_nothing_is_written_in_its_place() {
 
 #[test]
 fn files_and_links_at_a_mount_point_stay_as_they_are() {
-    if !has_own_mounts(concat!(module_path!(), "::files_and_links_at_a_mount_point_stay_as_they_are")) {
+    if !has_own_mounts() {
         return;
     }
     let mut node = Node::new();
@@ -170,7 +167,7 @@ fn files_and_links_at_a_mount_point_stay_as_they_are() {
 
 #[test]
 fn only_a_single_partition_with_a_file_system_is_mounted() {
-    if !has_own_mounts(concat!(module_path!(), "::only_a_single_partition_with_a_file_system_is_mounted")) {
+    if !has_own_mounts() {
         return;
     }
     let mut node = Node::new();

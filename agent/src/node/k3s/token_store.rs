@@ -323,13 +323,15 @@ mod tests {
     }
 
     #[test]
-    fn the_same_token_sealed_again_changes_nothing() {
+    fn a_token_is_stored_once_and_stays_valid_when_its_sender_leaves_the_roster() {
         let cluster = Cluster::new();
-        let (init, worker) = (Node::new(&cluster, 1), Node::new(&cluster, 4));
+        let (init, mut worker) = (Node::new(&cluster, 1), Node::new(&cluster, 4));
         let seal =
             || init.tokens().seal(Secret::AgentToken, "pw", &worker.key.public(), &mut system_rng()).unwrap();
         assert!(worker.tokens().receive(Role::Worker, &seal()).unwrap());
         assert!(!worker.tokens().receive(Role::Worker, &seal()).unwrap());
+        worker.servers.retain(|key| *key != init.key.public());
+        assert_eq!(worker.tokens().open(Secret::AgentToken).unwrap().text(), "pw");
     }
 
     #[test]
@@ -348,17 +350,6 @@ mod tests {
         next.tokens().make(true, &mut system_rng()).unwrap();
         let own = next.tokens().open(Secret::ServerToken).unwrap();
         assert_eq!((own.ca(), own.text().len()), (None, 64));
-    }
-
-    #[test]
-    fn a_token_stays_good_when_whoever_sealed_it_leaves_the_roster() {
-        let cluster = Cluster::new();
-        let (init, mut worker) = (Node::new(&cluster, 1), Node::new(&cluster, 4));
-        let sealed =
-            init.tokens().seal(Secret::AgentToken, "pw", &worker.key.public(), &mut system_rng()).unwrap();
-        assert!(worker.tokens().receive(Role::Worker, &sealed).unwrap());
-        worker.servers.retain(|key| *key != init.key.public());
-        assert_eq!(worker.tokens().open(Secret::AgentToken).unwrap().text(), "pw");
     }
 
     #[test]

@@ -116,10 +116,9 @@ fn copy(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::detect;
     use crate::node::artifacts::download::tests::MemoryArtifacts;
     use crate::node::k3s::token_store::system_rng;
-    use crate::testing::{Cluster, scratch};
+    use crate::testing::{Cluster, scratch, shared_status};
     use muster_protocol::ids::Digest;
     use muster_protocol::signed::{OnlineKey, Signed};
     use std::os::unix::fs::PermissionsExt;
@@ -134,12 +133,7 @@ mod tests {
     #[test]
     fn the_newest_copy_of_this_cluster_is_kept_and_nothing_else_replaces_it() {
         let (cluster, root) = (Cluster::new(), scratch());
-        let shared = SharedStatus::new(
-            root.clone(),
-            cluster.trust.clone(),
-            cluster.node(4),
-            detect::inventory(root.as_path()),
-        );
+        let shared = shared_status(&root, 4);
         let load = || BackupCopy::load(&root, &cluster.trust, &shared).kept;
         let take = |file: Vec<u8>| {
             let offer = BackupOffer { number: Cluster::number(9), digest: Digest::of(&file) };

@@ -163,21 +163,14 @@ mod tests {
     use super::*;
     use crate::node::k3s::units::UnitState;
     use crate::state::BootRecord;
-    use crate::testing::{Cluster, a_boot, node};
+    use crate::testing::{Cluster, a_boot, a_kata, node};
     use muster_protocol::etcd::NodeSeen;
     use muster_protocol::ids::{Arch, Mac};
 
     fn ready_worker() -> Seen {
         Seen {
             unit: UnitState { active: "active".into(), since_ms: Some(9), ..UnitState::default() },
-            kata: Some(KataSeen {
-                version: "4.1.0".into(),
-                files: false,
-                kvm: false,
-                vsock: None,
-                in_place_ms: 0,
-                handler: true,
-            }),
+            kata: Some(KataSeen { files: false, kvm: false, vsock: None, ..a_kata() }),
             node_elsewhere: Some(NodeSeen {
                 kubelet_version: "v1.36.3".into(),
                 ..NodeSeen::blank(Cluster::name(4))
@@ -246,30 +239,16 @@ mod tests {
     }
 
     #[test]
-    fn a_ready_node_tells_who_else_has_its_address() {
-        let cluster = Cluster::new();
-        let root = node(&cluster, 1);
-        let local = LocalState::read(&root).unwrap();
-        let boot = BootRecord { clash: Some(Mac([2, 0, 0, 0, 0, 9])), ..a_boot() };
-        let machine = MachineInfo { boot, arch: Arch::X86_64 };
-        let status = status(&machine, &local, &Seen::default(), &mut memory(&[]), 5);
-        assert!(
-            status.reasons[0].contains("10.99.0.11 was already used by 02:00:00:00:00:09"),
-            "{:?}",
-            status.reasons
-        );
-    }
-
-    #[test]
-    fn a_machine_that_left_the_address_to_another_one_says_how_to_get_it() {
-        let cluster = Cluster::new();
-        let root = node(&cluster, 1);
-        let local = LocalState::read(&root).unwrap();
-        let (clash, firmware_key) = (Some(Mac([2; 6])), Some(local.key.public().fingerprint()));
-        let boot = BootRecord { clash, firmware_key, address: None, ..a_boot() };
-        let machine = MachineInfo { boot, arch: Arch::X86_64 };
-        let reasons = status(&machine, &local, &Seen::default(), &mut memory(&[]), 5).reasons;
-        assert!(reasons[0].contains("uses DHCP") && reasons[0].contains("restart this one"), "{reasons:?}");
+    fn a_node_reports_an_address_conflict_and_whether_it_gave_way() {
+        let local = LocalState::read(&node(&Cluster::new(), 1)).unwrap();
+        let reason = |firmware_key| {
+            let boot = BootRecord { clash: Some(Mac([2, 0, 0, 0, 0, 9])), firmware_key, ..a_boot() };
+            let machine = MachineInfo { boot, arch: Arch::X86_64 };
+            status(&machine, &local, &Seen::default(), &mut memory(&[]), 5).reasons.remove(0)
+        };
+        let (kept, left) = (reason(None), reason(Some(local.key.public().fingerprint())));
+        assert!(kept.contains("10.99.0.11 was already used by 02:00:00:00:00:09"), "{kept}");
+        assert!(left.contains("uses DHCP") && left.contains("restart this one"), "{left}");
     }
 
     #[test]

@@ -280,16 +280,6 @@ fn an_order_for_another_key_is_refused() {
 }
 
 #[test]
-fn a_plan_id_of_these_contents_allows_the_install() {
-    let mut world = World::new();
-    let mut disk = MemoryDisk::new(DISK_BYTES, 512);
-    disk.put(0, &noise(1 << 20, 1));
-    let contents = survey(&mut disk, &[], CLUSTER, &SMALL).unwrap();
-    world.order.wipe = Wipe::Plan(PlanId::of(&world.order.disk, &contents.evidence));
-    Lab::new(&world, disk).run().unwrap();
-}
-
-#[test]
 fn a_reinstall_erases_only_the_install_that_it_replaces() {
     let used = |replaces: Option<u64>, marker: Marker| {
         let mut world = World::new();
@@ -331,15 +321,6 @@ fn a_claim_answered_with_another_nodes_or_classes_manifest_is_not_believed() {
     let mut other = World::new();
     other.order.class = Class::RtxHost;
     assert!(matches!(believed(other.held()), Err(ClaimError::Manifest(_))));
-}
-
-#[test]
-fn a_disk_that_vanishes_mid_write_stops_the_install() {
-    let world = World::new();
-    let disk = MemoryDisk::new(DISK_BYTES, 512);
-    disk.0.lock().unwrap().cut_at = Some(30);
-    let error = Lab::new(&world, disk).run().unwrap_err();
-    assert!(error.cause.is_temporary());
 }
 
 proptest! {

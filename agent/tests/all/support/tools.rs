@@ -33,8 +33,8 @@ pub(crate) fn losetup_works(why: &str) -> bool {
     works
 }
 
-/// Runs the named test again under `unshare` with this option. Returns `true` in that run.
-pub(crate) fn in_own_namespace(option: &str, test: &str) -> bool {
+/// Runs the current test again under `unshare` with this option. Returns `true` in that run.
+pub(crate) fn in_own_namespace(option: &str) -> bool {
     const INSIDE: &str = "MUSTER_TEST_NAMESPACE";
     if std::env::var_os(INSIDE).is_some() {
         return true;
@@ -42,7 +42,7 @@ pub(crate) fn in_own_namespace(option: &str, test: &str) -> bool {
     let output = Command::new("unshare")
         .args([option, "--"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture", "--test-threads=1"])
+        .args(["--exact", std::thread::current().name().unwrap(), "--nocapture", "--test-threads=1"])
         .env(INSIDE, "1")
         .output()
         .unwrap();

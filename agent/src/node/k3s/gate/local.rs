@@ -143,17 +143,16 @@ pub(crate) struct Refused {
 
 /// Checks in advance whether the gate would let k3s start, so that the unit does not fail.
 pub(crate) fn ask_gate(root: &Root, local: &LocalState) -> Result<(), Refused> {
+    let refused = |error: &(dyn std::error::Error + 'static)| Refused {
+        why: in_one_line(error, None),
+        wants_grant: false,
+    };
     if hold::is_held(root) {
-        return Err(Refused { why: in_one_line(&GateError::Held, None), wants_grant: false });
+        return Err(refused(&GateError::Held));
     }
-    if let Err(refusal) = local.is_in_its_machine() {
-        return Err(Refused { why: in_one_line(&refusal, None), wants_grant: false });
-    }
+    local.is_in_its_machine().map_err(|refusal| refused(&refusal))?;
     if let Some(mount) = data_disks::unprotected(root, local.manifest.get()) {
-        return Err(Refused {
-            why: in_one_line(&GateError::DataDisk(mount.into()), None),
-            wants_grant: false,
-        });
+        return Err(refused(&GateError::DataDisk(mount.into())));
     }
     let needed: &[Secret] = match local.manifest.get().role {
         Role::Worker => &[Secret::AgentToken],
@@ -161,7 +160,7 @@ pub(crate) fn ask_gate(root: &Root, local: &LocalState) -> Result<(), Refused> {
             Ok(allowed) => match allowed.mode {
                 StartMode::Join { .. } => &[Secret::ServerToken, Secret::AgentToken],
                 StartMode::Restore(from) if !root.exists(&restore::downloaded(&from)) => {
-                    return Err(Refused { why: GateRefusal::NoSnapshot.to_string(), wants_grant: false });
+                    return Err(refused(&GateRefusal::NoSnapshot));
                 }
                 StartMode::Init { .. } | StartMode::Restore(_) | StartMode::Resume => &[],
             },
@@ -176,5 +175,5 @@ pub(crate) fn ask_gate(root: &Root, local: &LocalState) -> Result<(), Refused> {
     };
     let tokens = local.tokens(root);
     let missing = needed.iter().find_map(|secret| tokens.open(*secret).err());
-    missing.map_or(Ok(()), |error| Err(Refused { why: in_one_line(&error, None), wants_grant: false }))
+    missing.map_or(Ok(()), |error| Err(refused(&error)))
 }

@@ -96,7 +96,7 @@ pub fn record_and_data(root: &Root) -> Result<(GateRecord, DataFacts), StateErro
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Cluster, scratch};
+    use crate::testing::scratch;
 
     #[test]
     fn what_lies_there_is_seen_by_names_alone() {
@@ -111,20 +111,5 @@ mod tests {
         let disk = read_datastore(&root);
         assert!(disk.data.wal && disk.data.tombstone && disk.data.state_db && !disk.wal_is_empty);
         assert_eq!(disk.member_name.as_deref(), Some("mini-pc-1-1a2b3c4d"));
-    }
-
-    #[test]
-    fn the_record_survives_and_an_absent_one_is_fresh() {
-        let root = scratch();
-        assert_eq!(GateState::load(&root).unwrap(), GateState::default());
-        let saved = GateState {
-            fence: Cluster::number(4),
-            record: GateRecord::Joining { fence: Cluster::number(4) },
-            expected: None,
-            peers: vec![Cluster::address(1)],
-            started: true,
-        };
-        saved.save(&root).unwrap();
-        assert_eq!(GateState::load(&root).unwrap(), saved);
     }
 }

@@ -209,12 +209,7 @@ async fn a_member_starts_though_its_sealed_tokens_are_gone() {
     let cluster = Cluster::new();
     let root = node(&cluster, 2);
     write_wal(&root, "mini-pc-2-1a2b3c4d");
-    let record = GateRecord::Member {
-        identity: ClusterIdentity { ca: Digest([1; 32]), cluster_id: 5 },
-        name: "mini-pc-2-1a2b3c4d".into(),
-        address: Cluster::address(2),
-    };
-    GateState { record, peers: vec![Cluster::address(1)], started: true, ..GateState::default() }
+    GateState { peers: vec![Cluster::address(1)], ..testing::saved(0, testing::member()) }
         .save(&root)
         .unwrap();
     assert!(matches!(pass(&root).await, Err(GateError::Token(_))));

@@ -96,17 +96,13 @@ fn answer<B>(shared: &SharedStatus, peer: IpAddr, request: &Request<B>) -> Respo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::detect;
     use crate::node::report::lan::metrics::Extra;
-    use crate::testing::{Cluster, a_status, scratch};
+    use crate::testing::{Cluster, a_status, scratch, shared_status};
     use std::net::SocketAddr;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     async fn node() -> (SocketAddr, Arc<SharedStatus>) {
-        let cluster = Cluster::new();
-        let inventory = detect::inventory(scratch().as_path());
-        let shared = SharedStatus::new(scratch().clone(), cluster.trust.clone(), cluster.node(1), inventory);
-        let shared = Arc::new(shared);
+        let shared = shared_status(&scratch(), 1);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
         tokio::spawn(run(listener, shared.clone()));

@@ -31,18 +31,18 @@ pub(crate) fn text(status: &Status, extra: &Extra) -> String {
     let mut text = Text::default();
     node(&mut text, status);
     let synchronized = u8::from(extra.clock_synchronized);
-    text.gauge(
+    text.one(
         "muster_clock_synchronized",
         "The kernel says that the clock is synchronized.",
         Some(synchronized),
     );
-    text.gauge(
+    text.one(
         "muster_clock_offset_seconds",
         "The provisioner's time minus this clock.",
         extra.clock_offset_ms.map(|ms| ms as f64 / 1e3),
     );
     k3s(&mut text, status);
-    text.gauge(
+    text.one(
         "muster_k3s_certificates_end_timestamp_seconds",
         "When k3s's certificates end. It renews them when it starts.",
         extra.certificates_end,
@@ -50,24 +50,24 @@ pub(crate) fn text(status: &Status, extra: &Extra) -> String {
     if extra.runs_sandboxes {
         kata(&mut text, &status.evidence);
     }
-    text.gauge(
+    text.one(
         "muster_gpu_usable",
         "Pods can use the NVIDIA GPUs of this machine.",
         status.evidence.gpu.as_ref().map(|gpu| u8::from(gpu.is_usable())),
     );
     gpus(&mut text, &status.evidence);
     disks(&mut text, &status.evidence.health);
-    text.gauge(
+    text.one(
         "muster_provisioner_backup_current",
         "The provisioner makes backups of itself, and nodes copy them.",
         extra.backup_is_current.map(u8::from),
     );
-    text.gauge(
+    text.one(
         "muster_snapshot_copy_timestamp_seconds",
         "When the snapshot of etcd was taken that this node keeps.",
         extra.snapshot_taken,
     );
-    text.head("muster_boot_stage_seconds", "gauge", "How long each stage of this boot took.");
+    text.head("muster_boot_stage_seconds", "How long each stage of this boot took.");
     for stage in &status.stages {
         text.sample("muster_boot_stage_seconds", &[("stage", &stage.step)], stage.ms as f64 / 1e3);
     }
@@ -76,7 +76,7 @@ pub(crate) fn text(status: &Status, extra: &Extra) -> String {
 
 fn node(text: &mut Text, status: &Status) {
     let word = |word: Option<String>| word.unwrap_or_default();
-    text.head("muster_node_info", "gauge", "What this node is.");
+    text.head("muster_node_info", "What this node is.");
     text.sample(
         "muster_node_info",
         &[
@@ -89,32 +89,32 @@ fn node(text: &mut Text, status: &Status) {
         ],
         1,
     );
-    text.head("muster_node_state", "gauge", "1 for the state that the node is in.");
+    text.head("muster_node_state", "1 for the state that the node is in.");
     for state in State::ALL {
         text.sample("muster_node_state", &[("state", state.word())], u8::from(status.state == *state));
     }
     let ready = u8::from(status.state == State::Ready);
     let known = |bytes: u64| Some(bytes).filter(|bytes| *bytes > 0);
-    text.gauge("muster_node_ready", "The node is ready by its agent's own checks.", Some(ready));
-    text.gauge(
+    text.one("muster_node_ready", "The node is ready by its agent's own checks.", Some(ready));
+    text.one(
         "muster_node_problems",
         "How many reasons there are why the node is not ready.",
         Some(status.reasons.len()),
     );
-    text.gauge("muster_node_uptime_seconds", "Time since kernel start.", Some(status.uptime_ms as f64 / 1e3));
-    text.gauge("muster_node_memory_bytes", "Memory of the machine.", known(status.memory_total));
-    text.gauge(
+    text.one("muster_node_uptime_seconds", "Time since kernel start.", Some(status.uptime_ms as f64 / 1e3));
+    text.one("muster_node_memory_bytes", "Memory of the machine.", known(status.memory_total));
+    text.one(
         "muster_node_memory_available_bytes",
         "Memory that programs can still get.",
         known(status.memory_available),
     );
-    text.gauge("muster_node_data_free_bytes", "Free space on the data partition.", status.data_free);
-    text.gauge(
+    text.one("muster_node_data_free_bytes", "Free space on the data partition.", status.data_free);
+    text.one(
         "muster_system_build_timestamp_seconds",
         "When the running node image was built.",
         status.systems.as_ref().and_then(|systems| systems.running.built_at),
     );
-    text.gauge(
+    text.one(
         "muster_node_unclean_restarts",
         "Restarts without a shutdown in the last seven days.",
         status.evidence.health.unclean_restarts,
@@ -124,30 +124,26 @@ fn node(text: &mut Text, status: &Status) {
 fn k3s(text: &mut Text, status: &Status) {
     let k3s = status.evidence.k3s.as_ref();
     let up = k3s.is_some_and(|k3s| k3s.unit == "active");
-    text.gauge("muster_k3s_up", "systemd says that k3s is active.", Some(u8::from(up)));
-    text.counter(
+    text.one("muster_k3s_up", "systemd says that k3s is active.", Some(u8::from(up)));
+    text.one(
         "muster_k3s_restarts_total",
         "Automatic restarts of k3s's unit since boot.",
-        k3s.map_or(0, |k3s| k3s.restarts),
+        Some(k3s.map_or(0, |k3s| k3s.restarts)),
     );
     if status.role != Some(Role::Server) {
         return;
     }
     let etcd = status.evidence.etcd.as_ref();
-    text.gauge(
-        "muster_etcd_voter",
-        "This server's etcd member votes.",
-        etcd.map(|etcd| u8::from(etcd.voter)),
-    );
-    text.gauge(
+    text.one("muster_etcd_voter", "This server's etcd member votes.", etcd.map(|etcd| u8::from(etcd.voter)));
+    text.one(
         "muster_etcd_has_leader",
         "This server's etcd member knows a leader.",
         etcd.map(|etcd| u8::from(etcd.leader.is_some())),
     );
     // A member's list contains at least itself, so an empty one means "unknown".
     let members = etcd.map(|etcd| etcd.members.len()).filter(|members| *members > 0);
-    text.gauge("muster_etcd_members", "Members that this server's etcd lists.", members);
-    text.gauge(
+    text.one("muster_etcd_members", "Members that this server's etcd lists.", members);
+    text.one(
         "muster_api_server_ready",
         "This server's API server says that it is ready.",
         Some(u8::from(etcd.is_some_and(|etcd| etcd.ready))),
@@ -156,12 +152,12 @@ fn k3s(text: &mut Text, status: &Status) {
 
 fn kata(text: &mut Text, evidence: &Evidence) {
     let kata = evidence.kata.as_ref();
-    text.gauge(
+    text.one(
         "muster_kata_installed",
         "All installed files of Kata are unchanged.",
         Some(u8::from(kata.is_some_and(|kata| kata.files))),
     );
-    text.gauge("muster_kvm_available", "/dev/kvm can be opened.", kata.map(|kata| u8::from(kata.kvm)));
+    text.one("muster_kvm_available", "/dev/kvm can be opened.", kata.map(|kata| u8::from(kata.kvm)));
 }
 
 fn gpus(text: &mut Text, evidence: &Evidence) {
@@ -191,7 +187,7 @@ fn gpus(text: &mut Text, evidence: &Evidence) {
         Some(f64::from(gpu.busy_percent?) / 100.0)
     });
     if !all.is_empty() {
-        text.head("muster_gpu_slow", "gauge", "1 for the reason why a busy GPU is slow.");
+        text.head("muster_gpu_slow", "1 for the reason why a busy GPU is slow.");
     }
     for (slot, readings) in &all {
         for reason in Slow::ALL {
@@ -231,10 +227,10 @@ fn disks(text: &mut Text, Health { disks, unread_disks, .. }: &Health) {
 struct Text(String);
 
 impl Text {
-    /// Writes a gauge without labels. Writes nothing if the value is unknown.
-    fn gauge(&mut self, name: &str, help: &str, value: Option<impl Display>) {
+    /// Writes a metric without labels. Writes nothing if the value is unknown.
+    fn one(&mut self, name: &str, help: &str, value: Option<impl Display>) {
         if let Some(value) = value {
-            self.head(name, "gauge", help);
+            self.head(name, help);
             self.sample(name, &[], value);
         }
     }
@@ -243,18 +239,14 @@ impl Text {
     fn each<'a>(&mut self, name: &str, help: &str, label: &str, all: impl Iterator<Item = (&'a str, f64)>) {
         for (at, (which, value)) in all.enumerate() {
             if at == 0 {
-                self.head(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help);
+                self.head(name, help);
             }
             self.sample(name, &[(label, which)], value);
         }
     }
 
-    fn counter(&mut self, name: &str, help: &str, value: impl Display) {
-        self.head(name, "counter", help);
-        self.sample(name, &[], value);
-    }
-
-    fn head(&mut self, name: &str, kind: &str, help: &str) {
+    fn head(&mut self, name: &str, help: &str) {
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         // Writing to a String has no error path.
         let _ok = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
     }
@@ -274,11 +266,11 @@ fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::a_status;
+    use crate::testing::{a_kata, a_status};
     use muster_protocol::etcd::EtcdMember;
     use muster_protocol::gpu::{Gpu, GpuSeen};
     use muster_protocol::ids::Digest;
-    use muster_protocol::status::{KataSeen, Stage};
+    use muster_protocol::status::Stage;
     use muster_protocol::system::{SystemId, SystemSeen, SystemsSeen};
 
     /// A ready server that knows everything about itself.
@@ -291,14 +283,7 @@ mod tests {
         if let Some(etcd) = &mut status.evidence.etcd {
             (etcd.leader, etcd.ready, etcd.members) = (Some(1), true, [1, 2, 3].map(member).into());
         }
-        status.evidence.kata = Some(KataSeen {
-            version: "4.1.0".into(),
-            files: true,
-            kvm: true,
-            vsock: Some(true),
-            in_place_ms: 1,
-            handler: true,
-        });
+        status.evidence.kata = Some(a_kata());
         let id = SystemId { image: Digest([1; 32]), uki: Digest([2; 32]) };
         let running = SystemSeen { id, version: None, built_at: Some(1_795_478_400) };
         status.systems = Some(SystemsSeen { running, on_trial: false, other: None, keeps_boot_image: None });

@@ -81,9 +81,8 @@ pub(super) fn part(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::detect;
     use crate::node::k3s::snapshot_file::tests::sealed;
-    use crate::testing::Cluster;
+    use crate::testing::{Cluster, shared_status};
     use muster_protocol::ids::Number;
     use muster_protocol::snapshot::CHUNK;
     use muster_protocol::snapshot::{Restored, SignedSnapshot, Snapshot};
@@ -97,8 +96,7 @@ mod tests {
         let longest = Snapshot { server, k3s, restored: most, bytes: u64::MAX, ..kept.snapshot.clone() };
         kept.signed = SignedSnapshot::new(cluster.trust.cluster, &cluster.node(1), &longest);
         assert!(restore::receive(&root, &cluster.trust, &cluster.sign(&Restored { fence: most })).unwrap());
-        let inventory = detect::inventory(root.as_path());
-        let shared = SharedStatus::new(root.clone(), cluster.trust.clone(), cluster.node(1), inventory);
+        let shared = shared_status(&root, 1);
         shared.set_snapshot(Some(kept));
         shared.read_restored();
         let got = wire::decode(&answer(&shared, &wire::encode(&Packet::ask_snapshot())).unwrap());

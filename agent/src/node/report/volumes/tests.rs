@@ -111,7 +111,7 @@ fn a_measurement_that_is_cut_short_says_so() {
 
 #[test]
 fn only_data_on_another_disk_survives() {
-    if !has_own_mounts(concat!(module_path!(), "::only_data_on_another_disk_survives")) {
+    if !has_own_mounts() {
         return;
     }
     let root = scratch();

@@ -17,7 +17,6 @@ use crate::state::{BootRecord, Root, StateError};
 use crate::tasks;
 use choose::{Assigned, Lease, Situation, choose, with_address};
 use muster_protocol::manifest::Manifest;
-use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -89,7 +88,8 @@ impl LeaseWatch {
         self.missing_since_ms = is_missing.then(|| self.missing_since_ms.unwrap_or(now_ms));
         self.is_lost = self.missing_since_ms.is_some_and(|since_ms| now_ms >= since_ms + MOMENT_MS);
 
-        let cluster = cluster_addresses(boot, manifest);
+        let servers = manifest.k3s.servers.iter().map(|(_, address)| *address);
+        let cluster: Vec<_> = servers.chain(boot.provisioner_ipv4()).collect();
         let now = Situation { boot, macs: &manifest.network.macs, cluster: &cluster, is_lost: self.is_lost };
         let Some(chosen) = choose(all, now) else { return Ok(()) };
         let next = with_address(boot, chosen);
@@ -115,20 +115,13 @@ fn with_lease(root: &Root, port: OwnPort) -> Assigned {
     Assigned { lease: lease.filter(|lease| lease.address == port.address.address), port }
 }
 
-fn cluster_addresses(boot: &BootRecord, manifest: &Manifest) -> Vec<Ipv4Addr> {
-    let provisioner = boot.provisioner.and_then(|at| match at.ip() {
-        IpAddr::V4(address) => Some(address),
-        IpAddr::V6(_) => None,
-    });
-    manifest.k3s.servers.iter().map(|(_, address)| *address).chain(provisioner).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::state::BOOT;
     use crate::testing::{Cluster, Scratch, a_boot, scratch};
     use muster_protocol::ids::Mac;
+    use std::net::Ipv4Addr;
 
     const MAC: Mac = Mac([2, 0, 0, 0, 0, 4]);
 

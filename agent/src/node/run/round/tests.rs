@@ -2,7 +2,7 @@ use super::*;
 use crate::node::k3s::files::PlaceError;
 use crate::node::k3s::gate::testing::wal;
 use crate::node::run::prepare::Span;
-use crate::testing::{Cluster, a_member, a_status, a_voter, node};
+use crate::testing::{Cluster, a_kata, a_member, a_status, a_voter, node};
 use proptest::prelude::*;
 
 /// A node whose files are installed, and whose k3s is stopped and may start.
@@ -276,15 +276,7 @@ fn a_failed_installation_is_retried_with_back_off_or_when_the_provisioner_answer
 fn the_time_when_kata_was_installed_is_saved_once() {
     let mut node = Node::new(4);
     node.unit("active");
-    let kata = KataSeen {
-        version: "4.1.0".into(),
-        files: false,
-        kvm: false,
-        vsock: Some(true),
-        in_place_ms: 0,
-        handler: true,
-    };
-    node.seen.kata = Some(kata);
+    node.seen.kata = Some(a_kata());
     assert_eq!(node.next(), [Action::SaveTimeline]);
     node.now_ms += 1_000;
     assert_eq!(node.next(), []);

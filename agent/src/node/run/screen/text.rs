@@ -136,24 +136,17 @@ fn field(name: &'static str, value: &str, most: usize) -> Vec<Line> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Cluster, a_ready_worker, a_status};
+    use crate::testing::{Cluster, a_kata, a_ready_worker, a_status};
     use muster_protocol::ids::Digest;
     use muster_protocol::ready::judge;
-    use muster_protocol::status::{Evidence, KataSeen};
+    use muster_protocol::status::Evidence;
     use muster_protocol::system::{SystemId, SystemSeen, SystemsSeen};
     use proptest::prelude::*;
 
     /// A worker after `change`, with the state and the reasons of the ready decision.
     fn worker(was_ready: bool, change: impl FnOnce(&mut Evidence)) -> Status {
-        let kata = KataSeen {
-            version: "4.1.0".into(),
-            files: true,
-            kvm: true,
-            vsock: Some(true),
-            in_place_ms: 0,
-            handler: true,
-        };
-        let mut evidence = Evidence { k3s: a_status(4).evidence.k3s, kata: Some(kata), ..a_ready_worker() };
+        let mut evidence =
+            Evidence { k3s: a_status(4).evidence.k3s, kata: Some(a_kata()), ..a_ready_worker() };
         change(&mut evidence);
         let (state, reasons) = judge(&Cluster::new().manifest(4), &evidence, was_ready);
         let id = SystemId { image: Digest([0xab; 32]), uki: Digest([2; 32]) };

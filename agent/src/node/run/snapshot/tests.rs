@@ -1,18 +1,12 @@
 use super::*;
-use crate::detect;
 use crate::node::k3s::gate::record::DB;
 use crate::node::k3s::gate::testing::{identity, member, saved};
 use crate::node::k3s::snapshot_file::tests::sealed;
-use crate::testing::{Cluster, loopback, node};
+use crate::testing::{Cluster, loopback, node, shared_status};
 use muster_protocol::ids::Digest;
 use muster_protocol::roster::Member;
 use muster_protocol::snapshot::{SignedSnapshot, Snapshot};
 use std::fs::File;
-
-fn shared(root: &Root, cluster: &Cluster, n: u8) -> Arc<SharedStatus> {
-    let inventory = detect::inventory(root.as_path());
-    Arc::new(SharedStatus::new(root.clone(), cluster.trust.clone(), cluster.node(n), inventory))
-}
 
 #[tokio::test]
 async fn a_server_without_room_does_not_fill_the_disk_of_etcd() {
@@ -25,7 +19,7 @@ async fn a_server_without_room_does_not_fill_the_disk_of_etcd() {
     File::create(root.path(&database)).unwrap().set_len(root.free_bytes().unwrap()).unwrap();
     root.write(K3S, format!("#!/bin/sh\ntouch {:?}\n", root.path("/saved")).as_bytes(), 0o755).unwrap();
 
-    let shared = shared(&root, &cluster, 2);
+    let shared = shared_status(&root, 2);
     renew(shared.clone(), Job::Take(identity())).await.unwrap_err();
     let why = shared.snapshot_copy().failure.unwrap();
     assert!(why.contains("MiB of free space") && !root.exists("/saved"), "{why}");
@@ -39,7 +33,7 @@ async fn a_restore_from_an_old_copy_does_not_delete_the_newest_one() {
     let (server, mut copy) = sealed(&cluster, b"what was there three weeks ago");
     copy.snapshot = Snapshot { restored: Cluster::number(5), taken_at: 8, ..copy.snapshot };
     copy.signed = SignedSnapshot::new(id, &cluster.node(1), &copy.snapshot);
-    let (at_server, at_worker) = (shared(&server, &cluster, 1), shared(&worker, &cluster, 4));
+    let (at_server, at_worker) = (shared_status(&server, 1), shared_status(&worker, 4));
     at_server.set_snapshot(Some(copy.clone()));
     at_worker.set_snapshot(Some(newest.clone()));
     let listener = tokio::net::TcpListener::bind((loopback(71), http::PORT)).await.unwrap();
@@ -74,7 +68,7 @@ fn only_six_of_many_workers_download_a_snapshot() {
     let worker = roster.nodes[3].clone();
     roster.nodes.extend((6..=20).map(|n| Member { key: cluster.node(n).public(), ..worker.clone() }));
     let downloads = |n: &u8| {
-        let shared = shared(&root, &cluster, *n);
+        let shared = shared_status(&root, *n);
         shared.set_roster(roster.clone());
         next(&shared, vec![Offer { copy: copy.clone(), from: vec![Cluster::address(1)] }], None, 0).is_some()
     };

@@ -18,8 +18,7 @@ use tempfile::tempdir;
 #[test]
 fn a_mounted_or_held_disk_cannot_even_be_opened() {
     // In the host's mount namespace, every container that starts meanwhile would keep a copy of the mount.
-    let name = "install::real::edges::a_mounted_or_held_disk_cannot_even_be_opened";
-    if !losetup_works("a mounted disk") || !in_own_namespace("--mount", name) {
+    if !losetup_works("a mounted disk") || !in_own_namespace("--mount") {
         return;
     }
     let folder = tempdir().unwrap();
