@@ -16,26 +16,31 @@ use std::path::PathBuf;
 pub const HELP: &str = "\
 usage: muster-agent COMMAND
 
-  detect [--root DIR]   show this machine's hardware and class as JSON
-  adopt                 add this machine to a cluster; its own system stays
-      --trust FILE          the cluster's trust file
-      --provisioner ADDRESS:PORT   where the provisioner is, for networks that drop broadcasts
-      --networks A,B        the networks of pods and Services, if they are not k3s's usual ones
-      --plan                only show what would change
-      --yes                 do not ask
-  leave [--yes]         undo adopt: remove k3s and the agent again
-  recover               make this server the only one, after most servers were lost for good
-      --snapshot FILE       restore this snapshot of etcd instead of the data on the disk
-      --confirm CLUSTER     the cluster's name, for scripts
-  node                  run the service of an installed node (systemd does this)
-  k3s-gate              check whether k3s may start, and configure it; exit code 1 means no
-  vip-check ADDRESS     check whether this server may have the API's virtual address (keepalived does this)
-  status                show the latest status from the node's service as JSON
-  version               show the agent's version
-  help                  show this text
+  detect [--root DIR]   print this machine's hardware and class as JSON
+  adopt                 add this machine to a cluster, keeping its OS
+      --trust FILE        the cluster's trust file
+      --provisioner ADDRESS:PORT
+                          the provisioner, for networks that drop broadcasts
+      --networks A,B      the pod and Service CIDRs, if not k3s's defaults
+      --plan              only show what would change
+      --yes               do not ask for confirmation
+  leave [--yes]         undo adopt: remove k3s and the agent
+  recover               reset etcd to this server after a permanent quorum loss
+      --snapshot FILE     restore this etcd snapshot instead of the local data
+      --confirm CLUSTER   confirm with the cluster's name, for scripts
+  status                print this node's latest status as JSON
+  version               print the agent's version
+  help                  print this help
 
-For tests, `adopt`, `leave`, `recover`, `node`, `k3s-gate` and `status` accept --root DIR (or MUSTER_ROOT=DIR) to use a folder instead of `/`. `node`
-also accepts --boot FILE (the boot record from PID 1) and --provisioner ADDRESS:PORT (the first address to try).
+Run by systemd or keepalived:
+  node                  run the node service
+  k3s-gate              configure k3s, or exit with 1 if it must not start
+  vip-check ADDRESS     check whether this server may hold the API's virtual IP
+
+For tests, `adopt`, `leave`, `recover`, `node`, `k3s-gate` and `status` accept
+--root DIR (or MUSTER_ROOT=DIR) to use a directory instead of `/`. `node` also
+accepts --boot FILE (the boot record from PID 1) and --provisioner ADDRESS:PORT
+(the first address to try).
 
 As PID 1 of the boot image, the agent takes no arguments.
 ";
@@ -100,12 +105,14 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, l
         }
         Some("node") => Ok(Command::Node(ServiceOptions { root: node_root(root), boot, provisioner })),
         Some("k3s-gate") => Ok(Command::K3sGate { root: node_root(root) }),
-        Some("vip-check") => Ok(Command::VipCheck { root: node_root(root), vip: vip.ok_or("no address")? }),
+        Some("vip-check") => {
+            Ok(Command::VipCheck { root: node_root(root), vip: vip.ok_or("missing ADDRESS")? })
+        }
         Some("status") => Ok(Command::Status { root: node_root(root) }),
         Some("version") => Ok(Command::Version),
         Some("help") => Ok(Command::Help),
         Some(other) => Err(format!("unknown command `{other}`").into()),
-        None => Err("no command".into()),
+        None => Err("missing command".into()),
     }
 }
 

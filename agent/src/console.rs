@@ -54,11 +54,11 @@ pub fn block(status: &ConsoleStatus) -> String {
     if let Some(fingerprint) = status.fingerprint {
         line("fingerprint", &fingerprint.to_string());
         if !status.key_kept {
-            line("", "(not stored yet: a restart before the install makes a new one)");
+            line("", "(not saved yet; changes if you reboot before the install)");
         }
     }
     if status.ports.is_empty() {
-        line("network", "no port with a link");
+        line("network", "no link on any port");
     }
     for (name, mac, address) in &status.ports {
         let address = address.map_or("no address yet".into(), |address| address.to_string());
@@ -67,7 +67,7 @@ pub fn block(status: &ConsoleStatus) -> String {
     line("provisioner", status.provisioner.as_deref().unwrap_or("not found yet"));
     line("state", &status.state.to_ascii_uppercase());
     if let Some(reason) = &status.reason {
-        line("because", reason);
+        line("reason", reason);
     }
     format!("\n{}\n", frame(&lines))
 }

@@ -61,7 +61,7 @@ impl Log {
         let log: &'static Self = Box::leak(Box::new(self));
         // This fails if there is a log already. That is a bug, and the first log stays.
         if tracing::subscriber::set_global_default(log).is_err() {
-            log.line("bug: a second log was started");
+            log.line("bug: the log was initialized twice");
         }
         log
     }

@@ -19,13 +19,13 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Mounted {
     #[error(
-        "something is mounted at {path}, so that was not deleted\nhint: umount {path}, then try again",
+        "cannot delete {path} because something is mounted there\nhint: umount {path}, then try again",
         path = .0.display()
     )]
     Here(PathBuf),
     /// With `/data/var` bound to `/var`, a mount can be at `/data/var/x` and not at `/var/x`.
     #[error(
-        "{} has a second path, and something is mounted there\nhint: findmnt lists all mounts; umount that one, then try again",
+        "{} is also reachable by another path, where something is mounted\nhint: find that mount with findmnt and unmount it, then try again",
         .0.display()
     )]
     Elsewhere(PathBuf),
@@ -137,7 +137,10 @@ mod tests {
         mount_at(&root.path("/same"), root.path("/x"));
         mount_at(&root.path("/same/a/mount"), root.path("/own"));
         let error = remove_tree(&root.path("/x")).unwrap_err().to_string();
-        assert!(root.exists("/own/file") && error.contains("/x/a/mount has a second path"), "{error}");
+        assert!(
+            root.exists("/own/file") && error.contains("/x/a/mount is also reachable by another path"),
+            "{error}"
+        );
         umount(&root.path("/same/a/mount")).unwrap();
         umount(&root.path("/same")).unwrap();
         remove_tree(&root.path("/x")).unwrap();

@@ -70,7 +70,7 @@ impl StateError {
     }
 }
 
-const REINSTALL: &str = "muster node reinstall NAME writes it again and keeps the node key";
+const REINSTALL: &str = "muster node reinstall NAME recreates it and keeps the node key";
 
 /// The root of a file system: `/`, or a folder in tests and in the lab.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -22,9 +22,9 @@ pub enum TalkError {
     Open(#[source] RequestError),
     #[error("request `{path}` failed")]
     Request { path: &'static str, source: RequestError },
-    #[error("the provisioner answered `{path}` with status {status}: {text}")]
+    #[error("the provisioner returned HTTP {status} for `{path}`: {text}")]
     Status { path: &'static str, status: u16, text: String },
-    #[error("cannot decode the answer to `{path}`")]
+    #[error("cannot decode the response to `{path}`")]
     Answer { path: &'static str, source: Undecodable },
 }
 

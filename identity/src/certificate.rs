@@ -51,7 +51,7 @@ impl Wire for Extension {
 
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    #[error("cannot make a TLS certificate")]
+    #[error("cannot generate a TLS certificate")]
     Certificate(#[from] rcgen::Error),
     #[error("cannot set up TLS")]
     Tls(#[from] rustls::Error),
@@ -64,17 +64,17 @@ pub enum BadPeer {
     NoCertificate,
     #[error("the certificate cannot be parsed")]
     Unparsable,
-    #[error("the certificate contains no muster identity")]
+    #[error("the certificate contains no Muster identity")]
     NoIdentity,
     #[error("its identity cannot be decoded: {0}")]
     Undecodable(#[from] Undecodable),
-    #[error("its identity is refused: {0}")]
+    #[error("its identity was rejected: {0}")]
     Refused(#[from] VerifyError),
-    #[error("its identity was made for another certificate")]
+    #[error("its identity was issued for another certificate")]
     OtherCertificate,
     #[error("it is {have:?}, but {want} was expected")]
     Unexpected { have: PeerRole, want: &'static str },
-    #[error("it is another node than expected")]
+    #[error("it is not the expected node")]
     OtherNode,
 }
 

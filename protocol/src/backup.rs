@@ -62,7 +62,7 @@ pub enum BackupError {
     OtherKey(#[source] VerifyError),
     #[error("its content is not signed by its cluster")]
     Refused(#[source] VerifyError),
-    #[error("it cannot be opened")]
+    #[error("it cannot be decrypted")]
     Sealed(#[from] SealError),
 }
 

@@ -88,7 +88,9 @@ fn plain(number: &str) -> String {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadMount {
-    #[error("it must be an absolute path of at most 200 of A-Z a-z 0-9 . _ - /, without `.`, `..` or `//`")]
+    #[error(
+        "it must be an absolute path of at most 200 characters (A-Z a-z 0-9 . _ - /), without `.`, `..` or `//`"
+    )]
     Spelling,
     #[error("the node's root file system is read-only, except for /mnt, /srv and /var")]
     ReadOnly,

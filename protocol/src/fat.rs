@@ -28,7 +28,7 @@ pub struct Fat {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FatError {
-    #[error("{bytes} bytes are too few for a FAT32 file system")]
+    #[error("{bytes} bytes is too small for a FAT32 file system")]
     TooSmall { bytes: u64 },
     #[error("the files need {need} bytes, but the file system has only {room}")]
     Full { need: u64, room: u64 },

@@ -45,7 +45,7 @@ impl GpuSeen {
         Some(match (&self.driver, &self.driver_fault) {
             (_, Some(_)) => return self.driver_warning(),
             (None, None) => {
-                "the GPU has no driver: install NVIDIA's, or let the machine keep a system that has it".into()
+                "the GPU has no driver: install the NVIDIA driver, or adopt the machine with an OS that includes it".into()
             }
             (Some(_), None) if !self.toolkit => {
                 "the GPU works, but containers cannot use it: install nvidia-container-toolkit".into()
@@ -56,7 +56,7 @@ impl GpuSeen {
                     Role::Worker => "k3s-agent",
                 };
                 format!(
-                    "nvidia-container-toolkit is newer than k3s's last start: run systemctl restart {unit} to use it"
+                    "nvidia-container-toolkit was installed after k3s started: run systemctl restart {unit} to use it"
                 )
             }
             (Some(_), None) => return None,
@@ -64,7 +64,7 @@ impl GpuSeen {
     }
 
     pub(crate) fn driver_warning(&self) -> Option<String> {
-        Some(format!("the GPU's driver does not work: {}", self.driver_fault.as_ref()?))
+        Some(format!("the GPU driver is not working: {}", self.driver_fault.as_ref()?))
     }
 
     /// One for each GPU that is slow, or has an error that `driver_fault` does not cover.
@@ -72,7 +72,7 @@ impl GpuSeen {
         self.gpus.iter().filter_map(|Gpu { slot, readings, fault, .. }| match fault {
             Some(_) if self.driver_fault.is_some() => None,
             Some(why) => {
-                Some(format!("GPU {slot} has an error: {why} (hint: dmesg | grep NVRM there says more)"))
+                Some(format!("GPU {slot} has an error: {why} (hint: see dmesg | grep NVRM on the node)"))
             }
             None if self.gpus.len() > 1 => readings.as_ref()?.warning(&format!("GPU {slot}")),
             None => readings.as_ref()?.warning("GPU"),
@@ -105,7 +105,7 @@ impl fmt::Display for GpuSeen {
             }
         }
         match (&self.driver, &self.driver_fault) {
-            (_, Some(_)) => f.write_str(", driver does not work"),
+            (_, Some(_)) => f.write_str(", driver not working"),
             (Some(version), None) => write!(f, ", driver {version}"),
             (None, None) => f.write_str(", no driver"),
         }

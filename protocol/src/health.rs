@@ -107,9 +107,9 @@ impl WakeOnLan {
     pub fn fault(self) -> Option<&'static str> {
         match (self.is_supported, self.is_on) {
             (_, true) => None,
-            (false, false) => Some("the network card does not have it"),
+            (false, false) => Some("the NIC does not support it"),
             (true, false) => {
-                Some("it is off in the network card (hint: ethtool -s PORT wol g there, at each boot)")
+                Some("it is disabled on the NIC (hint: run ethtool -s PORT wol g on the node at each boot)")
             }
         }
     }
@@ -138,17 +138,17 @@ impl GpuReadings {
         let (celsius, watts) = (known(self.celsius), known(self.watts));
         Some(match self.slow()? {
             Slow::Heat => {
-                format!("{gpu} slowed by heat: {celsius} °C, {clock} (hint: check its fans and air flow)")
+                format!("{gpu} thermal throttling: {celsius} °C, {clock} (hint: check its fans and airflow)")
             }
             Slow::PowerSupply => format!(
-                "{gpu} slowed by its hardware: {watts} W, {clock} (hint: check its power supply and cables)"
+                "{gpu} hardware throttling: {watts} W, {clock} (hint: check its power supply and cables)"
             ),
             Slow::PowerLimit => format!(
-                "{gpu} held at {} W by its power limit: {clock} (hint: nvidia-smi -q -d POWER there shows the default)",
+                "{gpu} capped at {} W by its power limit: {clock} (hint: nvidia-smi -q -d POWER on the node shows the default)",
                 known(self.limit_watts)
             ),
             Slow::Held => format!(
-                "{gpu} held at {watts} W: busy, but at {clock} (hint: shut the machine down, and unplug it for a minute; a restart does not help)"
+                "{gpu} stuck at {watts} W: busy, but at {clock} (hint: shut the machine down and unplug it for a minute; a reboot does not help)"
             ),
         })
     }
@@ -159,10 +159,10 @@ impl UnreadDisk {
         let Self { name, why, is_failing } = self;
         match is_failing {
             true => format!(
-                "disk {name} is failing: {why} (hint: dmesg there says more; check its connection, or replace it)"
+                "disk {name} is failing: {why} (hint: see dmesg on the node; check its connection, or replace it)"
             ),
             false => {
-                format!("the health of disk {name} is unknown: {why} (hint: install the package nvme-cli)")
+                format!("the health of disk {name} is unknown: {why} (hint: install the nvme-cli package)")
             }
         }
     }
@@ -176,22 +176,22 @@ impl DiskHealth {
 
     /// Only the worst.
     pub(crate) fn warning(&self) -> Option<String> {
-        const NOW: &str = "save its data and replace it now";
+        const NOW: &str = "back up its data and replace it now";
         let has = |bit: u8| self.critical_warning & bit != 0;
         let (what, hint) = if has(READ_ONLY) {
             ("has become read-only".into(), NOW)
         } else if has(SPARE_LOW) {
             (format!("is failing: only {} % of its spare blocks are left", self.spare_percent), NOW)
         } else if self.is_failing() {
-            (format!("says that it is no longer reliable, at {} % of its rated life", self.used_percent), NOW)
+            (format!("reports degraded reliability, at {} % of its rated life", self.used_percent), NOW)
         } else if has(TEMPERATURE) {
             let celsius = self.celsius.map(|celsius| format!(": {celsius} °C")).unwrap_or_default();
-            (format!("is outside its temperature range{celsius}"), "check the machine's fans and air flow")
+            (format!("is outside its temperature range{celsius}"), "check the machine's fans and airflow")
         } else if self.used_percent >= WORN_PERCENT {
             (format!("is worn: {} % of its rated life is used", self.used_percent), "replace it soon")
         } else if self.media_errors > 0 {
             let s = if self.media_errors == 1 { "" } else { "s" };
-            (format!("has had {} media error{s}", self.media_errors), "replace it if the number rises")
+            (format!("has had {} media error{s}", self.media_errors), "replace it if the count rises")
         } else {
             return None;
         };

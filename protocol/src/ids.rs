@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadId {
     #[error(
-        "`{text}` is not a node name: 1 to 40 of a-z, 0-9 and `-`, starting and ending with a letter or digit"
+        "`{text}` is not a node name: use 1 to 40 characters (a-z, 0-9 and `-`), starting and ending with a letter or digit"
     )]
     NodeName { text: String },
     #[error("`{text}` is not a MAC address such as 52:54:00:00:00:11")]

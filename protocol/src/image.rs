@@ -49,11 +49,13 @@ impl Wire for ImageIndex {
 /// Why an index is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadImage {
-    #[error("the image has no bytes, or its length {raw_bytes} is not a multiple of 4096")]
+    #[error("the image is empty, or its length {raw_bytes} is not a multiple of 4096")]
     Length { raw_bytes: u64 },
-    #[error("the image is {raw_bytes} bytes long and needs {want} frames, its table has {have}")]
+    #[error("the image is {raw_bytes} bytes long and needs {want} frames, but its table has {have}")]
     FrameCount { raw_bytes: u64, want: u64, have: usize },
-    #[error("frame {frame} lies outside the stored file of {blob_bytes} bytes, or is longer than any frame")]
+    #[error(
+        "frame {frame} is outside the stored file ({blob_bytes} bytes), or exceeds the maximum frame size"
+    )]
     Frame { frame: usize, blob_bytes: u64 },
 }
 

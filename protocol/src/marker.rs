@@ -55,7 +55,7 @@ pub enum NotWritten {
     Newer,
     #[error("the marker is longer than {COPY_BYTES} bytes")]
     TooLong,
-    #[error("the marker has the highest sequence that can be read; the disk may be faulty")]
+    #[error("the marker's sequence number has reached its maximum; the disk may be faulty")]
     LastSequence,
 }
 

@@ -30,7 +30,7 @@ fn missing(manifest: &Manifest, evidence: &Evidence) -> Vec<String> {
     }
     match manifest.role {
         Role::Server => match &evidence.etcd {
-            None => reasons.push("etcd does not answer".into()),
+            None => reasons.push("etcd is not responding".into()),
             Some(etcd) => {
                 if !etcd.voter {
                     reasons.push("etcd member is a learner, not a voter yet".into());
@@ -45,7 +45,7 @@ fn missing(manifest: &Manifest, evidence: &Evidence) -> Vec<String> {
         },
         Role::Worker => {
             if evidence.balancer != Some(true) {
-                reasons.push("the local load balancer reached no server yet".into());
+                reasons.push("the local load balancer has not reached a server yet".into());
             }
         }
     }
@@ -61,7 +61,7 @@ fn missing(manifest: &Manifest, evidence: &Evidence) -> Vec<String> {
             // Other taints are no fault: an operator may have set them, for example for maintenance.
             for taint in &manifest.taints {
                 if !node.taints.contains(taint) {
-                    reasons.push(format!("taint {taint} is missing on its Node object"));
+                    reasons.push(format!("taint {taint} is missing from its Node object"));
                 }
             }
         }
@@ -81,7 +81,7 @@ fn gpu_fault(manifest: &Manifest, evidence: &Evidence) -> Option<String> {
 fn kata_missing(wanted: &Kata, evidence: &Evidence) -> Option<String> {
     let Some(kata) = &evidence.kata else { return Some("Kata is not installed yet".into()) };
     if !kata.files || !kata.handler {
-        return Some("Kata's files or its containerd configuration were changed".into());
+        return Some("Kata's files or its containerd configuration were modified".into());
     }
     kata.missing_device(wanted.require)
 }

@@ -66,7 +66,7 @@ pub struct SealedLogin {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LoginError {
-    #[error("the login was sealed by nobody in the roster")]
+    #[error("the login was not encrypted by anyone in the roster")]
     UnknownSender,
     #[error("cannot decrypt the login")]
     Seal(#[from] SealError),

@@ -50,7 +50,7 @@ impl Statement for SealedBox {
 pub enum SealError {
     #[error("the recipient's sealing key is not a usable X25519 key")]
     BadKey,
-    #[error("it is encrypted for {to}, this key is {me}")]
+    #[error("it is encrypted for {to}, but this key is {me}")]
     NotForMe { to: Fingerprint, me: Fingerprint },
     #[error("it cannot be decrypted: damaged, or encrypted for another purpose or cluster")]
     CannotOpen,

@@ -203,9 +203,7 @@ pub enum VerifyError {
     BadDelegation,
     #[error("its delegation {have} is older than {known}")]
     OldDelegation { have: u32, known: u32 },
-    #[error(
-        "its signature is wrong: made by another key, for another cluster or purpose, or the content was changed"
-    )]
+    #[error("its signature is invalid: wrong key, cluster or purpose, or modified content")]
     BadSignature,
     #[error("it is for another node (`{intended}`)")]
     OtherNode { intended: NodeName },
@@ -215,11 +213,11 @@ pub enum VerifyError {
     OtherClass { intended: Class },
     #[error("its number {have} is older than {known}")]
     Older { have: Number, known: Number },
-    #[error("its number {number} was used before with other content")]
+    #[error("its number {number} was already used with different content")]
     SameNumber { number: Number },
-    #[error("its number belongs to delegation {have}, its key to delegation {key}")]
+    #[error("its number belongs to delegation {have}, but its key to delegation {key}")]
     ForeignNumber { have: u32, key: u32 },
-    #[error("it expired at {at}, now is {now} (unix seconds)")]
+    #[error("it expired at {at}, and the time is now {now} (Unix time)")]
     Expired { at: u64, now: u64 },
 }
 

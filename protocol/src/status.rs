@@ -192,7 +192,7 @@ impl Evidence {
         let restarts = self.health.unclean_restarts.filter(|count| *count > 0).map(|count| {
             let s = if count == 1 { "" } else { "s" };
             format!(
-                "{count} restart{s} without a shutdown this week (hint: unless its power was cut, it hung or crashed; journalctl -b -1 there shows its last messages)"
+                "{count} unclean restart{s} this week (hint: unless it lost power, it hung or crashed; see journalctl -b -1 on the node)"
             )
         });
         let disks = self.health.disks.iter().filter_map(DiskHealth::warning);
@@ -244,7 +244,7 @@ impl KataSeen {
     pub fn missing_device(&self, require: KataRequire) -> Option<String> {
         match require {
             KataRequire::Kvm if !self.kvm => {
-                Some(format!("{KVM} is missing: turn on virtualisation in the firmware"))
+                Some(format!("{KVM} is missing: enable virtualization in the firmware"))
             }
             KataRequire::Kvm if self.vsock == Some(false) => {
                 Some(format!("{VSOCK} is missing (hint: run modprobe vhost_vsock on the node)"))

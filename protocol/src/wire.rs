@@ -38,7 +38,7 @@ pub enum Frozen {}
 pub enum Undecodable {
     #[error("empty")]
     Empty,
-    #[error("needs a newer program: level {needs}, this one knows {knows}")]
+    #[error("needs a newer version of Muster: format level {needs}, but this version supports {knows}")]
     TooNew { needs: u8, knows: u8 },
     #[error("malformed: {0}")]
     Malformed(String),
@@ -86,7 +86,7 @@ impl Form for Frozen {
     fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Undecodable> {
         match postcard::take_from_bytes(body) {
             Ok((value, [])) => Ok(value),
-            Ok(_) => Err(Undecodable::Malformed("there are extra bytes at its end".into())),
+            Ok(_) => Err(Undecodable::Malformed("trailing bytes".into())),
             Err(_) => Err(Undecodable::Malformed("it is truncated or has a value out of range".into())),
         }
     }

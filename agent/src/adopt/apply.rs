@@ -20,7 +20,7 @@ pub fn make_files(root: &Root, plan: &AdoptPlan, program: &Path) -> anyhow::Resu
     plan.journal.save(root)?;
     if root.key()?.is_none() {
         let mut seed = zeroize::Zeroizing::new([0; 32]);
-        getrandom::fill(seed.as_mut()).context("the system gives no random bytes")?;
+        getrandom::fill(seed.as_mut()).context("cannot get random bytes from the kernel")?;
         root.write(KEY, SecretKey::from_seed(*seed).seed(), 0o600)?;
     }
     for NewFile { path, content } in plan.files.iter().filter(|file| !is_replaced(root, &file.path)) {
@@ -28,7 +28,7 @@ pub fn make_files(root: &Root, plan: &AdoptPlan, program: &Path) -> anyhow::Resu
             NewContent::Text(text) => root.write_if_other(path, text, 0o644)?,
             NewContent::Link(to) => link(root, path, to)?,
             NewContent::Program => {
-                root.write_if_other(AGENT, &fs::read(program).context("reading this program")?, 0o755)?
+                root.write_if_other(AGENT, &fs::read(program).context("reading the agent binary")?, 0o755)?
             }
         };
     }

@@ -106,7 +106,7 @@ fn unit(text: &str) -> String {
 /// The plan, for the person who is asked.
 pub fn describe(plan: &AdoptPlan, facts: &MachineFacts, trust: &Trust, networks: &[String]) -> String {
     let mut text = format!(
-        "{} joins the cluster `{}` and keeps its system.\n\nNew:\n",
+        "{} will join the cluster `{}` and keep its OS.\n\nNew:\n",
         if facts.system.pretty.is_empty() { "This machine" } else { &facts.system.pretty },
         trust.cluster_name
     );
@@ -114,7 +114,7 @@ pub fn describe(plan: &AdoptPlan, facts: &MachineFacts, trust: &Trust, networks:
     let mut line = |path: &str, what: &str| {
         let _ok = writeln!(text, "  {path:<42} {what}");
     };
-    line(HOME, "the agent with its key; k3s and Kata Containers");
+    line(HOME, "the agent and its key, k3s, Kata Containers");
     for NewFile { path, content } in plan.files.iter().filter(|file| !file.path.starts_with(HOME)) {
         match content {
             NewContent::Link(to) => line(path, &format!("-> {to}")),
@@ -123,22 +123,22 @@ pub fn describe(plan: &AdoptPlan, facts: &MachineFacts, trust: &Trust, networks:
     }
     for path in LATER.iter().filter(|path| **path != HOSTS && !path.starts_with("/run")) {
         if plan.journal.has_created(path) {
-            line(path, "made by k3s");
+            line(path, "created by k3s");
         }
     }
     text.push_str("\nChanged:\n");
-    let _ok = writeln!(text, "  {HOSTS:<42} a marked block with the names of the servers");
+    let _ok = writeln!(text, "  {HOSTS:<42} a marked block with the servers' hostnames");
     text.push_str(
-        "\nStarted now and at every boot: muster-agent.service. It downloads and starts k3s.\n\
-         Not changed: host name, network, firewall, clock, SSH keys and all other programs.\n\
-         `muster-agent leave` or `muster node remove` undoes all of this.\n",
+        "\nStarted now and at every boot: muster-agent.service, which downloads and starts k3s.\n\
+         Not changed: hostname, network, firewall, clock, SSH keys and all other software.\n\
+         To undo all of this, run `muster-agent leave` or `muster node remove`.\n",
     );
     if let Some(firewall) = facts.firewall {
         let _ok = writeln!(
             text,
-            "\nThe firewall {firewall} is on. The node needs these ports open on the LAN: 7480/udp (finds the provisioner), \
-             7481/tcp and udp (status), 7482/tcp (metrics), 10250/tcp and 8472/udp (Kubernetes; 51820/udp instead of 8472 \
-             with wireguard-native), and forwarding for {}.",
+            "\nThe firewall {firewall} is enabled. The node needs these ports open on the LAN: 7480/udp \
+             (provisioner discovery), 7481/tcp and udp (status), 7482/tcp (metrics), 10250/tcp and 8472/udp \
+             (Kubernetes; 51820/udp instead of 8472 with wireguard-native), and forwarding for {}.",
             networks.join(" and ")
         );
     }
@@ -222,11 +222,11 @@ mod tests {
         let networks = ["10.52.0.0/16".into(), "10.53.0.0/16".into()];
         let text = describe(&planned(&[], &facts), &facts, &Cluster::new().trust, &networks);
         for part in [
-            "This machine joins the cluster `",
+            "This machine will join the cluster `",
             "/opt/kata",
             "/etc/hosts",
             "/var/lib/kubelet",
-            "ufw is on",
+            "ufw is enabled",
             "7482/tcp",
             "forwarding for 10.52.0.0/16 and 10.53.0.0/16",
         ] {

@@ -62,12 +62,12 @@ pub const TRACES: &[Trace] = &[
             "/etc/systemd/system/k3s.service",
             "/etc/systemd/system/k3s-agent.service",
         ],
-        remove: "k3s-uninstall.sh or k3s-agent-uninstall.sh removes it",
+        remove: "remove it with k3s-uninstall.sh or k3s-agent-uninstall.sh",
     },
     Trace {
         what: "RKE2",
         paths: &["/var/lib/rancher/rke2", "/etc/rancher/rke2", "/usr/local/bin/rke2"],
-        remove: "rke2-uninstall.sh removes it",
+        remove: "remove it with rke2-uninstall.sh",
     },
     Trace {
         what: "MicroK8s",
@@ -87,7 +87,7 @@ pub const TRACES: &[Trace] = &[
     Trace {
         what: "Kata Containers",
         paths: &["/opt/kata"],
-        remove: "remove it: Muster puts its own version there",
+        remove: "remove it; Muster installs its own version there",
     },
 ];
 

@@ -44,7 +44,7 @@ pub(crate) async fn join(
     journal: &Journal,
     given: Option<SocketAddr>,
 ) -> anyhow::Result<BootRecord> {
-    let missing = "this machine was adopted only in part\nhint: run muster-agent adopt again";
+    let missing = "the adoption of this machine is incomplete\nhint: run muster-agent adopt again";
     let mut joiner = Joiner {
         root,
         trust: root.trust()?.context(missing)?,
@@ -74,7 +74,7 @@ pub(crate) async fn join(
                     },
                     Err(error) => error.into(),
                 };
-                joiner.tell(&format!("talking to the provisioner at {} failed: {failed:#}", found.api.ip()));
+                joiner.tell(&format!("request to the provisioner at {} failed: {failed:#}", found.api.ip()));
                 if Some(found) == given {
                     sleep(AGAIN).await;
                     attempts.begin(found, &joiner.trust, delegation, &joiner.key);
@@ -95,8 +95,9 @@ impl Joiner<'_> {
     /// Says hello until there is a manifest.
     async fn ask(&mut self, found: Found, mut provisioner: Provisioner) -> anyhow::Result<BootRecord> {
         loop {
-            let IpAddr::V4(at) = found.api.ip() else { bail!("it has no IPv4 address") };
-            let port = port_towards(&[at]).context("this machine has no address on that network")?;
+            let IpAddr::V4(at) = found.api.ip() else { bail!("the provisioner has no IPv4 address") };
+            let port =
+                port_towards(&[at]).context("this machine has no address on the provisioner's network")?;
             let hello = boot_record::hello(&self.inventory, self.root.numbers()?.seen(), port.mac);
             match provisioner.hello(&hello).await? {
                 Answer::Boot => {
@@ -110,7 +111,7 @@ impl Joiner<'_> {
                 Answer::Wait(wait) => self.tell(&wait.reason),
                 // Its disk is never written.
                 Answer::Install(_) => self.tell(
-                    "the provisioner would install this machine; this agent does not do that (hint: write os = \"keep\" for it in cluster.toml)",
+                    "the provisioner wants to install this machine, but adopted machines are never installed (hint: set os = \"keep\" for it in cluster.toml)",
                 ),
             }
             sleep(AGAIN).await;
@@ -123,7 +124,7 @@ impl Joiner<'_> {
         provisioner: &mut Provisioner,
         record: &BootRecord,
     ) -> anyhow::Result<bool> {
-        let status = self.status(record, "it gets its manifest");
+        let status = self.status(record, "fetching the manifest");
         let request = SyncRequest::new(status, self.root.numbers()?.seen());
         let reply = provisioner.sync(&request).await?;
         if let Some(roster) = &reply.roster {

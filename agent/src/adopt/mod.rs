@@ -55,7 +55,7 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<()> {
     let trust = trust(root, options.trust.as_deref())?;
     let mut facts = look(root, &trust)?;
     if matches!(&facts.membership, Membership::Adopted { journal, .. } if journal.leaving) {
-        eprintln!("Leaving the cluster was interrupted on this machine. That is completed first.");
+        eprintln!("An earlier attempt to leave the cluster was interrupted. It has to finish first.");
         if options.only_plan {
             return Ok(());
         }
@@ -72,11 +72,12 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<()> {
     systemctl_blocking(root, &["daemon-reload"])?;
     systemctl_blocking(root, &[if changed { "restart" } else { "start" }, SERVICE])?;
     if !changed {
+        // The Ansible role `adopt` looks for these words.
         eprintln!("Nothing had to be changed.");
     }
-    let key = root.key()?.context("the node key is gone")?.public().fingerprint();
+    let key = root.key()?.context("the node key is missing")?.public().fingerprint();
     if !root.exists(MANIFEST) {
-        eprintln!("The agent runs. Admit its key on the provisioner: muster node approve NAME {key}");
+        eprintln!("The agent is running. Approve its key on the provisioner: muster node approve NAME {key}");
     }
     println!("{key}");
     Ok(())
@@ -87,7 +88,7 @@ fn look(root: &Root, trust: &Trust) -> anyhow::Result<MachineFacts> {
     let facts = facts::look(root)?;
     let refusals: Vec<String> = preflight::refusals(&facts, trust).iter().map(ToString::to_string).collect();
     if !refusals.is_empty() {
-        bail!("this machine cannot be adopted, and nothing was changed for that:\n{}", refusals.join("\n"));
+        bail!("this machine cannot be adopted; nothing was changed:\n{}", refusals.join("\n"));
     }
     // A machine that is adopted already must still get a new agent.
     for path in &facts.changed_units {
@@ -100,8 +101,10 @@ fn look(root: &Root, trust: &Trust) -> anyhow::Result<MachineFacts> {
 pub fn leave(root: &Root, yes: bool) -> anyhow::Result<()> {
     if let Some(journal) = Journal::load(root)? {
         eprintln!(
-            "k3s, its pods and their local volumes, Kata Containers and the agent are removed. The machine's own system stays.\n\
-             If the provisioner still runs, `muster node remove NAME` there does the same, and evicts the pods first."
+            "This removes k3s, its pods and their local volumes, Kata Containers and the agent. The machine \
+             keeps its OS.\n\
+             If the provisioner is still running, `muster node remove NAME` there does the same and evicts \
+             the pods first."
         );
         if root.exists(DB) && !journal.leaving {
             confirm_server(&trust(root, None)?.cluster_name, std::io::stdin().lock())?;
@@ -111,15 +114,15 @@ pub fn leave(root: &Root, yes: bool) -> anyhow::Result<()> {
     }
     leave::by_hand(root)?;
     match &facts::look(root)?.changed_units[..] {
-        [] => eprintln!("This machine is as it was before it was adopted."),
-        kept => eprintln!("Muster is removed, except for what you have changed: {}", kept.join(", ")),
+        [] => eprintln!("Muster has been removed from this machine."),
+        kept => eprintln!("Muster has been removed, except for the files you modified: {}", kept.join(", ")),
     }
     Ok(())
 }
 
 fn trust(root: &Root, file: Option<&Path>) -> anyhow::Result<Trust> {
     let Some(file) = file else {
-        let hint = "hint: --trust names a copy of the provisioner's `trust` file; muster adopt NAME --ssh USER@HOST brings it along";
+        let hint = "hint: pass a copy of the provisioner's `trust` file with --trust, or run muster adopt NAME --ssh USER@HOST, which copies it";
         return root.trust()?.with_context(|| format!("{} is missing\n{hint}", root.path(TRUST).display()));
     };
     let bytes = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
@@ -130,15 +133,17 @@ fn confirm(yes: bool) -> anyhow::Result<()> {
     if yes || matches!(prompt("Continue? [y/N] ")?.trim(), "y" | "Y" | "yes") {
         return Ok(());
     }
-    bail!("not confirmed, and nothing was changed\nhint: --yes answers the question in scripts")
+    bail!("not confirmed; nothing was changed\nhint: in scripts, use --yes")
 }
 
 /// `--yes` is not enough for a server. Nothing checks here whether the others can go on without it.
 fn confirm_server(cluster: &str, mut answer: impl BufRead) -> anyhow::Result<()> {
     eprint!(
-        "\nThis machine is a server of the cluster `{cluster}`. Its copy of etcd, which holds the cluster's state, and its etcd \
-         snapshots are deleted.\nIf it is the only server, the cluster is lost. If it is one of three, both others must run.\n\
-         Type the name of the cluster to go on: "
+        "\nThis machine is a server of the cluster `{cluster}`. Its etcd data, which holds the cluster's \
+         state, and its etcd snapshots will be deleted.\n\
+         If it is the only server, the cluster will be lost. If it is one of three, both others must be \
+         running.\n\
+         Type the cluster's name to continue: "
     );
     let mut typed = String::new();
     answer.read_line(&mut typed)?;
@@ -146,7 +151,7 @@ fn confirm_server(cluster: &str, mut answer: impl BufRead) -> anyhow::Result<()>
         return Ok(());
     }
     bail!(
-        "not confirmed, and nothing was changed\nhint: for a server, --yes is not enough; scripts write the cluster's name to the standard input"
+        "not confirmed; nothing was changed\nhint: --yes is not enough for a server; in scripts, pass the cluster's name on standard input"
     )
 }
 
@@ -156,7 +161,7 @@ pub async fn run_service(options: service::ServiceOptions) -> anyhow::Result<()>
     let (root, given) = (&options.root, options.provisioner);
     let Some(journal) = Journal::load(root)? else { return service::run(options).await };
     if journal.leaving {
-        tracing::info!("leaving the cluster was interrupted, and goes on");
+        tracing::info!("resuming an interrupted attempt to leave the cluster");
         notify("READY=1\n");
         while let Err(error) = leave::undo_in_background(root).await {
             let error = format!("{error:#}");

@@ -10,36 +10,34 @@ const PORTS: [u16; 2] = [6443, 10250];
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdoptRefusal {
-    #[error("this must run as root\nhint: sudo muster-agent adopt")]
+    #[error("this command must be run as root\nhint: sudo muster-agent adopt")]
     NotRoot,
-    #[error("systemd does not run here, and Muster's services need it")]
+    #[error("systemd is not running, and Muster requires it")]
     NoSystemd,
-    #[error(
-        "`{system}` is not among the systems that can be adopted: Debian 12 and 13, Ubuntu 24.04, DGX OS 7"
-    )]
+    #[error("`{system}` cannot be adopted; Muster supports Debian 12 and 13, Ubuntu 24.04 and DGX OS 7")]
     OtherSystem { system: String },
     #[error(
-        "this system has no cgroup v2, which k3s needs\nhint: remove systemd.unified_cgroup_hierarchy=0 from the kernel's command line"
+        "cgroup v2 is not enabled, and k3s requires it\nhint: remove systemd.unified_cgroup_hierarchy=0 from the kernel command line"
     )]
     NoCgroup2,
-    #[error("/var has {} MiB free, and {} are needed for k3s, its images and Kata Containers", free >> 20, ROOM >> 20)]
+    #[error("/var has {} MiB free, but k3s, its images and Kata Containers need {} MiB", free >> 20, ROOM >> 20)]
     NoRoom { free: u64 },
     #[error("{what} is or was installed here: {path} exists\nhint: {remove}")]
     OtherKubernetes { what: &'static str, path: &'static str, remove: &'static str },
-    #[error("another program listens on port {port}, which k3s needs\nhint: ss -ltnp shows which")]
+    #[error("port {port} is already in use, and k3s needs it\nhint: find the process with ss -ltnp")]
     PortTaken { port: u16 },
     #[error(
         "this machine has no default route, and k3s does not start without one\nhint: add your router to its network configuration; on a LAN without one: ip route add default dev INTERFACE metric 4294967295"
     )]
     NoDefaultRoute,
-    #[error("this machine's system was installed by Muster: it belongs to a cluster already")]
+    #[error("this machine was installed by Muster and already belongs to a cluster")]
     Installed,
     #[error(
-        "this machine belongs to the cluster `{cluster}`\nhint: muster node remove NAME there, or muster-agent leave here"
+        "this machine belongs to the cluster `{cluster}`\nhint: run muster node remove NAME on its provisioner, or muster-agent leave here"
     )]
     OtherCluster { cluster: String },
     #[error(
-        "{path} is not as Muster wrote it, and is not overwritten\nhint: move it away, and adopt again; settings of your own belong in a drop-in (systemctl edit)"
+        "{path} has been modified and will not be overwritten\nhint: move it aside and adopt again; put your own settings in a drop-in (systemctl edit)"
     )]
     ChangedUnit { path: &'static str },
 }
@@ -154,7 +152,11 @@ mod tests {
             refusals(&MachineFacts { lacks_default_route: true, ..spark() }, &Cluster::new().trust);
         assert_eq!(isolated, [AdoptRefusal::NoDefaultRoute]);
         let full = refusals(&MachineFacts { free_bytes: Some(1 << 30), ..spark() }, &Cluster::new().trust);
-        assert!(full[0].to_string().contains("1024 MiB free, and 5120 are needed"), "{}", full[0]);
+        assert!(
+            full[0].to_string().contains("1024 MiB free, but k3s, its images and Kata Containers need 5120"),
+            "{}",
+            full[0]
+        );
     }
 
     #[test]

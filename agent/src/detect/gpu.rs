@@ -41,7 +41,7 @@ pub fn read(root: &Path, devices: &[PciDevice], known: &[Gpu]) -> Option<GpuSeen
         Some(version) => oldest_used.is_none().then(|| {
             let slots = devices.iter().map(|device| &*device.slot).collect::<Vec<_>>().join(", ");
             format!(
-                "version {version} is loaded, but does not use the GPU at {slots} (dmesg | grep NVRM says why)"
+                "version {version} is loaded, but is not bound to the GPU at {slots} (see dmesg | grep NVRM)"
             )
         }),
         None => not_loaded(root, &devices),
@@ -57,7 +57,7 @@ pub fn read(root: &Path, devices: &[PciDevice], known: &[Gpu]) -> Option<GpuSeen
         Gpu {
             slot: device.slot.clone(),
             model: known.map(|gpu| gpu.model.clone()).or_else(|| model(root, device)).unwrap_or(id),
-            fault: (is_unused && !is_ignored).then(|| "the driver does not use it".into()),
+            fault: (is_unused && !is_ignored).then(|| "the driver is not bound to it".into()),
             is_ignored,
             ..Gpu::default()
         }
@@ -112,13 +112,13 @@ fn not_loaded(root: &Path, devices: &[&PciDevice]) -> Option<String> {
     }
     Some(match devices.iter().find_map(|device| bound_driver(root, device)) {
         Some(other) => {
-            format!("it is installed, but {other} uses the GPU (restart the machine without {other})")
+            format!("it is installed, but the GPU is bound to {other} (reboot the machine without {other})")
         }
         None if super::firmware::read(root).secure_boot == Some(true) => {
-            "it is installed, but not loaded, perhaps because Secure Boot is on (modprobe nvidia says why)"
+            "it is installed but not loaded, possibly because Secure Boot is enabled (run modprobe nvidia to see why)"
                 .into()
         }
-        None => "it is installed, but not loaded (modprobe nvidia says why)".into(),
+        None => "it is installed but not loaded (run modprobe nvidia to see why)".into(),
     })
 }
 

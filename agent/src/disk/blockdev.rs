@@ -64,7 +64,7 @@ impl BlockDevice {
     }
 
     fn file(&self) -> io::Result<&File> {
-        self.file.as_ref().ok_or_else(|| io::Error::other("the disk could not be opened again"))
+        self.file.as_ref().ok_or_else(|| io::Error::other("cannot reopen the disk"))
     }
 
     /// Where the aligned part of the buffer begins.
@@ -130,7 +130,7 @@ impl Disk for BlockDevice {
         let worked = work(&self.path);
         let (file, direct) = open(&self.path, self.access)?;
         if identity(&file)? != self.identity {
-            return Err(io::Error::other(format!("{} is now another disk", self.path.display())));
+            return Err(io::Error::other(format!("{} now refers to another disk", self.path.display())));
         }
         self.file = Some(file);
         self.direct = direct;

@@ -37,7 +37,7 @@ pub(crate) fn examine(disk: &mut dyn Disk) -> io::Result<Found> {
     if let Some(marker) = marker::read_marker(disk)?
         && !owner::is_taken(disk, &marker, &Sizes::STANDARD)?
     {
-        return Ok(Found::Other(format!("a Muster system of the node {}", marker.node)));
+        return Ok(Found::Other(format!("the Muster installation of node {}", marker.node)));
     }
     let size = disk.size();
     let (head, names) = (head_of(disk, 0..size)?, formats(disk)?);
@@ -200,7 +200,9 @@ mod tests {
         marker::write_both(&mut device, &marker).unwrap();
         gpt::write(&mut device, &plan(size, 512, &Sizes::STANDARD, marker.cluster, marker.order).unwrap())
             .unwrap();
-        assert!(matches!(examine(&mut device), Ok(Found::Other(what)) if what.contains("a Muster system")));
+        assert!(
+            matches!(examine(&mut device), Ok(Found::Other(what)) if what.contains("Muster installation"))
+        );
 
         let (file, mut device) = disk(SIZE, &[]);
         file.as_file().set_len(SIZE - 512).unwrap();

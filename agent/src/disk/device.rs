@@ -44,9 +44,9 @@ pub(crate) fn read(disk: &mut dyn Disk, offset: u64, length: usize) -> io::Resul
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReadBackError {
-    #[error("reading or writing the disk failed")]
+    #[error("disk I/O failed")]
     Disk(#[from] io::Error),
-    #[error("the bytes at offset {at} read back wrong; the disk may be faulty")]
+    #[error("read-back verification failed at offset {at}; the disk may be faulty")]
     Differs { at: u64 },
 }
 

@@ -18,7 +18,7 @@ pub(crate) fn repair(partition: &Path) -> anyhow::Result<()> {
     let said = String::from_utf8_lossy(&said).trim().replace('\n', "; ");
     match output.status.code() {
         Some(0) => tracing::debug!(said, "e2fsck: nothing to repair"),
-        Some(1..4) => tracing::warn!(said, "e2fsck has repaired {}", partition.display()),
+        Some(1..4) => tracing::warn!(said, "e2fsck repaired {}", partition.display()),
         Some(4..8) => bail!("e2fsck cannot repair it without losing files: {said}"),
         // It could not check. Mounting then shows whether something is wrong.
         Some(_) | None => tracing::warn!(said, status = %output.status, "e2fsck failed"),

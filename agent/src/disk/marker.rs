@@ -46,7 +46,7 @@ pub fn write_both(disk: &mut dyn Disk, wanted: &Marker) -> io::Result<Marker> {
         let sequence = newest.map_or(0, |newest| newest.sequence);
         write_one(disk, Marker { sequence, ..wanted.clone() })?;
     }
-    Err(io::Error::other("the marker reads back wrong after writing; the disk may be faulty"))
+    Err(io::Error::other("read-back verification of the marker failed; the disk may be faulty"))
 }
 
 fn copies(disk: &mut dyn Disk) -> io::Result<[Option<Marker>; 2]> {

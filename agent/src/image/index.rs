@@ -30,9 +30,9 @@ pub enum Unusable {
     Undecodable(#[source] Undecodable),
     #[error("its frame table is not valid")]
     Bad(#[source] BadImage),
-    #[error("it is for {image}, but this machine is {machine}")]
+    #[error("it is built for {image}, but this machine is {machine}")]
     OtherArch { image: Arch, machine: Arch },
-    #[error("it has {image} bytes, but a slot has only {slot}")]
+    #[error("it needs {image} bytes, but a slot has only {slot}")]
     TooLarge { image: u64, slot: u64 },
     #[error("boot loader and UKI do not fit on the EFI system partition")]
     Boot(#[source] FatError),

@@ -11,7 +11,9 @@ use muster_protocol::ids::Digest;
 use muster_protocol::image::Stored;
 
 #[derive(Debug, thiserror::Error)]
-#[error("{count} frames of the node image read back wrong, the first is {first}; the disk may be faulty")]
+#[error(
+    "read-back verification failed for {count} frames of the node image, starting at frame {first}; the disk may be faulty"
+)]
 pub struct Unverified {
     count: usize,
     first: usize,

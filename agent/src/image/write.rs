@@ -18,9 +18,9 @@ use std::sync::{Mutex, PoisonError};
 pub enum WriteError {
     #[error("cannot download frame {frame} of the node image")]
     Fetch { frame: usize, source: FetchError },
-    #[error("frame {frame} of the node image is damaged ({why}) and was not written")]
+    #[error("frame {frame} of the node image is corrupt ({why}) and was not written")]
     Frame { frame: usize, why: anyhow::Error },
-    #[error("reading or writing the disk failed at frame {frame}")]
+    #[error("disk I/O failed at frame {frame}")]
     Disk { frame: usize, source: io::Error },
 }
 
@@ -128,8 +128,8 @@ impl SlotWriter<'_> {
             decoder
         });
         let have = decoder.decode_all(packed, &mut raw)?;
-        ensure!(have == raw.len(), "it has {have} bytes, not {}", raw.len());
-        ensure!(Digest::of(&raw) == self.index.frames[frame].raw, "its digest differs");
+        ensure!(have == raw.len(), "got {have} bytes, expected {}", raw.len());
+        ensure!(Digest::of(&raw) == self.index.frames[frame].raw, "digest mismatch");
         // Decoders are reused only after success.
         kept().push(decoder);
         Ok(raw)

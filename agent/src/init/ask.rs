@@ -113,7 +113,7 @@ fn boot_without_answer(without_answer: Next) -> anyhow::Result<Decision> {
         }
         // Only machines that can boot have a deadline.
         Next::Install(_) | Next::Wait { .. } => {
-            anyhow::bail!("bug: the time limit for an answer ended, but there is nothing to boot")
+            anyhow::bail!("bug: timed out waiting for the provisioner, but there is nothing to boot")
         }
     }
 }
@@ -126,7 +126,7 @@ async fn within<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> 
 }
 
 fn conversation_failed(found: Found, error: &anyhow::Error) -> String {
-    format!("talking to the provisioner at {} failed: {error:#}", found.api.ip())
+    format!("request to the provisioner at {} failed: {error:#}", found.api.ip())
 }
 
 /// Returns the first sender of a beacon that proves to be the provisioner, or `None` when the disks changed
@@ -168,7 +168,7 @@ async fn find(
                 Err(error) => failed = Some(conversation_failed(found, &error.into())),
             },
             changed = net.ports.changed() => {
-                changed.context("the network's task has ended")?;
+                changed.context("the network task has stopped")?;
                 look = Instant::now() + STABLE_FOR;
             }
             () = sleep_until(look) => {
@@ -185,11 +185,11 @@ async fn find(
 /// Why no provisioner is found, judged by the ports, and whether any port has an address.
 fn why_no_provisioner(ports: &[Port]) -> (String, bool) {
     if ports.is_empty() {
-        ("no Ethernet port was found; its driver may be missing from this image".into(), false)
+        ("no Ethernet port found; its driver may be missing from this image".into(), false)
     } else if ports.iter().all(|port| !port.carrier) {
-        ("no port has a link; is the cable plugged in?".into(), false)
+        ("no link on any port; is the cable plugged in?".into(), false)
     } else if ports.iter().all(|port| port.address.is_none()) {
-        ("no address from DHCP yet".into(), false)
+        ("waiting for a DHCP lease".into(), false)
     } else {
         ("no provisioner found yet; is `muster serve` running on this LAN?".into(), true)
     }

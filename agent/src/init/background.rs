@@ -44,7 +44,7 @@ impl Drop for Background {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the network's thread panicked");
+            tracing::error!("the network thread panicked");
         }
     }
 }

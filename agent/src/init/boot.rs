@@ -85,7 +85,7 @@ fn mount_slot(machine: &mut Machine, slot: SlotId, is_trial: bool) -> anyhow::Re
     if !good && !is_trial {
         // A disk that can no longer be written may still boot, and a running node can report the fault.
         if let Err(error) = own_disk.change_marker(|marker| spend_try(marker, slot)) {
-            tracing::error!("cannot count this boot try: {error:#}");
+            tracing::error!("cannot record this boot attempt: {error:#}");
         }
     }
     let device = own_disk.device(SLOT_NUMBERS[slot]);
@@ -95,7 +95,7 @@ fn mount_slot(machine: &mut Machine, slot: SlotId, is_trial: bool) -> anyhow::Re
     mount(Some(&device), NEW_ROOT, Some(kind), MsFlags::MS_RDONLY, None::<&str>)
         .with_context(|| format!("mounting {}", device.display()))?;
     if fs::symlink_metadata(Path::new(NEW_ROOT).join("sbin/init")).is_err() {
-        umount2(NEW_ROOT, MntFlags::empty()).context("unmounting it again")?;
+        umount2(NEW_ROOT, MntFlags::empty()).context("unmounting the slot")?;
         anyhow::bail!("{} has no /sbin/init", device.display());
     }
     Ok(())
@@ -115,10 +115,10 @@ fn hand_over(machine: &mut Machine, slot: SlotId, is_trial: bool) -> anyhow::Res
     let factory = Path::new(NEW_ROOT).join("usr/share/factory/var");
     let filled = timed("skeleton", || Ok(skeleton::fill(&factory, &var)?));
     match filled {
-        Ok(copied) if copied > 0 => tracing::info!(files = copied, "/var filled from the image"),
+        Ok(copied) if copied > 0 => tracing::info!(files = copied, "populated /var from the image"),
         Ok(_) => {}
         // systemd-tmpfiles creates the most important folders later.
-        Err(error) => tracing::warn!("cannot fill /var from the image: {error:#}"),
+        Err(error) => tracing::warn!("cannot populate /var from the image: {error:#}"),
     }
     let home = var.join("lib/muster");
     fs::create_dir_all(home.join("etc-rancher"))?;
@@ -141,7 +141,7 @@ fn hand_over(machine: &mut Machine, slot: SlotId, is_trial: bool) -> anyhow::Res
 
 /// Moves all mounts to the new root, and starts its `/sbin/init`.
 fn enter(node: &str) -> anyhow::Result<Infallible> {
-    nix::unistd::sethostname(node).context("setting the host name")?;
+    nix::unistd::sethostname(node).context("setting the hostname")?;
     let new = Path::new(NEW_ROOT);
     move_mount(&Path::new(DATA_ROOT).join("var"), &new.join("var"))?;
     let home = new.join("var/lib/muster");
@@ -172,9 +172,9 @@ fn machine_id(path: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     let mut random = [0; 16];
-    getrandom::fill(&mut random).context("making a machine id")?;
+    getrandom::fill(&mut random).context("generating a machine ID")?;
     let id: String = Digest::of(&random).to_string().chars().take(32).collect();
-    fs::write(path, format!("{id}\n")).context("writing the machine id")
+    fs::write(path, format!("{id}\n")).context("writing the machine ID")
 }
 
 fn move_mount(from: &Path, to: &Path) -> anyhow::Result<()> {
@@ -184,7 +184,7 @@ fn move_mount(from: &Path, to: &Path) -> anyhow::Result<()> {
 
 fn bind(from: &Path, to: &Path) -> anyhow::Result<()> {
     mount(Some(from), to, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-        .with_context(|| format!("binding {} on {}", from.display(), to.display()))
+        .with_context(|| format!("bind-mounting {} on {}", from.display(), to.display()))
 }
 
 /// Switches root. The initramfs is emptied first, because its memory cannot be freed later.
@@ -197,7 +197,7 @@ fn switch(new: &Path) -> anyhow::Result<Infallible> {
     std::env::set_current_dir(new).context("entering the new root")?;
     mount(Some("."), "/", None::<&str>, MsFlags::MS_MOVE, None::<&str>)
         .context("moving the new root to /")?;
-    nix::unistd::chroot(".").context("making it the root")?;
+    nix::unistd::chroot(".").context("changing root")?;
     std::env::set_current_dir("/").context("entering /")?;
     // This closes the consoles.
     end::drain_consoles();

@@ -58,13 +58,13 @@ pub(super) enum NoOrder {
     #[error("the install order is not valid: {0}")]
     Refused(#[from] VerifyError),
     #[error(
-        "the install order expired on {order}, and this machine's clock says {clock} \
-         (hint: if that is wrong, set the clock in the firmware's setup)"
+        "the install order expired on {order}, and this machine's clock says {clock} (hint: if that is \
+         wrong, set the clock in the firmware setup)"
     )]
     Expired { order: String, clock: String },
     #[error("install order {order} is too old: the disk was installed by order {marker}")]
     Spent { order: Number, marker: Number },
-    #[error("install order {order} failed and is not tried again in this boot")]
+    #[error("install order {order} failed and will not be retried until the next boot")]
     GivenUp { order: Number },
     #[error("the install order is for another class: {0}")]
     WrongClass(#[from] muster_protocol::class::WrongClass),
@@ -95,9 +95,9 @@ pub(super) fn next(facts: &BootFacts<'_>, answer: Option<&Answer>) -> Next {
         };
     }
     match answer {
-        None => here("no provisioner of this cluster answers".into()),
+        None => here("no response from this cluster's provisioner".into()),
         Some(Answer::Boot) => {
-            here("the provisioner says boot, but this machine has no installed disk".into())
+            here("the provisioner told this machine to boot, but it has no installed disk".into())
         }
         Some(Answer::Wait(waiting)) => Next::Wait { code: waiting.code, reason: waiting.reason.clone() },
         Some(Answer::Install(_)) => here(refused.unwrap_or_default()),
@@ -143,7 +143,9 @@ fn no_slot(marker: &Marker, kernel: &str) -> String {
         marker.slots.iter().flatten().map(|slot| slot.kernel_release.as_str()).collect();
     // The provisioner has now seen the marker, and sends the image that the marker names at the next network boot.
     let releases = releases.join(" and ");
-    format!("no slot has modules for this kernel {kernel}, only for {releases} (hint: restart this machine)")
+    format!(
+        "no slot has modules for the running kernel {kernel}, only for {releases} (hint: reboot this machine)"
+    )
 }
 
 fn accept(facts: &BootFacts<'_>, signed: &Signed<Order>) -> Result<Verified<Order>, NoOrder> {

@@ -16,7 +16,7 @@ pub fn now(trust: &Trust) -> u64 {
 pub(super) fn floor(trust: &Trust, data: &Root) -> anyhow::Result<()> {
     let earliest = earliest(trust, data);
     if unix_ms() / 1000 < earliest {
-        tracing::info!(to = earliest, "the clock was too early; set to the last time that was surely right");
+        tracing::info!(to = earliest, "the clock was in the past; set it to the last known good time");
         crate::clock::set(earliest.saturating_mul(1000))?;
     }
     Ok(())

@@ -25,7 +25,7 @@ pub(super) fn prepare(log: &'static Log) {
     // stderr is `/dev/console`. The log uses it if it finds no console in `/sys`.
     let _blocking = fcntl(std::io::stderr(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK));
     if let Err(error) = set_cad_enabled(false) {
-        tracing::debug!(%error, "cannot turn off Ctrl-Alt-Del");
+        tracing::debug!(%error, "cannot disable Ctrl-Alt-Del");
     }
 }
 
@@ -58,7 +58,7 @@ fn stop(mode: RebootMode) -> ! {
     nix::unistd::sync();
     drain_consoles();
     let refused = reboot_now(mode);
-    show(&format!("muster: error: the kernel refuses {mode:?}: {refused:?}\n"));
+    show(&format!("muster: error: the kernel refused {mode:?}: {refused:?}\n"));
     // The end of PID 1 is a kernel panic. `panic=30` on the command line then reboots.
     std::process::exit(1)
 }

@@ -58,7 +58,7 @@ pub(super) fn find(
         (None, None) => {
             let secret = match had {
                 Some(had) => had,
-                None => SecretKey::from_seed(new().context("making a node key")?),
+                None => SecretKey::from_seed(new().context("generating a node key")?),
             };
             (secret, KeyStorage::Memory)
         }

@@ -134,7 +134,7 @@ impl Machine {
     }
 
     pub(super) fn inventory(&self) -> anyhow::Result<&Inventory> {
-        self.inventory.as_ref().context("nothing was detected")
+        self.inventory.as_ref().context("the hardware has not been detected")
     }
 
     /// Forgets what is on the disks, so that they are read again.
@@ -162,7 +162,8 @@ impl Machine {
         let repair = || {
             let own_disk = self.own_disk.as_ref().context("there is no installed disk")?;
             let Inventory { disks, arch, .. } = self.inventory()?;
-            let disk = disks.iter().find(|disk| disk.name == own_disk.name).context("the disk is gone")?;
+            let disk =
+                disks.iter().find(|disk| disk.name == own_disk.name).context("the disk has disappeared")?;
             // Without variables, the firmware boots from the fallback path.
             let Some(mut variables) = Efivars::at(Path::new("/"), efivars::GLOBAL) else {
                 return Ok(Outcome::AlreadyThere);

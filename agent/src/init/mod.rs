@@ -201,7 +201,7 @@ fn in_background(machine: &mut Machine) -> anyhow::Result<Decision> {
 }
 
 fn power_off(machine: &mut Machine) -> ! {
-    tracing::info!("the power button was pressed; switching off");
+    tracing::info!("power button pressed; powering off");
     if let Some(Err(error)) = machine.own_disk.as_mut().map(own_disk::OwnDisk::release) {
         tracing::warn!("{error:#}");
     }
@@ -211,6 +211,6 @@ fn power_off(machine: &mut Machine) -> ! {
 /// Random bits for jitter of the retries.
 fn random_u16() -> anyhow::Result<u16> {
     let mut bytes = [0; 2];
-    getrandom::fill(&mut bytes).context("asking for random bytes")?;
+    getrandom::fill(&mut bytes).context("getting random bytes")?;
     Ok(u16::from_le_bytes(bytes))
 }

@@ -34,7 +34,7 @@ const MOUNTS: &[KernelMount] = &[
 
 pub(super) fn mount_all() -> anyhow::Result<()> {
     for one in MOUNTS {
-        fs::create_dir_all(one.at).with_context(|| format!("making {}", one.at))?;
+        fs::create_dir_all(one.at).with_context(|| format!("creating {}", one.at))?;
         match mount(Some(one.kind), one.at, Some(one.kind), one.flags, Some(one.data)) {
             // Already mounted, for example by the kernel (CONFIG_DEVTMPFS_MOUNT).
             Ok(()) | Err(Errno::EBUSY) => {}
@@ -55,6 +55,6 @@ pub(super) fn mount_efivars() -> anyhow::Result<()> {
     }
     match mount(Some("efivarfs"), at, Some("efivarfs"), NODEV_NOEXEC, None::<&str>) {
         Ok(()) | Err(Errno::EBUSY) => Ok(()),
-        Err(error) => Err(error).context("mounting the firmware's variables"),
+        Err(error) => Err(error).context("mounting efivarfs"),
     }
 }

@@ -94,7 +94,7 @@ async fn keep(links: Links, mut wanted: watch::Receiver<Setup>, jitter: u32, tel
     if let Ok(lo) = if_nametoindex("lo")
         && let Err(error) = links.up(lo).await
     {
-        tracing::warn!(%error, "loopback stays down");
+        tracing::warn!(%error, "cannot bring up the loopback interface");
     }
     loop {
         tokio::select! {
@@ -111,13 +111,13 @@ async fn keep(links: Links, mut wanted: watch::Receiver<Setup>, jitter: u32, tel
                 for (nic, mode) in interfaces.into_iter().zip(nics).zip(plan) {
                     let source = AddressSource { mode, setup: &setup, own: &own };
                     if let Err(error) = follow(&links, &mut active, nic, source, jitter, &events).await {
-                        tracing::warn!(error = format!("{error:#}"), "a port cannot be set up");
+                        tracing::warn!(error = format!("{error:#}"), "cannot configure a port");
                     }
                 }
             }
             Some((interface, event)) = dhcp_events.recv() => {
                 if let Err(error) = apply(&links, &mut active, interface, event).await {
-                    tracing::warn!(error = format!("{error:#}"), "a lease cannot be used");
+                    tracing::warn!(error = format!("{error:#}"), "cannot apply a DHCP lease");
                 }
             }
         }
@@ -176,7 +176,7 @@ async fn follow(
             let jitter = jitter ^ u32::from_le_bytes([mac.0[2], mac.0[3], mac.0[4], mac.0[5]]);
             active.client = Some(tokio::spawn(async move {
                 if let Err(error) = dhcp::run(interface, mac, jitter, events).await {
-                    tracing::warn!(%mac, %error, "the DHCP client of a port stopped");
+                    tracing::warn!(%mac, %error, "a port's DHCP client stopped");
                 }
             }));
         }
@@ -186,7 +186,7 @@ async fn follow(
             active.port.clash = match arp::other_holder(interface, &own, address.cidr.address).await {
                 Ok(clash) => clash,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot ask whether another machine has the declared address");
+                    tracing::warn!(%error, "cannot check the declared address for conflicts");
                     None
                 }
             };
@@ -223,7 +223,7 @@ async fn apply(
             active.port.address = Some(Address { cidr, gateway, dns: lease.dns, ntp: lease.ntp });
         }
         LeaseEvent::Lost => {
-            tracing::warn!(port = active.port.name, "the lease is lost");
+            tracing::warn!(port = active.port.name, "lost the DHCP lease");
             active.port.address = None;
             links.clear(interface, None).await?;
         }

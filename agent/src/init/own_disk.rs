@@ -111,7 +111,7 @@ fn valid_marker(name: &str, device: &mut BlockDevice) -> io::Result<Option<Marke
     if marker.state == MarkerState::Installed && owner::is_taken(device, &marker, &Sizes::STANDARD)? {
         tracing::warn!(
             disk = name, node = %marker.node, order = %marker.order,
-            "another system has taken this disk since it was installed; it is left alone"
+            "another OS has taken over this disk since it was installed; leaving it alone"
         );
         return Ok(None);
     }

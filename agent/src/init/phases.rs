@@ -90,7 +90,7 @@ pub(super) fn run<'a>(
 /// Opens the consoles and reads the ID of this boot.
 fn console(machine: &mut Machine) -> anyhow::Result<()> {
     machine.log.attach(Path::new("/"));
-    machine.boot = boot_id().context("reading the boot id")?;
+    machine.boot = boot_id().context("reading the boot ID")?;
     Ok(())
 }
 
@@ -122,7 +122,7 @@ const TRUST: &str = "/etc/muster/trust";
 fn trust(machine: &mut Machine) -> anyhow::Result<()> {
     let bytes = std::fs::read(TRUST).with_context(|| {
         format!(
-            "reading {TRUST}\nhint: this boot image belongs to no cluster; make one with `muster image build`"
+            "reading {TRUST}\nhint: this boot image does not belong to a cluster; build one with `muster image build`"
         )
     })?;
     let trust = wire::decode(&bytes).with_context(|| format!("reading {TRUST}"))?;
@@ -189,8 +189,7 @@ fn disks(machine: &mut Machine) -> anyhow::Result<()> {
         }
     }
     if own_disk.mounted {
-        machine.numbers =
-            Machine::data_root().numbers().context("reading the numbers this node has accepted")?;
+        machine.numbers = Machine::data_root().numbers().context("reading the accepted sequence numbers")?;
     }
     Ok(())
 }
@@ -235,7 +234,7 @@ pub(super) fn node_key(machine: &mut Machine) -> anyhow::Result<()> {
     let had = machine.key.take().map(|key| key.secret);
     let key = key::find(on_disk, firmware, had, !machine.is_stranger(), || {
         let mut seed = [0; 32];
-        getrandom::fill(&mut seed).context("asking for random bytes")?;
+        getrandom::fill(&mut seed).context("getting random bytes")?;
         Ok(seed)
     })?;
     if let Some(error) = variables.and_then(|variables| variables.hide(key::NAME).err()) {

@@ -18,15 +18,15 @@ pub struct Candidate {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DiskRefusal {
-    #[error("the order names a disk by size alone; a serial number or WWN is needed")]
+    #[error("the order identifies a disk by size only; a serial number or WWN is required")]
     Nameless,
     #[error("no disk matches {wanted}; this machine has {present}")]
     NotFound { wanted: String, present: String },
     #[error("{wanted} matches several disks: {names}")]
     Ambiguous { wanted: String, names: String },
-    #[error("disk `{name}` is removable or on USB; such disks are never installed on")]
+    #[error("disk `{name}` is removable or on USB; Muster never installs on such disks")]
     Removable { name: String },
-    #[error("disk `{name}` is the data disk {data}; such disks are never installed on")]
+    #[error("disk `{name}` is the data disk {data}; Muster never installs on data disks")]
     DataDisk { name: String, data: String },
     #[error("disk `{name}` is in use: {uses}")]
     InUse { name: String, uses: String },

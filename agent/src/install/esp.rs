@@ -17,7 +17,7 @@ const LOADER_CONF: &[u8] = b"timeout 0\neditor no\nauto-firmware no\n";
 pub enum EspError {
     #[error("the boot files do not fit on the partition")]
     Layout(#[from] FatError),
-    #[error("reading or writing the disk failed")]
+    #[error("disk I/O failed")]
     Disk(#[from] io::Error),
     #[error(transparent)]
     ReadBack(#[from] ReadBackError),

@@ -45,7 +45,7 @@ pub enum Cause {
     NoAnswer(#[source] anyhow::Error),
     #[error("the claim failed")]
     Claim(#[source] ClaimError),
-    #[error("the disk does not fit the layout")]
+    #[error("cannot partition the disk")]
     Unfit(#[source] Unfit),
     #[error(transparent)]
     Image(#[from] ImageError),
@@ -59,7 +59,7 @@ pub enum Cause {
     Esp(#[source] EspError),
     #[error("cannot create the data partition")]
     Data(#[source] DataError),
-    #[error("reading or writing the disk failed")]
+    #[error("disk I/O failed")]
     Disk(#[source] io::Error),
     #[error("cannot reboot")]
     Reboot(#[source] io::Error),

@@ -16,13 +16,13 @@ use std::process::{Command, Stdio};
 
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
-    #[error("cannot prepare the first files in {folder}")]
+    #[error("cannot stage the initial files in {folder}")]
     Stage { folder: PathBuf, source: io::Error },
     #[error("cannot run mke2fs on the disk")]
     Run(#[source] io::Error),
     #[error("mke2fs failed ({status}): {said}")]
     Failed { status: String, said: String },
-    #[error("reading or writing the disk failed")]
+    #[error("disk I/O failed")]
     Disk(#[source] io::Error),
     #[error("the new file system is not valid: {why}")]
     ReadBack { why: &'static str },
@@ -78,7 +78,7 @@ pub fn check(disk: &mut dyn Disk, part: &Partition) -> Result<(), DataError> {
         return Err(DataError::ReadBack { why: "it has no ext4 superblock" });
     }
     if superblock[0x68..0x78] != part.guid.big_endian() {
-        return Err(DataError::ReadBack { why: "its UUID is not the planned one" });
+        return Err(DataError::ReadBack { why: "its UUID does not match" });
     }
     // Bit 0 of the state means "cleanly unmounted".
     if superblock[0x3a] & 1 == 0 {

@@ -215,7 +215,7 @@ fn choose(job: &Job<'_>, claimed: &ClaimedOrder, env: &mut dyn Env) -> Result<Ta
     // the device name may have moved to another disk meanwhile.
     let again = choose::choose(&order.disk, &env.disks()).map_err(Cause::Refused)?.clone();
     if again != candidate || disk.size() != order.disk.size_bytes {
-        let what = format!("it was {candidate:?}, is {again:?}, and has {} bytes", disk.size());
+        let what = format!("expected {candidate:?}, found {again:?} with {} bytes", disk.size());
         return Err(Cause::Refused(DiskRefusal::Changed { name: candidate.disk.name, what }));
     }
 

@@ -37,15 +37,15 @@ pub async fn other_holder(interface: u32, own: &[Mac], address: Ipv4Addr) -> io:
 /// What the console and the status say.
 pub fn clash(address: Ipv4Addr, other: Mac) -> String {
     format!(
-        "its address {address} was already used by {other} when it started; take it out of your DHCP server's range"
+        "its address {address} was already used by {other} at boot; exclude it from your DHCP server's range"
     )
 }
 
 /// The same for a machine that has not taken the address.
 pub fn left_to(address: Ipv4Addr, other: Mac) -> String {
     format!(
-        "it uses DHCP, because its disk is from another machine and {other} has its address {address} \
-         (hint: if this machine replaces that one, switch that one off and restart this one)"
+        "it uses DHCP because its disk came from another machine and {other} has its address {address} \
+         (hint: if this machine replaces that one, power that one off and restart this one)"
     )
 }
 

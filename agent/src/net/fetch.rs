@@ -29,9 +29,9 @@ pub enum FetchError {
     Connect { at: SocketAddr, source: io::Error },
     #[error("artifact {digest}: the connection failed")]
     Connection { digest: Digest, source: io::Error },
-    #[error("artifact {digest}: the provisioner answered {status}")]
+    #[error("artifact {digest}: the provisioner returned HTTP {status}")]
     Status { digest: Digest, status: u16 },
-    #[error("artifact {digest}: wrong answer: {why}")]
+    #[error("artifact {digest}: invalid response: {why}")]
     Answer { digest: Digest, why: String },
     #[error("artifact {digest} has {have} bytes, but at most {at_most} were expected")]
     TooLong { digest: Digest, have: u64, at_most: u64 },
@@ -150,14 +150,14 @@ async fn download(
         (Some(_), 206) | (None, 200) => (),
         (_, status) => return Err(FetchError::Status { digest: *digest, status }),
     }
-    let length = length.ok_or_else(|| wrong("it has no Content-Length".into()))?;
+    let length = length.ok_or_else(|| wrong("missing Content-Length".into()))?;
     if let Some((first, last)) = range {
         let promised = format!("bytes {first}-{last}/");
         let sent = response.head.headers.get(CONTENT_RANGE);
         if !sent.is_some_and(|sent| sent.as_bytes().starts_with(promised.as_bytes()))
             || length != last - first + 1
         {
-            return Err(wrong(format!("it has {length} bytes, or another range than requested")));
+            return Err(wrong(format!("its length ({length} bytes) or range does not match the request")));
         }
     }
     let too_long = |at_most| FetchError::TooLong { digest: *digest, have: length, at_most };
@@ -180,15 +180,15 @@ async fn download(
 fn content_length(head: &Parts) -> io::Result<Option<u64>> {
     let bad = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
     if head.version != Version::HTTP_11 {
-        return Err(bad("the answer is not HTTP/1.1"));
+        return Err(bad("the response is not HTTP/1.1"));
     }
     if head.headers.contains_key(TRANSFER_ENCODING) {
-        return Err(bad("the answer is chunked"));
+        return Err(bad("the response is chunked"));
     }
     let mut values = head.headers.get_all(CONTENT_LENGTH).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
-        return Err(bad("Content-Length comes twice"));
+        return Err(bad("duplicate Content-Length"));
     }
     let length = value.to_str().ok().and_then(|text| text.parse().ok());
     length.map(Some).ok_or_else(|| bad("Content-Length is not a number"))

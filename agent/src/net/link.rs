@@ -37,7 +37,7 @@ impl Links {
 
     pub async fn up(&self, interface: u32) -> Result<(), LinkError> {
         let up = LinkUnspec::new_with_index(interface).up().build();
-        self.handle.link().set(up).execute().await.map_err(refused("set the link up", interface))
+        self.handle.link().set(up).execute().await.map_err(refused("bring the link up", interface))
     }
 
     /// Makes `address` the interface's only IPv4 address, and `gateway` its default route. A lower `metric` wins.

@@ -55,10 +55,10 @@ impl Keepalived {
         };
         ensure!(
             root.exists(KEEPALIVED),
-            "its system is too old to take the address {vip}\nhint: muster apply --system"
+            "its OS is too old to hold the virtual IP {vip}\nhint: muster apply --system"
         );
         let own = manifest.network.address.and_then(|cidr| port_with(cidr.address));
-        let wanted = config(manifest, vip, &own.context("no network port has this server's address")?);
+        let wanted = config(manifest, vip, &own.context("no network interface has this server's address")?);
         if self.0.as_ref() != Some(&wanted) {
             root.write(CONFIG, wanted.as_bytes(), 0o644)?;
             units::restart(UNIT).await?;
@@ -66,7 +66,7 @@ impl Keepalived {
         }
         ensure!(
             !runs_k3s || is_in_certificate(root, vip),
-            "it takes the address {vip} only after k3s has restarted\nhint: muster node reboot {}",
+            "it can hold the virtual IP {vip} only after k3s restarts\nhint: muster node reboot {}",
             manifest.node
         );
         Ok(())

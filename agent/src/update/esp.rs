@@ -46,7 +46,7 @@ pub struct Esp<'a> {
 impl<'a> Esp<'a> {
     pub fn open(disk: &'a mut dyn Disk, part: &Partition) -> anyhow::Result<Self> {
         let mut volume = Volume::open(disk, part)?;
-        let efi = find(volume.list_root()?, "EFI").context("the ESP has no folder `EFI`")?;
+        let efi = find(volume.list_root()?, "EFI").context("the ESP has no directory `EFI`")?;
         Ok(Self { volume, efi })
     }
 
@@ -91,9 +91,9 @@ impl<'a> Esp<'a> {
         }
         let (default, inactive) = (
             self.find_default()?,
-            self.find_directory(BootDirectory::Inactive)?.context("a folder is gone")?,
+            self.find_directory(BootDirectory::Inactive)?.context("a directory is missing")?,
         );
-        ensure!(default.sector == inactive.sector, "another program has moved the folders in `EFI`");
+        ensure!(default.sector == inactive.sector, "another program has moved the directories in `EFI`");
         self.volume.change(default.sector, |sector| {
             // The number of a directory's first cluster is in these bytes of its entry.
             for byte in [20, 21, 26, 27] {
@@ -114,7 +114,7 @@ impl<'a> Esp<'a> {
             let entries = sector.as_chunks_mut::<ENTRY>().0;
             let free = entries.iter().position(|entry| matches!(entry[0], 0 | 0xe5));
             let (before, rest) =
-                entries.split_at_mut(free.context("other programs have filled the folder `EFI`")?);
+                entries.split_at_mut(free.context("other programs have filled the directory `EFI`")?);
             // The long name of a deleted file would become that of the new directory.
             for orphan in before.iter_mut().rev().take_while(|entry| entry[11] == 0x0f) {
                 orphan[0] = 0xe5;
@@ -165,14 +165,14 @@ impl<'a> Esp<'a> {
             |file: &Entry| file.name.starts_with("muster-") && !file.is_directory && file.sector == sector;
         ensure!(
             files.len() <= 1 && files.iter().all(is_ours),
-            "`EFI/{}` on the ESP has files that Muster did not write\nhint: move them to another folder",
+            "`EFI/{}` on the ESP has files that Muster did not write\nhint: move them to another directory",
             directory.name()
         );
         Ok(files.pop())
     }
 
     fn find_default(&mut self) -> anyhow::Result<Entry> {
-        self.find_directory(BootDirectory::Default)?.context("the ESP has no folder `EFI/Linux`")
+        self.find_directory(BootDirectory::Default)?.context("the ESP has no directory `EFI/Linux`")
     }
 
     fn find_directory(&mut self, directory: BootDirectory) -> anyhow::Result<Option<Entry>> {

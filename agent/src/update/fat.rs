@@ -44,7 +44,7 @@ impl<'a> Volume<'a> {
         let (start, sector) = (part.bytes.start, disk.block_bytes());
         let boot = read(disk, start, sector as usize)?;
         let geometry = Geometry::new(part.bytes.end - start, sector.into()).filter(|it| it.is_in(&boot));
-        let geometry = geometry.context("the ESP no longer has the file system that Muster has made")?;
+        let geometry = geometry.context("the ESP's file system is not the one that Muster created")?;
         let bytes = read(disk, start + geometry.table_at(0), geometry.table_bytes())?;
         let entries = bytes.as_chunks::<4>().0.iter().take(geometry.clusters as usize + 2);
         let table = entries.map(|entry| u32::from_le_bytes(*entry) & END).collect();

@@ -63,7 +63,7 @@ impl Heartbeat {
 /// Ends the guard.
 pub(crate) fn release(root: &Root) {
     if let Err(error) = root.remove(FILE) {
-        tracing::error!(%error, "cannot end the guard of the trial, so it will restart this machine");
+        tracing::error!(%error, "cannot stop the trial boot's watchdog, so it will reboot this machine");
     }
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn start() -> anyhow::Result<()> {
     if std::process::id() == 1 {
         // The working directory stays the same file system when PID 1 moves it to the new root.
         let mut guard = std::process::Command::new("/proc/self/exe");
-        guard.arg0(NAME).current_dir("/run").spawn().context("starting the guard of the trial")?;
+        guard.arg0(NAME).current_dir("/run").spawn().context("starting the trial boot's watchdog")?;
     }
     Ok(())
 }
@@ -84,7 +84,8 @@ pub fn run() {
     while let Some(heartbeat) = Heartbeat::read(Path::new(FILE.trim_start_matches("/run/"))) {
         if heartbeat.is_overdue(uptime_ms()) {
             if let Ok(mut log) = log.as_ref() {
-                let _lost = log.write_all(b"<2>muster: the new system does not run its agent; going back\n");
+                let _lost =
+                    log.write_all(b"<2>muster: the agent is not running after the OS update; rolling back\n");
             }
             restart();
         }

@@ -7,7 +7,7 @@ use muster_protocol::system::SystemId;
 
 /// Why a node keeps its boot image. It is also part of the status.
 pub(super) const NO_VARIABLES: &str = "its EFI variables cannot be written";
-const NOT_OURS: &str = "this disk is not Muster's any more, so nothing is written to it";
+const NOT_OURS: &str = "this disk no longer belongs to Muster, so nothing was written";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
@@ -16,35 +16,35 @@ pub enum Refusal {
     )]
     NoMarker { cluster: ClusterId },
     #[error(
-        "{NOT_OURS}: another system has taken it since install order {order}\nhint: muster node reinstall NAME"
+        "{NOT_OURS}: another OS has taken it over since install order {order}\nhint: muster node reinstall NAME"
     )]
     Taken { order: Number },
-    #[error("the marker does not have the running system: node image {} in slot {slot_id}", shorten(.image))]
+    #[error("the marker does not list the running OS: node image {} in slot {slot_id}", shorten(.image))]
     UnknownRunning { slot_id: SlotId, image: Digest },
     #[error(
-        "the running system is still on trial: {} in slot {slot_id}\nhint: wait until the node is ready or has gone back",
+        "the running OS is still in its trial boot: {} in slot {slot_id}\nhint: wait until the node is ready or has rolled back",
         name(.system)
     )]
     OnTrial { slot_id: SlotId, system: Box<Slot> },
     #[error(
-        "the node image is for kernel {node_image}, but the boot image has {boot_image}\nhint: give both to `muster image build`"
+        "the node image is for kernel {node_image}, but the boot image has {boot_image}\nhint: pass a matching pair to `muster image build`"
     )]
     OtherKernel { node_image: String, boot_image: String },
     #[error(
-        "this boot image is too old to try a system: {} has no build ID\nhint: make a new one with `muster image build`",
+        "this boot image is too old for a trial boot: {} has no build ID\nhint: build a new one with `muster image build`",
         shorten(.uki)
     )]
     NoBuildId { uki: Digest },
-    #[error("this node cannot try another boot image ({}): {NO_VARIABLES}", shorten(.uki))]
+    #[error("this node cannot switch to another boot image ({}): {NO_VARIABLES}", shorten(.uki))]
     NoVariables { uki: Digest },
     #[error(
-        "this system is not on the node's disk: slot {slot_id} has {}, not {}\nhint: muster apply --system",
-        .found.as_deref().map_or("no system".into(), name),
+        "this OS version is not on the node's disk: slot {slot_id} has {}, not {}\nhint: muster apply --system",
+        .found.as_deref().map_or("no OS".into(), name),
         name_images(.wanted)
     )]
     NotOnDisk { slot_id: SlotId, wanted: SystemId, found: Option<Box<Slot>> },
     #[error(
-        "this system has failed on this node: {} in slot {slot_id}\nhint: `muster apply --system` writes it again",
+        "this OS update has failed on this node: {} in slot {slot_id}\nhint: run `muster apply --system` to write it again",
         name(.system)
     )]
     Failed { slot_id: SlotId, system: Box<Slot> },
@@ -80,9 +80,9 @@ mod tests {
         };
         assert_eq!(
             refuse(Some(Slot { image, uki, version: Some("7".into()), ..a_slot() })),
-            "this system is not on the node's disk: slot B has version 7 (node image 111111111111 with boot image \
+            "this OS version is not on the node's disk: slot B has version 7 (node image 111111111111 with boot image \
              222222222222), not node image 333333333333 with boot image 222222222222\nhint: muster apply --system"
         );
-        assert!(refuse(None).contains("slot B has no system, not"));
+        assert!(refuse(None).contains("slot B has no OS, not"));
     }
 }

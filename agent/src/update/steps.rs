@@ -208,7 +208,7 @@ impl<'a> SystemDisk<'a> {
             self.remove_trial_entry();
             self.save(before)?;
             self.follow_marker()?;
-            return Err(error).context("cannot write the firmware's boot entry for one boot");
+            return Err(error).context("cannot write the one-time boot entry");
         }
         Ok(())
     }
@@ -270,7 +270,7 @@ impl<'a> SystemDisk<'a> {
         if let Some(variables) = self.variables.as_deref_mut()
             && let Err(error) = bootentry::remove_trial(variables)
         {
-            tracing::warn!(%error, "cannot remove the boot entry of a trial");
+            tracing::warn!(%error, "cannot remove the trial boot entry");
         }
     }
 }

@@ -112,7 +112,7 @@ impl Systems {
         let written = [ESP_NUMBER, inactive].map(|number| partition(&name, number) + " ");
         let uses = in_use(self.root.as_path(), &name);
         match uses.iter().find(|used| written.iter().any(|part| used.starts_with(part))) {
-            Some(used) => bail!("{used}, so nothing is written\nhint: unmount it on the node"),
+            Some(used) => bail!("{used}, so nothing was written\nhint: unmount it on the node"),
             None => Ok(()),
         }
     }

@@ -11,8 +11,8 @@ use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "/var/lib/muster/trial";
-const INTERRUPTED: &str = "a power cut, crash or restart interrupted its trial";
-const NOT_STARTED: &str = "it did not boot as far as the agent";
+const INTERRUPTED: &str = "a power cut, crash or reboot interrupted its trial boot";
+const NOT_STARTED: &str = "the boot failed before the agent started";
 
 /// The last trial that the node service has seen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub(crate) fn record_start(root: &Root, trial: &Trial) -> Result<(), StateError>
 /// Call this before the restart that rolls back. A full disk must not prevent that, so an error is only logged.
 pub(crate) fn record_rollback(root: &Root, trial: &Trial, why: String) {
     if let Err(error) = save(root, trial, TrialFailure { why, interrupted: false }) {
-        tracing::warn!(%error, "cannot record why the OS update has failed");
+        tracing::warn!(%error, "cannot record why the OS update failed");
     }
 }
 

@@ -154,11 +154,11 @@ pub enum RequestError {
     NotThePeer { to: SocketAddr, why: String },
     #[error("the TLS handshake with {to} failed")]
     Handshake { to: SocketAddr, source: io::Error },
-    #[error("the connection to {to} broke")]
+    #[error("lost the connection to {to}")]
     Broken { to: SocketAddr, source: hyper::Error },
-    #[error("{to} did not answer within {} ms", limit.as_millis())]
+    #[error("{to} did not respond within {} ms", limit.as_millis())]
     TimedOut { to: SocketAddr, limit: Duration },
-    #[error("the answer of {to} is too long or incomplete")]
+    #[error("the response from {to} is too long or incomplete")]
     Answer { to: SocketAddr },
 }
 

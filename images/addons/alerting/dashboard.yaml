@@ -34,9 +34,9 @@ data:
           "options": {"graphMode": "none"}
         },
         {
-          "id": 3, "type": "stat", "title": "Nodes silent, seen in the last day", "gridPos": {"x": 8, "y": 0, "w": 4, "h": 4},
+          "id": 3, "type": "stat", "title": "Nodes unreachable (seen in the last day)", "gridPos": {"x": 8, "y": 0, "w": 4, "h": 4},
           "datasource": {"type": "prometheus", "uid": "${source}"},
-          "targets": [{"refId": "A", "expr": "count(present_over_time(muster_node_ready{node=~\"$node\"}[1d]) unless muster_node_ready) or vector(0)", "legendFormat": "Nodes silent, seen in the last day", "instant": true}],
+          "targets": [{"refId": "A", "expr": "count(present_over_time(muster_node_ready{node=~\"$node\"}[1d]) unless muster_node_ready) or vector(0)", "legendFormat": "Nodes unreachable (seen in the last day)", "instant": true}],
           "fieldConfig": {"defaults": {"thresholds": {"mode": "absolute", "steps": [{"color": "green", "value": null}, {"color": "red", "value": 1}]}}, "overrides": []},
           "options": {"graphMode": "none"}
         },
@@ -48,16 +48,16 @@ data:
           "options": {"graphMode": "none"}
         },
         {
-          "id": 5, "type": "stat", "title": "First certificate of k3s ends in", "gridPos": {"x": 16, "y": 0, "w": 4, "h": 4},
+          "id": 5, "type": "stat", "title": "Next k3s certificate expiry", "gridPos": {"x": 16, "y": 0, "w": 4, "h": 4},
           "datasource": {"type": "prometheus", "uid": "${source}"},
-          "targets": [{"refId": "A", "expr": "min(muster_k3s_certificates_end_timestamp_seconds{node=~\"$node\"}) - time()", "legendFormat": "First certificate of k3s ends in", "instant": true}],
+          "targets": [{"refId": "A", "expr": "min(muster_k3s_certificates_end_timestamp_seconds{node=~\"$node\"}) - time()", "legendFormat": "Next k3s certificate expiry", "instant": true}],
           "fieldConfig": {"defaults": {"unit": "s", "thresholds": {"mode": "absolute", "steps": [{"color": "red", "value": null}, {"color": "green", "value": 2592000}]}}, "overrides": []},
           "options": {"graphMode": "none"}
         },
         {
-          "id": 6, "type": "stat", "title": "Backup of the provisioner", "gridPos": {"x": 20, "y": 0, "w": 4, "h": 4},
+          "id": 6, "type": "stat", "title": "Provisioner backup", "gridPos": {"x": 20, "y": 0, "w": 4, "h": 4},
           "datasource": {"type": "prometheus", "uid": "${source}"},
-          "targets": [{"refId": "A", "expr": "max(muster_provisioner_backup_current)", "legendFormat": "Backup of the provisioner", "instant": true}],
+          "targets": [{"refId": "A", "expr": "max(muster_provisioner_backup_current)", "legendFormat": "Provisioner backup", "instant": true}],
           "fieldConfig": {"defaults": {"mappings": [{"type": "value", "options": {"0": {"text": "old", "color": "red"}, "1": {"text": "current", "color": "green"}}}]}, "overrides": []},
           "options": {"graphMode": "none"}
         },
@@ -97,7 +97,7 @@ data:
           "fieldConfig": {"defaults": {"unit": "s"}, "overrides": []}
         },
         {
-          "id": 13, "type": "timeseries", "title": "Restarts of k3s since boot", "gridPos": {"x": 0, "y": 20, "w": 8, "h": 8},
+          "id": 13, "type": "timeseries", "title": "k3s restarts since boot", "gridPos": {"x": 0, "y": 20, "w": 8, "h": 8},
           "datasource": {"type": "prometheus", "uid": "${source}"},
           "targets": [{"refId": "A", "expr": "muster_k3s_restarts_total{node=~\"$node\"}", "legendFormat": "{{node}}"}],
           "fieldConfig": {"defaults": {"unit": "none"}, "overrides": []}
@@ -137,13 +137,13 @@ data:
           "fieldConfig": {"defaults": {"unit": "hertz"}, "overrides": []}
         },
         {
-          "id": 20, "type": "timeseries", "title": "Busy", "gridPos": {"x": 0, "y": 37, "w": 12, "h": 8},
+          "id": 20, "type": "timeseries", "title": "Utilization", "gridPos": {"x": 0, "y": 37, "w": 12, "h": 8},
           "datasource": {"type": "prometheus", "uid": "${source}"},
           "targets": [{"refId": "A", "expr": "muster_gpu_busy_ratio{node=~\"$node\"}", "legendFormat": "{{node}} {{gpu}}"}],
           "fieldConfig": {"defaults": {"unit": "percentunit"}, "overrides": []}
         },
         {
-          "id": 21, "type": "timeseries", "title": "Slow", "gridPos": {"x": 12, "y": 37, "w": 12, "h": 8},
+          "id": 21, "type": "timeseries", "title": "Throttling", "gridPos": {"x": 12, "y": 37, "w": 12, "h": 8},
           "datasource": {"type": "prometheus", "uid": "${source}"},
           "targets": [{"refId": "A", "expr": "muster_gpu_slow{node=~\"$node\"}", "legendFormat": "{{node}} {{gpu}} {{reason}}"}],
           "fieldConfig": {"defaults": {"unit": "bool"}, "overrides": []}
@@ -164,7 +164,7 @@ data:
           "fieldConfig": {"defaults": {"unit": "celsius"}, "overrides": []}
         },
         {
-          "id": 25, "type": "timeseries", "title": "Restarts without a shutdown in seven days", "gridPos": {"x": 16, "y": 46, "w": 8, "h": 8},
+          "id": 25, "type": "timeseries", "title": "Unclean restarts (7 days)", "gridPos": {"x": 16, "y": 46, "w": 8, "h": 8},
           "datasource": {"type": "prometheus", "uid": "${source}"},
           "targets": [{"refId": "A", "expr": "muster_node_unclean_restarts{node=~\"$node\"}", "legendFormat": "{{node}}"}],
           "fieldConfig": {"defaults": {"unit": "none"}, "overrides": []}

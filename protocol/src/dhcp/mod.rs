@@ -45,13 +45,13 @@ pub enum Op {
 /// Why bytes are not a packet that we can use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    #[error("{have} bytes are too few: header and magic number have {need}", need = HEADER + 4)]
+    #[error("the packet has {have} bytes, but header and magic cookie need {need}", need = HEADER + 4)]
     Short { have: usize },
     #[error("operation {0} is neither request nor reply")]
     Op(u8),
-    #[error("hardware type {htype} with {hlen} bytes of address is not Ethernet")]
+    #[error("hardware type {htype} with address length {hlen} is not Ethernet")]
     Hardware { htype: u8, hlen: u8 },
-    #[error("no DHCP magic: a BOOTP packet or something else")]
+    #[error("no DHCP magic cookie; possibly a BOOTP packet")]
     Magic,
     #[error("option {code} has a length of {claims} bytes, but only {left} follow")]
     Overrun { code: u8, claims: usize, left: usize },

@@ -43,24 +43,24 @@ const fn nobody(key: &'static str, why: &'static str, remedy: &'static str) -> R
     ReservedKey { key, owner: Owner::Nobody, why, remedy }
 }
 
-const INIT: &str = "it makes a new cluster; muster sets it once, for the first server";
-const JOIN: &str = "it selects the cluster to join; muster sets it to a server that it has checked";
-const RESET: &str = "it turns an old cluster into a new one; only a person may do that";
-const ELSEWHERE: &str = "muster would check the wrong datastore before it starts k3s";
-const TOKEN: &str = "muster makes k3s's tokens on the first server and sends them encrypted";
-const MACHINE: &str = "muster sets it from the machine's own entry";
-const SECRET: &str = "muster does not encrypt this setting: anyone on the LAN could read it";
-const PORT: &str = "muster expects k3s on its default ports, and allows no change while it cannot reach it";
-const WHOLE: &str = "muster expects etcd, API server and kubelet on every server";
+const INIT: &str = "it creates a new cluster; Muster sets it once, for the first server";
+const JOIN: &str = "it selects the cluster to join; Muster sets it to a server that it has verified";
+const RESET: &str = "it resets the cluster to a single member, which only an operator may do";
+const ELSEWHERE: &str = "Muster would check the wrong datastore before it starts k3s";
+const TOKEN: &str = "Muster generates k3s's tokens on the first server and distributes them encrypted";
+const MACHINE: &str = "Muster sets it from the machine's entry";
+const SECRET: &str = "Muster does not encrypt this setting, so anyone on the LAN could read it";
+const PORT: &str = "Muster expects k3s on its default ports, and blocks changes while it cannot reach it";
+const WHOLE: &str = "Muster expects etcd, the API server and the kubelet on every server";
 
-const RENEWED: &str = "muster writes the configuration again before each start";
+const RENEWED: &str = "Muster rewrites the configuration before each start";
 
 const TAKE_OUT: &str = "remove it from `extra`";
 const ROLE: &str = "remove it from `extra`; every machine with `role = \"server\"` becomes a member";
 const ENTRY: &str = "remove it from `extra`; set `name`, `address`, `labels` and `taints` of the machine";
-const BY_HAND: &str = "remove it from `extra`; run `k3s server --cluster-reset` by hand";
+const BY_HAND: &str = "remove it from `extra`; run `k3s server --cluster-reset` manually";
 const PLACE: &str = "remove it from `extra`; k3s's data is always in /var/lib/rancher/k3s";
-const S3: &str = "name a Secret in `etcd-s3-config-secret`";
+const S3: &str = "reference a Secret with `etcd-s3-config-secret`";
 
 /// All of them. A one-letter key is k3s's short form of the key above it.
 pub const ALL: &[ReservedKey] = &[
@@ -69,16 +69,20 @@ pub const ALL: &[ReservedKey] = &[
     gate("s", JOIN, ROLE),
     gate("cluster-reset", RESET, BY_HAND),
     gate("cluster-reset-restore-path", RESET, BY_HAND),
-    gate("datastore-endpoint", ELSEWHERE, "remove it from `extra`; muster always uses embedded etcd"),
+    gate("datastore-endpoint", ELSEWHERE, "remove it from `extra`; Muster always uses embedded etcd"),
     gate("data-dir", ELSEWHERE, PLACE),
     gate("d", ELSEWHERE, PLACE),
-    gate("disable-etcd", WHOLE, "remove it from `extra`; a machine without etcd is `role = \"worker\"`"),
+    gate(
+        "disable-etcd",
+        WHOLE,
+        "remove it from `extra`; for a machine without etcd, set `role = \"worker\"`",
+    ),
     muster("token", TOKEN, TAKE_OUT),
     muster("t", TOKEN, TAKE_OUT),
     muster("token-file", TOKEN, TAKE_OUT),
     muster("agent-token", TOKEN, TAKE_OUT),
     muster("agent-token-file", TOKEN, TAKE_OUT),
-    muster("etcd-snapshot-dir", "muster looks for snapshots only in k3s's default folder", TAKE_OUT),
+    muster("etcd-snapshot-dir", "Muster looks for snapshots only in k3s's default directory", TAKE_OUT),
     muster("node-name", MACHINE, ENTRY),
     muster("with-node-id", "a Node must have exactly the machine's name", TAKE_OUT),
     muster("node-ip", MACHINE, ENTRY),
@@ -92,7 +96,7 @@ pub const ALL: &[ReservedKey] = &[
     nobody("etcd-s3-access-key", SECRET, S3),
     nobody("etcd-s3-secret-key", SECRET, S3),
     nobody("etcd-s3-session-token", SECRET, S3),
-    nobody("vpn-auth", SECRET, "on adopted machines, name a file in `vpn-auth-file`"),
+    nobody("vpn-auth", SECRET, "on adopted machines, use `vpn-auth-file`"),
     nobody("https-listen-port", PORT, TAKE_OUT),
     nobody("supervisor-port", PORT, TAKE_OUT),
     nobody("lb-server-port", PORT, TAKE_OUT),

@@ -135,7 +135,7 @@ cases:
     silent: [8m]
     fires: 18m
     labels: {engine: "0", model_name: qwen, job: vllm, instance: "10.42.5.7:8000"}
-    summary: vLLM answers slowly for qwen
+    summary: vLLM latency is high for qwen
     resolved: 32m
 
   - alert: NodeDiskPressure
@@ -143,7 +143,7 @@ cases:
       - kube_node_status_condition{condition="DiskPressure",node="mini-pc-2",status="true"} 0x4 1x5 0x9
     silent: [4m]
     fires: 7m
-    summary: Node mini-pc-2 runs out of disk space
+    summary: Node mini-pc-2 is running out of disk space
     resolved: 15m
 
   - alert: MusterNodeNotReady
@@ -160,7 +160,7 @@ cases:
       - muster_node_ready 1x4 stale _x29 1x9
     silent: [4m, 12m]
     fires: 22m
-    summary: The Muster agent of node mini-pc-1 sends no metrics
+    summary: The Muster agent of node mini-pc-1 is not exporting metrics
     resolved: 40m
   - alert: MusterAgentSilent # a node without Muster
     series:
@@ -173,7 +173,7 @@ cases:
       - muster_etcd_voter 1x4 stale _x15 1x19
     silent: [4m, 7m]
     fires: 15m
-    summary: etcd on server mini-pc-1 is not a working member
+    summary: etcd on server mini-pc-1 is not a healthy member
     resolved: 30m
   - alert: EtcdMemberMissing # a server that was taken out of the cluster
     series:
@@ -195,14 +195,14 @@ cases:
       - muster_clock_synchronized 0x40
     silent: [4m, 12m]
     fires: 20m
-    summary: The clock of node mini-pc-1 is wrong, or nothing keeps it right
+    summary: The clock of node mini-pc-1 is wrong or not synchronized
     resolved: 30m
   - alert: ClockOff # no time server, and the provisioner is away
     series:
       - muster_clock_synchronized 1x4 0x20 1x9
     silent: [4m, 12m]
     fires: 20m
-    summary: The clock of node mini-pc-1 is wrong, or nothing keeps it right
+    summary: The clock of node mini-pc-1 is wrong or not synchronized
     resolved: 30m
 
   - alert: ProvisionerBackupOld
@@ -220,7 +220,7 @@ cases:
     silent: [9m, 19m]
     fires: 25m
     labels: {}
-    summary: No node has a current snapshot of etcd
+    summary: No node has a recent etcd snapshot
     resolved: 31m
 
   - alert: EtcdSnapshotMissing # the first snapshot comes after 40 minutes
@@ -230,7 +230,7 @@ cases:
     silent: [6m, 29m]
     fires: 35m
     labels: {}
-    summary: No node has a snapshot of etcd
+    summary: No node has an etcd snapshot
     resolved: 42m
 
   - alert: EtcdSnapshotMissing # a cluster without Muster
@@ -243,7 +243,7 @@ cases:
       - muster_system_build_timestamp_seconds -7775400x29 1800x10
     silent: [9m, 19m]
     fires: 25m
-    summary: The system of node mini-pc-1 is more than 90 days old
+    summary: The OS image of node mini-pc-1 is more than 90 days old
     resolved: 31m
 
   - alert: K3sCertificatesEnd # 30 days and 10 minutes after the beginning; a restart renews them
@@ -251,7 +251,7 @@ cases:
       - muster_k3s_certificates_end_timestamp_seconds 2592600x29 31536000x10
     silent: [9m, 19m]
     fires: 25m
-    summary: The certificates of k3s on node mini-pc-1 end within 30 days
+    summary: The k3s certificates on node mini-pc-1 expire within 30 days
     resolved: 31m
 
   - alert: GpuSlow
@@ -260,7 +260,7 @@ cases:
       - muster_gpu_slow{gpu="000f:01:00.0",reason="heat"} 0x19 1x1 0x50 # hot for two minutes
     silent: [19m, 28m]
     fires: 40m
-    summary: A GPU of node mini-pc-1 is slow (held)
+    summary: A GPU of node mini-pc-1 is throttled (held)
     resolved: 65m
 
   - alert: GpuFailing
@@ -293,7 +293,7 @@ cases:
       - muster_node_unclean_restarts 2x4 3x4 2x4
     silent: [4m]
     fires: 7m
-    summary: Node mini-pc-1 restarted without a shutdown at least three times this week
+    summary: Node mini-pc-1 had at least three unclean restarts this week
     resolved: 13m
 
   - alert: Watchdog

@@ -144,11 +144,11 @@ class Live(unittest.TestCase):
 
         self.inject(f"{pressure} 1")
         rule = table.alerts()["NodeDiskPressure"]["annotations"]
-        text = f"Node mini-pc-2 runs out of disk space\n\n{rule['description']}\nWhat to do: {rule['runbook']}"
+        text = f"Node mini-pc-2 is running out of disk space\n\n{rule['description']}\nWhat to do: {rule['runbook']}"
         self.assert_both("critical: NodeDiskPressure", text, "danger", 0x992D22)
 
         self.inject(f"{pressure} 0")
-        self.assert_both("resolved: NodeDiskPressure", "Resolved: Node mini-pc-2 runs out of disk space", "good", 0x2ECC71)
+        self.assert_both("resolved: NodeDiskPressure", "Resolved: Node mini-pc-2 is running out of disk space", "good", 0x2ECC71)
 
         # All messages were read above, so there was none about KataDeployRestarting.
         self.assertTrue(self.fakes.received[SLACK].empty() and self.fakes.received[DISCORD].empty())

@@ -26,7 +26,7 @@ pub fn boot_once(variables: &mut dyn Variables, option: &[u8]) -> io::Result<()>
     // A number that is left in the boot order could come before the default entry.
     let is_free = |number: &u16| !listed.options.contains_key(number) && !listed.order.contains(number);
     let number = same.map(|(number, _)| *number).or_else(|| (0..=u16::MAX).find(is_free));
-    let number = number.ok_or_else(|| io::Error::other("no number is free"))?;
+    let number = number.ok_or_else(|| io::Error::other("no free boot entry number"))?;
     write_if_other(variables, &name_of(number), option)?;
     // As the only entry of the order, it would replace the firmware's fallback.
     if !listed.order.contains(&number)
@@ -34,7 +34,7 @@ pub fn boot_once(variables: &mut dyn Variables, option: &[u8]) -> io::Result<()>
         && let Err(error) = write_order(variables, &[&listed.order[..], &[number]].concat())
     {
         // Most firmware does not need it.
-        tracing::warn!(%error, "cannot add the entry for one boot to the boot order; is that locked?");
+        tracing::warn!(%error, "cannot add the one-time boot entry to the boot order, which may be locked");
     }
     write_if_other(variables, NEXT, &number.to_le_bytes())
 }

@@ -56,9 +56,9 @@ pub(crate) fn refresh(root: &Root, boot: &mut BootRecord, manifest: &Manifest) -
     // Only the gate needs it. It starts k3s without an address if there is none.
     let _lost = save(root, boot);
     match (declared, found) {
-        (_, None) => Some("this machine has no address through which it reaches the cluster".into()),
+        (_, None) => Some("this machine has no route to the cluster".into()),
         (Some(declared), Some(found)) if declared != found => Some(format!(
-            "cluster.toml gives this machine {declared}, but it has {found} (hint: give it {declared}, or correct `address` and run muster apply)"
+            "cluster.toml gives this machine {declared}, but it has {found} (hint: assign {declared} to it, or fix `address` and run muster apply)"
         )),
         (Some(_) | None, Some(_)) => None,
     }

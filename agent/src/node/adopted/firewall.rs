@@ -49,7 +49,7 @@ fn call(folders: &[PathBuf], tool: &str, arguments: &[&str], input: &str) -> Opt
             None
         }
         Err(error) => {
-            tracing::debug!(%error, tool, "not called");
+            tracing::debug!(%error, tool, "cannot run a tool");
             None
         }
     }

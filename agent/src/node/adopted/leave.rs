@@ -38,14 +38,14 @@ pub(crate) fn undo(root: &Root) -> anyhow::Result<()> {
     let journal = begin(root)?;
     for unit in K3S_UNITS.iter().filter(|unit| root.exists(&format!("/etc/systemd/system/{unit}"))) {
         if let Err(error) = systemctl_blocking(root, &["stop", unit]) {
-            tracing::info!(%error, "its processes are killed instead");
+            tracing::info!(%error, "cannot stop the unit; killing its processes instead");
         }
     }
     pods::kill_all(root)?;
     unmount::unmount_all(root)?;
     sysctls::apply(root, &Default::default());
     if let Err(error) = shm::restore(root) {
-        tracing::warn!("/dev/shm keeps its size until the next restart: {error:#}");
+        tracing::warn!("/dev/shm keeps its size until the next reboot: {error:#}");
     }
     if root.is_system() {
         firewall::remove(root);
@@ -120,7 +120,7 @@ fn remove_if_empty(root: &Root, folders: &[String]) {
 
 fn remove(root: &Root, path: &str) -> anyhow::Result<()> {
     if is_replaced(root, path) {
-        tracing::warn!("{path} stays, because it is not as Muster wrote it; delete it if you do not need it");
+        tracing::warn!("keeping {path} because it has been modified; delete it if you do not need it");
         return Ok(());
     }
     let path = root.path(path);

@@ -12,9 +12,9 @@ const PART: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum DownloadError {
-    #[error("the download broke after {have} of {want} bytes")]
+    #[error("the download was interrupted after {have} of {want} bytes")]
     Broke { have: u64, want: u64, source: FetchError },
-    #[error("the downloaded file is damaged and was deleted: its digest is {have}, not {want}")]
+    #[error("deleted a corrupt download: its digest is {have}, expected {want}")]
     Digest { have: Digest, want: Digest },
     #[error("cannot write {}", path.display())]
     Write { path: PathBuf, source: io::Error },

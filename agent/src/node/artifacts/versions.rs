@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
 pub enum VersionError {
-    #[error("version `{version}` is not a valid folder name")]
+    #[error("version `{version}` is not a valid directory name")]
     Name { version: String },
     #[error("cannot prepare {}", path.display())]
     Io { path: PathBuf, source: io::Error },

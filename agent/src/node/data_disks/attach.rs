@@ -22,7 +22,7 @@ pub(super) fn attach(root: &Root, disk: &Disk, mount_point: &File) -> Result<(),
         // The kernel may have given its name to another disk since it was chosen.
         match detect::disks::read(root.as_path()).contains(disk) {
             true => Ok(opened),
-            false => Err(io::Error::other("it has gone away")),
+            false => Err(io::Error::other("the disk has disappeared")),
         }
     };
     let unreadable = |error| Fault::Io("read the disk", error);

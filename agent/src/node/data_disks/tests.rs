@@ -110,7 +110,7 @@ fn a_disk_is_formatted_once_and_nothing_is_written_in_its_place() {
     assert!(!node.can_write(), "not even before the next round");
     let (plugged, unplugged) = (node.root.path("/sys/block/sda"), node.root.path("/unplugged"));
     fs::rename(&plugged, &unplugged).unwrap();
-    node.says("the disk is missing, and pods cannot write there");
+    node.says("the disk is missing, so pods cannot write");
     node.says("muster node reboot mini-pc-4");
     assert!(node.follow(0).is_awaited && !node.follow(MISSING_MS).is_awaited);
     assert!(!gate(&node).contains("data disk"), "k3s may start without it");
@@ -149,7 +149,7 @@ fn files_and_links_at_a_mount_point_stay_as_they_are() {
     fs::remove_file(&path).unwrap();
 
     node.root.write(&format!("{MOUNT}/old/file"), b"old", 0o644).unwrap();
-    node.says("the system disk has files there");
+    node.says("the system disk has files at the mount point");
     assert!(!node.can_write() && fs::write(path.join("old/file"), "new").is_err());
     assert_eq!(fs::read(path.join("old/file")).unwrap(), b"old");
     assert_eq!(unprotected(&node.root, &node.manifest), None);

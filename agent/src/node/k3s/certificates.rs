@@ -76,11 +76,11 @@ pub(crate) fn problem(end: u64, manifest: &Manifest, now_s: u64) -> Option<Strin
     match end.checked_sub(now_s) {
         Some(left) if left > WARN_S => None,
         Some(_) => {
-            Some(format!("k3s's certificates end on {date} (hint: muster node reboot {})", manifest.node))
+            Some(format!("k3s's certificates expire on {date} (hint: muster node reboot {})", manifest.node))
         }
         // The provisioner refuses to restart a server while the others do not answer.
         None => Some(format!(
-            "k3s's certificates ended on {date} (hint: run `systemctl restart {}` on this node)",
+            "k3s's certificates expired on {date} (hint: run `systemctl restart {}` on this node)",
             unit(manifest.role)
         )),
     }
@@ -153,11 +153,11 @@ mod tests {
         assert_eq!(problem(&root, &server, end - 61 * DAY), None);
         assert_eq!(
             problem(&root, &server, end - 59 * DAY).unwrap(),
-            "k3s's certificates end on 2026-12-20 (hint: muster node reboot mini-pc-1)"
+            "k3s's certificates expire on 2026-12-20 (hint: muster node reboot mini-pc-1)"
         );
         assert_eq!(problem(&root, &worker, end), None, "a worker uses only its kubelet's");
         let ended = problem(&root, &server, end + 1).unwrap();
-        assert!(ended.contains("ended on 2026-12-20") && ended.contains("restart k3s.service"), "{ended}");
+        assert!(ended.contains("expired on 2026-12-20") && ended.contains("restart k3s.service"), "{ended}");
         root.write(SERVER[0], b"no certificate", 0o600).unwrap();
         assert!(problem(&root, &server, end - 59 * DAY).unwrap().contains("2026-12-21"));
     }

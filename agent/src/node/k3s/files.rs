@@ -21,7 +21,7 @@ const IMAGES: &str = "/var/lib/rancher/k3s/agent/images";
 pub(crate) enum PlaceError {
     #[error(transparent)]
     Version(#[from] VersionError),
-    #[error("`{path}` in the manifest is not a relative path inside its folder")]
+    #[error("`{path}` in the manifest is not a safe relative path")]
     Path { path: String },
     #[error("cannot fetch {path}")]
     Fetch { path: String, source: DownloadError },

@@ -74,7 +74,7 @@ pub(crate) fn kill_all(root: &Root) -> anyhow::Result<()> {
         }
         anyhow::ensure!(
             Instant::now() <= end,
-            "these processes of k3s do not end: {:?}\nhint: they may wait for a disk or for a file server",
+            "these k3s processes did not exit: {:?}\nhint: they may be blocked on a disk or a file server",
             Vec::from_iter(left)
         );
         for pid in left {

@@ -16,11 +16,11 @@ const LIMIT: Duration = Duration::from_secs(60);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProgramError {
     #[error(
-        "the registered k3s is {found}, but cluster.toml says {wanted}\nhint: on the provisioner, run muster fetch; for a k3s of your own, muster image build --k3s DIR --any-version"
+        "the registered k3s is {found}, but cluster.toml specifies {wanted}\nhint: on the provisioner, run muster fetch; for a custom k3s, run muster image build --k3s DIR --any-version"
     )]
     OtherVersion { found: String, wanted: String },
     #[error(
-        "the registered k3s does not tell its version\nhint: on the provisioner, run muster fetch; for a k3s of your own, muster image build --k3s DIR --any-version"
+        "the registered k3s does not report its version\nhint: on the provisioner, run muster fetch; for a custom k3s, run muster image build --k3s DIR --any-version"
     )]
     NoVersion(#[source] io::Error),
 }
@@ -56,7 +56,7 @@ fn version(program: &Path, limit: Duration) -> io::Result<String> {
         if Instant::now() >= end {
             child.kill()?;
             child.wait()?;
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time"));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out"));
         }
         sleep(Duration::from_millis(20));
     }
@@ -64,7 +64,8 @@ fn version(program: &Path, limit: Duration) -> io::Result<String> {
     if let Some(stdout) = child.stdout.take() {
         stdout.take(4096).read_to_end(&mut text)?;
     }
-    k3s_version(&String::from_utf8_lossy(&text)).ok_or_else(|| io::Error::other("`k3s --version` names none"))
+    k3s_version(&String::from_utf8_lossy(&text))
+        .ok_or_else(|| io::Error::other("`k3s --version` printed no version"))
 }
 
 /// The version that `k3s --version` prints.
@@ -92,7 +93,7 @@ pub(super) async fn run(
     let what = k3s.as_std().get_args().next().unwrap_or_default().to_string_lossy().into_owned();
     let done = tasks::output(k3s, input, Duration::from_secs(limit_s)).await;
     let done = done.with_context(|| format!("cannot run k3s {what}"))?;
-    let done = done.with_context(|| format!("k3s {what} did not end within {limit_s} s"))?;
+    let done = done.with_context(|| format!("k3s {what} timed out after {limit_s} s"))?;
     ensure!(done.status.success(), "k3s {what}: {}", last_lines(&done.stderr, 10));
     match String::from_utf8_lossy(&done.stdout).trim() {
         // `etcd-snapshot save` prints nothing, but its log names the snapshot.

@@ -14,7 +14,7 @@ fn fits(database: u64, reserve: u64, free: u64) -> anyhow::Result<()> {
     let needed = database.saturating_mul(2).saturating_add(reserve);
     ensure!(
         free > needed,
-        "a snapshot needs {} MiB of free space in /var\nhint: delete unused images (k3s crictl rmi --prune) or volumes there",
+        "a snapshot needs {} MiB of free space in /var\nhint: delete unused images (k3s crictl rmi --prune) or volumes on the node",
         needed >> 20
     );
     Ok(())

@@ -37,7 +37,7 @@ pub(crate) fn apply(root: &Root, wanted: &Sysctls) -> Vec<String> {
         };
         if let Err(error) = set(root, name, value, remember) {
             failures.push(format!(
-                "cannot set the sysctl {name} to {value}: {error:#} (hint: correct `sysctls` in cluster.toml, or add its module to `modules`; then muster apply)"
+                "cannot set the sysctl {name} to {value}: {error:#} (hint: fix `sysctls` in cluster.toml, or add its module to `modules`; then run muster apply)"
             ));
         }
     }
@@ -57,8 +57,8 @@ fn set(
     value: &str,
     before_write: impl FnOnce(String) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let path = root.path(&sysctl_path(name).context("this is no name of a sysctl")?);
-    ensure!(path.is_file(), "this kernel does not have it");
+    let path = root.path(&sysctl_path(name).context("invalid sysctl name")?);
+    ensure!(path.is_file(), "this kernel has no such sysctl");
     let current = fs::read_to_string(&path)?;
     if current.split_whitespace().eq(value.split_whitespace()) {
         return Ok(());

@@ -22,7 +22,7 @@ const AGENT_TOKEN_FILE: &str = "/var/lib/muster/tokens/agent";
 
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
-    #[error("this node has no {} yet\nhint: wait; a server of the cluster sends it through the provisioner", secret.word())]
+    #[error("this node has no {} yet\nhint: wait; a server will send it through the provisioner", secret.word())]
     Missing { secret: Secret },
     #[error("the token was not sent by a server in the roster")]
     UnknownSender,

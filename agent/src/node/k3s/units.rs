@@ -80,7 +80,7 @@ pub(crate) async fn power_off(root: &Root) -> anyhow::Result<()> {
 pub(crate) fn systemctl_blocking(root: &Root, arguments: &[&str]) -> anyhow::Result<()> {
     let done = std::process::Command::new(own_systemctl(root)).args(arguments).output();
     let said = success(&done.context("cannot run systemctl")?, arguments);
-    said.map(drop).map_err(|error| anyhow!("{error}\nhint: journalctl -u muster-agent says more"))
+    said.map(drop).map_err(|error| anyhow!("{error}\nhint: see journalctl -u muster-agent"))
 }
 
 /// Below another root, only that root's own `systemctl` is called, so that no test can change or restart the machine
@@ -114,7 +114,7 @@ async fn systemctl(arguments: &[&str]) -> anyhow::Result<String> {
 
 async fn run(program: &Path, arguments: &[&str], limit: Duration) -> anyhow::Result<String> {
     let done = tasks::output(Command::new(program).args(arguments), None, limit).await;
-    let late = || format!("`systemctl {}` did not end within {} s", arguments.join(" "), limit.as_secs());
+    let late = || format!("`systemctl {}` timed out after {} s", arguments.join(" "), limit.as_secs());
     success(&done.context("cannot run systemctl")?.with_context(late)?, arguments)
 }
 

@@ -51,7 +51,7 @@ pub(crate) fn unmount_all(root: &Root) -> anyhow::Result<()> {
     if let Some((own, path)) = shared(&all, &ours) {
         let (own, path) = (own.display(), path.display());
         bail!(
-            "{own} is also mounted for a pod, at {path}, and would be unmounted with it\nhint: restart this machine; leaving the cluster then goes on"
+            "{own} is also mounted for a pod, at {path}, and would be unmounted with it\nhint: reboot this machine; it will then finish leaving the cluster"
         );
     }
     for Mount { path, .. } in ours {

@@ -37,10 +37,10 @@ pub(crate) fn set_aside_damaged(root: &Root) {
         let directory = path.display();
         match remove_tree(old.as_ref()).and_then(|()| fs::rename(&path, &old)) {
             Ok(()) => {
-                tracing::warn!(%directory, "k3s's unpacked programs are damaged; k3s unpacks them again")
+                tracing::warn!(%directory, "k3s's unpacked binaries are damaged; k3s will unpack them again")
             }
             Err(error) => {
-                tracing::warn!(%directory, %error, "k3s's unpacked programs are damaged; delete this directory");
+                tracing::warn!(%directory, %error, "k3s's unpacked binaries are damaged; delete this directory");
             }
         }
     }

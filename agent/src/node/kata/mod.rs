@@ -50,7 +50,7 @@ pub enum KataError {
     )]
     Incomplete { path: String },
     #[error(
-        "/var has {} MiB free, and Kata needs {} MiB\nhint: on the node, delete unused container images with k3s crictl rmi --prune",
+        "/var has {} MiB free, but Kata needs {} MiB\nhint: on the node, delete unused container images with k3s crictl rmi --prune",
         free >> 20,
         needed >> 20
     )]
@@ -60,7 +60,7 @@ pub enum KataError {
     #[error("cannot open the Kata archive")]
     Open(#[source] std::io::Error),
     #[error(
-        "there is already a containerd template at {path}\nhint: add the kata-qemu-runtime-rs tables to it by hand, or remove it"
+        "a containerd template already exists at {path}\nhint: add the kata-qemu-runtime-rs tables to it manually, or remove it"
     )]
     ForeignTemplate { path: String },
 }
@@ -105,7 +105,7 @@ pub fn install(
         }
         if version.path().exists() {
             tracing::warn!(
-                "replacing Kata's files, which differ from the archive; settings belong in cluster.toml"
+                "restoring modified Kata files from the archive; put settings in cluster.toml instead"
             );
         }
         version.complete()?;
@@ -176,7 +176,7 @@ pub async fn load_modules(root: &Root) {
     for name in MODULE_NAMES {
         let loaded = tokio::process::Command::new("modprobe").args(["-q", name]).status().await;
         if !loaded.is_ok_and(|status| status.success()) {
-            tracing::debug!(module = name, "not loaded");
+            tracing::debug!(module = name, "cannot load a module");
         }
     }
 }

@@ -15,7 +15,7 @@ pub(crate) fn enlarge(root: &Root, memory: u64, is_leaving: impl FnOnce() -> boo
     if !root.is_system() {
         return Ok(());
     }
-    anyhow::ensure!(memory > 0, "the size of the memory is unknown");
+    anyhow::ensure!(memory > 0, "the memory size is unknown");
     let (size, flags) = read()?;
     if !is_too_small(size, memory) || is_leaving() {
         return Ok(());

@@ -25,7 +25,7 @@ pub enum UnpackError {
     Archive(#[from] io::Error),
     #[error("`{path}` has the unsupported type {kind:?}")]
     Kind { path: String, kind: char },
-    #[error("`{path}` is outside the folder")]
+    #[error("`{path}` is outside the target directory")]
     Path { path: String },
     #[error("the archive has no files in {PREFIX}")]
     Empty,

@@ -224,8 +224,8 @@ impl Prober {
         let lists = Due { nodes: false, classes: false };
         let (status, api) = tokio::join!(self.etcd("/v3/maintenance/status", "{}", false), self.api(lists));
         let status = status.ok().and_then(|answer| parse::etcd_status(&answer.body));
-        let status = status.context("etcd does not answer")?;
-        ensure!(!status.learner, "this member of etcd is a learner");
+        let status = status.context("etcd is not responding")?;
+        ensure!(!status.learner, "this etcd member is a learner");
         ensure!(api.ready, "the API server is not ready");
         Ok(())
     }
@@ -324,8 +324,8 @@ async fn one_outside(
     known: Option<bool>,
 ) -> OtherMember {
     let members = async {
-        let peers = peers.as_ref().context("not checked, because this node is no etcd member yet")?;
-        tokio::time::timeout(client::LIMIT, member_list(address, peers)).await.context("no answer in time")?
+        let peers = peers.as_ref().context("not checked, because this node is not an etcd member yet")?;
+        tokio::time::timeout(client::LIMIT, member_list(address, peers)).await.context("timed out")?
     };
     let peer_port = async {
         match known {
@@ -346,7 +346,7 @@ async fn one_outside(
 async fn member_list(address: Ipv4Addr, peers: &Client) -> anyhow::Result<Vec<EtcdMember>> {
     let ask = |path| Ask::get(at(address, PEER), path).short().tls(peers);
     let Response { status, .. } = ask("/downgrade/enabled").await?;
-    ensure!(status == 200, "etcd has no quorum there: HTTP {status}");
+    ensure!(status == 200, "etcd on that server has no quorum: HTTP {status}");
     let Response { status, body } = ask("/members").await?;
     // `/db/info` has the same list in a field named `members`.
     parse::db_info(status, &[b"{\"members\":", body.as_slice(), b"}"].concat())

@@ -28,7 +28,8 @@ pub fn db_info(status: u16, body: &[u8]) -> anyhow::Result<Vec<EtcdMember>> {
         is_learner: bool,
     }
     ensure!(status == 200, refusal(status, body));
-    let info: Info = serde_json::from_slice(body).map_err(|error| anyhow!("unreadable list: {error}"))?;
+    let info: Info =
+        serde_json::from_slice(body).map_err(|error| anyhow!("cannot parse the member list: {error}"))?;
     let member = |member: Member| EtcdMember {
         id: member.id.0,
         name: member.name.filter(|name| !name.is_empty()),

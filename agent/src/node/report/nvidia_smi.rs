@@ -64,7 +64,7 @@ impl Gpus {
             Task::start(ask(root.path(NVIDIA_SMI), slots, LIMIT, self.verdicts.clone()))
         });
         let is_slow = self.asking.is_busy() && now_ms >= self.asked_ms + SLOW_MS;
-        let slow = is_slow.then(|| format!("nvidia-smi did not answer within {} s", SLOW_MS / 1000));
+        let slow = is_slow.then(|| format!("nvidia-smi did not respond within {} s", SLOW_MS / 1000));
         let verdicts = self.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
         let mut any_works = false;
         for gpu in seen.gpus.iter_mut().filter(|gpu| is_used(gpu)) {
@@ -139,9 +139,9 @@ async fn run(mut command: Command, limit: Duration, on_timeout: impl Fn(&Output)
     let work = async { tokio::join!(read(pipes.0, &mut out), read(pipes.1, &mut err), child.wait()).2 };
     let ended = tokio::time::timeout(limit, work).await;
     let failure = match &ended {
-        Ok(Ok(status)) => (!status.success()).then(|| format!("nvidia-smi ended with {status}")),
+        Ok(Ok(status)) => (!status.success()).then(|| format!("nvidia-smi failed with {status}")),
         Ok(Err(error)) => Some(format!("cannot wait for nvidia-smi: {error}")),
-        Err(_) => Some(format!("nvidia-smi did not answer within {} s", limit.as_secs())),
+        Err(_) => Some(format!("nvidia-smi did not respond within {} s", limit.as_secs())),
     };
     let text = String::from_utf8_lossy(&[out, err].join(&b'\n')).into_owned();
     let output = Output { has_run: true, text, failure };

@@ -23,9 +23,9 @@ use muster_protocol::wire::Undecodable;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotAccepted {
-    #[error("the new {what} needs a newer agent; the old one stays in force")]
+    #[error("the new {what} needs a newer agent; keeping the current one")]
     NeedsNewerAgent { what: &'static str },
-    #[error("a received {what} is not valid")]
+    #[error("received an invalid {what}")]
     Refused { what: &'static str, source: VerifyError },
     #[error("the new manifest is for another class of machine")]
     Class(#[from] WrongClass),
@@ -33,7 +33,7 @@ pub(crate) enum NotAccepted {
         "the new manifest would change the role from {from} to {to}\nhint: to change the role, run muster node reinstall"
     )]
     Role { from: Role, to: Role },
-    #[error("a received token was refused")]
+    #[error("rejected a token")]
     Token(#[from] TokenError),
     #[error(transparent)]
     State(#[from] StateError),

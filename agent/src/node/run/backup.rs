@@ -23,7 +23,7 @@ pub enum CopyError {
     Undecodable(#[from] Undecodable),
     #[error("it is not valid")]
     Refused(#[from] VerifyError),
-    #[error("it has number {have}, but {kept} is kept already")]
+    #[error("its number {have} is not newer than the stored backup {kept}")]
     Older { have: Number, kept: Number },
     #[error(transparent)]
     State(#[from] StateError),
@@ -42,7 +42,7 @@ impl BackupCopy {
     /// Reads the copy on the disk. A damaged one counts as none.
     pub(super) fn load(root: &Root, trust: &Trust, shared: &SharedStatus) -> Self {
         let read = root.load::<Backup>(BACKUP).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the copy of the provisioner's backup cannot be used");
+            tracing::warn!(%error, "the local copy of the provisioner's backup is unusable");
             None
         });
         let kept = read.and_then(|backup| backup.check(trust, 0).ok());

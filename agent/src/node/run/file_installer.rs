@@ -28,7 +28,7 @@ impl FileInstaller {
     /// Records the task's result, unless its manifest has been replaced meanwhile.
     pub(super) fn finish(node: &mut NodeState, manifest: Number, done: &Result<Prepared, PrepareError>) {
         if manifest != node.local.manifest.get().number {
-            tracing::info!("there is a newer manifest; preparing its files");
+            tracing::info!("the manifest has changed; preparing its files");
             return;
         }
         if let Ok(Prepared { kata, k3s, .. }) = done {

@@ -295,7 +295,7 @@ mod tests {
             evidence.node.as_mut().unwrap().taints = taints;
             let (state, reasons) = judge(&manifest, &evidence, true);
             assert_eq!(state, State::Degraded);
-            assert_eq!(reasons, ["taint nvidia.com/gpu=present:NoSchedule is missing on its Node object"]);
+            assert_eq!(reasons, ["taint nvidia.com/gpu=present:NoSchedule is missing from its Node object"]);
         }
     }
 

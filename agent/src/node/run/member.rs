@@ -19,9 +19,9 @@ pub(super) struct MemberFacts<'a> {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum WrongCluster {
-    #[error("k3s joined another cluster than the one in its grant")]
+    #[error("k3s joined a different cluster than the one in its grant")]
     NotGranted,
-    #[error("etcd belongs to another cluster than the recorded one")]
+    #[error("etcd belongs to a different cluster than the recorded one")]
     NotRecorded,
 }
 

@@ -44,7 +44,7 @@ impl NodeState {
         if let Some(roster) = roster {
             shared.set_roster(roster.into_inner());
         }
-        tracing::info!(node = %local.manifest.get().node, role = %local.manifest.get().role, "node service starts");
+        tracing::info!(node = %local.manifest.get().node, role = %local.manifest.get().role, "starting the node service");
         let memory =
             Memory { started_ms, timeline: BootStages::load(&root, &machine.boot), ..Memory::default() };
         Ok(Self { root, local, machine, shared, seen: Seen::default(), memory })

@@ -189,7 +189,7 @@ mod tests {
         let mut memory = Memory::default();
         memory.problems.update(Topic::Gate, ask_gate(&root, &local).err().map(|refused| refused.why));
         let shown = memory.problems.lines(|_| true);
-        let expected = "k3s may not start: there is a SQLite datastore (server/db/state.db) (hint: back it up, then move it to etcd by hand)";
+        let expected = "k3s cannot start: found a SQLite datastore (server/db/state.db) (hint: back it up, then migrate it to etcd manually)";
         assert_eq!(shown, [expected]);
     }
 }

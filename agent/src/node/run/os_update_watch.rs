@@ -68,7 +68,7 @@ impl OsUpdateWatch {
         node.memory.problems.check(Topic::Trial, node.seen.data_disks.save(&node.root));
         if status.systems.is_some() && Heartbeat::load(&node.root).is_some() {
             guard::release(&node.root);
-            console::say(node.root.as_path(), "the new system is confirmed");
+            console::say(node.root.as_path(), "the OS update is confirmed");
         }
         if !self.is_settled && self.task.is_due(uptime_ms()) {
             let (cluster, booted) = (node.local.trust.cluster, node.machine.boot.slot.clone());
@@ -101,7 +101,7 @@ impl OsUpdateWatch {
             Verdict::RollBack => {
                 self.is_going_back = true;
                 let (limit, why) = (trial.ready_within_s, status.reasons.join("; "));
-                let line = format!("the new system is not ready after {limit} s; going back");
+                let line = format!("the OS update is not ready after {limit} s; rolling back");
                 tracing::error!(why, "{line}");
                 let cause = if why.is_empty() { "its Node was not Ready" } else { &why };
                 trial_log::record_rollback(&node.root, trial, format!("not ready after {limit} s: {cause}"));

@@ -173,7 +173,7 @@ pub(super) fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms:
         is_installed && ((is_stopped && gate_wants_grant) || (memory.is_removed && !seen.has_grant));
     memory.wants_grant &= !seen.is_held;
     if seen.has_grant && memory.is_removed && !is_stopped {
-        actions.push(Action::RestartK3s("to join again"));
+        actions.push(Action::RestartK3s("to rejoin the cluster"));
     } else if seen.has_grant && is_active {
         actions.push(Action::RemoveGrant);
     }

@@ -10,8 +10,8 @@ use crate::node::run::problems::Topic;
 use anyhow::Context;
 use muster_protocol::hint::in_one_line;
 
-const DAMAGED: &str = "Kata's files were changed; Muster restores them unless kata-deploy is on this node \
-                       (hint: put settings into [kata] of cluster.toml)";
+const DAMAGED: &str = "Kata's files were modified; Muster restores them unless kata-deploy is on this node \
+                       (hint: put your settings under [kata] in cluster.toml)";
 
 /// Runs in each round, before k3s may be started. `traces` are those that this server has found in the cluster.
 pub(super) async fn maintain(node: &mut NodeState, watch: &mut FileWatch, traces: &Traces) {

@@ -56,7 +56,7 @@ async fn load_all(root: &Root, modules: &[String]) -> Vec<String> {
     for name in modules {
         if let Err(error) = load(root, name, end.saturating_duration_since(Instant::now())).await {
             failures.push(format!(
-                "cannot load the kernel module {name}: {error:#} (hint: correct `modules` in cluster.toml, then muster apply; the next boot tries again)"
+                "cannot load the kernel module {name}: {error:#} (hint: fix `modules` in cluster.toml, then run muster apply; the next boot retries)"
             ));
         }
     }
@@ -64,12 +64,12 @@ async fn load_all(root: &Root, modules: &[String]) -> Vec<String> {
 }
 
 async fn load(root: &Root, name: &str, limit: Duration) -> anyhow::Result<()> {
-    ensure!(is_plain_name(name), "this is no name of a module");
+    ensure!(is_plain_name(name), "invalid module name");
     sysctls::ensure_own_kernel(root)?;
     // Below another root, this is that root's own program, so no test can load a module.
     let mut modprobe = Command::new(root.path("/sbin/modprobe"));
     let done = tasks::output(modprobe.args(["--", name]), None, limit).await;
-    let done = done.context("cannot run modprobe")?.context("modprobe did not end in time")?;
+    let done = done.context("cannot run modprobe")?.context("modprobe timed out")?;
     ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr).trim().replace('\n', "; "));
     Ok(())
 }
@@ -127,7 +127,7 @@ mod tests {
         manifest.k3s.shared.push(("flannel-backend".into(), vec!["none".into()]));
         let (value, failures) = follow(&root, &manifest).await;
         assert_eq!(value, "262144");
-        for words in ["module nbd: cannot run", "-r: this is no name", "fs.none to 1", "needs /opt/cni"] {
+        for words in ["module nbd: cannot run", "-r: invalid module name", "fs.none to 1", "needs /opt/cni"] {
             assert!(failures.contains(words), "{words}: {failures}");
         }
         for (link, to) in [("/sbin/modprobe", "/bin/true"), ("/opt/cni", "nowhere")] {

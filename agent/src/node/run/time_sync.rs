@@ -74,19 +74,19 @@ impl Samples {
             Correction::Leave => self.agreed = true,
             Correction::TooFarAhead(ms) => {
                 bail!(
-                    "the clock is {ms} ms ahead and cannot be set while k3s runs (hint: configure a working NTP server, or reboot this node)"
+                    "the clock is {ms} ms ahead and cannot be set while k3s is running (hint: configure a working NTP server, or reboot this node)"
                 );
             }
             Correction::By(ms) if adopted => {
                 bail!(
-                    "the clock is {} ms {} (hint: switch NTP on, such as by timedatectl set-ntp true)",
+                    "the clock is {} ms {} (hint: enable NTP, for example with timedatectl set-ntp true)",
                     ms.unsigned_abs(),
                     if ms > 0 { "behind" } else { "ahead" }
                 );
             }
             Correction::By(ms) => {
                 crate::clock::set(unix_ms().saturating_add_signed(ms)).context("cannot set the clock")?;
-                tracing::info!(ms, "clock set from the provisioner, because NTP does not work");
+                tracing::info!(ms, "NTP is not working; set the clock from the provisioner");
                 // Unknown until the next measurement.
                 self.newest.clear();
                 self.offset_ms = None;

@@ -112,7 +112,7 @@ fn a_disk_that_the_order_does_not_name_is_refused() {
     for other in others {
         refused("no disk matches", |case| with_candidate(case, |one| one.disk.id = other));
     }
-    refused("by size alone", |case| {
+    refused("by size only", |case| {
         case.world.order.disk = DiskId { wwn: None, serial: None, size_bytes: DISK_BYTES };
     });
 }

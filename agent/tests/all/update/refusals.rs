@@ -68,8 +68,8 @@ fn the_old_system_is_kept_during_a_trial() {
     let mut machine = catalog.install(512);
     machine.write(&new).and_then(|()| machine.switch(&new)).unwrap();
     machine.restart();
-    refuses(&mut machine, "still on trial", |machine| machine.write(&third));
-    refuses(&mut machine, "still on trial", |machine| machine.switch(&old));
+    refuses(&mut machine, "still in its trial boot", |machine| machine.write(&third));
+    refuses(&mut machine, "still in its trial boot", |machine| machine.switch(&old));
     machine.switch(&new).unwrap();
     assert_eq!(machine.lab.writes(), 0);
 }
@@ -82,7 +82,7 @@ fn a_disk_or_folder_of_somebody_else_is_left_alone() {
     let mut machine = installed.copy();
     let other = plan(world.order.disk.size_bytes, 512, &world.sizes, ClusterId([1; 16]), Number::default());
     machine.lab.disk.put_table(&other.unwrap());
-    refuses(&mut machine, "not Muster's any more", |machine| machine.write(&new));
+    refuses(&mut machine, "no longer belongs to Muster", |machine| machine.write(&new));
 
     let mut machine = installed.copy();
     machine
@@ -107,7 +107,7 @@ fn what_reads_back_wrong_is_never_tried() {
         let mut machine = installed.copy();
         machine.lab.disk.0.lock().unwrap().bad_byte = Some(bad);
         let why = format!("{:#}", machine.write(&new).unwrap_err());
-        assert!(why.contains("read back wrong"), "{why}");
+        assert!(why.contains("read-back verification failed"), "{why}");
         assert_eq!(machine.other(), None);
     }
     written.lab.disk.put(in_uki, b"rot");

@@ -8,8 +8,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Node {{ $labels.node }} is not ready
-          description: Kubernetes has not heard from the node's kubelet, or the kubelet reports a fault. Its pods move to other nodes after five minutes.
-          runbook: Run `kubectl describe node` and read the conditions. If the machine does not answer, look at its console and power.
+          description: The node's kubelet is unreachable or reports a fault. Its pods are rescheduled after five minutes.
+          runbook: Run `kubectl describe node` and check the conditions. If the machine is unreachable, check its console and power.
 
       # Restarts of kata-deploy on a node that has Kata are harmless: KataDeployRestarting below is about them.
       - alert: PodCrashLooping
@@ -30,8 +30,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Volume {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} is {{ $value | humanizePercentage }} full
-          description: Programs that write to a full volume fail, and databases may stop.
-          runbook: Delete what is not needed, or make the PersistentVolumeClaim larger if its storage class allows that.
+          description: Writes to a full volume fail, and databases may stop.
+          runbook: Delete unneeded data, or expand the PersistentVolumeClaim if its storage class supports it.
 
       # Client and server may both count a failure. `group` makes one alert of them.
       - alert: SandboxCreationFailures
@@ -40,22 +40,22 @@ groups:
         annotations:
           summary: OpenSandbox cannot create sandboxes
           description: At least one sandbox could not be created in the last five minutes.
-          runbook: Read the log of the OpenSandbox server, then run `kubectl get events -A` and look for pods that cannot be scheduled or started.
+          runbook: Check the OpenSandbox server's log, then run `kubectl get events -A` and look for pods that cannot be scheduled or started.
 
       - alert: VLLMLatencyHigh
         expr: histogram_quantile(0.99, rate(vllm_request_duration_seconds_bucket[5m])) > 2
         labels: {severity: warning}
         annotations:
-          summary: vLLM answers slowly for {{ $labels.model_name }}
-          description: One request in a hundred takes longer than two seconds, from its arrival to the last token.
-          runbook: Look at vLLM's waiting requests and at the GPU. Fewer parallel requests or a second replica help.
+          summary: vLLM latency is high for {{ $labels.model_name }}
+          description: The 99th percentile of end-to-end request latency is above two seconds.
+          runbook: Check vLLM's request queue and the GPU. Reduce concurrency or add a replica.
 
       - alert: NodeDiskPressure
         expr: kube_node_status_condition{condition="DiskPressure",status="true"} == 1
         labels: {severity: critical}
         annotations:
-          summary: Node {{ $labels.node }} runs out of disk space
-          description: The kubelet starts no new pods there and evicts running ones.
+          summary: Node {{ $labels.node }} is running out of disk space
+          description: The kubelet rejects new pods and evicts running ones.
           runbook: Log in to the node and run `df -h` and `k3s crictl rmi --prune`. Then look for large logs and local volumes.
 
       # Never sent to anybody: see notify.yaml.
@@ -69,5 +69,5 @@ groups:
         labels: {severity: info}
         annotations:
           summary: Pod {{ $labels.namespace }}/{{ $labels.pod }} restarts on a node that already has Kata
-          description: This is a known cosmetic fault. The pod ends when it has installed Kata, and its DaemonSet starts it again.
-          runbook: Nothing needs to be done.
+          description: This is a known cosmetic issue. The pod exits after installing Kata, and its DaemonSet restarts it.
+          runbook: No action is needed.

@@ -8,9 +8,9 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: A GPU of node {{ $labels.node }} is slow ({{ $labels.reason }})
-          description: It is busy, but heat or its power hold its clock down.
-          runbook: Run `muster status` while the GPU works. Below the table it says why, and what to do.
+          summary: A GPU of node {{ $labels.node }} is throttled ({{ $labels.reason }})
+          description: The GPU is busy, but thermal or power throttling limits its clock.
+          runbook: Run `muster status` while the GPU is under load. It shows the cause and the fix below the table.
 
       # A driver upgrade with its restart takes a few minutes.
       - alert: GpuFailing
@@ -19,8 +19,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: GPU {{ $labels.gpu }} of node {{ $labels.node }} is failing
-          description: The GPU or its driver gives an error, or no answer.
-          runbook: Run `muster status` for the error, and `dmesg | grep NVRM` on the node. Often a reboot helps.
+          description: The GPU or its driver reports an error or is not responding.
+          runbook: Run `muster status` for the error, and `dmesg | grep NVRM` on the node. A reboot often helps.
 
       - alert: DiskWorn
         expr: muster_disk_wear_ratio >= 0.9
@@ -36,13 +36,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Disk {{ $labels.disk }} of node {{ $labels.node }} is failing
-          description: The disk says that its data is at risk, does not answer, or has disappeared.
-          runbook: Run `muster status` for the cause, and save its local volumes now. Then replace the disk, and run `muster node reinstall NAME`.
+          description: The disk reports that its data is at risk, is not responding, or has disappeared.
+          runbook: Run `muster status` for the cause, and back up the node's local volumes now. Then replace the disk, and run `muster node reinstall NAME`.
 
       - alert: RestartsWithoutShutdown
         expr: muster_node_unclean_restarts >= 3
         labels: {severity: warning}
         annotations:
-          summary: Node {{ $labels.node }} restarted without a shutdown at least three times this week
-          description: It hangs, crashes or loses its power.
-          runbook: Run `journalctl -b -1` on the node and read the end. Look at its free memory and its GPU's temperature before each restart.
+          summary: Node {{ $labels.node }} had at least three unclean restarts this week
+          description: It keeps hanging, crashing or losing power.
+          runbook: Run `journalctl -b -1` on the node and read the last messages. Check its free memory and GPU temperature before each restart.

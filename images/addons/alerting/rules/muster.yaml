@@ -10,7 +10,7 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} has not been ready for 15 minutes
           description: The node's own agent reports a fault. Kubernetes may still see the node as ready.
-          runbook: Run `muster status` and read the reason beside the node.
+          runbook: Run `muster status` to see the reason.
 
       - alert: MusterAgentSilent
         expr: |
@@ -20,9 +20,9 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The Muster agent of node {{ $labels.node }} sends no metrics
+          summary: The Muster agent of node {{ $labels.node }} is not exporting metrics
           description: The other alerts about this node cannot fire.
-          runbook: Run `curl http://NODE:7482/metrics` from another node. If nothing answers, run `systemctl status muster-agent` on the node.
+          runbook: Run `curl http://NODE:7482/metrics` from another node. If there is no response, run `systemctl status muster-agent` on the node.
 
       - alert: EtcdMemberMissing
         expr: |
@@ -32,8 +32,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: etcd on server {{ $labels.node }} is not a working member
-          description: The cluster still works while most of its servers do. One more fault can stop it.
+          summary: etcd on server {{ $labels.node }} is not a healthy member
+          description: The cluster works as long as etcd has quorum. One more failure can take it down.
           runbook: Run `muster status` and `muster cluster status`. Bring this server back before you restart or reinstall another one.
 
       - alert: EtcdNoLeader
@@ -42,8 +42,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: etcd on server {{ $labels.node }} has no leader
-          description: Without a leader the Kubernetes API accepts no changes. Running pods go on.
-          runbook: Bring back servers until most of them run. Check the network between them.
+          description: Without a leader, the Kubernetes API cannot accept changes. Running pods are not affected.
+          runbook: Bring servers back until a majority is running. Check the network between them.
 
       # Joining needs all clocks within a second. Where no time server is reachable, the provisioner's time counts.
       - alert: ClockOff
@@ -53,9 +53,9 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The clock of node {{ $labels.node }} is wrong, or nothing keeps it right
-          description: A wrong clock breaks certificates and keeps servers from joining.
-          runbook: Run `timedatectl` on the node and check that it reaches its time server.
+          summary: The clock of node {{ $labels.node }} is wrong or not synchronized
+          description: Clock skew breaks certificate validation and prevents servers from joining.
+          runbook: Run `timedatectl` on the node and check that it can reach its NTP server.
 
       # Every node repeats what the provisioner said last. A node that no longer hears it must not raise the alarm alone.
       - alert: ProvisionerBackupOld
@@ -64,8 +64,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The provisioner has no current backup
-          description: If its computer is lost now, the newest machines, keys and registry logins are lost with it.
-          runbook: Run `muster status`. Below the table it says why, and what to do.
+          description: If its host is lost now, recently added machines, keys and registry logins are lost with it.
+          runbook: Run `muster status`. It shows the cause and the fix below the table.
 
       # The newest copy on any node counts, because one is enough for a restore.
       - alert: EtcdSnapshotOld
@@ -73,9 +73,9 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: No node has a current snapshot of etcd
+          summary: No node has a recent etcd snapshot
           description: If all servers are lost now, everything since the last snapshot is lost with them.
-          runbook: Run `muster cluster snapshots`, then `journalctl -u muster-agent` on etcd's leader.
+          runbook: Run `muster cluster snapshots`, then `journalctl -u muster-agent` on the etcd leader.
 
       # A node without a copy has no such metric, so EtcdSnapshotOld cannot fire. absent() would also fire without Muster.
       - alert: EtcdSnapshotMissing
@@ -83,9 +83,9 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: No node has a snapshot of etcd
+          summary: No node has an etcd snapshot
           description: If all servers are lost now, the cluster cannot be restored.
-          runbook: Run `muster status`. Below the table it says why, and what to do.
+          runbook: Run `muster status`. It shows the cause and the fix below the table.
 
       # A system of unknown age has no such metric.
       - alert: NodeSystemOld
@@ -93,9 +93,9 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The system of node {{ $labels.node }} is more than 90 days old
+          summary: The OS image of node {{ $labels.node }} is more than 90 days old
           description: It lacks the security updates that Debian has published since.
-          runbook: Run `muster image build --fresh`, then `muster apply --system`. Local volumes stay.
+          runbook: Run `muster image build --fresh`, then `muster apply --system`. Local volumes are kept.
 
       # `muster status` and MusterNodeNotReady say it a month earlier.
       - alert: K3sCertificatesEnd
@@ -103,6 +103,6 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: The certificates of k3s on node {{ $labels.node }} end within 30 days
-          description: After that, the node leaves the cluster. When those of all servers have ended, the cluster is down.
+          summary: The k3s certificates on node {{ $labels.node }} expire within 30 days
+          description: Once they expire, the node drops out of the cluster. If they expire on all servers, the cluster is down.
           runbook: Run `muster node reboot NAME`. k3s renews its certificates when it starts.

@@ -8,8 +8,8 @@ groups:
         labels: {severity: none}
         annotations:
           summary: Alerting works
-          description: This alert always fires. When its messages stop, nothing else can reach you either.
-          runbook: Nothing needs to be done while it fires.
+          description: This alert always fires. If its notifications stop, alerting is broken.
+          runbook: No action is needed while it fires.
 
       # A label `exported_…` means that the scrape configuration renamed what the rules need.
       # vLLM and OpenSandbox are only missed where they have been seen in the last day.
@@ -25,5 +25,5 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The metric {{ $labels.metric }} is missing
-          description: An alert that needs this metric cannot fire, or fires for no reason.
-          runbook: docs/alerting.md says which scrape job delivers which metric.
+          description: Alerts that depend on this metric cannot fire, or fire spuriously.
+          runbook: docs/alerting.md lists the scrape job for each metric.

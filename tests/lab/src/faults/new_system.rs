@@ -19,7 +19,7 @@ use std::path::Path;
 
 const MIB: u64 = 1 << 20;
 const COMMAND_LINE: &str = "console=ttyS0,115200 console=tty0 panic=5 loglevel=4";
-const TRYING: &str = "trying the new system";
+const TRYING: &str = "starting a trial boot of the OS update";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {

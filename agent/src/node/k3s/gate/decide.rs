@@ -153,7 +153,7 @@ fn init(
     match &saved.record {
         GateRecord::Fresh => {}
         GateRecord::Initialising { nonce: began } if *began == nonce => {}
-        GateRecord::Initialising { .. } => return Err(refused("this disk began another init")),
+        GateRecord::Initialising { .. } => return Err(refused("another init was started on this disk")),
         GateRecord::Joining { .. } => return Err(refused("this disk was joining a cluster")),
         GateRecord::Member { .. } => return Err(refused("this disk was a member of a cluster")),
     }

@@ -49,13 +49,14 @@ pub(super) async fn run(
 
 async fn reset(root: &Root, local: &LocalState, from: &FromSnapshot) -> anyhow::Result<()> {
     let cluster = local.trust.cluster;
-    let keys = SnapshotKeys::open(&from.keys, cluster, &local.key).context("opening its keys")?;
+    let keys =
+        SnapshotKeys::open(&from.keys, cluster, &local.key).context("decrypting the snapshot's keys")?;
     let (server, agent) = (Token::parse(&keys.server_token)?, Token::parse(&keys.agent_token)?);
     let plain = root.path(PLAIN);
-    decrypt(cluster, &keys, &root.path(&downloaded(from)), &plain).context("decrypting it")?;
+    decrypt(cluster, &keys, &root.path(&downloaded(from)), &plain).context("decrypting the snapshot")?;
     local.tokens(root).replace(&server, &agent, &mut system_rng())?;
     // Only an interrupted attempt can have left a database here.
-    remove_tree(&root.path(DB).join("etcd")).context("removing what the last attempt has left")?;
+    remove_tree(&root.path(DB).join("etcd")).context("cleaning up after the last attempt")?;
     // k3s makes a CA of its own before it reads the one in the snapshot. So the token must not name a CA.
     write_with(root, local, Datastore::Resume(None), (&Token::parse(server.password())?, &agent))?;
     program::run(&mut reset::command(root, Some(&plain))?, None, RESET_LIMIT_S).await.map(drop)
@@ -64,20 +65,21 @@ async fn reset(root: &Root, local: &LocalState, from: &FromSnapshot) -> anyhow::
 pub(crate) fn decrypt(cluster: ClusterId, keys: &SnapshotKeys, from: &Path, to: &Path) -> anyhow::Result<()> {
     let (file, key) = (File::open(from)?, keys.chunk_key());
     let read_at = |into: &mut [u8], at| file.read_exact_at(into, at);
-    let signed = SignedSnapshot::read(file.metadata()?.len(), read_at)?.context("it has no signature")?;
+    let signed =
+        SignedSnapshot::read(file.metadata()?.len(), read_at)?.context("the snapshot has no signature")?;
     let bytes = signed.verify(cluster)?.bytes;
     remove_if_there(to)?;
     let mut plain = create_private(to)?;
     let mut offset = 0;
     while offset < bytes {
-        let (sealed, next) = read_box(offset, bytes, read_at)?.context("it is damaged")?;
+        let (sealed, next) = read_box(offset, bytes, read_at)?.context("the snapshot is damaged")?;
         // The first box has the keys.
         if offset > 0 {
             plain.write_all(&sealed.open(cluster, &key)?)?;
         }
         offset = next;
     }
-    ensure!(plain.metadata()?.len() > 0, "it is empty");
+    ensure!(plain.metadata()?.len() > 0, "the snapshot is empty");
     Ok(())
 }
 

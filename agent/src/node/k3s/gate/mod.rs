@@ -71,20 +71,22 @@ const NODE_PASSWORD: &str = "/etc/rancher/node/password";
 pub enum GateError {
     #[error(transparent)]
     State(#[from] StateError),
-    #[error("k3s was stopped to reinstall or remove this node\nhint: muster status shows how far that is")]
+    #[error("k3s was stopped to reinstall or remove this node\nhint: run muster status to see the progress")]
     Held,
-    #[error("k3s may not start while {0} is writable without its data disk\nhint: muster status shows why")]
+    #[error(
+        "k3s cannot start while {0} is writable without its data disk\nhint: run muster status to see why"
+    )]
     DataDisk(String),
-    #[error("k3s may not start")]
+    #[error("k3s cannot start")]
     Refused(#[from] GateRefusal),
     #[error("the grant in {GRANT} is not valid")]
     BadGrant(#[source] VerifyError),
-    #[error("k3s may not start without its token")]
+    #[error("k3s cannot start without its token")]
     Token(#[from] TokenError),
     #[error("a server needs a static address\nhint: set `address` for {node} in cluster.toml")]
     NoAddress { node: NodeName },
     #[error(
-        "none of the granted voters answered with the cluster's CA: {}\nhint: wait; the next start of k3s tries again with the same grant",
+        "none of the servers in the grant responded with the cluster's CA: {}\nhint: wait; k3s retries with the same grant",
         tried.join("; ")
     )]
     NoVoter { tried: Vec<String> },
@@ -93,13 +95,13 @@ pub enum GateError {
         path.display()
     )]
     DropIn { path: PathBuf, key: &'static str },
-    #[error("joining needs a full token with the CA's hash, but this one is only a password")]
+    #[error("joining requires a full token with the CA hash, but this token is only a password")]
     BareToken,
     #[error(
         "the clock is wrong: it says {now} (Unix time), but this image was built at {epoch}\nhint: wait until NTP or the provisioner has set the clock"
     )]
     Clock { now: u64, epoch: u64 },
-    #[error("cannot connect to the voters")]
+    #[error("cannot connect to the other servers")]
     Ask(#[from] TlsSetupError),
     #[error("cannot start from the snapshot")]
     Restore(#[source] anyhow::Error),
@@ -242,7 +244,7 @@ fn common(root: &Root, local: &LocalState, address: Option<Ipv4Addr>, yaml: &str
     }
     root.write_if_other(CONFIG, format!("{yaml}{flannel}").as_bytes(), 0o600)?;
     for key in config::left_out(local.manifest.get()) {
-        tracing::warn!(key, "k3s could not start with this setting of [k3s] extra, so it is left out");
+        tracing::warn!(key, "ignoring a [k3s] extra setting that would prevent k3s from starting");
     }
     Registries::new(root, local).write()?;
     Ok(())

@@ -63,22 +63,20 @@ impl Wire for Recovery {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum NotRecoverable {
-    #[error("this is a worker, and it has no database\nhint: run this command on a server")]
+    #[error("this is a worker, which has no etcd database\nhint: run this command on a server")]
     Worker,
-    #[error(
-        "there is no database of a cluster member on this server\nhint: run this command on a server that still has its disk"
-    )]
+    #[error("this server has no etcd database\nhint: run this command on a server that still has its disk")]
     NoData,
     #[error(
         "this server had not finished joining, so its database may be incomplete\nhint: run this command on another server"
     )]
     NeverJoined,
     #[error(
-        "the cluster has a quorum, so there is nothing to recover, and nothing was changed\nhint: on the provisioner, run muster cluster status"
+        "the cluster has quorum, so there is nothing to recover; nothing was changed\nhint: on the provisioner, run muster cluster status"
     )]
     HasQuorum,
     #[error(
-        "the other servers have a quorum without this one, so nothing was changed\nhint: on the provisioner, run muster node reinstall {0}"
+        "the other servers have quorum without this one; nothing was changed\nhint: on the provisioner, run muster node reinstall {0}"
     )]
     OthersHaveQuorum(NodeName),
 }
@@ -139,7 +137,7 @@ pub fn recover_with(options: &RecoverOptions, patience: Patience) -> anyhow::Res
         }
         attempt.check_space()?;
         eprintln!(
-            "Looking for a quorum for {0} s, and after your answer for {0} s more. Until then, nothing is changed, and Ctrl-C ends this.",
+            "Checking for quorum for {0} s, and for another {0} s after you confirm. Nothing is changed until then; press Ctrl-C to abort.",
             patience.watch.as_secs()
         );
         watch::run(&mut attempt, patience).await
@@ -208,7 +206,10 @@ impl RecoverySteps for Attempt<'_> {
         // The node service may have changed its files since the last look.
         self.local = LocalState::read(root).context("reading this node's files")?;
         let begun: Option<Recovery> = root.load(RECOVERY)?;
-        ensure!(begun == self.begun, "another `muster-agent recover` runs on this server\nhint: wait for it");
+        ensure!(
+            begun == self.begun,
+            "another `muster-agent recover` is running on this server\nhint: wait for it to finish"
+        );
         let (manifest, saved) = (self.local.manifest.get(), &self.local.saved);
         let known =
             manifest.k3s.servers.iter().map(|(_, address)| *address).chain(saved.peers.iter().copied());
@@ -222,7 +223,7 @@ impl RecoverySteps for Attempt<'_> {
             (Some(_), Err(NotRecoverable::NoData)) | (_, Ok(())) => Ok(()),
             (Some(_), Err(NotRecoverable::HasQuorum)) => {
                 bail!(
-                    "k3s still resets its database for the last run of this command\nhint: run it again in a minute"
+                    "k3s is still resetting its database from the previous run\nhint: try again in a minute"
                 )
             }
             (_, Err(why)) => Err(why.into()),
@@ -239,28 +240,29 @@ impl RecoverySteps for Attempt<'_> {
             None => "the data on its disk".into(),
         };
         eprintln!(
-            "{node} becomes the only server of cluster {cluster}, with {data}:\n  \
-             1. k3s is stopped here; pods keep running\n  \
-             2. its database is copied to {}\n  \
-             3. k3s forgets the other servers\n  \
-             4. k3s starts again\n\
-             Only do this if the other servers are lost for good. Switch them off first: they must be installed anew.\n\
-             What was written after this data is lost.",
+            "{node} will become the only server of cluster {cluster}, with {data}:\n  \
+             1. stop k3s on this server (pods keep running)\n  \
+             2. back up its database to {}\n  \
+             3. remove the other servers from etcd\n  \
+             4. restart k3s\n\
+             Only do this if the other servers are permanently lost. Power them off first: they must be \
+             reinstalled.\n\
+             Any changes newer than this data will be lost.",
             self.kept().display(),
             node = self.local.manifest.get().node,
             cluster = self.cluster(),
         );
         match &self.options.confirm {
             Some(given) => check_name(given, self.cluster()),
-            None => check_name(&prompt("Type the cluster's name to go on: ")?, self.cluster()),
+            None => check_name(&prompt("Type the cluster's name to continue: ")?, self.cluster()),
         }
     }
 
     async fn carry_out(&mut self) -> anyhow::Result<()> {
         carry_out(&self.options.root, &self.local, &self.plan).await?;
         eprintln!(
-            "k3s starts. Now run on the provisioner: muster cluster recovered {0}\n\
-             Then bring back the other servers, one after the other: muster node reinstall NAME",
+            "k3s is starting. Now run on the provisioner: muster cluster recovered {0}\n\
+             Then reinstall the other servers, one at a time: muster node reinstall NAME",
             self.local.manifest.get().node
         );
         Ok(())
@@ -272,10 +274,10 @@ async fn carry_out(root: &Root, local: &LocalState, recovery: &Recovery) -> anyh
     let unit = unit(Role::Server);
     let is_copied = root.path(DB).with_file_name(&recovery.copy).exists();
     // Without this, Ctrl-C could end the process between the next two steps: k3s would run, but never start again.
-    let mut interrupt = signal(SignalKind::interrupt()).context("watching for Ctrl-C")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("installing the Ctrl-C handler")?;
     // From here on the gate refuses k3s.
     root.save(RECOVERY, recovery)?;
-    let why = if is_copied { INTERRUPTED } else { "interrupted, and nothing was changed" };
+    let why = if is_copied { INTERRUPTED } else { "interrupted; nothing was changed" };
     let stop = async { units::stop(unit).await.context("stopping k3s") };
     // Only when k3s is down is the database at rest.
     let copied = match unless_interrupted(&mut interrupt, why, stop).await {
@@ -287,7 +289,7 @@ async fn carry_out(root: &Root, local: &LocalState, recovery: &Recovery) -> anyh
         if !is_copied {
             // Nothing has changed yet. The old cluster may go on when another server comes back.
             root.remove(RECOVERY)?;
-            units::start(unit).await.context("starting k3s again")?;
+            units::start(unit).await.context("restarting k3s")?;
         }
         return Err(error);
     }
@@ -321,7 +323,7 @@ async fn reset(root: &Root, recovery: &Recovery) -> anyhow::Result<()> {
     let done = command.status().await.context("starting k3s server --cluster-reset")?;
     if !done.success() {
         bail!(
-            "`k3s server --cluster-reset` failed ({done}); its messages are above\nhint: run this command again; --snapshot FILE restores a snapshot from {}/snapshots",
+            "`k3s server --cluster-reset` failed ({done}); see its output above\nhint: run this command again, or use --snapshot FILE to restore a snapshot from {}/snapshots",
             root.path(DB).display()
         );
     }
@@ -331,7 +333,7 @@ async fn reset(root: &Root, recovery: &Recovery) -> anyhow::Result<()> {
 fn check_name(given: &str, cluster: &str) -> anyhow::Result<()> {
     ensure!(
         given.trim() == cluster,
-        "not confirmed, and nothing was changed\nhint: --confirm with the cluster's name"
+        "not confirmed; nothing was changed\nhint: pass the cluster's name with --confirm"
     );
     Ok(())
 }

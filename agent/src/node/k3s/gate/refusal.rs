@@ -7,32 +7,32 @@ use std::net::Ipv4Addr;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GateRefusal {
     #[error(
-        "this server has no datastore, and no grant to make or join a cluster\nhint: the provisioner gives one when it is this server's turn; see muster cluster status"
+        "this server has no datastore, and no grant to create or join a cluster\nhint: the provisioner issues one when it is this server's turn; see muster cluster status"
     )]
     NoGrant,
     #[error(
-        "this server was member `{name}`, but its datastore is gone\nhint: muster node reinstall {node} lets it join again"
+        "this server was etcd member `{name}`, but its datastore is gone\nhint: run muster node reinstall {node} to rejoin"
     )]
     LostData { name: String, node: NodeName },
     #[error(
-        "this member was removed from the cluster (tombstone)\nhint: the provisioner grants a new join; see muster cluster status"
+        "this member was removed from the cluster (tombstone)\nhint: wait for the provisioner to let it rejoin; see muster cluster status"
     )]
     Removed,
     #[error(
-        "this is the disk of {node}, but another machine has it now, with the key {machine}\nhint: if {node} is to run in this machine from now on, muster node accept-disk {node} {machine}; if not, take the disk out"
+        "this disk belongs to {node}, but is now in another machine (key {machine})\nhint: to run {node} on this machine from now on: muster node accept-disk {node} {machine}; otherwise remove the disk"
     )]
     OtherMachine { node: NodeName, machine: Fingerprint },
-    #[error("`muster-agent recover` has begun on this server and has not ended\nhint: run it again")]
+    #[error("`muster-agent recover` was started on this server and has not finished\nhint: run it again")]
     Recovering,
-    #[error("its data is from before the cluster was restored\nhint: wait; the agent moves it aside")]
+    #[error("its data predates the cluster's restore\nhint: wait; the agent will move it aside")]
     BeforeRestore,
-    #[error("the snapshot is being downloaded")]
+    #[error("downloading the snapshot")]
     NoSnapshot,
     #[error(
-        "there is a SQLite datastore (server/db/state.db)\nhint: back it up, then move it to etcd by hand"
+        "found a SQLite datastore (server/db/state.db)\nhint: back it up, then migrate it to etcd manually"
     )]
     Sqlite,
-    #[error("there is a datastore that muster did not make\nhint: muster node reinstall {node} erases it")]
+    #[error("found a datastore that Muster did not create\nhint: muster node reinstall {node} erases it")]
     UnknownData { node: NodeName },
     #[error(
         "server/db/etcd/member/wal is empty, so etcd cannot start; files were deleted\nhint: muster node reinstall {node}"
@@ -47,13 +47,13 @@ pub enum GateRefusal {
     )]
     OtherAddress { have: Ipv4Addr, recorded: Ipv4Addr, node: NodeName },
     #[error(
-        "the grant is stale: its fence {have} is older than {known}\nhint: wait; the provisioner sends a newer one"
+        "the grant is stale: its fence {have} is older than {known}\nhint: wait; the provisioner will send a new one"
     )]
     StaleFence { have: Number, known: Number },
-    #[error("grant {fence} was already used: this server became a member with it")]
+    #[error("grant {fence} was already used to join this server")]
     Spent { fence: Number },
     #[error(
-        "this server may not make a new cluster: {why}\nhint: muster cluster init --abandon {node}, if the earlier init is really lost"
+        "this server is not allowed to create a new cluster: {why}\nhint: muster cluster init --abandon {node}, if the earlier init is really lost"
     )]
     InitRefused { why: &'static str, node: NodeName },
 }

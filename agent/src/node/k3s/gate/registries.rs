@@ -24,9 +24,9 @@ const MADE_BY: &str = "# Written by muster-agent at each start of k3s, from [reg
 pub(crate) enum RegistryError {
     #[error(transparent)]
     State(#[from] StateError),
-    #[error("a received login of a registry was refused")]
+    #[error("rejected a registry login")]
     Login(#[from] LoginError),
-    #[error("cannot encrypt the login of a registry")]
+    #[error("cannot encrypt a registry login")]
     Seal(#[from] SealError),
 }
 
@@ -152,7 +152,7 @@ impl<'a> Registries<'a> {
     pub(crate) fn problem(&self, runs: bool) -> Result<Option<String>, StateError> {
         let found = self.found()?;
         if is_foreign(found.as_deref()) {
-            let text = "registries.yaml on this node was written by hand, so [registries] is not used\nhint: remove it there";
+            let text = "registries.yaml on this node was written by hand, so [registries] is ignored\nhint: remove that file";
             return Ok((!self.wanted.is_empty()).then(|| text.into()));
         }
         let logins = self.logins()?;
@@ -164,7 +164,7 @@ impl<'a> Registries<'a> {
             wanted.as_ref().map(|text| text.as_bytes()) == found.as_ref().map(|found| found.as_slice());
         let name = &self.local.manifest.get().node;
         Ok((runs && !is_used).then(|| {
-            format!("its new [registries] are used when k3s next starts (muster node reboot {name})")
+            format!("changes to [registries] take effect when k3s next starts (muster node reboot {name})")
         }))
     }
 }

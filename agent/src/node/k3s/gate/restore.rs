@@ -98,8 +98,7 @@ fn check(signed: &Signed<Restored>, trust: &Trust, delegation: u32) -> Option<(N
 /// Why the last attempt to start from a snapshot failed.
 pub(crate) fn failure(root: &Root) -> Option<String> {
     let why = String::from_utf8(root.read(RESTORING).ok()??).ok().filter(|why| !why.is_empty())?;
-    let hint =
-        "k3s tries again; muster cluster restore with --first or --from takes another server or snapshot";
+    let hint = "k3s will retry; to use another server or snapshot, run muster cluster restore with --first or --from";
     Some(format!("cannot start from the snapshot: {why} (hint: {hint})"))
 }
 

@@ -76,7 +76,7 @@ impl DiskWatch {
         if slots.len() > controllers.len() + dead.len() {
             let is_unbound =
                 |slot: &&String| !root.path(&format!("/sys/bus/pci/devices/{slot}/driver")).is_symlink();
-            let why = "the kernel's NVMe driver does not use it";
+            let why = "the NVMe driver is not bound to it";
             dead.extend(slots.iter().filter(is_unbound).map(|slot| (slot.clone(), why.into())));
         }
 
@@ -112,7 +112,7 @@ fn is_iscsi(disk: &Path) -> bool {
 }
 
 fn state_is(state: &str) -> String {
-    format!("its state in the kernel is `{state}`")
+    format!("the kernel reports its state as `{state}`")
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub(super) async fn ask(root: &Root, name: &str, limit: Duration) -> Answer {
         let done = tasks::output(&mut command, None, limit).await;
         let done = done.map_err(|error| unread(format!("cannot run {NVME}: {error}"), false))?;
         let done =
-            done.ok_or_else(|| unread(format!("it did not answer within {} s", limit.as_secs()), true))?;
+            done.ok_or_else(|| unread(format!("it did not respond within {} s", limit.as_secs()), true))?;
         let log = find_json(&done.stdout);
         if let Some(health) = understand(name, &log) {
             return Ok(health);
@@ -36,7 +36,7 @@ pub(super) async fn ask(root: &Root, name: &str, limit: Duration) -> Answer {
             why = format!("nvme printed no complete log ({})", done.status);
         }
     }
-    Err(unread(format!("its SMART log cannot be read: {why}"), true))
+    Err(unread(format!("cannot read its SMART log: {why}"), true))
 }
 
 /// Warnings may stand before and after it.
@@ -120,7 +120,7 @@ mod tests {
             (&[warning("2"), ("temperature", "358")], "is outside its temperature range: 85 °C"),
             (
                 &[warning("4"), ("percent_used", "255")],
-                "says that it is no longer reliable, at 255 % of its rated life",
+                "reports degraded reliability, at 255 % of its rated life",
             ),
             (&[warning(r#"{"value":9,"available_spare":1,"ro":1}"#)], "has become read-only"),
             (&[("media_errors", "\"12\"")], "has had 12 media errors"),
@@ -163,7 +163,7 @@ mod tests {
             check("log | head -n 5", long, "no complete log"),
             check("log | grep -v media_errors", long, "no complete log"),
             check("", long, "no complete log"),
-            check("exec sleep 600", Duration::from_millis(50), "did not answer"),
+            check("exec sleep 600", Duration::from_millis(50), "did not respond"),
         );
     }
 }

@@ -55,7 +55,9 @@ pub(crate) fn service_stops(root: &Root) {
 }
 
 fn save(root: &Root, boots: &Boots) -> bool {
-    root.save(BOOTS, boots).inspect_err(|error| tracing::warn!(%error, "restarts are not counted")).is_ok()
+    root.save(BOOTS, boots)
+        .inspect_err(|error| tracing::warn!(%error, "cannot track unclean restarts"))
+        .is_ok()
 }
 
 #[cfg(test)]
@@ -82,7 +84,7 @@ mod tests {
         assert_eq!([start("c", 2), start("d", 3), start("e", 4)], [1, 2, 3]);
         let health = Health { unclean_restarts: Some(start("e", 8)), ..Health::default() };
         let said = Evidence { health, ..Evidence::default() }.warnings();
-        assert!(said[0].starts_with("3 restarts without a shutdown this week (hint: "), "{said:?}");
+        assert!(said[0].starts_with("3 unclean restarts this week (hint: "), "{said:?}");
         assert_eq!(start("e", 10), 1);
         root.write(BOOTS, b"\x01{", 0o600).unwrap();
         assert_eq!(start("f", 10), 0);

@@ -35,7 +35,7 @@ pub(crate) enum QuestionIgnored {
     NotAQuestion,
     #[error("{from} is not in this subnet")]
     OffLink { from: Ipv4Addr },
-    #[error("no operator of the roster signed it")]
+    #[error("it is not signed by an operator in the roster")]
     NotAnOperator,
     #[error("it is from {asked_at_ms}, but now it is {now_ms} (Unix time in milliseconds)")]
     OutOfTime { asked_at_ms: u64, now_ms: u64 },

@@ -33,18 +33,18 @@ pub(crate) fn text(status: &Status, extra: &Extra) -> String {
     let synchronized = u8::from(extra.clock_synchronized);
     text.one(
         "muster_clock_synchronized",
-        "The kernel says that the clock is synchronized.",
+        "Whether the kernel reports the clock as synchronized.",
         Some(synchronized),
     );
     text.one(
         "muster_clock_offset_seconds",
-        "The provisioner's time minus this clock.",
+        "The provisioner's time minus this node's time.",
         extra.clock_offset_ms.map(|ms| ms as f64 / 1e3),
     );
     k3s(&mut text, status);
     text.one(
         "muster_k3s_certificates_end_timestamp_seconds",
-        "When k3s's certificates end. It renews them when it starts.",
+        "When k3s's certificates expire. k3s renews them at startup.",
         extra.certificates_end,
     );
     if extra.runs_sandboxes {
@@ -52,22 +52,22 @@ pub(crate) fn text(status: &Status, extra: &Extra) -> String {
     }
     text.one(
         "muster_gpu_usable",
-        "Pods can use the NVIDIA GPUs of this machine.",
+        "Whether pods can use this machine's NVIDIA GPUs.",
         status.evidence.gpu.as_ref().map(|gpu| u8::from(gpu.is_usable())),
     );
     gpus(&mut text, &status.evidence);
     disks(&mut text, &status.evidence.health);
     text.one(
         "muster_provisioner_backup_current",
-        "The provisioner makes backups of itself, and nodes copy them.",
+        "Whether nodes hold a current backup of the provisioner.",
         extra.backup_is_current.map(u8::from),
     );
     text.one(
         "muster_snapshot_copy_timestamp_seconds",
-        "When the snapshot of etcd was taken that this node keeps.",
+        "When this node's copy of the etcd snapshot was taken.",
         extra.snapshot_taken,
     );
-    text.head("muster_boot_stage_seconds", "How long each stage of this boot took.");
+    text.head("muster_boot_stage_seconds", "Duration of each stage of this boot.");
     for stage in &status.stages {
         text.sample("muster_boot_stage_seconds", &[("stage", &stage.step)], stage.ms as f64 / 1e3);
     }
@@ -76,7 +76,7 @@ pub(crate) fn text(status: &Status, extra: &Extra) -> String {
 
 fn node(text: &mut Text, status: &Status) {
     let word = |word: Option<String>| word.unwrap_or_default();
-    text.head("muster_node_info", "What this node is.");
+    text.head("muster_node_info", "Node metadata.");
     text.sample(
         "muster_node_info",
         &[
@@ -89,25 +89,21 @@ fn node(text: &mut Text, status: &Status) {
         ],
         1,
     );
-    text.head("muster_node_state", "1 for the state that the node is in.");
+    text.head("muster_node_state", "1 for the node's current state.");
     for state in State::ALL {
         text.sample("muster_node_state", &[("state", state.word())], u8::from(status.state == *state));
     }
     let ready = u8::from(status.state == State::Ready);
     let known = |bytes: u64| Some(bytes).filter(|bytes| *bytes > 0);
-    text.one("muster_node_ready", "The node is ready by its agent's own checks.", Some(ready));
+    text.one("muster_node_ready", "Whether the node passes its agent's readiness checks.", Some(ready));
     text.one(
         "muster_node_problems",
-        "How many reasons there are why the node is not ready.",
+        "Number of reasons why the node is not ready.",
         Some(status.reasons.len()),
     );
-    text.one("muster_node_uptime_seconds", "Time since kernel start.", Some(status.uptime_ms as f64 / 1e3));
-    text.one("muster_node_memory_bytes", "Memory of the machine.", known(status.memory_total));
-    text.one(
-        "muster_node_memory_available_bytes",
-        "Memory that programs can still get.",
-        known(status.memory_available),
-    );
+    text.one("muster_node_uptime_seconds", "Time since boot.", Some(status.uptime_ms as f64 / 1e3));
+    text.one("muster_node_memory_bytes", "Total memory.", known(status.memory_total));
+    text.one("muster_node_memory_available_bytes", "Available memory.", known(status.memory_available));
     text.one("muster_node_data_free_bytes", "Free space on the data partition.", status.data_free);
     text.one(
         "muster_system_build_timestamp_seconds",
@@ -116,7 +112,7 @@ fn node(text: &mut Text, status: &Status) {
     );
     text.one(
         "muster_node_unclean_restarts",
-        "Restarts without a shutdown in the last seven days.",
+        "Unclean restarts in the last seven days.",
         status.evidence.health.unclean_restarts,
     );
 }
@@ -124,28 +120,32 @@ fn node(text: &mut Text, status: &Status) {
 fn k3s(text: &mut Text, status: &Status) {
     let k3s = status.evidence.k3s.as_ref();
     let up = k3s.is_some_and(|k3s| k3s.unit == "active");
-    text.one("muster_k3s_up", "systemd says that k3s is active.", Some(u8::from(up)));
+    text.one("muster_k3s_up", "Whether the k3s unit is active.", Some(u8::from(up)));
     text.one(
         "muster_k3s_restarts_total",
-        "Automatic restarts of k3s's unit since boot.",
+        "Automatic restarts of the k3s unit since boot.",
         Some(k3s.map_or(0, |k3s| k3s.restarts)),
     );
     if status.role != Some(Role::Server) {
         return;
     }
     let etcd = status.evidence.etcd.as_ref();
-    text.one("muster_etcd_voter", "This server's etcd member votes.", etcd.map(|etcd| u8::from(etcd.voter)));
+    text.one(
+        "muster_etcd_voter",
+        "Whether this server is a voting etcd member.",
+        etcd.map(|etcd| u8::from(etcd.voter)),
+    );
     text.one(
         "muster_etcd_has_leader",
-        "This server's etcd member knows a leader.",
+        "Whether this etcd member has a leader.",
         etcd.map(|etcd| u8::from(etcd.leader.is_some())),
     );
     // A member's list contains at least itself, so an empty one means "unknown".
     let members = etcd.map(|etcd| etcd.members.len()).filter(|members| *members > 0);
-    text.one("muster_etcd_members", "Members that this server's etcd lists.", members);
+    text.one("muster_etcd_members", "Number of members that this server's etcd lists.", members);
     text.one(
         "muster_api_server_ready",
-        "This server's API server says that it is ready.",
+        "Whether this API server is ready.",
         Some(u8::from(etcd.is_some_and(|etcd| etcd.ready))),
     );
 }
@@ -154,10 +154,10 @@ fn kata(text: &mut Text, evidence: &Evidence) {
     let kata = evidence.kata.as_ref();
     text.one(
         "muster_kata_installed",
-        "All installed files of Kata are unchanged.",
+        "Whether Kata is installed and unmodified.",
         Some(u8::from(kata.is_some_and(|kata| kata.files))),
     );
-    text.one("muster_kvm_available", "/dev/kvm can be opened.", kata.map(|kata| u8::from(kata.kvm)));
+    text.one("muster_kvm_available", "Whether /dev/kvm is usable.", kata.map(|kata| u8::from(kata.kvm)));
 }
 
 fn gpus(text: &mut Text, evidence: &Evidence) {
@@ -167,12 +167,7 @@ fn gpus(text: &mut Text, evidence: &Evidence) {
         let used = seen.gpus.iter().filter(|gpu| !gpu.is_ignored);
         let failing =
             used.map(|gpu| (&*gpu.slot, f64::from(gpu.fault.is_some() || seen.driver_fault.is_some())));
-        text.each(
-            "muster_gpu_failing",
-            "The GPU or its driver gives an error, or no answer.",
-            "gpu",
-            failing,
-        );
+        text.each("muster_gpu_failing", "Whether the GPU or its driver has failed.", "gpu", failing);
     }
     let all = evidence.gpu.iter().flat_map(|seen| &seen.gpus);
     let all: Vec<_> = all.filter_map(|gpu| Some((gpu.slot.as_str(), gpu.readings?))).collect();
@@ -180,14 +175,12 @@ fn gpus(text: &mut Text, evidence: &Evidence) {
         let values = all.iter().filter_map(|(slot, readings)| Some((*slot, value(readings)?)));
         text.each(name, help, "gpu", values);
     };
-    gauge("muster_gpu_temperature_celsius", "Temperature of the GPU.", |gpu| gpu.celsius.map(f64::from));
-    gauge("muster_gpu_power_watts", "Power that the GPU draws.", |gpu| gpu.watts.map(f64::from));
-    gauge("muster_gpu_clock_hertz", "Clock of the GPU's cores.", |gpu| Some(f64::from(gpu.clock_mhz?) * 1e6));
-    gauge("muster_gpu_busy_ratio", "Share of the time in which the GPU works.", |gpu| {
-        Some(f64::from(gpu.busy_percent?) / 100.0)
-    });
+    gauge("muster_gpu_temperature_celsius", "GPU temperature.", |gpu| gpu.celsius.map(f64::from));
+    gauge("muster_gpu_power_watts", "GPU power draw.", |gpu| gpu.watts.map(f64::from));
+    gauge("muster_gpu_clock_hertz", "GPU core clock.", |gpu| Some(f64::from(gpu.clock_mhz?) * 1e6));
+    gauge("muster_gpu_busy_ratio", "GPU utilization.", |gpu| Some(f64::from(gpu.busy_percent?) / 100.0));
     if !all.is_empty() {
-        text.head("muster_gpu_slow", "1 for the reason why a busy GPU is slow.");
+        text.head("muster_gpu_slow", "1 for the reason why a busy GPU is throttled.");
     }
     for (slot, readings) in &all {
         for reason in Slow::ALL {
@@ -200,12 +193,7 @@ fn gpus(text: &mut Text, evidence: &Evidence) {
 fn disks(text: &mut Text, Health { disks, unread_disks, .. }: &Health) {
     let dead = unread_disks.iter().filter(|disk| disk.is_failing).map(|disk| (&*disk.name, 1.0));
     let failing = disks.iter().map(|disk| (&*disk.name, f64::from(disk.is_failing()))).chain(dead);
-    text.each(
-        "muster_disk_failing",
-        "The disk says that its data is at risk, or does not answer.",
-        "disk",
-        failing,
-    );
+    text.each("muster_disk_failing", "Whether the disk is failing or unresponsive.", "disk", failing);
     let mut metric = |name, help, value: fn(&DiskHealth) -> Option<f64>| {
         text.each(
             name,
@@ -214,11 +202,11 @@ fn disks(text: &mut Text, Health { disks, unread_disks, .. }: &Health) {
             disks.iter().filter_map(|disk| Some((disk.name.as_str(), value(disk)?))),
         );
     };
-    metric("muster_disk_wear_ratio", "Share of the disk's rated life that is used.", |disk| {
+    metric("muster_disk_wear_ratio", "Fraction of the disk's rated life used.", |disk| {
         Some(f64::from(disk.used_percent) / 100.0)
     });
-    metric("muster_disk_temperature_celsius", "Temperature of the disk.", |disk| disk.celsius.map(f64::from));
-    metric("muster_disk_media_errors_total", "Errors that the disk could not correct.", |disk| {
+    metric("muster_disk_temperature_celsius", "Disk temperature.", |disk| disk.celsius.map(f64::from));
+    metric("muster_disk_media_errors_total", "Uncorrectable media errors.", |disk| {
         Some(disk.media_errors.into())
     });
 }

@@ -28,14 +28,14 @@ impl SharedStatus {
 pub(super) async fn answer(shared: &SharedStatus, request: Incoming) -> Response<Full<Bytes>> {
     let bytes = Limited::new(request, MAX_QUERY).collect().await.map(|all| all.to_bytes());
     let Some(query) = bytes.ok().and_then(|bytes| wire::decode(&bytes).ok()) else {
-        return text(StatusCode::BAD_REQUEST, "the query cannot be read\n");
+        return text(StatusCode::BAD_REQUEST, "invalid query\n");
     };
     let Some(storage) = shared.with(|inner| inner.storage.clone()) else {
         return text(StatusCode::SERVICE_UNAVAILABLE, "the agent is starting; try again in a few seconds\n");
     };
     match tokio::time::timeout(HUNG, measure_on_thread(shared.root.clone(), storage, query)).await {
         Ok(Some(data)) => body(wire::encode(&data), WIRE),
-        Ok(None) | Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "its disks cannot be read in time\n"),
+        Ok(None) | Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "timed out reading the node's disks\n"),
     }
 }
 

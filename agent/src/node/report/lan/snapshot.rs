@@ -63,14 +63,14 @@ pub(super) fn part(
     };
     let bytes = kept.snapshot.bytes;
     let Some((first, length)) = range.and_then(|range| parse_range(range.to_str().ok()?, bytes)) else {
-        return text(StatusCode::RANGE_NOT_SATISFIABLE, "ask for a range of at most 256 KiB\n");
+        return text(StatusCode::RANGE_NOT_SATISFIABLE, "request a range of at most 256 KiB\n");
     };
     let mut part = vec![0; length];
     let read =
         std::fs::File::open(shared.root.path(SNAPSHOT)).and_then(|file| file.read_exact_at(&mut part, first));
     let range = HeaderValue::try_from(format!("bytes {first}-{}/{bytes}", first + length as u64 - 1));
     let (Ok(()), Ok(range)) = (read, range) else {
-        return text(StatusCode::INTERNAL_SERVER_ERROR, "the snapshot cannot be read\n");
+        return text(StatusCode::INTERNAL_SERVER_ERROR, "cannot read the snapshot\n");
     };
     let mut response = body(part, "application/octet-stream");
     *response.status_mut() = StatusCode::PARTIAL_CONTENT;

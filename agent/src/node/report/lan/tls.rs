@@ -78,7 +78,7 @@ pub(super) fn is_temporary(error: &io::Error) -> bool {
 
 async fn serve(stream: TcpStream, acceptor: TlsAcceptor, shared: Arc<SharedStatus>) -> anyhow::Result<()> {
     let stream = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await;
-    let stream = stream.context("the handshake took too long")??;
+    let stream = stream.context("the TLS handshake timed out")??;
     let peer = peer_of(stream.get_ref().1, &shared.trust)?;
     let service = service_fn(move |request: Request<Incoming>| {
         let shared = shared.clone();
@@ -107,12 +107,12 @@ fn may_ask(peer: Peer, roster: Option<&Roster>) -> bool {
 async fn answer(shared: &SharedStatus, peer: Peer, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let (method, path) = (request.method(), request.uri().path());
     if !may_ask(peer, shared.roster().as_ref()) {
-        return text(StatusCode::FORBIDDEN, "only operators in the roster get answers\n");
+        return text(StatusCode::FORBIDDEN, "access is limited to operators in the roster\n");
     }
     if method == Method::POST && path == ROUTE {
         return match peer.role == PeerRole::Operator {
             true => pod_data::answer(shared, request.into_body()).await,
-            false => text(StatusCode::FORBIDDEN, "only operators may list the data of pods\n"),
+            false => text(StatusCode::FORBIDDEN, "only operators may list pod data\n"),
         };
     }
     if method != Method::GET {
@@ -159,12 +159,12 @@ async fn log(peer: Peer, uri: &Uri) -> Response<Full<Bytes>> {
 /// The file is read for each request, because k3s renews the certificate in it.
 fn kubeconfig(root: &Root, peer: Peer) -> Response<Full<Bytes>> {
     if peer.role != PeerRole::Operator {
-        return text(StatusCode::FORBIDDEN, "only operators get the kubeconfig\n");
+        return text(StatusCode::FORBIDDEN, "only operators may fetch the kubeconfig\n");
     }
     match root.read(KUBECONFIG) {
         Ok(Some(file)) => {
             let operator = peer.key.map(|key| key.fingerprint().to_string());
-            tracing::info!(operator, "an operator got the kubeconfig");
+            tracing::info!(operator, "an operator fetched the kubeconfig");
             body(file, "application/yaml")
         }
         Ok(None) => text(
@@ -172,8 +172,8 @@ fn kubeconfig(root: &Root, peer: Peer) -> Response<Full<Bytes>> {
             "there is no kubeconfig: this node is not a server, or k3s has not started yet\n",
         ),
         Err(error) => {
-            tracing::error!(%error, "the kubeconfig cannot be read");
-            text(StatusCode::INTERNAL_SERVER_ERROR, "the kubeconfig cannot be read; see the agent's log\n")
+            tracing::error!(%error, "cannot read the kubeconfig");
+            text(StatusCode::INTERNAL_SERVER_ERROR, "cannot read the kubeconfig; see the agent's log\n")
         }
     }
 }

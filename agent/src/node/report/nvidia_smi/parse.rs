@@ -34,7 +34,7 @@ impl Output {
         if !self.has_run {
             return Verdict { fault: self.failure.clone(), ..Verdict::default() };
         }
-        let says = |line: &str| format!("nvidia-smi says: {}", clean(line.as_bytes()));
+        let says = |line: &str| format!("nvidia-smi reports: {}", clean(line.as_bytes()));
         let own = self.complaint_about(slot).map(says);
         let general = self.complaints().find(|line| !all.iter().any(|slot| names(line, slot))).map(says);
         let Some(values) = self.row(slot) else {
@@ -91,12 +91,12 @@ fn judge_row(values: &[&str]) -> Verdict {
     let worst = errors
         .map(|(at, error)| {
             let is_harmless = error.contains("Permission") || (POWER.contains(&at) && !error.contains("GPU"));
-            (!is_harmless, format!("nvidia-smi says: {}", clean(error.as_bytes())))
+            (!is_harmless, format!("nvidia-smi reports: {}", clean(error.as_bytes())))
         })
         .max();
     let is_whole = matches!(values.len(), 1 | 8) && !values.contains(&"");
     let worst =
-        worst.or_else(|| (!is_whole).then(|| (true, "the answer of nvidia-smi is incomplete".into())));
+        worst.or_else(|| (!is_whole).then(|| (true, "the output of nvidia-smi is incomplete".into())));
     Verdict {
         memory_bytes: values.first().and_then(|mib| whole(mib)).map(|mib| u64::from(mib) << 20),
         readings: readings(values),

@@ -46,9 +46,9 @@ fn each_output_gives_its_sentence() {
         (SPARK, "38, 208, 3003, 4.21, [N/A], 0", 0x00, ""),
         (SPARK, "62, 2431, 3003, 35.10, [N/A], 96", 0x00, ""),
         (SPARK, "65, 2100, 3003, 48.00, [N/A], 96", 0x04, ""),
-        (SPARK, "44, 611, 3003, 30.02, [N/A], 96", 0x00, "GPU held at 30 W: busy, but at 611 of 3003 MHz"),
-        (SPARK, "44, 513, 3003, 14.90, [N/A], 96", 0x04, "GPU held at 14 W: busy, but at 513 of 3003 MHz"),
-        (SPARK, "91, 1890, 3003, 88.37, [N/A], 96", 0x20, "GPU slowed by heat: 91 °C, 1890 of 3003 MHz"),
+        (SPARK, "44, 611, 3003, 30.02, [N/A], 96", 0x00, "GPU stuck at 30 W: busy, but at 611 of 3003 MHz"),
+        (SPARK, "44, 513, 3003, 14.90, [N/A], 96", 0x04, "GPU stuck at 14 W: busy, but at 513 of 3003 MHz"),
+        (SPARK, "91, 1890, 3003, 88.37, [N/A], 96", 0x20, "GPU thermal throttling: 91 °C, 1890 of 3003 MHz"),
         (RTX, "35, 210, 2100, 21.50, 350.00, 0", 0x21, ""),
         (RTX, "74, 1695, 2100, 349.12, 350.00, 100", 0x04, ""),
         (RTX, "50, 600, 2100, 120.00, 350.00, 100", 0x02, ""),
@@ -56,15 +56,10 @@ fn each_output_gives_its_sentence() {
             RTX,
             "52, 405, 2100, 99.60, 100.00, 100",
             0x04,
-            "GPU held at 100 W by its power limit: 405 of 2100 MHz",
+            "GPU capped at 100 W by its power limit: 405 of 2100 MHz",
         ),
-        (RTX, "95, 900, 2100, 210.00, 350.00, 100", 0x48, "GPU slowed by heat: 95 °C, 900 of 2100 MHz"),
-        (
-            RTX,
-            "55, 420, 2100, 131.00, 350.00, 99",
-            0x88,
-            "GPU slowed by its hardware: 131 W, 420 of 2100 MHz",
-        ),
+        (RTX, "95, 900, 2100, 210.00, 350.00, 100", 0x48, "GPU thermal throttling: 95 °C, 900 of 2100 MHz"),
+        (RTX, "55, 420, 2100, 131.00, 350.00, 99", 0x88, "GPU hardware throttling: 131 W, 420 of 2100 MHz"),
         (RTX, "50, [Not Supported], [N/A], [N/A], [N/A], 100", 0x00, ""),
     ] {
         let line = format!("{gpu}, {values}, {reasons:#018X}\n");
@@ -194,7 +189,7 @@ async fn a_program_that_hangs_is_a_warning_then_a_fault_and_is_ended() {
     assert!(slow.gpus[0].fault.is_some() && slow.driver_fault.is_none());
     let (slots, limit) = (Vec::from(SLOTS.map(String::from)), Duration::from_millis(50));
     ask(root.path(NVIDIA_SMI), slots.clone(), limit, gpus.verdicts.clone()).await;
-    assert!(gpus.look(&root, 1).unwrap().driver_fault.unwrap().contains("did not answer"));
+    assert!(gpus.look(&root, 1).unwrap().driver_fault.unwrap().contains("did not respond"));
     ask(root.path("/no/such/program"), slots, limit, gpus.verdicts.clone()).await;
     assert_eq!(gpus.look(&root, 1).unwrap().driver_fault, None);
 }

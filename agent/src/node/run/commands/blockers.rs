@@ -112,9 +112,10 @@ impl Blocker {
         let Self { cause, namespace, pod } = self;
         let kubectl = |rest: String| Some(format!("kubectl -n {namespace} {rest}"));
         let (what, hint) = match cause {
-            Cause::NoController => {
-                ("has no controller, so only --force evicts it".into(), kubectl(format!("delete pod {pod}")))
-            }
+            Cause::NoController => (
+                "has no controller, so evicting it requires --force".into(),
+                kubectl(format!("delete pod {pod}")),
+            ),
             Cause::SeveralBudgets(names) => (
                 format!(
                     "cannot be evicted, because several PodDisruptionBudgets select it: {}",
@@ -127,13 +128,13 @@ impl Blocker {
                 kubectl(format!("describe pdb {name}")),
             ),
             Cause::Finalizers(names) => (
-                format!("waits for its finalizer {}", names.join(", ")),
+                format!("is waiting for its finalizer {}", names.join(", ")),
                 kubectl(format!("describe pod {pod}")),
             ),
             Cause::Terminating { grace_s } => {
                 (format!("is terminating, with a grace period of {grace_s} s"), None)
             }
-            Cause::NotEvicted => ("is not evicted yet".into(), None),
+            Cause::NotEvicted => ("has not been evicted yet".into(), None),
         };
         Hinted { message: format!("pod {namespace}/{pod} {what}"), hint }
     }
@@ -268,11 +269,11 @@ mod tests {
             (
                 vec![owned("a"), pod("z", None)],
                 false,
-                "pod db/z has no controller, so only --force evicts it (",
+                "pod db/z has no controller, so evicting it requires --force (",
             ),
             (vec![pod("z", None)], true, "pod db/z is protected by"),
             (vec![deleted(330)], false, "pod db/a is terminating, with a grace period of 330 s"),
-            (vec![deleted(0)], false, "pod db/a waits for its finalizer example.com/keep"),
+            (vec![deleted(0)], false, "pod db/a is waiting for its finalizer example.com/keep"),
             (["a", "b", "c", "d", "e"].map(owned).into(), false, "; and 2 more (hint: "),
         ] {
             let line = line(&pods, &all, force);

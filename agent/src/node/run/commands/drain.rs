@@ -37,8 +37,8 @@ pub(super) async fn run(
             Err(failure) => failure,
         },
         pods = follow(&prober, node, force, waits_for) => bail!(
-            "{node} is not Ready, so these pods cannot end: {pods} \
-             (hint: start {node}; if it is lost, muster node reinstall {node} or muster node remove {node})"
+            "{node} is not Ready, so these pods cannot terminate: {pods} (hint: start {node}; if it is lost, \
+             run muster node reinstall {node} or muster node remove {node})"
         ),
     };
     let is_late = began.elapsed().as_secs() >= DRAIN_S;

@@ -67,7 +67,7 @@ pub(super) async fn run(
             os_update::record_restart(root, systems.as_ref());
             // systemd would end all pods at once. A failure must not prevent the restart.
             if !reinstall && let Err(why) = shutdown::end_volume_users(root, true, units::stop(unit)).await {
-                tracing::warn!("cannot end the pods that use volumes first: {why:#}");
+                tracing::warn!("cannot stop the pods that use volumes before rebooting: {why:#}");
             }
             removal::reboot(root, *cluster, slot.clone(), *reinstall).await
         }
@@ -92,7 +92,7 @@ pub(super) async fn run(
         Action::Apply { name, yaml } => {
             ensure!(
                 ADDONS.contains(&(name, yaml)),
-                "add-on {name} is not built into this agent\nhint: provisioner and agent must have the same release"
+                "add-on {name} is not built into this agent\nhint: the provisioner and the agent must be from the same release"
             );
             addon::apply(k3s, name, yaml).await.with_context(|| format!("add-on {name}"))
         }
@@ -106,7 +106,7 @@ pub(super) async fn run(
             ] {
                 // kubectl would read it as an option.
                 if let Some(bad) = changes.iter().find(|change| change.starts_with('-')) {
-                    bail!("`{bad}` is no {verb}");
+                    bail!("`{bad}` is not a valid {verb}");
                 }
                 if changes.is_empty() {
                     continue;
@@ -131,7 +131,7 @@ async fn prune_snapshots(k3s: &Path) {
     let prune = ["etcd-snapshot", "prune", "--name", SNAPSHOTS, "--etcd-snapshot-retention", KEEP];
     if let Err(why) = call(k3s, &prune, None, 60).await {
         // The new snapshot is there all the same. The next one tries again.
-        tracing::warn!("old snapshots are not deleted: {why:#}");
+        tracing::warn!("cannot prune old snapshots: {why:#}");
     }
 }
 
@@ -169,7 +169,7 @@ fn taint_changes(seen: &NodeSeen, wanted: &[String], old: &[String]) -> Vec<Stri
 fn safe_word(word: &str) -> anyhow::Result<&str> {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     let is_safe = word.starts_with(|c: char| c.is_ascii_alphanumeric()) && word.chars().all(fits);
-    ensure!(is_safe, "`{word}` is not a name");
+    ensure!(is_safe, "`{word}` is not a valid name");
     Ok(word)
 }
 
@@ -281,14 +281,14 @@ mod tests {
             old_taints: vec![],
         };
         let refused = run(&root, &label(vec![option], vec![]), &[seen()]).await.outcome;
-        assert_eq!(refused, Err("`--kubeconfig=/tmp/x` is no label".into()));
+        assert_eq!(refused, Err("`--kubeconfig=/tmp/x` is not a valid label".into()));
         let refused = run(&root, &label(vec![], vec!["--all:NoExecute".into()]), &[seen()]).await.outcome;
-        assert_eq!(refused, Err("`--all:NoExecute` is no taint".into()));
+        assert_eq!(refused, Err("`--all:NoExecute` is not a valid taint".into()));
         let failed = run(&root, &Action::Snapshot { name: "x".into() }, &[]).await.outcome;
         assert_eq!(failed, Err("k3s etcd-snapshot: broken".into()));
         let newer: Action = serde_json::from_str(r#"{"kind": "dance", "node": "mini-pc-1"}"#).unwrap();
         assert_eq!(run(&root, &newer, &[]).await.outcome, Err("this command needs a newer agent".into()));
         let bad = run(&root, &Action::Snapshot { name: "--etcd-s3".into() }, &[]).await.outcome;
-        assert_eq!(bad, Err("`--etcd-s3` is not a name".into()));
+        assert_eq!(bad, Err("`--etcd-s3` is not a valid name".into()));
     }
 }

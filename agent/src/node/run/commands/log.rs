@@ -76,7 +76,7 @@ impl CommandLog {
                 CommandCheck::Run(command) => new.push(command),
                 CommandCheck::Known => {}
                 CommandCheck::Unknown(fence) => {
-                    let why = "the agent restarted while this command ran, so its result is unknown";
+                    let why = "the agent restarted while this command was running, so its result is unknown";
                     self.finished(fence, Err(anyhow::anyhow!(why)));
                 }
                 CommandCheck::Refused(why) => tracing::warn!(%why, "ignoring an invalid command"),

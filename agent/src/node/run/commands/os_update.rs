@@ -12,7 +12,7 @@ use muster_protocol::system::SystemId;
 use std::net::SocketAddr;
 use tokio::sync::watch;
 
-const OWN_OS: &str = "this machine keeps its own system\nhint: update it with its own tools";
+const OWN_OS: &str = "this machine keeps its own OS\nhint: update it with its package manager";
 
 pub(super) async fn write(
     systems: Option<&Systems>,
@@ -21,8 +21,8 @@ pub(super) async fn write(
     uki_bytes: u64,
 ) -> anyhow::Result<String> {
     let systems = systems.context(OWN_OS)?;
-    systems.write(to, uki_bytes, artifacts.context("no provisioner is known")?).await?;
-    Ok("the system is written".into())
+    systems.write(to, uki_bytes, artifacts.context("no provisioner found")?).await?;
+    Ok("the OS update is written".into())
 }
 
 pub(super) async fn switch(
@@ -35,20 +35,20 @@ pub(super) async fn switch(
     let systems = systems.context(OWN_OS)?;
     let how = systems.with(move |disk| disk.check_switch(to)).await?;
     if how == Switch::Nothing {
-        return Ok("it runs this system".into());
+        return Ok("already running this OS version".into());
     }
     ensure!(
         upgrade::wait_for_quorum(own, upgrade::PATIENCE).await,
-        "this server does not restart now, because etcd would have no quorum without this server"
+        "not rebooting now, because etcd would have no quorum without this server"
     );
     systems.with(move |disk| disk.switch(how, ready_within_s)).await?;
     units::reboot(root).await?;
-    Ok("it restarts".into())
+    Ok("rebooting".into())
 }
 
 /// A restart by command during a trial is a rollback, not an interruption.
 pub(super) fn record_restart(root: &Root, systems: Option<&Systems>) {
     if let Some(trial) = systems.and_then(Systems::trial) {
-        trial_log::record_rollback(root, &trial, "the operator restarted it before it was ready".into());
+        trial_log::record_rollback(root, &trial, "the operator rebooted it before it was ready".into());
     }
 }

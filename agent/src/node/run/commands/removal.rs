@@ -29,7 +29,7 @@ pub(super) async fn delete_node(k3s: &Path, node: &NodeName) -> anyhow::Result<S
 pub(super) async fn move_leader(root: &Root, to: u64) -> anyhow::Result<String> {
     let ask = format!("{{\"targetID\":\"{to}\"}}");
     etcd(root, "/v3/maintenance/transfer-leadership", &ask).await?;
-    Ok(format!("member {to:x} leads"))
+    Ok(format!("member {to:x} is now the leader"))
 }
 
 /// Reads the list again first: the member must still have the name and address in the command.
@@ -41,10 +41,10 @@ pub(super) async fn remove_member(
 ) -> anyhow::Result<String> {
     let list = etcd(root, "/v3/cluster/member/list", "{\"linearizable\":true}").await?;
     match check_member(&parse::db_info(list.status, &list.body)?, id, name, peer)? {
-        false => Ok("it is in the list no more".into()),
+        false => Ok("the member was already removed".into()),
         true => {
             etcd(root, "/v3/cluster/member/remove", &format!("{{\"ID\":\"{id}\"}}")).await?;
-            Ok(format!("member {id:x} is removed"))
+            Ok(format!("removed member {id:x}"))
         }
     }
 }
@@ -59,7 +59,7 @@ fn check_member(
     match list.iter().find(|member| member.id == id) {
         None => Ok(false),
         Some(member) if member.name.as_deref() == name && member.peer == peer => Ok(true),
-        Some(member) => bail!("member {id:x} is {member:?} now"),
+        Some(member) => bail!("member {id:x} has changed: {member:?}"),
     }
 }
 
@@ -87,9 +87,12 @@ pub(super) async fn stop_with_pods(
 
 /// Removes Muster from an adopted machine. The agent removes itself after it has reported this result.
 pub(super) async fn leave(root: &Root) -> anyhow::Result<String> {
-    ensure!(is_adopted(root), "this machine's system was installed by Muster: there is nothing to give back");
+    ensure!(
+        is_adopted(root),
+        "this machine was installed by Muster, not adopted, so there is nothing to undo"
+    );
     leave::undo_in_background(root).await?;
-    Ok("its own system is as it was".into())
+    Ok("Muster has been removed from its OS".into())
 }
 
 pub(super) async fn reboot(
@@ -99,13 +102,13 @@ pub(super) async fn reboot(
     reinstall: bool,
 ) -> anyhow::Result<String> {
     if reinstall && is_adopted(root) {
-        bail!("this machine keeps its own system, and would only start that again");
+        bail!("this machine keeps its own OS, so it cannot be reinstalled");
     }
     if reinstall && let Some(booted) = booted {
         blocking(move || slot::expect_reinstall(cluster, &booted).map_err(Error::msg)).await?;
     }
     units::reboot(root).await.map_err(Error::msg)?;
-    Ok("it restarts".into())
+    Ok("rebooting".into())
 }
 
 #[cfg(test)]
@@ -134,7 +137,7 @@ mod tests {
         let root = scratch();
         root.write("/var/lib/muster/adopted", b"", 0o600).unwrap();
         let refused = reboot(&root, ClusterId([9; 16]), None, true).await.unwrap_err();
-        assert!(refused.to_string().contains("keeps its own system"));
+        assert!(refused.to_string().contains("keeps its own OS"));
     }
 
     #[tokio::test]

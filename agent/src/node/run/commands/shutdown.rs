@@ -39,7 +39,7 @@ pub(super) async fn run(
     if done.is_err() {
         hold::cancel_shutdown(root)?;
     }
-    done.map(|()| "its pods have ended, and it switches off".into())
+    done.map(|()| "pods stopped; powering off".into())
 }
 
 /// Ends only the pods that use volumes. Without any, k3s keeps running.
@@ -53,7 +53,7 @@ pub(super) async fn end_volume_users(
         stop.await?;
         end_in_order(root, local).await?;
     }
-    Ok("its pods that use volumes have ended".into())
+    Ok("stopped the pods that use volumes".into())
 }
 
 async fn end_in_order(root: &Root, local: bool) -> anyhow::Result<()> {

@@ -21,7 +21,7 @@ fn switch(root: &Root, to: &Versions) -> anyhow::Result<()> {
     let local = LocalState::read(root).context("cannot read this node's files")?;
     let manifest = local.manifest.get();
     let has = manifest.versions();
-    ensure!(has == *to, "the manifest on this node names k3s {}, not {}", has.k3s, to.k3s);
+    ensure!(has == *to, "the manifest on this node specifies k3s {}, not {}", has.k3s, to.k3s);
     let before = [kata::BASE, files::BASE].map(|base| Version::current(&root.path(base)));
     if let Some(wanted) = &manifest.kata {
         kata::install(root, wanted, &manifest.k3s.version, None, true).map_err(PrepareError::from)?;
@@ -38,7 +38,7 @@ fn switch(root: &Root, to: &Versions) -> anyhow::Result<()> {
         }
     }
     if let Err(error) = unpacked::remove_old(root) {
-        tracing::warn!(%error, "cannot delete what old versions of k3s have unpacked; they only take space");
+        tracing::warn!(%error, "cannot delete the unpacked files of old k3s versions; they only waste space");
     }
     Ok(())
 }
@@ -69,10 +69,10 @@ pub(super) async fn run(
     blocking(move || switch(&root, &wanted)).await?;
     // Verifying takes minutes, and much can happen to the other servers in that time.
     if !wait_for_quorum(own, patience).await {
-        bail!("k3s does not restart now, because etcd would have no quorum without this server");
+        bail!("not restarting k3s now, because etcd would have no quorum without this server");
     }
     units::restart(unit).await.map_err(Error::msg)?;
-    Ok(format!("k3s {} starts", to.k3s))
+    Ok(format!("starting k3s {}", to.k3s))
 }
 
 #[cfg(test)]

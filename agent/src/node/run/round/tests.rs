@@ -180,7 +180,7 @@ fn a_removed_server_asks_for_a_grant_and_joins_again_with_it() {
     assert_eq!(node.next(), []);
     assert!(node.memory.is_removed && node.memory.wants_grant);
     node.seen.has_grant = true;
-    assert_eq!(node.next(), [Action::RestartK3s("to join again")]);
+    assert_eq!(node.next(), [Action::RestartK3s("to rejoin the cluster")]);
     assert!(!node.memory.wants_grant);
 }
 

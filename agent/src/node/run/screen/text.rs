@@ -24,7 +24,7 @@ impl Page {
     /// State, reasons and warnings are those that `muster status` gets from this node.
     pub(in crate::node::run) fn of_node(manifest: &Manifest, status: &Status) -> Self {
         let state = status.state.to_string().to_ascii_uppercase();
-        let reasons = status.reasons.iter().map(|reason| ("because", Hinted::of_line(reason)));
+        let reasons = status.reasons.iter().map(|reason| ("reason", Hinted::of_line(reason)));
         let warnings = status.warnings();
         let faults: Vec<_> =
             reasons.chain(warnings.iter().map(|warning| ("warning", Hinted::of_line(warning)))).collect();
@@ -41,7 +41,7 @@ impl Page {
         let lines = [
             heading(manifest),
             field("state", "STOPPED", 1),
-            field("because", "the machine is shutting down, or its agent was stopped", 1),
+            field("reason", "the machine is shutting down, or its agent was stopped", 1),
         ];
         Self { state: "STOPPED".into(), text: frame(&lines.concat()) }
     }
@@ -53,7 +53,7 @@ impl Page {
         let lines = [
             field("MUSTER", "the agent cannot start", 1),
             field("state", "FAILED", 1),
-            field("because", &message, 8),
+            field("reason", &message, 8),
             field("next step", next, NEXT_LINES),
         ];
         Self { state: "FAILED".into(), text: frame(&lines.concat()) }
@@ -70,7 +70,8 @@ fn next_step(manifest: &Manifest, status: &Status, faults: &[(&str, Hinted)]) ->
     let hint = faults.iter().find_map(|(_, fault)| fault.hint.clone());
     let show = format!("run `muster node show {}` on the provisioner", manifest.node);
     let is_starting = status.state == State::Installed || status.state == State::Joining;
-    let otherwise = if is_starting { format!("wait; if this stays for minutes, {show}") } else { show };
+    let otherwise =
+        if is_starting { format!("wait; if this lasts more than a few minutes, {show}") } else { show };
     hint.or((!faults.is_empty()).then_some(otherwise))
 }
 
@@ -115,7 +116,7 @@ fn os_image(status: &Status) -> String {
     let systems = status.systems.as_ref();
     let version = systems.and_then(|systems| systems.running.version.clone());
     let digest = status.image.map(|image| image.to_string().chars().take(12).collect());
-    let trial = if systems.is_some_and(|systems| systems.on_trial) { " (on trial)" } else { "" };
+    let trial = if systems.is_some_and(|systems| systems.on_trial) { " (trial boot)" } else { "" };
     format!("{}{trial}", version.or(digest).as_deref().unwrap_or("unknown"))
 }
 
@@ -172,8 +173,7 @@ mod tests {
         let mut on_trial = worker(false, |evidence| evidence.balancer = None);
         on_trial.systems.as_mut().unwrap().on_trial = true;
         let mut crowded = worker(false, |evidence| *evidence = Evidence::default());
-        let refused =
-            "k3s may not start: there is a datastore that muster did not make \x1b[2J(hint: is text)";
+        let refused = "k3s cannot start: found a datastore that Muster did not create \x1b[2J(hint: is text)";
         crowded.reasons.insert(0, format!("{refused} (hint: muster node reinstall mini-pc-4 erases it)"));
         crowded.reasons.extend(vec!["one more reason".to_owned(); 9]);
         (crowded.address, crowded.systems, crowded.stand_ins) = (None, None, vec!["k3s: stand-in".into()]);
@@ -204,7 +204,7 @@ mod tests {
             let manifest = Manifest { node: "n".repeat(40).parse().unwrap(), ..Cluster::new().manifest(4) };
             let text = Page::of_node(&manifest, &status).text;
             prop_assert!(text.lines().count() <= 21, "{text}");
-            prop_assert!(["| because", "| next step", "| Kata"].iter().all(|name| text.contains(name)), "{text}");
+            prop_assert!(["| reason", "| next step", "| Kata"].iter().all(|name| text.contains(name)), "{text}");
             for line in text.lines() {
                 prop_assert!(line.len() == 76 && line.bytes().all(|c| c == b' ' || c.is_ascii_graphic()), "{line}");
             }

@@ -68,7 +68,7 @@ async fn a_manifest_for_newer_agents_is_reported_and_the_old_one_stays_in_force(
     assert_eq!(service.node.local.manifest.get(), &cluster.manifest(4));
     let reasons = status(&mut service).reasons;
     assert!(
-        reasons.iter().any(|why| why == "the new manifest needs a newer agent; the old one stays in force"),
+        reasons.iter().any(|why| why == "the new manifest needs a newer agent; keeping the current one"),
         "{reasons:?}"
     );
     // The next manifest that can be read removes the problem.
@@ -306,7 +306,7 @@ async fn a_machine_leaves_only_after_a_running_install_has_ended() {
     let sent = [cluster.sign(&command)];
     service.commands.start_next(&mut service.node, &mut service.installer, None, &sent, Some(1_800_000_000));
     let (_, outcome) = service.commands.task.join().await.unwrap();
-    assert_eq!(outcome.unwrap(), "its own system is as it was");
+    assert_eq!(outcome.unwrap(), "Muster has been removed from its OS");
     assert!(!root.exists("/var/lib/rancher"), "the install went on");
 }
 

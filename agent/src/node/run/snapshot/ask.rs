@@ -56,7 +56,7 @@ async fn listen(
     let question = wire::encode(&Packet::ask_snapshot());
     for address in others.filter_map(|node| node.address).chain(everybody.then_some(Ipv4Addr::BROADCAST)) {
         if let Err(error) = socket.send_to(&question, (address, PORT)).await {
-            tracing::debug!(%error, %address, "not asked");
+            tracing::debug!(%error, %address, "cannot send the query");
         }
     }
     let (end, mut buffer, mut heard) = (Instant::now() + WAIT, [0; MAX_PACKET], None);

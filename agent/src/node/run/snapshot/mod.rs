@@ -75,7 +75,7 @@ async fn run(shared: Arc<SharedStatus>, role: Role) {
             let backoff = if is_taking { &mut takes } else { &mut downloads };
             backoff.ended(ended.is_ok(), now_ms);
             if let Err(error) = &ended {
-                tracing::warn!("the copy of etcd's snapshot is not renewed: {error:#}");
+                tracing::warn!("cannot refresh the local etcd snapshot: {error:#}");
             }
         }
         let etcd = healthy(&shared);
@@ -134,7 +134,7 @@ async fn renew(shared: Arc<SharedStatus>, job: Job) -> anyhow::Result<()> {
         Job::Download(offer) => blocking(move || download(&for_job, *offer)).await,
         Job::Take(identity) => take(for_job, identity).await,
     };
-    let hint = Some("journalctl -u muster-agent there");
+    let hint = Some("see journalctl -u muster-agent on the node");
     shared.set_snapshot_failure(ended.as_ref().err().map(|error| in_one_line(error.as_ref(), hint)));
     ended
 }
@@ -144,7 +144,7 @@ async fn load(shared: Arc<SharedStatus>) -> anyhow::Result<()> {
     blocking(move || {
         match snapshot_file::load(&shared.root.path(SNAPSHOT), shared.cluster()) {
             Ok(kept) => shared.set_snapshot(kept),
-            Err(error) => tracing::warn!("the copy of etcd's snapshot cannot be used: {error:#}"),
+            Err(error) => tracing::warn!("the local etcd snapshot is unusable: {error:#}"),
         }
         Ok(())
     })
@@ -168,7 +168,7 @@ fn download(shared: &SharedStatus, Offer { copy, from }: Offer) -> anyhow::Resul
             source,
         ) {
             Ok(()) => {
-                tracing::info!(%address, taken_at = snapshot.taken_at, "copied etcd's snapshot");
+                tracing::info!(%address, taken_at = snapshot.taken_at, "copied the etcd snapshot");
                 shared.set_snapshot(Some(copy));
                 return Ok(());
             }
@@ -194,14 +194,14 @@ async fn take(shared: Arc<SharedStatus>, identity: ClusterIdentity) -> anyhow::R
     let sealed = blocking(move || {
         let (root, version) = (&shared.root, shared.status().and_then(|status| status.evidence.k3s));
         let is_new = |unix: u64| (taken_at.saturating_sub(1)..=unix_ms() / 1000).contains(&unix);
-        let name = hourly(root, is_new).context("k3s has left no snapshot in its folder")?;
+        let name = hourly(root, is_new).context("k3s did not write a snapshot to its directory")?;
         let version = version.map_or_else(|| local.manifest.get().k3s.version.clone(), |k3s| k3s.version);
         if let Some(old) = shared.snapshot() {
             keep_if_restored(root, &old.snapshot, local.restored)?;
         }
         let kept =
             snapshot_file::seal(root, &local, &root.path(SNAPSHOTS).join(name), identity, version, taken_at)?;
-        tracing::info!(bytes = kept.snapshot.bytes, "took a snapshot of etcd for all nodes");
+        tracing::info!(bytes = kept.snapshot.bytes, "took an etcd snapshot for all nodes");
         shared.set_snapshot(Some(kept));
         Ok(())
     })
@@ -243,7 +243,7 @@ impl GrantedSnapshot {
             && !root.exists(GRANT)
             && let Err(error) = restore::remove_downloads(root)
         {
-            tracing::debug!(%error, "the snapshot of an earlier restore stays");
+            tracing::debug!(%error, "cannot delete the snapshot of an earlier restore");
         }
         let Some(from) = wanted else { return problems.update(Topic::Snapshot, restore::failure(root)) };
         if let Some(at) = provisioner.filter(|_| self.download.is_due(uptime_ms())) {

@@ -124,7 +124,7 @@ fn live(root: &Path, nspawn: &Path, args: &[PathBuf]) -> anyhow::Result<()> {
         let mut machine = Command::new(&own).arg(ONCE).args(args).spawn().context("booting")?;
         while machine.try_wait()?.is_none() {
             if Heartbeat::load(&Root::new(root)).is_some_and(|heartbeat| heartbeat.is_overdue(uptime_ms())) {
-                eprintln!("guard: the new system does not run its agent; going back");
+                eprintln!("guard: the agent is not running after the OS update; rolling back");
                 // `--clean` below kills the container.
                 machine.kill()?;
             }

@@ -21,7 +21,7 @@ fn a_cluster_that_lost_its_quorum_goes_on_with_one_server() {
     cluster.wait("the lock is free", || cluster.provisioner.lock().is_none());
     keep_a_value(&cluster);
     let told = cannot_recover(cluster.machine(1), &["--confirm", CLUSTER]);
-    assert!(told.contains("the cluster has a quorum"), "{told}");
+    assert!(told.contains("the cluster has quorum"), "{told}");
 
     [2, 3].iter().for_each(|n| cluster.machine(*n).power_off());
     cluster.wait("the quorum is lost", || {
@@ -85,7 +85,7 @@ fn the_power_fails_during_the_recovery(cluster: &Watched) {
     cluster.machine(1).power_off();
     let starts = cluster.machine(1).starts();
     cluster.machine(1).power_on();
-    cluster.wait("the gate refuses", || cluster.machine(1).says("`muster-agent recover` has begun"));
+    cluster.wait("the gate refuses", || cluster.machine(1).says("`muster-agent recover` was started"));
     assert_eq!(cluster.machine(1).starts(), starts);
 }
 

@@ -96,7 +96,7 @@ fn the_advice_for_a_stuck_drain_works(cluster: &Cluster) {
     let drain = Background::start(cluster, &["node", "drain", WORKER, "--force"]);
     drain.wait_for(cluster, BUDGET);
     cluster.kubectl(&["patch", "pdb", "guarded", "-p", r#"{"spec": {"maxUnavailable": 1}}"#]);
-    drain.wait_for(cluster, "pod default/guarded-0 waits for its finalizer example.com/keep");
+    drain.wait_for(cluster, "pod default/guarded-0 is waiting for its finalizer example.com/keep");
     finalizers(Value::Null);
     assert_eq!(drain.code(), Some(0));
     cluster.kubectl(&["delete", "statefulset,pdb", "guarded"]);
@@ -162,7 +162,7 @@ fn a_dead_node_does_not_hold_a_drain(cluster: &Cluster) {
     run_controlled(cluster, "stranded", OTHER, WAITS);
     cluster.container(OTHER).power_off();
     let said = cluster.provisioner.refused(&["node", "drain", OTHER, "--timeout", "4m"]);
-    assert!(said.contains("is not Ready, so these pods cannot end: default/stranded-0"), "{said}");
+    assert!(said.contains("is not Ready, so these pods cannot terminate: default/stranded-0"), "{said}");
     cluster.note("the drain of the dead node has ended");
 }
 

@@ -114,7 +114,7 @@ fn kata_deploy_is_noticed_and_its_damage_is_repaired(cluster: &Cluster, worker: 
     // What kata-deploy does when it is uninstalled.
     worker.run("rm -r /opt/kata/*");
     cluster.wait_for(WORKER, "the damage is noticed", |it| {
-        it.state.as_deref() == Some("degraded") && it.says("were changed")
+        it.state.as_deref() == Some("degraded") && it.says("were modified")
     });
     worker.run(&format!("rm {KATA_DEPLOY}"));
     cluster.kubectl(&["delete", "daemonset", "kata-deploy", "-n", "kube-system"]);
