@@ -3,7 +3,7 @@
 //!
 //! Budget: at least 0.9 of the pipeline's speed, on a drive and where the processor is the limit: on a disk that is memory
 //! (`/dev/shm`). `MUSTER_BENCH_IMAGE` names a raw image; without it, this machine's shared libraries serve as one.
-//! `MUSTER_BENCH_DIR` is where the drive's file goes (default: the folder for temporary files). Ends with 1 when the budget is
+//! `MUSTER_BENCH_DIR` is where the drive's file goes (default: the directory for temporary files). Ends with 1 when the budget is
 //! missed.
 
 #![allow(clippy::unwrap_used, reason = "a bench that cannot run ends")]

@@ -14,7 +14,7 @@ use std::io::IsTerminal;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-/// The status that people see on the console.
+/// The status that operators see on the console.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConsoleStatus {
     pub cluster: String,
@@ -137,7 +137,7 @@ pub(crate) fn time_stamp() -> String {
     format!("[{:5}.{:06}]", now.0, now.1)
 }
 
-/// Asks the person at the terminal. Without a terminal, the answer is empty.
+/// Asks the operator at the terminal. Without a terminal, the answer is empty.
 #[allow(clippy::print_stderr, reason = "only commands at a terminal ask")]
 pub(crate) fn prompt(question: &str) -> std::io::Result<String> {
     let mut typed = String::new();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_block_shows_what_a_person_has_to_compare() {
+    fn the_block_shows_what_an_operator_has_to_compare() {
         let text = block(&console_status());
         for part in ["sharpi", "PF-0001", &Fingerprint([7; 10]).to_string(), "WAITING", "10.77.0.101"] {
             assert!(text.contains(part), "{part} is missing in\n{text}");

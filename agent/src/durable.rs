@@ -1,11 +1,11 @@
-//! Writes files, folders and links so that they survive a power cut.
+//! Writes files, directories and links so that they survive a power cut.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Replaces a file atomically: writes a temporary file, flushes it, renames it and flushes the folder.
+/// Replaces a file atomically: writes a temporary file, flushes it, renames it and flushes the directory.
 pub fn write_whole(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
     let parent = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
@@ -38,7 +38,7 @@ pub(crate) fn remove_if_there(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates a folder and its parents, and flushes them.
+/// Creates a directory and its parents, and flushes them.
 pub fn make_folder(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());

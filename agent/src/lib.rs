@@ -36,7 +36,7 @@ pub mod durable;
 mod immutable;
 /// The service of an installed node, and the k3s gate.
 pub mod node;
-/// Deletes folders, but nothing that is mounted in them.
+/// Deletes directories, but nothing that is mounted in them.
 mod remove;
 /// The files of a node on its data partition.
 pub mod state;

@@ -1,7 +1,7 @@
-//! Deletes files and folders, but nothing that is mounted there.
+//! Deletes files and directories, but nothing that is mounted there.
 //!
-//! A disk or a file server can be mounted anywhere below a folder of ours, such as a volume of a pod, and its files are
-//! not ours. The kernel refuses to enter a mount here, also one of the same disk. Every step starts at an open folder and
+//! A disk or a file server can be mounted anywhere below a directory of ours, such as a volume of a pod, and its files are
+//! not ours. The kernel refuses to enter a mount here, also one of the same disk. Every step starts at an open directory and
 //! follows no link, so a mount or a link that appears meanwhile does no harm.
 
 use nix::dir::Dir;
@@ -15,7 +15,7 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// Something is mounted where a file or a folder was to be deleted.
+/// Something is mounted where a file or a directory was to be deleted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Mounted {
     #[error(
@@ -31,7 +31,7 @@ pub(crate) enum Mounted {
     Elsewhere(PathBuf),
 }
 
-/// Deletes a file, a link, or a folder with all that is in it. Stops with [`Mounted`] at the first mount. Succeeds if
+/// Deletes a file, a link, or a directory with all that is in it. Stops with [`Mounted`] at the first mount. Succeeds if
 /// there is nothing at this path.
 pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
@@ -45,7 +45,7 @@ pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Deletes `name` in the open folder `parent`. `path` is only for messages.
+/// Deletes `name` in the open directory `parent`. `path` is only for messages.
 fn remove(parent: impl AsFd, name: &CString, path: &Path) -> io::Result<()> {
     let how = OpenHow::new()
         .flags(OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC)
@@ -68,7 +68,7 @@ fn remove(parent: impl AsFd, name: &CString, path: &Path) -> io::Result<()> {
 }
 
 fn empty(mut folder: Dir, path: &Path) -> io::Result<()> {
-    // Some file systems skip entries if others are deleted while the folder is read.
+    // Some file systems skip entries if others are deleted while the directory is read.
     let names = folder.iter().map(|entry| entry.map(|entry| entry.file_name().to_owned()));
     for name in names.collect::<Result<Vec<_>, _>>()? {
         if !matches!(name.as_bytes(), b"." | b"..") {
@@ -87,7 +87,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn a_folder_goes_with_all_that_is_in_it_and_links_are_not_followed() {
+    fn a_directory_goes_with_all_that_is_in_it_and_links_are_not_followed() {
         let root = scratch();
         root.write("/own/file", b"own", 0o644).unwrap();
         root.write("/x/a/b/c", b"", 0o400).unwrap();

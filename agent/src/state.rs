@@ -1,7 +1,7 @@
 //! The files of a node on its data partition.
 //!
 //! After a power cut, a file has either its old or its new contents. All paths are below a [`Root`], so that
-//! tests can use a folder.
+//! tests can use a directory.
 
 use crate::durable::{sync_parent, write_whole};
 use muster_protocol::class::Class;
@@ -24,7 +24,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// The node's own folder on the data partition.
+/// The node's own directory on the data partition.
 pub const HOME: &str = "/var/lib/muster";
 pub const KEY: &str = "/var/lib/muster/node.key";
 pub const TRUST: &str = "/var/lib/muster/trust";
@@ -72,7 +72,7 @@ impl StateError {
 
 const REINSTALL: &str = "muster node reinstall NAME recreates it and keeps the node key";
 
-/// The root of a file system: `/`, or a folder in tests and in the lab.
+/// The root of a file system: `/`, or a directory in tests and in the lab.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root(PathBuf);
 

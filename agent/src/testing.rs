@@ -1,4 +1,4 @@
-//! Folders, servers, a firmware and sample values for unit tests.
+//! Directories, servers, a firmware and sample values for unit tests.
 
 #[path = "../../protocol/tests/support/blank_machine.rs"]
 mod blank_machine;
@@ -37,7 +37,7 @@ pub(crate) fn loopback(n: u8) -> Ipv4Addr {
     Ipv4Addr::new(127, high, low, n)
 }
 
-/// A temporary folder. Deleted when dropped.
+/// A temporary directory. Deleted when dropped.
 pub(crate) struct Scratch {
     root: Root,
     _folder: TempDir,
@@ -67,7 +67,7 @@ impl Deref for Scratch {
 
 /// Runs the current test again in a mount namespace of its own. Returns `true` in that run.
 ///
-/// There, no mount reaches the machine's real ones, and temporary folders are in memory.
+/// There, no mount reaches the machine's real ones, and temporary directories are in memory.
 pub(crate) fn has_own_mounts() -> bool {
     const OUTSIDE: &str = "MUSTER_TEST_OUTER_MOUNTS";
     let namespace = std::fs::read_link("/proc/self/ns/mnt").unwrap();
@@ -94,7 +94,7 @@ pub(crate) fn has_own_mounts() -> bool {
     false
 }
 
-/// Mounts a new file system in memory, or a folder a second time.
+/// Mounts a new file system in memory, or a directory a second time.
 pub(crate) fn mount_at(path: &Path, what: impl AsRef<Path>) {
     use nix::mount::{MsFlags, mount};
     let (kind, flags) = match what.as_ref() == Path::new("tmpfs") {
@@ -224,7 +224,7 @@ pub(crate) fn a_voter(n: u8, listed: &[u8]) -> OwnMember {
     }
 }
 
-/// Everything below a folder, each with what `describe` returns. Links are not followed.
+/// Everything below a directory, each with what `describe` returns. Links are not followed.
 pub(crate) fn files_below<T>(
     folder: &Path,
     describe: &dyn Fn(&Path, &Metadata) -> T,

@@ -17,7 +17,7 @@ pub const MAX_BYTES: usize = 4 << 20;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
     cluster: ClusterId,
-    /// Signed with the recovery key. Everybody can encrypt for that key, so a computer that has nothing else needs this
+    /// Signed with the recovery key. Everybody can encrypt for that key, so a host that has nothing else needs this
     /// to tell the cluster's own backups from others.
     trust: Signed<Trust>,
     /// Signed with the online key.

@@ -1,6 +1,6 @@
 //! Builds a FAT32 file system with a fixed set of files (Microsoft's FAT specification 1.03). Pure.
 //!
-//! Each file and folder is one run of clusters. The same files always give the
+//! Each file and directory is one run of clusters. The same files always give the
 //! same bytes. Tests check the result with `fsck.fat` and mtools.
 
 use alloc::borrow::ToOwned;
@@ -20,7 +20,7 @@ pub const HEAD_BYTES: usize = 4096;
 pub struct Fat {
     /// The first [`HEAD_BYTES`], to be written last.
     pub head: Vec<u8>,
-    /// Offsets and bytes of the other reserved sectors, both tables and the folders.
+    /// Offsets and bytes of the other reserved sectors, both tables and the directories.
     pub rest: Vec<(u64, Vec<u8>)>,
     /// The offset of each file's contents, in the order of the given files.
     pub files: Vec<u64>,
@@ -95,7 +95,7 @@ pub fn layout(
         add(&mut folders, path, ChildKind::File { at, length })?;
     }
 
-    // The root folder comes first, then the other folders, then the files.
+    // The root directory comes first, then the other directories, then the files.
     let mut clusters = Clusters { table: vec![0x0fff_fff8, END], geometry: &geometry };
     let mut starts: BTreeMap<&str, u32> = BTreeMap::new();
     for (path, children) in &folders {
@@ -113,7 +113,7 @@ pub fn layout(
         let mut bytes = match parent(path) {
             None => entry(label, 0x08, 0, 0).to_vec(),
             Some(up) => {
-                // In `..`, the root folder always has the number 0.
+                // In `..`, the root directory always has the number 0.
                 let up = if up.is_empty() { 0 } else { starts.get(up).copied().unwrap_or(0) };
                 [entry(b".          ", 0x10, start, 0), entry(b"..         ", 0x10, up, 0)].concat()
             }
@@ -179,7 +179,7 @@ enum ChildKind {
     File { at: usize, length: u32 },
 }
 
-/// Adds a file or folder, and its parent folders if they are missing.
+/// Adds a file or directory, and its parent directories if they are missing.
 fn add(folders: &mut BTreeMap<String, Vec<Child>>, path: &str, what: ChildKind) -> Result<(), FatError> {
     let bad = || FatError::Name { path: path.into() };
     let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
@@ -256,7 +256,7 @@ fn exact_short_name(name: &str) -> Option<[u8; 11]> {
 }
 
 /// The short name: the name itself if possible,
-/// else its first letters and a number that is unique in the folder.
+/// else its first letters and a number that is unique in the directory.
 fn short_name(name: &str, number: usize) -> [u8; 11] {
     exact_short_name(name).unwrap_or_else(|| {
         let (stem, extension) = name.rsplit_once('.').unwrap_or((name, ""));

@@ -17,12 +17,12 @@ pub struct Health {
     pub unread_disks: Vec<UnreadDisk>,
     /// Boots of the last seven days before which the system was not shut down. `None`: unknown.
     pub unclean_restarts: Option<u32>,
-    /// `None`: the network card could not be asked.
+    /// `None`: the NIC could not be asked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wake_on_lan: Option<WakeOnLan>,
 }
 
-/// What the network card says. The firmware must allow it, too.
+/// What the NIC says. The firmware must allow it, too.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WakeOnLan {

@@ -131,7 +131,7 @@ impl From<SentAnswer> for Answer {
     }
 }
 
-/// Why the machine waits. Programs read the code, people the text.
+/// Why the machine waits. Programs read the code, operators the text.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wait {
     pub code: u16,

@@ -12,7 +12,7 @@ pub const FRAME_BYTES: u64 = 4 << 20;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageIndex {
     pub arch: Arch,
-    /// For people: `debian-13-20261124`.
+    /// For operators: `debian-13-20261124`.
     pub version: String,
     /// Unix seconds at which it was built from Debian's packages. `None`: not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -51,7 +51,7 @@ pub struct Disk {
     pub id: DiskId,
     pub model: Option<String>,
     pub bus: Bus,
-    /// A medium that people take out, such as an SD card.
+    /// A medium that operators take out, such as an SD card.
     pub removable: bool,
     pub rotational: bool,
     pub logical_block_bytes: u32,
@@ -70,7 +70,7 @@ impl Disk {
     }
 }
 
-/// For people: kernel name, model, serial number and size, such as `sda (Samsung SSD 870, S1, 931.5 GiB)`.
+/// For operators: kernel name, model, serial number and size, such as `sda (Samsung SSD 870, S1, 931.5 GiB)`.
 impl fmt::Display for Disk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let model = self.model.as_deref().unwrap_or("unknown model");
@@ -106,7 +106,7 @@ pub struct Contents {
     pub empty: bool,
     /// SHA-256 over partition table, first and last 16 MiB and sampled blocks, without the marker.
     pub evidence: crate::ids::Digest,
-    /// For people: "GPT with 3 partitions", "LUKS", "mounted as /", …
+    /// For operators: "GPT with 3 partitions", "LUKS", "mounted as /", …
     #[serde(deserialize_with = "first::<256, _, _>")]
     pub found: Vec<String>,
     /// In use, so it is never installed on: mounted, swap, or a member of md or dm.

@@ -69,7 +69,7 @@ impl fmt::Debug for Fingerprint {
 
 impl FromStr for Fingerprint {
     type Err = BadId;
-    /// Accepts lower case and missing dashes, because people type it from a console.
+    /// Accepts lower case and missing dashes, because operators type it from a console.
     fn from_str(text: &str) -> Result<Self, BadId> {
         let bad = || BadId::Fingerprint { text: text.into() };
         let mut bits = 0_u128;

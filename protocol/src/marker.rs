@@ -79,7 +79,7 @@ pub struct Slot {
     pub written: u64,
     pub tries_left: u8,
     pub good: bool,
-    /// The node image's version, for people.
+    /// The node image's version, for operators.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// Unix seconds at which the node image was built.

@@ -1,5 +1,5 @@
 //! How long etcd has had no quorum. One bad moment, such as an election or a slow disk, must not make anybody run
-//! `muster-agent recover`: that would make a second cluster beside the first.
+//! `muster-agent recover`: that would create a second cluster beside the first.
 //!
 //! An agent follows what its own server sees, and the provisioner what all servers report.
 
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_without_looks_starts_the_count_anew() {
+    fn a_gap_without_looks_starts_the_count_again() {
         let lost = without(QuorumWatch::default(), 0, LOST_MS);
         let end = LOST_MS + GAP_MS;
         assert!(lost.is_lost(end) && !lost.is_lost(end + 1));

@@ -26,7 +26,7 @@ pub struct SystemsSeen {
     /// `None`: the other root partition is empty, or is being written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other: Option<OtherSystem>,
-    /// Why this node cannot try another boot image, for people. It can still take a node image for its kernel.
+    /// Why this node cannot try another boot image, for operators. It can still take a node image for its kernel.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keeps_boot_image: Option<String>,
 }
@@ -34,7 +34,7 @@ pub struct SystemsSeen {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SystemSeen {
     pub id: SystemId,
-    /// For people. `None` on disks that the first release has installed.
+    /// For operators. `None` on disks that the first release has installed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// Unix seconds at which the node image was built. `None`: not known.
@@ -54,7 +54,7 @@ pub struct OtherSystem {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrialFailure {
-    /// For people.
+    /// For operators.
     pub why: String,
     /// The trial ended before it had a result, as after a power cut. That says nothing about the system.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]

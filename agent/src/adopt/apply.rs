@@ -14,7 +14,7 @@ pub fn make_files(root: &Root, plan: &AdoptPlan, program: &Path) -> anyhow::Resu
     let before = Journal::load(root)?.and_then(|journal| journal.provisioner);
     let mut changed = plan.journal.provisioner != before;
     if changed {
-        // It has the old address. The service writes it anew when it starts.
+        // It has the old address. The service writes it again when it starts.
         root.remove(BOOT)?;
     }
     plan.journal.save(root)?;

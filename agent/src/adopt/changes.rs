@@ -103,7 +103,7 @@ fn unit(text: &str) -> String {
     format!("# Written by muster-agent adopt.\n{}", text[start..].replace(BOOTED_AGENT, AGENT))
 }
 
-/// The plan, for the person who is asked.
+/// The plan, for the operator who is asked.
 pub fn describe(plan: &AdoptPlan, facts: &MachineFacts, trust: &Trust, networks: &[String]) -> String {
     let mut text = format!(
         "{} will join the cluster `{}` and keep its OS.\n\nNew:\n",
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_person_reads_what_happens() {
+    fn an_operator_reads_what_happens() {
         let facts = MachineFacts { firewall: Some("ufw"), ..MachineFacts::default() };
         let networks = ["10.52.0.0/16".into(), "10.53.0.0/16".into()];
         let text = describe(&planned(&[], &facts), &facts, &Cluster::new().trust, &networks);

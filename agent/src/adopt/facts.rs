@@ -29,7 +29,7 @@ pub struct MachineFacts {
 pub struct SystemName {
     pub id: String,
     pub version: String,
-    /// For people, such as `Debian GNU/Linux 13 (trixie)`.
+    /// For operators, such as `Debian GNU/Linux 13 (trixie)`.
     pub pretty: String,
 }
 

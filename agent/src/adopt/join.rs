@@ -85,7 +85,7 @@ pub(crate) async fn join(
     }
 }
 
-/// An address that a person gave. Artifacts are on port 80, unless a beacon says otherwise.
+/// An address that an operator gave. Artifacts are on port 80, unless a beacon says otherwise.
 fn without_beacon(api: SocketAddr) -> Found {
     let http = SocketAddr::new(api.ip(), 80);
     Found { api, http, instance: InstanceId([0; 8]), sequence: 0, delegation: 0 }

@@ -1,4 +1,4 @@
-//! Adopts a machine in a folder, and gives it back.
+//! Adopts a machine in a directory, and gives it back.
 
 use super::*;
 use crate::adopt::apply::make_files;
@@ -58,7 +58,7 @@ fn everything_is_as_it_was() {
     adopt(&root);
     by_hand(&root).unwrap();
     assert_eq!(all(&root), before);
-    // Its owner has put something into a folder that was made for Muster.
+    // Its owner has put something into a directory that was made for Muster.
     adopt(&root);
     let own = "/etc/systemd/system/multi-user.target.wants/backup.service";
     root.write(own, b"own", 0o644).unwrap();
@@ -164,7 +164,7 @@ fn what_a_pod_has_mounted_is_unmounted_and_survives() {
     }
 }
 
-/// The owner has moved the kubelet's folder to a disk.
+/// The owner has moved the kubelet's directory to a disk.
 #[test]
 fn a_disk_of_the_owner_behind_a_link_stays_mounted() {
     if !has_own_mounts() {

@@ -53,7 +53,7 @@ fn disk(name: String, folder: &Path) -> Disk {
     }
 }
 
-/// Whether people take the medium out. The kernel's flag `removable` means something else: it is set for an internal SATA
+/// Whether operators take the medium out. The kernel's flag `removable` means something else: it is set for an internal SATA
 /// disk if the firmware allows hot plug at its port, and not set for an SD card.
 fn is_removable(bus: Bus, folder: &Path) -> bool {
     match bus {
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernels_flag_does_not_say_whether_people_take_a_disk_out() {
+    fn the_kernels_flag_does_not_say_whether_operators_take_a_disk_out() {
         let folder = tempfile::tempdir().unwrap();
         let removable = |flag: &str, kind: &str, bus| {
             std::fs::create_dir_all(folder.path().join("device")).unwrap();

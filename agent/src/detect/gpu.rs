@@ -5,7 +5,7 @@ use muster_protocol::gpu::{Gpu, GpuSeen};
 use muster_protocol::inventory::PciDevice;
 use std::path::{Path, PathBuf};
 
-/// Where k3s looks for container runtimes: folders of its own, then systemd's default `PATH` of a service
+/// Where k3s looks for container runtimes: directories of its own, then systemd's default `PATH` of a service
 /// (k3s: pkg/agent/containerd/config_linux.go).
 const K3S_PATH: &[&str] = &[
     "usr/local/nvidia/toolkit",
@@ -17,7 +17,7 @@ const K3S_PATH: &[&str] = &[
     "sbin",
     "bin",
 ];
-/// Folders of shared libraries, for finding an installed driver that has no kernel module.
+/// Directories of shared libraries, for finding an installed driver that has no kernel module.
 const LIBRARIES: &[&str] = &["usr/lib/x86_64-linux-gnu", "usr/lib/aarch64-linux-gnu", "usr/lib64", "usr/lib"];
 const LOADED: &str = "sys/module/nvidia";
 /// k3s writes it at each start, with the runtimes that it found.

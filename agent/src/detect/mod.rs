@@ -1,6 +1,6 @@
 //! Detects this machine's hardware from `/sys` and `/proc`. `protocol::class` decides the class from it.
 //!
-//! The root folder is an argument, so that tests can use recorded files. Detection never fails: unreadable or
+//! The root directory is an argument, so that tests can use recorded files. Detection never fails: unreadable or
 //! invalid values are left out, so that a machine with odd firmware can still report to the provisioner.
 
 /// Processor and memory.

@@ -41,7 +41,7 @@ pub(super) fn link_name(path: impl AsRef<Path>) -> Option<String> {
     Some(clean(target.file_name()?.as_encoded_bytes())).filter(|text| !text.is_empty())
 }
 
-/// At most `limit` entries of a folder, in natural order.
+/// At most `limit` entries of a directory, in natural order.
 pub(crate) fn entries(folder: &Path, limit: usize) -> Vec<(String, PathBuf)> {
     let Ok(entries) = std::fs::read_dir(folder) else { return Vec::new() };
     let mut found: Vec<_> = entries

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// Replays the journal after a power cut, and repairs what can be repaired without losing files. This takes
-/// long only if the kernel has found errors before. `Err` means damage that only a person may repair.
+/// long only if the kernel has found errors before. `Err` means damage that only an operator may repair.
 pub(crate) fn repair(partition: &Path) -> anyhow::Result<()> {
     let output = match Command::new("e2fsck").arg("-p").arg(partition).stdin(Stdio::null()).output() {
         Ok(output) => output,
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_that_the_kernel_found_are_repaired_and_others_are_left_to_a_person() {
+    fn errors_that_the_kernel_found_are_repaired_and_others_are_left_to_an_operator() {
         let (_folder, partition) = partition();
         repair(&partition).unwrap();
 
@@ -58,7 +58,7 @@ mod tests {
         repair(&partition).unwrap();
         assert!(run("e2fsck", &["-f", "-n"], &partition), "it is repaired");
 
-        // The root folder is no folder any more.
+        // The root directory is no directory any more.
         assert!(run("debugfs", &["-w", "-R", "sif <2> mode 0100644"], &partition));
         assert!(run("debugfs", &["-w", "-R", "ssv state 2"], &partition));
         let error = repair(&partition).unwrap_err().to_string();

@@ -1,6 +1,6 @@
 //! Recognises file systems, volume managers and RAIDs by their magic bytes.
 //!
-//! This describes a disk to people, and tells how to mount a data disk. Whether a disk is empty is decided by its bytes being zero.
+//! This describes a disk to operators, and tells how to mount a data disk. Whether a disk is empty is decided by its bytes being zero.
 
 /// How much of the start of a disk or partition [`found`] needs. ZFS's first label ends there.
 pub(crate) const HEAD: usize = 256 << 10;

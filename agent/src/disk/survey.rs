@@ -1,5 +1,5 @@
 //! Finds out what is on a disk: whether it is empty, a digest from which the plan ID is made, and a
-//! description for people. It only reads.
+//! description for operators. It only reads.
 //!
 //! The marker is not part of the emptiness test and the digest, so that an order can resume on a disk that
 //! has nothing but its marker.

@@ -117,7 +117,7 @@ fn hand_over(machine: &mut Machine, slot: SlotId, is_trial: bool) -> anyhow::Res
     match filled {
         Ok(copied) if copied > 0 => tracing::info!(files = copied, "populated /var from the image"),
         Ok(_) => {}
-        // systemd-tmpfiles creates the most important folders later.
+        // systemd-tmpfiles creates the most important directories later.
         Err(error) => tracing::warn!("cannot populate /var from the image: {error:#}"),
     }
     let home = var.join("lib/muster");

@@ -18,7 +18,7 @@ use std::cmp::Reverse;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The data partition is mounted at `var` below this folder,
+/// The data partition is mounted at `var` below this directory,
 /// so that paths below it are the same as after the switch.
 pub(super) const DATA_ROOT: &str = "/held";
 

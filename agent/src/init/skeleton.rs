@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, lchown, symlink};
 use std::path::Path;
 
-/// Copies missing files and folders. Returns how many files were copied.
+/// Copies missing files and directories. Returns how many files were copied.
 pub(super) fn fill(from: &Path, to: &Path) -> io::Result<usize> {
     let mut copied = 0;
     for entry in fs::read_dir(from)? {
@@ -17,7 +17,7 @@ pub(super) fn fill(from: &Path, to: &Path) -> io::Result<usize> {
         let there = fs::symlink_metadata(&target);
         if metadata.is_dir() {
             match there {
-                // A link on the disk in place of a folder (such as /var/run) stays.
+                // A link on the disk in place of a directory (such as /var/run) stays.
                 Ok(there) if !there.is_dir() => continue,
                 Ok(_) => {}
                 Err(_) => {

@@ -17,7 +17,7 @@ use std::io;
 use std::path::PathBuf;
 
 pub struct MachineEnv<'a> {
-    /// `/`, or a folder in a test.
+    /// `/`, or a directory in a test.
     pub root: PathBuf,
     /// Sends a claim to the provisioner.
     pub claim: &'a dyn Fn(&Claim) -> anyhow::Result<ClaimAnswer>,

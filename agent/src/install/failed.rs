@@ -67,7 +67,7 @@ pub enum Cause {
 
 impl Cause {
     /// Whether trying again may help.
-    /// Otherwise the machine waits until a person or the provisioner changes something.
+    /// Otherwise the machine waits until an operator or the provisioner changes something.
     pub fn is_temporary(&self) -> bool {
         match self {
             Self::NoAnswer(_) | Self::Fetch { .. } | Self::Write(_) | Self::Unverified(_) => true,

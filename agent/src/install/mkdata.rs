@@ -28,7 +28,7 @@ pub enum DataError {
     ReadBack { why: &'static str },
 }
 
-/// `mke2fs` is the path of the program, `stage` a temporary folder for the files. It must be in memory.
+/// `mke2fs` is the path of the program, `stage` a temporary directory for the files. It must be in memory.
 pub fn make(
     disk: &mut dyn Disk,
     part: &Partition,
@@ -87,12 +87,12 @@ pub fn check(disk: &mut dyn Disk, part: &Partition) -> Result<(), DataError> {
     Ok(())
 }
 
-/// A temporary folder with the first files. Removed when dropped.
+/// A temporary directory with the first files. Removed when dropped.
 struct StagingFolder(PathBuf);
 
 impl StagingFolder {
     fn new(folder: &Path, seeds: &[SeedFile]) -> io::Result<Self> {
-        // An earlier attempt may have left the folder.
+        // An earlier attempt may have left the directory.
         remove_tree(folder)?;
         DirBuilder::new().mode(0o700).create(folder)?;
         let stage = Self(folder.into());
@@ -104,7 +104,7 @@ impl StagingFolder {
             }
             fs::set_permissions(&path, Permissions::from_mode(seed.mode))?;
         }
-        // The root of the file system gets this folder's mode.
+        // The root of the file system gets this directory's mode.
         fs::set_permissions(folder, Permissions::from_mode(0o755))?;
         Ok(stage)
     }
@@ -112,7 +112,7 @@ impl StagingFolder {
 
 impl Drop for StagingFolder {
     fn drop(&mut self) {
-        // An error does no harm: the folder is in memory and the machine reboots soon.
+        // An error does no harm: the directory is in memory and the machine reboots soon.
         remove_tree(&self.0).unwrap_or_default();
     }
 }

@@ -10,7 +10,7 @@ use muster_protocol::wire;
 use std::fmt;
 use zeroize::Zeroizing;
 
-/// A file or folder. The path is relative to the root of the data partition.
+/// A file or directory. The path is relative to the root of the data partition.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SeedFile {
     pub path: &'static str,
@@ -31,7 +31,7 @@ impl fmt::Debug for SeedFile {
     }
 }
 
-/// All files and folders. Each folder comes before its contents.
+/// All files and directories. Each directory comes before its contents.
 pub fn seeds(claimed: &ClaimedOrder, trust: &Trust, key: &SecretKey) -> Vec<SeedFile> {
     let folder = |path, mode| SeedFile { path, mode, what: Content::Folder };
     let file =

@@ -21,7 +21,7 @@ pub mod report;
 /// The virtual address of the API.
 pub mod vip;
 
-/// Downloads, and the folders of versions.
+/// Downloads, and the directories of versions.
 pub mod artifacts;
 /// What is known about this boot.
 pub(crate) mod boot_info;

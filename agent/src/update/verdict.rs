@@ -50,7 +50,7 @@ impl Steady {
     /// Advances the heartbeat to this round.
     pub fn next(&mut self, heartbeat: &mut Heartbeat, look: Look, now_ms: u64) -> Verdict {
         // While the cluster is down, no system could become ready, and a restart could cost etcd its quorum. But a node that
-        // reaches nobody helps nobody, and its new system may lack the driver of its network card.
+        // reaches nobody helps nobody, and its new system may lack the driver of its NIC.
         // A server without etcd has no vote to lose, and its old system may bring the quorum back.
         let time_runs = match look.others {
             _ if look.is_etcd_down => true,

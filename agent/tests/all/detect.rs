@@ -1,4 +1,4 @@
-//! Detects the hardware of recorded machines: `fixtures/machines/NAME` is a machine's root folder, `NAME.json` the
+//! Detects the hardware of recorded machines: `fixtures/machines/NAME` is a machine's root directory, `NAME.json` the
 //! expected result.
 //!
 //! `MUSTER_BLESS=1` writes the expected files again. Check the difference with `git diff`.

@@ -107,7 +107,7 @@ fn archive(dir: &Path) -> Vec<u8> {
     zstd::bulk::compress(&tar.stdout, 1).unwrap()
 }
 
-/// Counts the files and folders below a folder.
+/// Counts the files and directories below a directory.
 fn count(folder: &Path) -> usize {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let below = |entry: fs::DirEntry| match entry.file_type() {

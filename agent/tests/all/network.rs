@@ -48,7 +48,7 @@ fn wire_up() {
     ip("link set port0 up");
 }
 
-/// A running dnsmasq, with the temporary folder of its leases.
+/// A running dnsmasq, with the temporary directory of its leases.
 struct Dnsmasq {
     child: Child,
     _folder: TempDir,

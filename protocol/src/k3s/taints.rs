@@ -24,7 +24,7 @@ mod tests {
     use super::is_kubernetes_own;
 
     #[test]
-    fn taints_of_people_are_not_kubernetes_own() {
+    fn taints_of_operators_are_not_kubernetes_own() {
         for own in ["node.kubernetes.io/not-ready", "node.cloudprovider.kubernetes.io/uninitialized"] {
             assert!(is_kubernetes_own(own), "{own}");
         }

@@ -55,7 +55,7 @@ fn call(folders: &[PathBuf], tool: &str, arguments: &[&str], input: &str) -> Opt
     }
 }
 
-/// Runs a tool with these folders at the end of `PATH`.
+/// Runs a tool with these directories at the end of `PATH`.
 fn run(folders: &[PathBuf], command: &mut Command, input: &str) -> io::Result<Output> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let all = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);

@@ -9,7 +9,7 @@ pub(crate) const HOSTS: &str = "/etc/hosts";
 const BEGIN: &str = "# muster: the cluster's servers; this block is written again when they change\n";
 const END: &str = "# muster: end\n";
 
-/// Writes the block, or removes it if there are no `names`. Some systems write the file anew at each boot, so this is
+/// Writes the block, or removes it if there are no `names`. Some systems write the file again at each boot, so this is
 /// repeated at each start of the service.
 pub(crate) fn write(root: &Root, names: &str) -> Result<(), StateError> {
     let old = root.read(HOSTS)?.unwrap_or_default();

@@ -27,9 +27,9 @@ pub(crate) const TOOLS: [&str; 3] = ["kubectl", "crictl", "ctr"];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
-    /// Files and folders of Muster or k3s alone, which did not exist before. Leaving removes them with their content.
+    /// Files and directories of Muster or k3s alone, which did not exist before. Leaving removes them with their content.
     pub created: Vec<String>,
-    /// Folders around them that did not exist either. Only empty ones are removed: others may have used them since.
+    /// Directories around them that did not exist either. Only empty ones are removed: others may have used them since.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub folders: Vec<String>,
     /// Where to look for the provisioner when its beacons do not arrive.
@@ -56,7 +56,7 @@ impl Journal {
 
     /// Notes which of these paths do not exist yet.
     pub fn note(&mut self, paths: &[&str], exists: impl Fn(&str) -> bool) {
-        // Without a journal, only an attempt that was cut off can have made the agent's folder.
+        // Without a journal, only an attempt that was cut off can have made the agent's directory.
         let is_new = |path: &str| path == HOME || !exists(path);
         for path in [HOME].iter().chain(paths) {
             if self.has_created(path) || !is_new(path) {
@@ -71,7 +71,7 @@ impl Journal {
         }
     }
 
-    /// Whether this path, or a folder that it is in, is Muster's or k3s's alone.
+    /// Whether this path, or a directory that it is in, is Muster's or k3s's alone.
     pub fn has_created(&self, path: &str) -> bool {
         parts(path).any(|part| self.created.iter().any(|created| created == part))
     }
@@ -81,7 +81,7 @@ pub(crate) fn is_adopted(root: &Root) -> bool {
     root.exists(JOURNAL)
 }
 
-/// Whether a link into the agent's folder belongs there.
+/// Whether a link into the agent's directory belongs there.
 fn is_link(path: &str) -> bool {
     let program = path.strip_prefix("/usr/local/bin/");
     path == "/opt/kata" || program.is_some_and(|name| name == "k3s" || TOOLS.contains(&name))
@@ -108,7 +108,7 @@ mod tests {
     use crate::testing::{sample, sample_of};
 
     #[test]
-    fn new_files_are_noted_apart_from_the_folders_around_them() {
+    fn new_files_are_noted_apart_from_the_directories_around_them() {
         let there = ["/etc", "/usr", "/usr/local", "/usr/local/bin", "/etc/rancher", "/var", "/var/lib"];
         let mut journal = Journal::default();
         let paths = ["/etc/rancher/k3s", "/usr/local/bin/k3s", "/var/lib/rancher/k3s", "/var/lib/rancher/x"];

@@ -18,7 +18,7 @@ use std::io;
 const K3S_UNITS: [&str; 2] = ["k3s.service", "k3s-agent.service"];
 /// What the agent needs until the end.
 const OWN: [&str; 4] = [ENABLED, UNIT, "/run/muster", HOME];
-/// Gigabytes in the agent's folder that it does not need itself.
+/// Gigabytes in the agent's directory that it does not need itself.
 const LARGE: [&str; 2] = ["/var/lib/muster/k3s", "/var/lib/muster/kata"];
 
 const NOT_ADOPTED: &str = "this machine was not adopted, so there is nothing to undo";
@@ -57,7 +57,7 @@ pub(crate) fn undo(root: &Root) -> anyhow::Result<()> {
     Ok(hosts::write(root, "")?)
 }
 
-/// Removes the agent's unit and folder. Nothing is left then but this process.
+/// Removes the agent's unit and directory. Nothing is left then but this process.
 pub(crate) fn finish(root: &Root) -> anyhow::Result<()> {
     let journal = Journal::load(root)?.unwrap_or_default();
     let is_needed = |path: &str| path == JOURNAL || AGENT.starts_with(path);
@@ -100,7 +100,7 @@ pub(crate) async fn end_service(root: &Root) -> anyhow::Result<()> {
 /// `muster-agent leave`: everything at once, while the service is stopped.
 pub(crate) fn by_hand(root: &Root) -> anyhow::Result<()> {
     if Journal::load(root)?.is_none() {
-        // A run that was killed at its very end leaves the folder without a journal.
+        // A run that was killed at its very end leaves the directory without a journal.
         ensure!(root.exists(HOME) && !root.exists(MANIFEST), NOT_ADOPTED);
         return finish(root);
     }
@@ -111,7 +111,7 @@ pub(crate) fn by_hand(root: &Root) -> anyhow::Result<()> {
     finish(root)
 }
 
-/// Inner folders were noted last.
+/// Inner directories were noted last.
 fn remove_if_empty(root: &Root, folders: &[String]) {
     for folder in folders.iter().rev() {
         let _in_use = fs::remove_dir(root.path(folder));

@@ -153,7 +153,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn wrong_bytes_are_thrown_away_and_then_fetched_anew() {
+    fn wrong_bytes_are_thrown_away_and_then_fetched_again() {
         let root = scratch();
         let mut artifacts = MemoryArtifacts::new(vec![b"right".to_vec()]);
         for bad in [b"WR".as_slice(), b"wrong", b"much too long"] {

@@ -2,5 +2,5 @@
 
 /// Downloads large files from the provisioner.
 pub mod download;
-/// Folders that hold one version of a program.
+/// Directories that hold one version of a program.
 pub mod versions;

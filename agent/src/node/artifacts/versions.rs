@@ -1,7 +1,7 @@
-//! Folders that each hold one version of a program, and the symlink `current` to the one in use.
+//! Directories that each hold one version of a program, and the symlink `current` to the one in use.
 //!
-//! A folder is filled as `<version>.partial`, flushed and then renamed,
-//! so a folder without that suffix is complete.
+//! A directory is filled as `<version>.partial`, flushed and then renamed,
+//! so a directory without that suffix is complete.
 
 use crate::durable::{make_folder, switch_link, sync_folder};
 use crate::remove::remove_tree;
@@ -17,7 +17,7 @@ pub enum VersionError {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// One version below a base folder.
+/// One version below a base directory.
 #[derive(Debug, Clone)]
 pub struct Version {
     base: PathBuf,
@@ -35,7 +35,7 @@ impl Version {
         Ok(Self { base, name: version.into() })
     }
 
-    /// The folder of the complete version.
+    /// The directory of the complete version.
     pub fn path(&self) -> PathBuf {
         self.base.join(&self.name)
     }
@@ -52,7 +52,7 @@ impl Version {
         Self::current(&self.base).as_deref() == Some(&self.name)
     }
 
-    /// Creates the folder to fill. Files from an earlier attempt stay.
+    /// Creates the directory to fill. Files from an earlier attempt stay.
     pub fn open_partial(&self) -> Result<PathBuf, VersionError> {
         let path = self.partial();
         make_folder(&path).map_err(|source| VersionError::Io { path: path.clone(), source })?;
@@ -65,7 +65,7 @@ impl Version {
         remove_tree(&path).map_err(|source| VersionError::Io { path, source })
     }
 
-    /// Flushes the partial folder and renames it to its final name.
+    /// Flushes the partial directory and renames it to its final name.
     pub fn complete(&self) -> Result<(), VersionError> {
         let (partial, path) = (self.partial(), self.path());
         let damaged = self.damaged();
@@ -74,7 +74,7 @@ impl Version {
             nix::unistd::syncfs(File::open(&partial)?)?;
             remove_tree(&damaged)?;
             if path.symlink_metadata().is_ok() {
-                // A folder cannot replace a non-empty one.
+                // A directory cannot replace a non-empty one.
                 // After a crash at this point, the next attempt repairs it.
                 fs::rename(&path, &damaged)?;
             }
@@ -85,7 +85,7 @@ impl Version {
         done.map_err(|source| VersionError::Io { path, source })
     }
 
-    /// Deletes the damaged folder that an interrupted [`Self::complete`] has left.
+    /// Deletes the damaged directory that an interrupted [`Self::complete`] has left.
     pub fn clear_damaged(&self) -> Result<(), VersionError> {
         let path = self.damaged();
         remove_tree(&path).map_err(|source| VersionError::Io { path, source })
@@ -141,7 +141,7 @@ mod tests {
     use crate::testing::scratch;
 
     #[test]
-    fn a_version_is_one_plain_folder_name() {
+    fn a_version_is_one_plain_directory_name() {
         for good in ["v1.36.3+k3s1", "4.1.0", "1"] {
             assert!(Version::new("/x".into(), good).is_ok(), "{good}");
         }
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_folder_is_replaced_whole() {
+    fn a_damaged_directory_is_replaced_whole() {
         let root = scratch();
         let version = Version::new(root.path("/k"), "1").unwrap();
         for text in ["bad", "good"] {

@@ -21,7 +21,7 @@ const WORKER_GROUPS: usize = 8;
 
 const KUBELET: &str = "/var/lib/rancher/k3s/agent/client-kubelet.crt";
 /// k3s makes its other certificates together with these. Only named files count, because k3s leaves files of older
-/// releases in this folder, and its CAs last ten years.
+/// releases in this directory, and its CAs last ten years.
 const SERVER: [&str; 3] = [
     "/var/lib/rancher/k3s/server/tls/client-kube-apiserver.crt",
     "/var/lib/rancher/k3s/server/tls/serving-kube-apiserver.crt",

@@ -14,7 +14,7 @@ use std::path::{Component, Path, PathBuf};
 pub(crate) const BASE: &str = "/var/lib/muster/k3s";
 /// The `k3s` that this node uses.
 pub(crate) const K3S: &str = "/var/lib/muster/k3s/current/k3s";
-/// k3s imports image archives from this folder. Files in `images/` are linked here.
+/// k3s imports image archives from this directory. Files in `images/` are linked here.
 const IMAGES: &str = "/var/lib/rancher/k3s/agent/images";
 
 #[derive(Debug, thiserror::Error)]
@@ -79,7 +79,7 @@ fn fill(version: &Version, wanted: &K3s, mut source: Option<&mut Fetcher<'_>>) -
             .map_err(|source| PlaceError::Fetch { path: file.path.clone(), source })?;
         fs::set_permissions(&to, fs::Permissions::from_mode(file.mode & 0o777)).map_err(io)?;
     }
-    // A complete folder is never checked again.
+    // A complete directory is never checked again.
     check_version(&partial.join("k3s"), wanted)?;
     Ok(version.complete()?)
 }
@@ -109,7 +109,7 @@ fn link_images(root: &Root, from: &Path, wanted: &K3s) -> Result<(), PlaceError>
                 return Ok(());
             }
             remove_if_there(&to)?;
-            // In tests, these folders may be on different file systems. Then copy the file.
+            // In tests, these directories may be on different file systems. Then copy the file.
             fs::hard_link(&kept, &to).or_else(|_| fs::copy(&kept, &to).map(drop))?;
             sync_folder(&folder)
         })();
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn no_file_leaves_its_folder() {
+    fn no_file_leaves_its_directory() {
         let (root, mut artifacts) = (scratch(), artifacts());
         for bad in ["", "/etc/passwd", "../x", "a/../../x", "a/"] {
             let mut k3s = wanted();

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// k3s, containerd and its shims run from here, and Kata's from its own folder. Not from all of `/var/lib/rancher/k3s`:
+/// k3s, containerd and its shims run from here, and Kata's from its own directory. Not from all of `/var/lib/rancher/k3s`:
 /// it can be a link to a disk on which the owner has programs, too.
 const PROGRAMS: [&str; 3] = ["/var/lib/rancher/k3s/data", "/var/lib/muster/k3s", "/var/lib/muster/kata"];
 pub(super) const SHIM: &str = "containerd-shim-runc-v2";
@@ -22,7 +22,7 @@ struct Process {
     pid: i32,
     parent: i32,
     program: PathBuf,
-    /// Its root folder is not that of this machine, so its program's path means another file.
+    /// Its root directory is not that of this machine, so its program's path means another file.
     is_in_container: bool,
 }
 
@@ -90,7 +90,7 @@ fn pause() {
     std::thread::sleep(Duration::from_millis(50));
 }
 
-/// What runs from these folders, and everything that it has started. A k3s in somebody else's container stays.
+/// What runs from these directories, and everything that it has started. A k3s in somebody else's container stays.
 fn to_kill(all: &[Process], folders: &[PathBuf]) -> BTreeSet<i32> {
     let is_k3s = |process: &&Process| {
         !process.is_in_container && folders.iter().any(|folder| process.program.starts_with(folder))

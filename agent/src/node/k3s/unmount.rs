@@ -1,7 +1,7 @@
 //! Unmounts what k3s, the kubelet and Kata have mounted for pods, and nothing else.
 //!
-//! A folder of the machine's owner that a pod uses is mounted a second time below one of ours. systemd makes all mounts
-//! shared: a disk that the owner mounts inside that folder later appears at both places, and unmounting it at one place
+//! A directory of the machine's owner that a pod uses is mounted a second time below one of ours. systemd makes all mounts
+//! shared: a disk that the owner mounts inside that directory later appears at both places, and unmounting it at one place
 //! unmounts it at the other, too. So ours are made private first.
 
 use crate::state::Root;
@@ -28,7 +28,7 @@ const TABLE: &str = "/proc/self/mountinfo";
 struct Mount {
     id: u32,
     parent: u32,
-    /// The device, and the folder on it.
+    /// The device, and the directory on it.
     what: Vec<u8>,
     path: PathBuf,
     /// What is mounted inside a mount of this group appears inside all others, too.
@@ -121,7 +121,7 @@ fn below(all: &[Mount], folders: &[PathBuf]) -> Vec<Mount> {
     let is_ours = |mount: &&Mount| {
         folders.iter().any(|folder| {
             let (path, folder) = (mount.path.as_os_str().as_bytes(), folder.as_os_str().as_bytes());
-            // `cni-` is the beginning of a name, all others are folders. `/x/` means only what is inside.
+            // `cni-` is the beginning of a name, all others are directories. `/x/` means only what is inside.
             path.strip_prefix(folder).is_some_and(|rest| {
                 rest.is_empty() || rest.starts_with(b"/") || folder.ends_with(b"-") || folder.ends_with(b"/")
             })
@@ -131,7 +131,7 @@ fn below(all: &[Mount], folders: &[PathBuf]) -> Vec<Mount> {
 }
 
 /// A mount of the machine's owner that would be unmounted together with one of `ours`, and the path of that one. This
-/// is possible only if something was mounted on the same folder later: it hides ours, so that ours is not private.
+/// is possible only if something was mounted on the same directory later: it hides ours, so that ours is not private.
 fn shared(all: &[Mount], ours: &[Mount]) -> Option<(PathBuf, PathBuf)> {
     let group = |parent: u32| all.iter().find(|mount| mount.id == parent)?.group;
     ours.iter().filter(|mount| ours.iter().any(|outer| outer.id == mount.parent)).find_map(|mount| {

@@ -9,9 +9,9 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-/// A folder for each version, named after its digest, and the symlink `current`.
+/// A directory for each version, named after its digest, and the symlink `current`.
 const UNPACKED: &str = "/var/lib/rancher/k3s/data";
-/// A folder gets this suffix before it is deleted. Otherwise k3s would use what a power cut leaves of it.
+/// A directory gets this suffix before it is deleted. Otherwise k3s would use what a power cut leaves of it.
 const OLD: &str = ".old";
 /// k3s's own list of the files in `bin`, in the format of `sha256sum`. k3s checks it only while it unpacks.
 const SUMS: &str = ".sha256sums";

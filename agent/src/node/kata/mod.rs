@@ -1,6 +1,6 @@
 //! Installs Kata Containers before k3s first starts, so that k3s need not restart for it.
 //!
-//! The archive is verified and unpacked into a new folder, the symlink `current` is switched, and a drop-in
+//! The archive is verified and unpacked into a new directory, the symlink `current` is switched, and a drop-in
 //! file configures containerd. This can run again at any time: it changes nothing that is right, and repairs
 //! what a crash has left.
 
@@ -12,7 +12,7 @@ pub mod layout;
 mod settings;
 /// The size of `/dev/shm`.
 pub(crate) mod shm;
-/// Unpacks the archive into a folder.
+/// Unpacks the archive into a directory.
 pub mod unpack;
 /// Notices changed files, and kata-deploy.
 pub(crate) mod watch;

@@ -1,4 +1,4 @@
-//! Unpacks a verified `tar.zst` into a folder and saves a list of all files with their digests.
+//! Unpacks a verified `tar.zst` into a directory and saves a list of all files with their digests.
 
 use super::layout::is_unused;
 use crate::durable::make_folder;
@@ -159,7 +159,7 @@ fn text(bytes: &[u8]) -> Result<String, UnpackError> {
     }
 }
 
-/// The path relative to `opt/kata`, or `None` for that folder and its parents.
+/// The path relative to `opt/kata`, or `None` for that directory and its parents.
 fn inside(path: &str) -> Result<Option<String>, UnpackError> {
     let bad = || UnpackError::Path { path: path.into() };
     let mut parts = Vec::new();
@@ -178,7 +178,7 @@ fn inside(path: &str) -> Result<Option<String>, UnpackError> {
 }
 
 /// Refuses paths through a symlink.
-/// With one in the archive, a later file could be written outside the folder.
+/// With one in the archive, a later file could be written outside the directory.
 fn no_link_on_the_way(folder: &Path, to: &Path, named: &str) -> Result<(), UnpackError> {
     let Ok(below) = to.strip_prefix(folder) else { return Err(UnpackError::Path { path: named.into() }) };
     let mut at = folder.to_path_buf();
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_leaves_the_folder() {
+    fn nothing_leaves_the_directory() {
         let outside = scratch();
         let target = outside.path("/x").display().to_string();
         for entries in [

@@ -282,7 +282,7 @@ impl Prober {
         Some(client)
     }
 
-    /// The newest snapshot in k3s's folder.
+    /// The newest snapshot in k3s's directory.
     pub fn newest_snapshot(&self) -> Option<SnapshotTaken> {
         newest_snapshot(&self.root, |name| !name.starts_with(HOURLY))
     }

@@ -72,7 +72,7 @@ mod tests {
     use crate::testing::{a_boot, scratch};
 
     #[test]
-    fn a_restarted_service_goes_on_and_another_boot_begins_anew() {
+    fn a_restarted_service_goes_on_and_another_boot_begins_again() {
         let root = scratch();
         let mut timeline = BootStages::load(&root, &a_boot());
         timeline.add(&root, "node", 10, 30);

@@ -193,7 +193,7 @@ pub(super) fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms:
         memory.problems.update(Topic::Gate, gate.as_ref().err().map(|refused| refused.why.clone()));
         // Certificates made with a wrong clock stay wrong. But without any time source, k3s must start.
         let clock_is_checked = seen.clock_is_right || now_ms.saturating_sub(memory.started_ms) >= CLOCK_MS;
-        // Two servers that were removed could form their old cluster again. So they wait for a grant to join anew.
+        // Two servers that were removed could form their old cluster again. So they wait for a grant to rejoin.
         let is_cut_off = memory.is_removed && !seen.has_grant;
         if gate.is_ok() && clock_is_checked && !is_cut_off && !seen.data_disks.is_awaited {
             actions.push(Action::StartK3s);
@@ -218,7 +218,7 @@ fn needs_new_node_ip(local: &LocalState, seen: &Seen) -> bool {
     seen.has_outdated_node_ip && is_worker && runs && !seen.is_held && !seen.is_in_command
 }
 
-/// k3s has run for a day, and etcd has a quorum without this server. Only a person may stop the API of a single server.
+/// k3s has run for a day, and etcd has a quorum without this server. Only an operator may stop the API of a single server.
 fn can_restart_safely(local: &LocalState, seen: &Seen, now_ms: u64) -> bool {
     let is_there = |own: &OwnMember, other: &EtcdMember| {
         !other.learner && (other.id == own.member_id || own.connected.contains(&other.id))

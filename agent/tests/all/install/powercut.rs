@@ -27,7 +27,7 @@ const POWER_ONS: u32 = 12;
 enum Start {
     /// A blank disk and an order for an empty one.
     Blank,
-    /// Somebody's data, and a person who allowed to wipe it.
+    /// Somebody's data, and an operator who allowed to wipe it.
     Foreign,
     /// An older install of this cluster, which the order names as the one that it replaces.
     Reinstall,

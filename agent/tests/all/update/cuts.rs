@@ -78,7 +78,7 @@ fn the_first_update_of_a_disk_of_the_first_release_survives_every_cut() {
 }
 
 #[test]
-fn a_later_update_and_the_way_back_survive_every_cut() {
+fn a_later_update_and_a_rollback_survive_every_cut() {
     let mut catalog = Catalog::new(512);
     let (first, second, third) =
         (catalog.systems[0].clone(), catalog.add(1, 1, KERNEL), catalog.add(2, 2, KERNEL));

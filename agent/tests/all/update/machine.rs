@@ -237,7 +237,7 @@ impl Machine<'_> {
         }
     }
 
-    /// The digests of the files in these folders, as mtools reads them.
+    /// The digests of the files in these directories, as mtools reads them.
     pub fn files(&self, folders: &[&str]) -> BTreeMap<String, Digest> {
         let (esp, out) = (self.esp_file(), tempfile::tempdir().unwrap());
         tool(

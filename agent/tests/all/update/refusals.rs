@@ -75,7 +75,7 @@ fn the_old_system_is_kept_during_a_trial() {
 }
 
 #[test]
-fn a_disk_or_folder_of_somebody_else_is_left_alone() {
+fn a_disk_or_directory_of_somebody_else_is_left_alone() {
     let mut catalog = Catalog::new(512);
     let new = catalog.add(1, 1, KERNEL);
     let (installed, world) = (catalog.install(512), &catalog.world);
@@ -90,7 +90,7 @@ fn a_disk_or_folder_of_somebody_else_is_left_alone() {
     refuses(&mut machine, "files that Muster did not write", |machine| machine.write(&new));
 
     let mut machine = installed.copy();
-    // The root folder's cluster is followed by itself.
+    // The root directory's cluster is followed by itself.
     machine.lab.disk.put(world.plan(512).esp.bytes.start + 32 * 512 + 8, &[2, 0, 0, 0]);
     refuses(&mut machine, "is damaged", |machine| machine.write(&new));
 }

@@ -8,7 +8,7 @@ use muster_protocol::slot::SlotId;
 use muster_protocol::system::OtherState::{Failed, Previous, Written};
 
 #[test]
-fn a_new_system_is_tried_once_and_confirmed_and_the_old_one_can_come_back() {
+fn an_os_update_is_tried_once_and_confirmed_and_the_old_one_can_come_back() {
     for (block_bytes, kernel) in [(512, "6.13"), (512, KERNEL), (4096, "6.13")] {
         let mut catalog = Catalog::new(block_bytes);
         let (old, new, third) =
@@ -100,7 +100,7 @@ fn a_system_that_is_not_confirmed_has_failed_until_it_is_written_again() {
 }
 
 #[test]
-fn a_way_back_that_fails_leaves_the_new_system() {
+fn a_rollback_that_fails_leaves_the_new_system() {
     let mut catalog = Catalog::new(512);
     let (old, new) = (catalog.systems[0].clone(), catalog.add(1, 1, "6.13"));
     let mut machine = catalog.install(512);

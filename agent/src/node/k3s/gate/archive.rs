@@ -35,7 +35,7 @@ pub(super) fn free_name(root: &Root, fence: Number) -> String {
     Archive { fence, again: again.unwrap_or(1) }.name()
 }
 
-/// Copies etcd's files into this folder beside the datastore. The folder is there only when it is complete.
+/// Copies etcd's files into this directory beside the datastore. The directory is there only when it is complete.
 pub(super) fn archive_copy(root: &Root, name: &str) -> Result<(), StateError> {
     let db = root.path(DB);
     let (half, path) = (db.with_file_name("db-copy.part"), db.with_file_name(name));
@@ -78,7 +78,7 @@ fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The bytes in a folder.
+/// The bytes in a directory.
 pub(super) fn size(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let one = |entry: fs::DirEntry| match entry.metadata() {
@@ -139,7 +139,7 @@ impl Archive {
         }
     }
 
-    /// Accepts only names made by [`Self::name`]. Other folders belong to somebody else.
+    /// Accepts only names made by [`Self::name`]. Other directories belong to somebody else.
     fn parse(name: &str) -> Option<Self> {
         let (fence, again) = match name.strip_prefix(PREFIX)?.split_once('-') {
             Some((fence, again)) => (fence, again.parse().ok()?),

@@ -7,7 +7,7 @@ use super::testing::{
 use crate::testing::Cluster;
 use muster_protocol::etcd::GateRecord;
 
-/// k3s must never make a second cluster, and a removed member must never come back without a grant.
+/// k3s must never create a second cluster, and a removed member must never come back without a grant.
 #[test]
 fn no_combination_makes_a_cluster_over_a_record_or_over_data() {
     let records = [

@@ -26,7 +26,7 @@ pub enum Datastore {
     Resume(Option<Ipv4Addr>),
 }
 
-/// The paths of [`TOKEN`] and [`AGENT_TOKEN`] below the root folder.
+/// The paths of [`TOKEN`] and [`AGENT_TOKEN`] below the root directory.
 #[derive(Debug, Clone)]
 pub struct TokenFiles {
     pub token: PathBuf,

@@ -23,7 +23,7 @@ pub struct ServerFacts<'a> {
 /// How k3s may start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartMode {
-    /// With `cluster-init`, to make a new cluster.
+    /// With `cluster-init`, to create a new cluster.
     Init { nonce: [u8; 16] },
     /// Join through one of these voters. If `archive`, move the old `server/db` away first.
     Join { identity: ClusterIdentity, voters: Vec<(NodeName, Ipv4Addr)>, archive: bool },
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_wal_folder_is_a_half_wipe() {
+    fn an_empty_wal_directory_is_a_half_wipe() {
         let mut half = wal();
         half.wal_is_empty = true;
         for record in [member(), GateRecord::Joining { fence: Cluster::number(5) }] {

@@ -13,7 +13,7 @@ pub const RECORD: &str = "/var/lib/muster/gate/record";
 pub(super) const RECOVERY: &str = "/var/lib/muster/gate/recovery";
 /// Exists while the datastore is made from a snapshot. It has the reason why the last attempt failed.
 pub(super) const RESTORING: &str = "/var/lib/muster/gate/restoring";
-/// k3s's own folder for the datastore.
+/// k3s's own directory for the datastore.
 pub const DB: &str = "/var/lib/rancher/k3s/server/db";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ impl GateState {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DatastoreFiles {
     pub data: DataFacts,
-    /// The WAL folder exists but is empty. etcd never leaves it so, which means that somebody deleted files.
+    /// The WAL directory exists but is empty. etcd never leaves it so, which means that somebody deleted files.
     pub wal_is_empty: bool,
     /// `db/etcd/name`: the member's name, `<node>-<8 hex>`.
     pub member_name: Option<String>,

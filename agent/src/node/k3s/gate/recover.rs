@@ -1,6 +1,6 @@
-//! `muster-agent recover`: the way back when most servers are lost for good. This server becomes the only member of
+//! `muster-agent recover`: disaster recovery when most servers are lost for good. This server becomes the only member of
 //! etcd, with the data on its disk or with a snapshot, by k3s's own `--cluster-reset`. If the others still have a quorum,
-//! that makes a second cluster, so it first looks for one for two minutes.
+//! that creates a second cluster, so it first looks for one for two minutes.
 //!
 //! A file marks the recovery from its first step to its last. While it is there, the gate refuses k3s, and the same
 //! command begins again from the copy of the database that it made first. So it may be killed at any point.
@@ -51,7 +51,7 @@ pub struct RecoverOptions {
 /// A recovery that has begun.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Recovery {
-    /// The folder in `server/` that gets the copy of the database. It is there only when the copy is complete.
+    /// The directory in `server/` that gets the copy of the database. It is there only when the copy is complete.
     copy: String,
     #[serde(default)]
     snapshot: Option<PathBuf>,

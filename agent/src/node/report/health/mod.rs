@@ -1,4 +1,4 @@
-//! Watches the health of the machine: its disks, its network card, and how its last boots ended.
+//! Watches the health of the machine: its disks, its NIC, and how its last boots ended.
 
 /// Finds dead disks, and collects the SMART logs.
 mod disks;
@@ -6,7 +6,7 @@ mod disks;
 mod nvme;
 /// Counts restarts without a shutdown.
 pub mod restarts;
-/// Wake-on-LAN in the network card.
+/// Wake-on-LAN in the NIC.
 mod wake;
 
 use crate::clock::unix_ms;

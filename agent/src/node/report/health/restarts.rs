@@ -40,7 +40,7 @@ impl Boots {
     }
 }
 
-/// `None` if nothing can be counted here. A damaged file begins anew.
+/// `None` if nothing can be counted here. A damaged file starts over.
 pub(super) fn service_starts(root: &Root, now_unix: u64) -> Option<Boots> {
     let boot = String::from_utf8(root.read(BOOT_ID).ok()??).ok()?;
     let boots = root.load::<Boots>(BOOTS).ok().flatten().unwrap_or_default().started(boot.trim(), now_unix);

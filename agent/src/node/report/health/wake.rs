@@ -1,4 +1,4 @@
-//! Asks the network card about Wake-on-LAN, with ethtool. Drivers forget the setting at each boot.
+//! Asks the NIC about Wake-on-LAN, with ethtool. Drivers forget the setting at each boot.
 
 use crate::detect::{nics, text};
 use crate::state::Root;

@@ -5,7 +5,7 @@ use muster_protocol::manifest::Manifest;
 use muster_protocol::ready::judge;
 use muster_protocol::status::{Evidence, State, Status};
 
-/// `tests/fixtures/gpu` has a folder for each case, and beside it what `muster status` shows. `MUSTER_BLESS=1`
+/// `tests/fixtures/gpu` has a directory for each case, and beside it what `muster status` shows. `MUSTER_BLESS=1`
 /// rewrites that.
 #[tokio::test]
 async fn each_state_of_a_gpu_host_has_its_own_words() {

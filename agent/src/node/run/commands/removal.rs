@@ -70,7 +70,7 @@ async fn etcd(root: &Root, path: &str, ask: &str) -> anyhow::Result<Response> {
     Ok(answer)
 }
 
-/// Stops k3s and its pods on a node that leaves the cluster or is installed anew.
+/// Stops k3s and its pods on a node that leaves the cluster or is reinstalled.
 ///
 /// The gate refuses from now on; then k3s is stopped. Its unit leaves the pods running. Kubernetes starts them on other
 /// nodes as soon as this one is deleted, and two copies must not write to one volume.

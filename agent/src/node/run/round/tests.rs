@@ -320,7 +320,7 @@ fn statuses_are_numbered_upwards_also_by_a_service_that_was_started_again() {
 }
 
 proptest! {
-    // A few long histories, because making a node's files takes longer than many rounds.
+    // A few long simulation runs, because making a node's files takes longer than many rounds.
     #![proptest_config(ProptestConfig::with_cases(16))]
 
     /// Whatever was seen before: k3s starts only when it is stopped and the gate allows it now.

@@ -17,7 +17,7 @@ pub(super) struct Server {
     pub is_leader: bool,
     /// For how long it has been healthy.
     pub healthy_s: u64,
-    /// When somebody else last took a snapshot here: a person, k3s, or the provisioner before a change.
+    /// When somebody else last took a snapshot here: an operator, k3s, or the provisioner before a change.
     pub other: Option<u64>,
 }
 

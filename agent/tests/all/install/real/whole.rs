@@ -83,7 +83,7 @@ fn install(world: &World, root: &Path, name: &str, block_bytes: u32) -> Vec<Stri
         claim: &|_| Ok(world.held()),
         disks: &|| vec![disk.clone()],
         artifacts: Http::new(serve(world.artifacts.clone())),
-        // A test must not write a boot entry into this computer's firmware.
+        // A test must not write a boot entry into this host's firmware.
         variables: None,
     };
     let mut steps = vec![];
@@ -96,7 +96,7 @@ fn install(world: &World, root: &Path, name: &str, block_bytes: u32) -> Vec<Stri
     steps
 }
 
-/// A root folder with an empty file `disk`, and links to these folders of this computer.
+/// A root directory with an empty file `disk`, and links to these directories of this host.
 fn machine(shared: &[&str]) -> (TempDir, PathBuf) {
     let root = tempdir().unwrap();
     for made in ["run", "sys"] {

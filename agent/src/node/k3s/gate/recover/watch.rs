@@ -22,9 +22,9 @@ pub(super) trait RecoverySteps {
     async fn pause(&mut self, pause: Duration);
     /// Fails if there is a quorum, or if this server may not recover the cluster for another reason.
     async fn look(&mut self) -> anyhow::Result<()>;
-    /// Tells the person how long no quorum was seen.
+    /// Tells the operator how long no quorum was seen.
     fn tell(&mut self, watched: Duration);
-    /// Fails if the person does not confirm.
+    /// Fails if the operator does not confirm.
     fn ask(&mut self) -> anyhow::Result<()>;
     /// Stops k3s and makes this server the only one.
     async fn carry_out(&mut self) -> anyhow::Result<()>;
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
     use anyhow::ensure;
 
-    /// A person answers after an hour. From a certain time on, there is a quorum.
+    /// An operator answers after an hour. From a certain time on, there is a quorum.
     #[derive(Debug, Default)]
     struct Rehearsal {
         now: Duration,
