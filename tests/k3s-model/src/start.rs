@@ -30,11 +30,6 @@ pub enum Start {
     Join {
         server: String,
     },
-    /// A single server with a datastore of its own. Dangerous, because it was probably meant to join.
-    NewSqlite,
-    ExistingSqlite,
-    /// state.db becomes state.db.migrated and an etcd cluster of one starts.
-    Migrate,
     /// db/etcd is moved to etcd-backup-<unix time>, then as `Join`. k3s does this without a confirmation.
     RejoinAfterTombstone {
         server: String,
@@ -53,10 +48,8 @@ pub enum FatalStart {
     EmptyWal {
         name: String,
     },
-    /// There is SQLite data, and the config says `server:`. The local CA is not that of the cluster.
-    SqliteThenServer {
-        server: String,
-    },
+    /// k3s would create, use or migrate a SQLite datastore. Muster must never let it, so that is not modelled.
+    Sqlite,
     /// This text was not recorded from a real k3s.
     JoinWithoutToken,
     AgentWithoutServer,
@@ -87,14 +80,10 @@ pub fn decide_start(disk: &DiskFacts, config: &Config) -> Start {
     }
     match (&config.server, config.cluster_init) {
         (Some(_), _) if config.token.is_none() => Start::Fatal(FatalStart::JoinWithoutToken),
-        (Some(server), _) if disk.state_db => {
-            Start::Fatal(FatalStart::SqliteThenServer { server: server.clone() })
-        }
+        _ if disk.state_db => Start::Fatal(FatalStart::Sqlite),
         (Some(server), _) => Start::Join { server: server.clone() },
-        (None, true) if disk.state_db => Start::Migrate,
         (None, true) => Start::NewEtcdCluster,
-        (None, false) if disk.state_db => Start::ExistingSqlite,
-        (None, false) => Start::NewSqlite,
+        (None, false) => Start::Fatal(FatalStart::Sqlite),
     }
 }
 
@@ -108,9 +97,7 @@ impl fmt::Display for FatalStart {
             Self::EmptyWal { name } => format!(
                 "starting kubernetes: failed to start cluster: start managed database: couldn't find local name \"{name}\" in the initial cluster configuration"
             ),
-            Self::SqliteThenServer { server } => format!(
-                "preparing server: failed to bootstrap cluster data: Get \"{server}/v1-k3s/server-bootstrap\": tls: failed to verify certificate: x509: certificate signed by unknown authority"
-            ),
+            Self::Sqlite => String::from("k3s would use SQLite here, which the stand-in does not have"),
             Self::JoinWithoutToken => String::from("K3S_TOKEN is required to join a cluster"),
             Self::AgentWithoutServer => String::from("--server is required"),
             Self::AgentWithoutToken => String::from("--token is required"),
@@ -155,23 +142,11 @@ mod tests {
     }
 
     #[test]
-    fn neither_flag_makes_a_sqlite_server() {
-        assert_eq!(decide_start(&DiskFacts::default(), &config(false, false)), Start::NewSqlite);
-        assert_eq!(decide_start(&disk(false, false, true), &config(false, false)), Start::ExistingSqlite);
-    }
-
-    #[test]
-    fn cluster_init_over_sqlite_migrates() {
-        assert_eq!(decide_start(&disk(false, false, true), &config(true, false)), Start::Migrate);
-    }
-
-    #[test]
-    fn sqlite_then_server_ends_with_the_recorded_text() {
-        let Start::Fatal(why) = decide_start(&disk(false, false, true), &config(false, true)) else {
-            panic!("not fatal")
-        };
-        let recorded = include_str!("../../k3s-standin/fixtures/logs/texts.txt").replace("\\\"", "\"");
-        assert!(recorded.contains(&alloc::format!("{why}").replace("10.77.0.11", "10.99.0.12")));
+    fn every_start_that_would_use_sqlite_fails() {
+        for (state_db, init, server) in [(false, false, false), (true, true, false), (true, false, true)] {
+            let start = decide_start(&disk(false, false, state_db), &config(init, server));
+            assert_eq!(start, Start::Fatal(FatalStart::Sqlite));
+        }
     }
 
     #[test]

@@ -99,8 +99,6 @@ struct Disk {
     name: Option<String>,
     /// The CA in server/tls, which /cacerts serves.
     ca: Option<CaHash>,
-    /// There is a state.db.
-    sqlite: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -121,7 +119,6 @@ enum Process {
     Booting { due: u64, what: Start },
     Joining(Joining),
     Etcd(Run),
-    Sqlite,
     Lingering,
 }
 
@@ -220,7 +217,7 @@ impl World {
             wal_dir: disk.wal != Wal::None,
             wal_empty: disk.wal == Wal::EmptyDir,
             tombstone: disk.tombstone,
-            state_db: disk.sqlite,
+            state_db: false,
             name_file: disk.name.clone(),
         }
     }

@@ -75,7 +75,6 @@ impl World {
             | Process::Down
             | Process::Booting { .. }
             | Process::Joining(_)
-            | Process::Sqlite
             | Process::Lingering => None,
         }
     }

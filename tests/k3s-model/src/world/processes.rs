@@ -17,7 +17,7 @@ use alloc::{
 impl World {
     pub(super) fn step_process(&mut self, at: usize) {
         match self.servers[at].process.clone() {
-            Process::Down | Process::Sqlite | Process::Lingering => {}
+            Process::Down | Process::Lingering => {}
             Process::Booting { due, what } => {
                 if due <= self.now {
                     self.boot(at, what);
@@ -32,16 +32,7 @@ impl World {
         match what {
             Start::Agent { .. } => self.exit(at, String::from("agents are not modelled")),
             Start::Fatal(why) => self.exit(at, why.to_string()),
-            Start::NewSqlite | Start::ExistingSqlite => {
-                let ca = self.own_ca(at);
-                self.servers[at].disk.ca = Some(ca);
-                self.servers[at].disk.sqlite = true;
-                self.servers[at].process = Process::Sqlite;
-            }
-            Start::Migrate | Start::NewEtcdCluster => {
-                self.servers[at].disk.sqlite = false;
-                self.make_cluster(at);
-            }
+            Start::NewEtcdCluster => self.make_cluster(at),
             Start::ExistingMember => match self.servers[at].disk.wal {
                 Wal::Of { cluster, id } => self.run(at, cluster, id),
                 Wal::None | Wal::EmptyDir => self.exit(at, String::from("no WAL")),
@@ -105,7 +96,7 @@ impl World {
         let c = match &self.servers[via].process {
             Process::Etcd(run) => run.cluster,
             Process::Joining(joining) => joining.cluster,
-            Process::Down | Process::Booting { .. } | Process::Sqlite | Process::Lingering => return None,
+            Process::Down | Process::Booting { .. } | Process::Lingering => return None,
         };
         self.reaches_at(at, via).then_some((via, c))
     }

@@ -17,8 +17,6 @@ pub enum ListRefused {
     Learner,
     /// Status 500 without a quorum.
     NoQuorum,
-    /// Status 400 with SQLite.
-    Sqlite,
 }
 
 impl ListRefused {
@@ -28,7 +26,6 @@ impl ListRefused {
             Self::NotStarted => texts::ETCD_NOT_STARTED,
             Self::Learner => texts::NOT_FOR_LEARNER,
             Self::NoQuorum => texts::DEADLINE,
-            Self::Sqlite => texts::ETCD_DISABLED,
         }
     }
 }
@@ -58,7 +55,6 @@ impl World {
                 return Err(ListRefused::Down);
             }
             Process::Booting { .. } | Process::Joining(_) => return Err(ListRefused::NotStarted),
-            Process::Sqlite => return Err(ListRefused::Sqlite),
             Process::Lingering => return Err(ListRefused::NoQuorum),
             Process::Etcd(run) => run,
         };
@@ -77,17 +73,15 @@ impl World {
     pub fn cacerts(&self, s: Server) -> Option<CaHash> {
         match &self.servers[s.0].process {
             Process::Down => None,
-            Process::Booting { .. }
-            | Process::Joining(_)
-            | Process::Etcd(_)
-            | Process::Sqlite
-            | Process::Lingering => self.servers[s.0].disk.ca,
+            Process::Booting { .. } | Process::Joining(_) | Process::Etcd(_) | Process::Lingering => {
+                self.servers[s.0].disk.ca
+            }
         }
     }
 
     pub fn health(&self, s: Server) -> Option<Health> {
         match &self.servers[s.0].process {
-            Process::Down | Process::Booting { .. } | Process::Joining(_) | Process::Sqlite => None,
+            Process::Down | Process::Booting { .. } | Process::Joining(_) => None,
             Process::Lingering => Some(Health { healthy: false, has_leader: false, is_learner: false }),
             Process::Etcd(run) => {
                 let has_leader = self.leader_heard(run.cluster, s.0).is_some();
@@ -112,7 +106,6 @@ impl World {
     pub fn is_ready(&self, s: Server) -> bool {
         match &self.servers[s.0].process {
             Process::Etcd(run) => run.ready && self.leader_heard(run.cluster, s.0).is_some(),
-            Process::Sqlite => true,
             Process::Down | Process::Booting { .. } | Process::Joining(_) | Process::Lingering => false,
         }
     }
@@ -125,11 +118,7 @@ impl World {
     pub fn waiting_text(&self, s: Server) -> Option<&str> {
         match &self.servers[s.0].process {
             Process::Joining(joining) => Some(&joining.waiting),
-            Process::Down
-            | Process::Booting { .. }
-            | Process::Etcd(_)
-            | Process::Sqlite
-            | Process::Lingering => None,
+            Process::Down | Process::Booting { .. } | Process::Etcd(_) | Process::Lingering => None,
         }
     }
 
@@ -165,11 +154,7 @@ impl World {
                     let etcd = &self.clusters[run.cluster].etcd;
                     Some((etcd.ca, etcd.id))
                 }
-                Process::Down
-                | Process::Booting { .. }
-                | Process::Joining(_)
-                | Process::Sqlite
-                | Process::Lingering => None,
+                Process::Down | Process::Booting { .. } | Process::Joining(_) | Process::Lingering => None,
             })
             .collect();
         pairs.sort_unstable();

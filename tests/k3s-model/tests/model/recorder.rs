@@ -115,7 +115,6 @@ impl Recorder {
                 format!("200: {}", names.join(" "))
             }
             Err(ListRefused::Down) => String::from("000"),
-            Err(ListRefused::Sqlite) => String::from("400"),
             Err(refused @ (ListRefused::NotStarted | ListRefused::Learner | ListRefused::NoQuorum)) => {
                 format!("500: {}", refused.text())
             }

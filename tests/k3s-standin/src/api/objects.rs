@@ -1,8 +1,7 @@
 //! Creates, reads, patches and deletes objects. A write is tried again if another one was faster.
 
-use crate::api::store::Store;
 use crate::base::clock::rfc3339_now;
-use crate::etcd::gateway::{Entry, EtcdError};
+use crate::etcd::gateway::{Entry, EtcdError, Gateway, USUAL};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -25,18 +24,18 @@ pub fn key(path: &str) -> String {
     format!("/registry{path}")
 }
 
-pub async fn get(store: &Store, path: &str) -> Result<Value, ObjectError> {
-    store.get(&key(path)).await?.as_ref().and_then(shown).ok_or(ObjectError::NotFound)
+pub async fn get(etcd: &Gateway, path: &str) -> Result<Value, ObjectError> {
+    etcd.get(&key(path), USUAL).await?.as_ref().and_then(shown).ok_or(ObjectError::NotFound)
 }
 
-pub async fn list(store: &Store, collection: &str, limit: Duration) -> Result<Vec<Value>, ObjectError> {
-    Ok(store.list(&format!("{}/", key(collection)), limit).await?.iter().filter_map(shown).collect())
+pub async fn list(etcd: &Gateway, collection: &str, limit: Duration) -> Result<Vec<Value>, ObjectError> {
+    Ok(etcd.list(&format!("{}/", key(collection)), limit).await?.iter().filter_map(shown).collect())
 }
 
-pub async fn create(store: &Store, path: &str, mut object: Value) -> Result<Value, ObjectError> {
+pub async fn create(etcd: &Gateway, path: &str, mut object: Value) -> Result<Value, ObjectError> {
     stamp(&mut object);
-    if store.put_if(&key(path), &object.to_string(), 0).await? {
-        get(store, path).await
+    if etcd.put_if(&key(path), &object.to_string(), 0).await? {
+        get(etcd, path).await
     } else {
         Err(ObjectError::Exists)
     }
@@ -44,29 +43,29 @@ pub async fn create(store: &Store, path: &str, mut object: Value) -> Result<Valu
 
 /// Changes an existing object. `change` always gets the newest version.
 pub async fn update(
-    store: &Store,
+    etcd: &Gateway,
     path: &str,
     mut change: impl FnMut(&mut Value),
 ) -> Result<Value, ObjectError> {
     for _ in 0..TRIES {
-        let entry = store.get(&key(path)).await?.ok_or(ObjectError::NotFound)?;
+        let entry = etcd.get(&key(path), USUAL).await?.ok_or(ObjectError::NotFound)?;
         let mut object = shown(&entry).ok_or(ObjectError::NotFound)?;
         change(&mut object);
-        if store.put_if(&key(path), &object.to_string(), entry.revision).await? {
-            return get(store, path).await;
+        if etcd.put_if(&key(path), &object.to_string(), entry.revision).await? {
+            return get(etcd, path).await;
         }
     }
     Err(ObjectError::Conflict)
 }
 
-pub async fn patch(store: &Store, path: &str, patch: &Value) -> Result<Value, ObjectError> {
-    update(store, path, |object| merge(object, patch)).await
+pub async fn patch(etcd: &Gateway, path: &str, patch: &Value) -> Result<Value, ObjectError> {
+    update(etcd, path, |object| merge(object, patch)).await
 }
 
 /// Approximates server-side apply: creates the object, or merges into it. Fields have no owners.
-pub async fn apply(store: &Store, path: &str, object: &Value) -> Result<Value, ObjectError> {
-    match create(store, path, object.clone()).await {
-        Err(ObjectError::Exists) => patch(store, path, object).await,
+pub async fn apply(etcd: &Gateway, path: &str, object: &Value) -> Result<Value, ObjectError> {
+    match create(etcd, path, object.clone()).await {
+        Err(ObjectError::Exists) => patch(etcd, path, object).await,
         created => created,
     }
 }
@@ -89,18 +88,18 @@ pub fn merge(target: &mut Value, patch: &Value) {
 }
 
 /// Deletes an object. One with finalizers is only marked, and the controllers delete it.
-pub async fn delete(store: &Store, path: &str) -> Result<Value, ObjectError> {
-    let object = get(store, path).await?;
+pub async fn delete(etcd: &Gateway, path: &str) -> Result<Value, ObjectError> {
+    let object = get(etcd, path).await?;
     let held = object["metadata"]["finalizers"].as_array().is_some_and(|f| !f.is_empty());
     if held {
-        return update(store, path, |o| {
+        return update(etcd, path, |o| {
             if o["metadata"]["deletionTimestamp"].is_null() {
                 o["metadata"]["deletionTimestamp"] = json!(rfc3339_now());
             }
         })
         .await;
     }
-    store.delete(&key(path)).await?;
+    etcd.delete(&key(path)).await?;
     Ok(object)
 }
 

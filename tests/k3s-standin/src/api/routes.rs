@@ -64,19 +64,19 @@ async fn objects_at(k3s: &K3s, asked: &Asked) -> Result<Answer, ObjectError> {
     let body = || -> Result<Value, Answer> {
         serde_json::from_slice(&asked.body).map_err(|e| status::api(400, "BadRequest", &e.to_string()))
     };
-    let store = &k3s.store;
+    let etcd = &k3s.gateway;
     if asked.method == Method::GET {
         return if is_collection(path) {
-            let items = objects::list(store, path, LIMIT).await?;
+            let items = objects::list(etcd, path, LIMIT).await?;
             let (api_version, kind) = list_of(path);
             let list = json!({"apiVersion": api_version, "kind": kind, "metadata": {"resourceVersion": ""}, "items": items});
             Ok(Answer::json(200, &list))
         } else {
-            Ok(Answer::json(200, &objects::get(store, path).await?))
+            Ok(Answer::json(200, &objects::get(etcd, path).await?))
         };
     }
     if asked.method == Method::DELETE {
-        let object = objects::delete(store, path).await?;
+        let object = objects::delete(etcd, path).await?;
         k3s.nudge.notify_one();
         return Ok(Answer::json(200, &object));
     }
@@ -88,17 +88,17 @@ async fn objects_at(k3s: &K3s, asked: &Asked) -> Result<Answer, ObjectError> {
         let Some(name) = body["metadata"]["name"].as_str().map(str::to_owned) else {
             return Ok(status::api(422, "Invalid", "metadata.name is required"));
         };
-        return Ok(Answer::json(201, &objects::create(store, &format!("{path}/{name}"), body).await?));
+        return Ok(Answer::json(201, &objects::create(etcd, &format!("{path}/{name}"), body).await?));
     }
     if asked.method == Method::PATCH {
         let kind = asked.headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
         let patched = match kind.split(';').next().unwrap_or_default() {
-            "application/merge-patch+json" => objects::patch(store, path, &body).await?,
+            "application/merge-patch+json" => objects::patch(etcd, path, &body).await?,
             "application/apply-patch+yaml" => {
                 if !asked.query.split('&').any(|pair| pair.starts_with("fieldManager=")) {
                     return Ok(status::api(400, "BadRequest", "fieldManager is required for apply patch"));
                 }
-                objects::apply(store, path, &body).await?
+                objects::apply(etcd, path, &body).await?
             }
             other => {
                 let message = format!("the stand-in does not know patch type {other:?}");

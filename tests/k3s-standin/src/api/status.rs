@@ -25,10 +25,6 @@ pub fn forbidden() -> Answer {
     supervisor(403, "Forbidden", "forbidden", None)
 }
 
-pub fn etcd_disabled() -> Answer {
-    supervisor(400, "BadRequest", k3s_model::texts::ETCD_DISABLED, None)
-}
-
 pub fn not_ready() -> Answer {
     supervisor(503, "ServiceUnavailable", k3s_model::texts::NOT_READY, None)
 }
@@ -65,22 +61,10 @@ mod tests {
         std::fs::read_to_string(format!("{}/fixtures/db-info/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
     }
 
-    fn recorded_body(path: &str) -> (String, usize) {
-        let text = fixture(path).replace('\r', "");
-        let (head, body) = text.split_once("\n\n").unwrap();
-        let length = head.lines().find_map(|l| l.strip_prefix("content-length: ")).unwrap();
-        (body.trim_end().to_owned(), length.trim().parse().unwrap())
-    }
-
     #[test]
-    fn supervisor_failures_are_the_recorded_bytes() {
-        for (path, answer) in
-            [("403-remote-without-credentials.http", forbidden()), ("400-sqlite.http", etcd_disabled())]
-        {
-            let (body, length) = recorded_body(path);
-            assert_eq!(String::from_utf8_lossy(&answer.body), body, "{path}");
-            assert_eq!(answer.body.len(), length, "{path}");
-        }
+    fn a_refusal_of_the_supervisor_is_the_recorded_bytes() {
+        let recorded = fixture("403-remote-without-credentials.http").replace('\r', "");
+        assert_eq!(recorded.split_once("\n\n").unwrap().1.trim_end(), forbidden().body);
     }
 
     #[test]

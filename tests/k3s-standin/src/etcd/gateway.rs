@@ -9,7 +9,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-const USUAL: Duration = Duration::from_secs(8);
+pub const USUAL: Duration = Duration::from_secs(8);
 
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdError {
@@ -126,18 +126,18 @@ impl Gateway {
     }
 
     /// Writes the value only if the key still has this revision (0: it does not exist). Returns whether it did.
-    pub async fn put_if(&self, key: &str, value: &[u8], revision: u64) -> Result<bool, EtcdError> {
+    pub async fn put_if(&self, key: &str, value: &str, revision: u64) -> Result<bool, EtcdError> {
         let key = base64(key.as_bytes());
         let body = json!({
             "compare": [{"key": key, "target": "MOD", "result": "EQUAL", "mod_revision": revision.to_string()}],
-            "success": [{"request_put": {"key": key, "value": base64(value)}}],
+            "success": [{"request_put": {"key": key, "value": base64(value.as_bytes())}}],
         });
         let v = self.post("/v3/kv/txn", &body, USUAL).await?;
         Ok(v["succeeded"].as_bool().unwrap_or(false))
     }
 
-    pub async fn put(&self, key: &str, value: &[u8]) -> Result<(), EtcdError> {
-        let body = json!({"key": base64(key.as_bytes()), "value": base64(value)});
+    pub async fn put(&self, key: &str, value: &str) -> Result<(), EtcdError> {
+        let body = json!({"key": base64(key.as_bytes()), "value": base64(value.as_bytes())});
         self.post("/v3/kv/put", &body, USUAL).await.map(drop)
     }
 

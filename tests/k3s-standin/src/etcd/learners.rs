@@ -75,5 +75,5 @@ async fn track(etcd: &Gateway, learner: &Listed, heard: bool) -> Result<(), Etcd
         log::warn(&format!("Learner {} stalled for {stalled}s", learner.name));
     }
     let progress = json!({"id": learner.id, "name": learner.name, "lastProgress": last});
-    etcd.put(PROGRESS_KEY, progress.to_string().as_bytes()).await
+    etcd.put(PROGRESS_KEY, &progress.to_string()).await
 }

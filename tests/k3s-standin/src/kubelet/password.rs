@@ -3,9 +3,9 @@
 //! The cluster's secret has a salted SHA-256, not scrypt as in the real k3s.
 
 use crate::api::objects::{self, ObjectError, uuid};
-use crate::api::store::Store;
 use crate::base::paths::write;
 use crate::base::pki::sha256_hex;
+use crate::etcd::gateway::Gateway;
 use serde_json::json;
 use std::path::Path;
 
@@ -35,17 +35,17 @@ pub fn path(node: &str) -> String {
 }
 
 /// Stores the first password of a node, and refuses any other one.
-pub async fn ensure(store: &Store, node: &str, password: &str) -> Result<(), PasswordError> {
+pub async fn ensure(etcd: &Gateway, node: &str, password: &str) -> Result<(), PasswordError> {
     let salt = uuid();
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "k3s.cattle.io/node-password", "immutable": true,
         "metadata": {"name": format!("{node}.node-password.k3s"), "namespace": "kube-system"},
         "data": {"salt": salt, "hash": sha256_hex(format!("{salt}{password}").as_bytes())},
     });
-    match objects::create(store, &path(node), secret).await {
+    match objects::create(etcd, &path(node), secret).await {
         Ok(_) => Ok(()),
         Err(ObjectError::Exists) => {
-            let kept = objects::get(store, &path(node)).await?;
+            let kept = objects::get(etcd, &path(node)).await?;
             let salt = kept["data"]["salt"].as_str().unwrap_or_default();
             let same = kept["data"]["hash"] == sha256_hex(format!("{salt}{password}").as_bytes());
             if same { Ok(()) } else { Err(PasswordError::Rejected) }

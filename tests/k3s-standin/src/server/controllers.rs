@@ -42,7 +42,7 @@ pub async fn run(k3s: Rc<K3s>) {
         let all = u32::is_multiple_of(rounds, ALL_EACH) || k3s.kubernetes.is_some();
         let round = match all {
             true => round(&k3s, &mut heartbeats, &mut lease).await,
-            false => objects::list(&k3s.store, LEASES, LIMIT).await.map(drop),
+            false => objects::list(&k3s.gateway, LEASES, LIMIT).await.map(drop),
         };
         rounds = if round.is_ok() { rounds.wrapping_add(1) } else { 0 };
         match round {
@@ -62,7 +62,7 @@ pub async fn run(k3s: Rc<K3s>) {
 
 pub async fn nodes(k3s: &K3s) -> Result<Vec<Value>, ObjectError> {
     if k3s.kubernetes.is_none() {
-        return objects::list(&k3s.store, "/api/v1/nodes", LIMIT).await;
+        return objects::list(&k3s.gateway, "/api/v1/nodes", LIMIT).await;
     }
     let reply = k3s.api.get("/api/v1/nodes", LIMIT * 2).await.map_err(EtcdError::Http)?;
     accepted(&reply).map_err(EtcdError::Http)?;
@@ -78,7 +78,6 @@ async fn round(k3s: &K3s, heartbeats: &mut Seen, lease: &mut Seen) -> Result<(),
     let leads = match k3s.phase.get() {
         // The controller manager does it.
         _ if k3s.kubernetes.is_some() => false,
-        Phase::Sqlite => true,
         Phase::NotStarted | Phase::Lingering => false,
         Phase::Etcd => {
             let status = k3s.gateway.status().await?;
@@ -101,10 +100,10 @@ async fn hold_lease(k3s: &K3s, seen: &mut Seen) -> Result<bool, ObjectError> {
         "metadata": {"name": "k3s-etcd", "namespace": "kube-system", "annotations": {"stand-in/node": k3s.node}},
         "spec": {"holderIdentity": host, "leaseDurationSeconds": LEASE_SECONDS, "renewTime": now},
     });
-    let live = match objects::get(&k3s.store, LEASE).await {
+    let live = match objects::get(&k3s.gateway, LEASE).await {
         Ok(live) => live,
         Err(ObjectError::NotFound) => {
-            return match objects::create(&k3s.store, LEASE, wanted).await {
+            return match objects::create(&k3s.gateway, LEASE, wanted).await {
                 Ok(_) => Ok(true),
                 Err(ObjectError::Exists) => Ok(false),
                 Err(e) => Err(e),
@@ -122,7 +121,7 @@ async fn hold_lease(k3s: &K3s, seen: &mut Seen) -> Result<bool, ObjectError> {
     if !fresh {
         let key = objects::key(LEASE);
         let revision = live["metadata"]["resourceVersion"].as_str().and_then(|r| r.parse().ok()).unwrap_or(0);
-        return Ok(k3s.store.put_if(&key, &wanted.to_string(), revision).await?);
+        return Ok(k3s.gateway.put_if(&key, &wanted.to_string(), revision).await?);
     }
     Ok(true)
 }
@@ -176,9 +175,9 @@ async fn finish_deletion(k3s: &K3s, node: &Value) -> Result<(), ObjectError> {
         let released = merge(&k3s.api, &path, &json!({"metadata": {"finalizers": null}})).await;
         released.and_then(|reply| accepted(&reply)).map_err(EtcdError::Http)?;
     }
-    k3s.store.delete(&objects::key(&path)).await?;
-    k3s.store.delete(&objects::key(&crate::kubelet::password::path(node_name))).await?;
-    k3s.store.delete(&objects::key(&format!("{HEARTBEATS}/{node_name}"))).await?;
+    k3s.gateway.delete(&objects::key(&path)).await?;
+    k3s.gateway.delete(&objects::key(&crate::kubelet::password::path(node_name))).await?;
+    k3s.gateway.delete(&objects::key(&format!("{HEARTBEATS}/{node_name}"))).await?;
     Ok(())
 }
 
@@ -204,7 +203,7 @@ async fn remove_peer(k3s: &K3s, name: &str, address: &str) -> Result<(), EtcdErr
 
 /// Sets `Ready` to `Unknown` when a heartbeat has not changed for 45 s. `EtcdIsVoter` stays True on a dead server.
 async fn mark_silent_nodes_unknown(k3s: &K3s, nodes: &[Value], seen: &mut Seen) -> Result<(), ObjectError> {
-    let leases = objects::list(&k3s.store, HEARTBEATS, LIMIT).await?;
+    let leases = objects::list(&k3s.gateway, HEARTBEATS, LIMIT).await?;
     for node in nodes {
         let Some(name) = node["metadata"]["name"].as_str() else { continue };
         let lease = leases.iter().find(|l| l["metadata"]["name"] == name);
@@ -213,7 +212,7 @@ async fn mark_silent_nodes_unknown(k3s: &K3s, nodes: &[Value], seen: &mut Seen) 
         let unknown = ready_status(node) == Some("Unknown");
         if silent >= Duration::from_millis(NUMBERS.node_grace) && !unknown {
             let now = rfc3339(unix_now());
-            objects::update(&k3s.store, &format!("/api/v1/nodes/{name}"), |node| {
+            objects::update(&k3s.gateway, &format!("/api/v1/nodes/{name}"), |node| {
                 set_condition(
                     node,
                     &json!({

@@ -5,6 +5,7 @@ use crate::base::paths::Paths;
 use crate::base::settings::Settings;
 use crate::base::{clock, log};
 use crate::etcd::config::{Initial, Member};
+use crate::etcd::gateway::USUAL;
 use crate::server::bootstrap::{bundle, datastore_key, unpack};
 use crate::server::state::K3s;
 use anyhow::{Context, bail, ensure};
@@ -97,7 +98,7 @@ pub async fn finish(k3s: &K3s) -> anyhow::Result<()> {
         bail!("etcd still has {} members", members.len());
     }
     if k3s.settings.restore_path.is_some() {
-        let kept = k3s.store.get(&datastore_key(&k3s.secrets.server)).await?;
+        let kept = k3s.gateway.get(&datastore_key(&k3s.secrets.server), USUAL).await?;
         let Some(kept) = kept else {
             bail!("bootstrap data already found and encrypted with different token")
         };
@@ -111,9 +112,9 @@ pub async fn finish(k3s: &K3s) -> anyhow::Result<()> {
 /// Saves the cluster's CAs in the datastore if they are missing, so that each snapshot has them.
 pub async fn keep_bundle(k3s: &K3s) -> anyhow::Result<()> {
     let key = datastore_key(&k3s.secrets.server);
-    if k3s.store.get(&key).await?.is_none() {
+    if k3s.gateway.get(&key, USUAL).await?.is_none() {
         log::info("Saving cluster bootstrap data to datastore");
-        k3s.store.put(&key, &bundle(&k3s.paths, &k3s.settings)?.to_string()).await?;
+        k3s.gateway.put(&key, &bundle(&k3s.paths, &k3s.settings)?.to_string()).await?;
     }
     Ok(())
 }

@@ -1,6 +1,5 @@
 //! Runs one start of `k3s server`, until it ends.
 
-use crate::api::store::{FileStore, Store};
 use crate::base::faults::Faults;
 use crate::base::front::Front;
 use crate::base::http::Client;
@@ -91,12 +90,6 @@ async fn start(settings: Settings, paths: Paths, release: &str) -> Result<Starte
     let begun = prepare(&settings, &paths).await?;
     let (ends, ended) = mpsc::unbounded_channel();
     let gateway = Rc::new(Gateway::open(&paths).context("opening etcd client").map_err(fatal)?);
-    let sqlite = matches!(begun.what, Start::NewSqlite | Start::ExistingSqlite);
-    let store = if sqlite {
-        Store::File(FileStore::open(&paths.state_db()).context("opening state.db").map_err(fatal)?)
-    } else {
-        Store::Etcd(gateway.clone())
-    };
     let kubernetes = Kubernetes::prepare(&paths, &settings, (&begun.node, &begun.ip), release, ends.clone());
     let kubernetes = kubernetes.map_err(fatal)?;
     if kubernetes.is_some() {
@@ -115,7 +108,6 @@ async fn start(settings: Settings, paths: Paths, release: &str) -> Result<Starte
         secrets: begun.secrets.clone(),
         member_name: RefCell::new(String::new()),
         gateway,
-        store,
         phase: Cell::new(Phase::NotStarted),
         ready: Cell::new(false),
         listed: Cell::new(false),
@@ -170,11 +162,7 @@ async fn prepare(settings: &Settings, paths: &Paths) -> Result<Begun, End> {
         }
         Start::Join { .. } => log::info("Managed etcd cluster not yet initialized"),
         Start::ExistingMember => log::info("Managed etcd cluster bootstrap already complete and initialized"),
-        Start::NewEtcdCluster
-        | Start::NewSqlite
-        | Start::ExistingSqlite
-        | Start::Migrate
-        | Start::Agent { .. } => {}
+        Start::NewEtcdCluster | Start::Agent { .. } => {}
     }
     if let (Start::Join { server } | Start::RejoinAfterTombstone { server }, Some(token)) = (&what, &token) {
         let fetched = bootstrap::fetch(server, token, paths, settings).await;
@@ -241,28 +229,20 @@ async fn try_live(
     kubelet: Rc<Kubelet>,
     stop_etcd: &Cell<Option<StopEtcd>>,
 ) -> Result<(), End> {
-    let sqlite = matches!(begun.what, Start::NewSqlite | Start::ExistingSqlite);
-    if sqlite {
-        k3s.phase.set(Phase::Sqlite);
-    } else {
-        let initial = initial(k3s, &begun, &kubelet).await?;
-        let stop = datastore::start(k3s, &begun.etcd, &initial)
-            .map_err(|e| End::Fatal(format!("starting etcd {}: {e}", begun.etcd.display())))?;
-        stop_etcd.set(Some(stop));
-        tokio::task::spawn_local(learners::run(k3s.gateway.clone(), Faults::of(&k3s.paths.data)));
-        if !readiness::wait_for_voter(k3s).await {
-            return Ok(());
-        }
-        log::info("Connection to etcd is ready");
-        if begun.what == Start::Migrate {
-            migrate(k3s).await.map_err(|e| End::Fatal(format!("{e:#}")))?;
-        }
-        if k3s.settings.cluster_reset {
-            // the real k3s reads the datastore's bundle here and writes it to the disk
-            return reset::finish(k3s)
-                .await
-                .map_or_else(|e| Err(End::Fatal(format!("{e:#}"))), |()| Err(End::Reset));
-        }
+    let initial = initial(k3s, &begun, &kubelet).await?;
+    let stop = datastore::start(k3s, &begun.etcd, &initial)
+        .map_err(|e| End::Fatal(format!("starting etcd {}: {e}", begun.etcd.display())))?;
+    stop_etcd.set(Some(stop));
+    tokio::task::spawn_local(learners::run(k3s.gateway.clone(), Faults::of(&k3s.paths.data)));
+    if !readiness::wait_for_voter(k3s).await {
+        return Ok(());
+    }
+    log::info("Connection to etcd is ready");
+    if k3s.settings.cluster_reset {
+        // the real k3s reads the datastore's bundle here and writes it to the disk
+        return reset::finish(k3s)
+            .await
+            .map_or_else(|e| Err(End::Fatal(format!("{e:#}"))), |()| Err(End::Reset));
     }
     reset::keep_bundle(k3s).await.map_err(|e| End::Fatal(format!("{e:#}")))?;
     if let Some(kubernetes) = &k3s.kubernetes {
@@ -274,7 +254,6 @@ async fn try_live(
     let member = k3s.member_name.borrow().clone();
     loop {
         let marked = match kubelet.register(api).await {
-            Ok(()) if sqlite => Ok(()),
             Ok(()) => kubelet.mark_server(api, &member).await,
             Err(e) => Err(e),
         };
@@ -303,7 +282,7 @@ async fn initial(k3s: &Rc<K3s>, begun: &Begun, kubelet: &Rc<Kubelet>) -> Result<
         return Ok(reset::initial(k3s));
     }
     match &begun.what {
-        Start::NewEtcdCluster | Start::Migrate => {
+        Start::NewEtcdCluster => {
             log::info("Starting etcd for new cluster, cluster-reset=false");
             Ok(Initial::New)
         }
@@ -320,11 +299,7 @@ async fn initial(k3s: &Rc<K3s>, begun: &Begun, kubelet: &Rc<Kubelet>) -> Result<
                 }
             }
         }
-        Start::ExistingMember
-        | Start::NewSqlite
-        | Start::ExistingSqlite
-        | Start::Agent { .. }
-        | Start::Fatal(_) => Ok(Initial::FromDisk),
+        Start::ExistingMember | Start::Agent { .. } | Start::Fatal(_) => Ok(Initial::FromDisk),
     }
 }
 
@@ -344,16 +319,6 @@ async fn register_elsewhere(k3s: &K3s, kubelet: &Kubelet) {
 /// A client with one of this server's certificates.
 fn client(paths: &Paths, host: &str, port: u16, stem: &str) -> anyhow::Result<Client> {
     Client::of_files(host, port, &paths.tls().join("server-ca.crt"), &paths.tls().join(stem))
-}
-
-async fn migrate(k3s: &K3s) -> anyhow::Result<()> {
-    log::info(texts::MIGRATING);
-    let file = k3s.paths.state_db();
-    for (key, value) in FileStore::open(&file)?.all() {
-        k3s.store.put(&key, &value).await?;
-    }
-    std::fs::rename(&file, file.with_extension("db.migrated"))?;
-    Ok(())
 }
 
 fn write_kubeconfig(paths: &Paths, settings: &Settings) -> anyhow::Result<()> {

@@ -1,6 +1,5 @@
 //! The state that all tasks of one server share.
 
-use crate::api::store::Store;
 use crate::base::faults::Faults;
 use crate::base::http::Client;
 use crate::base::log;
@@ -21,7 +20,6 @@ pub enum Phase {
     Etcd,
     /// The member was removed while it was down: etcd has ended, the process stays.
     Lingering,
-    Sqlite,
 }
 
 /// How the process ends.
@@ -69,9 +67,8 @@ pub struct K3s {
     pub ip: String,
     pub secrets: Secrets,
     pub member_name: RefCell<String>,
+    /// In the full mode, it is used only for what k3s itself stores: node passwords, its lease and the CAs.
     pub gateway: Rc<Gateway>,
-    /// In the full mode, it has only what k3s itself keeps: node passwords, its lease and the CAs.
-    pub store: Store,
     /// `None` in the light mode.
     pub kubernetes: Option<Kubernetes>,
     /// This server's own API, for an administrator.

@@ -88,7 +88,6 @@ async fn own(k3s: &K3s, authorities: &Authorities, asked: &Asked, path: &str, ho
 /// A list means that there is a quorum. Without one, this waits before it answers, as the real k3s does.
 async fn db_info(k3s: &K3s) -> Answer {
     match k3s.phase.get() {
-        Phase::Sqlite => return status::etcd_disabled(),
         Phase::NotStarted => return status::no_member_list(texts::ETCD_NOT_STARTED),
         Phase::Lingering => {
             tokio::time::sleep(DB_INFO_WAIT).await;
@@ -154,7 +153,7 @@ async fn kubelet_certificate(k3s: &K3s, authorities: &Authorities, asked: &Asked
     else {
         return status::supervisor(400, "BadRequest", "node name or password not set", None);
     };
-    if let Err(e) = password::ensure(&k3s.store, node, secret).await {
+    if let Err(e) = password::ensure(&k3s.gateway, node, secret).await {
         return match e {
             password::PasswordError::Rejected => {
                 Answer::text(403, format!("{}\n", texts::NODE_PASSWORD_REJECTED))

@@ -67,9 +67,6 @@ async fn try_live(
         other @ (Start::ExistingMember
         | Start::NewEtcdCluster
         | Start::Join { .. }
-        | Start::NewSqlite
-        | Start::ExistingSqlite
-        | Start::Migrate
         | Start::RejoinAfterTombstone { .. }) => {
             return Err(End::Fatal(format!("Error: an agent cannot start as {other:?}")));
         }
