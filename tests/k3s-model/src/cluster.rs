@@ -3,7 +3,7 @@
 //! Which members run and are connected is an argument, because only the world knows it.
 
 use crate::ids::{CaHash, ClusterId, MemberId};
-use crate::numbers::{AddRule, Numbers};
+use crate::numbers::Numbers;
 use crate::texts;
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
@@ -132,21 +132,14 @@ impl EtcdModel {
         &mut self,
         peer_url: &str,
         connected: Connected,
-        rule: AddRule,
         now: u64,
     ) -> Result<MemberId, Refused> {
         let n = self.voters();
         if connected.now < quorum(n) {
             return Err(Refused::TimedOut);
         }
-        let needed = match rule {
-            AddRule::QuorumOfNext if n == 1 => 1,
-            AddRule::QuorumOfNext => quorum(n + 1),
-            AddRule::AllVoters => n,
-        };
-        // a lone voter has nobody to be connected with
-        let have = if n == 1 { connected.now } else { connected.long };
-        if have < needed {
+        // etcd 3.6.14 needs a quorum of n + 1 voters, except that a lone voter has nobody to be connected with.
+        if n > 1 && connected.long < quorum(n + 1) {
             return Err(Refused::Unhealthy);
         }
         if self.members().any(|m| m.peer_url == peer_url) {
@@ -253,8 +246,6 @@ mod tests {
     use super::*;
     use alloc::format;
 
-    const RULE: AddRule = AddRule::QuorumOfNext;
-
     fn url(n: u8) -> String {
         format!("https://10.77.0.1{n}:2380")
     }
@@ -266,7 +257,7 @@ mod tests {
     fn cluster(voters: u8) -> EtcdModel {
         let mut c = EtcdModel::new_cluster(CaHash([1; 32]), String::from("mini-pc-1-00000001"), url(1), 0);
         for n in 2..=voters {
-            let id = c.add_learner(&url(n), up(n as usize - 1), RULE, u64::from(n) * 1000).unwrap();
+            let id = c.add_learner(&url(n), up(n as usize - 1), u64::from(n) * 1000).unwrap();
             c.publish(id, &format!("mini-pc-{n}-0000000{n}"));
             c.progress(id, 0);
             c.promote(id).unwrap();
@@ -277,28 +268,27 @@ mod tests {
     #[test]
     fn a_second_learner_is_refused() {
         let mut c = cluster(1);
-        c.add_learner(&url(2), up(1), RULE, 0).unwrap();
-        assert_eq!(c.add_learner(&url(3), up(1), RULE, 0), Err(Refused::TooManyLearners));
+        c.add_learner(&url(2), up(1), 0).unwrap();
+        assert_eq!(c.add_learner(&url(3), up(1), 0), Err(Refused::TooManyLearners));
     }
 
     #[test]
     fn etcd_3_6_wants_the_quorum_of_the_next_size() {
-        assert_eq!(cluster(2).add_learner(&url(9), up(1), RULE, 0), Err(Refused::TimedOut));
-        assert_eq!(cluster(3).add_learner(&url(9), up(2), RULE, 0), Err(Refused::Unhealthy));
-        assert!(cluster(5).add_learner(&url(9), up(4), RULE, 0).is_ok());
-        assert_eq!(cluster(5).add_learner(&url(9), up(4), AddRule::AllVoters, 0), Err(Refused::Unhealthy));
+        assert_eq!(cluster(2).add_learner(&url(9), up(1), 0), Err(Refused::TimedOut));
+        assert_eq!(cluster(3).add_learner(&url(9), up(2), 0), Err(Refused::Unhealthy));
+        assert!(cluster(5).add_learner(&url(9), up(4), 0).is_ok());
     }
 
     #[test]
     fn a_voter_that_just_came_back_does_not_count_yet() {
         let fresh = Connected { now: 3, long: 2 };
-        assert_eq!(cluster(3).add_learner(&url(9), fresh, RULE, 0), Err(Refused::Unhealthy));
+        assert_eq!(cluster(3).add_learner(&url(9), fresh, 0), Err(Refused::Unhealthy));
     }
 
     #[test]
     fn a_learner_in_sync_is_promoted_even_if_it_no_longer_runs() {
         let mut c = cluster(1);
-        let id = c.add_learner(&url(2), up(1), RULE, 0).unwrap();
+        let id = c.add_learner(&url(2), up(1), 0).unwrap();
         assert_eq!(c.tick_learners(&Numbers::REAL, 0), None);
         c.progress(id, 0);
         assert!(matches!(c.tick_learners(&Numbers::REAL, 0), Some(Ticked::Promoted(_))));
@@ -307,7 +297,7 @@ mod tests {
     #[test]
     fn a_learner_without_progress_is_removed_only_after_the_limit() {
         let mut c = cluster(1);
-        c.add_learner(&url(2), up(1), RULE, 0).unwrap();
+        c.add_learner(&url(2), up(1), 0).unwrap();
         assert_eq!(c.tick_learners(&Numbers::REAL, 300_000), None);
         assert!(matches!(c.tick_learners(&Numbers::REAL, 300_001), Some(Ticked::Evicted(_))));
     }
@@ -315,7 +305,7 @@ mod tests {
     #[test]
     fn a_new_leader_does_not_know_a_dead_learner_s_progress() {
         let mut c = cluster(3);
-        let id = c.add_learner(&url(4), up(3), RULE, 0).unwrap();
+        let id = c.add_learner(&url(4), up(3), 0).unwrap();
         c.progress(id, 0);
         let other = c.members().nth(1).unwrap().id;
         c.elect(Some(other));

@@ -1,14 +1,5 @@
 //! All periods and time limits of the model, in milliseconds.
 
-/// How many voters must be connected before `MemberAdd` adds a learner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AddRule {
-    /// etcd 3.6.14: a quorum of n + 1 voters, except for n = 1.
-    QuorumOfNext,
-    /// etcd 3.4 and 3.5: all voters.
-    AllVoters,
-}
-
 /// How long things take. [`Self::SCALED`] changes only `promotion_tick` and `eviction`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Numbers {
@@ -42,7 +33,6 @@ pub struct Numbers {
     pub api_wait: u64,
     /// A Node without a heartbeat for this long is no longer Ready, but Unknown.
     pub node_grace: u64,
-    pub add_rule: AddRule,
 }
 
 impl Numbers {
@@ -63,7 +53,6 @@ impl Numbers {
         quorum_exit: 60_000,
         api_wait: 900_000,
         node_grace: 45_000,
-        add_rule: AddRule::QuorumOfNext,
     };
 
     /// The times of the stand-in: promotion and eviction are five times as fast.

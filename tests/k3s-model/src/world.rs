@@ -25,44 +25,16 @@ pub struct Server(pub usize);
 /// What happened, in the order in which it happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    Started {
-        at: u64,
-        server: Server,
-        as_what: Start,
-    },
     /// A new cluster was made, whether it was wanted or not.
-    ClusterMade {
-        at: u64,
-        server: Server,
-        ca: CaHash,
-    },
-    Added {
-        at: u64,
-        server: Server,
-        id: MemberId,
-    },
+    ClusterMade,
     Promoted {
-        at: u64,
         member: Member,
-    },
-    Evicted {
-        at: u64,
-        member: Member,
-    },
-    Ready {
-        at: u64,
-        server: Server,
     },
     /// The process exited by itself. `text` is the last line of its log.
     Exited {
         at: u64,
         server: Server,
         text: String,
-    },
-    /// The server started with the data of a member that was removed meanwhile. Its process stays, but is not healthy.
-    Lingers {
-        at: u64,
-        server: Server,
     },
 }
 
@@ -94,23 +66,18 @@ struct Machine {
 
 #[derive(Clone, Debug, Default)]
 struct Disk {
-    wal: Wal,
+    wal: Option<Wal>,
     tombstone: bool,
     name: Option<String>,
     /// The CA in server/tls, which /cacerts serves.
     ca: Option<CaHash>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-enum Wal {
-    #[default]
-    None,
-    /// The directory is there, but its files were deleted.
-    EmptyDir,
-    Of {
-        cluster: usize,
-        id: MemberId,
-    },
+/// The member whose data is on a disk.
+#[derive(Clone, Copy, Debug)]
+struct Wal {
+    cluster: usize,
+    id: MemberId,
 }
 
 #[derive(Clone, Debug)]
@@ -206,16 +173,12 @@ impl World {
         &self.servers[s.0].name
     }
 
-    pub fn address(&self, s: Server) -> &str {
-        &self.servers[s.0].address
-    }
-
     /// What `decide_start` looks at.
     pub fn disk(&self, s: Server) -> DiskFacts {
         let disk = &self.servers[s.0].disk;
         DiskFacts {
-            wal_dir: disk.wal != Wal::None,
-            wal_empty: disk.wal == Wal::EmptyDir,
+            wal_dir: disk.wal.is_some(),
+            wal_empty: false,
             tombstone: disk.tombstone,
             state_db: false,
             name_file: disk.name.clone(),

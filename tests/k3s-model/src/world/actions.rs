@@ -5,7 +5,7 @@ use crate::cluster::{EtcdModel, NodeObject, Refused};
 use crate::config::Config;
 use crate::ids::MemberId;
 use crate::start::decide_start;
-use crate::world::{Cluster, Disk, Event};
+use crate::world::{Cluster, Disk};
 use alloc::vec::Vec;
 
 /// Why an action through this server's API failed.
@@ -33,7 +33,6 @@ impl World {
             return;
         }
         let what = decide_start(&self.disk(s), &config);
-        self.events.push(Event::Started { at: self.now, server: s, as_what: what.clone() });
         let due = self.now + self.numbers.boot;
         let machine = &mut self.servers[s.0];
         machine.config = config;
@@ -50,12 +49,6 @@ impl World {
     pub fn wipe(&mut self, s: Server, now: u64) {
         self.kill(s, now);
         self.servers[s.0].disk = Disk::default();
-    }
-
-    /// Deletes the files in db/etcd/member/wal, but not the directory.
-    pub fn half_wipe(&mut self, s: Server, now: u64) {
-        self.kill(s, now);
-        self.servers[s.0].disk.wal = Wal::EmptyDir;
     }
 
     /// Moves server/db away and keeps server/tls, as Muster's gate does for a newer fence.
@@ -131,16 +124,6 @@ impl World {
         Ok(())
     }
 
-    /// MemberAdd through this server's etcd, as a person might do it.
-    pub fn add_learner(&mut self, via: Server, url: &str, now: u64) -> Result<MemberId, ActionRefused> {
-        self.advance(now);
-        let c = self.gateway(via)?;
-        let leader_at = self.leader_heard(c, via.0).ok_or(ActionRefused::NoQuorum)?;
-        let connected = self.connected(c, leader_at);
-        let rule = self.numbers.add_rule;
-        self.clusters[c].etcd.add_learner(url, connected, rule, self.now).map_err(ActionRefused::Etcd)
-    }
-
     /// Moves the leadership. Only the leader itself can do this.
     pub fn transfer_leadership(&mut self, via: Server, to: MemberId, now: u64) -> Result<(), ActionRefused> {
         self.advance(now);
@@ -160,7 +143,7 @@ impl World {
     /// `k3s server --cluster-reset --cluster-reset-restore-path=…` on a stopped server: same CA, new ID, one member.
     pub fn cluster_reset(&mut self, s: Server, now: u64) -> bool {
         self.kill(s, now);
-        let Wal::Of { cluster, .. } = self.servers[s.0].disk.wal else { return false };
+        let Some(Wal { cluster, .. }) = self.servers[s.0].disk.wal else { return false };
         self.reset(s, &self.clusters[cluster].etcd.clone());
         true
     }
@@ -186,7 +169,7 @@ impl World {
         etcd.elect(None);
         self.clusters.push(Cluster { etcd, electable_since: None });
         let disk = &mut self.servers[s.0].disk;
-        disk.wal = Wal::Of { cluster: self.clusters.len() - 1, id: MemberId::derive(&url, None) };
+        disk.wal = Some(Wal { cluster: self.clusters.len() - 1, id: MemberId::derive(&url, None) });
         disk.name = Some(name);
     }
 

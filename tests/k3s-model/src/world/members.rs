@@ -12,13 +12,11 @@ impl World {
             return self.elect(c);
         };
         self.keep_in_sync(c, leader_at);
-        if self.promotion_due(leader_at) {
-            let ticked = self.clusters[c].etcd.tick_learners(&self.numbers, self.now);
-            let at = self.now;
-            self.events.extend(ticked.map(|t| match t {
-                Ticked::Promoted(member) => Event::Promoted { at, member },
-                Ticked::Evicted(member) => Event::Evicted { at, member },
-            }));
+        if self.promotion_due(leader_at)
+            && let Some(Ticked::Promoted(member)) =
+                self.clusters[c].etcd.tick_learners(&self.numbers, self.now)
+        {
+            self.events.push(Event::Promoted { member });
         }
     }
 

@@ -34,12 +34,12 @@ impl World {
             Start::Fatal(why) => self.exit(at, why.to_string()),
             Start::NewEtcdCluster => self.make_cluster(at),
             Start::ExistingMember => match self.servers[at].disk.wal {
-                Wal::Of { cluster, id } => self.run(at, cluster, id),
-                Wal::None | Wal::EmptyDir => self.exit(at, String::from("no WAL")),
+                Some(Wal { cluster, id }) => self.run(at, cluster, id),
+                None => self.exit(at, String::from("no WAL")),
             },
             Start::RejoinAfterTombstone { server } => {
                 let disk = &mut self.servers[at].disk;
-                (disk.wal, disk.tombstone, disk.name) = (Wal::None, false, None);
+                (disk.wal, disk.tombstone, disk.name) = (None, false, None);
                 self.bootstrap(at, &server);
             }
             Start::Join { server } => self.bootstrap(at, &server),
@@ -59,8 +59,8 @@ impl World {
         let (c, id) = (self.clusters.len(), MemberId::derive(&peer_url(&self.servers[at].address), None));
         self.clusters.push(Cluster { etcd, electable_since: None });
         self.servers[at].disk.ca = Some(ca);
-        self.servers[at].disk.wal = Wal::Of { cluster: c, id };
-        self.events.push(Event::ClusterMade { at: self.now, server: super::Server(at), ca });
+        self.servers[at].disk.wal = Some(Wal { cluster: c, id });
+        self.events.push(Event::ClusterMade);
         self.run(at, c, id);
     }
 
@@ -105,7 +105,7 @@ impl World {
         let c = joining.cluster;
         if let Some((id, due)) = joining.added {
             if due <= self.now {
-                self.servers[at].disk.wal = Wal::Of { cluster: c, id };
+                self.servers[at].disk.wal = Some(Wal { cluster: c, id });
                 self.run(at, c, id);
             }
             return;
@@ -159,12 +159,9 @@ impl World {
             return Err(NoJoin::Wait(String::from(texts::ADD_TIMED_OUT)));
         };
         let connected = self.connected(c, leader_at);
-        let added = self.clusters[c].etcd.add_learner(&url, connected, self.numbers.add_rule, self.now);
+        let added = self.clusters[c].etcd.add_learner(&url, connected, self.now);
         match added {
-            Ok(id) => {
-                self.events.push(Event::Added { at: self.now, server: super::Server(at), id });
-                Ok(id)
-            }
+            Ok(id) => Ok(id),
             Err(Refused::TimedOut) => Err(NoJoin::Wait(String::from(texts::ADD_TIMED_OUT))),
             Err(refused) => Err(NoJoin::Wait(format!("{}: {}", texts::WAITING_TO_JOIN, refused.text()))),
         }
@@ -199,10 +196,7 @@ impl World {
         if heard && !member.learner {
             run.quorum_lost = None;
             let since = *run.quorum_since.get_or_insert(self.now);
-            if !run.ready && since + self.numbers.api <= self.now {
-                run.ready = true;
-                self.events.push(Event::Ready { at: self.now, server: super::Server(at) });
-            }
+            run.ready |= since + self.numbers.api <= self.now;
         } else {
             run.quorum_since = None;
         }
@@ -235,7 +229,6 @@ impl World {
             .any(|i| i != at && self.up_voter(run.cluster, i).is_some() && self.reaches_at(at, i));
         if reached && !run.listed {
             self.servers[at].process = Process::Lingering;
-            self.events.push(Event::Lingers { at: self.now, server: super::Server(at) });
             return;
         }
         if reached || run.removed_seen.is_some() {

@@ -95,7 +95,7 @@ fn a_killed_learner_is_promoted_and_with_one_voter_the_quorum_is_gone() {
     r.kill(B);
     r.forget();
     r.run(90_000);
-    assert!(r.events.iter().any(|e| matches!(e, Event::Promoted { member, .. } if member.name.is_some())));
+    assert!(r.events.iter().any(|e| matches!(e, Event::Promoted { member } if member.name.is_some())));
     assert_eq!(r.exits(A), [texts::LEADERELECTION_LOST]);
     // to repair it, start the joiner with its disk, then the first server
     r.start(B, server(A));

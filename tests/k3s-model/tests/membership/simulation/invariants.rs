@@ -65,7 +65,7 @@ const EVIDENCE_MS: u64 = 8_000;
 
 impl Watch {
     pub(crate) fn events(&mut self, events: &[Event]) -> Result<(), Violation> {
-        self.clusters += events.iter().filter(|event| matches!(event, Event::ClusterMade { .. })).count();
+        self.clusters += events.iter().filter(|event| **event == Event::ClusterMade).count();
         if self.clusters > 1 {
             return Err(Violation::TwoClusters { clusters: self.clusters });
         }
