@@ -2,7 +2,7 @@
 
 use crate::base::log::say;
 use crate::base::paths::{DEFAULT_DATA_DIR, Paths};
-use crate::base::settings::{BadSettings, Role, Settings, Written, check_keys, read_files, read_flags};
+use crate::base::settings::{Role, Settings, UNKNOWN_FLAG, Written, check_keys, read_files, read_flags};
 use crate::base::{child, log, unpack, version};
 use crate::etcd::locate;
 use crate::kubernetes::programs;
@@ -37,7 +37,7 @@ pub fn run(args: Vec<OsString>) -> i32 {
         "kubectl" => kubectl(rest),
         "etcd-snapshot" => match file_settings(&[]) {
             Ok(written) => inside(snapshot::run(rest, &written, &paths(data_dir(&written)))),
-            Err(e) => End::Fatal(format!("Error: {e}")).report(),
+            Err(e) => End::Fatal(format!("Error: {e:#}")).report(),
         },
         "--version" | "-v" => print_version(),
         "child" => {
@@ -74,23 +74,24 @@ fn serve(role: Role, args: &[String]) -> i32 {
     log::info(&format!("Starting k3s {release} (stand-in)"));
     let (settings, paths) = match settings(role, args) {
         Ok(both) => both,
-        Err(e) => return End::Fatal(format!("Error: {e}")).report(),
+        Err(e) => return End::Fatal(format!("Error: {e:#}")).report(),
     };
-    let end = match role {
-        Role::Server => inside(server::run::run(settings, paths, &release)),
-        Role::Agent => inside(worker::run::run(settings, paths, &release)),
-    };
-    end.report()
+    inside(async {
+        match role {
+            Role::Server => server::run::run(settings, paths, &release).await.report(),
+            Role::Agent => worker::run::run(settings, paths, &release).await.report(),
+        }
+    })
 }
 
-fn settings(role: Role, args: &[String]) -> Result<(Settings, Paths), BadSettings> {
+fn settings(role: Role, args: &[String]) -> anyhow::Result<(Settings, Paths)> {
     let mut written = file_settings(args)?;
     for key in check_keys(&mut written, role)? {
         log::warn(&format!("Unknown flag --{key} found in config.yaml, skipping\n"));
     }
     let mut flags = read_flags(args)?;
     if let Some(key) = check_keys(&mut flags, role)?.first() {
-        return Err(BadSettings::Unknown(key.clone()));
+        anyhow::bail!("{UNKNOWN_FLAG}{key}");
     }
     written.extend(flags);
     if let Ok(token) = std::env::var("K3S_TOKEN") {
@@ -99,7 +100,7 @@ fn settings(role: Role, args: &[String]) -> Result<(Settings, Paths), BadSetting
     Ok((Settings::meant(&written)?, paths(data_dir(&written))))
 }
 
-fn file_settings(args: &[String]) -> Result<Written, BadSettings> {
+fn file_settings(args: &[String]) -> anyhow::Result<Written> {
     let flags = read_flags(args)?;
     let named = flags.get("config").and_then(|v| v.last()).map(PathBuf::from);
     read_files(&named.unwrap_or_else(|| paths(None).rooted("/etc/rancher/k3s/config.yaml")))
@@ -118,8 +119,8 @@ fn paths(data_dir: Option<&str>) -> Paths {
 fn print_version() -> i32 {
     let exe_dir = version::exe_dir();
     let etcd = match locate::find(exe_dir.as_deref()) {
-        Ok(etcd) => format!("{} ({})", locate::version(&etcd), etcd.display()),
-        Err(_) => "not found".to_owned(),
+        Some(etcd) => format!("{} ({})", locate::version(&etcd), etcd.display()),
+        None => "not found".to_owned(),
     };
     say!("{}", version::text(&version::release(exe_dir.as_deref()), &etcd, programs::bundle().is_some()));
     0
@@ -136,25 +137,9 @@ fn note_start(word: &str) {
 }
 
 /// Runs the work in a single thread.
-fn inside<T: Ending>(work: impl Future<Output = T>) -> T {
+fn inside(work: impl Future<Output = i32>) -> i32 {
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => tokio::task::LocalSet::new().block_on(&runtime, work),
-        Err(e) => T::broken(&e),
-    }
-}
-
-trait Ending {
-    fn broken(e: &std::io::Error) -> Self;
-}
-
-impl Ending for i32 {
-    fn broken(e: &std::io::Error) -> Self {
-        End::Fatal(format!("cannot start the runtime: {e}")).report()
-    }
-}
-
-impl Ending for End {
-    fn broken(e: &std::io::Error) -> Self {
-        Self::Fatal(format!("cannot start the runtime: {e}"))
+        Err(e) => End::Fatal(format!("cannot start the runtime: {e}")).report(),
     }
 }

@@ -2,7 +2,7 @@
 //! seconds for a TLS handshake, and would have to make another one for the next request.
 
 use crate::base::pki::read;
-use crate::base::tls::{self, Pair, TlsError, Trust};
+use crate::base::tls::{self, Pair, Trust};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -36,8 +36,6 @@ pub enum HttpError {
     Protocol(String),
     #[error("context deadline exceeded")]
     TimedOut,
-    #[error(transparent)]
-    Config(#[from] TlsError),
 }
 
 fn reason(e: &std::io::Error) -> String {
@@ -99,7 +97,7 @@ struct Inner {
 }
 
 impl Client {
-    pub fn new(host: &str, port: u16, trust: &Trust<'_>, pair: Option<Pair<'_>>) -> Result<Self, HttpError> {
+    pub fn new(host: &str, port: u16, trust: &Trust<'_>, pair: Option<Pair<'_>>) -> anyhow::Result<Self> {
         let config = Arc::new(tls::client(trust, pair)?);
         let (idle, making) = (RefCell::default(), Mutex::default());
         Ok(Self(Rc::new(Inner { host: host.to_owned(), port, config, idle, making })))
@@ -108,7 +106,7 @@ impl Client {
     /// Trusts the CA in this file, and shows the certificate `<stem>.crt`.
     pub fn of_files(host: &str, port: u16, ca: &Path, stem: &Path) -> anyhow::Result<Self> {
         let (crt, key) = (read(&stem.with_extension("crt"))?, read(&stem.with_extension("key"))?);
-        Ok(Self::new(host, port, &Trust::Ca(&read(ca)?), Some(Pair { crt: &crt, key: &key }))?)
+        Self::new(host, port, &Trust::Ca(&read(ca)?), Some(Pair { crt: &crt, key: &key }))
     }
 
     /// Its TLS settings, for a connection that streams.
@@ -117,7 +115,7 @@ impl Client {
     }
 
     /// For an URL such as `https://10.77.0.11:6443`.
-    pub fn of_url(url: &str, trust: &Trust<'_>, pair: Option<Pair<'_>>) -> Result<Self, HttpError> {
+    pub fn of_url(url: &str, trust: &Trust<'_>, pair: Option<Pair<'_>>) -> anyhow::Result<Self> {
         let host = k3s_model::config::url_host(url);
         let rest = url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/');
         let port = rest.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(443);

@@ -5,29 +5,18 @@
 
 use crate::base::clock::unix_now;
 use crate::base::paths::write;
+use anyhow::{Context, Result};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose,
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use sha2::{Digest, Sha256};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
-
-#[derive(Debug, thiserror::Error)]
-pub enum PkiError {
-    #[error("cannot read {}: {source}", file.display())]
-    Read { file: PathBuf, source: std::io::Error },
-    #[error("cannot write {}: {source}", file.display())]
-    Write { file: PathBuf, source: std::io::Error },
-    #[error("cannot make or use the certificate {}: {source}", file.display())]
-    Certificate { file: PathBuf, source: rcgen::Error },
-    #[error("{} is no certificate of the stand-in's own form", file.display())]
-    Foreign { file: PathBuf },
-}
 
 /// A certificate authority that can sign.
 pub struct Authority {
@@ -44,33 +33,31 @@ pub struct Leaf<'a> {
 
 impl Authority {
     /// Reads `<stem>.crt` and `<stem>.key`, or makes them. As in k3s, the CA's name ends with the time in seconds.
-    pub fn ensure(stem: &Path, name: &str) -> Result<Self, PkiError> {
+    pub fn ensure(stem: &Path, name: &str) -> Result<Self> {
         let (crt, key) = (stem.with_extension("crt"), stem.with_extension("key"));
         if crt.exists() && key.exists() { Self::load(&crt, &key) } else { Self::make(&crt, &key, name) }
     }
 
-    fn load(crt: &Path, key_file: &Path) -> Result<Self, PkiError> {
+    fn load(crt: &Path, key_file: &Path) -> Result<Self> {
         let pem = read(crt)?;
-        let foreign = || PkiError::Foreign { file: crt.into() };
-        let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| foreign())?;
-        let name = common_name(&der).ok_or_else(foreign)?;
-        let key = KeyPair::from_pem(&read(key_file)?)
-            .map_err(|source| PkiError::Certificate { file: key_file.into(), source })?;
+        let name = CertificateDer::from_pem_slice(pem.as_bytes()).ok().and_then(|der| common_name(&der));
+        let name =
+            name.with_context(|| format!("{} is not one of the stand-in's certificates", crt.display()))?;
+        let key = KeyPair::from_pem(&read(key_file)?)?;
         Ok(Self { issuer: Issuer::new(ca_params(&name), key), pem })
     }
 
-    fn make(crt: &Path, key_file: &Path, name: &str) -> Result<Self, PkiError> {
-        let at = |source| PkiError::Certificate { file: crt.into(), source };
+    fn make(crt: &Path, key_file: &Path, name: &str) -> Result<Self> {
         let params = ca_params(&format!("{name}@{}", unix_now()));
-        let key = KeyPair::generate().map_err(at)?;
-        let pem = params.self_signed(&key).map_err(at)?.pem();
+        let key = KeyPair::generate()?;
+        let pem = params.self_signed(&key)?.pem();
         store(key_file, 0o600, &key.serialize_pem())?;
         store(crt, 0o644, &pem)?;
         Ok(Self { issuer: Issuer::new(params, key), pem })
     }
 
     /// Makes a certificate and its key as PEM, for both clients and servers.
-    pub fn leaf(&self, leaf: &Leaf<'_>) -> Result<(String, String), rcgen::Error> {
+    pub fn leaf(&self, leaf: &Leaf<'_>) -> Result<(String, String)> {
         let mut params = CertificateParams::new(leaf.sans.to_vec())?;
         params.distinguished_name = DistinguishedName::new();
         if let Some(group) = leaf.group {
@@ -88,12 +75,10 @@ impl Authority {
     }
 
     /// Makes a certificate and writes it to `<stem>.crt` and `<stem>.key`.
-    pub fn write_leaf(&self, stem: &Path, leaf: &Leaf<'_>) -> Result<(), PkiError> {
-        let file = stem.with_extension("crt");
-        let (crt, key) =
-            self.leaf(leaf).map_err(|source| PkiError::Certificate { file: file.clone(), source })?;
+    pub fn write_leaf(&self, stem: &Path, leaf: &Leaf<'_>) -> Result<()> {
+        let (crt, key) = self.leaf(leaf)?;
         store(&stem.with_extension("key"), 0o600, &key)?;
-        store(&file, 0o644, &crt)
+        store(&stem.with_extension("crt"), 0o644, &crt)
     }
 }
 
@@ -155,12 +140,12 @@ pub fn sha256_hex(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|b| format!("{b:02x}")).collect()
 }
 
-pub fn read(file: &Path) -> Result<String, PkiError> {
-    std::fs::read_to_string(file).map_err(|source| PkiError::Read { file: file.into(), source })
+pub fn read(file: &Path) -> Result<String> {
+    std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
 }
 
-pub fn store(file: &Path, mode: u32, text: &str) -> Result<(), PkiError> {
-    write(file, mode, text.as_bytes()).map_err(|source| PkiError::Write { file: file.into(), source })
+pub fn store(file: &Path, mode: u32, text: &str) -> Result<()> {
+    write(file, mode, text.as_bytes()).with_context(|| format!("cannot write {}", file.display()))
 }
 
 #[cfg(test)]

@@ -4,9 +4,12 @@
 
 use crate::base::keys::{BOOLEAN, BOTH, CRITICAL, SERVER_ONLY, has};
 use crate::base::yaml;
+use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+
+pub const UNKNOWN_FLAG: &str = "flag provided but not defined: -";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -16,24 +19,6 @@ pub enum Role {
 
 /// Keys with their values in order. A later entry replaces an earlier one of the same key.
 pub type Written = BTreeMap<String, Vec<String>>;
-
-#[derive(Debug, thiserror::Error)]
-pub enum BadSettings {
-    #[error("failed to read {}: {source}", file.display())]
-    Read { file: PathBuf, source: std::io::Error },
-    #[error("failed to parse {}: {source}", file.display())]
-    Parse { file: PathBuf, source: yaml::BadYaml },
-    #[error("{} is not a mapping of keys to values", file.display())]
-    Shape { file: PathBuf },
-    #[error("flag provided but not defined: -{0}")]
-    Unknown(String),
-    #[error("flag needs an argument: -{0}")]
-    NoValue(String),
-    #[error("invalid boolean value {value:?} for -{key}")]
-    Boolean { key: String, value: String },
-    #[error("failed to read token file {}: {source}", file.display())]
-    TokenFile { file: PathBuf, source: std::io::Error },
-}
 
 /// The settings of one start.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +40,6 @@ pub struct Settings {
     pub port: u16,
     pub balancer_port: u16,
     pub kubeconfig_mode: u32,
-    pub metrics_on_node_ip: bool,
     pub datastore_endpoint: Option<String>,
     /// `KEY=VALUE` for etcd's own configuration.
     pub etcd_arg: Vec<String>,
@@ -66,7 +50,7 @@ pub struct Settings {
 }
 
 /// Reads config.yaml, then config.yaml.d/*.yaml by name. Later files win.
-pub fn read_files(main: &Path) -> Result<Written, BadSettings> {
+pub fn read_files(main: &Path) -> Result<Written> {
     let mut files = vec![main.to_path_buf()];
     let mut extra: Vec<PathBuf> = std::fs::read_dir(main.with_extension("yaml.d"))
         .map(|dir| dir.flatten().map(|entry| entry.path()).collect())
@@ -79,25 +63,20 @@ pub fn read_files(main: &Path) -> Result<Written, BadSettings> {
         let text = match std::fs::read_to_string(&file) {
             Ok(text) => text,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
-            Err(source) => return Err(BadSettings::Read { file, source }),
+            Err(e) => bail!("failed to read {}: {e}", file.display()),
         };
-        merge_file(&mut written, &file, &text)?;
+        merge_file(&mut written, &text).with_context(|| format!("failed to parse {}", file.display()))?;
     }
     Ok(written)
 }
 
-fn merge_file(written: &mut Written, file: &Path, text: &str) -> Result<(), BadSettings> {
-    let docs = yaml::documents(text).map_err(|source| BadSettings::Parse { file: file.into(), source })?;
-    for doc in docs {
-        let Value::Object(map) = doc else { return Err(BadSettings::Shape { file: file.into() }) };
+fn merge_file(written: &mut Written, text: &str) -> Result<()> {
+    for doc in yaml::documents(text)? {
+        let Value::Object(map) = doc else { bail!("it is not a mapping") };
         for (key, value) in map {
-            let values = match &value {
-                Value::Array(items) => items.iter().map(plain).collect::<Option<Vec<_>>>(),
-                Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => {
-                    plain(&value).map(|v| vec![v])
-                }
-            };
-            let values = values.ok_or_else(|| BadSettings::Shape { file: file.into() })?;
+            let items = value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice);
+            let values: Vec<String> =
+                items.iter().map(plain).collect::<Option<_>>().context("a value is nested")?;
             match key.strip_suffix('+') {
                 Some(key) => written.entry(key.to_owned()).or_default().extend(values),
                 None => drop(written.insert(key, values)),
@@ -118,28 +97,21 @@ fn plain(value: &Value) -> Option<String> {
 }
 
 /// Reads the command line. Its flags win over the files, and a repeated flag is a list.
-pub fn read_flags(args: &[String]) -> Result<Written, BadSettings> {
+pub fn read_flags(args: &[String]) -> Result<Written> {
     let mut written = Written::new();
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let Some(flag) = arg.strip_prefix('-').map(|a| a.strip_prefix('-').unwrap_or(a)) else {
-            return Err(BadSettings::Unknown(arg.clone()));
+            bail!("{UNKNOWN_FLAG}{arg}");
         };
         let (key, value) = match flag.split_once('=') {
             Some((key, value)) => (key, Some(value.to_owned())),
             None => (flag, None),
         };
-        let key = match key {
-            "s" => "server",
-            "t" => "token",
-            "d" => "data-dir",
-            "c" => "config",
-            other => other,
-        };
         let value = match value {
             Some(value) => value,
             None if has(BOOLEAN, key) => "true".to_owned(),
-            None => args.next().cloned().ok_or_else(|| BadSettings::NoValue(key.to_owned()))?,
+            None => args.next().cloned().with_context(|| format!("flag needs an argument: -{key}"))?,
         };
         written.entry(key.to_owned()).or_default().push(value);
     }
@@ -147,11 +119,11 @@ pub fn read_flags(args: &[String]) -> Result<Written, BadSettings> {
 }
 
 /// Removes the keys that a server does not know, and returns them for a warning. For an agent they are an error.
-pub fn check_keys(written: &mut Written, role: Role) -> Result<Vec<String>, BadSettings> {
+pub fn check_keys(written: &mut Written, role: Role) -> Result<Vec<String>> {
     let known = |key: &str| has(BOTH, key) || (role == Role::Server && has(SERVER_ONLY, key));
     let foreign: Vec<String> = written.keys().filter(|key| !known(key)).cloned().collect();
     match (role, foreign.first()) {
-        (Role::Agent, Some(key)) => Err(BadSettings::Unknown(key.clone())),
+        (Role::Agent, Some(key)) => bail!("{UNKNOWN_FLAG}{key}"),
         (Role::Agent | Role::Server, _) => {
             written.retain(|key, _| known(key));
             Ok(foreign)
@@ -160,7 +132,7 @@ pub fn check_keys(written: &mut Written, role: Role) -> Result<Vec<String>, BadS
 }
 
 impl Settings {
-    pub fn meant(written: &Written) -> Result<Self, BadSettings> {
+    pub fn meant(written: &Written) -> Result<Self> {
         let last = |key: &str| written.get(key).and_then(|v| v.last()).filter(|v| !v.is_empty()).cloned();
         let list = |key: &str| -> Vec<String> {
             let values = written.get(key).cloned().unwrap_or_default();
@@ -169,14 +141,14 @@ impl Settings {
         let truth = |key: &str| match last(key).as_deref() {
             None | Some("false" | "0") => Ok(false),
             Some("true" | "1") => Ok(true),
-            Some(value) => Err(BadSettings::Boolean { key: key.to_owned(), value: value.to_owned() }),
+            Some(value) => bail!("invalid boolean value {value:?} for -{key}"),
         };
         let secret = |key: &str| match (last(key), last(&format!("{key}-file"))) {
             (token, None) => Ok(token),
             // As in k3s, the file wins.
             (_, Some(file)) => match std::fs::read_to_string(&file) {
                 Ok(text) => Ok(Some(text.trim().to_owned())),
-                Err(source) => Err(BadSettings::TokenFile { file: file.into(), source }),
+                Err(e) => bail!("failed to read token file {file}: {e}"),
             },
         };
         let mut critical: BTreeMap<String, String> = CRITICAL
@@ -204,7 +176,6 @@ impl Settings {
             kubeconfig_mode: last("write-kubeconfig-mode")
                 .and_then(|m| u32::from_str_radix(m.trim_start_matches("0o"), 8).ok())
                 .unwrap_or(0o600),
-            metrics_on_node_ip: truth("etcd-expose-metrics")?,
             datastore_endpoint: last("datastore-endpoint"),
             etcd_arg: list("etcd-arg"),
             program_arg: written
@@ -222,14 +193,14 @@ mod tests {
 
     fn file(text: &str) -> Written {
         let mut written = Written::new();
-        merge_file(&mut written, Path::new("config.yaml"), text).unwrap();
+        merge_file(&mut written, text).unwrap();
         written
     }
 
     #[test]
     fn a_later_file_replaces_and_a_plus_appends() {
         let mut written = file("node-label: [a=b]\ntoken: x\n");
-        merge_file(&mut written, Path::new("d"), "node-label+: [c=d]\ntoken: y\n").unwrap();
+        merge_file(&mut written, "node-label+: [c=d]\ntoken: y\n").unwrap();
         let settings = Settings::meant(&written).unwrap();
         assert_eq!(settings.node_label, ["a=b", "c=d"]);
         assert_eq!(settings.token.as_deref(), Some("y"));
@@ -251,11 +222,11 @@ mod tests {
 
     #[test]
     fn flags_take_their_value_either_way() {
-        let args = ["--cluster-init", "-t", "x", "--tls-san=a", "--tls-san", "b"].map(String::from);
+        let args = ["--cluster-init", "--token", "x", "--tls-san=a", "--tls-san", "b"].map(String::from);
         let settings = Settings::meant(&read_flags(&args).unwrap()).unwrap();
         assert!(settings.cluster_init);
         assert_eq!(settings.tls_san, ["a", "b"]);
-        assert!(matches!(read_flags(&["--token".into()]), Err(BadSettings::NoValue(_))));
+        assert!(read_flags(&["--token".into()]).is_err());
     }
 
     #[test]

@@ -1,21 +1,12 @@
 //! Makes rustls configurations. The server accepts clients with and without a certificate. A client trusts one CA.
 
+use anyhow::Result;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
 use std::sync::Arc;
-
-#[derive(Debug, thiserror::Error)]
-pub enum TlsError {
-    #[error("not a PEM certificate or key: {0}")]
-    Pem(#[from] rustls::pki_types::pem::Error),
-    #[error("TLS configuration refused: {0}")]
-    Tls(#[from] rustls::Error),
-    #[error("client CA refused: {0}")]
-    Verifier(#[from] rustls::server::VerifierBuilderError),
-}
 
 /// A certificate chain with its key, as PEM.
 #[derive(Clone, Copy)]
@@ -32,7 +23,7 @@ pub enum Trust<'a> {
     Anybody,
 }
 
-pub fn server(pair: Pair<'_>, client_ca: &str) -> Result<ServerConfig, TlsError> {
+pub fn server(pair: Pair<'_>, client_ca: &str) -> Result<ServerConfig> {
     let provider = provider();
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(client_ca)?), provider.clone())
         .allow_unauthenticated()
@@ -45,7 +36,7 @@ pub fn server(pair: Pair<'_>, client_ca: &str) -> Result<ServerConfig, TlsError>
     Ok(config)
 }
 
-pub fn client(trust: &Trust<'_>, pair: Option<Pair<'_>>) -> Result<ClientConfig, TlsError> {
+pub fn client(trust: &Trust<'_>, pair: Option<Pair<'_>>) -> Result<ClientConfig> {
     let provider = provider();
     let builder =
         ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
@@ -67,7 +58,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn roots(pem: &str) -> Result<RootCertStore, TlsError> {
+fn roots(pem: &str) -> Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     for cert in chain(pem)? {
         roots.add(cert)?;
@@ -75,11 +66,11 @@ fn roots(pem: &str) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
-fn chain(pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+fn chain(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
     Ok(CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>()?)
 }
 
-fn key(pem: &str) -> Result<PrivateKeyDer<'static>, TlsError> {
+fn key(pem: &str) -> Result<PrivateKeyDer<'static>> {
     Ok(PrivateKeyDer::from_pem_slice(pem.as_bytes())?)
 }
 

@@ -1,43 +1,34 @@
 //! Reads YAML documents, such as config.yaml and manifests, as JSON values.
 
+use anyhow::{Context, Result, anyhow, bail};
 use serde_json::{Map, Value};
 use yaml_rust2::{Yaml, YamlLoader};
 
-#[derive(Debug, thiserror::Error)]
-pub enum BadYaml {
-    #[error("not YAML: {0}")]
-    Syntax(String),
-    #[error("a mapping key is not a scalar")]
-    Key,
-    #[error("aliases and out-of-range numbers are not read by the stand-in")]
-    Unsupported,
-}
-
 /// Reads all documents that are not empty.
-pub fn documents(text: &str) -> Result<Vec<Value>, BadYaml> {
-    let docs = YamlLoader::load_from_str(text).map_err(|e| BadYaml::Syntax(e.to_string()))?;
+pub fn documents(text: &str) -> Result<Vec<Value>> {
+    let docs = YamlLoader::load_from_str(text).map_err(|e| anyhow!("not YAML: {e}"))?;
     docs.iter().filter(|doc| !matches!(doc, Yaml::Null | Yaml::BadValue)).map(value).collect()
 }
 
-fn value(yaml: &Yaml) -> Result<Value, BadYaml> {
+fn value(yaml: &Yaml) -> Result<Value> {
     Ok(match yaml {
         Yaml::Real(text) => {
             let number = text.parse().ok().and_then(serde_json::Number::from_f64);
-            number.map(Value::Number).ok_or(BadYaml::Unsupported)?
+            number.map(Value::Number).context("a number is out of range")?
         }
         Yaml::Integer(n) => Value::from(*n),
         Yaml::String(text) => Value::from(text.as_str()),
         Yaml::Boolean(b) => Value::from(*b),
-        Yaml::Array(items) => Value::Array(items.iter().map(value).collect::<Result<_, _>>()?),
+        Yaml::Array(items) => Value::Array(items.iter().map(value).collect::<Result<_>>()?),
         Yaml::Hash(hash) => {
             let mut map = Map::new();
             for (key, item) in hash {
-                map.insert(scalar(key).ok_or(BadYaml::Key)?, value(item)?);
+                map.insert(scalar(key).context("a mapping key is not a scalar")?, value(item)?);
             }
             Value::Object(map)
         }
         Yaml::Null => Value::Null,
-        Yaml::Alias(_) | Yaml::BadValue => return Err(BadYaml::Unsupported),
+        Yaml::Alias(_) | Yaml::BadValue => bail!("the stand-in does not read aliases"),
     })
 }
 

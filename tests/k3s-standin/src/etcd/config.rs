@@ -1,7 +1,6 @@
 //! Writes etcd's configuration: the settings of a real k3s, with the names that etcd 3.5 knows.
 
 use crate::base::paths::Paths;
-use std::fmt::Write;
 
 /// How etcd starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,17 +17,15 @@ pub enum Initial {
 pub struct Member<'a> {
     pub name: &'a str,
     pub ip: &'a str,
-    pub metrics_on_node_ip: bool,
-    pub debug: bool,
 }
 
 impl Member<'_> {
     pub fn peer_url(&self) -> String {
-        format!("https://{}:2380", bracketed(self.ip))
+        format!("https://{}:2380", self.ip)
     }
 
     pub fn client_url(&self) -> String {
-        format!("https://{}:2379", bracketed(self.ip))
+        format!("https://{}:2379", self.ip)
     }
 
     /// The configuration as YAML.
@@ -36,11 +33,7 @@ impl Member<'_> {
         let (db, tls) = (paths.etcd_db(), paths.etcd_tls());
         let tls = |file: &str| tls.join(file).display().to_string();
         let (peer, client) = (self.peer_url(), self.client_url());
-        let metrics = match self.metrics_on_node_ip {
-            true => format!("http://127.0.0.1:2381,http://{}:2381", bracketed(self.ip)),
-            false => "http://127.0.0.1:2381".to_owned(),
-        };
-        let mut text = format!(
+        let text = format!(
             "advertise-client-urls: {client}\n\
              client-transport-security:\n  cert-file: {}\n  client-cert-auth: true\n  key-file: {}\n  trusted-ca-file: {}\n\
              data-dir: {}\n\
@@ -51,9 +44,9 @@ impl Member<'_> {
              initial-advertise-peer-urls: {peer}\n\
              listen-client-http-urls: https://127.0.0.1:2382\n\
              listen-client-urls: https://127.0.0.1:2379,{client}\n\
-             listen-metrics-urls: {metrics}\n\
+             listen-metrics-urls: http://127.0.0.1:2381\n\
              listen-peer-urls: https://127.0.0.1:2380,{peer}\n\
-             log-level: {}\n\
+             log-level: warn\n\
              log-outputs:\n- stderr\n\
              logger: zap\n\
              name: {}\n\
@@ -64,7 +57,6 @@ impl Member<'_> {
             tls("server-client.key"),
             tls("server-ca.crt"),
             db.display(),
-            if self.debug { "info" } else { "warn" },
             self.name,
             tls("peer-server-client.crt"),
             tls("peer-server-client.key"),
@@ -82,8 +74,7 @@ impl Member<'_> {
             }
             Initial::ForceNew => "force-new-cluster: true\n".to_owned(),
         };
-        let _ = text.write_str(&more);
-        text
+        text + &more
     }
 }
 
@@ -96,10 +87,6 @@ pub fn with_arguments(config: &str, arguments: &[String]) -> String {
         config += &format!("{key}: {value}\n");
     }
     config
-}
-
-fn bracketed(ip: &str) -> String {
-    if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() }
 }
 
 #[cfg(test)]
@@ -117,8 +104,7 @@ mod tests {
 
     #[test]
     fn the_file_differs_from_the_recorded_one_only_where_stated() {
-        let member =
-            Member { name: "mini-pc-2-5daadf9c", ip: "10.99.0.12", metrics_on_node_ip: false, debug: false };
+        let member = Member { name: "mini-pc-2-5daadf9c", ip: "10.99.0.12" };
         let ours = member.config(&Paths::new(Path::new("/"), None), &Initial::FromDisk);
         let ours = yaml::documents(&ours).unwrap().remove(0);
         let recorded = yaml::documents(include_str!("../../fixtures/etcd-config.yaml")).unwrap().remove(0);

@@ -2,8 +2,6 @@
 
 use crate::base::http::{Ask, Client, HttpError, base64, unbase64};
 use crate::base::paths::Paths;
-use crate::base::pki::{PkiError, read};
-use crate::base::tls::{Pair, Trust};
 use crate::etcd::listed::Listed;
 use hyper::Method;
 use serde_json::{Value, json};
@@ -15,11 +13,9 @@ pub const USUAL: Duration = Duration::from_secs(8);
 pub enum EtcdError {
     /// etcd refused, with this message.
     #[error("{message}")]
-    Refused { code: i64, message: String },
+    Refused { message: String },
     #[error(transparent)]
     Http(#[from] HttpError),
-    #[error(transparent)]
-    Pki(#[from] PkiError),
     #[error("unexpected answer of etcd's gateway: {0}")]
     Odd(String),
 }
@@ -27,17 +23,14 @@ pub enum EtcdError {
 /// The answer of maintenance/status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    pub cluster: u64,
     pub member: u64,
     pub leader: Option<u64>,
     pub learner: bool,
-    pub version: String,
 }
 
 /// A stored value, with the revision that a conditional write needs.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    pub key: String,
     pub value: Vec<u8>,
     pub revision: u64,
 }
@@ -47,15 +40,11 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    pub fn open(paths: &Paths) -> Result<Self, EtcdError> {
+    pub fn open(paths: &Paths) -> anyhow::Result<Self> {
         let dir = paths.etcd_tls();
-        let (ca, crt, key) = (
-            read(&dir.join("server-ca.crt"))?,
-            read(&dir.join("client.crt"))?,
-            read(&dir.join("client.key"))?,
-        );
-        let pair = Pair { crt: &crt, key: &key };
-        Ok(Self { client: Client::new("127.0.0.1", 2382, &Trust::Ca(&ca), Some(pair))? })
+        Ok(Self {
+            client: Client::of_files("127.0.0.1", 2382, &dir.join("server-ca.crt"), &dir.join("client"))?,
+        })
     }
 
     pub async fn post(&self, path: &str, body: &Value, limit: Duration) -> Result<Value, EtcdError> {
@@ -71,10 +60,7 @@ impl Gateway {
         }
         let json = reply.json();
         match json["message"].as_str() {
-            Some(message) => Err(EtcdError::Refused {
-                code: json["code"].as_i64().unwrap_or(0),
-                message: message.to_owned(),
-            }),
+            Some(message) => Err(EtcdError::Refused { message: message.to_owned() }),
             None => Err(EtcdError::Odd(format!("HTTP {}: {}", reply.status, reply.text()))),
         }
     }
@@ -82,11 +68,9 @@ impl Gateway {
     pub async fn status(&self) -> Result<Status, EtcdError> {
         let v = self.post("/v3/maintenance/status", &json!({}), USUAL).await?;
         Ok(Status {
-            cluster: number(&v["header"]["cluster_id"]).unwrap_or(0),
             member: number(&v["header"]["member_id"]).unwrap_or(0),
             leader: number(&v["leader"]).filter(|l| *l != 0),
             learner: v["isLearner"].as_bool().unwrap_or(false),
-            version: v["version"].as_str().unwrap_or_default().to_owned(),
         })
     }
 
@@ -141,9 +125,8 @@ impl Gateway {
         self.post("/v3/kv/put", &body, USUAL).await.map(drop)
     }
 
-    pub async fn delete(&self, key: &str) -> Result<bool, EtcdError> {
-        let v = self.post("/v3/kv/deleterange", &json!({"key": base64(key.as_bytes())}), USUAL).await?;
-        Ok(number(&v["deleted"]).unwrap_or(0) > 0)
+    pub async fn delete(&self, key: &str) -> Result<(), EtcdError> {
+        self.post("/v3/kv/deleterange", &json!({"key": base64(key.as_bytes())}), USUAL).await.map(drop)
     }
 
     /// The whole datastore. etcd sends it as a stream of JSON objects with base64.
@@ -169,7 +152,6 @@ fn entries(v: &Value) -> Vec<Entry> {
     let kvs = v["kvs"].as_array().map(Vec::as_slice).unwrap_or_default();
     let entry = |kv: &Value| {
         Some(Entry {
-            key: String::from_utf8(unbase64(kv["key"].as_str()?)?).ok()?,
             value: unbase64(kv["value"].as_str().unwrap_or_default())?,
             revision: number(&kv["mod_revision"])?,
         })

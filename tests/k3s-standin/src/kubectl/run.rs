@@ -4,10 +4,11 @@ use crate::api::kinds::Place;
 use crate::base::log::say;
 use crate::base::paths::Paths;
 use crate::base::yaml;
-use crate::kubectl::arguments::{BadCall, Call, parse};
-use crate::kubectl::client::{Api, KubectlError};
-use crate::kubectl::nodes::{self, BadChange, Change};
+use crate::kubectl::arguments::{Call, parse};
+use crate::kubectl::client::{Api, Refused};
+use crate::kubectl::nodes::{self, Change};
 use crate::server::controllers::ready_status;
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use std::io::Read;
 use std::time::{Duration, Instant};
@@ -20,14 +21,14 @@ pub async fn run(args: &[String], paths: &Paths) -> i32 {
     match try_run(args, paths).await {
         Ok(()) => 0,
         Err(e) => {
-            eprintln!("{e}");
+            eprintln!("{}{e:#}", if e.is::<Refused>() { "" } else { "error: " });
             1
         }
     }
 }
 
-async fn try_run(args: &[String], paths: &Paths) -> Result<(), KubectlError> {
-    let call = parse(args).map_err(|e: BadCall| KubectlError::Usage(e.to_string()))?;
+async fn try_run(args: &[String], paths: &Paths) -> Result<()> {
+    let call = parse(args)?;
     let api = Api::open(paths, call.timeout_s.map_or(LIMIT, Duration::from_secs))?;
     match call.verb.as_str() {
         "get" => get(&api, &call).await,
@@ -38,11 +39,11 @@ async fn try_run(args: &[String], paths: &Paths) -> Result<(), KubectlError> {
         "taint" => change_node(&api, &call, |node, specs| nodes::taint(node, specs, call.overwrite)).await,
         "delete" => delete(&api, &call).await,
         "apply" | "create" => apply(&api, &call).await,
-        other => Err(KubectlError::Usage(format!("unknown command {other:?} for \"kubectl\" (stand-in)"))),
+        other => bail!("unknown command {other:?} for \"kubectl\" (stand-in)"),
     }
 }
 
-async fn get(api: &Api, call: &Call) -> Result<(), KubectlError> {
+async fn get(api: &Api, call: &Call) -> Result<()> {
     let place = place(call)?;
     let is_list = place.name.is_empty();
     let mut object = api.get(&if is_list { place.collection() } else { place.path() }).await?.json();
@@ -56,7 +57,7 @@ async fn get(api: &Api, call: &Call) -> Result<(), KubectlError> {
             items(&object).iter().for_each(|o| say!("{}/{}", singular(&place), meta_name(o)))
         }
         Some(other) => {
-            return Err(KubectlError::Usage(format!("the stand-in has no output format {other:?}")));
+            bail!("the stand-in has no output format {other:?}");
         }
     }
     Ok(())
@@ -95,21 +96,16 @@ fn table(nodes: &[Value]) {
 }
 
 /// What `node X` or `nodes` means. Without a second word, the name is empty.
-fn place(call: &Call) -> Result<Place, KubectlError> {
-    let noun = call.words.first().ok_or_else(|| KubectlError::Usage("a resource is required".into()))?;
-    Place::of_noun(noun, call.words.get(1).map_or("", String::as_str)).ok_or_else(|| {
-        KubectlError::Usage(format!("the server doesn't have a resource type {noun:?} (stand-in)"))
-    })
+fn place(call: &Call) -> Result<Place> {
+    let noun = call.words.first().context("a resource is required")?;
+    Place::of_noun(noun, call.words.get(1).map_or("", String::as_str))
+        .with_context(|| format!("the server doesn't have a resource type {noun:?} (stand-in)"))
 }
 
-async fn change(
-    api: &Api,
-    name: &str,
-    how: impl Fn(&Value) -> Result<Change, BadChange>,
-) -> Result<(), KubectlError> {
+async fn change(api: &Api, name: &str, how: impl Fn(&Value) -> Result<Change>) -> Result<()> {
     let path = format!("/api/v1/nodes/{name}");
     let node = api.get(&path).await?.json();
-    let change = how(&node).map_err(|e| KubectlError::Usage(e.to_string()))?;
+    let change = how(&node)?;
     if let Some(patch) = &change.patch {
         api.merge(&path, patch).await?;
     }
@@ -118,9 +114,9 @@ async fn change(
 }
 
 /// Returns the node's name.
-async fn cordon<'a>(api: &Api, call: &'a Call, on: bool) -> Result<&'a str, KubectlError> {
+async fn cordon<'a>(api: &Api, call: &'a Call, on: bool) -> Result<&'a str> {
     let [name] = call.words.as_slice() else {
-        return Err(KubectlError::Usage("one node name is required".into()));
+        bail!("one node name is required");
     };
     change(api, name, |node| Ok(nodes::cordon(node, on))).await?;
     Ok(name)
@@ -130,16 +126,16 @@ async fn cordon<'a>(api: &Api, call: &'a Call, on: bool) -> Result<&'a str, Kube
 async fn change_node(
     api: &Api,
     call: &Call,
-    how: impl Fn(&Value, &[String]) -> Result<Change, BadChange>,
-) -> Result<(), KubectlError> {
+    how: impl Fn(&Value, &[String]) -> Result<Change>,
+) -> Result<()> {
     let [_, name, specs @ ..] = call.words.as_slice() else {
-        return Err(KubectlError::Usage("a node and at least one change are required".into()));
+        bail!("a node and at least one change are required");
     };
     place(call)?;
     change(api, name, |node| how(node, specs)).await
 }
 
-async fn drain(api: &Api, call: &Call) -> Result<(), KubectlError> {
+async fn drain(api: &Api, call: &Call) -> Result<()> {
     let name = cordon(api, call, true).await?;
     eprintln!("stand-in: no pods run here, none was evicted");
     say!("node/{name} drained");
@@ -147,27 +143,29 @@ async fn drain(api: &Api, call: &Call) -> Result<(), KubectlError> {
 }
 
 /// Deletes an object, and waits until it is gone. Here a removal that hangs shows.
-async fn delete(api: &Api, call: &Call) -> Result<(), KubectlError> {
-    if call.words.len() != 2 {
-        return Err(KubectlError::Usage("a resource and one name are required".into()));
-    }
+async fn delete(api: &Api, call: &Call) -> Result<()> {
+    ensure!(call.words.len() == 2, "a resource and one name are required");
     let place = place(call)?;
     let until = call.timeout_s.map(|s| Instant::now() + Duration::from_secs(s));
     match api.delete(&place.path()).await {
         Ok(_) => say!("{} {:?} deleted", singular(&place), place.name),
-        Err(KubectlError::Server { code: 404, .. }) if call.ignore_not_found => return Ok(()),
+        Err(e) if is_not_found(&e) && call.ignore_not_found => return Ok(()),
         Err(e) => return Err(e),
     }
     wait_until_gone(api, &place, until).await
 }
 
-async fn wait_until_gone(api: &Api, place: &Place, until: Option<Instant>) -> Result<(), KubectlError> {
+fn is_not_found(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Refused>().is_some_and(|refused| refused.code == 404)
+}
+
+async fn wait_until_gone(api: &Api, place: &Place, until: Option<Instant>) -> Result<()> {
     loop {
         match api.get(&place.path()).await {
-            Err(KubectlError::Server { code: 404, .. }) => return Ok(()),
+            Err(e) if is_not_found(&e) => return Ok(()),
             Ok(_) | Err(_) if until.is_some_and(|at| Instant::now() > at) => {
                 let what = format!("{}/{}", place.plural, place.name);
-                return Err(KubectlError::Usage(format!("timed out waiting for the condition on {what}")));
+                bail!("timed out waiting for the condition on {what}");
             }
             Ok(_) => tokio::time::sleep(POLL).await,
             Err(e) => return Err(e),
@@ -175,27 +173,23 @@ async fn wait_until_gone(api: &Api, place: &Place, until: Option<Instant>) -> Re
     }
 }
 
-async fn apply(api: &Api, call: &Call) -> Result<(), KubectlError> {
+async fn apply(api: &Api, call: &Call) -> Result<()> {
     let creates = call.verb == "create";
-    if !call.server_side && !creates {
-        return Err(KubectlError::Usage("the stand-in applies with --server-side only".into()));
-    }
-    let file = call.file.as_deref().ok_or_else(|| KubectlError::Usage("must specify -f".into()))?;
+    ensure!(call.server_side || creates, "the stand-in applies with --server-side only");
+    let file = call.file.as_deref().context("must specify -f")?;
     let text = if file == "-" {
         let mut text = String::new();
         std::io::stdin().read_to_string(&mut text).map(|_| text)
     } else {
         std::fs::read_to_string(file)
     };
-    let text = text.map_err(|e| KubectlError::Usage(format!("{file}: {e}")))?;
-    let documents =
-        yaml::documents(&text).map_err(|e| KubectlError::Usage(format!("error parsing {file}: {e}")))?;
+    let text = text.with_context(|| file.to_owned())?;
+    let documents = yaml::documents(&text).with_context(|| format!("error parsing {file}"))?;
     for object in documents {
-        let place = Place::of(&object).ok_or_else(|| {
-            KubectlError::Usage(format!("{file}: an object lacks apiVersion, kind or metadata.name"))
-        })?;
+        let place = Place::of(&object)
+            .with_context(|| format!("{file}: an object lacks apiVersion, kind or metadata.name"))?;
         if creates && api.get(&place.path()).await.is_ok() {
-            return Err(KubectlError::Usage(format!("{} already exists", place.shown())));
+            bail!("{} already exists", place.shown());
         }
         api.apply(&place.path(), &call.field_manager, &object).await?;
         say!("{} {}", place.shown(), if creates { "created" } else { "serverside-applied" });

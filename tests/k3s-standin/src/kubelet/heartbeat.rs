@@ -49,7 +49,7 @@ impl Kubelet {
         voter: bool,
     ) -> Result<Self, End> {
         let handlers = containerd::prepare(paths).map_err(|e| {
-            log::error(&format!("containerd: {e}"));
+            log::error(&format!("containerd: {e:#}"));
             End::Shutdown(texts::CONTAINERD_EXITED.to_owned())
         })?;
         if let Some(label) = node::refused_label(settings) {

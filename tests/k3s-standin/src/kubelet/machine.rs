@@ -1,5 +1,7 @@
 //! Reads the facts about this machine that a Node shows. What cannot be read stays empty.
 
+use crate::base::settings::Settings;
+use anyhow::{Context, ensure};
 use std::net::{IpAddr, UdpSocket};
 
 #[derive(Clone, Debug, Default)]
@@ -19,12 +21,14 @@ pub fn hostname() -> String {
     nix::unistd::gethostname().ok().and_then(|n| n.into_string().ok()).unwrap_or_default().to_lowercase()
 }
 
-/// Without a default route k3s does not start, whatever addresses it is given (k3s: docs/installation/airgap.md).
-pub fn must_have_default_route() -> anyhow::Result<()> {
+/// The node's name and address. Without a default route k3s does not start, whatever addresses it is given (k3s:
+/// docs/installation/airgap.md).
+pub fn name_and_address(settings: &Settings) -> anyhow::Result<(String, String)> {
     const TABLE: &str = "/proc/net/route";
     let table = std::fs::read_to_string(TABLE).unwrap_or_default();
-    anyhow::ensure!(has_default_route(&table), "no default routes found in \"{TABLE}\"");
-    Ok(())
+    ensure!(has_default_route(&table), "no default routes found in \"{TABLE}\"");
+    let ip = settings.node_ip.clone().or_else(|| default_ip().map(|ip| ip.to_string()));
+    Ok((settings.node_name.clone().unwrap_or_else(hostname), ip.context("this machine has no address")?))
 }
 
 /// The second column is the destination.
@@ -33,7 +37,7 @@ fn has_default_route(table: &str) -> bool {
 }
 
 /// The address from which packets to the internet would be sent.
-pub fn default_ip() -> Option<IpAddr> {
+fn default_ip() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     // TEST-NET-1: connecting a datagram socket sends nothing
     socket.connect("192.0.2.1:9").ok()?;

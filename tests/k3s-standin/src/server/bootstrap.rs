@@ -1,12 +1,13 @@
 //! Prepares the CAs, the tokens and the settings that must be equal on all servers. They are made, found on the disk,
 //! or fetched from another server.
 
-use crate::base::http::{Ask, Client, HttpError, basic};
+use crate::base::http::{Ask, Client, basic};
 use crate::base::paths::Paths;
-use crate::base::pki::{Authority, Leaf, PkiError, ca_hash, read, store};
+use crate::base::pki::{Authority, Leaf, ca_hash, read, store};
 use crate::base::settings::Settings;
 use crate::base::tls::Trust;
 use crate::base::{log, pki};
+use anyhow::{Context, Result, ensure};
 use hyper::Method;
 use hyper::body::Bytes;
 use k3s_model::ids::CaHash;
@@ -31,33 +32,12 @@ const CAS: [(&str, &str); 5] = [
     ("etcd/peer-ca", "etcd-peer-ca"),
 ];
 
-#[derive(Debug, thiserror::Error)]
-pub enum BootstrapError {
-    /// k3s prints the same text for an unreachable server and for another CA hash.
-    #[error("{text}: {0}", text = texts::TOKEN_NOT_VALIDATED)]
-    Token(String),
-    #[error("Get \"{server}/v1-k3s/server-bootstrap\": {why}")]
-    Fetch { server: String, why: String },
-    #[error("no {0} in the bootstrap data")]
-    Incomplete(String),
-    #[error("failed to validate server configuration: {}", texts::CRITICAL_MISMATCH)]
-    Mismatch,
-    #[error(transparent)]
-    Pki(#[from] PkiError),
-}
-
-/// The passwords without their K10 prefix. `Debug` does not show them.
-#[derive(Clone, PartialEq, Eq)]
+/// The passwords without their K10 prefix.
+#[derive(Clone)]
 pub struct Secrets {
     pub server: String,
     pub agent: Option<String>,
     pub ca_pem: String,
-}
-
-impl std::fmt::Debug for Secrets {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Secrets(…)")
-    }
 }
 
 /// All CAs of one server. Missing ones are made.
@@ -70,15 +50,14 @@ pub struct Authorities {
 }
 
 impl Authorities {
-    pub fn ensure(paths: &Paths) -> Result<Self, PkiError> {
+    pub fn ensure(paths: &Paths) -> Result<Self> {
         let one = |index: usize| {
             let (stem, name) = CAS[index];
             Authority::ensure(&paths.tls().join(stem), name)
         };
         let service_key = paths.tls().join("service.key");
         if !service_key.exists() {
-            let key = rcgen::KeyPair::generate()
-                .map_err(|source| PkiError::Certificate { file: service_key.clone(), source })?;
+            let key = rcgen::KeyPair::generate()?;
             store(&service_key, 0o600, &key.serialize_pem())?;
         }
         Ok(Self {
@@ -91,13 +70,7 @@ impl Authorities {
     }
 
     /// Writes this server's own certificates. They are new at each start.
-    pub fn write_leaves(
-        &self,
-        paths: &Paths,
-        settings: &Settings,
-        node: &str,
-        ip: &str,
-    ) -> Result<(), PkiError> {
+    pub fn write_leaves(&self, paths: &Paths, settings: &Settings, node: &str, ip: &str) -> Result<()> {
         let (tls, etcd) = (paths.tls(), paths.etcd_tls());
         let local = ["127.0.0.1", "::1", "localhost"].map(str::to_owned);
         let mut sans = local.to_vec();
@@ -119,7 +92,7 @@ impl Authorities {
     }
 
     /// Writes the keys and certificates that only the programs of Kubernetes need.
-    pub fn write_for_kubernetes(&self, paths: &Paths, node: &str, ip: &str) -> Result<(), PkiError> {
+    pub fn write_for_kubernetes(&self, paths: &Paths, node: &str, ip: &str) -> Result<()> {
         let (tls, agent, user) = (paths.tls(), paths.agent(), format!("system:node:{node}"));
         let client = |name, group| Leaf { name, group, sans: &[] };
         self.request_header.write_leaf(&tls.join("client-auth-proxy"), &client("system:auth-proxy", None))?;
@@ -132,8 +105,7 @@ impl Authorities {
         store(&agent.join("client-ca.crt"), 0o644, &self.client.pem)?;
         // The API server cannot take the public key out of an EC key in PKCS #8.
         let file = tls.join("service.key");
-        let key = rcgen::KeyPair::from_pem(&read(&file)?)
-            .map_err(|source| PkiError::Certificate { file, source })?;
+        let key = rcgen::KeyPair::from_pem(&read(&file)?)?;
         store(&tls.join("service.pub"), 0o644, &key.public_key_pem())
     }
 }
@@ -173,7 +145,7 @@ fn relink(link: &Path) -> std::io::Result<()> {
 }
 
 /// What a joining server gets: the CA files, and the settings that must be equal.
-pub fn bundle(paths: &Paths, settings: &Settings) -> Result<Value, PkiError> {
+pub fn bundle(paths: &Paths, settings: &Settings) -> Result<Value> {
     let mut files = Map::new();
     for name in files_of_a_cluster() {
         files.insert(name.clone(), json!(read(&paths.tls().join(&name))?));
@@ -188,37 +160,27 @@ fn files_of_a_cluster() -> Vec<String> {
 
 /// Fetches the CA of the server at `url`, and compares its hash with the token's. A token without a hash only causes a
 /// warning.
-pub async fn trusted_ca(url: &str, token: &Token) -> Result<String, BootstrapError> {
-    let path = "/cacerts";
-    let failed =
-        |e: HttpError| BootstrapError::Token(format!("failed to get CA certs: Get \"{url}{path}\": {e}"));
-    let client = Client::of_url(url, &Trust::Anybody, None).map_err(failed)?;
-    let reply = client.get(path, LIMIT).await.map_err(failed)?;
+pub async fn trusted_ca(url: &str, token: &Token) -> Result<String> {
+    let reply = Client::of_url(url, &Trust::Anybody, None)?.get("/cacerts", LIMIT).await;
+    let reply = reply.with_context(|| format!("failed to get CA certs: Get \"{url}/cacerts\""))?;
     let found = CaHash(ca_hash(&reply.body));
     match token.ca {
-        Some(pinned) if pinned != found => {
-            return Err(BootstrapError::Token(format!(
-                "token CA hash does not match the Cluster CA certificate hash: {} != {}",
-                pinned.hex(),
-                found.hex()
-            )));
-        }
-        Some(_) => {}
+        Some(pinned) => ensure!(
+            pinned == found,
+            "token CA hash does not match the Cluster CA certificate hash: {} != {}",
+            pinned.hex(),
+            found.hex()
+        ),
         None => log::warn(texts::NO_CA_HASH),
     }
     Ok(reply.text())
 }
 
 /// Fetches a cluster's files with the server token, and writes them. This happens before the server has joined.
-pub async fn fetch(
-    url: &str,
-    token: &Token,
-    paths: &Paths,
-    settings: &Settings,
-) -> Result<String, BootstrapError> {
-    let ca = trusted_ca(url, token).await?;
-    let failed = |why: String| BootstrapError::Fetch { server: url.to_owned(), why };
-    let client = Client::of_url(url, &Trust::Ca(&ca), None).map_err(|e| failed(e.to_string()))?;
+pub async fn fetch(url: &str, token: &Token, paths: &Paths, settings: &Settings) -> Result<String> {
+    // k3s prints the same text for an unreachable server and for another CA hash.
+    let ca = trusted_ca(url, token).await.context(texts::TOKEN_NOT_VALIDATED)?;
+    let client = Client::of_url(url, &Trust::Ca(&ca), None)?;
     let credentials = basic("server", &token.password);
     let ask = Ask {
         method: Method::GET,
@@ -226,10 +188,9 @@ pub async fn fetch(
         headers: &[("authorization", &credentials)],
         body: Bytes::new(),
     };
-    let reply = client.send(&ask, LIMIT).await.map_err(|e| failed(e.to_string()))?;
-    if reply.status != 200 {
-        return Err(failed(format!("{}: {}", reply.status, reply.message())));
-    }
+    let request = format!("Get \"{url}{}\"", ask.path);
+    let reply = client.send(&ask, LIMIT).await.context(request.clone())?;
+    ensure!(reply.status == 200, "{request}: {}: {}", reply.status, reply.message());
     let bundle = reply.json();
     let theirs: BTreeMap<String, String> =
         serde_json::from_value(bundle["critical"].clone()).unwrap_or_default();
@@ -239,9 +200,10 @@ pub async fn fetch(
 }
 
 /// Writes a bundle's files to server/tls.
-pub fn unpack(bundle: &Value, paths: &Paths) -> Result<(), BootstrapError> {
+pub fn unpack(bundle: &Value, paths: &Paths) -> Result<()> {
     for name in files_of_a_cluster() {
-        let text = bundle["files"][&name].as_str().ok_or_else(|| BootstrapError::Incomplete(name.clone()))?;
+        let text =
+            bundle["files"][&name].as_str().with_context(|| format!("no {name} in the bootstrap data"))?;
         let mode = if name.ends_with(".key") { 0o600 } else { 0o644 };
         store(&paths.tls().join(&name), mode, text)?;
     }
@@ -254,15 +216,13 @@ pub fn datastore_key(password: &str) -> String {
     format!("/bootstrap/{}", &pki::sha256_hex(password.as_bytes())[..12])
 }
 
-fn check_critical(
-    theirs: &BTreeMap<String, String>,
-    ours: &BTreeMap<String, String>,
-) -> Result<(), BootstrapError> {
+fn check_critical(theirs: &BTreeMap<String, String>, ours: &BTreeMap<String, String>) -> Result<()> {
     let differing: Vec<&String> = theirs.keys().filter(|key| theirs.get(*key) != ours.get(*key)).collect();
     for key in &differing {
         log::warn(&format!("critical configuration mismatched: {key}"));
     }
-    if differing.is_empty() { Ok(()) } else { Err(BootstrapError::Mismatch) }
+    ensure!(differing.is_empty(), "failed to validate server configuration: {}", texts::CRITICAL_MISMATCH);
+    Ok(())
 }
 
 #[cfg(test)]

@@ -8,12 +8,9 @@ use crate::server::state::{End, K3s, Phase};
 use k3s_model::names::member_name;
 use k3s_model::texts;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use tokio::sync::oneshot;
-
-/// How many old copies of db/etcd are kept.
-const BACKUPS: usize = 5;
 
 /// Reads the member name in db/etcd/name, or makes it at the first start.
 pub fn own_name(file: &Path, node: &str) -> std::io::Result<String> {
@@ -31,20 +28,8 @@ pub fn own_name(file: &Path, node: &str) -> std::io::Result<String> {
 }
 
 /// Moves db/etcd away when there is a tombstone and the config says `server:`. k3s does this without a confirmation.
-pub fn move_aside(etcd_db: &Path) -> std::io::Result<PathBuf> {
-    let to = etcd_db.with_file_name(format!("etcd-backup-{}", clock::unix_now()));
-    std::fs::rename(etcd_db, &to)?;
-    let dir = etcd_db.parent().unwrap_or(etcd_db);
-    let mut kept: Vec<PathBuf> = std::fs::read_dir(dir)?
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(|p| p.file_name().is_some_and(|n| n.to_string_lossy().starts_with("etcd-backup-")))
-        .collect();
-    kept.sort();
-    for old in kept.iter().rev().skip(BACKUPS) {
-        std::fs::remove_dir_all(old)?;
-    }
-    Ok(to)
+pub fn move_aside(etcd_db: &Path) -> std::io::Result<()> {
+    std::fs::rename(etcd_db, etcd_db.with_file_name(format!("etcd-backup-{}", clock::unix_now())))
 }
 
 /// Starts etcd and watches it. To stop it, send a channel to the returned sender, which gets a message at the end.
@@ -54,12 +39,7 @@ pub fn start(
     initial: &Initial,
 ) -> std::io::Result<oneshot::Sender<oneshot::Sender<()>>> {
     let name = k3s.member_name.borrow().clone();
-    let member = Member {
-        name: &name,
-        ip: &k3s.ip,
-        metrics_on_node_ip: k3s.settings.metrics_on_node_ip,
-        debug: std::env::var_os("K3S_STANDIN_ETCD_DEBUG").is_some(),
-    };
+    let member = Member { name: &name, ip: &k3s.ip };
     let dir = k3s.paths.etcd_db();
     let file = dir.join("config");
     let config = with_arguments(&member.config(&k3s.paths, initial), &k3s.settings.etcd_arg);
@@ -116,19 +96,6 @@ async fn ended(k3s: &K3s, removed: bool, status: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn five_backups_are_kept() {
-        let db = tempfile::tempdir().unwrap();
-        let db = db.path();
-        for n in 1..=6 {
-            std::fs::create_dir_all(db.join(format!("etcd-backup-100000000{n}"))).unwrap();
-        }
-        std::fs::create_dir_all(db.join("etcd")).unwrap();
-        let to = move_aside(&db.join("etcd")).unwrap();
-        assert!(to.exists() && !db.join("etcd").exists());
-        assert_eq!(std::fs::read_dir(db).unwrap().count(), BACKUPS);
-    }
 
     #[test]
     fn a_member_name_is_kept() {

@@ -59,7 +59,7 @@ async fn attempt(k3s: &K3s, server: &Client) -> Attempt {
     };
     let name = k3s.member_name.borrow().clone();
     let members: Vec<_> = listed.iter().map(Listed::to_model).collect();
-    let me = Member { name: &name, ip: &k3s.ip, metrics_on_node_ip: false, debug: false };
+    let me = Member { name: &name, ip: &k3s.ip };
     match decide_join(&members, &k3s.node, &name, &k3s.ip) {
         JoinStep::Duplicate => Attempt::Refused(JoinRefused::Duplicate),
         JoinStep::Alone => {

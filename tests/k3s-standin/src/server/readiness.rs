@@ -2,7 +2,6 @@
 
 use crate::base::{log, notify};
 use crate::etcd::config::Member;
-use crate::etcd::gateway::EtcdError;
 use crate::server::state::{End, K3s};
 use k3s_model::texts;
 use std::rc::Rc;
@@ -18,7 +17,7 @@ async fn test(k3s: &K3s) -> anyhow::Result<()> {
     anyhow::ensure!(status.leader.is_some(), texts::NO_LEADER);
     let members = k3s.gateway.members(Duration::from_secs(2)).await?;
     let name = k3s.member_name.borrow().clone();
-    let me = Member { name: &name, ip: &k3s.ip, metrics_on_node_ip: false, debug: false };
+    let me = Member { name: &name, ip: &k3s.ip };
     if members.iter().any(|m| m.name == name && m.peer_url() == me.peer_url()) {
         return Ok(());
     }
@@ -56,10 +55,8 @@ pub async fn wait_for_voter(k3s: &Rc<K3s>) -> bool {
 /// Notes that this process has been a member, because it knows a leader. Only then does a removal leave a tombstone
 /// and end the process.
 async fn watch_listing(k3s: &K3s) {
-    match k3s.gateway.status().await {
-        Ok(status) if status.leader.is_some() => k3s.listed.set(true),
-        Ok(_)
-        | Err(EtcdError::Refused { .. } | EtcdError::Http(_) | EtcdError::Pki(_) | EtcdError::Odd(_)) => {}
+    if k3s.gateway.status().await.is_ok_and(|status| status.leader.is_some()) {
+        k3s.listed.set(true);
     }
 }
 

@@ -69,7 +69,7 @@ pub fn prepare(k3s: &K3s, etcd: &Path) -> anyhow::Result<()> {
         }
         let name = crate::server::datastore::own_name(&k3s.paths.db().join("restored-name"), &k3s.node)?;
         std::fs::remove_file(k3s.paths.db().join("restored-name"))?;
-        let me = Member { name: &name, ip: &k3s.ip, metrics_on_node_ip: false, debug: false };
+        let me = Member { name: &name, ip: &k3s.ip };
         // a new token gives the restored cluster a new ID, as seen on a real k3s
         let output = Command::new(&etcdutl)
             .args(["snapshot", "restore", snapshot, "--name", &name, "--data-dir"])

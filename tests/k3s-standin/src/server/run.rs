@@ -19,7 +19,7 @@ use crate::server::bootstrap::{self, Authorities, Secrets};
 use crate::server::joining::{JoinRefused, join};
 use crate::server::state::{End, K3s, Phase};
 use crate::server::{control_plane, controllers, datastore, readiness, reset, supervisor};
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use k3s_model::config::Config;
 use k3s_model::start::{Start, decide_start};
 use k3s_model::texts;
@@ -86,21 +86,17 @@ struct Begun {
 type Started = (Rc<K3s>, mpsc::UnboundedReceiver<End>, Rc<Cell<Option<StopEtcd>>>);
 
 async fn start(settings: Settings, paths: Paths, release: &str) -> Result<Started, End> {
-    let fatal = |e: anyhow::Error| End::Fatal(format!("{e:#}"));
     let begun = prepare(&settings, &paths).await?;
     let (ends, ended) = mpsc::unbounded_channel();
-    let gateway = Rc::new(Gateway::open(&paths).context("opening etcd client").map_err(fatal)?);
+    let gateway = Rc::new(Gateway::open(&paths).context("opening etcd client")?);
     let kubernetes = Kubernetes::prepare(&paths, &settings, (&begun.node, &begun.ip), release, ends.clone());
-    let kubernetes = kubernetes.map_err(fatal)?;
+    let kubernetes = kubernetes?;
     if kubernetes.is_some() {
-        begun
-            .authorities
-            .write_for_kubernetes(&paths, &begun.node, &begun.ip)
-            .map_err(|e| fatal(e.into()))?;
+        begun.authorities.write_for_kubernetes(&paths, &begun.node, &begun.ip)?;
     }
     let k3s = Rc::new(K3s {
         kubernetes,
-        api: client(&paths, "127.0.0.1", settings.port, "client-admin").map_err(fatal)?,
+        api: client(&paths, "127.0.0.1", settings.port, "client-admin")?,
         faults: Faults::of(&paths.data),
         release: release.to_owned(),
         node: begun.node.clone(),
@@ -117,7 +113,7 @@ async fn start(settings: Settings, paths: Paths, release: &str) -> Result<Starte
         settings,
         paths,
     });
-    listen(&k3s, &begun.authorities).await.map_err(fatal)?;
+    listen(&k3s, &begun.authorities).await?;
     let kubelet = Rc::new(kubelet(&k3s)?);
     let stop_etcd = Rc::new(Cell::new(None));
     tokio::task::spawn_local(live(k3s.clone(), begun, kubelet, stop_etcd.clone()));
@@ -126,22 +122,16 @@ async fn start(settings: Settings, paths: Paths, release: &str) -> Result<Starte
 
 /// Does everything before the port opens: decides what this start does, and prepares tokens and CAs. A joining server
 /// fetches the CAs here, before it has joined.
-async fn prepare(settings: &Settings, paths: &Paths) -> Result<Begun, End> {
-    let fatal = |e: anyhow::Error| End::Fatal(format!("{e:#}"));
-    let etcd = locate::find(version::exe_dir().as_deref()).map_err(|e| End::Fatal(e.to_string()))?;
+async fn prepare(settings: &Settings, paths: &Paths) -> anyhow::Result<Begun> {
+    let etcd = locate::find(version::exe_dir().as_deref())
+        .context("no etcd beside k3s or in PATH; K3S_STANDIN_ETCD can name one")?;
     if settings.datastore_endpoint.is_some() {
-        return Err(End::Fatal("the stand-in has no external datastore".to_owned()));
+        bail!("the stand-in has no external datastore");
     }
-    let node = settings.node_name.clone().unwrap_or_else(machine::hostname);
-    machine::must_have_default_route().map_err(|why| End::Fatal(why.to_string()))?;
-    let ip = settings.node_ip.clone().or_else(|| machine::default_ip().map(|ip| ip.to_string()));
-    let ip = ip.ok_or_else(|| End::Fatal("this machine has no address".to_owned()))?;
+    let (node, ip) = machine::name_and_address(settings)?;
     let (server_password, agent_password) =
-        bootstrap::passwords(paths, settings).context("normalizing token").map_err(fatal)?;
-    let token = match &settings.token {
-        Some(text) => Some(Token::parse(text).context("normalizing token").map_err(fatal)?),
-        None => None,
-    };
+        bootstrap::passwords(paths, settings).context("normalizing token")?;
+    let token = settings.token.as_deref().map(Token::parse).transpose()?;
     let config = Config {
         cluster_init: settings.cluster_init,
         server: settings.server.clone(),
@@ -155,10 +145,10 @@ async fn prepare(settings: &Settings, paths: &Paths) -> Result<Begun, End> {
     };
     let mut client = None;
     match &what {
-        Start::Fatal(why) => return Err(End::Fatal(why.to_string())),
+        Start::Fatal(why) => bail!("{why}"),
         Start::RejoinAfterTombstone { .. } => {
             log::info(texts::TOMBSTONE_REJOIN);
-            datastore::move_aside(&paths.etcd_db()).context("moving db/etcd aside").map_err(fatal)?;
+            datastore::move_aside(&paths.etcd_db()).context("moving db/etcd aside")?;
         }
         Start::Join { .. } => log::info("Managed etcd cluster not yet initialized"),
         Start::ExistingMember => log::info("Managed etcd cluster bootstrap already complete and initialized"),
@@ -166,23 +156,23 @@ async fn prepare(settings: &Settings, paths: &Paths) -> Result<Begun, End> {
     }
     if let (Start::Join { server } | Start::RejoinAfterTombstone { server }, Some(token)) = (&what, &token) {
         let fetched = bootstrap::fetch(server, token, paths, settings).await;
-        let ca = fetched.context("preparing server: failed to bootstrap cluster data").map_err(fatal)?;
+        let ca = fetched.context("preparing server: failed to bootstrap cluster data")?;
         log::info("Reconciling bootstrap data between datastore and disk");
-        client = Some(Client::of_url(server, &Trust::Ca(&ca), None).map_err(|e| fatal(e.into()))?);
+        client = Some(Client::of_url(server, &Trust::Ca(&ca), None)?);
     }
     if let (Start::ExistingMember, Some(server), Some(token)) = (&what, &settings.server, &token) {
         // errors are ignored, because three servers that name each other must be able to start at the same time
         if let Err(e) = bootstrap::trusted_ca(server, token).await {
-            log::warn(&format!("Unable to reconcile with remote datastore: {e}"));
+            log::warn(&format!("Unable to reconcile with remote datastore: {e:#}"));
         }
         log::info("Successfully reconciled with local datastore");
     }
-    let authorities = Authorities::ensure(paths).context("preparing server").map_err(fatal)?;
-    authorities.write_leaves(paths, settings, &node, &ip).context("preparing server").map_err(fatal)?;
+    let authorities = Authorities::ensure(paths).context("preparing server")?;
+    authorities.write_leaves(paths, settings, &node, &ip).context("preparing server")?;
     let secrets =
         Secrets { server: server_password, agent: agent_password, ca_pem: authorities.server.pem.clone() };
-    bootstrap::write_tokens(paths, &secrets).context("writing tokens").map_err(fatal)?;
-    write_kubeconfig(paths, settings).context("writing kubeconfig").map_err(fatal)?;
+    bootstrap::write_tokens(paths, &secrets).context("writing tokens")?;
+    write_kubeconfig(paths, settings).context("writing kubeconfig")?;
     Ok(Begun { what, etcd, node, ip, secrets, authorities: Rc::new(authorities), server: client })
 }
 
@@ -231,7 +221,7 @@ async fn try_live(
 ) -> Result<(), End> {
     let initial = initial(k3s, &begun, &kubelet).await?;
     let stop = datastore::start(k3s, &begun.etcd, &initial)
-        .map_err(|e| End::Fatal(format!("starting etcd {}: {e}", begun.etcd.display())))?;
+        .with_context(|| format!("starting etcd {}", begun.etcd.display()))?;
     stop_etcd.set(Some(stop));
     tokio::task::spawn_local(learners::run(k3s.gateway.clone(), Faults::of(&k3s.paths.data)));
     if !readiness::wait_for_voter(k3s).await {
@@ -240,13 +230,12 @@ async fn try_live(
     log::info("Connection to etcd is ready");
     if k3s.settings.cluster_reset {
         // the real k3s reads the datastore's bundle here and writes it to the disk
-        return reset::finish(k3s)
-            .await
-            .map_or_else(|e| Err(End::Fatal(format!("{e:#}"))), |()| Err(End::Reset));
+        reset::finish(k3s).await?;
+        return Err(End::Reset);
     }
-    reset::keep_bundle(k3s).await.map_err(|e| End::Fatal(format!("{e:#}")))?;
+    reset::keep_bundle(k3s).await?;
     if let Some(kubernetes) = &k3s.kubernetes {
-        control_plane::start(kubernetes, &k3s.api).await.map_err(|e| End::Fatal(format!("{e:#}")))?;
+        control_plane::start(kubernetes, &k3s.api).await?;
     }
     k3s.ready.set(true);
     k3s.quorum_seen.set(Instant::now());
@@ -272,10 +261,9 @@ async fn try_live(
 /// Decides how etcd starts. A joining server waits here until it is added.
 async fn initial(k3s: &Rc<K3s>, begun: &Begun, kubelet: &Rc<Kubelet>) -> Result<Initial, End> {
     if k3s.settings.cluster_reset {
-        reset::prepare(k3s, &begun.etcd).map_err(|e| End::Fatal(format!("{e:#}")))?;
+        reset::prepare(k3s, &begun.etcd)?;
     }
-    let name = datastore::own_name(&k3s.paths.name_file(), &k3s.node)
-        .map_err(|e| End::Fatal(format!("db/etcd/name: {e}")))?;
+    let name = datastore::own_name(&k3s.paths.name_file(), &k3s.node).context("db/etcd/name")?;
     k3s.member_name.replace(name);
     if k3s.settings.cluster_reset {
         log::info("Starting etcd for new cluster, cluster-reset=true");

@@ -37,6 +37,12 @@ pub enum End {
     Reset,
 }
 
+impl From<anyhow::Error> for End {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Fatal(format!("{error:#}"))
+    }
+}
+
 impl End {
     /// Logs the last line, and returns the exit status.
     pub fn report(&self) -> i32 {

@@ -101,10 +101,10 @@ async fn db_info(k3s: &K3s) -> Answer {
             Ok(text) => Answer::raw_json(200, text + "\n"),
             Err(e) => status::no_member_list(&e.to_string()),
         },
-        Err(EtcdError::Refused { message, .. }) if message == texts::NOT_FOR_LEARNER => {
+        Err(EtcdError::Refused { message }) if message == texts::NOT_FOR_LEARNER => {
             status::no_member_list(texts::NOT_FOR_LEARNER)
         }
-        Err(EtcdError::Refused { .. } | EtcdError::Http(_) | EtcdError::Pki(_) | EtcdError::Odd(_)) => {
+        Err(EtcdError::Refused { .. } | EtcdError::Http(_) | EtcdError::Odd(_)) => {
             tokio::time::sleep_until(since + DB_INFO_WAIT).await;
             status::no_member_list(texts::DEADLINE)
         }
@@ -174,7 +174,7 @@ async fn kubelet_certificate(k3s: &K3s, authorities: &Authorities, asked: &Asked
     })
 }
 
-fn certificate(made: Result<(String, String), rcgen::Error>) -> Answer {
+fn certificate(made: anyhow::Result<(String, String)>) -> Answer {
     match made {
         Ok((crt, key)) => Answer::text(200, format!("{crt}{key}")),
         Err(e) => status::supervisor(500, "InternalError", &e.to_string(), None),

@@ -1,6 +1,6 @@
 //! Runs one start of `k3s agent`. It waits for a server without a limit, and fails where the real k3s does.
 
-use crate::base::http::{Ask, Client, HttpError, basic};
+use crate::base::http::{Ask, Client, basic};
 use crate::base::paths::Paths;
 use crate::base::pki::store;
 use crate::base::settings::Settings;
@@ -9,10 +9,10 @@ use crate::base::{log, notify};
 use crate::kubelet::heartbeat::Kubelet;
 use crate::kubelet::{machine, password};
 use crate::kubernetes::programs::{self, Kubernetes};
-use crate::server::bootstrap::{BootstrapError, trusted_ca};
+use crate::server::bootstrap::trusted_ca;
 use crate::server::state::End;
 use crate::worker::balancer::Balancer;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use hyper::Method;
 use hyper::body::Bytes;
 use k3s_model::config::Config;
@@ -46,6 +46,7 @@ pub async fn run(settings: Settings, paths: Paths, release: &str) -> End {
 async fn live(settings: Settings, paths: Paths, release: &str, ends: UnboundedSender<End>) -> End {
     match try_live(settings, paths, release, ends).await {
         Ok(never) => match never {},
+        Err(End::Fatal(text)) => End::Fatal(format!("Error: {text}")),
         Err(end) => end,
     }
 }
@@ -56,45 +57,40 @@ async fn try_live(
     release: &str,
     ends: UnboundedSender<End>,
 ) -> Result<std::convert::Infallible, End> {
-    let fatal = |e: anyhow::Error| End::Fatal(format!("Error: {e:#}"));
     let token = settings.token.as_deref().map(Token::parse).transpose();
-    let token = token.context("normalizing token").map_err(fatal)?;
+    let token = token.context("normalizing token")?;
     let config =
         Config { cluster_init: false, server: settings.server.clone(), token: token.clone(), is_agent: true };
     let server = match decide_start(&paths.disk_facts(), &config) {
         Start::Agent { server } => server,
-        Start::Fatal(why) => return Err(End::Fatal(format!("Error: {why}"))),
+        Start::Fatal(why) => return Err(End::Fatal(why.to_string())),
         other @ (Start::ExistingMember
         | Start::NewEtcdCluster
         | Start::Join { .. }
         | Start::RejoinAfterTombstone { .. }) => {
-            return Err(End::Fatal(format!("Error: an agent cannot start as {other:?}")));
+            return Err(End::Fatal(format!("an agent cannot start as {other:?}")));
         }
     };
-    let Some(token) = token else { return Err(End::Fatal("Error: --token is required".to_owned())) };
-    let name = settings.node_name.clone().unwrap_or_else(machine::hostname);
-    machine::must_have_default_route().map_err(|why| End::Fatal(format!("Error: {why}")))?;
-    let ip = settings.node_ip.clone().or_else(|| machine::default_ip().map(|ip| ip.to_string()));
-    let ip = ip.ok_or_else(|| End::Fatal("Error: this machine has no address".to_owned()))?;
-    let secret = password::own(&paths.node_password()).context("node password").map_err(fatal)?;
+    let token = token.context("--token is required")?;
+    let (name, ip) = machine::name_and_address(&settings)?;
+    let secret = password::own(&paths.node_password()).context("node password")?;
 
     let balancer = Rc::new(Balancer::open(&paths.balancer_state(), &server));
     let local = format!("https://127.0.0.1:{}", settings.balancer_port);
     let listener = TcpListener::bind(("127.0.0.1", settings.balancer_port))
         .await
-        .with_context(|| format!("listen tcp {local}"))
-        .map_err(fatal)?;
+        .with_context(|| format!("listen tcp {local}"))?;
     log::info(&format!("Running load balancer k3s-agent-load-balancer 127.0.0.1:{}", settings.balancer_port));
     tokio::task::spawn_local(balancer.clone().run(listener));
 
     certificates(&paths, &server, &token, &name, &ip, &secret).await;
 
     let kubelet = Kubelet::prepare(&paths, &settings, &name, &ip, release, false)?;
-    let kubernetes = Kubernetes::prepare(&paths, &settings, (&name, &ip), release, ends).map_err(fatal)?;
+    let kubernetes = Kubernetes::prepare(&paths, &settings, (&name, &ip), release, ends)?;
     if let Some(kubernetes) = &kubernetes {
-        kubernetes.start_runtime().await.and_then(|()| kubernetes.start_node()).map_err(fatal)?;
+        kubernetes.start_runtime().await.and_then(|()| kubernetes.start_node())?;
     }
-    let api = node_client(&paths, settings.balancer_port).map_err(fatal)?;
+    let api = node_client(&paths, settings.balancer_port)?;
     loop {
         match kubelet.register(&api).await {
             Ok(()) => break,
@@ -117,43 +113,30 @@ async fn certificates(paths: &Paths, server: &str, token: &Token, name: &str, ip
         return;
     }
     loop {
-        match fetch(paths, server, token, name, ip, secret).await {
-            Ok(()) => return,
-            Err(NoCertificates::Ca(e)) => {
-                let why = match e {
-                    BootstrapError::Token(why) => why,
-                    other => other.to_string(),
-                };
-                log::error(&format!("Failed to validate connection to cluster at {server}: {why}"));
-                tokio::time::sleep(CA_RETRY).await;
+        let pause = match trusted_ca(server, token).await {
+            Ok(ca) => {
+                let Err(e) = fetch(paths, (server, &ca), token, name, ip, secret).await else { return };
+                log::info(&format!("Waiting to retrieve agent configuration; server is not ready: {e:#}"));
+                CONFIG_RETRY
             }
-            Err(NoCertificates::Refused(why)) => {
-                log::info(&format!("Waiting to retrieve agent configuration; server is not ready: {why}"));
-                tokio::time::sleep(CONFIG_RETRY).await;
+            Err(e) => {
+                log::error(&format!("Failed to validate connection to cluster at {server}: {e:#}"));
+                CA_RETRY
             }
-        }
+        };
+        tokio::time::sleep(pause).await;
     }
-}
-
-enum NoCertificates {
-    Ca(BootstrapError),
-    Refused(String),
 }
 
 async fn fetch(
     paths: &Paths,
-    server: &str,
+    (server, ca): (&str, &str),
     token: &Token,
     name: &str,
     ip: &str,
     secret: &str,
-) -> Result<(), NoCertificates> {
-    let ca = trusted_ca(server, token).await.map_err(NoCertificates::Ca)?;
-    let refused = |file: &str, why: String| {
-        NoCertificates::Refused(format!("{}: {why}", paths.agent().join(file).display()))
-    };
-    let client =
-        Client::of_url(server, &Trust::Ca(&ca), None).map_err(|e| refused("server-ca.crt", e.to_string()))?;
+) -> anyhow::Result<()> {
+    let client = Client::of_url(server, &Trust::Ca(ca), None)?;
     let credentials = basic("node", &token.password);
     let headers: &[(&str, &str)] = &[
         ("authorization", &credentials),
@@ -166,21 +149,18 @@ async fn fetch(
     for file in ["serving-kubelet.crt", "client-kubelet.crt"].into_iter().chain(for_kubernetes) {
         let path = format!("/v1-k3s/{file}");
         let ask = Ask { method: Method::GET, path: &path, headers, body: Bytes::new() };
-        let reply = client.send(&ask, LIMIT).await.map_err(|e: HttpError| refused(file, e.to_string()))?;
-        if reply.status != 200 {
-            return Err(refused(file, reply.message()));
-        }
+        let (reply, target) = (client.send(&ask, LIMIT).await?, paths.agent().join(file));
+        ensure!(reply.status == 200, "{}: {}", target.display(), reply.message());
         let text = reply.text();
         let (crt, key) = text.split_at(text.find("-----BEGIN PRIVATE KEY-----").unwrap_or(text.len()));
-        let target = paths.agent().join(file);
         // A CA comes without its key.
-        let key = if key.is_empty() { Ok(()) } else { store(&target.with_extension("key"), 0o600, key) };
-        let written = key.and_then(|()| store(&target, 0o644, crt));
-        written.map_err(|e| refused(file, e.to_string()))?;
+        if !key.is_empty() {
+            store(&target.with_extension("key"), 0o600, key)?;
+        }
+        store(&target, 0o644, crt)?;
     }
     // written last: if it is there, so are the others
-    store(&paths.agent().join("server-ca.crt"), 0o644, &ca)
-        .map_err(|e| refused("server-ca.crt", e.to_string()))
+    store(&paths.agent().join("server-ca.crt"), 0o644, ca)
 }
 
 fn node_client(paths: &Paths, port: u16) -> anyhow::Result<Client> {
