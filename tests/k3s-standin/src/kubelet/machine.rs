@@ -1,4 +1,4 @@
-//! Reads the facts about this machine that a Node shows. What cannot be read stays empty.
+//! Reads the facts about this machine that Muster reads from a Node. What cannot be read stays empty.
 
 use crate::base::settings::Settings;
 use anyhow::{Context, ensure};
@@ -9,12 +9,7 @@ pub struct Machine {
     pub hostname: String,
     pub arch: &'static str,
     pub kernel: String,
-    pub os_image: String,
-    pub machine_id: String,
     pub boot_id: String,
-    pub system_uuid: String,
-    pub cpus: usize,
-    pub memory_ki: u64,
 }
 
 pub fn hostname() -> String {
@@ -48,10 +43,6 @@ impl Machine {
     pub fn read() -> Self {
         let line =
             |path: &str| std::fs::read_to_string(path).map(|t| t.trim().to_owned()).unwrap_or_default();
-        let os = line("/etc/os-release");
-        let os_image = os.lines().find_map(|l| l.strip_prefix("PRETTY_NAME=")).unwrap_or_default();
-        let memory = line("/proc/meminfo");
-        let total = memory.lines().find_map(|l| l.strip_prefix("MemTotal:")).unwrap_or_default();
         Self {
             hostname: hostname(),
             arch: match std::env::consts::ARCH {
@@ -60,12 +51,7 @@ impl Machine {
                 other => other,
             },
             kernel: line("/proc/sys/kernel/osrelease"),
-            os_image: os_image.trim_matches('"').to_owned(),
-            machine_id: line("/etc/machine-id"),
             boot_id: line("/proc/sys/kernel/random/boot_id"),
-            system_uuid: line("/sys/class/dmi/id/product_uuid"),
-            cpus: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
-            memory_ki: total.trim().trim_end_matches(" kB").parse().unwrap_or(0),
         }
     }
 }

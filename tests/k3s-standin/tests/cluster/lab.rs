@@ -13,7 +13,7 @@ use std::process::{Command, Output};
 const RESTART: &str = "while :; do \"$@\"; sleep 5; done";
 
 pub(crate) struct Lab {
-    pub(crate) dir: PathBuf,
+    dir: PathBuf,
     etcd: PathBuf,
     loops: BTreeMap<Node, Child>,
     nodes: BTreeMap<Node, Netns>,
@@ -171,14 +171,9 @@ impl Lab {
         (k3s_standin::base::pki::sha256_hex(pem.as_bytes()), cluster)
     }
 
-    pub(crate) fn kubectl(&self, n: Node, args: &str) -> Output {
-        let mut command = self.inside(n, env!("CARGO_BIN_EXE_k3s-standin"));
-        command.arg("kubectl").args(args.split_whitespace()).output().unwrap()
-    }
-
     /// Runs kubectl, which must succeed, and returns its stdout.
     pub(crate) fn said(&self, n: Node, args: &str) -> String {
-        let output = self.kubectl(n, args);
+        let output = self.k3s(n, &format!("kubectl {args}"));
         assert!(output.status.success(), "kubectl {args}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }

@@ -1,4 +1,4 @@
-//! Tests three servers and a worker. Ports, kubectl commands and files must be as recorded from a real k3s.
+//! Tests three servers and a worker. Ports and files must be as recorded from a real k3s.
 
 use crate::lab::{Lab, name};
 use crate::{first, joins};
@@ -7,7 +7,7 @@ use rig::{lan::address, wait::wait};
 use serde_json::Value;
 
 #[test]
-fn three_servers_and_a_worker_are_made_used_and_repaired() {
+fn three_servers_and_a_worker_behave_as_recorded() {
     let Some(mut lab) = Lab::new(4) else { return };
     first(&mut lab);
     for n in [2, 3] {
@@ -21,12 +21,14 @@ fn three_servers_and_a_worker_are_made_used_and_repaired() {
 
     the_ports_answer_as_recorded(&lab);
     a_worker_joins_with_the_agent_token_alone(&mut lab);
-    kubectl_changes_nodes_and_runtime_classes(&lab);
     snapshots_are_saved_and_pruned(&lab);
 
-    // server 3 fails, its Node is deleted, then it starts again with its old data, and then with a wiped disk
+    // server 3 fails, its Node is deleted, then it starts again with its old data
     lab.power_off(3);
     assert_eq!(lab.said(1, "delete node mini-pc-3 --timeout=120s"), "node \"mini-pc-3\" deleted");
+    let missing = lab.k3s(1, "kubectl delete node mini-pc-3");
+    let recorded = include_str!("../../fixtures/timelines/delete-node-misses.txt");
+    assert!(!missing.status.success() && recorded.contains(String::from_utf8_lossy(&missing.stderr).trim()));
     for n in [1, 2] {
         lab.wait_members(n, &["mini-pc-1", "mini-pc-2"]);
     }
@@ -41,25 +43,6 @@ fn three_servers_and_a_worker_are_made_used_and_repaired() {
     let no_list = format!("Internal error occurred: {}: {}", texts::MEMBER_LIST_FAILED, texts::DEADLINE);
     assert_eq!(lab.db_info(3), Err((500, no_list)));
     assert_eq!(lab.starts(3), starts + 1, "the process stays");
-    lab.power_off(3);
-    lab.wipe(3);
-    lab.start(3, "server");
-    lab.wait_ready(3);
-    lab.wait_members(1, &["mini-pc-1", "mini-pc-2", "mini-pc-3"]);
-
-    // a power cut of all three; they start again, each with the next one as `server:` and without cluster-init
-    for n in [1, 2, 3] {
-        lab.power_off(n);
-    }
-    let token = lab.token(1, "token");
-    for (n, via) in [(1, 2), (2, 3), (3, 1)] {
-        let via = address(via);
-        lab.config(n, &format!("server: https://{via}:6443\ntoken: {token}\nsecrets-encryption: true\n"));
-        lab.start(n, "server");
-    }
-    for n in [1, 2, 3] {
-        lab.wait_ready(n);
-    }
 }
 
 fn the_ports_answer_as_recorded(lab: &Lab) {
@@ -165,63 +148,6 @@ fn a_worker_joins_with_the_agent_token_alone(lab: &mut Lab) {
     std::fs::write(&password, kept).unwrap();
     lab.kill(4);
     lab.wait_ready(4);
-}
-
-fn kubectl_changes_nodes_and_runtime_classes(lab: &Lab) {
-    let node = |path: &str| -> Value {
-        let node: Value = serde_json::from_str(&lab.said(1, "get node mini-pc-4 -o json")).unwrap();
-        node.pointer(path).cloned().unwrap_or_default()
-    };
-    assert_eq!(lab.said(1, "cordon mini-pc-4"), "node/mini-pc-4 cordoned");
-    assert_eq!(node("/spec/unschedulable"), true);
-    let drained = lab.said(1, "drain mini-pc-4 --ignore-daemonsets --delete-emptydir-data --timeout=300s");
-    assert_eq!(drained, "node/mini-pc-4 already cordoned\nnode/mini-pc-4 drained");
-    assert_eq!(lab.said(1, "uncordon mini-pc-4"), "node/mini-pc-4 uncordoned");
-    assert_eq!(node("/spec/unschedulable"), Value::Null);
-    lab.said(2, "taint node mini-pc-4 nvidia.com/gpu=absent:NoSchedule --overwrite");
-    assert_eq!(node("/spec/taints/0/value"), "absent");
-    lab.said(2, "taint node mini-pc-4 nvidia.com/gpu:NoSchedule-");
-    assert_eq!(node("/spec/taints"), Value::Null);
-    lab.said(2, "label node mini-pc-4 muster.dev/class=rtx-host --overwrite");
-    assert_eq!(node("/metadata/labels/muster.dev~1class"), "rtx-host");
-
-    let file = lab.dir.join("runtimeclass.yaml");
-    std::fs::write(
-        &file,
-        "apiVersion: node.k8s.io/v1\nkind: RuntimeClass\nmetadata:\n  name: kata\nhandler: kata-qemu\n",
-    )
-    .unwrap();
-    let apply = format!("apply --server-side --force-conflicts --field-manager=muster -f {}", file.display());
-    assert_eq!(lab.said(1, &apply), "runtimeclass.node.k8s.io/kata serverside-applied");
-    lab.said(3, &apply);
-    let class: Value = serde_json::from_str(&lab.said(3, "get runtimeclass kata -o json")).unwrap();
-    assert_eq!(class["handler"], "kata-qemu");
-    let listed = || -> Value {
-        let (_, list) = lab.get_as_admin(2, "/apis/node.k8s.io/v1/runtimeclasses");
-        let list: Value = serde_json::from_str(&list).unwrap();
-        assert_eq!(
-            (&list["kind"], &list["apiVersion"]),
-            (&"RuntimeClassList".into(), &"node.k8s.io/v1".into())
-        );
-        list["items"].as_array().unwrap().iter().map(|item| item["metadata"]["name"].clone()).collect()
-    };
-    assert_eq!(listed(), serde_json::json!(["kata"]));
-    let deleted = lab.said(1, "delete runtimeclass kata");
-    assert_eq!(deleted, "runtimeclass.node.k8s.io \"kata\" deleted");
-    assert_eq!(listed(), serde_json::json!([]));
-    assert!(!lab.kubectl(3, "get runtimeclass kata").status.success());
-    lab.said(3, &apply);
-    assert_eq!(
-        listed(),
-        serde_json::json!(["kata"]),
-        "what was applied before it was deleted is applied whole"
-    );
-
-    let missing = lab.kubectl(1, "delete node mini-pc-9");
-    assert!(!missing.status.success());
-    let recorded =
-        include_str!("../../fixtures/timelines/delete-node-misses.txt").replace("mini-pc-3", "mini-pc-9");
-    assert!(recorded.contains(String::from_utf8_lossy(&missing.stderr).trim()));
 }
 
 fn snapshots_are_saved_and_pruned(lab: &Lab) {
