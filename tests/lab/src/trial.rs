@@ -7,7 +7,7 @@ use netns::stop;
 use rig::child::Child;
 use rig::config::Declared;
 use rig::guest::{Arch, Bus, Direct, Echo, First, Guest, Mark, Spec};
-use rig::lan::{Depth, Lan, dhcp};
+use rig::lan::{Lan, dhcp};
 use rig::wait::clock_ms;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub fn run(asked: &Boot) -> Result<()> {
     let folder = std::path::absolute(&asked.folder)?;
     let dhcp = [dhcp::servers(), pxe(asked)?].concat();
     let mut lan = Lan::new(&folder)?;
-    lan.start_capture(Depth::Sampled)?;
+    lan.start_capture()?;
     lan.start_dhcp(&dhcp)?;
     let provisioner = asked.provisioner.as_ref().map(|command| shell(&lan, command, &folder)).transpose()?;
     let limit = Duration::from_secs(asked.seconds);

@@ -8,7 +8,7 @@ use crate::trial::shell;
 use anyhow::{Context, Result, bail};
 use netns::stop;
 use rig::guest::{Echo, First, Guest};
-use rig::lan::{Depth, Lan};
+use rig::lan::Lan;
 use rig::wait::{clock_ms, poll_every};
 use std::io::BufRead;
 use std::process::Stdio;
@@ -26,7 +26,7 @@ pub fn run(asked: &Up, command: &[std::ffi::OsString]) -> Result<u8> {
     let all = fleet::read(&asked.config)?;
     let specs = fleet::specs(&all, &fleet::pick(all.clone(), &asked.only)?)?;
     let mut lan = Lan::new(&folder)?;
-    start_services(&mut lan, Some(Depth::Sampled))?;
+    start_services(&mut lan, true)?;
     let provisioner = asked.provisioner.as_ref().map(|command| shell(&lan, command, &folder)).transpose()?;
     let mut machines = Vec::new();
     let started = clock_ms();

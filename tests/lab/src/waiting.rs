@@ -23,7 +23,7 @@ pub fn run(inputs: &Inputs, runs: u32) -> Result<()> {
     let mut setup = Setup::new(inputs, vec![first])?;
     setup.builds.push(parts::build(spec.arch, &parts::boot_image(&inputs.bin, spec.arch)?));
     // A capture would take time.
-    setup.capture = None;
+    setup.capture = false;
     let mut took = Vec::new();
     for round in 1..=runs {
         let seconds = once(&setup, &spec).with_context(|| format!("run {round}"))?;

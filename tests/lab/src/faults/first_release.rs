@@ -5,7 +5,6 @@ use super::machine::{LONG, passed};
 use super::new_system::{address, running_kernel, settle, start, wait_until_idle};
 use super::{MACHINES, Passed, say};
 use crate::arguments::Inputs;
-use crate::fleet;
 use crate::site::Site;
 use crate::site::parts::{self, System};
 use crate::site::setup::Setup;
@@ -20,7 +19,7 @@ const ARCH: Arch = Arch::X86_64;
 pub(super) fn setup() -> Result<Setup> {
     let old = parts::first_release()?;
     let inputs = Inputs { config: old.join("cluster.toml"), bin: old.clone() };
-    let mut setup = Setup::new(&inputs, fleet::pick(fleet::read(&inputs.config)?, &[MACHINES[0].into()])?)?;
+    let mut setup = Setup::of(&inputs, &MACHINES[..1])?;
     let options =
         [System::of_first_release(&old)?.options(&old, ARCH)?, parts::downloads(ARCH, &setup.config, None)?];
     setup.builds.push(parts::build(ARCH, &options.concat()));

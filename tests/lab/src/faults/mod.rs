@@ -197,16 +197,12 @@ fn setup(asked: &Faults) -> Result<Setup> {
     if asked.only.contains(&FaultTest::FirstRelease) {
         return first_release::setup();
     }
-    let declare = |names: &[&str]| {
-        let names: Vec<String> = names.iter().copied().map(String::from).collect();
-        Setup::new(&asked.inputs, fleet::pick(fleet::read(&asked.inputs.config)?, &names)?)
-    };
     let mut setup = match asked.only[..] {
         [FaultTest::OddHardware] => odd_hardware::setup(&asked.inputs)?,
-        [FaultTest::Bystander] => bystander::setup(declare(&MACHINES[..1])?),
-        [FaultTest::OrdinaryPc] => declare(&[MACHINES[0], MACHINES[3]])?,
-        [one] if one.runs_alone() => declare(&MACHINES[..1])?,
-        _ => declare(&MACHINES)?,
+        [FaultTest::Bystander] => bystander::setup(Setup::of(&asked.inputs, &MACHINES[..1])?),
+        [FaultTest::OrdinaryPc] => Setup::of(&asked.inputs, &[MACHINES[0], MACHINES[3]])?,
+        [one] if one.runs_alone() => Setup::of(&asked.inputs, &MACHINES[..1])?,
+        _ => Setup::of(&asked.inputs, &MACHINES)?,
     };
     setup.builds.push(parts::all(&asked.inputs.bin, Arch::X86_64, &setup.config, None)?);
     Ok(setup)

@@ -20,7 +20,7 @@ const WORKERS: [(&str, &str, &[Variant]); 2] = [
 ];
 
 pub(super) fn setup(inputs: &Inputs) -> Result<Setup> {
-    let mut setup = Setup::new(inputs, fleet::pick(fleet::read(&inputs.config)?, &[MACHINES[0].into()])?)?;
+    let mut setup = Setup::of(inputs, &MACHINES[..1])?;
     for (name, mac, _) in WORKERS {
         setup.declared.push(Declared { mac: vec![mac.into()], ..Declared::new(name, "mini-pc", "worker") });
         let machine = toml::toml! {

@@ -4,7 +4,6 @@
 use super::machine::{AGENT, LONG, passed};
 use super::{MACHINES, Passed, say};
 use crate::arguments::Inputs;
-use crate::fleet;
 use crate::site::setup::Setup;
 use crate::site::{Site, parts};
 use anyhow::{Context, Result, ensure};
@@ -24,7 +23,7 @@ const MACHINE: &str = MACHINES[0];
 
 /// The machine is the only one of its cluster. It needs no boot image and no node image.
 pub(super) fn setup(inputs: &Inputs) -> Result<Setup> {
-    let mut setup = Setup::new(inputs, fleet::pick(fleet::read(&inputs.config)?, &[MACHINE.into()])?)?;
+    let mut setup = Setup::of(inputs, &[MACHINE])?;
     for machine in setup.config.machines().iter_mut().filter_map(toml::Value::as_table_mut) {
         machine.remove("install");
         machine.extend([("class".into(), "dgx-spark".into()), ("os".into(), "keep".into())]);

@@ -4,7 +4,6 @@
 use super::machine::{AGENT, LONG, passed};
 use super::{MACHINES, Passed, new_system, say};
 use crate::arguments::Inputs;
-use crate::fleet;
 use crate::site::setup::{Setup, allow_slow_machines};
 use crate::site::{self, Site, parts};
 use anyhow::{Context, Result, ensure};
@@ -30,8 +29,7 @@ fn version() -> &'static str {
 }
 
 pub(super) fn setup(inputs: &Inputs) -> Result<Setup> {
-    let names = [MACHINES[0], MACHINES[3]].map(String::from);
-    let mut setup = Setup::new(inputs, fleet::pick(fleet::read(&inputs.config)?, &names)?)?;
+    let mut setup = Setup::of(inputs, &[MACHINES[0], MACHINES[3]])?;
     setup.config.set("k3s", "version", KUBERNETES);
     allow_slow_machines(&mut setup.config)?;
     let k3s = k3s_with_kubernetes(&inputs.bin)?;

@@ -11,7 +11,7 @@ use rig::cluster::Cluster;
 use rig::config::Declared;
 use rig::container::Container;
 use rig::guest::Guest;
-use rig::lan::{Depth, Lan, address, dhcp};
+use rig::lan::{Lan, address, dhcp};
 use rig::status::Status;
 use rig::wait::clock_ms;
 use setup::Setup;
@@ -106,9 +106,9 @@ impl Site {
 }
 
 /// Starts the capture, and what a usual site has: a DHCP server and a time server.
-pub(crate) fn start_services(lan: &mut Lan, capture: Option<Depth>) -> Result<()> {
-    if let Some(depth) = capture {
-        lan.start_capture(depth)?;
+pub(crate) fn start_services(lan: &mut Lan, capture: bool) -> Result<()> {
+    if capture {
+        lan.start_capture()?;
     }
     lan.start_dhcp(&dhcp::servers())?;
     parts::chronyd().map_or(Ok(()), |chronyd| lan.start_time_server(&chronyd, &WITHOUT_TIME))

@@ -2,9 +2,9 @@
 
 use super::parts::{self, Build};
 use crate::arguments::Inputs;
+use crate::fleet;
 use anyhow::{Context, Result};
 use rig::config::{Config, Declared};
-use rig::lan::Depth;
 use std::path::PathBuf;
 use toml::{Table, Value};
 
@@ -24,7 +24,7 @@ pub(crate) struct Setup {
     pub(crate) declared: Vec<Declared>,
     pub(crate) config: Config,
     pub(crate) builds: Vec<Build>,
-    pub(crate) capture: Option<Depth>,
+    pub(crate) capture: bool,
     pub(super) muster: PathBuf,
 }
 
@@ -33,7 +33,13 @@ impl Setup {
     pub(crate) fn new(inputs: &Inputs, declared: Vec<Declared>) -> Result<Self> {
         let config = install_only(Config::read(&inputs.config)?, &declared);
         let muster = parts::muster(&inputs.bin)?;
-        Ok(Self { declared, config, builds: Vec::new(), capture: Some(Depth::Sampled), muster })
+        Ok(Self { declared, config, builds: Vec::new(), capture: true, muster })
+    }
+
+    /// The same for the machines with these names.
+    pub(crate) fn of(inputs: &Inputs, names: &[&str]) -> Result<Self> {
+        let names: Vec<String> = names.iter().copied().map(String::from).collect();
+        Self::new(inputs, fleet::pick(fleet::read(&inputs.config)?, &names)?)
     }
 }
 

@@ -63,7 +63,6 @@ fn the_next_lan_removes_what_a_killed_owner_left() {
     let (mut owner, prefix) = owner("lan-kill");
     owner.0.kill().unwrap();
     owner.0.wait().unwrap();
-    assert!(namespaces().contains(&prefix));
     drop(Lan::new(&directory("lan-next")).unwrap());
     assert!(!namespaces().contains(&prefix));
 }

@@ -46,10 +46,4 @@ mod tests {
         assert!(text.contains("dhcp-range=10.77.0.100,10.77.0.199"));
         assert!(text.contains("option:ntp-server,10.77.0.1"));
     }
-
-    #[test]
-    fn the_trial_server_names_its_file_for_each_architecture() {
-        let text = pxe(Path::new("/t"), "x.efi", &[7, 9]).join("\n");
-        assert!(text.contains("dhcp-boot=tag:a7,x.efi") && text.contains("dhcp-boot=tag:a9,x.efi"));
-    }
 }

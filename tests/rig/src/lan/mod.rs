@@ -9,7 +9,7 @@ pub mod dhcp;
 mod loss;
 mod time;
 
-pub use capture::{Capture, Depth};
+pub use capture::Capture;
 
 use crate::child::Child;
 use crate::locked;
@@ -146,10 +146,10 @@ impl Lan {
     }
 
     /// Records the bridge's packets in `lan.pcap`.
-    pub fn start_capture(&mut self, depth: Depth) -> Result<()> {
+    pub fn start_capture(&mut self) -> Result<()> {
         let (file, log) = (self.dir.join("lan.pcap"), self.dir.join("tcpdump.log"));
         let _none_yet = std::fs::remove_file(&file);
-        self.capture = Some(Capture::start(self.hub(), BRIDGE, &file, &log, depth)?);
+        self.capture = Some(Capture::start(self.hub(), BRIDGE, &file, &log)?);
         Ok(())
     }
 

@@ -5,7 +5,7 @@ mod disk;
 mod guest;
 mod lan;
 
-use rig::lan::{Depth, Lan, dhcp};
+use rig::lan::{Lan, dhcp};
 use std::path::{Path, PathBuf};
 
 /// An empty directory, different for each test. It stays, with the logs.
@@ -18,10 +18,10 @@ fn directory(test: &str) -> PathBuf {
 
 const TOOLS: &[&str] = &["ip", "ethtool", "dnsmasq", "tcpdump", "nft", "ss", "nbdkit"];
 
-/// A LAN with a DHCP server and a capture of all packets.
+/// A LAN with a DHCP server and a capture.
 fn start_lan(dir: &Path) -> Lan {
     let mut lan = Lan::new(dir).unwrap();
-    lan.start_capture(Depth::Full).unwrap();
+    lan.start_capture().unwrap();
     lan.start_dhcp(&dhcp::servers()).unwrap();
     lan
 }
