@@ -8,7 +8,7 @@
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 
-[ $# = 3 ] || die "an architecture, a program and a folder are needed" "agent-package.sh x86_64 target/dist/muster-agent-x86_64 target/dist"
+[ $# = 3 ] || die "expected an architecture, a program and a directory" "agent-package.sh x86_64 target/dist/muster-agent-x86_64 target/dist"
 root=$(mktemp -d)
 trap 'rm -rf "$root"' EXIT
 chmod 755 "$root"

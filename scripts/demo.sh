@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make demo`: the machines of examples/cluster.toml become a cluster, in containers on this computer.
+# `make demo`: the machines of examples/cluster.toml become a cluster, in containers on this host.
 #
 #   demo.sh          builds what is missing, then runs to its end
 #   demo.sh --hold   keeps the cluster running until Ctrl-C
@@ -37,8 +37,8 @@ prepare() {
 }
 
 if [ "${1:-}" = --prepare ]; then prepare; exit 0; fi
-[ "$(id -u)" = 0 ] || die "the demo makes network namespaces and containers" "run it as root"
-say "preparing programs and images, the first time for some minutes (log: target/demo.log)"
+[ "$(id -u)" = 0 ] || die "the demo needs root to create network namespaces and containers" "run it as root"
+say "building programs and images; the first run takes several minutes (log: target/demo.log)"
 logged "$repo/target/demo.log" "$0" --prepare
 K3S_STANDIN_ETCD=$(<"$parts/etcd")
 MUSTER_MACHINE=$(<"$parts/machine")

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes the parts of a boot image and a node image from the newest packages of Debian 13. `muster image build --fresh` runs
-# it. Prints two folders: that of images/netboot/build.sh, and that of images/node/build.sh.
+# it. Prints two directories: that of images/netboot/build.sh, and that of images/node/build.sh.
 #
 #   fresh-images.sh ARCH [KERNEL [PACKAGE...]]    x86_64 or aarch64, then `kernel` and `packages` of [image]; as root
 #   fresh-images.sh --to DIR ARCH ...             also copies them to DIR, for `muster image build --parts DIR` on another host

@@ -37,7 +37,7 @@ trap finish EXIT
 
 advisories() {
     if [ -n "$stand_in" ]; then
-        notes+=("left out: security advisories, because their database is on GitHub")
+        notes+=("skipped: security advisories, because their database is on GitHub")
         return
     fi
     scripts/setup.sh build
@@ -66,17 +66,17 @@ cluster() {
     local options=(--only "$machines" --fetch --restore)
     if [ -n "$stand_in" ]; then
         options+=(--stand-in)
-        notes+=("not real: k3s and Kata Containers are stand-ins from a local server (docs/stand-in.md)")
-        notes+=("left out: pods, the Kata pods, nested KVM, and [kata] require = \"kvm\"")
+        notes+=("simulated: k3s and Kata Containers are stand-ins from a local server (docs/stand-in.md)")
+        notes+=("skipped: pods, the Kata pods, nested KVM, and [kata] require = \"kvm\"")
     else
         need_nested_kvm
         # The worker also needs room for Kata's guests. One has only a CPU limit, one fills 55 % of the node's memory.
         options+=(--memory 3072)
     fi
-    notes+=("not real: the hardware and the LAN, which are QEMU and network namespaces")
+    notes+=("simulated: the hardware and the LAN, which are QEMU and network namespaces")
     case ,$machines, in
     *,mini-pc-3,*) options+=(--swap-disk mini-pc-3) ;;
-    *) notes+=("left out: replacing a server, which needs mini-pc-1, mini-pc-2 and mini-pc-3") ;;
+    *) notes+=("skipped: replacing a server, which needs mini-pc-1, mini-pc-2 and mini-pc-3") ;;
     esac
     export MUSTER_LAB_ARCHITECTURES=x86_64
     ready_lab

@@ -12,9 +12,9 @@ code=0
 scripts/lab.sh --only "mini-pc-1,$pulled" --pull-cable "$pulled" "$@" >"$said" || code=$?
 cat "$said"
 
-[ "$code" = 1 ] || die "the run with a pulled cable ended with code $code instead of 1" "see target/lab-cluster"
-found=$(grep '^NOT WELL: ' "$said" || true)
-grep -q "^NOT WELL: not ready after [0-9]* s: $pulled [^;]*\$" <<<"$found" ||
-    die "the run does not say that only $pulled is not ready" "it found: ${found:-nothing}"
-[ "$(wc -l <<<"$found")" = 1 ] || die "the run found more than the pulled cable" "$found"
-say "a pulled cable is found and named: ${found#NOT WELL: }"
+[ "$code" = 1 ] || die "the run with an unplugged cable exited with code $code instead of 1" "see target/lab-cluster"
+found=$(grep '^FAILED: ' "$said" || true)
+grep -q "^FAILED: not ready after [0-9]* s: $pulled [^;]*\$" <<<"$found" ||
+    die "the run did not report $pulled as the only machine that is not ready" "it reported: ${found:-nothing}"
+[ "$(wc -l <<<"$found")" = 1 ] || die "the run reported more than the unplugged cable" "$found"
+say "the lab detected the unplugged cable: ${found#FAILED: }"

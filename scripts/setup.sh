@@ -71,7 +71,7 @@ rust() { # install the workspace's pinned toolchain, if rustup is there
     if command -v rustup >/dev/null; then
         (cd "$repo" && rustup show active-toolchain >/dev/null 2>&1) || (cd "$repo" && rustup toolchain install >&2)
     elif ! command -v cargo >/dev/null; then
-        die "no Rust here" "install it from https://rustup.rs; it then takes the version from rust-toolchain.toml"
+        die "Rust is not installed" "install it from https://rustup.rs; rustup then uses the version in rust-toolchain.toml"
     fi
 }
 
@@ -82,8 +82,8 @@ check_space() { # for the checkout and the cache
         mkdir -p "$place"
         free=$(df --output=avail --block-size=1M "$place" | tail -1)
         [ "$free" -ge 2048 ] ||
-            die "only $free MiB are free for $place" "a first run needs about 10 GiB; \`rm -rf target\` and $cache give some back"
-        [ "$free" -ge 10240 ] || say "$free MiB are free for $place: enough for a second run, a first one needs about 10 GiB"
+            die "only $free MiB are free for $place" "a first run needs about 10 GiB; deleting target and $cache frees some space"
+        [ "$free" -ge 10240 ] || say "$free MiB are free for $place: enough for a rebuild, but a first run needs about 10 GiB"
     done
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make soak`: runs the tests that take hours. Among them are many random histories of the cluster, many random power
+# `make soak`: runs the tests that take hours. Among them are many simulation runs of the cluster, many random power
 # cuts of the installer, the fuzz targets, all fault tests in QEMU, the sandbox image of the other architecture, lintian,
 # the README's first steps, and the provisioner on arm64 and in a container. Write the results to docs/soak.md by hand.
 #
@@ -14,9 +14,9 @@ export MUSTER_SOAK=1
 export MUSTER_HISTORIES=${MUSTER_HISTORIES:-500000} MUSTER_CUTS=${MUSTER_CUTS:-50000}
 # These tests compute for hours, so it saves time to compile them with optimisation.
 fast=(--config 'profile.dev.package.muster.opt-level=2' --config 'profile.dev.package.muster-agent.opt-level=2')
-say "$MUSTER_HISTORIES histories of init, join and replace"
+say "$MUSTER_HISTORIES simulation runs of init, join and replace"
 cargo test --locked "${fast[@]}" --package k3s-model --test membership histories
-say "faults in the controller, which the histories must find"
+say "mutation tests: the simulation must detect each bug injected into the controller"
 tests/k3s-model/mutants.sh
 say "$MUSTER_CUTS installs with random power cuts"
 cargo test --locked "${fast[@]}" --package muster-agent --test all install::powercut
@@ -34,13 +34,13 @@ for run in {1..10}; do logged "$repo/target/demo-$run.log" scripts/demo.sh; done
 say "all fault tests of the lab, and a cluster with a pulled cable that must fail"
 scripts/faults.sh
 scripts/pulled-cable.sh
-say "a server gets new systems, with power cuts and systems that do not start"
+say "OS updates with power cuts and with images that do not boot"
 scripts/faults.sh --only new-system --folder target/new-system
 say "a server gets a kernel argument, a package and the backports kernel, and rolls back a fatal argument"
 scripts/faults.sh --only custom-image --folder target/custom-image
-say "a cluster of the first release is updated"
+say "upgrading a cluster that commit e636d78 installed"
 scripts/faults.sh --only first-release --folder target/first-release
-say "a machine is installed from a USB stick"
+say "installing a machine from a USB stick"
 scripts/faults.sh --only usb-stick --folder target/usb-stick
 say "a PC without a serial port, and machines with unusual hardware"
 scripts/faults.sh --only ordinary-pc --folder target/ordinary-pc
@@ -50,9 +50,9 @@ scripts/faults.sh --only bystander --folder target/bystander
 say "a PC in QEMU runs a pod, and so does a container machine on a host with only cgroup v2"
 scripts/faults.sh --only real-pod --folder target/real-pod
 tests/system/cgroup2.sh
-say "all seven machines in QEMU; two of them are installed again"
+say "all seven machines in QEMU; two of them are reinstalled"
 scripts/lab.sh --all --reinstall rtx-host --swap-disk mini-pc-3
-say "an arm64 machine keeps its own system"
+say "adopting an arm64 machine"
 tests/system/machine.sh aarch64 >/dev/null
 scripts/faults.sh --only own-system --folder target/own-system
 other=aarch64

@@ -26,7 +26,7 @@ skipped = [
     for line in (output.text or "").splitlines() if line.startswith("SKIP")
 ]
 if skipped:
-    sys.exit("\n".join(["these tests were skipped, although everything that they need should be here:", *skipped]))
+    sys.exit("\n".join(["these tests were skipped, although their prerequisites should be installed:", *skipped]))
 END
 }
 
@@ -46,7 +46,7 @@ if asked unit || asked ops || asked demo || asked firmware; then
 elif asked deny || asked bare || { [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; }; then
     scripts/setup.sh build
 else
-    command -v cargo >/dev/null || die "no Rust here" "install it from https://rustup.rs; it then takes the version from rust-toolchain.toml"
+    command -v cargo >/dev/null || die "Rust is not installed" "install it from https://rustup.rs; rustup then uses the version in rust-toolchain.toml"
 fi
 borrow_crates
 export PATH=$cache/tools/bin:$PATH
@@ -65,7 +65,7 @@ if asked firmware; then beside boot-image boot_image; fi
 for name in "${tiers[@]}"; do
     case $name in
     fmt)
-        tier fmt "the code is formatted"
+        tier fmt "checking the formatting"
         cargo fmt --all --check
         ;;
     lint)
@@ -74,7 +74,7 @@ for name in "${tiers[@]}"; do
         cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
         ;;
     deny)
-        tier deny "licences, sources, banned crates (the advisory database cannot be fetched everywhere: not checked)"
+        tier deny "licences, sources, banned crates (advisories are checked nightly)"
         cargo deny --locked --log-level error check bans licenses sources
         ;;
     quick)
@@ -87,7 +87,7 @@ for name in "${tiers[@]}"; do
     bare)
         tier bare "protocol builds for a target without an operating system"
         if ! has_library_source; then
-            skip bare "no source of core and alloc: Debian's rust-web-src is not installed"
+            skip bare "the source of core and alloc is missing: Debian's rust-web-src is not installed"
             continue
         fi
         scripts/bare.sh
@@ -133,7 +133,7 @@ for name in "${tiers[@]}"; do
     *) die "unknown tier \`$name\`" "${all[*]}, or quick" ;;
     esac
     passed=$((passed + 1))
-    say "tier $name passed, $SECONDS s after the start"
+    say "tier $name passed ($SECONDS s elapsed)"
 done
 if asked unit; then slowest; fi
 printf '\ntiers: %d passed, 0 failed, %d skipped\n' "$passed" "$skipped"

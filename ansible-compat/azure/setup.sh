@@ -2,7 +2,7 @@
 # An Automation account on Azure starts the staging machines on weekday mornings.
 #
 # NEVER RUN. Written after Azure's documentation; only its requests were checked, against a fake `az`.
-# Run it after `az login`, as somebody who may assign roles in the resource group. Another run changes only what differs.
+# Run it after `az login`, as someone who may assign roles in the resource group. Another run changes only what differs.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -24,10 +24,10 @@ wait_until() { # COMMAND...
         if "$@" 2>/dev/null; then return; fi
         sleep 10
     done
-    "$@" || { echo "Azure has not finished this after five minutes. Run the script again." >&2; exit 1; }
+    "$@" || { echo "Azure did not finish this step within five minutes. Run the script again." >&2; exit 1; }
 }
 
-echo "making the account, with an identity that may start machines in $group and nothing else"
+echo "creating the account, with an identity that can only start machines in $group"
 identity=$(request put "" --query identity.principalId --output tsv --body '{
     "location": "'"$location"'", "identity": {"type": "SystemAssigned"}, "properties": {"sku": {"name": "Basic"}}}')
 role() { # create|update
@@ -62,7 +62,7 @@ is_published() { [ "$(request get /runbooks/start-machines --query properties.st
 wait_until is_published
 
 first=$(TZ=$zone date --date="tomorrow $start" --iso-8601=seconds)
-echo "it starts the machines on weekdays at $start $zone, from $first on"
+echo "the machines will start on weekdays at $start $zone, beginning on $first"
 request put /schedules/weekdays --output none --body '{"properties": {
     "startTime": "'"$first"'", "timeZone": "'"$zone"'", "frequency": "Week", "interval": 1,
     "advancedSchedule": {"weekDays": ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday"]}}}'

@@ -1,5 +1,5 @@
 ---
-- name: Add machines that keep their own system to the cluster
+- name: Adopt machines that keep their own OS
   hosts: "{{ adopt_hosts | default('all') }}"
   gather_facts: false
   become: true

@@ -1,6 +1,6 @@
 ---
-# kubectl runs on this computer, with its present context.
-- name: Send alerts of the cluster to Slack or Discord
+# kubectl runs on this host, with its current context.
+- name: Send the cluster's alerts to Slack or Discord
   hosts: localhost
   connection: local
   gather_facts: false

@@ -10,13 +10,13 @@
     - role: sandbox_images
 
 # The images reach all other nodes first.
-- name: Name the nodes that were left out, but are switched on
+- name: Report skipped nodes that are powered on
   hosts: "{{ sandbox_images_hosts | default('muster') }}"
   gather_facts: false
   tasks:
-    - name: Fail if SSH to the node does not work
+    - name: Fail if SSH to the node failed
       ansible.builtin.fail:
-        msg: "{{ inventory_hostname }} got no image, because SSH to it does not work: {{ sandbox_images_present.msg }}"
+        msg: "{{ inventory_hostname }} was skipped because SSH failed: {{ sandbox_images_present.msg }}"
       when:
         - sandbox_images_present.unreachable | default(false)
         - sandbox_images_present.msg is not search('connect to host|timed out|resolve hostname')

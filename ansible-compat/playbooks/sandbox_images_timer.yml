@@ -1,5 +1,5 @@
 ---
-- name: Let this computer deploy the sandbox images
+- name: Deploy the sandbox images periodically from this host
   hosts: localhost
   connection: local
   become: true

@@ -26,7 +26,7 @@ for target in "${targets[@]}"; do
         awk -v target="$target" '$2 == "INITED" { seeds = $4 }
             $2 == "DONE" { printf "%-12s %10d %15d %7d\n", target, substr($1, 2), seeds, $4 }' "$out/log"
     else
-        say "$target has failed; the end of $out/log:"
+        say "$target failed; last lines of $out/log:"
         tail -n 30 "$out/log" >&2
         failed=1
     fi

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Puts faults into a copy of the provisioner's controller of the cluster. The random histories must find each.
+# Puts faults into a copy of the provisioner's controller of the cluster. The simulation must detect each.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../../scripts/lib.sh"
 cd "$repo"
@@ -45,13 +45,13 @@ pub(crate) fn has_fault(name: &str) -> bool {
 """)
 END
 )
-# Its own folder: cargo would take the copy for the same crates.
+# Its own directory: cargo would take the copy for the same crates.
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$repo/target/controller-faults-build} RUST_BACKTRACE=0
 histories() { (cd "$copy" && cargo test --locked --quiet --package k3s-model --test membership "$@" no_history_breaks); }
 histories --no-run
 for fault in $faults; do
     started=$SECONDS
-    if found=$(MUSTER_FAULT=$fault histories 2>&1); then die "no history finds the fault \`$fault\`"; fi
-    found=$(grep -m 1 -E '^seed [0-9]+:' <<<"$found") || die "the histories did not run with \`$fault\`"
+    if found=$(MUSTER_FAULT=$fault histories 2>&1); then die "no simulation run detects the bug \`$fault\`"; fi
+    found=$(grep -m 1 -E '^seed [0-9]+:' <<<"$found") || die "the simulation did not run with \`$fault\`"
     say "$fault, after $((SECONDS - started)) s: ${found:0:150}"
 done

@@ -1,4 +1,4 @@
-"""Finds all installed versions of Ansible, for the tests in all folders here."""
+"""Finds all installed versions of Ansible, for the tests in all directories here."""
 
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -6,7 +6,7 @@ from pathlib import Path
 
 
 def folders():
-    """The folders in PATH with an ansible-playbook, each program once."""
+    """The directories in PATH with an ansible-playbook, each program once."""
     found = {}
     for folder in os.environ["PATH"].split(":"):
         program = Path(folder, "ansible-playbook")

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs the tests of alerts, sandbox images, Ansible roles, downloads and release scripts. The folders run at the same time.
+# Runs the tests of alerts, sandbox images, Ansible roles, downloads and release scripts. The directories run at the same time.
 #
 #   run.sh                   all
-#   run.sh alerting ...      only the tests in these folders
+#   run.sh alerting ...      only the tests in these directories
 set -euo pipefail
 cd "$(dirname "$0")"
 

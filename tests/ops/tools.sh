@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the tools that check alerts, sandbox images and Ansible roles. Prints the folders for PATH, in order.
+# Installs the tools that check alerts, sandbox images and Ansible roles. Prints the directories for PATH, in order.
 #
 #   bin        ansible-core of Debian 13 (2.19, from PyPI), ansible-lint, actionlint, hadolint
 #   usr/bin    VictoriaMetrics, vmalert, vmalert-tool, promtool, amtool, Alertmanager, kubectl, containerd, ctr and

@@ -1,8 +1,8 @@
 #!/bin/sh
 # Boots a system with its own systemd in systemd-nspawn, with the network of this namespace. It gets its own control group,
-# and no rights that could change the computer. `ip netns exec` has made all mounts private.
+# and no rights that could change the host. `ip netns exec` has made all mounts private.
 #
-#   nspawn.sh SYSTEM FOLDER OPTION...   SYSTEM has systemd-nspawn, so the computer does not need it
+#   nspawn.sh SYSTEM FOLDER OPTION...   SYSTEM has systemd-nspawn, so the host does not need it
 #   nspawn.sh --clean                   kills what is left in this machine's control group, and removes it
 #
 # With NSPAWN_KUBERNETES, the directory of scripts/kubernetes.sh, the stand-in for k3s runs real pods in the machine.

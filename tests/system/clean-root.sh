@@ -1,6 +1,6 @@
 #!/bin/bash
 # Runs a script in a clean Debian system, which has a copy of each FOLDER in its `/`. Nothing is written to SYSTEM: it is the
-# lower folder of an overlay, which ends with the mount namespace.
+# lower directory of an overlay, which ends with the mount namespace.
 #
 #   clean-root.sh SYSTEM SCRIPT FOLDER...
 set -eu

@@ -6,28 +6,28 @@ from __future__ import annotations
 
 DOCUMENTATION = r"""
 module: kubectl_apply
-short_description: Applies a Kustomize folder or one object with kubectl
+short_description: Applies a Kustomize directory or one object with kubectl
 version_added: 1.0.0
 description:
   - Compares with C(kubectl diff) first, and applies only if there is a difference.
-  - Needs C(kubectl) on the host, and nothing else. It talks to the cluster of the present context; C(KUBECONFIG) chooses another.
+  - Needs C(kubectl) on the host, and nothing else. It talks to the cluster of the current context; C(KUBECONFIG) chooses another.
 options:
   kustomize:
-    description: A folder with a C(kustomization.yaml).
+    description: A directory with a C(kustomization.yaml).
     type: path
   overlay:
-    description: Lines of a C(kustomization.yaml) that are put on top of I(kustomize).
+    description: Keys of a C(kustomization.yaml) to overlay on I(kustomize).
     type: dict
     default: {}
   definition:
-    description: One object, instead of a folder.
+    description: One object, instead of a directory.
     type: dict
 author:
   - The Muster authors
 """
 
 EXAMPLES = r"""
-- name: Apply a folder, with one image replaced
+- name: Apply a directory, with one image replaced
   muster.cluster.kubectl_apply:
     kustomize: /srv/manifests/web
     overlay:
@@ -54,7 +54,7 @@ def rendered(module, kubectl):
         return json.dumps(module.params["definition"])
     # Kustomize takes no absolute paths.
     base = os.path.relpath(os.path.realpath(module.params["kustomize"]), os.path.realpath(module.tmpdir))
-    # kubectl before 1.21, as Debian 12 has it, takes folders only under the old name of this field.
+    # kubectl before 1.21, as Debian 12 has it, takes directories only under the old name of this field.
     version = module.run_command([kubectl, "version", "--client", "-o", "json"], check_rc=True)[1]
     field = "bases" if re.search(r'"gitVersion": *"v1\.(\d|1\d|20)\.', version) else "resources"
     with open(os.path.join(module.tmpdir, "kustomization.yaml"), "w") as file:

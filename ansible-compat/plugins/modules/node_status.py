@@ -9,11 +9,11 @@ module: node_status
 short_description: Shows the state of Muster's nodes, or waits for a state
 version_added: 1.0.0
 description:
-  - Asks C(muster status) for all nodes or for one. It changes nothing.
+  - Runs C(muster status) and returns all nodes or one. It changes nothing.
   - Run it where C(muster) is installed, usually with C(delegate_to) set to C(localhost).
 options:
   name:
-    description: The name of the node. All nodes if it is left out.
+    description: The name of the node. Defaults to all nodes.
     type: str
   state:
     description: Wait until the node, or every node, has this state. In check mode the module does not wait.
@@ -35,7 +35,7 @@ EXAMPLES = r"""
     timeout: 900
   delegate_to: localhost
 
-- name: Ask for all nodes
+- name: Get the state of all nodes
   muster.cluster.node_status:
   delegate_to: localhost
   register: status
@@ -48,7 +48,7 @@ EXAMPLES = r"""
 RETURN = r"""
 nodes:
   description: The nodes, each as in C(machines) of C(muster status -o json).
-  returned: when muster answered
+  returned: when muster responded
   type: list
   elements: dict
   sample: [{"name": "mini-pc-1", "role": "server", "state": "ready", "reasons": []}]
@@ -72,7 +72,7 @@ def ask(module, muster, seconds):
     try:
         done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=seconds)
     except subprocess.TimeoutExpired:
-        return None, "`muster status` gave no answer"
+        return None, "`muster status` timed out"
     if done.returncode:
         said = done.stderr.decode(errors="replace").strip() or "exit code %d" % done.returncode
         if done.returncode not in PASSING:
@@ -84,7 +84,7 @@ def ask(module, muster, seconds):
             return nodes, None
     except (ValueError, KeyError, TypeError):
         pass
-    module.fail_json(msg="`muster status -o json` did not answer with nodes, but with: %r" % done.stdout[:200])
+    module.fail_json(msg="`muster status -o json` returned unexpected output: %r" % done.stdout[:200])
 
 
 def chosen(module, nodes, name):
@@ -92,7 +92,7 @@ def chosen(module, nodes, name):
     found = [node for node in nodes if name in (None, node["name"])]
     if not found and name is not None:
         names = ", ".join(node["name"] for node in nodes) or "none"
-        module.fail_json(msg="there is no node `%s` in cluster.toml; there are: %s" % (name, names))
+        module.fail_json(msg="there is no node `%s` in cluster.toml; known nodes: %s" % (name, names))
     return found
 
 
@@ -113,7 +113,7 @@ def main():
     )
     muster = module.get_bin_path("muster")
     if not muster:
-        module.fail_json(msg="`muster` is not installed on this host; `delegate_to: localhost` runs the task on yours")
+        module.fail_json(msg="`muster` is not installed on this host; `delegate_to: localhost` runs the task on the control node")
 
     state = None if module.check_mode else module.params["state"]
     timeout = module.params["timeout"] if state else PATIENCE_S

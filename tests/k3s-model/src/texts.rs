@@ -1,4 +1,4 @@
-//! The exact messages of k3s and etcd. The agent and people search for them.
+//! The exact messages of k3s and etcd. The agent and users search for them.
 
 pub const DUPLICATE_NAME: &str = "duplicate node name found, please use a unique name for this node";
 pub const JOIN_FAILED: &str = "etcd cluster join failed";

@@ -17,19 +17,19 @@ pub enum Asked {
     /// Start seven machines and wait for a ready cluster; what `make lab` runs
     #[command(alias = "demo")]
     Cluster(ClusterRun),
-    /// Take one machine through the fault tests; what `scripts/test.sh firmware` runs
+    /// Run the fault tests on one machine; what `scripts/test.sh firmware` runs
     Faults(Faults),
     /// Measure the time from power-on to `waiting` with one machine; part of `make bench`
     Waiting {
         #[command(flatten)]
         inputs: Inputs,
-        /// How often; the median is printed, too
+        /// Number of runs; the median is printed too
         #[arg(long, value_name = "N", default_value_t = 3)]
         runs: u32,
     },
     /// Start the LAN and machines, print their consoles, and read commands from stdin, until Ctrl-C
     Up(Up),
-    /// Like `up`, but run a command at 10.77.0.1, and end with its exit code
+    /// Like `up`, but run a command at 10.77.0.1, and exit with its exit code
     Run {
         #[command(flatten)]
         up: Up,
@@ -42,10 +42,10 @@ pub enum Asked {
 
 #[derive(Debug, Args)]
 pub struct Inputs {
-    /// Machines and cluster
+    /// The cluster configuration
     #[arg(long, value_name = "FILE", default_value = EXAMPLE)]
     pub config: PathBuf,
-    /// The folder with muster and its agent
+    /// The directory with muster and its agent
     #[arg(long, value_name = "DIR", default_value = "target/programs")]
     pub bin: PathBuf,
 }
@@ -57,7 +57,7 @@ pub struct ClusterRun {
     /// Only these machines
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     pub only: Vec<String>,
-    /// All machines, even if this computer emulates them on fewer than 4 processors
+    /// All machines, even if this host has to emulate them on fewer than 4 CPUs
     #[arg(long)]
     pub all: bool,
     /// Unplug this machine's cable: the run must fail and name the machine
@@ -66,34 +66,34 @@ pub struct ClusterRun {
     /// Keep the disks and the provisioner's state in target/lab-cluster
     #[arg(long)]
     pub keep: bool,
-    /// Fail if not all machines are ready by then [default: 20; with a real k3s 60]
+    /// Fail unless all machines are ready within this time [default: 20; with a real k3s 60]
     #[arg(long, value_name = "N")]
     pub minutes: Option<u64>,
-    /// Install the k3s in this folder, laid out like a release, instead of the stand-in
+    /// Install the k3s in this directory, laid out like a release, instead of the stand-in
     #[arg(long, value_name = "DIR")]
     pub k3s: Option<PathBuf>,
-    /// Get k3s and Kata with `muster fetch`, from GitHub or from MUSTER_RELEASES; the machines then need nested KVM
+    /// Download k3s and Kata with `muster fetch`, from GitHub or from MUSTER_RELEASES; the machines then need nested KVM
     #[arg(long, conflicts_with_all = ["k3s", "upgrade"])]
     pub fetch: bool,
     /// MUSTER_RELEASES has stand-ins, so expect no pods and no KVM
     #[arg(long, requires = "fetch")]
     pub stand_in: bool,
-    /// CPUs of each machine [default: 1; with a real k3s 2]
+    /// CPUs per machine [default: 1; with a real k3s 2]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub cpus: Option<u32>,
-    /// Memory of each machine [default: 1280 to 1536; with a real k3s 2048 to 3072]
+    /// Memory per machine [default: 1280 to 1536; with a real k3s 2048 to 3072]
     #[arg(long = "memory", value_name = "MIB", value_parser = value_parser!(u32).range(1..))]
     pub memory_mib: Option<u32>,
-    /// When all are ready, install this machine again
+    /// Reinstall this machine once all are ready
     #[arg(long, value_name = "NAME")]
     pub reinstall: Option<String>,
-    /// Install this one on an empty disk; at the same time, unless both are servers
+    /// Replace this machine's disk and reinstall it; concurrently with --reinstall unless both are servers
     #[arg(long, value_name = "NAME")]
     pub swap_disk: Option<String>,
-    /// Then upgrade the cluster to the k3s in this folder
+    /// Then upgrade the cluster to the k3s in this directory
     #[arg(long, value_name = "DIR")]
     pub upgrade: Option<PathBuf>,
-    /// Then give all servers empty disks, and restore the cluster from a worker's snapshot
+    /// Then wipe all servers, and restore the cluster from a worker's snapshot
     #[arg(long)]
     pub restore: bool,
     /// After the checks, keep the cluster running and print how to log in, until Ctrl-C
@@ -114,7 +114,7 @@ pub struct Faults {
     /// The same as MUSTER_SOAK=1
     #[arg(long, hide = true)]
     pub thorough: bool,
-    /// Repeat what the power cuts of an earlier run lost [default: a new seed, which is printed]
+    /// Reproduce the lost writes of an earlier run [default: a new seed, which is printed]
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
     /// Where the tests write their files; cleared first
@@ -133,7 +133,7 @@ pub struct Up {
     /// Where disks, consoles and capture go
     #[arg(long, value_name = "DIR", default_value = "target/lab")]
     pub folder: PathBuf,
-    /// A shell command that runs at 10.77.0.1 all the time
+    /// A shell command to keep running at 10.77.0.1
     #[arg(long, value_name = "CMD")]
     pub provisioner: Option<String>,
     /// Leave the machines switched off; `on NAME` starts one
@@ -178,10 +178,10 @@ pub struct Boot {
     pub nvme: bool,
     #[arg(long)]
     pub network_first: bool,
-    /// End after so many seconds
+    /// Exit after this many seconds
     #[arg(long, value_name = "N", default_value_t = 120)]
     pub seconds: u64,
-    /// End as soon as the console shows this text; fail if it does not
+    /// Exit as soon as the console shows this text; fail if it does not
     #[arg(long, value_name = "WORDS", allow_hyphen_values = true)]
     pub until: Option<String>,
     /// Where disks, consoles and capture go
@@ -197,7 +197,7 @@ fn arch(text: &str) -> Result<Arch> {
     match text {
         "x86_64" | "amd64" | "x64" => Ok(Arch::X86_64),
         "aarch64" | "arm64" => Ok(Arch::Aarch64),
-        _ => bail!("it is x86_64 or aarch64"),
+        _ => bail!("expected x86_64 or aarch64"),
     }
 }
 

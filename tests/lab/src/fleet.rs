@@ -14,7 +14,7 @@ pub(crate) fn read(file: &Path) -> Result<Vec<Declared>> {
 pub(crate) fn pick(all: Vec<Declared>, names: &[String]) -> Result<Vec<Declared>> {
     if let Some(unknown) = names.iter().find(|name| all.iter().all(|machine| machine.name != **name)) {
         let known: Vec<&str> = all.iter().map(|machine| &*machine.name).collect();
-        bail!("no machine `{unknown}`\nhint: there are {}", known.join(", "));
+        bail!("no machine `{unknown}`\nhint: the machines are {}", known.join(", "));
     }
     Ok(all.into_iter().filter(|machine| names.is_empty() || names.contains(&machine.name)).collect())
 }
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_computer_gets_all_servers_and_one_worker_of_each_other_class() {
+    fn a_slow_host_gets_all_servers_and_one_worker_of_each_other_class() {
         let few = one_of_each(&example());
         assert_eq!(few, ["mini-pc-1", "mini-pc-2", "mini-pc-3", "dgx-spark-1", "rtx-host"]);
     }

@@ -61,7 +61,7 @@ fn pxe(asked: &Boot) -> Result<Vec<String>> {
     let (Some(file), false) = (&asked.uki, asked.direct) else { return Ok(Vec::new()) };
     let file = std::path::absolute(file)?;
     let (Some(folder), Some(name)) = (file.parent(), file.file_name().and_then(|name| name.to_str())) else {
-        bail!("{} is no file", file.display())
+        bail!("{} is not a file", file.display())
     };
     file.metadata().with_context(|| format!("UKI {}", file.display()))?;
     let architectures: &[u16] = match asked.arch {

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 const ACTIONS: &str = "\
 commands: on NAME | off NAME | cut NAME [SEED] (power) | unplug NAME | plug NAME (cable) | loss NAME PERCENT
-          net-first NAME | disk-first NAME | say NAME WORDS.. (waits until its console says them) | list | quit";
+          net-first NAME | disk-first NAME | say NAME WORDS.. (waits for them on its console) | list | quit";
 
 /// Returns the exit code of `lab`.
 pub fn run(asked: &Up, command: &[std::ffi::OsString]) -> Result<u8> {
@@ -41,7 +41,7 @@ pub fn run(asked: &Up, command: &[std::ffi::OsString]) -> Result<u8> {
     if !asked.off {
         machines.iter_mut().try_for_each(|machine| machine.power_on())?;
     }
-    eprintln!("lab: {} machines, {} in the LAN, files in {}", machines.len(), lan.prefix(), folder.display());
+    eprintln!("lab: {} machines on the LAN {}, files in {}", machines.len(), lan.prefix(), folder.display());
     let code = if let [program, arguments @ ..] = command {
         run_program(&lan, program, arguments)?
     } else {

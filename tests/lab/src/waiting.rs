@@ -49,7 +49,12 @@ fn once(setup: &Setup, spec: &Spec) -> Result<f64> {
             site.print_stages(&seen);
             return Ok(Some(seconds));
         }
-        ensure!(seconds < LIMIT_S, "{} is not waiting after {seconds:.0} s but: {}", spec.name, seen.doing());
+        ensure!(
+            seconds < LIMIT_S,
+            "{} is not `waiting` after {seconds:.0} s; its state is {}",
+            spec.name,
+            seen.doing()
+        );
         Ok(None)
     })
 }

@@ -20,7 +20,7 @@ pub fn remove_leftovers() -> Result<()> {
     Ok(())
 }
 
-/// Removes the folders in `parent` whose process has ended.
+/// Removes the directories in `parent` whose process has ended.
 pub fn remove_folders(parent: &Path) {
     for name in leftovers(parent) {
         // Another process may have removed it already.

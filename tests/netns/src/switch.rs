@@ -62,7 +62,7 @@ impl Switch {
         Ok(host)
     }
 
-    /// Runs `ethtool -K` at both ends of a cable, to move work between the network cards and software.
+    /// Runs `ethtool -K` at both ends of a cable, to move work between the NICs and software.
     pub fn offload(&self, host: &Netns, port: &str, features: &[&str]) -> Result<()> {
         for (netns, link) in [(&self.hub, port), (host, "eth0")] {
             said(netns.command("ethtool").args(["-K", link]).args(features))?;

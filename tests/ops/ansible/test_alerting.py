@@ -121,7 +121,7 @@ clusters: [{{name: test, cluster: {{server: {}}}}}]
 contexts: [{{name: test, context: {{cluster: test}}}}]
 current-context: test
 """
-# Each host is this computer, so the role runs once for each.
+# Each inventory host is localhost, so the role runs once for each.
 RUNS = """
 - hosts: all
   connection: local

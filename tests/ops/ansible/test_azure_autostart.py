@@ -180,7 +180,7 @@ class Script(unittest.TestCase):
         self.assertEqual(self.run_at("2026-12-17 08:00"), (0, SETTINGS["machines"]))
 
 
-# Each host is this computer, so the role, or its part for timer or cron, runs once for each.
+# Each inventory host is localhost, so the role, or its part for timer or cron, runs once for each.
 RUNS = """
 - hosts: all
   connection: local

@@ -26,7 +26,7 @@ SHOW = """
         dest: "{{ folder }}/{{ inventory_hostname }}"
 """
 
-# Runs the command here, but like a node that Muster has installed: root's home folder is read-only.
+# Runs the command here, but like a node that Muster has installed: root's home directory is read-only.
 SSH = """#!/bin/sh
 for command; do :; done
 HOME=/root exec unshare --mount --propagation private sh -c 'mount -t tmpfs -o ro tmpfs /root && exec sh -c "$0"' "$command"

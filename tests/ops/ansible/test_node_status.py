@@ -50,7 +50,7 @@ class NodeStatus(unittest.TestCase):
         self.muster_says(STATUS)
         self.assertEqual(self.ask()["nodes"], json.loads(STATUS)["machines"])
         self.assertEqual([node["name"] for node in self.ask(name="mini-pc-4")["nodes"]], ["mini-pc-4"])
-        self.assertIn("there are: mini-pc-1, mini-pc-4", self.ask(name="mini-pc-9")["msg"])
+        self.assertIn("known nodes: mini-pc-1, mini-pc-4", self.ask(name="mini-pc-9")["msg"])
 
     def test_it_waits_for_a_state(self):
         self.muster_says(STATUS, STATUS.replace("joining", "ready"))
@@ -59,9 +59,9 @@ class NodeStatus(unittest.TestCase):
 
     def test_it_waits_no_longer_than_allowed_and_not_in_check_mode(self):
         self.muster_says(STATUS)
-        # On a busy computer, the fake may need more than this second.
+        # On a busy host, the fake may need more than this second.
         late = (self.ask(name="mini-pc-4", state="ready", timeout=1)["msg"] for _ in range(30))
-        self.assertEqual(next(msg for msg in late if "no answer" not in msg), "not ready within 1 s: `mini-pc-4` is joining")
+        self.assertEqual(next(msg for msg in late if "timed out" not in msg), "not ready within 1 s: `mini-pc-4` is joining")
         checked = self.ask(name="mini-pc-4", state="ready", _ansible_check_mode=True)
         self.assertEqual(checked["nodes"][0]["state"], "joining")
 
@@ -76,9 +76,9 @@ class NodeStatus(unittest.TestCase):
         for garbage in ["", "null", "[]", "{", '{"machines": 5}', '{"machines": [{"name": "x"}]}', "\x00\x01", "9" * 100_000]:
             with self.subTest(garbage[:20]):
                 self.muster_says(garbage)
-                self.assertIn("did not answer with nodes", self.ask(state="ready")["msg"])
+                self.assertIn("returned unexpected output", self.ask(state="ready")["msg"])
         self.muster("exec sleep 1000")
-        self.assertIn("gave no answer", self.ask(state="ready", timeout=1)["msg"])
+        self.assertIn("timed out", self.ask(state="ready", timeout=1)["msg"])
         (self.folder / "muster").unlink()
         self.assertIn("delegate_to: localhost", self.ask()["msg"])
 

@@ -60,7 +60,7 @@ class Core:
         return done.returncode, done.stdout
 
     def file(self, name, text):
-        """Writes a file in this core's home folder, and returns its path."""
+        """Writes a file in this core's home directory, and returns its path."""
         path = Path(self.home.name, name)
         path.write_text(text)
         return str(path)

@@ -133,7 +133,7 @@ class Node:
 
 @contextmanager
 def temporary_folder():
-    """A folder that is deleted at the end, also if the tests are killed, because then the shell's stdin ends."""
+    """A directory that is deleted at the end, also if the tests are killed, because then the shell's stdin ends."""
     folder = tempfile.mkdtemp(prefix="muster-sandbox-")
     command = ["sh", "-c", 'cat; rm -r "$0"', folder]
     with subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True):

@@ -100,7 +100,7 @@ class Pipeline(unittest.TestCase):
 
     def test_a_push_in_between_is_kept(self):
         base = self.plan()["base"]
-        # Somebody pushes after our fetch and before our push, once.
+        # Someone pushes after our fetch and before our push, once.
         hook = self.folder / "runner/.git/hooks/pre-push"
         hook.write_text(f'rm "$0"; cd {self.folder}/developer && git commit -q --allow-empty -m other && git push -q origin HEAD:main\n')
         hook.chmod(0o755)

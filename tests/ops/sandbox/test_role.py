@@ -13,7 +13,7 @@ from shared import REPO, ROLE, node, registry, run, temporary_folder, with_every
 
 PLAYBOOK = REPO / "ansible-compat/playbooks/sandbox_images.yml"
 DEPLOYED = "localhost/sandbox/tool:deployed"
-# In seconds. Pods with a working image are ready long before, also on a busy computer.
+# In seconds. Pods with a working image are ready long before, also on a busy host.
 PLENTY = 300
 
 
@@ -174,7 +174,7 @@ class Role(unittest.TestCase):
                 self.assertIn(fact, output)
             code, output, changes = cluster.run()
             self.assertEqual((code, changes, cluster.restarts()), (2, 0, []), output)
-            self.assertIn("did not work on one before", output)
+            self.assertIn("already failed on one", output)
 
             cluster.push("better")
             code, output, changes = cluster.run("--check")
@@ -205,7 +205,7 @@ class Role(unittest.TestCase):
                 hosts = {}
                 for name, answer in answers.items():
                     ssh = folder / f"ssh-{name}"
-                    # On a busy computer, ssh closes its input a moment before it ends.
+                    # On a busy host, ssh closes its input a moment before it ends.
                     ssh.write_text(f"#!/bin/sh\nexec <&-\nsleep 0.1\necho '{answer}' >&2\nexit 255\n")
                     ssh.chmod(0o755)
                     hosts[name] = {"ansible_ssh_executable": str(ssh)}
@@ -214,7 +214,7 @@ class Role(unittest.TestCase):
                 (folder / "inventory.json").write_text(json.dumps({"muster": {"hosts": hosts, "vars": variables}}))
                 code, output = run(ansible, "-i", folder / "inventory.json", PLAYBOOK, folder=folder)
                 self.assertEqual(code, 2, output)
-                self.assertIn("locked got no image", output)
-                self.assertNotIn("off got no image", output)
+                self.assertIn("locked was skipped", output)
+                self.assertNotIn("off was skipped", output)
 
         with_every_ansible(test)

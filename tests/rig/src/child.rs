@@ -42,7 +42,7 @@ impl Child {
     pub fn start_server(name: &str, command: Command, log: &Path, ready: impl Fn() -> bool) -> Result<Self> {
         let child = Self::start(name, command, log)?;
         let started = wait_until(name, Duration::from_secs(60), || {
-            anyhow::ensure!(child.ended().is_none(), "{name} ended at once");
+            anyhow::ensure!(child.ended().is_none(), "{name} exited immediately");
             Ok(ready())
         });
         started.with_context(|| format!("see {}", log.display()))?;
@@ -119,7 +119,7 @@ impl Child {
         if let Some(status) = self.wait_a_little(grace) {
             return Some(status);
         }
-        eprintln!("{} (process {}) did not end in {grace:?}, killed", self.name, self.pid);
+        eprintln!("{} (process {}) did not exit within {grace:?}; killing it", self.name, self.pid);
         self.kill()
     }
 

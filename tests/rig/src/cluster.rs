@@ -247,7 +247,7 @@ impl Drop for Cluster {
             eprint!("--- muster status\n{}", status.stdout);
         }
         self.temporary.iter_mut().for_each(|dir| dir.disable_cleanup(true));
-        eprintln!("Until the next run, all logs are in {}", self.dir.display());
+        eprintln!("All logs are in {} until the next run", self.dir.display());
     }
 }
 

@@ -18,7 +18,7 @@ pub const KUBERNETES: &str = "v1.34.3+k3s1";
 /// The directory with the programs of this workspace, such as target/debug.
 fn build() -> PathBuf {
     let own = std::env::current_exe().unwrap();
-    // A test is in its folder `deps`.
+    // A test is in its directory `deps`.
     own.ancestors().skip(1).find(|folder| !folder.ends_with("deps")).unwrap().to_owned()
 }
 
@@ -57,19 +57,19 @@ pub fn kubernetes() -> Option<PathBuf> {
 /// The node image of this architecture, as `images/node/build.sh` makes it. `None` skips the test.
 pub fn node_image() -> Option<PathBuf> {
     let built = || Some(builds("node", arch(), "root.erofs").first()?.join("root.erofs"));
-    or_skip(named("MUSTER_NODE_IMAGE").or_else(built), "a node image; images/node/build.sh makes one")
+    or_skip(named("MUSTER_NODE_IMAGE").or_else(built), "a node image; images/node/build.sh builds one")
 }
 
-/// The folder with `containerd` and `docker-registry`. `None` skips the test.
+/// The directory with `containerd` and `docker-registry`. `None` skips the test.
 pub fn containerd() -> Option<PathBuf> {
     let found = named("MUSTER_CONTAINERD").or_else(|| cached("containerd", "usr/bin").pop());
-    or_skip(found, "containerd and docker-registry; set MUSTER_CONTAINERD to their folder")
+    or_skip(found, "containerd and docker-registry; set MUSTER_CONTAINERD to their directory")
 }
 
 /// The system of a machine that is to be adopted, as `tests/system/machine.sh` made it. `None` skips the test.
 pub fn debian_machine() -> Option<PathBuf> {
     let built = || builds("machine", arch(), "etc/hostname").into_iter().next();
-    or_skip(named("MUSTER_MACHINE").or_else(built), "a Debian 13 system; tests/system/machine.sh makes one")
+    or_skip(named("MUSTER_MACHINE").or_else(built), "a Debian 13 system; tests/system/machine.sh builds one")
 }
 
 fn named(variable: &str) -> Option<PathBuf> {

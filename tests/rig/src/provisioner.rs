@@ -138,7 +138,8 @@ impl<H: Host> Provisioner<H> {
         child.kill();
         let (stdout, stderr) = (read_back(stdout)?, read_back(stderr)?);
         File::options().create(true).append(true).open(self.command_log())?.write_all(stderr.as_bytes())?;
-        let ended = ended.with_context(|| format!("`{what}` did not end in {limit:?}: {stdout}{stderr}"))?;
+        let ended =
+            ended.with_context(|| format!("`{what}` did not finish within {limit:?}: {stdout}{stderr}"))?;
         Ok(Output { code: ended.code(), stdout, stderr })
     }
 
@@ -152,7 +153,7 @@ impl<H: Host> Provisioner<H> {
         let output = self.run(args, limit)?;
         let Output { code, stdout, stderr } = &output;
         let end = code.map_or("a signal".into(), |code| format!("code {code}"));
-        ensure!(*code == Some(0), "`{}` ended with {end}: {stdout}{stderr}", command_line(args));
+        ensure!(*code == Some(0), "`{}` exited with {end}: {stdout}{stderr}", command_line(args));
         Ok(output)
     }
 
@@ -192,7 +193,7 @@ impl<H: Host> Provisioner<H> {
     /// Fails if `muster serve` has ended by itself.
     pub fn check_running(&self) -> Result<()> {
         match locked(&self.service).as_ref().and_then(Child::ended) {
-            Some(end) => bail!("`muster serve` ended by itself, with {end}\n{}", self.log()),
+            Some(end) => bail!("`muster serve` exited unexpectedly with {end}\n{}", self.log()),
             None => Ok(()),
         }
     }
@@ -200,8 +201,8 @@ impl<H: Host> Provisioner<H> {
     /// Sends SIGTERM, as systemd does. The service must end with success.
     pub fn try_stop(&self) -> Result<()> {
         let Some(service) = locked(&self.service).take() else { return Ok(()) };
-        let end = service.stop_within(START).context("`muster serve` did not end")?;
-        ensure!(end.success(), "`muster serve` ended with {end} on SIGTERM\n{}", self.log());
+        let end = service.stop_within(START).context("`muster serve` did not exit")?;
+        ensure!(end.success(), "`muster serve` exited with {end} on SIGTERM\n{}", self.log());
         Ok(())
     }
 

@@ -1,29 +1,29 @@
 ---
 # What a machine answers can contain facts, which override the defaults of a role but not set_fact. So a compromised
-# machine cannot choose which files and programs of this computer are used.
-- name: Fix the variables that come from this computer
+# machine cannot choose which files and programs of this host are used.
+- name: Pin the variables that refer to the control node
   ansible.builtin.set_fact:
     adopt_name: "{{ adopt_name }}"
     adopt_programs: "{{ adopt_programs }}"
     adopt_trust: "{{ adopt_trust }}"
     adopt_muster: "{{ adopt_muster }}"
 
-- name: Ask for the architecture
+- name: Detect the architecture
   ansible.builtin.command: uname -m
   register: adopt_architecture
   changed_when: false
   check_mode: false
 
-# It becomes part of a path on this computer.
+# It becomes part of a path on this host.
 - name: Check that there is an agent for it
   ansible.builtin.assert:
     that: adopt_architecture.stdout in ['x86_64', 'aarch64']
     fail_msg: "There is no agent for the architecture that {{ inventory_hostname }} reports. Muster runs on x86_64 and aarch64."
     quiet: true
 
-- name: Bring the agent along
+- name: Run the agent from a temporary directory
   block:
-    - name: Make a folder for it
+    - name: Create the temporary directory
       ansible.builtin.tempfile:
         state: directory
         # /tmp may allow no programs.
@@ -59,7 +59,7 @@
       changed_when: adopt_done.stderr is not search('Nothing had to be changed')
       check_mode: false
   always:
-    - name: Remove the folder
+    - name: Remove the temporary directory
       ansible.builtin.file:
         path: "{{ adopt_folder.path }}"
         state: absent
@@ -68,7 +68,7 @@
       check_mode: false
 
 # The key came over SSH, so nobody has to compare it. The machine needs some seconds until it has asked.
-- name: Admit its key
+- name: Admit the machine's key
   ansible.builtin.command:
     argv: ["{{ adopt_muster }}", node, approve, "{{ adopt_name }}", "{{ adopt_done.stdout | trim }}"]
   delegate_to: localhost

@@ -5,7 +5,7 @@ alerting_discord_webhook: ""
 # Called every five minutes as long as alerting works, such as a check of healthchecks.io.
 alerting_heartbeat_webhook: ""
 
-# The address of your VictoriaMetrics as the cluster sees it. Empty: as in the manifests.
+# The URL of your VictoriaMetrics, as seen from inside the cluster. Empty: as in the manifests.
 alerting_victoria_metrics: ""
 
 # The manifests are not part of the collection, but of Muster's source code. By default you are in a checkout of it.

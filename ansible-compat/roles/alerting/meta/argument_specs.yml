@@ -1,20 +1,20 @@
 ---
 argument_specs:
   main:
-    short_description: Alerts from k3s to Slack or Discord, by vmalert and Alertmanager
+    short_description: Sends alerts from k3s to Slack or Discord with vmalert and Alertmanager
     options:
       alerting_slack_webhook:
-        description: Address of an incoming webhook of Slack. Needed if there is none of Discord.
+        description: URL of a Slack incoming webhook. Required unless a Discord webhook is set.
         type: str
       alerting_discord_webhook:
-        description: Address of a webhook of Discord. Needed if there is none of Slack.
+        description: URL of a Discord webhook. Required unless a Slack webhook is set.
         type: str
       alerting_heartbeat_webhook:
-        description: An address that is called every five minutes as long as alerting works.
+        description: A heartbeat URL that is called every five minutes while alerting works.
         type: str
       alerting_victoria_metrics:
-        description: The address of your VictoriaMetrics as the cluster sees it.
+        description: The URL of your VictoriaMetrics, as seen from inside the cluster.
         type: str
       alerting_manifests:
-        description: The folder images/addons/alerting of Muster's source code.
+        description: The directory images/addons/alerting in Muster's source tree.
         type: path

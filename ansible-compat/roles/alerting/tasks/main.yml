@@ -5,12 +5,12 @@
     fail_msg: Set alerting_slack_webhook or alerting_discord_webhook. Without one no alert is sent.
     quiet: true
 
-- name: Look for the manifests
+- name: Check that the manifests exist
   ansible.builtin.assert:
     that: (alerting_manifests ~ '/kustomization.yaml') is file
     fail_msg: >-
       There is no kustomization.yaml in {{ alerting_manifests }}. Run this in a checkout of Muster,
-      or set alerting_manifests to the folder images/addons/alerting of one.
+      or set alerting_manifests to its directory images/addons/alerting.
     quiet: true
 
 - name: Apply vmalert, Alertmanager and the rules
@@ -25,7 +25,7 @@
         behavior: merge
         literals: ["url={{ alerting_victoria_metrics }}"]
 
-- name: Write the webhook addresses
+- name: Store the webhook URLs
   muster.cluster.kubectl_apply:
     definition:
       apiVersion: v1
@@ -37,7 +37,7 @@
         heartbeat: "{{ alerting_heartbeat_webhook | b64encode if alerting_heartbeat_webhook else omit }}"
   no_log: true
 
-- name: Wait until they run. If they do not, `kubectl -n alerting describe pods` says why
+- name: Wait for the pods (if this fails, see `kubectl -n alerting describe pods`)
   ansible.builtin.command: kubectl rollout status deployment/{{ item }} --namespace alerting --timeout 5m
   loop: [vmalert, alertmanager]
   changed_when: false

@@ -7,7 +7,7 @@ azure_autostart_time: "08:00"
 azure_autostart_shutdown_time: "20:00"
 azure_autostart_time_zone: America/Sao_Paulo
 
-# A webhook of Slack or Discord for messages about failures.
+# A Slack or Discord webhook for failure notifications.
 azure_autostart_webhook: ""
 
 # Whose `az login` is used: by default who runs Ansible, also behind sudo.

@@ -1,5 +1,5 @@
 ---
-- name: Look for the timer
+- name: Check whether the timer exists
   ansible.builtin.stat:
     path: /etc/systemd/system/azure-autostart.timer
   register: azure_autostart_timer
@@ -11,7 +11,7 @@
     state: stopped
   when: azure_autostart_timer.stat.exists
 
-# Cron has one time zone for all lines, the computer's. So azure-autostart looks itself whether the start is due.
+# Cron has one time zone for all lines, the host's. So azure-autostart looks itself whether the start is due.
 - name: Write the crontab line
   ansible.builtin.copy:
     content: |

@@ -4,7 +4,7 @@
     that:
       - azure_autostart_time is match('([01][0-9]|2[0-3]):[0-5][0-9]$')
       - azure_autostart_shutdown_time is match('([01][0-9]|2[0-3]):[0-5][0-9]$')
-    fail_msg: Write times with four digits and in quotes, such as "08:00".
+    fail_msg: Times must be quoted and have the form HH:MM, such as "08:00".
     quiet: true
 
 - name: Install azure-autostart
@@ -29,5 +29,5 @@
       webhook: "{{ azure_autostart_webhook }}"
   no_log: true
 
-- name: Let systemd or cron call it
+- name: Schedule it with systemd or cron
   ansible.builtin.include_tasks: "{{ azure_autostart_scheduler }}.yml"

@@ -1,5 +1,5 @@
 ---
-# What to deploy. By default that of the checkout in which this role lies.
+# What to deploy. Defaults to the one in the checkout that contains this role.
 sandbox_images_lock: "{{ role_path }}/../../../images/sandbox/lock.json"
 
 # The node's name in Kubernetes.
@@ -26,5 +26,5 @@ sandbox_images_repository: "{{ lookup('ansible.builtin.pipe', 'git -C ' ~ role_p
 sandbox_images_inventory: ansible-compat/inventory/muster
 # Whose SSH key opens the nodes and the repository: by default who runs Ansible, also behind sudo.
 sandbox_images_user: "{{ lookup('ansible.builtin.env', 'SUDO_USER') | default(lookup('ansible.builtin.env', 'USER'), true) }}"
-# A webhook of Slack or Discord for messages about failures.
+# A Slack or Discord webhook for failure notifications.
 sandbox_images_webhook: ""

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Gives the pods of one node a new image, first to one of them, and takes it back if they do not become ready.
+"""Updates the pods of one node to a new image, one pod first, and rolls back if they do not become ready.
 
 pods.py NODE DEPLOYED NEW TIMEOUT STEADY KUBECTL...
 
@@ -115,7 +115,7 @@ def main(name, deployed, new, timeout, steady, *kubectl):
     except NotReady as problem:
         for use in given:
             node.set_image(use, deployed)
-        print(f"{problem}. The pods have the old image again.")
+        print(f"{problem}. The pods were rolled back to the old image.")
         return 3
     print(f"restarted with the new image: {len(users)} containers")
     return 0

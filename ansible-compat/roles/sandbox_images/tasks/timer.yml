@@ -1,13 +1,13 @@
 ---
-# Installs a timer on one computer. It pulls the repository and runs the playbook sandbox_images.
+# Installs a timer on one host. It pulls the repository and runs the playbook sandbox_images.
 
-- name: Install what runs ansible-pull
+- name: Install the ansible-pull wrapper
   ansible.builtin.copy:
     src: sandbox-images
     dest: /usr/local/bin/sandbox-images
     mode: "0755"
 
-- name: Write the webhook's address
+- name: Store the webhook URL
   ansible.builtin.copy:
     content: |
       WEBHOOK={{ sandbox_images_webhook }}

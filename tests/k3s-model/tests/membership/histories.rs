@@ -1,4 +1,4 @@
-//! Runs thousands of random histories of init, join, replace, upgrade and new systems. Then adds a bug for each invariant, which must
+//! Simulates init, join, replace, upgrade and OS updates thousands of times. Then adds a bug for each invariant, which must
 //! be found.
 
 use crate::simulation::faults::{Fault, Menu};
@@ -14,7 +14,7 @@ use muster_protocol::manifest::Versions;
 use std::iter::successors;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The number of histories. `MUSTER_HISTORIES` changes it for long runs.
+/// The number of simulation runs. `MUSTER_HISTORIES` changes it for long runs.
 pub(crate) fn count() -> u64 {
     std::env::var("MUSTER_HISTORIES").ok().and_then(|n| n.parse().ok()).unwrap_or(4_000)
 }

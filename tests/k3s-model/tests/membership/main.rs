@@ -4,9 +4,9 @@
 
 /// Single decisions on hand-made reports.
 mod decisions;
-/// Thousands of random histories.
+/// Simulation runs of a restore from a snapshot.
+mod disaster_recovery;
+/// Thousands of simulation runs.
 mod histories;
 /// Simulates one history.
 mod simulation;
-/// Random histories of a restore from a snapshot.
-mod worst_day;

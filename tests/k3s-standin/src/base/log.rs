@@ -1,4 +1,4 @@
-//! Writes log lines exactly as k3s does (logrus text on stderr), because programs and people search for its texts.
+//! Writes log lines exactly as k3s does (logrus text on stderr), because programs and users search for its texts.
 
 use crate::base::clock::rfc3339_now;
 use std::io::Write;

@@ -107,7 +107,7 @@ fn rooted(root: &Path, path: &str) -> PathBuf {
     }
 }
 
-/// Writes a file with its mode, and makes missing folders. A killed process leaves the old file or the new one.
+/// Writes a file with its mode, and makes missing directories. A killed process leaves the old file or the new one.
 pub fn write(path: &Path, mode: u32, contents: &[u8]) -> std::io::Result<()> {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;

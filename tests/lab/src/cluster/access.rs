@@ -26,24 +26,24 @@ impl Run<'_> {
         if code == Some(0) {
             return Ok(Vec::new());
         }
-        Ok(vec![format!("`muster verify` ended with {code:?}: {}", stderr.trim())])
+        Ok(vec![format!("`muster verify` exited with {code:?}: {}", stderr.trim())])
     }
 
     /// Runs `muster kubeconfig` and `kubectl`, then both again without the server that the kubeconfig named.
     pub(super) fn kubeconfig(&mut self) -> Result<Vec<String>> {
         let mut complaints = self.all_nodes_by_kubectl()?;
         if complaints.is_empty() {
-            say("muster kubeconfig: kubectl knows all nodes");
+            say("muster kubeconfig: kubectl lists all nodes");
         }
         let servers = self.site.declared.iter().filter(|machine| machine.role == "server").count();
         if servers < 3 || !complaints.is_empty() {
             return Ok(complaints);
         }
         let Some(server) = self.current_server()? else {
-            return Ok(vec!["the kubeconfig names none of the servers".into()]);
+            return Ok(vec!["the kubeconfig points to none of the servers".into()]);
         };
         self.site.guest(&server)?.power_cut(0x6b75_6265)?;
-        say(&format!("{server} is switched off, which kubectl had asked"));
+        say(&format!("powered off {server}, the server that kubectl was using"));
         complaints.extend(self.all_nodes_by_kubectl()?);
         if self.current_server()?.as_ref() == Some(&server) {
             complaints.push(format!("`muster kubeconfig` still chooses {server}, which is off"));
@@ -59,14 +59,14 @@ impl Run<'_> {
     fn nodes_by_kubectl(&self) -> Result<Vec<String>> {
         let Output { code, stderr, .. } = self.site.provisioner.run(&["kubeconfig"], KUBECTL)?;
         if code != Some(0) {
-            return Ok(vec![format!("`muster kubeconfig` ended with {code:?}: {}", stderr.trim())]);
+            return Ok(vec![format!("`muster kubeconfig` exited with {code:?}: {}", stderr.trim())]);
         }
         let nodes = self.kubectl(&["get", "nodes", "-o", "name"])?;
         let missing = self.site.declared.iter().filter(|machine| {
             let node = format!("node/{}", machine.name);
             !nodes.lines().any(|line| line == node)
         });
-        Ok(missing.map(|machine| format!("`kubectl get nodes` does not know {}", machine.name)).collect())
+        Ok(missing.map(|machine| format!("`kubectl get nodes` does not list {}", machine.name)).collect())
     }
 
     /// The server in the kubeconfig's current context.
@@ -89,5 +89,5 @@ impl Run<'_> {
 /// Debian 13's `kubectl`, which scripts/kubectl.sh has unpacked.
 pub(super) fn kubectl() -> Result<PathBuf> {
     let file = programs::cache().join("kubectl/usr/bin/kubectl");
-    file.is_file().then_some(file).context("no kubectl\nhint: scripts/kubectl.sh")
+    file.is_file().then_some(file).context("kubectl not found\nhint: scripts/kubectl.sh")
 }

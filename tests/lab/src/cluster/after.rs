@@ -41,7 +41,7 @@ pub(super) fn loaders(machines: &[Guest], cycled: Option<&str>) -> Vec<String> {
         let text = machine.console().text();
         !LOADER.iter().any(|words| text.contains(words))
     });
-    silent.map(|machine| format!("{}: systemd-boot is not on its console", machine.name())).collect()
+    silent.map(|machine| format!("{}: its console shows no sign of systemd-boot", machine.name())).collect()
 }
 
 impl Run<'_> {
@@ -54,7 +54,7 @@ impl Run<'_> {
         let at = clock_ms();
         machine.power_on()?;
         say(&format!(
-            "{name} lost its power and is on again ({} unflushed writes kept, torn or lost)",
+            "cut the power to {name} and turned it back on ({} unflushed writes kept, torn or lost)",
             cut.iter().map(|cut| cut.unflushed).sum::<usize>()
         ));
 
@@ -67,12 +67,12 @@ impl Run<'_> {
             return Ok(complaints);
         };
         if machine.console().said_after(mark, machine.spec().netboot_words()).is_none() {
-            complaints.push(format!("{name} did not ask the network first"));
+            complaints.push(format!("{name} did not try a network boot first"));
         }
         let again = self.site.last.machine(name).into_iter().flat_map(|machine| machine.steps_since(at));
         let installed: Vec<&str> = again.filter(|step| INSTALL.contains(step)).collect();
         if !installed.is_empty() {
-            complaints.push(format!("{name} installed again: {}", installed.join(", ")));
+            complaints.push(format!("{name} was reinstalled: {}", installed.join(", ")));
         }
         let wrote = machine.disk(0)?.counters()?.bytes_written - written;
         if self.real_k3s {
@@ -110,7 +110,7 @@ impl Run<'_> {
     pub(super) fn without_provisioner(&mut self) -> Result<Vec<String>> {
         let mut complaints = Vec::new();
         complaints.extend(self.site.provisioner.try_stop().err().map(|error| error.to_string()));
-        say("the provisioner is stopped");
+        say("stopped the provisioner");
         // On a busy host, an answer may come too late, or an agent may find k3s not ready for a moment.
         let all_ready =
             |answer: &Status| self.site.declared.iter().all(|machine| answer.is_ready(&machine.name));
@@ -120,7 +120,7 @@ impl Run<'_> {
         for machine in &self.site.declared {
             let code = self.site.keep_answer("lan", &["node", "metrics", &machine.name])?;
             if code != Some(0) {
-                complaints.push(format!("{} gave no metrics; see answers/", machine.name));
+                complaints.push(format!("{} returned no metrics; see answers/", machine.name));
             }
         }
         complaints.extend(self.clocks()?);
@@ -130,7 +130,9 @@ impl Run<'_> {
         for machine in &self.site.declared {
             match answer.machine(&machine.name) {
                 Some(heard) if heard.is_ready() => {}
-                Some(heard) => complaints.push(format!("on the LAN {} says {}", machine.name, heard.doing())),
+                Some(heard) => {
+                    complaints.push(format!("over the LAN, {} reports {}", machine.name, heard.doing()))
+                }
                 None => complaints.push(format!("{} did not answer on the LAN", machine.name)),
             }
         }
@@ -148,7 +150,7 @@ impl Run<'_> {
             self.lan_ms.push(began.elapsed().as_secs_f64() * 1000.0);
         }
         let all: Vec<String> = self.lan_ms.iter().map(|ms| format!("{ms:.0}")).collect();
-        say(&format!("over the LAN `muster status --lan` took {} ms", all.join(", ")));
+        say(&format!("`muster status --lan` took {} ms", all.join(", ")));
         Ok(())
     }
 }

@@ -12,9 +12,9 @@ pub(crate) fn findings(declared: &[Declared], answer: &Status) -> Vec<String> {
     let mut out = Vec::new();
     for wanted in declared {
         match answer.machine(&wanted.name) {
-            None => out.push(format!("{} is missing in the status", wanted.name)),
+            None => out.push(format!("{} is missing from the status", wanted.name)),
             Some(machine) => match machine.evidence() {
-                None => out.push(format!("{}: evidence of an unknown shape", wanted.name)),
+                None => out.push(format!("{}: its evidence has an unknown format", wanted.name)),
                 Some(evidence) => one_machine(wanted, machine, &evidence, &mut out),
             },
         }
@@ -36,7 +36,7 @@ fn one_machine(wanted: &Declared, machine: &Machine, evidence: &Evidence, out: &
         say(format!("its stages are not in the order {}", STAGES.join(", ")));
     }
     if evidence.node.as_ref().is_none_or(|node| !node.ready) {
-        say("no server's agent has read its Node as Ready".into());
+        say("no server reports its Node as Ready".into());
     }
     if evidence.k3s.as_ref().is_none_or(|k3s| k3s.unit != "active") {
         say("k3s's unit is not active".into());
@@ -56,19 +56,24 @@ fn one_machine(wanted: &Declared, machine: &Machine, evidence: &Evidence, out: &
             }
             match k3s.started_ms {
                 Some(started) if kata.in_place_ms < started => {}
-                Some(started) => {
-                    say(format!("Kata came at {} ms, after k3s at {started} ms", kata.in_place_ms))
-                }
-                None => say("no start time of k3s to compare Kata's with".into()),
+                Some(started) => say(format!(
+                    "Kata was installed at {} ms, after k3s started at {started} ms",
+                    kata.in_place_ms
+                )),
+                None => say("the start time of k3s is missing".into()),
             }
         }
-        (None, _) if sandbox => say("a sandbox node without Kata".into()),
-        (Some(_), _) if !sandbox => say("Kata on a node that is no sandbox".into()),
+        (None, _) if sandbox => say("Kata is missing on this sandbox node".into()),
+        (Some(_), _) if !sandbox => say("Kata is installed, but this is not a sandbox node".into()),
         (Some(_) | None, _) => {}
     }
     let voter = evidence.etcd.as_ref().is_some_and(|etcd| etcd.voter);
     if voter != (wanted.role == "server") {
-        say(if voter { "a worker that votes in etcd".into() } else { "a server that is no voter".into() });
+        say(if voter {
+            "this worker is an etcd voter".into()
+        } else {
+            "this server is not an etcd voter".into()
+        });
     }
 }
 
@@ -83,7 +88,7 @@ fn etcd(declared: &[Declared], answer: &Status, out: &mut Vec<String>) {
     let voters = summary.members.iter().filter(|member| !member.learner && member.name.is_some()).count();
     if voters != servers.len() || summary.members.len() != servers.len() {
         out.push(format!(
-            "etcd has {} members, {voters} of them voters; wanted {}",
+            "etcd has {} members, {voters} of them voters; expected {}",
             summary.members.len(),
             servers.len()
         ));
@@ -99,7 +104,7 @@ fn etcd(declared: &[Declared], answer: &Status, out: &mut Vec<String>) {
         .collect();
     let leaders: BTreeSet<Option<&str>> = seen.iter().map(|etcd| etcd.leader.as_deref()).collect();
     if leaders.len() != 1 || leaders.contains(&None) {
-        out.push(format!("the servers name {} leaders: {leaders:?}", leaders.len()));
+        out.push(format!("the servers report {} leaders: {leaders:?}", leaders.len()));
     }
     let clusters: BTreeSet<Option<&str>> = seen.iter().map(|etcd| etcd.cluster_id.as_deref()).collect();
     if clusters.len() != 1 || clusters.contains(&None) {
@@ -150,7 +155,7 @@ mod tests {
     fn kata_after_k3s_is_found() {
         let mut answer = good();
         answer["machines"][1]["evidence"]["kata"]["in_place_ms"] = json!(300);
-        assert_eq!(found(answer), ["w: Kata came at 300 ms, after k3s at 200 ms"]);
+        assert_eq!(found(answer), ["w: Kata was installed at 300 ms, after k3s started at 200 ms"]);
     }
 
     #[test]

@@ -34,11 +34,11 @@ pub(super) fn fetch(provisioner: &Provisioner) -> Result<()> {
     let (mut command, operator) =
         (Command::new(provisioner.programs().join("muster")), provisioner.command("env"));
     command.arg("fetch").envs(operator.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    // In the host's network, the provisioner's address may be somebody else's.
+    // In the host's network, the provisioner's address may be someone else's.
     command.env_remove("MUSTER_SERVER").stdin(Stdio::null());
     let Output { code, stdout, stderr } = provisioner.finish("muster fetch", command, DOWNLOAD)?;
     print!("{stdout}");
-    ensure!(code == Some(0), "`muster fetch` ended with {code:?}: {}", stderr.trim());
+    ensure!(code == Some(0), "`muster fetch` exited with {code:?}: {}", stderr.trim());
     provisioner.try_serve()
 }
 
@@ -48,7 +48,7 @@ impl Run<'_> {
         say("muster verify");
         let output =
             self.site.provisioner.run(&["verify", "--timeout", VERIFY, "-o", "json"], VERIFY_LIMIT)?;
-        let no_result = || format!("`muster verify` has no result: {}", output.stderr.trim());
+        let no_result = || format!("`muster verify` printed no result: {}", output.stderr.trim());
         let Verified { checks } = serde_json::from_str(&output.stdout).with_context(no_result)?;
         for Check { node, check, result, detail } in &checks {
             println!("  {node:12} {check:8} {result:8} {detail}");

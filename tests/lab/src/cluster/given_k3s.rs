@@ -1,4 +1,4 @@
-//! Looks at the k3s in the folder of `--k3s` or `--upgrade`: its version, and whether it is a stand-in.
+//! Looks at the k3s in the directory of `--k3s` or `--upgrade`: its version, and whether it is a stand-in.
 
 use anyhow::{Context, Result, ensure};
 use std::os::unix::fs::PermissionsExt;
@@ -8,9 +8,9 @@ use std::process::Command;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct GivenK3s {
     pub(super) folder: PathBuf,
-    /// Its version, if that is one of a release. `None` also if it does not run on this computer.
+    /// Its version, if that is one of a release. `None` also if it does not run on this host.
     pub(super) version: Option<String>,
-    /// Its version as it prints it, and as nodes report it. `None` if it does not run on this computer.
+    /// Its version as it prints it, and as nodes report it. `None` if it does not run on this host.
     pub(super) says: Option<String>,
     /// There is a file `STAND-IN` beside it.
     pub(super) stand_in: bool,
@@ -21,11 +21,11 @@ impl GivenK3s {
     pub(super) fn look(option: &str, folder: &Path) -> Result<Self> {
         let folder = folder
             .canonicalize()
-            .with_context(|| format!("{option} {}: no such folder", folder.display()))?;
+            .with_context(|| format!("{option} {}: no such directory", folder.display()))?;
         let places = ["x86_64/k3s", "aarch64/k3s", "k3s", "k3s-arm64"];
         ensure!(
             places.iter().any(|place| folder.join(place).is_file()),
-            "{option} {}: no k3s in it\nhint: it must have the file `k3s`, as a release has",
+            "{option} {}: k3s not found\nhint: the directory must contain the file `k3s` of a release",
             folder.display()
         );
         let stand_in =
@@ -65,7 +65,7 @@ fn said(text: &str) -> Option<String> {
     text.lines().next()?.strip_prefix("k3s version ")?.split_whitespace().next().map(str::to_owned)
 }
 
-/// Whether `cluster.toml` accepts this version. A k3s that somebody built may have one of another form.
+/// Whether `cluster.toml` accepts this version. A k3s that someone built may have one of another form.
 fn is_release(version: &str) -> bool {
     let number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     let parts = version.strip_prefix('v').and_then(|version| version.split_once("+k3s"));
@@ -93,11 +93,11 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_without_k3s_is_refused() {
+    fn a_directory_without_k3s_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let error = GivenK3s::look("--upgrade", folder.path()).unwrap_err().to_string();
         assert!(
-            error.starts_with("--upgrade ") && error.contains("no k3s in it") && error.contains("hint: "),
+            error.starts_with("--upgrade ") && error.contains("k3s not found") && error.contains("hint: "),
             "{error}"
         );
         assert!(GivenK3s::look("--k3s", &folder.path().join("missing")).is_err());

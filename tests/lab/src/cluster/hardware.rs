@@ -75,10 +75,11 @@ impl Run<'_> {
             let synchronised = text.lines().any(|line| line == "muster_clock_synchronized 1");
             match (synchronised, machine.spec().clock_error_s == 0) {
                 (false, true) => {
-                    complaints.push(format!("{name}: NTP does not keep its clock; see chronyd.log"))
+                    complaints.push(format!("{name}: its clock is not synchronized by NTP; see chronyd.log"))
                 }
-                (true, false) => complaints
-                    .push(format!("{name}: NTP keeps its clock, but no time server should answer it")),
+                (true, false) => complaints.push(format!(
+                    "{name}: its clock is synchronized, although the time server should ignore it"
+                )),
                 (true, true) | (false, false) => {}
             }
         }
@@ -91,10 +92,11 @@ fn time_complaints(name: &str, servers: &[&str], sources: &str) -> Vec<String> {
     let rows = || sources.lines().filter_map(|line| line.strip_prefix('^')?.split_once(' '));
     let known = |server: &str| rows().any(|(_, rest)| rest.split_whitespace().next() == Some(server));
     let missing = servers.iter().filter(|server| !known(server));
-    let mut complaints: Vec<String> =
-        missing.map(|server| format!("{name}: chronyd does not know the declared server {server}")).collect();
+    let mut complaints: Vec<String> = missing
+        .map(|server| format!("{name}: chronyd is not configured with the declared server {server}"))
+        .collect();
     if !rows().any(|(state, _)| state == "*") {
-        complaints.push(format!("{name}: chronyd follows no server"));
+        complaints.push(format!("{name}: chronyd has not selected a server"));
     }
     complaints
 }

@@ -31,7 +31,7 @@ impl Run<'_> {
         }
         while stop::pause(Duration::from_secs(3600)).is_ok() {}
         stop::forget();
-        say("switching off; the report comes next");
+        say("shutting down and writing the report");
         Ok(())
     }
 }

@@ -36,7 +36,7 @@ const PULLED_GRACE: Duration = Duration::from_secs(30);
 
 pub fn run(asked: &ClusterRun) -> Result<bool> {
     let Prepared { setup, specs, cycled, real_k3s, newer } = Prepared::look(asked)?;
-    say("starting a LAN, and a provisioner with its images");
+    say("starting the LAN and the provisioner");
     let mut site = Site::open(&setup, FOLDER.as_ref())?;
     if asked.fetch {
         fetched::fetch(&site.provisioner)?;
@@ -51,7 +51,7 @@ pub fn run(asked: &ClusterRun) -> Result<bool> {
     }
     let complaints = unless_stopped(outcome)?;
     if asked.hold {
-        complaints.iter().for_each(|complaint| println!("NOT WELL: {complaint}"));
+        complaints.iter().for_each(|complaint| println!("FAILED: {complaint}"));
         run.hold()?;
     }
     run.finish(complaints)
@@ -76,11 +76,11 @@ impl Run<'_> {
         let pulled = self.asked.pull_cable.as_ref();
         if let Some(pulled) = pulled {
             self.site.guest(pulled)?.cut_link()?;
-            say(&format!("the cable of {pulled} is out"));
+            say(&format!("unplugged the cable of {pulled}"));
         }
         self.site.began_ms = clock_ms();
         self.site.guests.iter_mut().try_for_each(|machine| machine.power_on())?;
-        say(&format!("{} machines are switched on", self.site.guests.len()));
+        say(&format!("powered on {} machines", self.site.guests.len()));
         let limit = self.asked.minutes.map_or(self.patience(READY), Duration::from_mins);
         let mut plugged = self.site.declared.clone();
         plugged.retain(|machine| Some(&machine.name) != pulled);

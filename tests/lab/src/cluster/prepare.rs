@@ -47,7 +47,7 @@ impl Prepared {
         let has = |role: &str| declared.iter().any(|machine| machine.role == role);
         ensure!(
             !asked.restore || (has("server") && has("worker")),
-            "--restore needs a server, and a worker that keeps the snapshot\nhint: name both in --only"
+            "--restore needs a server, and a worker that keeps the snapshot\nhint: list both in --only"
         );
         let cycled = after::network_first(&declared).map(str::to_owned);
         let mut specs = fleet::specs(&all, &declared)?;
@@ -104,7 +104,7 @@ fn few(all: &[Declared], specs: &[Spec]) -> Option<Vec<String>> {
         return None;
     }
     say(&format!(
-        "{} of {} machines start, because this computer emulates them with {processors} processors; \
+        "starting only {} of {} machines, because this host has to emulate them on {processors} CPUs; \
          `scripts/lab.sh --all` starts all",
         few.len(),
         all.len()
@@ -123,7 +123,7 @@ fn warn_of_memory(wanted_mib: u64) {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     if let Some(free) = available_mib(&text).filter(|free| *free < wanted_mib) {
         say(&format!(
-            "the machines have {wanted_mib} MiB, this computer has {free} MiB free: use fewer (--only) or smaller ones (--memory)"
+            "the machines need {wanted_mib} MiB, but only {free} MiB are free: use fewer (--only) or smaller ones (--memory)"
         ));
     }
 }

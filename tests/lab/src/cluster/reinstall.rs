@@ -116,7 +116,7 @@ impl Run<'_> {
             servers.map(|machine| &*machine.name).partition(|name| is_changed(name));
         stay.extend(changed);
         let (writer, servers) = self.start_writer(&stay)?;
-        say("a client writes to Kubernetes meanwhile");
+        say("starting a client that keeps writing to Kubernetes");
 
         let mut changing = Vec::new();
         for reinstall in group {
@@ -148,11 +148,12 @@ impl Run<'_> {
         let done = changing.into_iter().map(|one| one.reinstall);
         self.reinstalled.extend(done.filter(|one| !one.new_disk).map(|one| one.name));
 
-        let complaint = |name| format!("{name} was not Ready while {} changed", names.join(" and "));
+        let complaint =
+            |name| format!("{name} was not Ready during the reinstall of {}", names.join(" and "));
         let mut complaints: Vec<String> = unready.into_iter().map(complaint).collect();
         complaints.extend(self.settled()?);
         let verified = writer.verify(&servers).map(|written| {
-            say(&format!("all {} acknowledged writes are there", written.names.len()));
+            say(&format!("all {} acknowledged writes were preserved", written.names.len()));
             Vec::new()
         });
         complaints.extend(unless_stopped(verified)?);
@@ -165,7 +166,7 @@ impl Run<'_> {
         machine.power_cut(0x6469_736b)?;
         machine.replace_disk(0)?;
         machine.power_on()?;
-        say(&format!("{name} lost its power, and is on again with an empty disk"));
+        say(&format!("cut the power to {name} and replaced its disk"));
         Ok(())
     }
 
@@ -182,8 +183,8 @@ impl Run<'_> {
 
 fn heading(group: &[Reinstall]) -> String {
     let what = |one: &Reinstall| match one.new_disk {
-        true => format!("{} gets an empty disk", one.name),
-        false => format!("{} is installed again", one.name),
+        true => format!("replacing the disk of {}", one.name),
+        false => format!("reinstalling {}", one.name),
     };
     format!("--- {} ---", group.iter().map(what).collect::<Vec<_>>().join(", and "))
 }
@@ -213,9 +214,9 @@ mod tests {
         let headings = |reinstall, swap_disk| -> Vec<String> {
             groups(&declared, reinstall, swap_disk).iter().map(|group| heading(group)).collect()
         };
-        let both = "--- s1 gets an empty disk, and w is installed again ---";
+        let both = "--- replacing the disk of s1, and reinstalling w ---";
         assert_eq!(headings(Some("w"), Some("s1")), [both]);
-        let two = ["--- s1 gets an empty disk ---", "--- s2 is installed again ---"];
+        let two = ["--- replacing the disk of s1 ---", "--- reinstalling s2 ---"];
         assert_eq!(headings(Some("s2"), Some("s1")), two);
         assert_eq!(headings(None, None).len(), 0);
     }

@@ -29,17 +29,17 @@ impl Run<'_> {
         println!();
         last.machines.iter().for_each(|machine| self.site.print_stages(machine));
         println!("\n{}", canary.line());
-        self.left_out.iter().for_each(|left_out| println!("left out: {left_out}"));
-        complaints.iter().for_each(|complaint| println!("NOT WELL: {complaint}"));
+        self.left_out.iter().for_each(|left_out| println!("skipped: {left_out}"));
+        complaints.iter().for_each(|complaint| println!("FAILED: {complaint}"));
         if complaints.is_empty() {
             let took = self.site.seconds(last.machines.iter().filter_map(first_ready_ms).max().unwrap_or(0));
-            println!("all {} machines are ready; they first were {took:.0} s after power-on", declared.len());
+            println!("all {} machines became ready {took:.0} s after power-on", declared.len());
         }
         write_report(&self.site.dir, &self.report(&canary)?)?;
         let folder = self.site.dir.display();
-        println!("         {folder}/NAME.console    what each machine printed, with the host's time");
-        println!("         tcpdump -nr {folder}/lan.pcap 'port 67 or port 4011 or port 69'");
-        println!("         {folder}/dnsmasq.log, provisioner/serve.log, provisioner/muster.log");
+        println!("logs:   {folder}/NAME.console (each machine's console, with timestamps)");
+        println!("        tcpdump -nr {folder}/lan.pcap 'port 67 or port 4011 or port 69'");
+        println!("        {folder}/dnsmasq.log, provisioner/serve.log, provisioner/muster.log");
         if complaints.is_empty() && !self.asked.keep {
             self.site.remove_state()?;
         }

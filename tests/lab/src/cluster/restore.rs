@@ -1,4 +1,4 @@
-//! `--restore`: all servers lose their disks, and the cluster comes back from a worker's snapshot (docs/worst-day.md).
+//! `--restore`: all servers lose their disks, and the cluster comes back from a worker's snapshot.
 
 use super::{Run, checks, unless_stopped};
 use crate::say;
@@ -18,7 +18,7 @@ const COPY_TIME: &str = "muster_snapshot_copy_timestamp_seconds";
 impl Run<'_> {
     pub(super) fn restore(&mut self) -> Result<Vec<String>> {
         self.site.watch(self.patience(INSTALL), |answer| Ok(is_at_rest(answer)))?;
-        println!("\n--- all servers lose their disks ---");
+        println!("\n--- wiping all servers ---");
         let (servers, workers) = (self.named_by_role("server"), self.named_by_role("worker"));
         // Its kubeconfig is from the old cluster, so reading its write later also proves that the CA was kept.
         let (writer, addresses) = self.start_writer(&servers)?;
@@ -48,11 +48,11 @@ impl Run<'_> {
 
         let mut complaints = unless_stopped(writer.verify(&addresses).map(|_| Vec::new()))?;
         if complaints.is_empty() {
-            say("every server has what was written before the snapshot");
+            say("every server has the data that was written before the snapshot");
         }
         let order = |answer: &Status, name| answer.machine(name).and_then(|machine| machine.order.clone());
         for name in workers.iter().filter(|name| order(&before, name) != order(&self.site.last, name)) {
-            complaints.push(format!("{name} was installed again by the restore"));
+            complaints.push(format!("{name} was reinstalled by the restore"));
         }
         Ok(complaints)
     }

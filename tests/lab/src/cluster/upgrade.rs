@@ -1,4 +1,4 @@
-//! `--upgrade DIR`: upgrades the cluster to the k3s in this folder, with `muster apply`.
+//! `--upgrade DIR`: upgrades the cluster to the k3s in this directory, with `muster apply`.
 
 use super::Run;
 use super::given_k3s::GivenK3s;
@@ -22,7 +22,7 @@ impl Run<'_> {
         let mut config = Config::read(&file)?;
         let old = config.text("k3s", "version")?;
         let new = newer.version_after(old)?;
-        println!("\n--- k3s {old} is upgraded to {new} ---");
+        println!("\n--- upgrading k3s from {old} to {new} ---");
         config.set("k3s", "version", &*new);
         config.write(&file)?;
         let mut arches: Vec<&str> =
@@ -43,7 +43,7 @@ impl Run<'_> {
             let (name, now) = version(machine);
             let is_new = match &newer.says {
                 Some(says) => now == *says,
-                // Its version is unknown, because it does not run on this computer. So any other version will do.
+                // Its version is unknown, because it does not run on this host. So any other version will do.
                 None => before.get(&name) != Some(&now),
             };
             is_new && machine.change.is_none() && machine.is_ready()
@@ -67,7 +67,7 @@ impl Run<'_> {
         let Output { code, stdout, stderr } = self.site.provisioner.run(&["apply", option], APPLY)?;
         let text = stdout + &stderr;
         text.lines().for_each(|line| println!("  {line}"));
-        ensure!(code == Some(0), "`{line}` ended with {code:?}: {}", text.trim());
+        ensure!(code == Some(0), "`{line}` exited with {code:?}: {}", text.trim());
         Ok(())
     }
 }
@@ -78,15 +78,15 @@ fn version(machine: &Machine) -> (String, String) {
 }
 
 impl GivenK3s {
-    /// Its version for `cluster.toml`, which must be newer than `old`. A k3s that somebody built may have a version
+    /// Its version for `cluster.toml`, which must be newer than `old`. A k3s that someone built may have a version
     /// that is not accepted there, or may not run here. Then it gets the next free version.
     fn version_after(&self, old: &str) -> Result<String> {
         let folder = self.folder.display();
-        let Some(last) = numbers(old) else { bail!("cluster.toml: `{old}` is no version of k3s") };
+        let Some(last) = numbers(old) else { bail!("cluster.toml: `{old}` is not a k3s version") };
         if let Some(version) = &self.version {
             ensure!(
                 numbers(version) > Some(last),
-                "--upgrade {folder}: its k3s is {version}, and the cluster has {old}\nhint: it must have a newer one"
+                "--upgrade {folder}: its k3s is {version}, and the cluster has {old}\nhint: use a newer k3s"
             );
             return Ok(version.clone());
         }
@@ -94,7 +94,7 @@ impl GivenK3s {
         let said = self.says.as_deref().and_then(numbers).unwrap_or(last);
         ensure!(
             said[..3] >= last[..3],
-            "--upgrade {folder}: its k3s is older than {old}\nhint: it must have a newer one"
+            "--upgrade {folder}: its k3s is older than {old}\nhint: use a newer k3s"
         );
         Ok(match said[..3] == last[..3] {
             true => format!("v{major}.{minor}.{patch}+k3s{}", build + 1),

@@ -30,7 +30,7 @@ pub(super) fn run_test(site: &mut Site, bin: &Path) -> Result<Passed> {
     let names_the_command = refused.stderr.contains("muster image build --fresh");
     ensure!(
         refused.code == Some(1) && names_the_command,
-        "the default image is not refused: {}",
+        "the default image was not refused: {}",
         refused.stderr
     );
     roll_out(site, bin)?;
@@ -46,12 +46,12 @@ pub(super) fn run_test(site: &mut Site, bin: &Path) -> Result<Passed> {
     roll_out(site, bin)?;
     let since = start(site)?;
     site.hear(since, "Kernel panic", LONG)?;
-    site.vm().wait_off(LONG).context("it does not restart by itself")?;
+    site.vm().wait_off(LONG).context("it did not reboot automatically")?;
     let since = start(site)?;
     let (now, command_line) = settle(site, since)?;
     ensure!(now.running.id == custom.running.id && !command_line.contains(FATAL), "it runs {now:?}");
-    let tried = now.other.context("it has only one system")?.system.id;
-    ensure!(tried.image == custom.running.id.image, "more than the arguments has changed");
+    let tried = now.other.context("its inactive slot is empty")?.system.id;
+    ensure!(tried.image == custom.running.id.image, "more than the kernel arguments changed");
     let status = site.provisioner.run(&["status", "--verbose"], LONG)?.stdout.replace("\n    ", " ");
     ensure!(status.contains("the roll-out has stopped") && status.contains("has not reached"), "{status}");
     site.one_install()?;
@@ -78,5 +78,5 @@ fn roll_out(site: &Site, bin: &Path) -> Result<()> {
     let folder = std::path::absolute(folder)?.display().to_string();
     site.provisioner.check(&parts::build(arch, &["--parts".into(), folder]), LONG)?;
     site.provisioner.check(&["apply", "--system", "--yes", "--allow-older"], LONG)?;
-    site.vm().wait_off(LONG).context("it does not restart")
+    site.vm().wait_off(LONG).context("it did not reboot")
 }

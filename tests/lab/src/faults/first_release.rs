@@ -32,7 +32,7 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, seed: u64) -> Result<Passed>
     site.provisioner.ssh(&address(site)?, "echo kept >/var/lib/volume && sync")?;
     let old_kernel = running_kernel(site)?;
     check(site, "ext4", &old_kernel).context("before the update")?;
-    say(&format!("the first release has installed it, with kernel {old_kernel}"));
+    say(&format!("installed by commit e636d78, with kernel {old_kernel}"));
 
     site.provisioner.try_stop()?;
     site.provisioner.use_program(&parts::muster(bin)?)?;
@@ -44,23 +44,23 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, seed: u64) -> Result<Passed>
     ensure!(plan.contains("its agent is too old for OS updates"), "this is not the first release: {plan}");
     let bin = std::path::absolute(bin)?.display().to_string();
     site.provisioner.check(&["apply", "--system", "--ssh", "--parts", &bin, "--yes"], LONG)?;
-    site.vm().wait_off(LONG).context("it does not restart")?;
+    site.vm().wait_off(LONG).context("it did not reboot")?;
     let (updated, _) = settle(site, since)?;
-    say(&format!("it is ready with today's system, and kernel {}", today.kernel));
+    say(&format!("ready with the current OS and kernel {}", today.kernel));
     ensure!(updated.other.as_ref().is_some_and(|other| other.state == OtherState::Previous), "{updated:?}");
 
     site.vm_mut().power_cut(seed)?;
     let since = start(site)?;
-    ensure!(settle(site, since)?.0 == updated, "it has not kept the new system");
+    ensure!(settle(site, since)?.0 == updated, "the OS update did not survive the power cut");
     check(site, "erofs", &today.kernel).context("after the update")?;
 
     site.provisioner.check(&["node", "rollback", MACHINES[0], "--yes"], LONG)?;
-    site.vm().wait_off(LONG).context("it does not restart")?;
+    site.vm().wait_off(LONG).context("it did not reboot")?;
     wait_until_idle(site, since)?;
-    check(site, "ext4", &old_kernel).context("after the way back")?;
+    check(site, "ext4", &old_kernel).context("after the rollback")?;
     site.one_install()?;
     passed(
-        "it got today's system over SSH, kept it over a power cut, and went back; its data stayed".into(),
+        "updated over SSH, survived a power cut, and rolled back; its data was preserved".into(),
         json!({}),
     )
 }

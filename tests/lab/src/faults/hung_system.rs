@@ -32,15 +32,15 @@ pub(super) fn run_test(site: &mut Site, is_soak: bool) -> Result<Passed> {
     site.provisioner.ssh(&address, SHORTER)?;
     // `systemctl` may end before systemd has set the new time-out.
     let shorter = site.provisioner.ssh(&address, &armed(10))?;
-    ensure!(shorter.ends_with("\nactive\n10\n"), "the watchdog does not run again: {shorter:?}");
+    ensure!(shorter.ends_with("\nactive\n10\n"), "the watchdog was not rearmed: {shorter:?}");
     site.vm().let_watchdog_switch_off()?;
     let since = site.now();
     site.provisioner.ssh(&address, HANG)?;
     let stopped = site.hear(since, STOPPED, Duration::from_secs(60))?;
-    say(&format!("its kernel has stopped; its watchdog is {}", watchdog.join(", ")));
+    say(&format!("the kernel has hung; watchdog: {}", watchdog.join(", ")));
     site.vm().wait_off(Duration::from_secs(120)).context("the watchdog did not fire")?;
     site.power_on()?;
-    site.hear(since, SWITCHING, LONG).context("it did not go into its own system")?;
+    site.hear(since, SWITCHING, LONG).context("it did not boot the installed system")?;
     // The rest of this start is the same as in `power-cycles`.
     if is_soak {
         site.own_system(since)?;
@@ -49,7 +49,7 @@ pub(super) fn run_test(site: &mut Site, is_soak: bool) -> Result<Passed> {
     let hung = (clock_ms() - stopped.at_ms) as f64 / 1000.0;
     passed(
         format!(
-            "its watchdog ({}) fired, it was in its own system {hung:.0} s after the kernel stopped",
+            "its watchdog ({}) fired, and the installed system booted {hung:.0} s after the hang",
             watchdog[0]
         ),
         json!({ "watchdog": watchdog, "seconds_since_the_stop": hung, "seconds": took }),

@@ -12,7 +12,7 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
         answer.machines.iter().all(rig::status::Machine::is_ready)
     })?;
     let evidence = seen.evidence().unwrap_or_default();
-    ensure!(evidence.node.is_some_and(|node| node.ready), "it says that it is ready, but its Node is not");
+    ensure!(evidence.node.is_some_and(|node| node.ready), "it reports ready, but its Node is not Ready");
     if site.vm().spec().display {
         site.vm().wait_screen("READY", AGENT)?;
     }

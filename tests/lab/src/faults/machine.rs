@@ -108,7 +108,7 @@ impl Site {
     pub(super) fn own_system(&mut self, since: Since) -> Result<f64> {
         let mut limit = AGENT;
         if self.vm().spec().serial_port {
-            self.hear(since, SWITCHING, LONG).context("it did not go into its own disk's system")?;
+            self.hear(since, SWITCHING, LONG).context("it did not boot the installed system")?;
         } else {
             limit += LONG;
         }
@@ -142,7 +142,7 @@ impl Site {
     /// Checks that one order was made and carried out, by the log and by the store. Returns its number.
     pub(super) fn one_install(&mut self) -> Result<String> {
         let orders = self.orders()?;
-        ensure!(orders == Orders { made: 1, done: 1 }, "not one install but {orders:?}");
+        ensure!(orders == Orders { made: 1, done: 1 }, "expected one install, found {orders:?}");
         let seen = self.see("its order", Duration::from_secs(20), |answer, seen| {
             answer.source == "provisioner" && seen.order.is_some()
         })?;
@@ -154,7 +154,7 @@ impl Site {
     /// Waits until `muster node explain` says these words. Returns its whole text.
     pub(super) fn explained(&self, words: &str, limit: Duration) -> Result<String> {
         let text = poll(limit, || self.explain(), |text| text.contains(words))?;
-        ensure!(text.contains(words), "`muster node explain` never said `{words}` but: {text}");
+        ensure!(text.contains(words), "`muster node explain` never printed `{words}`; last output: {text}");
         Ok(text)
     }
 
@@ -163,7 +163,7 @@ impl Site {
             self.provisioner.run(&["node", "explain", self.vm().name()], Duration::from_secs(20))?;
         match code {
             Some(0 | 6) => Ok(stdout),
-            _ => bail!("`muster node explain` ended with {code:?}"),
+            _ => bail!("`muster node explain` exited with {code:?}"),
         }
     }
 }

@@ -177,13 +177,10 @@ pub fn run(asked: &Faults) -> Result<bool> {
         0 => format!("all {all} fault tests passed,"),
         count => format!("{count} of {all} fault tests FAILED: {};", failed.join(", ")),
     };
-    println!("{summary} {seconds:.0} s in all, seed {seed}");
+    println!("{summary} {seconds:.0} s in total, seed {seed}");
     let report = json!({ "seed": seed, "total_s": seconds, "stories": entries, "stand_ins": STAND_INS });
     site::write_report(&folder, &report)?;
-    println!(
-        "         {}/TEST/NAME.console, provisioner/serve.log, provisioner/muster.log",
-        folder.display()
-    );
+    println!("logs:   {}/TEST/NAME.console, provisioner/serve.log, provisioner/muster.log", folder.display());
     Ok(failed.is_empty())
 }
 
@@ -210,7 +207,7 @@ fn setup(asked: &Faults) -> Result<Setup> {
 
 fn picked(only: &[FaultTest]) -> Result<Vec<FaultTest>> {
     if let Some(one) = only.iter().find(|one| only.len() > 1 && one.runs_alone()) {
-        bail!("{one} runs alone");
+        bail!("{one} cannot be combined with other tests");
     }
     let by_default = |one: &FaultTest| only.is_empty() && !one.runs_alone();
     Ok(FaultTest::ALL.iter().copied().filter(|one| by_default(one) || only.contains(one)).collect())

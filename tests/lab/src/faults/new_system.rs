@@ -65,7 +65,7 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, is_soak: bool, seed: u64) ->
     let since = start(site)?;
     let (installed, _) = settle(site, since)?;
     site.provisioner.ssh(&address(site)?, "echo kept >/var/lib/volume && sync")?;
-    let mut usual = root_only(site, &installed, seed).context("a node image alone")?;
+    let mut usual = root_only(site, &installed, seed).context("root-only update")?;
     let (mut figures, mut kernel) = (Vec::new(), running_kernel(site)?);
     for (n, (_, first, fault)) in (1..).zip(CASES).filter(|(_, (always, ..))| *always || is_soak) {
         let (began, logged) = (clock_ms(), served(site)?.len());
@@ -93,7 +93,7 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, is_soak: bool, seed: u64) ->
         ensure!(served.is_empty() == (first == First::Disk), "{first:?} first, and it was served {served:?}");
 
         let (seconds, end) = ((clock_ms() - began) / 1000, if is_new { "new" } else { "old" });
-        say(&format!("{fault:?}, {first:?} first: ready in the {end} system ({kernel}) after {seconds} s"));
+        say(&format!("{fault:?}, {first:?} first: ready with the {end} OS ({kernel}) after {seconds} s"));
         figures.push(json!({ "fault": format!("{fault:?}"), "first": format!("{first:?}"), "end": end, "kernel": kernel, "seconds": seconds }));
         usual = now;
     }
@@ -103,7 +103,7 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, is_soak: bool, seed: u64) ->
     );
     site.one_install()?;
     let line =
-        format!("{} cases (seeds from {seed} on); each ended ready in one of its two systems", figures.len());
+        format!("{} cases (seeds from {seed} on); each ended ready in one of the two slots", figures.len());
     passed(line, json!({ "cases": figures }))
 }
 
@@ -118,7 +118,7 @@ fn root_only(site: &mut Site, before: &SystemsSeen, seed: u64) -> Result<Systems
     check(Fault::None, is_new, before, &now).with_context(|| format!("{now:?}"))?;
     ensure!(now.running.id.uki == before.running.id.uki, "it has another boot image");
     ensure!(site.disk()?.changes_in(ESP)? == writes, "it has written to the ESP");
-    say("a node image alone: ready in the new system");
+    say("root-only update: ready with the new OS");
     Ok(now)
 }
 
@@ -130,14 +130,17 @@ fn check(fault: Fault, is_new: bool, before: &SystemsSeen, now: &SystemsSeen) ->
         // That depends on whether the last write has survived.
         Fault::CutAtSwitch | Fault::CutAtConfirm => None,
     };
-    ensure!(may_end_new.is_none_or(|wanted| wanted == is_new), "it runs the wrong system");
-    ensure!(is_new == (now.running.id != before.running.id), "its status does not say what has booted");
-    let other = now.other.as_ref().context("it has only one system")?;
+    ensure!(may_end_new.is_none_or(|wanted| wanted == is_new), "it booted the wrong slot");
+    ensure!(
+        is_new == (now.running.id != before.running.id),
+        "its status does not match the slot that booted"
+    );
+    let other = now.other.as_ref().context("its inactive slot is empty")?;
     let state =
         if is_new || fault == Fault::CutAtConfirm { OtherState::Previous } else { OtherState::Failed };
     ensure!(
         other.state == state && is_new == (other.system.id == before.running.id),
-        "its other system is wrong"
+        "its inactive slot is reported incorrectly"
     );
     Ok(())
 }
@@ -174,18 +177,18 @@ fn go_through(site: &mut Site, fault: Fault, seed: u64) -> Result<Since> {
         trapped(site)?;
     } else if fault == Fault::None {
         // The power cut below shows that the new system has become the usual one.
-        site.vm().wait_off(LONG).context("it does not restart")?;
+        site.vm().wait_off(LONG).context("it did not reboot")?;
         let since = start(site)?;
         wait_until_idle(site, since)?;
     } else {
-        site.vm().wait_off(LONG).context("it does not restart")?;
+        site.vm().wait_off(LONG).context("it did not reboot")?;
         site.disk()?.set_trap(ESP, "", 1)?;
         let since = start(site)?;
         site.hear(since, if fault == Fault::Panic { "Kernel panic" } else { TRYING }, LONG)?;
         match fault {
             Fault::CutAtConfirm => trapped(site)?,
             Fault::CutOnTrial => drop(site.hear(since, SWITCHING, LONG)?),
-            _ => site.vm().wait_off(LONG).context("it does not go back by itself")?,
+            _ => site.vm().wait_off(LONG).context("it did not roll back automatically")?,
         }
         let usual = marker(site.disk()?)?.context("the marker is gone")?.trial.is_none();
         ensure!(usual == (fault == Fault::CutAtConfirm), "the marker is wrong about the trial");
@@ -193,7 +196,7 @@ fn go_through(site: &mut Site, fault: Fault, seed: u64) -> Result<Since> {
     site.vm_mut().power_cut(seed)?;
     let since = start(site)?;
     site.hear(since, SWITCHING, LONG)?;
-    ensure!(site.vm().console().said_after(since.mark, TRYING).is_none(), "it has a second trial");
+    ensure!(site.vm().console().said_after(since.mark, TRYING).is_none(), "it started a second trial boot");
     Ok(since)
 }
 

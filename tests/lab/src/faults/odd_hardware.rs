@@ -55,7 +55,7 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     for machine in &site.guests {
         let (name, spec) = (machine.name(), machine.spec());
         let node = site.last.machine(name).and_then(|seen| seen.evidence()?.node);
-        ensure!(node.is_some_and(|node| node.ready), "{name} says that it is ready, but its Node is not");
+        ensure!(node.is_some_and(|node| node.ready), "{name} reports ready, but its Node is not Ready");
         if spec.display {
             machine.wait_screen("READY", LONG)?;
         }

@@ -35,7 +35,7 @@ fn button_while_it_waits(site: &mut Site) -> Result<()> {
     site.vm().wait_screen("WAITING", LONG)?;
     site.vm_mut().shut_down(MINUTE)?;
     ensure!(site.disk()?.counters()?.changes == 0, "the disk was written to before the admission");
-    say("it waited for its admission, and the power button switched it off");
+    say("it waited for admission, and the power button shut it down");
     Ok(())
 }
 

@@ -71,8 +71,8 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, seed: u64) -> Result<Passed>
     let since = site.power_on()?;
     let started = "systemctl is-system-running --wait || true";
     let log_in = || site.check_running().map(|()| site.provisioner.ssh(ADDRESS, started));
-    poll(LONG, log_in, Result::is_ok)?.context("its own system does not answer")?;
-    say(&format!("{MACHINE} runs its own system after {} s", (clock_ms() - since.ms) / 1000));
+    poll(LONG, log_in, Result::is_ok)?.context("its own OS does not respond")?;
+    say(&format!("{MACHINE} booted its own OS after {} s", (clock_ms() - since.ms) / 1000));
 
     let began = Instant::now();
     let (target, bin) = (format!("root@{ADDRESS}"), bin.display().to_string());
@@ -81,7 +81,7 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, seed: u64) -> Result<Passed>
     let seen = site.see("it is ready", AGENT, |_, seen| seen.state.as_deref() == Some("ready"))?;
     ensure!(
         seen.class.detected.as_deref() == Some("dgx-spark"),
-        "a DGX Spark was taken for {:?}",
+        "the DGX Spark was detected as {:?}",
         seen.class.detected
     );
 
@@ -100,7 +100,7 @@ pub(super) fn run_test(site: &mut Site, bin: &Path, seed: u64) -> Result<Passed>
     ensure!(left.trim().is_empty(), "it left something behind: {left}");
     passed(
         format!(
-            "an arm64 machine with its own system was ready {took} s after `muster adopt`, again after a power cut, and was given back"
+            "an arm64 machine with its own OS was ready {took} s after `muster adopt`, survived a power cut, and left the cluster cleanly"
         ),
         json!({ "seconds": took }),
     )

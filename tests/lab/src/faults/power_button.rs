@@ -26,9 +26,9 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     let pressed = clock_ms();
     site.vm_mut().shut_down(SHUTDOWN)?;
     let took = (clock_ms() - pressed) as f64 / 1000.0;
-    ensure!(is_data_clean(site.disk()?)?, "it went off without unmounting its data partition");
+    ensure!(is_data_clean(site.disk()?)?, "it powered off without unmounting its data partition");
     passed(
-        format!("it was off {took:.0} s after the press, with a clean file system"),
+        format!("it powered off {took:.0} s after the button press, with a clean file system"),
         json!({ "seconds": took }),
     )
 }

@@ -82,12 +82,12 @@ pub(super) fn run_test(site: &mut Site, is_soak: bool, seed: u64) -> Result<Pass
     })?;
     // The boots of later tests are faster that way.
     site.vm_mut().boot_by_http(true);
-    ensure!(look(site)? == "installed", "its own system runs from a disk that is not installed");
+    ensure!(look(site)? == "installed", "the system is running from a disk that is not marked as installed");
     let number = site.one_install()?;
     let all = (site.now().ms - began.ms) as f64 / 1000.0;
     passed(
         format!(
-            "{} cuts and a pulled cable in one install (seeds from {seed} on), then by PXE without a serial port its own system after {took:.0} s; order {number} carried out once, root identical to the image",
+            "{} cuts and a pulled cable in one install (seeds from {seed} on), then booted by PXE without a serial port in {took:.0} s; order {number} executed once, root identical to the image",
             places.len()
         ),
         json!({ "cuts": cuts, "own_system_s": took, "seconds": all, "order": number }),
@@ -104,7 +104,7 @@ fn cable_out(site: &mut Site, since: Since) -> Result<()> {
     })?;
     let reason = away.reasons.first().cloned().unwrap_or_default();
     ensure!(reason.contains("not seen for"), "the status says: {}", away.reasons.join(", "));
-    ensure!(site.orders()?.done == 0, "the install was over before the cable was out");
+    ensure!(site.orders()?.done == 0, "the install finished before the cable was unplugged");
     site.vm_mut().plug_link()
 }
 
@@ -117,7 +117,7 @@ fn look(site: &Site) -> Result<&'static str> {
         Some(MarkerState::Installed) => match differs(disk, &parts::node_image(site.vm().spec().arch)?)? {
             None => Ok("installed"),
             Some(at) => {
-                anyhow::bail!("the marker says installed, but the root is not the image from byte {at} on")
+                anyhow::bail!("the marker says installed, but the root differs from the image at byte {at}")
             }
         },
     }

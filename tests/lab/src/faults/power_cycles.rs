@@ -49,7 +49,7 @@ pub(super) fn run_test(site: &mut Site, is_soak: bool, seed: u64) -> Result<Pass
         );
         let who = if *is_served { "" } else { ", without a provisioner" };
         say(&format!(
-            "power cycle {cycle} of {}: its own system after {took:.0} s, {first:?} first{who}",
+            "power cycle {cycle} of {}: booted after {took:.0} s, {first:?} first{who}",
             cycles.len()
         ));
         if !is_served {
@@ -59,13 +59,13 @@ pub(super) fn run_test(site: &mut Site, is_soak: bool, seed: u64) -> Result<Pass
     }
     ensure!(
         site.orders()? == orders,
-        "an order was made or carried out: {:?}, before {orders:?}",
+        "an install order was issued or executed: {:?}, before {orders:?}",
         site.orders()?
     );
     let times = seconds.iter().map(|took| format!("{took:.0}")).collect::<Vec<_>>().join(", ");
     passed(
         format!(
-            "its own disk's system after {times} s, the first time without a provisioner; 0 writes to table, ESP and roots"
+            "booted the installed system after {times} s, the first time without a provisioner; 0 writes to table, ESP and roots"
         ),
         json!({
             "seconds": seconds, "writes_to_table_esp_and_roots": 0, "unflushed_bytes_at_the_cuts": unflushed,

@@ -18,7 +18,7 @@ pub(super) fn run_test(site: &mut Site, is_soak: bool) -> Result<Passed> {
     let (failed_after_ms, port) = port_4011(site)?;
     let transfer = cable_in_firmware(site, is_soak)?;
     passed(
-        format!("port 4011 blocked (explain: {port}), cable out during TFTP (explain: {transfer})"),
+        format!("port 4011 blocked (explain: {port}), cable unplugged during TFTP (explain: {transfer})"),
         json!({ "firmware_gave_up_after_ms": failed_after_ms, "explain_port": port, "explain_cable": transfer }),
     )
 }
@@ -46,7 +46,7 @@ fn cable_in_firmware(site: &mut Site, is_soak: bool) -> Result<String> {
     site.hear(since, "Downloading NBP file", LONG)?;
     poll_every(Duration::from_millis(20), || {
         let has_begun = site.vm().received()? >= before + SOME_BYTES;
-        ensure!(has_begun || site.vm().is_on(), "it went off");
+        ensure!(has_begun || site.vm().is_on(), "it powered off");
         Ok(has_begun.then_some(()))
     })?;
     site.vm_mut().cut_link()?;

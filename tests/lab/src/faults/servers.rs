@@ -10,7 +10,7 @@ use std::path::PathBuf;
 pub(super) fn start(site: &mut Site, kubernetes: Option<PathBuf>) -> Result<()> {
     let servers = site.declared[..site.declared.len() - site.guests.len()].to_vec();
     for declared in &servers {
-        programs::debian_machine().context("scripts/parts.sh makes it")?;
+        programs::debian_machine().context("scripts/parts.sh builds it")?;
         let server = site.add_container(declared, Disk::Blank)?;
         // Its trust file comes with the boot image.
         server.netboot();

@@ -101,7 +101,7 @@ impl Data {
         }
         let block = (at - self.start) / self.block;
         let Some(inode) = self.owner(block) else {
-            return format!("block {block} of the data partition, which no file has now");
+            return format!("block {block} of the data partition, which is free");
         };
         match last_word(&self.name, &format!("ncheck {inode}")) {
             Some(path) if path.starts_with('/') => path,

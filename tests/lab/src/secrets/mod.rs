@@ -7,7 +7,7 @@
 //!   uses it.
 //! - A disk was installed a second time. Its free blocks may have the secrets of its own machine.
 //!
-//! It searches all files of the run's folder: disks with their free blocks and journals, firmware variables, consoles,
+//! It searches all files of the run's directory: disks with their free blocks and journals, firmware variables, consoles,
 //! capture, logs, the provisioner's state, and answers of `muster`. It does not find a secret that was compressed or
 //! split between two packets.
 
@@ -48,7 +48,7 @@ pub(crate) struct Canary {
 impl Canary {
     pub(crate) fn line(&self) -> String {
         format!(
-            "{} secrets searched for in {} files, {} MB: {} times where they belong, {} elsewhere",
+            "searched for {} secrets in {} files ({} MB): {} expected matches, {} leaks",
             self.secrets,
             self.places,
             self.bytes / 1_000_000,
@@ -62,7 +62,7 @@ impl Canary {
 struct Secret {
     name: String,
     values: Vec<Vec<u8>>,
-    /// Files of the run's folder where it may be.
+    /// Files of the run's directory where it may be.
     files: Vec<PathBuf>,
     /// Places on disks where it may be, by the disk's file.
     blocks: BTreeMap<PathBuf, Vec<Range<u64>>>,
@@ -145,7 +145,7 @@ pub(crate) fn search(
                 let whose = disk.map(|data| format!(" ({})", data.whose(hit.at)));
                 let name = file.strip_prefix(folder).unwrap_or(&file).display();
                 canary.found.push(format!(
-                    "{} stands {} in {name} at byte {}{}",
+                    "{} found ({}) in {name} at byte {}{}",
                     secret.name,
                     hit.written,
                     hit.at,
@@ -175,7 +175,7 @@ fn provisioners(folder: &Path) -> Result<Vec<Secret>> {
     for file in files.into_iter().filter(|file| file.extension().is_some_and(|end| end == "key")) {
         let text = std::fs::read(&file).with_context(|| file.display().to_string())?;
         let seed = unhex(text.trim_ascii())
-            .with_context(|| format!("{} is no key in hexadecimal", file.display()))?;
+            .with_context(|| format!("{} is not a hexadecimal key", file.display()))?;
         let name = file.file_stem().unwrap_or_default().display();
         let mut secret = Secret::new(format!("{name} key"), vec![seed]);
         secret.files.push(file);
@@ -257,7 +257,7 @@ fn unhex(text: &[u8]) -> Option<Vec<u8>> {
 
 /// All files, in the order of their names; links are not followed.
 fn walk(folder: &Path, out: &mut Vec<PathBuf>) -> Result<()> {
-    let what = || format!("folder {}", folder.display());
+    let what = || format!("directory {}", folder.display());
     let mut entries = std::fs::read_dir(folder).with_context(what)?.collect::<Result<Vec<_>, _>>()?;
     entries.sort_by_key(std::fs::DirEntry::file_name);
     for entry in entries {

@@ -101,7 +101,7 @@ fn writings(value: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
     let lower: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
     let upper = lower.to_ascii_uppercase();
     let mut out =
-        vec![("as it is", value.to_vec()), ("hex", lower.into_bytes()), ("upper hex", upper.into_bytes())];
+        vec![("raw", value.to_vec()), ("hex", lower.into_bytes()), ("upper hex", upper.into_bytes())];
     for before in 0..3 {
         let standard = base64_within(value, before);
         let url = standard.iter().map(|&c| match c {
@@ -153,7 +153,7 @@ mod tests {
             let mut file = tempfile::NamedTempFile::new().unwrap();
             file.write_all(&[&b"xx"[..before], SECRET, b"yyy"].concat()).unwrap();
             for (written, encoder) in [
-                ("as it is", "cat"),
+                ("raw", "cat"),
                 ("hex", "basenc -w0 --base16 | tr A-F a-f"),
                 ("upper hex", "basenc -w0 --base16"),
                 ("base64", "basenc -w0 --base64"),

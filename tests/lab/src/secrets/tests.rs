@@ -29,8 +29,8 @@ fn a_key_is_allowed_in_its_own_file_and_a_copy_of_it_is_found() {
     assert_eq!(
         found,
         [
-            "root key stands upper hex in provisioner/serve.log at byte 4",
-            "root key stands as it is in provisioner/state/store.redb at byte 77"
+            "root key found (upper hex) in provisioner/serve.log at byte 4",
+            "root key found (raw) in provisioner/state/store.redb at byte 77"
         ]
     );
 }
@@ -44,7 +44,7 @@ fn a_hit_behind_a_hole_has_its_place_in_the_whole_file() {
     file.write_all_at(&raw, (3 << 30) + 5).unwrap();
     file.set_len(8 << 30).unwrap();
     let canary = search(folder, &[], &|_| false, &[]).unwrap();
-    assert_eq!(canary.found, ["root key stands as it is in a.disk9 at byte 3221225477"]);
+    assert_eq!(canary.found, ["root key found (raw) in a.disk9 at byte 3221225477"]);
     assert!(canary.bytes < 1 << 20);
 }
 
@@ -106,14 +106,14 @@ fn a_token_is_allowed_on_a_server_and_found_on_a_worker_by_path_or_block() {
     // root key, two node keys, two tokens; each in one place, but for the leak
     assert_eq!((canary.secrets, canary.allowed, canary.found.len()), (5, 5, 1), "{:?}", canary.found);
     let found = &canary.found[0];
-    assert!(found.starts_with("server token stands as it is in w.disk0"), "{found}");
+    assert!(found.starts_with("server token found (raw) in w.disk0"), "{found}");
     assert!(found.ends_with("(/lib/leak)"), "{found}");
 
     // A block of a deleted file, which no file uses now.
     let disk = File::options().write(true).open(folder.join("w.disk0")).unwrap();
     disk.write_all_at(&unhex(PASSWORD.as_bytes()).unwrap(), (1 << 20) + 8000 * 4096 + 9).unwrap();
     let found = search(folder, &machines, &|_| true, &[]).unwrap().found;
-    assert!(found[1].ends_with("(block 8000 of the data partition, which no file has now)"), "{found:?}");
+    assert!(found[1].ends_with("(block 8000 of the data partition, which is free)"), "{found:?}");
 }
 
 #[test]
@@ -138,8 +138,7 @@ fn the_old_block_of_a_rewritten_token_file_is_allowed_on_its_server_only() {
     put("w", 8000, &full);
     let found = search(folder, &machines, &|_| false, &[]).unwrap().found;
     let places: Vec<_> = found.iter().map(|found| found.split("(block ").last().unwrap()).collect();
-    let wanted =
-        ["8001", "8002", "8000"].map(|n| format!("{n} of the data partition, which no file has now)"));
+    let wanted = ["8001", "8002", "8000"].map(|n| format!("{n} of the data partition, which is free)"));
     assert_eq!(places, wanted, "{found:?}");
 }
 
@@ -158,7 +157,7 @@ fn a_disk_that_was_installed_twice_still_has_its_machine_s_old_key() {
     let found = |reinstalled: &[String]| search(folder, &machines, &|_| true, reinstalled).unwrap().found;
     assert_eq!(found(&[]).len(), 2);
     let found = found(&["w".into(), "v".into()]);
-    assert!(found.len() == 1 && found[0].contains("node key of w stands as it is in v.disk0"), "{found:?}");
+    assert!(found.len() == 1 && found[0].contains("node key of w found (raw) in v.disk0"), "{found:?}");
 }
 
 #[test]

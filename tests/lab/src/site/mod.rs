@@ -52,7 +52,7 @@ impl DerefMut for Site {
 }
 
 impl Site {
-    /// Clears the folder, and starts a LAN and a new provisioner with its images. There are no machines yet.
+    /// Clears the directory, and starts a LAN and a new provisioner with its images. There are no machines yet.
     pub(crate) fn open(setup: &Setup, folder: &Path) -> Result<Self> {
         let mut cluster = Cluster::open(&clear(folder)?, &setup.muster)?;
         start_services(&mut cluster.lan, setup.capture)?;
@@ -71,12 +71,17 @@ impl Site {
     pub(crate) fn check_running(&self) -> Result<()> {
         self.provisioner.check_running()?;
         for guest in &self.guests {
-            ensure!(!guest.went_off(), "{} went off; see {}", guest.name(), guest.console().file().display());
+            ensure!(
+                !guest.went_off(),
+                "{} powered off; see {}",
+                guest.name(),
+                guest.console().file().display()
+            );
         }
         Ok(())
     }
 
-    /// Stops everything. After this, no file in the folder changes.
+    /// Stops everything. After this, no file in the directory changes.
     pub(crate) fn switch_off(&mut self) {
         let _checked_elsewhere = self.provisioner.try_stop();
         self.guests.iter_mut().for_each(Guest::power_off);
@@ -114,12 +119,12 @@ pub(crate) fn start_services(lan: &mut Lan, capture: bool) -> Result<()> {
     parts::chronyd().map_or(Ok(()), |chronyd| lan.start_time_server(&chronyd, &WITHOUT_TIME))
 }
 
-/// Makes an empty folder, and returns its absolute path.
+/// Makes an empty directory, and returns its absolute path.
 pub(crate) fn clear(folder: &Path) -> Result<PathBuf> {
     if folder.exists() {
         fs::remove_dir_all(folder).with_context(|| format!("clearing {}", folder.display()))?;
     }
-    fs::create_dir_all(folder).with_context(|| format!("folder {}", folder.display()))?;
+    fs::create_dir_all(folder).with_context(|| format!("directory {}", folder.display()))?;
     Ok(std::path::absolute(folder)?)
 }
 
@@ -127,6 +132,6 @@ pub(crate) fn clear(folder: &Path) -> Result<PathBuf> {
 pub(crate) fn write_report(folder: &Path, report: &serde_json::Value) -> Result<()> {
     let file = folder.join("report.json");
     fs::write(&file, format!("{report:#}\n")).with_context(|| format!("writing {}", file.display()))?;
-    println!("look at: {}", file.display());
+    println!("report: {}", file.display());
     Ok(())
 }

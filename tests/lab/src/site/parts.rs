@@ -44,7 +44,9 @@ impl System {
             let all = builds(name, arch, "manifest.json").into_iter();
             all.filter_map(|folder| Some((Manifest::read(&folder).ok()?, folder)))
                 .find(|(manifest, _)| wanted(&manifest.kernel_release))
-                .with_context(|| format!("no {arch} build in the cache's folder `{name}` fits\nhint: {hint}"))
+                .with_context(|| {
+                    format!("no {arch} build in the cache directory `{name}` matches\nhint: {hint}")
+                })
         };
         let (Manifest { kernel_release: kernel, version }, node) =
             with_kernel("node", &|kernel| Some(kernel) != except)?;
@@ -52,7 +54,7 @@ impl System {
         Ok(Self { kernel, version, image: node.join("root.erofs"), netboot })
     }
 
-    /// That of the folder `first_release`.
+    /// That of the directory `first_release`.
     pub(crate) fn of_first_release(folder: &Path) -> Result<Self> {
         let Manifest { kernel_release: kernel, version } = Manifest::read(&folder.join("node"))?;
         Ok(Self { kernel, version, image: folder.join("node/root.ext4"), netboot: folder.join("netboot") })
@@ -113,9 +115,9 @@ fn boot_image_of(netboot: &Path, bin: &Path, arch: Arch) -> Result<Vec<String>> 
 pub(crate) fn downloads(arch: Arch, config: &Config, given_k3s: Option<&Path>) -> Result<Vec<String>> {
     let cached = |name| anyhow::Ok(cache().join(name).join(config.text(name, "version")?).join(arch.word()));
     let k3s = given_k3s.map_or(cached("k3s")?, Path::to_path_buf);
-    ensure!(k3s.is_dir(), "{} is missing\nhint: images/lab/k3s-standin.sh makes one", k3s.display());
+    ensure!(k3s.is_dir(), "{} is missing\nhint: images/lab/k3s-standin.sh builds one", k3s.display());
     let kata = cached("kata")?.join("kata.tar.zst");
-    ensure!(kata.is_file(), "{} is missing\nhint: images/lab/kata.sh makes one", kata.display());
+    ensure!(kata.is_file(), "{} is missing\nhint: images/lab/kata.sh builds one", kata.display());
     // Both may be stand-ins.
     let mut options = vec!["--k3s".into(), text(&k3s), "--kata".into(), text(&kata), "--stand-in".into()];
     options.extend(given_k3s.map(|_| "--any-version".into()));
@@ -126,16 +128,16 @@ pub(crate) fn node_image(arch: Arch) -> Result<PathBuf> {
     Ok(newest("node", arch, "manifest.json")?.join("root.erofs"))
 }
 
-/// The folder with programs, images and `cluster.toml` of commit `e636d78`.
+/// The directory with programs, images and `cluster.toml` of commit `e636d78`.
 pub(crate) fn first_release() -> Result<PathBuf> {
     let folder = cache().join("first-release");
-    ensure!(folder.is_dir(), "{} is missing\nhint: images/lab/first-release.sh makes it", folder.display());
+    ensure!(folder.is_dir(), "{} is missing\nhint: images/lab/first-release.sh builds it", folder.display());
     Ok(folder)
 }
 
-/// A system that somebody else has installed.
+/// A system that someone else has installed.
 pub(crate) fn own_system(arch: Arch) -> Result<PathBuf> {
-    newest("machine", arch, "etc/hostname").context("hint: tests/system/machine.sh ARCH makes it")
+    newest("machine", arch, "etc/hostname").context("hint: tests/system/machine.sh ARCH builds it")
 }
 
 /// The chronyd that images/lab/chrony.sh has unpacked. Without it, the LAN has no time server.

@@ -55,7 +55,7 @@ fn install_only(mut config: Config, declared: &[Declared]) -> Config {
 /// Adds longer leases and time limits to what the operator passes to k3s.
 pub(crate) fn allow_slow_machines(config: &mut Config) -> Result<()> {
     let extra = config.get("k3s", "extra").map_or(Some(Table::new()), |extra| extra.as_table().cloned());
-    let mut extra = extra.context("cluster.toml: `extra` is no table")?;
+    let mut extra = extra.context("cluster.toml: `extra` is not a table")?;
     for (key, more) in SLOW {
         let mut arguments = match extra.remove(key) {
             Some(Value::Array(known)) => known,

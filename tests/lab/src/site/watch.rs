@@ -83,6 +83,6 @@ impl Site {
         }
         let machine = self.guests.iter().find(|machine| machine.name() == name);
         let last = machine.and_then(|machine| machine.console().lines().pop()).map(|line| line.text);
-        format!("{name} was never heard of; its console last said `{}`", last.unwrap_or_default())
+        format!("{name} never reported; its last console line was `{}`", last.unwrap_or_default())
     }
 }

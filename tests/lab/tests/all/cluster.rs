@@ -24,7 +24,7 @@ case \"$1\" in
 esac
 ";
 
-/// Makes a folder with all parts that the lab looks for before it starts anything. All but `muster` are empty.
+/// Makes a directory with all parts that the lab looks for before it starts anything. All but `muster` are empty.
 fn set_up(test: &str, status: &str) -> PathBuf {
     let folder = directory(test);
     let cache = folder.join("cache");
@@ -81,7 +81,7 @@ fn a_machine_that_is_not_ready_fails_the_run_and_is_in_the_report() {
     let text =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{text}");
-    assert!(text.contains("mini-pc-1 is waiting: not admitted yet; mini-pc-4 was never heard of"), "{text}");
+    assert!(text.contains("mini-pc-1 is waiting: not admitted yet; mini-pc-4 never reported"), "{text}");
 
     let asked = std::fs::read_to_string(folder.join("bin/asked")).unwrap();
     let first: Vec<&str> = asked.lines().map(|line| line.split(" --").next().unwrap()).collect();
@@ -124,8 +124,8 @@ fn a_given_k3s_is_verified_and_held_until_ctrl_c() {
     let text = text.join("\n");
     assert_eq!(lab.wait().unwrap().code(), Some(1), "{text}");
     assert_eq!(nodes.unwrap().stdout, b"node/mini-pc-1\n", "{text}");
-    assert!(text.contains("kubectl knows all nodes"), "{text}");
-    assert!(text.contains("look at: "), "the report comes after Ctrl-C: {text}");
+    assert!(text.contains("kubectl lists all nodes"), "{text}");
+    assert!(text.contains("report: "), "the report comes after Ctrl-C: {text}");
 
     let asked = std::fs::read_to_string(folder.join("bin/asked")).unwrap();
     let build = asked.lines().find(|line| line.starts_with("image build")).unwrap();
@@ -157,7 +157,7 @@ case "$*" in
     exit ;;
   # Then the disk of mini-pc-2 is swapped.
   kubeconfig) [ "$(has order-2)" != 1 ] || echo waiting >"$here/state" ;;
-  "node reinstall mini-pc-1 --yes") echo 2 >"$here/order-1"; echo "mini-pc-1 will be installed anew" ;;
+  "node reinstall mini-pc-1 --yes") echo 2 >"$here/order-1"; echo "mini-pc-1 will be reinstalled" ;;
   "node reinstall mini-pc-2 --yes") echo 2 >"$here/order-2"; echo ready >"$here/state" ;;
   "apply --yes") sed -n 's/^version = "\(v.*\)"/\1/p' "$MUSTER_CONFIG" >"$here/version" ;;
 esac
@@ -198,8 +198,8 @@ const CERTIFICATE: &str = "req -x509 -config /dev/null -newkey ec -pkeyopt ec_pa
                            -addext subjectAltName=IP:10.77.0.11,IP:10.77.0.12 -keyout api.key -out api.crt";
 
 #[test]
-fn two_servers_are_installed_again_and_upgraded_while_a_client_writes() {
-    let test = "two_servers_are_installed_again_and_upgraded_while_a_client_writes";
+fn two_servers_are_reinstalled_and_upgraded_while_a_client_writes() {
+    let test = "two_servers_are_reinstalled_and_upgraded_while_a_client_writes";
     if !netns::able(&[TOOLS, &["openssl", "python3"]].concat()) {
         return;
     }
@@ -234,14 +234,14 @@ fn two_servers_are_installed_again_and_upgraded_while_a_client_writes() {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let at = |words: &str| text.find(words).unwrap_or_else(|| panic!("not said: {words}\n{text}"));
     let expected = [
-        "--- mini-pc-2 gets an empty disk ---",
+        "--- replacing the disk of mini-pc-2 ---",
         "muster node reinstall mini-pc-2 --yes\n",
         "mini-pc-2 is back after ",
-        "--- mini-pc-1 is installed again ---",
-        "  mini-pc-1 will be installed anew\n",
-        "--- k3s v1.36.3+k3s1 is upgraded to v1.37.0+k3s1 ---",
+        "--- reinstalling mini-pc-1 ---",
+        "  mini-pc-1 will be reinstalled\n",
+        "--- upgrading k3s from v1.36.3+k3s1 to v1.37.0+k3s1 ---",
         "all machines run k3s v1.37.0+k3s1\n",
-        "NOT WELL: 10.77.0.12 has lost acknowledged writes: [\"write-",
+        "FAILED: 10.77.0.12 has lost acknowledged writes: [\"write-",
     ];
     assert!(expected.map(at).is_sorted(), "{text}");
     assert!(!text.contains("not Ready"), "{text}");

@@ -42,7 +42,7 @@ fn kvm_runs_guests() -> bool {
     let runs = Path::new("/dev/kvm").exists() && speaks(firmware_alone("kvm", code), LIMIT);
     eprintln!(
         "lab: x86-64 machines run {}",
-        if runs { "with KVM" } else { "in emulation: no KVM that works" }
+        if runs { "with KVM" } else { "in emulation, because KVM is unavailable" }
     );
     runs
 }

@@ -86,8 +86,9 @@ impl Console {
             if ended || late {
                 let last: Vec<&str> =
                     state.lines.iter().rev().take(3).rev().map(|line| &*line.text).collect();
-                let why = if ended { "the machine is off".into() } else { format!("{limit:?} are over") };
-                anyhow::bail!("console never said `{words}`: {why}; last lines: {}", last.join(" | "));
+                let why =
+                    if ended { "the machine is off".into() } else { format!("timed out after {limit:?}") };
+                anyhow::bail!("the console never printed `{words}`: {why}; last lines: {}", last.join(" | "));
             }
             // Short waits, so that Ctrl-C is noticed.
             (state, _) = self

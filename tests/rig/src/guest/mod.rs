@@ -60,7 +60,7 @@ impl Guest {
             "machine name `{}`: letters, digits and dashes, at most 32",
             spec.name
         );
-        std::fs::create_dir_all(&folder).with_context(|| format!("folder {}", folder.display()))?;
+        std::fs::create_dir_all(&folder).with_context(|| format!("directory {}", folder.display()))?;
         let mut disks = Vec::new();
         for (n, disk) in spec.disks.iter().enumerate() {
             let socket = lan.sockets().join(format!("{}.{n}", spec.name));
@@ -151,7 +151,7 @@ impl Guest {
 
     /// Presses the power button of a machine that is off.
     pub fn power_on(&mut self) -> Result<()> {
-        ensure!(!self.is_on(), "{} is on already", self.spec.name);
+        ensure!(!self.is_on(), "{} is already on", self.spec.name);
         let mut command = self.hub.command(program(self.spec.arch));
         command.args(arguments(&self.spec, &self.wiring, &accel::accel(self.spec.arch)));
         command.args(real_time_clock(self.spec.clock_error_s)?);
@@ -196,7 +196,7 @@ impl Guest {
 
     /// Presses the power button of a machine that is on. Fails unless it switches itself off in time.
     pub fn shut_down(&mut self, limit: Duration) -> Result<()> {
-        ensure!(self.is_on(), "{} is off already", self.spec.name);
+        ensure!(self.is_on(), "{} is already off", self.spec.name);
         self.wait_for_control()?;
         qmp::execute(&self.wiring.qmp, "system_powerdown", json!({}))?;
         self.wait_off(limit).context("it ignores its power button")?;
@@ -227,7 +227,7 @@ impl Guest {
         self.cable(true)
     }
 
-    /// How many bytes have reached its network cards.
+    /// How many bytes have reached its NICs.
     pub fn received(&self) -> Result<u64> {
         self.ports.iter().map(Port::received).sum()
     }

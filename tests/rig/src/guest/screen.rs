@@ -19,7 +19,7 @@ pub(super) fn text(ppm: &[u8]) -> Result<String> {
     static FONT: OnceLock<Result<Vec<(char, u128)>, String>> = OnceLock::new();
     let font = FONT.get_or_init(|| kernel_font().map_err(|error| format!("the console's font: {error:#}")));
     let font = font.as_ref().map_err(|error| anyhow::anyhow!("{error}"))?;
-    let (width, pixels) = picture(ppm).context("QEMU's picture of the screen is no PPM file")?;
+    let (width, pixels) = picture(ppm).context("QEMU's screenshot is not a PPM file")?;
     let mut text = String::new();
     for row in pixels.chunks_exact(3 * width * HEIGHT) {
         let line: String = (0..width / 8).map(|column| closest(font, cell(row, width, column))).collect();
@@ -32,7 +32,7 @@ pub(super) fn text(ppm: &[u8]) -> Result<String> {
 fn kernel_font() -> Result<Vec<(char, u128)>> {
     let image = std::fs::read(programs::kernel(Arch::X86_64)?)?;
     let mut packed = tempfile::NamedTempFile::new()?;
-    packed.write_all(payload(&image).context("the kernel is no bzImage")?)?;
+    packed.write_all(payload(&image).context("the kernel is not a bzImage")?)?;
     let unpacked = Command::new("zstd").arg("-dc").arg(packed.path()).output().context("starting zstd")?;
     ensure!(unpacked.status.success(), "the kernel is not compressed with zstd");
     font(&unpacked.stdout).context("the kernel has no VGA font")

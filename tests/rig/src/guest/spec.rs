@@ -1,4 +1,4 @@
-//! Describes a machine: its architecture, disks, network cards, and what it boots.
+//! Describes a machine: its architecture, disks, NICs, and what it boots.
 
 use super::hardware::Hardware;
 pub use muster_protocol::ids::Arch;

@@ -1,4 +1,4 @@
-//! The hardware that people own, as changes to a machine with virtio devices, a serial port and no display.
+//! The hardware that users own, as changes to a machine with virtio devices, a serial port and no display.
 
 use super::spec::{Bus, DiskSpec, NicModel, NicSpec, Spec};
 

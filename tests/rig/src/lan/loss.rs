@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 /// An nft script that sets the loss of one port. Each port has its own table, so that it does not change the others.
 pub(crate) fn rules(tap: &str, percent: u8) -> Result<String> {
-    ensure!(percent <= 100, "{percent} % of the packets cannot be lost");
+    ensure!(percent <= 100, "a packet loss of {percent} % is impossible");
     let table = format!("loss_{tap}");
     // `add` before `delete`: deleting what is not there would be an error
     let mut script = format!("add table bridge {table}; delete table bridge {table};");

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Makes a folder and a LAN. `None` if this test cannot run here.
+/// Makes a directory and a LAN. `None` if this test cannot run here.
 fn place(test: &str, qemu: &str) -> Option<(PathBuf, Lan)> {
     netns::able(&[TOOLS, &[qemu]].concat()).then(|| {
         let folder = directory(test);

@@ -68,7 +68,7 @@ fn each_obstacle_alone_keeps_the_cluster_from_being_made() {
 }
 
 #[test]
-fn a_person_may_allow_the_init_without_a_server_that_cannot_answer() {
+fn an_operator_may_allow_the_init_without_a_server_that_cannot_answer() {
     let mut scene = Scene::blank();
     scene.reports.remove(&name(3));
     scene.record.without.push(name(3));

@@ -1,4 +1,4 @@
-//! Tests single decisions on hand-made reports: each obstacle alone, and what releases a lock. The random histories
+//! Tests single decisions on hand-made reports: each obstacle alone, and what releases a lock. The simulation runs
 //! reach these cases too, but there the gate and k3s often make a wrong decision harmless.
 
 /// Before there is a cluster.

@@ -1,4 +1,4 @@
-//! Tests what a person can do after servers were lost: recover the cluster on one server, or give it up.
+//! Tests what an operator can do after servers were lost: recover the cluster on one server, or give it up.
 
 use super::scene::{
     IDENTITY, NEWEST, NOW_MS, NOW_UNIX, OTHER, Scene, address, blank, member, name, outside, voter,

@@ -158,7 +158,7 @@ fn a_server_that_is_no_member_joins_before_it_is_upgraded() {
     let decision = scene.begins(&[3], 1);
     assert!(scene.under_way().is_empty());
     assert_eq!(decision.waiting[&name(3)], Wait::Upgrade(to().k3s, Wait::NotJoined.into()));
-    // Somebody removes the member during the upgrade.
+    // Someone removes the member during the upgrade.
     let mut scene = Scene::upgrading(UpgradePhase::Ready);
     (1..=3).for_each(|n| scene.own(n).members = Ok(vec![member(1), member(3)]));
     let decision = scene.decide();

@@ -30,9 +30,9 @@ pub(crate) enum Fault {
     /// The provisioner crashes after it has saved and before it has answered.
     CrashInTurn,
     StartProvisioner,
-    /// Somebody copies the store's file.
+    /// Someone copies the store's file.
     CopyStore,
-    /// Somebody puts that copy back by hand, without `muster restore`.
+    /// Someone puts that copy back by hand, without `muster restore`.
     PutCopyBack,
     /// That copy is restored properly: its generation is higher than any that was seen.
     RestoreCopy,

@@ -126,7 +126,7 @@ impl History {
             ("mini-pc-3", "10.77.0.13"),
             ("gpu-1", "10.77.0.14"),
         ];
-        // Nothing happens to a worker in the other histories.
+        // Nothing happens to a worker in the other simulation runs.
         let machines = &machines[..if plan.menu.replace || plan.menu.upgrade { 4 } else { SERVERS }];
         let world = World::new(Numbers::SCALED, plan.seed, machines);
         let mut provisioner = Provisioner::new(plan.provisioner);
@@ -185,7 +185,7 @@ impl History {
         is_due.then(|| draw(&mut self.random, self.plan.menu, self.nodes.len() as u64))
     }
 
-    /// Replacements and upgrades get the most time, so their histories end when nothing is left to do.
+    /// Replacements and upgrades get the most time, so their simulation runs end when nothing is left to do.
     fn is_settled(&self) -> bool {
         let outcome = self.outcome();
         let Menu { replace, upgrade, .. } = self.plan.menu;

@@ -1,4 +1,4 @@
-//! Simulates random histories of init, join, replace and upgrade.
+//! Simulates random sequences of init, join, replace and upgrade.
 //!
 //! Real code: `muster::cluster::membership::decide` and `muster_agent::node::k3s::gate::decide`. Simulated: k3s and etcd (by
 //! `k3s-model`, which the stand-in uses too), systemd's restart after five seconds, the network between agents and
@@ -6,6 +6,8 @@
 
 /// Carries out commands on nodes, and installs them.
 mod commands;
+/// All servers are lost, and the cluster is restored from a snapshot.
+pub(crate) mod disaster_recovery;
 /// Restarts, crashes, network failures and lost disks, drawn at random.
 pub(crate) mod faults;
 /// One history from start to end.
@@ -22,5 +24,3 @@ pub(crate) mod provisioner;
 mod random;
 /// The two systems of a node.
 pub(crate) mod system;
-/// All servers are lost, and the cluster is restored from a snapshot.
-pub(crate) mod worst_day;

@@ -19,7 +19,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// Downloads the boot image that somebody offers to machine `n`. The next boot has its trust file, and takes its kernel for
+/// Downloads the boot image that someone offers to machine `n`. The next boot has its trust file, and takes its kernel for
 /// the one that runs.
 pub(crate) fn netboot(root: &Path, n: u8) -> anyhow::Result<()> {
     let ip = |line: &str| said(Command::new("ip").args(line.split(' ')));

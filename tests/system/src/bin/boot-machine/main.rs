@@ -1,11 +1,11 @@
-//! Boots a machine whose root file system is a folder. Runs the agent's own boot until it would reboot or switch to
+//! Boots a machine whose root file system is a directory. Runs the agent's own boot until it would reboot or switch to
 //! the installed system.
 //!
-//! Start it in its own network namespace. The folder becomes `/` before the agent looks at anything. There is no sysfs
-//! and no devtmpfs, so the only disk that the agent can find is the file in that folder.
+//! Start it in its own network namespace. The directory becomes `/` before the agent looks at anything. There is no sysfs
+//! and no devtmpfs, so the only disk that the agent can find is the file in that directory.
 //!
 //!     boot-machine FOLDER                             one boot; prints how it ended
-//!     boot-machine FOLDER AGENT NSPAWN SYSTEM         boots like a computer, and starts the installed system in a container;
+//!     boot-machine FOLDER AGENT NSPAWN SYSTEM         boots like a real machine, and starts the installed system in a container;
 //!                                                     it boots again unless that switches it off
 //!     boot-machine FOLDER AGENT NSPAWN SYSTEM IMAGE   only starts this node image in a container, after `--seed`
 //!     boot-machine --seed FOLDER TRUST N SERIAL       asks for an install order, and writes only the data partition's files
@@ -100,9 +100,9 @@ fn own_mounts(root: &Path) -> anyhow::Result<()> {
     mount(Some("proc"), &root.join("proc"), Some("proc"), MsFlags::empty(), none).context("mounting /proc")
 }
 
-/// Makes the folder this process's `/`.
+/// Makes the directory this process's `/`.
 fn enter(root: &Path) -> anyhow::Result<()> {
-    chroot(root).context("entering the machine's folder")?;
+    chroot(root).context("entering the machine's directory")?;
     std::env::set_current_dir("/").context("entering /")
 }
 
@@ -113,7 +113,7 @@ fn written() -> anyhow::Result<u64> {
     count.context("no count of bytes written")?.trim().parse().context("reading the count of bytes written")
 }
 
-/// Boots again and again, until the machine is shut down. It also plays the guard of a trial, which would restart the computer.
+/// Boots again and again, until the machine is shut down. It also plays the guard of a trial, which would restart the machine.
 fn live(root: &Path, nspawn: &Path, args: &[PathBuf]) -> anyhow::Result<()> {
     let own = std::env::current_exe().context("finding this program")?;
     let data_disk = root.join(DATA_DISK);
@@ -141,10 +141,10 @@ fn live(root: &Path, nspawn: &Path, args: &[PathBuf]) -> anyhow::Result<()> {
     }
 }
 
-/// These folders are in memory on a real machine.
+/// These directories are in memory on a real machine.
 fn empty_memory(root: &Path) -> anyhow::Result<()> {
     for folder in ["run", "tmp"].map(|name| root.join(name)) {
-        fs::remove_dir_all(&folder).and_then(|()| fs::create_dir(&folder)).context("emptying a folder")?;
+        fs::remove_dir_all(&folder).and_then(|()| fs::create_dir(&folder)).context("emptying a directory")?;
     }
     Ok(())
 }
@@ -155,7 +155,7 @@ fn boot_installed(root: &Path, agent: &Path, nspawn: &Path, system: &Path) -> an
     File::create(&boot_id).context("making a file for the boot ID")?;
     let kernels = root.join("proc/sys/kernel/random/boot_id");
     mount(Some(&boot_id), &kernels, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-        .context("hiding the computer's boot ID")?;
+        .context("hiding the host's boot ID")?;
     loop {
         empty_memory(root)?;
         // Each kernel makes its own. The provisioner tells boots apart by it.
@@ -187,14 +187,14 @@ fn boot_installed(root: &Path, agent: &Path, nspawn: &Path, system: &Path) -> an
     }
 }
 
-/// Starts this node image. The machine's folder `var` is what the data partition has.
+/// Starts this node image. The machine's directory `var` is what the data partition has.
 fn node(root: &Path, agent: &Path, nspawn: &Path, system: &Path, image: &Path) -> anyhow::Result<()> {
     seed::hand_over(root)?;
     run(Command::new("mount").args(["-o", "loop,ro"]).arg(image).arg(root.join("newroot")))?;
     Err(installed(root, "var", agent, nspawn, system)?.exec()).context("starting the container")
 }
 
-/// The command that boots the system in `newroot`. k3s and the agent write their messages into the machine's folder.
+/// The command that boots the system in `newroot`. k3s and the agent write their messages into the machine's directory.
 fn installed(root: &Path, var: &str, agent: &Path, nspawn: &Path, system: &Path) -> anyhow::Result<Command> {
     for (unit, log) in [("muster-agent", "agent"), ("k3s", "k3s"), ("k3s-agent", "k3s")] {
         let folder = root.join(format!("run/systemd/system/{unit}.service.d"));

@@ -1,7 +1,7 @@
-//! `make demo`: the seven machines of `examples/cluster.toml` become a cluster on this computer, in minutes. Then a server
+//! `make demo`: the seven machines of `examples/cluster.toml` become a cluster on this host, in minutes. Then a server
 //! loses its disk under a web application, and the provisioner is switched off.
 
-/// What happens, and what a person reads.
+/// What happens, and what it prints.
 mod scenario;
 /// Prints the machines' states.
 mod screen;
@@ -13,12 +13,12 @@ use std::panic::catch_unwind;
 use std::process::ExitCode;
 
 const HELP: &str = "\
-Runs Muster's demo: a cluster of seven machines on this computer.
+Runs Muster's demo: a seven-machine cluster in containers on this host.
 
-  demo            ends by itself
-  demo --hold     keeps the cluster running until Ctrl-C, to look around
+  demo            run the demo and exit
+  demo --hold     keep the cluster running until Ctrl-C, so that you can explore it
 
-`make demo` builds everything and starts it. `make lab` has machines with real firmware.
+`make demo` builds everything and starts it. `make lab` uses virtual machines with real firmware.
 ";
 
 fn main() -> ExitCode {
@@ -31,9 +31,7 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
         _ => {
-            eprintln!(
-                "demo: it only knows `--hold`\nhint: scripts/lab.sh has options for machines with real firmware"
-            );
+            eprintln!("demo: the only option is `--hold`\nhint: scripts/lab.sh has more options");
             return ExitCode::from(2);
         }
     };
@@ -41,10 +39,10 @@ fn main() -> ExitCode {
         eprintln!("demo: {error:#}");
         return ExitCode::FAILURE;
     }
-    // A fault is a panic with a message that a person can read. Everything is switched off while it unwinds.
+    // A fault is a panic with a readable message. Everything is switched off while it unwinds.
     std::panic::set_hook(Box::new(|fault| {
         if !stop::requested() {
-            eprintln!("\nThe demo failed: {}", fault.payload_as_str().unwrap_or("for an unknown reason"));
+            eprintln!("\nThe demo failed: {}", fault.payload_as_str().unwrap_or("unknown error"));
         }
     }));
     match catch_unwind(|| scenario::run(hold)) {

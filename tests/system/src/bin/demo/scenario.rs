@@ -1,4 +1,4 @@
-//! What happens in the demo. Each line on the screen is for somebody who sees Muster for the first time.
+//! What happens in the demo. Each line on the screen is for someone who sees Muster for the first time.
 
 use crate::screen::Screen;
 use crate::shell;
@@ -12,16 +12,17 @@ use rig::status::{Machine, Status};
 use std::time::Duration;
 
 const BEGIN: &str = "\
-This is Muster with the seven machines of examples/cluster.toml, on a virtual LAN in this computer.
-Not real are: the machines' firmware and kernel, because they are containers; Kata Containers, which has only its files;
-the DGX Sparks, which are not arm64 and have no GPU; and k3s, which is a stand-in";
+This demo provisions the seven machines of examples/cluster.toml on a virtual LAN on this host.
+The machines are containers, so they have no firmware or kernel of their own, and the DGX Sparks
+have no arm64 CPU or GPU. Kata Containers is only a set of placeholder files.
+k3s is replaced by a stand-in";
 const FULL: &str = "that runs real etcd, Kubernetes and pods.";
 const LIGHT: &str = "that runs real etcd but no pods.";
 const END: &str = "
 Next steps:
-  scripts/demo.sh --hold     the same, but the cluster keeps running, with a shell for `muster ui` and `kubectl`
-  make lab                   the same machines with real UEFI firmware, in QEMU (builds for half an hour first)
-  make install               install Muster here, for your own machines: see \"First steps\" in README.md";
+  scripts/demo.sh --hold     keep the cluster running, with a shell for `muster ui` and `kubectl`
+  make lab                   boot the machines in QEMU with real UEFI firmware (the first build takes half an hour)
+  make install               install Muster on this host for your own machines; see \"First steps\" in README.md";
 
 /// It loses its disk.
 const UNLUCKY: &str = "mini-pc-3";
@@ -37,13 +38,13 @@ pub(crate) fn run(hold: bool) -> Option<()> {
         Config::example(|_| true),
     )?;
     cluster.kept().for_each(Container::disable_firewall);
-    println!("The provisioner has its keys and images (muster init, muster image build). Now it starts:");
+    println!("The keys and images are ready (muster init, muster image build). Starting the provisioner:");
     println!("$ muster serve");
     cluster.provisioner.serve();
     muster(&cluster, &["admission", "open", "--for", "30m"]);
 
     println!(
-        "\nAll machines are switched on. The mini PCs have empty disks: Muster installs them by itself."
+        "\nPowering on all machines. The mini PCs have empty disks, so Muster installs them automatically."
     );
     let mut screen = Screen::new();
     cluster.power_on();
@@ -54,10 +55,10 @@ pub(crate) fn run(hold: bool) -> Option<()> {
         report(&cluster, client);
     }
 
-    println!("\nThe provisioner is switched off. The machines answer by themselves:");
+    println!("\nStopping the provisioner. The nodes still report their status directly:");
     cluster.provisioner.stop();
     muster(&cluster, &["status"]);
-    println!("\nThat was all, in {:.0} s.", screen.seconds());
+    println!("\nThe demo finished in {:.0} s.", screen.seconds());
     if hold {
         cluster.provisioner.serve();
         shell::hold(&cluster);
@@ -69,7 +70,7 @@ pub(crate) fn run(hold: bool) -> Option<()> {
 fn create_cluster(cluster: &Cluster, screen: &mut Screen) {
     screen
         .until(cluster, "the first server is ready", |status| status.machines.iter().any(Machine::is_ready));
-    println!("\nThe DGX Sparks and the RTX host keep their system. Muster adds them over SSH:");
+    println!("\nThe DGX Sparks and the RTX host keep their own OS. Muster adopts them over SSH:");
     std::thread::scope(|scope| {
         for machine in cluster.kept() {
             println!("$ muster adopt {} --ssh admin@{} --yes", machine.name, address(machine.n));
@@ -87,19 +88,21 @@ fn start_application(cluster: &Cluster) -> Client {
     println!();
     muster(cluster, &["kubeconfig"]);
     kubectl(cluster, &["get", "nodes"]);
-    println!("\nA web application gets six replicas and a disruption budget:");
+    println!("\nDeploying a web application with six replicas and a disruption budget:");
     println!("$ kubectl apply -f tests/rig/src/clients/web.yaml");
     print!("{}", cluster.apply(web::MANIFEST));
-    println!("\nMeanwhile Muster checks pods, DNS, the pod network and Services on every node:");
+    println!("\nWhile it starts, Muster checks pods, DNS, the pod network and Services on every node:");
     muster(cluster, &["verify"]);
     wait_for_replicas(cluster);
-    println!("From now on, a client calls it ten times a second.");
+    println!("From now on, a client sends it ten requests per second.");
     Client::start(cluster.lan.provisioner(), &[address(1)])
 }
 
 fn replace_server(cluster: &Cluster, screen: &mut Screen) {
     screen.until(cluster, "the last join has ended", Status::is_settled);
-    println!("\n{UNLUCKY} loses its power and its disk. The cluster continues with two of three servers.");
+    println!(
+        "\nCutting the power to {UNLUCKY} and replacing its disk. Two of three servers keep the cluster running."
+    );
     let unlucky = cluster.container(UNLUCKY);
     unlucky.power_off();
     unlucky.empty_disk();
@@ -108,32 +111,32 @@ fn replace_server(cluster: &Cluster, screen: &mut Screen) {
         let state = status.machine(UNLUCKY).and_then(|machine| machine.state.as_deref());
         !matches!(state, Some("ready" | "degraded" | "installed" | "joining"))
     });
-    println!("Muster does not reinstall a server without being asked, because etcd still counts on it:");
+    println!("It is still an etcd member, so Muster reinstalls it only when you ask:");
     println!("$ muster node reinstall {UNLUCKY} --yes");
     // On a busy host, another server may miss one health check just now. The command is then refused.
     rig::wait::wait("the reinstall is accepted", || {
         cluster.provisioner.succeeds(&["node", "reinstall", UNLUCKY, "--yes"])
     });
-    screen.until(cluster, "it is back", Status::is_settled);
+    screen.until(cluster, "the server has rejoined", Status::is_settled);
 }
 
 fn report(cluster: &Cluster, client: Client) {
     wait_for_replicas(cluster);
     let calls = client.end();
     println!(
-        "\nThe client sent {} requests without retries. {} failed, within {:.0} s, while Kubernetes still sent them to the\n\
-         lost replica. The longest time without an answer was {:.1} s.",
+        "\nThe client sent {} requests without retries. {} failed in the {:.0} s during which Kubernetes still routed to the\n\
+         lost replica. The longest gap between responses was {:.1} s.",
         calls.sent,
         calls.failed,
         calls.failing.as_secs_f64(),
         calls.longest_gap.as_secs_f64()
     );
-    assert!(calls.longest_gap < OUTAGE, "the application stopped answering");
+    assert!(calls.longest_gap < OUTAGE, "the application stopped responding");
 }
 
 fn wait_for_replicas(cluster: &Cluster) {
     let replicas = web::wait_for_replicas(cluster.lan.provisioner(), address(1));
-    println!("\nAll replicas answer at http://{}:{}:", address(1), web::NODE_PORT);
+    println!("\nAll replicas respond at http://{}:{}:", address(1), web::NODE_PORT);
     replicas.iter().for_each(|replica| println!("  hello from {replica}"));
 }
 

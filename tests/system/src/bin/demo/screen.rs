@@ -24,7 +24,7 @@ impl Screen {
     pub(crate) fn until(&mut self, cluster: &Cluster, what: &str, is_so: impl Fn(&Status) -> bool) {
         rig::wait::wait(what, || {
             for machine in &cluster.containers {
-                assert!(!machine.went_off(), "{} went off by itself", machine.name);
+                assert!(!machine.went_off(), "{} powered off unexpectedly", machine.name);
             }
             let status = cluster.provisioner.status();
             self.show(&status);

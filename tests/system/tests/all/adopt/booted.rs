@@ -23,7 +23,7 @@ const CHANGES: &[&str] = &[
     "var/lib/systemd/",         // systemd's random seed, and times of its timers
     "var/lib/docker/",          // Docker's own state
     "var/lib/containerd/",      // and that of its containerd
-    "var/lib/sudo/",            // when somebody used sudo
+    "var/lib/sudo/",            // when someone used sudo
     "var/lib/private/systemd/", // networkd's leases
     "etc/.updated",             // noted by systemd at its first start
     "var/.updated",
@@ -121,7 +121,7 @@ fn adopt_undeclared(cluster: &Cluster) {
     assert_eq!(file(), after);
 }
 
-/// Pods use a folder of the machine's owner, who then mounts a disk in it. It appears below the pods' folders, too.
+/// Pods use a directory of the machine's owner, who then mounts a disk in it. It appears below the pods' directories, too.
 const OWN_DISK: &str = "set -e; sudo mkdir -p /data/usb
 for folder in /var/lib/kubelet/pods/1/volumes/data /run/kata-containers/shared/data; do
     sudo mkdir -p $folder

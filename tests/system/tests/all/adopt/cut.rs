@@ -13,7 +13,7 @@ use rig::programs::strip;
 use std::fs;
 use std::path::Path;
 
-/// System calls that change a file or a folder. strace counts each on its own.
+/// System calls that change a file or a directory. strace counts each on its own.
 const CHANGES: [&str; 7] = ["mkdir", "rename", "symlink", "unlink", "unlinkat", "rmdir", "fchmod"];
 const KEY: &str = "var/lib/muster/node.key";
 

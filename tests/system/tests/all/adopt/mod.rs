@@ -11,7 +11,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Folders of the system. Beside them are the test's own files.
+/// Directories of the system. Beside them are the test's own files.
 const SYSTEM: [&str; 6] = ["bin", "etc", "opt", "run", "usr", "var"];
 
 /// Gives a machine a system that can be adopted. Its `systemctl` does nothing.

@@ -1,4 +1,4 @@
-//! Tests what happens if somebody puts an older copy of the provisioner's store back while a server joins. That store
+//! Tests what happens if someone puts an older copy of the provisioner's store back while a server joins. That store
 //! knows neither the lock nor the join, but the nodes know the newer numbers.
 
 use super::Watched;
@@ -35,7 +35,7 @@ fn copy(cluster: &Watched, what: &str) -> PathBuf {
     copy
 }
 
-/// A person moves the store away and puts a copy in its place. A running provisioner keeps the file that it has open.
+/// An operator moves the store away and puts a copy in its place. A running provisioner keeps the file that it has open.
 fn swap_store(cluster: &Watched, copy: &Path, away: &Path) {
     let store = cluster.provisioner.state("store.redb");
     fs::rename(&store, away).unwrap();
@@ -172,7 +172,7 @@ fn a_server_that_just_got_the_lock_joins_once(cluster: &Watched) {
     }
 }
 
-/// First one of two voters is off, then somebody adds a learner that never starts. Both times etcd would refuse another
+/// First one of two voters is off, then someone adds a learner that never starts. Both times etcd would refuse another
 /// member, so the provisioner refuses it first and says why.
 fn nobody_joins_beside_a_silent_voter_or_an_unknown_member(cluster: &Watched) {
     cluster.machine(3).power_off();

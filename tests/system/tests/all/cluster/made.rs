@@ -58,7 +58,7 @@ fn servers_that_start_at_once_join_one_by_one(cluster: &Watched) {
     cluster.nothing_went_wrong();
 }
 
-/// A server's agent restores the RuntimeClass and a changed label, by signed commands. What somebody else has put on a
+/// A server's agent restores the RuntimeClass and a changed label, by signed commands. What someone else has put on a
 /// Node stays, and is no fault. A deleted RuntimeClass is restored at most once a minute, so a later part of the test
 /// waits for it.
 fn declared_labels_and_the_runtime_class_are_restored(cluster: &Watched) {
@@ -288,7 +288,7 @@ fn kubectl_uses_a_server_that_is_on(cluster: &Watched) {
     assert_eq!(rest(&new), rest(&old), "only the current context changed, and is back");
 }
 
-/// The tokens are in a tmpfs for k3s and in k3s's own folders, and nowhere else. A worker does not have the server's.
+/// The tokens are in a tmpfs for k3s and in k3s's own directories, and nowhere else. A worker does not have the server's.
 fn tokens_are_only_where_they_belong(cluster: &Watched) {
     let read = |path: &str| fs::read_to_string(cluster.machine(1).path(path)).unwrap().trim().to_owned();
     let agent = read("run/muster/agent-token");
@@ -320,7 +320,7 @@ fn files_with(folder: &Path, text: &[u8]) -> Vec<PathBuf> {
         let Ok(facts) = path.symlink_metadata() else { continue };
         if facts.is_dir() {
             found.extend(files_with(&path, text));
-        // Larger ones are programs, and etcd's own log in k3s's folder.
+        // Larger ones are programs, and etcd's own log in k3s's directory.
         } else if facts.is_file() && facts.len() <= 4 << 20 {
             // Another program may have renamed the file meanwhile.
             let bytes = fs::read(&path).unwrap_or_default();

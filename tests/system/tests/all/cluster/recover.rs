@@ -1,4 +1,4 @@
-//! Tests how a person recovers the cluster after two of three servers are lost: with two commands, on the third.
+//! Tests how an operator recovers the cluster after two of three servers are lost: with two commands, on the third.
 
 use super::{Watched, gate_record};
 use muster_protocol::etcd::GateRecord;

@@ -117,7 +117,7 @@ fn containerd_config(registries: &str, folder: &Path) {
     fs::write(folder.join("config.toml"), config).unwrap();
 }
 
-/// Starts a registry with one small image, as if somebody had pushed it.
+/// Starts a registry with one small image, as if someone had pushed it.
 fn serve_image(machine: &Container, programs: &Path, folder: &Path, host: &str) {
     let put = |path: String, bytes: &[u8]| {
         let path = folder.join("docker/registry/v2").join(path);

@@ -19,7 +19,7 @@ fn a_server_is_replaced_running_failed_and_as_the_leader() {
     replace_dead(&cluster, "dead-follower", follower);
     let leader = self::leader(&cluster);
     replace_dead(&cluster, "dead-leader", leader);
-    a_worker_is_installed_anew(&cluster);
+    a_worker_is_reinstalled(&cluster);
     cluster.nothing_went_wrong();
 }
 
@@ -99,7 +99,7 @@ fn end(cluster: &Watched, writer: Writer, title: &str) {
     let written = writer.end(&[1, 2, 3].map(address)).unwrap();
     assert!(written.names.len() > 50, "only {} writes", written.names.len());
     cluster.note(&format!("{title}: the longest time without a write was {:?}", written.longest_gap));
-    // etcd chooses a new leader after five to ten seconds, and on a busy computer later. Without a quorum, nothing could be
+    // etcd chooses a new leader after five to ten seconds, and on a busy host later. Without a quorum, nothing could be
     // written until the server is back.
     assert!(
         written.longest_gap.as_secs() < 40,
@@ -108,7 +108,7 @@ fn end(cluster: &Watched, writer: Writer, title: &str) {
     );
 }
 
-fn a_worker_is_installed_anew(cluster: &Watched) {
+fn a_worker_is_reinstalled(cluster: &Watched) {
     order(cluster, 4);
     cluster.wait("the worker is to restart", || cluster.machine(4).went_off());
     let node = cluster.machine(1).kubectl(&["get", "node", &name(4), "-o", "name"]);

@@ -47,7 +47,7 @@ pub(super) fn a_lost_provisioner_is_restored_from_the_nodes(cluster: &mut Watche
     });
     assert_eq!((cluster.provisioner.status().cluster.frozen, cluster.provisioner.lock()), (None, None));
 
-    // The restored configuration stays in use until a person applies another one.
+    // The restored configuration stays in use until an operator applies another one.
     cluster.provisioner.must(&["apply", "--yes"]);
     cluster.admit().unwrap();
     cluster.cluster.add_container(&five.declared()[4], Disk::Seeded).unwrap();
@@ -69,7 +69,7 @@ fn starts(cluster: &Watched) -> Vec<usize> {
     (1..=4).map(|n| cluster.machine(n).starts()).collect()
 }
 
-/// The status with which the worker's agent answers somebody with this online key.
+/// The status with which the worker's agent answers someone with this online key.
 fn asks_as_provisioner(cluster: &Watched, key: &OnlineKey) -> u16 {
     let (trust, node) = (cluster.provisioner.trust(), seeded::key(4).public());
     let identity = Identity::provisioner(trust.cluster, key).unwrap();

@@ -1,5 +1,5 @@
 //! A machine has three disks with data, and `cluster.toml` names one by its serial number. Nothing may be written to that
-//! one before a person has confirmed its plan ID, and never to the other two. Later, the provisioner of a new cluster must
+//! one before an operator has confirmed its plan ID, and never to the other two. Later, the provisioner of a new cluster must
 //! not write to it either.
 
 use super::boot::{boot, read_marker};

@@ -1,8 +1,8 @@
-//! Runs random histories in which all servers are lost and the cluster is restored from a snapshot.
+//! Simulates disasters in which all servers are lost and the cluster is restored from a snapshot.
 
-use crate::simulation::worst_day::{WorstDay, Wrong};
+use crate::simulation::disaster_recovery::{Disaster, Wrong};
 
-/// A tenth of the other histories, because each is longer.
+/// A tenth of the other simulation runs, because each is longer.
 fn count() -> u64 {
     crate::histories::count() / 10
 }
@@ -10,7 +10,7 @@ fn count() -> u64 {
 #[test]
 fn histories_of_a_restore_end_with_one_cluster_of_three_voters() {
     let run =
-        |seed| WorstDay::new(seed, false).run().unwrap_or_else(|wrong| panic!("seed {seed}: {wrong:?}"));
+        |seed| Disaster::new(seed, false).run().unwrap_or_else(|wrong| panic!("seed {seed}: {wrong:?}"));
     let met: Vec<_> = (0..count()).map(run).collect();
     let counts = [
         met.iter().filter(|met| met.told_by_a_node).count(),
@@ -23,5 +23,5 @@ fn histories_of_a_restore_end_with_one_cluster_of_three_voters() {
 
 #[test]
 fn nodes_that_do_not_pass_a_restore_on_are_caught() {
-    assert!((0..4_000).any(|seed| WorstDay::new(seed, true).run().err() == Some(Wrong::SplitBrain)));
+    assert!((0..4_000).any(|seed| Disaster::new(seed, true).run().err() == Some(Wrong::SplitBrain)));
 }

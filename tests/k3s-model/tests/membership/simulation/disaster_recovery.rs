@@ -1,4 +1,4 @@
-//! Histories in which all servers are lost, and an operator restores the cluster from a snapshot. Some servers come back
+//! Simulation runs in which all servers are lost, and an operator restores the cluster from a snapshot. Some servers come back
 //! with their old disks, and the provisioner may be restored from a copy of any age, also in the middle.
 
 use super::faults::{Fault, draw};
@@ -44,7 +44,7 @@ pub(crate) struct Met {
     pub(crate) old_copy: bool,
 }
 
-pub(crate) struct WorstDay {
+pub(crate) struct Disaster {
     history: History,
     /// A bug: nodes do not pass the news of a restore on.
     nodes_are_silent: bool,
@@ -59,7 +59,7 @@ pub(crate) struct WorstDay {
     met: Met,
 }
 
-impl WorstDay {
+impl Disaster {
     pub(crate) fn new(seed: u64, nodes_are_silent: bool) -> Self {
         let mut plan = Plan::of(seed);
         // With this, there is a worker.
@@ -81,9 +81,9 @@ impl WorstDay {
     }
 
     pub(crate) fn run(mut self) -> Result<Met, Wrong> {
-        // The day may come in the middle of a join.
-        let day = 20_000 + self.history.random.below(60_000);
-        while self.history.now < day || self.snapshots.is_empty() {
+        // The disaster may strike in the middle of a join.
+        let strikes_at = 20_000 + self.history.random.below(60_000);
+        while self.history.now < strikes_at || self.snapshots.is_empty() {
             self.step(false)?;
             let history = &mut self.history;
             if history.random.once_in(10) {
