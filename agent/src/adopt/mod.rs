@@ -76,7 +76,8 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<()> {
         eprintln!("Nothing had to be changed.");
     }
     let key = root.key()?.context("the node key is missing")?.public().fingerprint();
-    if !root.exists(MANIFEST) {
+    // `muster adopt` admits the key itself.
+    if !root.exists(MANIFEST) && std::env::var_os("MUSTER_ADMITS").is_none() {
         eprintln!("The agent is running. Approve its key on the provisioner: muster node approve NAME {key}");
     }
     println!("{key}");

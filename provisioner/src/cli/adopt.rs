@@ -152,7 +152,7 @@ fn run_agent(
                 format!("cat >{path} && test $(wc -c <{path}) = {length} || {{ rm -r {sent}; exit 1; }}");
             ssh.send(&script, bytes)?;
         }
-        let adopt = format!("{run}/muster-agent adopt --trust {run}/trust {}", options.join(" "));
+        let adopt = format!("MUSTER_ADMITS=1 {run}/muster-agent adopt --trust {run}/trust {}", options.join(" "));
         ssh.talk(
             if is_root { "sh" } else { "sudo sh" },
             &format!(
@@ -285,7 +285,7 @@ fn follow(client: &mut Client, name: &NodeName, timeout_s: u64) -> Result<(), Fa
             return Ok(Break(format!("{name} is ready")));
         }
         let now = match (&machine.step, machine.reasons.first()) {
-            (Some(step), _) => step.step.clone(),
+            (Some(step), _) => format!("installing {}", step.step),
             (None, Some(reason)) => reason.clone(),
             (None, None) => machine.state.to_string(),
         };

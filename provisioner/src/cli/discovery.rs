@@ -10,7 +10,10 @@ use clap::Subcommand;
 use muster_protocol::keys::Fingerprint;
 
 /// What the operator must know before a window opens.
-pub(super) const RISK: &str = "While the window is open, any PC on this network that boots from the network starts Muster, once. Nothing is written to it, and it reboots into its own OS when you dismiss it or the window closes. BitLocker may then ask for its recovery key.";
+pub(super) const RISK: &str = "\
+While the window is open, any PC on this LAN that boots from the network starts
+Muster, once. Nothing is written to it, and it reboots into its own OS when you
+dismiss it or the window closes. BitLocker may then ask for its recovery key.";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DiscoveryCommand {

@@ -31,7 +31,7 @@ pub(super) struct AddArgs {
     /// A fixed address outside your DHCP server's range, such as 192.168.1.11; servers need one
     #[arg(long)]
     address: Option<String>,
-    /// muster installs it, keep leaves its system for `muster adopt` [default: keep for GPU machines]
+    /// muster installs it, keep leaves its OS for `muster adopt` [default: keep for GPU machines]
     #[arg(long)]
     os: Option<Os>,
 }
@@ -62,7 +62,7 @@ pub(super) fn run(common: &Common, args: &AddArgs) -> Result<(), Failure> {
             format!("next: an empty disk is installed now; `muster plan {name}` shows one with data")
         }
         Os::Keep => {
-            format!("next: it restarts into its own system; then run `muster adopt {name} --ssh USER@HOST`")
+            format!("next: it reboots into its own OS; then run `muster adopt {name} --ssh USER@HOST`")
         }
     });
     Ok(())

@@ -110,7 +110,7 @@ impl Up<'_> {
             loop {
                 let Some(machine) = self.pick(found, role)? else {
                     client.call(routes::DISMISS.at(key), &())?;
-                    print::note("Skipped. It restarts into its own system, and nothing was written to it.");
+                    print::note("Skipped. It reboots into its own OS, and nothing was written to it.");
                     break;
                 };
                 // Another answer may help, for example after a fourth server was refused.
