@@ -152,7 +152,8 @@ fn run_agent(
                 format!("cat >{path} && test $(wc -c <{path}) = {length} || {{ rm -r {sent}; exit 1; }}");
             ssh.send(&script, bytes)?;
         }
-        let adopt = format!("MUSTER_ADMITS=1 {run}/muster-agent adopt --trust {run}/trust {}", options.join(" "));
+        let adopt =
+            format!("MUSTER_ADMITS=1 {run}/muster-agent adopt --trust {run}/trust {}", options.join(" "));
         ssh.talk(
             if is_root { "sh" } else { "sudo sh" },
             &format!(

@@ -58,7 +58,7 @@ pub(super) fn run(common: &Common, command: &DiscoveryCommand) -> Result<(), Fai
             }
         },
         DiscoveryCommand::Dismiss { fingerprint } => {
-            client.call(routes::DISMISS.at(&fingerprint), &())?;
+            client.call(routes::DISMISS.at(fingerprint), &())?;
             print::note(&format!("the machine with key {fingerprint} is rebooting into its own OS"));
         }
         DiscoveryCommand::Close => {

@@ -75,7 +75,7 @@ pub(super) fn report(common: &Common, config: &Config) -> Report {
 }
 
 fn edits(common: &Common, path: &Path, config: &Config) -> Option<Finding> {
-    let unapplied = match Store::open(&StateDir::new(&common.state).store()) {
+    let unapplied = match open_store(common) {
         Ok(store) => unapplied::of_stopped(path, config, &store),
         Err(_) => unapplied::of_config(path, config, &mut Client::new(common).ok()?),
     };

@@ -3,6 +3,7 @@
 use super::Common;
 use super::client::Client;
 use super::exit::{Code, Failure};
+use super::progress::pause;
 use crate::api::routes;
 use crate::store::state_dir::StateDir;
 use crate::store::{Store, StoreError};
@@ -23,7 +24,7 @@ pub(super) fn open_store(common: &Common) -> Result<Store, StoreError> {
         if !is_held || began.elapsed() > PATIENCE || !probe(common, PROBE).is_err_and(is_absent) {
             return opened;
         }
-        std::thread::sleep(Duration::from_millis(200));
+        pause();
     }
 }
 
