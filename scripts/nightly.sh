@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The nightly workflow: checks security advisories, and runs the released k3s and Kata Containers in the lab (docs/lab.md).
+# The nightly workflow: checks security advisories, and runs the released k3s and Kata Containers in the lab (docs/testing.md).
 #
 #   nightly.sh [--stand-in] [--only NAME,..] [advisories|cluster]...      both parts when none is named
 #
@@ -66,8 +66,8 @@ cluster() {
     local options=(--only "$machines" --fetch --restore)
     if [ -n "$stand_in" ]; then
         options+=(--stand-in)
-        notes+=("simulated: k3s and Kata Containers are stand-ins from a local server (docs/stand-in.md)")
-        notes+=("skipped: pods, the Kata pods, nested KVM, and [kata] require = \"kvm\"")
+        notes+=("not real: k3s and Kata Containers are stand-ins from a local server (docs/testing.md)")
+        notes+=("left out: pods, the Kata pods, nested KVM, and [kata] require = \"kvm\"")
     else
         need_nested_kvm
         # The worker also needs room for Kata's guests. One has only a CPU limit, one fills 55 % of the node's memory.

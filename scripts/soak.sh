@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # `make soak`: runs the tests that take hours. Among them are many simulation runs of the cluster, many random power
 # cuts of the installer, the fuzz targets, all fault tests in QEMU, the sandbox image of the other architecture, lintian,
-# the README's first steps, and the provisioner on arm64 and in a container. Write the results to docs/soak.md by hand.
+# and the README's first steps. docs/testing.md describes them.
 #
 #   MUSTER_HISTORIES (default 500,000) and MUSTER_CUTS (default 50,000) set the numbers.
 # shellcheck source=scripts/lib.sh

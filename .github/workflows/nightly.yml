@@ -1,4 +1,4 @@
-# Runs the released k3s and Kata Containers in the lab, and checks security advisories. See docs/lab.md.
+# Runs the released k3s and Kata Containers in the lab, and checks security advisories. See docs/testing.md.
 name: nightly
 
 on:

@@ -1,7 +1,7 @@
 //! The system of a node that Muster has installed: its node image together with its boot image.
 //!
 //! A disk has room for two. A new one is written beside the one that runs, and gets one boot to become ready. If it does
-//! not, the node goes back by itself (`docs/system.md`).
+//! not, the node goes back by itself (`docs/upgrade.md`).
 
 use crate::ids::Digest;
 use alloc::string::String;

@@ -1,4 +1,4 @@
-//! Coverage-guided fuzz targets for the parsers that Muster has written itself. `run.sh` runs them (`docs/soak.md`).
+//! Coverage-guided fuzz targets for the parsers that Muster has written itself. `run.sh` runs them (`docs/testing.md`).
 //!
 //! A target passes its input to a parser and to the code that uses the result. It repairs checksums and signatures
 //! first, because the fuzzer cannot guess them. A panic, an overflow, a hang or a huge allocation is a finding.

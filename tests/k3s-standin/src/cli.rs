@@ -13,7 +13,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 const USAGE: &str = "usage: k3s server|agent [--KEY[=VALUE] …] | kubectl … | etcd-snapshot save|prune … | --version\n\
-                     This is a stand-in for k3s (docs/stand-in.md).";
+                     This is a stand-in for k3s (docs/testing.md).";
 
 /// Runs the command, and returns the exit status.
 pub fn run(args: Vec<OsString>) -> i32 {

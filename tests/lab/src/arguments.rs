@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 const EXAMPLE: &str = "examples/cluster.toml";
 
-/// A virtual LAN with machines in QEMU. See docs/lab.md
+/// A virtual LAN with machines in QEMU. See docs/testing.md
 #[derive(Debug, Parser)]
 #[command(name = "lab", flatten_help = true, args_override_self = true)]
 pub enum Asked {
@@ -105,7 +105,7 @@ pub struct ClusterRun {
 pub struct Faults {
     #[command(flatten)]
     pub inputs: Inputs,
-    /// Only these tests; each one after `secrets` in docs/lab.md runs alone
+    /// Only these tests; each one after `secrets` in docs/testing.md runs alone
     #[arg(long, value_name = "TEST,..", value_delimiter = ',', value_parser = fault_test())]
     pub only: Vec<FaultTest>,
     /// Keep the disks and the provisioner's state

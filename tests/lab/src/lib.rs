@@ -1,5 +1,5 @@
 //! The lab: machines in QEMU on the test rig's LAN, with disks that lose what was not flushed. It runs the real programs.
-//! docs/lab.md explains how to use it.
+//! docs/testing.md explains how to use it.
 
 // the machines' hardware
 mod fleet;

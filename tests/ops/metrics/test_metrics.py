@@ -17,7 +17,7 @@ class Metrics(unittest.TestCase):
 
     def test_the_documentation_has_each_name_with_its_type_and_no_other(self):
         row = r"^\| `(muster_\w+)` \| (\w+) \|"
-        documented = re.findall(row, (REPO / "docs/metrics.md").read_text(), re.MULTILINE)
+        documented = re.findall(row, (REPO / "docs/alerting.md").read_text(), re.MULTILINE)
         self.assertEqual(sorted(documented), sorted(SERVED))
 
     def test_each_name_in_the_alert_rules_is_served(self):

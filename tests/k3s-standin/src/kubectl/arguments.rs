@@ -17,6 +17,18 @@ pub struct Call {
     pub timeout_s: Option<u64>,
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BadCall {
+    #[error("no command given")]
+    Empty,
+    #[error(
+        "unknown flag: {0}\nhint: the stand-in's kubectl knows the flags that Muster uses only (docs/testing.md)"
+    )]
+    Flag(String),
+    #[error("flag needs an argument: {0}")]
+    NoValue(String),
+}
+
 /// Flags that are accepted but have no effect, because there are no pods.
 const NO_EFFECT: &[&str] = &["--ignore-daemonsets", "--delete-emptydir-data", "--force", "--force-conflicts"];
 

@@ -1,4 +1,4 @@
-//! `--restore`: all servers lose their disks, and the cluster comes back from a worker's snapshot.
+//! `--restore`: all servers lose their disks, and the cluster comes back from a worker's snapshot (docs/disaster-recovery.md).
 
 use super::{Run, checks, unless_stopped};
 use crate::say;

@@ -1,5 +1,5 @@
 //! All servers lose their disks, and the cluster comes back from the snapshot on a worker. The commands are read from
-//! docs/worst-day.md. The machines are containers, and are installed onto disk files by the agent's own boot.
+//! docs/disaster-recovery.md. The machines are containers, and are installed onto disk files by the agent's own boot.
 //!
 //! Each scenario takes minutes, so only one runs outside `make soak`.
 
@@ -18,7 +18,7 @@ use std::ops::Deref;
 use std::path::PathBuf;
 use std::time::Duration;
 
-const PAGE: &str = include_str!("../../../../docs/worst-day.md");
+const PAGE: &str = include_str!("../../../../docs/disaster-recovery.md");
 const WORKER: u8 = 4;
 const SECRET: &str = "apiVersion: v1\nkind: Secret\nmetadata:\n  name: kept\ndata:\n  password: c2VzYW1l\n";
 

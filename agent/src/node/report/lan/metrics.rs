@@ -1,7 +1,7 @@
 //! This node's metrics as Prometheus text (exposition format 0.0.4).
 //! They are public, so they must contain no secrets.
 //!
-//! Unknown values are left out. `docs/metrics.md` lists all metrics; alert rules depend on them.
+//! Unknown values are left out. `docs/alerting.md` lists all metrics; alert rules depend on them.
 
 use muster_protocol::health::{DiskHealth, GpuReadings, Health, Slow};
 use muster_protocol::ids::Role;
