@@ -119,7 +119,7 @@ mod tests {
             }]
         };
         for (link, address, words) in [
-            (link(false, false, ""), "10.0.0.9/24", "eth0 is off"),
+            (link(false, false, ""), "10.0.0.9/24", "eth0 is down"),
             (link(true, false, "10.0.0.1/24"), "10.0.0.9/24", "has no link"),
             (link(true, true, ""), "10.0.0.9/24", "has no IPv4 address"),
             (link(true, true, "10.0.0.1/24"), "10.0.1.9/24", "another network"),

@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 pub enum KeyError {
     #[error("cannot read `{}`{}", path.display(), hint(source, ASK_INIT))]
     Unreadable { path: PathBuf, source: std::io::Error },
-    #[error("cannot read `{}`{}", path.display(), hint(source, ASK_PERSON))]
+    #[error("cannot read `{}`{}", path.display(), hint(source, ASK_OPERATOR))]
     UnreadableOffline { path: PathBuf, source: std::io::Error },
     #[error("cannot write `{}`", path.display())]
     Unwritable { path: PathBuf, source: std::io::Error },
@@ -39,7 +39,7 @@ pub enum KeyError {
 const ASK_INIT: &str =
     "\nhint: `muster init` generates the keys; --state DIR or MUSTER_STATE selects another directory";
 /// For offline keys: `muster init` would only make those of another cluster.
-const ASK_PERSON: &str = "specify the file that holds this key";
+const ASK_OPERATOR: &str = "\nhint: specify the file that holds this key";
 
 fn hint(error: &std::io::Error, otherwise: &'static str) -> &'static str {
     match denied(error) {

@@ -313,7 +313,7 @@ fn only_the_first_start_takes_the_file() {
     let store = Store::create(&folder.path().join("store.redb")).unwrap();
     let file = |text: String| Ok(config::parse("cluster.toml", &text).unwrap());
     let renamed = in_force(&store, "home", file(TOML.into()), 1).unwrap_err().to_string();
-    assert!(renamed.contains("hint: restore name = \"home\""), "{renamed}");
+    assert!(renamed.contains("hint: write name = \"home\""), "{renamed}");
     let first = in_force(&store, "lab", file(TOML.into()), 1).unwrap();
     assert_eq!(first, config::parse("cluster.toml", TOML).unwrap());
     let edited = TOML.replace("v1.36.3", "v1.37.0").replace("\"lo\"", "\"eth7\"");
