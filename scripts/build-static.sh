@@ -36,7 +36,8 @@ tools=$cache/tools/bin
 # The folder changes with the version of zig, which cargo does not notice, and with the lock file, so that old crates
 # can be deleted.
 key=$(versions_key "$cache/tools/installed")
-shared_target musl "$key"
+# A release build takes many minutes. With its own directory and lock, it does not block the tests.
+if [ "$profile" = release ]; then shared_target musl-release "$key"; else shared_target musl "$key"; fi
 mkdir -p "$dist"
 cd "$repo"
 
