@@ -67,7 +67,7 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
         let said = pc.wait_console_after(mark, "seconds: ", LONG)?.text;
         ensure!(said.contains(why), "{} restarts for another reason: {said}", pc.name());
         // The status box, which the screen gets too.
-        pc.wait_console_after(mark, "because       restarting in", LONG)?;
+        pc.wait_console_after(mark, "reason        restarting in", LONG)?;
     }
     say("both have booted Muster, and restart");
 
