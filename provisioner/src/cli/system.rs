@@ -252,7 +252,7 @@ fn send_agent(machine: &MachinePart, args: &SystemArgs) -> anyhow::Result<()> {
     ssh.send(&script, &agent).map(drop)
 }
 
-/// With `wait`, shows each phase until the roll-out is complete.
+/// With `wait`, shows each phase until the roll-out has ended.
 pub(super) fn started(client: &mut Client, wait: bool, limit_s: u64, continues: &str) -> Result<(), Failure> {
     if !wait {
         print::note("started. muster status --watch shows the progress");
@@ -267,7 +267,7 @@ fn judge(status: Option<&ClusterStatus>) -> Result<ControlFlow<String, String>, 
     match (status.map_or(Some(AWAY.into()), doing), stopped) {
         (Some(now), _) => Ok(Continue(print::clean(&now))),
         (None, Some(why)) => Err(anyhow!("the roll-out has stopped: {}", print::clean(why)).into()),
-        (None, None) => Ok(Break("the roll-out is complete".into())),
+        (None, None) => Ok(Break("the roll-out has ended".into())),
     }
 }
 
