@@ -46,7 +46,7 @@ pub(super) struct AdoptArgs {
     /// Its SSH port
     #[arg(long)]
     port: Option<u16>,
-    /// The folder with muster-agent-ARCH [default: beside this program, then /usr/local/lib/muster and /usr/lib/muster]
+    /// The directory with muster-agent-ARCH [default: beside this program, then /usr/local/lib/muster and /usr/lib/muster]
     #[arg(long, value_name = "DIR")]
     parts: Option<PathBuf>,
     /// Stop waiting for the node to be ready after this time; it continues to join
@@ -103,7 +103,7 @@ fn install(
     let declared = status.machines.iter().find(|machine| machine.name == name.as_str());
     if declared.is_some_and(|machine| !machine.keeps_system) {
         let hint = format!("hint: write os = \"keep\" for {name} in cluster.toml, then muster apply");
-        return Err(Code::Usage.because(format!("`{name}` is to run Muster's own system\n{hint}")));
+        return Err(Code::Usage.because(format!("`{name}` is declared to run Muster's OS\n{hint}")));
     }
     if let Some(role) = args.role.filter(|role| declared.is_some_and(|it| it.role != Some((*role).into()))) {
         let hint = "hint: leave out --role, or change `role` in cluster.toml and run muster apply";

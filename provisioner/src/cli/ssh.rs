@@ -33,7 +33,7 @@ impl Remote {
         DirBuilder::new()
             .mode(0o700)
             .create(&folder)
-            .with_context(|| format!("making {}", folder.display()))?;
+            .with_context(|| format!("creating {}", folder.display()))?;
         Ok(Self { program, target: target.into(), port, folder, id })
     }
 

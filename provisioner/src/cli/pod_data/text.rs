@@ -92,7 +92,7 @@ impl PodFacts {
 
     pub(in crate::cli) fn describe_drain(&self) -> String {
         let evicted = self.evicted();
-        let heading = "These pods are evicted, and lose the data in their emptyDir volumes:";
+        let heading = "These pods will be evicted and lose the data in their emptyDir volumes:";
         let mut text = section(heading, evicted.iter().map(row));
         text.extend(self.nodes.iter().map(|node| self.gaps(node, true)));
         if !evicted.is_empty() {

@@ -198,7 +198,7 @@ impl Controller {
             Request::Recovered(node) => {
                 let record = self.with_view(moment, |view| repair::recovered(&self.record, view, node))?;
                 unsaved.release(Some(node));
-                unsaved.by_hand(record, format!("{node} was made the only server of the cluster"));
+                unsaved.by_hand(record, format!("{node} was recovered as the only server"));
             }
             Request::Restore(order) => unsaved.restore(self, moment, order)?,
             Request::Unlock => {
