@@ -95,7 +95,7 @@ fn make(config: &Config, state: &StateDir, folder: &Path) -> Result<(SecretKey, 
         return Err(Failure::new(
             Code::Failed,
             anyhow::anyhow!(
-                "this host already has an operator credential for a cluster `{}`\nhint: move `{}` away if that cluster no longer exists",
+                "this host already has an operator credential for a cluster `{}`\nhint: `muster restore` makes this host its provisioner; move `{}` away only if that cluster no longer exists",
                 config.name,
                 folder.display()
             ),

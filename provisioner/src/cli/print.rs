@@ -7,7 +7,15 @@ use std::io::{self, IsTerminal, Write};
 
 /// Replaces control characters, so that text from a machine cannot change the terminal.
 pub(super) fn clean(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+    text.chars()
+        .map(|c| {
+            if c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+                '\u{fffd}'
+            } else {
+                c
+            }
+        })
+        .collect()
 }
 
 /// The same for text with several lines.
@@ -144,6 +152,7 @@ mod tests {
     #[test]
     fn control_bytes_do_not_reach_the_terminal() {
         assert_eq!(clean("a\x1b[31mb\u{9b}c\r\n"), "a\u{fffd}[31mb\u{fffd}c\u{fffd}\u{fffd}");
+        assert_eq!(clean("a\u{202e}b"), "a\u{fffd}b");
         let text = table(&["A"], &[vec!["x\x07y".into()]]);
         assert_eq!(text, "A\nx\u{fffd}y\n");
     }

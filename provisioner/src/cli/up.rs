@@ -21,6 +21,7 @@ use super::{Cli, Common, duration, print};
 use crate::config::{self, checked::Config};
 use crate::store::state_dir::StateDir;
 use clap::{Args, Parser};
+use muster_protocol::ids::NodeName;
 use muster_protocol::order::PlanId;
 use std::path::PathBuf;
 
@@ -52,8 +53,8 @@ struct Up<'a> {
     args: &'a UpArgs,
     file: PathBuf,
     state: StateDir,
-    /// The disks that the operator has agreed to erase in this run, each with its content.
-    confirmed: Vec<PlanId>,
+    /// The disks that the operator has agreed to erase in this run, each with its content. Two machines can have equal ones.
+    confirmed: Vec<(NodeName, PlanId)>,
 }
 
 impl Up<'_> {
@@ -105,7 +106,7 @@ pub(super) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
         return Err(follow::not_ready(Code::Findings, &not_ready));
     }
     print::note(&format!(
-        "\nThe cluster {} is ready. Try `muster status` and `kubectl get nodes`.",
+        "\nThe cluster {} is ready. As this user, try `muster status` and `kubectl get nodes`.",
         up.config()?.name
     ));
     Ok(())

@@ -292,7 +292,9 @@ fn describe(config: &Config, requester: &Requester, hello: &Hello) -> Discovered
             ..disk.id
         },
         contents: disk.contents.as_ref().map(|contents| Contents {
-            found: contents.found.iter().take(PARTS).map(cut).collect(),
+            found: (contents.found.iter().take(PARTS).map(cut))
+                .chain((contents.found.len() > PARTS).then(|| "and more".into()))
+                .collect(),
             ..*contents
         }),
         ..*disk

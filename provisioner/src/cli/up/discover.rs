@@ -1,6 +1,7 @@
 //! Opens a discovery window, lists the machines that netboot, and adds those that the operator picks.
 
 use super::disks::DiskChoice;
+use super::service::retry;
 use super::{Up, heading};
 use crate::api::admission::OpenWindow;
 use crate::api::discovery::DiscoveredMachine;
@@ -10,8 +11,8 @@ use crate::cli::client::Client;
 use crate::cli::discovery::{RISK, describe};
 use crate::cli::exit::{Code, Failure};
 use crate::cli::interrupt::explain_on_interrupt;
-use crate::cli::{declare, node_add, now_unix_ms, print, progress, spinner};
-use crate::config::checked::{Config, Os, Topology};
+use crate::cli::{declare, node_add, now_unix_ms, print, spinner};
+use crate::config::checked::{Config, Dhcp, Os, Topology};
 use crate::config::edit::{self, Draft, NewMachine, Place};
 use crate::doctor;
 use crate::machines::proposal;
@@ -42,32 +43,43 @@ impl Up<'_> {
             return Err(ask.unanswered());
         }
         heading("Finding machines");
-        if status.discovery.until_unix_ms.is_none() {
+        let mut uses_window = status.discovery.until_unix_ms.is_some();
+        if !uses_window {
             print::note(RISK);
-            if ask.yes_or_no(lacks_servers)? {
-                client.call(routes::OPEN_DISCOVERY, &WINDOW)?;
-            } else if status.discovery.waiting == 0 {
-                return self.settle_servers(client)?.then_some(()).ok_or_else(too_few_servers);
-            }
+            uses_window = ask.yes_or_no(lacks_servers)?;
+        }
+        // Machines that were started from a USB stick wait without a window.
+        if !uses_window && status.discovery.waiting == 0 {
+            return self.settle_servers(client)?.then_some(()).ok_or_else(too_few_servers);
+        }
+        if self.config()?.provisioner.dhcp == Dhcp::Off {
+            print::note("cluster.toml says dhcp = \"off\", so your DHCP server must name the boot file.");
         }
         let _interrupt = explain_on_interrupt(
             "the discovery window stays open\nhint: `muster up` continues from here; `muster discovery close` closes it".into(),
         );
-        loop {
-            let shown = list_until_enter(client)?;
-            self.pick_all(client, &shown)?;
-            let has_more = client.get(routes::DISCOVERED)?.iter().any(|found| !shown.contains(&found.key));
-            if !has_more && self.settle_servers(client)? {
-                break;
+        let is_complete = loop {
+            if uses_window {
+                client.call(routes::OPEN_DISCOVERY, &WINDOW)?;
             }
-            if !has_more && !question("Wait for more machines?", IN_SCRIPTS).yes_or_no(true)? {
-                client.call(routes::CLOSE_DISCOVERY, &())?;
-                return Err(too_few_servers());
+            let shown = list_until_enter(client, uses_window)?;
+            let own = ask_which_are_own(client, &shown)?;
+            self.pick_all(client, &own)?;
+            if client.get(routes::DISCOVERED)?.iter().any(|found| !shown.contains(&found.key)) {
+                continue;
             }
+            if self.settle_servers(client)? {
+                break true;
+            }
+            if !question("Wait for more machines?", IN_SCRIPTS).yes_or_no(true)? {
+                break false;
+            }
+        };
+        if client.get(routes::STATUS)?.discovery.until_unix_ms.is_some() {
+            client.call(routes::CLOSE_DISCOVERY, &())?;
+            print::note("\nThe discovery window is closed.");
         }
-        client.call(routes::CLOSE_DISCOVERY, &())?;
-        print::note("\nThe discovery window is closed.");
-        self.add_missing_artifacts()
+        if is_complete { self.add_missing_artifacts() } else { Err(too_few_servers()) }
     }
 
     /// Whether `cluster.toml` has enough servers. If it has one, the operator may settle for that.
@@ -109,8 +121,7 @@ impl Up<'_> {
             print::note(&format!("\nMachine {} of {}: {}", at + 1, shown.len(), describe(found).trim_end()));
             loop {
                 let Some(machine) = self.pick(found, role)? else {
-                    client.call(routes::DISMISS.at(key), &())?;
-                    print::note("Skipped. It reboots into its own OS, and nothing was written to it.");
+                    dismiss(client, key)?;
                     break;
                 };
                 // Another answer may help, for example after a fourth server was refused.
@@ -157,7 +168,36 @@ impl Up<'_> {
 }
 
 fn too_few_servers() -> Failure {
-    Code::Failed.because("cluster.toml has too few servers, so no cluster is created yet\nhint: run `muster up` again when the machines are there")
+    Code::Failed.because(
+        "cluster.toml needs one or three servers, so no cluster is created yet
+hint: run `muster up` again with more machines, or after deleting the entry of a second server
+hint: a machine that keeps its OS becomes a server with `muster adopt NAME --role server --ssh USER@HOST`",
+    )
+}
+
+/// A machine that is admitted gets a token of the cluster, so Enter alone admits none. Dismisses the others.
+fn ask_which_are_own(client: &mut Client, shown: &[Fingerprint]) -> Result<Vec<Fingerprint>, Failure> {
+    if shown.is_empty()
+        || question("Are these all yours, with the fingerprints on their screens?", "").yes_or_no(false)?
+    {
+        return Ok(shown.to_vec());
+    }
+    let mut own = Vec::new();
+    for key in shown {
+        match question(&format!("Does one of your machines show {key}?"), "").yes_or_no(false)? {
+            true => own.push(*key),
+            false => dismiss(client, key)?,
+        }
+    }
+    Ok(own)
+}
+
+fn dismiss(client: &mut Client, key: &Fingerprint) -> Result<(), Failure> {
+    if client.get(routes::DISCOVERED)?.iter().any(|found| found.key == *key) {
+        client.call(routes::DISMISS.at(key), &())?;
+    }
+    print::note("Skipped. It reboots into its own OS, and nothing was written to it.");
+    Ok(())
 }
 
 pub(super) fn ask_name(config: &Config, default: &str) -> Result<NodeName, Failure> {
@@ -190,42 +230,47 @@ fn ask_address(config: &Config, found: &DiscoveredMachine) -> Result<Cidr, Failu
 }
 
 /// Shows each machine when it appears. Returns their keys when the operator presses Enter.
-fn list_until_enter(client: &mut Client) -> Result<Vec<Fingerprint>, Failure> {
+fn list_until_enter(client: &mut Client, uses_window: bool) -> Result<Vec<Fingerprint>, Failure> {
     discard_input()?;
     print::note(
         "
-Power on your machines, and let them boot from the network (PXE, Secure Boot off).
-Each shows its fingerprint on its screen. Press Enter when all of them are listed.",
+Power on your machines, and let them boot from the network (UEFI, Secure Boot off).
+Each gets one try. For another one, for example after a firmware change, type r.
+Press Enter when all of them are listed.",
     );
-    let (mut shown, mut was_open) = (Vec::new(), false);
+    let mut shown = Vec::new();
     loop {
-        let is_done = is_enter_pressed()?;
-        let Some(status) = progress::status_unless_away(client)? else { continue };
-        for found in client.get(routes::DISCOVERED)? {
+        let typed = read_line()?;
+        if uses_window && retry(|| client.get(routes::STATUS))?.discovery.until_unix_ms.is_none() {
+            return Err(Code::TimedOut
+                .because("the discovery window has closed\nhint: `muster up` opens another one"));
+        }
+        for found in retry(|| client.get(routes::DISCOVERED))? {
             if !shown.contains(&found.key) {
                 print::notes(&describe(&found));
                 shown.push(found.key);
             }
         }
-        if was_open && status.discovery.until_unix_ms.is_none() {
-            return Err(Code::TimedOut
-                .because("the discovery window has closed\nhint: `muster up` opens another one"));
-        }
-        was_open = status.discovery.until_unix_ms.is_some();
-        if is_done {
-            return Ok(shown);
+        match typed.as_deref() {
+            None => {}
+            Some("r") if uses_window => {
+                client.call(routes::CLOSE_DISCOVERY, &())?;
+                client.call(routes::OPEN_DISCOVERY, &WINDOW)?;
+                print::note("Reboot the missing machines. `muster node list --seen` shows who has asked.");
+            }
+            Some(_) => return Ok(shown),
         }
     }
 }
 
 /// Waits for up to a second. The terminal passes on only whole lines.
-fn is_enter_pressed() -> io::Result<bool> {
-    let stdin = io::stdin();
+fn read_line() -> io::Result<Option<String>> {
+    let (stdin, mut line) = (io::stdin(), [0; 4096]);
     if poll(&mut [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)], 1000_u16)? == 0 {
-        return Ok(false);
+        return Ok(None);
     }
-    match nix::unistd::read(&stdin, &mut [0; 4096])? {
+    match nix::unistd::read(&stdin, &mut line)? {
         0 => Err(io::Error::other("the terminal was closed")),
-        _ => Ok(true),
+        length => Ok(Some(String::from_utf8_lossy(&line[..length]).trim().into())),
     }
 }

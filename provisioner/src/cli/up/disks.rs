@@ -31,6 +31,11 @@ struct Candidate<'a> {
     plan: PlanId,
 }
 
+/// It quotes what the machine says about its disks.
+fn refusal(why: NoDisk) -> anyhow::Error {
+    anyhow::Error::msg(print::clean(&why.to_string()))
+}
+
 impl Up<'_> {
     /// Asks before the machine is declared, so that a "no" leaves it as it was.
     pub(super) fn choose_disk(&mut self, name: &NodeName, all: &[Disk]) -> Result<DiskChoice, Failure> {
@@ -52,9 +57,9 @@ impl Up<'_> {
                             (None, Some(serial)) => {
                                 (format!("serial:{serial}"), DiskRule::Serial(serial.clone()))
                             }
-                            (None, None) => Err(NoDisk::Nameless { disk: disk.to_string() })?,
+                            (None, None) => Err(refusal(NoDisk::Nameless { disk: disk.to_string() }))?,
                         };
-                        Ok(Some((disks::choose(&rule, &data, all)?, Some(text))))
+                        Ok(Some((disks::choose(&rule, &data, all).map_err(refusal)?, Some(text))))
                     })?;
                 let Some(picked) = picked else { return Ok(DiskChoice::Leave) };
                 picked
@@ -108,7 +113,9 @@ impl Up<'_> {
     /// The answer is the disk's name, so that no habitual "y" erases it. It holds for the content that was shown.
     fn may_erase(&mut self, machine: &NodeName, disk: &Candidate<'_>) -> Result<bool, Failure> {
         let Candidate { name, description, plan, .. } = disk;
-        let Some(data) = disk.data.filter(|_| !self.confirmed.contains(plan)) else { return Ok(true) };
+        let Some(data) = disk.data.filter(|_| !self.confirmed.contains(&(machine.clone(), *plan))) else {
+            return Ok(true);
+        };
         print::note(&print::clean(&format!("The disk {description} of {machine} has data:")));
         data.iter().for_each(|what| print::note(&print::clean(&format!("  {what}"))));
         let (word, hint) =
@@ -122,7 +129,7 @@ impl Up<'_> {
                 );
                 Ok(typed == word)
             })?;
-        self.confirmed.extend(erases.then_some(*plan));
+        self.confirmed.extend(erases.then(|| (machine.clone(), *plan)));
         Ok(erases)
     }
 }

@@ -10,7 +10,7 @@ use crate::cli::client::Client;
 use crate::cli::exit::{Code, Failure};
 use crate::cli::interrupt::explain_on_interrupt;
 use crate::cli::progress::{AWAY, pause, status_unless_away};
-use crate::cli::{adopt, now_unix_ms, print};
+use crate::cli::{adopt, print};
 use crate::machines::proposal;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::status::State;
@@ -19,12 +19,10 @@ use std::time::{Duration, Instant};
 
 const CONTINUES: &str =
     "the machines continue\nhint: `muster up` follows them again; `muster status` shows them";
-/// A machine that has been silent for this long is not just restarting.
-const OFF_MS: u64 = 600_000;
 /// Most states pass by themselves within this time, and their reasons would only worry the operator.
 const PASSING: Duration = Duration::from_secs(60);
-/// A machine that is degraded for this long needs the operator, for example for its GPU's driver.
-const DEGRADED: Duration = Duration::from_secs(180);
+/// A machine that makes no progress for this long needs the operator, for example for its GPU's driver.
+const STUCK: Duration = Duration::from_secs(180);
 
 /// The operator's refusals in this run.
 #[derive(Default)]
@@ -39,14 +37,21 @@ impl Up<'_> {
         let _interrupt = explain_on_interrupt(CONTINUES.into());
         let mut declined = Declined::default();
         self.offer_adoption(client, &mut declined)?;
-        let is_unknown = |machine: &MachinePart| !machine.is_admitted && !machine.keeps_system;
-        let opens = self.args.admit && client.get(routes::STATUS)?.machines.iter().any(is_unknown);
+        heading("Waiting until the machines are ready");
+        let status = client.get(routes::STATUS)?;
+        let opens = self.args.admit && status.machines.iter().any(needs_admission);
         if opens {
             client.call(routes::OPEN_WINDOW, &OpenWindow { minutes: self.args.timeout.div_ceil(60) })?;
         }
-        heading("Waiting until the machines are ready");
+        let _window = (opens || status.admission.open).then(|| {
+            print::note("The admission window is open: declared machines are admitted unchecked.");
+            explain_on_interrupt(format!(
+                "{CONTINUES}\nhint: the admission window stays open until `muster admission close`"
+            ))
+        });
         let waited = self.wait(client, &mut declined);
-        if opens {
+        // It may have expired.
+        if opens && status_unless_away(client)?.is_some_and(|status| status.admission.open) {
             client.call(routes::CLOSE_WINDOW, &())?;
         }
         waited
@@ -55,6 +60,7 @@ impl Up<'_> {
     fn wait(&mut self, client: &mut Client, declined: &mut Declined) -> Result<Vec<String>, Failure> {
         let (mut began, mut shown, mut states) =
             (Instant::now(), BTreeMap::new(), BTreeMap::<String, (MachineState, Instant)>::new());
+        let mut archs = BTreeSet::new();
         loop {
             let status = status_unless_away(client)?;
             let mut show = |name: &str, line: String| {
@@ -69,7 +75,7 @@ impl Up<'_> {
                 continue;
             };
             let width = status.machines.iter().map(|machine| machine.name.len()).max().unwrap_or(0);
-            let mut stuck = declined.machines.clone();
+            let mut stuck = BTreeSet::new();
             for machine in status.machines.iter().filter(|machine| !machine.is_removed()) {
                 let (name, state) = (&machine.name, machine.shown_state());
                 if states.get(name).is_none_or(|(before, _)| *before != state) {
@@ -84,12 +90,14 @@ impl Up<'_> {
                         if is_passing { state.to_string() } else { doing(machine) }
                     ),
                 );
-                stuck.extend(
-                    (state == MachineState::Reported(State::Degraded) && lasts > DEGRADED)
-                        .then(|| name.clone()),
-                );
+                stuck.extend((lasts > STUCK && is_standing_still(&state)).then(|| name.clone()));
             }
-            if let Some(left) = left_out(&status, &stuck, now_unix_ms()) {
+            // A machine of the class `generic` tells its architecture only now.
+            if status.machines.iter().filter_map(|it| it.architecture.clone()).any(|arch| archs.insert(arch))
+            {
+                self.add_missing_artifacts()?;
+            }
+            if let Some(left) = left_out(&status, &declined.machines, &stuck) {
                 let left =
                     left.iter().map(|machine| print::clean(&format!("{}: {}", machine.name, doing(machine))));
                 let left: Vec<String> = left.collect();
@@ -123,7 +131,7 @@ impl Up<'_> {
         status: &ClusterStatus,
         declined: &mut Declined,
     ) -> Result<bool, Failure> {
-        let unknown = status.machines.iter().filter(|machine| !machine.is_admitted && !machine.keeps_system);
+        let unknown = status.machines.iter().filter(|machine| needs_admission(machine));
         for machine in unknown.filter(|_| !status.admission.open) {
             let Some(pending) = machine.pending.iter().rfind(|pending| !declined.keys.contains(&pending.key))
             else {
@@ -159,47 +167,46 @@ impl Up<'_> {
         Ok(true)
     }
 
-    /// Asks for the declared machines that keep their system, and then for further ones.
+    /// Asks for the declared machines that keep their OS, and then for further ones. After a failure, it asks again.
     fn offer_adoption(&self, client: &mut Client, declined: &mut Declined) -> Result<(), Failure> {
-        let machines = client.get(routes::STATUS)?.machines;
-        let is_open =
-            |machine: &&MachinePart| machine.keeps_system && !machine.is_admitted && !machine.is_removed();
-        let open: Vec<&str> = machines.iter().filter(is_open).map(|machine| &*machine.name).collect();
+        let is_open = |it: &MachinePart| it.keeps_system && !it.is_admitted && !it.is_removed();
+        let open = |client: &mut Client| -> Result<Vec<String>, Failure> {
+            Ok(client.get(routes::STATUS)?.machines.into_iter().filter(is_open).map(|it| it.name).collect())
+        };
         if !has_terminal() {
-            declined.machines.extend(open.into_iter().map(Into::into));
+            declined.machines.extend(open(client)?);
             return Ok(());
         }
         heading("Adopting machines that keep their OS, such as a DGX Spark or a GPU host");
-        for name in open {
-            if !self.adopt(client, Some(&name.parse()?))? {
-                declined.machines.insert(name.into());
-            }
-        }
-        while self.adopt(client, None)? {}
-        Ok(())
-    }
-
-    /// Returns false if the operator names no host. After a failure, such as a wrong address, it asks again.
-    fn adopt(&self, client: &mut Client, declared: Option<&NodeName>) -> Result<bool, Failure> {
         loop {
-            let text = declared.map_or_else(
-                || "SSH login (USER@HOST) of a machine".into(),
-                |name| format!("SSH login (USER@HOST) of {name}"),
-            );
+            let declared = open(client)?.into_iter().find(|name| !declined.machines.contains(name));
+            let text = format!("SSH login (USER@HOST) of {}", declared.as_deref().unwrap_or("a machine"));
             let target = question(&text, "").value("none", |typed| Ok(typed.to_owned()))?;
             if target == "none" {
-                return Ok(false);
+                let Some(name) = declared else { return Ok(()) };
+                declined.machines.insert(name);
+                continue;
             }
             let config = self.config()?;
-            let name = |class| {
-                declared.cloned().map_or_else(|| ask_name(&config, &proposal::name(&config, class)), Ok)
+            let name = |class| match &declared {
+                Some(name) => Ok(name.parse()?),
+                None => ask_name(&config, &proposal::name(&config, class)),
             };
             match adopt::begin(&self.common, client, (&target, &config), name) {
-                Ok(()) => return self.add_missing_artifacts().map(|()| true),
+                Ok(()) => self.add_missing_artifacts()?,
                 Err(failure) => drop(failure.say()),
             }
         }
     }
+}
+
+fn needs_admission(machine: &MachinePart) -> bool {
+    !machine.is_admitted && !machine.keeps_system && !machine.is_removed()
+}
+
+fn is_standing_still(state: &MachineState) -> bool {
+    use MachineState::{Reported, Silent, Unseen};
+    matches!(state, Unseen | Silent | Reported(State::Waiting | State::Degraded | State::Failed))
 }
 
 pub(super) fn not_ready(code: Code, lines: &[String]) -> Failure {
@@ -220,22 +227,20 @@ fn doing(machine: &MachinePart) -> String {
 }
 
 /// The machines that are not ready, once it is no use to wait for any of them. `None` until then.
+/// `stuck` machines are given up only if the cluster runs without them.
 fn left_out<'a>(
     status: &'a ClusterStatus,
     declined: &BTreeSet<String>,
-    now_unix_ms: u64,
+    stuck: &BTreeSet<String>,
 ) -> Option<Vec<&'a MachinePart>> {
     let left: Vec<_> =
         status.machines.iter().filter(|machine| !is_ready(machine) && !machine.is_removed()).collect();
     let is_declined = |machine: &&MachinePart| declined.contains(&machine.name);
-    let is_off = |machine: &&MachinePart| {
-        machine.is_silent() && machine.last_seen_unix_ms.is_some_and(|seen| seen + OFF_MS < now_unix_ms)
-    };
     let runs = status.machines.iter().any(is_ready);
     // No cluster is created before all its servers are there.
     let is_blocked =
         status.cluster.state == "none" && left.iter().any(|it| is_declined(it) && it.has_role(Role::Server));
-    (is_blocked || left.iter().all(|machine| is_declined(machine) || (runs && is_off(machine))))
+    (is_blocked || left.iter().all(|machine| is_declined(machine) || (runs && stuck.contains(&machine.name))))
         .then_some(left)
 }
 
@@ -244,36 +249,40 @@ mod tests {
     use super::*;
     use crate::api::status::ClusterPart;
 
-    /// Machines are `ROLE:STATE`, and named by their position. Silent ones were last heard at time 0.
-    fn left(cluster: &str, machines: &str, declined: &str, now_unix_ms: u64) -> Option<String> {
+    /// Machines are `ROLE:STATE`, and named by their position.
+    fn left(cluster: &str, machines: &str, declined: &str, stuck: &str) -> Option<String> {
         let machine = |(at, text): (usize, &str)| {
             let (role, state) = text.split_once(':').unwrap();
             let role = Some(role.parse::<Role>().unwrap().into());
-            let (name, last_seen_unix_ms) = (at.to_string(), Some(0));
-            MachinePart { name, role, state: state.into(), last_seen_unix_ms, ..MachinePart::default() }
+            MachinePart { name: at.to_string(), role, state: state.into(), ..MachinePart::default() }
         };
         let status = ClusterStatus {
             cluster: ClusterPart { state: cluster.into(), ..ClusterPart::default() },
             machines: machines.split(' ').enumerate().map(machine).collect(),
             ..ClusterStatus::default()
         };
-        let left = left_out(&status, &declined.chars().map(Into::into).collect(), now_unix_ms)?;
+        let names = |names: &str| names.chars().map(String::from).collect();
+        let left = left_out(&status, &names(declined), &names(stuck))?;
         Some(left.iter().map(|machine| &*machine.name).collect())
     }
 
     #[test]
     fn it_waits_as_long_as_a_machine_can_become_ready_by_itself() {
-        for (cluster, machines, declined, now, expected) in [
-            ("up", "server:ready worker:ready", "", 0, Some("")),
-            ("up", "server:ready worker:joining", "", 0, None),
-            ("up", "server:ready worker:waiting", "1", 0, Some("1")),
-            ("none", "server:joining worker:waiting", "1", 0, None),
-            ("none", "server:waiting worker:joining", "0", 0, Some("01")),
-            ("up", "server:ready worker:silent", "", 1_000, None),
-            ("up", "server:ready worker:silent", "", 2 * OFF_MS, Some("1")),
-            ("up", "server:silent worker:silent", "", 2 * OFF_MS, None),
+        for (cluster, machines, declined, stuck, expected) in [
+            ("up", "server:ready worker:ready", "", "", Some("")),
+            ("up", "server:ready worker:joining", "", "", None),
+            ("up", "server:ready worker:waiting", "1", "", Some("1")),
+            ("none", "server:joining worker:waiting", "1", "", None),
+            ("none", "server:waiting worker:joining", "0", "", Some("01")),
+            ("up", "server:ready worker:silent", "", "", None),
+            ("up", "server:ready worker:silent", "", "1", Some("1")),
+            ("up", "server:silent worker:silent", "", "01", None),
         ] {
-            assert_eq!(left(cluster, machines, declined, now).as_deref(), expected, "{machines} {declined}");
+            assert_eq!(
+                left(cluster, machines, declined, stuck).as_deref(),
+                expected,
+                "{machines} {declined}"
+            );
         }
     }
 }

@@ -1,11 +1,11 @@
 //! The steps of `muster up` before a machine boots: keys, downloads, images, checks, and edits of `cluster.toml`.
 
 use super::{Up, heading};
-use crate::api::apply::Apply;
+use crate::api::apply::{Apply, When};
 use crate::api::artifacts::ArtifactRow;
 use crate::api::routes;
 use crate::cli::archs::{Need, Reported};
-use crate::cli::ask::{has_terminal, question};
+use crate::cli::ask::{discard_input, has_terminal, question};
 use crate::cli::client::Client;
 use crate::cli::exit::{Code, Failure};
 use crate::cli::{credential, doctor, image, init, print, spinner};
@@ -22,6 +22,12 @@ impl Up<'_> {
         let config = self.config()?;
         if self.state.trust().exists() && credential::folder(config.name.as_str())?.join("trust").exists() {
             return Ok(());
+        }
+        if self.state.trust().exists()
+            && !credential::folder(config.name.as_str())?.join("operator.key").exists()
+        {
+            // Another user has created this cluster. This fails, and says where the key is.
+            return Client::new(&self.common).map(drop);
         }
         // The keys carry this time, and no node starts k3s before it.
         if let Some(next) =
@@ -117,9 +123,23 @@ docs/configuration.md lists all final choices."
 
     pub(super) fn apply_edits(&self, client: &mut Client) -> Result<(), Failure> {
         let dry_run = Apply { text: self.config()?.text, dry_run: true, force: false, base: None };
-        if client.call(routes::APPLY, &dry_run)?.edits.is_empty() {
-            return Ok(());
+        let edits = client.call(routes::APPLY, &dry_run)?.edits;
+        if edits.iter().any(|edit| edit.when != When::Serve) {
+            if self.args.yes {
+                self.step("cluster.toml has changes", &["apply", "--yes"])?;
+            } else if has_terminal() {
+                discard_input()?;
+                self.step("cluster.toml has changes", &["apply"])?;
+            } else {
+                return Err(
+                    question("Apply the changes of cluster.toml?", "--yes, or muster apply").unanswered()
+                );
+            }
         }
-        self.step("cluster.toml has changes", if self.args.yes { &["apply", "--yes"] } else { &["apply"] })
+        if edits.iter().any(|edit| edit.when == When::Serve) {
+            self.restart_provisioner(client)
+        } else {
+            Ok(())
+        }
     }
 }

@@ -49,8 +49,27 @@ impl Up<'_> {
         } else if !is_running && !is_supervised {
             self.start_in_background(&mut client)?;
         }
-        retry(|| client.get(routes::STATUS))?;
-        Ok(client)
+        match retry(|| client.get(routes::STATUS)) {
+            Err(failure) if is_supervised && failure.is_transient() => {
+                Err(Code::Failed
+                    .because("the provisioner does not start\nhint: `docker compose logs` says why"))
+            }
+            answer => answer.map(|_| client),
+        }
+    }
+
+    /// It reads `[provisioner]` only when it starts.
+    pub(super) fn restart_provisioner(&self, client: &mut Client) -> Result<(), Failure> {
+        if self.fits_the_service()
+            && systemctl(&["is-active", "--quiet", "muster.service"]).status()?.success()
+        {
+            heading("[provisioner] has changed (systemctl restart muster)");
+            systemctl(&["restart", "muster.service"]).status()?;
+            return retry(|| client.get(routes::STATUS)).map(drop);
+        }
+        let hint = "hint: stop `muster serve`, or run `docker compose restart`; then run `muster up` again";
+        Err(Code::Failed
+            .because(format!("[provisioner] in cluster.toml has changed, which needs a restart\n{hint}")))
     }
 
     /// The service has no options, so it uses the default paths.

@@ -26,8 +26,13 @@ const POWER_ON: &str = "Press Enter when all of them are listed.";
 /// An answer, and the beginning of its question. Every other question gets its default.
 type Answers<'a> = &'a [(&'a str, &'a str)];
 
-const USUAL: Answers<'static> =
-    &[("Trust this clock", "y"), ("Is 10.77.0.", "y"), ("Type \"erase nvme0n1\"", "erase nvme0n1")];
+const USUAL: Answers<'static> = &[
+    ("Trust this clock", "y"),
+    ("Are these all yours", "y"),
+    ("Does the screen", "y"),
+    ("Is 10.77.0.", "y"),
+    ("Type \"erase nvme0n1\"", "erase nvme0n1"),
+];
 
 fn add_machines(cluster: &mut Cluster, kubernetes: Option<&PathBuf>) {
     cluster.lan.start_dhcp(&dhcp::servers()).unwrap();
