@@ -57,8 +57,12 @@ pub(super) fn run(common: &Common, command: &KeyCommand) -> Result<(), Failure> 
     // Done last, so that an interrupted rotation does not look complete.
     rotation.finish(&state)?;
     let forgotten = match before - operators.len() {
+        // `muster restore` keeps an operator key that is on its host, which may be a copy of the stolen one.
+        0 if args.forget_other_operators => {
+            "\nwarning: no operator key was revoked; if yours is a copy of the stolen one, see docs/disaster-recovery.md".into()
+        }
         0 => String::new(),
-        count => format!("\n{count} other operator keys are now revoked"),
+        count => format!("\nother operator keys revoked: {count}"),
     };
     print::note(&format!(
         "the online key was replaced{forgotten}

@@ -20,7 +20,6 @@ use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-const CONFIG: &str = "/etc/muster/cluster.toml";
 /// So many unusable backups are listed.
 const SHOWN: usize = 8;
 
@@ -63,7 +62,8 @@ hint: if it is broken, move that directory away and run this again",
     let config = config::parse("cluster.toml", &content.config).ok();
     let port = config.as_ref().map_or(muster_protocol::beacon::PORT, |config| config.provisioner.api_port);
     let (folder, key) = credential::for_restored(trust, &format!("127.0.0.1:{port}"))?;
-    let written = write_config(common.config.as_deref().unwrap_or(Path::new(CONFIG)), &content.config)?;
+    let written =
+        write_config(common.config.as_deref().unwrap_or(Path::new(config::SYSTEM_FILE)), &content.config)?;
     let operator = Operator { name: credential::person(), key: key.public() };
     // If the clock says that the backup is from the future, the clock is wrong.
     let age = (now.max(content.made_unix_ms) / 1000).saturating_sub(trust.build_epoch);
