@@ -130,7 +130,12 @@ fn without_agent(
     let find = |all: Vec<MachinePart>| {
         all.into_iter().find(|it| it.name == name.as_str()).ok_or_else(|| not_declared(name))
     };
-    if !machines.map(find).transpose()?.as_ref().is_some_and(runs_installer) {
+    let machine = machines.map(find).transpose()?;
+    if !machine.as_ref().is_some_and(runs_installer) {
+        if machine.is_some_and(|machine| machine.state == MachineState::Unseen) {
+            return Err(Code::NotFound
+                .because(format!("`{name}` has not booted yet\nhint: muster node explain {name}")));
+        }
         let what = format!(
             "the agent of `{name}` does not answer\nhint: muster status shows whether it is running; a firewall must allow port {PORT}/tcp"
         );

@@ -44,7 +44,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
             &file.k3s.version,
             ("k3s.version", file.k3s.version.get_ref()),
             "the containerd in this k3s version cannot start Muster's Kata containers",
-            "use v1.31.6, v1.32.2 or a newer release, or remove [kata]",
+            "use v1.32.2 or newer, or a v1.31 from v1.31.6 on, or remove [kata]",
         );
     }
     shape::hidden(reader, text);

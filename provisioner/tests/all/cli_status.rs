@@ -93,7 +93,7 @@ fn the_log_of_a_machine_without_a_journal_is_its_events_or_an_error() {
         output.stdout
     };
     logs(&["nobody"], 3, "no machine `nobody`");
-    logs(&["one"], 5, "the agent of `one` does not answer");
+    logs(&["one"], 3, "`one` has not booted yet");
     let _wait: Answer = ask(&lan.add_host(99), &service.trust(), "/agent/hello", &hello(1, 1));
     assert_eq!(logs(&["one", "-n", "1"], 0, "runs the installer").lines().count(), 1);
     logs(&["one", "-u", "kernel"], 1, "has no journal");
