@@ -35,7 +35,7 @@ const SAVED: &[(&str, Save, Messages)] = &[
     ("UTF-16, big-endian", |text| utf16(text, true, u16::to_be_bytes), [""; 3]),
     ("UTF-16 without a mark", |text| utf16(text, false, u16::to_le_bytes), [""; 3]),
     ("Windows-1252", |text| text.chars().map(|c| c as u8).collect(), ["line 1 is not valid UTF-8"; 3]),
-    ("another kind of file", |_| b"PK\x03\x04\0\0".into(), ["no text"; 3]),
+    ("another kind of file", |_| b"PK\x03\x04\0\0".into(), ["not a text file"; 3]),
     ("line ends of Windows", |text| text.replace('\n', "\r\n").into(), [""; 3]),
     ("line ends of old Macs", |text| text.replace('\n', "\r").into(), [""; 3]),
     ("no line end at the end", |text| text.trim_end().into(), [""; 3]),

@@ -111,6 +111,8 @@ fn install(cluster: Cluster, image: &[u8], cut: Option<(Exchange, Moment)>) -> W
     let (cluster, (events, received)) = (Arc::new(cluster), channel());
     let (provisioner, machine) = (&cluster.provisioner, cluster.machine(1));
     let host = cluster.lan.host("middle", MIDDLE).unwrap();
+    // The proxy speaks with this key. A new one would reach the firmware only after the first answer.
+    machine.set_key(&rig::container::seeded::key(1));
     middle::detour(&machine.netns);
     let cuts = u32::from(cut.is_some());
     let middle = Middle::start(

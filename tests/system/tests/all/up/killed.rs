@@ -1,6 +1,6 @@
 //! `muster up` is killed at each new step and question, and run again. Once, the provisioner is killed, too.
 
-use super::{WINDOWS, add_machines, operate};
+use super::{add_machines, operate};
 use rig::cluster::{Cluster, Mode};
 use rig::config::{Config, K3S, name};
 use rig::downloads::{MIRROR, serve_k3s_release};
@@ -96,7 +96,8 @@ fn killed_at_each_step_it_creates_one_cluster_and_installs_nothing_twice() {
             entry.get("address").and_then(|it| it.as_str()),
             is_server.then_some(&*format!("{}/24", address(n)))
         );
-        assert_eq!(cluster.machine(n).installs(), 1, "{n}, of which {WINDOWS} had Windows");
+        // An install that has lost its provisioner starts again, so only complete ones count.
+        assert_eq!(cluster.machine(n).count("agent.log", "step mark done"), 1, "machine {n}");
     }
     assert_eq!(muster.json(&["status", "-o", "json"])["etcd"]["members"].as_array().unwrap().len(), 3);
     // On a complete cluster, it needs no terminal and changes nothing.
