@@ -42,7 +42,11 @@ const SAVED: &[(&str, Save, Messages)] = &[
     ("empty lines at the end", |text| format!("{text}\n\n").into(), [""; 3]),
     ("blanks at the ends of lines", |text| text.replace('\n', "  \n").into(), ["", "", "ends with a blank"]),
     ("no-break spaces", |text| text.replace(' ', "\u{a0}").into(), ["invisible character"; 3]),
-    ("typographic quotes", |text| text.replace('"', "”").into(), ["`”` is not a TOML quotation mark", "", ""]),
+    (
+        "typographic quotes",
+        |text| text.replace('"', "”").into(),
+        ["`”` is not a TOML quotation mark", "", ""],
+    ),
     ("in quotes", |text| text.replace(PASSWORD.trim_end(), "'Schlüssel 0815'").into(), ["", "", "in quotes"]),
     ("upper case", |text| text.replace("\"server", "\"SERVER").into(), ["did you mean `server`?", "", ""]),
 ];

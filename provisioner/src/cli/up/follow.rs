@@ -83,6 +83,10 @@ impl Up<'_> {
                 }
                 let lasts = states[name].1.elapsed();
                 let is_passing = lasts < PASSING && state != MachineState::Unseen;
+                // It was added a moment ago, and has not asked under its name yet.
+                if state == MachineState::Unseen && machine.is_admitted && lasts < PASSING {
+                    continue;
+                }
                 show(
                     name,
                     format!(

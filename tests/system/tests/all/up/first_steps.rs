@@ -59,7 +59,7 @@ fn the_readmes_first_steps_end_with_running_pods() {
     let login = format!("admin@{}", address(kept.n));
     let scan = format!("ssh-keyscan {} >>/root/.ssh/known_hosts", address(kept.n));
     cluster.wait("its SSH server runs", || host.inside("sh").args(["-c", &scan]).status().unwrap().success());
-    typed(up, &[("SSH login", &login), ("Continue", "y"), ("Continue", "y")]);
+    typed(up, &[("SSH login", &login), ("Continue", "y")]);
     assert!(host.run("HOME=/root muster status").lines().filter(|line| line.contains(" ready")).count() >= 5);
 }
 

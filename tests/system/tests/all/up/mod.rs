@@ -76,7 +76,10 @@ fn operate(
                 power_on(cluster, terminal);
             }
         }
-        if (last.ends_with("]: ") || last.ends_with("\": ") || last == "Fixed address: ")
+        if (last.ends_with("]: ")
+            || last.ends_with("[y/N] ")
+            || last.ends_with("\": ")
+            || last == "Fixed address: ")
             && answered != Some(lines.len())
         {
             if stops(last) {
