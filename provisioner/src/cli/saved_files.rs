@@ -40,7 +40,7 @@ const SAVED: &[(&str, Save, Messages)] = &[
     ("line ends of old Macs", |text| text.replace('\n', "\r").into(), [""; 3]),
     ("no line end at the end", |text| text.trim_end().into(), [""; 3]),
     ("empty lines at the end", |text| format!("{text}\n\n").into(), [""; 3]),
-    ("blanks at the ends of lines", |text| text.replace('\n', "  \n").into(), ["", "", "ends with a blank"]),
+    ("blanks at the ends of lines", |text| text.replace('\n', "  \n").into(), ["", "", "ends with a space"]),
     ("no-break spaces", |text| text.replace(' ', "\u{a0}").into(), ["invisible character"; 3]),
     (
         "typographic quotes",
