@@ -5,7 +5,7 @@ use super::machine::{LONG, SWITCHING, passed};
 use super::{Passed, say};
 use crate::site::Site;
 use anyhow::{Context, Result, ensure};
-use rig::wait::clock_ms;
+use rig::wait::{clock_ms, poll};
 use serde_json::json;
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ pub(super) fn run_test(site: &mut Site, is_soak: bool) -> Result<Passed> {
     }
     let seen = site.see("its address", LONG, |_, seen| seen.address.is_some())?;
     let address = seen.address.unwrap_or_default();
-    let watchdog = site.provisioner.ssh(&address, &armed(60))?;
+    // While k3s starts on a busy host, the SSH server can take too long to greet.
+    let watchdog = poll(LONG, || Ok(site.provisioner.ssh(&address, &armed(60))), Result::is_ok)??;
     let watchdog: Vec<&str> = watchdog.lines().collect();
     ensure!(watchdog.get(1) == Some(&"active"), "systemd has no watchdog: {watchdog:?}");
 
