@@ -26,6 +26,7 @@ say "the system tests that have a long variant: replacements, OS updates, the AP
 K3S_STANDIN_ETCD=$(real_etcd)
 MUSTER_KUBERNETES=$(scripts/pods.sh 1.33.4 1.34.3)
 export K3S_STANDIN_ETCD MUSTER_KUBERNETES
+images/lab/old-release.sh 1d96fe6c >/dev/null
 cargo build --locked --workspace --bins --examples
 cargo test --locked --package system-tests --test all -- --nocapture --test-threads 1 \
     a_replacement_goes_on_after_any_fault os_update:: cluster::one_by_one cluster::vip cluster::power disaster_recovery:: kubernetes::

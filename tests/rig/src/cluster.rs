@@ -47,15 +47,20 @@ impl Cluster {
     /// A cluster in which all machines are ready. `None` if this host cannot run it: the test is then skipped.
     pub fn start(mode: Mode, config: Config) -> Option<Self> {
         let cluster = Self::new(mode, config)?;
-        cluster.kept().for_each(Container::disable_firewall);
-        cluster.power_on();
-        cluster.wait_for(&name(1), "the first server is ready", Machine::is_ready);
-        cluster.kept().for_each(|machine| cluster.adopt(machine));
-        cluster.settle();
-        if matches!(mode, Mode::Full(_)) {
-            cluster.provisioner.must(&["kubeconfig"]);
-        }
+        cluster.bring_up(mode);
         Some(cluster)
+    }
+
+    /// Switches all machines on, adopts those that keep their system, and waits until all are ready.
+    pub fn bring_up(&self, mode: Mode) {
+        self.kept().for_each(Container::disable_firewall);
+        self.power_on();
+        self.wait_for(&name(1), "the first server is ready", Machine::is_ready);
+        self.kept().for_each(|machine| self.adopt(machine));
+        self.settle();
+        if matches!(mode, Mode::Full(_)) {
+            self.provisioner.must(&["kubeconfig"]);
+        }
     }
 
     /// The provisioner runs and admits machines, which are still off.
@@ -113,6 +118,11 @@ impl Cluster {
             Mode::Installer | Mode::Seeded => images::register_small(&self.provisioner, &self.dir),
             Mode::Light | Mode::Full(_) => self.register_image(&programs::node_image().unwrap(), &[]),
         }
+        self.register_downloads(mode);
+    }
+
+    /// Registers k3s and Kata.
+    pub fn register_downloads(&self, mode: Mode) {
         self.register_k3s(mode, if let Mode::Full(k3s) = mode { k3s } else { K3S });
         if or_panic(Config::read(&self.provisioner.config_file())).get("kata", "version").is_some() {
             downloads::register_kata(&self.provisioner, &self.dir);
@@ -134,7 +144,8 @@ impl Cluster {
         }
     }
 
-    fn add_containers(&mut self, mode: Mode, kubernetes: Option<PathBuf>) {
+    /// Adds the machines of `cluster.toml`, switched off, and starts the DHCP server.
+    pub fn add_containers(&mut self, mode: Mode, kubernetes: Option<PathBuf>) {
         or_panic(self.lan.start_dhcp(&[]));
         for declared in or_panic(Config::read(&self.provisioner.config_file())).declared() {
             let disk = match (declared.os.as_deref(), mode) {
@@ -195,7 +206,7 @@ impl Cluster {
         let (target, parts) =
             (format!("admin@{}", address(machine.n)), self.dir.join("parts").join(&machine.name));
         fs::create_dir_all(&parts).unwrap();
-        programs::strip("muster-agent", &parts.join(format!("muster-agent-{}", std::env::consts::ARCH)));
+        programs::strip_file(&machine.agent, &parts.join(format!("muster-agent-{}", std::env::consts::ARCH)));
         self.provisioner.must(&[
             "adopt",
             &machine.name,

@@ -39,9 +39,20 @@ pub fn built(name: &str) -> PathBuf {
     program
 }
 
-/// Copies a program without its debug information, which would only be copied again and again.
+/// Copies a program of this workspace without its debug information, which would only be copied again and again.
 pub fn strip(name: &str, to: &Path) {
-    must(Command::new("strip").arg("-o").arg(to).arg(built(name)));
+    strip_file(&built(name), to);
+}
+
+pub(crate) fn strip_file(program: &Path, to: &Path) {
+    must(Command::new("strip").arg("-o").arg(to).arg(program));
+}
+
+/// The directory with the programs, images and `cluster.toml` of this commit.
+pub fn old_release(commit: &str) -> Result<PathBuf> {
+    let dir = cache().join(format!("release-{commit}"));
+    ensure!(dir.is_dir(), "{} is missing\nhint: images/lab/old-release.sh {commit}", dir.display());
+    Ok(dir)
 }
 
 /// `None` skips the test.

@@ -28,6 +28,7 @@ pub struct Machine {
     pub reasons: Vec<String>,
     /// Copied to the report as it is.
     pub evidence: Value,
+    pub versions: Value,
     pub taints: Vec<String>,
     pub stages: Vec<Stage>,
     pub stand_ins: Vec<String>,

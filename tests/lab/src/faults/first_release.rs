@@ -17,7 +17,7 @@ use std::path::Path;
 const ARCH: Arch = Arch::X86_64;
 
 pub(super) fn setup() -> Result<Setup> {
-    let old = parts::first_release()?;
+    let old = rig::programs::old_release("e636d78")?;
     let inputs = Inputs { config: old.join("cluster.toml"), bin: old.clone() };
     let mut setup = Setup::of(&inputs, &MACHINES[..1])?;
     let options =

@@ -54,7 +54,7 @@ impl System {
         Ok(Self { kernel, version, image: node.join("root.erofs"), netboot })
     }
 
-    /// That of the directory `first_release`.
+    /// That of commit `e636d78`, which is in `folder`.
     pub(crate) fn of_first_release(folder: &Path) -> Result<Self> {
         let Manifest { kernel_release: kernel, version } = Manifest::read(&folder.join("node"))?;
         Ok(Self { kernel, version, image: folder.join("node/root.ext4"), netboot: folder.join("netboot") })
@@ -126,13 +126,6 @@ pub(crate) fn downloads(arch: Arch, config: &Config, given_k3s: Option<&Path>) -
 
 pub(crate) fn node_image(arch: Arch) -> Result<PathBuf> {
     Ok(newest("node", arch, "manifest.json")?.join("root.erofs"))
-}
-
-/// The directory with programs, images and `cluster.toml` of commit `e636d78`.
-pub(crate) fn first_release() -> Result<PathBuf> {
-    let folder = cache().join("first-release");
-    ensure!(folder.is_dir(), "{} is missing\nhint: images/lab/first-release.sh builds it", folder.display());
-    Ok(folder)
 }
 
 /// A system that someone else has installed.

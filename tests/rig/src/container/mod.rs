@@ -45,6 +45,8 @@ pub struct Container {
     pub disk: Disk,
     pub netns: Netns,
     pub dir: PathBuf,
+    /// `boot-machine`, which has the installer and the rest of PID 1.
+    pub boot: PathBuf,
     /// Runs in the installed system.
     pub agent: PathBuf,
     /// With the directory of `scripts/kubernetes.sh`, it runs pods.
@@ -56,9 +58,11 @@ impl Container {
     /// Plugs it in, switched off. Its directory is below `parent`.
     pub fn new(lan: &Lan, parent: &Path, declared: &Declared, n: u8, disk: Disk) -> Result<Self> {
         let (name, mac) = (declared.name.clone(), declared.mac.first().context("a machine has a NIC")?);
-        let (netns, dir, agent) = (lan.plug(&name, mac)?, parent.join(&name), built("muster-agent"));
+        let (netns, dir) = (lan.plug(&name, mac)?, parent.join(&name));
+        let (boot, agent) = (built("boot-machine"), built("muster-agent"));
         fs::create_dir_all(&dir)?;
-        let new = Self { name, n, disk, netns, dir, agent, kubernetes: None, processes: Mutex::default() };
+        let new =
+            Self { name, n, disk, netns, dir, boot, agent, kubernetes: None, processes: Mutex::default() };
         match disk {
             Disk::Blank => new.add_hardware(mac, declared.serial.as_deref()),
             Disk::Seeded => new.set_address()?,
@@ -85,7 +89,7 @@ impl Container {
             command = self.command(NSPAWN);
             command.args([&debian, &self.dir]).arg(format!("--machine={}", self.name));
         } else {
-            command = self.command(built("boot-machine"));
+            command = self.command(&self.boot);
             command.args([&self.dir, &self.agent]).arg(NSPAWN).arg(debian);
         }
         if self.disk == Disk::Seeded {

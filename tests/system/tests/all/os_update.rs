@@ -87,8 +87,10 @@ pub(crate) fn k3s_fails() -> String {
     format!("{DROP_IN}; echo ExecStartPre=/bin/false >>broken.conf")
 }
 
+/// The OS image of each installed node.
 pub(crate) fn versions(cluster: &Cluster) -> Vec<String> {
-    cluster.provisioner.status().machines.into_iter().map(|machine| machine.system.unwrap().version).collect()
+    let machines = cluster.provisioner.status().machines.into_iter();
+    machines.filter_map(|machine| Some(machine.system?.version)).collect()
 }
 
 /// Registers a node image with its own boot image.

@@ -31,8 +31,7 @@ fn an_application_keeps_its_data_and_its_budget_through_all_changes() {
     config.set("k3s", "extra", toml::toml! { disable = ["coredns"] });
     let Some(cluster) = Cluster::start(Mode::Full(OLD), config) else { return };
     let muster = &cluster.provisioner;
-    cluster.machine(4).run("mkdir -p /var/lib/rancher/k3s/storage/db_default_data-db-0");
-    cluster.apply(DATABASE);
+    add_database(&cluster);
     cluster.apply(web::MANIFEST);
     let mut written = String::new();
     let mut during = |what: &str, change: &dyn Fn()| {
@@ -104,8 +103,14 @@ fn kubeconfig_takes_a_live_server_right_after_the_leader_died() {
     cluster.wait("kubectl works", || cluster.get(&["node", "mini-pc-2"]).is_object());
 }
 
+/// Its volume is on machine 4.
+pub(super) fn add_database(cluster: &Cluster) {
+    cluster.machine(4).run("mkdir -p /var/lib/rancher/k3s/storage/db_default_data-db-0");
+    cluster.apply(DATABASE);
+}
+
 /// Runs a script in the StatefulSet's pod, once that is there.
-fn in_database(cluster: &Cluster, script: &str) -> String {
+pub(super) fn in_database(cluster: &Cluster, script: &str) -> String {
     let mut printed = Vec::new();
     cluster.wait("the database answers", || {
         let output = cluster.kubectl_command(&["exec", "db-0", "--", "sh", "-c", script]).output().unwrap();

@@ -13,6 +13,8 @@ mod drains;
 mod kata;
 /// An application with data lives through an upgrade, OS updates and the replacement of a server.
 mod lifecycle;
+/// A cluster of the previous release is upgraded.
+mod old_release;
 /// What questions say about the data of pods. It has a cluster of its own.
 mod pod_data;
 /// The upgrade of k3s, and `muster cluster stop`.
