@@ -8,17 +8,20 @@ use crate::api::routes;
 use crate::config;
 use crate::config::checked::MachineConfig;
 use crate::config::edit::{Draft, NewMachine, add_machine, declares};
-use muster_protocol::ids::NodeName;
 
 /// Saves the file, then applies it. After an interruption, a second call with the same machine does the rest.
 pub(super) fn declare(common: &Common, client: &mut Client, machine: &NewMachine) -> Result<(), Failure> {
-    let draft = dry_run(common, client, machine)?;
+    let (draft, apply) = dry_run(common, client, machine)?;
     draft.save()?;
-    apply_only(client, draft.config.text, |edit| adds(edit, &machine.name))
+    client.call(routes::APPLY, &apply).map(drop)
 }
 
-/// Refuses what [`declare`] would refuse, and changes nothing.
-pub(super) fn dry_run(common: &Common, client: &mut Client, machine: &NewMachine) -> Result<Draft, Failure> {
+/// Refuses what [`declare`] would refuse, and changes nothing. Returns the new file, and the request that applies it.
+pub(super) fn dry_run(
+    common: &Common,
+    client: &mut Client,
+    machine: &NewMachine,
+) -> Result<(Draft, Apply), Failure> {
     let (path, name) = (config::find(common.config.as_deref())?, &machine.name);
     let draft = Draft::new(&path, |text| match declares(text, name) {
         true => Ok(text.into()),
@@ -31,16 +34,14 @@ pub(super) fn dry_run(common: &Common, client: &mut Client, machine: &NewMachine
              hint: if that is this machine, run muster apply; otherwise choose another name"
         )));
     }
-    let ask = Apply { text: draft.config.text.clone(), dry_run: true, force: false, base: None };
-    let plan = client.call(routes::APPLY, &ask)?;
-    // `muster serve` reads [provisioner] from its own file, whatever is applied.
-    if plan.edits.iter().any(|edit| !adds(edit, name) && edit.when != When::Serve) {
+    let adds = |edit: &Edit| edit.key == "machine" && edit.machine.as_ref() == Some(name);
+    let Some(apply) = request(client, draft.config.text.clone(), adds)? else {
         return Err(Code::Failed.because(format!(
             "`{name}` is not added, because `{path}` has other changes that are not applied\n\
              hint: muster apply shows and applies them; then run this command again"
         )));
-    }
-    Ok(draft)
+    };
+    Ok((draft, apply))
 }
 
 /// Applies a saved file, if it has only the `expected` changes.
@@ -49,18 +50,22 @@ pub(super) fn apply_only(
     text: String,
     expected: impl Fn(&Edit) -> bool,
 ) -> Result<(), Failure> {
-    let ask = Apply { text, dry_run: true, force: false, base: None };
-    let plan = client.call(routes::APPLY, &ask)?;
-    if plan.edits.iter().any(|edit| !expected(edit) && edit.when != When::Serve) {
-        return Err(
-            Code::Failed.because("cluster.toml has other changes that are not applied\nhint: muster apply")
-        );
-    }
-    client.call(routes::APPLY, &Apply { dry_run: false, base: Some(plan.base), ..ask }).map(drop)
+    let refusal = "cluster.toml has other changes that are not applied\nhint: muster apply";
+    let apply = request(client, text, expected)?.ok_or_else(|| Code::Failed.because(refusal))?;
+    client.call(routes::APPLY, &apply).map(drop)
 }
 
-fn adds(edit: &Edit, name: &NodeName) -> bool {
-    edit.key == "machine" && edit.machine.as_ref() == Some(name)
+/// The request that applies `text`. `None` if a dry run shows other changes than the `expected` ones.
+fn request(
+    client: &mut Client,
+    text: String,
+    expected: impl Fn(&Edit) -> bool,
+) -> Result<Option<Apply>, Failure> {
+    let ask = Apply { text, dry_run: true, force: false, base: None };
+    let plan = client.call(routes::APPLY, &ask)?;
+    // `muster serve` reads [provisioner] from its own file, whatever is applied.
+    let is_expected = plan.edits.iter().all(|edit| expected(edit) || edit.when == When::Serve);
+    Ok(is_expected.then_some(Apply { dry_run: false, base: Some(plan.base), ..ask }))
 }
 
 fn is_same(entry: &MachineConfig, new: &NewMachine) -> bool {

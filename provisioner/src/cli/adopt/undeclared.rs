@@ -45,7 +45,7 @@ impl Undeclared {
         let said = ssh.output(&script("/sys"))?;
         let machine = entry(&said, (name, role, arch), &config::load(&path)?, client.at().ip())
             .with_context(|| format!("cannot declare {}", ssh.target()))?;
-        let draft = dry_run(common, client, &machine)?;
+        let (draft, _) = dry_run(common, client, &machine)?;
         let (path, entry) = (path.display(), machine.entry());
         print::note(&format!(
             "`{name}` is not declared yet. This entry will be added to {path}:\n\n{entry}\n"
