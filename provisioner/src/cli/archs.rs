@@ -2,13 +2,13 @@
 
 use super::Common;
 use super::client::Client;
+use super::store_access::open_store;
 use crate::api::artifacts::ArtifactKind;
 use crate::api::routes;
 use crate::config::checked::{Config, MachineConfig, archs_of};
 use crate::fetch::plan::Release;
+use crate::store::Read;
 use crate::store::rows::MACHINES;
-use crate::store::state_dir::StateDir;
-use crate::store::{Read, Store};
 use muster_protocol::class::Class;
 use muster_protocol::ids::Arch;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ impl Reported {
         if config.machines.iter().all(|machine| machine.class != Class::Generic) {
             return Self::default();
         }
-        if let Ok(store) = Store::open(&StateDir::new(&common.state).store()) {
+        if let Ok(store) = open_store(common) {
             let rows = store.view().and_then(|view| view.all(MACHINES, "")).unwrap_or_default();
             return Self(
                 rows.into_iter().filter_map(|(name, row)| Some((name, row.inventory?.arch))).collect(),

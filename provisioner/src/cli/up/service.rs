@@ -5,9 +5,10 @@ use crate::api::routes;
 use crate::cli::client::Client;
 use crate::cli::exit::{Code, Failure};
 use crate::cli::progress::pause;
+use crate::cli::store_access::open_store;
 use crate::cli::{credential, print};
 use crate::config;
-use crate::store::{Store, StoreError, state_dir};
+use crate::store::{StoreError, state_dir};
 use anyhow::Context;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -33,7 +34,7 @@ pub(super) fn retry<T>(mut request: impl FnMut() -> Result<T, Failure>) -> Resul
 impl Up<'_> {
     pub(super) fn start_provisioner(&self) -> Result<Client, Failure> {
         let mut client = Client::new(&self.common)?;
-        let is_running = matches!(Store::open(&self.state.store()), Err(StoreError::Held { .. }));
+        let is_running = matches!(open_store(&self.common), Err(StoreError::Held { .. }));
         // In the container image, the main process starts it as soon as there are keys.
         let is_supervised = std::env::var_os("MUSTER_SUPERVISED").is_some_and(|value| !value.is_empty());
         if self.fits_the_service() && !is_supervised {
