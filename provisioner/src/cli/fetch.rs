@@ -186,7 +186,7 @@ impl<'a> DigestLists<'a> {
             Entry::Occupied(list) => list.into_mut(),
             Entry::Vacant(place) => place.insert(self.source.read(location)?),
         };
-        Ok(find(&self.source.name_of(location), list, name)?)
+        find(&self.source.name_of(location), list, name)
     }
 }
 

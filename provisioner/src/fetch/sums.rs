@@ -1,26 +1,17 @@
 //! Reads the digests that are published beside the release files.
 
+use anyhow::Context;
 use muster_protocol::ids::Digest;
 use serde::Deserialize;
 
-#[derive(Debug, thiserror::Error)]
-pub enum SumsError {
-    #[error("`{list}` does not list `{name}`\nhint: check the version in cluster.toml")]
-    Unlisted { list: String, name: String },
-    #[error("`{list}` has no digest for `{name}`\nhint: set it in cluster.toml as [kata] sha256")]
-    NoDigest { list: String, name: String },
-    #[error("`{list}` is not the description of a GitHub release")]
-    Malformed { list: String, source: serde_json::Error },
-}
-
 /// Finds a digest in the output of `sha256sum`. `list` names the file in errors.
-pub fn of_lines(list: &str, text: &[u8], name: &str) -> Result<Digest, SumsError> {
+pub fn of_lines(list: &str, text: &[u8], name: &str) -> anyhow::Result<Digest> {
     let text = String::from_utf8_lossy(text);
     let digest = |line: &str| {
         let (digest, of) = line.split_once(char::is_whitespace)?;
         (of.trim().trim_start_matches('*') == name).then(|| digest.parse().ok())?
     };
-    text.lines().find_map(digest).ok_or_else(|| SumsError::Unlisted { list: list.into(), name: name.into() })
+    text.lines().find_map(digest).with_context(|| unlisted(list, name))
 }
 
 #[derive(Deserialize)]
@@ -37,13 +28,18 @@ struct Asset {
 }
 
 /// Finds a digest in GitHub's description of a release.
-pub fn of_release(list: &str, json: &[u8], name: &str) -> Result<Digest, SumsError> {
-    let data: ReleaseData =
-        serde_json::from_slice(json).map_err(|source| SumsError::Malformed { list: list.into(), source })?;
+pub fn of_release(list: &str, json: &[u8], name: &str) -> anyhow::Result<Digest> {
+    let data: ReleaseData = serde_json::from_slice(json)
+        .with_context(|| format!("`{list}` is not the description of a GitHub release"))?;
     let asset = data.assets.into_iter().find(|asset| asset.name == name);
-    let asset = asset.ok_or_else(|| SumsError::Unlisted { list: list.into(), name: name.into() })?;
+    let asset = asset.with_context(|| unlisted(list, name))?;
     let digest = asset.digest.as_deref().and_then(|digest| digest.strip_prefix("sha256:")?.parse().ok());
-    digest.ok_or_else(|| SumsError::NoDigest { list: list.into(), name: name.into() })
+    let hint = "hint: set it in cluster.toml as [kata] sha256";
+    digest.with_context(|| format!("`{list}` has no digest for `{name}`\n{hint}"))
+}
+
+fn unlisted(list: &str, name: &str) -> String {
+    format!("`{list}` does not list `{name}`\nhint: check the version in cluster.toml")
 }
 
 #[cfg(test)]
@@ -57,8 +53,8 @@ mod tests {
         let of = |name| of_lines("sums", text.as_bytes(), name);
         assert_eq!(of("k3s").unwrap().to_string(), b);
         assert_eq!(of("binary").unwrap().to_string(), a);
-        assert!(matches!(of("k3s-arm64"), Err(SumsError::Unlisted { .. })));
-        assert!(matches!(of_lines("sums", b"zz  k3s\n", "k3s"), Err(SumsError::Unlisted { .. })));
+        assert!(of("k3s-arm64").is_err());
+        assert!(of_lines("sums", b"zz  k3s\n", "k3s").is_err());
     }
 
     #[test]
@@ -69,9 +65,9 @@ mod tests {
         );
         let of = |name| of_release("data", json.as_bytes(), name);
         assert_eq!(of("a").unwrap().to_string(), digest);
-        assert!(of("b").unwrap_err().to_string().contains("[kata] sha256"));
-        assert!(matches!(of("c"), Err(SumsError::NoDigest { .. })));
-        assert!(matches!(of("d"), Err(SumsError::Unlisted { .. })));
-        assert!(matches!(of_release("data", b"<html>", "a"), Err(SumsError::Malformed { .. })));
+        for (name, why) in [("b", "[kata] sha256"), ("c", "[kata] sha256"), ("d", "does not list")] {
+            assert!(of(name).unwrap_err().to_string().contains(why), "{name}");
+        }
+        assert!(of_release("data", b"<html>", "a").is_err());
     }
 }

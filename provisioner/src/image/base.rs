@@ -4,10 +4,11 @@
 //! by a machine's firmware.
 
 use crate::api::recipe::Kernel;
+use anyhow::{Context, ensure};
 use muster_protocol::ids::{Arch, Digest};
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Kernel, stub, loader and base initramfs of one architecture.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,18 +25,6 @@ pub struct BaseParts {
     pub stub: Vec<u8>,
     /// systemd-boot, for the ESP.
     pub loader: Vec<u8>,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum BaseError {
-    #[error("cannot read `{}`\nhint: images/netboot/build.sh builds the base parts of a boot image", path.display())]
-    Read { path: PathBuf, source: std::io::Error },
-    #[error("`{}` is not a manifest of base parts", path.display())]
-    Manifest { path: PathBuf, source: serde_json::Error },
-    #[error("the manifest in `{}` does not list `{name}`", folder.display())]
-    Unlisted { folder: PathBuf, name: &'static str },
-    #[error("`{}` has the digest {have}, its manifest says {want}\nhint: copy or build the directory again", path.display())]
-    Digest { path: PathBuf, have: Digest, want: Digest },
 }
 
 #[derive(Deserialize)]
@@ -55,12 +44,11 @@ struct Listed {
 /// Only for x86-64.
 const MICROCODE: &str = "microcode.cpio";
 
-pub fn read(folder: &Path) -> Result<BaseParts, BaseError> {
+pub fn read(folder: &Path) -> anyhow::Result<BaseParts> {
     let path = folder.join("manifest.json");
-    let text = std::fs::read(&path).map_err(|source| BaseError::Read { path: path.clone(), source })?;
-    let manifest: Manifest =
-        serde_json::from_slice(&text).map_err(|source| BaseError::Manifest { path, source })?;
-    let file = |name: &'static str| checked(folder, name, &manifest);
+    let manifest: Manifest = serde_json::from_slice(&read_file(&path)?)
+        .with_context(|| format!("`{}` is not a manifest of base parts", path.display()))?;
+    let file = |name: &str| checked(folder, name, &manifest);
     let microcode = manifest.files.contains_key(MICROCODE).then(|| file(MICROCODE));
     Ok(BaseParts {
         microcode: microcode.transpose()?.unwrap_or_default(),
@@ -74,16 +62,20 @@ pub fn read(folder: &Path) -> Result<BaseParts, BaseError> {
     })
 }
 
-fn checked(folder: &Path, name: &'static str, manifest: &Manifest) -> Result<Vec<u8>, BaseError> {
-    let Some(listed) = manifest.files.get(name) else {
-        return Err(BaseError::Unlisted { folder: folder.to_owned(), name });
-    };
+fn checked(folder: &Path, name: &str, manifest: &Manifest) -> anyhow::Result<Vec<u8>> {
+    let unlisted = || format!("the manifest in `{}` does not list `{name}`", folder.display());
+    let want = manifest.files.get(name).with_context(unlisted)?.sha256;
     let path = folder.join(name);
-    let content = std::fs::read(&path).map_err(|source| BaseError::Read { path: path.clone(), source })?;
-    match Digest::of(&content) {
-        have if have == listed.sha256 => Ok(content),
-        have => Err(BaseError::Digest { path, have, want: listed.sha256 }),
-    }
+    let content = read_file(&path)?;
+    let have = Digest::of(&content);
+    let hint = "hint: copy or build the directory again";
+    ensure!(have == want, "`{}` has the digest {have}, its manifest says {want}\n{hint}", path.display());
+    Ok(content)
+}
+
+fn read_file(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let hint = "hint: images/netboot/build.sh builds the base parts of a boot image";
+    std::fs::read(path).with_context(|| format!("cannot read `{}`\n{hint}", path.display()))
 }
 
 #[cfg(test)]
@@ -126,16 +118,14 @@ mod tests {
             folder_with(&["linux", "initrd.base.zst", "stub.efi", "systemd-boot.efi", "microcode.cpio"]);
         assert_eq!(read(folder.path()).unwrap().microcode, b"microcode.cpio");
         std::fs::remove_file(folder.path().join("microcode.cpio")).unwrap();
-        assert!(matches!(read(folder.path()), Err(BaseError::Read { .. })), "listed, but lost");
+        assert!(read(folder.path()).unwrap_err().to_string().starts_with("cannot read"), "listed, but lost");
     }
 
     #[test]
     fn a_changed_file_is_refused() {
         let folder = folder();
         std::fs::write(folder.path().join("linux"), "linu").unwrap();
-        assert!(
-            matches!(read(folder.path()), Err(BaseError::Digest { path, .. }) if path.ends_with("linux"))
-        );
+        assert!(read(folder.path()).unwrap_err().to_string().contains("linux` has the digest"));
     }
 
     #[test]

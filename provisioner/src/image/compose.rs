@@ -3,8 +3,9 @@
 //! Nothing essential is on the command line, because a boot loader may replace it if Secure Boot is off.
 
 use super::base::BaseParts;
-use super::cpio::{Archive, CpioError};
-use super::uki::{self, UkiError, UkiParts};
+use super::cpio::Archive;
+use super::uki::{self, UkiParts};
+use anyhow::Context;
 use muster_protocol::build_id::{self, BuildId};
 use muster_protocol::ids::{Arch, Digest};
 
@@ -21,18 +22,8 @@ pub struct ClusterParts<'a> {
     pub command_line: Option<&'a str>,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub enum ComposeError {
-    #[error("cannot pack the agent and the trust file")]
-    Pack(#[from] CpioError),
-    #[error("cannot compress the agent")]
-    Compress(#[source] std::io::Error),
-    #[error("cannot assemble the boot image")]
-    Uki(#[from] UkiError),
-}
-
 /// Returns the bytes of the UKI. The same parts give the same bytes.
-pub fn boot_image(base: &BaseParts, own: &ClusterParts<'_>) -> Result<Vec<u8>, ComposeError> {
+pub fn boot_image(base: &BaseParts, own: &ClusterParts<'_>) -> anyhow::Result<Vec<u8>> {
     let agent = agent_archive(own.agent)?;
     let (default, os_release) = (command_line(base.arch), os_release(own.version, base.arch));
     let command_line = own.command_line.unwrap_or(&default);
@@ -41,7 +32,7 @@ pub fn boot_image(base: &BaseParts, own: &ClusterParts<'_>) -> Result<Vec<u8>, C
     let digests: Vec<u8> = texts.into_iter().chain(files).flat_map(|part| Digest::of(part).0).collect();
     let build = BuildId { id: Digest::of(&digests), kernel_release: base.kernel_release.clone() }.line();
     let trust = trust_archive(own.trust, &build)?;
-    Ok(uki::compose(&UkiParts {
+    uki::compose(&UkiParts {
         stub: &base.stub,
         os_release: &(os_release + &build),
         command_line,
@@ -49,7 +40,8 @@ pub fn boot_image(base: &BaseParts, own: &ClusterParts<'_>) -> Result<Vec<u8>, C
         // The kernel looks for microcode only in the first archive, which must not be compressed.
         initrd: &uki::initrd(&[&base.microcode, &base.initrd, &agent, &trust]),
         linux: &base.linux,
-    })?)
+    })
+    .context("cannot assemble the boot image")
 }
 
 /// The kernel and the agent write to both consoles. The last one becomes `/dev/console`, which systemd uses. That is
@@ -72,13 +64,13 @@ fn os_release(version: &str, arch: Arch) -> String {
     )
 }
 
-fn agent_archive(agent: &[u8]) -> Result<Vec<u8>, ComposeError> {
+fn agent_archive(agent: &[u8]) -> anyhow::Result<Vec<u8>> {
     let mut archive = Archive::new();
     archive.file("init", 0o755, agent)?;
-    zstd::bulk::compress(&archive.finish(), AGENT_LEVEL).map_err(ComposeError::Compress)
+    zstd::bulk::compress(&archive.finish(), AGENT_LEVEL).context("cannot compress the agent")
 }
 
-fn trust_archive(trust: &[u8], build: &str) -> Result<Vec<u8>, CpioError> {
+fn trust_archive(trust: &[u8], build: &str) -> anyhow::Result<Vec<u8>> {
     let mut archive = Archive::new();
     archive.file(build_id::FILE, 0o644, build.as_bytes())?;
     // A released image belongs to no cluster. Its agent says so, and waits.

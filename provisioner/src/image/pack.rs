@@ -3,10 +3,11 @@
 //! An installer downloads, checks and writes each frame by itself. So it can stop anywhere and go on there
 //! later. Frames of zeros are not stored. What is inside the image does not matter here.
 
+use anyhow::{Context, ensure};
 use muster_protocol::ids::{Arch, Digest};
 use muster_protocol::image::{FRAME_BYTES, Frame, ImageIndex, Stored};
 use sha2::Digest as _;
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 
 /// What the image's table says about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,61 +20,45 @@ pub struct ImageInfo {
     pub kernel_release: String,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub enum PackError {
-    #[error("cannot read the root file system after {bytes} bytes")]
-    Read { bytes: u64, source: io::Error },
-    #[error("cannot compress the frame at byte {at}")]
-    Compress { at: u64, source: io::Error },
-    #[error("cannot write the packed image after {bytes} bytes")]
-    Write { bytes: u64, source: io::Error },
-    #[error("the root file system is empty")]
-    Empty,
-}
-
 /// Reads `raw` to its end, writes the stored frames to `blob`, and returns the table.
-pub fn pack(about: ImageInfo, raw: &mut impl Read, blob: &mut impl Write) -> Result<ImageIndex, PackError> {
-    let mut blob = Hashed { inner: blob, hash: sha2::Sha256::new(), bytes: 0 };
-    let mut frames = Vec::new();
-    let mut raw_bytes = 0;
+pub fn pack(about: ImageInfo, raw: &mut impl Read, blob: &mut impl Write) -> anyhow::Result<ImageIndex> {
+    let cannot_compress = |at: u64| format!("cannot compress the frame at byte {at}");
+    let cannot_write = |bytes: u64| format!("cannot write the packed image after {bytes} bytes");
+    let (mut frames, mut hash) = (Vec::new(), sha2::Sha256::new());
+    let (mut raw_bytes, mut blob_bytes) = (0_u64, 0_u64);
     let mut frame = Vec::with_capacity(FRAME_BYTES as usize);
-    let mut compressor =
-        zstd::bulk::Compressor::new(LEVEL).map_err(|source| PackError::Compress { at: 0, source })?;
+    let mut compressor = zstd::bulk::Compressor::new(LEVEL).with_context(|| cannot_compress(0))?;
     loop {
         frame.clear();
-        raw.by_ref()
-            .take(FRAME_BYTES)
-            .read_to_end(&mut frame)
-            .map_err(|source| PackError::Read { bytes: raw_bytes, source })?;
+        let read = raw.by_ref().take(FRAME_BYTES).read_to_end(&mut frame);
+        read.with_context(|| format!("cannot read the root file system after {raw_bytes} bytes"))?;
         if frame.is_empty() {
             break;
         }
         let stored = if frame.iter().all(|byte| *byte == 0) {
             Stored::Zero
         } else {
-            let packed = compressor
-                .compress(&frame)
-                .map_err(|source| PackError::Compress { at: raw_bytes, source })?;
-            let offset = blob.bytes;
-            blob.write(&packed).map_err(|source| PackError::Write { bytes: offset, source })?;
+            let packed = compressor.compress(&frame).with_context(|| cannot_compress(raw_bytes))?;
+            let offset = blob_bytes;
+            blob.write_all(&packed).with_context(|| cannot_write(offset))?;
+            hash.update(&packed);
+            blob_bytes += packed.len() as u64;
             // Compression makes a frame of 4 MiB longer by a few bytes at most.
             Stored::Zstd { offset, bytes: packed.len() as u32 }
         };
         frames.push(Frame { raw: Digest::of(&frame), stored });
         raw_bytes += frame.len() as u64;
     }
-    if frames.is_empty() {
-        return Err(PackError::Empty);
-    }
-    blob.inner.flush().map_err(|source| PackError::Write { bytes: blob.bytes, source })?;
+    ensure!(!frames.is_empty(), "the root file system is empty");
+    blob.flush().with_context(|| cannot_write(blob_bytes))?;
     Ok(ImageIndex {
         arch: about.arch,
         version: about.version,
         built_at: about.built_at,
         kernel_release: about.kernel_release,
         raw_bytes,
-        blob: Digest(blob.hash.finalize().into()),
-        blob_bytes: blob.bytes,
+        blob: Digest(hash.finalize().into()),
+        blob_bytes,
         frames,
     })
 }
@@ -81,21 +66,6 @@ pub fn pack(about: ImageInfo, raw: &mut impl Read, blob: &mut impl Write) -> Res
 /// The image is a compressed file system. Level 12 would make it a tenth smaller, but unpacking it would take three times
 /// as long.
 const LEVEL: i32 = -1;
-
-struct Hashed<'a, W> {
-    inner: &'a mut W,
-    hash: sha2::Sha256,
-    bytes: u64,
-}
-
-impl<W: Write> Hashed<'_, W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.inner.write_all(bytes)?;
-        self.hash.update(bytes);
-        self.bytes += bytes.len() as u64;
-        Ok(())
-    }
-}
 
 #[cfg(test)]
 mod tests {
@@ -156,7 +126,7 @@ mod tests {
 
     #[test]
     fn an_empty_image_is_refused() {
-        assert!(matches!(pack(about(), &mut io::empty(), &mut Vec::new()), Err(PackError::Empty)));
+        assert!(pack(about(), &mut std::io::empty(), &mut Vec::new()).is_err());
     }
 
     proptest! {
