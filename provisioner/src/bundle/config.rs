@@ -1,8 +1,8 @@
 //! Removes secrets from `cluster.toml`: only the values of harmless keys stay, and no comments.
 
+use super::redact::GONE;
 use toml::{Table, Value};
 
-const LEFT_OUT: &str = "(left out)";
 /// Sections and their harmless keys. All other keys lose their values.
 const HARMLESS: &[(&str, &[&str])] = &[
     ("cluster", &["name", "topology"]),
@@ -52,13 +52,13 @@ fn clean(harmless: &[&str], value: &mut Value) {
                 match value {
                     // It helps to know which options are set, but their values may be passwords.
                     Value::Table(inner) if key == "extra" => {
-                        inner.iter_mut().for_each(|(_, value)| *value = LEFT_OUT.into());
+                        inner.iter_mut().for_each(|(_, value)| *value = GONE.into());
                     }
-                    other => *other = LEFT_OUT.into(),
+                    other => *other = GONE.into(),
                 }
             }
         }
-        other => *other = LEFT_OUT.into(),
+        other => *other = GONE.into(),
     }
 }
 

@@ -65,13 +65,13 @@ fn os_release(version: &str, arch: Arch) -> String {
 }
 
 fn agent_archive(agent: &[u8]) -> anyhow::Result<Vec<u8>> {
-    let mut archive = Archive::new();
+    let mut archive = Archive::default();
     archive.file("init", 0o755, agent)?;
     zstd::bulk::compress(&archive.finish(), AGENT_LEVEL).context("cannot compress the agent")
 }
 
 fn trust_archive(trust: &[u8], build: &str) -> anyhow::Result<Vec<u8>> {
-    let mut archive = Archive::new();
+    let mut archive = Archive::default();
     archive.file(build_id::FILE, 0o644, build.as_bytes())?;
     // A released image belongs to no cluster. Its agent says so, and waits.
     if !trust.is_empty() {

@@ -2,7 +2,7 @@
 //! (Documentation/driver-api/early-userspace/buffer-format.rst).
 //!
 //! Everything belongs to root and has time 0, so that the same content gives the same bytes. There are no
-//! devices and no hard links, and the whole archive is in memory.
+//! devices and no links, and the whole archive is in memory.
 
 use std::collections::BTreeSet;
 
@@ -24,23 +24,9 @@ pub struct Archive {
 }
 
 impl Archive {
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    pub fn folder(&mut self, path: &str, mode: u32) -> Result<(), CpioError> {
-        self.parents(path)?;
-        self.entry(path, S_IFDIR | mode, &[])
-    }
-
     pub fn file(&mut self, path: &str, mode: u32, content: &[u8]) -> Result<(), CpioError> {
         self.parents(path)?;
         self.entry(path, S_IFREG | mode, content)
-    }
-
-    pub fn link(&mut self, path: &str, target: &str) -> Result<(), CpioError> {
-        self.parents(path)?;
-        self.entry(path, S_IFLNK | 0o777, target.as_bytes())
     }
 
     /// Returns the archive with its end mark. Its length is a multiple of four, so
@@ -55,8 +41,7 @@ impl Archive {
         if !path.split('/').all(sound) || path == TRAILER {
             return Err(CpioError::Path { path: path.to_owned() });
         }
-        let ends: Vec<usize> = path.match_indices('/').map(|(at, _)| at).collect();
-        for end in ends {
+        for (end, _) in path.match_indices('/') {
             let parent = &path[..end];
             if !self.names.contains(parent) {
                 self.entry(parent, S_IFDIR | 0o755, &[])?;
@@ -104,7 +89,6 @@ const TRAILER: &str = "TRAILER!!!";
 const S_IFMT: u32 = 0o170_000;
 const S_IFDIR: u32 = 0o040_000;
 const S_IFREG: u32 = 0o100_000;
-const S_IFLNK: u32 = 0o120_000;
 
 #[cfg(test)]
 mod tests {
@@ -114,7 +98,6 @@ mod tests {
     /// Reads an archive for the tests: path, mode and content of each entry.
     fn read(mut bytes: &[u8]) -> Vec<(String, u32, Vec<u8>)> {
         let mut entries = Vec::new();
-        let mut position = 0;
         loop {
             assert_eq!(&bytes[..6], b"070701");
             let field = |at: usize| {
@@ -129,18 +112,15 @@ mod tests {
                 return entries;
             }
             entries.push((name, mode as u32, bytes[data..data + size].to_vec()));
-            position += (data + size).next_multiple_of(4);
-            assert_eq!(position % 4, 0);
             bytes = &bytes[(data + size).next_multiple_of(4)..];
         }
     }
 
     #[test]
     fn parents_come_before_their_children_and_once() {
-        let mut archive = Archive::new();
+        let mut archive = Archive::default();
         archive.file("etc/muster/trust", 0o644, b"trust").unwrap();
         archive.file("etc/muster/other", 0o600, b"").unwrap();
-        archive.link("bin/sh", "dash").unwrap();
         let entries = read(&archive.finish());
         let seen: Vec<_> = entries.iter().map(|(name, mode, _)| (name.as_str(), *mode)).collect();
         assert_eq!(
@@ -150,24 +130,21 @@ mod tests {
                 ("etc/muster", 0o040_755),
                 ("etc/muster/trust", 0o100_644),
                 ("etc/muster/other", 0o100_600),
-                ("bin", 0o040_755),
-                ("bin/sh", 0o120_777),
             ]
         );
-        assert_eq!(entries[5].2, b"dash");
     }
 
     #[test]
     fn a_path_that_leaves_the_root_is_refused() {
         for path in ["", "/init", "a//b", "a/", "../init", "a/./b", "a\0b", "TRAILER!!!"] {
-            let refused = Archive::new().file(path, 0o644, b"");
+            let refused = Archive::default().file(path, 0o644, b"");
             assert_eq!(refused, Err(CpioError::Path { path: path.to_owned() }));
         }
     }
 
     #[test]
     fn the_same_path_twice_is_refused() {
-        let mut archive = Archive::new();
+        let mut archive = Archive::default();
         archive.file("init", 0o755, b"a").unwrap();
         assert_eq!(archive.file("init", 0o755, b"b"), Err(CpioError::Twice { path: "init".into() }));
     }
@@ -175,7 +152,7 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_written_is_read_back(files in proptest::collection::btree_map("[a-z]{1,9}", any::<Vec<u8>>(), 0..6)) {
-            let mut archive = Archive::new();
+            let mut archive = Archive::default();
             for (name, content) in &files {
                 archive.file(name, 0o640, content).unwrap();
             }

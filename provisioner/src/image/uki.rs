@@ -104,7 +104,7 @@ fn append(stub: &[u8], layout: &Layout, added: &[(&str, &[u8])]) -> Option<Vec<u
     Some(image)
 }
 
-/// Returns one section of a UKI, for programs that look into an image (release check, kexec).
+/// Returns one section of a UKI, for tests and for the firmware of container machines.
 pub fn section<'a>(image: &'a [u8], name: &str) -> Result<Option<&'a [u8]>, PeError> {
     let layout = pe::layout(image)?;
     let found = layout.sections.iter().find(|section| section.name == name);

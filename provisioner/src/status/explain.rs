@@ -17,24 +17,24 @@ use muster_protocol::ids::NodeName;
 
 /// What is known about the machine.
 #[derive(Debug, Clone, Copy)]
-pub struct BootFacts<'a> {
-    pub name: &'a NodeName,
-    pub os: Os,
+struct BootFacts<'a> {
+    name: &'a NodeName,
+    os: Os,
     /// It is installed, and gets no boot answer, because its own image is gone.
-    pub boots_disk: bool,
-    pub dhcp: Dhcp,
-    pub trace: Option<&'a BootTrace>,
-    pub row: &'a MachineRow,
+    boots_disk: bool,
+    dhcp: Dhcp,
+    trace: Option<&'a BootTrace>,
+    row: &'a MachineRow,
     /// Unix milliseconds of the last word of its agent to this process.
-    pub agent: Option<u64>,
+    agent: Option<u64>,
     /// What it was told or says itself.
-    pub reasons: &'a [String],
-    pub state: &'a MachineState,
-    pub activity: Option<&'a Activity>,
+    reasons: &'a [String],
+    state: &'a MachineState,
+    activity: Option<&'a Activity>,
 }
 
 /// Verdict and next steps.
-pub fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
+fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
     let step =
         |verdict: &str, next: &[&str]| (verdict.to_string(), next.iter().map(ToString::to_string).collect());
     let heard = facts.agent.unwrap_or(facts.row.last_seen_unix_ms);

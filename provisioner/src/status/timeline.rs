@@ -177,7 +177,7 @@ pub fn add(rows: &mut Vec<StageRow>, boot: &str, kernel_unix_ms: u64, stages: &[
 }
 
 /// Adds one stage that the provisioner itself saw, unless the boot has one of that name.
-pub fn add_seen(
+fn add_seen(
     rows: &mut Vec<StageRow>,
     boot: &str,
     step: &str,
