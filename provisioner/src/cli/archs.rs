@@ -48,32 +48,21 @@ impl Reported {
 
     /// Whether the machines that `which` chooses need files for `arch`.
     pub(super) fn need(&self, config: &Config, arch: Arch, which: impl Fn(&MachineConfig) -> bool) -> Need {
-        let of = |machine: &MachineConfig| match (archs_of(machine.class), self.0.get(machine.name.as_str()))
-        {
-            ([only], _) | (_, Some(only)) => {
-                if *only == arch {
-                    Need::Yes
-                } else {
-                    Need::No
-                }
-            }
-            (_, None) => {
-                if arch == Arch::X86_64 {
-                    Need::Yes
-                } else {
-                    Need::Perhaps
-                }
+        let of = |machine: &MachineConfig| {
+            let known = match archs_of(machine.class) {
+                [only] => Some(only),
+                _ => self.0.get(machine.name.as_str()),
+            };
+            match known {
+                Some(known) if *known == arch => Need::Yes,
+                Some(_) => Need::No,
+                None if arch == Arch::X86_64 => Need::Yes,
+                None => Need::Perhaps,
             }
         };
+        let declared = config.machines.iter().filter(|machine| which(machine)).map(of);
         let undeclared = (config.awaited_arch() == Some(arch)).then_some(Need::Yes);
-        config
-            .machines
-            .iter()
-            .filter(|machine| which(machine))
-            .map(of)
-            .chain(undeclared)
-            .max()
-            .unwrap_or(Need::No)
+        declared.chain(undeclared).max().unwrap_or(Need::No)
     }
 }
 

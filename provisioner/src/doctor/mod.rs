@@ -23,7 +23,9 @@ use muster_protocol::ids::{Cidr, Mac};
 use muster_protocol::words;
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{User, geteuid};
+use offers::Offer;
 use serde::Serialize;
+use std::io;
 use std::net::Ipv4Addr;
 
 words!(
@@ -109,18 +111,14 @@ pub fn own_addresses(interface: &str) -> Vec<Cidr> {
 }
 
 /// Those of these addresses for which a device answers.
-pub fn in_use(interface: &str, addresses: &[Ipv4Addr]) -> std::io::Result<Vec<Ipv4Addr>> {
+pub fn in_use(interface: &str, addresses: &[Ipv4Addr]) -> io::Result<Vec<Ipv4Addr>> {
     Ok(arp::ask(interface, addresses)?.into_keys().collect())
 }
 
 /// Why the machine with these MAC addresses cannot have this fixed address. The text follows the address.
-pub fn why_unavailable(interface: &str, address: Ipv4Addr, macs: &[Mac]) -> std::io::Result<Option<String>> {
-    let (offers, users) = std::thread::scope(|scope| {
-        let users = scope.spawn(|| arp::ask(interface, &[address]));
-        (offers::ask(interface, &[address]), users.join())
-    });
-    let users = users.map_err(|_| std::io::Error::other("the check itself failed"))??;
-    let user = users.into_values().flatten().find(|mac| !macs.contains(mac));
+pub fn why_unavailable(interface: &str, address: Ipv4Addr, macs: &[Mac]) -> io::Result<Option<String>> {
+    let (offers, users) = ask_lan(interface, &[address]);
+    let user = users?.into_values().flatten().find(|mac| !macs.contains(mac));
     let offer = offers?.into_iter().find(|offer| offer.address == Some(address));
     let offered = offer.map(|offer| format!("is in the range of the DHCP server {}", offer.server));
     Ok(user.map(|mac| format!("is in use by {mac}")).or(offered))
@@ -143,32 +141,34 @@ fn judge_space(state: &StateDir, free: u64) -> Finding {
     Finding::warning("disk", what, format!("free {} GiB there, for downloads and images", ENOUGH >> 30))
 }
 
-/// Looks for used addresses and for other servers at the same time, because both take seconds.
+/// Looks for other servers and for used addresses at the same time, because both take seconds.
+fn ask_lan(interface: &str, addresses: &[Ipv4Addr]) -> (io::Result<Vec<Offer>>, io::Result<arp::Users>) {
+    std::thread::scope(|scope| {
+        let users = scope.spawn(|| arp::ask(interface, addresses));
+        let offers = offers::ask(interface, addresses);
+        (offers, users.join().unwrap_or_else(|_| Err(io::Error::other("the check itself failed"))))
+    })
+}
+
 fn look_around(link: &interface::LinkFacts, fixed: &[FixedAddress], proxy: bool) -> Vec<Finding> {
     let near =
         |machine: &&FixedAddress| link.addresses.iter().any(|own| own.contains(machine.address.address));
     let wanted: Vec<Ipv4Addr> = fixed.iter().filter(near).map(|machine| machine.address.address).collect();
-    let (offers, users) = std::thread::scope(|scope| {
-        let users = scope.spawn(|| arp::ask(&link.name, &wanted));
-        (offers::ask(&link.name, &wanted), users.join())
-    });
+    let (offers, users) = ask_lan(&link.name, &wanted);
     let mut findings = match offers {
         Ok(offers) => offers::judge(&link.name, &offers, fixed, proxy),
         Err(error) => vec![not_checked("dhcp", &error)],
     };
     findings.push(match users {
-        Ok(Ok(users)) => arp::judge(fixed, &users, &link.addresses),
-        Ok(Err(error)) => not_checked("addresses", &error),
-        Err(_) => {
-            Finding::warning("addresses", "not checked: the check itself failed", "report this as a bug")
-        }
+        Ok(users) => arp::judge(fixed, &users, &link.addresses),
+        Err(error) => not_checked("addresses", &error),
     });
     findings
 }
 
-fn not_checked(check: &'static str, error: &std::io::Error) -> Finding {
+fn not_checked(check: &'static str, error: &io::Error) -> Finding {
     let next = match error.kind() {
-        std::io::ErrorKind::PermissionDenied => "run `muster doctor` as root",
+        io::ErrorKind::PermissionDenied => "run `muster doctor` as root",
         _ => "run `muster doctor` again; if the problem persists, check the interface with `ip link`",
     };
     Finding::warning(check, format!("not checked: {error}"), next)

@@ -5,6 +5,7 @@
 
 use super::packet::{ETHERNET, EtherType, PacketSocket};
 use super::{Finding, FixedAddress};
+use crate::store::founding::random;
 use muster_protocol::dhcp::datagram::{CLIENT_PORT, datagram, payload};
 use muster_protocol::dhcp::{MessageType, Op, Packet, code};
 use muster_protocol::ids::Mac;
@@ -13,7 +14,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 /// How long to wait for answers. Some servers first check for three seconds whether an address is free.
-const ROUNDS: [Duration; 2] = [Duration::from_millis(3500), Duration::from_millis(3500)];
+const WAIT: Duration = Duration::from_millis(3500);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Offer {
@@ -27,15 +28,13 @@ pub(super) struct Offer {
 /// address if it is in its range.
 pub(super) fn ask(interface: &str, wanted: &[Ipv4Addr]) -> io::Result<Vec<Offer>> {
     let socket = PacketSocket::open(interface, EtherType::Ipv4, &[CLIENT_PORT])?;
-    let mut random = [0; 10];
-    getrandom::fill(&mut random).map_err(|_| io::Error::other("cannot get random bytes from the OS"))?;
-    let [a, b, c, d, e, x @ ..] = random;
-    let xid = u32::from_be_bytes([x[0], x[1], x[2], x[3]]);
+    let [a, b, c, d, e, xid @ ..] = random::<9>().map_err(io::Error::other)?;
+    let xid = u32::from_be_bytes(xid);
     // Locally administered, so that no device has it.
     let stranger = Mac([0x02, a, b, c, d, e]);
     let wishes = [wanted.iter().min(), wanted.iter().max()];
     let mut offers: Vec<Offer> = Vec::new();
-    for (round, (wait, wish)) in ROUNDS.into_iter().zip(wishes).enumerate() {
+    for (round, wish) in wishes.into_iter().enumerate() {
         // The same wish would get the same answers.
         if round > 0 && wanted.len() == 1 && !offers.is_empty() {
             break;
@@ -45,7 +44,7 @@ pub(super) fn ask(interface: &str, wanted: &[Ipv4Addr]) -> io::Result<Vec<Offer>
         let packet = discover(xid, mac, wish.copied()).encode();
         let question = datagram(Ipv4Addr::UNSPECIFIED, Ipv4Addr::BROADCAST, &packet);
         socket.broadcast(EtherType::Ipv4, &question)?;
-        let end = Instant::now() + wait;
+        let end = Instant::now() + WAIT;
         while let Some(frame) = socket.receive(end)? {
             let offer = frame.get(ETHERNET..).and_then(|bytes| read(xid, bytes));
             offers.extend(offer.filter(|offer| !offers.contains(offer)));
@@ -80,11 +79,8 @@ fn read(xid: u32, bytes: &[u8]) -> Option<Offer> {
     }
     let source = || Some(Ipv4Addr::from(<[u8; 4]>::try_from(bytes.get(12..16)?).ok()?));
     let class = packet.options.bytes(code::VENDOR_CLASS).unwrap_or_default();
-    let file = packet.options.text(code::BOOT_FILE).map(str::to_string);
-    let file = file.or_else(|| {
-        let field = String::from_utf8_lossy(packet.file.as_bytes()).into_owned();
-        (!field.is_empty()).then_some(field)
-    });
+    let field = Some(String::from_utf8_lossy(packet.file.as_bytes())).filter(|field| !field.is_empty());
+    let file = packet.options.text(code::BOOT_FILE).or(field.as_deref()).map(str::to_string);
     Some(Offer {
         server: packet.options.address(code::SERVER_ID).or_else(source)?,
         address: (!packet.yiaddr.is_unspecified()).then_some(packet.yiaddr),

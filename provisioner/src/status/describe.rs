@@ -64,10 +64,11 @@ pub struct Sources<'a> {
 
 impl Sources<'_> {
     pub fn status(&self, now: Now) -> Result<ClusterStatus, StoreError> {
+        let (config, record) = (&self.cx.config, self.cluster.record());
         let view = self.cx.store.view()?;
-        let table = boot_table(self.cx, self.cluster.record())?;
+        let table = boot_table(self.cx, record)?;
         let mut machines = Vec::new();
-        for machine in &self.cx.config.machines {
+        for machine in &config.machines {
             let row = machine_row(&view, &machine.name)?;
             let mut part = self.machine_part(now, machine, &row, &table);
             let status = self.observed.status(&machine.name);
@@ -75,7 +76,7 @@ impl Sources<'_> {
             if let Some(admitted) = row.admitted
                 && machine.role == Role::Server
                 && runs
-                && !is_server(&self.cx.config, &view, &machine.name)?
+                && !is_server(config, &view, &machine.name)?
             {
                 part.reasons.push(format!(
                     "its key was admitted by an admission window, but no install is on record, so it cannot join the cluster (hint: muster node approve {} {})",
@@ -83,9 +84,8 @@ impl Sources<'_> {
                     admitted.key.fingerprint()
                 ));
             }
-            part.warnings
-                .extend(status.and_then(|status| settings::ignored(&self.cx.config, machine, status)));
-            let has_settings = self.cx.config.kata_of(machine).is_some_and(|kata| !kata.settings.is_empty());
+            part.warnings.extend(status.and_then(|status| settings::ignored(config, machine, status)));
+            let has_settings = config.kata_of(machine).is_some_and(|kata| !kata.settings.is_empty());
             let kata = status.and_then(|status| status.evidence.kata.as_ref());
             if has_settings && kata.is_some_and(|kata| kata.vsock.is_none()) {
                 part.warnings.push(
@@ -101,30 +101,28 @@ impl Sources<'_> {
             machines.push(part);
         }
         let window = self.window.current(&view, now)?;
-        let copies = snapshots::copies(&self.cx.config, self.cluster.record(), self.observed, now.mono_ms);
-        let failed = failed_updates::current(&view, self.cluster.record())?;
-        let behind = recipes::warnings(&view, &self.cx.config)?;
+        let copies = snapshots::copies(config, record, self.observed, now.mono_ms);
+        let failed = failed_updates::current(&view, record)?;
+        let behind = recipes::warnings(&view, config)?;
         Ok(ClusterStatus {
             api_version: API_VERSION.into(),
             source: StatusSource::Provisioner,
             cluster: ClusterPart {
-                name: self.cx.config.name.to_string(),
+                name: config.name.to_string(),
                 id: self.cx.trust.cluster.to_string(),
-                topology: self.cx.config.topology.word().into(),
-                state: cluster_word(&self.cluster.record().cluster).into(),
-                missing_servers: self.cx.config.missing_servers(),
-                lock: self.cluster.record().change.as_ref().map(|change| change.node.to_string()),
+                topology: config.topology.word().into(),
+                state: cluster_word(&record.cluster).into(),
+                missing_servers: config.missing_servers(),
+                lock: record.change.as_ref().map(|change| change.node.to_string()),
                 frozen: self.alarms.frozen(&view, now)?.map(|why| why.to_string()),
-                unusable: self.cx.config.unusable.iter().map(ToString::to_string).collect(),
-                k3s: self.cx.config.k3s.version.clone(),
-                vip: self.cx.config.k3s.moved_vip().map(|vip| vip.to_string()),
-                networks: networks_of_k3s(&self.cx.config.k3s.extra)
-                    .map(|(_, written)| written.into())
-                    .collect(),
+                unusable: config.unusable.iter().map(ToString::to_string).collect(),
+                k3s: config.k3s.version.clone(),
+                vip: config.k3s.moved_vip().map(|vip| vip.to_string()),
+                networks: networks_of_k3s(&config.k3s.extra).map(|(_, written)| written.into()).collect(),
                 registries: registry_logins(self.cx, &view)?,
                 backup: Some(self.backups.report(&view, now)?),
                 snapshot: self.snapshots.report(&copies, now.unix(), now.mono_ms),
-                rollout: rollout_part(&self.cluster.record().rollout, failed, behind),
+                rollout: rollout_part(&record.rollout, failed, behind),
             },
             admission: AdmissionPart {
                 open: window.is_some(),
@@ -134,10 +132,10 @@ impl Sources<'_> {
                     .flat_map(|window| window.taken.iter().map(ToString::to_string))
                     .collect(),
             },
-            discovery: self.discovery.part(&self.cx.config, &view, now)?,
+            discovery: self.discovery.part(config, &view, now)?,
             etcd: self.etcd_part(now),
             stand_ins: stand_ins(&machines),
-            unknown_machines: self.observed.unknown(&self.cx.config, now),
+            unknown_machines: self.observed.unknown(config, now),
             unapplied: None,
             machines,
         })
@@ -152,6 +150,7 @@ impl Sources<'_> {
     ) -> MachinePart {
         let live = self.observed.live(&machine.name);
         let detected = row.inventory.as_ref().map(|inventory| classify(inventory, &self.cx.config.hardware));
+        let address = machine.address.map(|cidr| cidr.address).or(row.address);
         let mut part = MachinePart {
             name: machine.name.to_string(),
             role: Some(machine.role.into()),
@@ -164,27 +163,14 @@ impl Sources<'_> {
                 }),
             },
             architecture: row.inventory.as_ref().map(|inventory| inventory.arch.to_string()),
-            address: machine
-                .address
-                .map(|cidr| cidr.address)
-                .or(row.address)
-                .map(|address| address.to_string()),
+            address: address.map(|address| address.to_string()),
             macs: machine.macs.iter().map(ToString::to_string).collect(),
             keeps_system: machine.os == Os::Keep,
             is_admitted: row.admitted.is_some(),
             lost: self.cluster.record().lost.contains(&machine.name),
             state: MachineState::Unseen,
             key: row.admitted.map(|admitted| admitted.key.fingerprint().to_string()),
-            pending: row
-                .pending
-                .iter()
-                .map(|pending| PendingPart {
-                    key: pending.key.fingerprint().to_string(),
-                    mac: pending.mac.to_string(),
-                    detected: pending.detected.to_string(),
-                    last_unix_ms: pending.last_unix_ms,
-                })
-                .collect(),
+            pending: row.pending.iter().map(pending_part).collect(),
             taints: machine.taints.clone(),
             labels: machine.labels.iter().cloned().collect(),
             last_seen_unix_ms: Some(row.last_seen_unix_ms).filter(|at| *at > 0),
@@ -307,8 +293,11 @@ impl Sources<'_> {
     }
 
     fn etcd_part(&self, now: Now) -> EtcdPart {
-        let fresh =
-            self.cluster.servers().values().filter(|heard| now.mono_ms.saturating_sub(heard.at_ms) <= 30_000);
+        let fresh = self
+            .cluster
+            .servers()
+            .values()
+            .filter(|heard| now.mono_ms.saturating_sub(heard.at_ms) <= SILENT_MS);
         let best = fresh
             .filter_map(|heard| Some((heard.at_ms, heard.report.own.as_ref()?)))
             .filter_map(|(at, own)| Some((own.learner, Reverse(at), own, own.members.as_ref().ok()?)))
@@ -333,6 +322,15 @@ fn is_starting(unix_ms: u64, trace: Option<&BootTrace>, live: Option<&LiveStatus
     let last_heard = live.map_or(0, |live| live.heard_unix_ms);
     let firmware = trace.and_then(timeline::newest).filter(|at| *at > last_heard);
     announced.max(firmware).is_some_and(|since| unix_ms.saturating_sub(since) < STARTING_MS)
+}
+
+fn pending_part(pending: &PendingKey) -> PendingPart {
+    PendingPart {
+        key: pending.key.fingerprint().to_string(),
+        mac: pending.mac.to_string(),
+        detected: pending.detected.to_string(),
+        last_unix_ms: pending.last_unix_ms,
+    }
 }
 
 fn rollout_part(rollout: &Rollout, failed: Vec<FailedUpdatePart>, behind: Vec<String>) -> RolloutPart {

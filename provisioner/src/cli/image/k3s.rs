@@ -6,7 +6,7 @@ use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use crate::cli::now_unix_ms;
 use crate::image::k3s::{K3sFile, place, program};
 use crate::store::artifacts::put_file;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use muster_protocol::ids::Arch;
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt;
@@ -19,29 +19,19 @@ pub(super) fn rows(
     version: &str,
     artifacts: &Path,
 ) -> anyhow::Result<Vec<ArtifactRow>> {
-    let own = |arch: &Arch| (*arch, source.join(arch.word()));
-    let mut folders: Vec<(Arch, PathBuf)> =
-        Arch::ALL.iter().map(own).filter(|(_, path)| path.is_dir()).collect();
-    let mut programs = Vec::new();
+    let own = Arch::ALL.iter().map(|arch| (Some(*arch), source.join(arch.word())));
+    let mut folders: Vec<(Option<Arch>, PathBuf)> = own.filter(|(_, path)| path.is_dir()).collect();
     if folders.is_empty() {
-        programs = programs_in(source, build.arch)?
-            .into_iter()
-            .map(|(arch, name)| (arch, source.into(), name))
-            .collect();
-    } else {
-        folders.retain(|(arch, _)| build.arch.is_none_or(|asked| asked == *arch));
-        if let (Some(asked), true) = (build.arch, folders.is_empty()) {
-            anyhow::bail!(
-                "`{}` has no directory `{}` for the requested architecture",
-                source.display(),
-                asked.word()
-            );
-        }
-        for (arch, folder) in folders {
-            for (arch, name) in programs_in(&folder, Some(arch))? {
-                programs.push((arch, folder.clone(), name));
-            }
-        }
+        folders.push((build.arch, source.into()));
+    } else if let Some(asked) = build.arch {
+        folders.retain(|(arch, _)| *arch == Some(asked));
+        let source = source.display();
+        ensure!(!folders.is_empty(), "`{source}` has no directory `{asked}` for the requested architecture");
+    }
+    let mut programs = Vec::new();
+    for (arch, folder) in folders {
+        programs
+            .extend(programs_in(&folder, arch)?.into_iter().map(|(arch, name)| (arch, folder.clone(), name)));
     }
     let mut rows = Vec::new();
     for (arch, source, program) in programs {
@@ -77,10 +67,10 @@ fn programs_in(folder: &Path, asked: Option<Arch>) -> anyhow::Result<Vec<(Arch, 
             found.push((arch, program(arch)));
         }
     }
-    anyhow::ensure!(!found.is_empty(), "`{}` has no file `k3s`", folder.display());
-    found.retain(|(arch, _)| asked.is_none_or(|asked| asked == *arch));
-    if let (Some(asked), true) = (asked, found.is_empty()) {
-        anyhow::bail!("`{}` is not a program for {asked}", plain.display());
+    ensure!(!found.is_empty(), "`{}` has no file `k3s`", folder.display());
+    if let Some(asked) = asked {
+        found.retain(|(arch, _)| *arch == asked);
+        ensure!(!found.is_empty(), "`{}` is not a program for {asked}", plain.display());
     }
     Ok(found)
 }

@@ -35,12 +35,9 @@ impl Up<'_> {
     pub(super) fn discover(&mut self, client: &mut Client) -> Result<(), Failure> {
         let status = client.get(routes::STATUS)?;
         let lacks_servers = self.config()?.missing_servers() > 0;
-        if !has_terminal() && !lacks_servers {
-            return Ok(());
-        }
         let ask = question("Open a discovery window for 30 minutes?", IN_SCRIPTS);
         if !has_terminal() {
-            return Err(ask.unanswered());
+            return if lacks_servers { Err(ask.unanswered()) } else { Ok(()) };
         }
         heading("Finding machines");
         let mut uses_window = status.discovery.until_unix_ms.is_some();

@@ -1,8 +1,8 @@
 //! The steps of `muster up` before a machine boots: keys, downloads, images, checks, and edits of `cluster.toml`.
 
+use super::service::retry;
 use super::{Up, heading};
 use crate::api::apply::{Apply, When};
-use crate::api::artifacts::ArtifactRow;
 use crate::api::routes;
 use crate::cli::archs::{Need, Reported};
 use crate::cli::ask::{discard_input, has_terminal, question};
@@ -20,14 +20,15 @@ use muster_protocol::k3s::plain;
 impl Up<'_> {
     pub(super) fn generate_keys(&self) -> Result<(), Failure> {
         let config = self.config()?;
-        if self.state.trust().exists() && credential::folder(config.name.as_str())?.join("trust").exists() {
-            return Ok(());
-        }
-        if self.state.trust().exists()
-            && !credential::folder(config.name.as_str())?.join("operator.key").exists()
-        {
-            // Another user has created this cluster. This fails, and says where the key is.
-            return Client::new(&self.common).map(drop);
+        if self.state.trust().exists() {
+            let own = credential::folder(config.name.as_str())?;
+            if own.join("trust").exists() {
+                return Ok(());
+            }
+            if !own.join("operator.key").exists() {
+                // Another user has created this cluster. This fails, and says where the key is.
+                return Client::new(&self.common).map(drop);
+            }
         }
         // The keys carry this time, and no node starts k3s before it.
         if let Some(next) =
@@ -44,7 +45,9 @@ impl Up<'_> {
 
     /// It never replaces an image that is there: that would be an OS update.
     pub(super) fn add_missing_artifacts(&self) -> Result<(), Failure> {
-        let (config, rows) = (self.config()?, self.registered()?);
+        let config = self.config()?;
+        // A provisioner that is starting holds the store, but does not answer yet.
+        let rows = retry(|| image::registered(&self.common))?;
         let is_here = |release: &Release| {
             rows.iter().any(|row| {
                 (row.kind, row.arch, &row.version) == (release.kind, release.arch, &release.version)
@@ -66,11 +69,6 @@ impl Up<'_> {
             }
         }
         Ok(())
-    }
-
-    /// A provisioner that is starting holds the store, but does not answer yet.
-    fn registered(&self) -> Result<Vec<ArtifactRow>, Failure> {
-        super::service::retry(|| image::registered(&self.common))
     }
 
     pub(super) fn check_host(&self) -> Result<(), Failure> {
