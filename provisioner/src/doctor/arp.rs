@@ -86,8 +86,7 @@ pub(super) fn judge(fixed: &[FixedAddress], users: &Users, own: &[Cidr]) -> Find
 mod tests {
     use super::*;
     use crate::doctor::Level;
-
-    const MAC: Mac = Mac([2, 0, 0, 0, 0, 1]);
+    use crate::doctor::tests::{MAC, declared};
 
     #[test]
     fn an_answer_names_its_sender_and_a_probe_names_none() {
@@ -104,9 +103,8 @@ mod tests {
 
     #[test]
     fn only_a_strange_device_is_a_problem() {
-        let address: Cidr = "10.0.0.9/24".parse().unwrap();
-        let fixed =
-            [FixedAddress { name: "one".parse().unwrap(), address, macs: vec![MAC], is_external: false }];
+        let fixed = declared("10.0.0.9/24");
+        let address = fixed[0].address;
         let used_by = |mac| Users::from([(address.address, BTreeSet::from([mac]))]);
         assert_eq!(judge(&fixed, &Users::new(), &[]).result, Level::Ok);
         assert_eq!(judge(&fixed, &used_by(MAC), &[]).result, Level::Ok);

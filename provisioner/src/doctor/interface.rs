@@ -102,6 +102,7 @@ pub(super) fn judge(interface: &str, links: &[LinkFacts], fixed: &[FixedAddress]
 mod tests {
     use super::*;
     use crate::doctor::Level;
+    use crate::doctor::tests::declared;
 
     fn link(up: bool, carrier: bool, address: &str) -> LinkFacts {
         let addresses = address.parse().into_iter().collect();
@@ -110,14 +111,6 @@ mod tests {
 
     #[test]
     fn each_fault_of_the_interface_has_its_own_words() {
-        let fixed = |address: &str| {
-            [FixedAddress {
-                name: "one".parse().unwrap(),
-                address: address.parse().unwrap(),
-                macs: Vec::new(),
-                is_external: false,
-            }]
-        };
         for (link, address, words) in [
             (link(false, false, ""), "10.0.0.9/24", "eth0 is down"),
             (link(true, false, "10.0.0.1/24"), "10.0.0.9/24", "has no link"),
@@ -125,7 +118,7 @@ mod tests {
             (link(true, true, "10.0.0.1/24"), "10.0.1.9/24", "another network"),
             (link(true, true, "10.0.0.1/24"), "10.0.0.9/16", "another network"),
         ] {
-            let finding = judge("eth0", &[link], &fixed(address));
+            let finding = judge("eth0", &[link], &declared(address));
             assert!(finding.result == Level::Problem && finding.what.contains(words), "{finding:?}");
             assert!(finding.next.is_some());
         }
@@ -135,7 +128,7 @@ mod tests {
         let finding = judge("eth1", &[link(true, true, "")], &[]);
         assert_eq!(finding.what, "there is no interface `eth1`; this host has eth0");
         assert_eq!(
-            judge("eth0", &[link(true, true, "10.0.0.1/24")], &fixed("10.0.0.9/24")).result,
+            judge("eth0", &[link(true, true, "10.0.0.1/24")], &declared("10.0.0.9/24")).result,
             Level::Ok
         );
     }

@@ -261,6 +261,14 @@ mod tests {
     use super::*;
     use crate::serve::ports::PortKind;
 
+    pub(super) const MAC: Mac = Mac([2, 0, 0, 0, 0, 1]);
+
+    /// One machine with this address.
+    pub(super) fn declared(address: &str) -> [FixedAddress; 1] {
+        let address = address.parse().unwrap();
+        [FixedAddress { name: "one".into(), address, macs: vec![MAC], is_external: false }]
+    }
+
     #[test]
     fn the_service_is_not_to_run_as_root() {
         let judge = |named, there: &str| judge_user(named, |name| name == there);

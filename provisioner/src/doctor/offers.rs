@@ -158,10 +158,10 @@ fn judge_boot(offers: &[Offer], proxy: bool) -> Finding {
 mod tests {
     use super::*;
     use crate::doctor::Level;
+    use crate::doctor::tests::{MAC, declared};
     use muster_protocol::dhcp::Field;
 
     const SERVER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 2);
-    const MAC: Mac = Mac([2, 0, 0, 0, 0, 1]);
 
     fn reply(change: impl FnOnce(&mut Packet)) -> Option<Offer> {
         let mut packet = Packet::new(Op::Reply, 7, MAC);
@@ -188,12 +188,7 @@ mod tests {
 
     #[test]
     fn each_state_of_the_lan_has_its_result() {
-        let fixed = [FixedAddress {
-            name: "one".parse().unwrap(),
-            address: "10.0.0.11/24".parse().unwrap(),
-            macs: vec![MAC],
-            is_external: false,
-        }];
+        let fixed = declared("10.0.0.11/24");
         let offer = |host: u8, address: Option<u8>, boot: Option<&str>| Offer {
             server: Ipv4Addr::new(10, 0, 0, host),
             address: address.map(|host| Ipv4Addr::new(10, 0, 0, host)),

@@ -246,20 +246,8 @@ pub(super) fn overall(findings: &[CheckResult]) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::verify::plan::tests::node;
     use serde_json::json;
-
-    fn node(number: usize) -> Node {
-        let (name, kernel) = (["a", "b", "c"][number].into(), "6.18.0".into());
-        Node {
-            number,
-            name,
-            kernel,
-            image: Ok("busybox:1".into()),
-            kata: Ok("kata".into()),
-            has_gpu: false,
-            lacks_gpu: false,
-        }
-    }
 
     fn runs(number: u8) -> Progress {
         Progress::Runs([10, 42, number, 5].into())

@@ -157,6 +157,13 @@ pub(super) mod tests {
     use super::*;
     use serde_json::json;
 
+    /// It has busybox and Kata, and no GPU.
+    pub(in crate::cli::verify) fn node(number: usize) -> Node {
+        let (name, kernel) = (["a", "b", "c"][number].into(), "6.18.0".into());
+        let (image, kata) = (Ok("busybox:1".into()), Ok("kata".into()));
+        Node { number, name, kernel, image, kata, has_gpu: false, lacks_gpu: false }
+    }
+
     /// Recorded from a real k3s, with the images of its airgap archive.
     fn recorded(text: &str) -> Value {
         let mut node: Value = serde_json::from_str(text).unwrap();

@@ -170,6 +170,7 @@ impl Run {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::verify::plan::tests::node;
     use nix::sys::signal::{Signal, killpg};
     use nix::unistd::Pid;
     use std::os::unix::process::CommandExt;
@@ -189,16 +190,7 @@ mod tests {
     #[test]
     fn the_shell_gets_each_script_as_it_is_written() {
         let run = Run { namespace: "n".into(), token: "t".into(), seconds: 30 };
-        let (name, kernel) = ("a".into(), "6.18.0".into());
-        let node = Node {
-            number: 0,
-            name,
-            kernel,
-            image: Ok("busybox:1".into()),
-            kata: Ok("kata".into()),
-            has_gpu: true,
-            lacks_gpu: false,
-        };
+        let node = Node { has_gpu: true, ..node(0) };
         let pods = run.first_pods(&node).into_iter().chain([run.ask(&node, "10.43.0.7", &[])]);
         let as_the_kubelet_expands =
             |pod: Value| pod["spec"]["containers"][0]["command"][2].as_str().unwrap().replace("$$", "$");
