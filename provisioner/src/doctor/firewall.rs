@@ -62,7 +62,8 @@ fn accepts_all_of(interface: &str, rule: &Value) -> bool {
     let [matched, verdict] = &*parts else { return false };
     let key = &matched["match"]["left"]["meta"]["key"];
     let input = key == "iifname" || key == "iif";
-    input && matched["match"]["right"] == interface && verdict.get("accept").is_some()
+    let is_this = matched["match"]["op"] == "==" && matched["match"]["right"] == interface;
+    input && is_this && verdict.get("accept").is_some()
 }
 
 #[cfg(test)]
@@ -83,6 +84,8 @@ mod tests {
     fn only_a_closed_firewall_without_a_rule_for_the_interface_is_a_warning() {
         let ssh = json!([{"match": {"left": {"payload": {"protocol": "tcp", "field": "dport"}}, "right": 22}}, {"accept": null}]);
         let eth0 = json!([{"match": {"op": "==", "left": {"meta": {"key": "iifname"}}, "right": "eth0"}}, {"counter": {}}, {"accept": null}]);
+        let mut others = eth0.clone();
+        others[0]["match"]["op"] = "!=".into();
         let reject = json!([{"counter": {}}, {"reject": {"type": "icmpx"}}]);
         for (rules, expected) in [
             (json!({"nftables": []}), Level::Ok),
@@ -92,6 +95,7 @@ mod tests {
             (rules("accept", &[ssh.clone(), reject.clone()]), Level::Warning),
             (rules("accept", &[ssh.clone(), eth0.clone(), reject]), Level::Ok),
             (rules("drop", &[ssh, eth0]), Level::Ok),
+            (rules("drop", &[others]), Level::Warning),
         ] {
             assert_eq!(judge("eth0", &rules).result, expected, "{rules}");
         }
