@@ -230,7 +230,7 @@ pub fn add_netboot(
     }
     if let Some(hello) = hello.filter(|hello| hello.kernel_unix_ms.abs_diff(kernel_unix_ms) < 5_000) {
         if let Some(first) = first_stage_ms {
-            let agent = kernel_unix_ms + first;
+            let agent = kernel_unix_ms.saturating_add(first);
             changed |= add_seen(rows, boot, "agent", agent, hello.first_unix_ms.saturating_sub(agent), None);
         }
         if let Some(let_go) = hello.let_go_unix_ms {
@@ -279,6 +279,9 @@ mod tests {
         assert!(add(&mut rows, "b", 1_000, &stages));
         assert!(!add(&mut rows, "b", 1_000, &stages), "known now");
         assert!(rows.len() <= STAGES && rows.iter().all(|row| row.step.len() <= STEP_BYTES));
+        let hello =
+            HelloSeen { first_unix_ms: 2_000, let_go_unix_ms: None, kernel_unix_ms: 1_000, wait: None };
+        assert!(add_netboot(&mut rows, "b", 1_000, None, Some(&hello), Some(u64::MAX)));
     }
 
     #[test]
