@@ -23,20 +23,19 @@ const WORDS: &[&str] = &[
 ];
 pub const GONE: &str = "(left out)";
 
-/// Redacts every text in `value`, and everything below a key that names a secret.
+/// Redacts every text in `value`, and hides every text below a key that names a secret.
 pub fn json(value: &mut Value) {
+    redact(value, false);
+}
+
+fn redact(value: &mut Value, is_secret: bool) {
     match value {
-        Value::String(string) => *string = text(string),
-        Value::Array(items) => items.iter_mut().for_each(json),
+        Value::String(string) => *string = if is_secret { GONE.into() } else { text(string) },
+        Value::Array(items) => items.iter_mut().for_each(|item| redact(item, is_secret)),
         Value::Object(fields) => {
-            for (name, field) in fields.iter_mut() {
+            for (name, field) in fields {
                 let name = name.to_lowercase();
-                match field {
-                    Value::String(string) if WORDS.iter().any(|word| name.ends_with(word)) => {
-                        *string = GONE.into()
-                    }
-                    other => json(other),
-                }
+                redact(field, is_secret || WORDS.iter().any(|word| name.ends_with(word)));
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
@@ -161,6 +160,9 @@ mod tests {
         json(&mut value);
         let gone = json!({"token": GONE, "token_count": 3, "list": [{"db-password": GONE}], "secret": null});
         assert_eq!(value, gone);
+        let mut nested = json!({"token": ["a", {"old": "b"}], "name": ["c"]});
+        json(&mut nested);
+        assert_eq!(nested, json!({"token": [GONE, {"old": GONE}], "name": ["c"]}));
     }
 
     proptest! {
