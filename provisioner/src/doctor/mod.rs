@@ -118,10 +118,11 @@ pub fn in_use(interface: &str, addresses: &[Ipv4Addr]) -> io::Result<Vec<Ipv4Add
 /// Why the machine with these MAC addresses cannot have this fixed address. The text follows the address.
 pub fn why_unavailable(interface: &str, address: Ipv4Addr, macs: &[Mac]) -> io::Result<Option<String>> {
     let (offers, users) = ask_lan(interface, &[address]);
-    let user = users?.into_values().flatten().find(|mac| !macs.contains(mac));
+    if let Some(mac) = users?.into_values().flatten().find(|mac| !macs.contains(mac)) {
+        return Ok(Some(format!("is in use by {mac}")));
+    }
     let offer = offers?.into_iter().find(|offer| offer.address == Some(address));
-    let offered = offer.map(|offer| format!("is in the range of the DHCP server {}", offer.server));
-    Ok(user.map(|mac| format!("is in use by {mac}")).or(offered))
+    Ok(offer.map(|offer| format!("is in the range of the DHCP server {}", offer.server)))
 }
 
 /// The free space where the state directory is or will be.
