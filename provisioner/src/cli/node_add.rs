@@ -43,7 +43,7 @@ pub(super) fn run(common: &Common, args: &AddArgs) -> Result<(), Failure> {
     let Some(found) = client.get(routes::DISCOVERED)?.into_iter().find(|found| found.key == *key) else {
         return finish(&mut client, name, *key);
     };
-    let os = args.os.unwrap_or(proposal::os(found.class));
+    let os = args.os.unwrap_or(config::default_os(found.class, None));
     let is_needed = os == Os::Muster && args.address.is_some() && config.missing_servers() > 0;
     let role = args.role.unwrap_or(if is_needed { Role::Server } else { Role::Worker });
     let address = match &args.address {

@@ -43,6 +43,8 @@ pub mod text;
 /// The file as it is written.
 pub mod wire;
 
+pub use read_machine::default_os;
+
 use checked::Config;
 use faults::Faults;
 use std::path::{Path, PathBuf};

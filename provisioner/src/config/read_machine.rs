@@ -160,7 +160,7 @@ fn free_memory(reader: &mut Reader<'_>, text: &Spanned<String>) -> Option<u64> {
 }
 
 /// GPU machines come with their own system and a working driver, and keep them.
-fn default_os(class: Class, install: Option<&str>) -> Os {
+pub fn default_os(class: Class, install: Option<&str>) -> Os {
     match class {
         Class::DgxSpark => Os::Keep,
         // A file of Muster's first release has no `os`. There, this key means that the machine is installed.

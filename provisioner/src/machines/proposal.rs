@@ -1,17 +1,9 @@
 //! Proposes the role, name and address of a machine that is to be added to `cluster.toml`.
 
-use crate::config::checked::{Config, Os};
+use crate::config::checked::Config;
 use muster_protocol::class::Class;
 use muster_protocol::ids::{Cidr, Role};
 use std::net::Ipv4Addr;
-
-/// GPU machines come with their own system and a working driver.
-pub fn os(class: Class) -> Os {
-    match class {
-        Class::DgxSpark | Class::RtxHost => Os::Keep,
-        Class::MiniPc | Class::Generic => Os::Muster,
-    }
-}
 
 /// Three servers if there are enough machines, else one; then workers. `waiting` counts the machines that are still to be
 /// installed, with this one.

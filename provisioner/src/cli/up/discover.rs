@@ -13,6 +13,7 @@ use crate::cli::exit::{Code, Failure};
 use crate::cli::interrupt::explain_on_interrupt;
 use crate::cli::{declare, node_add, now_unix_ms, print, spinner};
 use crate::config::checked::{Config, Dhcp, Os, Topology};
+use crate::config::default_os;
 use crate::config::edit::{self, Draft, NewMachine, Place};
 use crate::doctor;
 use crate::machines::proposal;
@@ -112,7 +113,7 @@ impl Up<'_> {
                 continue;
             };
             let is_left = |other: &&DiscoveredMachine| {
-                shown[at..].contains(&other.key) && proposal::os(other.class) == Os::Muster
+                shown[at..].contains(&other.key) && default_os(other.class, None) == Os::Muster
             };
             let role = proposal::role(&self.config()?, waiting.iter().filter(is_left).count());
             print::note(&format!("\nMachine {} of {}: {}", at + 1, shown.len(), describe(found).trim_end()));
@@ -136,7 +137,7 @@ impl Up<'_> {
     /// `None` if the machine is to be left as it is.
     fn pick(&mut self, found: &DiscoveredMachine, role: Role) -> Result<Option<NewMachine>, Failure> {
         let config = self.config()?;
-        let default = if proposal::os(found.class) == Os::Keep { "adopt" } else { role.word() };
+        let default = if default_os(found.class, None) == Os::Keep { "adopt" } else { role.word() };
         let choice =
             question("Role: server, worker, adopt (keep its OS) or skip", "").value(default, |typed| {
                 match typed {
