@@ -176,6 +176,10 @@ pub struct Others {
 }
 
 impl Others {
+    pub fn lists(&self, server: &DeclaredServer) -> Option<&EtcdMember> {
+        self.members.iter().find(|member| is_same(member, server))
+    }
+
     /// Whether they have a quorum although the other server counts as failed.
     pub fn are_enough(&self) -> Result<(), Wait> {
         let voters = self.members.iter().filter(|member| !member.learner).count();

@@ -169,6 +169,10 @@ impl Record {
         self.change.iter().chain(&self.workers)
     }
 
+    pub fn changes_mut(&mut self) -> impl Iterator<Item = &mut Change> {
+        self.change.iter_mut().chain(&mut self.workers)
+    }
+
     /// The change that this node goes through.
     pub fn change_of(&self, node: &NodeName) -> Option<&Change> {
         self.changes().find(|change| change.node == *node)

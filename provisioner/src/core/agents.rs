@@ -14,6 +14,7 @@ use crate::machines::manifest::{NoManifest, adopt, manifest};
 use crate::machines::orders::{self, InstallCase, InstallTarget};
 use crate::machines::registries::{keep_login, logins_for};
 use crate::machines::{failed_updates, reinstall, secrets};
+use crate::status::live::SILENT_MS;
 use crate::status::observed::NEWER_AGENT;
 use crate::store::rows::CommandRow;
 use crate::store::{StoreError, Tx, events};
@@ -193,12 +194,7 @@ impl Core {
 
     /// This machine's Node, from the newest report of a server that lists it.
     fn seen_by_servers(&self, now: Now, name: &NodeName) -> Option<NodeSeen> {
-        let fresh = self
-            .cluster
-            .servers()
-            .values()
-            .filter(|latest| now.mono_ms.saturating_sub(latest.at_ms) <= 30_000);
-        let mut fresh: Vec<_> = fresh.collect();
+        let mut fresh: Vec<_> = self.cluster.recent_reports(now.mono_ms, SILENT_MS).collect();
         fresh.sort_by_key(|latest| std::cmp::Reverse(latest.at_ms));
         fresh.iter().find_map(|latest| latest.report.nodes.iter().find(|node| node.name == *name)).cloned()
     }

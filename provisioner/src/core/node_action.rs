@@ -85,12 +85,7 @@ impl Core {
 
     /// Whether Kubernetes or etcd has it. After a restore from an old backup, they may have nodes that are not admitted.
     fn is_listed(&self, now: Now, machine: &MachineConfig) -> bool {
-        let fresh = self
-            .cluster
-            .servers()
-            .values()
-            .filter(|latest| now.mono_ms.saturating_sub(latest.at_ms) <= SILENT_MS);
-        fresh.map(|latest| &latest.report).any(|report| {
+        self.cluster.recent_reports(now.mono_ms, SILENT_MS).map(|latest| &latest.report).any(|report| {
             let mut members = report.own.iter().flat_map(|own| own.members.iter().flatten());
             report.nodes.iter().any(|node| node.name == machine.name)
                 || machine.address.is_some_and(|cidr| members.any(|member| member.peer == Some(cidr.address)))

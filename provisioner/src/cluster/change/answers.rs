@@ -69,7 +69,7 @@ fn is_for(action: &Action, work: &Work) -> bool {
 
 /// The machine got its install order.
 pub fn is_ordered(record: &mut Record, node: &NodeName) {
-    for change in record.change.iter_mut().chain(&mut record.workers).filter(|change| change.node == *node) {
+    for change in record.changes_mut().filter(|change| change.node == *node) {
         if let Work::Replace { phase: phase @ ReplacePhase::Restart, .. } = &mut change.work {
             *phase = ReplacePhase::Install;
         }

@@ -50,10 +50,7 @@ pub fn is_needed(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> bo
     // The operator accepted that a single server is down for a while.
     let Some(server) = view.server(name.as_str()).filter(|_| view.declared.len() > 1) else { return false };
     match others(view, *identity, server) {
-        Ok(others) => {
-            let is_member = others.members.iter().any(|member| is_same(member, server));
-            is_member && others.are_enough().is_err()
-        }
+        Ok(others) => others.lists(server).is_some() && others.are_enough().is_err(),
         Err(_) => true,
     }
 }

@@ -50,8 +50,7 @@ pub fn next(
         Err(why) => return advance(change, Err(Next::Wait(why)), false),
     };
     // It was cut off while it joined, and went on when it was back. So it has to leave once more.
-    let is_listed = others.members.iter().any(|member| is_same(member, server));
-    if is_listed && change.work.leaves().is_none_or(|phase| phase > LeavePhase::Member) {
+    if others.lists(server).is_some() && change.work.leaves().is_none_or(|phase| phase > LeavePhase::Member) {
         return Step { work: change.work.clone().back_to(LeavePhase::Stop), next: Next::Continue };
     }
     let (helper, life) = (helper(view, Some(&change.node)), life(view, server, &others));
@@ -130,7 +129,7 @@ pub(super) fn drain(change: &Change, life: Life, helper: Helper<'_>) -> Result<(
 
 /// etcd would choose a new leader itself, but only after some seconds without one.
 pub(super) fn leader(view: &ClusterView<'_>, server: &DeclaredServer, others: &Others) -> Result<(), Next> {
-    let listed = others.members.iter().find(|member| is_same(member, server)).map(|member| member.id);
+    let listed = others.lists(server).map(|member| member.id);
     if others.leader.is_none() {
         return Err(Next::Wait(Wait::NoAgreedLeader));
     }
@@ -162,7 +161,7 @@ fn stay_stopped(node: &NodeName, life: Life) -> Result<(), Next> {
 
 /// Over when every list agrees that it is gone.
 fn member(server: &DeclaredServer, others: &Others) -> Result<(), Next> {
-    let Some(member) = others.members.iter().find(|member| is_same(member, server)) else { return Ok(()) };
+    let Some(member) = others.lists(server) else { return Ok(()) };
     others.are_enough().map_err(Next::Wait)?;
     let Some(by) = others.well.first() else { return Err(Next::Wait(Wait::NoApi)) };
     let remove = Action::RemoveMember { id: member.id, name: member.name.clone(), peer: member.peer };

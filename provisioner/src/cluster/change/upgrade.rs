@@ -9,9 +9,7 @@ use super::readiness::{check, is_back, is_only, may_begin, may_stop};
 use super::replace::{drain, leader};
 use super::{Next, Step, advance, join, system};
 use crate::cluster::decision::{Decision, Numbers};
-use crate::cluster::evidence::{
-    ClusterView, DeclaredServer, LastReport, Reports, agreed, is_same, old_store, others,
-};
+use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, Reports, agreed, old_store, others};
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::reasons::{Wait, releases};
 use crate::cluster::record::{Change, Cluster, Record};
@@ -82,8 +80,7 @@ fn start(next: &Outdated, numbers: &mut Numbers, decision: &mut Decision) -> Cha
 
 /// Somebody removed it from etcd's members. It must join again first, and for that the lock must be free.
 fn has_left(identity: ClusterIdentity, view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
-    let members = others(view, identity, server).map(|others| others.members);
-    members.is_ok_and(|members| !members.iter().any(|member| is_same(member, server)))
+    others(view, identity, server).is_ok_and(|others| others.lists(server).is_none())
 }
 
 /// What a server needs next.

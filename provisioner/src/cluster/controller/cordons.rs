@@ -18,8 +18,7 @@ const KNOWN_MS: u64 = 15_000;
 impl Controller {
     /// `None` if no server says it.
     pub fn is_cordoned(&self, now_ms: u64, node: &NodeName) -> Option<bool> {
-        let fresh = self.servers.values().filter(|latest| now_ms.saturating_sub(latest.at_ms) <= KNOWN_MS);
-        let seen = fresh.filter_map(|latest| {
+        let seen = self.recent_reports(now_ms, KNOWN_MS).filter_map(|latest| {
             Some((latest.at_ms, latest.report.nodes.iter().find(|seen| seen.name == *node)?.cordoned?))
         });
         seen.max().map(|(_, cordoned)| cordoned)

@@ -3,7 +3,7 @@
 use super::{Controller, Moment, Unsaved, cordons};
 use crate::cluster::change::{answers, system, upgrade};
 use crate::cluster::decision::{Decision, Numbers};
-use crate::cluster::evidence::{ClusterView, LastReport};
+use crate::cluster::evidence::LastReport;
 use crate::cluster::labels;
 use crate::cluster::maintenance::{self, Addon};
 use crate::cluster::membership::{decide, decide_workers};
@@ -207,16 +207,7 @@ impl Unsaved {
         self.next.stopping.retain(|_, drain| moment.now_ms < drain.until_ms);
         self.expire(moment);
         let state = std::mem::take(&mut self.next);
-        let view = ClusterView {
-            now_ms: moment.now_ms,
-            now_unix: moment.now_unix,
-            declared: &servers,
-            missing_servers: moment.config.missing_servers(),
-            reports: &state.servers,
-            quorum: state.quorum,
-            newest: moment.newest,
-            pending: &state.commands,
-        };
+        let view = state.view(moment, &servers);
         let mut numbers = Numbers { newest: self.to_save.newest, nonce: facts.nonce };
         let mut decision = decide(&state.record, &view, &mut numbers);
         let mut record = decision.record.take().unwrap_or_else(|| state.record.clone());
@@ -289,7 +280,7 @@ impl Unsaved {
 
 /// Upgrades that have begun go on to the new versions. So a release that does not start can be followed by a better one.
 fn redirect(record: &mut Record, new: &Config, force: bool) {
-    for change in record.change.iter_mut().chain(&mut record.workers) {
+    for change in record.changes_mut() {
         let (Work::Upgrade { phase, to }, Some(machine)) = (&mut change.work, new.machine(&change.node))
         else {
             continue;

@@ -18,7 +18,7 @@ pub use requests::Request;
 
 use super::change::answers::is_about;
 use super::change::permission;
-use super::evidence::{ClusterView, DeclaredServer, Reports};
+use super::evidence::{ClusterView, DeclaredServer, LastReport, Reports};
 use super::life::SignsOfLife;
 use super::maintenance;
 use super::reasons::Wait;
@@ -32,6 +32,7 @@ use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::manifest::Versions;
 use muster_protocol::quorum::QuorumWatch;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 #[derive(Debug, Clone, Default)]
 pub struct Controller {
@@ -202,6 +203,11 @@ impl Controller {
         &self.servers
     }
 
+    /// The servers' reports that are at most this old.
+    pub fn recent_reports(&self, now_ms: u64, age_ms: u64) -> impl Iterator<Item = &Arc<LastReport>> {
+        self.servers.values().filter(move |latest| now_ms.saturating_sub(latest.at_ms) <= age_ms)
+    }
+
     /// The result of a command that was given lately.
     pub fn outcome(&self, command: Number) -> Option<&Result<String, AgentError>> {
         self.outcomes.get(&command)
@@ -214,16 +220,20 @@ impl Controller {
 
     /// Calls `look` with what a decision may look at.
     pub fn with_view<R>(&self, moment: &Moment<'_>, look: impl FnOnce(&ClusterView<'_>) -> R) -> R {
-        look(&ClusterView {
+        look(&self.view(moment, &moment.servers()))
+    }
+
+    fn view<'a>(&'a self, moment: &Moment<'_>, declared: &'a [DeclaredServer]) -> ClusterView<'a> {
+        ClusterView {
             now_ms: moment.now_ms,
             now_unix: moment.now_unix,
-            declared: &moment.servers(),
+            declared,
             missing_servers: moment.config.missing_servers(),
             reports: &self.servers,
             quorum: self.quorum,
             newest: moment.newest,
             pending: &self.commands,
-        })
+        }
     }
 
     fn has_no_vote(&self, moment: &Moment<'_>, node: &NodeName) -> bool {

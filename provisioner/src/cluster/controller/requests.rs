@@ -248,11 +248,8 @@ impl Unsaved {
                 Some(&next.node),
                 format!("{} will be updated to the OS image {}", next.node, next.to.version),
             );
-            let record = &mut self.next.record;
-            let running = record.change.iter_mut().chain(&mut record.workers);
-            for change in
-                running.filter(|change| change.node == next.node && change.work.upgrade_phase().is_some())
-            {
+            let own = self.next.record.changes_mut().filter(|change| change.node == next.node);
+            for change in own.filter(|change| change.work.upgrade_phase().is_some()) {
                 change.force |= next.force;
             }
         }
@@ -300,9 +297,7 @@ impl Unsaved {
 
     fn install_again(&mut self, node: &NodeName, installed: Option<Number>) {
         let mut record = self.next.record.clone();
-        for change in
-            record.change.iter_mut().chain(&mut record.workers).filter(|change| change.node == *node)
-        {
+        for change in record.changes_mut().filter(|change| change.node == *node) {
             let by_itself = matches!(change.work, Work::Replace { by_itself: true, .. });
             change.goes_on(Work::Replace { phase: ReplacePhase::Restart, by_itself });
             // This change has installed it, and it did not come up. Only a higher fence replaces that install.
