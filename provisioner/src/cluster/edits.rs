@@ -6,7 +6,7 @@ use super::{final_options, versions};
 use crate::api::apply::{Edit, When};
 use crate::api::recipe::Recipe;
 use crate::config::checked::{
-    Config, DiskRule, KataConfig, MachineConfig, NetworkConfig, NodeConfig, ProvisionerConfig, Quirk,
+    Config, DiskRule, KataConfig, MachineConfig, NetworkConfig, NodeConfig, ProvisionerConfig,
     RegistryConfig, Topology, Unusable,
 };
 use crate::config::read_extra::setting;
@@ -201,8 +201,7 @@ fn of_node(found: &mut Found, section: &str, old: &NodeConfig, new: &NodeConfig)
     let texts = |all: &BTreeMap<String, String>| -> Vec<String> {
         all.iter().map(|(name, value)| format!("{name}={value}")).collect()
     };
-    let name = |text: &str| text.split('=').next().unwrap_or_default().to_owned();
-    found.on_node(&format!("{section}sysctls"), &texts(&old.sysctls), &texts(sysctls), name);
+    found.on_node(&format!("{section}sysctls"), &texts(&old.sysctls), &texts(sysctls), key_of);
     // No module is unloaded.
     let when = if old.modules.iter().all(|name| modules.contains(name)) { When::Now } else { When::Boot };
     found.value(&format!("{section}modules"), &joined(&old.modules), &joined(modules), when);
@@ -245,21 +244,19 @@ fn of_machine(found: &mut Found, old: &MachineConfig, new: &MachineConfig) {
     // Without sandboxes, the node loses their label at once, and Kata with its next install.
     let to_sandbox = if *sandbox { When::Upgrade } else { When::Now };
     found.value("sandbox", &old.sandbox, sandbox, to_sandbox);
-    let free_memory = |mib: u64| format!("{mib}Mi");
-    found.value(
-        "free_memory",
-        &free_memory(old.free_memory_mib),
-        &free_memory(*free_memory_mib),
-        When::K3sStart,
-    );
-    let quirk_words = |quirks: &[Quirk]| -> Vec<&str> { quirks.iter().map(|quirk| quirk.word()).collect() };
-    found.value("quirks", &quirk_words(&old.quirks).join(", "), &quirk_words(quirks).join(", "), When::Boot);
+    let (was, is) = (format!("{}Mi", old.free_memory_mib), format!("{free_memory_mib}Mi"));
+    found.value("free_memory", &was, &is, When::K3sStart);
+    found.value("quirks", &joined(&old.quirks), &joined(quirks), When::Boot);
 
     let label = |(key, value): &(String, String)| format!("{key}={value}");
-    let label_key = |text: &str| text.split('=').next().unwrap_or_default().to_owned();
     let texts = |labels: &[(String, String)]| labels.iter().map(label).collect::<Vec<String>>();
-    found.on_node("labels", &texts(&old.labels), &texts(labels), label_key);
-    found.on_node("taints", &old.taints, taints, |text| taint_key(text).to_owned());
+    found.on_node("labels", &texts(&old.labels), &texts(labels), key_of);
+    found.on_node("taints", &old.taints, taints, taint_key);
+}
+
+/// `key` of `key=value`.
+fn key_of(text: &str) -> &str {
+    text.split('=').next().unwrap_or_default()
 }
 
 fn disk_rule(rule: &DiskRule) -> String {
@@ -286,11 +283,7 @@ fn short_key(key: &str) -> String {
     let mut words = key.split_whitespace();
     let (kind, key) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
     let end = key.get(key.len().saturating_sub(8)..).unwrap_or(key);
-    [kind.to_owned(), format!("...{end}")]
-        .into_iter()
-        .chain(words.map(Into::into))
-        .collect::<Vec<_>>()
-        .join(" ")
+    words.fold(format!("{kind} ...{end}"), |text, word| format!("{text} {word}"))
 }
 
 fn or_empty<T: Display>(value: &Option<T>) -> String {
@@ -335,7 +328,7 @@ impl Found {
     }
 
     /// Labels and taints: a new one replaces the one with its key.
-    fn on_node(&mut self, key: &str, old: &[String], new: &[String], name: impl Fn(&str) -> String) {
+    fn on_node(&mut self, key: &str, old: &[String], new: &[String], name: fn(&str) -> &str) {
         let in_place = |item: &str, others: &[String]| -> String {
             let same = others.iter().filter(|other| name(other) == name(item));
             same.cloned().collect::<Vec<String>>().join(", ")

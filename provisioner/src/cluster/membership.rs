@@ -150,14 +150,12 @@ fn initialise(next: &mut Record, view: &ClusterView<'_>, decision: &mut Decision
         return;
     };
     let from = next.restore_order().map(|order| &order.from);
-    let (first, fence) =
-        (init::First { node, nonce: *nonce, installation: *installation, from }, change.fence);
     for other in view.declared.iter().filter(|server| server.name != *node) {
         decision.wait(&other.name, Wait::Initialising(node.clone()));
     }
-    match init::next(first, view) {
+    match init::next(node, *nonce, *installation, from, view) {
         Next::Wait(why) => decision.wait(node, why),
-        Next::Grant(start) => decision.grants.push((node.clone(), fence, start)),
+        Next::Grant(start) => decision.grants.push((node.clone(), change.fence, start)),
         Next::Made(identity) => {
             decision.events.push(format!("{node} created the cluster {}", identity.cluster_id));
             next.is_back(&node.clone());

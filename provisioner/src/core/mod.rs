@@ -27,7 +27,7 @@ use crate::machines::boot_table;
 use crate::machines::discovery::Discovery;
 use crate::machines::known::{name_of, operators};
 use crate::machines::manifest::RosterCache;
-use crate::machines::window::{Window, WindowKind};
+use crate::machines::window::Window;
 use crate::recovery::backup::schedule::Backups;
 use crate::recovery::freeze::Alarms;
 use crate::recovery::snapshot_watch::SnapshotWatch;
@@ -80,7 +80,7 @@ impl Core {
             cx,
             cluster: Controller::new(view.decoded("membership")?.unwrap_or_default(), commands),
             roster: RosterCache::default(),
-            window: Window::new(WindowKind::Admission),
+            window: Window::admission(),
             discovery: Discovery::load(&view)?,
             observed: Observed::load(&view)?,
             alarms: Alarms::default(),

@@ -138,18 +138,13 @@ pub fn take_over(machine: &MachineConfig, key: Fingerprint) -> String {
 
 pub fn recognise(candidate: &Candidate<'_>, known: &KnownMachines<'_>) -> Admission {
     let by_key = known.admitted.iter().find(|(_, key)| **key == candidate.key).map(|(name, _)| name);
-    let mut by_mac =
-        known.machines.iter().filter(|machine| machine.macs.iter().any(|mac| candidate.macs.contains(mac)));
-    let machine = match (by_mac.next(), by_mac.next()) {
-        (Some(one), Some(other)) => {
-            let names =
-                [one.name.clone(), other.name.clone()].into_iter().chain(by_mac.map(|m| m.name.clone()));
-            return Admission::Refused(AdmissionRefusal::Ambiguous { names: names.collect() });
-        }
-        (Some(one), None) => Some(one),
-        (None, _) => None,
-    };
-    match (by_key, machine) {
+    let is_named = |machine: &&MachineConfig| machine.macs.iter().any(|mac| candidate.macs.contains(mac));
+    let by_mac: Vec<&MachineConfig> = known.machines.iter().filter(is_named).collect();
+    if by_mac.len() > 1 {
+        let names = by_mac.iter().map(|machine| machine.name.clone()).collect();
+        return Admission::Refused(AdmissionRefusal::Ambiguous { names });
+    }
+    match (by_key, by_mac.first().copied()) {
         // The key decides. The machine may have a new network card, but not one that is declared for another machine.
         (Some(name), None) => Admission::Admitted(name.clone()),
         (Some(name), Some(machine)) if machine.name == *name => match own_hardware(candidate, machine) {

@@ -6,7 +6,7 @@
 //! that have downloaded the boot image come first.
 
 use super::error::MachineError;
-use super::window::{Window, WindowKind};
+use super::window::Window;
 use crate::api::admission::WindowRow;
 use crate::api::discovery::{DiscoveredMachine, DiscoveryPart};
 use crate::config::checked::Config;
@@ -56,7 +56,7 @@ struct Waiting {
 
 impl Discovery {
     pub fn load(view: &impl Read) -> Result<Self, StoreError> {
-        let window = Window::new(WindowKind::Discovery);
+        let window = Window::discovery();
         let visits = view.get(VISITS, "visits")?.unwrap_or_default();
         Ok(Self {
             forget_at_ms: if window.is_saved(view)? || !visits.is_empty() { REMEMBER_MS } else { 0 },

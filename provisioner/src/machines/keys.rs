@@ -141,13 +141,8 @@ pub fn note_picked(
 /// Drops the key that has been silent longest, if it has gone. Tells whether there is room now.
 fn make_room(pending: &mut Vec<PendingKey>, unix_ms: u64) -> bool {
     let oldest = (0..pending.len()).min_by_key(|at| pending[*at].last_unix_ms);
-    match oldest.filter(|at| unix_ms.saturating_sub(pending[*at].last_unix_ms) > GONE_MS) {
-        Some(at) => {
-            pending.remove(at);
-            true
-        }
-        None => false,
-    }
+    let gone = oldest.filter(|at| unix_ms.saturating_sub(pending[*at].last_unix_ms) > GONE_MS);
+    gone.map(|at| pending.remove(at)).is_some()
 }
 
 /// Admits a key, in place of the one before.

@@ -6,12 +6,6 @@ use crate::context::{Now, OperatorId};
 use crate::store::rows::WINDOW;
 use crate::store::{Read, Store, StoreError, Tx, events};
 
-#[derive(Debug, Clone, Copy)]
-pub enum WindowKind {
-    Admission,
-    Discovery,
-}
-
 #[derive(Debug)]
 pub struct Window {
     /// Of its row in the store.
@@ -22,12 +16,12 @@ pub struct Window {
 }
 
 impl Window {
-    pub fn new(kind: WindowKind) -> Self {
-        let (key, name) = match kind {
-            WindowKind::Admission => ("window", "admission window"),
-            WindowKind::Discovery => ("discovery", "discovery window"),
-        };
-        Self { key, name, ends_ms: None }
+    pub fn admission() -> Self {
+        Self { key: "window", name: "admission window", ends_ms: None }
+    }
+
+    pub fn discovery() -> Self {
+        Self { key: "discovery", name: "discovery window", ends_ms: None }
     }
 
     pub fn open(

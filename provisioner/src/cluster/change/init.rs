@@ -61,19 +61,15 @@ pub fn blank(view: &ClusterView<'_>, server: &DeclaredServer) -> Result<(), NotB
     }
 }
 
-/// The machine that is making the cluster.
-#[derive(Debug, Clone, Copy)]
-pub struct First<'a> {
-    pub node: &'a NodeName,
-    pub nonce: [u8; 16],
-    /// The order under which its disk was installed when it began.
-    pub installation: Number,
-    /// It does not begin empty, but from this snapshot.
-    pub from: Option<&'a FromSnapshot>,
-}
-
-pub fn next(first: First<'_>, view: &ClusterView<'_>) -> Next {
-    let First { node, nonce, installation, from } = first;
+/// What the server that creates the cluster needs next. `nonce` and `installation` are those of
+/// [`Cluster::Initialising`]. With `from`, the cluster starts from that snapshot.
+pub fn next(
+    node: &NodeName,
+    nonce: [u8; 16],
+    installation: Number,
+    from: Option<&FromSnapshot>,
+    view: &ClusterView<'_>,
+) -> Next {
     let Some(latest) = view.fresh(node) else { return Next::Wait(Wait::FirstIsSilent) };
     let may_start = match &latest.report.record {
         GateRecord::Fresh => latest.report.data.is_empty(),

@@ -70,7 +70,7 @@ pub fn next(
         (None, Work::Replace { phase: ReplacePhase::Install, .. }) => {
             install_server(change, record, identity, view, (server, life))
         }
-        (None, work) => afterwards(change, work, life),
+        (None, _) => afterwards(change, life),
     };
     advance(change, to_do, false)
 }
@@ -89,14 +89,14 @@ pub fn next_worker(change: &Change, view: &ClusterView<'_>, latest: Option<&Last
             stay_stopped(&change.node, life).and_then(|()| delete_node(change, helper))
         }
         (None, Work::Replace { phase: ReplacePhase::Install, .. }) => install_worker(change, life, helper),
-        (None, work) => afterwards(change, work, life),
+        (None, _) => afterwards(change, life),
     };
     advance(change, to_do, true)
 }
 
 /// The phases after the node has left the cluster.
-fn afterwards(change: &Change, work: &Work, life: Life) -> Result<(), Next> {
-    match work {
+fn afterwards(change: &Change, life: Life) -> Result<(), Next> {
+    match &change.work {
         Work::Replace { .. } => restart(change, life),
         Work::Remove { phase: RemovePhase::Uninstall, .. } => uninstall(&change.node, life),
         Work::Remove { .. } => Ok(()),
