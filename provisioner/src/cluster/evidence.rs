@@ -20,7 +20,7 @@ pub const FRESH_MS: u64 = 5_000;
 /// every fresh member list is newer than a silent machine's last report.
 pub(super) const SILENT_MS: u64 = 15_000;
 /// A change is made only between clocks this close; k3s itself refuses files 3 s from the future.
-const CLOCK_LIMIT_MS: i64 = 1_000;
+const CLOCK_LIMIT_MS: u64 = 1_000;
 
 /// A declared server.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -303,7 +303,7 @@ pub fn clocks(view: &ClusterView<'_>, names: impl Iterator<Item = NodeName>) -> 
         let offset = view.fresh(&name).and_then(|latest| latest.report.clock_offset_ms);
         match offset {
             None => return Err(Wait::ClockUnknown(name)),
-            Some(ms) if ms.abs() > CLOCK_LIMIT_MS => return Err(Wait::ClockOff(name, ms)),
+            Some(ms) if ms.unsigned_abs() > CLOCK_LIMIT_MS => return Err(Wait::ClockOff(name, ms)),
             Some(_) => {}
         }
     }

@@ -109,6 +109,11 @@ fn each_obstacle_alone_prevents_a_join_and_is_named() {
         // At any server.
         ("an unknown clock", |s| s.report(3).clock_offset_ms = None, Wait::ClockUnknown(name(3))),
         ("a voter's clock", |s| s.report(1).clock_offset_ms = Some(-1_001), Wait::ClockOff(name(1), -1_001)),
+        (
+            "the lowest offset",
+            |s| s.report(1).clock_offset_ms = Some(i64::MIN),
+            Wait::ClockOff(name(1), i64::MIN),
+        ),
         ("no snapshot since the last change", |s| s.record.changed_at = NOW_UNIX, Wait::Snapshot),
         (
             "the store is an old copy",
