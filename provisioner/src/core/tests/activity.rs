@@ -7,7 +7,6 @@ use crate::api::artifacts::ArtifactKind;
 use crate::api::history::Explanation;
 use crate::api::node::NodeAction;
 use crate::api::status::MachinePart;
-use crate::status::explain::explain;
 use muster_protocol::hello::wait;
 use muster_protocol::status::{LocalVolume, State};
 
@@ -15,10 +14,7 @@ const SYMPTOM: &str = "k3s was stopped";
 
 /// A cluster with a worker that reports as degraded.
 fn scene() -> (Servers, Sim) {
-    let mut servers = Servers::new();
-    let worker = servers.world.installed(4);
-    servers.nodes = vec!["s1", "w"];
-    while servers.does().is_some() {}
+    let (mut servers, worker) = Servers::with_worker();
     reports_degraded(&mut servers, &worker, 1);
     (servers, worker)
 }
@@ -30,25 +26,21 @@ fn reports_degraded(servers: &mut Servers, worker: &Sim, sequence: u64) {
 }
 
 fn shown(servers: &Servers) -> (MachinePart, Explanation) {
-    let (sources, now) = (servers.world.core.sources(), servers.world.now);
-    let part = sources.status(now).unwrap().machines.pop().unwrap();
-    (part, explain(&sources, now, &"w".parse().unwrap()).unwrap())
+    (servers.world.part("w"), servers.world.explain("w"))
 }
 
 /// The worker dies, and is removed.
 fn remove(servers: &mut Servers) {
     servers.loses("w");
     servers.order("w", &ask(NodeAction::Remove)).unwrap();
-    assert!(servers.deletes_a_node());
-    servers.nodes = vec!["s1"];
-    assert_eq!(servers.does(), None);
+    servers.drops_the_worker();
 }
 
 #[test]
 fn a_reinstall_shows_its_step_and_what_holds_it_up() {
     let (mut servers, _worker) = scene();
     let plan = servers.order("w", &ask(NodeAction::Reinstall)).unwrap();
-    servers.first_answers(Vec::new());
+    servers.first_is_well();
     let (part, explained) = shown(&servers);
     assert_eq!(explained.verdict, format!("reinstalling, step 1 of {}: evicting pods", plan.steps.len()));
     assert_eq!(part.shown_state().to_string(), "reinstalling");
@@ -105,6 +97,6 @@ fn a_machine_that_is_not_in_the_cluster_cannot_be_removed_drained_or_restarted()
     }
     // Kubernetes has a Node of this name, although no key is admitted for it.
     servers.nodes = vec!["s1", "w"];
-    servers.first_answers(Vec::new());
+    servers.first_is_well();
     servers.order("w", &ask(NodeAction::Remove)).unwrap();
 }

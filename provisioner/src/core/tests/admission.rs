@@ -9,7 +9,6 @@ use muster_protocol::class::{Class, DmiRule};
 use muster_protocol::hello::{Answer, HighestSeen, wait};
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::inventory::PciDevice;
-use muster_protocol::signed::{Recipient, SignedBy};
 use muster_protocol::status::State;
 use muster_protocol::sync::{ClaimAnswer, Report};
 
@@ -22,10 +21,9 @@ fn a_declared_machine_waits_for_approval_and_is_ordered_after_it() {
     let mut world = World::new().with_artifacts();
     let machine = Sim::new(1, 1);
     assert_eq!(world.wait_code(&machine), wait::NOT_ADMITTED);
-    let key = machine.key.public().fingerprint();
-    world.core.approve(world.now, world.person(), &name("s1"), key, false).unwrap();
+    world.approve("s1", &machine, false).unwrap();
     let order = world.order(&machine);
-    assert_eq!((order.node, order.key), (name("s1"), key));
+    assert_eq!((order.node, order.key), (name("s1"), machine.fingerprint()));
     assert_eq!(order.disk, machine.inventory.disks[0].id);
 }
 
@@ -57,11 +55,9 @@ fn a_hello_with_thousands_of_network_cards_is_answered_in_few_words() {
 #[test]
 fn a_key_that_never_asked_cannot_be_approved() {
     let mut world = World::new();
-    let key = Sim::new(9, 1).key.public().fingerprint();
-    let refused = world.core.approve(world.now, world.person(), &name("s1"), key, false);
-    assert!(matches!(refused, Err(MachineError::NoSuchKey { .. })));
-    let refused = world.core.approve(world.now, world.person(), &name("nobody"), key, false);
-    assert!(matches!(refused, Err(MachineError::NoSuchMachine(_))));
+    let machine = Sim::new(9, 1);
+    assert!(matches!(world.approve("s1", &machine, false), Err(MachineError::NoSuchKey { .. })));
+    assert!(matches!(world.approve("nobody", &machine, false), Err(MachineError::NoSuchMachine(_))));
 }
 
 #[test]
@@ -118,9 +114,8 @@ fn a_second_key_for_an_admitted_machine_warns_and_stops_nothing() {
         assert_eq!(world.order(&admitted), order);
     }
     assert!(matches!(world.claim(&admitted, &order), ClaimAnswer::Held { .. }));
-    let reasons =
-        |world: &World| world.core.sources().status(world.now).unwrap().machines[0].reasons.join(", ");
-    let print = stranger.key.public().fingerprint().to_string();
+    let reasons = |world: &World| world.part("s1").reasons.join(", ");
+    let print = stranger.fingerprint().to_string();
     assert!(reasons(&world).contains(&print), "{}", reasons(&world));
     world.pass(200_000);
     assert!(!reasons(&world).contains(&print), "it went away");
@@ -138,13 +133,7 @@ fn ten_claims_of_one_order_hold_it_once_and_ten_other_keys_get_nothing() {
     }
     let answers: Vec<ClaimAnswer> = (0..10).map(|_| world.claim(&machine, &order)).collect();
     assert!(answers.iter().all(|answer| matches!(answer, ClaimAnswer::Held { .. }) && *answer == answers[0]));
-    let view = world.core.cx.store.view().unwrap();
-    let held = events::of(&view, "s1")
-        .unwrap()
-        .iter()
-        .filter(|event| event.what.contains("install started"))
-        .count();
-    assert_eq!(held, 1);
+    assert_eq!(world.events_with("s1", "install started"), 1);
 }
 
 #[test]
@@ -163,7 +152,7 @@ fn the_same_order_is_given_again_until_the_disk_says_installed() {
     let order = world.order(&machine);
     assert!(matches!(world.claim(&machine, &order), ClaimAnswer::Held { .. }));
     assert_eq!(world.order(&machine), order);
-    machine.install(&world.trust.clone(), order.number);
+    machine.install(&world.trust, order.number);
     assert_eq!(world.hello(&machine), Answer::Boot);
     assert_eq!(world.hello(&machine), Answer::Boot);
     assert!(matches!(world.claim(&machine, &order), ClaimAnswer::Refused { .. }), "it is done");
@@ -180,8 +169,7 @@ fn what_was_answered_is_remembered_by_a_copy_of_the_file_at_that_moment() {
     let mut killed = world.killed_now("after-order");
     let again = killed.hello(world.now, &machine.requester(), &machine.hello()).unwrap();
     let Answer::Install(again) = again else { panic!("{again:?}") };
-    let again = again.verify(SignedBy::Online(&world.trust), &Recipient::default()).unwrap().into_inner();
-    assert_eq!(again, order, "the same order with the same number");
+    assert_eq!(world.verified(&again), order, "the same order with the same number");
     let held = world.claim(&machine, &order);
     let mut killed = world.killed_now("after-claim");
     let claim = muster_protocol::sync::Claim { order: order.number, disk: order.disk.clone() };
@@ -190,7 +178,7 @@ fn what_was_answered_is_remembered_by_a_copy_of_the_file_at_that_moment() {
         held,
         "the same manifest, too"
     );
-    machine.install(&world.trust.clone(), order.number);
+    machine.install(&world.trust, order.number);
     let report = Report {
         status: machine.status("s1", 1, State::Installing),
         installed: Some(order.number),
@@ -215,8 +203,7 @@ fn with_an_old_copy() -> (World, Sim, Sim) {
     std::fs::copy(world.state.store(), &old).unwrap();
     world.hello(&Sim::new(3, 3));
     let roster = world.sync(&first, &first.request("s1", 2)).roster.unwrap();
-    first.seen.roster =
-        roster.verify(SignedBy::Online(&world.trust), &Recipient::default()).unwrap().get().version;
+    first.seen.roster = world.verified(&roster).version;
     drop(world.core);
     std::fs::copy(&old, world.state.store()).unwrap();
     world.core = super::sim::open(&world.state, &world.trust, &world.state.store());
@@ -228,22 +215,13 @@ fn an_old_copy_of_the_store_freezes_orders_and_cluster_steps() {
     let (mut world, first, second) = with_an_old_copy();
     assert_eq!(world.hello(&first), Answer::Boot, "an installed machine boots all the same");
     assert_eq!(world.wait_code(&second), wait::FROZEN);
-    assert!(matches!(
-        world.core.install(world.now, world.person(), &name("s2"), None),
-        Err(OperatorError::Frozen(_))
-    ));
+    assert!(matches!(world.install("s2", None), Err(OperatorError::Frozen(_))));
     let mut world = world.restart();
     assert_eq!(world.wait_code(&second), wait::FROZEN, "also after a restart");
-    let person = world.person();
-    for done in [
-        world.core.request(world.now, person, &Request::Without(&name("s2"))).map(drop),
-        world.core.request(world.now, person, &Request::Abandon(&name("s1"))).map(drop),
-        world.core.request(world.now, person, &Request::Unlock).map(drop),
-    ] {
-        assert!(matches!(done, Err(OperatorError::Frozen(_))), "{done:?}");
+    for request in [Request::Without(&name("s2")), Request::Abandon(&name("s1")), Request::Unlock] {
+        assert!(matches!(world.request(&request), Err(OperatorError::Frozen(_))), "{request:?}");
     }
-    let status = world.core.sources().status(world.now).unwrap();
-    let why = status.cluster.frozen.unwrap();
+    let why = world.status().cluster.frozen.unwrap();
     assert!(why.contains("old copy") && why.contains("put the newest copy"), "{why}");
 }
 
@@ -255,7 +233,7 @@ fn an_operator_ends_the_freeze_and_the_numbers_go_on_above_all_that_were_seen() 
     world.hello(&first);
     assert_eq!(world.wait_code(&second), wait::FROZEN);
     world.core.cluster_thaw(world.now, person).unwrap();
-    let (number, _) = world.core.install(world.now, person, &name("s2"), None).unwrap();
+    let number = world.install("s2", None).unwrap();
     assert!(number > first.seen.roster);
     assert!(world.sync(&first, &first.request("s1", 2)).roster.is_some(), "it takes this one");
     // Whatever this node reports from now on.
@@ -281,8 +259,7 @@ fn high_numbers_of_anybody_but_a_server_are_told_once_and_stop_nothing() {
             assert!(matches!(world.hello(&Sim::new(2, 2)), Answer::Install(_)));
         }
     }
-    let events = events::of(&world.core.cx.store.view().unwrap(), events::CLUSTER).unwrap();
-    assert_eq!(events.iter().filter(|event| event.what.contains("is it an old copy?")).count(), 3);
+    assert_eq!(world.events_with(events::CLUSTER, "is it an old copy?"), 3);
 }
 
 #[test]
@@ -290,10 +267,10 @@ fn a_store_deleted_while_machines_are_installed_lets_them_boot_on() {
     let mut world = World::new();
     let mut machine = Sim::new(1, 1);
     let order = Number { delegation: 1, generation: 0, n: 500 };
-    machine.install(&world.trust.clone(), order);
+    machine.install(&world.trust, order);
     assert_eq!(world.hello(&machine), Answer::Boot, "not admitted, nothing known");
     let mut stranger = Sim::new(3, 77);
-    stranger.install(&world.trust.clone(), order);
+    stranger.install(&world.trust, order);
     assert_eq!(world.hello(&stranger), Answer::Boot, "not even declared");
 }
 
@@ -314,10 +291,10 @@ fn a_disk_with_data_needs_the_plan_id_that_was_shown() {
     contents.empty = false;
     contents.found = vec!["ext4".into()];
     assert_eq!(world.wait_code(&machine), wait::DISK_NOT_EMPTY);
-    let refused = world.core.install(world.now, world.person(), &name("s1"), None);
+    let refused = world.install("s1", None);
     assert!(matches!(refused, Err(OperatorError::Machine(MachineError::Order(_)))));
     let plan = crate::machines::disks::plan_of(&machine.inventory.disks[0]).unwrap();
-    world.core.install(world.now, world.person(), &name("s1"), Some(plan)).unwrap();
+    world.install("s1", Some(plan)).unwrap();
     let order = world.order(&machine);
     assert_eq!(order.wipe, muster_protocol::order::Wipe::Plan(plan));
 }
@@ -330,7 +307,7 @@ fn an_operators_order_supersedes_a_held_one_with_a_higher_number() {
     world.claim(&machine, &old);
     machine.inventory.disks[0].id.serial = Some("NEW".into());
     assert_eq!(world.wait_code(&machine), wait::NO_DISK);
-    world.core.install(world.now, world.person(), &name("s1"), None).unwrap();
+    world.install("s1", None).unwrap();
     let new = world.order(&machine);
     assert!(new.number > old.number);
     let ClaimAnswer::Refused { reason } = world.claim(&machine, &old) else { panic!() };
@@ -344,21 +321,18 @@ fn a_lost_key_is_replaced_before_install_and_not_by_accident_after_it() {
     let order = world.order(&old);
     world.pass(60_000);
     let new = Sim::new(2, 1);
-    let print = new.key.public().fingerprint();
     assert_eq!(world.wait_code(&new), wait::OTHER_KEY);
-    world.core.approve(world.now, world.person(), &name("s1"), print, false).unwrap();
+    world.approve("s1", &new, false).unwrap();
     assert!(world.order(&new).number > order.number);
     assert!(matches!(world.claim(&old, &order), ClaimAnswer::Refused { .. }));
     old.key = new.key.clone();
-    old.install(&world.trust.clone(), order.number);
+    old.install(&world.trust, order.number);
     world.hello(&old);
     let third = Sim::new(3, 1);
     world.pass(60_000);
     world.hello(&third);
-    let print = third.key.public().fingerprint();
-    let refused = world.core.approve(world.now, world.person(), &name("s1"), print, false);
-    assert!(matches!(refused, Err(MachineError::Installed { .. })));
-    world.core.approve(world.now, world.person(), &name("s1"), print, true).unwrap();
+    assert!(matches!(world.approve("s1", &third, false), Err(MachineError::Installed { .. })));
+    world.approve("s1", &third, true).unwrap();
 }
 
 #[test]
@@ -369,25 +343,21 @@ fn a_flood_of_keys_does_not_push_out_one_that_is_alive() {
     for seed in 20..60 {
         world.hello(&Sim::new(seed, 1));
     }
-    let print = machine.key.public().fingerprint();
-    let status = world.core.sources().status(world.now).unwrap();
-    assert_eq!(status.machines[0].pending.len(), 8);
-    assert!(status.machines[0].pending.iter().any(|pending| pending.key == print.to_string()));
+    let is_pending = |world: &World, sim: &Sim| {
+        world.part("s1").pending.iter().any(|pending| pending.key == sim.fingerprint().to_string())
+    };
+    assert_eq!(world.part("s1").pending.len(), 8);
+    assert!(is_pending(&world, &machine));
     world.pass(200_000);
     let late = Sim::new(99, 1);
     world.hello(&late);
-    let status = world.core.sources().status(world.now).unwrap();
-    let print = late.key.public().fingerprint().to_string();
-    assert!(
-        status.machines[0].pending.iter().any(|pending| pending.key == print),
-        "those that went away make room"
-    );
+    assert!(is_pending(&world, &late), "those that went away make room");
 }
 
 #[test]
 fn a_request_that_fails_changes_neither_the_store_nor_the_controller() {
     let mut world = World::ready();
-    let stored = |world: &World| crate::store::dump(&world.core.cx.store.view().unwrap()).unwrap();
+    let stored = |world: &World| crate::store::dump(&world.view()).unwrap();
     let before = (stored(&world), world.core.cluster.record().clone());
     let failed = world.core.write(world.now, |step| -> Result<(), OperatorError> {
         step.save(None, step.cluster.request(&step.moment()?, &Request::Without(&name("s2")))?)?;

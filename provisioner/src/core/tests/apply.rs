@@ -3,7 +3,7 @@
 
 use super::sim::{TOML, World};
 use crate::api::apply::{Apply, ApplyPlan, Edit, When};
-use crate::api::artifacts::{ArtifactKind, ArtifactRow};
+use crate::api::artifacts::ArtifactKind;
 use crate::cluster::change::upgrade::Outdated;
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::record::Change;
@@ -12,10 +12,9 @@ use crate::core::Core;
 use crate::core::apply::in_force;
 use crate::core::operator::OperatorError;
 use crate::machines::{known::machine_row, manifest::manifest, pinned};
-use crate::store::{Store, artifacts};
-use muster_protocol::ids::{Arch, NodeName, Number};
+use crate::store::Store;
+use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::manifest::{K3s, Manifest, Network};
-use muster_protocol::signed::{Recipient, SignedBy};
 use std::collections::BTreeMap;
 
 /// What each machine gets, by the keys of `cluster.toml`.
@@ -28,16 +27,13 @@ impl World {
     }
 
     pub(super) fn register(&mut self, kind: ArtifactKind, version: &str) {
-        let file = artifacts::put_bytes(&self.state.artifacts(), version.as_bytes(), "file", 0o755).unwrap();
-        let row = ArtifactRow::new(kind, Arch::X86_64, version, vec![file], self.now.unix_ms);
-        crate::machines::images::register(&self.core.cx, self.now, None, &row).unwrap();
+        self.add(&self.artifact(kind, version, "file", version.as_bytes()));
     }
 
     pub(super) fn manifest(&self, name: &NodeName) -> Option<Manifest> {
         let (cx, record) = (&self.core.cx, self.core.cluster.record());
         let made = cx.store.write(|tx| manifest(cx, tx, self.now, record, name, Number::default()));
-        let signed = made.unwrap().ok()?.signed;
-        Some(signed.verify(SignedBy::Online(&self.trust), &Recipient::default()).unwrap().into_inner())
+        Some(self.verified(&made.unwrap().ok()?.signed))
     }
 
     fn told(&self) -> Told {
@@ -219,8 +215,7 @@ fn announced(edits: &[Edit]) -> Vec<(String, String)> {
 
 #[test]
 fn a_node_that_had_kata_can_still_be_upgraded() {
-    let mut world = World::new().with_artifacts();
-    world.open_window();
+    let mut world = World::ready();
     (1..=4).for_each(|n| drop(world.installed(n)));
     world.register(ArtifactKind::K3s, "v1.37.0+k3s1");
     let without = TOML.replace("[kata]\nversion = \"4.1.0\"\nrequire = \"files\"\n", "");
@@ -242,8 +237,7 @@ fn a_node_that_had_kata_can_still_be_upgraded() {
 
 #[test]
 fn what_would_harm_a_running_cluster_is_refused_with_a_way_out() {
-    let mut world = World::new().with_artifacts();
-    world.open_window();
+    let mut world = World::ready();
     (1..=4).for_each(|n| drop(world.installed(n)));
     let machine = "[[machine]]\nname = \"w\"\nclass = \"rtx-host\"\nrole = \"worker\"\nmac = [\"02:00:00:00:00:04\"]\ninstall = \"auto\"\n";
     for (old, new, why) in [
@@ -282,8 +276,7 @@ fn a_frozen_provisioner_does_not_complain_of_an_unchanged_file() {
 
 #[test]
 fn a_machine_that_is_off_for_two_versions_is_named_with_a_way_out() {
-    let mut world = World::new().with_artifacts();
-    world.open_window();
+    let mut world = World::ready();
     world.installed(4);
     for version in ["v1.37.0+k3s1", "v1.38.0+k3s1"] {
         world.register(ArtifactKind::K3s, version);

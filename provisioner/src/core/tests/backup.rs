@@ -47,10 +47,8 @@ fn nodes_are_offered_a_backup_after_a_change_and_at_most_once_a_minute() {
     let machine = world.installed(1);
     let mut sequence = 0;
     let mut offered = |world: &mut World, ms| -> Option<BackupOffer> {
-        for ms in [ms, 1_000] {
-            let now = world.pass(ms);
-            world.core.tick(now).unwrap();
-        }
+        world.tick_after(ms);
+        world.tick_after(1_000);
         sequence += 1;
         let request = machine.request("s1", sequence);
         world.sync(&machine, &request).backup
@@ -78,9 +76,8 @@ fn nodes_are_offered_a_backup_after_a_change_and_at_most_once_a_minute() {
 
 /// What `muster status` says about the backup one second later.
 fn told(world: &mut World) -> BackupPart {
-    let now = world.pass(1_000);
-    world.core.tick(now).unwrap();
-    world.core.sources().status(now).unwrap().cluster.backup.unwrap()
+    world.tick_after(1_000);
+    world.status().cluster.backup.unwrap()
 }
 
 #[test]
@@ -101,7 +98,7 @@ fn without_the_signed_trust_file_the_status_says_that_there_is_no_backup_and_why
 #[test]
 fn a_fresh_cluster_has_no_warning_and_the_age_of_its_backup_survives_a_restart() {
     let mut world = with_backups();
-    let fresh = world.core.sources().status(world.now).unwrap().cluster.backup.unwrap();
+    let fresh = world.status().cluster.backup.unwrap();
     assert_eq!(fresh, BackupPart::default(), "before the first second has passed");
     let first = told(&mut world);
     assert_eq!((first.made_unix_ms, first.warning), (Some(world.now.unix_ms), None));
@@ -112,10 +109,7 @@ fn a_fresh_cluster_has_no_warning_and_the_age_of_its_backup_survives_a_restart()
     }
     let mut world = world.restart();
     // Before anything is made again.
-    assert_eq!(
-        world.core.sources().status(world.now).unwrap().cluster.backup.unwrap().made_unix_ms,
-        first.made_unix_ms
-    );
+    assert_eq!(world.status().cluster.backup.unwrap().made_unix_ms, first.made_unix_ms);
     // A new one fails, because a file is in the place of its directory.
     let folder = world.state.artifacts().join("backups");
     std::fs::rename(&folder, world.folder().join("aside")).unwrap();
@@ -181,20 +175,20 @@ fn a_restored_provisioner_knows_its_machines_and_gives_only_new_numbers() {
     let mut machine = world.installed(1);
     let request = machine.request("s1", 1);
     let before = world.sync(&machine, &request);
-    machine.seen.roster = highest(&world.core.cx.store.view().unwrap(), 1).unwrap();
+    machine.seen.roster = highest(&world.view(), 1).unwrap();
     let backup = opened(&mut world);
     // Numbers that are given after the backup, before the provisioner is lost.
     let after = world.installed(2);
-    let lost = highest(&world.core.cx.store.view().unwrap(), 1).unwrap();
+    let lost = highest(&world.view(), 1).unwrap();
 
     let state = restored(&world, &backup, 77);
     world.core = open(&state, &world.trust, &state.store());
     world.state = state;
-    assert!(highest(&world.core.cx.store.view().unwrap(), 1).unwrap() > lost);
-    let operators = crate::machines::known::operators(&world.core.cx.store.view().unwrap()).unwrap();
+    assert!(highest(&world.view(), 1).unwrap() > lost);
+    let operators = crate::machines::known::operators(&world.view()).unwrap();
     assert!(operators.iter().any(|operator| operator.name == "alice"));
     assert!(operators.iter().any(|operator| operator.name == "bob"));
-    assert!(world.core.cx.store.view().unwrap().all(ARTIFACTS, "").unwrap().is_empty());
+    assert!(world.view().all(ARTIFACTS, "").unwrap().is_empty());
 
     let mut request = machine.request("s1", 2);
     request.seen.roster = lost;
@@ -203,7 +197,7 @@ fn a_restored_provisioner_knows_its_machines_and_gives_only_new_numbers() {
     assert_eq!(reply.manifest, None, "without images there is nothing new for it");
     assert_eq!(world.hello(&machine), Answer::Boot);
     assert_eq!(world.hello(&after).clone(), Answer::Boot, "an installed disk boots, known or not");
-    assert_eq!(world.core.cx.store.view().unwrap().get(FROZEN, "frozen").unwrap(), None);
+    assert_eq!(world.view().get(FROZEN, "frozen").unwrap(), None);
 
     let mut world = world.with_artifacts();
     world.open_window();

@@ -4,7 +4,6 @@ use super::sim::{Sim, TOML, World};
 use crate::boot::answer::IgnoreReason;
 use crate::boot::event::{BootEvent, BootEventKind as Kind};
 use crate::boot::firmware::{BootMethod, Firmware, FirmwareArch};
-use crate::status::explain::explain;
 use muster_protocol::ids::{Arch, Mac};
 use std::net::Ipv4Addr;
 use std::time::{Duration, UNIX_EPOCH};
@@ -26,8 +25,7 @@ impl World {
 
     /// What the row of `s1` shows.
     fn first_reason(&self) -> String {
-        let status = self.core.sources().status(self.now).unwrap();
-        status.machines[0].shown_reasons().first().cloned().unwrap_or_default()
+        self.part("s1").shown_reasons().first().cloned().unwrap_or_default()
     }
 }
 
@@ -40,7 +38,7 @@ fn a_missing_boot_image_is_in_the_row_until_there_is_one() {
     world.pass(30_000);
     let mut world = world.with_artifacts();
     assert_eq!(world.first_reason(), "no boot answer: the cause is fixed (hint: restart the machine)");
-    let explained = explain(&world.core.sources(), world.now, &"s1".parse().unwrap()).unwrap();
+    let explained = world.explain("s1");
     assert_eq!(explained.next, ["the cause is fixed (hint: restart the machine)"]);
     world.boots(1, &[DISCOVER, Kind::DhcpOffer { file: "boot.efi".into() }]);
     assert_eq!(world.first_reason(), STARTING);
@@ -96,7 +94,7 @@ fn a_boot_that_goes_no_further_is_in_the_row_until_the_agent_is_heard() {
 #[test]
 fn unknown_machines_are_counted_until_they_are_declared_answered_or_long_gone() {
     let mut world = World::new().with_artifacts();
-    let unknown = |world: &World| world.core.sources().status(world.now).unwrap().unknown_machines;
+    let unknown = |world: &World| world.status().unknown_machines;
     for mac in [1, 7, 8, 9] {
         world.boots(mac, &[DISCOVER]);
     }

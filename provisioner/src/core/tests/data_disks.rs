@@ -3,20 +3,20 @@
 use super::cluster::Servers;
 use super::replace::ask;
 use super::sim::{Sim, TOML, World};
-use super::systems::running;
+use super::systems::{previous, running};
 use crate::api::artifacts::ArtifactKind;
 use crate::api::node::{ActOnNode, NodeAction};
 use crate::api::os_update::ApplySystem;
 use crate::core::operator::OperatorError;
 use crate::machines::disks::plan_of;
-use crate::machines::images::{missing, register};
+use crate::machines::images::missing;
 use crate::store::Read;
 use crate::store::artifacts::{Register, latest};
 use crate::store::rows::ARTIFACTS;
 use muster_protocol::hello::wait;
 use muster_protocol::ids::Arch;
 use muster_protocol::sync::ClaimAnswer;
-use muster_protocol::system::{OtherState, OtherSystem, SystemsSeen};
+use muster_protocol::system::SystemsSeen;
 
 /// The worker has this data disk.
 fn declared(serial: &str) -> String {
@@ -25,10 +25,10 @@ fn declared(serial: &str) -> String {
 
 /// The agent in the newest boot image mounts data disks.
 fn update_agent(world: &World) {
-    let view = world.core.cx.store.view().unwrap();
+    let view = world.view();
     let mut row = latest(&view, ArtifactKind::Uki, Arch::X86_64, None).unwrap().unwrap();
     row.mounts_data_disks = true;
-    register(&world.core.cx, world.now, None, &row).unwrap();
+    world.add(&row);
 }
 
 #[track_caller]
@@ -42,13 +42,13 @@ fn a_data_disk_is_not_installed_on_in_any_machine_also_with_an_earlier_order() {
     for n in [4, 3] {
         let mut world = World::ready();
         update_agent(&world);
-        let (machine, name) = (Sim::new(n, n), if n == 4 { "w" } else { "s3" }.parse().unwrap());
+        let (machine, name) = (Sim::new(n, n), if n == 4 { "w" } else { "s3" });
         let order = world.order(&machine);
         world.apply(&declared(&format!("disk {n}")), false).unwrap();
         assert!(matches!(world.claim(&machine, &order), ClaimAnswer::Refused { .. }));
         assert_eq!(world.wait_code(&machine), wait::NO_DISK);
         for plan in [None, plan_of(&machine.inventory.disks[0])] {
-            assert_refused(world.core.install(world.now, world.person(), &name, plan), "never installed on");
+            assert_refused(world.install(name, plan), "never installed on");
         }
     }
 }
@@ -63,8 +63,7 @@ fn a_node_with_a_data_disk_never_gets_an_agent_that_ignores_it() {
 
     let new = servers.build_system("2", "6.12");
     update_agent(&servers.world);
-    let other = OtherSystem { system: running(old).running, state: OtherState::Previous, failure: None };
-    servers.worker_has(&worker, Some(SystemsSeen { other: Some(other), ..running(new) }));
+    servers.worker_has(&worker, Some(SystemsSeen { other: previous(old), ..running(new) }));
     assert_refused(servers.world.apply(&declared("DISK-4"), true), "is the system disk of `w`");
     let plan = servers.world.apply(&declared("DATA"), false).unwrap();
     assert!(plan.warnings[0].starts_with("w formats serial:DATA if it is blank"), "{plan:?}");

@@ -5,9 +5,7 @@ use crate::api::artifacts::{ArtifactKind, ArtifactRow};
 use crate::boot::event::{BootEvent, BootEventKind};
 use crate::boot::firmware::{BootMethod, Firmware, FirmwareArch};
 use crate::context::Requester;
-use crate::machines::images::register;
 use crate::store::Read;
-use crate::store::artifacts::put_bytes;
 use crate::store::rows::{EVENTS, KEYS, MACHINES, TIMELINES, TRACES, VISITS};
 use muster_protocol::hello::{Answer, Hello, wait};
 use muster_protocol::ids::{Arch, Mac};
@@ -26,7 +24,7 @@ fn address(n: u8) -> IpAddr {
 }
 
 fn key(n: u8) -> Fingerprint {
-    Sim::new(n, n).key.public().fingerprint()
+    Sim::new(n, n).fingerprint()
 }
 
 impl World {
@@ -38,19 +36,12 @@ impl World {
     }
 
     fn register_boot_image(&self, text: &str, supports_discovery: bool) {
-        let file = put_bytes(&self.state.artifacts(), text.as_bytes(), "boot.efi", 0o644).unwrap();
-        let row = ArtifactRow::new(ArtifactKind::Uki, Arch::X86_64, "1", vec![file], self.now.unix_ms);
-        let row = ArtifactRow { kernel_release: Some("6.12".into()), supports_discovery, ..row };
-        register(&self.core.cx, self.now, None, &row).unwrap();
+        let row = self.artifact(ArtifactKind::Uki, "1", "boot.efi", text.as_bytes());
+        self.add(&ArtifactRow { supports_discovery, ..row });
     }
 
     fn open_discovery(&mut self) {
         self.core.open_discovery(self.now, self.person(), 30).unwrap();
-    }
-
-    fn tick_after(&mut self, ms: u64) {
-        let now = self.pass(ms);
-        self.core.tick(now).unwrap();
     }
 
     fn download(&mut self, n: u8) {
@@ -113,7 +104,7 @@ fn a_machine_is_answered_once_per_window_also_after_a_restart() {
 fn a_machine_restarts_when_it_is_dismissed_or_the_window_ends() {
     let mut world = World::discovering();
     assert_eq!(world.asks(8), wait::NOT_DECLARED);
-    assert_eq!(world.core.sources().status(world.now).unwrap().discovery.waiting, 1);
+    assert_eq!(world.status().discovery.waiting, 1);
     world.core.dismiss(world.now, world.person(), key(8)).unwrap();
     assert!(world.core.dismiss(world.now, world.person(), key(8)).is_err());
 
@@ -151,15 +142,15 @@ fn a_machine_stays_while_the_window_is_extended_also_after_a_restart_without_the
 
 #[test]
 fn a_picked_machine_is_admitted_at_once_and_those_with_the_same_mac_are_not() {
-    let (mut world, name) = (World::discovering(), "new".parse().unwrap());
+    let (mut world, picked) = (World::discovering(), Sim::new(9, 9));
     world.asks(9);
-    assert!(world.core.approve(world.now, world.person(), &"s1".parse().unwrap(), key(9), false).is_err());
+    assert!(world.approve("s1", &picked, false).is_err());
     world.apply(&format!("{TOML}{NEW}"), false).unwrap();
     // They take all places for keys that wait.
     (20..30).for_each(|seed| assert_eq!(world.wait_code(&Sim::new(seed, 9)), wait::NOT_ADMITTED));
-    world.core.approve(world.now, world.person(), &name, key(9), false).unwrap();
+    world.approve("new", &picked, false).unwrap();
     assert!(world.discovered().is_empty());
-    assert!(matches!(world.hello(&Sim::new(9, 9)), Answer::Install(_)));
+    assert!(matches!(world.hello(&picked), Answer::Install(_)));
     assert_eq!(world.wait_code(&Sim::new(20, 9)), wait::OTHER_KEY);
 }
 
@@ -203,7 +194,7 @@ fn a_flood_neither_hides_a_machine_nor_fills_the_store() {
     {
         let mut world = World::discovering();
         let rows = |world: &World| {
-            let view = world.core.cx.store.view().unwrap();
+            let view = world.view();
             [
                 view.all(EVENTS, "").unwrap().len(),
                 view.all(KEYS, "").unwrap().len(),
@@ -222,7 +213,7 @@ fn a_flood_neither_hides_a_machine_nor_fills_the_store() {
         assert!([8, 9].iter().all(|n| world.discovered().contains(&key(*n)) && !world.is_answered(*n)));
         assert!(world.is_answered(10));
         assert!(world.core.discovery.waiting(&world.core.cx.config).iter().all(|it| it.model.len() < 200));
-        let saved = world.core.cx.store.view().unwrap().get(VISITS, "visits").unwrap().unwrap();
+        let saved = world.view().get(VISITS, "visits").unwrap().unwrap();
         assert_eq!((saved.len(), rows(&world)), (visits, before));
         assert!(world.core.observed.boot_lines().len() <= 1000);
     }

@@ -34,7 +34,7 @@ impl Scene {
         for _ in 0..seconds {
             self.servers.world.pass(1_000);
             self.servers.worker(&self.worker, self.servers.world.now.mono_ms, false);
-            self.servers.first_answers(Vec::new());
+            self.servers.first_is_well();
         }
     }
 
@@ -75,8 +75,7 @@ impl Scene {
     }
 
     fn shown(&self) -> MachinePart {
-        let world = &self.servers.world;
-        world.core.sources().status(world.now).unwrap().machines.pop().unwrap()
+        self.servers.world.part("w")
     }
 }
 

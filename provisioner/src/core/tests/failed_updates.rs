@@ -3,11 +3,10 @@
 use super::cluster::Servers;
 use super::replace::ask;
 use super::sim::Sim;
-use super::systems::running;
+use super::systems::{previous, running};
 use crate::api::node::NodeAction::Reinstall;
 use crate::api::os_update::FailedUpdatePart;
 use crate::machines::images::installable;
-use crate::store::events;
 use crate::store::rows::ARTIFACTS;
 use muster_protocol::ids::Arch;
 use muster_protocol::status::State;
@@ -23,10 +22,7 @@ struct Update {
 
 impl Update {
     fn with_kernel(kernel: &str) -> Self {
-        let mut servers = Servers::new();
-        let worker = servers.world.installed(4);
-        servers.nodes = vec!["s1", "w"];
-        while servers.does().is_some() {}
+        let (mut servers, worker) = Servers::with_worker();
         let good = servers.build_system("1", "6.12");
         servers.worker_has(&worker, Some(running(good)));
         let new = servers.build_system("2", kernel);
@@ -39,9 +35,7 @@ impl Update {
     }
 
     fn boots(&mut self, on_trial: bool) {
-        let other =
-            OtherSystem { system: running(self.good).running, state: OtherState::Previous, failure: None };
-        self.report(SystemsSeen { on_trial, other: Some(other), ..running(self.new) });
+        self.report(SystemsSeen { on_trial, other: previous(self.good), ..running(self.new) });
     }
 
     /// `None` is an agent that records no cause.
@@ -55,13 +49,13 @@ impl Update {
     }
 
     fn installs(&self) -> SystemId {
-        let view = self.servers.world.core.cx.store.view().unwrap();
+        let view = self.servers.world.view();
         let image = installable(&view, Arch::X86_64).unwrap().unwrap();
         SystemId { image: image.index, uki: image.uki.digest }
     }
 
     fn warnings(&self) -> Vec<String> {
-        let status = self.servers.world.core.sources().status(self.servers.world.now).unwrap();
+        let status = self.servers.world.status();
         status.cluster.rollout.failed.iter().map(FailedUpdatePart::describe).collect()
     }
 }
@@ -92,8 +86,7 @@ fn a_failure_is_logged_once_and_shown_until_another_image_is_registered() {
     update.rolls_back(Some(false));
     update.servers.world = update.servers.world.restart();
     assert_eq!(update.warnings(), ["installs avoid the OS image unknown, which has failed on w: k3s fails"]);
-    let events = events::of(&update.servers.world.core.cx.store.view().unwrap(), "w").unwrap();
-    assert_eq!(events.iter().filter(|event| event.what.ends_with("has failed: k3s fails")).count(), 1);
+    assert_eq!(update.servers.world.events_with("w", "has failed: k3s fails"), 1);
 
     // The cause was in the node image, and the boot image is the same.
     let fixed = SystemId { image: update.servers.build_system("3", "6.13").image, ..update.new };

@@ -106,7 +106,7 @@ proptest! {
         let held = world.claim(&second, &order);
         world.core.close_window(world.now, world.person()).unwrap();
         let mine = |world: &World| {
-            let view = world.core.cx.store.view().unwrap();
+            let view = world.view();
             let orders = view.all(ORDERS, "").unwrap().into_iter().filter(|(_, row)| row.order.node.as_str() != "w");
             let machines = ["s1", "s2"].map(|name| view.get(MACHINES, name).unwrap().unwrap());
             let machines = machines.map(|row| (row.admitted, row.order, row.installed, row.marker, row.inventory));
@@ -115,13 +115,13 @@ proptest! {
         let before = mine(&world);
         for (says, sequence) in all.iter().zip(1..) {
             act(&mut world, &worker, &order, says, sequence);
-            prop_assert_eq!(world.core.sources().status(world.now).unwrap().cluster.frozen, None);
+            prop_assert_eq!(world.status().cluster.frozen, None);
         }
         prop_assert_eq!(mine(&world), before);
         prop_assert_eq!(world.hello(&first), Answer::Boot);
         prop_assert_eq!(world.order(&second), order.clone());
         prop_assert_eq!(world.claim(&second, &order), held);
-        let bytes = dump(&world.core.cx.store.view().unwrap()).unwrap().len();
+        let bytes = dump(&world.view()).unwrap().len();
         prop_assert!(bytes < 2 << 20, "{bytes} bytes are kept");
     }
 }

@@ -20,12 +20,12 @@ fn an_idle_hour_has_few_commits_and_no_backup() {
         let mut report = server.request("s1", minute + 1);
         // Agents encrypt their tokens again every ten minutes.
         if minute % 10 == 0 {
-            let (from, to) = (server.key.public().fingerprint(), worker.key.public());
+            let (from, to) = (server.fingerprint(), worker.key.public());
             let sealed = SealedBox::seal(cluster, Secret::AgentToken, b"token", from, &to, rng).unwrap();
             relayed = vec![Signed::by_key(cluster, &server.key, &sealed)];
             report.boxes.clone_from(&relayed);
         }
-        world.core.tick(world.now).unwrap();
+        world.tick_after(0);
         world.sync(&server, &report);
         let reply = world.sync(&worker, &worker.request("w", minute + 1));
         assert_eq!(reply.boxes, relayed, "the newest token is saved");

@@ -10,7 +10,6 @@ use crate::core::apply::in_force;
 use crate::store::rows::APPLIED;
 use muster_protocol::etcd::{GateRecord, ServerReport};
 use muster_protocol::grant::Start;
-use muster_protocol::signed::{Recipient, SignedBy};
 
 const NAMES: [&str; 4] = ["s1", "s2", "s3", "w"];
 
@@ -49,15 +48,13 @@ impl Growing {
         let mut granted = Vec::new();
         for (n, sim) in self.machines.iter().chain(&self.machines) {
             self.sequence += 1;
-            let mut request = sim.request(NAMES[usize::from(*n) - 1], self.sequence);
-            (request.server, request.wants_grant) = (Some(ServerReport::blank()), true);
-            let Some(grant) = self.world.sync(sim, &request).grant else { continue };
-            let grant = grant.verify(SignedBy::Online(&self.world.trust), &Recipient::default()).unwrap();
-            assert!(matches!(grant.get().start, Start::Init { .. }));
+            let Some(grant) = self.world.grant(sim, NAMES[usize::from(*n) - 1], self.sequence) else {
+                continue;
+            };
+            assert!(matches!(grant.start, Start::Init { .. }));
             granted.push(*n);
         }
-        let now = self.world.pass(1_000);
-        self.world.core.tick(now).unwrap();
+        self.world.tick_after(1_000);
         granted.dedup();
         granted
     }
@@ -83,15 +80,15 @@ fn the_cluster_is_created_when_the_last_server_is_declared_and_earlier_nodes_kno
 #[test]
 fn the_status_counts_the_missing_servers_and_no_repair_creates_the_cluster() {
     let mut it = Growing::with(&[4, 1, 2]);
-    let (now, by, s2) = (it.world.now, it.world.person(), "s2".parse().unwrap());
-    it.world.core.request(now, by, &Request::Without(&s2)).unwrap();
+    let s2 = "s2".parse().unwrap();
+    it.world.request(&Request::Without(&s2)).unwrap();
     for request in [Request::Restore(&order("s1", "v1.36.3+k3s1")), Request::Recovered(&s2)] {
-        let refused = it.world.core.request(now, by, &request).unwrap_err().to_string();
+        let refused = it.world.request(&request).unwrap_err().to_string();
         assert!(refused.contains("lacks 1 of the cluster's servers"), "{refused}");
     }
     assert!(it.grants().is_empty());
     assert_eq!(it.world.core.cluster.record().cluster, Cluster::None);
-    let status = it.world.core.sources().status(it.world.now).unwrap();
+    let status = it.world.status();
     assert_eq!(status.cluster.missing_servers, 1);
     let reasons = status.machines[1].reasons.join("; ");
     assert!(reasons.contains("waiting for 1 more server in cluster.toml (hint: muster"), "{reasons}");

@@ -30,7 +30,7 @@ fn what_was_applied_stays_in_force_and_new_mistakes_are_refused() {
     world.installed(4);
     let shared = world.manifest(&"w".parse().unwrap()).unwrap().k3s.shared;
     assert_eq!(shared, [("disable".to_owned(), vec!["traefik".to_owned()])]);
-    let shown = world.core.sources().status(world.now).unwrap().cluster.unusable;
+    let shown = world.status().cluster.unusable;
     assert!(shown.len() == 1 && shown[0].contains("`tls_san = k3s.lan` in k3s.extra"), "{shown:?}");
 
     let other = text.replace("[k3s]", "[network]\ndns = [\"10.77.0.1\"]\n[k3s]");
@@ -40,7 +40,7 @@ fn what_was_applied_stays_in_force_and_new_mistakes_are_refused() {
     assert!(refused.contains("k3s has no option `tls_sans`"), "{refused}");
     let mended = world.apply(&with_extra("disable = [\"traefik\"]"), false).unwrap().edits;
     assert_eq!((mended.len(), &*mended[0].from), (1, "tls_san = k3s.lan"));
-    assert!(world.core.sources().status(world.now).unwrap().cluster.unusable.is_empty());
+    assert!(world.status().cluster.unusable.is_empty());
 }
 
 #[test]
@@ -54,14 +54,13 @@ fn a_second_taint_with_the_same_key_and_effect_is_refused_or_left_out() {
     // An earlier release has accepted it.
     world.core.cx.config = config::parse("t", &text).unwrap();
     assert_eq!(world.manifest(&"w".parse().unwrap()).unwrap().taints, ["a=1:NoSchedule", "a:NoExecute"]);
-    assert_eq!(world.core.sources().status(world.now).unwrap().cluster.unusable.len(), 1);
+    assert_eq!(world.status().cluster.unusable.len(), 1);
     assert_eq!(world.apply(&text, true).unwrap().edits, []);
 }
 
 #[test]
 fn a_label_that_no_kubelet_may_set_goes_through_the_api_alone() {
-    let mut world = World::new().with_artifacts();
-    world.open_window();
+    let mut world = World::ready();
     world.installed(4);
     let labels =
         "role = \"worker\"\nlabels = { \"node-role.kubernetes.io/worker\" = \"true\", rack = \"1\" }";
@@ -89,8 +88,7 @@ fn a_plan_warns_of_a_new_taint_that_deletes_pods() {
 
 #[test]
 fn a_node_gets_the_memory_limits_of_its_entry() {
-    let mut world = World::new().with_artifacts();
-    world.open_window();
+    let mut world = World::ready();
     world.installed(4);
     world
         .apply(&TOML.replace("role = \"worker\"", "role = \"worker\"\nfree_memory = \"100Mi\""), false)
@@ -128,7 +126,7 @@ fn a_dgx_spark_keeps_memory_free_unless_its_entry_says_otherwise() {
 #[test]
 fn the_status_names_the_networks_of_pods_and_services() {
     let mut world = World::new();
-    let networks = |world: &World| world.core.sources().status(world.now).unwrap().cluster.networks;
+    let networks = |world: &World| world.status().cluster.networks;
     assert_eq!(networks(&world), ["10.42.0.0/16", "10.43.0.0/16"]);
     world.core.cx.config = config::parse("t", &with_extra("cluster-cidr = \"10.52.0.0/16\"")).unwrap();
     assert_eq!(networks(&world), ["10.52.0.0/16", "10.43.0.0/16"]);

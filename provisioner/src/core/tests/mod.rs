@@ -1,7 +1,6 @@
 //! Tests of the whole core, with simulated machines.
 
 /// The core in a temporary directory, and machines that speak to it.
-mod settings;
 mod sim;
 
 /// How planned changes and removed machines are shown.
@@ -40,6 +39,7 @@ mod k3s;
 mod node;
 /// Power cuts by a plug.
 mod power;
+/// `[image]` of `cluster.toml`.
 mod recipes;
 /// The passwords of container registries.
 mod registries;
@@ -51,6 +51,8 @@ mod replace;
 mod restore;
 /// When the roster is built.
 mod roster;
+/// The owner's sysctls, modules and files.
+mod settings;
 /// What the status says about etcd's snapshot.
 mod snapshots;
 /// Nodes get a new system.

@@ -2,7 +2,6 @@
 
 use super::sim::{Sim, World, ready_node};
 use crate::machines::keys::accept_disk;
-use muster_protocol::etcd::ServerReport;
 use muster_protocol::grant::Start;
 use muster_protocol::ids::Number;
 use muster_protocol::sealed::{SealedBox, Secret};
@@ -16,10 +15,9 @@ fn a_manifest_gets_a_new_number_only_when_its_content_changes() {
     let mut machine = Sim::new(1, 1);
     let order = world.order(&machine);
     world.claim(&machine, &order);
-    machine.install(&world.trust.clone(), order.number);
+    machine.install(&world.trust, order.number);
     let first = world.sync(&machine, &machine.request("s1", 1)).manifest.unwrap();
-    let accepted = first.verify(SignedBy::Online(&world.trust), &Recipient::default()).unwrap();
-    machine.seen.manifest = accepted.accepted().unwrap().number;
+    machine.seen.manifest = world.verified(&first).number;
     assert!(world.sync(&machine, &machine.request("s1", 2)).manifest.is_none(), "it has it");
     let mut world = world.restart().with_artifacts();
     assert!(world.sync(&machine, &machine.request("s1", 3)).manifest.is_none(), "the same content again");
@@ -41,12 +39,11 @@ fn a_manifest_gets_a_new_number_only_when_its_content_changes() {
 fn a_node_learns_in_which_machine_its_disk_may_be() {
     let mut world = World::ready();
     let machine = world.installed(4);
-    let print = Sim::new(9, 9).key.public().fingerprint();
+    let print = Sim::new(9, 9).fingerprint();
     let person = world.person();
     accept_disk(&world.core.cx, world.now, person, &"w".parse().unwrap(), print).unwrap();
     let manifest = world.sync(&machine, &machine.request("w", 1)).manifest.unwrap();
-    let manifest = manifest.verify(SignedBy::Online(&world.trust), &Recipient::default()).unwrap();
-    assert_eq!(manifest.get().moved_to, Some(print));
+    assert_eq!(world.verified(&manifest).moved_to, Some(print));
 }
 
 #[test]
@@ -57,10 +54,7 @@ fn no_time_is_signed_without_a_sane_clock() {
     let mut request = machine.request("s1", 1);
     request.clock_nonce = Some([5; 16]);
     let clock = world.sync(&machine, &request).clock.unwrap();
-    assert_eq!(
-        clock.verify(SignedBy::Online(&world.trust), &Recipient::default()).unwrap().get().nonce,
-        [5; 16]
-    );
+    assert_eq!(world.verified(&clock).nonce, [5; 16]);
     world.now.clock = false;
     assert!(world.sync(&machine, &request).clock.is_none());
 }
@@ -69,26 +63,16 @@ fn no_time_is_signed_without_a_sane_clock() {
 fn only_the_first_server_gets_the_init_grant_and_only_after_all_have_answered() {
     let mut world = World::ready();
     let servers: Vec<Sim> = (1..=3).map(|n| world.installed(n)).collect();
-    let request = |server: &Sim, n: usize, sequence| {
-        let mut request = server.request(&format!("s{n}"), sequence);
-        request.server = Some(ServerReport::blank());
-        request.wants_grant = true;
-        request
-    };
-    assert!(world.sync(&servers[0], &request(&servers[0], 1, 1)).grant.is_none());
-    assert!(world.sync(&servers[1], &request(&servers[1], 2, 1)).grant.is_none());
-    assert!(world.sync(&servers[2], &request(&servers[2], 3, 1)).grant.is_none());
-    let grant = world.sync(&servers[0], &request(&servers[0], 1, 2)).grant.unwrap();
-    let grant = grant.verify(SignedBy::Online(&world.trust), &Recipient::default()).unwrap().into_inner();
+    let ask =
+        |world: &mut World, n: usize, sequence| world.grant(&servers[n - 1], &format!("s{n}"), sequence);
+    for n in 1..=3 {
+        assert_eq!(ask(&mut world, n, 1), None);
+    }
+    let grant = ask(&mut world, 1, 2).unwrap();
     assert!(matches!(grant.start, Start::Init { .. }));
-    assert!(world.sync(&servers[1], &request(&servers[1], 2, 2)).grant.is_none());
+    assert_eq!(ask(&mut world, 2, 2), None);
     // The record was saved before the grant. So after a kill, the same grant is given again.
-    let mut world = world.restart();
-    let again = world.sync(&servers[0], &request(&servers[0], 1, 3)).grant.unwrap();
-    assert_eq!(
-        again.verify(SignedBy::Online(&world.trust), &Recipient::default()).unwrap().into_inner(),
-        grant
-    );
+    assert_eq!(ask(&mut world.restart(), 1, 3), Some(grant));
 }
 
 #[test]
@@ -97,24 +81,18 @@ fn whoever_only_said_hello_in_a_window_makes_no_cluster() {
     let stranger = Sim::new(9, 1);
     world.hello(&stranger);
     let others = [world.installed(2), world.installed(3)];
-    let ask = |world: &mut World, machine: &Sim, name, sequence| {
-        let mut request = machine.request(name, sequence);
-        request.server = Some(ServerReport::blank());
-        request.wants_grant = true;
-        world.sync(machine, &request).grant
-    };
     for sequence in 1..=3 {
         for (machine, name) in [(&stranger, "s1"), (&others[0], "s2"), (&others[1], "s3")] {
-            assert_eq!(ask(&mut world, machine, name, sequence), None);
+            assert_eq!(world.grant(machine, name, sequence), None);
         }
     }
-    let reasons = world.core.sources().status(world.now).unwrap().machines[0].reasons.join(", ");
-    let print = stranger.key.public().fingerprint();
+    let reasons = world.status().machines[0].reasons.join(", ");
+    let print = stranger.fingerprint();
     assert!(reasons.contains(&format!("muster node approve s1 {print}")), "{reasons}");
     // An operator confirms that it is the right machine.
-    world.core.approve(world.now, world.person(), &"s1".parse().unwrap(), print, false).unwrap();
-    ask(&mut world, &stranger, "s1", 4);
-    assert!(ask(&mut world, &stranger, "s1", 5).is_some());
+    world.approve("s1", &stranger, false).unwrap();
+    world.grant(&stranger, "s1", 4);
+    assert!(world.grant(&stranger, "s1", 5).is_some());
 }
 
 #[test]
@@ -126,7 +104,7 @@ fn boxes_are_relayed_to_whom_they_are_for_and_no_secret_is_in_the_store() {
     let canary = b"K10canary::server:hunter2";
     let cluster = world.trust.cluster;
     let seal = |from: &Sim, to: &Sim, secret| {
-        let (print, mut rng) = (from.key.public().fingerprint(), Counter(1));
+        let (print, mut rng) = (from.fingerprint(), rand_core::UnwrapErr(getrandom::SysRng));
         let sealed = SealedBox::seal(cluster, secret, canary, print, &to.key.public(), &mut rng).unwrap();
         Signed::by_key(cluster, &from.key, &sealed)
     };
@@ -141,12 +119,12 @@ fn boxes_are_relayed_to_whom_they_are_for_and_no_secret_is_in_the_store() {
     let mut early = other.request("s2", 1);
     early.boxes = vec![seal(&other, &worker, Secret::AgentToken)];
     assert!(world.sync(&other, &early).boxes.is_empty(), "it has not installed");
-    other.install(&world.trust.clone(), Number::default());
+    other.install(&world.trust, Number::default());
     assert!(world.sync(&other, &other.request("s2", 2)).boxes.is_empty(), "nor under an order");
     other.marker = server.marker;
     world.hello(&other);
     assert!(world.sync(&other, &other.request("s2", 3)).boxes.is_empty(), "nor under its own order");
-    other.install(&world.trust.clone(), order.number);
+    other.install(&world.trust, order.number);
     let to_other = world.sync(&other, &other.request("s2", 4)).boxes;
     assert_eq!(to_other, [request.boxes[0].clone()]);
     let to_worker = world.sync(&worker, &worker.request("w", 1)).boxes;
@@ -154,7 +132,7 @@ fn boxes_are_relayed_to_whom_they_are_for_and_no_secret_is_in_the_store() {
     let mut forged = other.request("s2", 5);
     forged.boxes = vec![request.boxes[2].clone()];
     world.sync(&other, &forged);
-    let rows = crate::store::dump(&world.core.cx.store.view().unwrap()).unwrap();
+    let rows = crate::store::dump(&world.view()).unwrap();
     let file = std::fs::read(world.state.store()).unwrap();
     for needle in [&canary[..], b"hunter2"] {
         for haystack in [&rows, &file] {
@@ -164,28 +142,6 @@ fn boxes_are_relayed_to_whom_they_are_for_and_no_secret_is_in_the_store() {
     let seed: String = server.key.seed().iter().map(|byte| format!("{byte:02x}")).collect();
     assert!(!String::from_utf8_lossy(&rows).contains(&seed));
 }
-
-/// Not random, but good enough to encrypt in a test.
-struct Counter(u64);
-
-impl rand_core::TryRng for Counter {
-    type Error = std::convert::Infallible;
-    fn try_next_u32(&mut self) -> Result<u32, Self::Error> {
-        self.0 += 1;
-        Ok(u32::try_from(self.0 & 0xffff_ffff).unwrap_or(7).wrapping_mul(2_654_435_761))
-    }
-    fn try_next_u64(&mut self) -> Result<u64, Self::Error> {
-        Ok(u64::from(self.try_next_u32()?) << 32 | u64::from(self.try_next_u32()?))
-    }
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Self::Error> {
-        for byte in bytes {
-            *byte = self.try_next_u32()?.to_le_bytes()[3];
-        }
-        Ok(())
-    }
-}
-
-impl rand_core::TryCryptoRng for Counter {}
 
 #[test]
 fn the_status_shows_states_stages_and_silence() {
@@ -197,23 +153,21 @@ fn the_status_shows_states_stages_and_silence() {
     status.stages = vec![Stage { step: "claim".into(), started_ms: 9_500, ms: 20, bytes: None }];
     let report = Report { status, installed: None, log: Vec::new() };
     world.core.report(world.now, &machine.requester(), &report).unwrap();
-    let status = world.core.sources().status(world.now).unwrap();
-    let part = status.machines.iter().find(|part| part.name == "s1").unwrap();
+    let part = world.part("s1");
     assert_eq!(part.state.to_string(), "installing");
     assert!(part.stages.iter().any(|stage| stage.step == "claim" && stage.ms == 20), "{:?}", part.stages);
-    assert_eq!(status.machines[1].state.to_string(), "unseen");
+    assert_eq!(world.part("s2").state.to_string(), "unseen");
     let later = world.pass(40_000);
-    let status = world.core.sources().status(later).unwrap();
+    let status = world.status();
     assert_eq!(status.machines[0].state.to_string(), "silent");
     // After an install, the same silence is a restart. Five minutes are too long for one.
     let (cx, name) = (&world.core.cx, "s1".parse().unwrap());
     let view = cx.store.view().unwrap();
     let live = world.core.observed.live_mut(&cx.config, &view, later, &machine.requester(), &name);
     live.unwrap().unwrap().restarts = true;
-    let state = |world: &World, now| world.core.sources().status(now).unwrap().machines[0].state.to_string();
-    assert_eq!(state(&world, later), "starting");
-    let much_later = world.pass(300_000);
-    assert_eq!(state(&world, much_later), "silent");
+    assert_eq!(world.part("s1").state.to_string(), "starting");
+    world.pass(300_000);
+    assert_eq!(world.part("s1").state.to_string(), "silent");
     let json = serde_json::to_string(&status).unwrap();
     assert!(json.contains("\"apiVersion\":\"muster/v1\""), "{json}");
     assert_eq!(serde_json::from_str::<crate::api::status::ClusterStatus>(&json).unwrap(), status);
@@ -231,9 +185,7 @@ fn a_stage_is_dated_by_the_agent_that_measured_it_however_early_its_result_is_se
         status.stages = stages;
         let report = Report { status, installed: None, log: Vec::new() };
         world.core.report(world.now, &machine.requester(), &report).unwrap();
-        let status = world.core.sources().status(world.now).unwrap();
-        let stages = status.machines.into_iter().find(|part| part.name == "s1").unwrap().stages;
-        stages.into_iter().find(|stage| stage.step == "joined")
+        world.part("s1").stages.into_iter().find(|stage| stage.step == "joined")
     };
     assert_eq!(joined(1, vec![]), None);
     let measured = Stage { step: "joined".into(), started_ms: 9_500, ms: 70_000, bytes: None };

@@ -25,7 +25,7 @@ fn all_are_well(servers: &mut Servers) {
         own.connected = (1..=3).filter(|id| *id != me.id).collect();
         let (identity, name, address) = (own.identity.unwrap(), me.name.unwrap(), me.peer.unwrap());
         report.record = GateRecord::Member { identity, name, address };
-        servers.says(n.into(), report, false, Vec::new());
+        servers.says(n.into(), report, Vec::new());
     }
     // Their joins were skipped.
     servers.world.core.cluster.record_mut().change = None;
@@ -65,10 +65,8 @@ fn power_may_be_cut_where_no_quorum_depends_on_it() {
     let mut world = World::ready();
     let (now, person) = (world.now, world.person());
     for name in ["s1", "s2"] {
-        world
-            .core
-            .act_on_node(now, person, &name.parse().unwrap(), &ask(CutPower))
-            .expect("there is no cluster");
+        let cut = world.core.act_on_node(now, person, &name.parse().unwrap(), &ask(CutPower));
+        cut.expect("there is no cluster");
     }
 }
 
@@ -77,7 +75,7 @@ fn the_last_server_is_shut_down_too_but_nothing_during_a_change() {
     let mut servers = Servers::new();
     let _worker = servers.world.installed(4);
     servers.order("s1", &ask(ShutDown)).unwrap();
-    servers.first_answers(Vec::new());
+    servers.first_is_well();
     assert!(servers.ordered.iter().any(|(_, action)| *action == Action::ShutDown));
     servers.order("w", &ask(Reinstall)).unwrap();
     let told = servers.order("s1", &ask(ShutDown)).unwrap_err().to_string();
@@ -87,11 +85,9 @@ fn the_last_server_is_shut_down_too_but_nothing_during_a_change() {
 #[test]
 fn the_status_names_the_servers_that_a_recovery_has_left_out() {
     let mut servers = Servers::new();
-    let (now, person) = (servers.world.now, servers.world.person());
-    servers.world.core.request(now, person, &Request::Recovered(&"s1".parse().unwrap())).unwrap();
-    let machines = servers.world.core.sources().status(now).unwrap().machines;
-    let lost: Vec<_> =
-        machines.into_iter().filter(|machine| machine.lost).map(|machine| machine.name).collect();
+    servers.world.request(&Request::Recovered(&"s1".parse().unwrap())).unwrap();
+    let lost = servers.world.status().machines.into_iter().filter(|machine| machine.lost);
+    let lost: Vec<_> = lost.map(|machine| machine.name).collect();
     assert_eq!(lost, ["s2", "s3"]);
 }
 
@@ -103,7 +99,7 @@ fn a_forced_shutdown_is_given_during_a_change_and_only_once() {
     let forced = ActOnNode { force: true, ..ask(ShutDown) };
     let first = servers.order("s1", &forced).unwrap().command;
     assert_eq!(servers.order("s1", &forced).unwrap().command, first);
-    servers.first_answers(Vec::new());
+    servers.first_is_well();
     assert_eq!(servers.ordered.iter().filter(|(_, action)| *action == Action::ShutDown).count(), 1);
 }
 

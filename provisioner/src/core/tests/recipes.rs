@@ -1,13 +1,12 @@
 //! Tests `[image]` of `cluster.toml` through the whole core: warnings, roll-outs and installs.
 
 use super::cluster::Servers;
-use super::systems::running;
+use super::systems::{KERNEL, running};
 use crate::api::artifacts::{ArtifactKind, ArtifactRow};
 use crate::api::os_update::{ApplySystem, SystemStep};
 use crate::api::recipe::Recipe;
-use crate::machines::images::{installable, register};
+use crate::machines::images::installable;
 use crate::machines::recipes::warnings;
-use crate::store::artifacts::{latest, put_bytes};
 use muster_protocol::ids::Arch;
 use muster_protocol::system::{SystemId, SystemsSeen};
 
@@ -37,7 +36,7 @@ fn images_that_lack_something_are_installed_but_not_rolled_out() {
         for said in [applied, refused, servers.image_warnings()] {
             assert!(said.contains(lacks) && said.contains(command), "{said}");
         }
-        assert!(installable(&servers.world.core.cx.store.view().unwrap(), Arch::X86_64).unwrap().is_ok());
+        assert!(installable(&servers.world.view(), Arch::X86_64).unwrap().is_ok());
     }
 }
 
@@ -45,7 +44,7 @@ fn images_that_lack_something_are_installed_but_not_rolled_out() {
 fn kernel_arguments_alone_are_an_os_update() {
     let mut servers = Servers::new();
     let worker = servers.world.installed(4);
-    let old = servers.build_system("1", &worker.request("w", 0).status.kernel);
+    let old = servers.build_system("1", KERNEL);
     servers.worker_has(&worker, Some(running(old)));
     let recipe = Recipe { kernel_args: vec!["a=b".into()], ..Recipe::default() };
     let ask = ApplySystem { dry_run: true, recipe: Some(recipe.clone()), ..ApplySystem::default() };
@@ -53,11 +52,8 @@ fn kernel_arguments_alone_are_an_os_update() {
     assert!(refused.contains("unapplied changes\nhint: muster apply"), "{refused}");
 
     servers.apply_image("kernel_args = ['a=b']");
-    let cx = &servers.world.core.cx;
-    let row = latest(&cx.store.view().unwrap(), ArtifactKind::Uki, Arch::X86_64, None).unwrap().unwrap();
-    let file = put_bytes(&cx.artifacts, b"with arguments", "boot.efi", 0o644).unwrap();
-    let new = SystemId { uki: file.digest, ..old };
-    register(cx, servers.world.now, None, &ArtifactRow { files: vec![file], recipe, ..row }).unwrap();
+    let row = servers.world.artifact(ArtifactKind::Uki, "1", "boot.efi", b"with arguments");
+    let new = SystemId { uki: servers.world.add(&ArtifactRow { recipe, ..row }), ..old };
     let names_worker = |servers: &Servers| servers.image_warnings().split([' ', ',']).any(|word| word == "w");
     assert!(names_worker(&servers), "{}", servers.image_warnings());
 

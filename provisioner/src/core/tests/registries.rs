@@ -1,7 +1,6 @@
 //! Tests how the password of a private registry reaches the nodes.
 
 use super::sim::{Sim, TOML, World};
-use crate::api::apply::Apply;
 use crate::api::registry::SetLogin;
 use crate::context::Requester;
 use crate::machines::registries::set_login;
@@ -9,7 +8,6 @@ use crate::store::rows::SEALED_LOGINS;
 use crate::store::{self, Read};
 use muster_protocol::keys::SecretKey;
 use muster_protocol::registry::{Login, LoginId, SealedLogin};
-use muster_protocol::signed::{Recipient, SignedBy};
 
 const PASSWORD: &str = "ghp-a-token-of-the-registry";
 
@@ -26,8 +24,7 @@ fn seal(world: &World, id: u8, from: &SecretKey, to: &[&Sim]) -> Vec<SealedLogin
 
 impl World {
     fn apply_registry(&mut self, section: &str) {
-        let (now, by, text) = (self.pass(100), self.person(), format!("{TOML}{section}"));
-        self.core.apply(now, by, &Apply { text, dry_run: false, force: false, base: None }).unwrap();
+        self.apply(&format!("{TOML}{section}"), false).unwrap();
     }
 
     /// Does the same as `muster registry login`.
@@ -49,16 +46,15 @@ impl World {
         let mut request = node.request(name, self.now.mono_ms);
         request.lacks_logins = true;
         let reply = self.sync(node, &request);
-        let manifest = reply.manifest.unwrap();
-        let manifest = manifest.verify(SignedBy::Online(&self.trust), &Recipient::default()).unwrap();
-        let named = manifest.get().registries.first().and_then(|registry| registry.login);
+        let manifest = self.verified(&reply.manifest.unwrap());
+        let named = manifest.registries.first().and_then(|registry| registry.login);
         (named, reply.logins.first().map(|login| login.id))
     }
 }
 
 /// The encrypted logins that the provisioner keeps.
 fn kept(world: &World) -> Vec<Option<LoginId>> {
-    let logins = world.core.cx.store.view().unwrap().all(SEALED_LOGINS, "").unwrap();
+    let logins = world.view().all(SEALED_LOGINS, "").unwrap();
     logins.into_iter().map(|(_, login)| Some(login.id)).collect()
 }
 
@@ -68,12 +64,12 @@ fn a_password_reaches_every_node_and_the_provisioner_never_sees_it() {
     let server = world.installed(1);
     assert!(world.log_in(1, &[&server]).unwrap_err().to_string().contains("no registry `ghcr.io`"));
     world.apply_registry("[registries.\"ghcr.io\"]\nusername = \"bot\"\n");
-    assert_eq!(world.core.sources().status(world.now).unwrap().cluster.registries[0].login_unix_ms, None);
+    assert_eq!(world.status().cluster.registries[0].login_unix_ms, None);
     assert_eq!(world.told_of_login(&server, "s1"), (None, None));
     world.log_in(1, &[&server]).unwrap();
     let first = Some(LoginId([1; 16]));
     assert_eq!(world.told_of_login(&server, "s1"), (first, first));
-    assert!(world.core.sources().status(world.now).unwrap().cluster.registries[0].login_unix_ms.is_some());
+    assert!(world.status().cluster.registries[0].login_unix_ms.is_some());
 
     // A node that is admitted later gets it from a server, and not from another worker.
     let (worker, other) = (world.installed(4), world.installed(2));
@@ -92,7 +88,7 @@ fn a_password_reaches_every_node_and_the_provisioner_never_sees_it() {
     world.log_in(2, &[&server, &worker]).unwrap();
     let second = Some(LoginId([2; 16]));
     assert_eq!(world.told_of_login(&worker, "w"), (second, second));
-    let stored = store::dump(&world.core.cx.store.view().unwrap()).unwrap();
+    let stored = store::dump(&world.view()).unwrap();
     assert!(!stored.windows(PASSWORD.len()).any(|part| part == PASSWORD.as_bytes()));
     assert_eq!(kept(&world), [second, second], "the old ones are gone");
 

@@ -14,7 +14,6 @@ use muster_protocol::hello::{Answer, wait};
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::manifest::Versions;
 use muster_protocol::order::Wipe;
-use muster_protocol::signed::{Recipient, SignedBy};
 use muster_protocol::status::LocalVolume;
 
 pub(super) fn ask(action: NodeAction) -> ActOnNode {
@@ -23,8 +22,7 @@ pub(super) fn ask(action: NodeAction) -> ActOnNode {
 
 impl Servers {
     pub(super) fn order(&mut self, name: &str, ask: &ActOnNode) -> Result<NodePlan, OperatorError> {
-        let (now, person) = (self.world.now, self.world.person());
-        self.world.core.act_on_node(now, person, &name.parse().unwrap(), ask)
+        self.world.core.act_on_node(self.world.now, self.world.person(), &name.parse().unwrap(), ask)
     }
 
     /// Runs the command in this text: `muster node WORD NAME [--key KEY]`.
@@ -40,20 +38,45 @@ impl Servers {
     pub(super) fn loses(&mut self, name: &'static str) {
         self.world.pass(40_000);
         self.lost = vec![name];
-        self.first_answers(Vec::new());
+        self.first_is_well();
     }
 
     pub(super) fn deletes_a_node(&mut self) -> bool {
         (0..5).filter_map(|_| self.does()).any(|action| matches!(action, Action::DeleteNode { .. }))
     }
 
+    /// s1 deletes the worker's Node, and then has nothing left to do.
+    pub(super) fn drops_the_worker(&mut self) {
+        assert!(self.deletes_a_node());
+        self.nodes = vec!["s1"];
+        assert_eq!(self.does(), None);
+    }
+
+    /// The running worker is drained and stopped, and its Node is deleted. Returns the commands that it gets then.
+    pub(super) fn worker_leaves(&mut self, sim: &Sim) -> Vec<(Number, Action)> {
+        let reports_twice = |servers: &mut Self, sequence: u64, held: bool| {
+            servers.worker(sim, sequence, held);
+            servers.world.tick_after(100);
+            servers.world.tick_after(0);
+            servers.worker(sim, sequence + 1, held)
+        };
+        self.worker(sim, 2, false);
+        assert!(matches!(self.does(), Some(Action::Drain { .. })));
+        let told = reports_twice(self, 3, false);
+        assert!(matches!(told[..], [(_, Action::StopK3s)]), "{told:?}");
+        self.worker(sim, 5, true);
+        assert!(matches!(self.does(), Some(Action::DeleteNode { .. })));
+        self.nodes = vec!["s1"];
+        self.first_is_well();
+        reports_twice(self, 6, true)
+    }
+
     /// Carries out s1's next command, and returns it.
     pub(super) fn does(&mut self) -> Option<Action> {
         let known = self.ordered.len();
         for _ in 0..3 {
-            self.world.pass(1_000);
-            self.world.core.tick(self.world.now).unwrap();
-            self.first_answers(Vec::new());
+            self.world.tick_after(1_000);
+            self.first_is_well();
         }
         let (fence, action) = self.ordered.get(known).cloned()?;
         self.first_answers(vec![CommandResult { fence, outcome: Ok("done".into()) }]);
@@ -65,12 +88,8 @@ impl Servers {
         let mut request = sim.request("w", sequence);
         request.held = held;
         let reply = self.world.sync(sim, &request);
-        let read = |command: &muster_protocol::signed::Signed<muster_protocol::grant::Command>| {
-            let by = SignedBy::Online(&self.world.trust);
-            let command = command.verify(by, &Recipient::default()).unwrap().into_inner();
-            (command.fence, command.action)
-        };
-        reply.commands.iter().map(read).collect()
+        let commands = reply.commands.iter().map(|command| self.world.verified(command));
+        commands.map(|command| (command.fence, command.action)).collect()
     }
 }
 
@@ -79,36 +98,21 @@ fn a_worker_leaves_the_cluster_in_order_and_is_installed_once() {
     let mut servers = Servers::new();
     let mut worker = servers.world.installed(4);
     servers.nodes = vec!["s1", "w"];
-    servers.first_answers(Vec::new());
+    servers.first_is_well();
     while servers.does().is_some() {}
     assert!(servers.worker(&worker, 1, false).is_empty());
 
     let dry = ActOnNode { dry_run: true, ..ask(NodeAction::Reinstall) };
     let plan = servers.order("w", &dry).unwrap();
     assert_eq!((plan.steps.len(), plan.disk), (5, Some(worker.inventory.disks[0].to_string())));
-    let other = ActOnNode { key: Some(Sim::new(9, 4).key.public().fingerprint()), ..dry.clone() };
+    let other = ActOnNode { key: Some(Sim::new(9, 4).fingerprint()), ..dry.clone() };
     assert!(servers.order("w", &other).is_err(), "this key has never asked");
     assert!(servers.world.core.cluster.record().workers.is_empty(), "it was only asked what would happen");
     servers.order("w", &ask(NodeAction::Reinstall)).unwrap();
     assert!(servers.order("w", &ask(NodeAction::Drain)).is_err(), "it is in the middle of a change");
     assert_eq!(servers.world.hello(&worker), Answer::Boot, "it has not left the cluster yet");
 
-    servers.worker(&worker, 2, false);
-    assert!(matches!(servers.does(), Some(Action::Drain { .. })));
-    servers.worker(&worker, 3, false);
-    servers.world.pass(100);
-    servers.world.core.tick(servers.world.now).unwrap();
-    servers.world.core.tick(servers.world.now).unwrap();
-    let told = servers.worker(&worker, 4, false);
-    assert!(matches!(told.as_slice(), [(_, Action::StopK3s)]), "{told:?}");
-    servers.worker(&worker, 5, true);
-    assert!(matches!(servers.does(), Some(Action::DeleteNode { .. })));
-    servers.nodes = vec!["s1"];
-    servers.first_answers(Vec::new());
-    servers.worker(&worker, 6, true);
-    servers.world.core.tick(servers.world.now).unwrap();
-    servers.world.core.tick(servers.world.now).unwrap();
-    let told = servers.worker(&worker, 7, true);
+    let told = servers.worker_leaves(&worker);
     assert!(told.iter().any(|(_, action)| *action == Action::Reboot { reinstall: true }), "{told:?}");
 
     // It restarts into its boot image, which finds the installed disk, but has not looked at its content.
@@ -122,13 +126,9 @@ fn a_worker_leaves_the_cluster_in_order_and_is_installed_once() {
     assert_eq!(servers.world.hello(&worker), Answer::Boot, "once");
     servers.worker(&worker, 9, false);
     servers.nodes = vec!["s1", "w"];
-    servers.first_answers(Vec::new());
-    servers.world.core.tick(servers.world.now).unwrap();
-    assert!(
-        servers.world.core.cluster.record().workers.is_empty(),
-        "{:?}",
-        servers.world.core.cluster.record().workers
-    );
+    servers.first_is_well();
+    servers.world.tick_after(0);
+    assert_eq!(servers.world.core.cluster.record().workers, []);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn pods_that_lose_an_empty_dir_are_named_before_they_are_moved_away() {
     assert_eq!(upgrade.empty_dirs, request.status.empty_dirs);
     let label = TOML.replace("role = \"worker\"", "role = \"worker\"\nlabels = { zone = \"a\" }");
     assert_eq!(servers.world.apply(&label, true).unwrap().empty_dirs, []);
-    let machines = servers.world.core.sources().status(servers.world.now).unwrap().machines;
+    let machines = servers.world.status().machines;
     let reported = machines.into_iter().find_map(|machine| machine.pod_data).unwrap();
     assert_eq!(reported.empty_dirs, request.status.empty_dirs);
 }
@@ -172,10 +172,7 @@ fn a_new_system_that_does_not_become_ready_is_replaced_as_well() {
 
 #[test]
 fn a_worker_that_only_the_provisioner_has_lost_is_not_taken_out() {
-    let mut servers = Servers::new();
-    let worker = servers.world.installed(4);
-    servers.nodes = vec!["s1", "w"];
-    while servers.does().is_some() {}
+    let (mut servers, worker) = Servers::with_worker();
     servers.worker(&worker, 1, false);
     servers.order("w", &ask(NodeAction::Reinstall)).unwrap();
     servers.world.pass(60_000);
@@ -190,34 +187,23 @@ fn a_worker_that_only_the_provisioner_has_lost_is_not_taken_out() {
 
 #[test]
 fn a_worker_that_lost_its_key_comes_back_as_the_hint_says() {
-    let mut servers = Servers::new();
-    let old = servers.world.installed(4);
-    servers.nodes = vec!["s1", "w"];
-    while servers.does().is_some() {}
+    let (mut servers, old) = Servers::with_worker();
     servers.worker(&old, 1, false);
     servers.loses("w");
 
     let new = Sim::new(9, 4);
     assert_eq!(servers.world.wait_code(&new), wait::OTHER_KEY);
-    let (now, person, key) = (servers.world.now, servers.world.person(), new.key.public().fingerprint());
-    let approve = |servers: &mut Servers, replace| {
-        servers.world.core.approve(now, person, &"w".parse().unwrap(), key, replace).unwrap_err().to_string()
-    };
-    let refused = approve(&mut servers, false);
-    assert_eq!(approve(&mut servers, true), refused, "k3s would refuse its password for ever");
+    let refused = servers.world.approve("w", &new, false).unwrap_err().to_string();
+    let replaced = servers.world.approve("w", &new, true).unwrap_err().to_string();
+    assert_eq!(replaced, refused, "k3s would refuse its password for ever");
     servers.follow_hint(&refused).unwrap();
-    assert!(servers.deletes_a_node());
-    servers.nodes = vec!["s1"];
-    assert_eq!(servers.does(), None);
+    servers.drops_the_worker();
     servers.world.order(&new);
 }
 
 #[test]
 fn a_node_whose_disk_another_system_took_is_erased_only_with_a_plan_id() {
-    let mut servers = Servers::new();
-    let mut worker = servers.world.installed(4);
-    servers.nodes = vec!["s1", "w"];
-    while servers.does().is_some() {}
+    let (mut servers, mut worker) = Servers::with_worker();
     servers.worker(&worker, 1, false);
     servers.loses("w");
 
@@ -233,15 +219,12 @@ fn a_node_whose_disk_another_system_took_is_erased_only_with_a_plan_id() {
     let lost = reason(&mut servers);
     assert!(lost.contains(&disk) && lost.contains("GPT with 1 partition"), "{lost}");
     assert_eq!(servers.follow_hint(&lost).unwrap().disk, Some(disk.clone()));
-    assert!(servers.deletes_a_node());
-    servers.nodes = vec!["s1"];
-    assert_eq!(servers.does(), None);
+    servers.drops_the_worker();
 
     let full = reason(&mut servers);
     let plan = crate::machines::disks::plan_of(&worker.inventory.disks[0]).unwrap();
     assert!(full.contains(&disk) && full.contains(&format!("muster node install w --wipe {plan}")), "{full}");
-    let (now, person) = (servers.world.now, servers.world.person());
-    servers.world.core.install(now, person, &"w".parse().unwrap(), Some(plan)).unwrap();
+    servers.world.install("w", Some(plan)).unwrap();
     let order = servers.world.order(&worker);
     assert_eq!((order.wipe, order.replaces), (Wipe::Plan(plan), None));
 }
@@ -274,18 +257,18 @@ fn a_server_that_dies_during_the_upgrade_of_another_one_is_replaced_as_the_hint_
     let work = Work::Upgrade { phase: UpgradePhase::Ready, to: to.clone() };
     let upgrade = Change::new(s2.clone(), Number::default(), work);
     // s2 is no member here, so the next decision would end the upgrade.
-    servers.first_answers(Vec::new());
+    servers.first_is_well();
     servers.world.core.cluster.record_mut().change = Some(upgrade);
 
     let refused = servers.order("s3", &ask(NodeAction::Reinstall)).unwrap_err().to_string();
     assert!(refused.contains("muster node cancel s2"), "{refused}");
     let uncordon: Number = servers.follow_hint(&refused).unwrap().command.unwrap().parse().unwrap();
     assert_eq!(servers.world.core.cluster.record().change, None);
-    let row = crate::machines::known::machine_row(&servers.world.core.cx.store.view().unwrap(), &s2).unwrap();
+    let row = crate::machines::known::machine_row(&servers.world.view(), &s2).unwrap();
     assert_eq!(row.versions, Some(to), "its k3s has started with them");
     for _ in 0..30 {
         servers.world.pass(3_000);
-        servers.first_answers(Vec::new());
+        servers.first_is_well();
     }
     let command = servers.world.core.command(uncordon);
     assert_eq!(command.state, CommandState::Pending, "s1 may still evict the pods of s2");
@@ -307,10 +290,7 @@ fn the_result_of_a_command_is_kept_for_whoever_gave_it() {
 
 #[test]
 fn a_worker_with_a_new_empty_disk_needs_no_command_if_its_entry_says_so() {
-    let mut servers = Servers::new();
-    let mut worker = servers.world.installed(4);
-    servers.nodes = vec!["s1", "w"];
-    while servers.does().is_some() {}
+    let (mut servers, mut worker) = Servers::with_worker();
     let installed = worker.marker.take().unwrap();
     assert_eq!(servers.world.wait_code(&worker), wait::INSTALL_BY_HAND);
     servers.world.core.cx.config.machines.iter_mut().for_each(|machine| machine.replace = Replace::Auto);
@@ -322,8 +302,6 @@ fn a_worker_with_a_new_empty_disk_needs_no_command_if_its_entry_says_so() {
     worker.marker = blank;
     assert_eq!(servers.world.wait_code(&worker), wait::MEMBER_STILL_LISTED);
     servers.loses("w");
-    assert!(servers.deletes_a_node());
-    servers.nodes = vec!["s1"];
-    assert_eq!(servers.does(), None);
+    servers.drops_the_worker();
     assert_eq!(servers.world.order(&worker).replaces, None);
 }

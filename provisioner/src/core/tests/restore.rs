@@ -23,14 +23,9 @@ pub(super) fn order(first: &str, k3s: &str) -> RestoreOrder {
 }
 
 impl World {
-    fn ask(&mut self, request: &Request<'_>) -> Result<(), String> {
-        let (now, person) = (self.now, self.person());
-        self.core.request(now, person, request).map(drop).map_err(|why| why.to_string())
-    }
-
     /// Orders a restore from a snapshot that this k3s has taken.
     fn restore(&mut self, k3s: &str) -> Result<(), String> {
-        self.ask(&Request::Restore(&order("s1", k3s)))
+        self.request(&Request::Restore(&order("s1", k3s))).map_err(|why| why.to_string())
     }
 
     fn worker_reports(&mut self, worker: &Sim, reaches_api: bool) {
@@ -105,14 +100,14 @@ fn a_server_that_boots_its_old_disk_is_alive_and_one_with_an_empty_disk_needs_no
 fn the_cluster_of_the_only_server_is_abandoned_by_the_same_rule() {
     let (mut world, s1) = (single(), "s1".parse().unwrap());
     world.pass(20_000);
-    assert!(world.ask(&Request::Abandon(&s1)).unwrap_err().contains("may still be alive"));
+    assert!(world.request(&Request::Abandon(&s1)).unwrap_err().to_string().contains("may still be alive"));
     world.hello(&Sim::new(1, 1));
-    assert_eq!(world.ask(&Request::Abandon(&s1)), Ok(()));
+    world.request(&Request::Abandon(&s1)).unwrap();
 }
 
 /// The k3s that each installed machine is told to run.
 fn versions(world: &World) -> Vec<String> {
-    let installed = pinned::installed(&world.core.cx.store.view().unwrap(), &world.core.cx.config).unwrap();
+    let installed = pinned::installed(&world.view(), &world.core.cx.config).unwrap();
     installed.into_values().map(|has| has.k3s).collect()
 }
 
@@ -143,7 +138,7 @@ fn after_a_restore_from_a_distant_k3s_the_hints_lead_all_nodes_to_one_version() 
         assert_eq!(world.restore(snapshot), Ok(()));
         assert_eq!(versions(&world), [snapshot, snapshot, snapshot, K3S]);
         assert_eq!(upgrade(&world), 0, "k3s never skips a minor version and never goes back");
-        world.core.tick(world.now).unwrap();
+        world.tick_after(0);
         let told = world.core.cluster.waiting()[&"s1".parse().unwrap()].to_string();
         assert!(told.contains(hint), "{told}");
         let below_all = world.apply(&TOML.replace(K3S, "v1.33.1+k3s1"), true).unwrap_err().to_string();
@@ -176,7 +171,7 @@ fn the_only_server_is_installed_with_a_k3s_that_can_start_from_the_snapshot() {
 fn a_wiped_server_is_not_shown_with_the_state_of_its_old_system() {
     let mut world = World::ready();
     let server = world.installed(1);
-    let state = |world: &World| world.core.sources().status(world.now).unwrap().machines[0].state.to_string();
+    let state = |world: &World| world.status().machines[0].state.to_string();
     let report = |world: &mut World, sequence| {
         let mut request = server.request("s1", sequence);
         request.status.state = State::Ready.into();

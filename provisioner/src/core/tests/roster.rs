@@ -4,12 +4,11 @@ use super::sim::{Sim, World};
 use crate::context::Requester;
 use crate::store::Table;
 use muster_protocol::roster::Roster;
-use muster_protocol::signed::{Recipient, SignedBy};
 
 /// Reports, and accepts the roster of the reply.
 fn new_roster(world: &mut World, machine: &mut Sim) -> Option<Roster> {
     let signed = world.sync(machine, &machine.request("s1", 1)).roster?;
-    let roster = signed.verify(SignedBy::Online(&world.trust), &Recipient::default()).unwrap().into_inner();
+    let roster = world.verified(&signed);
     machine.seen.roster = roster.version;
     Some(roster)
 }

@@ -27,8 +27,7 @@ modules = ["nbd"]
 
 #[test]
 fn a_node_gets_its_settings_and_an_older_agent_is_named_and_can_still_start_k3s() {
-    let mut world = World::new().with_artifacts();
-    world.open_window();
+    let mut world = World::ready();
     let worker = world.installed(4);
     let own = "role = \"worker\"\nsysctls = { \"vm.swappiness\" = 9 }\nmodules = [\"tun\", \"nbd\"]";
     world.apply(&(TOML.replace("role = \"worker\"", own) + HARDENED), false).unwrap();

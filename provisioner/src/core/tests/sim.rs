@@ -5,24 +5,31 @@
 mod blank_machine;
 
 use crate::api::artifacts::{ArtifactKind, ArtifactRow};
+use crate::api::history::Explanation;
+use crate::api::status::{ClusterStatus, MachinePart};
+use crate::boot::table::System;
+use crate::cluster::controller::Request;
 use crate::config;
-use crate::context::OperatorId;
-use crate::context::{Context, Now, Requester};
+use crate::context::{Context, Now, OperatorId, Requester};
 use crate::core::Core;
+use crate::core::operator::OperatorError;
+use crate::machines::error::MachineError;
+use crate::status::explain::explain;
 use crate::store::founding::create;
 use crate::store::keys::read_online;
 use crate::store::state_dir::StateDir;
-use crate::store::{Store, artifacts};
+use crate::store::{Store, View, artifacts, events};
 use blank_machine::{blank_machine, blank_status};
 use muster_protocol::class::Class;
-use muster_protocol::etcd::NodeSeen;
+use muster_protocol::etcd::{NodeSeen, ServerReport};
+use muster_protocol::grant::Grant;
 use muster_protocol::hello::{Answer, Hello, HighestSeen, MarkerSummary};
 use muster_protocol::ids::{Arch, Digest, Mac, Number};
 use muster_protocol::inventory::Inventory;
-use muster_protocol::keys::SecretKey;
-use muster_protocol::order::Order;
+use muster_protocol::keys::{Fingerprint, SecretKey};
+use muster_protocol::order::{Order, PlanId};
 use muster_protocol::roster::Operator;
-use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust};
+use muster_protocol::signed::{Recipient, Signed, SignedBy, Statement, Trust};
 use muster_protocol::status::{State, Status};
 use muster_protocol::sync::{Claim, ClaimAnswer, SyncReply, SyncRequest};
 use std::path::Path;
@@ -106,6 +113,11 @@ impl World {
         self.now
     }
 
+    pub(super) fn tick_after(&mut self, ms: u64) {
+        let now = self.pass(ms);
+        self.core.tick(now).unwrap();
+    }
+
     /// The program was killed, and starts again with the present content of the file.
     pub(super) fn restart(mut self) -> Self {
         drop(self.core);
@@ -122,7 +134,6 @@ impl World {
 
     /// Registers everything an install needs.
     pub(super) fn with_artifacts(self) -> Self {
-        let folder = self.state.artifacts();
         let kinds = [
             (ArtifactKind::Uki, "boot.efi", "1"),
             (ArtifactKind::Loader, "loader.efi", "1"),
@@ -131,23 +142,78 @@ impl World {
             (ArtifactKind::K3s, "k3s", "v1.36.3+k3s1"),
         ];
         for (kind, file, version) in kinds {
-            let file = artifacts::put_bytes(&folder, file.as_bytes(), file, 0o755).unwrap();
-            let row = ArtifactRow {
-                kernel_release: Some("6.12".into()),
-                ..ArtifactRow::new(kind, Arch::X86_64, version, vec![file], self.now.unix_ms)
-            };
-            crate::machines::images::register(&self.core.cx, self.now, None, &row).unwrap();
+            self.add(&self.artifact(kind, version, file, file.as_bytes()));
         }
         self
     }
 
+    /// An artifact with one file. It is not registered yet.
+    pub(super) fn artifact(
+        &self,
+        kind: ArtifactKind,
+        version: &str,
+        file: &str,
+        bytes: &[u8],
+    ) -> ArtifactRow {
+        let file = artifacts::put_bytes(&self.state.artifacts(), bytes, file, 0o755).unwrap();
+        let row = ArtifactRow::new(kind, Arch::X86_64, version, vec![file], self.now.unix_ms);
+        ArtifactRow { kernel_release: Some("6.12".into()), ..row }
+    }
+
+    /// Registers an artifact. Returns the digest of its file.
+    pub(super) fn add(&self, row: &ArtifactRow) -> Digest {
+        crate::machines::images::register(&self.core.cx, self.now, None, row).unwrap();
+        row.files[0].digest
+    }
+
     pub(super) fn open_window(&mut self) {
-        let by = OperatorId { key: self.operator.public().fingerprint() };
-        self.core.open_window(self.now, by, 30).unwrap();
+        self.core.open_window(self.now, self.person(), 30).unwrap();
     }
 
     pub(super) fn person(&self) -> OperatorId {
         OperatorId { key: self.operator.public().fingerprint() }
+    }
+
+    pub(super) fn view(&self) -> View {
+        self.core.cx.store.view().unwrap()
+    }
+
+    pub(super) fn status(&self) -> ClusterStatus {
+        self.core.sources().status(self.now).unwrap()
+    }
+
+    pub(super) fn part(&self, name: &str) -> MachinePart {
+        self.status().machines.into_iter().find(|part| part.name == name).unwrap()
+    }
+
+    pub(super) fn explain(&self, name: &str) -> Explanation {
+        explain(&self.core.sources(), self.now, &name.parse().unwrap()).unwrap()
+    }
+
+    /// How many events about a machine or the cluster contain this text.
+    pub(super) fn events_with(&self, about: &str, text: &str) -> usize {
+        events::of(&self.view(), about).unwrap().iter().filter(|event| event.what.contains(text)).count()
+    }
+
+    /// What a network boot gives `w`.
+    pub(super) fn system_of_worker(&self) -> System {
+        self.core.boot_table().unwrap().machines[&Mac([2, 0, 0, 0, 0, 4])].system.clone()
+    }
+
+    pub(super) fn verified<T: Statement>(&self, signed: &Signed<T>) -> T {
+        signed.verify(SignedBy::Online(&self.trust), &Recipient::default()).unwrap().into_inner()
+    }
+
+    pub(super) fn approve(&mut self, name: &str, machine: &Sim, replace: bool) -> Result<(), MachineError> {
+        self.core.approve(self.now, self.person(), &name.parse().unwrap(), machine.fingerprint(), replace)
+    }
+
+    pub(super) fn install(&mut self, name: &str, plan: Option<PlanId>) -> Result<Number, OperatorError> {
+        Ok(self.core.install(self.now, self.person(), &name.parse().unwrap(), plan)?.0)
+    }
+
+    pub(super) fn request(&mut self, request: &Request<'_>) -> Result<(), OperatorError> {
+        self.core.request(self.now, self.person(), request).map(drop)
     }
 
     pub(super) fn hello(&mut self, machine: &Sim) -> Answer {
@@ -157,7 +223,7 @@ impl World {
 
     pub(super) fn order(&mut self, machine: &Sim) -> Order {
         match self.hello(machine) {
-            Answer::Install(order) => self.verify_order(&order),
+            Answer::Install(order) => self.verified(&order),
             other => panic!("{other:?}"),
         }
     }
@@ -178,10 +244,6 @@ impl World {
         }
     }
 
-    fn verify_order(&self, order: &Signed<Order>) -> Order {
-        order.verify(SignedBy::Online(&self.trust), &Recipient::default()).unwrap().into_inner()
-    }
-
     pub(super) fn claim(&mut self, machine: &Sim, order: &Order) -> ClaimAnswer {
         let now = self.pass(100);
         let claim = Claim { order: order.number, disk: order.disk.clone() };
@@ -191,6 +253,14 @@ impl World {
     pub(super) fn sync(&mut self, machine: &Sim, request: &SyncRequest) -> SyncReply {
         let now = self.pass(100);
         self.core.sync(now, &machine.requester(), request).unwrap()
+    }
+
+    /// A server with a blank disk asks for a grant.
+    pub(super) fn grant(&mut self, machine: &Sim, name: &str, sequence: u64) -> Option<Grant> {
+        let mut request = machine.request(name, sequence);
+        (request.server, request.wants_grant) = (Some(ServerReport::blank()), true);
+        let grant = self.sync(machine, &request).grant?;
+        Some(self.verified(&grant))
     }
 }
 
@@ -217,7 +287,6 @@ pub(super) struct Sim {
     pub(super) inventory: Inventory,
     pub(super) marker: Option<MarkerSummary>,
     pub(super) seen: HighestSeen,
-    pub(super) uptime_ms: u64,
     /// Whether it keeps its own system.
     pub(super) adopted: bool,
 }
@@ -229,9 +298,12 @@ impl Sim {
             inventory: blank_machine(seed, Mac([2, 0, 0, 0, 0, mac])).inventory,
             marker: None,
             seen: HighestSeen::default(),
-            uptime_ms: 9_000,
             adopted: false,
         }
+    }
+
+    pub(super) fn fingerprint(&self) -> Fingerprint {
+        self.key.public().fingerprint()
     }
 
     pub(super) fn requester(&self) -> Requester {
@@ -243,7 +315,7 @@ impl Sim {
             inventory: self.inventory.clone(),
             marker: self.marker,
             seen: self.seen,
-            uptime_ms: self.uptime_ms,
+            uptime_ms: 9_000,
             mac: self.inventory.nics[0].mac,
             adopted: self.adopted,
             key_is_unsaved: false,
@@ -269,7 +341,7 @@ impl Sim {
             declared: Some(Class::MiniPc),
             image: (!self.adopted).then_some(Digest([0; 32])),
             adopted: self.adopted,
-            ..blank_status(self.key.public().fingerprint(), state)
+            ..blank_status(self.fingerprint(), state)
         }
     }
 

@@ -8,15 +8,14 @@ fn told(servers: &mut Servers, minutes: u64, copy: Option<SnapshotCopy>) -> Snap
     servers.world.pass(minutes * 60_000);
     servers.copy = copy;
     servers.first_is_well();
-    let World { core, now, .. } = &mut servers.world;
-    core.tick(*now).unwrap();
-    core.sources().status(*now).unwrap().cluster.snapshot.unwrap()
+    servers.world.tick_after(0);
+    servers.world.status().cluster.snapshot.unwrap()
 }
 
 #[test]
 fn a_missing_snapshot_is_a_warning_but_not_before_the_first_one_is_overdue() {
     let world = World::ready();
-    assert_eq!(world.core.sources().status(world.now).unwrap().cluster.snapshot, None, "there is no cluster");
+    assert_eq!(world.status().cluster.snapshot, None, "there is no cluster");
     let servers = &mut Servers::new();
     assert_eq!(told(servers, 0, None), SnapshotPart::default());
     assert_eq!(told(servers, 14, None), SnapshotPart::default());

@@ -10,35 +10,29 @@ use crate::boot::table::{BootFile, System};
 use crate::cluster::reasons::Refusal;
 use crate::core::operator::OperatorError;
 use crate::machines::boot_table::uki_name;
-use crate::machines::images::register;
-use crate::store::artifacts::put_bytes;
-use muster_protocol::ids::{Arch, Digest, Mac};
+use muster_protocol::ids::{Arch, Digest};
 use muster_protocol::image::ImageIndex;
 use muster_protocol::system::{OtherState, OtherSystem, SystemId, SystemSeen, SystemsSeen};
 use muster_protocol::wire;
 
 /// The kernel that simulated machines report.
-fn kernel(worker: &Sim) -> String {
-    worker.request("w", 0).status.kernel
-}
+pub(super) const KERNEL: &str = "6.12";
 
 pub(super) fn running(id: SystemId) -> SystemsSeen {
     let running = SystemSeen { id, version: None, built_at: None };
     SystemsSeen { running, on_trial: false, other: None, keeps_boot_image: None }
 }
 
+/// The other slot has this system, which ran before.
+pub(super) fn previous(id: SystemId) -> Option<OtherSystem> {
+    Some(OtherSystem { system: running(id).running, state: OtherState::Previous, failure: None })
+}
+
 impl Servers {
     pub(super) fn build_system(&mut self, version: &str, kernel: &str) -> SystemId {
-        let world = &self.world;
         let add = |kind, name: &str| {
-            let file =
-                put_bytes(&world.state.artifacts(), format!("{name} {version}").as_bytes(), name, 0o644)
-                    .unwrap();
-            let digest = file.digest;
-            let row = ArtifactRow::new(kind, Arch::X86_64, version, vec![file], world.now.unix_ms);
-            let row = ArtifactRow { kernel_release: Some(kernel.into()), ..row };
-            register(&world.core.cx, world.now, None, &row).unwrap();
-            digest
+            let row = self.world.artifact(kind, version, name, format!("{name} {version}").as_bytes());
+            self.world.add(&ArtifactRow { kernel_release: Some(kernel.into()), ..row })
         };
         SystemId { image: add(ArtifactKind::NodeImage, "index"), uki: add(ArtifactKind::Uki, "boot.efi") }
     }
@@ -63,10 +57,10 @@ impl Servers {
 fn the_plan_says_what_each_node_can_take() {
     let mut servers = Servers::new();
     let worker = servers.world.installed(4);
-    let old = servers.build_system("1", &kernel(&worker));
+    let old = servers.build_system("1", KERNEL);
     servers.worker_has(&worker, Some(running(old)));
     assert_eq!(servers.step_of_worker(), SystemStep::Current);
-    let new = servers.build_system("2", &kernel(&worker));
+    let new = servers.build_system("2", KERNEL);
     assert_eq!(servers.step_of_worker(), SystemStep::Restart);
     servers.worker_has(&worker, None);
     assert_eq!(servers.step_of_worker(), SystemStep::OldAgent);
@@ -92,9 +86,7 @@ fn a_machine_is_served_a_boot_image_only_after_it_was_ready_with_it() {
     let mut servers = Servers::new();
     let worker = servers.world.installed(4);
     let is_served = |servers: &Servers, uki: &Digest| {
-        let table = servers.world.core.boot_table().unwrap();
-        table.machines[&Mac([2, 0, 0, 0, 0, 4])].system
-            == System::Muster { image: BootFile::new(&uki_name(uki)).ok() }
+        servers.world.system_of_worker() == System::Muster { image: BootFile::new(&uki_name(uki)).ok() }
     };
     let old = servers.build_system("1", "6.12");
     servers.worker_has(&worker, Some(running(old)));
@@ -107,13 +99,11 @@ fn a_machine_is_served_a_boot_image_only_after_it_was_ready_with_it() {
     for digest in [old.uki, new.uki, new.image] {
         assert!(files.iter().any(|file| file.digest == digest), "what the roll-out needs is kept");
     }
-    let other =
-        Some(OtherSystem { system: running(old).running, state: OtherState::Previous, failure: None });
-    servers.worker_has(&worker, Some(SystemsSeen { on_trial: true, other: other.clone(), ..running(new) }));
+    servers.worker_has(&worker, Some(SystemsSeen { on_trial: true, other: previous(old), ..running(new) }));
     assert!(is_served(&servers, &old.uki));
     let refused = servers.order("w", &ask(NodeAction::Rollback));
     assert!(matches!(refused, Err(OperatorError::Cluster(Refusal::NoPreviousSystem(_)))), "{refused:?}");
-    servers.worker_has(&worker, Some(SystemsSeen { other, ..running(new) }));
+    servers.worker_has(&worker, Some(SystemsSeen { other: previous(old), ..running(new) }));
     assert!(is_served(&servers, &new.uki));
     servers.order("w", &ask(NodeAction::Rollback)).unwrap();
     assert_eq!(servers.world.core.cluster.record().rollout.queue[0].to.id, old);
@@ -125,19 +115,11 @@ fn an_older_image_needs_an_option_also_for_a_node_that_is_off() {
     let worker = servers.world.installed(4);
     let build = |servers: &Servers, built_at| {
         let (arch, version, kernel_release) = (Arch::X86_64, "d".to_owned(), "6.12".to_owned());
-        let row = ArtifactRow {
-            kernel_release: Some(kernel_release.clone()),
-            ..ArtifactRow::new(ArtifactKind::NodeImage, arch, &version, Vec::new(), 0)
-        };
         let (blob, frames) = (Digest([0; 32]), Vec::new());
         let index =
             ImageIndex { arch, version, built_at, kernel_release, raw_bytes: 0, blob, blob_bytes: 0, frames };
-        let file =
-            put_bytes(&servers.world.state.artifacts(), &wire::encode(&index), "index", 0o644).unwrap();
-        let id = SystemId { image: file.digest, uki: Digest::of(b"boot.efi") };
-        register(&servers.world.core.cx, servers.world.now, None, &ArtifactRow { files: vec![file], ..row })
-            .unwrap();
-        id
+        let row = servers.world.artifact(ArtifactKind::NodeImage, "d", "index", &wire::encode(&index));
+        SystemId { image: servers.world.add(&row), uki: Digest::of(b"boot.efi") }
     };
     let own = build(&servers, Some(200));
     servers.worker_has(&worker, Some(running(own)));

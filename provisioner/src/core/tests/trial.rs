@@ -3,13 +3,14 @@
 use super::cluster::Servers;
 use super::replace::ask;
 use super::sim::Sim;
+use super::systems::running;
 use crate::api::node::NodeAction::{CutPower, Reboot, Rollback};
 use crate::cluster::phases::{NewSystem, UpgradePhase, Work};
 use crate::cluster::record::Change;
-use muster_protocol::etcd::{ClusterIdentity, GateRecord, OtherMember, ServerReport};
+use muster_protocol::etcd::{OtherMember, ServerReport};
 use muster_protocol::ids::{Digest, Number};
 use muster_protocol::sync::SyncReply;
-use muster_protocol::system::{SystemId, SystemSeen, SystemsSeen};
+use muster_protocol::system::{SystemId, SystemsSeen};
 
 const NEW: SystemId = SystemId { image: Digest([2; 32]), uki: Digest([2; 32]) };
 
@@ -27,12 +28,8 @@ impl Servers {
     fn first_has_no_etcd(&mut self, unit: &str) -> SyncReply {
         let sim = Sim::new(1, 1);
         let mut request = sim.request("s1", self.world.pass(100).mono_ms);
-        let running = SystemSeen { id: NEW, version: None, built_at: None };
-        request.status.systems =
-            Some(SystemsSeen { running, on_trial: true, other: None, keeps_boot_image: None });
-        let identity = ClusterIdentity { ca: Digest([1; 32]), cluster_id: 7 };
-        let record =
-            GateRecord::Member { identity, name: "s1-1a2b3c4d".into(), address: [10, 77, 0, 11].into() };
+        request.status.systems = Some(SystemsSeen { on_trial: true, ..running(NEW) });
+        let record = self.first_report().record;
         request.server = Some(ServerReport { record, unit: unit.into(), ..ServerReport::blank() });
         self.world.sync(&sim, &request)
     }

@@ -18,7 +18,7 @@ fn usage_is_not_stored_and_is_unknown_for_a_silent_node() {
     };
     let stores: Vec<Vec<u8>> = (1..=6).map(&mut store_after).collect();
     assert!(stores[3] == stores[5], "a report has written to the store");
-    let usage = |world: &World| world.core.sources().status(world.now).unwrap().machines.remove(0).usage;
+    let usage = |world: &World| world.status().machines.remove(0).usage;
     assert_eq!((usage(&world).load, usage(&world).disk_free_bytes), (Some(1.5), Some(6)));
     world.pass(600_000);
     assert_eq!(usage(&world), UsagePart::default());
