@@ -210,13 +210,9 @@ mod tests {
 
     fn seen(labels: &[(&str, &str)], taints: &[&str]) -> NodeSeen {
         NodeSeen {
-            name: name("gpu"),
-            ready: true,
             taints: taints.iter().map(|taint| (*taint).into()).collect(),
             labels: labels.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect(),
-            kubelet_version: String::new(),
-            runtime_handlers: vec![],
-            cordoned: None,
+            ..NodeSeen::blank(name("gpu"))
         }
     }
 
@@ -322,14 +318,6 @@ mod tests {
     }
 
     #[test]
-    fn an_add_on_that_is_not_known_to_be_there_is_applied() {
-        let action = due(true, seen(RIGHT.0, RIGHT.1), &[RUNTIME_CLASS], false, &up()).unwrap();
-        let Action::Apply { name, yaml } = action else { panic!("not an add-on") };
-        assert!(name == "runtimeclass-kata" && yaml.contains("kind: RuntimeClass"));
-        assert!(yaml.contains(&format!("{}: \"{}\"", SANDBOX_LABEL.0, SANDBOX_LABEL.1)));
-    }
-
-    #[test]
     fn the_device_plugin_runs_on_labelled_nodes_whatever_their_taint() {
         let yaml = DEVICE_PLUGIN.yaml;
         assert!(yaml.contains(&format!("\n        {}: \"{}\"\n", GPU_LABEL.0, GPU_LABEL.1)), "{yaml}");
@@ -337,8 +325,11 @@ mod tests {
     }
 
     #[test]
-    fn what_was_applied_is_remembered_by_its_content() {
+    fn an_add_on_is_applied_once_and_remembered_by_its_content() {
         let action = due(true, seen(RIGHT.0, RIGHT.1), &[RUNTIME_CLASS], false, &up()).unwrap();
+        let Action::Apply { name, yaml } = &action else { panic!("not an add-on") };
+        assert!(name == "runtimeclass-kata" && yaml.contains("kind: RuntimeClass"));
+        assert!(yaml.contains(&format!("{}: \"{}\"", SANDBOX_LABEL.0, SANDBOX_LABEL.1)));
         let mut record = up();
         record.applied.extend(applied(&action));
         assert_eq!(due(true, seen(RIGHT.0, RIGHT.1), &[RUNTIME_CLASS], false, &record), None);

@@ -232,11 +232,20 @@ mod tests {
         mac = ["02:00:00:00:00:04"]
     "#;
 
-    fn key(n: u8) -> Fingerprint {
-        Fingerprint([n; 10])
-    }
+    const KEY: Fingerprint = Fingerprint([1; 10]);
+    const OTHER_KEY: Fingerprint = Fingerprint([2; 10]);
+    /// The machine `a` in its boot image.
+    const A: Candidate<'static> = Candidate {
+        key: KEY,
+        macs: &[mac(1)],
+        serial: Some("S1"),
+        detected: Class::MiniPc,
+        system: OwnSystem::NotInstalled,
+    };
+    /// A window that has taken no key yet.
+    const OPEN: Option<&[NodeName]> = Some(&[]);
 
-    fn mac(n: u8) -> Mac {
+    const fn mac(n: u8) -> Mac {
         Mac([2, 0, 0, 0, 0, n])
     }
 
@@ -244,37 +253,11 @@ mod tests {
         text.parse().unwrap()
     }
 
-    struct World {
-        machines: Vec<MachineConfig>,
-        admitted: BTreeMap<NodeName, Fingerprint>,
-        window: Option<Vec<NodeName>>,
-    }
-
-    impl World {
-        fn new() -> Self {
-            let machines = config::parse("t", TOML).unwrap().machines;
-            Self { machines, admitted: BTreeMap::new(), window: None }
-        }
-
-        fn ask(&self, key: Fingerprint, macs: &[Mac], serial: Option<&str>, detected: Class) -> Admission {
-            self.ask_with(OwnSystem::NotInstalled, key, macs, serial, detected)
-        }
-
-        fn ask_with(
-            &self,
-            system: OwnSystem,
-            key: Fingerprint,
-            macs: &[Mac],
-            serial: Option<&str>,
-            detected: Class,
-        ) -> Admission {
-            let known = KnownMachines {
-                machines: &self.machines,
-                admitted: &self.admitted,
-                window: self.window.as_deref(),
-            };
-            recognise(&Candidate { key, macs, serial, detected, system }, &known)
-        }
+    /// `KEY` is admitted for the machine `admitted`.
+    fn ask(candidate: Candidate<'_>, admitted: Option<&str>, window: Option<&[NodeName]>) -> Admission {
+        let machines = config::parse("t", TOML).unwrap().machines;
+        let admitted: BTreeMap<_, _> = admitted.iter().map(|machine| (name(machine), KEY)).collect();
+        recognise(&candidate, &KnownMachines { machines: &machines, admitted: &admitted, window })
     }
 
     fn code(who: Admission) -> u16 {
@@ -285,91 +268,63 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_is_told_that_it_is_not_declared() {
-        assert_eq!(code(World::new().ask(key(1), &[mac(9)], None, Class::Generic)), wait::NOT_DECLARED);
-    }
-
-    #[test]
-    fn any_of_several_macs_names_the_machine() {
-        for n in [1, 2] {
-            assert_eq!(
-                code(World::new().ask(key(1), &[mac(9), mac(n)], Some("S1"), Class::MiniPc)),
-                wait::NOT_ADMITTED
-            );
+    fn the_macs_must_name_exactly_one_machine() {
+        for (macs, expected) in [
+            ([mac(8), mac(9)], wait::NOT_DECLARED),
+            ([mac(9), mac(1)], wait::NOT_ADMITTED),
+            ([mac(9), mac(2)], wait::NOT_ADMITTED),
+            ([mac(1), mac(3)], wait::TWO_MACHINES),
+        ] {
+            assert_eq!(code(ask(Candidate { macs: &macs, ..A }, None, None)), expected, "{macs:?}");
         }
     }
 
     #[test]
     fn a_window_takes_the_first_key_and_no_second() {
-        let mut world = World::new();
-        world.window = Some(Vec::new());
-        assert_eq!(world.ask(key(1), &[mac(1)], Some("S1"), Class::MiniPc), Admission::ByWindow(name("a")));
-        world.admitted.insert(name("a"), key(1));
-        world.window = Some(vec![name("a")]);
-        assert_eq!(world.ask(key(1), &[mac(1)], Some("S1"), Class::MiniPc), Admission::Admitted(name("a")));
-        assert_eq!(code(world.ask(key(2), &[mac(1)], Some("S1"), Class::MiniPc)), wait::OTHER_KEY);
-    }
-
-    #[test]
-    fn a_window_takes_a_machines_key_once_even_when_it_was_removed_again() {
-        let mut world = World::new();
-        world.window = Some(vec![name("a")]);
-        assert_eq!(code(world.ask(key(2), &[mac(1)], Some("S1"), Class::MiniPc)), wait::NOT_ADMITTED);
+        assert_eq!(ask(A, None, OPEN), Admission::ByWindow(name("a")));
+        let (taken, second) = ([name("a")], Candidate { key: OTHER_KEY, ..A });
+        assert_eq!(ask(A, Some("a"), Some(&taken)), Admission::Admitted(name("a")));
+        assert_eq!(code(ask(second, Some("a"), Some(&taken))), wait::OTHER_KEY);
+        assert_eq!(code(ask(second, None, Some(&taken))), wait::NOT_ADMITTED, "also after a removal");
     }
 
     #[test]
     fn another_named_class_is_refused_and_a_generic_one_is_not() {
-        let mut world = World::new();
-        world.window = Some(Vec::new());
-        assert_eq!(code(world.ask(key(1), &[mac(3)], None, Class::MiniPc)), wait::WRONG_CLASS);
-        assert_eq!(world.ask(key(1), &[mac(3)], None, Class::Generic), Admission::ByWindow(name("b")));
+        let b = |detected| ask(Candidate { macs: &[mac(3)], serial: None, detected, ..A }, None, OPEN);
+        assert_eq!(code(b(Class::MiniPc)), wait::WRONG_CLASS);
+        assert_eq!(b(Class::Generic), Admission::ByWindow(name("b")));
     }
 
     #[test]
     fn another_serial_is_refused_and_so_is_none() {
-        let mut world = World::new();
-        world.window = Some(Vec::new());
         for serial in [Some("S2"), None] {
-            assert_eq!(code(world.ask(key(1), &[mac(1)], serial, Class::MiniPc)), wait::OTHER_MACHINE);
+            assert_eq!(code(ask(Candidate { serial, ..A }, None, OPEN)), wait::OTHER_MACHINE);
         }
-        assert_eq!(world.ask(key(1), &[mac(1)], Some("S1"), Class::MiniPc), Admission::ByWindow(name("a")));
-    }
-
-    #[test]
-    fn macs_of_two_machines_are_ambiguous() {
-        assert_eq!(
-            code(World::new().ask(key(1), &[mac(1), mac(3)], None, Class::Generic)),
-            wait::TWO_MACHINES
-        );
     }
 
     #[test]
     fn a_machine_that_keeps_its_system_joins_with_it_and_not_from_the_boot_image() {
-        let mut world = World::new();
-        world.window = Some(Vec::new());
-        let spark = |world: &World, system| world.ask_with(system, key(1), &[mac(4)], None, Class::DgxSpark);
-        assert_eq!(code(spark(&world, OwnSystem::NotInstalled)), wait::INSTALL_BY_HAND);
-        assert_eq!(spark(&world, OwnSystem::Adopted), Admission::ByWindow(name("spark")));
-        world.admitted.insert(name("spark"), key(1));
-        assert_eq!(spark(&world, OwnSystem::Adopted), Admission::Admitted(name("spark")));
+        let spark = |system, admitted: Option<&str>| {
+            ask(Candidate { macs: &[mac(4)], detected: Class::DgxSpark, system, ..A }, admitted, OPEN)
+        };
+        assert_eq!(code(spark(OwnSystem::NotInstalled, None)), wait::INSTALL_BY_HAND);
+        assert_eq!(spark(OwnSystem::Adopted, None), Admission::ByWindow(name("spark")));
+        assert_eq!(spark(OwnSystem::Adopted, Some("spark")), Admission::Admitted(name("spark")));
         // Muster installed it when its configuration said so.
-        assert_eq!(spark(&world, OwnSystem::Installed), Admission::Admitted(name("spark")));
-        assert_eq!(code(spark(&world, OwnSystem::NotInstalled)), wait::INSTALL_BY_HAND);
+        assert_eq!(spark(OwnSystem::Installed, Some("spark")), Admission::Admitted(name("spark")));
+        assert_eq!(code(spark(OwnSystem::NotInstalled, Some("spark"))), wait::INSTALL_BY_HAND);
     }
 
     #[test]
     fn a_machine_that_is_to_be_installed_is_not_adopted() {
-        let mut world = World::new();
-        world.window = Some(Vec::new());
-        let refused = world.ask_with(OwnSystem::Adopted, key(1), &[mac(1)], Some("S1"), Class::MiniPc);
+        let refused = ask(Candidate { system: OwnSystem::Adopted, ..A }, None, OPEN);
         assert_eq!(refused, Admission::Refused(AdmissionRefusal::ToBeInstalled { name: name("a") }));
     }
 
     #[test]
     fn an_admitted_key_on_another_machines_macs_is_refused() {
-        let mut world = World::new();
-        world.admitted.insert(name("a"), key(1));
-        assert_eq!(world.ask(key(1), &[mac(9)], None, Class::MiniPc), Admission::Admitted(name("a")));
-        assert_eq!(code(world.ask(key(1), &[mac(3)], None, Class::Generic)), wait::OTHER_MACHINE);
+        let with_mac = |n| ask(Candidate { macs: &[mac(n)], serial: None, ..A }, Some("a"), None);
+        assert_eq!(with_mac(9), Admission::Admitted(name("a")));
+        assert_eq!(code(with_mac(3)), wait::OTHER_MACHINE);
     }
 }
