@@ -29,6 +29,7 @@ fn every_command_works_without_machines_and_a_generic_pc_needs_no_arm64_images()
     must(&["doctor"], "waiting for 1 more server in cluster.toml");
     must(&["status"], "waiting for 1 more server in cluster.toml\n  hint: ");
     must(&["apply", "--yes"], "nothing changes");
+    must(&["cluster", "stop"], "there is no cluster yet, so nothing was stopped");
     must(&["backup", backup.to_str().unwrap()], "");
 
     std::fs::write(home.path("cluster.toml"), whole).unwrap();

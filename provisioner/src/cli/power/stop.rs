@@ -167,7 +167,11 @@ impl Plan {
         let out_of_reach = self.turns.iter().filter(|(turn, _)| matches!(turn, Turn::OutOfReach(_)));
         still_on.extend(out_of_reach.map(|(_, machine)| machine));
         if still_on.is_empty() {
-            print::note("the cluster is stopped. muster cluster start wakes it");
+            print::note(if self.turns.iter().any(|(_, machine)| machine.is_admitted) {
+                "the cluster is stopped. muster cluster start wakes it"
+            } else {
+                "there is no cluster yet, so nothing was stopped"
+            });
             return Ok(());
         }
         let names = still_on.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", ");
