@@ -262,6 +262,11 @@ pub(super) fn list(common: &Common, output: Output) -> Result<(), Failure> {
         Output::Json => print::json(&objects)?,
         Output::Table => print::out(&print::table(&["NODE", "TAKEN", "BY", "SIZE"], &rows))?,
     }
-    fault(&copies, now / 1000)
-        .map_or(Ok(()), |fault| Err(Code::Findings.because(Hinted::of_line(&fault).two_lines())))
+    let Some(fault) = fault(&copies, now / 1000) else { return Ok(()) };
+    if roster.nodes.iter().all(|node| node.role != Role::Server) {
+        return Err(Code::Findings.because(
+            "no server is admitted, so no snapshots are taken\nhint: muster status shows what the cluster is waiting for",
+        ));
+    }
+    Err(Code::Findings.because(Hinted::of_line(&fault).two_lines()))
 }

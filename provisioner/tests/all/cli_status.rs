@@ -123,4 +123,5 @@ fn nodes_and_their_snapshots_are_shown_without_the_provisioner() {
     let listed = home.on(host, &["cluster", "snapshots", "-o", "json"]);
     let json: serde_json::Value = serde_json::from_str(&listed.stdout).expect(&listed.stderr);
     assert!(json[0]["node"] == "pc-2" && json[1]["node"] == "pc-10" && json[0]["bytes"].is_null(), "{json}");
+    assert!(listed.code == Some(6) && listed.stderr.contains("no server is admitted"), "{}", listed.stderr);
 }
