@@ -36,7 +36,7 @@ pub mod recipe;
 pub mod recovery;
 /// Logins of container registries.
 pub mod registry;
-/// Suggestions for mistyped words.
+/// Suggestions for mistyped words, and plurals.
 pub mod spelling;
 /// The data that `muster status` shows.
 pub mod status;

@@ -1,4 +1,9 @@
-//! Finds the word that a typo was meant to be.
+//! Finds the word that a typo was meant to be, and writes plurals.
+
+/// Such as `1 machine` or `2 machines`.
+pub fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
 
 /// The known word that was probably meant.
 pub fn nearest<'a>(unknown: &str, known: &[&'a str]) -> Option<&'a str> {

@@ -4,6 +4,7 @@ use super::client::Client;
 use super::credential::Credential;
 use super::exit::Failure;
 use super::{Common, Output, print, unapplied};
+use crate::api::spelling::counted;
 use crate::config;
 use crate::config::checked::{Config, MachineConfig, Os};
 use crate::config::read_network::network_of_k3s;
@@ -46,9 +47,11 @@ pub(super) fn run(common: &Common, args: &CheckArgs) -> Result<(), Failure> {
         }))?);
     }
     print::out(&format!(
-        "{}: cluster `{}`, {machines} machines, {servers} of them servers, {adopted} keep their own OS\n",
+        "{}: cluster `{}`, {} ({}, {adopted} adopted)\n",
         path.display(),
         config.name,
+        counted(machines, "machine"),
+        counted(servers, "server"),
     ))?;
     findings(common, &path, &config).iter().for_each(|text| print::note(text));
     Ok(())
@@ -139,10 +142,10 @@ pub(super) fn missing_servers(config: &Config) -> Option<String> {
     let single = if has == 1 { "; or write topology = \"single\" into [cluster]" } else { "" };
     (has < needs).then(|| {
         format!(
-            "warning: no cluster is created yet: topology `{}` needs {needs} machine{} with role = \"server\", and the file has {has}\n\
+            "warning: no cluster is created yet: topology `{}` needs {} with role = \"server\", and the file has {has}\n\
              hint: muster node add, or add a [[machine]] and run muster apply{single}",
             config.topology,
-            if needs == 1 { "" } else { "s" }
+            counted(needs, "machine")
         )
     })
 }

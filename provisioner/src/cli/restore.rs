@@ -3,6 +3,7 @@
 use super::exit::{Code, Failure};
 use super::{Common, cluster_restore, credential, now_unix_ms, print};
 use crate::api::artifacts::{ArtifactKind, ArtifactRow};
+use crate::api::spelling::counted;
 use crate::config::{self, checked::Config};
 use crate::recovery::backup::{Content, find, higher, restore};
 use crate::store::keys::read_offline_key;
@@ -135,14 +136,14 @@ fn ask(nodes: &[Ipv4Addr], recovery: &SecretKey) -> Result<(OpenedBackup, Vec<Nu
         print::note(&format!("the backup of {from} is not used: {why}"));
     }
     if unusable.len() > SHOWN {
-        print::note(&format!("{} more backups are not used", unusable.len() - SHOWN));
+        print::note(&format!("{} cannot be used", counted(unusable.len() - SHOWN, "more backup")));
     }
     let Some((from, backup)) = newest else {
         return Err(Code::Denied.because(
             "none of the nodes' backups can be used\nhint: is this the recovery key of this cluster?",
         ));
     };
-    print::note(&format!("{} nodes answered; the newest backup is from {from}", claims.len()));
+    print::note(&format!("{} answered; the newest backup is from {from}", counted(claims.len(), "node")));
     Ok((backup, claims.values().map(|claim| claim.seen).collect()))
 }
 

@@ -1,6 +1,7 @@
 //! Why a node waits, and why a request is refused. Decisions return these values; `Display` turns them into text.
 
 use super::phases::Work;
+use crate::api::spelling::counted;
 use crate::config::checked::Topology;
 use muster_protocol::agent_error::AgentError;
 use muster_protocol::hint::Hinted;
@@ -83,7 +84,7 @@ reasons! {
         ClockOff(node: NodeName, ms: i64) => "the clock of {node} is off by {ms} ms";
 
         // Init.
-        MissingServers(count: usize) => "waiting for {count} more server{} in cluster.toml", if *count == 1 { "" } else { "s" }
+        MissingServers(count: usize) => "waiting for {} in cluster.toml", counted(*count, "more server")
             => "muster node add, or add a [[machine]] with role = \"server\" and run muster apply";
         NotMade(why: NotBlank) => "the cluster has not been created yet: {why}";
         Initialising(first: NodeName) => "{first} is creating the cluster";
@@ -232,7 +233,7 @@ reasons! {
             => "`{node}` has not confirmed that it holds no data; an init can be abandoned only after all other servers have";
         NotLocked => "the lock is not held";
         MayBeAlive(signs: String, wait_s: u64) => "the cluster may still be alive: {signs}"
-            => "if the servers are only restarting, wait for them; if their data is lost, leave them off and try again in {wait_s} seconds";
+            => "if the servers are only restarting, wait for them; if their data is lost, leave them off and try again in {wait_s} s";
         ReachesServer(node: NodeName) => "`{node}` has reached k3s on a server within the last 15 seconds, so the cluster is not lost"
             => "muster status shows which servers are not reporting; if their data is not needed, power them off and try again in two minutes";
         StillRuns(node: NodeName) => "`{node}` has reported a quorum within the last 15 seconds, so the cluster is not lost"

@@ -3,6 +3,7 @@
 use super::Core;
 use super::operator::OperatorError;
 use crate::api::apply::{Apply, ApplyPlan, Difference, When};
+use crate::api::spelling::counted;
 use crate::cluster::controller::Event;
 use crate::cluster::edits;
 use crate::cluster::phases::UpgradePhase;
@@ -158,7 +159,7 @@ impl Core {
                 step.handle(Event::NewKey(name))?;
             }
             pinned::force(step.tx, ask.force)?;
-            let what = format!("applied a new cluster.toml: {} changes", plan.edits.len());
+            let what = format!("applied a new cluster.toml: {}", counted(plan.edits.len(), "change"));
             events::note(step.tx, now.unix_ms, events::CLUSTER, what, Some(by.key))?;
             step.handle(Event::Configured { new: &new, force: ask.force })
         })?;

@@ -16,7 +16,7 @@ fn check_accepts_the_example_and_shows_every_fault_of_another() {
     let (code, out, err) = home.run(&["check"]);
     assert!(code == 0 && err.contains("\nnote: ") && err.contains("wireguard-native"), "{err}");
     assert!(err.starts_with("warning: nobody can log in to `mini-pc-1`"), "{err}");
-    assert!(out.contains("7 machines, 3 of them servers"), "{out}");
+    assert!(out.contains("7 machines (3 servers, "), "{out}");
     let text = std::fs::read_to_string(home.path("cluster.toml")).unwrap();
     let chosen = text.replace("disable = [\"traefik\"]", "flannel-backend = \"vxlan\"");
     let chosen = chosen.replace("authorized_keys = []", &format!("authorized_keys = [\"{KEY}\"]"));

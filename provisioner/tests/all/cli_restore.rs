@@ -215,7 +215,7 @@ fn a_liar_with_many_addresses_cannot_hold_up_a_restore() {
     let said = restore.stderr;
     assert_eq!(restore.code, Some(0), "{said}");
     assert!(said.contains("121 nodes answered; the newest backup is from 10.77.0.11"), "{said}");
-    assert!(said.contains("112 more backups are not used"), "{said}");
+    assert!(said.contains("112 more backups cannot be used"), "{said}");
     // One after the other, the liar's 112 addresses would take seven minutes.
     assert!(began.elapsed() < Duration::from_secs(120), "{:?}", began.elapsed());
 }

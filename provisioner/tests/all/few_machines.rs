@@ -33,6 +33,7 @@ fn every_command_works_without_machines_and_a_generic_pc_needs_no_arm64_images()
     must(&["backup", backup.to_str().unwrap()], "");
 
     std::fs::write(home.path("cluster.toml"), whole).unwrap();
+    must(&["check"], "1 machine (1 server, 0 adopted)");
     must(&["apply", "--yes"], "server, generic");
     must(&build, "node-image x86_64");
     must(&["status"], "generic");

@@ -157,7 +157,7 @@ pub(in crate::cli) fn start(common: &Common, args: &StartArgs) -> Result<(), Fai
         };
         missing.extract_if(.., is_ready).for_each(|machine| print::note(&format!("{}: ready", machine.name)));
         if missing.is_empty() {
-            print::note(&format!("all {} nodes are ready", before.len()));
+            print::note("all nodes are ready");
             return Ok(());
         }
         if woken.elapsed() > WAKE_AGAIN {

@@ -2,6 +2,7 @@
 
 use super::plan::{GPU, Node, Skip, is_ready, items, name, text};
 use super::pods::KERNEL_CODE;
+use crate::api::spelling::counted;
 use Check::{Dns, Gpu, Kata, Network, Pod, Service};
 use Outcome::{Failed, Passed, Skipped};
 use Progress::Ended;
@@ -206,7 +207,7 @@ fn verdict(check: Check, node: &Node, name: &str, webs: &[&Node], seen: &Seen) -
         Dns | Service if says(check.word()) => (Passed, String::new()),
         Dns => (Failed, no_dns.into()),
         Service => (Failed, "the pod cannot reach a Service's address".into()),
-        Network if missed.is_empty() => (Passed, format!("reached pods on {} other nodes", webs.len() - 1)),
+        Network if missed.is_empty() => (Passed, format!("reached pods on {}", counted(webs.len() - 1, "other node"))),
         Network => (Failed, format!("cannot reach pods on {}", missed.join(", "))),
 
         Kata if code != Some(KERNEL_CODE) || said.is_empty() => seen.why(&seen.pods, name),

@@ -48,7 +48,7 @@ fn a_restore_waits_for_two_minutes_of_silence_and_says_when_each_server_was_hear
     let mut world = Servers::new().world;
     world.pass(20_000);
     let told = world.restore(K3S).unwrap_err();
-    assert!(told.contains("`s1` last reported 20 s ago") && told.contains("in 100 seconds"), "{told}");
+    assert!(told.contains("`s1` last reported 20 s ago") && told.contains("in 100 s"), "{told}");
     world.pass(99_999);
     assert!(world.restore(K3S).is_err());
     world.pass(1);
