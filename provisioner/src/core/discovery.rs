@@ -27,8 +27,12 @@ impl Core {
         self.discovery.open(&self.cx.store, now, by, minutes)
     }
 
+    /// It is no error if the window has already closed, which it does by itself.
     pub fn close_discovery(&mut self, now: Now, by: OperatorId) -> Result<(), MachineError> {
-        self.discovery.close(&self.cx.store, now, by)
+        match self.discovery.close(&self.cx.store, now, by) {
+            Err(MachineError::NoWindow) => Ok(()),
+            closed => closed,
+        }
     }
 
     pub fn dismiss(&mut self, now: Now, by: OperatorId, key: Fingerprint) -> Result<(), MachineError> {

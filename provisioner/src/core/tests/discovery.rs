@@ -83,6 +83,15 @@ fn no_stranger_gets_an_agent_that_is_too_old() {
 }
 
 #[test]
+fn a_window_can_be_closed_twice() {
+    let mut world = World::discovering();
+    for _ in 0..2 {
+        world.core.close_discovery(world.now, world.person()).unwrap();
+        assert!(!world.is_answered(9));
+    }
+}
+
+#[test]
 fn a_machine_is_answered_once_per_window_also_after_a_restart() {
     let mut world = World::discovering();
     assert!(world.is_answered(9));
