@@ -151,13 +151,11 @@ pub(super) fn missing_servers(config: &Config) -> Option<String> {
 }
 
 fn without_login(config: &Config) -> Option<String> {
-    let installed = config.machines.iter().find(|machine| machine.os == Os::Muster)?;
-    config.authorized_keys.is_empty().then(|| {
-        format!(
-            "warning: nobody can log in to `{}` with SSH, not even to repair it\n\
-             hint: write the line of your ~/.ssh/id_ed25519.pub into [ssh]: authorized_keys = [\"ssh-ed25519 ...\"]",
-            installed.name
-        )
+    let installs = config.machines.iter().any(|machine| machine.os == Os::Muster);
+    (installs && config.authorized_keys.is_empty()).then(|| {
+        "warning: nobody can log in with SSH to the machines that Muster installs, not even to repair them\n\
+         hint: write the line of your ~/.ssh/id_ed25519.pub into [ssh]: authorized_keys = [\"ssh-ed25519 ...\"]"
+            .into()
     })
 }
 
@@ -207,17 +205,15 @@ fn unusual_vip(config: &Config) -> Option<String> {
 
 /// A machine with a fixed address does not learn the gateway and the DNS servers from DHCP.
 fn without_internet(config: &Config) -> Option<String> {
-    let mut fixed =
-        config.machines.iter().filter(|machine| machine.os == Os::Muster && machine.address.is_some());
+    let is_fixed = |machine: &MachineConfig| machine.os == Os::Muster && machine.address.is_some();
     let missing = match (config.network.gateway, config.network.dns.as_slice()) {
         (None, []) => "`gateway` and `dns`",
         (None, _) => "`gateway`",
         (_, []) => "`dns`",
         _ => return None,
     };
-    let name = &fixed.next()?.name;
-    Some(format!(
-        "warning: `{name}` has a fixed address and cannot download container images: [network] has no {missing}\n\
+    config.machines.iter().any(is_fixed).then(|| format!(
+        "warning: machines with a fixed address cannot download container images: [network] has no {missing}\n\
          hint: write your router's address there: gateway = \"192.168.1.1\", dns = [\"192.168.1.1\"]"
     ))
 }

@@ -15,7 +15,7 @@ fn check_accepts_the_example_and_shows_every_fault_of_another() {
     let home = Home::before_init(EXAMPLE);
     let (code, out, err) = home.run(&["check"]);
     assert!(code == 0 && err.contains("\nnote: ") && err.contains("wireguard-native"), "{err}");
-    assert!(err.starts_with("warning: nobody can log in to `mini-pc-1`"), "{err}");
+    assert!(err.starts_with("warning: nobody can log in with SSH to the machines"), "{err}");
     assert!(out.contains("7 machines (3 servers, "), "{out}");
     let text = std::fs::read_to_string(home.path("cluster.toml")).unwrap();
     let chosen = text.replace("disable = [\"traefik\"]", "flannel-backend = \"vxlan\"");
@@ -56,7 +56,7 @@ fn check_warns_of_an_address_that_may_be_given_away_or_leads_nowhere() {
 
     std::fs::write(&file, text.replace("\ngateway = ", "\n# gateway = ")).unwrap();
     let (code, _, err) = home.run(&["check"]);
-    assert!(code == 0 && err.contains("`mini-pc-1` has a fixed address and cannot download"), "{err}");
+    assert!(code == 0 && err.contains("machines with a fixed address cannot download"), "{err}");
     assert!(err.contains("[network] has no `gateway`\n"), "{err}");
 }
 
