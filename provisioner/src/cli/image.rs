@@ -103,7 +103,7 @@ pub(super) struct BuildArgs {
     #[arg(long, value_name = "DIR")]
     k3s: Option<PathBuf>,
     /// Register all files in the k3s directory, and let nodes run it whatever its version
-    #[arg(long, requires = "k3s", hide = true)]
+    #[arg(long, requires = "k3s")]
     any_version: bool,
     /// Accept a stand-in for Kata or k3s, and say what it is [default: the file STAND-IN beside it]
     #[arg(long, value_name = "TEXT", num_args = 0..=1, hide = true)]

@@ -30,7 +30,7 @@ pub(super) fn run(common: &Common, args: &FirstFileArgs) -> Result<(), Failure> 
   your key   {folder} (fingerprint {print})
 
 move these two keys to a safe place offline; Muster does not need them to run:
-  {root}      replaces the online key if this machine is stolen (muster key rotate)
+  {root}      lets you replace a lost or stolen online key (muster key rotate)
   {recovery}  decrypts the backups (muster restore)
 
 next: `muster up` does the rest. Or run its steps yourself:

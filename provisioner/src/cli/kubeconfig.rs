@@ -39,7 +39,7 @@ pub(super) struct KubeconfigArgs {
     /// Write a file with only this cluster's contexts, and replace an existing one
     #[arg(long, value_name = "FILE", conflicts_with = "merge")]
     output: Option<PathBuf>,
-    /// Add the contexts to this file [default: the first one of $KUBECONFIG, else ~/.kube/config]
+    /// Add the contexts to this file [default: the first existing file in $KUBECONFIG, or its last; if unset, ~/.kube/config]
     #[arg(long, value_name = "FILE", num_args = 0..=1)]
     merge: Option<Option<PathBuf>>,
 }

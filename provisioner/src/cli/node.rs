@@ -80,7 +80,8 @@ pub(super) struct ApproveArgs {
     name: NodeName,
     /// The fingerprint on the machine's console: ABCD-EFGH-IJKL-MNOP
     fingerprint: Fingerprint,
-    /// Replace the key of an installed machine that has lost it
+    /// Replace the key of an installed machine that has not joined yet, or already runs as this node; for a
+    /// replacement machine, use `muster node reinstall --key`
     #[arg(long)]
     replace_key: bool,
 }

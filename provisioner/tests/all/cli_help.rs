@@ -28,6 +28,7 @@ fn help_and_version_work_as_commands_too() {
 #[test]
 fn commands_and_options_for_developers_are_hidden() {
     let help = stdout(&["image", "--help"]) + &stdout(&["image", "build", "--help"]);
-    assert!(["  compose", "--stand-in", "--any-version"].iter().all(|it| !help.contains(it)), "{help}");
+    assert!(["  compose", "--stand-in"].iter().all(|it| !help.contains(it)), "{help}");
+    assert!(help.contains("--any-version"), "hints and the docs name it");
     assert!(stdout(&["image", "compose", "--help"]).contains("--netboot"));
 }
