@@ -14,12 +14,8 @@ pub struct Problem {
     pub hint: Option<String>,
 }
 
-/// The message for an undeclared name. The command line also uses it for names that it looks up itself.
-pub fn no_such_machine(name: impl Display) -> String {
-    no_such_machine_among(name, &[])
-}
-
-/// The same, with the declared name that was probably meant.
+/// The message for an undeclared name, with the declared one that was probably meant. The command line also uses it for
+/// names that it looks up itself.
 pub fn no_such_machine_among(name: impl Display, names: &[&str]) -> String {
     let hint = match nearest(&name.to_string(), names) {
         Some(meant) => format!("did you mean `{meant}`? If you just added `{name}`, run muster apply"),

@@ -4,7 +4,7 @@
 use super::Common;
 use super::credential::Credential;
 use super::exit::{Code, Failure, Unreachable};
-use crate::api::problem::{Problem, no_such_machine, no_such_machine_among};
+use crate::api::problem::{Problem, no_such_machine_among};
 use crate::api::route::{Download, Route};
 use crate::api::routes;
 use crate::api::status::MachinePart;
@@ -15,7 +15,6 @@ use muster_identity::{Expect, Identity, client_config};
 use muster_protocol::ids::NodeName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::fmt::Display;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
@@ -90,11 +89,7 @@ impl Client {
 
     /// This machine's part of the cluster's status.
     pub(super) fn machine(&mut self, name: &NodeName) -> Result<MachinePart, Failure> {
-        let machines = self.get(routes::STATUS)?.machines;
-        machines.iter().find(|machine| machine.name == name.as_str()).cloned().ok_or_else(|| {
-            let names: Vec<&str> = machines.iter().map(|machine| machine.name.as_str()).collect();
-            Failure::new(Code::NotFound, anyhow::anyhow!(no_such_machine_among(name, &names)))
-        })
+        find_machine(&self.get(routes::STATUS)?.machines, name).cloned()
     }
 
     fn request(
@@ -119,8 +114,20 @@ impl Client {
     }
 }
 
-pub(super) fn not_declared(name: impl Display) -> Failure {
-    Failure::new(Code::NotFound, anyhow::anyhow!(no_such_machine(name)))
+pub(super) fn find_machine<'a>(all: &'a [MachinePart], name: &NodeName) -> Result<&'a MachinePart, Failure> {
+    find_declared(all, name.as_str(), |machine| machine.name.as_str())
+}
+
+/// Finds a machine's entry by its name. The error suggests a similar name.
+pub(super) fn find_declared<'a, T>(
+    all: &'a [T],
+    name: &str,
+    name_of: fn(&T) -> &str,
+) -> Result<&'a T, Failure> {
+    all.iter().find(|entry| name_of(entry) == name).ok_or_else(|| {
+        let names: Vec<&str> = all.iter().map(name_of).collect();
+        Code::NotFound.because(no_such_machine_among(name, &names))
+    })
 }
 
 fn unanswered(server: &str, error: RequestError) -> Failure {

@@ -4,7 +4,7 @@
 //! Ansible runs templates that it finds in variables. So every string from a machine is marked as unsafe, and
 //! names of groups and hosts have only harmless letters.
 
-use super::client::not_declared;
+use super::client::find_machine;
 use super::credential::Credential;
 use super::exit::Failure;
 use super::status::Timeouts;
@@ -34,10 +34,11 @@ pub(super) struct InventoryArgs {
 }
 
 pub(super) fn run(common: &Common, args: &InventoryArgs) -> Result<(), Failure> {
-    let inventory = inventory(&newest(common)?, now_unix_ms());
-    let Some(name) = &args.host else { return Ok(print::json(&inventory)?) };
-    let vars = inventory["_meta"]["hostvars"].get(name.as_str());
-    Ok(print::json(vars.ok_or_else(|| not_declared(name))?)?)
+    let (status, now) = (newest(common)?, now_unix_ms());
+    Ok(print::json(&match &args.host {
+        Some(name) => vars(find_machine(&status.machines, name)?, now),
+        None => inventory(&status, now),
+    })?)
 }
 
 /// Asks the provisioner, then the LAN. If nobody answers, uses the last status.

@@ -3,7 +3,7 @@
 /// Turns pages of the journal into text.
 mod reader;
 
-use super::client::{Client, not_declared};
+use super::client::{Client, find_machine};
 use super::credential::Credential;
 use super::exit::{Code, Failure};
 use super::{Common, lan, print};
@@ -127,11 +127,8 @@ fn without_agent(
     Silence { error, machines }: Silence,
 ) -> Result<(), Failure> {
     let name = &args.name;
-    let find = |all: Vec<MachinePart>| {
-        all.into_iter().find(|it| it.name == name.as_str()).ok_or_else(|| not_declared(name))
-    };
-    let machine = machines.map(find).transpose()?;
-    if !machine.as_ref().is_some_and(runs_installer) {
+    let machine = machines.as_deref().map(|all| find_machine(all, name)).transpose()?;
+    if !machine.is_some_and(runs_installer) {
         if machine.is_some_and(|machine| machine.state == MachineState::Unseen) {
             return Err(Code::NotFound
                 .because(format!("`{name}` has not booted yet\nhint: muster node explain {name}")));

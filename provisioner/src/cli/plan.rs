@@ -1,6 +1,6 @@
 //! `muster plan`: shows what each machine would do next, its disks and their plan IDs.
 
-use super::client::{Client, not_declared};
+use super::client::{Client, find_declared};
 use super::exit::Failure;
 use super::{Common, Output, print, unapplied};
 use crate::api::install::{DiskPart, PlanPart};
@@ -23,10 +23,8 @@ pub(super) fn run(common: &Common, args: &PlanArgs) -> Result<(), Failure> {
         print::note(&format!("warning: {}", unapplied.warning));
     }
     if let Some(name) = &args.node {
+        find_declared(&plans, name, |plan| plan.name.as_str())?;
         plans.retain(|plan| plan.name == *name);
-        if plans.is_empty() {
-            return Err(not_declared(name));
-        }
     }
     match args.output {
         Output::Json => print::json(&plans)?,

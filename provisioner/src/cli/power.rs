@@ -12,7 +12,7 @@ mod stop;
 /// Sends Wake-on-LAN packets.
 mod wake;
 
-use super::client::{Client, not_declared};
+use super::client::{Client, find_machine};
 use super::confirm::confirm;
 use super::credential::Credential;
 use super::exit::Failure;
@@ -73,9 +73,8 @@ fn known_machine(common: &Common, name: &NodeName) -> Result<MachinePart, Failur
         Err(failure) => return Err(failure),
     };
     machines.extend(last.into_iter().flat_map(|last| last.machines));
-    let known = match machines.into_iter().find(|machine| machine.name == name.as_str()) {
-        None if !is_complete => wake::declared(common, name.as_str())?,
-        known => known,
-    };
-    known.ok_or_else(|| failure.unwrap_or_else(|| not_declared(name)))
+    find_machine(&machines, name).cloned().or_else(|unknown| {
+        let declared = if is_complete { None } else { wake::declared(common, name.as_str())? };
+        declared.ok_or(failure.unwrap_or(unknown))
+    })
 }

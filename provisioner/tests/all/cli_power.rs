@@ -23,7 +23,10 @@ fn a_machine_gets_its_magic_packet_also_when_the_provisioner_is_off() {
     };
     let provisioner = home.serve(server);
     is_woken();
-    assert_eq!(home.on(server, &["node", "wake", "two"]).code, Some(3));
+    for command in ["node wake", "node logs", "plan", "inventory --host", "cluster stop"] {
+        let done = home.on(server, &command.split(' ').chain(["onee"]).collect::<Vec<_>>());
+        assert!(done.code == Some(3) && done.stderr.contains("mean `one`?"), "{command}: {}", done.stderr);
+    }
     assert_eq!(home.on(server, &["cluster", "start"]).code, Some(3), "it is no node yet");
     drop(provisioner);
     is_woken();
@@ -58,7 +61,7 @@ fn the_power_command_gets_each_word_and_may_fail_or_hang() {
 
     set("power = 'echo >>called plug'");
     fails(&["one", "off"], 2, "not confirmed");
-    fails(&["two", "on"], 3, "two");
+    fails(&["onee", "on"], 3, "did you mean `one`?");
     assert_eq!(power(&["two", "cycle", "--yes"]).0, 3);
     for word in ["on", "off", "cycle"] {
         assert_eq!(power(&["one", word, "--yes"]).0, 0);

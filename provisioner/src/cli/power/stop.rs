@@ -3,7 +3,7 @@
 use super::port::Port;
 use crate::api::node::{CommandPart, CommandState};
 use crate::api::status::{MachinePart, MachineState};
-use crate::cli::client::not_declared;
+use crate::cli::client::find_machine;
 use crate::cli::exit::{Code, Failure};
 use crate::cli::print;
 use muster_protocol::hint::Hinted;
@@ -78,8 +78,7 @@ impl Plan {
         force: bool,
     ) -> Result<Self, Failure> {
         for name in also {
-            let machine = machines.iter().find(|machine| machine.name == name.as_str());
-            if !machine.ok_or_else(|| not_declared(name))?.keeps_system {
+            if !find_machine(&machines, name)?.keeps_system {
                 return Err(Code::Usage.because(format!(
                     "`{name}` is not an adopted machine, and this command stops the whole cluster\n\
                      hint: leave the name out; to power off only {name}, run poweroff there"
