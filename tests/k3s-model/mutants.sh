@@ -26,7 +26,7 @@ FAULTS = [
      "Some(server) => self.may_begin(", "Some(_) if FAULT => Ok(()),\n            Some(server) => self.may_begin("),
     ("a-worker-is-installed-before-it-has-left", "phases.rs",
      "Self::Stop | Self::Member => Some(Self::Node)", "Self::Stop | Self::Member => (!FAULT).then_some(Self::Node)"),
-    ("a-roll-out-goes-on-after-a-node-went-back", "change/system.rs",
+    ("a-rollout-goes-on-after-a-node-went-back", "change/system.rs",
      "next.to.is_rollback() && next.node", "(FAULT || next.to.is_rollback()) && next.node"),
 ]
 cluster = pathlib.Path(sys.argv[1])

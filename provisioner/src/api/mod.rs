@@ -26,7 +26,7 @@ pub mod history;
 pub mod install;
 /// Actions on a running node.
 pub mod node;
-/// OS updates and their roll-out.
+/// OS updates and their rollout.
 pub mod os_update;
 /// The reply to a request that was refused or has failed.
 pub mod problem;

@@ -1,4 +1,4 @@
-//! OS updates: the request and plan of `muster apply --system`, the OS that each node runs, and the roll-out.
+//! OS updates: the request and plan of `muster apply --system`, the OS that each node runs, and the rollout.
 
 use super::recipe::Recipe;
 use muster_protocol::ids::{Digest, NodeName};
@@ -83,7 +83,7 @@ pub enum SystemStep {
 }
 
 impl SystemStep {
-    /// Whether the node takes part in the roll-out.
+    /// Whether the node takes part in the rollout.
     pub fn restarts(&self) -> bool {
         match self {
             Self::Current | Self::Impossible { .. } | Self::OldAgent => false,
@@ -148,7 +148,7 @@ impl SystemPart {
 pub struct RolloutPart {
     /// The nodes that do not run their new system yet, in their order.
     pub left: Vec<String>,
-    /// Why the last roll-out has stopped.
+    /// Why the last rollout has stopped.
     pub stopped: Option<String>,
     /// Where the images that were registered last have failed.
     pub failed: Vec<FailedUpdatePart>,

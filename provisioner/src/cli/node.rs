@@ -43,7 +43,7 @@ pub(super) enum NodeCommand {
     Reinstall(ReinstallArgs),
     /// Remove a node from the cluster permanently
     Remove(ChangeArgs),
-    /// Cancel a drain, reinstall, removal, upgrade or roll-out; k3s restarts if it was stopped
+    /// Cancel a drain, reinstall, removal, upgrade or rollout; k3s restarts if it was stopped
     Cancel(node_command::CancelArgs),
     /// Cordon a node and evict its pods
     Drain(DrainArgs),

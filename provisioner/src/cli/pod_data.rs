@@ -89,7 +89,7 @@ pub(super) fn members(
     Ok(roster(client)?.nodes.into_iter().map(|node| node.name).filter(is_meant).collect())
 }
 
-/// The same without a single server, which a roll-out does not drain.
+/// The same without a single server, which a rollout does not drain.
 pub(super) fn drained(
     client: &mut Client,
     is_changed: impl Fn(&NodeName) -> bool,

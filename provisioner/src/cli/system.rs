@@ -1,4 +1,4 @@
-//! `muster apply --system`: shows which nodes get another system, asks, and starts the roll-out.
+//! `muster apply --system`: shows which nodes get another system, asks, and starts the rollout.
 //! Also the lines about systems in `muster status`.
 
 use super::adopt::agent_key;
@@ -29,8 +29,8 @@ const AGENT: &str = "/run/muster/bin/muster-agent";
 const REPORTS: Duration = Duration::from_secs(120);
 /// What `--wait` allows each node for its download, drain and restart.
 const PER_NODE_S: u64 = 30 * 60;
-/// Printed when `--wait` ends before the roll-out does.
-const CONTINUES: &str = "the roll-out continues\nhint: muster status --watch shows the progress; muster node cancel NAME cancels it";
+/// Printed when `--wait` ends before the rollout does.
+const CONTINUES: &str = "the rollout continues\nhint: muster status --watch shows the progress; muster node cancel NAME cancels it";
 
 #[derive(Debug, Args)]
 pub(super) struct SystemArgs {
@@ -52,7 +52,7 @@ pub(super) struct SystemArgs {
     /// Wait until all nodes are updated, and fail if one rolls back
     #[arg(long, requires = "system")]
     wait: bool,
-    /// Stop waiting after this time; the roll-out continues: 90m, 4h [default: for each node, 30m plus --ready-within]
+    /// Stop waiting after this time; the rollout continues: 90m, 4h [default: for each node, 30m plus --ready-within]
     #[arg(long, value_name = "TIME", requires = "wait", value_parser = duration::parse_wait)]
     timeout: Option<u64>,
 }
@@ -121,7 +121,7 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
     for node in plan.nodes.iter().filter(|node| gets_agent(node)) {
         renew_agent(&mut client, args, &ask, node)?;
     }
-    // If nothing changes, this only ends the warning about an earlier roll-out.
+    // If nothing changes, this only ends the warning about an earlier rollout.
     let images = Some(plan.nodes.iter().map(|node| node.image).collect());
     let plan = client.call(routes::APPLY_SYSTEM, &ApplySystem { dry_run: false, images, ..ask.clone() })?;
     if are_current {
@@ -147,7 +147,7 @@ fn default_limit_s(nodes: usize, ready_within_s: Option<u32>) -> u64 {
     nodes as u64 * (PER_NODE_S + u64::from(ready_within_s.unwrap_or(READY_WITHIN_S)))
 }
 
-/// Fails if the plan has left out a node. `after` is the plan after the end of the roll-out, if that was awaited.
+/// Fails if the plan has left out a node. `after` is the plan after the end of the rollout, if that was awaited.
 fn check_complete(plan: &[NodeSystemPlan], after: &[NodeSystemPlan]) -> Result<(), Failure> {
     let names = |is_meant: &dyn Fn(&NodeSystemPlan) -> bool| {
         let names: Vec<&str> =
@@ -159,7 +159,7 @@ fn check_complete(plan: &[NodeSystemPlan], after: &[NodeSystemPlan]) -> Result<(
     };
     if let Some(names) = names(&is_still_due) {
         let hint = "hint: muster apply --system starts it again";
-        return Err(Code::Failed.because(format!("the roll-out ended before it updated {names}\n{hint}")));
+        return Err(Code::Failed.because(format!("the rollout ended before it updated {names}\n{hint}")));
     }
     match names(&|node| node.step != SystemStep::Current && !node.step.restarts()) {
         Some(names) => Err(Code::Findings.because(format!(
@@ -252,7 +252,7 @@ fn send_agent(machine: &MachinePart, args: &SystemArgs) -> anyhow::Result<()> {
     ssh.send(&script, &agent).map(drop)
 }
 
-/// With `wait`, shows each phase until the roll-out has ended.
+/// With `wait`, shows each phase until the rollout has ended.
 pub(super) fn started(client: &mut Client, wait: bool, limit_s: u64, continues: &str) -> Result<(), Failure> {
     if !wait {
         print::note("started. muster status --watch shows the progress");
@@ -266,12 +266,12 @@ fn judge(status: Option<&ClusterStatus>) -> Result<ControlFlow<String, String>, 
     let stopped = status.and_then(|status| status.cluster.rollout.stopped.as_ref());
     match (status.map_or(Some(AWAY.into()), doing), stopped) {
         (Some(now), _) => Ok(Continue(print::clean(&now))),
-        (None, Some(why)) => Err(anyhow!("the roll-out has stopped: {}", print::clean(why)).into()),
-        (None, None) => Ok(Break("the roll-out has ended".into())),
+        (None, Some(why)) => Err(anyhow!("the rollout has stopped: {}", print::clean(why)).into()),
+        (None, None) => Ok(Break("the rollout has ended".into())),
     }
 }
 
-/// What the roll-out does or waits for. `None` if it is over.
+/// What the rollout does or waits for. `None` if it is over.
 fn doing(status: &ClusterStatus) -> Option<String> {
     let changing = status.machines.iter().find_map(|machine| {
         let change = machine.change.as_ref().filter(|change| change.kind == ChangeKind::System)?;
@@ -315,7 +315,7 @@ pub(super) fn status_lines(status: &ClusterStatus, verbose: bool) -> Vec<String>
     let rollout = &status.cluster.rollout;
     let left =
         (!rollout.left.is_empty()).then(|| format!("OS update pending for {}", rollout.left.join(", ")));
-    let stopped = rollout.stopped.iter().map(|why| format!("warning: the roll-out has stopped: {why}"));
+    let stopped = rollout.stopped.iter().map(|why| format!("warning: the rollout has stopped: {why}"));
     let failed = rollout.failed.iter().map(|failed| format!("warning: {}", failed.describe()));
     let behind = rollout.behind.iter().map(|why| format!("warning: {why}"));
     let shown = groups.iter().filter(|(system, _)| verbose || system.is_old());

@@ -59,7 +59,7 @@ pub enum Cordon {
 pub struct Rollout {
     /// A node stays here until it has decided to keep the system.
     pub queue: Vec<Queued>,
-    /// Why the last roll-out has stopped.
+    /// Why the last rollout has stopped.
     pub stopped: Option<FellBack>,
 }
 

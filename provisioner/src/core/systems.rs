@@ -1,4 +1,4 @@
-//! `muster apply --system` and `muster node rollback`: finds out which system each node gets, and starts the roll-out.
+//! `muster apply --system` and `muster node rollback`: finds out which system each node gets, and starts the rollout.
 
 use super::Core;
 use super::operator::OperatorError;

@@ -122,7 +122,7 @@ pub struct MachineRow {
     /// The key in the firmware of the machine into which an operator has moved this node's disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub moved_to: Option<Fingerprint>,
-    /// What its last roll-out was to bring. Those files are kept.
+    /// What its last rollout was to bring. Those files are kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_system: Option<SystemId>,
     pub last_seen_unix_ms: u64,

@@ -251,7 +251,7 @@ function notices({ source, cluster, admission, discovery, stand_ins }) {
     notice("wait", until && `The admission window is open until ${until} (hint: muster admission close)`),
     notice("wait", discovery?.until_unix_ms && "The discovery window is open: any PC that netboots starts Muster (hint: muster discovery close)"),
     notice("wait", discovery?.waiting > 0 && `Machines waiting to be added: ${discovery.waiting} (hint: muster discovery list)`),
-    notice("bad", cluster.rollout.stopped && `The roll-out has stopped: ${cluster.rollout.stopped}`),
+    notice("bad", cluster.rollout.stopped && `The rollout has stopped: ${cluster.rollout.stopped}`),
     (cluster.rollout.failed ?? []).map(({ node, version, why, is_bad }) =>
       notice("wait", `Installs ${is_bad ? "avoid" : "still use"} the OS image ${version}, which has failed on ${node}: ${why}`)),
     notice("wait", cluster.backup?.warning),

@@ -74,7 +74,7 @@ fn done(change: &Change) -> String {
         Work::Upgrade { to, .. } => format!("{node} runs {}", releases(to)),
         Work::System { to, fell_back: false, .. } => format!("{node} runs the OS image {}", to.version),
         Work::System { to, .. } => {
-            format!("{node} rolled back from the OS image {}, so the roll-out has stopped", to.version)
+            format!("{node} rolled back from the OS image {}, so the rollout has stopped", to.version)
         }
     }
 }

@@ -1,7 +1,7 @@
 //! New system: a node writes it beside the one that runs, and restarts into it. The phases are those of an upgrade.
 //!
 //! The node itself decides whether it keeps the new system or goes back. So its reports end the phases, not the results of
-//! commands, which a restart may lose. One node after the other changes, servers first. One that goes back stops the roll-out.
+//! commands, which a restart may lose. One node after the other changes, servers first. One that goes back stops the rollout.
 
 use super::reachable::{Helper, Life, worker_life};
 use super::readiness::{is_back, may_begin, may_stop};
@@ -16,7 +16,7 @@ use muster_protocol::grant::Action;
 use muster_protocol::ids::NodeName;
 use muster_protocol::system::{OtherState, SystemsSeen};
 
-/// Takes the nodes out of the roll-out that are done or have gone back. `is_declared` tells which ones `cluster.toml` has.
+/// Takes the nodes out of the rollout that are done or have gone back. `is_declared` tells which ones `cluster.toml` has.
 pub fn tidy(
     record: &mut Record,
     view: &ClusterView<'_>,

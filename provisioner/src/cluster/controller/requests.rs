@@ -35,7 +35,7 @@ pub enum Request<'a> {
     Rollout(&'a [Queued]),
     /// The node goes back to its previous system. No further node gets a new one.
     Rollback(&'a Queued),
-    /// End a drain, replacement, removal or upgrade, or the roll-out of a system.
+    /// End a drain, replacement, removal or upgrade, or the rollout of a system.
     Cancel(&'a NodeName),
     Drain {
         node: &'a NodeName,
@@ -107,7 +107,7 @@ impl Controller {
         }
     }
 
-    /// A node that has gone back would stop the new roll-out, too.
+    /// A node that has gone back would stop the new rollout, too.
     fn may_roll_out(&self) -> Result<(), Refusal> {
         let back =
             self.record.changes().find(|change| matches!(change.work, Work::System { fell_back: true, .. }));

@@ -1,4 +1,4 @@
-//! Tests `[image]` of `cluster.toml` through the whole core: warnings, roll-outs and installs.
+//! Tests `[image]` of `cluster.toml` through the whole core: warnings, rollouts and installs.
 
 use super::cluster::Servers;
 use super::systems::{KERNEL, running};

@@ -97,7 +97,7 @@ fn a_machine_is_served_a_boot_image_only_after_it_was_ready_with_it() {
     }
     let files = servers.world.core.served().unwrap();
     for digest in [old.uki, new.uki, new.image] {
-        assert!(files.iter().any(|file| file.digest == digest), "what the roll-out needs is kept");
+        assert!(files.iter().any(|file| file.digest == digest), "what the rollout needs is kept");
     }
     servers.worker_has(&worker, Some(SystemsSeen { on_trial: true, other: previous(old), ..running(new) }));
     assert!(is_served(&servers, &old.uki));

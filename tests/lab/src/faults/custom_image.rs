@@ -53,7 +53,7 @@ pub(super) fn run_test(site: &mut Site, bin: &Path) -> Result<Passed> {
     let tried = now.other.context("its inactive slot is empty")?.system.id;
     ensure!(tried.image == custom.running.id.image, "more than the kernel arguments changed");
     let status = site.provisioner.run(&["status", "--verbose"], LONG)?.stdout.replace("\n    ", " ");
-    ensure!(status.contains("the roll-out has stopped") && status.contains("has not reached"), "{status}");
+    ensure!(status.contains("the rollout has stopped") && status.contains("has not reached"), "{status}");
     site.one_install()?;
     let line =
         format!("an argument, a package and kernel {backports} arrived; a fatal argument was rolled back");

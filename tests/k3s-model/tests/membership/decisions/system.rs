@@ -1,4 +1,4 @@
-//! Tests the roll-out of a system: which node is next, what the node's reports lead to, and what stops it.
+//! Tests the rollout of a system: which node is next, what the node's reports lead to, and what stops it.
 
 use super::scene::{FENCE, NUMBERS, Obstacle, Scene, name};
 use crate::simulation::system::new_system;
