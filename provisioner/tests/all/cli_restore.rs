@@ -290,6 +290,14 @@ fn the_online_key_is_replaced_with_the_root_key_only() {
     assert_eq!(operators(&store), both[..1]);
 }
 
+/// The operator's own key may be a copy of the stolen one.
+#[test]
+fn a_rotation_warns_if_it_was_to_revoke_operators_and_found_none() {
+    let rotate = ["key", "rotate", "--root-key", "root", "--forget-other-operators"];
+    let warns = |args: &[&str]| Home::with_offline_keys().must(args).contains("no operator key was revoked");
+    assert!(warns(&rotate) && !warns(&rotate[..4]));
+}
+
 /// The thief of the old key answers, but this computer knows that there is a new one.
 #[test]
 fn an_operator_says_nothing_to_a_provisioner_whose_online_key_was_replaced() {
