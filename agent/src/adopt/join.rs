@@ -139,7 +139,7 @@ impl Joiner<'_> {
 
     /// For systemd, the log and `muster-agent status`.
     fn tell(&mut self, why: &str) {
-        notify(&format!("STATUS=waiting: {}\nWATCHDOG=1\n", why.replace('\n', " ")));
+        notify(&format!("STATUS=not joined yet: {}\nWATCHDOG=1\n", why.replace('\n', " ")));
         if self.told.as_deref() != Some(why) {
             tracing::info!("{why}");
             self.told = Some(why.into());

@@ -269,8 +269,9 @@ fn end(
         // A GPU host without a driver is also back.
         MachineState::Reported(State::Ready | State::Degraded) => Some(Ok(state.to_string())),
         _ if since > BACK => {
-            let why = machine.reasons.first().map_or_else(String::new, |why| format!(": {why}"));
-            Some(Err(Unfinished::NotBack { name: name.clone(), state: format!("{state}{why}") }))
+            let why = machine.reasons.first();
+            let state = why.map_or_else(|| state.to_string(), |why| print::state_and_reason(state, why));
+            Some(Err(Unfinished::NotBack { name: name.clone(), state }))
         }
         _ => None,
     }

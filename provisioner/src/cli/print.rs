@@ -86,6 +86,12 @@ pub(super) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
+/// "STATE: REASON", or only the reason if it begins with the state, as "waiting for approval" does.
+pub(super) fn state_and_reason(state: &impl ToString, reason: &str) -> String {
+    let state = state.to_string();
+    if reason.starts_with(&format!("{state} ")) { reason.into() } else { format!("{state}: {reason}") }
+}
+
 /// The sort key of a machine's name: `pc-2` comes before `pc-10`.
 pub(super) fn name_order(name: &str) -> (String, usize, String) {
     (name.trim_end_matches(|c: char| c.is_ascii_digit()).into(), name.len(), name.into())
@@ -161,6 +167,12 @@ mod tests {
     fn columns_are_as_wide_as_their_widest_cell() {
         let rows = [vec!["long-name".into(), "x".into()], vec!["b".into(), "y".into()]];
         assert_eq!(table(&["NAME", "S"], &rows), "NAME       S\nlong-name  x\nb          y\n");
+    }
+
+    #[test]
+    fn a_state_is_not_said_twice() {
+        assert_eq!(state_and_reason(&"waiting", "waiting for approval"), "waiting for approval");
+        assert_eq!(state_and_reason(&"waiting", "no usable disk"), "waiting: no usable disk");
     }
 
     #[test]

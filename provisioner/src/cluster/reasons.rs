@@ -131,7 +131,7 @@ reasons! {
             => "start the other servers; only if the disks of all servers are lost, muster cluster restore --recovery-key FILE";
 
         // Upgrade.
-        Upgrade(k3s: String, why: Box<Self>) => "its upgrade to k3s {k3s} is waiting: {why}";
+        Upgrade(k3s: String, why: Box<Self>) => "its upgrade to k3s {k3s} is on hold: {why}";
         NotAServer(node: NodeName) => "{node} is not a declared server";
         NotJoined => "it has not joined the cluster";
         SilentInUpgrade(node: NodeName) => "{node} is not reporting; its upgrade continues when it is back";
@@ -139,7 +139,7 @@ reasons! {
         Upgraded(node: NodeName, k3s: String, why: NotBack) => "k3s {k3s} was started on {node}, but {why}" => "muster node show {node}";
 
         // New system.
-        System(version: String, why: Box<Self>) => "its OS update to {version} is waiting: {why}";
+        System(version: String, why: Box<Self>) => "its OS update to {version} is on hold: {why}";
         OldAgent => "its agent is too old for OS updates" => "muster apply --system --ssh";
         OtherOnTrial(other: NodeName) => "{other} is still on trial with an OS update";
         OnTrial => "the OS update is on trial, and rolls back automatically unless the node becomes ready";

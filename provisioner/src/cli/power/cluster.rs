@@ -186,7 +186,7 @@ fn nodes_to_wake(status: ClusterStatus) -> (Vec<MachinePart>, Vec<MachinePart>) 
 
 fn why_missing(machine: &MachinePart, is_heard: bool) -> String {
     match (is_heard, &machine.cannot_wake, machine.reasons.first()) {
-        (true, _, Some(reason)) => format!("{}: {reason}", machine.state),
+        (true, _, Some(reason)) => print::state_and_reason(&machine.state, reason),
         (true, _, None) => machine.state.to_string(),
         (false, Some(why), _) => format!("missing; press its power button. Wake-on-LAN cannot work: {why}"),
         (false, None, _) => "missing; press its power button, and enable Wake-on-LAN in its firmware".into(),

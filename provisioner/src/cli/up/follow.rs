@@ -225,7 +225,7 @@ fn is_ready(machine: &MachinePart) -> bool {
 fn doing(machine: &MachinePart) -> String {
     match (machine.shown_state(), machine.shown_reasons().first()) {
         (MachineState::Unseen, None) => "not seen yet: power it on, and let it boot from the network".into(),
-        (state, Some(reason)) if !is_ready(machine) => format!("{state}: {reason}"),
+        (state, Some(reason)) if !is_ready(machine) => print::state_and_reason(&state, reason),
         (state, _) => state.to_string(),
     }
 }

@@ -37,7 +37,8 @@ impl Screen {
             let doing = match (machine.state.as_deref().unwrap_or_default(), &machine.change) {
                 // The demo itself does what a hint says.
                 ("waiting", Some(change)) => {
-                    format!("waiting: {}", change.why.split(" (hint").next().unwrap_or_default())
+                    let why = change.why.split(" (hint").next().unwrap_or_default();
+                    if why.starts_with("waiting ") { why.to_owned() } else { format!("waiting: {why}") }
                 }
                 (state, _) => state.to_owned(),
             };
