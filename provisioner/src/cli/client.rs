@@ -13,6 +13,7 @@ use hyper::Method;
 use muster_identity::http::{Client as Http, RequestError, Response};
 use muster_identity::{Expect, Identity, client_config};
 use muster_protocol::ids::NodeName;
+use muster_protocol::roster::Roster;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -38,7 +39,7 @@ impl Client {
         let identity = Identity::operator(credential.trust.cluster, &credential.key)?;
         let delegation = credential.roster().map_or(0, |roster| roster.version.delegation);
         let config = client_config(&identity, &credential.trust, Expect::Provisioner(delegation))?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = super::runtime()?;
         Ok(Self { runtime, http: Http::new(at, config), credential, server, delegation })
     }
 
@@ -85,6 +86,11 @@ impl Client {
     pub(super) fn download(&mut self, route: Route<(), Download>) -> Result<Vec<u8>, Failure> {
         let response = self.request(route.method, &route.path, Vec::new(), LIMIT)?;
         if response.status == 200 { Ok(response.body) } else { understand(response) }
+    }
+
+    pub(super) fn roster(&mut self) -> Result<Roster, Failure> {
+        let signed = self.download(routes::ROSTER)?;
+        Ok(self.credential.verify_roster(&signed).context("the provisioner's roster is not valid")?)
     }
 
     /// This machine's part of the cluster's status.
@@ -163,7 +169,7 @@ fn understand<T: DeserializeOwned>(response: Response) -> Result<T, Failure> {
         Some(hint) => format!("{}\nhint: {hint}", problem.title),
         None => problem.title,
     };
-    Err(Failure::new(code, anyhow::Error::msg(text)))
+    Err(code.because(text))
 }
 
 /// Resolves `ADDRESS:PORT` or only an address. A name that cannot be resolved counts as a

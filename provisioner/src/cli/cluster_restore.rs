@@ -66,9 +66,7 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
             state.path().display()
         )));
     }
-    let roster = client.download(routes::ROSTER)?;
-    let roster =
-        client.credential().verify_roster(&roster).context("the provisioner's roster is not valid")?;
+    let roster = client.roster()?;
     let servers = || roster.nodes.iter().filter(|node| node.role == Role::Server);
     let named = servers().filter(|node| args.first.as_ref().is_none_or(|first| node.name == *first));
     let Some(first) = named.min_by_key(|node| &node.name) else {

@@ -120,16 +120,15 @@ impl Credential {
     pub(super) fn load(common: &Common) -> Result<Self, Failure> {
         let name = cluster_name(common)?;
         let folder = folder(&name)?;
-        let denied = |error: anyhow::Error| Failure::new(Code::Denied, error);
         let path = folder.join("operator.key");
         if !path.exists() {
-            return Err(denied(anyhow::anyhow!(
+            return Err(Code::Denied.because(format!(
                 "there is no operator key for the cluster `{name}`: `{}` is missing\n{NO_KEY}",
                 path.display()
             )));
         }
-        let key = read_key(&path).map_err(|error| denied(error.into()))?;
-        let trust = read_trust(&folder.join("trust")).map_err(|error| denied(error.into()))?;
+        let key = read_key(&path).map_err(|error| Failure::new(Code::Denied, error))?;
+        let trust = read_trust(&folder.join("trust")).map_err(|error| Failure::new(Code::Denied, error))?;
         Ok(Self { folder, key, trust })
     }
 

@@ -91,19 +91,18 @@ fn images(common: &Common, config: &Config) -> Vec<Finding> {
     };
     let register = Register::of(&rows);
     let awaited = config.awaited_arch().and_then(|arch| newest(&register, arch).ok()?.err());
+    let problem = |what: &Missing, names: &[NodeName]| {
+        let names: Vec<&str> = names.iter().map(NodeName::as_str).collect();
+        Finding::problem(CHECK, format!("{what}, needed by {}", names.join(", ")), what.hint())
+    };
     match missing(&register, config) {
         Ok(all) if all.is_empty() => vec![match awaited {
             Some(what) => Finding::warning(CHECK, what.to_string(), what.hint()),
             None => Finding::ok(CHECK, "everything that the declared machines need is here"),
         }],
-        Ok(all) => all.iter().map(|(what, names)| missing_image(CHECK, what, names)).collect(),
+        Ok(all) => all.iter().map(|(what, names)| problem(what, names)).collect(),
         Err(error) => vec![Finding::warning(CHECK, format!("not checked: {error}"), "muster image list")],
     }
-}
-
-fn missing_image(check: &'static str, what: &Missing, names: &[NodeName]) -> Finding {
-    let names: Vec<&str> = names.iter().map(NodeName::as_str).collect();
-    Finding::problem(check, format!("{what}, needed by {}", names.join(", ")), what.hint())
 }
 
 fn not_checked(check: &'static str, failure: Failure, next: &str) -> Finding {
@@ -127,14 +126,9 @@ fn backup(common: &Common, state: &StateDir) -> Option<Finding> {
 }
 
 fn judge_backup(part: &BackupPart, now_unix_ms: u64) -> Finding {
-    match &part.warning {
-        Some(warning) => {
-            let Hinted { message: what, hint } = Hinted::of_line(warning);
-            let next = hint.as_deref().unwrap_or("muster status");
-            Finding::warning("backup", what, next)
-        }
-        None => Finding::ok("backup", part.describe(now_unix_ms)),
-    }
+    let Some(warning) = &part.warning else { return Finding::ok("backup", part.describe(now_unix_ms)) };
+    let Hinted { message, hint } = Hinted::of_line(warning);
+    Finding::warning("backup", message, hint.as_deref().unwrap_or("muster status"))
 }
 
 /// `None` if no provisioner runs, or it has no nodes to judge. The check `backup` says if it does not answer.

@@ -118,20 +118,17 @@ impl BuildArgs {
 
 pub(super) fn run(common: &Common, command: &ImageCommand) -> Result<(), Failure> {
     match command {
-        ImageCommand::Build(build) => build_images(common, build),
+        ImageCommand::Build(build) => {
+            let config = config::load(&config::find(common.config.as_deref())?)?;
+            let state = StateDir::new(&common.state);
+            register_all(common, &state, &make(common, build, &config, &state)?)
+        }
         ImageCommand::Compose { netboot, agent, trust, output } => {
             Ok(compose_file(netboot, agent, trust.as_deref(), output)?)
         }
         ImageCommand::Usb { file } => usb::run(common, file),
         ImageCommand::List { output } => list(common, *output),
     }
-}
-
-fn build_images(common: &Common, build: &BuildArgs) -> Result<(), Failure> {
-    let config = config::load(&config::find(common.config.as_deref())?)?;
-    let state = StateDir::new(&common.state);
-    let rows = make(common, build, &config, &state)?;
-    register_all(common, &state, &rows)
 }
 
 /// Registers artifacts whose files are in place, and prints them.
@@ -170,14 +167,7 @@ fn announce(common: &Common, state: &StateDir, rows: &[ArtifactRow]) -> Result<(
             let mut client = Client::new(common)?;
             rows.iter().try_for_each(|row| client.call(routes::REGISTER_IMAGE, row))
         }
-        Err(
-            error @ (StoreError::Missing { .. }
-            | StoreError::Lost { .. }
-            | StoreError::Newer { .. }
-            | StoreError::Row { .. }
-            | StoreError::Failed(_)
-            | StoreError::File { .. }),
-        ) => Err(error.into()),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -3,7 +3,7 @@
 use super::ask::has_terminal;
 use super::exit::{Code, Failure};
 use super::first_file::{FirstFileArgs, find_or_write};
-use super::{Common, credential, print};
+use super::{Common, credential, now_unix_ms, print};
 use crate::config;
 use crate::config::checked::Config;
 use crate::doctor::{Finding, check_user, judge_clock};
@@ -16,7 +16,6 @@ use muster_protocol::keys::SecretKey;
 use muster_protocol::roster::Operator;
 use muster_protocol::signed::Trust;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 pub(super) fn run(common: &Common, args: &FirstFileArgs) -> Result<(), Failure> {
     let file = find_or_write(common, args, !has_terminal())?;
@@ -92,18 +91,14 @@ fn interrupted(state: &StateDir, folder: &Path) -> Result<Option<(SecretKey, Tru
 fn make(config: &Config, state: &StateDir, folder: &Path) -> Result<(SecretKey, Trust), Failure> {
     is_free(state)?;
     if folder.join("trust").exists() {
-        return Err(Failure::new(
-            Code::Failed,
-            anyhow::anyhow!(
-                "this host already has an operator credential for a cluster `{}`\nhint: `muster restore` makes this host its provisioner; move `{}` away only if that cluster no longer exists",
-                config.name,
-                folder.display()
-            ),
-        ));
+        return Err(Code::Failed.because(format!(
+            "this host already has an operator credential for a cluster `{}`\nhint: `muster restore` makes this host its provisioner; move `{}` away only if that cluster no longer exists",
+            config.name,
+            folder.display()
+        )));
     }
     // The operator's key is written first, because nobody could control a cluster without one.
     let key = credential::key_or_new(folder)?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let operator = Operator { name: credential::person(), key: key.public() };
-    Ok((key, create(state, config.name.as_str(), operator, now)?))
+    Ok((key, create(state, config.name.as_str(), operator, now_unix_ms() / 1000)?))
 }

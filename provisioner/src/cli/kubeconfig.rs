@@ -53,8 +53,7 @@ pub(super) fn run(common: &Common, args: &KubeconfigArgs) -> Result<(), Failure>
     let old = if args.output.is_some() { Zeroizing::default() } else { read(&path)? };
     let mut access = Access::ask(common)?;
     access.servers.extend(access.vip.map(|vip| (VIP.to_owned(), vip)));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let states = runtime.block_on(wait_for_servers(&access, ELECTION))?;
+    let states = super::runtime()?.block_on(wait_for_servers(&access, ELECTION))?;
     let current = choose(&access, current_context(&old).as_deref(), &best(&states));
     let text = merge(&old, &entries(&access), &current)
         .with_context(|| format!("cannot change `{}`", path.display()))

@@ -37,7 +37,7 @@ pub(super) fn status(
     full: bool,
     rounds: &[Duration],
 ) -> anyhow::Result<ClusterStatus> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = super::runtime()?;
     let briefs = runtime.block_on(ask(credential, roster, rounds))?;
     let statuses = runtime.block_on(ask_all(credential, roster, to_ask(roster, &briefs, full)))?;
     Ok(assemble(credential, roster, &briefs, &statuses))
@@ -51,7 +51,7 @@ pub(super) fn get(
     path: &str,
     limit: Duration,
 ) -> anyhow::Result<Option<Response>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = super::runtime()?;
     let Some(from) = runtime.block_on(find(credential, roster, member))? else { return Ok(None) };
     let identity = Identity::operator(credential.trust.cluster, &credential.key)?;
     let response = runtime.block_on(http(&identity, credential, member, from)?.get(path, limit))?;
@@ -222,8 +222,7 @@ pub(super) fn get_first(
     members: &[&Member],
     path: &'static str,
 ) -> anyhow::Result<Result<Response, Vec<(String, AgentResponse)>>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
+    super::runtime()?.block_on(async {
         let nodes = members.iter().filter_map(|member| Some((*member, (member.address?, PORT).into())));
         let mut asked = ask_each(credential, nodes, path)?;
         let mut others = Vec::new();

@@ -54,9 +54,8 @@ enum Unit {
 }
 
 pub(super) fn run(common: &Common, args: &LogsArgs) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut node =
-        Node { common, credential: Credential::load(common)?, name: &args.name, http: None, runtime };
+    let (runtime, credential) = (super::runtime()?, Credential::load(common)?);
+    let mut node = Node { common, credential, name: &args.name, http: None, runtime };
     let unit = match args.unit {
         Unit::Agent => "agent",
         Unit::K3s => "k3s",

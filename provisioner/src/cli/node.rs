@@ -222,16 +222,14 @@ fn admission(machine: &MachinePart) -> &'static str {
 fn metrics(credential: &Credential, name: &NodeName) -> Result<(), Failure> {
     let roster = credential.known_roster()?;
     let Some(member) = roster.nodes.iter().find(|member| member.name == *name) else {
-        let unknown = anyhow::anyhow!(
+        return Err(Code::NotFound.because(format!(
             "no node `{name}` is in the roster that this host keeps\nhint: a node is in it once its key is admitted; `muster node list` asks the provisioner"
-        );
-        return Err(Failure::new(Code::NotFound, unknown));
+        )));
     };
     let Some(response) = lan::get(credential, &roster, member, "/metrics", lan::FULL)? else {
-        let silent = anyhow::anyhow!(
+        return Err(Code::TimedOut.because(format!(
             "the agent of `{name}` does not answer on this LAN\nhint: `muster status --lan` shows which nodes do"
-        );
-        return Err(Failure::new(Code::TimedOut, silent));
+        )));
     };
     let text = String::from_utf8_lossy(&response.body);
     if response.status != 200 {

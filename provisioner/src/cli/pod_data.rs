@@ -23,7 +23,7 @@ use muster_identity::http::Client as Http;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::lan::PORT;
 use muster_protocol::pod_data::{MAX_PLACES, MEASURE_S, PodData, PodDataQuery, ROUTE};
-use muster_protocol::roster::{Member, Roster};
+use muster_protocol::roster::Member;
 use muster_protocol::wire;
 use objects::Objects;
 use std::time::Duration;
@@ -55,9 +55,9 @@ impl PodFacts {
             return Ok(facts);
         }
         let machines = client.get(routes::STATUS)?.machines;
-        let roster = roster(client)?;
+        let roster = client.roster()?;
         let credential = client.credential();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = super::runtime()?;
         let objects = Access::of(credential, &roster).map_err(Failure::into_error);
         let objects = objects.and_then(|access| runtime.block_on(ask_api(access, &machines, names)));
         facts.objects = objects.map_err(|error| error.to_string().lines().take(1).collect());
@@ -76,17 +76,12 @@ impl PodFacts {
     }
 }
 
-fn roster(client: &mut Client) -> Result<Roster, Failure> {
-    let signed = client.download(routes::ROSTER)?;
-    Ok(client.credential().verify_roster(&signed).context("the provisioner's roster is not valid")?)
-}
-
 /// The nodes of the cluster that `is_meant` accepts.
 pub(super) fn members(
     client: &mut Client,
     is_meant: impl Fn(&NodeName) -> bool,
 ) -> Result<Vec<NodeName>, Failure> {
-    Ok(roster(client)?.nodes.into_iter().map(|node| node.name).filter(is_meant).collect())
+    Ok(client.roster()?.nodes.into_iter().map(|node| node.name).filter(is_meant).collect())
 }
 
 /// The same without a single server, which a rollout does not drain.
@@ -94,7 +89,7 @@ pub(super) fn drained(
     client: &mut Client,
     is_changed: impl Fn(&NodeName) -> bool,
 ) -> Result<Vec<NodeName>, Failure> {
-    let nodes = roster(client)?.nodes;
+    let nodes = client.roster()?.nodes;
     let servers = nodes.iter().filter(|node| node.role == Role::Server).count();
     let drained = nodes.into_iter().filter(|node| node.role == Role::Worker || servers > 1);
     Ok(drained.map(|node| node.name).filter(is_changed).collect())

@@ -19,16 +19,24 @@ pub(super) fn pause() {
     std::thread::sleep(EVERY);
 }
 
-/// Calls `look` until it breaks with the last line, and prints each line that differs from the one before.
-pub(super) fn show(
+/// Calls `look` until it breaks with the last line, and prints each line that differs from the one before. The work does not
+/// depend on this command. After Ctrl-C or `timeout_s`, it prints `continues`: what goes on, and a hint on how to cancel it.
+pub(super) fn wait(
+    timeout_s: u64,
+    continues: &str,
     mut look: impl FnMut() -> Result<ControlFlow<String, String>, Failure>,
 ) -> Result<(), Failure> {
+    let (began, _interrupt) = (Instant::now(), explain_on_interrupt(continues.into()));
     let mut shown = String::new();
     loop {
         match look()? {
             ControlFlow::Break(last) => {
                 print::note(&last);
                 return Ok(());
+            }
+            ControlFlow::Continue(_) if began.elapsed().as_secs() >= timeout_s => {
+                let late = format!("not done after {timeout_s} s (--timeout); {continues}");
+                return Err(Code::TimedOut.because(late));
             }
             ControlFlow::Continue(line) if line != shown => {
                 print::note(&line);
@@ -38,22 +46,6 @@ pub(super) fn show(
         }
         pause();
     }
-}
-
-/// Like [`show`], for work that does not depend on this command. After Ctrl-C or `timeout_s`, it prints `continues`: what
-/// goes on, and a hint on how to cancel it.
-pub(super) fn wait(
-    timeout_s: u64,
-    continues: &str,
-    mut look: impl FnMut() -> Result<ControlFlow<String, String>, Failure>,
-) -> Result<(), Failure> {
-    let (began, _interrupt) = (Instant::now(), explain_on_interrupt(continues.into()));
-    show(|| match look()? {
-        ControlFlow::Continue(_) if began.elapsed().as_secs() >= timeout_s => {
-            Err(Code::TimedOut.because(format!("not done after {timeout_s} s (--timeout); {continues}")))
-        }
-        flow => Ok(flow),
-    })
 }
 
 pub(super) const AWAY: &str = "the provisioner does not answer (hint: is `muster serve` running?)";

@@ -39,9 +39,7 @@ pub(super) fn run(common: &Common, command: &RegistryCommand) -> Result<(), Fail
     let Some(registry) = registries.into_iter().find(|registry| registry.host == *host) else {
         return Err(Code::NotFound.because(format!("the applied cluster.toml has no user for the registry `{host}`\nhint: write [registries.\"{host}\"] with `username = \"...\"`, then run muster apply")));
     };
-    let roster = client.download(routes::ROSTER)?;
-    let credential = client.credential();
-    let roster = credential.verify_roster(&roster).context("the provisioner's roster is not valid")?;
+    let (roster, credential) = (client.roster()?, client.credential());
     if !roster.nodes.iter().any(|node| node.role == Role::Server) {
         return Err(Code::Failed.because("no server is admitted yet, and only servers can pass the password on to later nodes\nhint: run this again when `muster status` shows that a server is installing"));
     }

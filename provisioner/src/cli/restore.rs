@@ -130,8 +130,7 @@ fn ask(nodes: &[Ipv4Addr], recovery: &SecretKey) -> Result<(OpenedBackup, Vec<Nu
             find::MAX_ANSWERS
         ));
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let find::Downloads { newest, unusable } = runtime.block_on(find::newest(&claims, recovery));
+    let find::Downloads { newest, unusable } = super::runtime()?.block_on(find::newest(&claims, recovery));
     for (from, why) in unusable.iter().take(SHOWN) {
         print::note(&format!("the backup of {from} is not used: {why}"));
     }

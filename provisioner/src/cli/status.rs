@@ -64,7 +64,7 @@ pub(super) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
             Output::Table => Ok(print::out(&report::text(&status, now_unix_ms(), args.verbose))?),
         };
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+    let runtime = super::runtime()?;
     let mut shown = String::new();
     loop {
         match ask(timeouts(common)?) {

@@ -52,7 +52,7 @@ struct Site {
 
 pub(super) fn run(common: &Common, args: &UiArgs) -> Result<(), Failure> {
     let credential = Credential::load(common)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = super::runtime()?;
     let port = args.port.unwrap_or(0);
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, port))).with_context(|| {
         format!("cannot listen on 127.0.0.1:{port}\nhint: without --port, a free port is chosen")

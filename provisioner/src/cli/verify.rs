@@ -63,7 +63,7 @@ pub(super) fn run(common: &Common, args: &VerifyArgs) -> Result<(), Failure> {
     let stand_ins: StandIns =
         machines.iter().map(|machine| (machine.name.clone(), machine.stand_ins.clone())).collect();
     print::note("starting a few small pods on every node");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = super::runtime()?;
     let mut verifier = Verifier::new(api, run, limits);
     let findings = runtime.block_on(verifier.verify(&stand_ins, stopped));
     for namespace in verifier.left {
