@@ -75,7 +75,7 @@ fn table(edits: &[Edit]) -> String {
     let or = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let row = |edit: &Edit| {
         let machine = edit.machine.as_ref().map_or_else(String::new, ToString::to_string);
-        vec![or(&machine), edit.key.clone(), or(&edit.from), or(&edit.to), edit.when_words().into()]
+        [or(&machine), edit.key.clone(), or(&edit.from), or(&edit.to), edit.when_words().into()]
     };
-    print::table(&["MACHINE", "WHAT", "FROM", "TO", "WHEN"], &edits.iter().map(row).collect::<Vec<_>>())
+    print::table(&["MACHINE", "WHAT", "FROM", "TO", "WHEN"], edits.iter().map(row))
 }

@@ -128,19 +128,11 @@ fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
         text.push_str(&format!("etcd cluster id: {id}\n"));
     }
     let member = |part: &EtcdMemberPart| {
-        let leads = status.etcd.leader.as_deref() == Some(part.name.as_str());
-        let what = if part.learner {
-            "learner"
-        } else if leads {
-            "leader"
-        } else {
-            "voter"
-        };
-        vec![part.name.clone(), part.id.clone(), what.into()]
+        let voter = if status.etcd.leader.as_ref() == Some(&part.name) { "leader" } else { "voter" };
+        [part.name.clone(), part.id.clone(), if part.learner { "learner" } else { voter }.into()]
     };
-    let members: Vec<Vec<String>> = status.etcd.members.iter().map(member).collect();
-    if !members.is_empty() {
-        text.push_str(&print::table(&["MEMBER", "ID", ""], &members));
+    if !status.etcd.members.is_empty() {
+        text.push_str(&print::table(&["MEMBER", "ID", ""], status.etcd.members.iter().map(member)));
     }
     text.push_str(&print::events(&events));
     Ok(print::out(&text)?)

@@ -237,23 +237,20 @@ pub(super) fn list(common: &Common, output: Output) -> Result<(), Failure> {
     let (mut rows, mut objects, mut copies) = (Vec::new(), Vec::new(), Vec::new());
     for node in &roster.nodes {
         let place = node.address.map(|address| Place::Node(address.into()));
-        let mut row = vec![node.name.to_string()];
         let its = found.iter().find(|found| Some(&found.place) == place.as_ref());
         let copy = SnapshotCopy { taken_at: its.map(|its| its.snapshot.taken_at), failure: None };
         copies.push(NodeCopy { node: &node.name, role: node.role, copy: Some(copy) });
-        row.extend(match its {
-            Some(FoundSnapshot { snapshot, .. }) => {
-                let age = print::ago(now, snapshot.taken_at.saturating_mul(1000));
-                [age, snapshot.server.to_string(), print::bytes(snapshot.bytes)]
-            }
-            None => ["-"; 3].map(String::from),
-        });
-        rows.push(row);
+        let snapshot = its.map(|its| &its.snapshot);
+        let taken = snapshot.map(|it| it.taken_at.saturating_mul(1000));
+        let (by, bytes) = (snapshot.map(|it| it.server.to_string()), snapshot.map(|it| it.bytes));
+        let cells = [taken.map(|taken| print::ago(now, taken)), by.clone(), bytes.map(print::bytes)];
+        let [age, server, size] = cells.map(print::or_dash);
+        rows.push([node.name.to_string(), age, server, size]);
         objects.push(serde_json::json!({
             "node": node.name.as_str(),
-            "taken_unix_ms": its.map(|its| its.snapshot.taken_at.saturating_mul(1000)),
-            "taken_by": its.map(|its| its.snapshot.server.to_string()),
-            "bytes": its.map(|its| its.snapshot.bytes),
+            "taken_unix_ms": taken,
+            "taken_by": by,
+            "bytes": bytes,
         }));
     }
     match output {

@@ -192,12 +192,12 @@ fn list(common: &Common, output: Output) -> Result<(), Failure> {
             row.kind.to_string(),
             row.arch.to_string(),
             row.version.clone(),
-            row.kernel_release.clone().unwrap_or_else(|| "-".into()),
+            print::or_dash(row.kernel_release.as_ref()),
             print::bytes(bytes),
             digest.get(..12).unwrap_or_default().to_string(),
             row.stand_in.clone().map(|what| format!("stand-in: {what}")).unwrap_or_default(),
         ]
     };
-    let rows: Vec<Vec<String>> = rows.iter().map(row).collect();
-    Ok(print::out(&print::table(&["KIND", "ARCH", "VERSION", "KERNEL", "SIZE", "DIGEST", ""], &rows))?)
+    let head = ["KIND", "ARCH", "VERSION", "KERNEL", "SIZE", "DIGEST", ""];
+    Ok(print::out(&print::table(&head, rows.iter().map(row)))?)
 }

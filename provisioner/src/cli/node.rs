@@ -167,23 +167,14 @@ fn disk_of(client: &mut Client, name: &NodeName, plan: PlanId) -> Result<Option<
 
 fn seen(client: &mut Client, output: Output) -> Result<(), Failure> {
     let machines = client.get(routes::SEEN)?;
-    match output {
-        Output::Json => print::json(&machines)?,
-        Output::Table => {
-            let now = now_unix_ms();
-            let row = |part: &UndeclaredPart| {
-                vec![
-                    part.mac.clone(),
-                    part.firmware.clone(),
-                    part.times.to_string(),
-                    print::ago(now, part.last_unix_ms),
-                ]
-            };
-            let rows: Vec<Vec<String>> = machines.iter().map(row).collect();
-            print::out(&print::table(&["MAC", "FIRMWARE", "TIMES", "LAST"], &rows))?;
-        }
+    if output == Output::Json {
+        return Ok(print::json(&machines)?);
     }
-    Ok(())
+    let now = now_unix_ms();
+    let row = |part: &UndeclaredPart| {
+        [part.mac.clone(), part.firmware.clone(), part.times.to_string(), print::ago(now, part.last_unix_ms)]
+    };
+    Ok(print::out(&print::table(&["MAC", "FIRMWARE", "TIMES", "LAST"], machines.iter().map(row)))?)
 }
 
 fn list_machines(client: &mut Client, output: Output) -> Result<(), Failure> {
@@ -195,17 +186,11 @@ fn list_machines(client: &mut Client, output: Output) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for machine in &status.machines {
         let seen = machine.last_seen_unix_ms.map_or_else(|| "never".into(), |at| print::ago(now, at));
-        let key = machine.key.clone().unwrap_or_else(|| "-".into());
-        rows.push(vec![
-            machine.name.clone(),
-            node_show::state(machine),
-            key,
-            admission(machine).into(),
-            seen,
-        ]);
+        let key = print::or_dash(machine.key.as_ref());
+        rows.push([machine.name.clone(), node_show::state(machine), key, admission(machine).into(), seen]);
         for pending in machine.pending.iter().filter(|pending| Some(&pending.key) != machine.key.as_ref()) {
             let seen = print::ago(now, pending.last_unix_ms);
-            rows.push(vec![machine.name.clone(), String::new(), pending.key.clone(), "pending".into(), seen]);
+            rows.push([machine.name.clone(), String::new(), pending.key.clone(), "pending".into(), seen]);
         }
     }
     Ok(print::out(&print::table(&["NAME", "STATE", "KEY", "", "SEEN"], &rows))?)

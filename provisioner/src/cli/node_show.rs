@@ -2,7 +2,8 @@
 
 use super::client::Client;
 use super::exit::Failure;
-use super::{Common, Output, plan, print, status};
+use super::print::{self, or_dash};
+use super::{Common, Output, plan, status};
 use crate::api::activity::Activity;
 use crate::api::change::ChangePart;
 use crate::api::history::StageRow;
@@ -47,57 +48,40 @@ pub(super) fn state(machine: &MachinePart) -> String {
 }
 
 fn details(machine: &MachinePart, plan: Option<&PlanPart>, verbose: bool) -> String {
-    let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".into());
-    let mut rows = vec![
-        ["state".to_string(), state(machine)],
-        ["role".into(), or(&machine.role.as_ref().map(ToString::to_string))],
-        [
-            "class".into(),
-            format!(
-                "{} ({})",
-                or(&machine.class.declared),
-                or(&machine.class.fit.as_ref().map(ToString::to_string))
-            ),
-        ],
-        ["address".into(), or(&machine.address)],
-        ["key".into(), or(&machine.key)],
-        ["agent".into(), or(&machine.versions.agent)],
-        ["kernel".into(), or(&machine.versions.kernel)],
-        ["k3s".into(), or(&machine.versions.k3s)],
-        ["kata".into(), or(&machine.versions.kata)],
-    ];
+    let mut rows = Vec::new();
+    let mut add = |name: &str, value: &str| rows.push([name.to_owned(), value.to_owned()]);
+    let (class, versions, shown) = (&machine.class, &machine.versions, machine.shown_reasons());
+    add("state", &state(machine));
+    add("role", &or_dash(machine.role.as_ref()));
+    add("class", &format!("{} ({})", or_dash(class.declared.as_ref()), or_dash(class.fit.as_ref())));
+    add("address", &or_dash(machine.address.as_ref()));
+    add("key", &or_dash(machine.key.as_ref()));
+    add("agent", &or_dash(versions.agent.as_ref()));
+    add("kernel", &or_dash(versions.kernel.as_ref()));
+    add("k3s", &or_dash(versions.k3s.as_ref()));
+    add("kata", &or_dash(versions.kata.as_ref()));
     if machine.cordoned == Some(true) {
-        rows.push(["cordoned".into(), "yes: no new pods start on it".into()]);
+        add("cordoned", "yes: no new pods start on it");
     }
     if let Some(system) = &machine.system {
-        rows.push(["OS image".into(), system.describe()]);
-        rows.extend(system.previous.iter().map(|previous| ["previous OS image".into(), previous.clone()]));
+        add("OS image", &system.describe());
+        system.previous.iter().for_each(|previous| add("previous OS image", previous));
     }
-    rows.extend(usage_rows(&machine.usage));
-    rows.extend(machine.gpu.iter().map(|gpu| ["gpu".into(), gpu.clone()]));
-    rows.extend(
-        machine
-            .order
-            .iter()
-            .map(|order| ["order".into(), format!("{} {} ({})", order.number, order.state, order.disk)]),
-    );
-    rows.extend(machine.shown_reasons().iter().map(|reason| ["reason".into(), reason.clone()]));
+    usage_rows(&machine.usage).iter().for_each(|[name, value]| add(name, value));
+    machine.gpu.iter().for_each(|gpu| add("gpu", gpu));
+    if let Some(order) = &machine.order {
+        add("order", &format!("{} {} ({})", order.number, order.state, order.disk));
+    }
+    shown.iter().for_each(|reason| add("reason", reason));
     // If a change is stuck, its symptoms may tell why.
-    if !machine.is_removed() && !machine.shown_reasons().is_empty() {
+    if !machine.is_removed() && !shown.is_empty() {
         let phase = machine.change.as_ref().map(ChangePart::reason);
-        let is_new =
-            |reason: &&String| Some(*reason) != phase.as_ref() && !machine.shown_reasons().contains(reason);
-        rows.extend(machine.reasons.iter().filter(is_new).map(|reason| ["reported".into(), reason.clone()]));
+        let is_new = |reason: &&String| Some(*reason) != phase.as_ref() && !shown.contains(reason);
+        machine.reasons.iter().filter(is_new).for_each(|reason| add("reported", reason));
     }
-    rows.extend(machine.warnings.iter().map(|warning| ["warning".into(), warning.clone()]));
-    rows.extend(
-        machine
-            .pending
-            .iter()
-            .map(|pending| ["pending".into(), format!("{} from {}", pending.key, pending.mac)]),
-    );
-    rows.extend(machine.stand_ins.iter().map(|what| ["stand-in".into(), what.clone()]));
-    let rows: Vec<Vec<String>> = rows.into_iter().map(Vec::from).collect();
+    machine.warnings.iter().for_each(|warning| add("warning", warning));
+    machine.pending.iter().for_each(|it| add("pending", &format!("{} from {}", it.key, it.mac)));
+    machine.stand_ins.iter().for_each(|what| add("stand-in", what));
     let mut text = print::table(&["NAME", &print::clean(&machine.name)], &rows);
     if let Some(plan) = plan {
         text.push_str(&format!("\n{}", plan::text(plan)));
@@ -105,10 +89,10 @@ fn details(machine: &MachinePart, plan: Option<&PlanPart>, verbose: bool) -> Str
     if verbose && !machine.stages.is_empty() {
         let row = |stage: &StageRow| {
             let bytes = stage.bytes.map_or_else(String::new, print::bytes);
-            vec![print::date(stage.at_unix_ms), stage.step.clone(), format!("{} ms", stage.ms), bytes]
+            [print::date(stage.at_unix_ms), stage.step.clone(), format!("{} ms", stage.ms), bytes]
         };
-        let rows: Vec<Vec<String>> = machine.stages.iter().map(row).collect();
-        text.push_str(&format!("\n{}", print::table(&["WHEN (UTC)", "STAGE", "TOOK", "BYTES"], &rows)));
+        let rows = machine.stages.iter().map(row);
+        text.push_str(&format!("\n{}", print::table(&["WHEN (UTC)", "STAGE", "TOOK", "BYTES"], rows)));
     }
     text
 }
@@ -138,11 +122,9 @@ mod tests {
             let activity =
                 Some(Activity { name: name.into(), step: 1, steps, doing: "evicting pods".into(), reasons });
             let reasons = vec!["k3s was stopped".into()];
-            details(
-                &MachinePart { state: "degraded".into(), reasons, activity, ..MachinePart::default() },
-                None,
-                false,
-            )
+            let machine =
+                MachinePart { state: "degraded".into(), reasons, activity, ..MachinePart::default() };
+            details(&machine, None, false)
         };
         let text = shown("removing", 3, &[]);
         assert!(text.contains("removing, step 1 of 3: evicting pods") && !text.contains("stopped"), "{text}");

@@ -35,9 +35,9 @@ pub(super) fn run(common: &Common, args: &PlanArgs) -> Result<(), Failure> {
 
 pub(super) fn text(plan: &PlanPart) -> String {
     let mut text = format!("{} ({}, {}): {}\n", plan.name, plan.role, plan.class, print::clean(&plan.next));
-    let rows: Vec<Vec<String>> = plan.disks.iter().map(row).collect();
-    if !rows.is_empty() {
-        let table = print::table(&["", "DISK", "MODEL", "SERIAL", "SIZE", "PLAN ID", "ON IT"], &rows);
+    if !plan.disks.is_empty() {
+        let rows = plan.disks.iter().map(row);
+        let table = print::table(&["", "DISK", "MODEL", "SERIAL", "SIZE", "PLAN ID", "ON IT"], rows);
         table.lines().for_each(|line| text.push_str(&format!("  {line}\n")));
     }
     text
@@ -51,7 +51,6 @@ pub(super) fn describe(disk: &DiskPart) -> String {
 }
 
 fn row(disk: &DiskPart) -> Vec<String> {
-    let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".into());
     let on_it = match disk.empty {
         None => "not looked at".into(),
         Some(true) => "empty".into(),
@@ -60,10 +59,10 @@ fn row(disk: &DiskPart) -> Vec<String> {
     vec![
         if disk.chosen { "*" } else { "" }.into(),
         disk.name.clone(),
-        or(&disk.model),
-        or(&disk.serial.clone().or_else(|| disk.wwn.clone())),
+        print::or_dash(disk.model.as_ref()),
+        print::or_dash(disk.serial.as_ref().or(disk.wwn.as_ref())),
         print::bytes(disk.size_bytes),
-        or(&disk.plan_id),
+        print::or_dash(disk.plan_id.as_ref()),
         disk.data_disk.iter().map(|mount| format!("data disk for {mount}: ")).chain([on_it]).collect(),
     ]
 }

@@ -67,9 +67,9 @@ pub(super) fn json<T: Serialize>(value: &T) -> anyhow::Result<()> {
 }
 
 /// Prints columns as wide as their widest cell. The last one is not padded.
-pub(super) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
+pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = impl AsRef<[String]>>) -> String {
     let rows: Vec<Vec<String>> =
-        rows.iter().map(|row| row.iter().map(|cell| clean(cell)).collect()).collect();
+        rows.into_iter().map(|row| row.as_ref().iter().map(|cell| clean(cell)).collect()).collect();
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
         cells.chain(head.get(column).map(|head| head.len())).max().unwrap_or(0)
@@ -84,6 +84,11 @@ pub(super) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
         text.push_str(&line(&mut row.iter().map(String::as_str)));
     }
     text
+}
+
+/// A cell of a table.
+pub(super) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".into(), |value| value.to_string())
 }
 
 /// "STATE: REASON", or only the reason if it begins with the state, as "waiting for approval" does.
@@ -103,9 +108,8 @@ pub(super) fn events(events: &[EventRow]) -> String {
     if last.is_empty() {
         return String::new();
     }
-    let rows: Vec<Vec<String>> =
-        last.iter().map(|event| vec![date(event.at_unix_ms), event.what.clone()]).collect();
-    format!("\n{}", table(&["WHEN (UTC)", "EVENT"], &rows))
+    let rows = last.iter().map(|event| [date(event.at_unix_ms), event.what.clone()]);
+    format!("\n{}", table(&["WHEN (UTC)", "EVENT"], rows))
 }
 
 /// Such as `1.5 GiB`.
@@ -159,14 +163,14 @@ mod tests {
     fn control_bytes_do_not_reach_the_terminal() {
         assert_eq!(clean("a\x1b[31mb\u{9b}c\r\n"), "a\u{fffd}[31mb\u{fffd}c\u{fffd}\u{fffd}");
         assert_eq!(clean("a\u{202e}b"), "a\u{fffd}b");
-        let text = table(&["A"], &[vec!["x\x07y".into()]]);
+        let text = table(&["A"], [["x\x07y".to_owned()]]);
         assert_eq!(text, "A\nx\u{fffd}y\n");
     }
 
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {
-        let rows = [vec!["long-name".into(), "x".into()], vec!["b".into(), "y".into()]];
-        assert_eq!(table(&["NAME", "S"], &rows), "NAME       S\nlong-name  x\nb          y\n");
+        let rows = [["long-name", "x"], ["b", "y"]].map(|row| row.map(String::from));
+        assert_eq!(table(&["NAME", "S"], rows), "NAME       S\nlong-name  x\nb          y\n");
     }
 
     #[test]

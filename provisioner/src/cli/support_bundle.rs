@@ -164,10 +164,9 @@ fn boots(lines: &[BootLine]) -> String {
     let row = |line: &BootLine| {
         let times = if line.times > 1 { format!("{} times", line.times) } else { String::new() };
         let mac = line.mac.clone().unwrap_or_default();
-        vec![print::date(line.at_unix_ms), line.from.clone(), mac, line.what.clone(), times]
+        [print::date(line.at_unix_ms), line.from.clone(), mac, line.what.clone(), times]
     };
-    let rows: Vec<Vec<String>> = lines.iter().map(row).collect();
-    print::table(&["WHEN (UTC)", "FROM", "MAC", "WHAT", ""], &rows)
+    print::table(&["WHEN (UTC)", "FROM", "MAC", "WHAT", ""], lines.iter().map(row))
 }
 
 fn add_nodes(bundle: &mut Bundle, common: &Common) -> anyhow::Result<()> {

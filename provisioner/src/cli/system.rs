@@ -191,14 +191,14 @@ fn table(nodes: &[NodeSystemPlan], ssh: bool) -> String {
             }
             SystemStep::OldAgent => "nothing: its agent is too old for OS updates (hint: add --ssh)".into(),
         };
-        vec![
+        [
             node.name.to_string(),
             dated(&node.from, node.from_built_at),
             dated(&node.to, node.to_built_at),
             what,
         ]
     };
-    print::table(&["MACHINE", "FROM", "TO", "WHAT HAPPENS"], &nodes.iter().map(row).collect::<Vec<_>>())
+    print::table(&["MACHINE", "FROM", "TO", "WHAT HAPPENS"], nodes.iter().map(row))
 }
 
 fn dated(version: &str, built_at: Option<u64>) -> String {

@@ -124,14 +124,13 @@ fn text(findings: &[CheckResult]) -> String {
             Some(Outcome::Skipped) | None => "-",
         }
     };
-    let row = |node: &&str| {
+    let row = |node: &&str| -> Vec<String> {
         let cells = checks.iter().map(|check| cell(node, *check).to_string());
         [node.to_string()].into_iter().chain(cells).collect()
     };
-    let rows: Vec<Vec<String>> = nodes.iter().map(row).collect();
     let heads: Vec<String> = checks.iter().map(|check| check.word().to_uppercase()).collect();
     let heads: Vec<&str> = ["NODE"].into_iter().chain(heads.iter().map(String::as_str)).collect();
-    let mut text = print::table(&heads, &rows);
+    let mut text = print::table(&heads, nodes.iter().map(row));
     for (reason, nodes) in reasons(findings, &nodes) {
         text.push_str(&format!("{}: {}\n", print::clean(&nodes.join(", ")), print::clean(&reason)));
     }

@@ -134,7 +134,7 @@ impl Plan {
                 what,
             ]
         };
-        print::table(&["NAME", "ROLE", "WHAT HAPPENS"], &self.turns.iter().map(row).collect::<Vec<_>>())
+        print::table(&["NAME", "ROLE", "WHAT HAPPENS"], self.turns.iter().map(row))
     }
 
     /// `timeout` holds for the workers, and again for the servers. A machine that stays on does not hold up the others
