@@ -5,28 +5,25 @@ use super::exit::Failure;
 use super::{Common, duration, print};
 use crate::api::admission::OpenWindow;
 use crate::api::routes;
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AdmissionCommand {
     /// Admit the first key that each declared machine presents, for a limited time
-    Open(OpenArgs),
+    Open {
+        /// How long the window stays open, such as 30m or 2h; at most 24h
+        #[arg(long = "for", value_name = "TIME", value_parser = duration::parse_window)]
+        minutes: u64,
+    },
     /// Close the admission window now
     Close,
 }
 
-#[derive(Debug, Args)]
-pub(super) struct OpenArgs {
-    /// How long the window stays open, such as 30m or 2h; at most 24h
-    #[arg(long = "for", value_name = "TIME", value_parser = duration::parse_window)]
-    minutes: u64,
-}
-
 pub(super) fn run(common: &Common, command: &AdmissionCommand) -> Result<(), Failure> {
     let mut client = Client::new(common)?;
-    match command {
-        AdmissionCommand::Open(open) => {
-            let window = client.call(routes::OPEN_WINDOW, &OpenWindow { minutes: open.minutes })?;
+    match *command {
+        AdmissionCommand::Open { minutes } => {
+            let window = client.call(routes::OPEN_WINDOW, &OpenWindow { minutes })?;
             print::note(&format!(
                 "the admission window is open until {} UTC
 risk: until then, the first device on this network that claims a declared machine's MAC address is accepted as that machine. A device that impersonates a server and fakes an install gets the token that controls the whole cluster.

@@ -26,7 +26,12 @@ pub(super) enum ClusterCommand {
     /// Wake all nodes, wait until they are ready, and report any that are missing
     Start(power::cluster::StartArgs),
     /// Create the cluster even though a server is missing
-    Init(InitArgs),
+    Init {
+        #[command(flatten)]
+        way: InitChoice,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
     /// After quorum loss, continue with the server on which you ran `muster-agent recover`
     Recovered {
         name: NodeName,
@@ -63,14 +68,6 @@ pub(super) struct InitChoice {
     abandon: Option<NodeName>,
 }
 
-#[derive(Debug, Args)]
-pub(super) struct InitArgs {
-    #[command(flatten)]
-    way: InitChoice,
-    #[command(flatten)]
-    confirm: Confirm,
-}
-
 pub(super) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failure> {
     let node = |name: &NodeName| NodeRequest { name: name.clone() };
     match command {
@@ -79,7 +76,7 @@ pub(super) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failu
         ClusterCommand::Start(args) => power::cluster::start(common, args),
         ClusterCommand::Restore(args) => cluster_restore::run(common, args),
         ClusterCommand::Snapshots { output } => cluster_restore::list(common, *output),
-        ClusterCommand::Init(InitArgs { way, confirm }) => match (&way.without, &way.abandon) {
+        ClusterCommand::Init { way, confirm } => match (&way.without, &way.abandon) {
             (Some(name), _) => repair(common, confirm, routes::WITHOUT, &node(name)),
             (None, Some(name)) => repair(common, confirm, routes::ABANDON, &node(name)),
             (None, None) => Err(Code::Usage.because("--without or --abandon is required")),

@@ -10,35 +10,32 @@ use crate::store::keys::{read_offline_key, read_trust};
 use crate::store::rows::OPERATORS;
 use crate::store::state_dir::StateDir;
 use crate::store::{Read, Store};
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyCommand {
     /// Replace the online key, for example after a provisioner was stolen; machines then reject the old key
-    Rotate(RotateArgs),
-}
-
-#[derive(Debug, Args)]
-pub(super) struct RotateArgs {
-    /// The root key that `muster init` generated
-    #[arg(long, value_name = "FILE")]
-    root_key: PathBuf,
-    /// Also revoke all operator keys except yours, in case one was stolen
-    #[arg(long)]
-    forget_other_operators: bool,
+    Rotate {
+        /// The root key that `muster init` generated
+        #[arg(long, value_name = "FILE")]
+        root_key: PathBuf,
+        /// Also revoke all operator keys except yours, in case one was stolen
+        #[arg(long)]
+        forget_other_operators: bool,
+    },
 }
 
 pub(super) fn run(common: &Common, command: &KeyCommand) -> Result<(), Failure> {
-    let KeyCommand::Rotate(args) = command;
+    let KeyCommand::Rotate { root_key, forget_other_operators } = command;
     let state = StateDir::new(&common.state);
     // This fails if a provisioner runs, because it uses the store. It would keep the old key.
     let store = Store::open(&state.store())?;
     let trust = read_trust(&state.trust())?;
-    let root = read_offline_key(&args.root_key)?;
+    let root = read_offline_key(root_key)?;
     let mut operators = store.view()?.get(OPERATORS, "operators")?.unwrap_or_default();
     let before = operators.len();
-    if args.forget_other_operators {
+    if *forget_other_operators {
         let own = Credential::load(common)?.key.public();
         operators.retain(|operator| operator.key == own);
         if operators.is_empty() {
@@ -46,7 +43,7 @@ pub(super) fn run(common: &Common, command: &KeyCommand) -> Result<(), Failure> 
         }
     }
     let now = now_unix_ms();
-    let rotation = rotation::begin(&state, &trust, &root, &args.root_key, now / 1000)?;
+    let rotation = rotation::begin(&state, &trust, &root, root_key, now / 1000)?;
     let number = rotation.number;
     store.write(|tx| {
         tx.put(OPERATORS, "operators", &operators)?;
@@ -58,7 +55,7 @@ pub(super) fn run(common: &Common, command: &KeyCommand) -> Result<(), Failure> 
     rotation.finish(&state)?;
     let forgotten = match before - operators.len() {
         // `muster restore` keeps an operator key that is on its host, which may be a copy of the stolen one.
-        0 if args.forget_other_operators => {
+        0 if *forget_other_operators => {
             "\nwarning: no operator key was revoked; if yours is a copy of the stolen one, see docs/disaster-recovery.md".into()
         }
         0 => String::new(),

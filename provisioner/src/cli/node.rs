@@ -3,16 +3,18 @@
 use super::client::Client;
 use super::credential::Credential;
 use super::exit::{Code, Failure};
-use super::node_change::{ChangeArgs, DrainArgs, RebootArgs, ReinstallArgs};
+use super::node_change::{ChangeArgs, DrainArgs};
 use super::{
-    Common, Output, lan, logs, node_change, node_command, node_show, now_unix_ms, plan, power, print,
+    Common, Output, duration, lan, logs, node_change, node_command, node_show, now_unix_ms, plan, power,
+    print,
 };
 use crate::api::admission::{AcceptDisk, Approve};
 use crate::api::history::UndeclaredPart;
 use crate::api::install::Install;
+use crate::api::node::NodeAction;
 use crate::api::routes;
 use crate::api::status::MachinePart;
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::order::PlanId;
@@ -20,13 +22,23 @@ use muster_protocol::order::PlanId;
 #[derive(Debug, Subcommand)]
 pub(super) enum NodeCommand {
     /// List the declared machines, or unknown ones that tried to boot
-    List(ListArgs),
+    List {
+        /// List unknown machines that tried to boot, newest first
+        #[arg(long)]
+        seen: bool,
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: Output,
+    },
     /// Show everything about one machine
     Show(node_show::ShowArgs),
     /// Show each machine's disks and their plan IDs; the same as `muster plan`
     Disks(plan::PlanArgs),
     /// Explain why a machine does not boot, and what to check
-    Explain(NodeArgs),
+    Explain {
+        name: NodeName,
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: Output,
+    },
     /// Print the log of a node's agent, k3s or kernel; works without the provisioner
     Logs(logs::LogsArgs),
     /// Print a node's metrics for Prometheus; works without the provisioner
@@ -34,13 +46,36 @@ pub(super) enum NodeCommand {
     /// Add a machine from `muster discovery list` to cluster.toml, and admit it; an empty disk is installed at once
     Add(super::node_add::AddArgs),
     /// Admit a machine's key; first compare its fingerprint with the one on the machine's screen
-    Approve(ApproveArgs),
+    Approve {
+        name: NodeName,
+        /// The fingerprint on the machine's console: ABCD-EFGH-IJKL-MNOP
+        fingerprint: Fingerprint,
+        /// Replace the key of an installed machine that has not joined yet, or already runs as this node; for a
+        /// replacement machine, use `muster node reinstall --key`
+        #[arg(long)]
+        replace_key: bool,
+    },
     /// Let a node run after you moved its disk to another machine
-    AcceptDisk(AcceptDiskArgs),
+    AcceptDisk {
+        name: NodeName,
+        /// The key of that machine; `muster status` shows it in the reason why k3s does not start
+        fingerprint: Fingerprint,
+    },
     /// Order an install; it replaces an earlier order
-    Install(InstallArgs),
+    Install {
+        name: NodeName,
+        /// Erase the disk with this plan ID; `muster plan` shows it, and it changes with the disk's content
+        #[arg(long, value_name = "PLAN-ID")]
+        wipe: Option<PlanId>,
+    },
     /// Drain a node, reinstall it, and rejoin it to the cluster
-    Reinstall(ReinstallArgs),
+    Reinstall {
+        #[command(flatten)]
+        change: ChangeArgs,
+        /// The key of a replacement machine that takes over this name, as shown on its console
+        #[arg(long, value_name = "FINGERPRINT")]
+        key: Option<Fingerprint>,
+    },
     /// Remove a node from the cluster permanently
     Remove(ChangeArgs),
     /// Cancel a drain, reinstall, removal, upgrade or rollout; k3s restarts if it was stopped
@@ -48,9 +83,19 @@ pub(super) enum NodeCommand {
     /// Cordon a node and evict its pods
     Drain(DrainArgs),
     /// Allow pods to be scheduled on a node again
-    Uncordon(node_change::UncordonArgs),
+    Uncordon {
+        name: NodeName,
+        /// Stop waiting after this time
+        #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_wait)]
+        timeout: u64,
+    },
     /// Reboot a machine
-    Reboot(RebootArgs),
+    Reboot {
+        name: NodeName,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Roll a node back to the OS that it ran before `muster apply --system`
     Rollback(ChangeArgs),
     /// Power a machine on with Wake-on-LAN
@@ -59,94 +104,54 @@ pub(super) enum NodeCommand {
     Power(power::PowerArgs),
 }
 
-#[derive(Debug, Args)]
-pub(super) struct ListArgs {
-    /// List unknown machines that tried to boot, newest first
-    #[arg(long)]
-    seen: bool,
-    #[arg(short, long, value_enum, default_value = "table")]
-    output: Output,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct NodeArgs {
-    name: NodeName,
-    #[arg(short, long, value_enum, default_value = "table")]
-    output: Output,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct ApproveArgs {
-    name: NodeName,
-    /// The fingerprint on the machine's console: ABCD-EFGH-IJKL-MNOP
-    fingerprint: Fingerprint,
-    /// Replace the key of an installed machine that has not joined yet, or already runs as this node; for a
-    /// replacement machine, use `muster node reinstall --key`
-    #[arg(long)]
-    replace_key: bool,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct AcceptDiskArgs {
-    name: NodeName,
-    /// The key of that machine; `muster status` shows it in the reason why k3s does not start
-    fingerprint: Fingerprint,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct InstallArgs {
-    name: NodeName,
-    /// Erase the disk with this plan ID; `muster plan` shows it, and it changes with the disk's content
-    #[arg(long, value_name = "PLAN-ID")]
-    wipe: Option<PlanId>,
-}
-
 pub(super) fn run(common: &Common, command: &NodeCommand) -> Result<(), Failure> {
     let client = || Client::new(common);
     match command {
-        NodeCommand::List(list) if list.seen => seen(&mut client()?, list.output),
-        NodeCommand::List(list) => list_machines(&mut client()?, list.output),
+        NodeCommand::List { seen: true, output } => seen(&mut client()?, *output),
+        NodeCommand::List { seen: false, output } => list_machines(&mut client()?, *output),
         NodeCommand::Disks(args) => plan::run(common, args),
-        NodeCommand::Explain(named) => explain(&mut client()?, named),
+        NodeCommand::Explain { name, output } => explain(&mut client()?, name, *output),
         // These work without the provisioner.
         NodeCommand::Show(args) => node_show::run(common, args),
         NodeCommand::Logs(args) => logs::run(common, args),
         NodeCommand::Metrics { name } => metrics(&Credential::load(common)?, name),
         NodeCommand::Add(args) => super::node_add::run(common, args),
-        NodeCommand::Approve(approval) => {
-            let body = Approve { key: approval.fingerprint, replace: approval.replace_key };
-            client()?.call(routes::APPROVE.at(&approval.name), &body)?;
-            print::note(&format!("key {} is admitted as {}", approval.fingerprint, approval.name));
+        NodeCommand::Approve { name, fingerprint, replace_key } => {
+            client()?
+                .call(routes::APPROVE.at(name), &Approve { key: *fingerprint, replace: *replace_key })?;
+            print::note(&format!("key {fingerprint} is admitted as {name}"));
             Ok(())
         }
-        NodeCommand::AcceptDisk(AcceptDiskArgs { name, fingerprint }) => {
-            let body = AcceptDisk { machine: *fingerprint };
-            client()?.call(routes::ACCEPT_DISK.at(name), &body)?;
+        NodeCommand::AcceptDisk { name, fingerprint } => {
+            client()?.call(routes::ACCEPT_DISK.at(name), &AcceptDisk { machine: *fingerprint })?;
             print::note(&format!(
                 "{name} may run in the machine with key {fingerprint}; k3s starts there within a minute"
             ));
             Ok(())
         }
-        NodeCommand::Reinstall(args) => node_change::reinstall(common, args),
-        NodeCommand::Remove(args) => node_change::remove(common, args),
+        NodeCommand::Reinstall { change, key } => {
+            node_change::change(common, change, NodeAction::Reinstall, *key)
+        }
+        NodeCommand::Remove(args) => node_change::change(common, args, NodeAction::Remove, None),
         NodeCommand::Cancel(args) => node_command::cancel(common, args),
         NodeCommand::Drain(args) => node_change::drain(common, args),
-        NodeCommand::Uncordon(args) => node_change::uncordon(common, args),
-        NodeCommand::Reboot(args) => node_change::reboot(common, args),
+        NodeCommand::Uncordon { name, timeout } => {
+            node_command::command(common, name, NodeAction::Uncordon, false, *timeout)
+        }
+        NodeCommand::Reboot { name, yes } => node_change::reboot(common, name, *yes),
         NodeCommand::Rollback(args) => super::rollback::run(common, args),
         NodeCommand::Wake { name } => power::wake(common, name),
         NodeCommand::Power(args) => power::switch(common, args),
-        NodeCommand::Install(args) => install(&mut client()?, args),
+        NodeCommand::Install { name, wipe } => install(&mut client()?, name, *wipe),
     }
 }
 
-fn install(client: &mut Client, args: &InstallArgs) -> Result<(), Failure> {
-    let InstallArgs { name, wipe } = args;
+fn install(client: &mut Client, name: &NodeName, wipe: Option<PlanId>) -> Result<(), Failure> {
     let erased = match wipe {
-        Some(plan) => disk_of(client, name, *plan)?.map(|disk| format!(" erases {disk}")),
+        Some(plan) => disk_of(client, name, plan)?.map(|disk| format!(" erases {disk}")),
         None => None,
     };
-    let done = client.call(routes::INSTALL.at(name), &Install { plan: *wipe })?;
+    let done = client.call(routes::INSTALL.at(name), &Install { plan: wipe })?;
     print::out(&format!("{}\n", done.order))?;
     print::note(&format!(
         "order {} for {name}{}: a waiting machine starts within seconds, any other at its next network boot",
@@ -224,9 +229,9 @@ fn metrics(credential: &Credential, name: &NodeName) -> Result<(), Failure> {
 }
 
 /// Exits with 6 if there is a reason why the machine does not boot.
-fn explain(client: &mut Client, named: &NodeArgs) -> Result<(), Failure> {
-    let answer = client.get(routes::EXPLAIN.at(&named.name))?;
-    if named.output == Output::Json {
+fn explain(client: &mut Client, name: &NodeName, output: Output) -> Result<(), Failure> {
+    let answer = client.get(routes::EXPLAIN.at(name))?;
+    if output == Output::Json {
         print::json(&answer)?;
     } else {
         let mut text = format!("{}: {}\n", answer.name, print::clean(&answer.verdict));

@@ -1,4 +1,4 @@
-//! `muster node reinstall|remove|drain|uncordon|reboot`: shows what will happen and what will be
+//! `muster node reinstall|remove|drain|reboot`: shows what will happen and what will be
 //! lost, asks, and orders it.
 
 use super::client::Client;
@@ -18,15 +18,6 @@ use muster_protocol::keys::Fingerprint;
 use muster_protocol::status::State;
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::{Duration, Instant};
-
-#[derive(Debug, Args)]
-pub(super) struct ReinstallArgs {
-    #[command(flatten)]
-    change: ChangeArgs,
-    /// The key of a replacement machine that takes over this name, as shown on its console
-    #[arg(long, value_name = "FINGERPRINT")]
-    key: Option<Fingerprint>,
-}
 
 #[derive(Debug, Args)]
 pub(super) struct ChangeArgs {
@@ -59,34 +50,11 @@ pub(super) struct DrainArgs {
     timeout: u64,
 }
 
-#[derive(Debug, Args)]
-pub(super) struct UncordonArgs {
-    name: NodeName,
-    /// Stop waiting after this time
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_wait)]
-    timeout: u64,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct RebootArgs {
-    name: NodeName,
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    yes: bool,
-}
-
 /// How long a machine may take to come back after its change.
 const BACK: Duration = Duration::from_secs(120);
 
-pub(super) fn reinstall(common: &Common, args: &ReinstallArgs) -> Result<(), Failure> {
-    change(common, &args.change, NodeAction::Reinstall, args.key)
-}
-
-pub(super) fn remove(common: &Common, args: &ChangeArgs) -> Result<(), Failure> {
-    change(common, args, NodeAction::Remove, None)
-}
-
-fn change(
+/// `action` is a reinstall or a removal.
+pub(super) fn change(
     common: &Common,
     args: &ChangeArgs,
     action: NodeAction,
@@ -130,14 +98,9 @@ pub(super) fn drain(common: &Common, args: &DrainArgs) -> Result<(), Failure> {
     command(common, &args.name, NodeAction::Drain, args.force, args.timeout)
 }
 
-pub(super) fn uncordon(common: &Common, args: &UncordonArgs) -> Result<(), Failure> {
-    command(common, &args.name, NodeAction::Uncordon, false, args.timeout)
-}
-
-pub(super) fn reboot(common: &Common, args: &RebootArgs) -> Result<(), Failure> {
-    let RebootArgs { name, yes } = args;
+pub(super) fn reboot(common: &Common, name: &NodeName, yes: bool) -> Result<(), Failure> {
     let ask = ActOnNode { action: NodeAction::Reboot, key: None, force: false, dry_run: true };
-    order(&mut Client::new(common)?, name, ask, *yes)?;
+    order(&mut Client::new(common)?, name, ask, yes)?;
     print::note(&format!("{name} restarts"));
     Ok(())
 }
@@ -151,16 +114,7 @@ fn describe(name: &NodeName, action: NodeAction, plan: &NodePlan) -> String {
         NodeAction::Remove => {
             format!("{name} ({}) will be permanently removed from the cluster:\n", plan.role)
         }
-        NodeAction::Drain
-        | NodeAction::Uncordon
-        | NodeAction::Reboot
-        | NodeAction::Rollback
-        | NodeAction::Cancel
-        | NodeAction::CutPower
-        | NodeAction::EndVolumeUsers { .. }
-        | NodeAction::ShutDown => {
-            format!("{name} ({}):\n", plan.role)
-        }
+        _ => format!("{name} ({}):\n", plan.role),
     };
     for (at, step) in plan.steps.iter().enumerate() {
         text.push_str(&format!("  {}. {step}\n", at + 1));

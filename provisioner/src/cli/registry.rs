@@ -10,7 +10,7 @@ use crate::api::routes;
 use crate::config::text;
 use crate::store::founding::random;
 use anyhow::{Context, bail, ensure};
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use muster_protocol::ids::Role;
 use muster_protocol::registry::{Login, LoginId};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
@@ -23,17 +23,14 @@ const MAX_BYTES: u64 = 16 << 10;
 #[derive(Debug, Subcommand)]
 pub(super) enum RegistryCommand {
     /// Enter the password or token for a registry's `username` in cluster.toml; it can also come from stdin
-    Login(LoginArgs),
-}
-
-#[derive(Debug, Args)]
-pub(super) struct LoginArgs {
-    /// The registry, as in cluster.toml
-    host: String,
+    Login {
+        /// The registry, as in cluster.toml
+        host: String,
+    },
 }
 
 pub(super) fn run(common: &Common, command: &RegistryCommand) -> Result<(), Failure> {
-    let RegistryCommand::Login(LoginArgs { host }) = command;
+    let RegistryCommand::Login { host } = command;
     let mut client = Client::new(common)?;
     let registries = client.get(routes::REGISTRIES)?;
     let Some(registry) = registries.into_iter().find(|registry| registry.host == *host) else {
