@@ -5,7 +5,7 @@
 use crate::ids::{ClusterId, words};
 use crate::keys::{Fingerprint, PublicKey, SealKey, SecretKey};
 use crate::signed::{Kind, Statement};
-use crate::wire::{self, Frozen, Wire};
+use crate::wire::{Frozen, Wire};
 use alloc::vec::Vec;
 use hpke::{
     Deserializable, OpModeR, OpModeS, Serializable, aead::ChaCha20Poly1305, kdf::HkdfSha256,
@@ -102,10 +102,6 @@ impl SealedBox {
         )
         .map(Zeroizing::new)
         .map_err(|_| SealError::CannotOpen)
-    }
-
-    pub fn to_bytes(&self) -> Vec<u8> {
-        wire::encode(self)
     }
 }
 

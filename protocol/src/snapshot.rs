@@ -160,7 +160,7 @@ impl SnapshotKeys {
 
 /// A box as it stands in the body.
 pub fn framed(sealed: &SealedBox) -> Vec<u8> {
-    let bytes = sealed.to_bytes();
+    let bytes = wire::encode(sealed);
     [length(&bytes).as_slice(), &bytes].concat()
 }
 

@@ -24,7 +24,7 @@ use muster_protocol::signed::Signed;
 use muster_protocol::snapshot::{Restored, SignedSnapshot, SnapshotKeys, framed, read_box};
 use muster_protocol::status::{LocalVolume, SnapshotCopy, Status};
 use muster_protocol::sync::{SyncReply, SyncRequest};
-use muster_protocol::wire::Wire;
+use muster_protocol::wire::{self, Wire};
 use samples::*;
 
 #[test]
@@ -271,7 +271,7 @@ fn a_snapshot_that_was_sealed_then_opens_now() {
     assert_eq!(&**chunk.open(CLUSTER, &keys.chunk_key()).unwrap(), b"etcd");
 
     // The layout of the file, without the functions that write it.
-    let (body, signed) = (first.to_bytes(), muster_protocol::wire::encode(&signed_snapshot()));
+    let (body, signed) = (wire::encode(&first), wire::encode(&signed_snapshot()));
     let length = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap().to_le_bytes().to_vec();
     let (end, file) =
         (4 + body.len() as u64, [length(&body), body, signed.clone(), length(&signed)].concat());

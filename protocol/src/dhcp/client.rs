@@ -67,15 +67,6 @@ pub fn renew(client: &ClientHeader, held: Ipv4Addr) -> Packet {
     packet
 }
 
-/// Gives a lease back.
-pub fn release(client: &ClientHeader, lease: &Lease) -> Packet {
-    let mut packet = message(client, MessageType::Release, false);
-    packet.ciaddr = lease.address;
-    packet.options.set_address(code::SERVER_ID, lease.server);
-    packet.options.take(code::PARAMETERS);
-    packet
-}
-
 /// The answer that `packet` holds for `client`; `None` if it is for another client or has no usable address.
 pub fn answer(client: &ClientHeader, packet: &Packet) -> Option<Answer> {
     if packet.op != Op::Reply || packet.xid != client.xid || packet.mac != client.mac {

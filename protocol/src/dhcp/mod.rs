@@ -81,15 +81,11 @@ impl Packet {
 
     /// Reads a packet. The end mark may be missing, as it is from many ROMs.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let (header, options) = bytes
-            .split_at_checked(HEADER)
-            .and_then(|(header, rest)| rest.split_at_checked(4).map(|(magic, rest)| (header, magic, rest)))
-            .ok_or(Malformed::Short { have: bytes.len() })
-            .and_then(
-                |(header, magic, rest)| {
-                    if magic == MAGIC { Ok((header, rest)) } else { Err(Malformed::Magic) }
-                },
-            )?;
+        let (header, options) =
+            bytes.split_at_checked(HEADER + 4).ok_or(Malformed::Short { have: bytes.len() })?;
+        if !header.ends_with(&MAGIC) {
+            return Err(Malformed::Magic);
+        }
         let op = match header[0] {
             1 => Op::Request,
             2 => Op::Reply,
