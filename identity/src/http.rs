@@ -104,7 +104,7 @@ fn extract_verdict(error: RequestError) -> RequestError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{BadPeer, Expect, Identity, PeerRole, client_config, peer_of, server_config};
+    use crate::{Expect, Identity, PeerRole, client_config, peer_of, server_config};
     use muster_protocol::ids::ClusterId;
     use muster_protocol::keys::SecretKey;
     use muster_protocol::signed::{Delegation, OnlineKey, Signed, Trust};
@@ -168,37 +168,23 @@ mod tests {
         assert_eq!((peer.role, peer.key), (PeerRole::Agent, Some(node.public())));
     }
 
-    async fn refused(server: Identity, expect: Expect) -> String {
-        let (at, _server) = serve_one(server).await;
-        let identity = Identity::agent(CLUSTER, &SecretKey::from_seed([5; 32])).unwrap();
-        let mut client = Client::new(at, client_config(&identity, &trust(1), expect).unwrap());
-        match client.get("/", Duration::from_secs(60)).await {
-            Err(RequestError::NotThePeer { why, .. }) => why,
-            other => panic!("{other:?}"),
+    #[tokio::test]
+    async fn a_server_that_is_not_the_expected_one_is_refused() {
+        let provisioner = |root| Identity::provisioner(CLUSTER, &online(root)).unwrap();
+        let agent = |seed| Identity::agent(CLUSTER, &SecretKey::from_seed([seed; 32])).unwrap();
+        for (server, expect, words) in [
+            (provisioner(2), Expect::Provisioner(0), "root key"),
+            (provisioner(1), Expect::Provisioner(4), "older than 4"),
+            (agent(6), Expect::Provisioner(0), "the provisioner was expected"),
+            (agent(6), Expect::Node(SecretKey::from_seed([7; 32]).public()), "not the expected node"),
+        ] {
+            let (at, _server) = serve_one(server).await;
+            let mut client = Client::new(at, client_config(&agent(5), &trust(1), expect).unwrap());
+            match client.get("/", Duration::from_secs(60)).await {
+                Err(RequestError::NotThePeer { why, .. }) => assert!(why.contains(words), "{why}"),
+                other => panic!("{words}: {other:?}"),
+            }
         }
-    }
-
-    #[tokio::test]
-    async fn a_provisioner_of_another_root_is_refused() {
-        let text = refused(Identity::provisioner(CLUSTER, &online(2)).unwrap(), Expect::Provisioner(0)).await;
-        assert!(text.contains("root key"), "{text}");
-    }
-
-    #[tokio::test]
-    async fn a_provisioner_whose_online_key_was_replaced_is_refused() {
-        let old = Identity::provisioner(CLUSTER, &online(1)).unwrap();
-        let text = refused(old, Expect::Provisioner(4)).await;
-        assert!(text.contains("older than 4"), "{text}");
-    }
-
-    #[tokio::test]
-    async fn an_agent_is_no_provisioner_and_no_other_agent() {
-        let agent = || Identity::agent(CLUSTER, &SecretKey::from_seed([6; 32])).unwrap();
-        let text = refused(agent(), Expect::Provisioner(0)).await;
-        assert!(text.contains("the provisioner was expected"), "{text}");
-        let other = SecretKey::from_seed([7; 32]).public();
-        let text = refused(agent(), Expect::Node(other)).await;
-        assert!(text.contains(&BadPeer::OtherNode.to_string()), "{text}");
     }
 
     #[tokio::test]

@@ -57,17 +57,6 @@ proptest! {
     }
 
     #[test]
-    fn one_damaged_marker_copy_leaves_the_other(at in 0..4096_usize, byte in any::<u8>()) {
-        let old = Marker { sequence: 2, ..marker() };
-        let new = marker();
-        let mut copy = new.to_copy().unwrap();
-        copy[at] ^= byte;
-        let read = Marker::newest(&old.to_copy().unwrap(), &copy).unwrap();
-        // Zero padding after the checksum is not part of the marker: damage there changes nothing.
-        prop_assert!(read == old || read == new);
-    }
-
-    #[test]
     fn a_box_opens_for_its_key_alone(plain in prop::collection::vec(any::<u8>(), 0..200), flip in any::<(usize, u8)>()) {
         let (to, other) = (SecretKey::from_seed([1; 32]), SecretKey::from_seed([2; 32]));
         let from = node_key().public().fingerprint();

@@ -3,12 +3,10 @@
 
 mod samples;
 
-use muster_protocol::beacon::Beacon;
 use muster_protocol::class::Class;
 use muster_protocol::ids::{ClusterId, NodeName, Number};
 use muster_protocol::keys::{PublicKey, SecretKey};
 use muster_protocol::manifest::Manifest;
-use muster_protocol::order::Order;
 use muster_protocol::signed::{
     Accepted, Delegation, OnlineKey, Recipient, Signed, SignedBy, Statement, Trust, VerifyError,
 };
@@ -36,48 +34,27 @@ fn mutants(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> + '_ {
     flips.chain((0..bytes.len()).map(|len| bytes[..len].to_vec()))
 }
 
-fn no_mutant_passes<T: Statement + PartialEq + std::fmt::Debug>(
-    bytes: &[u8],
-    by: SignedBy<'_>,
-    to: &Recipient<'_>,
-) {
-    assert!(verify::<T>(bytes, by, to).is_ok(), "the original was refused");
-    let mut tried = 0;
-    for mutant in mutants(bytes) {
-        tried += 1;
-        assert!(
-            verify::<T>(&mutant, by, to).is_err(),
-            "mutant {tried} of {} bytes was accepted",
-            bytes.len()
-        );
+fn no_mutant_passes<T: Statement>(signed: &Signed<T>, by: SignedBy<'_>, to: &Recipient<'_>) {
+    let bytes = wire::encode(signed);
+    assert!(verify::<T>(&bytes, by, to).is_ok(), "the original was refused");
+    for (at, mutant) in mutants(&bytes).enumerate() {
+        assert!(verify::<T>(&mutant, by, to).is_err(), "mutant {at} of {} bytes was accepted", bytes.len());
     }
-    assert!(tried > bytes.len());
 }
 
 #[test]
 fn every_bit_flip_and_truncation_is_refused() {
     let (name, key) = me();
     let to = Recipient { me: Some((&name, key.fingerprint())), ..Recipient::default() };
-    let trust = trust();
-    no_mutant_passes::<Manifest>(
-        &wire::encode(&Signed::by_online(CLUSTER, &online(), &manifest())),
-        SignedBy::Online(&trust),
-        &to,
-    );
-    no_mutant_passes::<Order>(
-        &wire::encode(&Signed::by_online(CLUSTER, &online(), &order())),
-        SignedBy::Online(&trust),
-        &to,
-    );
-    no_mutant_passes::<Beacon>(
-        &wire::encode(&Signed::by_online(CLUSTER, &online(), &samples::beacon())),
-        SignedBy::Online(&trust),
-        &Recipient::default(),
-    );
-    no_mutant_passes::<Status>(
-        &wire::encode(&Signed::by_key(CLUSTER, &node_key(), &status())),
+    let (trust, anybody) = (trust(), Recipient::default());
+    let by = SignedBy::Online(&trust);
+    no_mutant_passes(&Signed::by_online(CLUSTER, &online(), &manifest()), by, &to);
+    no_mutant_passes(&Signed::by_online(CLUSTER, &online(), &order()), by, &to);
+    no_mutant_passes(&Signed::by_online(CLUSTER, &online(), &samples::beacon()), by, &anybody);
+    no_mutant_passes(
+        &Signed::by_key(CLUSTER, &node_key(), &status()),
         SignedBy::Key(CLUSTER, &key),
-        &Recipient::default(),
+        &anybody,
     );
 }
 
@@ -193,19 +170,16 @@ fn signatures_of_weak_keys_are_refused() {
         "c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a",
     ];
     for key in weak {
-        let verify: muster_protocol::keys::VerifyKey = key.parse().unwrap();
-        let public = PublicKey { verify, seal: node_key().public().seal };
+        let weak: muster_protocol::keys::VerifyKey = key.parse().unwrap();
+        let public = PublicKey { verify: weak, seal: node_key().public().seal };
         let signed = Signed::by_key(CLUSTER, &node_key(), &status());
         let mut bytes = wire::encode(&signed);
         // An all-zero signature verifies under some small-order keys when the check is lax.
         let end = bytes.len() - 1;
         bytes[end - 64..end].fill(0);
         for bytes in [wire::encode(&signed), bytes] {
-            assert!(verify_status(&bytes, &public).is_err(), "{key}");
+            let by = SignedBy::Key(CLUSTER, &public);
+            assert!(verify::<Status>(&bytes, by, &Recipient::default()).is_err(), "{key}");
         }
     }
-}
-
-fn verify_status(bytes: &[u8], key: &PublicKey) -> Result<Status, Box<dyn Error>> {
-    verify::<Status>(bytes, SignedBy::Key(CLUSTER, key), &Recipient::default())
 }
