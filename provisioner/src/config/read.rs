@@ -114,12 +114,11 @@ fn provisioner(reader: &mut Reader<'_>, written: &wire::Provisioner) -> Option<P
             "0 is not a valid port, and 80 serves boot files; omit the key to use 7480",
         );
     }
-    let port = |port: &Option<Spanned<u16>>, default| port.as_ref().map_or(default, |port| *port.get_ref());
     Some(ProvisionerConfig {
         interface: interface.clone(),
         dhcp,
         user: written.user.as_ref().map(|user| user.get_ref().clone()),
-        api_port: port(&written.api_port, muster_protocol::beacon::PORT),
+        api_port: written.api_port.as_ref().map_or(muster_protocol::beacon::PORT, |port| *port.get_ref()),
         clock,
     })
 }
@@ -218,20 +217,13 @@ fn kata(reader: &mut Reader<'_>, written: &wire::Kata) -> Option<KataConfig> {
     let require = reader.word_or(&written.require, "requirement", KataRequire::WORDS, KataRequire::Kvm)?;
     let mut sha256 = Vec::new();
     for (arch, text) in &written.sha256 {
-        match Arch::WORDS.iter().find(|(word, _)| word == arch) {
-            Some((_, arch)) => {
-                let hint = "64 hexadecimal digits, as `sha256sum FILE` prints them";
-                sha256.extend(reader.parse(text, hint).map(|digest| (*arch, digest)));
-            }
-            None => {
-                let known: Vec<&str> = Arch::WORDS.iter().map(|(word, _)| *word).collect();
-                reader.fault(
-                    text,
-                    format!("`{arch}` is not a known architecture"),
-                    did_you_mean(arch, &known),
-                );
-            }
-        }
+        let Ok(arch) = arch.parse::<Arch>() else {
+            let known: Vec<&str> = Arch::ALL.iter().map(|arch| arch.word()).collect();
+            reader.fault(text, format!("`{arch}` is not a known architecture"), did_you_mean(arch, &known));
+            continue;
+        };
+        let hint = "64 hexadecimal digits, as `sha256sum FILE` prints them";
+        sha256.extend(reader.parse(text, hint).map(|digest| (arch, digest)));
     }
     Some(KataConfig { version: version.clone(), require, sha256, settings })
 }

@@ -1,6 +1,5 @@
 //! Checks `[k3s] extra` by k3s's own rules.
 
-use super::checked::Unusable;
 use super::faults::did_you_mean;
 use super::reader::Reader;
 use crate::api::spelling::nearest;
@@ -28,21 +27,16 @@ pub(super) fn extra(
         if options::is_on(&[(key.clone(), values.clone())], "secrets-encryption") {
             continue;
         }
-        match options::check(key, &values) {
-            Ok(()) => {}
-            Err(Unfit::Reserved(reserved)) => {
-                let what = format!("`{key}` cannot be passed through: {}", reserved.why);
-                reader.fault(value, what, reserved.remedy);
-            }
-            Err(unfit) => {
-                let (what, hint) = describe(key, &unfit);
-                let is_left_out = !options::can_start_with(key, &values);
-                let (key, setting) = ("k3s.extra".into(), setting(key, &values));
-                let fault = super::faults::Fault { span: value.span(), what, hint };
-                reader.unusable.push(Unusable { key, value: setting, is_left_out, fault });
+        let can_start = options::can_start_with(key, &values);
+        if let Err(unfit) = options::check(key, &values) {
+            let ((what, hint), shown) = (describe(key, &unfit), setting(key, &values));
+            match unfit {
+                Unfit::Reserved(_) => reader.fault(value, what, hint),
+                _ if can_start => reader.cannot_work(value, ("k3s.extra", &shown), what, hint),
+                _ => reader.leave_out(value, ("k3s.extra", &shown), what, &hint),
             }
         }
-        if options::can_start_with(key, &values) {
+        if can_start {
             extra.push((key.clone(), values));
         }
     }
@@ -56,7 +50,9 @@ pub fn setting(key: &str, values: &[String]) -> String {
 
 fn describe(key: &str, unfit: &Unfit) -> (String, String) {
     match unfit {
-        Unfit::Reserved(reserved) => (reserved.why.into(), reserved.remedy.into()),
+        Unfit::Reserved(reserved) => {
+            (format!("`{key}` cannot be passed through: {}", reserved.why), reserved.remedy.into())
+        }
         Unfit::Unknown => {
             let names: Vec<&str> = options::names().collect();
             let hint = match nearest(plain(key), &names) {

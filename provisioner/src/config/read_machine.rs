@@ -1,16 +1,15 @@
 //! Checks the `[[machine]]` entries, and adds the defaults of their class, such as the taint of GPU hosts.
 
 use super::checked::{
-    DiskBus, DiskRule, GPU_TAINT, Install, MachineConfig, NetworkConfig, Os, Quirk, Replace, Unusable,
+    DiskBus, DiskRule, GPU_TAINT, Install, MachineConfig, NetworkConfig, Os, Quirk, Replace,
 };
-use super::faults::Fault;
 use super::reader::Reader;
 use super::wire;
 use super::{read_data_disks, read_node};
 use muster_protocol::class::Class;
 use muster_protocol::ids::{Cidr, Mac, NodeName, Role};
 use muster_protocol::k3s::taints::is_kubernetes_own;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use toml::Spanned;
 
@@ -30,7 +29,7 @@ pub(super) fn machines(
 /// Values that only one machine may have, and which machine has them.
 #[derive(Default)]
 struct Taken {
-    names: BTreeMap<NodeName, ()>,
+    names: BTreeSet<NodeName>,
     macs: BTreeMap<Mac, String>,
     addresses: BTreeMap<Ipv4Addr, String>,
     serials: BTreeMap<String, String>,
@@ -45,7 +44,7 @@ fn one(
 ) -> Option<MachineConfig> {
     let name = reader.parse::<NodeName>(&written.name, "names become host names and k3s node names");
     if let Some(name) = &name
-        && taken.names.insert(name.clone(), ()).is_some()
+        && !taken.names.insert(name.clone())
     {
         reader.fault(
             &written.name,
@@ -102,10 +101,8 @@ fn one(
     let labels = labels(reader, &written.labels);
     let taints = match &written.taints {
         Some(list) => taints(reader, list),
-        None => match class {
-            Class::RtxHost => vec![GPU_TAINT.to_string()],
-            Class::MiniPc | Class::DgxSpark | Class::Generic => Vec::new(),
-        },
+        None if class == Class::RtxHost => vec![GPU_TAINT.to_string()],
+        None => Vec::new(),
     };
     let node = read_node::node(reader, &written.sysctls, &written.modules);
     let free_memory_mib = match &written.free_memory {
@@ -251,8 +248,8 @@ fn disk(reader: &mut Reader<'_>, text: &Spanned<String>) -> Option<DiskRule> {
         Some(("serial", serial)) if !serial.is_empty() => return Some(DiskRule::Serial(serial.into())),
         Some(("wwn", wwn)) if !wwn.is_empty() => return Some(DiskRule::Wwn(wwn.into())),
         Some(("bus", bus)) => {
-            if let Some((_, bus)) = DiskBus::WORDS.iter().find(|(word, _)| *word == bus) {
-                return Some(DiskRule::Bus(*bus));
+            if let Ok(bus) = bus.parse::<DiskBus>() {
+                return Some(DiskRule::Bus(bus));
             }
         }
         _ => {}
@@ -319,12 +316,8 @@ fn taints(reader: &mut Reader<'_>, written: &[Spanned<String>]) -> Vec<String> {
             continue;
         };
         let what = format!("the taint `{first}` has the same key and effect");
-        let fault = Fault {
-            span: text.span(),
-            what,
-            hint: "keep one of them; the kubelet does not start with both".into(),
-        };
-        reader.unusable.push(Unusable { key: "machine.taints".into(), value, is_left_out: true, fault });
+        let hint = "keep one of them; the kubelet does not start with both";
+        reader.leave_out(text, ("machine.taints", &value), what, hint);
     }
     taints
 }
@@ -340,10 +333,8 @@ fn taint(reader: &mut Reader<'_>, text: &Spanned<String>) -> Option<String> {
             return Some(text.get_ref().clone());
         }
         let what = format!("Kubernetes sets and removes the taint `{key}` automatically");
-        let hint = "remove it; `kubectl cordon NODE` keeps new pods away".into();
-        let fault = Fault { span: text.span(), what, hint };
-        let (key, value) = ("machine.taints".into(), text.get_ref().clone());
-        reader.unusable.push(Unusable { key, value, is_left_out: true, fault });
+        let hint = "remove it; `kubectl cordon NODE` keeps new pods away";
+        reader.leave_out(text, ("machine.taints", text.get_ref()), what, hint);
         return None;
     }
     reader.fault(
@@ -357,16 +348,17 @@ fn taint(reader: &mut Reader<'_>, text: &Spanned<String>) -> Option<String> {
 /// Kubernetes' qualified name: an optional DNS domain, a slash, a label word.
 fn qualified(key: &str) -> bool {
     let (domain, name) = key.split_once('/').map_or((None, key), |(domain, name)| (Some(domain), name));
-    let domain_fits = domain.is_none_or(|domain| {
-        domain.len() <= 253
-            && domain.split('.').all(|label| {
-                !label.is_empty()
-                    && !label.starts_with('-')
-                    && !label.ends_with('-')
-                    && label.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-')
-            })
-    });
-    domain_fits && label_word(name)
+    domain.is_none_or(|domain| domain.len() <= 253 && is_domain(domain)) && label_word(name)
+}
+
+/// DNS labels in lower case, with dots between them.
+pub(super) fn is_domain(text: &str) -> bool {
+    text.split('.').all(|label| {
+        !label.is_empty()
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+            && label.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-')
+    })
 }
 
 fn label_word(text: &str) -> bool {

@@ -119,7 +119,7 @@ pub(super) fn moved_vip(
         let hint = "remove `move_vip`, and let a load balancer or your own keepalived move the address";
         reader.fault(key, "only servers that Muster installs move the address, and there is none", hint);
     }
-    let is_outside = |cidr: Cidr| !Range::of(cidr.address, cidr.prefix).overlaps(&Range::of(vip, 32));
+    let is_outside = |cidr: Cidr| !cidr.contains(vip);
     if let Some(server) = movers.find(|server| server.address.is_some_and(is_outside)) {
         reader.fault(key, format!("{vip} is not in the network of `{}`", server.name), FREE);
     }

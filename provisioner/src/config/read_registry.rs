@@ -1,6 +1,7 @@
 //! Checks the `[registries]` sections.
 
 use super::checked::RegistryConfig;
+use super::read_machine::is_domain;
 use super::reader::Reader;
 use super::wire;
 use std::collections::BTreeMap;
@@ -86,15 +87,7 @@ fn lacks_api(address: &str) -> bool {
 /// A DNS name or an IPv4 address, with a port or without.
 fn is_host(text: &str) -> bool {
     let (name, port) = text.split_once(':').map_or((text, None), |(name, port)| (name, Some(port)));
-    let label = |label: &str| {
-        !label.is_empty()
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-            && label.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-')
-    };
     // Without a dot or a port, it would be a part of an image's name on Docker Hub.
     let is_registry = name.contains('.') || port.is_some() || name == "localhost";
-    is_registry
-        && name.split('.').all(label)
-        && port.is_none_or(|port| port.parse::<u16>().is_ok_and(|n| n > 0))
+    is_registry && is_domain(name) && port.is_none_or(|port| port.parse::<u16>().is_ok_and(|n| n > 0))
 }

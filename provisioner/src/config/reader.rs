@@ -32,6 +32,18 @@ impl Reader<'_> {
         self.unusable.push(Unusable { key: key.into(), value: value.into(), is_left_out: false, fault });
     }
 
+    /// The same for a value that no node gets.
+    pub(super) fn leave_out<T>(
+        &mut self,
+        at: &Spanned<T>,
+        (key, value): (&str, &str),
+        what: String,
+        hint: &str,
+    ) {
+        let fault = Fault { span: at.span(), what, hint: hint.into() };
+        self.unusable.push(Unusable { key: key.into(), value: value.into(), is_left_out: true, fault });
+    }
+
     pub(super) fn parse<T: FromStr>(&mut self, text: &Spanned<String>, hint: &str) -> Option<T>
     where
         T::Err: Display,
