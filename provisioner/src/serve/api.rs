@@ -24,7 +24,7 @@ use muster_protocol::signed::Trust;
 use muster_protocol::sync::MAX_BODY;
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -135,13 +135,7 @@ pub fn read(core: &mut Core, now: Now, path: &str) -> anyhow::Result<Vec<u8>> {
 
 /// Opens the TCP port on all addresses: operators also come from this host and from elsewhere.
 pub fn open(port: u16) -> io::Result<std::net::TcpListener> {
-    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM.cloexec(), None)?;
-    // After a restart old connections may still be in TIME_WAIT.
-    socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)).into())?;
-    socket.listen(1024)?;
-    Ok(socket.into())
+    super::link::tcp(None, port, 1024)
 }
 
 /// What every connection needs.

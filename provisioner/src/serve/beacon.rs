@@ -3,12 +3,12 @@
 //! Anybody can repeat our beacon, and we may hear it ourselves on a second network card. So only a sender
 //! that signs a fresh nonce counts as a second provisioner. An answer is never longer than the question.
 
-use super::link::udp;
+use super::link::broadcast_udp;
 use super::shared::Shared;
 use crate::store::rows::COUNTERS;
 use crate::store::{Read, Store, StoreError};
 use muster_protocol::beacon::{Beacon, BeaconMessage, BeaconProof, PORT};
-use muster_protocol::ids::{ClusterId, InstanceId};
+use muster_protocol::ids::InstanceId;
 use muster_protocol::signed::{OnlineKey, Recipient, Signed, SignedBy, Trust};
 use muster_protocol::wire;
 use std::io;
@@ -66,11 +66,8 @@ impl BeaconState {
             // HTTP boot has no other port in its URL.
             http_port: 80,
         };
-        Some(wire::encode(&BeaconMessage::Beacon(Signed::by_online(self.cluster(), &self.online, &beacon))))
-    }
-
-    fn cluster(&self) -> ClusterId {
-        self.trust.cluster
+        let signed = Signed::by_online(self.trust.cluster, &self.online, &beacon);
+        Some(wire::encode(&BeaconMessage::Beacon(signed)))
     }
 
     /// Asks a provisioner to prove that it runs now. Padded, because the proof may not be longer.
@@ -88,7 +85,7 @@ impl BeaconState {
 
     fn proof(&self, nonce: [u8; 16]) -> Vec<u8> {
         let proof = BeaconProof { instance: self.instance, nonce };
-        wire::encode(&BeaconMessage::Proof(Signed::by_online(self.cluster(), &self.online, &proof)))
+        wire::encode(&BeaconMessage::Proof(Signed::by_online(self.trust.cluster, &self.online, &proof)))
     }
 
     pub fn handle(&mut self, now_ms: u64, from: IpAddr, bytes: &[u8], nonce: [u8; 16]) -> Reaction {
@@ -110,19 +107,16 @@ impl BeaconState {
                 if proof.len() > bytes.len() { Reaction::Nothing } else { Reaction::Reply(proof) }
             }
             BeaconMessage::Proof(signed) => {
-                match signed.verify(SignedBy::Online(&self.trust), &self.recipient()) {
-                    Ok(proof) => {
-                        let proof = proof.into_inner();
-                        let asked = self.open.iter().position(|open| *open == proof.nonce);
-                        match asked {
-                            Some(at) if proof.instance != self.instance => {
-                                self.open.remove(at);
-                                Reaction::Second(from)
-                            }
-                            Some(_) | None => Reaction::Nothing,
-                        }
+                let Ok(proof) = signed.verify(SignedBy::Online(&self.trust), &self.recipient()) else {
+                    return Reaction::Nothing;
+                };
+                let BeaconProof { instance, nonce } = proof.into_inner();
+                match self.open.iter().position(|open| *open == nonce) {
+                    Some(at) if instance != self.instance => {
+                        self.open.remove(at);
+                        Reaction::Second(from)
                     }
-                    Err(_) => Reaction::Nothing,
+                    Some(_) | None => Reaction::Nothing,
                 }
             }
         }
@@ -177,13 +171,7 @@ pub struct Socket {
 
 /// Opens 7480/udp; must run inside a tokio runtime.
 pub fn open(interface: &str) -> io::Result<Socket> {
-    Ok(Socket { interface: interface.into(), udp: listen(interface)? })
-}
-
-fn listen(interface: &str) -> io::Result<UdpSocket> {
-    let socket = udp(interface, PORT)?;
-    socket.set_broadcast(true)?;
-    UdpSocket::from_std(socket.into())
+    Ok(Socket { interface: interface.into(), udp: broadcast_udp(interface, PORT)? })
 }
 
 fn nonce() -> Result<[u8; 16], BeaconError> {
@@ -237,20 +225,15 @@ async fn send_beacon(
     mut state: BeaconState,
     shared: &Shared,
 ) -> Result<BeaconState, BeaconError> {
-    let bytes = match state.next_beacon() {
-        Some(bytes) => Some(bytes),
-        None => {
-            let reserved =
-                shared.ask(move |core, _| state.reserve(&core.context().store).map(|()| state)).await;
-            state = reserved.map_err(|_| BeaconError::Core)??;
-            state.next_beacon()
-        }
-    };
-    let Some(bytes) = bytes else { return Ok(state) };
+    if state.sequence >= state.reserved {
+        let reserved = shared.ask(move |core, _| state.reserve(&core.context().store).map(|()| state)).await;
+        state = reserved.map_err(|_| BeaconError::Core)??;
+    }
+    let Some(bytes) = state.next_beacon() else { return Ok(state) };
     if let Err(error) = socket.udp.send_to(&bytes, EVERYBODY).await {
         tracing::debug!(%error, "beacon not sent");
         // The interface has gone. When it comes back, the kernel gives it another index.
-        if let Ok(again) = listen(&socket.interface) {
+        if let Ok(again) = broadcast_udp(&socket.interface, PORT) {
             socket.udp = again;
         }
     }
@@ -285,6 +268,7 @@ async fn receive(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use muster_protocol::ids::ClusterId;
     use muster_protocol::keys::SecretKey;
     use muster_protocol::signed::Delegation;
 

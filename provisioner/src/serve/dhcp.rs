@@ -3,7 +3,7 @@
 
 use super::{
     events::Events,
-    link::{LOOK, index, look, master, udp},
+    link::{LOOK, broadcast_udp, index, look, master},
 };
 use crate::boot::{
     answer::{Destination, IgnoreReason, Port, Reply, answer},
@@ -47,8 +47,8 @@ pub fn open(interface: &str) -> io::Result<Sockets> {
         interface: interface.into(),
         index: index(interface),
         address,
-        dhcp: listen(interface, 67)?,
-        boot: listen(interface, 4011)?,
+        dhcp: broadcast_udp(interface, 67)?,
+        boot: broadcast_udp(interface, 4011)?,
     })
 }
 
@@ -78,14 +78,12 @@ pub async fn run(mut sockets: Sockets, table: watch::Receiver<BootTable>, events
                 continue;
             }
         };
-        match (received, port) {
-            (Ok((length, peer)), Port::Dhcp) => {
-                respond(&sockets, &on67[..length], peer, port, &table, &events).await
+        match received {
+            Ok((length, peer)) => {
+                let buffer = if port == Port::Dhcp { &on67 } else { &on4011 };
+                respond(&sockets, &buffer[..length], peer, port, &table, &events).await;
             }
-            (Ok((length, peer)), Port::Boot) => {
-                respond(&sockets, &on4011[..length], peer, port, &table, &events).await;
-            }
-            (Err(error), port) => {
+            Err(error) => {
                 debug!(?port, %error, "receiving failed");
                 // An interface that is down fails at once each time: wait before the next try.
                 looks.tick().await;
@@ -175,7 +173,7 @@ fn refresh(mut sockets: Sockets) -> Sockets {
         return sockets;
     };
     if link.index != sockets.index {
-        match (listen(interface, 67), listen(interface, 4011)) {
+        match (broadcast_udp(interface, 67), broadcast_udp(interface, 4011)) {
             (Ok(dhcp), Ok(boot)) => {
                 info!(interface, "interface is back: reopened the sockets");
                 (sockets.dhcp, sockets.boot, sockets.index) = (dhcp, boot, link.index);
@@ -191,12 +189,6 @@ fn refresh(mut sockets: Sockets) -> Sockets {
         sockets.address = Some(link.address);
     }
     sockets
-}
-
-fn listen(interface: &str, port: u16) -> io::Result<UdpSocket> {
-    let socket = udp(interface, port)?;
-    socket.set_broadcast(true)?;
-    UdpSocket::from_std(socket.into())
 }
 
 /// Where DHCP clients listen.

@@ -122,6 +122,27 @@ pub fn udp_at(interface: &str, address: SocketAddrV4) -> io::Result<Socket> {
     Ok(socket)
 }
 
+/// The same as [`udp`], for broadcasts. Must run inside a tokio runtime.
+pub(super) fn broadcast_udp(interface: &str, port: u16) -> io::Result<tokio::net::UdpSocket> {
+    let socket = udp(interface, port)?;
+    socket.set_broadcast(true)?;
+    tokio::net::UdpSocket::from_std(socket.into())
+}
+
+/// A listening TCP socket on one interface, or on all.
+pub(super) fn tcp(interface: Option<&str>, port: u16, backlog: i32) -> io::Result<std::net::TcpListener> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))?;
+    // Connections of the last run may still be closing. They must not block the port.
+    socket.set_reuse_address(true)?;
+    if let Some(interface) = interface {
+        socket.bind_device(Some(interface.as_bytes()))?;
+    }
+    socket.bind(&SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port).into())?;
+    // If another socket with the same option listens already, only this call fails.
+    socket.listen(backlog)?;
+    Ok(socket.into())
+}
+
 fn mtu(interface: &str) -> Option<u32> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM.cloexec(), None).ok()?;
     // SAFETY: an all-zero ifreq is a valid value of this plain C struct.

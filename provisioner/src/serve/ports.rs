@@ -1,13 +1,11 @@
 //! Finds out which program holds a port, for the error message when one of ours is taken.
 
-use super::link::udp;
+use super::link::{tcp, udp};
 use crate::config::checked::{Dhcp, ProvisionerConfig};
 use muster_protocol::words;
 use nix::errno::Errno;
-use socket2::{Domain, Protocol, Socket, Type};
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 
 words!(PortKind { Tcp = "tcp", Udp = "udp" });
@@ -50,19 +48,10 @@ pub fn test(config: &ProvisionerConfig) -> Vec<PortError> {
     let on_udp = dhcp.iter().chain(&[69, muster_protocol::beacon::PORT]);
     let on_udp = on_udp.map(|port| (Udp, *port, udp(interface, *port).map(drop)));
     let on_tcp = [(80, Some(interface)), (config.api_port, None)];
-    let on_tcp = on_tcp.map(|(port, interface)| (Tcp, port, tcp(interface, port)));
+    let on_tcp = on_tcp.map(|(port, interface)| (Tcp, port, tcp(interface, port, 1).map(drop)));
     let failed =
         |(kind, port, result): (PortKind, u16, io::Result<()>)| Some(explain(kind, port, result.err()?));
     on_udp.chain(on_tcp).filter_map(failed).collect()
-}
-
-fn tcp(interface: Option<&str>, port: u16) -> io::Result<()> {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM.cloexec(), Some(Protocol::TCP))?;
-    socket.set_reuse_address(true)?;
-    socket.bind_device(interface.map(str::as_bytes))?;
-    socket.bind(&SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port).into())?;
-    // If another socket with the same option listens already, only this call fails.
-    socket.listen(1)
 }
 
 /// The name and process ID of the program that holds a port, from the tables below `proc`.

@@ -297,11 +297,7 @@ impl Refresher {
             self.published.publish(&new.name, &new.path, new.bytes, new.digest);
         }
         self.offered = served;
-        self.tables.send_if_modified(|known| {
-            let changed = *known != table;
-            *known = table;
-            changed
-        });
+        self.tables.send_replace(table);
         Ok(())
     }
 }

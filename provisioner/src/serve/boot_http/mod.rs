@@ -14,16 +14,12 @@ pub mod response;
 use super::{
     connection_slots::ConnectionSlots,
     events::Events,
-    link::{InterfacePort, LOOK},
+    link::{InterfacePort, LOOK, tcp},
 };
 use crate::boot::published::Published;
 use connection::{FileServer, serve};
-use socket2::{Domain, Protocol, SockRef, Socket, Type};
-use std::{
-    io,
-    net::{Ipv4Addr, SocketAddrV4},
-    time::Duration,
-};
+use socket2::SockRef;
+use std::{io, time::Duration};
 use tokio::{net::TcpListener, task::JoinSet, time::interval};
 use tracing::debug;
 
@@ -31,7 +27,9 @@ pub type HttpPort = InterfacePort<TcpListener>;
 
 /// Opens port 80 on `interface`; must run inside a tokio runtime.
 pub fn open(interface: &str) -> io::Result<HttpPort> {
-    InterfacePort::open(interface, 80, listen)
+    InterfacePort::open(interface, 80, |interface, port| {
+        TcpListener::from_std(tcp(Some(interface), port, 128)?)
+    })
 }
 
 /// Serves for ever; dropping the future ends all connections.
@@ -79,16 +77,6 @@ pub async fn run(mut listener: HttpPort, published: Published, events: Events) -
             }
         }
     }
-}
-
-fn listen(interface: &str, port: u16) -> io::Result<TcpListener> {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))?;
-    // Connections of the last run may still be closing. They must not block the port.
-    socket.set_reuse_address(true)?;
-    socket.bind_device(Some(interface.as_bytes()))?;
-    socket.bind(&SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port).into())?;
-    socket.listen(128)?;
-    TcpListener::from_std(socket.into())
 }
 
 /// Connections at a time.
