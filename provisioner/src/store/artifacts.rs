@@ -4,7 +4,7 @@
 //! Older artifacts stay as long as a machine needs them.
 
 use super::partial::{Partial, digest};
-use super::regular::Folder;
+use super::regular::{self, Folder};
 use super::rows::{APPLIED, ARTIFACTS, DATA_DISK_AGENTS, MACHINES, MachineRow, ORDERS, data_disk_agent_key};
 use super::{Read, StoreError, Tx};
 use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
@@ -116,10 +116,7 @@ fn remove_old(tx: &mut Tx, folder: &Path, kind: ArtifactKind, arch: Arch) -> Res
     for digest in files.iter().filter(|digest| !is_left(digest)) {
         let path = path(folder, digest);
         // The register is not saved yet. If that fails, the next call removes the row again.
-        match std::fs::remove_file(opened.pin(&path)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(&path)(error)),
-            Ok(()) | Err(_) => {}
-        }
+        regular::remove(&opened.pin(&path)).map_err(failed(&path))?;
     }
     Ok(())
 }

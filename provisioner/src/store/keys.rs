@@ -8,7 +8,7 @@ use super::state_dir::StateDir;
 use crate::config::text;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::signed::{Delegation, OnlineKey, Recipient, Signed, SignedBy, Trust, VerifyError};
-use muster_protocol::wire::{self, Undecodable};
+use muster_protocol::wire::{self, Undecodable, Wire};
 use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -64,10 +64,7 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), KeyError> {
 pub fn replace_private(path: &Path, bytes: &[u8]) -> Result<(), KeyError> {
     let unwritable = |source| KeyError::Unwritable { path: path.to_path_buf(), source };
     let aside = path.with_extension("new");
-    match std::fs::remove_file(&aside) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(unwritable(error)),
-        Ok(()) | Err(_) => {}
-    }
+    super::regular::remove(&aside).map_err(unwritable)?;
     write_private(&aside, bytes)?;
     let folder = path.parent().unwrap_or(Path::new("."));
     let renamed = std::fs::rename(&aside, path).and_then(|()| std::fs::File::open(folder)?.sync_all());
@@ -119,6 +116,10 @@ pub fn read_offline_key(path: &Path) -> Result<SecretKey, KeyError> {
 }
 
 pub fn read_trust(path: &Path) -> Result<Trust, KeyError> {
+    read_encoded(path)
+}
+
+fn read_encoded<T: Wire>(path: &Path) -> Result<T, KeyError> {
     let bytes =
         std::fs::read(path).map_err(|source| KeyError::Unreadable { path: path.to_path_buf(), source })?;
     wire::decode(&bytes).map_err(|source| KeyError::Undecodable { path: path.to_path_buf(), source })
@@ -127,14 +128,9 @@ pub fn read_trust(path: &Path) -> Result<Trust, KeyError> {
 /// The trust file, signed with the recovery key. Only `muster init` signs it. Later, somebody who broke into the service
 /// could have changed the trust file.
 pub fn signed_trust(state: &StateDir) -> Result<Option<Signed<Trust>>, KeyError> {
-    let path = state.signed_trust();
-    match std::fs::read(&path) {
-        Ok(bytes) => {
-            let signed = wire::decode(&bytes);
-            signed.map(Some).map_err(|source| KeyError::Undecodable { path, source })
-        }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(KeyError::Unreadable { path, source }),
+    match read_encoded(&state.signed_trust()) {
+        Err(KeyError::Unreadable { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some),
     }
 }
 
@@ -147,9 +143,7 @@ pub(super) fn sign_trust(state: &StateDir, trust: &Trust, recovery: &SecretKey) 
 pub fn read_online(state: &StateDir, trust: &Trust) -> Result<OnlineKey, KeyError> {
     let secret = read_key(&state.key("online"))?;
     let path = state.delegation();
-    let bytes = std::fs::read(&path).map_err(|source| KeyError::Unreadable { path: path.clone(), source })?;
-    let delegation: Signed<Delegation> =
-        wire::decode(&bytes).map_err(|source| KeyError::Undecodable { path: path.clone(), source })?;
+    let delegation: Signed<Delegation> = read_encoded(&path)?;
     let verified = delegation
         .verify(SignedBy::Root(trust), &Recipient::default())
         .map_err(|source| KeyError::Delegation { path: path.clone(), source })?

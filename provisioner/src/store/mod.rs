@@ -123,10 +123,7 @@ impl Store {
         let args: Vec<String> = std::env::args().take(2).collect();
         let text = format!("{}\n{}\n", std::process::id(), args.join(" "));
         // Always a new file: root must not write through a link that the service's own user put there.
-        let made = match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-            Ok(()) | Err(_) => std::fs::File::create_new(&path),
-        };
+        let made = regular::remove(&path).and_then(|()| std::fs::File::create_new(&path));
         made.and_then(|mut file| file.write_all(text.as_bytes()))
             .map_err(|source| StoreError::File { path, source })
     }

@@ -36,6 +36,14 @@ fn open_as(options: &mut OpenOptions, path: &Path, shown: &Path) -> io::Result<F
     if file.metadata()?.is_file() { Ok(file) } else { Err(unexpected("not a regular file")) }
 }
 
+/// Removes a file or a link, if there is one.
+pub fn remove(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
 /// An open directory. It stays the same directory if somebody puts a link in its place later.
 #[derive(Debug)]
 pub struct Folder(File);

@@ -37,7 +37,7 @@ pub const CURRENT: Table<CurrentRow> = Table::new("current");
 pub const COMMANDS: Table<CommandRow> = Table::new("commands");
 /// Key: recipient's fingerprint and purpose. The sealed secret itself is in `signed`.
 pub const SEALED_SECRETS: Table<SealedSecretRow> = Table::new("boxes");
-/// Key: what it is, such as `uki/x86_64` or `k3s/v1.36.3+k3s1/x86_64`.
+/// Key: kind, architecture, version and the digest of its first file.
 pub const ARTIFACTS: Table<ArtifactRow> = Table::new("artifacts");
 /// Key: `window` and `discovery`, `frozen`, `home`, `operators`.
 pub const WINDOW: Table<WindowRow> = Table::new("window");
@@ -61,7 +61,7 @@ pub const LOGINS: Table<LoginRow> = Table::new("logins");
 /// Key: the login's ID and the recipient's fingerprint.
 pub const SEALED_LOGINS: Table<SealedLogin> = Table::new("sealed-logins");
 
-/// `membership` and `signed` hold bytes, not JSON.
+/// `signed` holds bytes, not JSON.
 pub(super) const TABLES: &[&str] = &[
     "counters",
     "machines",

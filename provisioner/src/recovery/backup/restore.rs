@@ -86,7 +86,7 @@ pub fn restore(
     begin(&unfinished, &backup.trust).and_then(|()| sync(state.path())).map_err(failed(&unfinished))?;
     make_folders(state).map_err(|(path, source)| RestoreError::Folder { path, source })?;
     for path in [state.key("online"), state.delegation(), state.signed_trust(), state.store()] {
-        remove(&path).map_err(failed(&path))?;
+        regular::remove(&path).map_err(failed(&path))?;
     }
     write_key(&state.key("online"), &SecretKey::from_seed(content.online))?;
     write_private(&state.delegation(), &wire::encode(&content.delegation))?;
@@ -135,13 +135,6 @@ fn renew(
     let images = tx.all(ARTIFACTS, "")?;
     tx.delete_all(ARTIFACTS, "")?;
     Ok(images.into_iter().map(|(_, row)| row).collect())
-}
-
-fn remove(path: &Path) -> io::Result<()> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
 }
 
 fn sync(folder: &Path) -> io::Result<()> {
