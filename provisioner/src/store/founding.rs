@@ -128,22 +128,29 @@ mod tests {
     use super::*;
     use crate::store::keys::{read_key, read_online, read_trust, signed_trust};
     use muster_protocol::signed::{Recipient, SignedBy};
+    use std::os::unix::fs::PermissionsExt;
 
-    fn alice() -> Operator {
-        Operator { name: "alice".into(), key: SecretKey::from_seed([1; 32]).public() }
+    fn found(state: &StateDir) -> Result<Trust, FoundingError> {
+        let alice = Operator { name: "alice".into(), key: SecretKey::from_seed([1; 32]).public() };
+        create(state, "lab", alice, 1_000)
+    }
+
+    fn founded() -> (tempfile::TempDir, StateDir, Trust) {
+        let folder = tempfile::tempdir().unwrap();
+        let state = StateDir::new(folder.path().join("state"));
+        let trust = found(&state).unwrap();
+        (folder, state, trust)
     }
 
     #[test]
     fn a_founded_state_can_be_read_back_and_is_not_founded_twice() {
-        let folder = tempfile::tempdir().unwrap();
-        let state = StateDir::new(folder.path().join("state"));
-        let trust = create(&state, "lab", alice(), 1_000).unwrap();
+        let (folder, state, trust) = founded();
         assert_eq!(read_trust(&state.trust()).unwrap(), trust);
         assert_eq!(read_online(&state, &trust).unwrap().number, 1);
-        assert!(matches!(create(&state, "lab", alice(), 1_000), Err(FoundingError::Exists { .. })));
+        assert!(matches!(found(&state), Err(FoundingError::Exists { .. })));
         // A directory whose store is lost does not count as free.
         std::fs::rename(state.store(), folder.path().join("away")).unwrap();
-        assert!(matches!(create(&state, "lab", alice(), 1_000), Err(FoundingError::StoreLost { .. })));
+        assert!(matches!(found(&state), Err(FoundingError::StoreLost { .. })));
         assert!(matches!(Store::open(&state.store()), Err(StoreError::Lost { .. })));
         std::fs::rename(folder.path().join("away"), state.store()).unwrap();
         // These two keys should be taken offline.
@@ -154,12 +161,11 @@ mod tests {
 
     #[test]
     fn others_cannot_read_the_store_in_a_folder_that_was_there() {
-        use std::os::unix::fs::PermissionsExt;
         let folder = tempfile::tempdir().unwrap();
         let mode = std::fs::Permissions::from_mode;
         std::fs::set_permissions(folder.path(), mode(0o755)).unwrap();
         let state = StateDir::new(folder.path());
-        create(&state, "lab", alice(), 1_000).unwrap();
+        found(&state).unwrap();
         for path in [state.store(), state.keys(), state.artifacts()] {
             let found = std::fs::metadata(&path).unwrap().permissions().mode();
             assert_eq!(found & 0o077, 0, "{}: {found:o}", path.display());
@@ -169,9 +175,7 @@ mod tests {
     /// The service's own user can write the trust file, but the recovery key may still lie beside it.
     #[test]
     fn only_init_signs_the_trust_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let state = StateDir::new(folder.path().join("state"));
-        let trust = create(&state, "lab", alice(), 1_000).unwrap();
+        let (_folder, state, trust) = founded();
         let signed = signed_trust(&state).unwrap().unwrap();
         let by = SignedBy::Key(trust.cluster, &trust.recovery);
         assert_eq!(signed.verify(by, &Recipient::default()).unwrap().get(), &trust);
@@ -184,38 +188,33 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         for written in 0..=6 {
             let state = StateDir::new(folder.path().join(written.to_string()));
-            create(&state, "lab", alice(), 1_000).unwrap();
+            found(&state).unwrap();
             std::fs::rename(state.trust(), state.path().join(UNFINISHED)).unwrap();
             files(&state).iter().skip(written).for_each(|path| std::fs::remove_file(path).unwrap());
-            let trust = create(&state, "lab", alice(), 1_000).unwrap();
+            let trust = found(&state).unwrap();
             assert!(read_online(&state, &trust).is_ok() && !state.path().join(UNFINISHED).exists());
         }
     }
 
     #[test]
     fn keys_whose_trust_file_is_lost_are_not_overwritten() {
-        let folder = tempfile::tempdir().unwrap();
-        let state = StateDir::new(folder.path().join("state"));
-        create(&state, "lab", alice(), 1_000).unwrap();
+        let (_folder, state, _) = founded();
         let trust = std::fs::read(state.trust()).unwrap();
         std::fs::remove_file(state.trust()).unwrap();
-        let error = create(&state, "lab", alice(), 1_000).unwrap_err();
+        let error = found(&state).unwrap_err();
         assert!(
             matches!(error, FoundingError::Half { .. }) && error.to_string().contains("hint: "),
             "{error}"
         );
         std::fs::remove_file(state.store()).unwrap();
-        assert!(matches!(create(&state, "lab", alice(), 1_000), Err(FoundingError::Half { .. })));
+        assert!(matches!(found(&state), Err(FoundingError::Half { .. })));
         std::fs::write(state.trust(), trust).unwrap();
-        assert!(matches!(create(&state, "lab", alice(), 1_000), Err(FoundingError::StoreLost { .. })));
+        assert!(matches!(found(&state), Err(FoundingError::StoreLost { .. })));
     }
 
     #[test]
     fn a_key_that_others_can_read_is_refused() {
-        use std::os::unix::fs::PermissionsExt;
-        let folder = tempfile::tempdir().unwrap();
-        let state = StateDir::new(folder.path().join("state"));
-        create(&state, "lab", alice(), 1_000).unwrap();
+        let (_folder, state, _) = founded();
         let path = state.key("online");
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
         assert!(matches!(read_key(&path), Err(KeyError::Open { mode: 0o644, .. })));

@@ -198,21 +198,6 @@ fn everybody_else_is_ignored_with_a_reason() {
         ("everybody's address", change(|p| p.mac = Mac([255; 6])), IgnoreReason::BadMac(Mac([255; 6]))),
         ("a relay", change(|p| p.giaddr = Ipv4Addr::new(192, 0, 2, 1)), IgnoreReason::Relayed(relay)),
         ("BOOTP", change(|p| drop(p.options.take(code::MESSAGE_TYPE))), IgnoreReason::NoMessage),
-        (
-            "a lease request",
-            ask(X64, MessageType::Request, b"PXEClient", 7),
-            IgnoreReason::NotOurs(MessageType::Request),
-        ),
-        (
-            "a release",
-            ask(X64, MessageType::Release, b"PXEClient", 7),
-            IgnoreReason::NotOurs(MessageType::Release),
-        ),
-        (
-            "an offer as request",
-            ask(X64, MessageType::Offer, b"PXEClient", 7),
-            IgnoreReason::NotOurs(MessageType::Offer),
-        ),
         ("a BIOS", discover(X64, 0), IgnoreReason::NoUefi),
         ("IA32 UEFI", discover(X64, 6), IgnoreReason::Architecture(6)),
         ("arm32 UEFI", discover(X64, 10), IgnoreReason::Architecture(10)),
@@ -221,6 +206,9 @@ fn everybody_else_is_ignored_with_a_reason() {
     ];
     for (name, packet, why) in &cases {
         assert_eq!(ignored(packet, Port::Dhcp), *why, "{name}");
+    }
+    for message in [MessageType::Request, MessageType::Release, MessageType::Offer] {
+        assert_eq!(ignored(&ask(X64, message, b"PXEClient", 7), Port::Dhcp), IgnoreReason::NotOurs(message));
     }
     assert_eq!(ignored(&discover(X64, 7), Port::Boot), IgnoreReason::NotOurs(MessageType::Discover));
     assert_eq!(ignored(&request4011(KEEPER, 11), Port::Boot), IgnoreReason::Keeps);

@@ -10,6 +10,15 @@ fn blocks(first: u64, count: u16) -> Option<TransferOutput> {
     Some(TransferOutput::Blocks { first, count })
 }
 
+/// It has sent blocks 1 to 8, after a round trip of 4 ms.
+fn after_first_window(now: Instant) -> Transfer {
+    let mut transfer = Transfer::new(now, 1 << 20, terms(512, 8, true));
+    transfer.poll_output();
+    transfer.handle(now + MS * 4, TransferInput::Ack(0));
+    assert_eq!(transfer.poll_output(), blocks(1, 8));
+    transfer
+}
+
 const MS: Duration = Duration::from_millis(1);
 
 #[test]
@@ -162,10 +171,7 @@ fn acknowledgements_of_other_blocks_mean_nothing() {
 #[test]
 fn a_gap_in_a_window_is_retransmitted_once() {
     let now = Instant::now();
-    let mut transfer = Transfer::new(now, 1 << 20, terms(512, 8, true));
-    transfer.poll_output();
-    transfer.handle(now + MS * 4, TransferInput::Ack(0));
-    assert_eq!(transfer.poll_output(), blocks(1, 8));
+    let mut transfer = after_first_window(now);
     // Block 4 was lost: the client says so for each block behind it, as EDK2 does.
     transfer.handle(now + MS * 8, TransferInput::Ack(3));
     assert_eq!(transfer.poll_output(), blocks(4, 8));
@@ -178,10 +184,7 @@ fn a_gap_in_a_window_is_retransmitted_once() {
 #[test]
 fn a_client_that_acknowledges_each_block_is_not_flooded() {
     let now = Instant::now();
-    let mut transfer = Transfer::new(now, 1 << 20, terms(512, 8, true));
-    transfer.poll_output();
-    transfer.handle(now + MS * 4, TransferInput::Ack(0));
-    transfer.poll_output();
+    let mut transfer = after_first_window(now);
     let mut sent = 0;
     for block in 1..=100 {
         transfer.handle(now + MS * 5, TransferInput::Ack(block));
@@ -196,10 +199,7 @@ fn a_client_that_acknowledges_each_block_is_not_flooded() {
 #[test]
 fn a_gap_at_the_start_of_a_window_is_retransmitted_without_the_timer() {
     let now = Instant::now();
-    let mut transfer = Transfer::new(now, 1 << 20, terms(512, 8, true));
-    transfer.poll_output();
-    transfer.handle(now + MS * 4, TransferInput::Ack(0));
-    transfer.poll_output();
+    let mut transfer = after_first_window(now);
     // A copy made by the network comes at once. An acknowledgement for a gap comes a round trip later.
     transfer.handle(now + MS * 4, TransferInput::Ack(0));
     assert_eq!(transfer.poll_output(), None);

@@ -67,7 +67,6 @@ struct SimulatedLan {
     to_client: VecDeque<(Instant, u64)>,
     to_server: VecDeque<(Instant, u16)>,
     sent: u64,
-    acks: u64,
     end: Option<End>,
     /// When the client last sent or received something, and whether it has received anything.
     said: Instant,
@@ -88,7 +87,6 @@ impl SimulatedLan {
             to_client: VecDeque::new(),
             to_server: VecDeque::new(),
             sent: 0,
-            acks: 0,
             end: None,
             said: now,
             heard: false,
@@ -187,7 +185,6 @@ impl SimulatedLan {
         };
         if good {
             self.in_window = 0;
-            self.acks += 1;
             for delay in fate() {
                 self.to_server.push_back((self.now + delay, number(self.expected - 1)));
             }
