@@ -9,7 +9,7 @@ use crate::peers::Load;
 use crate::support::api::{ask, cluster_toml, hello, status};
 use crate::support::home::{Home, agent};
 use crate::support::lan::QuietLan;
-use crate::support::pxe::{self, Rom};
+use crate::support::pxe;
 use crate::support::{block_on, memory_mib};
 use crate::{at_most, dist};
 use muster_protocol::sync::{Report, ReportReply};
@@ -34,8 +34,7 @@ pub(super) fn measure(lan: &QuietLan) -> bool {
     let service = home.serve_with(ours, &dist("muster"), &[]);
     let met = at_most("provisioner idle, RSS in MiB", memory_mib(service.pid(), "VmRSS"), 24.0);
     for n in 0..MACHINES {
-        pxe::offer(&hosts[0], &Rom::edk2(mac(n)).packet(MessageType::Discover), PROVISIONER)
-            .expect("an offer");
+        pxe::offer(&hosts[0], &pxe::edk2(mac(n), MessageType::Discover), PROVISIONER).expect("an offer");
     }
     // Each machine waits until all have their threads.
     let all = std::sync::Arc::new(std::sync::Barrier::new(MACHINES.into()));

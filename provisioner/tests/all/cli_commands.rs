@@ -220,11 +220,9 @@ fn kata_and_k3s_are_registered_with_a_note_about_stand_ins() {
     let archive = home.path("kata-static-arm64.tar.zst");
     std::fs::write(&archive, "not really").unwrap();
     assert_eq!(home.run(&["image", "build", "--kata", archive.to_str().unwrap()]).0, 0);
-    let (code, out, _) = home.run(&["image", "list", "-o", "json"]);
-    assert_eq!(code, 0);
-    let rows: serde_json::Value = serde_json::from_str(&out).unwrap();
+    let rows = home.local.json(&["image", "list", "-o", "json"]);
     let rows = rows.as_array().unwrap();
-    assert_eq!(rows.len(), 3, "k3s for both architectures, Kata for the one in its name: {out}");
+    assert_eq!(rows.len(), 3, "k3s for both architectures, Kata for the one in its name: {rows:?}");
     let k3s: Vec<_> = rows.iter().filter(|row| row["kind"] == "k3s").collect();
     assert!(
         k3s.iter()
@@ -262,8 +260,7 @@ fn a_downloaded_k3s_is_sorted_into_place_and_made_executable() {
     };
     assert_eq!(build(&[]).0, 0);
     let files = |arch: &str| -> Vec<(String, u64)> {
-        let rows: serde_json::Value =
-            serde_json::from_str(&home.run(&["image", "list", "-o", "json"]).1).unwrap();
+        let rows = home.local.json(&["image", "list", "-o", "json"]);
         let rows = rows.as_array().unwrap().iter().filter(|row| row["arch"] == arch);
         let newest = rows.max_by_key(|row| row["registered_unix_ms"].as_u64()).unwrap();
         let file = |file: &serde_json::Value| {

@@ -1,16 +1,12 @@
 //! Tests `muster serve` on a LAN of network namespaces: when it refuses to start, what a kill
 //! leaves, and how it ends.
 
-use crate::support::api::hello;
-use crate::support::home::{BINARY, Home, ask, config};
+use crate::support::home::{BINARY, Home, ask, config, order};
 use crate::support::lan::QuietLan;
 use crate::support::proc_status;
-use crate::support::pxe::{self, Rom};
+use crate::support::pxe;
 use muster_protocol::dhcp::MessageType;
-use muster_protocol::hello::Answer;
 use muster_protocol::ids::Mac;
-use muster_protocol::order::Order;
-use muster_protocol::signed::{Recipient, SignedBy, Trust};
 use muster_protocol::sync::{Claim, ClaimAnswer};
 use netns::{Netns, must};
 use nix::sys::signal::{Signal, kill};
@@ -19,12 +15,6 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
-
-fn order(from: &Netns, trust: &Trust) -> Order {
-    let answer: Answer = ask(from, trust, "/agent/hello", &hello(1, 1));
-    let Answer::Install(order) = answer else { panic!("{answer:?}") };
-    order.verify(SignedBy::Online(trust), &Recipient::default()).unwrap().into_inner()
-}
 
 #[test]
 fn one_store_has_one_provisioner_and_a_taken_port_names_its_holder() {
@@ -88,7 +78,7 @@ fn a_provisioner_without_an_address_starts_and_answers_once_it_has_one() {
     home.register_images(b"boot");
     let service = home.serve(host);
     must(host.command("ip").args(["addr", "add", "10.77.0.1/24", "dev", "eth0"]));
-    let discover = Rom::edk2(Mac([2, 0, 0, 0, 0, 1])).packet(MessageType::Discover);
+    let discover = pxe::edk2(Mac([2, 0, 0, 0, 0, 1]), MessageType::Discover);
     let log = || std::fs::read_to_string(service.serve_log()).unwrap();
     assert!(pxe::offer(&machine, &discover, Ipv4Addr::new(10, 77, 0, 1)).is_some(), "{}", log());
 

@@ -3,7 +3,7 @@
 use crate::support::api::hello;
 use crate::support::home::{Home, ask, config};
 use crate::support::lan::QuietLan;
-use crate::support::pxe::{self, Rom};
+use crate::support::pxe;
 use muster::store::keys::read_online;
 use muster_protocol::dhcp::MessageType;
 use muster_protocol::hello::Answer;
@@ -71,7 +71,7 @@ fn machines_that_get_no_boot_answer_are_mentioned() {
     let Some(lan) = QuietLan::with(&[]) else { return };
     let home = Home::new(&config("lab"));
     let (service, machine) = (home.serve(lan.provisioner()), lan.add_host(99));
-    let discover = |n| Rom::edk2(Mac([2, 0, 0, 0, 0, n])).packet(MessageType::Discover).encode();
+    let discover = |n| pxe::edk2(Mac([2, 0, 0, 0, 0, n]), MessageType::Discover).encode();
     wait("both are mentioned", || {
         pxe::broadcast(&machine, vec![discover(1), discover(9), discover(9)], Duration::from_millis(100));
         let text = service.status_text();

@@ -2,16 +2,15 @@
 //! keep a machine from booting, being installed, and joining.
 
 use crate::support::api::{hello, status};
-use crate::support::home::{BINARY, Home, ask, config};
+use crate::support::home::{BINARY, Home, ask, config, order};
 use crate::support::lan::{HostExt, QuietLan};
-use crate::support::tftp::{self, ack, read_request};
+use crate::support::tftp::{Client, ack, read_request};
 use crate::support::{block_on, memory_mib};
 use muster_identity::{Expect, Identity, client_config};
 use muster_protocol::etcd::ServerReport;
-use muster_protocol::hello::Answer;
 use muster_protocol::ids::Number;
 use muster_protocol::keys::SecretKey;
-use muster_protocol::signed::{Recipient, SignedBy, Trust};
+use muster_protocol::signed::Trust;
 use muster_protocol::status::State;
 use muster_protocol::sync::{Claim, ClaimAnswer, Report, ReportReply, SyncReply, SyncRequest};
 use muster_protocol::wire;
@@ -78,18 +77,16 @@ fn a_host_with_64_addresses_keeps_no_machine_from_booting() {
     drop(flood_on);
 
     let began = Instant::now();
-    let options = &[("blksize", "1468"), ("windowsize", "4")];
-    assert!(tftp::get(&machine, PROVISIONER, "boot-x86_64.efi", options) == boot);
+    let options = [("blksize", "1468"), ("windowsize", "4")];
+    assert!(machine.call(move || Client::new(PROVISIONER, 0).get("boot-x86_64.efi", &options)) == boot);
     println!("boot file by TFTP: {:?}", began.elapsed());
     let to = home.path("by-http");
     let mut curl = machine.command("curl");
     must(curl.args(["-sS", "--fail", "-o"]).arg(&to).arg("http://10.77.0.1/boot/boot-x86_64.efi"));
     assert!(std::fs::read(to).unwrap() == boot);
     println!("and by HTTP: {:?}", began.elapsed());
-    let answer: Answer = ask(&machine, &trust, "/agent/hello", &hello(1, 1));
-    let Answer::Install(order) = answer else { panic!("{answer:?}") };
+    let order = order(&machine, &trust);
     println!("and hello: {:?}", began.elapsed());
-    let order = order.verify(SignedBy::Online(&trust), &Recipient::default()).unwrap().into_inner();
     let claim = Claim { order: order.number, disk: order.disk };
     let held: ClaimAnswer = ask(&machine, &trust, "/agent/v1/claim", &claim);
     assert!(matches!(held, ClaimAnswer::Held { .. }), "{held:?}");

@@ -2,7 +2,7 @@
 
 use crate::support::boot_servers::Servers;
 use crate::support::lan::{HostExt, QuietLan, kept};
-use crate::support::pxe::{self, Rom};
+use crate::support::pxe;
 use muster::boot::{
     answer::IgnoreReason,
     event::BootEventKind,
@@ -11,7 +11,7 @@ use muster::boot::{
     table::{BootFile, BootTable, DeclaredMachine, PxeMode, System},
 };
 use muster_protocol::{
-    dhcp::{MessageType, Packet, code},
+    dhcp::{MessageType, code},
     ids::{Arch, Mac},
 };
 use netns::must;
@@ -47,8 +47,8 @@ fn a_declared_machine_is_answered_by_broadcast_and_on_4011() {
     lan.start_dhcp(&[]).unwrap();
     let mut servers = Servers::start(ours, table(&[(client.mac(), PxeMode::Binl)]), &Published::default());
 
-    let rom = Rom::edk2(client.mac());
-    let offer = pxe::offer(&client, &rom.packet(MessageType::Discover), PROVISIONER).expect("an offer");
+    let offer =
+        pxe::offer(&client, &pxe::edk2(client.mac(), MessageType::Discover), PROVISIONER).expect("an offer");
     assert_eq!(offer.options.message(), Some(MessageType::Offer));
     assert_eq!((offer.yiaddr, offer.options.bytes(code::VENDOR)), (Ipv4Addr::UNSPECIFIED, None));
     servers.wait_for(|event| {
@@ -56,7 +56,7 @@ fn a_declared_machine_is_answered_by_broadcast_and_on_4011() {
         event.mac == Some(client.mac()) && event.what == BootEventKind::DhcpDiscover { firmware }
     });
 
-    let mut request = rom.packet(MessageType::Request);
+    let mut request = pxe::edk2(client.mac(), MessageType::Request);
     request.ciaddr = Ipv4Addr::new(10, 77, 0, 150);
     // EDK2 asks from port 4011, other ROMs from 68.
     for port in [4011, 68] {
@@ -69,17 +69,9 @@ fn a_declared_machine_is_answered_by_broadcast_and_on_4011() {
     servers.wait_for(|event| event.what == BootEventKind::Ack4011 { file: "boot-x86_64.efi".into() });
 
     // A ROM without an address asks by broadcast, and is answered by broadcast.
-    let mut homeless = rom.packet(MessageType::Request);
+    let mut homeless = pxe::edk2(client.mac(), MessageType::Request);
     homeless.options.set_address(code::SERVER_ID, PROVISIONER);
-    let bytes = homeless.encode();
-    let replies = client.call(move || {
-        let socket = pxe::socket(68);
-        socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-        socket.send_to(&bytes, (PROVISIONER, 4011)).unwrap();
-        let mut buffer = [0; 1000];
-        socket.recv(&mut buffer).is_ok()
-    });
-    assert!(replies);
+    assert!(pxe::ask_4011(&client, &homeless, PROVISIONER, 68).is_some());
 }
 
 #[test]
@@ -87,8 +79,7 @@ fn bad_packets_do_not_end_the_server() {
     let Some(lan) = QuietLan::with(&[]) else { return };
     let (ours, client) = (lan.provisioner(), lan.add_host(150));
     let _servers = Servers::start(ours, table(&[(client.mac(), PxeMode::Bypass)]), &Published::default());
-    let rom = Rom::edk2(client.mac());
-    let discover = rom.packet(MessageType::Discover);
+    let discover = pxe::edk2(client.mac(), MessageType::Discover);
     let before = pxe::offer(&client, &discover, PROVISIONER).expect("an offer");
     assert_eq!(before.options.bytes(code::VENDOR), Some(&[6, 1, 8, 255][..]));
 
@@ -182,10 +173,7 @@ fn other_clients_get_no_answer_for_thirty_seconds() {
         );
     }
     // The server was running all the time.
-    assert!(
-        pxe::offer(&declared, &Rom::edk2(declared.mac()).packet(MessageType::Discover), PROVISIONER)
-            .is_some()
-    );
+    assert!(pxe::offer(&declared, &pxe::edk2(declared.mac(), MessageType::Discover), PROVISIONER).is_some());
 }
 
 #[test]
@@ -193,7 +181,7 @@ fn sockets_follow_an_interface_that_comes_back() {
     let Some(lan) = QuietLan::with(&[]) else { return };
     let (ours, client) = (lan.provisioner(), lan.add_host(150));
     let _servers = Servers::start(ours, table(&[(client.mac(), PxeMode::Binl)]), &Published::default());
-    let discover: Packet = Rom::edk2(client.mac()).packet(MessageType::Discover);
+    let discover = pxe::edk2(client.mac(), MessageType::Discover);
     assert!(pxe::offer(&client, &discover, PROVISIONER).is_some());
     lan.replug_provisioner();
     assert!(pxe::offer(&client, &discover, PROVISIONER).is_some());

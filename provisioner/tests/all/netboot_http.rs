@@ -1,9 +1,9 @@
 //! Tests the HTTP server with requests as firmware and agents send them, and with invalid ones.
 
-use crate::support::boot_servers::Servers;
-use crate::support::lan::{Folder, HostExt, QuietLan};
+use crate::support::boot_servers::{self, Room};
+use crate::support::lan::HostExt;
 use crate::support::read_head;
-use muster::boot::{event::BootEventKind, published::Published, table::BootTable};
+use muster::boot::event::BootEventKind;
 use muster_protocol::ids::Digest;
 use netns::{Netns, must};
 use rig::images::noise;
@@ -14,26 +14,14 @@ use std::{
     time::Duration,
 };
 
-/// The fields are dropped in this order: the servers must end before their namespaces.
-struct Room {
-    servers: Servers,
-    client: Netns,
-    bytes: Vec<u8>,
-    digest: Digest,
-    folder: Folder,
-    _lan: QuietLan,
-}
-
-fn room(tools: &[&str]) -> Option<Room> {
-    let lan = QuietLan::with(tools)?;
-    let (ours, client) = (lan.provisioner(), lan.add_host(50));
-    let (published, folder) = (Published::default(), Folder::new());
-    let bytes = folder.publish(&published, "boot-x86_64.efi", 3_000_001);
+/// Also returns the boot file, which is served by its name and by its digest.
+fn room(tools: &[&str]) -> Option<(Room, Vec<u8>)> {
+    let room = boot_servers::room(tools)?;
+    let bytes = room.folder.publish(&room.published, "boot-x86_64.efi", 3_000_001);
     let digest = Digest::of(&bytes);
-    published.publish(&digest.to_string(), &folder.path("boot-x86_64.efi"), 3_000_001, digest);
-    folder.publish(&published, "empty.efi", 0);
-    let servers = Servers::start(ours, BootTable::default(), &published);
-    Some(Room { servers, client, bytes, digest, folder, _lan: lan })
+    room.published.publish(&digest.to_string(), &room.folder.path("boot-x86_64.efi"), 3_000_001, digest);
+    room.folder.publish(&room.published, "empty.efi", 0);
+    Some((room, bytes))
 }
 
 /// Sends `request` on a new connection, and returns everything until the server closes it.
@@ -54,7 +42,7 @@ fn say(client: &Netns, request: impl Into<Vec<u8>>) -> String {
 
 #[test]
 fn firmware_asks_the_size_and_then_for_the_file_on_one_connection() {
-    let Some(mut room) = room(&[]) else { return };
+    let Some((mut room, bytes)) = room(&[]) else { return };
     let got = room.client.call(|| {
         let mut stream = TcpStream::connect((PROVISIONER, 80)).unwrap();
         let ask = |method: &str| {
@@ -69,44 +57,44 @@ fn firmware_asks_the_size_and_then_for_the_file_on_one_connection() {
         stream.read_exact(&mut file).unwrap();
         file
     });
-    assert!(got == room.bytes);
+    assert!(got == bytes);
     room.servers.wait_for(|event| event.what == BootEventKind::HttpStart { name: "boot-x86_64.efi".into() });
     room.servers.wait_for(|event| matches!(event.what, BootEventKind::HttpDone { bytes: 3_000_001, .. }));
 }
 
 #[test]
 fn ranges_give_their_bytes_at_any_offset() {
-    let Some(room) = room(&["curl"]) else { return };
-    let url = format!("http://10.77.0.1/artifact/{}", room.digest);
+    let Some((room, bytes)) = room(&["curl"]) else { return };
+    let url = format!("http://10.77.0.1/artifact/{}", Digest::of(&bytes));
     let luck = noise(200 * 4, 0);
     // 200 ranges in one run of curl, each into a file of its own.
     let mut curl = room.client.command("curl");
     curl.args(["-sS", "--fail"]);
     let mut expected = Vec::new();
     for (n, luck) in luck.chunks(4).enumerate() {
-        let first = u32::from_le_bytes([luck[0], luck[1], luck[2], 0]) as usize % room.bytes.len();
+        let first = u32::from_le_bytes([luck[0], luck[1], luck[2], 0]) as usize % bytes.len();
         let last = first + usize::from(luck[3]) * 300;
         let to = room.folder.path(&format!("range-{n}"));
         if n > 0 {
             curl.arg("--next").args(["-sS", "--fail"]);
         }
         curl.args(["-r", &format!("{first}-{last}"), "-o"]).arg(&to).arg(&url);
-        expected.push((to, first..(last + 1).min(room.bytes.len())));
+        expected.push((to, first..(last + 1).min(bytes.len())));
     }
     must(&mut curl);
     for (to, range) in expected {
-        assert!(std::fs::read(to).unwrap() == room.bytes[range.clone()], "{range:?}");
+        assert!(std::fs::read(to).unwrap() == bytes[range.clone()], "{range:?}");
     }
     let resumed = room.folder.path("resumed");
-    std::fs::write(&resumed, &room.bytes[..1_234_567]).unwrap();
+    std::fs::write(&resumed, &bytes[..1_234_567]).unwrap();
     must(room.client.command("curl").args(["-sS", "--fail", "-C", "-", "-o"]).arg(&resumed).arg(&url));
-    assert!(std::fs::read(resumed).unwrap() == room.bytes);
+    assert!(std::fs::read(resumed).unwrap() == bytes);
 }
 
 #[test]
 fn each_request_gets_the_right_status() {
-    let Some(room) = room(&[]) else { return };
-    let digest = room.digest;
+    let Some((room, bytes)) = room(&[]) else { return };
+    let digest = Digest::of(&bytes);
     let get = |path: &str, headers: &str| {
         format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{headers}\r\n")
     };
@@ -142,7 +130,7 @@ fn each_request_gets_the_right_status() {
 
 #[test]
 fn ten_thousand_requests_in_a_row_are_answered_in_order() {
-    let Some(room) = room(&[]) else { return };
+    let Some((room, _)) = room(&[]) else { return };
     let one = "HEAD /boot/boot-x86_64.efi HTTP/1.1\r\nHost: x\r\n\r\n";
     let answers = room.client.call(move || {
         let mut stream = TcpStream::connect((PROVISIONER, 80)).unwrap();
@@ -161,7 +149,7 @@ fn ten_thousand_requests_in_a_row_are_answered_in_order() {
 
 #[test]
 fn five_hundred_slow_clients_do_not_keep_fifty_from_their_file() {
-    let Some(room) = room(&["curl"]) else { return };
+    let Some((room, bytes)) = room(&["curl"]) else { return };
     let _slow_clients = room.client.call(|| {
         [(); 500].map(|()| {
             let mut stream = TcpStream::connect((PROVISIONER, 80)).unwrap();
@@ -179,6 +167,6 @@ fn five_hundred_slow_clients_do_not_keep_fifty_from_their_file() {
         .collect();
     for (mut child, to) in running {
         assert!(child.wait().unwrap().success());
-        assert!(std::fs::read(to).unwrap() == room.bytes);
+        assert!(std::fs::read(to).unwrap() == bytes);
     }
 }

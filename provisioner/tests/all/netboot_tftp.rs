@@ -3,10 +3,10 @@
 /// What the server refuses, and what it does with strangers.
 mod refusals;
 
-use crate::support::boot_servers::Servers;
-use crate::support::lan::{Folder, HostExt, QuietLan};
+use crate::support::boot_servers::{Room, room};
+use crate::support::lan::HostExt;
 use crate::support::tftp::{Client, Said, ack, read_request};
-use muster::boot::{event::BootEventKind, published::Published, table::BootTable};
+use muster::boot::event::BootEventKind;
 use netns::{Netns, must};
 use rig::lan::PROVISIONER;
 use std::{
@@ -14,23 +14,6 @@ use std::{
     process::Command,
     time::{Duration, Instant},
 };
-
-/// The fields are dropped in this order: the servers must end before their namespaces.
-struct Room {
-    servers: Servers,
-    published: Published,
-    folder: Folder,
-    client: Netns,
-    lan: QuietLan,
-}
-
-fn room(tools: &[&str]) -> Option<Room> {
-    let lan = QuietLan::with(tools)?;
-    let (ours, client) = (lan.provisioner(), lan.add_host(50));
-    let (published, folder) = (Published::default(), Folder::new());
-    let servers = Servers::start(ours, BootTable::default(), &published);
-    Some(Room { servers, published, folder, client, lan })
-}
 
 /// The name of another client, and a command that fetches the file `$1` to the path `$2`.
 type Fetcher = (&'static str, &'static str);

@@ -3,8 +3,8 @@
 use crate::support::home::{Home, config};
 use crate::support::lan::{Folder, HostExt, QuietLan};
 use crate::support::text;
-use muster::store::events;
-use muster::store::{Store, StoreError};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use muster::store::{Store, StoreError, events, keys::read_key};
 use netns::must;
 use rig::images::noise;
 use std::collections::BTreeMap;
@@ -36,17 +36,10 @@ fn files(archive: &Path) -> BTreeMap<String, Vec<u8>> {
 /// The secret as it is, in hexadecimal, and in base64 at each of its three alignments.
 fn writings(secret: &[u8]) -> Vec<Vec<u8>> {
     let hex: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
-    let base64 = (0..3).map(|before| {
-        // Six bits make a letter. The first and last letters also depend on the
-        // neighbours, so they are left out.
-        let bits: Vec<u8> = vec![0; before]
-            .iter()
-            .chain(secret)
-            .flat_map(|byte| (0..8).rev().map(move |bit| byte >> bit & 1))
-            .collect();
-        let letters = bits.chunks_exact(6).skip((before * 8).div_ceil(6));
-        let number = letters.map(|six| usize::from(six.iter().fold(0, |sum, bit| sum << 1 | bit)));
-        number.map(|n| b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"[n]).collect()
+    let base64 = (0..3).map(|before: usize| {
+        // Six bits make a letter. The first and last letters also depend on the neighbours, so they are left out.
+        let letters = BASE64_STANDARD.encode([&[0; 2][..before], secret].concat()).into_bytes();
+        letters[(before * 8).div_ceil(6)..(before + secret.len()) * 8 / 6].to_vec()
     });
     base64.chain([secret.to_vec(), hex.to_uppercase().into_bytes(), hex.into_bytes()]).collect()
 }
@@ -73,10 +66,7 @@ fn secrets(home: &Home) -> BTreeMap<String, Vec<u8>> {
     let operator = home.path("xdg/muster/lab/operator.key");
     let keys = ["root", "recovery", "online"].map(|name| state.key(name));
     for file in keys.into_iter().chain([operator]) {
-        let seed: String = std::fs::read_to_string(&file).unwrap().trim().into();
-        let digits =
-            seed.as_bytes().chunks(2).map(|pair| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16));
-        secrets.insert(file.display().to_string(), digits.map(Result::unwrap).collect());
+        secrets.insert(file.display().to_string(), read_key(&file).unwrap().seed().to_vec());
     }
     let sealed = noise(200, 0);
     let forgotten = "forgotten-file-Hunter2-Hunter2";

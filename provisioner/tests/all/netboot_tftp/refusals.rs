@@ -1,6 +1,6 @@
 //! Tests what the TFTP server refuses, and that forged packets do no harm.
 
-use super::room;
+use crate::support::boot_servers::room;
 use crate::support::lan::HostExt;
 use crate::support::tftp::{Client, Said, ack, read_request};
 use netns::must;

@@ -179,9 +179,12 @@ pub(crate) fn status(key: &SecretKey, state: State) -> Status {
 pub(crate) async fn order_for(served: &Served, key: &SecretKey, mac: u8) -> Order {
     let opened = served.post_json("/v1/admission", r#"{"minutes":30}"#).await;
     assert_eq!(opened.status, 200);
-    let answer: Answer = ask(&mut served.agent(key), "/agent/hello", &hello(1, mac)).await.unwrap();
+    order_in(ask(&mut served.agent(key), "/agent/hello", &hello(1, mac)).await.unwrap(), &served.trust)
+}
+
+pub(crate) fn order_in(answer: Answer, trust: &Trust) -> Order {
     let Answer::Install(order) = answer else { panic!("{answer:?}") };
-    order.verify(SignedBy::Online(&served.trust), &Recipient::default()).unwrap().into_inner()
+    order.verify(SignedBy::Online(trust), &Recipient::default()).unwrap().into_inner()
 }
 
 pub(crate) async fn claim(served: &Served, key: &SecretKey, order: &Order) -> ClaimAnswer {

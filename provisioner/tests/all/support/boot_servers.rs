@@ -1,6 +1,7 @@
 //! Runs the DHCP, TFTP and HTTP servers in the test's own process, and collects their events.
 
 use super::block_on;
+use super::lan::{Folder, QuietLan};
 use muster::{
     boot::{
         event::{BootEvent, BootEventKind},
@@ -16,6 +17,24 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::{mpsc::Receiver, oneshot, watch};
+
+/// Our servers and one client. The fields are dropped in this order: the servers must end before their namespaces.
+pub(crate) struct Room {
+    pub(crate) servers: Servers,
+    pub(crate) published: Published,
+    pub(crate) folder: Folder,
+    pub(crate) client: Netns,
+    pub(crate) lan: QuietLan,
+}
+
+/// `None` if one of these tools is missing.
+pub(crate) fn room(tools: &[&str]) -> Option<Room> {
+    let lan = QuietLan::with(tools)?;
+    let (ours, client) = (lan.provisioner(), lan.add_host(50));
+    let (published, folder) = (Published::default(), Folder::new());
+    let servers = Servers::start(ours, BootTable::default(), &published);
+    Some(Room { servers, published, folder, client, lan })
+}
 
 /// Our servers. Dropping them ends them, and a panic in them fails the test.
 pub(crate) struct Servers {

@@ -1,12 +1,13 @@
 //! Gives the rig's provisioner a temporary directory, and isolates it from the caller's environment.
 
-use super::api::{LIMIT, ONE, Served, cluster_toml, register_all};
+use super::api::{LIMIT, ONE, Served, cluster_toml, hello, order_in, register_all};
 use super::lan::{Folder, HostExt};
 use super::{block_on, text};
 use muster::store::{Store, keys, state_dir::StateDir};
 use muster_identity::http::Client;
 use muster_identity::{Expect, Identity, client_config};
 use muster_protocol::keys::SecretKey;
+use muster_protocol::order::Order;
 use muster_protocol::signed::Trust;
 use muster_protocol::wire::{self, Wire};
 use netns::{Netns, must};
@@ -148,6 +149,11 @@ impl Home {
 pub(crate) fn agent(trust: &Trust, key: &SecretKey) -> Client {
     let identity = Identity::agent(trust.cluster, key).unwrap();
     Client::new((PROVISIONER, 7480).into(), client_config(&identity, trust, Expect::Provisioner(0)).unwrap())
+}
+
+/// Says hello as the machine `one`, which must get an order.
+pub(crate) fn order(from: &Netns, trust: &Trust) -> Order {
+    order_in(ask(from, trust, "/agent/hello", &hello(1, 1)), trust)
 }
 
 /// Sends a request as an agent, from another host of the LAN.

@@ -13,36 +13,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The properties of a client's ROM.
-#[derive(Debug, Clone)]
-pub(crate) struct Rom {
-    pub(crate) mac: Mac,
-    pub(crate) class: &'static [u8],
-    pub(crate) architecture: &'static [u8],
-    pub(crate) guid: bool,
-}
-
-impl Rom {
-    pub(crate) fn edk2(mac: Mac) -> Self {
-        Self { mac, class: b"PXEClient:Arch:00007:UNDI:003016", architecture: &[0, 7], guid: true }
-    }
-
-    pub(crate) fn packet(&self, message: MessageType) -> Packet {
-        let mut packet = Packet::new(Op::Request, 0x1234_5678, self.mac);
-        packet.broadcast = true;
-        packet
-            .options
-            .set_message(message)
-            .set(code::MAX_SIZE, &[5, 192])
-            .set(code::PARAMETERS, &[1, 2, 3, 6, 12, 15, 43, 60, 66, 67, 97])
-            .set(code::NETWORK_INTERFACE, &[1, 3, 16])
-            .set(code::VENDOR_CLASS, self.class)
-            .set(code::ARCHITECTURE, self.architecture);
-        if self.guid {
-            packet.options.set(code::MACHINE_ID, &[0; 17]);
-        }
-        packet
-    }
+/// A packet as EDK2 on x86-64 sends it.
+pub(crate) fn edk2(mac: Mac, message: MessageType) -> Packet {
+    let mut packet = Packet::new(Op::Request, 0x1234_5678, mac);
+    packet.broadcast = true;
+    packet
+        .options
+        .set_message(message)
+        .set(code::MAX_SIZE, &[5, 192])
+        .set(code::PARAMETERS, &[1, 2, 3, 6, 12, 15, 43, 60, 66, 67, 97])
+        .set(code::NETWORK_INTERFACE, &[1, 3, 16])
+        .set(code::VENDOR_CLASS, b"PXEClient:Arch:00007:UNDI:003016")
+        .set(code::ARCHITECTURE, &[0, 7])
+        .set(code::MACHINE_ID, &[0; 17]);
+    packet
 }
 
 /// Sends `packets` by broadcast. Returns the replies that arrive at port 68 within
@@ -63,7 +47,7 @@ pub(crate) fn offer(host: &Netns, packet: &Packet, server: Ipv4Addr) -> Option<P
     host.call(move || first_from(&socket(68), (server, 67).into(), &bytes, (Ipv4Addr::BROADCAST, 67).into()))
 }
 
-/// Asks `server` on port 4011 from `port`, as a client that has its address.
+/// Asks `server` on port 4011 from `port`.
 pub(crate) fn ask_4011(host: &Netns, packet: &Packet, server: Ipv4Addr, port: u16) -> Option<Packet> {
     let bytes = packet.encode();
     host.call(move || first_from(&socket(port), (server, 4011).into(), &bytes, (server, 4011).into()))

@@ -1,7 +1,5 @@
 //! A TFTP client that follows the RFCs, or does what a test wants.
 
-use super::lan::HostExt;
-use netns::Netns;
 use std::{
     io::ErrorKind,
     net::{Ipv4Addr, SocketAddr, UdpSocket},
@@ -119,16 +117,6 @@ impl Client {
 }
 
 const DATA: u8 = 3;
-
-/// Fetches a file on a host's thread.
-pub(crate) fn get(
-    host: &Netns,
-    server: Ipv4Addr,
-    name: &'static str,
-    options: &'static [(&str, &str)],
-) -> Vec<u8> {
-    host.call(move || Client::new(server, 0).get(name, options))
-}
 
 pub(crate) fn read_request(name: &[u8], options: &[(&str, &str)]) -> Vec<u8> {
     let mut bytes = vec![0, 1];
