@@ -4,6 +4,7 @@
 use super::{
     events::Events,
     link::{LOOK, broadcast_udp, index, look, master},
+    ports::{PortError, PortKind, explain},
 };
 use crate::boot::{
     answer::{Destination, IgnoreReason, Port, Reply, answer},
@@ -38,7 +39,8 @@ pub struct Sockets {
 
 /// Opens 67 and 4011 on `interface`; must run inside a tokio runtime. The interface may get its address later: after a
 /// power cut, the router can need longer than this machine.
-pub fn open(interface: &str) -> io::Result<Sockets> {
+pub fn open(interface: &str) -> Result<Sockets, PortError> {
+    let listen = |port| broadcast_udp(interface, port).map_err(|error| explain(PortKind::Udp, port, error));
     let address = look(interface).map(|link| link.address);
     if address.is_none() {
         warn_of_no_address(interface);
@@ -47,8 +49,8 @@ pub fn open(interface: &str) -> io::Result<Sockets> {
         interface: interface.into(),
         index: index(interface),
         address,
-        dhcp: broadcast_udp(interface, 67)?,
-        boot: broadcast_udp(interface, 4011)?,
+        dhcp: listen(67)?,
+        boot: listen(4011)?,
     })
 }
 

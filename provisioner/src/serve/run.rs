@@ -84,7 +84,7 @@ fn open(config: &Config, main: &Runtime, files: &Runtime) -> anyhow::Result<Port
     let _inside = main.enter();
     let beacon = opened(PortKind::Udp, muster_protocol::beacon::PORT, beacon::open(interface))?;
     let dhcp = match provisioner.dhcp {
-        Dhcp::Proxy => Some(opened(PortKind::Udp, 67, dhcp::open(interface))?),
+        Dhcp::Proxy => Some(dhcp::open(interface)?),
         Dhcp::Off => None,
     };
     let tftp = opened(PortKind::Udp, 69, tftp::open(interface))?;

@@ -2,7 +2,7 @@
 //! leaves, and how it ends.
 
 use crate::support::home::{BINARY, Home, ask, config, order};
-use crate::support::lan::QuietLan;
+use crate::support::lan::{HostExt, QuietLan};
 use crate::support::proc_status;
 use crate::support::pxe;
 use muster_protocol::dhcp::MessageType;
@@ -35,6 +35,9 @@ fn one_store_has_one_provisioner_and_a_taken_port_names_its_holder() {
     service.stop();
     let took = began.elapsed();
     assert!(took < Duration::from_secs(60), "{took:?}: systemd would soon kill it");
+    let _boot_server = host.call(|| std::net::UdpSocket::bind("0.0.0.0:4011").unwrap());
+    let said = other.on(host, &["serve"]).stderr;
+    assert!(said.contains("port 4011/udp is in use by "), "{said}");
 }
 
 #[test]
