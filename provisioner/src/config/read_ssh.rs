@@ -48,7 +48,8 @@ pub(super) fn keys(reader: &mut Reader<'_>, written: Option<&Spanned<wire::Ssh>>
                 "copy the whole line of the .pub file again",
             );
         }
-        keys.push(key.to_string());
+        // sshd accepts tabs between the fields, but agents skip a key with a control character.
+        keys.push(key.replace(char::is_control, " "));
     }
     keys
 }
@@ -94,6 +95,14 @@ fn unbase64(text: &str) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::is_complete;
+
+    #[test]
+    fn a_key_with_tabs_reaches_the_nodes() {
+        let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGxhYmxhYmxhYmxhYmxhYmxhYmxhYmxhYmxhYmxhYmxh me";
+        let sound = include_str!("../../tests/fixtures/config/sound.toml");
+        let text = format!("{sound}[ssh]\nauthorized_keys = ['{}']\n", key.replace(' ', "\t"));
+        assert_eq!(crate::config::parse("t", &text).unwrap().authorized_keys, [key]);
+    }
 
     #[test]
     fn a_key_without_its_end_is_not_complete() {
