@@ -2,6 +2,7 @@
 
 use super::reader::Reader;
 use super::wire;
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use toml::Spanned;
 
 const KINDS: [&str; 5] = ["ssh-ed25519", "ssh-rsa", "ecdsa-sha2-", "sk-ssh-ed25519", "sk-ecdsa-sha2-"];
@@ -61,7 +62,7 @@ fn is_complete(kind: &str, blob: &str) -> bool {
         "sk-ecdsa-sha2-nistp256@openssh.com" => 4,
         _ => 3,
     };
-    let Some(bytes) = unbase64(blob) else { return false };
+    let Ok(bytes) = BASE64_STANDARD_NO_PAD.decode(blob.trim_end_matches('=')) else { return false };
     let mut rest = &*bytes;
     (0..fields).all(|at| {
         let Some((length, after)) = rest.split_first_chunk() else { return false };
@@ -70,26 +71,6 @@ fn is_complete(kind: &str, blob: &str) -> bool {
         rest = after;
         at > 0 || field == kind.as_bytes()
     })
-}
-
-fn unbase64(text: &str) -> Option<Vec<u8>> {
-    let (mut bytes, mut bits, mut count) = (Vec::new(), 0_u32, 0);
-    for digit in text.trim_end_matches('=').bytes() {
-        let value = match digit {
-            b'A'..=b'Z' => digit - b'A',
-            b'a'..=b'z' => digit - b'a' + 26,
-            b'0'..=b'9' => digit - b'0' + 52,
-            b'+' => 62,
-            b'/' => 63,
-            _ => return None,
-        };
-        (bits, count) = (bits << 6 | u32::from(value), count + 6);
-        if count >= 8 {
-            count -= 8;
-            bytes.push((bits >> count) as u8);
-        }
-    }
-    Some(bytes)
 }
 
 #[cfg(test)]
@@ -117,6 +98,7 @@ mod tests {
                 assert!(!is_complete(kind, &blob[..length]), "{length} of {key}");
             }
             assert!(!is_complete(kind, &blob.replacen('N', "_", 1)), "{key}");
+            assert!(!is_complete(kind, &format!("{blob}x")), "{key}");
         }
     }
 }
