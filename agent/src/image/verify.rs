@@ -44,13 +44,18 @@ impl SlotWriter<'_> {
     }
 
     /// How many frames from the start are already right. A resumed install continues after them.
-    pub fn complete_frames(&self, disk: &mut dyn Disk) -> Result<usize, WriteError> {
+    ///
+    /// An unreadable frame counts as wrong: a power cut can leave a sector unreadable until it is written again.
+    pub fn complete_frames(&self, disk: &mut dyn Disk) -> usize {
         let mut kept = 0;
-        self.read_back(disk, &Checksums::new(), |_frame, right| {
+        let read = self.read_back(disk, &Checksums::new(), |_frame, right| {
             kept += usize::from(right);
             right
-        })?;
-        Ok(kept)
+        });
+        if let Err(error) = read {
+            tracing::warn!("{:#}; writing that frame again", anyhow::Error::new(error));
+        }
+        kept
     }
 
     /// Reads frames in order and calls `judged` with the result of each, until that returns `false`.
@@ -96,6 +101,37 @@ impl SlotWriter<'_> {
             (Stored::Zero, _) => is_zero(raw),
             (Stored::Zstd { .. }, Some(written)) => checksum(raw) == *written,
             (Stored::Zstd { .. }, None) => Digest::of(raw) == entry.raw,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::blockdev::BlockDevice;
+    use muster_protocol::ids::Arch;
+    use muster_protocol::image::{Frame, ImageIndex};
+
+    #[test]
+    fn writing_resumes_at_an_unreadable_frame_but_verifying_fails_there() {
+        let index = ImageIndex {
+            arch: Arch::X86_64,
+            version: String::new(),
+            built_at: None,
+            kernel_release: String::new(),
+            raw_bytes: 8192,
+            blob: Digest([0; 32]),
+            blob_bytes: 0,
+            frames: vec![Frame { raw: Digest([0; 32]), stored: Stored::Zero }; 2],
+        };
+        // The second frame is behind the end of the file.
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(4096).unwrap();
+        let mut disk = BlockDevice::read_only(file.path(), 512).unwrap();
+        for workers in [0, 2] {
+            let slot = SlotWriter { index: &index, start: 0, frame: 4096, workers };
+            assert_eq!(slot.complete_frames(&mut disk), 1);
+            assert!(slot.verify(&mut disk, &Checksums::new(), &mut |_done| {}).is_err());
         }
     }
 }

@@ -170,7 +170,7 @@ fn write(
     let total = slot.index.raw_bytes;
     let (first, blank) = match begin {
         Begin::Fresh { blank } => (0, blank),
-        Begin::Resume | Begin::Done => (slot.complete_frames(disk).map_err(Cause::Write)?, false),
+        Begin::Resume | Begin::Done => (slot.complete_frames(disk), false),
     };
     let written = slot
         .write(disk, env.source(), first, blank, &mut |done| progress(done, total))

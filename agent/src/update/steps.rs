@@ -141,7 +141,7 @@ impl<'a> SystemDisk<'a> {
         // One thread, because the node's pods need the processors and the memory.
         let root = SlotWriter { index, start, frame: self.facts.sizes.frame, workers: 0 };
         let mut report = |step, done| report(&self.marker, progress(step, done, index.raw_bytes));
-        let first = root.complete_frames(self.disk)?;
+        let first = root.complete_frames(self.disk);
         let written = root.write(self.disk, source, first, false, &mut |done| report("write", done))?;
         let wrong = root.verify(self.disk, &written, &mut |done| report("verify", done))?;
         Ok(check_none_wrong(&wrong)?)
