@@ -136,6 +136,8 @@ async fn find(
     net: &mut Net,
     mut failed: Option<String>,
 ) -> anyhow::Result<Option<(Found, Provisioner)>> {
+    // If every conversation fails, the next beacon always comes before the next look at the disks.
+    machine.note_progress();
     let (trust, key) = (machine.trust()?.clone(), machine.key()?.secret.clone());
     let delegation = machine.numbers.delegation;
     let mut attempts = ConnectionAttempts::default();
@@ -342,6 +344,23 @@ mod tests {
         assert_eq!(answer_limit(true), Duration::from_secs(600));
     }
 
+    fn machine_of(cluster: &Cluster) -> Machine {
+        let mut machine = Machine::new(Box::leak(Box::new(Log::to_stderr())), "no kernel".into(), 0);
+        machine.trust = Some(cluster.trust.clone());
+        machine.key =
+            Some(NodeKey { secret: cluster.node(1), storage: KeyStorage::Disk, other_in_firmware: None });
+        machine
+    }
+
+    #[tokio::test]
+    async fn a_machine_that_looks_for_the_provisioner_again_is_not_stuck() {
+        let mut net = Net::of(vec![], Beacons::listen(loopback(249)).unwrap());
+        let (mut machine, (alive, heard)) = (machine_of(&Cluster::new()), std::sync::mpsc::channel());
+        machine.stuck_timer = Some(stranger::StuckTimer(alive));
+        let _pending = tokio::time::timeout(Duration::ZERO, find(&mut machine, &mut net, None)).await;
+        assert_eq!(heard.try_recv(), Ok(()));
+    }
+
     /// An attacker replays recorded beacons from 64 addresses that accept connections and never answer.
     #[tokio::test]
     async fn calls_that_are_replayed_do_not_keep_the_provisioner_away() {
@@ -350,10 +369,7 @@ mod tests {
         let address = Some(Address { cidr, gateway: None, dns: vec![], ntp: vec![] });
         let port = Port { name: "eth0".into(), mac: Mac([2; 6]), carrier: true, address, clash: None };
         let mut net = Net::of(vec![port], Beacons::listen(cidr.address).unwrap());
-        let mut machine = Machine::new(Box::leak(Box::new(Log::to_stderr())), "no kernel".into(), 0);
-        machine.trust = Some(cluster.trust.clone());
-        machine.key =
-            Some(NodeKey { secret: cluster.node(1), storage: KeyStorage::Disk, other_in_firmware: None });
+        let mut machine = machine_of(&cluster);
 
         let real = cluster.provisioner((loopback(65), 0).into()).await;
         let silent = |n| std::net::TcpListener::bind((loopback(n), real.port())).unwrap();

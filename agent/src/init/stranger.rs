@@ -50,7 +50,7 @@ impl Standing {
 }
 
 /// Restarts the machine if PID 1 hangs, for example in a driver or on a dead disk. Dropping it stops it.
-pub(super) struct StuckTimer(mpsc::Sender<()>);
+pub(super) struct StuckTimer(pub(super) mpsc::Sender<()>);
 
 impl StuckTimer {
     pub(super) fn start() -> std::io::Result<Self> {
