@@ -36,15 +36,14 @@ pub(super) fn free_name(root: &Root, fence: Number) -> String {
 }
 
 /// Copies etcd's files into this directory beside the datastore. The directory is there only when it is complete.
+/// It deletes no old datastore, because the recovery may need a snapshot in one.
 pub(super) fn archive_copy(root: &Root, name: &str) -> Result<(), StateError> {
     let db = root.path(DB);
     let (half, path) = (db.with_file_name("db-copy.part"), db.with_file_name(name));
     let copied = remove_tree(&half)
         .and_then(|()| copy_folder(&db.join("etcd"), &half.join("etcd")))
         .and_then(|()| replace(&half, &path));
-    copied.map_err(|source| StateError::Write { path, source })?;
-    delete_surplus(root);
-    Ok(())
+    copied.map_err(|source| StateError::Write { path, source })
 }
 
 /// Puts etcd's files back from the copy, which stays.
@@ -89,7 +88,7 @@ pub(super) fn size(folder: &Path) -> u64 {
     entries.map(one).sum()
 }
 
-fn delete_surplus(root: &Root) {
+pub(super) fn delete_surplus(root: &Root) {
     for old in surplus(archives(root)) {
         let path = root.path(DB).with_file_name(old.name());
         if let Err(error) = remove_tree(&path) {
@@ -235,6 +234,20 @@ mod tests {
             restore_copy(&root, &name).unwrap();
         }
         assert_eq!(size(&root.path(DB).join("etcd")), 3);
+    }
+
+    #[test]
+    fn a_copy_leaves_the_snapshots_of_old_datastores_for_the_recovery() {
+        let root = scratch();
+        let snapshots = [(1, "a-1"), (2, "a-2"), (3, "a-3"), (3, "a-4")].map(|(fence, name)| {
+            format!("{DB}-before-{}/snapshots/etcd-snapshot-{name}", Cluster::number(fence))
+        });
+        snapshots.iter().for_each(|path| root.write(path, b"", 0o600).unwrap());
+        fill(&root, "x");
+        archive_copy(&root, &free_name(&root, Cluster::number(7))).unwrap();
+        assert!(snapshots.iter().all(|path| root.exists(path)));
+        delete_surplus(&root);
+        assert_eq!(archives(&root).len(), KEPT);
     }
 
     #[test]

@@ -8,7 +8,7 @@
 /// Looks for a quorum before anything is changed.
 mod watch;
 
-use super::archive::{archive_copy, free_name, restore_copy, size};
+use super::archive::{archive_copy, delete_surplus, free_name, restore_copy, size};
 use super::config::Datastore;
 use super::local::LocalState;
 use super::record::{DB, DatastoreFiles, GateState, RECOVERY, read_datastore};
@@ -301,7 +301,9 @@ async fn carry_out(root: &Root, local: &LocalState, recovery: &Recovery) -> anyh
     unless_interrupted(&mut interrupt, INTERRUPTED, reset(root, recovery)).await?;
     hold::release(root)?;
     root.remove(RECOVERY)?;
-    units::start(unit).await.context("starting k3s")
+    let started = units::start(unit).await.context("starting k3s");
+    delete_surplus(root);
+    started
 }
 
 async fn unless_interrupted(
