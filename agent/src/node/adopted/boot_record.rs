@@ -5,7 +5,7 @@ use crate::net::route::{OwnPort, port_towards, port_with};
 use crate::node::boot_info::unknown_boot;
 use crate::state::{BOOT, BootRecord, Root, StateError, boot_id};
 use muster_protocol::hello::{Hello, HighestSeen};
-use muster_protocol::ids::Mac;
+use muster_protocol::ids::{Cidr, Mac};
 use muster_protocol::inventory::Inventory;
 use muster_protocol::manifest::Manifest;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -66,7 +66,27 @@ pub(crate) fn refresh(root: &Root, boot: &mut BootRecord, manifest: &Manifest) -
 
 /// For the node service, and for the gate before each start of k3s.
 pub(crate) fn save(root: &Root, record: &BootRecord) -> Result<(), StateError> {
+    // A record with any other prefix could not be read again.
+    let address = record.address.map(|cidr| Cidr { prefix: cidr.prefix.clamp(8, 30), ..cidr });
     // Plain data always serializes.
-    let json = serde_json::to_vec_pretty(record).unwrap_or_default();
+    let json = serde_json::to_vec_pretty(&BootRecord { address, ..record.clone() }).unwrap_or_default();
     root.write_if_other(BOOT, &json, 0o600).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::scratch;
+
+    #[test]
+    fn a_record_can_be_read_again_whatever_the_prefix_of_its_address() {
+        let (root, address) = (scratch(), Ipv4Addr::new(10, 0, 0, 5));
+        let inventory = crate::detect::inventory(root.as_path());
+        for prefix in [0, 24, 31, 32] {
+            let port = OwnPort { name: "wg0".into(), address: Cidr { address, prefix }, mac: None };
+            save(&root, &record(Some(port), &inventory, None, 80)).unwrap();
+            let read = root.boot(&root.path(BOOT)).unwrap().unwrap();
+            assert_eq!(read.address.map(|cidr| cidr.address), Some(address));
+        }
+    }
 }
