@@ -107,7 +107,11 @@ pub(super) async fn reboot(
     if reinstall && let Some(booted) = booted {
         blocking(move || slot::expect_reinstall(cluster, &booted).map_err(Error::msg)).await?;
     }
-    units::reboot(root).await.map_err(Error::msg)?;
+    if let Err(error) = units::reboot(root).await {
+        // k3s may have been stopped for the reboot.
+        hold::cancel_shutdown(root)?;
+        return Err(Error::msg(error));
+    }
     Ok("rebooting".into())
 }
 
@@ -116,6 +120,14 @@ mod tests {
     use super::*;
     use crate::testing::{Cluster, scratch};
     use std::os::unix::process::ExitStatusExt;
+
+    #[tokio::test]
+    async fn a_machine_that_does_not_reboot_starts_k3s_again() {
+        let root = scratch();
+        hold::hold_until_boot(&root).unwrap();
+        assert!(reboot(&root, ClusterId([9; 16]), None, false).await.is_err(), "there is no systemctl");
+        assert!(!hold::is_held(&root));
+    }
 
     #[test]
     fn a_member_is_removed_only_as_the_one_that_was_meant() {
