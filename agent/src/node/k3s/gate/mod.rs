@@ -71,7 +71,9 @@ const NODE_PASSWORD: &str = "/etc/rancher/node/password";
 pub enum GateError {
     #[error(transparent)]
     State(#[from] StateError),
-    #[error("k3s was stopped to reinstall or remove this node\nhint: run muster status to see the progress")]
+    #[error(
+        "k3s was stopped to reboot, power off, reinstall or remove this node\nhint: run muster status to see the progress"
+    )]
     Held,
     #[error(
         "k3s cannot start while {0} is writable without its data disk\nhint: run muster status to see why"

@@ -158,6 +158,9 @@ async fn what_a_command_has_stopped_starts_after_it_was_released_only() {
     assert!(matches!(pass(&root).await, Err(GateError::Held)));
     assert!(root.exists(GRANT) && GateState::load(&root).unwrap() == GateState::default());
     hold::release(&root).unwrap();
+    hold::hold_until_boot(&root).unwrap();
+    assert!(pass(&root).await.unwrap_err().to_string().contains("to reboot, power off"));
+    hold::release(&root).unwrap();
     pass(&root).await.unwrap();
 }
 
