@@ -135,8 +135,13 @@ impl Site {
         let text = std::fs::read_to_string(self.provisioner.serve_log())?;
         let of_machine = format!("machine=\"{}\"", self.vm().name());
         let lines = || text.lines().filter(|line| line.contains(&of_machine));
-        let count = |words: &str| lines().filter(|line| line.contains(words)).count();
-        Ok(Orders { made: count("install ordered on disk "), done: count("install finished (order ") })
+        // In `first-release`, commit e636d78 installs the machine, and logs it in other words.
+        let count =
+            |new: &str, old: &str| lines().filter(|line| line.contains(new) || line.contains(old)).count();
+        Ok(Orders {
+            made: count("install ordered on disk ", " to install on disk "),
+            done: count("install finished (order ", " is done: installed"),
+        })
     }
 
     /// Checks that one order was made and carried out, by the log and by the store. Returns its number.
