@@ -54,6 +54,8 @@ mod node_change;
 mod node_command;
 /// `muster node show`.
 mod node_show;
+/// Replaces the agents of 0.1.0 before an OS update.
+mod old_agents;
 mod plan;
 /// Asks what pods would lose in a change.
 mod pod_data;

@@ -1,32 +1,25 @@
 //! `muster apply --system`: shows which nodes get another system, asks, and starts the rollout.
 //! Also the lines about systems in `muster status`.
 
-use super::adopt::agent_key;
 use super::client::Client;
 use super::confirm::confirm;
 use super::exit::{Code, Failure};
-use super::image::parts;
+use super::old_agents;
 use super::pod_data::{PodFacts, drained};
-use super::progress::{self, AWAY, pause, status_unless_away};
-use super::ssh::Remote;
+use super::progress::{self, AWAY, status_unless_away};
 use super::{Common, Output, duration, print};
 use crate::api::change::ChangeKind;
 use crate::api::os_update::{ApplySystem, NodeSystemPlan, READY_WITHIN_S, SystemPart, SystemStep};
 use crate::api::recipe::Recipe;
 use crate::api::routes;
-use crate::api::status::{ClusterStatus, MachinePart};
+use crate::api::status::ClusterStatus;
 use crate::cluster::reasons::Refusal;
 use crate::config::{self, ConfigError};
-use anyhow::{Context, anyhow, ensure};
+use anyhow::anyhow;
 use clap::Args;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
-/// The boot image puts the agent there, in memory.
-const AGENT: &str = "/run/muster/bin/muster-agent";
-/// An agent that has restarted reports within seconds.
-const REPORTS: Duration = Duration::from_secs(120);
 /// What `--wait` allows each node for its download, drain and restart.
 const PER_NODE_S: u64 = 30 * 60;
 /// Printed when `--wait` ends before the rollout does.
@@ -43,7 +36,7 @@ pub(super) struct SystemArgs {
     /// Also update nodes that run a newer node image than the one being rolled out
     #[arg(long, requires = "system")]
     allow_older: bool,
-    /// First copy the current agent, as root over SSH, to nodes whose agent is too old for OS updates
+    /// First copy the current agent, as root over SSH, to nodes that have an agent of Muster 0.1.0
     #[arg(long, requires = "system")]
     ssh: bool,
     /// The directory with muster-agent-ARCH [default: beside this program, then /usr/local/lib/muster and /usr/lib/muster]
@@ -84,7 +77,10 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
         recipe: recipe_of_file(common),
     };
     let mut plan = client.call(routes::APPLY_SYSTEM, &ask)?;
-    let gets_agent = |node: &NodeSystemPlan| args.ssh && node.step == SystemStep::OldAgent;
+    let at_risk = old_agents::at_risk(&plan.nodes, &client.get(routes::STATUS)?);
+    let gets_agent = |node: &NodeSystemPlan| {
+        args.ssh && (node.step == SystemStep::OldAgent || at_risk.contains(&node.name))
+    };
     let restarts = |node: &NodeSystemPlan| node.step.restarts() || gets_agent(node);
     let nodes = drained(&mut client, |name| plan.nodes.iter().any(|it| it.name == *name && restarts(it)))?;
     let facts = PodFacts::gather(&mut client, &nodes)?;
@@ -94,6 +90,7 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
         Output::Table => print::out(&table(&plan.nodes, args.ssh))?,
     }
     print::notes(&facts.describe_drain());
+    old_agents::note(&at_risk, args.ssh).iter().for_each(|note| print::note(note));
     for failed in &plan.failed {
         print::note(&format!("warning: {}", print::clean(&failed.describe())));
     }
@@ -119,7 +116,7 @@ pub(super) fn apply(common: &Common, options: &PlanOptions, args: &SystemArgs) -
         return Err(anyhow!("no node can be updated; the table shows why").into());
     }
     for node in plan.nodes.iter().filter(|node| gets_agent(node)) {
-        renew_agent(&mut client, args, &ask, node)?;
+        old_agents::replace(&mut client, args.parts.as_deref(), node)?;
     }
     // If nothing changes, this only ends the warning about an earlier rollout.
     let images = Some(plan.nodes.iter().map(|node| node.image).collect());
@@ -207,51 +204,6 @@ fn dated(version: &str, built_at: Option<u64>) -> String {
     format!("{version} ({})", time.split(' ').next().unwrap_or_default())
 }
 
-/// Replaces the agent in the node's memory, and waits until it reports. k3s goes on running.
-fn renew_agent(
-    client: &mut Client,
-    args: &SystemArgs,
-    ask: &ApplySystem,
-    node: &NodeSystemPlan,
-) -> Result<(), Failure> {
-    let name = &node.name;
-    send_agent(&client.machine(name)?, args)?;
-    let until = Instant::now() + REPORTS;
-    let is_old = |node: &NodeSystemPlan| node.name == *name && node.step == SystemStep::OldAgent;
-    while client.call(routes::APPLY_SYSTEM, ask)?.nodes.iter().any(is_old) {
-        if Instant::now() > until {
-            let hint = "hint: `systemctl status muster-agent` on the node shows why; a reboot restores the old agent";
-            return Err(Code::TimedOut.because(format!("the new agent on {name} does not report\n{hint}")));
-        }
-        pause();
-    }
-    Ok(())
-}
-
-fn send_agent(machine: &MachinePart, args: &SystemArgs) -> anyhow::Result<()> {
-    let name = &machine.name;
-    let unknown = || {
-        format!("the address or the architecture of `{name}` is not known\nhint: muster node explain {name}")
-    };
-    let address: std::net::IpAddr = machine.address.as_deref().with_context(unknown)?.parse()?;
-    let path =
-        parts::agent(args.parts.as_deref(), machine.architecture.as_deref().with_context(unknown)?.parse()?)?;
-    let agent = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
-    let ssh = Remote::new(&format!("root@{address}"), None)?;
-    // The node has said this address itself, and another machine may have it by now.
-    ensure!(
-        agent_key(&ssh, AGENT)?.is_some_and(|key| machine.key == Some(key)),
-        "the machine at {address} does not have the key of `{name}`\nhint: muster node explain {name}"
-    );
-    print::note(&format!("sending the current agent to {name}"));
-    let (new, length) = (format!("{AGENT}.new"), agent.len());
-    let script = format!(
-        "cat >{new} && test $(wc -c <{new}) = {length} && chmod 755 {new} && {new} version && mv {new} {AGENT} \
-         && systemctl restart muster-agent"
-    );
-    ssh.send(&script, &agent).map(drop)
-}
-
 /// With `wait`, shows each phase until the rollout has ended.
 pub(super) fn started(client: &mut Client, wait: bool, limit_s: u64, continues: &str) -> Result<(), Failure> {
     if !wait {
@@ -325,6 +277,7 @@ pub(super) fn status_lines(status: &ClusterStatus, verbose: bool) -> Vec<String>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::status::MachinePart;
 
     fn planned(name: &str, step: SystemStep) -> NodeSystemPlan {
         NodeSystemPlan {

@@ -11,6 +11,8 @@ use std::process::Command;
 pub const DISK_BYTES: u64 = 24 << 30;
 /// The boot image's trust file.
 pub const TRUST: &str = "etc/muster/trust";
+/// If this file exists, the firmware keeps the boot entries that `BootOrder` does not list.
+pub const KEEPS_ENTRIES: &str = "firmware-keeps-entries";
 pub const DISK: &str = "dev/nvme0n1";
 /// A second disk, if [`Container::add_data_disk`] has put it in.
 pub const DATA_DISK: &str = "dev/sda";

@@ -11,7 +11,7 @@ use muster_protocol::build_id::{self, BuildId};
 use muster_protocol::dhcp::{MessageType, Op, Packet, code};
 use muster_protocol::ids::Mac;
 use netns::said;
-use rig::container::blank::TRUST;
+use rig::container::blank::{KEEPS_ENTRIES, TRUST};
 use rig::lan::PROVISIONER;
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -40,7 +40,9 @@ pub(crate) fn load_from_disk(root: &Path, disk: &mut dyn Disk, plan: &Plan) -> a
     let mut dir = BootDirectory::Default;
     if let Some(mut variables) = Efivars::at(root, GLOBAL) {
         variables.delete("BootCurrent")?;
-        drop_unlisted_entries(&mut variables)?;
+        if !root.join(KEEPS_ENTRIES).exists() {
+            drop_unlisted_entries(&mut variables)?;
+        }
         if let Some(&[low, high]) = variables.read("BootNext")?.as_deref() {
             variables.delete("BootNext")?;
             variables.write("BootCurrent", &[low, high])?;

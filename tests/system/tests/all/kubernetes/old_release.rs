@@ -6,12 +6,17 @@ use super::{SERVERS, WORKER};
 use crate::os_update::{register, versions};
 use rig::cluster::{Cluster, Mode};
 use rig::config::{Config, name};
-use rig::programs::{KUBERNETES, arch, built, node_image, old_release};
+use rig::container::blank::KEEPS_ENTRIES;
+use rig::programs::{KUBERNETES, arch, built, node_image, old_release, strip};
 use rig::status::Machine;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 const MODE: Mode = Mode::Full(KUBERNETES);
+/// On a real node the agent is a file, which can be replaced. In a container it is a bind mount.
+const UNBIND_AGENT: &str =
+    "cd /run/muster/bin; cp muster-agent copy; umount -l $PWD/muster-agent; mv copy muster-agent";
 
 #[test]
 #[cfg_attr(not(soak), ignore = "part of `make soak`")]
@@ -60,8 +65,26 @@ fn a_cluster_of_the_previous_release_is_upgraded_and_keeps_its_data() {
 
     register(&cluster, "second", &node_image().unwrap());
     boot_next(built("muster-agent").parent().unwrap(), &programs);
+    // The servers' firmware deletes the old agent's trial entry, so they need the new agent first. The worker does not.
+    (1..=3).for_each(|n| drop(cluster.machine(n).run(UNBIND_AGENT)));
+    cluster.machine(4).put(KEEPS_ENTRIES, b"");
+    cluster.machine(4).run("systemctl stop ssh.socket ssh.service");
+    strip("muster-agent", &programs.join(format!("muster-agent-{}", arch())));
     // The old release's image may have been built after today's.
-    muster.must(&["apply", "--system", "--yes", "--wait", "--allow-older"]);
+    let update = [
+        "apply",
+        "--system",
+        "--yes",
+        "--wait",
+        "--allow-older",
+        "--ssh",
+        "--parts",
+        programs.to_str().unwrap(),
+    ];
+    let said = muster.check(&update, Duration::from_secs(1200)).unwrap().stderr;
+    cluster.note(&said);
+    assert_eq!(said.matches("updates with its old agent").count(), 1);
+    assert!(said.contains("mini-pc-4 updates with its old agent"));
     assert_eq!(versions(&cluster), ["second"; 4]);
     cluster.adopt(cluster.container(WORKER));
     let is_new = |agent: &String| agent.starts_with(env!("CARGO_PKG_VERSION"));
