@@ -86,7 +86,7 @@ impl Remote {
         match (done.status.code(), parts.next(), parts.next(), parts.next()) {
             (Some(0), _, Some(printed), Some(_)) => Ok(printed.trim_start_matches('\n').into()),
             (Some(255), _, None, _) => bail!(
-                "cannot reach {} over SSH\nhint: `ssh {}` must work from this host; --port names another port",
+                "cannot reach {} over SSH\nhint: `ssh {}` must work from this host (muster adopt has --port)",
                 self.target,
                 self.target
             ),
