@@ -72,6 +72,7 @@ impl PodFacts {
             let data = runtime.block_on(asked)?.map_err(|error| error.to_string());
             facts.nodes.push(NodeFacts { name: name.clone(), data, last });
         }
+        facts.nodes.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(facts)
     }
 }
