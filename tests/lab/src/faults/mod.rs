@@ -160,7 +160,7 @@ pub fn run(asked: &Faults) -> Result<bool> {
         let (well, seconds) = (result.is_ok(), began.elapsed().as_secs_f64());
         let Passed { line, figures } = result.unwrap_or_else(|error| {
             site.print_last_lines();
-            failed.push(test.word());
+            failed.push((test.word(), format!("{error:#}")));
             Passed { line: format!("{error:#}"), figures: Value::Null }
         });
         println!("{test:18} {}, {seconds:.0} s: {line}", if well { "passed" } else { "FAILED" });
@@ -173,9 +173,13 @@ pub fn run(asked: &Faults) -> Result<bool> {
     kept.filter(|_| !asked.keep).map(Site::remove_state).transpose()?;
 
     let seconds = began.elapsed().as_secs_f64();
+    // CI may show only the end of the output.
+    for (test, cause) in &failed {
+        println!("{test} FAILED: {cause}");
+    }
     let summary = match failed.len() {
         0 => format!("all {all} fault tests passed,"),
-        count => format!("{count} of {all} fault tests FAILED: {};", failed.join(", ")),
+        count => format!("{count} of {all} fault tests FAILED,"),
     };
     println!("{summary} {seconds:.0} s in total, seed {seed}");
     let report = json!({ "seed": seed, "total_s": seconds, "stories": entries, "stand_ins": STAND_INS });
