@@ -144,6 +144,12 @@ impl Site {
         })
     }
 
+    /// How often the provisioner has sent a whole boot image, to any machine.
+    pub(super) fn boot_image_downloads(&self) -> Result<usize> {
+        let text = std::fs::read_to_string(self.provisioner.serve_log())?;
+        Ok(text.lines().filter(|line| line.contains("file sent") && line.contains("name=\"boot-")).count())
+    }
+
     /// Checks that one order was made and carried out, by the log and by the store. Returns its number.
     pub(super) fn one_install(&mut self) -> Result<String> {
         let orders = self.orders()?;

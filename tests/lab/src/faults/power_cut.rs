@@ -1,7 +1,7 @@
 //! Fault test `power-cut`: one install with several power cuts, each in another step, and once without a cable. The seed
 //! decides which unflushed writes are kept, torn or lost. The machine must continue the install, and its marker must
 //! never say `installed` while the root partition differs from the image. The first boot is by PXE, the next ones by UEFI HTTP.
-//! The last one is by PXE again, and without a serial port.
+//! The last one is without a serial port.
 
 use super::disk::{ESP, ROOT_A, differs, marker};
 use super::machine::{AGENT, LONG, Since, passed};
@@ -73,21 +73,19 @@ pub(super) fn run_test(site: &mut Site, is_soak: bool, seed: u64) -> Result<Pass
     }
     // From here on, it starts its own system although it asks the network at every start.
     site.vm_mut().try_first(First::Network);
-    site.vm_mut().boot_by_http(false);
     site.vm_mut().set_serial_port(false)?;
+    let downloads = site.boot_image_downloads()?;
     let last = site.power_on()?;
     let took = site.own_system(last)?;
-    site.see("the download of its boot image", AGENT, |_, seen| {
-        seen.steps_since(last.ms).any(|step| step == "boot-file")
-    })?;
-    // The boots of later tests are faster that way.
-    site.vm_mut().boot_by_http(true);
+    // The stages in the status cannot show this. If the last cut kept the marker, the machine is installed, and on a busy
+    // host its boot image stops waiting for the provisioner before it has reported any.
+    ensure!(site.boot_image_downloads()? > downloads, "it booted from its disk without trying the network");
     ensure!(look(site)? == "installed", "the system is running from a disk that is not marked as installed");
     let number = site.one_install()?;
     let all = (site.now().ms - began.ms) as f64 / 1000.0;
     passed(
         format!(
-            "{} cuts and a pulled cable in one install (seeds from {seed} on), then booted by PXE without a serial port in {took:.0} s; order {number} executed once, root identical to the image",
+            "{} cuts and a pulled cable in one install (seeds from {seed} on), then netbooted without a serial port in {took:.0} s; order {number} executed once, root identical to the image",
             places.len()
         ),
         json!({ "cuts": cuts, "own_system_s": took, "seconds": all, "order": number }),
