@@ -69,7 +69,9 @@ for arch in "${architectures[@]}"; do
     fi
     for program in "${programs[@]}"; do
         read -r crate bin < <(crate_of "$program")
-        install -m 755 "$CARGO_TARGET_DIR/$target/$profile/$bin" "$dist/$bin-$arch"
+        # A running lab must never find half a program.
+        install -m 755 "$CARGO_TARGET_DIR/$target/$profile/$bin" "$dist/$bin.partial"
+        mv "$dist/$bin.partial" "$dist/$bin-$arch"
         say "$bin-$arch: $(($(stat -c %s "$dist/$bin-$arch") / 1024)) KiB"
         if [ "$profile" = release ] && [ "$program" != standin ]; then
             mkdir -p "$dist/notices"

@@ -20,8 +20,10 @@ beside lab-systems systems
 
 if [ -z "${MUSTER_BUILT:-}" ]; then cargo build --quiet --locked --workspace --bins; fi
 mkdir -p target/programs
+# Another lab may be using these programs, so each is replaced in one step.
 for program in muster k3s-standin; do
-    strip -o "target/programs/$program-$machine" "${CARGO_TARGET_DIR:-target}/debug/$program"
+    strip -o "target/programs/$program.$$" "${CARGO_TARGET_DIR:-target}/debug/$program"
+    mv "target/programs/$program.$$" "target/programs/$program-$machine"
 done
 scripts/build-static.sh lab "$machine" agent
 for arch in "${lab_architectures[@]}"; do
