@@ -50,11 +50,15 @@ impl Disk {
         ensure!(have == 0 || have == size, "disk file {} has {have} bytes, wanted {size}", path.display());
         file.set_len(size)?;
         let control = socket.with_added_extension("control");
+        // The socket's file exists before nbdkit listens. It writes this one when it is ready.
+        let ready = socket.with_added_extension("pid");
         let mut command = Command::new("nbdkit");
-        command.args(["--exit-with-parent", "--unix"]).arg(socket).args(["python", PLUGIN]);
+        command.args(["--exit-with-parent", "--pidfile"]).arg(&ready);
+        command.arg("--unix").arg(socket).args(["python", PLUGIN]);
         command.arg(format!("file={}", path.display())).arg(format!("control={}", control.display()));
         let nbdkit =
-            Child::start_server("nbdkit", command, &path.with_extension("nbdkit.log"), || socket.exists())?;
+            Child::start_server("nbdkit", command, &path.with_extension("nbdkit.log"), || ready.exists())?;
+        fs::remove_file(&ready).with_context(|| ready.display().to_string())?;
         Ok(Self { file, socket: socket.into(), control, nbdkit })
     }
 

@@ -3,6 +3,7 @@
 use super::console::{Echo, Line};
 use super::qmp;
 use netns::stop;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,11 @@ const DELAY: Duration = Duration::from_secs(20);
 /// after PID 1 began to wait for it. Each line also goes to `next`.
 pub(super) fn follow(socket: PathBuf, nics: Vec<usize>, next: Option<Echo>) -> Echo {
     // These fail only if the machine is off.
-    let set = move |up| nics.iter().for_each(|n| drop(qmp::set_link(&socket, *n, up)));
+    let set = move |up| {
+        for n in &nics {
+            drop(UnixStream::connect(&socket).map(|stream| qmp::set_link(&stream, *n, up)));
+        }
+    };
     Echo(Arc::new(move |line: &Line| {
         if line.text.contains("as PID 1") {
             set(false);

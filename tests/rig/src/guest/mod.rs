@@ -21,15 +21,16 @@ pub use hardware::Hardware;
 pub use spec::{Arch, Bus, Direct, DiskSpec, First, NicModel, NicSpec, Spec};
 pub use variant::{ORDINARY_PC, Variant};
 
-use crate::child::Child;
+use crate::child::{Child, last_lines};
 use crate::lan::{Lan, Port};
 use crate::programs;
-use crate::wait::{clock_ms, poll, wait_until};
+use crate::wait::{clock_ms, poll};
 use anyhow::{Context, Result, bail, ensure};
 use arguments::{Wiring, arguments, program};
 use disk::{Cut, Disk};
 use firmware::Firmware;
-use serde_json::json;
+use serde_json::{Value, json};
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -155,10 +156,7 @@ impl Guest {
         let mut command = self.hub.command(program(self.spec.arch));
         command.args(arguments(&self.spec, &self.wiring, &accel::accel(self.spec.arch)));
         command.args(real_time_clock(self.spec.clock_error_s)?);
-        let log = self.folder.join(format!("{}.qemu.log", self.spec.name));
-        // A killed QEMU leaves its socket behind.
-        let _ = std::fs::remove_file(&self.wiring.qmp);
-        let (qemu, output) = Child::start_piped(&self.spec.name, command, &log)?;
+        let (qemu, output) = Child::start_piped(&self.spec.name, command, &self.log())?;
         let mut echo = self.echo.clone();
         if self.spec.late_link {
             let cabled = (0..).zip(&self.spec.nics).filter(|(_, nic)| nic.has_cable).map(|(n, _)| n);
@@ -176,13 +174,12 @@ impl Guest {
     /// Makes the watchdog end this QEMU instead of resetting it. An emulated machine that has run a whole system boots
     /// several times slower after a reset than in a new QEMU.
     pub fn let_watchdog_switch_off(&self) -> Result<()> {
-        qmp::execute(&self.wiring.qmp, "watchdog-set-action", json!({ "action": "poweroff" })).map(drop)
+        self.control("watchdog-set-action", json!({ "action": "poweroff" }))
     }
 
     /// Makes a restart of the guest end this QEMU, for the same reason.
     pub fn let_restart_switch_off(&self) -> Result<()> {
-        self.wait_for_control()?;
-        qmp::execute(&self.wiring.qmp, "set-action", json!({ "reboot": "shutdown" })).map(drop)
+        self.control("set-action", json!({ "reboot": "shutdown" }))
     }
 
     /// Waits until the machine has switched itself off.
@@ -197,8 +194,7 @@ impl Guest {
     /// Presses the power button of a machine that is on. Fails unless it switches itself off in time.
     pub fn shut_down(&mut self, limit: Duration) -> Result<()> {
         ensure!(self.is_on(), "{} is already off", self.spec.name);
-        self.wait_for_control()?;
-        qmp::execute(&self.wiring.qmp, "system_powerdown", json!({}))?;
+        self.control("system_powerdown", json!({}))?;
         self.wait_off(limit).context("it ignores its power button")?;
         self.qemu = None;
         Ok(())
@@ -249,8 +245,7 @@ impl Guest {
     /// The text that Linux shows on the screen. `NAME.screen.ppm` keeps the picture, and `NAME.screen` the text.
     pub fn screen(&self) -> Result<String> {
         let file = std::path::absolute(self.folder.join(format!("{}.screen.ppm", self.spec.name)))?;
-        self.wait_for_control()?;
-        qmp::execute(&self.wiring.qmp, "screendump", json!({ "filename": file }))?;
+        self.control("screendump", json!({ "filename": file }))?;
         let text = screen::text(&std::fs::read(&file)?)?;
         std::fs::write(file.with_extension(""), &text)?;
         Ok(text)
@@ -274,18 +269,28 @@ impl Guest {
         if self.is_on() { self.set_link(up) } else { Ok(()) }
     }
 
-    fn wait_for_control(&self) -> Result<()> {
-        let listens = || Ok(self.wiring.qmp.exists() || !self.is_on());
-        wait_until("QEMU's control socket", Duration::from_secs(60), listens)
+    fn log(&self) -> PathBuf {
+        self.folder.join(format!("{}.qemu.log", self.spec.name))
+    }
+
+    /// Connects to QEMU's control socket. Its file exists before QEMU listens, so only a connection shows that it is ready.
+    fn connect(&self) -> Result<UnixStream> {
+        let connect = || {
+            ensure!(self.is_on(), "{} is off. QEMU's log:\n{}", self.spec.name, last_lines(&self.log(), 5));
+            Ok(UnixStream::connect(&self.wiring.qmp))
+        };
+        let stream = poll(Duration::from_secs(60), connect, Result::is_ok)?;
+        stream.with_context(|| format!("control socket {}", self.wiring.qmp.display()))
+    }
+
+    fn control(&self, command: &str, arguments: Value) -> Result<()> {
+        qmp::execute(&self.connect()?, command, arguments)
     }
 
     fn set_link(&self, up: bool) -> Result<()> {
-        let mut result = Ok(());
-        self.wait_for_control()?;
-        for (n, nic) in self.spec.nics.iter().enumerate() {
-            result = result.and(qmp::set_link(&self.wiring.qmp, n, up && nic.has_cable));
-        }
-        result.with_context(|| format!("cable of {}", self.spec.name))
+        let set = |(n, nic): (usize, &NicSpec)| qmp::set_link(&self.connect()?, n, up && nic.has_cable);
+        let set = self.spec.nics.iter().enumerate().try_for_each(set);
+        set.with_context(|| format!("cable of {}", self.spec.name))
     }
 }
 
