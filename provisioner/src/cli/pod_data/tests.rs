@@ -72,11 +72,11 @@ This pod data is lost:
 This data is on other disks. It is kept, and its claims stay valid:
   shop/photos-claim  1.0 MiB  local volume /mnt/photos
 Measuring on w was cut short, so it may hold more.
-The claims shop/db-claim will be orphaned, and their pods cannot start. Afterwards, run:
+The claim shop/db-claim will be orphaned, and its pods cannot start. Afterwards, run:
   kubectl delete pvc -n shop db-claim --wait=false --ignore-not-found
   kubectl delete pod -n shop db-0 --wait=false --ignore-not-found
   kubectl delete pv db --wait=false --ignore-not-found
-The claims shop/lvm-claim will be orphaned if their volumes are lost, which is unknown.";
+The claim shop/lvm-claim will be orphaned if its volume is lost, which is unknown.";
     let text = facts().describe_loss(Loss::Erased);
     assert!(text.starts_with(expected), "{text}");
 }

@@ -201,18 +201,22 @@ impl PodFacts {
             possible.extend(volumes.filter_map(|place| Some((place.owner.as_ref()?, None))));
         }
         let mut text = String::new();
-        for (claims, verdict) in [
-            (certain, "will be orphaned, and their pods cannot start. Afterwards, run"),
-            (
-                possible,
-                "will be orphaned if their volumes are lost, which is unknown. Only in that case, run afterwards",
-            ),
-        ] {
+        for (claims, is_certain) in [(certain, true), (possible, false)] {
+            let (noun, their, volumes_are) = if claims.len() == 1 {
+                ("claim", "its", "volume is")
+            } else {
+                ("claims", "their", "volumes are")
+            };
+            let rest = if is_certain {
+                format!(", and {their} pods cannot start. Afterwards, run")
+            } else {
+                format!(" if {their} {volumes_are} lost, which is unknown. Only in that case, run afterwards")
+            };
             let names =
                 print::clean(&Vec::from_iter(claims.iter().map(|(claim, _)| claim.as_str())).join(", "));
             let commands = claims.iter().flat_map(|(claim, volume)| self.commands(claim, *volume));
-            text +=
-                &section(&format!("The claims {names} {verdict}:"), commands.map(|command| vec![command]));
+            let heading = format!("The {noun} {names} will be orphaned{rest}:");
+            text += &section(&heading, commands.map(|command| vec![command]));
         }
         if text.is_empty() { text } else { text + AFTERWARDS }
     }

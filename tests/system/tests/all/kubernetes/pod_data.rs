@@ -131,7 +131,7 @@ fn a_reinstall_lists_data_that_was_just_written(cluster: &Cluster) -> String {
         assert!(has_line(lost, &line), "{line:?}: {question}");
     }
     assert!(kept.contains("/var/mnt/disk") && !lost.contains("/var/mnt"), "{question}");
-    assert!(kept.contains("The claims default/data-db-0 will be orphaned,"), "{question}");
+    assert!(kept.contains("The claim default/data-db-0 will be orphaned,"), "{question}");
     question
 }
 
