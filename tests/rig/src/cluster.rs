@@ -59,7 +59,7 @@ impl Cluster {
         self.kept().for_each(|machine| self.adopt(machine));
         self.settle();
         if matches!(mode, Mode::Full(_)) {
-            self.provisioner.must(&["kubeconfig"]);
+            or_panic(self.provisioner.kubeconfig(&[]));
         }
     }
 

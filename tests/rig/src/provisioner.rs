@@ -157,6 +157,12 @@ impl<H: Host> Provisioner<H> {
         Ok(output)
     }
 
+    /// Runs `muster kubeconfig` until it succeeds. It gives the API servers only seconds, which a busy host may miss.
+    pub fn kubeconfig(&self, options: &[&str]) -> Result<Output> {
+        let args = [&["kubeconfig"], options].concat();
+        poll(START, || Ok(self.check(&args, START)), Result::is_ok)?
+    }
+
     /// It ignores the exit code, which also says whether all machines are ready.
     pub fn try_status(&self) -> Result<Status> {
         let Output { stdout, stderr, .. } = self.run(&["status", "-o", "json"], START)?;

@@ -13,7 +13,7 @@ const LIMIT: Duration = Duration::from_mins(15);
 impl Run<'_> {
     /// `image` is the node's busybox.
     pub(super) fn kata_pods(&self, node: &str, image: &str) -> Result<Vec<String>> {
-        self.site.provisioner.check(&["kubeconfig"], LIMIT)?;
+        self.site.provisioner.kubeconfig(&[])?;
         let memory = self.kubectl(&["get", "node", node, "-o", "jsonpath={.status.capacity.memory}"])?;
         let kib: u64 = memory
             .trim_end_matches("Ki")

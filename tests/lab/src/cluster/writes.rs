@@ -5,13 +5,12 @@ use anyhow::{Context, Result};
 use rig::clients::writer::Writer;
 use rig::status::Machine;
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 impl Run<'_> {
     /// Writes through these servers. Returns after the first acknowledged write, with their addresses.
     pub(super) fn start_writer(&self, servers: &[impl AsRef<str>]) -> Result<(Writer, Vec<Ipv4Addr>)> {
         // The writer does not keep its kubeconfig. This one is searched for secrets.
-        self.site.provisioner.check(&["kubeconfig"], Duration::from_secs(20))?;
+        self.site.provisioner.kubeconfig(&[])?;
         let address = |name: &_| Ok(self.host(AsRef::as_ref(name))?.parse()?);
         let addresses = servers.iter().map(address).collect::<Result<Vec<_>>>()?;
         Ok((Writer::start(&self.site, &addresses)?, addresses))

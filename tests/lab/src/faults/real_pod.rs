@@ -58,7 +58,7 @@ pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     site.see("both machines are ready", LONG, |answer, _| answer.machines.iter().all(Machine::is_ready))?;
     let ready = seconds();
     let (name, address) = (site.vm().name().to_owned(), new_system::address(site)?);
-    site.provisioner.check(&["kubeconfig"], AGENT)?;
+    site.provisioner.kubeconfig(&[])?;
     let program = kubernetes()?.join(version()).join("kubectl");
     let kubectl = |args: &[&str]| netns::said(site.provisioner.command(&program).args(args));
 

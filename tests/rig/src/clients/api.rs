@@ -2,7 +2,6 @@
 //! does, it trusts only the cluster's CA.
 
 use crate::provisioner::Provisioner;
-use crate::wait::LIMIT;
 use anyhow::{Context, Result};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
@@ -20,7 +19,7 @@ impl Api {
         // Not in the provisioner's directory, which tests search for the administrator's key.
         let dir = tempfile::tempdir()?;
         let file = dir.path().join("kubeconfig");
-        provisioner.check(&["kubeconfig".as_ref(), "--output".as_ref(), file.as_os_str()], LIMIT)?;
+        provisioner.kubeconfig(&["--output", &file.to_string_lossy()])?;
         let text = std::fs::read_to_string(file)?;
         let pem = |key: &str| -> Result<Vec<u8>> {
             let value = text.lines().find_map(|line| line.trim().strip_prefix(key));

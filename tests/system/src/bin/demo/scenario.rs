@@ -85,8 +85,8 @@ fn create_cluster(cluster: &Cluster, screen: &mut Screen) {
 }
 
 fn start_application(cluster: &Cluster) -> Client {
-    println!();
-    muster(cluster, &["kubeconfig"]);
+    println!("\n$ muster kubeconfig");
+    rig::or_panic(cluster.provisioner.kubeconfig(&[]));
     kubectl(cluster, &["get", "nodes"]);
     println!("\nDeploying a web application with six replicas and a disruption budget:");
     println!("$ kubectl apply -f tests/rig/src/clients/web.yaml");

@@ -252,10 +252,16 @@ fn wait_on_the_lan(cluster: &Watched, what: &str) {
     });
 }
 
+/// Runs `muster kubeconfig`, which names the servers that it passes over because they are slow.
+fn first_server_answers(cluster: &Watched, option: &str, file: &Path) -> bool {
+    let told = cluster.provisioner.kubeconfig(&[option, file.to_str().unwrap()]).unwrap().stderr;
+    !told.lines().any(|line| line.starts_with(&name(1)))
+}
+
 /// The access comes from a server's agent, which reads k3s's own file.
 fn an_operator_gets_access_and_the_provisioner_does_not(cluster: &Watched) {
     let file = cluster.dir.join("kubeconfig");
-    cluster.provisioner.must(&["kubeconfig", "--output", file.to_str().unwrap()]);
+    cluster.wait("the first server answers in time", || first_server_answers(cluster, "--output", &file));
     let text = fs::read_to_string(&file).unwrap();
     for n in 1..=3 {
         assert!(text.contains(&format!("server: https://{}:6443\n", address(n))), "{text}");
@@ -278,8 +284,10 @@ fn kubectl_uses_a_server_that_is_on(cluster: &Watched) {
     let file = cluster.dir.join("kubeconfig");
     let old = fs::read_to_string(&file).unwrap();
     let current = |n: u8| format!("current-context: lab-{}\n", name(n));
-    fs::write(&file, old.replace(&current(1), &current(3))).unwrap();
-    cluster.provisioner.must(&["kubeconfig", "--merge", file.to_str().unwrap()]);
+    cluster.wait("the first server answers in time", || {
+        fs::write(&file, old.replace(&current(1), &current(3))).unwrap();
+        first_server_answers(cluster, "--merge", &file)
+    });
     let new = fs::read_to_string(&file).unwrap();
     // The certificate may be another server's.
     let rest = |text: &str| -> Vec<String> {

@@ -65,7 +65,7 @@ fn the_address_survives_a_power_cut_a_stopped_k3s_and_a_cut_cable() {
     cluster
         .wait("the status names its server", || cluster.provisioner.status_text().contains(&line(&cluster)));
     let file = cluster.dir.join("kubeconfig");
-    cluster.provisioner.must(&["kubeconfig", "--output", file.to_str().unwrap()]);
+    cluster.provisioner.kubeconfig(&["--output", file.to_str().unwrap()]).unwrap();
     let written = std::fs::read_to_string(file).unwrap();
     let current = written.lines().find(|line| line.starts_with("current-context:")).unwrap();
     assert!(written.contains(&format!("https://{VIP}:6443")) && !current.contains("mini-pc"), "{current}");

@@ -89,7 +89,7 @@ fn the_container_image_installs_a_machine_and_keeps_its_state_in_one_volume() {
     machine.power_on();
     cluster.wait_for(&machine.name, "the machine is ready again", |it| it.is_ready_since(since));
     assert_eq!(machine.installs(), 1);
-    muster.must(&["kubeconfig"]);
+    muster.kubeconfig(&[]).unwrap();
     assert!(host.path(VOLUME).join("home/.kube/config").exists());
 }
 

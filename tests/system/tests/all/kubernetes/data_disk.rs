@@ -27,7 +27,7 @@ fn a_volume_on_a_data_disk_outlives_the_system_disk() {
     cluster.power_on();
     cluster.settle();
     assert_eq!(worker.run("ls /sys/block"), "nvme0n1\nsda\n", "it sees no disk of the host");
-    muster.must(&["kubeconfig"]);
+    muster.kubeconfig(&[]).unwrap();
     cluster.apply(include_str!("data_disk.yaml"));
     pod_prints(
         &cluster,
