@@ -15,6 +15,8 @@ pub enum Fault {
     LearnerStalls,
     /// The kubelet reports its Node as not ready.
     KubeletNotReady,
+    /// `--cluster-reset` does not begin.
+    ResetWaits,
 }
 
 impl Fault {
@@ -24,6 +26,7 @@ impl Fault {
             Self::PromotionWaits => "promotion-waits",
             Self::LearnerStalls => "learner-stalls",
             Self::KubeletNotReady => "kubelet-not-ready",
+            Self::ResetWaits => "reset-waits",
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Runs one start of `k3s server`, until it ends.
 
-use crate::base::faults::Faults;
+use crate::base::faults::{Fault, Faults};
 use crate::base::front::Front;
 use crate::base::http::Client;
 use crate::base::paths::Paths;
@@ -261,6 +261,9 @@ async fn try_live(
 /// Decides how etcd starts. A joining server waits here until it is added.
 async fn initial(k3s: &Rc<K3s>, begun: &Begun, kubelet: &Rc<Kubelet>) -> Result<Initial, End> {
     if k3s.settings.cluster_reset {
+        while k3s.faults.is_on(Fault::ResetWaits) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
         reset::prepare(k3s, &begun.etcd)?;
     }
     let name = datastore::own_name(&k3s.paths.name_file(), &k3s.node).context("db/etcd/name")?;

@@ -17,6 +17,12 @@ fn a_killed_learner_is_promoted_and_takes_the_quorum_with_it() {
     std::fs::write(&faults, "promotion-waits\n").unwrap();
     joins(&mut lab, 2);
     wait("a started learner", || lab.db_info(1).is_ok_and(|l| l == ["mini-pc-1", "mini-pc-2[learner]"]));
+    // etcd promotes only a learner that has caught up.
+    let index =
+        |n, key: &str| lab.gateway(n, "/v3/maintenance/status", "{}").1[key].as_str()?.parse::<u64>().ok();
+    wait("it is in sync", || {
+        index(1, "raftIndex").is_some_and(|all| index(2, "raftAppliedIndex") >= Some(all))
+    });
     lab.power_off(2);
     std::fs::remove_file(faults).unwrap();
     // it is promoted, but without a quorum the list cannot show it

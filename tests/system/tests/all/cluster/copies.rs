@@ -86,9 +86,12 @@ fn nobody_joins_before_every_server_was_heard(cluster: &Watched) {
         cluster.reasons(2).contains("mini-pc-3 has not reported since the provisioner started")
     });
     assert_eq!((cluster.machine(2).starts(), cluster.joins_granted()), (0, 0));
+    // Otherwise the join may end between two polls.
+    cluster.set_fault(&[1], Some("promotion-waits"));
     cluster.machine(3).power_on();
     cluster.wait("the second has the lock", || cluster.provisioner.lock() == Some(name(2)));
     cluster.machine(3).power_off();
+    cluster.set_fault(&[1], None);
     cluster.wait("two are voters", || cluster.etcd.voters(&[1, 2]) && cluster.provisioner.lock().is_none());
 }
 
@@ -106,7 +109,7 @@ fn a_learner_is_promoted_and_the_copy_does_nothing(cluster: &Watched, before: Pa
     cluster.provisioner.serve();
     let granted = cluster.joins_granted();
     cluster.wait("the old copy is recognised", || is_refused(cluster));
-    assert_eq!((cluster.provisioner.lock(), cluster.etcd.list(1).len()), (None, 3), "it knows no lock");
+    assert_eq!((cluster.provisioner.lock(), cluster.etcd.members(1).len()), (None, 3), "it knows no lock");
     let told = cluster.provisioner.refused(&["cluster", "unlock", "--confirm", "lab"]);
     assert!(told.contains("put the newest copy"), "{told}");
     cluster.set_fault(&[1, 2], None);
@@ -145,8 +148,8 @@ fn an_added_server_waits_for_the_newest_copy(cluster: &Watched, before: PathBuf)
             && cluster.machine(3).says("no grant")
     });
     assert_eq!((cluster.joins_granted(), cluster.machine(3).starts()), (0, starts), "no grant was given");
-    assert_eq!(cluster.etcd.list(1).len(), 3, "added once");
-    assert!(cluster.etcd.carry_on(&[1, 2]), "the others carry on");
+    assert_eq!(cluster.etcd.members(1).len(), 3, "added once");
+    cluster.wait("the others carry on", || cluster.etcd.carry_on(&[1, 2]));
     put_newest_back(cluster, newest);
 }
 
@@ -156,10 +159,12 @@ fn a_server_that_just_got_the_lock_joins_once(cluster: &Watched) {
     cluster.machine(3).power_off();
     cluster.etcd.remove(cluster.machine(1), address(3));
     let before = copy(cluster, "third-removed");
+    cluster.set_fault(&[1, 2], Some("promotion-waits"));
     cluster.machine(3).power_on();
     cluster.wait("the third has the lock", || cluster.provisioner.lock() == Some(name(3)));
     cluster.provisioner.kill();
     cluster.machine(3).power_off();
+    cluster.set_fault(&[1, 2], None);
     let newest = cluster.dir.join("newest-3");
     swap_store(cluster, &before, &newest);
     cluster.provisioner.serve();

@@ -52,7 +52,22 @@ impl Etcd {
         locked(&self.seen).own.get(&n).cloned()
     }
 
-    /// The member list as this server's etcd gives it.
+    /// Waits for a complete answer. On a busy host, a single check may time out.
+    pub(super) fn answer(&self, n: u8) -> OwnMember {
+        let mut own = None;
+        wait("etcd answers", || {
+            own = self.own(n).filter(|own| own.members.is_ok() && own.identity.is_some());
+            own.is_some()
+        });
+        own.unwrap()
+    }
+
+    /// The member list of a server that must answer.
+    pub(super) fn members(&self, by: u8) -> Vec<EtcdMember> {
+        self.answer(by).members.unwrap()
+    }
+
+    /// The member list as this server's etcd gives it. It is empty if the last check has failed.
     pub(super) fn list(&self, by: u8) -> Vec<EtcdMember> {
         self.own(by).and_then(|own| own.members.ok()).unwrap_or_default()
     }

@@ -69,14 +69,18 @@ fn a_learner_is_killed_beside_one_voter_and_the_next_right_after_its_add(cluster
         let added = cluster.etcd.listed(1, other).is_some_and(|member| member.name.is_none());
         added && cluster.machine(other).said("stopped after the member add") == 1
     });
-    let entry = cluster.etcd.listed(1, other).map(|member| member.id);
+    let id = || {
+        let mut members = cluster.etcd.members(1).into_iter();
+        members.find(|member| member.peer == Some(address(other))).map(|member| member.id)
+    };
+    let entry = id();
     cluster.wait("the provisioner knows the entry", || is_listed(cluster, entry));
     holds_the_lock(cluster, other, "as an entry in the list");
     cluster.machine(other).power_off();
     cluster.machine(other).set_fault(None);
     cluster.machine(other).power_on();
     cluster.wait("started again it is a learner in sync", || in_sync(cluster, &[1, joiner], other));
-    assert_eq!(cluster.etcd.listed(1, other).map(|member| member.id), entry, "under its first entry");
+    assert_eq!(id(), entry, "under its first entry");
     holds_the_lock(cluster, other, "as a learner in sync");
     cluster.set_fault(&[1, joiner], None);
     cluster.wait("it is the third voter", || cluster.etcd.three_voters());

@@ -58,7 +58,7 @@ fn a_damaged_database_is_replaced_by_a_snapshot() {
     cluster.machine(1).power_on();
     cluster.wait("the cluster is made", || cluster.etcd.voters(&[1]) && cluster.provisioner.lock().is_none());
     keep_a_value(&cluster);
-    let before = cluster.etcd.own(1).unwrap().identity;
+    let before = cluster.etcd.answer(1).identity;
     let snapshot = cluster.machine(1).take_snapshot();
     cluster.machine(1).power_off();
     cluster.machine(1).put("var/lib/rancher/k3s/server/db/etcd/member/snap/db", b"damaged");
@@ -69,7 +69,7 @@ fn a_damaged_database_is_replaced_by_a_snapshot() {
     cluster.wait("k3s fails", || cluster.machine(1).starts() > starts);
     must(&mut recovery(cluster.machine(1), &["--snapshot", &snapshot, "--confirm", CLUSTER]));
     cluster.wait("it is the only server again", || cluster.etcd.voters(&[1]));
-    assert_ne!(cluster.etcd.own(1).unwrap().identity, before);
+    assert_ne!(cluster.etcd.answer(1).identity, before);
     cluster.wait("the provisioner knows", || cluster.provisioner.succeeds(&RECOVERED));
     assert!(has_value(&cluster));
     cluster.wait("it is ready", || cluster.machine(1).is_ready());
@@ -78,11 +78,14 @@ fn a_damaged_database_is_replaced_by_a_snapshot() {
 /// The gate refuses k3s until the same command has ended.
 fn the_power_fails_during_the_recovery(cluster: &Watched) {
     let mut command = recovery(cluster.machine(1), &["--confirm", CLUSTER]);
+    // Otherwise the recovery may end before the power fails.
+    cluster.machine(1).set_fault(Some("reset-waits"));
     cluster.machine(1).start(&mut command);
     cluster.wait("k3s resets its database", || {
         matches!(gate_record(cluster.machine(1)), GateRecord::Joining { .. })
     });
     cluster.machine(1).power_off();
+    cluster.machine(1).set_fault(None);
     let starts = cluster.machine(1).starts();
     cluster.machine(1).power_on();
     cluster.wait("the gate refuses", || cluster.machine(1).says("`muster-agent recover` was started"));

@@ -61,7 +61,7 @@ pub(super) fn a_lost_provisioner_is_restored_from_the_nodes(cluster: &mut Watche
     cluster.provisioner.serve();
     cluster.wait("a node refuses the old online key", || asks_as_provisioner(cluster, &old) == 403);
     assert_eq!(asks_as_provisioner(cluster, &online_key(&cluster.provisioner)), 200);
-    assert!(cluster.etcd.three_voters());
+    cluster.wait("three voters", || cluster.etcd.three_voters());
     assert_eq!(self::starts(cluster), starts, "the running nodes noticed nothing");
 }
 
