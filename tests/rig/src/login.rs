@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Host keys are new with each install, so `ssh` does not check them.
-const OPTIONS: &str = "User root\nBatchMode yes\nConnectTimeout 60\nLogLevel ERROR\n\
+const OPTIONS: &str = "User root\nBatchMode yes\nConnectTimeout 60\nServerAliveInterval 60\nLogLevel ERROR\n\
                        StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\n";
 
 impl Provisioner {

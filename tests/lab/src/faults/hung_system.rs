@@ -9,12 +9,12 @@ use rig::wait::{clock_ms, poll};
 use serde_json::json;
 use std::time::Duration;
 
-/// Makes the watchdog wait for ten seconds instead of a minute.
-const SHORTER: &str = "mkdir -p /run/systemd/system.conf.d; \
-     printf '[Manager]\\nRuntimeWatchdogSec=10s\\n' >/run/systemd/system.conf.d/zz.conf; systemctl daemon-reexec";
+/// Makes the watchdog wait for ten seconds instead of a minute. On a busy host, a reload of systemd can take longer.
+const SHORTER: &str = "busctl set-property org.freedesktop.systemd1 /org/freedesktop/systemd1 \
+     org.freedesktop.systemd1.Manager RuntimeWatchdogUSec t 10000000";
 /// Crashes the kernel when the login has ended. With `kernel.panic` 0, the kernel does not restart by itself.
 const HANG: &str = "echo 0 >/proc/sys/kernel/panic; \
-     (sleep 2; echo c >/proc/sysrq-trigger) >/dev/null 2>&1 </dev/null &";
+     (while kill -0 $PPID; do sleep 1; done; sleep 2; echo c >/proc/sysrq-trigger) >/dev/null 2>&1 </dev/null &";
 const STOPPED: &str = "Kernel panic";
 
 pub(super) fn run_test(site: &mut Site, is_soak: bool) -> Result<Passed> {
@@ -31,7 +31,6 @@ pub(super) fn run_test(site: &mut Site, is_soak: bool) -> Result<Passed> {
     ensure!(watchdog.get(1) == Some(&"active"), "systemd has no watchdog: {watchdog:?}");
 
     site.provisioner.ssh(&address, SHORTER)?;
-    // `systemctl` may end before systemd has set the new time-out.
     let shorter = site.provisioner.ssh(&address, &armed(10))?;
     ensure!(shorter.ends_with("\nactive\n10\n"), "the watchdog was not rearmed: {shorter:?}");
     site.vm().let_watchdog_switch_off()?;

@@ -9,14 +9,14 @@ use serde_json::json;
 pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     site.be_installed()?;
     let seen = site.see("the whole cluster is ready", AGENT, |answer, _| {
-        answer.machines.iter().all(rig::status::Machine::is_ready)
+        answer.source == "provisioner" && answer.is_settled()
     })?;
     let evidence = seen.evidence().unwrap_or_default();
     ensure!(evidence.node.is_some_and(|node| node.ready), "it reports ready, but its Node is not Ready");
     if site.vm().spec().display {
         site.vm().wait_screen("READY", AGENT)?;
     }
-    let answer = site.provisioner.try_status()?;
+    let answer = &site.last;
     let voters = answer.etcd.iter().flat_map(|etcd| &etcd.members).filter(|member| !member.learner).count();
     let servers = answer.machines.iter().filter(|machine| machine.role.as_deref() == Some("server")).count();
     ensure!(voters == servers, "{servers} servers, but {voters} voters in etcd");

@@ -152,14 +152,12 @@ impl Site {
 
     /// Checks that one order was made and carried out, by the log and by the store. Returns its number.
     pub(super) fn one_install(&mut self) -> Result<String> {
+        let seen = self.see("its order is done", AGENT, |answer, seen| {
+            answer.source == "provisioner" && seen.order.as_ref().is_some_and(|order| order.state == "done")
+        })?;
         let orders = self.orders()?;
         ensure!(orders == Orders { made: 1, done: 1 }, "expected one install, found {orders:?}");
-        let seen = self.see("its order", Duration::from_secs(20), |answer, seen| {
-            answer.source == "provisioner" && seen.order.is_some()
-        })?;
-        let order = seen.order.unwrap_or_default();
-        ensure!(order.state == "done", "order {} is {}", order.number, order.state);
-        Ok(order.number)
+        Ok(seen.order.unwrap_or_default().number)
     }
 
     /// Waits until `muster node explain` says these words. Returns its whole text.

@@ -97,8 +97,8 @@ fn cable_out(site: &mut Site, since: Since) -> Result<()> {
     site.hear(since, "step write begins", LONG)?;
     site.vm_mut().cut_link()?;
     say("the cable was pulled while the node image was written");
-    let away = site.see("the status of a machine without a cable", AGENT, |_, seen| {
-        seen.state.as_deref() == Some("silent")
+    let away = site.see("the status of a machine without a cable", AGENT, |answer, seen| {
+        answer.source == "provisioner" && seen.state.as_deref() == Some("silent")
     })?;
     let reason = away.reasons.first().cloned().unwrap_or_default();
     ensure!(reason.contains("not seen for"), "the status says: {}", away.reasons.join(", "));

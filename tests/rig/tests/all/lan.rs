@@ -2,6 +2,7 @@
 
 use crate::{TOOLS, directory, start_lan};
 use netns::said;
+use rig::wait::wait;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
@@ -21,11 +22,12 @@ fn the_provisioner_s_place_reaches_the_foreign_server_and_a_dropped_lan_is_gone(
     assert!(namespaces().contains(&prefix) && sockets.exists());
     let mut sleeper = lan.hub().command("sleep");
     let mut sleeper = sleeper.arg("1000").spawn().unwrap();
+    wait("the program is in the LAN", || lan.hub().pids().unwrap().contains(&sleeper.id().cast_signed()));
+    wait("the capture has packets", || folder.join("lan.pcap").metadata().unwrap().len() > 200);
     drop(lan);
     // Programs in the LAN end with it.
     assert!(!sleeper.wait().unwrap().success());
     assert!(!namespaces().contains(&prefix) && !sockets.exists());
-    assert!(folder.join("lan.pcap").metadata().unwrap().len() > 200);
 }
 
 #[test]
