@@ -105,9 +105,13 @@ fn a_copied_provisioner_does_not_start_beside_the_first() {
     let home = Home::new(&config("lab"));
     let copy = Home::copy_of(&home.path(""));
     let _service = home.serve(host);
-    let refused = copy.on(&elsewhere, &["serve"]);
-    assert_eq!(refused.code, Some(1));
-    let said = refused.stderr;
+    // It listens for less than a second, and the first one may answer later on a busy host.
+    let refused = (0..5).find_map(|_| {
+        let second = copy.at(&elsewhere);
+        second.try_serve_with(second.command(BINARY)).err()
+    });
+    let said = format!("{:#}", refused.expect("it is refused"));
+    assert!(said.contains("exit status: 1"), "{said}");
     assert!(said.contains("another provisioner of this cluster is running at 10.77.0.1"), "{said}");
 }
 

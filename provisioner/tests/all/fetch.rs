@@ -283,7 +283,6 @@ fn a_mirror_and_a_folder_have_the_same_paths_as_github() {
 #[expect(clippy::disallowed_methods, reason = "polls another process, which has no event to wait for")]
 fn killed_at_any_moment_it_registers_nothing_half_and_goes_on_later() {
     let site = Site::new(CONFIG);
-    site.github.set(|state| state.pause = Duration::from_millis(4));
     let arrived = || -> u64 {
         let files = std::fs::read_dir(site.artifacts()).into_iter().flatten().flatten();
         files.map(|file| file.metadata().map_or(0, |file| file.len())).sum()
@@ -292,6 +291,8 @@ fn killed_at_any_moment_it_registers_nothing_half_and_goes_on_later() {
     let moments = (0..10).map(|round| (round * 190_000, 0)).chain((0..400).map(|round| (0, round * 10)));
     let mut kills = 0;
     for (bytes, ms) in moments {
+        // The first runs must not finish while this thread waits for a processor.
+        site.github.set(|state| state.pause = Duration::from_millis(if kills < 4 { 200 } else { 4 }));
         let mut run = site.command(&["fetch"]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         let started = Instant::now();
         while run.try_wait().unwrap().is_none()

@@ -89,6 +89,7 @@ fn files_arrive_where_packets_are_lost_both_ways() {
     {
         let bytes = room.folder.publish(&room.published, name, mebibytes << 20);
         room.lan.lose(percent);
+        room.lan.let_handshakes_succeed();
         // Not with atftp: if its acknowledgement of our options is lost, it treats
         // their repetition as an error.
         for window in windows {
@@ -128,13 +129,20 @@ fn edk2_asks_the_size_hangs_up_and_asks_again_from_the_same_port() {
     let got = room.client.run(|| {
         let client = Client::new(PROVISIONER, 1798);
         let options = [("tsize", "0"), ("blksize", "1468"), ("windowsize", "4")];
-        for _ in 0..20 {
+        // Port 69 answers in order. So after this refusal, no repeated packet of an earlier transfer comes.
+        let ask = || {
             client.ask(&read_request(b"boot.efi", &options));
+            client.ask(b"nonsense");
+            std::iter::from_fn(|| client.hear()).find(|(_, from)| from.port() == 69).expect("a refusal");
+        };
+        for _ in 0..20 {
+            ask();
             let (said, from) = client.hear().expect("an option acknowledgement");
             let Said::Oack(granted) = said else { panic!("{said:?}") };
             assert_eq!(granted[0], ("tsize".to_string(), "1000000".to_string()));
             client.say(b"\0\x05\0\x08User aborted the transfer\0", from);
         }
+        ask();
         client.get("boot.efi", &options)
     });
     assert!(got.join().unwrap() == bytes);

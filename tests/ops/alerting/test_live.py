@@ -2,7 +2,6 @@
 
 import json
 import queue
-import socket
 import subprocess
 import tempfile
 import time
@@ -18,12 +17,7 @@ from fakes import DISCORD, HEARTBEAT, SLACK, Fakes
 from tools import alertmanager, run
 
 PATIENCE = 120  # seconds for anything to arrive
-AGENT = "127.74.82.1"  # the fake agent's address: its port is fixed
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return probe.getsockname()[1]
+AGENT = "127.74.82.1"  # the address of the fake agent and the programs, whose ports are fixed
 
 
 def shipped_arguments(name):
@@ -41,9 +35,8 @@ class Live(unittest.TestCase):
         self.folder = Path(folder.name)
         self.fakes = Fakes()
         self.addCleanup(self.fakes.close)
-        self.metrics = f"http://127.0.0.1:{free_port()}"
-        self.rules = f"http://127.0.0.1:{free_port()}"
-        self.alerts = f"http://127.0.0.1:{free_port()}"
+        # A free port that the kernel has chosen may be taken again before a program binds it.
+        self.metrics, self.rules, self.alerts = (f"http://{AGENT}:{port}" for port in (18428, 18880, 19093))
 
     def start(self, *command):
         log = (self.folder / "log").open("a")

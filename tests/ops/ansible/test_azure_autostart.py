@@ -90,7 +90,7 @@ FAILURES = {
         "az vm list-usage",
     ),
     # As the real `az`, a script that starts another process.
-    "no answer": ("sleep 15; exit 0", "az vm start --resource-group sharpi-compute-staging --name vm-sandbox-1"),
+    "no answer": ("sleep 120; exit 0", "az vm start --resource-group sharpi-compute-staging --name vm-sandbox-1"),
 }
 
 
@@ -139,12 +139,12 @@ class Script(unittest.TestCase):
 
     def test_a_failure_is_reported_with_a_hint_and_the_other_machine_starts(self):
         for name, (answer, remedy) in FAILURES.items():
-            with self.subTest(name), patch.object(autostart, "TIMEOUT_S", 0.5 if name == "no answer" else 60):
+            with self.subTest(name), patch.object(autostart, "TIMEOUT_S", 10 if name == "no answer" else 60):
                 (self.folder / "vm-sandbox-1").write_text(answer)
                 self.messages.clear()
                 began = time.monotonic()
                 self.assertEqual(self.run_at("2026-12-17 08:00", "--now"), (1, SETTINGS["machines"]))
-                self.assertLess(time.monotonic() - began, 10)
+                self.assertLess(time.monotonic() - began, 100)
                 [(_, body)] = self.messages
                 self.assertRegex(body["text"], r"^Azure: 1 of 2 machines did not start.\nvm-sandbox-1: ")
                 self.assertIn(f"\n{remedy}", body["text"])

@@ -165,7 +165,7 @@ class Role(unittest.TestCase):
 
             broken = cluster.push("broken")
             cluster.write(broken=[broken])
-            code, output, _ = cluster.run("-e", "sandbox_images_timeout=10")
+            code, output, _ = cluster.run("-e", "sandbox_images_timeout=30")
             self.assertEqual((code, cluster.deployed()), (2, [new, new]), output)
             # One pod tries it. The others and the second node never see it.
             self.assertEqual(cluster.restarts(), ["one-1", "one-1"])

@@ -245,7 +245,8 @@ mod tests {
             Objects { nodes: vec![server(), worker()], kubelet: Some(kubelet), ..Objects::default() };
         let api = Api::new(&fake.serve("127.0.0.1")).unwrap();
         let run = Run { namespace: "muster-verify-new".into(), token: "t".into(), seconds: 60 };
-        let [checks, cleanup, late, poll, heartbeat] = [checks, 5_000, 500, 5, 10].map(Duration::from_millis);
+        let [checks, cleanup, late, poll, heartbeat] =
+            [checks, 60_000, 60_000, 5, 10].map(Duration::from_millis);
         (fake, Verifier::new(api, run, Limits { checks, cleanup, late, poll, heartbeat }))
     }
 

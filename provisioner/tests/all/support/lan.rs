@@ -89,6 +89,15 @@ impl QuietLan {
         must(self.hub().command("nft").arg(rules));
     }
 
+    /// After [`Self::lose`], spares every second TFTP request and acknowledgement of block 1. Client and server try these
+    /// only a few times, so random losses would sometimes end a transfer before it begins.
+    pub(crate) fn let_handshakes_succeed(&self) {
+        for packets in ["udp dport 69", "@th,64,32 0x00040001"] {
+            let rule = format!("ether type ip ip protocol udp {packets} numgen inc mod 2 == 0 accept");
+            must(self.hub().command("nft").arg(format!("insert rule bridge loss f {rule}")));
+        }
+    }
+
     /// The lease file of the DHCP server.
     pub(crate) fn leases(&self) -> String {
         std::fs::read_to_string(self.folder.path("dnsmasq.leases")).unwrap()

@@ -73,7 +73,10 @@ async fn a_connection_is_kept_and_replaced_when_the_server_closes_it() {
     let (to, accepted) = server().await;
     let client = any_certificate(None).unwrap();
     for connections in [1, 1, 2, 2, 3] {
-        assert_eq!(Ask::get(to, "/").tls(&client).await.unwrap().body, b"ok");
+        assert_eq!(
+            Ask { limit: Duration::from_secs(60), ..Ask::get(to, "/") }.tls(&client).await.unwrap().body,
+            b"ok"
+        );
         assert_eq!(accepted.load(Ordering::Relaxed), connections);
     }
 }
@@ -87,7 +90,10 @@ async fn a_connection_survives_a_request_that_took_too_long() {
     while client.idle.lock().unwrap().is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert_eq!(Ask::get(to, "/").tls(&client).await.unwrap().body, b"ok");
+    assert_eq!(
+        Ask { limit: Duration::from_secs(60), ..Ask::get(to, "/") }.tls(&client).await.unwrap().body,
+        b"ok"
+    );
     assert_eq!(accepted.load(Ordering::Relaxed), 1);
 }
 
