@@ -4,8 +4,9 @@ use crate::api::activity::{Activity, doing};
 use crate::api::change::{ChangePart, Phase};
 use crate::api::status::{MachinePart, MachineState};
 use crate::cluster::phases::Work;
-use crate::cluster::reasons::Wait;
+use crate::cluster::reasons::{NOT_LEFT, Wait};
 use crate::config::checked::{MachineConfig, Os};
+use muster_protocol::hello;
 use muster_protocol::ids::Role;
 use muster_protocol::status::State;
 use std::iter::successors;
@@ -48,9 +49,24 @@ fn is_routine(wait: &Wait, phase: Phase) -> bool {
     )
 }
 
+/// Whether the installer was only told to wait until this change has taken the node out of the cluster. That answer is
+/// some seconds old, so it may name an earlier step, or the command that the operator has just run.
+pub(super) fn waits_for(work: &Work, told: &hello::Wait) -> bool {
+    matches!(work, Work::Replace { .. })
+        && told.code == hello::wait::MEMBER_STILL_LISTED
+        && (work.leaves().is_some() || told.reason.contains(NOT_LEFT))
+}
+
 /// Adds the reasons of `part` that the change does not explain. `own` are those that the machine itself gave.
-pub(super) fn with_reasons(activity: Activity, part: &MachinePart, own: &[String]) -> Activity {
-    let (unexplained, phase) = (unexplained(&part.state, own), part.change.as_ref().map(ChangePart::reason));
+pub(super) fn with_reasons(
+    activity: Activity,
+    part: &MachinePart,
+    own: &[String],
+    waits_for_it: bool,
+) -> Activity {
+    let is_explained = waits_for_it && part.state == MachineState::Reported(State::Waiting);
+    let unexplained = if is_explained { &[] } else { unexplained(&part.state, own) };
+    let phase = part.change.as_ref().map(ChangePart::reason);
     let is_shown = |reason: &&String| {
         Some(*reason) != phase.as_ref()
             && !activity.reasons.contains(reason)
@@ -111,6 +127,21 @@ mod tests {
         let upgrade = Work::upgrade(Versions { k3s: "v1.37.0+k3s1".into(), kata: None });
         assert_eq!(at(upgrade, true), "upgrading, step 1 of 6: downloading the new versions");
         assert_eq!(of_change(&Work::JOIN, false, None), None);
+    }
+
+    #[test]
+    fn a_member_that_is_still_listed_after_it_has_left_is_not_hidden() {
+        let told =
+            |why: Wait| hello::Wait { code: hello::wait::MEMBER_STILL_LISTED, reason: why.to_string() };
+        let leaving = Work::replace(false);
+        let left =
+            successors(Some(leaving.clone()), |work| work.next(false)).find(|work| work.leaves().is_none());
+        let (left, name) = (left.unwrap(), || "a".parse().unwrap());
+        let (listed, early) =
+            (told(Wait::StillListed(name(), name())), told(Wait::NotLeft(name(), leaving.clone())));
+        assert!(waits_for(&leaving, &listed) && waits_for(&left, &early));
+        assert!(!waits_for(&left, &listed) && !waits_for(&Work::remove(false), &listed));
+        assert!(!waits_for(&leaving, &hello::Wait { code: hello::wait::WRONG_CLASS, ..listed }));
     }
 
     #[test]

@@ -233,9 +233,11 @@ impl Sources<'_> {
         let mut seen = BTreeSet::new();
         part.reasons.retain(|reason| seen.insert(reason.clone()));
         let wait = self.cluster.waiting().get(&machine.name);
+        let told = live.and_then(|live| live.hello.as_ref()?.wait.as_ref());
+        let waits_for_it = work.zip(told).is_some_and(|(work, told)| activity::waits_for(work, told));
         part.activity =
             match work.and_then(|work| activity::of_change(work, machine.role == Role::Worker, wait)) {
-                Some(change) => Some(activity::with_reasons(change, &part, &own)),
+                Some(change) => Some(activity::with_reasons(change, &part, &own, waits_for_it)),
                 None if row.is_removed() => activity::of_removed(machine, &part.state),
                 None => None,
             };

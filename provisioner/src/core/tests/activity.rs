@@ -57,6 +57,19 @@ fn a_reinstall_shows_its_step_and_what_holds_it_up() {
 }
 
 #[test]
+fn a_machine_with_a_new_disk_does_not_repeat_the_step_that_it_waits_for() {
+    let (mut servers, mut worker) = Servers::with_worker();
+    worker.marker = None;
+    servers.order("w", &ask(NodeAction::Reinstall)).unwrap();
+    servers.first_is_well();
+    assert_eq!(servers.world.wait_code(&worker), wait::MEMBER_STILL_LISTED);
+    let is_repeated = |reasons: &[String]| reasons.iter().any(|why| why.contains("has not left the cluster"));
+    let (part, explained) = shown(&servers);
+    assert!(is_repeated(&part.reasons) && !is_repeated(part.shown_reasons()), "{part:?}");
+    assert!(explained.verdict.starts_with("reinstalling, step "), "{explained:?}");
+}
+
+#[test]
 fn a_removed_node_is_shown_as_removed_until_it_asks_again() {
     let (mut servers, worker) = scene();
     remove(&mut servers);
