@@ -25,6 +25,8 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
+/// The exit code of a command that has given up waiting.
+const TIMED_OUT: i32 = 5;
 /// A service that recovers its store on a busy host starts slowly.
 const START: Duration = Duration::from_secs(120);
 /// For a command in a test. With `--wait`, one takes as long as an update of all nodes.
@@ -157,10 +159,12 @@ impl<H: Host> Provisioner<H> {
         Ok(output)
     }
 
-    /// Runs `muster kubeconfig` until it succeeds. It gives the API servers only seconds, which a busy host may miss.
+    /// Runs `muster kubeconfig`, and again if no API server answers. It gives them only seconds, which a busy host may miss.
     pub fn kubeconfig(&self, options: &[&str]) -> Result<Output> {
         let args = [&["kubeconfig"], options].concat();
-        poll(START, || Ok(self.check(&args, START)), Result::is_ok)?
+        let output = poll(START, || self.run(&args, START), |output| output.code != Some(TIMED_OUT))?;
+        ensure!(output.code == Some(0), "`{}` failed: {}", command_line(&args), output.stderr);
+        Ok(output)
     }
 
     /// It ignores the exit code, which also says whether all machines are ready.

@@ -23,11 +23,13 @@ fn the_provisioner_s_place_reaches_the_foreign_server_and_a_dropped_lan_is_gone(
     let mut sleeper = lan.hub().command("sleep");
     let mut sleeper = sleeper.arg("1000").spawn().unwrap();
     wait("the program is in the LAN", || lan.hub().pids().unwrap().contains(&sleeper.id().cast_signed()));
-    wait("the capture has packets", || folder.join("lan.pcap").metadata().unwrap().len() > 200);
+    let has_packets = || folder.join("lan.pcap").metadata().unwrap().len() > 200;
+    wait("the capture has packets", has_packets);
     drop(lan);
     // Programs in the LAN end with it.
     assert!(!sleeper.wait().unwrap().success());
     assert!(!namespaces().contains(&prefix) && !sockets.exists());
+    assert!(has_packets());
 }
 
 #[test]

@@ -98,7 +98,7 @@ fn kubeconfig_takes_a_live_server_right_after_the_leader_died() {
     // It has made the cluster, so it leads etcd unless the host is very busy.
     cluster.note(&cluster.provisioner.status_text());
     cluster.machine(1).power_off();
-    cluster.provisioner.kubeconfig(&[]).unwrap();
+    cluster.provisioner.must(&["kubeconfig"]);
     assert!(!context().contains("mini-pc-1"));
     cluster.wait("kubectl works", || cluster.get(&["node", "mini-pc-2"]).is_object());
 }
