@@ -104,6 +104,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs namespaces"]
     fn nothing_that_is_mounted_is_deleted() {
         if !has_own_mounts() {
             return;

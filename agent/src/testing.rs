@@ -76,16 +76,13 @@ pub(crate) fn has_own_mounts() -> bool {
         mount_at(&std::env::temp_dir(), "tmpfs");
         return true;
     }
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("SKIP: needs root");
-        return false;
-    }
+    assert!(nix::unistd::geteuid().is_root(), "only root can create namespaces");
     // The test harness names each thread after its test.
     let test = std::thread::current().name().unwrap().to_owned();
     let output = Command::new("unshare")
         .args(["--mount", "--propagation", "private", "--"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", &test, "--nocapture", "--test-threads=1"])
+        .args(["--exact", &test, "--include-ignored", "--nocapture", "--test-threads=1"])
         .env(OUTSIDE, namespace)
         .output()
         .unwrap();

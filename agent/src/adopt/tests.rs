@@ -147,6 +147,7 @@ fn machine_with_a_disk(link: Option<&str>) -> Scratch {
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn what_a_pod_has_mounted_is_unmounted_and_survives() {
     if !has_own_mounts() {
         return;
@@ -166,6 +167,7 @@ fn what_a_pod_has_mounted_is_unmounted_and_survives() {
 
 /// The owner has moved the kubelet's directory to a disk.
 #[test]
+#[ignore = "needs namespaces"]
 fn a_disk_of_the_owner_behind_a_link_stays_mounted() {
     if !has_own_mounts() {
         return;
@@ -182,6 +184,7 @@ fn a_disk_of_the_owner_behind_a_link_stays_mounted() {
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn leaving_names_what_is_still_mounted_and_goes_on_later() {
     if !has_own_mounts() {
         return;

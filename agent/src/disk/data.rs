@@ -210,6 +210,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs mke2fs"]
     fn an_interrupted_format_is_repeated_but_never_one_that_has_ended() {
         let (file, mut device) = disk(SIZE, &[]);
         let lose_superblock = || file.as_file().write_all_at(&[0; 512], 1024).unwrap();

@@ -47,6 +47,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs mke2fs"]
     fn errors_that_the_kernel_found_are_repaired_and_others_are_left_to_an_operator() {
         let (_folder, partition) = partition();
         repair(&partition).unwrap();

@@ -46,7 +46,11 @@ fn an_installation_killed_at_any_moment_is_completed_by_the_next_run() {
         fs::create_dir_all(&base).unwrap();
         fs::write(root.join("archive"), &archive).unwrap();
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "kata::an_installation_killed_at_any_moment_is_completed_by_the_next_run"])
+            .args([
+                "--include-ignored",
+                "--exact",
+                "kata::an_installation_killed_at_any_moment_is_completed_by_the_next_run",
+            ])
             .env(CHILD, &root)
             .stdout(Stdio::null())
             .spawn()

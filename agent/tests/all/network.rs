@@ -11,7 +11,6 @@ use muster_protocol::beacon::{Beacon, BeaconMessage, PORT};
 use muster_protocol::ids::{Cidr, InstanceId, Mac};
 use muster_protocol::wire;
 use std::net::{Ipv4Addr, UdpSocket};
-use std::os::unix::fs::MetadataExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
@@ -19,20 +18,6 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 const LIMIT: Duration = Duration::from_secs(30);
-
-/// Runs the current test again in an empty network namespace. Returns `true` in the run inside the namespace.
-fn inside() -> bool {
-    let has = |tool: &str| {
-        Command::new(tool).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
-    };
-    if std::fs::metadata("/proc/self").unwrap().uid() != 0
-        || !["unshare", "ip", "dnsmasq"].into_iter().all(has)
-    {
-        eprintln!("SKIP: needs root, unshare, ip and dnsmasq");
-        return false;
-    }
-    in_own_namespace("--net")
-}
 
 fn ip(line: &str) -> String {
     let output = Command::new("ip").args(line.split(' ')).output().unwrap();
@@ -82,13 +67,14 @@ fn dnsmasq() -> Dnsmasq {
         .arg(format!("--dhcp-leasefile={}", folder.path().join("leases").display()))
         .stderr(Stdio::null())
         .spawn()
-        .unwrap();
+        .expect("starting dnsmasq");
     Dnsmasq { child, _folder: folder }
 }
 
 #[tokio::test]
+#[ignore = "needs namespaces, dnsmasq"]
 async fn a_lease_from_dnsmasq_becomes_address_and_route() {
-    if !inside() {
+    if !in_own_namespace("--net") {
         return;
     }
     wire_up();
@@ -116,8 +102,9 @@ async fn a_lease_from_dnsmasq_becomes_address_and_route() {
 }
 
 #[tokio::test]
+#[ignore = "needs namespaces"]
 async fn an_address_that_another_machine_has_is_found() {
-    if !inside() {
+    if !in_own_namespace("--net") {
         return;
     }
     wire_up();
@@ -131,8 +118,9 @@ async fn an_address_that_another_machine_has_is_found() {
 }
 
 #[tokio::test]
+#[ignore = "needs namespaces"]
 async fn a_beacon_is_heard_before_there_is_an_address() {
-    if !inside() {
+    if !in_own_namespace("--net") {
         return;
     }
     wire_up();

@@ -31,13 +31,12 @@ struct Case {
 }
 
 #[test]
+#[ignore = "slow; needs namespaces"]
 fn each_machine_reports_what_is_right() {
     if let Ok(file) = std::env::var(CASE) {
         return run(&toml::from_str(&std::fs::read_to_string(file).unwrap()).unwrap());
     }
-    if !nix::unistd::geteuid().is_root() {
-        return eprintln!("SKIP: needs root");
-    }
+    assert!(nix::unistd::geteuid().is_root(), "only root can create namespaces");
     let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/nodes")).unwrap();
     let files = files.map(|entry| entry.unwrap().path()).filter(|path| !path.ends_with("README.md"));
     let start = |file| {
@@ -45,7 +44,9 @@ fn each_machine_reports_what_is_right() {
         command
             .args(["--net", "--mount", "--propagation", "private", "--"])
             .arg(std::env::current_exe().unwrap());
-        command.args(["--exact", "nodes::each_machine_reports_what_is_right"]).env(CASE, &file);
+        command
+            .args(["--include-ignored", "--exact", "nodes::each_machine_reports_what_is_right"])
+            .env(CASE, &file);
         (file, command.stdout(Stdio::piped()).spawn().unwrap())
     };
     let running: Vec<_> = files.map(start).collect();

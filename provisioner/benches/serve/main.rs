@@ -31,7 +31,7 @@ fn main() -> ExitCode {
     }
     let mut met = true;
     for part in parts {
-        let Some(lan) = QuietLan::with(&["ss"]) else { return ExitCode::FAILURE };
+        let lan = QuietLan::with(&["ss"]);
         met &= match part.as_str() {
             "tftp" => peers::tftp(&lan),
             "loss" => peers::loss(&lan),

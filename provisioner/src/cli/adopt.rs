@@ -328,12 +328,21 @@ mod tests {
         assert_eq!(elsewhere.as_deref(), Some("--provisioner 10.77.0.1:7480"));
     }
 
-    /// Runs the agent on this computer in place of the other one, with other folders as `/tmp` and `/var/lib`.
     #[test]
-    fn the_agent_runs_with_every_login_shell_a_greeting_and_no_programs_in_tmp() {
-        if !nix::unistd::geteuid().is_root() {
-            return eprintln!("SKIP: mounting needs root");
-        }
+    #[ignore = "needs namespaces, dash"]
+    fn the_agent_runs_with_bash_or_dash_a_greeting_and_no_programs_in_tmp() {
+        run_agent_with_login_shells(&["bash", "dash"]);
+    }
+
+    #[test]
+    #[ignore = "slow; needs namespaces, fish, tcsh, zsh"]
+    fn the_agent_runs_with_other_login_shells() {
+        run_agent_with_login_shells(&["fish", "tcsh", "zsh"]);
+    }
+
+    /// Runs the agent on this computer in place of the other one, with other folders as `/tmp` and `/var/lib`.
+    fn run_agent_with_login_shells(shells: &[&str]) {
+        assert!(nix::unistd::geteuid().is_root(), "mounting needs root");
         let folder = tempfile::tempdir_in("/var/tmp").unwrap();
         let path = |name: &str| folder.path().join(name);
         ["tmp", "lib", "bin"].iter().for_each(|name| std::fs::create_dir(path(name)).unwrap());
@@ -354,9 +363,7 @@ mod tests {
                 folder.path().display()
             ),
         );
-        let is_there =
-            |shell: &&&str| std::process::Command::new(shell).args(["-c", "true"]).status().is_ok();
-        for shell in ["bash", "dash", "fish", "tcsh", "zsh"].iter().filter(is_there) {
+        for shell in shells {
             std::fs::write(path("shell"), shell).unwrap();
             let ssh = Remote::with(path("ssh").into(), "spark", None).unwrap();
             assert_eq!(ssh.output("id -u; echo a  b").unwrap(), "0\na b\n", "{shell}");

@@ -241,10 +241,8 @@ mod tests {
 
     /// Debian's `kubectl` reads the file, which has another cluster too, and uses the server that is on.
     #[tokio::test]
+    #[ignore = "needs kubectl"]
     async fn kubectl_uses_the_file() {
-        if !netns::able(&["kubectl"]) {
-            return;
-        }
         let mut access = Fake::default().serve("127.0.0.1");
         access.servers.insert(0, off());
         let folder = tempfile::tempdir().unwrap();

@@ -145,10 +145,9 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     #[test]
+    #[ignore = "needs root"]
     fn nothing_outside_is_given_while_a_folder_is_swapped_for_a_link() {
-        if !geteuid().is_root() {
-            return println!("SKIP: only root can give files away");
-        }
+        assert!(geteuid().is_root(), "only root can give files away");
         let folder = tempfile::tempdir().unwrap();
         let [state, elsewhere] = ["state", "elsewhere"].map(|name| folder.path().join(name));
         for path in [state.join("inner"), elsewhere.clone()] {
@@ -183,10 +182,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_key_that_belongs_offline_stays_root_s_after_the_service_has_renamed_it() {
-        if !geteuid().is_root() {
-            return println!("SKIP: only root can give files away");
-        }
+        assert!(geteuid().is_root(), "only root can give files away");
         let folder = tempfile::tempdir().unwrap();
         let [key, renamed, other] = ["root.key", "log", "online.key"].map(|name| folder.path().join(name));
         for path in [&key, &other] {

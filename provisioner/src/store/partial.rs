@@ -250,10 +250,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_link_in_place_of_the_folder_leads_only_where_its_planter_could_write() {
-        if !nix::unistd::geteuid().is_root() {
-            return println!("SKIP: only root can give files away");
-        }
+        assert!(nix::unistd::geteuid().is_root(), "only root can give files away");
         let (state, other) = (tempdir().unwrap(), tempdir().unwrap());
         let folder = state.path().join("artifacts");
         std::os::unix::fs::symlink(other.path(), &folder).unwrap();

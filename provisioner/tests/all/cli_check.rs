@@ -26,6 +26,7 @@ const FILES: &[(&str, i32, &str)] = &[
 const REFUSED: i32 = 1;
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn each_file_is_refused_or_accepted_with_the_right_words() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/check");
     assert_eq!(directory.read_dir().unwrap().count(), FILES.len());

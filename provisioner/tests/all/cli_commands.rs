@@ -61,16 +61,21 @@ fn check_warns_of_an_address_that_may_be_given_away_or_leads_nowhere() {
 }
 
 #[test]
+fn the_configuration_is_found_in_the_current_directory() {
+    let home = Home::before_init(EXAMPLE);
+    netns::must(home.local.muster(&["check"]).env_remove("MUSTER_CONFIG"));
+}
+
+#[test]
+#[ignore = "needs namespaces"]
 fn a_missing_configuration_says_where_it_was_looked_for() {
     let home = Home::before_init(EXAMPLE);
-    let check = || home.local.muster(&["check"]).env_remove("MUSTER_CONFIG").output().unwrap();
-    assert!(check().status.success(), "it is in the current folder");
     std::fs::remove_file(home.path("cluster.toml")).unwrap();
-    if Path::new("/etc/muster/cluster.toml").exists() {
-        eprintln!("SKIP: this host has /etc/muster/cluster.toml");
-        return;
-    }
-    let output = check();
+    // This host may have a configuration of its own.
+    let script = "[ ! -d /etc/muster ] || mount -t tmpfs empty /etc/muster; exec muster check";
+    let mut unshare = home.local.command("unshare");
+    unshare.args(["--mount", "--propagation", "private", "sh", "-ec", script]);
+    let output = unshare.env_remove("MUSTER_CONFIG").output().unwrap();
     let err = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1));
     assert!(err.contains("/etc/muster") && err.contains("hint: "), "{err}");

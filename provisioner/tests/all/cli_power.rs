@@ -9,8 +9,9 @@ use std::net::UdpSocket;
 use std::time::Duration;
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn a_machine_gets_its_magic_packet_also_when_the_provisioner_is_off() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let (server, machine) = (lan.provisioner(), lan.add_host(99));
     let home = Home::new(&config("lab"));
     let is_woken = || {

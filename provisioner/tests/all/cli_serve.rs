@@ -17,8 +17,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn one_store_has_one_provisioner_and_a_taken_port_names_its_holder() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let host = lan.provisioner();
     let home = Home::new(&config("lab"));
     let service = home.serve(host);
@@ -41,8 +42,9 @@ fn one_store_has_one_provisioner_and_a_taken_port_names_its_holder() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn the_state_of_the_first_release_opens_and_status_names_its_machines() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let host = lan.provisioner();
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/samples/e636d78/muster");
     let home = Home::copy_of(&samples);
@@ -57,8 +59,9 @@ fn the_state_of_the_first_release_opens_and_status_names_its_machines() {
 
 /// As it happens when the disk is busy with images: no machine can answer for it yet.
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn a_provisioner_that_stands_still_for_some_seconds_is_waited_for() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let host = lan.provisioner();
     let home = Home::new(&config("lab"));
     let service = home.serve(host);
@@ -73,8 +76,9 @@ fn a_provisioner_that_stands_still_for_some_seconds_is_waited_for() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn a_provisioner_without_an_address_starts_and_answers_once_it_has_one() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let (host, machine) = (lan.provisioner(), lan.add_host(11));
     host.ip(&["addr", "flush", "dev", "eth0"]).unwrap();
     let home = Home::new(&config("lab"));
@@ -99,8 +103,9 @@ fn a_provisioner_without_an_address_starts_and_answers_once_it_has_one() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn a_copied_provisioner_does_not_start_beside_the_first() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let (host, elsewhere) = (lan.provisioner(), lan.add_host(2));
     let home = Home::new(&config("lab"));
     let copy = Home::copy_of(&home.path(""));
@@ -116,8 +121,9 @@ fn a_copied_provisioner_does_not_start_beside_the_first() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn two_provisioners_that_meet_later_both_hand_out_nothing_until_one_is_gone() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let (host, elsewhere) = (lan.provisioner(), lan.add_host(2));
     let home = Home::new(&config("lab"));
     let copy = Home::copy_of(&home.path(""));
@@ -134,8 +140,9 @@ fn two_provisioners_that_meet_later_both_hand_out_nothing_until_one_is_gone() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn a_kill_at_any_moment_loses_nothing_that_was_answered() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let (host, machine) = (lan.provisioner(), lan.add_host(11));
     let home = Home::new(&config("lab"));
     home.register_images(b"boot");
@@ -168,8 +175,9 @@ fn a_kill_at_any_moment_loses_nothing_that_was_answered() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn rights_are_given_up_and_another_user_can_be_named() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let host = lan.provisioner();
     // Only the capability to open low ports: bit 10.
     const LOW_PORTS: &str = "0000000000000400";
@@ -195,8 +203,9 @@ fn rights_are_given_up_and_another_user_can_be_named() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn a_user_called_muster_is_taken_unless_another_is_named() {
-    let Some(lan) = QuietLan::with(&["unshare"]) else { return };
+    let lan = QuietLan::with(&["unshare"]);
     let host = lan.provisioner();
     let home = Home::new(&config("lab"));
     open_way(&home);
@@ -209,8 +218,9 @@ fn a_user_called_muster_is_taken_unless_another_is_named() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, curl"]
 fn a_running_provisioner_is_told_of_new_images_and_serves_them_at_once() {
-    let Some(lan) = QuietLan::with(&["curl"]) else { return };
+    let lan = QuietLan::with(&["curl"]);
     let (host, machine) = (lan.provisioner(), lan.add_host(11));
     let home = Home::new(&config("lab"));
     let service = home.serve(host);

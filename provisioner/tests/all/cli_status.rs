@@ -18,8 +18,9 @@ use std::fs;
 use std::time::Duration;
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn edits_that_are_not_applied_are_mentioned() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let (host, applied) = (lan.provisioner(), config("lab"));
     let home = Home::new(&applied);
     let service = home.serve(host);
@@ -67,8 +68,9 @@ fn edits_that_are_not_applied_are_mentioned() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn machines_that_get_no_boot_answer_are_mentioned() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let home = Home::new(&config("lab"));
     let (service, machine) = (home.serve(lan.provisioner()), lan.add_host(99));
     let discover = |n| pxe::edk2(Mac([2, 0, 0, 0, 0, n]), MessageType::Discover).encode();
@@ -83,8 +85,9 @@ fn machines_that_get_no_boot_answer_are_mentioned() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn the_log_of_a_machine_without_a_journal_is_its_events_or_an_error() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let (host, home) = (lan.provisioner(), Home::new(&config("lab")));
     let service = home.serve(host);
     let logs = |args: &[&str], code, words: &str| {
@@ -100,8 +103,9 @@ fn the_log_of_a_machine_without_a_journal_is_its_events_or_an_error() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn nodes_and_their_snapshots_are_shown_without_the_provisioner() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let (host, home) = (lan.provisioner(), Home::new(&config("lab")));
     let trust = home.local.trust();
     let online = read_online(&home.state(), &trust).unwrap();

@@ -21,8 +21,9 @@ fn doctor(home: &Home, host: &Netns) -> (i32, impl Fn(&str) -> (String, String))
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, dnsmasq"]
 fn a_lan_that_is_ready_has_no_problem_with_and_without_the_service() {
-    let Some(lan) = QuietLan::with(&["dnsmasq", "ss"]) else { return };
+    let lan = QuietLan::with(&["dnsmasq", "ss"]);
     let ours = lan.provisioner();
     lan.start_dhcp(&[]).unwrap();
     let home = Home::new(&config("lab"));
@@ -49,8 +50,9 @@ fn a_lan_that_is_ready_has_no_problem_with_and_without_the_service() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, dnsmasq"]
 fn each_fault_of_a_lan_is_named() {
-    let Some(lan) = QuietLan::with(&["dnsmasq", "ss"]) else { return };
+    let lan = QuietLan::with(&["dnsmasq", "ss"]);
     let ours = lan.provisioner();
     // The DHCP range contains the address of machine `one`, and the router answers network boots, too.
     let options = ["dhcp-range=10.77.0.10,10.77.0.99,1h", "dhcp-boot=pxelinux.0"];
@@ -77,8 +79,9 @@ fn comm() -> String {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, dnsmasq"]
 fn a_second_boot_server_and_a_taken_address_are_found_without_any_dhcp_server() {
-    let Some(lan) = QuietLan::with(&["dnsmasq", "ss"]) else { return };
+    let lan = QuietLan::with(&["dnsmasq", "ss"]);
     let ours = lan.provisioner();
     let printer = lan.add_host(11);
     let proxy = ["dhcp-range=10.77.0.0,proxy", "pxe-service=X86-64_EFI,other,other.efi"];

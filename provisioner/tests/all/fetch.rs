@@ -173,11 +173,9 @@ fn a_connection_that_breaks_is_resumed_where_it_broke() {
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn a_full_disk_is_not_left_full() {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("SKIP: mounting a small disk needs root");
-        return;
-    }
+    assert!(nix::unistd::geteuid().is_root(), "mounting a small disk needs root");
     let site = Site::new(CONFIG);
     // Only these processes see that disk. Two of the three files are larger than it.
     let script = r#"mount -t tmpfs -o size=400k small "$0" && "$@"; ls -A "$0""#;

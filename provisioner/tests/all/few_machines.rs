@@ -4,10 +4,9 @@ use crate::support::home::{Home, config};
 use crate::support::lan::QuietLan;
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, dnsmasq"]
 fn every_command_works_without_machines_and_a_generic_pc_needs_no_arm64_images() {
-    let Some(lan) = QuietLan::with(&["dnsmasq", "ss"]).filter(|_| cfg!(target_arch = "x86_64")) else {
-        return;
-    };
+    let lan = QuietLan::with(&["dnsmasq", "ss"]);
     lan.start_dhcp(&[]).unwrap();
     let whole = config("lab").replace("class = \"mini-pc\"", "class = \"generic\"");
     let home = Home::new(whole.split("[[machine]]").next().unwrap());

@@ -39,8 +39,9 @@ const DEADLINE: Duration = Duration::from_secs(9);
 const MOST_MIB: f64 = 256.0;
 
 #[test]
+#[ignore = "slow; needs namespaces, ethtool, nft, curl"]
 fn a_host_with_64_addresses_keeps_no_machine_from_booting() {
-    let Some(lan) = QuietLan::with(&["curl", "ss"]) else { return };
+    let lan = QuietLan::with(&["curl", "ss"]);
     let (soft, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, soft.max(most.min(16_384)), most).unwrap();
     let (host, machine) = (lan.provisioner(), lan.add_host(11));

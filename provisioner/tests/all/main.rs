@@ -15,6 +15,7 @@ mod cli_usb;
 mod doc_examples;
 mod doctor;
 mod fetch;
+#[cfg(target_arch = "x86_64")]
 mod few_machines;
 mod golden;
 mod hostile_host;

@@ -40,8 +40,9 @@ fn table(machines: &[(Mac, PxeMode)]) -> BootTable {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, dnsmasq"]
 fn a_declared_machine_is_answered_by_broadcast_and_on_4011() {
-    let Some(lan) = QuietLan::with(&["dnsmasq", "ss"]) else { return };
+    let lan = QuietLan::with(&["dnsmasq", "ss"]);
     let ours = lan.provisioner();
     let client = lan.add_host(150);
     lan.start_dhcp(&[]).unwrap();
@@ -75,8 +76,9 @@ fn a_declared_machine_is_answered_by_broadcast_and_on_4011() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn bad_packets_do_not_end_the_server() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let (ours, client) = (lan.provisioner(), lan.add_host(150));
     let _servers = Servers::start(ours, table(&[(client.mac(), PxeMode::Bypass)]), &Published::default());
     let discover = pxe::edk2(client.mac(), MessageType::Discover);
@@ -106,10 +108,9 @@ fn bad_packets_do_not_end_the_server() {
 }
 
 #[test]
+#[ignore = "slow; needs namespaces, ethtool, nft, dnsmasq, dhclient, udhcpc, tcpdump"]
 fn other_clients_get_no_answer_for_thirty_seconds() {
-    let Some(lan) = QuietLan::with(&["dnsmasq", "ss", "dhclient", "udhcpc", "tcpdump", "timeout"]) else {
-        return;
-    };
+    let lan = QuietLan::with(&["dnsmasq", "ss", "dhclient", "udhcpc", "tcpdump", "timeout"]);
     let ours = lan.provisioner();
     let [laptop, gadget, stranger, keeper, declared] =
         [3, 4, 5, 6, 7].map(|n| lan.add_host_without_address(n));
@@ -177,8 +178,9 @@ fn other_clients_get_no_answer_for_thirty_seconds() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn sockets_follow_an_interface_that_comes_back() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let (ours, client) = (lan.provisioner(), lan.add_host(150));
     let _servers = Servers::start(ours, table(&[(client.mac(), PxeMode::Binl)]), &Published::default());
     let discover = pxe::edk2(client.mac(), MessageType::Discover);

@@ -15,13 +15,13 @@ use std::{
 };
 
 /// Also returns the boot file, which is served by its name and by its digest.
-fn room(tools: &[&str]) -> Option<(Room, Vec<u8>)> {
-    let room = boot_servers::room(tools)?;
+fn room(tools: &[&str]) -> (Room, Vec<u8>) {
+    let room = boot_servers::room(tools);
     let bytes = room.folder.publish(&room.published, "boot-x86_64.efi", 3_000_001);
     let digest = Digest::of(&bytes);
     room.published.publish(&digest.to_string(), &room.folder.path("boot-x86_64.efi"), 3_000_001, digest);
     room.folder.publish(&room.published, "empty.efi", 0);
-    Some((room, bytes))
+    (room, bytes)
 }
 
 /// Sends `request` on a new connection, and returns everything until the server closes it.
@@ -41,8 +41,9 @@ fn say(client: &Netns, request: impl Into<Vec<u8>>) -> String {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn firmware_asks_the_size_and_then_for_the_file_on_one_connection() {
-    let Some((mut room, bytes)) = room(&[]) else { return };
+    let (mut room, bytes) = room(&[]);
     let got = room.client.call(|| {
         let mut stream = TcpStream::connect((PROVISIONER, 80)).unwrap();
         let ask = |method: &str| {
@@ -63,8 +64,9 @@ fn firmware_asks_the_size_and_then_for_the_file_on_one_connection() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, curl"]
 fn ranges_give_their_bytes_at_any_offset() {
-    let Some((room, bytes)) = room(&["curl"]) else { return };
+    let (room, bytes) = room(&["curl"]);
     let url = format!("http://10.77.0.1/artifact/{}", Digest::of(&bytes));
     let luck = noise(200 * 4, 0);
     // 200 ranges in one run of curl, each into a file of its own.
@@ -92,8 +94,9 @@ fn ranges_give_their_bytes_at_any_offset() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn each_request_gets_the_right_status() {
-    let Some((room, bytes)) = room(&[]) else { return };
+    let (room, bytes) = room(&[]);
     let digest = Digest::of(&bytes);
     let get = |path: &str, headers: &str| {
         format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{headers}\r\n")
@@ -129,8 +132,9 @@ fn each_request_gets_the_right_status() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn ten_thousand_requests_in_a_row_are_answered_in_order() {
-    let Some((room, _)) = room(&[]) else { return };
+    let (room, _) = room(&[]);
     let one = "HEAD /boot/boot-x86_64.efi HTTP/1.1\r\nHost: x\r\n\r\n";
     let answers = room.client.call(move || {
         let mut stream = TcpStream::connect((PROVISIONER, 80)).unwrap();
@@ -148,8 +152,9 @@ fn ten_thousand_requests_in_a_row_are_answered_in_order() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, curl"]
 fn five_hundred_slow_clients_do_not_keep_fifty_from_their_file() {
-    let Some((room, bytes)) = room(&["curl"]) else { return };
+    let (room, bytes) = room(&["curl"]);
     let _slow_clients = room.client.call(|| {
         [(); 500].map(|()| {
             let mut stream = TcpStream::connect((PROVISIONER, 80)).unwrap();

@@ -48,8 +48,9 @@ fn fetch(room: &Room, name: &str, bytes: &[u8], client: Fetcher) -> Duration {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, tftp, atftp, curl"]
 fn files_of_every_odd_size_arrive_with_every_client() {
-    let Some(mut room) = room(&["tftp", "atftp", "curl"]) else { return };
+    let mut room = room(&["tftp", "atftp", "curl"]);
     for size in [0, 1, 511, 512, 513, 100_000] {
         let name = format!("size-{size}");
         let bytes = room.folder.publish(&room.published, &name, size);
@@ -63,8 +64,9 @@ fn files_of_every_odd_size_arrive_with_every_client() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, tftp, atftp, curl"]
 fn a_file_of_more_than_65535_blocks_arrives() {
-    let Some(room) = room(&["tftp", "atftp", "curl"]) else { return };
+    let room = room(&["tftp", "atftp", "curl"]);
     let bytes = room.folder.publish(&room.published, "big", 66_000 * 512);
     for client in [HPA, ATFTP, CURL] {
         fetch(&room, "big", &bytes, client);
@@ -72,9 +74,10 @@ fn a_file_of_more_than_65535_blocks_arrives() {
 }
 
 #[test]
+#[ignore = "slow; needs namespaces, ethtool, nft, tftp"]
 fn a_megabyte_in_lockstep_takes_no_three_seconds() {
     // shim asks like this: 512 bytes, no options.
-    let Some(room) = room(&["tftp"]) else { return };
+    let room = room(&["tftp"]);
     let bytes = room.folder.publish(&room.published, "shim", 1 << 20);
     // A busy host is slow at times. A server that waits for a timer before each block always is.
     let is_fast = (0..10).any(|_| fetch(&room, "shim", &bytes, HPA) < Duration::from_secs(3));
@@ -82,8 +85,9 @@ fn a_megabyte_in_lockstep_takes_no_three_seconds() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, tftp, curl"]
 fn files_arrive_where_packets_are_lost_both_ways() {
-    let Some(room) = room(&["tftp", "curl"]) else { return };
+    let room = room(&["tftp", "curl"]);
     for (name, percent, mebibytes, clients, windows) in
         [("lossy", 5, 4, &[HPA, CURL][..], &["4", "16", "64"][..]), ("lossier", 20, 1, &[HPA], &["16"])]
     {
@@ -107,8 +111,9 @@ fn files_arrive_where_packets_are_lost_both_ways() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, tftp"]
 fn fifty_clients_at_once_all_get_their_file() {
-    let Some(room) = room(&["tftp"]) else { return };
+    let room = room(&["tftp"]);
     let bytes = room.folder.publish(&room.published, "fifty", 1 << 20);
     let running: Vec<_> = (0..50)
         .map(|n| {
@@ -123,8 +128,9 @@ fn fifty_clients_at_once_all_get_their_file() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn edk2_asks_the_size_hangs_up_and_asks_again_from_the_same_port() {
-    let Some(mut room) = room(&[]) else { return };
+    let mut room = room(&[]);
     let bytes = room.folder.publish(&room.published, "boot.efi", 1_000_000);
     let got = room.client.run(|| {
         let client = Client::new(PROVISIONER, 1798);
@@ -152,8 +158,9 @@ fn edk2_asks_the_size_hangs_up_and_asks_again_from_the_same_port() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn a_late_copy_of_a_request_is_ignored_and_a_request_right_after_the_end_is_served() {
-    let Some(room) = room(&[]) else { return };
+    let room = room(&[]);
     room.folder.publish(&room.published, "two-blocks", 600);
     room.client.call(|| {
         let (client, request) = (Client::new(PROVISIONER, 0), read_request(b"two-blocks", &[]));
@@ -176,8 +183,9 @@ fn a_late_copy_of_a_request_is_ignored_and_a_request_right_after_the_end_is_serv
 
 /// A busy server finds both copies in its queue. The client accepts only the port of the first answer.
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn a_request_that_is_repeated_before_its_answer_keeps_its_transfer() {
-    let Some(room) = room(&[]) else { return };
+    let room = room(&[]);
     room.folder.publish(&room.published, "one", 600);
     room.folder.publish(&room.published, "other", 3);
     room.client.call(|| {
@@ -209,8 +217,9 @@ fn a_request_that_is_repeated_before_its_answer_keeps_its_transfer() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn blocks_fit_the_wire_whatever_is_asked() {
-    let Some(room) = room(&[]) else { return };
+    let room = room(&[]);
     let bytes = room.folder.publish(&room.published, "matrix", 300_000);
     // 37,501 blocks, one at a time, would show no more than 1,000.
     let few_bytes = room.folder.publish(&room.published, "matrix8", 8_000);
@@ -244,8 +253,9 @@ fn blocks_fit_the_wire_whatever_is_asked() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn a_rom_that_adds_bytes_of_the_dhcp_packet_to_the_name_gets_its_file() {
-    let Some(mut room) = room(&[]) else { return };
+    let mut room = room(&[]);
     room.folder.publish(&room.published, "boot.efi", 100);
     let answers = room.client.call(|| {
         [&b"boot.efia\x11"[..], b"boot.efi\xff", b"other.efi\xff"].map(|name| {

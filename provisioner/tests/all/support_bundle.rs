@@ -94,8 +94,9 @@ fn secrets(home: &Home) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn no_secret_is_in_a_bundle_with_and_without_the_service() {
-    let Some(lan) = QuietLan::with(&[]) else { return };
+    let lan = QuietLan::with(&[]);
     let host = lan.provisioner();
     let home = Home::new(&(config("lab") + SECRETIVE));
     let secrets = secrets(&home);
@@ -132,8 +133,9 @@ fn no_secret_is_in_a_bundle_with_and_without_the_service() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, tcpdump, udhcpc"]
 fn packets_of_a_boot_are_recorded() {
-    let Some(lan) = QuietLan::with(&["tcpdump", "udhcpc"]) else { return };
+    let lan = QuietLan::with(&["tcpdump", "udhcpc"]);
     let (host, machine) = (lan.provisioner(), lan.add_host_without_address(2));
     let _asks = machine.start("udhcpc", &["-f", "-i", "eth0", "-s", "/bin/true", "-T", "1", "-A", "1"]);
     let record = || muster::bundle::capture::record("eth0", std::time::Duration::from_secs(2)).unwrap();

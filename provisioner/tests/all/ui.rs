@@ -184,9 +184,10 @@ fn pictures(browser: &mut Browser, name: &str) {
 }
 
 #[test]
+#[ignore = "slow; needs chromium"]
 fn the_page_follows_a_machine_that_boots_fails_and_is_replaced() {
     let site = Site::start();
-    let Some(mut browser) = Browser::start(&site.home.path("chromium")) else { return };
+    let mut browser = Browser::start(&site.home.path("chromium"));
     browser.call("Page.navigate", json!({ "url": site.address }));
     browser.shows(TWO, "unseen");
     let (mut one, mut two) = (Agent::new(&site, 1), Agent::new(&site, 2));

@@ -16,5 +16,5 @@ mod switch;
 
 pub use namespace::Netns;
 pub use owner::{remove_folders, remove_leftovers, unique};
-pub use program::{able, must, said};
+pub use program::{check_host, must, require, said};
 pub use switch::{BRIDGE, Switch};

@@ -75,7 +75,7 @@ fn started(pid: u32) -> Option<u64> {
 mod tests {
     use super::*;
     use crate::namespace::tests::sleeper;
-    use crate::{Netns, able};
+    use crate::{Netns, require};
     use std::process::{Child, Command};
 
     #[test]
@@ -132,10 +132,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs namespaces"]
     fn a_namespace_and_its_processes_are_removed_after_its_owner_has_ended() {
-        if !able(&[]) {
-            return;
-        }
+        require(&[]);
         let (child, owner) = run();
         let name = format!("{}-lan", owner.prefix(0));
         let left = Netns::make(name.clone()).unwrap();

@@ -3,19 +3,21 @@
 use anyhow::{Context, Result, ensure};
 use std::process::Command;
 
-/// Whether namespaces can be made here and these tools are installed. If not, it prints why.
-pub fn able(tools: &[&str]) -> bool {
-    if !nix::unistd::geteuid().is_root() {
-        println!("SKIP: needs root for network namespaces");
-        return false;
-    }
+/// Checks that this process is root, and that `ip` and these tools are installed.
+pub fn check_host(tools: &[&str]) -> Result<()> {
+    ensure!(nix::unistd::geteuid().is_root(), "only root can create network namespaces");
     for tool in ["ip"].iter().chain(tools) {
-        if !on_path(tool) {
-            println!("SKIP: needs `{tool}`");
-            return false;
-        }
+        ensure!(on_path(tool), "`{tool}` is not installed");
     }
-    true
+    Ok(())
+}
+
+/// The same for tests. It panics if something is missing.
+#[track_caller]
+pub fn require(tools: &[&str]) {
+    if let Err(error) = check_host(tools) {
+        panic!("{error:#}");
+    }
 }
 
 fn on_path(tool: &str) -> bool {

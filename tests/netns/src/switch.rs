@@ -74,18 +74,17 @@ impl Switch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::able;
     use crate::namespace::tests::sleeper;
+    use crate::require;
 
     fn names() -> String {
         said(std::process::Command::new("ip").args(["netns", "list"])).unwrap()
     }
 
     #[test]
+    #[ignore = "needs namespaces, ethtool, ping"]
     fn hosts_reach_each_other_and_nobody_on_another_switch() {
-        if !able(&["ping"]) {
-            return;
-        }
+        require(&["ping"]);
         let (one, other) = (Switch::new().unwrap(), Switch::new().unwrap());
         let host = |switch: &Switch, n: u8| {
             let host = switch.host(&format!("h{n}")).unwrap();
@@ -107,10 +106,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs namespaces, ethtool"]
     fn a_dropped_switch_and_its_hosts_are_gone_with_what_ran_there() {
-        if !able(&[]) {
-            return;
-        }
+        require(&[]);
         let switch = Switch::new().unwrap();
         let host = switch.host("h1").unwrap();
         let copy = host.clone();
@@ -124,10 +122,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs namespaces, ethtool"]
     fn a_power_cut_ends_everything_but_the_host() {
-        if !able(&[]) {
-            return;
-        }
+        require(&[]);
         let switch = Switch::new().unwrap();
         let host = switch.host("h1").unwrap();
         let mut sleeper = sleeper(&host);

@@ -44,11 +44,11 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster in which all machines are ready. `None` if this host cannot run it: the test is then skipped.
-    pub fn start(mode: Mode, config: Config) -> Option<Self> {
-        let cluster = Self::new(mode, config)?;
+    /// A cluster in which all machines are ready. Panics if this host cannot run it.
+    pub fn start(mode: Mode, config: Config) -> Self {
+        let cluster = Self::new(mode, config);
         cluster.bring_up(mode);
-        Some(cluster)
+        cluster
     }
 
     /// Switches all machines on, adopts those that keep their system, and waits until all are ready.
@@ -64,19 +64,19 @@ impl Cluster {
     }
 
     /// The provisioner runs and admits machines, which are still off.
-    pub fn new(mode: Mode, config: Config) -> Option<Self> {
-        let cluster = Self::build(mode, config)?;
+    pub fn new(mode: Mode, config: Config) -> Self {
+        let cluster = Self::build(mode, config);
         cluster.provisioner.serve();
         or_panic(cluster.admit());
         for machine in cluster.containers.iter().filter(|machine| machine.disk == Disk::Seeded) {
             machine.seed(&cluster.provisioner);
         }
-        Some(cluster)
+        cluster
     }
 
     /// The provisioner has its keys and images. It does not run yet, and neither do the machines.
-    pub fn build(mode: Mode, mut config: Config) -> Option<Self> {
-        let kubernetes = mode.requirements()?;
+    pub fn build(mode: Mode, mut config: Config) -> Self {
+        let kubernetes = or_panic(mode.requirements());
         let mut cluster = Self::temporary();
         if let Mode::Full(k3s) = mode {
             config.set("k3s", "version", k3s);
@@ -85,7 +85,7 @@ impl Cluster {
         or_panic(cluster.provisioner.init(&config));
         cluster.register(mode);
         cluster.add_containers(mode, kubernetes);
-        Some(cluster)
+        cluster
     }
 
     /// A copy of a cluster that was only built, on another LAN. That is faster than registering the images again.
@@ -263,19 +263,27 @@ impl Drop for Cluster {
 }
 
 impl Mode {
-    /// Checks that this host has what the mode needs, and prints what is missing. Returns the directory with Kubernetes.
-    pub fn requirements(self) -> Option<Option<PathBuf>> {
-        let tools =
-            ["dnsmasq", "e2fsck", "ethtool", "losetup", "mke2fs", "mknod", "ssh", "ssh-keygen", "strip"];
-        netns::able(&tools).then_some(())?;
+    /// Checks that this host has what the mode needs. Returns the directory with Kubernetes.
+    pub fn requirements(self) -> Result<Option<PathBuf>> {
+        let tools = [
+            "dnsmasq",
+            "e2fsck",
+            "ethtool",
+            "losetup",
+            "mke2fs",
+            "mknod",
+            "nft",
+            "ssh",
+            "ssh-keygen",
+            "strip",
+        ];
+        netns::check_host(&tools)?;
         if self != Self::Installer {
             let _found = (programs::etcd()?, programs::debian_machine()?, programs::node_image()?);
         }
         match self {
-            Self::Installer | Self::Seeded | Self::Light => Some(None),
-            Self::Full(_) => {
-                programs::or_skip(programs::kubernetes(), "MUSTER_KUBERNETES from scripts/pods.sh").map(Some)
-            }
+            Self::Installer | Self::Seeded | Self::Light => Ok(None),
+            Self::Full(_) => programs::required_kubernetes().map(Some),
         }
     }
 }

@@ -5,7 +5,6 @@ use muster_protocol::ids::Arch;
 use netns::must;
 use std::cmp::Reverse;
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
@@ -55,9 +54,10 @@ pub fn old_release(commit: &str) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// `None` skips the test.
-pub fn etcd() -> Option<PathBuf> {
-    or_skip(named("K3S_STANDIN_ETCD").or_else(installed_etcd), "etcd; set K3S_STANDIN_ETCD to its path")
+pub fn etcd() -> Result<PathBuf> {
+    named("K3S_STANDIN_ETCD")
+        .or_else(installed_etcd)
+        .context("found no etcd\nhint: set K3S_STANDIN_ETCD to its path")
 }
 
 /// The directory of `scripts/kubernetes.sh`, if `scripts/pods.sh` has found that pods can run on this host.
@@ -65,35 +65,35 @@ pub fn kubernetes() -> Option<PathBuf> {
     named("MUSTER_KUBERNETES").filter(|path| !path.as_os_str().is_empty())
 }
 
-/// The node image of this architecture, as `images/node/build.sh` makes it. `None` skips the test.
-pub fn node_image() -> Option<PathBuf> {
+/// The same for what cannot run without pods.
+pub fn required_kubernetes() -> Result<PathBuf> {
+    kubernetes().context("MUSTER_KUBERNETES is not set\nhint: scripts/pods.sh prints its value")
+}
+
+/// The node image of this architecture, as `images/node/build.sh` makes it.
+pub fn node_image() -> Result<PathBuf> {
     let built = || Some(builds("node", arch(), "root.erofs").first()?.join("root.erofs"));
-    or_skip(named("MUSTER_NODE_IMAGE").or_else(built), "a node image; images/node/build.sh builds one")
+    named("MUSTER_NODE_IMAGE")
+        .or_else(built)
+        .context("found no node image\nhint: images/node/build.sh builds one")
 }
 
-/// The directory with `containerd` and `docker-registry`. `None` skips the test.
-pub fn containerd() -> Option<PathBuf> {
+/// The directory with `containerd` and `docker-registry`.
+pub fn containerd() -> Result<PathBuf> {
     let found = named("MUSTER_CONTAINERD").or_else(|| cached("containerd", "usr/bin").pop());
-    or_skip(found, "containerd and docker-registry; set MUSTER_CONTAINERD to their directory")
+    found.context("found no containerd and docker-registry\nhint: set MUSTER_CONTAINERD to their directory")
 }
 
-/// The system of a machine that is to be adopted, as `tests/system/machine.sh` made it. `None` skips the test.
-pub fn debian_machine() -> Option<PathBuf> {
+/// The system of a machine that is to be adopted, as `tests/system/machine.sh` made it.
+pub fn debian_machine() -> Result<PathBuf> {
     let built = || builds("machine", arch(), "etc/hostname").into_iter().next();
-    or_skip(named("MUSTER_MACHINE").or_else(built), "a Debian 13 system; tests/system/machine.sh builds one")
+    named("MUSTER_MACHINE")
+        .or_else(built)
+        .context("found no Debian 13 system\nhint: tests/system/machine.sh builds one")
 }
 
 fn named(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).map(PathBuf::from)
-}
-
-/// Prints what is missing.
-pub fn or_skip(found: Option<PathBuf>, needs: &str) -> Option<PathBuf> {
-    if found.is_none() {
-        // `println!` would be hidden, because the test passes.
-        let _unprinted = writeln!(std::io::stderr(), "SKIP: needs {needs}");
-    }
-    found
 }
 
 /// The kernel of the newest boot image.

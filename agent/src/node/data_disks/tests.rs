@@ -95,6 +95,7 @@ impl Node {
 }
 
 #[test]
+#[ignore = "needs loop, mke2fs"]
 fn a_disk_is_formatted_once_and_nothing_is_written_in_its_place() {
     if !has_own_mounts() {
         return;
@@ -137,6 +138,7 @@ fn a_disk_is_formatted_once_and_nothing_is_written_in_its_place() {
 }
 
 #[test]
+#[ignore = "needs loop, mke2fs"]
 fn files_and_links_at_a_mount_point_stay_as_they_are() {
     if !has_own_mounts() {
         return;
@@ -166,6 +168,7 @@ fn files_and_links_at_a_mount_point_stay_as_they_are() {
 }
 
 #[test]
+#[ignore = "needs loop, mke2fs"]
 fn only_a_single_partition_with_a_file_system_is_mounted() {
     if !has_own_mounts() {
         return;

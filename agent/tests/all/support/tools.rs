@@ -24,15 +24,6 @@ impl Drop for Loop {
     }
 }
 
-pub(crate) fn losetup_works(why: &str) -> bool {
-    let works = nix::unistd::geteuid().is_root()
-        && Command::new("losetup").arg("--find").output().is_ok_and(|out| out.status.success());
-    if !works {
-        eprintln!("SKIP: {why} needs root and loop devices");
-    }
-    works
-}
-
 /// Runs the current test again under `unshare` with this option. Returns `true` in that run.
 pub(crate) fn in_own_namespace(option: &str) -> bool {
     const INSIDE: &str = "MUSTER_TEST_NAMESPACE";
@@ -42,7 +33,13 @@ pub(crate) fn in_own_namespace(option: &str) -> bool {
     let output = Command::new("unshare")
         .args([option, "--"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", std::thread::current().name().unwrap(), "--nocapture", "--test-threads=1"])
+        .args([
+            "--exact",
+            std::thread::current().name().unwrap(),
+            "--include-ignored",
+            "--nocapture",
+            "--test-threads=1",
+        ])
         .env(INSIDE, "1")
         .output()
         .unwrap();
@@ -53,8 +50,13 @@ pub(crate) fn in_own_namespace(option: &str) -> bool {
 
 /// Runs a program that must succeed, and returns its output.
 pub(crate) fn tool(program: &str, args: &[&str]) -> String {
-    let output =
-        Command::new(program).args(args).output().unwrap_or_else(|error| panic!("{program}: {error}"));
+    // An ordinary user's PATH often lacks the tools for disks.
+    let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
+    let output = Command::new(program)
+        .env("PATH", path)
+        .args(args)
+        .output()
+        .unwrap_or_else(|error| panic!("{program}: {error}"));
     let text =
         [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
     assert!(output.status.success(), "{program} {args:?}: {text}");

@@ -8,6 +8,7 @@ use muster_protocol::slot::SlotId;
 use muster_protocol::system::OtherState::{Failed, Previous, Written};
 
 #[test]
+#[ignore = "needs fsck.fat, mcopy"]
 fn an_os_update_is_tried_once_and_confirmed_and_the_old_one_can_come_back() {
     for (block_bytes, kernel) in [(512, "6.13"), (512, KERNEL), (4096, "6.13")] {
         let mut catalog = Catalog::new(block_bytes);
@@ -158,6 +159,7 @@ fn a_system_of_the_first_release_never_sees_a_trial_and_comes_back_without_one()
 }
 
 #[test]
+#[ignore = "needs fsck.fat, mcopy"]
 fn files_of_other_programs_on_the_esp_stay() {
     let mut catalog = Catalog::new(512);
     let (new, third) = (catalog.add(1, 1, "6.13"), catalog.add(2, 2, "6.14"));

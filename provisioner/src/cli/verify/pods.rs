@@ -198,16 +198,15 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs busybox"]
     fn a_gpu_that_opens_is_told_apart_from_one_that_does_not() {
-        if !netns::able(&["busybox"]) {
-            return;
-        }
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name).to_str().unwrap().to_string();
         let script =
             OPEN.replace("/dev/termination-log", &path("log")).replace("/dev/nvidia", &path("nvidia"));
         let run = || {
-            let ended = Command::new("busybox").args(["sh", "-c", &script]).status().unwrap();
+            let ended =
+                Command::new("busybox").args(["sh", "-c", &script]).status().expect("starting busybox");
             (ended.success(), std::fs::read_to_string(path("log")).unwrap())
         };
         std::fs::write(path("nvidiactl"), "").unwrap();
@@ -218,10 +217,8 @@ mod tests {
 
     /// Runs the scripts in busybox, without a container. `nslookup` only repeats the name that it gets.
     #[test]
+    #[ignore = "needs busybox"]
     fn the_scripts_tell_what_works() {
-        if !netns::able(&["busybox"]) {
-            return;
-        }
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name).to_str().unwrap().to_string();
         std::fs::create_dir(path("www")).unwrap();
@@ -242,7 +239,7 @@ mod tests {
                 ("SECONDS_LEFT", seconds),
                 ("KUBERNETES_SERVICE_HOST", "kubernetes.default.svc.cluster.local"),
             ]);
-            Group(command.spawn().unwrap())
+            Group(command.spawn().expect("starting busybox"))
         };
         let ask = |token: &str, seconds: &str| {
             assert!(start(ASK, token, seconds).0.wait().unwrap().success());

@@ -8,8 +8,9 @@ use rig::lan::PROVISIONER;
 use std::{net::UdpSocket, time::Duration};
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn a_packet_from_the_wrong_port_gets_an_error_and_the_transfer_goes_on() {
-    let Some(room) = room(&[]) else { return };
+    let room = room(&[]);
     let bytes = room.folder.publish(&room.published, "tid", 1_500_000);
     let (got, told) = room.client.call(|| {
         let stranger = Client::new(PROVISIONER, 0);
@@ -30,8 +31,9 @@ fn a_packet_from_the_wrong_port_gets_an_error_and_the_transfer_goes_on() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn what_is_not_published_is_not_served() {
-    let Some(room) = room(&[]) else { return };
+    let room = room(&[]);
     room.folder.publish(&room.published, "boot.efi", 1000);
     let answers = room.client.call(|| {
         let mut names: Vec<Vec<u8>> = Vec::new();
@@ -81,8 +83,9 @@ fn what_is_not_published_is_not_served() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft, curl"]
 fn writes_and_unknown_operations_are_refused() {
-    let Some(room) = room(&["curl"]) else { return };
+    let room = room(&["curl"]);
     let codes = room.client.call(|| {
         let client = Client::new(PROVISIONER, 0);
         let mut codes = Vec::new();
@@ -118,8 +121,9 @@ fn writes_and_unknown_operations_are_refused() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn a_client_that_never_acknowledges_gets_three_packets() {
-    let Some(room) = room(&[]) else { return };
+    let room = room(&[]);
     room.folder.publish(&room.published, "forged", 1 << 20);
     let packets = room.client.call(|| {
         let client = Client::new(PROVISIONER, 0);
@@ -132,8 +136,9 @@ fn a_client_that_never_acknowledges_gets_three_packets() {
 }
 
 #[test]
+#[ignore = "needs namespaces, ethtool, nft"]
 fn a_request_that_names_a_source_in_another_network_is_not_answered() {
-    let Some(room) = room(&[]) else { return };
+    let room = room(&[]);
     room.folder.publish(&room.published, "forged", 1 << 20);
     must(room.client.command("ip").args(["addr", "add", "192.0.2.9/32", "dev", "eth0"]));
     must(room.lan.provisioner().command("ip").args(["route", "add", "192.0.2.0/24", "via", "10.77.0.50"]));

@@ -27,13 +27,13 @@ pub(crate) struct Room {
     pub(crate) lan: QuietLan,
 }
 
-/// `None` if one of these tools is missing.
-pub(crate) fn room(tools: &[&str]) -> Option<Room> {
-    let lan = QuietLan::with(tools)?;
+/// Panics if one of these tools is missing.
+pub(crate) fn room(tools: &[&str]) -> Room {
+    let lan = QuietLan::with(tools);
     let (ours, client) = (lan.provisioner(), lan.add_host(50));
     let (published, folder) = (Published::default(), Folder::new());
     let servers = Servers::start(ours, BootTable::default(), &published);
-    Some(Room { servers, published, folder, client, lan })
+    Room { servers, published, folder, client, lan }
 }
 
 /// Our servers. Dropping them ends them, and a panic in them fails the test.

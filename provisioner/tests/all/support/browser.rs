@@ -23,12 +23,8 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// `None` if Chromium is not installed.
-    pub(crate) fn start(profile: &Path) -> Option<Self> {
-        if !std::env::split_paths(&std::env::var_os("PATH")?).any(|path| path.join("chromium").is_file()) {
-            println!("SKIP: needs `chromium`");
-            return None;
-        }
+    pub(crate) fn start(profile: &Path) -> Self {
+        Command::new("chromium").arg("--version").output().expect("`chromium` is not installed");
         let mut command = Command::new("sh");
         // It reads from descriptor 3 and writes to 4.
         command.args(["-c", "exec chromium \"$@\" 3<&0 4>&1 </dev/null >/dev/null", "sh"]);
@@ -49,7 +45,7 @@ impl Browser {
         browser.session = Some(attached["sessionId"].take());
         browser.call("Runtime.enable", json!({}));
         browser.call("Log.enable", json!({}));
-        Some(browser)
+        browser
     }
 
     pub(crate) fn call(&mut self, method: &str, params: Value) -> Value {

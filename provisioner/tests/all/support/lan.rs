@@ -28,15 +28,14 @@ impl std::ops::Deref for QuietLan {
 }
 
 impl QuietLan {
-    /// `None` if tests with namespaces cannot run here, or if one of these tools is missing.
-    pub(crate) fn with(tools: &[&str]) -> Option<Self> {
-        netns::able(&[&["ethtool", "nft"], tools].concat()).then(|| {
-            let folder = Folder::new();
-            let lan = Self { lan: Lan::new(&folder.path("")).unwrap(), folder };
-            disable_ipv6(lan.hub());
-            lan.quieten(lan.provisioner());
-            lan
-        })
+    /// Panics if tests with namespaces cannot run here, or if one of these tools is missing.
+    pub(crate) fn with(tools: &[&str]) -> Self {
+        netns::require(&[&["ethtool", "nft"], tools].concat());
+        let folder = Folder::new();
+        let lan = Self { lan: Lan::new(&folder.path("")).unwrap(), folder };
+        disable_ipv6(lan.hub());
+        lan.quieten(lan.provisioner());
+        lan
     }
 
     /// Adds the host 10.77.0.`n`.
@@ -111,8 +110,11 @@ fn port(host: &Netns) -> &str {
 
 /// IPv6's own packets would be in every recording.
 fn disable_ipv6(netns: &Netns) {
-    let settings = ["all", "default"].map(|which| format!("net.ipv6.conf.{which}.disable_ipv6=1"));
-    let _ = netns.command("sysctl").arg("-qw").args(settings).status();
+    netns.call(|| {
+        for which in ["all", "default"] {
+            let _without_ipv6 = std::fs::write(format!("/proc/sys/net/ipv6/conf/{which}/disable_ipv6"), "1");
+        }
+    });
 }
 
 /// What tests do on a host of the LAN.

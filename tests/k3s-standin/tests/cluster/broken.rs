@@ -9,8 +9,9 @@ use serde_json::Value;
 use std::time::Duration;
 
 #[test]
+#[ignore = "slow; needs namespaces, etcd, ethtool, pkill"]
 fn a_killed_learner_is_promoted_and_takes_the_quorum_with_it() {
-    let Some(mut lab) = Lab::new(2) else { return };
+    let mut lab = Lab::new(2);
     first(&mut lab);
     // Otherwise it may be promoted before it can be killed.
     let faults = lab.data(1).join("standin-faults");
@@ -41,8 +42,9 @@ fn a_killed_learner_is_promoted_and_takes_the_quorum_with_it() {
 }
 
 #[test]
+#[ignore = "slow; needs namespaces, etcd, ethtool, pkill"]
 fn a_removed_server_joins_again_and_a_wiped_first_one_makes_a_second_cluster() {
-    let Some(mut lab) = Lab::new(4) else { return };
+    let mut lab = Lab::new(4);
     first(&mut lab);
     for n in [2, 3] {
         joins(&mut lab, n);
@@ -87,12 +89,8 @@ fn a_removed_server_joins_again_and_a_wiped_first_one_makes_a_second_cluster() {
     assert_ne!(new_ca, ca);
 }
 
-/// Needs etcdutl beside etcd. Without it, this part is skipped and says so.
 fn a_snapshot_restored_on_one_server_makes_a_second_cluster_with_the_same_ca(lab: &mut Lab) {
-    if !lab.has_etcdutl() {
-        eprintln!("SKIP: restore, because there is no etcdutl beside etcd");
-        return;
-    }
+    assert!(lab.has_etcdutl(), "there is no etcdutl beside etcd");
     assert!(lab.k3s(2, "etcd-snapshot save --name restore").status.success());
     let snapshots = lab.data(2).join("server/db/snapshots");
     let snapshot = std::fs::read_dir(snapshots).unwrap().flatten().next().unwrap().path();
@@ -131,8 +129,9 @@ fn first_again(lab: &mut Lab) {
 }
 
 #[test]
+#[ignore = "slow; needs namespaces, etcd, ethtool, pkill"]
 fn wrong_configs_of_one_server_fail_as_recorded() {
-    let Some(mut lab) = Lab::new(2) else { return };
+    let mut lab = Lab::new(2);
     lab.config(1, "token: sekret\ncluster-init: true\n");
     lab.start(1, "server");
     lab.wait_ready(1);

@@ -24,12 +24,9 @@ pub(crate) struct Lab {
 pub(crate) type Node = u8;
 
 impl Lab {
-    /// Returns `None` and prints the reason where this cannot run.
-    pub(crate) fn new(nodes: Node) -> Option<Self> {
-        let etcd = rig::programs::etcd()?;
-        if !netns::able(&["ethtool"]) {
-            return None;
-        }
+    pub(crate) fn new(nodes: Node) -> Self {
+        let etcd = rig::programs::etcd().unwrap();
+        netns::require(&["ethtool", "pkill"]);
         let labs = std::env::temp_dir().join("standin-lab");
         netns::remove_folders(&labs);
         let dir = labs.join(netns::unique().unwrap());
@@ -39,7 +36,7 @@ impl Lab {
             node.ip(&["route", "add", "default", "via", &PROVISIONER.to_string()]).unwrap();
             (n, node)
         });
-        Some(Self { dir, etcd, loops: BTreeMap::new(), nodes: plugged.collect(), _lan: lan })
+        Self { dir, etcd, loops: BTreeMap::new(), nodes: plugged.collect(), _lan: lan }
     }
 
     pub(crate) fn has_etcdutl(&self) -> bool {

@@ -7,8 +7,9 @@ use rig::{lan::address, wait::wait};
 use serde_json::Value;
 
 #[test]
+#[ignore = "slow; needs namespaces, etcd, ethtool, pkill"]
 fn three_servers_and_a_worker_behave_as_recorded() {
-    let Some(mut lab) = Lab::new(4) else { return };
+    let mut lab = Lab::new(4);
     first(&mut lab);
     for n in [2, 3] {
         joins(&mut lab, n);

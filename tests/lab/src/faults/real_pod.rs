@@ -46,7 +46,7 @@ fn k3s_with_kubernetes(bin: &Path) -> Result<PathBuf> {
         symlink(from.join(part), to.join("kubernetes").join(part))?;
     }
     symlink(std::path::absolute(bin.join("k3s-standin-x86_64"))?, to.join("k3s"))?;
-    symlink(programs::etcd().context("there is no etcd")?, to.join("etcd"))?;
+    symlink(programs::etcd()?, to.join("etcd"))?;
     fs::write(to.join("standin-version"), KUBERNETES)?;
     fs::write(to.join("STAND-IN"), "k3s: stand-in with upstream Kubernetes")?;
     Ok(to)

@@ -92,6 +92,7 @@ fn node_key(first: u8) -> [u8; 32] {
 }
 
 #[test]
+#[ignore = "needs mke2fs"]
 fn a_token_is_allowed_on_a_server_and_found_on_a_worker_by_path_or_block() {
     let folder = folder();
     let folder = folder.path();
@@ -117,6 +118,7 @@ fn a_token_is_allowed_on_a_server_and_found_on_a_worker_by_path_or_block() {
 }
 
 #[test]
+#[ignore = "needs mke2fs"]
 fn the_old_block_of_a_rewritten_token_file_is_allowed_on_its_server_only() {
     let folder = folder();
     let folder = folder.path();
@@ -143,6 +145,7 @@ fn the_old_block_of_a_rewritten_token_file_is_allowed_on_its_server_only() {
 }
 
 #[test]
+#[ignore = "needs mke2fs"]
 fn a_disk_that_was_installed_twice_still_has_its_machine_s_old_key() {
     let folder = folder();
     let folder = folder.path();
@@ -161,6 +164,7 @@ fn a_disk_that_was_installed_twice_still_has_its_machine_s_old_key() {
 }
 
 #[test]
+#[ignore = "needs mke2fs"]
 fn a_ready_machine_whose_secrets_cannot_be_read_proves_nothing() {
     let folder = folder();
     let folder = folder.path();

@@ -44,10 +44,9 @@ fn owner(test: &str) -> (Owner, String) {
 }
 
 #[test]
+#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit"]
 fn sigterm_leaves_nothing_behind() {
-    if !netns::able(TOOLS) {
-        return;
-    }
+    netns::require(TOOLS);
     let (mut owner, prefix) = owner("lan-term");
     kill(Pid::from_raw(owner.0.id() as i32), Signal::SIGTERM).unwrap();
     wait_until("its end", Duration::from_secs(20), || Ok(owner.0.try_wait()?.is_some())).unwrap();
@@ -56,10 +55,9 @@ fn sigterm_leaves_nothing_behind() {
 }
 
 #[test]
+#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit"]
 fn the_next_lan_removes_what_a_killed_owner_left() {
-    if !netns::able(TOOLS) {
-        return;
-    }
+    netns::require(TOOLS);
     let (mut owner, prefix) = owner("lan-kill");
     owner.0.kill().unwrap();
     owner.0.wait().unwrap();

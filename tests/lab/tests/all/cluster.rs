@@ -70,11 +70,10 @@ fn program(file: &Path, script: &str) {
 }
 
 #[test]
+#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, socat, ssh-keygen, zstd"]
 fn a_machine_that_is_not_ready_fails_the_run_and_is_in_the_report() {
     let test = "a_machine_that_is_not_ready_fails_the_run_and_is_in_the_report";
-    if !netns::able(TOOLS) {
-        return;
-    }
+    netns::require(TOOLS);
     let status = r#"{"source":"provisioner","machines":[{"name":"mini-pc-1","state":"waiting","reasons":["not admitted yet"]}]}"#;
     let folder = set_up(test, status);
     let output = run(&folder, &["--only", "mini-pc-1,mini-pc-4", "--minutes", "0"]);
@@ -103,11 +102,10 @@ fn a_machine_that_is_not_ready_fails_the_run_and_is_in_the_report() {
 
 /// The status says at once that the machine is ready, so all checks run, and most of them complain.
 #[test]
+#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, socat, ssh-keygen, zstd"]
 fn a_given_k3s_is_verified_and_held_until_ctrl_c() {
     let test = "a_given_k3s_is_verified_and_held_until_ctrl_c";
-    if !netns::able(TOOLS) {
-        return;
-    }
+    netns::require(TOOLS);
     let status = r#"{"source":"provisioner","machines":[{"name":"mini-pc-1","state":"ready","address":"10.77.0.11"}]}"#;
     let folder = set_up(test, status);
     program(&folder.join("given/k3s"), "#!/bin/sh\necho 'k3s version v1.40.0+k3s1 (abc)'\n");
@@ -198,11 +196,10 @@ const CERTIFICATE: &str = "req -x509 -config /dev/null -newkey ec -pkeyopt ec_pa
                            -addext subjectAltName=IP:10.77.0.11,IP:10.77.0.12 -keyout api.key -out api.crt";
 
 #[test]
+#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, socat, ssh-keygen, zstd, openssl, python3"]
 fn two_servers_are_reinstalled_and_upgraded_while_a_client_writes() {
     let test = "two_servers_are_reinstalled_and_upgraded_while_a_client_writes";
-    if !netns::able(&[TOOLS, &["openssl", "python3"]].concat()) {
-        return;
-    }
+    netns::require(&[TOOLS, &["openssl", "python3"]].concat());
     let stages = ["dhcp", "boot-file", "kernel", "agent", "claim", "ready"].map(|step| json!({"step": step}));
     let server = |n: u8, state: &str| {
         let (name, order) = (format!("mini-pc-{n}"), format!("ORDER-{n}"));

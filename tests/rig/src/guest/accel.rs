@@ -81,11 +81,9 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow; needs qemu-system-x86_64"]
     fn firmware_speaks_in_emulation_and_a_dead_guest_does_not() {
-        let Some((code, _)) = Firmware::find(Arch::X86_64) else {
-            eprintln!("SKIP: no ovmf");
-            return;
-        };
+        let (code, _) = Firmware::find(Arch::X86_64).expect("OVMF is not installed");
         assert!(speaks(firmware_alone("tcg", code), Duration::from_secs(120)));
         assert!(!speaks(firmware_alone("no-such-accelerator", code), Duration::from_secs(120)));
     }

@@ -11,13 +11,10 @@ const MIB: u64 = 1 << 20;
 /// Ends `qemu-io` without its last flush.
 const KILL: &str = "sigraise 9";
 
-/// `None` if the test cannot run here.
-fn disk() -> Option<(TempDir, Disk)> {
-    netns::able(&["nbdkit", "qemu-io"]).then(|| {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = Disk::start(&folder.path().join("socket"), &folder.path().join("disk"), 8 * MIB).unwrap();
-        (folder, disk)
-    })
+fn disk() -> (TempDir, Disk) {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = Disk::start(&folder.path().join("socket"), &folder.path().join("disk"), 8 * MIB).unwrap();
+    (folder, disk)
 }
 
 fn qemu_io(disk: &Disk, commands: &[&str]) -> Command {
@@ -37,8 +34,9 @@ fn sectors(disk: &Disk, at: u64) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow; needs nbdkit, qemu-io"]
 fn a_machine_reads_what_it_wrote_and_the_disk_tells_where_that_was() {
-    let Some((_folder, disk)) = disk() else { return };
+    let (_folder, disk) = disk();
     let writes = ["write -P 7 1M 3M", "write -z 2M 1M", "discard 3M 64k"];
     let reads = ["read -P 7 1M 1M", "read -P 0 2M 1088k", "read -P 7 3136k 512"];
     netns::must(&mut qemu_io(&disk, &[writes, reads].concat()));
@@ -48,8 +46,9 @@ fn a_machine_reads_what_it_wrote_and_the_disk_tells_where_that_was() {
 }
 
 #[test]
+#[ignore = "slow; needs nbdkit, qemu-io"]
 fn the_seed_decides_whether_an_unflushed_write_is_kept_torn_or_lost() {
-    let Some((_folder, disk)) = disk() else { return };
+    let (_folder, disk) = disk();
     for (unflushed, new) in [("write -P 2 0 64k", 2), ("discard 0 64k", 0)] {
         let cut = |seed| {
             let commands = ["write -P 1 0 96k", "flush", unflushed, "write -f -P 3 32k 32k", KILL];
@@ -70,8 +69,9 @@ fn the_seed_decides_whether_an_unflushed_write_is_kept_torn_or_lost() {
 }
 
 #[test]
+#[ignore = "slow; needs nbdkit, qemu-io"]
 fn a_trap_stops_the_disk_at_the_chosen_write_until_the_power_is_cut() {
-    let Some((_folder, disk)) = disk() else { return };
+    let (_folder, disk) = disk();
     disk.set_trap(MIB..2 * MIB, "AAA", 1024).unwrap();
     let before = ["write -P 65 0 4k", "write -P 66 1M 4k", "write -P 65 1M 512", "flush"];
     let chosen = ["aio_write -P 65 1M 512", "aio_write -P 9 4M 32k", "aio_flush", "flush"];

@@ -10,13 +10,12 @@ use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Makes a directory and a LAN. `None` if this test cannot run here.
-fn place(test: &str, qemu: &str) -> Option<(PathBuf, Lan)> {
-    netns::able(&[TOOLS, &[qemu]].concat()).then(|| {
-        let folder = directory(test);
-        let lan = start_lan(&folder);
-        (folder, lan)
-    })
+/// Makes a directory and a LAN.
+fn place(test: &str, qemu: &str) -> (PathBuf, Lan) {
+    netns::require(&[TOOLS, &["nbdkit", qemu]].concat());
+    let folder = directory(test);
+    let lan = start_lan(&folder);
+    (folder, lan)
 }
 
 fn one(arch: Arch) -> Spec {
@@ -42,7 +41,7 @@ fn one(arch: Arch) -> Spec {
 
 /// With an empty disk, the firmware must try the network by itself, and get an address from the foreign DHCP server.
 fn asks_the_network(test: &str, arch: Arch, qemu: &str) {
-    let Some((folder, lan)) = place(test, qemu) else { return };
+    let (folder, lan) = place(test, qemu);
     let mut machine = Guest::new(&lan, &folder, one(arch)).unwrap();
     machine.power_on().unwrap();
     machine.wait_console("Start PXE over IPv4", 4 * MINUTE).unwrap();
@@ -63,19 +62,22 @@ fn eventually(what: &str, done: impl Fn() -> bool) {
 }
 
 #[test]
+#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, qemu-system-x86_64"]
 fn an_empty_x86_machine_asks_the_network() {
     asks_the_network("an_empty_x86_machine_asks_the_network", Arch::X86_64, "qemu-system-x86_64");
 }
 
 #[test]
+#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, qemu-system-aarch64"]
 fn an_empty_arm_machine_asks_the_network() {
     asks_the_network("an_empty_arm_machine_asks_the_network", Arch::Aarch64, "qemu-system-aarch64");
 }
 
 #[test]
+#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, qemu-system-aarch64"]
 fn a_pulled_cable_stays_pulled_through_a_power_cycle() {
     let test = "a_pulled_cable_stays_pulled_through_a_power_cycle";
-    let Some((folder, lan)) = place(test, "qemu-system-aarch64") else { return };
+    let (folder, lan) = place(test, "qemu-system-aarch64");
     let mut machine =
         Guest::new(&lan, &folder, Spec { first: First::Network, ..one(Arch::Aarch64) }).unwrap();
     machine.cut_link().unwrap();
@@ -94,9 +96,10 @@ fn a_pulled_cable_stays_pulled_through_a_power_cycle() {
 }
 
 #[test]
+#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, qemu-system-aarch64"]
 fn a_lossy_port_drops_what_the_machine_sends() {
     let test = "a_lossy_port_drops_what_the_machine_sends";
-    let Some((folder, lan)) = place(test, "qemu-system-aarch64") else { return };
+    let (folder, lan) = place(test, "qemu-system-aarch64");
     let mut machine = Guest::new(&lan, &folder, one(Arch::Aarch64)).unwrap();
     machine.lose_packets(100).unwrap();
     machine.power_on().unwrap();
@@ -112,9 +115,10 @@ fn a_lossy_port_drops_what_the_machine_sends() {
 }
 
 #[test]
+#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, qemu-system-x86_64"]
 fn a_machine_that_is_off_ends_a_wait_at_once() {
     let test = "a_machine_that_is_off_ends_a_wait_at_once";
-    let Some((folder, lan)) = place(test, "qemu-system-x86_64") else { return };
+    let (folder, lan) = place(test, "qemu-system-x86_64");
     let machine = Guest::new(&lan, &folder, one(Arch::X86_64)).unwrap();
     let error =
         machine.console().wait_after(Mark::default(), "anything", 10 * MINUTE).unwrap_err().to_string();

@@ -11,10 +11,9 @@ fn namespaces() -> String {
 }
 
 #[test]
+#[ignore = "needs namespaces, dnsmasq, ethtool, nft, tcpdump, ping"]
 fn the_provisioner_s_place_reaches_the_foreign_server_and_a_dropped_lan_is_gone() {
-    if !netns::able(&[TOOLS, &["ping"]].concat()) {
-        return;
-    }
+    netns::require(&[TOOLS, &["ping"]].concat());
     let folder = directory("lan-drop");
     let lan = start_lan(&folder);
     said(lan.provisioner().command("ping").args(["-c", "1", "-W", "5", "10.77.0.2"])).unwrap();
@@ -33,10 +32,9 @@ fn the_provisioner_s_place_reaches_the_foreign_server_and_a_dropped_lan_is_gone(
 }
 
 #[test]
+#[ignore = "needs namespaces, dnsmasq, ethtool, nft, tcpdump, udhcpc"]
 fn a_client_gets_its_lease_and_the_provisioner_as_router_from_the_foreign_server() {
-    if !netns::able(&[TOOLS, &["udhcpc"]].concat()) {
-        return;
-    }
+    netns::require(&[TOOLS, &["udhcpc"]].concat());
     let folder = directory("lan-dhcp");
     let lan = start_lan(&folder);
     let script = folder.join("bound");
@@ -57,10 +55,9 @@ fn a_client_gets_its_lease_and_the_provisioner_as_router_from_the_foreign_server
 }
 
 #[test]
+#[ignore = "needs namespaces, dnsmasq, ethtool, nft, tcpdump"]
 fn all_packets_of_a_port_can_be_lost_and_found_again() {
-    if !netns::able(TOOLS) {
-        return;
-    }
+    netns::require(TOOLS);
     let lan = start_lan(&directory("lan-loss"));
     let port = lan.add_tap().unwrap();
     for percent in [100, 20, 20, 0] {

@@ -16,7 +16,7 @@ fn directory(test: &str) -> PathBuf {
     dir
 }
 
-const TOOLS: &[&str] = &["ip", "ethtool", "dnsmasq", "tcpdump", "nft", "ss", "nbdkit"];
+const TOOLS: &[&str] = &["ip", "ethtool", "dnsmasq", "tcpdump", "nft", "ss"];
 
 /// A LAN with a DHCP server and a capture.
 fn start_lan(dir: &Path) -> Lan {

@@ -7,9 +7,10 @@ use rig::status::Machine;
 const WORKER: &str = "mini-pc-4";
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn an_unplugged_worker_is_shown_as_silent_and_returns_without_a_restart_of_k3s() {
-    // One server and one worker, both ready. On a host that cannot run them, the test prints SKIP.
-    let Some(cluster) = Cluster::start(Mode::Seeded, Config::new(1, 1)) else { return };
+    // One server and one worker, both ready.
+    let cluster = Cluster::start(Mode::Seeded, Config::new(1, 1));
     let cable = cluster.lan.port(WORKER);
 
     cable.link(false).unwrap();

@@ -7,8 +7,9 @@ use rig::wait::{LIMIT, clock_ms};
 
 /// Its LAN has no router, and k3s does not start without a default route.
 #[test]
+#[ignore = "slow; needs machines"]
 fn a_blank_machine_is_installed_and_its_own_systemd_makes_it_a_ready_node() {
-    let Some(cluster) = Cluster::new(Mode::Light, Config::new(1, 0)) else { return };
+    let cluster = Cluster::new(Mode::Light, Config::new(1, 0));
     let machine = cluster.machine(1);
     let wait_until_ready = |since: u64| {
         cluster.wait_for(&machine.name, "it is ready", |it| {

@@ -23,18 +23,18 @@ const WORKER: u8 = 4;
 const SECRET: &str = "apiVersion: v1\nkind: Secret\nmetadata:\n  name: kept\ndata:\n  password: c2VzYW1l\n";
 
 #[test]
-#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+#[ignore = "soak: part of `make soak`"]
 fn the_only_server_and_the_provisioner_come_back_from_a_worker() {
-    let Some(cluster) = Disaster::new(Mode::Light, 1) else { return };
+    let cluster = Disaster::new(Mode::Light, 1);
     cluster.lose_the_provisioner_and_the_servers();
     cluster.follow("Restore the provisioner");
     cluster.restore_the_cluster();
 }
 
 #[test]
-#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+#[ignore = "soak: part of `make soak`"]
 fn a_deployment_and_its_secret_come_back_with_real_kubernetes() {
-    let Some(cluster) = Disaster::new(Mode::Full(KUBERNETES), 3) else { return };
+    let cluster = Disaster::new(Mode::Full(KUBERNETES), 3);
     let replicas = || web::wait_for_replicas(cluster.lan.provisioner(), address(WORKER));
     cluster.apply(web::MANIFEST);
     cluster.kubectl(&["set", "env", "deployment/web", "--from=secret/kept", "--keys=password"]);
@@ -53,8 +53,9 @@ fn a_deployment_and_its_secret_come_back_with_real_kubernetes() {
 }
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn three_servers_and_the_provisioner_come_back_and_two_old_disks_make_no_second_cluster() {
-    let Some(cluster) = Disaster::new(Mode::Light, 3) else { return };
+    let cluster = Disaster::new(Mode::Light, 3);
     let (key, confirm) = (cluster.recovery_key(), ["--confirm", CLUSTER]);
     let told = cluster
         .provisioner
@@ -78,9 +79,9 @@ fn three_servers_and_the_provisioner_come_back_and_two_old_disks_make_no_second_
 }
 
 #[test]
-#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+#[ignore = "soak: part of `make soak`"]
 fn a_new_machine_starts_from_the_snapshot_and_a_server_with_its_old_disk_joins() {
-    let Some(cluster) = Disaster::new(Mode::Light, 3) else { return };
+    let cluster = Disaster::new(Mode::Light, 3);
     cluster.lose_the_servers(&[1, 2]);
     fs::remove_file(cluster.machine(1).key_path()).unwrap();
     cluster.follow("Restore the cluster");
@@ -109,9 +110,8 @@ impl Deref for Disaster {
 }
 
 impl Disaster {
-    /// `None` if the test is skipped.
-    fn new(mode: Mode, servers: u8) -> Option<Self> {
-        let cluster = Cluster::start(mode, Config::new(servers, 1))?;
+    fn new(mode: Mode, servers: u8) -> Self {
+        let cluster = Cluster::start(mode, Config::new(servers, 1));
         let (muster, worker_starts) = (&cluster.provisioner, cluster.machine(WORKER).starts());
         fs::rename(muster.state("keys/recovery.key"), cluster.dir.join("recovery.key")).unwrap();
         muster.must(&["admission", "close"]);
@@ -124,7 +124,7 @@ impl Disaster {
         let apply = ["apply", "--server-side", "-f", "/run/machine/secret.yaml"];
         cluster.wait("a Secret is written", || cluster.machine(1).kubectl(&apply).is_some());
         cluster.etcd_id = cluster.provisioner.status().etcd.unwrap().cluster_id;
-        Some(cluster)
+        cluster
     }
 
     fn servers(&self) -> impl Iterator<Item = &Container> {

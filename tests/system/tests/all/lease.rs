@@ -7,10 +7,11 @@ use rig::lan::mac;
 const WORKER: &str = "mini-pc-4";
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn status_name_servers_and_k3s_follow_a_new_lease() {
     let mut config = Config::new(1, 1);
     config.machine(WORKER).remove("address");
-    let Some(cluster) = Cluster::new(Mode::Light, config) else { return };
+    let cluster = Cluster::new(Mode::Light, config);
     let (worker, cable) = (cluster.container(WORKER), cluster.lan.port(WORKER));
     let offer = |address: &str, dns: &str| {
         let lines = [format!("dhcp-host={},{address}", mac(4)), format!("dhcp-option=6,{dns}")];

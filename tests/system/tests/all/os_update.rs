@@ -14,8 +14,9 @@ const VOLUME: &str = "/var/lib/rancher/k3s/storage/pvc-1_db_data-0";
 const DROP_IN: &str = "mkdir etc/systemd/system/k3s.service.d; cd etc/systemd/system/k3s.service.d; echo [Service] >broken.conf";
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn an_os_update_keeps_all_data_and_a_broken_one_stops_at_the_first_node() {
-    let Some(cluster) = Cluster::start(Mode::Light, Config::new(3, 1).with_kata()) else { return };
+    let cluster = Cluster::start(Mode::Light, Config::new(3, 1).with_kata());
     let (muster, servers) = (&cluster.provisioner, [1, 2, 3].map(address));
     (1..=4).for_each(|n| {
         drop(cluster.machine(n).run(&format!("mkdir -p {VOLUME}; echo data of {n} >{VOLUME}/file")))

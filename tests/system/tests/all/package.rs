@@ -1,6 +1,6 @@
 //! The Debian package is made and installed in a clean Debian, in a mount namespace of its own. `package.sh` has the checks.
 
-use netns::{able, must};
+use netns::{must, require};
 use rig::programs::{built, debian_machine, strip};
 use std::fs;
 use std::path::Path;
@@ -9,11 +9,11 @@ use std::process::Command;
 const REPO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 #[test]
+#[ignore = "slow; needs machines, dpkg-deb, zstd"]
 #[cfg(target_arch = "x86_64")]
 fn the_packages_carry_their_licences_and_leave_the_administrators_files() {
-    let Some(system) = debian_machine().filter(|_| able(&["dpkg-deb", "strip", "unshare", "zstd"])) else {
-        return;
-    };
+    require(&["dpkg-deb", "strip", "unshare", "zstd"]);
+    let system = debian_machine().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let (dist, packages) = (folder.path().join("dist"), folder.path().join("packages"));
     let notices = dist.join("notices");

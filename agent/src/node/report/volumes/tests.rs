@@ -110,6 +110,7 @@ fn a_measurement_that_is_cut_short_says_so() {
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn only_data_on_another_disk_survives() {
     if !has_own_mounts() {
         return;

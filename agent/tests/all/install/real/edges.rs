@@ -1,6 +1,6 @@
 //! Tests block devices, firmware variables and the survey of a disk with real files and tools.
 
-use crate::support::tools::{Loop, in_own_namespace, losetup_works, tool};
+use crate::support::tools::{Loop, in_own_namespace, tool};
 use crate::support::world::CLUSTER;
 use muster_agent::disk::blockdev::BlockDevice;
 use muster_agent::disk::busy::in_use;
@@ -12,13 +12,13 @@ use muster_protocol::inventory::Contents;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
-use std::process::Command;
 use tempfile::tempdir;
 
 #[test]
+#[ignore = "needs loop, mke2fs"]
 fn a_mounted_or_held_disk_cannot_even_be_opened() {
     // In the host's mount namespace, every container that starts meanwhile would keep a copy of the mount.
-    if !losetup_works("a mounted disk") || !in_own_namespace("--mount") {
+    if !in_own_namespace("--mount") {
         return;
     }
     let folder = tempdir().unwrap();
@@ -39,7 +39,18 @@ fn a_mounted_or_held_disk_cannot_even_be_opened() {
 }
 
 #[test]
+fn a_variable_is_changed_and_deleted() {
+    change_and_delete_variable(|_| ());
+}
+
+/// efivarfs makes its files immutable.
+#[test]
+#[ignore = "needs namespaces, chattr"]
 fn an_immutable_variable_is_changed_and_deleted() {
+    change_and_delete_variable(|file| drop(tool("chattr", &["+i", file.to_str().unwrap()])));
+}
+
+fn change_and_delete_variable(prepare: impl Fn(&Path)) {
     let folder = tempdir().unwrap();
     let vars = folder.path().join("sys/firmware/efi/efivars");
     fs::create_dir_all(&vars).unwrap();
@@ -47,12 +58,7 @@ fn an_immutable_variable_is_changed_and_deleted() {
     let file = vars.join(format!("BootOrder-{GLOBAL}"));
     fs::write(&file, [7, 0, 0, 0, 1, 0]).unwrap();
     fs::write(vars.join("Other-00000000-0000-0000-0000-000000000000"), [7, 0, 0, 0]).unwrap();
-    // efivarfs makes its files immutable. The rest is tested even where this flag cannot be set.
-    let immutable =
-        Command::new("chattr").arg("+i").arg(&file).output().is_ok_and(|out| out.status.success());
-    if !immutable {
-        eprintln!("SKIP: the immutable flag needs root and a file system that has it");
-    }
+    prepare(&file);
     let mut variables = Efivars::at(folder.path(), GLOBAL).unwrap();
     assert_eq!(variables.names().unwrap(), ["BootOrder"]);
     assert_eq!(variables.read("BootOrder").unwrap().unwrap(), [1, 0]);
@@ -66,6 +72,7 @@ fn an_immutable_variable_is_changed_and_deleted() {
 }
 
 #[test]
+#[ignore = "needs mke2fs, mkfs.fat, mkswap, sgdisk"]
 fn what_real_tools_make_is_named() {
     let folder = tempdir().unwrap();
     let path = folder.path().join("disk");

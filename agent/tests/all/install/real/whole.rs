@@ -1,7 +1,7 @@
 //! Tests whole installs, on a file and on loop devices with blocks of 512 and 4096 bytes.
 
 use super::judge::judge;
-use crate::support::tools::{Loop, losetup_works};
+use crate::support::tools::Loop;
 use crate::support::world::{self, World, disk_id, image, noise};
 use muster_agent::disk::plan::Sizes;
 use muster_agent::install::env::MachineEnv;
@@ -111,6 +111,7 @@ fn machine(shared: &[&str]) -> (TempDir, PathBuf) {
 }
 
 #[test]
+#[ignore = "needs fsck.fat, mcopy, mke2fs, sfdisk, sgdisk"]
 fn a_file_becomes_a_disk_that_other_tools_accept() {
     let (folder, path) = machine(&["sbin"]);
     symlink(".", folder.path().join("dev")).unwrap();
@@ -127,10 +128,8 @@ fn a_file_becomes_a_disk_that_other_tools_accept() {
 }
 
 #[test]
+#[ignore = "needs loop, fsck.fat, mcopy, mke2fs, sfdisk, sgdisk"]
 fn a_block_device_is_installed_with_either_block_size() {
-    if !losetup_works("an install on a block device") {
-        return;
-    }
     let world = world();
     for block_bytes in [512, 4096] {
         let (folder, file) = machine(&["dev", "proc", "sys/block", "sbin"]);

@@ -33,10 +33,9 @@ const OUTAGE: Duration = Duration::from_secs(10);
 pub(crate) fn run(hold: bool) -> Option<()> {
     let has_pods = programs::kubernetes().is_some();
     println!("{BEGIN} {}\n", if has_pods { FULL } else { LIGHT });
-    let cluster = Cluster::build(
-        if has_pods { Mode::Full(KUBERNETES) } else { Mode::Light },
-        Config::example(|_| true),
-    )?;
+    let mode = if has_pods { Mode::Full(KUBERNETES) } else { Mode::Light };
+    mode.requirements().inspect_err(|error| eprintln!("demo: {error:#}")).ok()?;
+    let cluster = Cluster::build(mode, Config::example(|_| true));
     cluster.kept().for_each(Container::disable_firewall);
     println!("The keys and images are ready (muster init, muster image build). Starting the provisioner:");
     println!("$ muster serve");

@@ -33,11 +33,12 @@ const CHANGES: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn a_debian_with_docker_and_a_firewall_is_adopted_and_removed() {
     let mut config = Config::new(1, 1).with_kata();
     config.machine(NAME).retain(|key, _| !["address", "install"].contains(&key));
     config.machine(NAME).insert("os".into(), "keep".into());
-    let Some(cluster) = Cluster::new(Mode::Seeded, config) else { return };
+    let cluster = Cluster::new(Mode::Seeded, config);
     cluster.provisioner.must(&["admission", "close"]);
     cluster.machine(1).power_on();
     let machine = cluster.container(NAME);

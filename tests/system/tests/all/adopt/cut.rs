@@ -18,10 +18,9 @@ const CHANGES: [&str; 7] = ["mkdir", "rename", "symlink", "unlink", "unlinkat", 
 const KEY: &str = "var/lib/muster/node.key";
 
 #[test]
+#[ignore = "slow; needs namespaces, ethtool, strace"]
 fn after_a_kill_at_any_step_the_same_command_ends_in_the_same_state() {
-    if !netns::able(&["ethtool", "strace", "strip"]) {
-        return;
-    }
+    netns::require(&["ethtool", "strace", "strip"]);
     // In memory, because everything is flushed to the disk each time.
     let folder = tempfile::tempdir_in("/dev/shm").unwrap();
     let agent = folder.path().join("muster-agent");

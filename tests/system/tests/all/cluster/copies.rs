@@ -14,7 +14,7 @@ const RECORD: &str = "var/lib/muster/gate/record";
 const STRANGER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 99);
 
 pub(crate) fn an_old_store_in_the_middle_of_a_join_changes_nothing() {
-    let Some(cluster) = Watched::new(3, 0) else { return };
+    let cluster = Watched::new(3, 0);
     nothing_is_made_before_every_server_has_answered(&cluster);
     let one_voter = copy(&cluster, "one-voter");
     nobody_joins_before_every_server_was_heard(&cluster);

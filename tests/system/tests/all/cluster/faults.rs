@@ -34,8 +34,9 @@ fn cases() -> Vec<(Fault, &'static str)> {
 }
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn a_replacement_goes_on_after_any_fault() {
-    let Some(cluster) = Watched::new(3, 0) else { return };
+    let cluster = Watched::new(3, 0);
     (1..=3).for_each(|n| cluster.machine(n).power_on());
     cluster.wait("all are ready", || {
         cluster.etcd.three_voters() && (1..=3).all(|n| cluster.machine(n).is_ready())

@@ -7,6 +7,7 @@ use rig::lan::address;
 
 /// Two scenarios at the same time, each on its own LAN. Most of the time they wait.
 #[test]
+#[ignore = "slow; needs machines"]
 fn an_interrupted_join_ends_with_three_voters() {
     std::thread::scope(|both| {
         both.spawn(an_old_store_in_the_middle_of_a_join_changes_nothing);
@@ -15,7 +16,7 @@ fn an_interrupted_join_ends_with_three_voters() {
 }
 
 fn a_killed_server_or_provisioner_only_delays_a_join() {
-    let Some(cluster) = Watched::new(3, 0) else { return };
+    let cluster = Watched::new(3, 0);
     a_learner_is_killed_beside_one_voter_and_the_next_right_after_its_add(&cluster);
     a_learner_is_killed_beside_two_voters_and_starts_with_nobody_to_ask(&cluster);
     the_provisioner_is_killed_while_one_joins_and_another_waits(&cluster);

@@ -18,8 +18,9 @@ const CONFIG: &str = "etc/rancher/k3s/config.yaml";
 const CLASS: &str = "kata-qemu-runtime-rs";
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn a_cluster_is_made_once_and_never_again() {
-    let Some(mut cluster) = Watched::new(3, 1) else { return };
+    let mut cluster = Watched::new(3, 1);
     let before = cluster.dir.join("store-before-the-cluster");
     cluster.provisioner.kill();
     fs::copy(cluster.provisioner.state("store.redb"), &before).unwrap();

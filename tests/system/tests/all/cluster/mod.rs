@@ -71,11 +71,11 @@ fn config(servers: u8, workers: u8) -> Config {
 }
 
 impl Watched {
-    /// All machines are installed and off. `None` if the test must be skipped.
-    fn new(servers: u8, workers: u8) -> Option<Self> {
-        let cluster = Cluster::new(Mode::Seeded, config(servers, workers))?;
+    /// All machines are installed and off.
+    fn new(servers: u8, workers: u8) -> Self {
+        let cluster = Cluster::new(Mode::Seeded, config(servers, workers));
         cluster.machine(1).netns.ip(&["addr", "add", &format!("{VIP}/24"), "dev", "eth0"]).unwrap();
-        Some(Self { etcd: Etcd::watch((1..=servers).map(|n| cluster.machine(n))), cluster })
+        Self { etcd: Etcd::watch((1..=servers).map(|n| cluster.machine(n))), cluster }
     }
 
     /// Why the provisioner lets server `n` wait.

@@ -5,9 +5,9 @@ use rig::config::{Config, name};
 use std::fs;
 
 #[test]
-#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+#[ignore = "soak: part of `make soak`"]
 fn k3s_starts_only_when_all_servers_are_declared_and_every_node_knows_them() {
-    let Some(cluster) = Cluster::build(Mode::Seeded, Config::new(3, 1)) else { return };
+    let cluster = Cluster::build(Mode::Seeded, Config::new(3, 1));
     let muster = &cluster.provisioner;
     muster.edit(|config| config.machines().clear());
     muster.serve();

@@ -13,9 +13,9 @@ fn seven() -> std::ops::RangeInclusive<u8> {
 }
 
 #[test]
-#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+#[ignore = "soak: part of `make soak`"]
 fn a_cluster_comes_back_after_a_stop_and_after_power_cuts() {
-    let Some(cluster) = Watched::new(3, 4) else { return };
+    let cluster = Watched::new(3, 4);
     seven().for_each(|n| cluster.machine(n).power_on());
     cluster.wait("all are ready", || is_whole(&cluster));
     cluster.wait("status says where Wake-on-LAN cannot work", || {

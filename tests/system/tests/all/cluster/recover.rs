@@ -14,8 +14,9 @@ const KEPT: &str = "example.com/kept";
 const RECOVERED: [&str; 5] = ["cluster", "recovered", "mini-pc-1", "--confirm", CLUSTER];
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn a_cluster_that_lost_its_quorum_goes_on_with_one_server() {
-    let Some(cluster) = Watched::new(3, 0) else { return };
+    let cluster = Watched::new(3, 0);
     (1..=3).for_each(|n| cluster.machine(n).power_on());
     cluster.wait("three voters", || cluster.etcd.three_voters());
     cluster.wait("the lock is free", || cluster.provisioner.lock().is_none());
@@ -49,12 +50,11 @@ fn a_cluster_that_lost_its_quorum_goes_on_with_one_server() {
 
 /// The snapshot makes another cluster with the same CA.
 #[test]
+#[ignore = "slow; needs machines"]
 fn a_damaged_database_is_replaced_by_a_snapshot() {
-    let Some(cluster) = Watched::new(1, 0) else { return };
+    let cluster = Watched::new(1, 0);
     let etcdutl = programs::etcd().unwrap().with_file_name("etcdutl");
-    if !etcdutl.exists() {
-        return eprintln!("SKIP: needs etcdutl beside etcd");
-    }
+    assert!(etcdutl.exists(), "there is no etcdutl beside etcd");
     cluster.machine(1).power_on();
     cluster.wait("the cluster is made", || cluster.etcd.voters(&[1]) && cluster.provisioner.lock().is_none());
     keep_a_value(&cluster);

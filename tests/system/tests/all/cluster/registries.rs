@@ -23,9 +23,11 @@ const IMAGE: &str = "team/app";
 const BOOTED: &str = "containerd successfully booted";
 
 #[test]
+#[ignore = "slow; needs machines, containerd, curl"]
 fn containerd_pulls_with_the_login_that_an_operator_entered() {
-    let Some(programs) = programs::containerd().filter(|_| netns::able(&["curl", "grep"])) else { return };
-    let Some(cluster) = Watched::new(1, 0) else { return };
+    netns::require(&["curl", "grep"]);
+    let programs = programs::containerd().unwrap();
+    let cluster = Watched::new(1, 0);
     let host = format!("{}:5000", address(1));
     cluster.machine(1).power_on();
     cluster.wait("it is ready", || cluster.machine(1).is_ready());

@@ -6,8 +6,9 @@ use rig::config::name;
 use rig::lan::address;
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn a_server_is_replaced_running_failed_and_as_the_leader() {
-    let Some(cluster) = Watched::new(3, 1) else { return };
+    let cluster = Watched::new(3, 1);
     cluster.power_on();
     cluster.wait("all four are ready", || (1..=4).all(|n| cluster.machine(n).is_ready()));
     cluster.wait("the lock is free", || cluster.provisioner.lock().is_none());

@@ -7,8 +7,9 @@ use std::path::Path;
 const DATA: &str = "var/lib/rancher/k3s/data";
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn k3s_starts_after_a_power_cut_that_truncated_what_it_had_unpacked() {
-    let Some(cluster) = Watched::new(1, 0) else { return };
+    let cluster = Watched::new(1, 0);
     cluster.machine(1).power_on();
     cluster.wait("it is ready", || cluster.machine(1).is_ready());
     cut_power(&cluster, &["k3s", "runc", ".sha256sums"]);

@@ -11,8 +11,9 @@ use rig::lan::address;
 const NEW: &str = "v1.37.0+k3s1";
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn an_upgrade_goes_from_node_to_node_and_stops_if_one_does_not_become_ready() {
-    let Some(cluster) = Watched::new(3, 1) else { return };
+    let cluster = Watched::new(3, 1);
     cluster.power_on();
     cluster.wait("all four are ready", || (1..=4).all(|n| cluster.machine(n).is_ready()));
     cluster.wait("the lock is free", || cluster.provisioner.lock().is_none());

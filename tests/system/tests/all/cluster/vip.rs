@@ -48,8 +48,9 @@ impl Watched {
 }
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn the_address_survives_a_power_cut_a_stopped_k3s_and_a_cut_cable() {
-    let Some(cluster) = Watched::new(3, 1) else { return };
+    let cluster = Watched::new(3, 1);
     cluster.machine(1).netns.ip(&["addr", "del", &format!("{VIP}/24"), "dev", "eth0"]).unwrap();
     (1..=3).for_each(|n| cluster.machine(n).power_on());
     cluster.wait("three voters", || cluster.etcd.three_voters());

@@ -15,7 +15,7 @@ const LIMIT_MIB: u64 = 256;
 const LARGE: &str = "v1.36.99+k3s1";
 
 #[test]
-#[cfg_attr(not(soak), ignore = "needs `make package`; MUSTER_SOAK=1 runs it")]
+#[ignore = "soak: run `make package` first"]
 fn an_arm64_host_with_512_mib_installs_an_x86_64_machine() {
     let site = Site::new();
     let (cluster, muster) = (&site.cluster, &site.cluster.provisioner);

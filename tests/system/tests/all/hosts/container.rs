@@ -25,10 +25,10 @@ done
 exec /usr/sbin/runc "$@""#;
 
 #[test]
-#[cfg_attr(not(soak), ignore = "needs `make package`; MUSTER_SOAK=1 runs it")]
+#[ignore = "soak: run `make package` first"]
 fn the_container_image_installs_a_machine_and_keeps_its_state_in_one_volume() {
     let archive = packaged("muster-container_", "_amd64.tar");
-    let Some(kubernetes) = programs::or_skip(programs::kubernetes(), "MUSTER_KUBERNETES") else { return };
+    let kubernetes = programs::required_kubernetes().unwrap();
     let mut site = Site::new();
     let declared = Declared { mac: vec![mac(2).to_string()], ..Declared::new(HOST, "generic", "worker") };
     // With this, it may run runc.

@@ -10,8 +10,9 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::mpsc::channel;
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn a_dismissed_machine_restarts_unchanged_and_gets_no_second_answer() {
-    let Some(mut cluster) = Cluster::new(Mode::Installer, Config::new(1, 0)) else { return };
+    let mut cluster = Cluster::new(Mode::Installer, Config::new(1, 0));
     let pc =
         Declared { mac: vec!["02:00:00:00:00:09".into()], ..Declared::new("mini-pc-9", "mini-pc", "worker") };
     cluster.add_container(&pc, Disk::Blank).unwrap();

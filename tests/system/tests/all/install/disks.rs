@@ -20,10 +20,11 @@ const NAME: &str = "mini-pc-1";
 const DISKS: [(&str, &str); 3] = [("mmcblk0", "PHOTOS-1"), ("nvme0n1", "SYSTEM-2"), ("nvme1n1", "BACKUP-3")];
 
 #[test]
+#[ignore = "slow; needs machines"]
 fn only_the_disk_that_a_person_has_confirmed_is_written_to() {
     let mut config = Config::new(1, 0);
     config.machine(NAME).insert("disk".into(), "serial:SYSTEM-2".into());
-    let Some(cluster) = Cluster::new(Mode::Installer, config.clone()) else { return };
+    let cluster = Cluster::new(Mode::Installer, config.clone());
     let (provisioner, machine) = (&cluster.provisioner, cluster.machine(1));
     let says = |what: &str| cluster.wait_for(NAME, what, |it| it.says(what));
     put_disks_with_data(machine);

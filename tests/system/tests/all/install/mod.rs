@@ -39,11 +39,9 @@ const ANOTHER_ATTEMPT: u64 = 42 << 20;
 
 /// One test for all exchanges: they share one provisioner with its images, and one undisturbed install to compare with.
 #[test]
+#[ignore = "slow; needs machines"]
 fn a_provisioner_killed_at_any_step_leads_to_one_install() {
-    let Some(prepared) = Cluster::build(Mode::Installer, Config::new(1, 0)).filter(|_| netns::able(&["nft"]))
-    else {
-        return;
-    };
+    let prepared = Cluster::build(Mode::Installer, Config::new(1, 0));
     let image = rig::images::small_root();
     let install = |cut| install(prepared.copy(Mode::Installer), &image, cut);
     let undisturbed = install(None);

@@ -14,13 +14,13 @@ const WORKER: &str = "mini-pc-4";
 const MOUNT: &str = "/var/mnt/data";
 
 #[test]
-#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+#[ignore = "soak: part of `make soak`"]
 fn a_volume_on_a_data_disk_outlives_the_system_disk() {
     let mut config = Config::new(1, 1);
     config.machine(SERVER).insert("disk".into(), "serial:DISK-1".into());
     config.machine(WORKER).insert("replace".into(), "auto".into());
     declare(&mut config, WORKER, "DATA-4");
-    let Some(cluster) = Cluster::new(Mode::Full(KUBERNETES), config) else { return };
+    let cluster = Cluster::new(Mode::Full(KUBERNETES), config);
     let (muster, server, worker) = (&cluster.provisioner, cluster.machine(1), cluster.machine(4));
     server.add_data_disk("DATA-1");
     worker.add_data_disk("DATA-4");

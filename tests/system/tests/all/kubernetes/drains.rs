@@ -16,9 +16,9 @@ const WAITS: &str = "trap 'exit 0' TERM; sleep inf & wait";
 const BUDGET: &str = "pod default/guarded-0 is protected by PodDisruptionBudget default/guarded";
 
 #[test]
-#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+#[ignore = "soak: part of `make soak`"]
 fn drains_say_what_they_wait_for_and_can_be_cancelled() {
-    let Some(cluster) = Cluster::start(Mode::Full(OLD), Config::new(1, 2)) else { return };
+    let cluster = Cluster::start(Mode::Full(OLD), Config::new(1, 2));
     run_controlled(&cluster, "guarded", WORKER, WAITS);
     let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "guarded"},
         "spec": {"maxUnavailable": 0, "selector": {"matchLabels": {"app": "guarded"}}}});

@@ -18,12 +18,12 @@ const KATA_DEPLOY: &str = "/var/lib/rancher/k3s/agent/etc/containerd/config-v3.t
 const IMAGE: &str = "muster.test/busybox:1";
 
 #[test]
-#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+#[ignore = "soak: part of `make soak`"]
 fn sandbox_nodes_are_prepared_and_get_kata_pods_only_with_kvm() {
     let mut config = Config::new(1, 1).with_kata();
     config.machine(WORKER).retain(|key, _| !["address", "install"].contains(&key));
     config.machine(WORKER).insert("os".into(), "keep".into());
-    let Some(cluster) = Cluster::start(Mode::Full(OLD), config) else { return };
+    let cluster = Cluster::start(Mode::Full(OLD), config);
     let (server, worker) = (cluster.container(SERVER), cluster.container(WORKER));
     super::the_examples_of_the_workloads_page_are_accepted(&cluster);
     let shm_before = shm_holds_all_memory(&cluster, worker);

@@ -25,11 +25,11 @@ const DATABASE: &str = r#"---
 "#;
 
 #[test]
-#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+#[ignore = "soak: part of `make soak`"]
 fn an_application_keeps_its_data_and_its_budget_through_all_changes() {
     let mut config = Config::new(3, 1);
     config.set("k3s", "extra", toml::toml! { disable = ["coredns"] });
-    let Some(cluster) = Cluster::start(Mode::Full(OLD), config) else { return };
+    let cluster = Cluster::start(Mode::Full(OLD), config);
     let muster = &cluster.provisioner;
     add_database(&cluster);
     cluster.apply(web::MANIFEST);
@@ -90,9 +90,9 @@ fn an_application_keeps_its_data_and_its_budget_through_all_changes() {
 }
 
 #[test]
-#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+#[ignore = "soak: part of `make soak`"]
 fn kubeconfig_takes_a_live_server_right_after_the_leader_died() {
-    let Some(cluster) = Cluster::start(Mode::Full(OLD), Config::new(3, 0)) else { return };
+    let cluster = Cluster::start(Mode::Full(OLD), Config::new(3, 0));
     let context = || cluster.kubectl(&["config", "current-context"]);
     assert!(context().contains("mini-pc-1"));
     // It has made the cluster, so it leads etcd unless the host is very busy.

@@ -33,9 +33,10 @@ const WORKER: &str = "dgx-spark-1";
 const GPU_HOST: &str = "rtx-host";
 
 #[test]
+#[ignore = "slow; needs kubernetes"]
 fn muster_operates_a_real_kubernetes_cluster() {
     let config = Config::example(|name| SERVERS.contains(&name) || [WORKER, GPU_HOST].contains(&name));
-    let Some(cluster) = Cluster::start(Mode::Full(OLD), config) else { return };
+    let cluster = Cluster::start(Mode::Full(OLD), config);
     nodes_have_their_roles(&cluster);
     a_spark_offers_twice_its_free_memory_less(&cluster);
     addons_are_applied(&cluster);

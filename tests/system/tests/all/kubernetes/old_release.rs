@@ -19,9 +19,9 @@ const UNBIND_AGENT: &str =
     "cd /run/muster/bin; cp muster-agent copy; umount -l $PWD/muster-agent; mv copy muster-agent";
 
 #[test]
-#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+#[ignore = "soak: part of `make soak`"]
 fn a_cluster_of_the_previous_release_is_upgraded_and_keeps_its_data() {
-    let Some(kubernetes) = MODE.requirements() else { return };
+    let kubernetes = MODE.requirements().unwrap();
     let old = old_release("1d96fe6c").unwrap();
     let mut cluster = Cluster::temporary();
     let mut config = Config::read(&old.join("cluster.toml")).unwrap();

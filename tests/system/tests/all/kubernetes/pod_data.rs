@@ -11,9 +11,9 @@ const VOLUME: &str = "/var/srv/db";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
 #[test]
-#[cfg_attr(not(soak), ignore = "part of `make soak`")]
+#[ignore = "soak: part of `make soak`"]
 fn questions_name_the_data_that_pods_lose() {
-    let Some(cluster) = Cluster::start(Mode::Full(OLD), Config::new(1, 1)) else { return };
+    let cluster = Cluster::start(Mode::Full(OLD), Config::new(1, 1));
     let while_empty = cluster.provisioner.refused(&["node", "reinstall", WORKER]);
     start_pods(&cluster);
     let question = a_reinstall_lists_data_that_was_just_written(&cluster);

@@ -15,8 +15,9 @@ use std::fs;
 const MODEL: &str = "11JN\x1b]0;owned\x07\"\n[[machine]]";
 
 #[test]
+#[ignore = "slow; needs machines, sfdisk"]
 fn killed_at_each_step_it_creates_one_cluster_and_installs_nothing_twice() {
-    let Some(_) = Mode::Light.requirements() else { return };
+    Mode::Light.requirements().unwrap();
     let mut cluster = Cluster::temporary();
     add_machines(&mut cluster, None);
     cluster.machine(4).put("sys/class/dmi/id/product_name", MODEL.as_bytes());
