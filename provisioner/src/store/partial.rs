@@ -132,6 +132,8 @@ impl Drop for Partial {
         if !self.resumable {
             let _renamed = std::fs::remove_file(self.folder.pin(&self.path));
         }
+        // Closing is not enough: a child that another thread is starting shares the lock until it calls exec.
+        let _without_locks = self.file.unlock();
     }
 }
 
