@@ -21,14 +21,15 @@ use muster_protocol::wire::{self, Growing, Wire};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::Metadata;
-use std::io;
+use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Deref;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use tempfile::TempDir;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio_rustls::TlsAcceptor;
 
 /// A loopback address for each number. It differs between test processes, so that they can run in parallel.
@@ -46,6 +47,36 @@ pub(crate) struct Scratch {
 pub(crate) fn scratch() -> Scratch {
     let folder = tempfile::tempdir().unwrap();
     Scratch { root: Root::new(folder.path()), _folder: folder }
+}
+
+/// Writes a program that the test is going to run.
+///
+/// Another process does the writing. If this one had the file open, a child of another test could inherit it, and
+/// running it would fail with ETXTBSY.
+pub(crate) fn write_program(root: &Root, path: &str, bytes: &[u8]) {
+    let mut source = tempfile::NamedTempFile::new().unwrap();
+    source.write_all(bytes).unwrap();
+    let installed = Command::new("install").arg("-D").arg(source.path()).arg(root.path(path)).status();
+    assert!(installed.unwrap().success());
+}
+
+/// Starts a copy of `/bin/sh` that idles until it is killed or dropped.
+///
+/// Waits for its first output, because `spawn` can return before `/proc/PID/exe` names the new program.
+pub(crate) fn start_idle_shell(copy: &Path) -> Child {
+    let mut command = Command::new(copy);
+    command.arg0("sh").args(["-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut shell = command.spawn().unwrap();
+    shell.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+    shell
+}
+
+/// A port that refuses connections. No other test can get it while the socket exists.
+pub(crate) fn closed_port() -> (TcpSocket, SocketAddr) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    let address = socket.local_addr().unwrap();
+    (socket, address)
 }
 
 /// What the first release wrote (see `tests/samples`).

@@ -223,6 +223,7 @@ enum Body<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::closed_port;
     use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
     use std::thread;
@@ -323,7 +324,7 @@ mod tests {
 
     #[test]
     fn nobody_there_is_said_so() {
-        let at = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let (_reserved, at) = closed_port();
         let error = Http::new(at).whole(&Digest::of(b""), 5).unwrap_err();
         assert!(matches!(error, FetchError::Connect { .. }));
     }

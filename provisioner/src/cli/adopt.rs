@@ -304,7 +304,6 @@ fn follow(client: &mut Client, name: &NodeName, timeout_s: u64) -> Result<(), Fa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::PermissionsExt;
 
     #[test]
     fn the_agent_is_told_of_unusual_networks() {
@@ -347,8 +346,9 @@ mod tests {
         let path = |name: &str| folder.path().join(name);
         ["tmp", "lib", "bin"].iter().for_each(|name| std::fs::create_dir(path(name)).unwrap());
         let program = |name: &str, text: &str| {
-            std::fs::write(path(name), text).unwrap();
-            std::fs::set_permissions(path(name), PermissionsExt::from_mode(0o755)).unwrap();
+            // A file that this process writes can be inherited by another test's child, and is then too busy to run.
+            std::fs::write(path("script"), text).unwrap();
+            netns::must(std::process::Command::new("install").args([path("script"), path(name)]));
         };
         std::fs::write(path("bashrc"), "echo -n Welcome to DGX Spark\ntrap 'echo Bye' EXIT\n").unwrap();
         program("bin/sudo", "#!/bin/sh\nexec \"$@\"\n");

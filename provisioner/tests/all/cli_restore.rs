@@ -1,7 +1,7 @@
 //! Tests `muster restore` and `muster key rotate` with the real program.
 
 use crate::support::block_on;
-use crate::support::home::{BINARY, EXAMPLE, Home};
+use crate::support::home::{EXAMPLE, Home};
 use crate::support::lan::{HostExt, QuietLan};
 use muster::recovery::backup::Content;
 use muster::store::keys::{read_key, read_online, read_trust, signed_trust};
@@ -19,7 +19,7 @@ use muster_protocol::wire;
 use netns::Netns;
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::process::Output;
+use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -39,12 +39,16 @@ impl Home {
     /// Runs this again and again, and kills it a little later each time, until it finishes.
     /// Returns its last output.
     fn must_despite_kills(&self, args: &[&str]) -> String {
-        let (mut kills, mut after_ms) = (0, 5);
-        while after_ms < 60_000 {
-            let mut command = self.local.command("timeout");
-            let after = format!("{}.{:03}", after_ms / 1000, after_ms % 1000);
-            command.args(["-s", "KILL", &after, BINARY]).args(args);
-            let Output { status, stderr, .. } = command.output().unwrap();
+        let mut kills = 0;
+        // Even the fastest host cannot start a program in this time.
+        let mut delay = Duration::from_micros(50);
+        while delay < Duration::from_secs(60) {
+            let mut child =
+                self.local.muster(args).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+            #[allow(clippy::disallowed_methods, reason = "the delay chooses the moment of the kill")]
+            std::thread::sleep(delay);
+            child.kill().unwrap();
+            let Output { status, stderr, .. } = child.wait_with_output().unwrap();
             let said = String::from_utf8(stderr).unwrap();
             if status.success() {
                 assert!(kills > 3, "{args:?} was killed {kills} times");
@@ -52,7 +56,7 @@ impl Home {
             }
             assert!(!said.contains("muster: "), "{args:?} after {kills} kills: {said}");
             kills += 1;
-            after_ms += 1 + after_ms / 10;
+            delay += delay / 10;
         }
         panic!("{args:?} never ends");
     }

@@ -303,8 +303,9 @@ fn the_page_is_served_on_loopback_with_its_secret_and_host_name_only() {
 fn the_secret_is_not_among_the_arguments_of_the_browser() {
     use std::os::unix::fs::PermissionsExt;
     let home = Home::new(&crate::support::home::config("lab"));
-    std::fs::write(home.path("xdg-open"), "#!/bin/sh\necho \"$@\" >opened\n").unwrap();
-    std::fs::set_permissions(home.path("xdg-open"), PermissionsExt::from_mode(0o755)).unwrap();
+    // A file that this process writes can be inherited by another test's child, and is then too busy to run.
+    std::fs::write(home.path("script"), "#!/bin/sh\necho \"$@\" >opened\n").unwrap();
+    netns::must(home.local.command("install").args(["script", "xdg-open"]));
     let mut command = home.local.muster(&["ui"]);
     command.env("DISPLAY", ":9").env("PATH", home.path(""));
     let _ui = start_ui(&home, command);

@@ -127,7 +127,7 @@ fn processes() -> Vec<Process> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::scratch;
+    use crate::testing::{scratch, start_idle_shell, write_program};
 
     #[test]
     fn containers_are_killed_with_their_shim_and_the_agent_is_not() {
@@ -162,8 +162,8 @@ mod tests {
         let shim = "/var/lib/rancher/k3s/data/0123/bin/containerd-shim-runc-v2";
         fs::create_dir_all(root.path("/data/var")).unwrap();
         std::os::unix::fs::symlink("data/var", root.path("/var")).unwrap();
-        root.write(shim, &fs::read("/bin/sleep").unwrap(), 0o755).unwrap();
-        let mut pod = std::process::Command::new(root.path(shim)).arg("60").spawn().unwrap();
+        write_program(&root, shim, &fs::read("/bin/sh").unwrap());
+        let mut pod = start_idle_shell(&root.path(shim));
         let found = left(&root);
         pod.kill().unwrap();
         pod.wait().unwrap();

@@ -84,7 +84,7 @@ pub(crate) fn remove_old(root: &Root) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::scratch;
+    use crate::testing::{scratch, start_idle_shell, write_program};
     use std::os::unix::fs::symlink;
 
     /// Unpacks a version with the list that k3s's build makes (scripts/package-cli). Returns its `bin`.
@@ -92,7 +92,7 @@ mod tests {
         let bin = format!("{UNPACKED}/{}/bin", digit.to_string().repeat(64));
         root.write(&format!("{bin}/k3s"), b"k3s", 0o755).unwrap();
         root.write(&format!("{bin}/aux/iptables"), b"iptables", 0o755).unwrap();
-        let script = format!("cp /bin/sleep {0} && sha256sum aux/iptables {0} k3s > {SUMS}", pods::SHIM);
+        let script = format!("cp /bin/sh {0} && sha256sum aux/iptables {0} k3s > {SUMS}", pods::SHIM);
         let mut shell = std::process::Command::new("sh");
         assert!(shell.args(["-c", &script]).current_dir(root.path(&bin)).status().unwrap().success());
         bin
@@ -112,8 +112,7 @@ mod tests {
             bin
         };
         let (with_plugin, with_pods) = (change('a', "multus", b"added"), change('b', "k3s", b""));
-        let mut pod =
-            std::process::Command::new(root.path(&with_pods).join(pods::SHIM)).arg("60").spawn().unwrap();
+        let mut pod = start_idle_shell(&root.path(&with_pods).join(pods::SHIM));
         let others = [format!("{UNPACKED}/cni/own"), format!("{UNPACKED}/{}-tmp/bin/k3s", "c".repeat(64))];
         others.iter().for_each(|path| root.write(path, b"", 0o755).unwrap());
         let half_a_line = Digest::of(b"k3s").to_string();
@@ -147,13 +146,12 @@ mod tests {
         fs::create_dir_all(root.path("/var/lib")).unwrap();
         fs::create_dir_all(root.path("/disk")).unwrap();
         symlink(root.path("/disk"), root.path("/var/lib/rancher")).unwrap();
-        let shim = fs::read("/bin/sleep").unwrap();
+        let shim = fs::read("/bin/sh").unwrap();
         for path in [&old, &running, &current, &half, &format!("{UNPACKED}/cni")] {
-            root.write(&format!("{path}/bin/shim"), &shim, 0o755).unwrap();
+            write_program(&root, &format!("{path}/bin/shim"), &shim);
         }
         symlink(root.path(&current), root.path(UNPACKED).join("current")).unwrap();
-        let mut pod =
-            std::process::Command::new(root.path(&running).join("bin/shim")).arg("60").spawn().unwrap();
+        let mut pod = start_idle_shell(&root.path(&running).join("bin/shim"));
 
         remove_old(&root).unwrap();
         let left = || {

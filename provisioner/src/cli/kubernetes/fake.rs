@@ -97,7 +97,10 @@ impl Fake {
 
 /// A server at whose address nothing listens.
 pub(in crate::cli) fn off() -> (String, SocketAddr) {
-    ("off".into(), TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap())
+    // The port stays bound, so that no other test can get it.
+    let socket = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    ("off".into(), socket.local_addr().unwrap())
 }
 
 /// k3s writes its keys in this older format (RFC 5915). The newer one, PKCS #8, ends with the same

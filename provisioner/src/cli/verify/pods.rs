@@ -223,7 +223,11 @@ mod tests {
         let path = |name: &str| folder.path().join(name).to_str().unwrap().to_string();
         std::fs::create_dir(path("www")).unwrap();
         std::fs::write(path("resolv.conf"), "search mine.svc.cluster.local svc.cluster.local lan\n").unwrap();
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        // No other test is given this port, but httpd can bind it.
+        let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+        reserved.set_reuseaddr(true).unwrap();
+        reserved.bind(([0, 0, 0, 0], 0).into()).unwrap();
+        let port = reserved.local_addr().unwrap().port();
         let start = |script: &str, token: &str, seconds: &str| {
             let script = script
                 .replace("8080", &port.to_string())

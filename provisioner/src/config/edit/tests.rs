@@ -155,12 +155,22 @@ fn a_draft_refuses_what_check_refuses_unless_the_file_had_it() {
 }
 
 #[test]
-fn saving_keeps_mode_owner_and_link_and_never_overwrites_another_edit() {
+#[ignore = "needs root"]
+fn saving_keeps_another_owner() {
+    check_saving(|path| chown(path, Some(12), Some(34)).unwrap());
+}
+
+#[test]
+fn saving_keeps_mode_and_link_and_never_overwrites_another_edit() {
+    check_saving(|_| ());
+}
+
+fn check_saving(prepare: impl Fn(&std::path::Path)) {
     let (directory, path) = file(SOUND);
     let link = directory.path().join("link.toml");
     symlink("cluster.toml", &link).unwrap();
     fs::set_permissions(&path, PermissionsExt::from_mode(0o640)).unwrap();
-    let _only_as_root = chown(&path, Some(12), Some(34));
+    prepare(&path);
     let facts = || fs::metadata(&path).map(|it| (it.mode(), it.uid(), it.gid())).unwrap();
     let (before, stale) = (facts(), Draft::new(&path, |text| Ok(format!("{text}# other\n"))).unwrap());
     fs::write(directory.path().join(".cluster.toml.muster-new"), "left by a crash").unwrap();

@@ -1,7 +1,6 @@
 //! Looks at the k3s in the directory of `--k3s` or `--upgrade`: its version, and whether it is a stand-in.
 
 use anyhow::{Context, Result, ensure};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -51,11 +50,11 @@ fn version(program: &Path) -> Option<String> {
         return Some(version.trim().to_owned());
     }
     let copy = std::env::temp_dir().join(format!("muster-lab-k3s-{}", std::process::id()));
-    let copied = std::fs::copy(program, &copy)
-        .and_then(|_| std::fs::set_permissions(&copy, std::fs::Permissions::from_mode(0o700)));
+    // A file that this process writes can be inherited by another thread's child, and is then too busy to run.
+    let copied = netns::said(Command::new("install").args(["-m", "700"]).arg(program).arg(&copy));
     let mut command = Command::new("timeout");
     command.arg("60").arg(&copy).arg("--version");
-    let text = copied.ok().and_then(|()| netns::said(&mut command).ok());
+    let text = copied.ok().and_then(|_| netns::said(&mut command).ok());
     let _ = std::fs::remove_file(&copy);
     said(&text?)
 }
@@ -77,6 +76,7 @@ fn is_release(version: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt;
 
     #[test]
     fn a_download_tells_its_version_and_stays_as_it_is() {

@@ -1,14 +1,13 @@
 //! Tests requests against real TLS servers that are slow, closed or silent.
 
 use super::*;
+use crate::testing::closed_port;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[tokio::test]
 async fn a_closed_port_speaks_no_tls_and_answers_nothing() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let to = listener.local_addr().unwrap();
-    drop(listener);
+    let (_reserved, to) = closed_port();
     let ask = Ask::get(to, "/");
     assert!(!ask.speaks_tls(&any_certificate(None).unwrap()).await);
     assert!(matches!(ask.plain().await, Err(RequestError::Connect { .. })));

@@ -75,7 +75,7 @@ fn number(value: &Value) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::scratch;
+    use crate::testing::{scratch, write_program};
     use muster_protocol::health::Health;
     use muster_protocol::status::Evidence;
 
@@ -146,7 +146,7 @@ mod tests {
             let root = scratch();
             assert!(!ask(&root, "nvme0", limit).await.unwrap_err().is_failing, "there is no nvme-cli");
             let script = format!("#!/bin/sh\nlog() {{ echo '{HEALTHY}'; }}\n{script}\n");
-            root.write(NVME, script.as_bytes(), 0o755).unwrap();
+            write_program(&root, NVME, script.as_bytes());
             match ask(&root, "nvme0", limit).await {
                 Ok(disk) => assert_eq!((part, disk.celsius), ("", Some(42)), "{script}"),
                 Err(disk) => {

@@ -69,7 +69,7 @@ fn understand(text: &str) -> WakeOnLan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::scratch;
+    use crate::testing::{scratch, write_program};
 
     #[tokio::test]
     async fn the_nics_below_bridges_bonds_and_vlans_are_asked() {
@@ -88,7 +88,7 @@ mod tests {
         let stack = "br0>bond0.7 br0>tap0 bond0.7>bond0 bond0>eth0 bond0>eth1 bond0>eth2 br0.9>br0 a>b b>a";
         stack.split(' ').for_each(|link| put(link.replace('>', "/lower_"), ""));
         let script = "#!/bin/sh\ncase $1 in eth1) echo 'Wake-on: g';; eth3) exit 1;; esac\n";
-        root.write(ETHTOOL, script.as_bytes(), 0o755).unwrap();
+        write_program(&root, ETHTOOL, script.as_bytes());
         for (port, declared, asked, is_on) in [
             ("br0.9", &[][..], "eth0 eth1", Some(true)),
             ("br0", &[0, 3], "eth0", Some(false)),
@@ -115,7 +115,7 @@ mod tests {
                 "#!/bin/sh\n[ \"$*\" != '-s eth0 wol g' ] || echo g >\"$0.set\"\n\
                  printf 'Settings for eth0:\\n\\tSupports Wake-on: {supports}\\n\\tWake-on: %s\\n' $(cat \"$0.set\" || echo d)\n"
             );
-            root.write(ETHTOOL, script.as_bytes(), 0o755).unwrap();
+            write_program(&root, ETHTOOL, script.as_bytes());
             let is_supported = supports != "d";
             assert_eq!(look_at(&root, "eth0", switch_on).await, Some(WakeOnLan { is_supported, is_on }));
         }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::testing::{Cluster, Scratch, a_ready_worker, a_status, scratch};
+use crate::testing::{Cluster, Scratch, a_ready_worker, a_status, scratch, write_program};
 use muster_protocol::class::Class;
 use muster_protocol::manifest::Manifest;
 use muster_protocol::ready::judge;
@@ -80,7 +80,7 @@ fn machine(gpus: [(u16, bool); 2], script: &str) -> (Scratch, Gpus) {
     let root = scratch();
     root.write("/sys/module/nvidia/version", b"580.95.05", 0o644).unwrap();
     let row = "row() { echo \"00000000:$1:00.0, 24576, ${2:-38}, 180, 3090, ${3:-19.42}, 575.00, 0, 0x1\"; }";
-    root.write(NVIDIA_SMI, format!("#!/bin/sh\n{row}\n{script}\n").as_bytes(), 0o755).unwrap();
+    write_program(&root, NVIDIA_SMI, format!("#!/bin/sh\n{row}\n{script}\n").as_bytes());
     let mut devices = Vec::new();
     for (slot, (device, is_used)) in SLOTS.into_iter().zip(gpus) {
         if is_used {

@@ -34,14 +34,14 @@ pub(super) async fn apply(k3s: &Path, name: &str, yaml: &str) -> anyhow::Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::scratch;
+    use crate::testing::{scratch, write_program};
     use serde_json::json;
 
     #[tokio::test]
     async fn a_runtime_class_of_somebody_else_stays() {
         let root = scratch();
         let script = "#!/bin/sh\nif [ $2 = get ]; then cat $0.list; else cat >/dev/null; echo $2; fi\n";
-        root.write("/k3s", script.as_bytes(), 0o755).unwrap();
+        write_program(&root, "/k3s", script.as_bytes());
         for (addon, class, manager, done) in [
             ("runtimeclass-kata-alias", "kata-qemu-runtime-rs", "muster", "create"),
             ("runtimeclass-kata-alias", "kata", "Helm", "the cluster has its own"),

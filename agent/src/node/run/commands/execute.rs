@@ -177,7 +177,7 @@ fn safe_word(word: &str) -> anyhow::Result<&str> {
 mod tests {
     use super::*;
     use crate::node::run::commands::log::result;
-    use crate::testing::{Cluster, scratch};
+    use crate::testing::{Cluster, scratch, write_program};
     use muster_protocol::grant::CommandResult;
 
     /// The outcome as the provisioner gets it.
@@ -240,7 +240,7 @@ mod tests {
     async fn after_a_snapshot_old_ones_are_deleted_and_a_failure_of_that_does_no_harm() {
         let root = scratch();
         let script = "#!/bin/sh\necho \"$*\" >>\"$0.log\"\n[ \"$2\" = save ] && echo saved\n";
-        root.write(K3S, script.as_bytes(), 0o755).unwrap();
+        write_program(&root, K3S, script.as_bytes());
         let snapshot = Action::Snapshot { name: "muster-17".into() };
         assert_eq!(run(&root, &snapshot, &[]).await.outcome, Ok("saved".into()));
         let log = root.read(&format!("{K3S}.log")).unwrap().unwrap();
@@ -264,7 +264,7 @@ mod tests {
         let root = scratch();
         let script =
             "#!/bin/sh\ncase \"$1\" in kubectl) cat; echo \" $*\";; *) echo broken >&2; exit 1;; esac\n";
-        root.write(K3S, script.as_bytes(), 0o755).unwrap();
+        write_program(&root, K3S, script.as_bytes());
         let [.., (name, yaml)] = ADDONS;
         let apply = Action::Apply { name: name.into(), yaml: yaml.into() };
         let said = run(&root, &apply, &[]).await.outcome.unwrap();

@@ -118,7 +118,7 @@ pub(super) async fn reboot(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Cluster, scratch};
+    use crate::testing::{Cluster, scratch, start_idle_shell, write_program};
     use std::os::unix::process::ExitStatusExt;
 
     #[tokio::test]
@@ -156,8 +156,8 @@ mod tests {
     async fn pods_end_with_k3s_and_not_before() {
         let root = scratch();
         let shim = "/var/lib/rancher/k3s/data/0123/bin/containerd-shim-runc-v2";
-        root.write(shim, &std::fs::read("/bin/sleep").unwrap(), 0o755).unwrap();
-        let mut pod = std::process::Command::new(root.path(shim)).arg("600").spawn().unwrap();
+        write_program(&root, shim, &std::fs::read("/bin/sh").unwrap());
+        let mut pod = start_idle_shell(&root.path(shim));
         let failed = async { bail!("it does not stop") };
         assert!(stop_with_pods(&root, failed).await.is_err());
         assert!(pod.try_wait().unwrap().is_none(), "k3s still runs, and would start it again");

@@ -80,8 +80,9 @@ async fn end_in_order(root: &Root, local: bool) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::scratch;
+    use crate::testing::{scratch, write_program};
     use std::io::BufRead;
+    use std::os::unix::process::CommandExt;
     use std::process::{Child, Command, Stdio};
 
     /// Starts a pod with a volume of this plugin. After SIGTERM, it takes `seconds` to write its name to the log.
@@ -91,7 +92,7 @@ mod tests {
             "trap 'kill $!; sleep {seconds}; echo {plugin} >>{log}; exit' TERM; sleep 600 & echo $$; wait"
         );
         let mut command = Command::new(root.path(SHIM));
-        command.args(["-c", "/bin/sh -c \"$0\"; exit", &pod]).stdout(Stdio::piped());
+        command.arg0("sh").args(["-c", "/bin/sh -c \"$0\"; exit", &pod]).stdout(Stdio::piped());
         let (mut shim, mut pid) = (command.spawn().unwrap(), String::new());
         std::io::BufReader::new(shim.stdout.take().unwrap()).read_line(&mut pid).unwrap();
         let directory = format!("/var/lib/kubelet/pods/{uid}");
@@ -119,8 +120,8 @@ mod tests {
     async fn pods_finish_before_the_machine_goes_off_and_users_of_volumes_first() {
         let root = scratch();
         let log = root.path("/log").display().to_string();
-        root.write("/bin/systemctl", format!("#!/bin/sh\necho $1 >>{log}\n").as_bytes(), 0o755).unwrap();
-        root.write(SHIM, &std::fs::read("/bin/sh").unwrap(), 0o755).unwrap();
+        write_program(&root, "/bin/systemctl", format!("#!/bin/sh\necho $1 >>{log}\n").as_bytes());
+        write_program(&root, SHIM, &std::fs::read("/bin/sh").unwrap());
         let shims = [("csi", "0.6"), ("local-volume", "0.3"), ("projected", "0")]
             .map(|(plugin, seconds)| start_pod(&root, plugin, seconds));
         let stop = async { Ok(std::fs::write(&log, "k3s stopped\n")?) };

@@ -2,7 +2,7 @@ use super::*;
 use crate::node::k3s::gate::record::DB;
 use crate::node::k3s::gate::testing::{identity, member, saved};
 use crate::node::k3s::snapshot_file::tests::sealed;
-use crate::testing::{Cluster, loopback, node, shared_status};
+use crate::testing::{Cluster, loopback, node, shared_status, write_program};
 use muster_protocol::ids::Digest;
 use muster_protocol::roster::Member;
 use muster_protocol::snapshot::{SignedSnapshot, Snapshot};
@@ -17,7 +17,7 @@ async fn a_server_without_room_does_not_fill_the_disk_of_etcd() {
     let database = format!("{DB}/etcd/member/snap/db");
     root.write(&database, b"", 0o600).unwrap();
     File::create(root.path(&database)).unwrap().set_len(root.free_bytes().unwrap()).unwrap();
-    root.write(K3S, format!("#!/bin/sh\ntouch {:?}\n", root.path("/saved")).as_bytes(), 0o755).unwrap();
+    write_program(&root, K3S, format!("#!/bin/sh\ntouch {:?}\n", root.path("/saved")).as_bytes());
 
     let shared = shared_status(&root, 2);
     renew(shared.clone(), Job::Take(identity())).await.unwrap_err();

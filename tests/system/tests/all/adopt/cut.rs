@@ -9,7 +9,8 @@ use muster_protocol::wire;
 use rig::config::Config;
 use rig::container::{Container, Disk};
 use rig::lan::Lan;
-use rig::programs::strip;
+use rig::login::write_script;
+use rig::programs::{strip, temporary_dir};
 use std::fs;
 use std::path::Path;
 
@@ -23,12 +24,16 @@ fn after_a_kill_at_any_step_the_same_command_ends_in_the_same_state() {
     netns::require(&["ethtool", "strace", "strip"]);
     // In memory, because everything is flushed to the disk each time.
     let folder = tempfile::tempdir_in("/dev/shm").unwrap();
-    let agent = folder.path().join("muster-agent");
+    // Docker mounts /dev/shm with `noexec`.
+    let programs = temporary_dir();
+    let agent = programs.path().join("muster-agent");
     strip("muster-agent", &agent);
+    let systemctl = programs.path().join("systemctl");
+    write_script(&systemctl, "").unwrap();
     let lan = Lan::new(folder.path()).unwrap();
     let machine =
         Container::new(&lan, folder.path(), &Config::new(0, 1).declared()[0], 4, Disk::Seeded).unwrap();
-    empty(&machine);
+    empty(&machine, &systemctl);
     let run = |verb: &str, killed_at: Option<(&str, usize)>| run(&machine, &agent, verb, killed_at);
 
     let before = system(&machine);
@@ -47,7 +52,7 @@ fn after_a_kill_at_any_step_the_same_command_ends_in_the_same_state() {
             let mut now = system(&machine);
             assert_eq!(now.remove(Path::new(KEY)).unwrap().2.len(), 32);
             assert_same(&now, &adopted, &format!("adopted after a kill at {call} {at}"));
-            empty(&machine);
+            empty(&machine, &systemctl);
             (at, adopts) = (at + 1, adopts + 1);
         }
         // Adopting it again completes a half-finished leave, too.
@@ -72,9 +77,9 @@ fn after_a_kill_at_any_step_the_same_command_ends_in_the_same_state() {
 }
 
 /// Makes the machine's files again, as they are before `adopt`.
-fn empty(machine: &Container) {
+fn empty(machine: &Container, systemctl: &Path) {
     fs::remove_dir_all(&machine.dir).unwrap();
-    lay_out(machine);
+    lay_out(machine, systemctl);
     machine.put("trust", &wire::encode(&trust()));
 }
 

@@ -8,14 +8,14 @@ mod cut;
 use rig::container::Container;
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 /// Directories of the system. Beside them are the test's own files.
 const SYSTEM: [&str; 6] = ["bin", "etc", "opt", "run", "usr", "var"];
 
 /// Gives a machine a system that can be adopted. Its `systemctl` does nothing.
-fn lay_out(machine: &Container) {
+fn lay_out(machine: &Container, systemctl: &Path) {
     machine.put("etc/os-release", b"ID=ubuntu\nVERSION_ID=\"24.04\"\nPRETTY_NAME=\"Ubuntu 24.04.3 LTS\"\n");
     machine.put("etc/hosts", b"127.0.0.1 localhost\n127.0.1.1 spark");
     machine.put("usr/bin/ctr", b"Docker's");
@@ -33,8 +33,7 @@ fn lay_out(machine: &Container) {
     ] {
         fs::create_dir_all(machine.path(folder)).unwrap();
     }
-    machine.put("bin/systemctl", b"#!/bin/sh\n");
-    fs::set_permissions(machine.path("bin/systemctl"), PermissionsExt::from_mode(0o755)).unwrap();
+    symlink(systemctl, machine.path("bin/systemctl")).unwrap();
 }
 
 /// Every path of the system, with its mode, its owner, and its contents or target.

@@ -8,7 +8,7 @@ use super::*;
 use crate::node::k3s::files::K3S;
 use crate::node::k3s::snapshot_file::tests::{opened, sealed};
 use crate::node::k3s::snapshot_file::{SNAPSHOT, load};
-use crate::testing::{Cluster, node, sample_of, scratch};
+use crate::testing::{Cluster, node, sample_of, scratch, write_program};
 use muster_protocol::grant::Start;
 use muster_protocol::ids::{Digest, Number};
 use muster_protocol::keys::SecretKey;
@@ -23,10 +23,7 @@ fn put_k3s(root: &Root, status: u8) {
         root.as_path().display(),
         config::TOKEN
     );
-    // Through `install`, because a file that this process has had open for writing may be busy when it is run.
-    root.write("/script", script.as_bytes(), 0o600).unwrap();
-    let mut install = std::process::Command::new("install");
-    assert!(install.arg("-D").arg(root.path("/script")).arg(root.path(K3S)).status().unwrap().success());
+    write_program(root, K3S, script.as_bytes());
 }
 
 #[tokio::test]
