@@ -38,7 +38,7 @@ fn each_file_is_refused_or_accepted_with_the_right_words() {
         let (own, other) = (comment("# this computer: "), comment("# other device: "));
         let home = Home::before_init(&text);
         let (exit, said) = if let Some(address) = own.or(other) {
-            let Some(lan) = QuietLan::with(&["ss"]) else { continue };
+            let lan = QuietLan::with(&["ss"]);
             let (ours, device) = (lan.provisioner(), lan.add_host(99));
             let holder = if own.is_some() { ours } else { &device };
             holder.ip(&["address", "flush", "dev", "eth0"]).unwrap();
