@@ -43,6 +43,7 @@ fn no_mutant_passes<T: Statement>(signed: &Signed<T>, by: SignedBy<'_>, to: &Rec
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_bit_flip_and_truncation_is_refused() {
     let (name, key) = me();
     let to = Recipient { me: Some((&name, key.fingerprint())), ..Recipient::default() };

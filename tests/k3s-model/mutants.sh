@@ -47,7 +47,7 @@ END
 )
 # Its own directory: cargo would take the copy for the same crates.
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$repo/target/controller-faults-build} RUST_BACKTRACE=0
-histories() { (cd "$copy" && cargo test --locked --quiet --package k3s-model --test membership "$@" no_history_breaks); }
+histories() { (cd "$copy" && cargo test --locked --quiet --package k3s-model --test membership "$@" no_history_breaks -- --include-ignored); }
 histories --no-run
 for fault in $faults; do
     started=$SECONDS

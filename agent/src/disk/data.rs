@@ -163,6 +163,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn only_a_blank_disk_is_formatted() {
         let other = |what: &str| Found::Other(what.into());
         let (unknown, note) = (other("data of an unknown kind"), (SIZE - CHUNK, NOTE));

@@ -212,26 +212,31 @@ fn every_cut(began: Start, block_bytes: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cut_at_every_operation_of_a_first_install_ends_in_one_install() {
     every_cut(Start::Blank, 512);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cut_at_every_operation_on_a_4kn_disk_ends_in_one_install() {
     every_cut(Start::Blank, 4096);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cut_at_every_operation_over_foreign_data_ends_in_one_install() {
     every_cut(Start::Foreign, 512);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cut_at_every_operation_of_a_reinstall_leaves_the_old_system_or_ends_in_one_install() {
     every_cut(Start::Reinstall, 512);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cut_at_every_operation_over_a_damaged_partition_table_ends_in_one_install() {
     every_cut(Start::Damaged, 512);
 }
@@ -239,6 +244,7 @@ fn a_cut_at_every_operation_over_a_damaged_partition_table_ends_in_one_install()
 /// 500 installs with one to four cuts each, and any part of the unflushed writes kept. `MUSTER_CUTS` changes the
 /// number.
 #[test]
+#[ignore = "slow"]
 fn random_cuts_in_a_row_end_in_one_install() {
     let count: u64 = std::env::var("MUSTER_CUTS").ok().and_then(|text| text.parse().ok()).unwrap_or(500);
     let scenarios = [

@@ -69,7 +69,7 @@ fn update_with_cuts(machine: &mut Machine<'_>, ready: &[&System], to: &System) {
 }
 
 #[test]
-#[ignore = "needs fsck.fat, mcopy"]
+#[ignore = "slow; needs fsck.fat, mcopy"]
 fn the_first_update_of_a_disk_of_the_first_release_survives_every_cut() {
     let mut catalog = Catalog::of_first_release(512);
     let (old, new) = (catalog.systems[0].clone(), catalog.add(1, 1, "6.13"));
@@ -79,7 +79,7 @@ fn the_first_update_of_a_disk_of_the_first_release_survives_every_cut() {
 }
 
 #[test]
-#[ignore = "needs fsck.fat, mcopy"]
+#[ignore = "slow; needs fsck.fat, mcopy"]
 fn a_later_update_and_a_rollback_survive_every_cut() {
     let mut catalog = Catalog::new(512);
     let (first, second, third) =

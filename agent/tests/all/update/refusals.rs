@@ -75,6 +75,7 @@ fn the_old_system_is_kept_during_a_trial() {
 }
 
 #[test]
+#[ignore = "needs mcopy"]
 fn a_disk_or_directory_of_somebody_else_is_left_alone() {
     let mut catalog = Catalog::new(512);
     let new = catalog.add(1, 1, KERNEL);

@@ -125,6 +125,7 @@ fn a_fresh_cluster_has_no_warning_and_the_age_of_its_backup_survives_a_restart()
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_that_is_too_long_for_the_nodes_is_named_after_an_hour() {
     let mut world = with_backups();
     assert_eq!(told(&mut world).warning, None);

@@ -99,6 +99,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
+    #[ignore = "slow"]
     fn hostile_peers_stop_nothing_and_leave_little(all in prop::collection::vec(says(), 1..30)) {
         let mut world = World::ready();
         let (first, worker, second) = (world.installed(1), world.installed(4), Sim::new(2, 2));

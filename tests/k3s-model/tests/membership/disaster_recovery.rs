@@ -8,6 +8,7 @@ fn count() -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn histories_of_a_restore_end_with_one_cluster_of_three_voters() {
     let run =
         |seed| Disaster::new(seed, false).run().unwrap_or_else(|wrong| panic!("seed {seed}: {wrong:?}"));

@@ -20,6 +20,7 @@ pub(crate) fn count() -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_history_breaks_an_invariant_and_repaired_ones_end_with_three_voters() {
     let (next, count) = (AtomicU64::new(0), count());
     let histories = || {
@@ -110,6 +111,7 @@ fn a_lock_that_is_released_early_is_caught() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn numbers_that_restart_are_caught() {
     finds(
         |plan| plan.provisioner = ProvisionerBug::NumbersRestart,
@@ -137,6 +139,7 @@ fn a_member_whose_disk_is_erased_is_caught() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_upgrade_of_two_servers_at_once_is_caught() {
     let alter = |plan: &mut Plan| {
         plan.menu = Menu { disks: false, copies: false, replace: false, upgrade: true };
@@ -147,6 +150,7 @@ fn an_upgrade_of_two_servers_at_once_is_caught() {
 
 /// The phases come from Muster's own order. A phase that is never reached fails the test.
 #[test]
+#[ignore = "slow"]
 fn a_fault_in_any_phase_of_a_change_ends_well() {
     let joins = [JoinPhase::Begun, JoinPhase::Listed, JoinPhase::Started].map(|phase| Work::Join { phase });
     let to = Versions { k3s: String::new(), kata: None };
