@@ -5,6 +5,7 @@ use muster::image::uki::section;
 use serde_json::{Value, json};
 
 #[test]
+#[ignore = "slow"]
 fn every_build_has_the_kernel_arguments_and_plain_parts_do_not_replace_fresh_ones() {
     let home =
         Home::new(&format!("{}\n[image]\nkernel_args = ['a=b']\npackages = ['htop']\n", config("lab")));

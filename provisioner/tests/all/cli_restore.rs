@@ -106,7 +106,7 @@ fn a_restore_that_is_killed_at_any_moment_can_be_run_again() {
 
 /// The backup is the one that a node of the first release kept. That release made no snapshots for the nodes.
 #[test]
-#[ignore = "needs namespaces, ethtool, nft"]
+#[ignore = "slow; needs namespaces, ethtool, nft"]
 fn the_state_of_the_first_release_goes_through_a_restore() {
     let lan = QuietLan::with(&[]);
     let host = lan.provisioner();
@@ -199,7 +199,7 @@ fn a_backup_of_somebody_else_or_for_another_key_is_refused() {
 
 /// One host with 120 addresses says at each of them that it has the newest backup, and then never sends it.
 #[test]
-#[ignore = "needs namespaces, ethtool, nft"]
+#[ignore = "slow; needs namespaces, ethtool, nft"]
 fn a_liar_with_many_addresses_cannot_hold_up_a_restore() {
     let lan = QuietLan::with(&[]);
     let home = Home::with_offline_keys();

@@ -140,7 +140,7 @@ fn two_provisioners_that_meet_later_both_hand_out_nothing_until_one_is_gone() {
 }
 
 #[test]
-#[ignore = "needs namespaces, ethtool, nft"]
+#[ignore = "slow; needs namespaces, ethtool, nft"]
 fn a_kill_at_any_moment_loses_nothing_that_was_answered() {
     let lan = QuietLan::with(&[]);
     let (host, machine) = (lan.provisioner(), lan.add_host(11));

@@ -4,7 +4,7 @@ use crate::support::home::{Home, config};
 use crate::support::lan::QuietLan;
 
 #[test]
-#[ignore = "needs namespaces, ethtool, nft, dnsmasq"]
+#[ignore = "slow; needs namespaces, ethtool, nft, dnsmasq"]
 fn every_command_works_without_machines_and_a_generic_pc_needs_no_arm64_images() {
     let lan = QuietLan::with(&["dnsmasq", "ss"]);
     lan.start_dhcp(&[]).unwrap();

@@ -64,7 +64,7 @@ fn files_of_every_odd_size_arrive_with_every_client() {
 }
 
 #[test]
-#[ignore = "needs namespaces, ethtool, nft, tftp, atftp, curl"]
+#[ignore = "slow; needs namespaces, ethtool, nft, tftp, atftp, curl"]
 fn a_file_of_more_than_65535_blocks_arrives() {
     let room = room(&["tftp", "atftp", "curl"]);
     let bytes = room.folder.publish(&room.published, "big", 66_000 * 512);
@@ -85,7 +85,7 @@ fn a_megabyte_in_lockstep_takes_no_three_seconds() {
 }
 
 #[test]
-#[ignore = "needs namespaces, ethtool, nft, tftp, curl"]
+#[ignore = "slow; needs namespaces, ethtool, nft, tftp, curl"]
 fn files_arrive_where_packets_are_lost_both_ways() {
     let room = room(&["tftp", "curl"]);
     for (name, percent, mebibytes, clients, windows) in
@@ -111,7 +111,7 @@ fn files_arrive_where_packets_are_lost_both_ways() {
 }
 
 #[test]
-#[ignore = "needs namespaces, ethtool, nft, tftp"]
+#[ignore = "slow; needs namespaces, ethtool, nft, tftp"]
 fn fifty_clients_at_once_all_get_their_file() {
     let room = room(&["tftp"]);
     let bytes = room.folder.publish(&room.published, "fifty", 1 << 20);

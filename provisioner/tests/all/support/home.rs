@@ -15,6 +15,7 @@ use rig::lan::PROVISIONER;
 use rig::provisioner::{Host, Output, Provisioner};
 use rig::{or_panic, wait};
 use std::ffi::OsStr;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -118,6 +119,8 @@ impl Home {
 
     /// The same installation on a host of the LAN. Its commands talk to that host's provisioner.
     pub(crate) fn at(&self, host: &Netns) -> Provisioner<Isolated> {
+        // On a host with a user `muster`, the service becomes that user.
+        std::fs::set_permissions(self.path(""), PermissionsExt::from_mode(0o755)).unwrap();
         install(self.path(""), Some(host.clone()))
     }
 
