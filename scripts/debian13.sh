@@ -84,7 +84,7 @@ update() {
         choose "$arch"
         # Without this error mode, apt succeeds even if it could not download a list.
         apt-get -qq -o APT::Update::Error-Mode=any -o Acquire::Retries=3 update >&2 || die "cannot read Debian 13's package lists from $mirror" \
-            "is the machine online? is debian-archive-keyring at least 2023.3+deb12u2?"
+            "check the network, or set MUSTER_DEBIAN_MIRROR; debian-archive-keyring must be 2023.3+deb12u2 or newer"
         # Deletes packages that Debian no longer has, because each kernel has a hundred megabytes.
         apt-get -qq -o "Dir::Cache::Archives=$root/$(debian_arch "$arch")/packages/" autoclean >&2
         touch "$stamp"

@@ -99,12 +99,14 @@ can_run() { # ARCH
         die "cannot register QEMU for $1 programs" "run as root; a container needs --privileged"
 }
 
-# The address of `debian` or `debian-security` on the mirror that this machine's own apt uses.
+# The address of `debian` or `debian-security` on the mirror that this machine's own apt uses. MUSTER_DEBIAN_MIRROR and
+# MUSTER_DEBIAN_SECURITY_MIRROR override it. Other vendors' addresses end in /debian/, too, so the origin decides.
 debian_mirror() { # debian|debian-security
     local asked=MUSTER_${1^^} found
     asked=${asked//-/_}_MIRROR
     # shellcheck disable=SC2016 # apt's variable
-    found=$(apt-get indextargets --format '$(REPO_URI)' 2>/dev/null | grep -m1 "/$1/\$") || found=http://deb.debian.org/$1
+    found=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 2>/dev/null | grep -Em1 "^https?://.*/$1/\$") || true
+    found=${found:-http://deb.debian.org/$1}
     echo "${!asked:-${found%/}}"
 }
 
