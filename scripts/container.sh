@@ -14,7 +14,7 @@ cd "$1"
 compgen -G 'muster_*.deb' >/dev/null || die "\`$1\` has no package \`muster\`" "make package"
 name=${MUSTER_CONTAINER_NAME:-localhost/muster:latest} debian13=$repo/scripts/debian13.sh
 "$repo/scripts/setup.sh" container
-"$debian13" update
+"$debian13" update x86_64 aarch64
 # Not in /tmp, which may be in memory.
 work=$(mktemp -d "$PWD/.container-XXXXXX")
 trap 'rm -rf "$work"' EXIT

@@ -2,7 +2,7 @@
 # Downloads Debian 13 packages, on any machine with apt. It has its own apt configuration in the cache, so the host's
 # sources and pins do not matter. Nothing is installed: packages are only unpacked, with `dpkg -x`.
 #
-#   debian13.sh update                        refresh the package lists (kept for MUSTER_LISTS_DAYS, default 7)
+#   debian13.sh update [ARCH...]              refresh the lists of this host and of these (kept for MUSTER_LISTS_DAYS, default 7)
 #   debian13.sh versions ARCH PACKAGE...      `package version` of each, sorted
 #   debian13.sh closure ARCH PACKAGE...       the same with all dependencies
 #   debian13.sh kernel ARCH                   the release of the current kernel, or MUSTER_KERNEL if Debian has it
@@ -71,10 +71,10 @@ CONF
     rmdir "$settings"
 }
 
-update() {
+update() { # ARCH...
     local arch stamp
     lock debian13-lists
-    for arch in x86_64 aarch64; do
+    for arch in $(printf '%s\n' "$(uname -m)" "$@" | sort -u); do
         stamp=$root/$(debian_arch "$arch")/updated
         if [ -n "$(find "$stamp" -mtime "-${MUSTER_LISTS_DAYS:-7}" 2>/dev/null)" ]; then continue; fi
         say "updating the Debian 13 package lists for $arch"
@@ -94,11 +94,11 @@ update() {
 versions() { # ARCH PACKAGE...
     choose "$1"
     shift
-    local package version
+    local package found
+    found=$(apt-cache policy "$@" | awk '/^[^ ]/ { sub(/:.*/, ""); name = $0 } $1 == "Candidate:" && $2 != "(none)" { print name, $2 }')
     for package in "$@"; do
-        version=$(apt-cache policy "$package" | sed -n 's/^ *Candidate: //p')
-        case $version in '' | '(none)') die "Debian 13 has no package \`$package\`" ;; esac
-        printf '%s %s\n' "$package" "$version"
+        awk -v name="$package" '$1 == name { print; seen = 1; exit } END { exit !seen }' <<<"$found" ||
+            die "Debian 13 has no package \`$package\`"
     done | sort
 }
 
@@ -147,27 +147,25 @@ kernels() { # ARCH
 
 unpack() { # ARCH FOLDER PACKAGE...
     choose "$1"
-    local arch=$1 target=$2 downloads package
+    local arch=$1 target=$2 downloads candidates package version file
     shift 2
     downloads=$(dirname "$APT_CONFIG")/packages
     mkdir -p "$downloads" "$target"
     lock "debian13-$(debian_arch "$arch")"
-    for package in "$@"; do
-        # apt verifies the signature chain and the digest, and skips packages that are already complete.
-        (cd "$downloads" && apt-get -qq download "$package" >&2)
-        local version file
-        version=$(apt-cache policy "$package" | sed -n 's/^ *Candidate: //p')
+    candidates=$(versions "$arch" "$@")
+    # apt verifies the signature chain and the digest, and skips packages that are already complete.
+    (cd "$downloads" && apt-get -qq download "$@" >&2)
+    while read -r package version; do
         file=$(find "$downloads" -name "${package}_${version//:/%3a}_*.deb")
         [ -n "$file" ] || die "downloaded \`$package $version\` but cannot find it in $downloads"
         dpkg -x "$file" "$target"
-    done
+    done <<<"$candidates"
 }
 
 [ $# -ge 1 ] || die "no command is given" "the first lines of $0 list them"
 action=$1
 shift
 case $action in
-update) update ;;
-versions | closure | kernel | kernel-packages | kernels | require | unpack) "$action" "$@" ;;
+update | versions | closure | kernel | kernel-packages | kernels | require | unpack) "$action" "$@" ;;
 *) die "unknown command \`$action\`" "the first lines of $0 list them" ;;
 esac

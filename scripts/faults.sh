@@ -9,7 +9,7 @@ cd "$repo"
 # Two tests change between two kernels. The older one is built first, because all else takes the newest build.
 older_kernel() {
     scripts/setup.sh images
-    scripts/debian13.sh update
+    scripts/debian13.sh update x86_64
     MUSTER_KERNEL=$(scripts/debian13.sh kernels x86_64 | grep -Fvx "$(scripts/debian13.sh kernel x86_64)" | tail -n 1) ||
         die "Debian 13 has only one kernel" "try again after its next security update"
     export MUSTER_KERNEL

@@ -41,7 +41,7 @@ groups=(images)
 if [ "$arch" != "$(uname -m)" ]; then groups+=(foreign); fi
 "$repo/scripts/setup.sh" "${groups[@]}"
 for kernel in stable ${MUSTER_IMAGE_KERNEL#stable}; do
-    MUSTER_IMAGE_KERNEL=$kernel MUSTER_LISTS_DAYS=${MUSTER_LISTS_DAYS:-0} "$repo/scripts/debian13.sh" update
+    MUSTER_IMAGE_KERNEL=$kernel MUSTER_LISTS_DAYS=${MUSTER_LISTS_DAYS:-0} "$repo/scripts/debian13.sh" update "$arch"
 done
 # The node image comes first, because it checks the packages.
 node=$("$repo/images/node/build.sh" "$arch")

@@ -35,7 +35,7 @@ stand_in() { # ARCH
     echo "$version" >"$work/$1/standin-version"
 }
 
-"$debian13" update
+"$debian13" update "${lab_architectures[@]}"
 for arch in "${lab_architectures[@]}"; do
     mkdir "$work/$arch"
     stand_in "$arch"

@@ -15,7 +15,7 @@ debian13=$repo/scripts/debian13.sh
 column() { sed 's/#.*//; s/[[:space:]].*//; /^$/d' "$@"; }
 mapfile -t packages < <(column "$here/packages")
 
-"$debian13" update
+"$debian13" update "$arch"
 kernel_packages=$("$debian13" kernel-packages "$arch")
 mapfile -t -O ${#packages[@]} packages <<<"$kernel_packages"
 builds=$cache/netboot

@@ -22,7 +22,7 @@ options=(--variant=essential --mode=root --format=tar
     --dpkgopt='path-exclude=/usr/share/info/*' --dpkgopt='path-exclude=/usr/share/lintian/*'
     --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-include=/usr/share/doc/*/copyright')
 
-"$debian13" update
+"$debian13" update "$arch"
 "$debian13" require "$arch" "${extra_packages[@]}"
 key=$({ echo "${options[@]}" && "$debian13" closure "$arch" "${packages[@]}"; } | short_hash)
 tar=$builds/$arch-$key.tar

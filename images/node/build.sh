@@ -13,7 +13,7 @@ here=$repo/images/node
 debian13=$repo/scripts/debian13.sh
 [ "$(id -u)" = 0 ] || die "must run as root to keep owners"
 
-"$debian13" update
+"$debian13" update "$arch"
 release=$("$debian13" kernel "$arch")
 base=$("$here/base.sh" "$arch")
 firmware=(firmware-realtek firmware-misc-nonfree firmware-intel-misc firmware-intel-graphics)

@@ -20,7 +20,7 @@ venv=$cache/ops/python
 # Ansible starts Python for each task. One that was compiled here, as by pyenv, is slower than Debian's.
 PATH=/usr/bin:$PATH python_programs "$venv" "${python_tools[@]}"
 
-"$repo/scripts/debian13.sh" update
+"$repo/scripts/debian13.sh" update x86_64 aarch64
 # shellcheck disable=SC2086 # words, one package each
 key=$("$repo/scripts/debian13.sh" versions "$(uname -m)" $servers | short_hash)
 unpacked=$cache/ops/debian13-$key

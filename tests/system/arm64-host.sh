@@ -6,7 +6,7 @@
 
 debian13=$repo/scripts/debian13.sh
 packages=(systemd systemd-sysv dropbear-bin time)
-"$debian13" update
+"$debian13" update aarch64
 kernel=$("$debian13" kernel aarch64)-16k
 key=$({ cat "$0" && echo "$kernel" && "$debian13" closure aarch64 "${packages[@]}"; } | short_hash)
 out=$cache/arm64-host/$key

@@ -18,7 +18,7 @@ options=(--variant=essential --mode=root --format=tar
     --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*'
     --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/info/*')
 
-"$debian13" update
+"$debian13" update "$arch"
 key=$({ cat "$here/machine.sh" && "$debian13" closure "$arch" "${packages[@]}"; } | short_hash)
 out=$cache/machine/$arch-$key
 lock "machine-$arch"
