@@ -4,11 +4,14 @@
 #
 #   root.erofs  manifest.json
 #
-#   build.sh ARCH     x86_64 or aarch64; as root
+#   build.sh ARCH                      x86_64 or aarch64; as root
+#   build.sh ARCH --for-containers     without modules and firmware, which container machines never load
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../../scripts/lib.sh"
 
 arch=${1:?usage: build.sh ARCH}
+for_containers=${2:-}
+[[ $for_containers =~ ^(--for-containers)?$ ]] || die "unknown option \`$2\`" "--for-containers"
 here=$repo/images/node
 debian13=$repo/scripts/debian13.sh
 [ "$(id -u)" = 0 ] || die "must run as root to keep owners"
@@ -19,7 +22,7 @@ base=$("$here/base.sh" "$arch")
 firmware=(firmware-realtek firmware-misc-nonfree firmware-intel-misc firmware-intel-graphics)
 kernel_packages=$("$debian13" kernel-packages "$arch")
 mapfile -t kernel <<<"$kernel_packages"
-builds=$cache/node
+builds=$cache/node${for_containers:+-containers}
 if wants_backports || [ ${#extra_packages[@]} != 0 ]; then builds+=-custom; fi
 # mkfs.erofs of Debian 13, because Debian 12's makes larger images. It runs here, so it is this machine's.
 tools=$("$debian13" closure "$(uname -m)" erofs-utils)
@@ -27,10 +30,10 @@ key=$({
     (cd "$here" && find . -type f ! -name base.sh -exec sha256sum {} + | sort -k2 && find . -type l -printf '%p %l\n' | sort)
     basename "$base"
     "$debian13" versions "$arch" "${kernel[@]}" "${firmware[@]}"
-    echo "$tools" "${extra_packages[@]}"
+    echo "$tools$for_containers" "${extra_packages[@]}"
 } | short_hash)
 out=$builds/$arch-$key
-lock "node-$arch"
+lock "node-$arch$for_containers"
 if [ -e "$out/manifest.json" ]; then finished "$out"; exit 0; fi
 
 say "building $out"
@@ -41,41 +44,44 @@ root=$work/root debs=$work/debs parts=$work/parts
 mkdir -p "$root" "$debs" "$parts"
 column() { sed 's/#.*//; s/[[:space:]].*//; /^$/d' "$1"; }
 tar -C "$root" --numeric-owner -xpf "$base"
-"$debian13" unpack "$arch" "$debs" "${kernel[@]}" "${firmware[@]}"
 
 # --- modules of the boot image's kernel, without those no node needs; zstd, because xz takes five times as long
 # to unpack at each boot (and from files, not pipes: kmod wants the size in the frame's header) ---
-modules=$debs/usr/lib/modules/$release
-# Newer packages have the kernel and its configuration beside the modules.
-rm -f "$modules"/vmlinuz*
-[ ! -e "$modules/config" ] || install -D "$modules/config" "$debs/boot/config-$release"
-# Intel's graphics drivers depend on modules in pruned folders, such as HDMI's remote control.
-keep() { # MODULE
-    local file needed
-    file=$(find "$modules" -name "${1//[-_]/[-_]}.ko.xz" -printf '%P')
-    if [ -z "$file" ] || [ -e "$work/kept/$file" ]; then return; fi
-    install -D -m 644 "$modules/$file" "$work/kept/$file"
-    for needed in $(modinfo -F depends "$modules/$file" | tr , ' '); do keep "$needed"; done
+add_modules() {
+    "$debian13" unpack "$arch" "$debs" "${kernel[@]}" "${firmware[@]}"
+    modules=$debs/usr/lib/modules/$release
+    # Newer packages have the kernel and its configuration beside the modules.
+    rm -f "$modules"/vmlinuz*
+    [ ! -e "$modules/config" ] || install -D "$modules/config" "$debs/boot/config-$release"
+    # Intel's graphics drivers depend on modules in pruned folders, such as HDMI's remote control.
+    keep() { # MODULE
+        local file needed
+        file=$(find "$modules" -name "${1//[-_]/[-_]}.ko.xz" -printf '%P')
+        if [ -z "$file" ] || [ -e "$work/kept/$file" ]; then return; fi
+        install -D -m 644 "$modules/$file" "$work/kept/$file"
+        for needed in $(modinfo -F depends "$modules/$file" | tr , ' '); do keep "$needed"; done
+    }
+    mkdir "$work/kept"
+    keep i915
+    keep xe
+    while read -r folder; do rm -rf "$modules/kernel/$folder"; done < <(column "$here/modules.pruned")
+    cp -a "$work/kept/." "$modules/"
+    # shellcheck disable=SC2016 # for the inner shell
+    find "$modules" -name '*.ko.xz' -print0 |
+        xargs -0 -n 64 -P "$(nproc)" sh -ec 'xz -d "$@"; for f; do zstd -q -9 --rm "${f%.xz}"; done' sh
+    mkdir -p "$root/usr/lib/modules" "$root/usr/lib/firmware"
+    cp -a "$modules" "$root/usr/lib/modules/"
+    depmod -b "$root" "$release"
+    # Longhorn reads the kernel's configuration to find out whether it supports NFS and dm-crypt.
+    install -D -m 644 "$debs/boot/config-$release" "$root/boot/config-$release"
+    find "$root/usr/lib/modules/$release" -name '*.ko.zst' -exec modinfo -F firmware {} + | sort -u | while read -r name; do
+        from=$debs/usr/lib/firmware/$name
+        [ -e "$from" ] || continue
+        mkdir -p "$(dirname "$root/usr/lib/firmware/$name")"
+        cp -L "$from" "$root/usr/lib/firmware/$name"
+    done
 }
-mkdir "$work/kept"
-keep i915
-keep xe
-while read -r folder; do rm -rf "$modules/kernel/$folder"; done < <(column "$here/modules.pruned")
-cp -a "$work/kept/." "$modules/"
-# shellcheck disable=SC2016 # for the inner shell
-find "$modules" -name '*.ko.xz' -print0 |
-    xargs -0 -n 64 -P "$(nproc)" sh -ec 'xz -d "$@"; for f; do zstd -q -9 --rm "${f%.xz}"; done' sh
-mkdir -p "$root/usr/lib/modules" "$root/usr/lib/firmware"
-cp -a "$modules" "$root/usr/lib/modules/"
-depmod -b "$root" "$release"
-# Longhorn reads the kernel's configuration to find out whether it supports NFS and dm-crypt.
-install -D -m 644 "$debs/boot/config-$release" "$root/boot/config-$release"
-find "$root/usr/lib/modules/$release" -name '*.ko.zst' -exec modinfo -F firmware {} + | sort -u | while read -r name; do
-    from=$debs/usr/lib/firmware/$name
-    [ -e "$from" ] || continue
-    mkdir -p "$(dirname "$root/usr/lib/firmware/$name")"
-    cp -L "$from" "$root/usr/lib/firmware/$name"
-done
+[ -n "$for_containers" ] || add_modules
 
 # --- our files, links and masks ---
 # What Debian's scripts left behind and a read-only root with its own data elsewhere must not have; sshd
@@ -135,6 +141,6 @@ python3 "$repo/scripts/manifest.py" "$parts" arch="$arch" kernel_release="$relea
     >"$work/manifest.json"
 mv "$work/manifest.json" "$parts/manifest.json"
 publish "$parts" "$out"
-say "$arch: $(($(stat -c %s "$out/root.erofs") / 1048576)) MiB, modules of $release"
+say "$arch: $(($(stat -c %s "$out/root.erofs") / 1048576)) MiB, for kernel $release${for_containers:+, without its modules}"
 finished "$out"
 forget_old "$builds/$arch-"

@@ -72,10 +72,11 @@ pub fn required_kubernetes() -> Result<PathBuf> {
 
 /// The node image of this architecture, as `images/node/build.sh` makes it.
 pub fn node_image() -> Result<PathBuf> {
-    let built = || Some(builds("node", arch(), "root.erofs").first()?.join("root.erofs"));
+    let newest_in = |kind| Some(builds(kind, arch(), "root.erofs").first()?.join("root.erofs"));
+    let built = || newest_in("node-containers").or_else(|| newest_in("node"));
     named("MUSTER_NODE_IMAGE")
         .or_else(built)
-        .context("found no node image\nhint: images/node/build.sh builds one")
+        .context("found no node image\nhint: scripts/machine-parts.sh builds one")
 }
 
 /// The directory with `containerd` and `docker-registry`.
