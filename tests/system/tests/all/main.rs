@@ -13,6 +13,8 @@ mod cluster;
 mod container;
 /// All servers are lost, and the cluster is restored from a snapshot.
 mod disaster_recovery;
+/// Three servers and a worker, from empty disks to pods.
+mod first_cluster;
 /// The provisioner runs on arm64, and in a container.
 mod hosts;
 /// A machine is installed while its provisioner is killed.
