@@ -1,10 +1,15 @@
 #!/usr/bin/env bash
-# Builds `protocol` for a target without an operating system, to prove that it needs none. `core` and `alloc` are built
-# from Debian's source.
+# Builds `protocol` for a target without an operating system, to prove that it needs none. Without rustup's target,
+# `core` and `alloc` are built from Debian's source.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
+become_builder
 cd "$repo"
 
 shared_target bare "$(short_hash <Cargo.lock)"
-PATH=/usr/bin:/bin RUSTC_BOOTSTRAP=1 cargo build --quiet --locked \
-    --package muster-protocol --target aarch64-unknown-none -Zbuild-std=core,alloc
+options=(--locked --package muster-protocol --target aarch64-unknown-none)
+if has_rustup_target aarch64-unknown-none; then
+    cargo build "${options[@]}"
+else
+    PATH=/usr/bin:/bin RUSTC_BOOTSTRAP=1 cargo build "${options[@]}" -Zbuild-std=core,alloc
+fi

@@ -6,7 +6,8 @@
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
-scripts/setup.sh
+scripts/host.sh require rust machines
+scripts/setup.sh build images machines lab test test-network test-slow {x86_64,aarch64}-unknown-linux-musl aarch64-unknown-uefi
 if [ $# -gt 0 ]; then
     scripts/build-static.sh "$(uname -m)" agent provisioner
     exec cargo bench --quiet --locked --workspace --profile dev --bench serve -- "$@"

@@ -9,6 +9,7 @@
 # library from its source. In both cases, zig compiles the C parts and links.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
+become_builder "$@"
 
 architectures=() programs=() profile=release dist=$repo/target/dist
 for word in "$@"; do
@@ -41,7 +42,6 @@ if [ "$profile" = release ]; then shared_target musl-release "$key"; else shared
 mkdir -p "$dist"
 cd "$repo"
 
-by_rustup() { rustup target list --installed 2>/dev/null | grep -qx "$1"; }
 by_debian() { [ -x /usr/bin/rustc ] && [ -x /usr/bin/cargo ] && has_library_source; }
 
 for arch in "${architectures[@]}"; do
@@ -52,7 +52,7 @@ for arch in "${architectures[@]}"; do
         options+=(--package "$crate" --bin "$bin")
     done
     started=$SECONDS
-    if command -v rustup >/dev/null && by_rustup "$target"; then
+    if has_rustup_target "$target"; then
         say "$target: rustup's target, $(rustc --version)"
         rustc=rustc
         PATH=$tools:$PATH cargo zigbuild "${options[@]}" >&2
@@ -64,8 +64,7 @@ for arch in "${architectures[@]}"; do
         PATH=$tools:/usr/bin:/bin:/usr/sbin:/sbin RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Clink-self-contained=no" \
             cargo zigbuild "${options[@]}" -Zbuild-std=std,panic_abort >&2
     else
-        die "no way to build for $target here" \
-            "rustup target add $target, or on Debian: apt-get install rustc-web cargo-web rust-web-src"
+        die "no standard library for $target" "scripts/setup.sh $target"
     fi
     for program in "${programs[@]}"; do
         read -r crate bin < <(crate_of "$program")

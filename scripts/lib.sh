@@ -3,9 +3,15 @@
 
 set -euo pipefail
 
-# shellcheck disable=SC2034 # for those who source this
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+# In a checkout, `sudo make ...` needs some care. The package's copy of this file has no checkout.
+if [ "$EUID" = 0 ] && [ "${SUDO_UID:-0}" != 0 ] && [ -z "${MUSTER_UNDER_SUDO:-}" ] && [ -e "$repo/Cargo.toml" ] && [ -f "$0" ]; then
+    exec "$repo/scripts/under-sudo.sh" "$BASH" "$0" "$@"
+fi
 cache=${MUSTER_CACHE:-$HOME/.cache/muster}
+# The part of the cache for compilers and their results. Under sudo, it is the user's.
+build_cache=${MUSTER_BUILDER_HOME:+$MUSTER_BUILDER_HOME/.cache/muster}
+build_cache=${build_cache:-$cache}
 export LC_ALL=C.UTF-8 TZ=UTC
 # On Debian, ordinary users and root after `su` lack these folders, which have programs such as mke2fs.
 export PATH=$PATH:/usr/sbin:/sbin
@@ -26,17 +32,34 @@ say() {
     fi
 }
 
-# Runs a script with all its output in a log. The screen shows only what the script says with `say`.
+# Under sudo, these run a command, or the rest of this script, as the user who owns Rust and the checkout.
+builder=()
+if [ "$EUID" = 0 ] && [ -n "${MUSTER_BUILDER_HOME:-}" ]; then
+    builder=(setpriv --reuid="$SUDO_UID" --regid="$SUDO_GID" --init-groups env HOME="$MUSTER_BUILDER_HOME" MUSTER_CACHE="$build_cache")
+fi
+as_builder() { "${builder[@]}" "$@"; }
+become_builder() { [ ${#builder[@]} = 0 ] || exec "${builder[@]}" "$0" "$@"; } # THE SCRIPT'S ARGUMENTS...
+
+# Prints the last line of a log at intervals, until stdin is closed.
+report_progress() { # LOG
+    local started=$SECONDS
+    while read -r -t "${MUSTER_PROGRESS_SECONDS:-20}" || [ $? -gt 128 ]; do
+        printf '%5d s  ... %.100s\n' $((SECONDS - started)) "$(sed -E '/ s  \.\.\. /d; s/^ *//; /^$/d' "$1" | tail -n 1)" >&2
+    done
+}
+
+# Runs a script with all its output in a log. The screen shows what the script says with `say`, and that it is alive.
 logged() { # LOG COMMAND...
-    local log=$1
+    local log=$1 code=0 progress
     shift
     mkdir -p "$(dirname "$log")"
-    exec 8>&2
-    if ! MUSTER_SCREEN=8 MUSTER_SINCE=$(date +%s) "$@" >"$log" 2>&1; then
-        tail -n 20 "$log" >&2
-        die "\`$1\` failed" "the whole log is $log"
+    exec {progress}> >(report_progress "$log")
+    MUSTER_SCREEN=8 MUSTER_SINCE=$(date +%s) "$@" 8>&2 >"$log" 2>&1 {progress}>&- || code=$?
+    exec {progress}>&-
+    if [ $code != 0 ]; then
+        tail -n 30 "$log" >&2
+        die "\`$*\` failed" "the whole log is $log"
     fi
-    exec 8>&-
 }
 
 # Runs a command in the background, with its output in target/NAME.log. It has its own process group (set -m), so that all
@@ -52,11 +75,20 @@ beside() { # NAME COMMAND...
     background[$name]=$!
     set +m
 }
-joined() { # NAME: waits for it, shows what it printed, and fails if it has failed
-    local code=0
+awaited() { # NAME: waits for it; if it has failed, shows what it printed and ends this script
+    local code=0 progress
+    exec {progress}> >(report_progress "$repo/target/$1.log")
     wait "${background[$1]}" || code=$?
+    exec {progress}>&-
+    unset "background[$1]"
+    if [ $code != 0 ]; then
+        cat "$repo/target/$1.log" >&2
+        die "the job \`$1\` failed" "its log is target/$1.log"
+    fi
+}
+joined() { # NAME: the same, but always shows what it printed
+    awaited "$1"
     cat "$repo/target/$1.log" >&2
-    return $code
 }
 end_background() {
     local job
@@ -116,17 +148,29 @@ wants_backports() { [ "${MUSTER_IMAGE_KERNEL:-stable}" = backports ]; }
 # shellcheck disable=SC2034 # for those who source this
 read -ra extra_packages <<<"${MUSTER_IMAGE_PACKAGES:-}"
 
+has_rustup_target() { (cd "$repo" && rustup target list --installed 2>/dev/null) | grep -Fx "$1" >/dev/null; }
+
 # Whether the source of core, alloc and std is installed for Debian's Rust.
 has_library_source() { [ -d "$(/usr/bin/rustc --print sysroot 2>/dev/null)/lib/rustlib/src/rust/library" ]; }
 
 # Debian 13's mmdebstrap makes a shell write to a file descriptor, and dash knows only those up to 9. So ours are closed.
-mmdebstrap() { SOURCE_DATE_EPOCH=$SOURCE_DATE_EPOCH command mmdebstrap "$@" 8>&- 9>&-; }
+# An interrupted build starts again, so dpkg need not flush each file.
+mmdebstrap() { DPKG_FORCE=unsafe-io SOURCE_DATE_EPOCH=$SOURCE_DATE_EPOCH command mmdebstrap "$@" 8>&- 9>&-; }
 
 # Prints a hash of stdin that is short enough for a folder name.
 short_hash() { sha256sum | cut -c1-16; }
 
+# The tag tells backup programs and clean-cache.sh that the directory holds nothing else. So a directory that already had
+# files does not get it.
+create_cache() {
+    [ -z "$(ls -A "$cache" 2>/dev/null)" ] || return 0
+    mkdir -p "$cache"
+    printf '%s\n' 'Signature: 8a477f597d28d172789f06886806bc55' "# Muster's cache" >"$cache/CACHEDIR.TAG"
+}
+
 # Takes a lock until the script ends, so that only one script builds a thing. Others wait, and then find it done.
 lock() { # NAME
+    create_cache
     mkdir -p "$cache/locks"
     exec 9>"$cache/locks/$1"
     flock 9
@@ -181,28 +225,6 @@ versions_key() { # FILE...
     { grep -E '^(name|version|checksum) = ' "$repo/Cargo.lock"; cat "$@"; } | short_hash
 }
 
-# A new checkout starts with the crates.io builds of another one that uses the same versions.
-crates_folder() { echo "$cache/crates/$(versions_key "$repo"/{Cargo.toml,rust-toolchain.toml})"; }
-borrow_crates() {
-    local crates
-    crates=$(crates_folder)
-    if [ -e "$repo/target/debug" ] || [ ! -d "$crates" ]; then return 0; fi
-    mkdir -p "$repo/target"
-    cp -a --reflink=auto "$crates" "$repo/target/debug"
-}
-keep_crates() {
-    local crates part
-    crates=$(crates_folder)
-    if [ -d "$crates" ]; then return 0; fi
-    part=$crates.partial
-    rm -rf "$part"
-    mkdir -p "$part"
-    cp -a --reflink=auto "$repo"/target/debug/{.fingerprint,build,deps} "$part"
-    our_builds "$part" | xargs -0 -r rm -rf
-    publish "$part" "$crates"
-    forget_old "$cache/crates/"
-}
-
 # Gives a finished folder its final name in one step, so that nobody uses an incomplete build.
 publish() { # FROM TO
     rm -rf "$2"
@@ -223,7 +245,7 @@ package_version() {
 
 # Prints the third-party notices of a static program.
 program_notices() { # CRATE ARCH RUSTC
-    "$repo/scripts/notices.py" program "$1" "$2-unknown-linux-musl" "$3" "$cache"/tools/lib/python3*/site-packages/ziglang
+    "$repo/scripts/notices.py" program "$1" "$2-unknown-linux-musl" "$3" "$build_cache"/tools/lib/python3*/site-packages/ziglang
 }
 
 # Makes a Debian package of a directory and of packages/NAME. The rest of its control file comes from stdin. NOTICES are
@@ -263,10 +285,17 @@ python_programs() { # FOLDER PACKAGE==VERSION...
     if [ "$(cat "$venv/installed" 2>/dev/null)" = "$*" ]; then return; fi
     say "installing $*"
     rm -rf "$venv"
-    mkdir -p "$(dirname "$venv")"
-    python3 -m venv "$venv" >&2 || die "cannot make a Python environment" "Debian and Ubuntu have it in the package python3-venv"
-    "$venv/bin/pip" install --quiet "$@" >&2
-    echo "$*" >"$venv/installed"
+    as_builder python3 -m venv "$venv" >&2 || die "cannot make a Python environment" "Debian and Ubuntu have it in the package python3-venv"
+    as_builder "$venv/bin/pip" install --quiet --disable-pip-version-check --no-cache-dir "$@" >&2
+    as_builder tee "$venv/installed" <<<"$*" >/dev/null
+}
+
+# Copies the scripts that `muster image build --fresh` runs.
+copy_recipes() { # DIRECTORY
+    mkdir -p "$1"/{images,scripts}
+    cp -r "$repo"/images/{netboot,node} "$1/images"
+    cp "$repo"/scripts/{{lib,setup,debian13,fresh-images}.sh,manifest.py} "$1/scripts"
+    chmod 644 "$1/scripts/lib.sh"
 }
 
 # Unpacks programs of Debian 13 for the tests, without installing them. Prints their folder.
@@ -295,6 +324,14 @@ real_etcd() {
 # Prints the folder of containerd and a container registry.
 real_containerd() { debian_programs containerd containerd docker-registry; }
 
+# Exports the paths that machine-parts.sh has prepared.
+use_machine_parts() {
+    local variable
+    for variable in MUSTER_NODE_IMAGE MUSTER_MACHINE MUSTER_KUBERNETES K3S_STANDIN_ETCD; do
+        export "$variable=$(<"$repo/target/machine-parts/$variable")"
+    done
+}
+
 # For which machines the lab's parts are built.
 # shellcheck disable=SC2034 # for those who source this
 read -ra lab_architectures <<<"${MUSTER_LAB_ARCHITECTURES:-x86_64 aarch64}"
@@ -304,7 +341,7 @@ lab=${CARGO_TARGET_DIR:-target}/debug/lab
 
 # Builds everything that the lab needs.
 ready_lab() {
-    [ "$(id -u)" = 0 ] || die "the lab makes network namespaces and taps" "run it as root"
+    scripts/host.sh require rust machines
     say "preparing programs and images (log: target/parts.log)"
     logged "$repo/target/parts.log" scripts/parts.sh
 }

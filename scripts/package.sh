@@ -20,22 +20,19 @@ trap 'rm -rf "$work"' EXIT
 [ -e "$dist/muster-x86_64" ] || [ -e "$dist/muster-aarch64" ] || die "\`$1\` has no \`muster\`" "make dist"
 [ -e "$dist/node-x86_64" ] || die "the package \`muster\` needs the images for x86_64" "make package IMAGES=x86_64"
 if [ -z "$manuals" ]; then
-    cargo build --workspace --locked --quiet --example manuals
+    as_builder cargo build --workspace --locked --example manuals
     manuals=${CARGO_TARGET_DIR:-target}/debug/examples/manuals
 fi
 
 for arch in x86_64 aarch64; do
     [ -e "$dist/muster-$arch" ] || continue
     root=$work/muster lib=$work/muster/usr/lib/muster
-    mkdir -p "$lib/recipes"/{images,scripts} "$root"/usr/{bin,share/doc/muster}
+    mkdir -p "$lib" "$root"/usr/{bin,share/doc/muster}
     # The other architecture's `muster` is for the operator's laptop.
-    cp -r "$dist"/muster* "$dist"/{netboot,node}-x86_64 "$lib"
+    cp -r "$dist"/muster-* "$dist"/{netboot,node}-x86_64 "$lib"
     # `muster` looks for all this beside itself, before it looks in /usr/local.
     ln -s "../lib/muster/muster-$arch" "$root/usr/bin/muster"
-    # For `muster image build --fresh`.
-    cp -r images/{netboot,node} "$lib/recipes/images"
-    cp scripts/{lib,setup,debian13,fresh-images}.sh scripts/manifest.py "$lib/recipes/scripts"
-    chmod 644 "$lib/recipes/scripts/lib.sh"
+    copy_recipes "$lib/recipes"
     cp examples/cluster.toml "$root/usr/share/doc/muster"
     "$manuals" "$root/usr/share"
     notices=("$dist/notices/images-x86_64.txt")

@@ -2,13 +2,18 @@
 # Builds everything that the lab needs, or takes it from the cache: programs, boot images, node images, k3s, Kata and the
 # lab itself. Only boot images, and programs for the other architecture, need static ones, which take long.
 #
-# MUSTER_LAB_ARCHITECTURES=x86_64 leaves out arm64. With MUSTER_BUILT=yes, the tests have compiled Muster.
+# MUSTER_LAB_ARCHITECTURES=x86_64 leaves out arm64.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
-scripts/setup.sh build images foreign lab
 machine=$(uname -m)
+groups=(build images machines lab "$machine-unknown-linux-musl")
+for arch in "${lab_architectures[@]}"; do
+    [ "$arch" = "$machine" ] || groups+=(foreign "$arch-unknown-linux-musl")
+    [ "$arch" = x86_64 ] || groups+=(lab-arm64 aarch64-unknown-uefi)
+done
+scripts/setup.sh "${groups[@]}"
 
 # The nodes' systems are made in the background, while programs are compiled below. Both take about as long, because the
 # arm64 image is made through qemu-user.
@@ -18,8 +23,8 @@ systems() {
 }
 beside lab-systems systems
 
-if [ -z "${MUSTER_BUILT:-}" ]; then cargo build --quiet --locked --workspace --bins; fi
-mkdir -p target/programs
+scripts/compile.sh programs
+as_builder mkdir -p target/programs
 # Another lab may be using these programs, so each is replaced in one step.
 for program in muster k3s-standin; do
     strip -o "target/programs/$program.$$" "${CARGO_TARGET_DIR:-target}/debug/$program"

@@ -34,6 +34,7 @@ rules='table ip probe {
 [ "${MUSTER_PODS:-}" != no ] || light "MUSTER_PODS is \`no\`"
 free=$(available_mib)
 [ "$free" -ge $needed_mib ] || light "they need $needed_mib MiB of memory, and $free MiB are available"
+unshare --net true 2>/dev/null || light "this host does not allow network namespaces"
 unshare --net nft -f - <<<"$rules" 2>/dev/null || light "the kernel lacks a part of nftables that kube-proxy needs (nat, masq, fib, numgen, reject)"
 grep -q '^Seccomp_filters:' /proc/self/status || light "the kernel is older than 5.9, or has no seccomp filters"
 grep -qE ' (__)?cgroup_bpf_(prog_)?attach$' /proc/kallsyms || ! grep -qs . /proc/kallsyms ||

@@ -8,27 +8,28 @@
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
-scripts/setup.sh build test fuzz
+scripts/host.sh require rust machines
+scripts/setup.sh
+scripts/setup.sh fuzz
 # The system tests and the lab run their long variants.
 export MUSTER_SOAK=1
 export MUSTER_HISTORIES=${MUSTER_HISTORIES:-500000} MUSTER_CUTS=${MUSTER_CUTS:-50000}
 # These tests compute for hours, so it saves time to compile them with optimisation.
 fast=(--config 'profile.dev.package.muster.opt-level=2' --config 'profile.dev.package.muster-agent.opt-level=2')
 say "$MUSTER_HISTORIES simulation runs of init, join and replace"
-cargo test --locked "${fast[@]}" --package k3s-model --test membership histories
+cargo test --locked "${fast[@]}" --package k3s-model --test membership -- --include-ignored histories
 say "mutation tests: the simulation must detect each bug injected into the controller"
 tests/k3s-model/mutants.sh
 say "$MUSTER_CUTS installs with random power cuts"
-cargo test --locked "${fast[@]}" --package muster-agent --test all install::powercut
+cargo test --locked "${fast[@]}" --package muster-agent --test all -- --include-ignored install::powercut
 say "fuzzing our own parsers, two minutes each"
 tests/fuzz/run.sh
 say "the system tests that have a long variant: replacements, OS updates, the API's address, power cuts, disaster recovery, verify"
-K3S_STANDIN_ETCD=$(real_etcd)
-MUSTER_KUBERNETES=$(scripts/pods.sh 1.33.4 1.34.3)
-export K3S_STANDIN_ETCD MUSTER_KUBERNETES
+scripts/machine-parts.sh 1.33.4 1.34.3
+use_machine_parts
 images/lab/old-release.sh 1d96fe6c >/dev/null
-cargo build --locked --workspace --bins --examples
-cargo test --locked --package system-tests --test all -- --nocapture --test-threads 1 \
+scripts/compile.sh tests
+cargo test --locked --package system-tests --test all -- --include-ignored --nocapture --test-threads 1 \
     a_replacement_goes_on_after_any_fault os_update:: cluster::one_by_one cluster::vip cluster::power disaster_recovery:: kubernetes::
 say "ten demos in a row"
 for run in {1..10}; do logged "$repo/target/demo-$run.log" scripts/demo.sh; done
@@ -64,4 +65,4 @@ say "lintian, the README's first steps, an arm64 provisioner and one in a contai
 make package IMAGES=x86_64
 scripts/lintian.sh target/packages
 scripts/first-steps.sh
-cargo test --locked --package system-tests --test all -- --nocapture --test-threads 1 hosts::
+cargo test --locked --package system-tests --test all -- --include-ignored --nocapture --test-threads 1 hosts::

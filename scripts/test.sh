@@ -1,139 +1,205 @@
 #!/usr/bin/env bash
-# Runs all checks in tiers, the fast ones first.
+# Runs checks in tiers. It leaves out what this host cannot run, and names that at the end. With CI=true, that is a failure.
 #
-#   test.sh [fmt|lint|deny|unit|bare|ops|demo|firmware]...     all when none is named
-#   test.sh fmt lint quick                                  `make check`: needs neither root nor Debian
+#   test.sh quick cluster                                   `make test`
+#   test.sh fmt lint deny bare ops slow firmware demo       the rest of `make test-all`
+#   test.sh fmt lint lib                                    `make check`
+#   test.sh unit                                            all Rust tests: quick, cluster and slow
+#   test.sh                                                 the first two lines
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
-all=(fmt lint deny bare unit ops demo firmware)
-tiers=("$@")
-[ $# -gt 0 ] || tiers=("${all[@]}")
-passed=0 skipped=0
-asked() { case " ${tiers[*]} " in *" $1 "*) ;; *) return 1 ;; esac; }
-tier() { printf '\n=== %s: %s\n' "$1" "$2" >&2; }
-skip() { skipped=$((skipped + 1)); say "SKIPPED tier $1: $2"; }
+declare -A titles=(
+    [quick]="unit tests, the command line, and the boot servers on real sockets"
+    [cluster]="four container machines install themselves and run pods on real Kubernetes"
+    [fmt]="the formatting"
+    [lint]="clippy, shellcheck, ruff and mypy; warnings are errors"
+    [lib]="unit tests that need only Rust"
+    [deny]="licences, sources, banned crates (advisories are checked nightly)"
+    [bare]="protocol builds for a target without an operating system"
+    [ops]="alerts, sandbox images, Ansible roles and these scripts, with the real tools"
+    [slow]="simulations, the browser, and scenarios with whole clusters"
+    [firmware]="a machine with real firmware in QEMU joins a cluster of containers, through power cuts"
+    [demo]="seven container machines, from power-on to running pods; a server loses its disk"
+)
+# What a whole tier needs. Rust tests state their own needs.
+declare -A tier_needs=([deny]=apt [bare]=apt [ops]=machines [firmware]=firmware [demo]=machines)
+# Why this host does not meet a need.
+declare -A unmet=()
+results=target/test-results
+tiers=()
 
-# A test that cannot run prints a line that begins with SKIP. After `setup.sh`, every test can run.
-no_skips() {
-    python3 - target/nextest/default/junit.xml <<'END'
-import sys, xml.etree.ElementTree as xml
-skipped = [
-    f"  {case.get('classname')} {case.get('name')}: {line}"
-    for case in xml.parse(sys.argv[1]).iter("testcase")
-    for output in [*case.iter("system-out"), *case.iter("system-err")]
-    for line in (output.text or "").splitlines() if line.startswith("SKIP")
-]
-if skipped:
-    sys.exit("\n".join(["these tests were skipped, although their prerequisites should be installed:", *skipped]))
-END
-}
-
-slowest() { # the 20 slowest tests of the last nextest run
-    python3 - target/nextest/default/junit.xml <<'END'
-import sys, xml.etree.ElementTree as xml
-cases = xml.parse(sys.argv[1]).iter("testcase")
-slow = sorted(((float(case.get("time")), case.get("classname"), case.get("name")) for case in cases), reverse=True)
-print("\nthe 20 slowest tests, in seconds")
-for seconds, binary, name in slow[:20]:
-    print(f"{seconds:7.1f}  {binary} {name}")
-END
-}
-
-if asked unit || asked ops || asked demo || asked firmware; then
-    scripts/setup.sh
-elif asked deny || asked bare || { [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; }; then
-    scripts/setup.sh build
-else
-    command -v cargo >/dev/null || die "Rust is not installed" "install it from https://rustup.rs; rustup then uses the version in rust-toolchain.toml"
-fi
-borrow_crates
-export PATH=$cache/tools/bin:$PATH
-# `make soak` starts arm64 machines, too. Their parts take longer to build than all others.
-export MUSTER_LAB_ARCHITECTURES=x86_64
-
-# No processor is to be idle. So what needs nothing else begins now, and the machine in QEMU runs beside the unit tests, most
-# of which wait. A job that fails is shown when its tier comes.
-systems() { images/node/build.sh "$(uname -m)" && tests/system/machine.sh; }
-find_pods() { scripts/pods.sh 1.33.4 1.34.3 >target/pods; }
-if asked unit; then beside systems systems; fi
-if asked unit; then beside pods find_pods; fi
-if asked ops; then beside ops tests/ops/run.sh; fi
-boot_image() { scripts/build-static.sh lab x86_64 agent && images/netboot/build.sh x86_64; }
-if asked firmware; then beside boot-image boot_image; fi
-for name in "${tiers[@]}"; do
-    case $name in
-    fmt)
-        tier fmt "checking the formatting"
-        cargo fmt --all --check
-        ;;
-    lint)
-        tier lint "clippy, shellcheck, ruff and mypy; warnings are errors"
-        scripts/lint.sh
-        cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
-        ;;
-    deny)
-        tier deny "licences, sources, banned crates (advisories are checked nightly)"
-        cargo deny --locked --log-level error check bans licenses sources
-        ;;
-    quick)
-        tier quick "unit tests of the programs"
-        # The crates in tests/ would have both programs compiled a second time.
-        programs=(--package=muster{,-agent,-protocol,-identity})
-        cargo test "${programs[@]}" --lib --locked --no-run
-        cargo test "${programs[@]}" --lib --locked --quiet
-        ;;
-    bare)
-        tier bare "protocol builds for a target without an operating system"
-        if ! has_library_source; then
-            skip bare "the source of core and alloc is missing: Debian's rust-web-src is not installed"
+main() {
+    local name
+    [ $# -gt 0 ] || set -- quick cluster fmt lint deny bare ops slow firmware demo
+    for name in "$@"; do
+        if [ "$name" = unit ]; then tiers+=(quick cluster slow) && continue; fi
+        [[ -v titles[$name] ]] || die "unknown tier \`$name\`" "the first lines of $0 list them"
+        tiers+=("$name")
+    done
+    check_host
+    mkdir -p target
+    : >$results
+    export PATH=$build_cache/test-tools/bin:$PATH MUSTER_LAB_ARCHITECTURES=x86_64
+    prepare
+    for name in "${tiers[@]}"; do
+        if ! runs "$name"; then
+            leave_out "$name" "${unmet[${tier_needs[$name]}]}"
             continue
         fi
-        scripts/bare.sh
-        ;;
-    unit)
-        tier unit "unit, property, golden and namespace tests"
-        cargo nextest run --workspace --locked --no-run --cargo-quiet
-        joined systems
-        K3S_STANDIN_ETCD=$(real_etcd)
+        printf '\n=== %s: %s\n' "$name" "${titles[$name]}" >&2
+        "tier_$name"
+        say "tier $name is done ($SECONDS s elapsed)"
+    done
+    summarise
+}
+
+meets() { [ -z "${unmet[$1]:-}" ]; }
+runs() { [[ " ${tiers[*]} " = *" $1 "* ]] && meets "${tier_needs[$1]:-nothing}"; }
+leave_out() { echo "left-out 1 whole tier, $1: $2" >>$results; }
+
+check_host() {
+    local need
+    scripts/host.sh require rust
+    for need in root apt namespaces loop machines; do unmet[$need]=$(scripts/host.sh check $need); done
+    for need in kubernetes etcd kubectl containerd firmware; do unmet[$need]=${unmet[machines]}; done
+    [ "$(uname -m)" = x86_64 ] || unmet[firmware]="its containers share x86-64 images with QEMU, and this host is $(uname -m)"
+    if ! meets machines && { runs quick || runs cluster || runs slow; }; then say "some tests will be left out: ${unmet[machines]}"; fi
+}
+
+# Installs packages, and starts the builds that can run beside the compiler.
+prepare() {
+    local first=(compile) later=() versions=()
+    meets apt || return 0
+    if runs lint; then first+=(lint); fi
+    if runs quick || runs slow; then
+        later+=(test)
+        if meets namespaces; then later+=(test-network); fi
+    fi
+    if runs deny; then later+=(test-tools); fi
+    if runs bare; then later+=(aarch64-unknown-none); fi
+    if runs ops; then later+=(images ops); fi
+    if runs slow; then later+=(test-tools build test-slow lab lab-arm64) versions=(1.33.4 1.34.3); fi
+    if runs firmware; then later+=(build images x86_64-unknown-linux-musl); fi
+    if meets machines && { runs cluster || runs slow; }; then later+=(images machines); fi
+    logged target/setup.log scripts/setup.sh "${first[@]}"
+    # Its messages go to the screen, because they name what is installed.
+    MUSTER_SCREEN=8 MUSTER_SINCE=$(date +%s) beside prepare prepare_beside 8>&2
+}
+prepare_beside() {
+    scripts/setup.sh compile "${later[@]}"
+    if meets machines && { runs cluster || runs slow; }; then scripts/machine-parts.sh "${versions[@]}"; fi
+}
+prepared() { [[ ! -v background[prepare] ]] || awaited prepare; }
+
+compiled=
+compile_tests() {
+    [ -z "$compiled" ] || return 0
+    logged target/compile.log scripts/compile.sh tests
+    prepared
+    if meets kubectl; then PATH=$(dirname "$(scripts/kubectl.sh)"):$PATH; fi
+    # Tests have time limits. Their writes would wait for everything that the build has written.
+    sync
+    compiled=yes
+}
+
+use_machines() {
+    meets machines || return 0
+    use_machine_parts
+    [ -n "$MUSTER_KUBERNETES" ] || unmet[kubernetes]=$(sed -n 's/^pods: continuing without pods: //p' target/prepare.log)
+}
+
+run_rust_tests() { # TIER
+    local need options=()
+    for need in "${!unmet[@]}"; do meets "$need" || options+=(--unmet "$need" "${unmet[$need]}"); done
+    if command -v python3 >/dev/null; then
+        scripts/run_tests.py "$1" --binaries target/tests.json --results $results "${options[@]}"
+    elif [ "$1" = quick ]; then
+        cargo test --workspace --locked --quiet | tee target/quick.log
+        awk '/^test result/ { passed += $4; ignored += $8 }
+            END { print "passed", passed; print "left-out", ignored, "tests with prerequisites: python3 is not installed" }' \
+            target/quick.log >>$results
+    else
+        leave_out "$1" "python3 is not installed"
+    fi
+}
+
+tier_quick() {
+    compile_tests
+    run_rust_tests quick
+}
+
+tier_cluster() {
+    compile_tests
+    use_machines
+    run_rust_tests cluster
+}
+
+tier_fmt() { as_builder cargo fmt --all --check; }
+
+tier_lint() {
+    logged target/lint.log scripts/lint.sh
+    logged target/clippy.log "${builder[@]}" cargo clippy --workspace --all-targets --locked -- -D warnings
+}
+
+tier_lib() {
+    as_builder cargo test --workspace --lib --locked --no-run
+    as_builder cargo test --workspace --lib --locked --quiet
+}
+
+tier_deny() {
+    prepared
+    as_builder cargo deny --locked --log-level error check bans licenses sources
+}
+
+tier_bare() {
+    prepared
+    logged target/bare.log scripts/bare.sh
+}
+
+tier_ops() {
+    prepared
+    # The static agent and the boot image use the processor time that these tests leave.
+    if runs firmware; then beside lab-parts scripts/parts.sh; fi
+    beside ops tests/ops/run.sh
+    joined ops
+    if runs firmware; then awaited lab-parts; fi
+}
+
+tier_slow() {
+    compile_tests
+    if ! command -v cargo-nextest >/dev/null; then leave_out slow "cargo-nextest is not installed" && return; fi
+    use_machines
+    if meets machines; then
         MUSTER_CONTAINERD=$(real_containerd)
-        MUSTER_MACHINE=$(tests/system/machine.sh)
-        MUSTER_NODE_IMAGE=$(images/node/build.sh "$(uname -m)")/root.erofs
-        joined pods
-        MUSTER_KUBERNETES=$(<target/pods)
-        filter=()
-        if [ -z "$MUSTER_KUBERNETES" ]; then
-            filter=(--filterset 'not (package(system-tests) & test(/^kubernetes::/))')
-            skipped=$((skipped + 1))
-        fi
-        export K3S_STANDIN_ETCD MUSTER_KUBERNETES MUSTER_CONTAINERD MUSTER_MACHINE MUSTER_NODE_IMAGE
-        PATH=$(dirname "$(scripts/kubectl.sh)"):$PATH
-        keep_crates
-        # Tests have time limits. Their writes would wait for everything that the build has written.
-        sync
-        export MUSTER_BUILT=yes
-        if asked firmware; then beside firmware scripts/faults.sh; fi
-        # The machine in QEMU would end last, so it comes first.
-        nice -n 5 cargo nextest run --workspace --locked "${filter[@]}"
-        no_skips
-        ;;
-    ops)
-        tier ops "alerts, sandbox images and Ansible roles, with the real tools"
-        joined ops
-        ;;
-    demo)
-        tier demo "seven container machines, from power-on to running pods; a server loses its disk"
-        scripts/demo.sh
-        ;;
-    firmware)
-        tier firmware "a machine with real firmware in QEMU joins a cluster of containers, through power cuts"
-        if [ -n "${background[firmware]:-}" ]; then joined firmware; else scripts/faults.sh; fi
-        ;;
-    *) die "unknown tier \`$name\`" "${all[*]}, or quick" ;;
-    esac
-    passed=$((passed + 1))
-    say "tier $name passed ($SECONDS s elapsed)"
-done
-if asked unit; then slowest; fi
-printf '\ntiers: %d passed, 0 failed, %d skipped\n' "$passed" "$skipped"
+        export MUSTER_CONTAINERD
+    fi
+    # The fault tests mostly wait for one emulated processor. Their cluster adds to those of .config/nextest.toml.
+    if runs firmware; then beside firmware scripts/faults.sh; fi
+    run_rust_tests slow
+}
+
+tier_firmware() {
+    prepared
+    [[ -v background[firmware] ]] || beside firmware scripts/faults.sh
+    joined firmware
+}
+
+tier_demo() { scripts/demo.sh; }
+
+summarise() {
+    prepared
+    echo
+    awk '{ count[$1] += $2 }
+        END { if (count["passed"]) printf "tests: %d passed, 0 failed, %d skipped\n", count["passed"], count["left-out"] }' $results
+    if ! grep -q '^left-out' $results; then
+        echo "All passed in $SECONDS s: ${tiers[*]}"
+        return
+    fi
+    echo "Left out on this host:"
+    sed -n 's/^left-out /  /p' $results
+    [ "${CI:-}" != true ] || die "with CI=true, a test that is left out is a failure"
+}
+
+main "$@"

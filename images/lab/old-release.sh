@@ -15,7 +15,7 @@ lock "release-$commit"
 if [ -d "$out" ]; then finished "$out"; exit 0; fi
 
 git -C "$repo" cat-file -e "$commit" || die "this clone lacks commit $commit" "git fetch --unshallow"
-"$repo/scripts/setup.sh" build images >&2
+"$repo/scripts/setup.sh" build x86_64-unknown-linux-musl images >&2
 say "building commit $commit, which takes ten to twenty minutes"
 work=$(mktemp -d "$cache/.release-XXXXXX")
 trap 'rm -rf "$work"' EXIT
@@ -24,7 +24,7 @@ mkdir "$work/source" "$work/cache" "$parts"
 git -C "$repo" archive "$commit" | tar -x -C "$work/source"
 cd "$work/source"
 # Its builds must not be taken for today's.
-ln -s "$cache/tools" "$work/cache/tools"
+ln -s "$build_cache/tools" "$work/cache/tools"
 export MUSTER_CACHE=$work/cache
 unset CARGO_TARGET_DIR
 

@@ -10,11 +10,9 @@
 . "$(dirname "$0")/../../scripts/lib.sh"
 
 target=aarch64-unknown-uefi
-zig=$cache/tools/bin/python-zig
-by_rustup() { rustup target list --installed 2>/dev/null | grep -qx "$target"; }
-by_debian() { [ -d "$(/usr/bin/rustc --print sysroot 2>/dev/null)/lib/rustlib/src/rust/library" ]; }
-[ -x "$zig" ] || die "no zig in $cache/tools" "scripts/setup.sh build"
-by_rustup || by_debian || die "no compiler for $target" "scripts/setup.sh build, or rustup target add $target"
+zig=$build_cache/tools/bin/python-zig
+[ -x "$zig" ] || die "no zig in $build_cache/tools" "scripts/setup.sh build"
+has_rustup_target $target || has_library_source || die "no compiler for $target" "scripts/setup.sh $target"
 if [ "$1" = --can ]; then exit 0; fi
 
 image=$(realpath "$1") output=$(realpath -m "$2")
@@ -43,7 +41,7 @@ export RUSTFLAGS="-Clinker=$work/lld-link -Clinker-flavor=lld-link -Clink-arg=/v
     -Clink-arg=/debug:none --remap-path-prefix=$repo=. --remap-path-prefix=$work=."
 cd "$repo/images/netboot/unpack"
 options=(--quiet --release --locked --target "$target")
-if by_rustup; then
+if has_rustup_target $target; then
     cargo build "${options[@]}" >&2
 else
     PATH=/usr/bin:/bin RUSTC_BOOTSTRAP=1 cargo build "${options[@]}" -Zbuild-std=core,compiler_builtins \

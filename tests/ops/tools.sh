@@ -16,7 +16,7 @@ servers="victoria-metrics promtool prometheus-alertmanager kubectl containerd do
 "$repo/scripts/setup.sh" ops
 lock ops-tools
 
-venv=$cache/ops/python
+venv=$build_cache/ops/python
 # Ansible starts Python for each task. One that was compiled here, as by pyenv, is slower than Debian's.
 PATH=/usr/bin:$PATH python_programs "$venv" "${python_tools[@]}"
 

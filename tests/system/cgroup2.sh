@@ -64,8 +64,8 @@ fi
 
 cd "$repo"
 [ "$(uname -m)" = x86_64 ] || die "this test needs an x86-64 host"
-scripts/setup.sh compile images lab
-[ -n "${MUSTER_BUILT:-}" ] || cargo build --quiet --locked --workspace --bins
+scripts/setup.sh compile images machines lab
+scripts/compile.sh programs
 work=$repo/target/cgroup2 system=$(tests/system/machine.sh) kubernetes=$(scripts/kubernetes.sh)
 host=$work/host worker=$work/host/srv/worker server=$work/server
 rm -rf "$work"

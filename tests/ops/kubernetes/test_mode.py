@@ -18,7 +18,8 @@ HEALTHY = {
 LACKS = {
     "cannot download X: timeout": {"scripts/kubernetes.sh": "echo noise >&2; echo 'kubernetes: cannot download X: timeout' >&2; exit 1"},
     "and 2048 MiB are available": {"bin/cat": "echo 2147483648"},
-    "lacks a part of nftables": {"bin/unshare": "echo 'Error: No such file or directory' >&2; exit 1"},
+    "lacks a part of nftables": {"bin/unshare": "[ $2 != nft ] || { echo 'Error: No such file or directory' >&2; exit 1; }"},
+    "does not allow network namespaces": {"bin/unshare": "exit 1"},
 }
 
 
