@@ -40,8 +40,8 @@ advisories() {
         notes+=("skipped: security advisories, because their database is on GitHub")
         return
     fi
-    scripts/setup.sh build
-    PATH=$cache/tools/bin:$PATH cargo deny --locked check advisories
+    scripts/setup.sh compile test-tools
+    PATH=$build_cache/test-tools/bin:$PATH cargo deny --locked check advisories
 }
 
 # Kata starts a virtual machine inside each of the lab's virtual machines.
@@ -50,6 +50,28 @@ need_nested_kvm() {
     [ -w /dev/kvm ] || die "cannot use /dev/kvm" "$hint"
     grep -qsx '[Y1]' /sys/module/kvm_{intel,amd}/parameters/nested || die "nested KVM is off" "$hint"
     export MUSTER_LAB_ACCEL=kvm
+}
+
+# A hosted runner may have only 8 GB of memory and 14 GB of disk. The build takes 10 GiB, and each guest stores Kata and k3s.
+need_room() {
+    local guests memory disk hint="use a larger runner (the variable KVM_RUNNER), or fewer machines with --only"
+    guests=$(tr , '\n' <<<"$machines" | wc -l)
+    memory=$(awk '/^MemAvailable:/ { print int($2 / 1048576) }' /proc/meminfo)
+    disk=$(df --output=avail --block-size=1G . | tail -n 1 | xargs)
+    [ "$memory" -ge $((3 * guests)) ] || die "$guests guests need $((3 * guests)) GiB of memory, and $memory GiB are available" "$hint"
+    [ "$disk" -ge $((10 + 5 * guests)) ] || die "$guests guests need about $((10 + 5 * guests)) GiB of disk, and $disk GiB are free" "$hint"
+}
+
+# Prints the example's cluster.toml with Kata's digest, so that `muster fetch` need not ask GitHub's API anonymously.
+pin_kata() {
+    local version digest
+    version=$(sed -n '/^\[kata\]/,/^\[/s/^version = "\(.*\)"/\1/p' examples/cluster.toml)
+    digest=$(curl --fail --silent --show-error --max-time 60 --header @- <<<"Authorization: Bearer $GITHUB_TOKEN" \
+        "${GITHUB_API_URL:-https://api.github.com}/repos/kata-containers/kata-containers/releases/tags/$version" |
+        python3 -c 'import json, sys
+print(*(asset["digest"] for asset in json.load(sys.stdin)["assets"] if asset["name"] == sys.argv[1]))' "kata-static-$version-amd64.tar.zst") || true
+    [[ $digest =~ ^sha256:[0-9a-f]{64}$ ]] || die "GitHub named no digest for Kata $version" "check GITHUB_TOKEN, or unset it"
+    sed "/^\[kata\]/a sha256 = { x86_64 = \"${digest#sha256:}\" }" examples/cluster.toml
 }
 
 serve_stand_ins() {
@@ -69,7 +91,14 @@ cluster() {
         notes+=("not real: k3s and Kata Containers are stand-ins from a local server (docs/testing.md)")
         notes+=("left out: pods, the Kata pods, nested KVM, and [kata] require = \"kvm\"")
     else
+        need_room
         need_nested_kvm
+        if [ -n "${GITHUB_TOKEN:-}" ]; then
+            mkdir -p target
+            pin_kata >target/nightly.toml
+            options+=(--config target/nightly.toml)
+            unset GITHUB_TOKEN
+        fi
         # The worker also needs room for Kata's guests. One has only a CPU limit, one fills 55 % of the node's memory.
         options+=(--memory 3072)
     fi

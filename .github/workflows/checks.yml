@@ -1,4 +1,4 @@
-# `make check` for each push and pull request, `make test` for each merge into main.
+# `make check` for each push and pull request, `make test-all` for each merge into main.
 name: checks
 
 on:
@@ -16,10 +16,11 @@ jobs:
   checks:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    # The scripts need Debian. The tests need `--privileged`, because they make network namespaces and mounts.
+    # The scripts need Debian. The tests need `--privileged`, because they make network namespaces and mounts. Docker's
+    # own /dev lacks the loop devices that are created later.
     container:
       image: docker.io/library/rust:1.95.0-trixie
-      options: --privileged
+      options: --privileged --init --volume /dev:/dev
     env:
       # A path in the container. The cache action refuses paths with `..`.
       MUSTER_CACHE: /muster-cache
@@ -27,7 +28,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      # The compression is part of a cache's identity, and `make test` installs zstd before the cache is saved.
+      # The compression is part of a cache's identity, and `make test-all` installs zstd before the cache is saved.
       - run: apt-get update -qq && apt-get install -qq --yes --no-install-recommends zstd
       # The checkout belongs to the runner's user, and the scripts run git as root.
       - run: git config --global --add safe.directory "$PWD"
@@ -38,4 +39,4 @@ jobs:
             /usr/local/cargo/registry
           key: checks-${{ hashFiles('Cargo.lock', 'images/**', 'scripts/**') }}-${{ github.ref == 'refs/heads/main' && 'test' || 'check' }}
           restore-keys: checks-
-      - run: make ${{ github.ref == 'refs/heads/main' && 'test' || 'check' }}
+      - run: make ${{ github.ref == 'refs/heads/main' && 'test-all' || 'check' }}

@@ -31,13 +31,16 @@ jobs:
     # The scripts need Debian. The lab needs `--privileged` for /dev/kvm, network namespaces and mounts.
     container:
       image: docker.io/library/rust:1.95.0-trixie
-      options: --privileged --init
+      options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
       - run: scripts/nightly.sh cluster
+        env:
+          # Only for reading Kata's digest. Runners share addresses, and so GitHub's limit for anonymous requests.
+          GITHUB_TOKEN: ${{ github.token }}
         # Shorter than the job's limit, so that the logs are still uploaded.
         timeout-minutes: 280
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
