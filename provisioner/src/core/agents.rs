@@ -31,6 +31,8 @@ use std::sync::Arc;
 
 /// A node that has nothing to do reports again after this.
 const WAIT_MS: u32 = 5_000;
+/// A node reports again after this while it installs, or while a change waits for its reports.
+const BUSY_MS: u32 = 1_000;
 
 impl Core {
     /// Answers the first message of a booting machine: boot, install or wait. A disk that was installed for this cluster
@@ -154,8 +156,10 @@ impl Core {
     ) -> Result<SyncReply, StoreError> {
         let (cx, seen) = (&self.cx, &request.seen);
         let nonce = request.clock_nonce.filter(|_| now.clock);
+        // Each step of a server's change needs a new report from every server.
+        let is_awaited = server && self.cluster.record().change.is_some();
         let mut reply = SyncReply {
-            next_ms: next_ms(&request.status),
+            next_ms: if is_awaited { BUSY_MS } else { next_ms(&request.status) },
             clock: nonce.map(|nonce| cx.sign(&Clock { unix_ms: now.unix_ms, nonce })),
             node: self.seen_by_servers(now, name),
             ..SyncReply::default()
@@ -321,5 +325,5 @@ fn unadmitted_sync(
 }
 
 fn next_ms(status: &Status) -> u32 {
-    if status.step.is_some() { 1_000 } else { WAIT_MS }
+    if status.step.is_some() { BUSY_MS } else { WAIT_MS }
 }

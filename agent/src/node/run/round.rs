@@ -317,7 +317,7 @@ impl Memory {
         if !is_settled || status.step.is_some() || is_busy {
             return (took * 3).clamp(WORKING, longest);
         }
-        self.pause.unwrap_or(longest).clamp(Duration::from_millis(500), longest)
+        self.pause.unwrap_or(longest).max(took * 3).clamp(Duration::from_millis(500), longest)
     }
 }
 

@@ -248,6 +248,8 @@ impl Service {
     fn handle_reply(&mut self, exchange: Exchange) -> bool {
         let (node, was_unreachable) = (&mut self.node, self.uplink.has_failed());
         let ended = self.uplink.ended(exchange, &node.local.trust, uptime_ms());
+        // Frequent reports end when the provisioner that asked for them stops answering.
+        node.memory.pause = None;
         let problems = &mut node.memory.problems;
         let Some((request, reply, clock)) = problems.check(Topic::Provisioner, ended) else { return false };
         if let Some(sample) = clock {

@@ -309,6 +309,10 @@ fn a_machine_too_slow_for_frequent_rounds_has_fewer_of_them() {
         Memory::default().pause(Role::Worker, &status, false, took).as_millis()
     };
     assert_eq!([pause(50), pause(600), pause(60_000)], [1_000, 1_800, 5_000]);
+
+    status.state = State::Ready.into();
+    let hurried = Memory { pause: Some(Duration::from_secs(1)), ..Memory::default() };
+    assert_eq!(hurried.pause(Role::Server, &status, false, Duration::from_millis(600)).as_millis(), 1_800);
 }
 
 #[test]
