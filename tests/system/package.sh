@@ -25,6 +25,13 @@ printf '#!/bin/sh\necho old\n' >/dist/muster-x86_64
 says "a 32-bit system gets a hint" "needs a 64-bit system" "$(setarch i686 /dist/install.sh 2>&1)"
 is "and no files" "" "$(find /usr/local -name 'muster*')"
 is "the old one runs" old "$(/dist/install.sh)"
+says "it has added the user" "muster:x:" "$(getent passwd muster)"
+is "and a unit that systemd accepts" "" "$(systemd-analyze verify --man=no $unit 2>&1)"
+echo '# mine' >>$unit
+says "a changed unit stays" "stays in use" "$(/dist/install.sh 2>&1)"
+is "as it was" "# mine" "$(tail -n 1 $unit)"
+# The package must add the user by itself.
+userdel muster
 mkdir /var/lib/muster-provisioner
 echo key >/var/lib/muster-provisioner/key
 echo mine >/etc/muster/cluster.toml

@@ -317,6 +317,14 @@ fn an_update_keeps_the_version_before_whose_installer_brings_it_back() {
     assert_eq!(install(&one), "one\n");
     assert_eq!(install(&two), "two\n");
     assert_eq!(install(&two), "two\n", "once more, which changes nothing");
+    // `make install` adds the arm64 agent while `muster up` may be running.
+    let program = || std::os::unix::fs::MetadataExt::ino(&prefix.join("bin/muster").metadata().unwrap());
+    let running = program();
+    let add = "echo >muster-agent-aarch64; sha256sum muster-agent-aarch64 >>SHA256SUMS";
+    netns::must(Command::new("sh").args(["-ec", add]).current_dir(two.parent().unwrap()));
+    assert_eq!(install(&two), "two\n");
+    assert!(prefix.join("lib/muster/muster-agent-aarch64").exists());
+    assert_eq!(program(), running);
     assert_eq!(install(&before), "one\n");
     assert_eq!(install(&before), "two\n");
     for arch in ["x86_64", "aarch64"] {

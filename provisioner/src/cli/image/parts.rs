@@ -58,7 +58,7 @@ pub(in crate::cli) fn agent(named: Option<&Path>, arch: Arch) -> anyhow::Result<
 
 fn missing(what: &str, folders: &[PathBuf]) -> anyhow::Error {
     anyhow::anyhow!(
-        "{what} not in {}\nhint: install the Debian packages `muster` and, for arm64's images, `muster-images-arm64`; or name the directory that `make dist` made with --parts",
+        "{what} not in {}\nhint: install the Debian packages `muster` and, for arm64's images, `muster-images-arm64`; or let `make install` finish, which builds the arm64 agent last; or name the directory that `make dist` made with --parts",
         list(folders)
     )
 }

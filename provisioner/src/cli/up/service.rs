@@ -108,7 +108,7 @@ impl Up<'_> {
             None => client.get(routes::STATUS),
         })?;
         print::note(&format!(
-            "It runs as process {}, with its log in {}.\nwarning: it does not start when this host boots. That needs systemd, the package, and {}",
+            "It runs as process {}, with its log in {}.\nwarning: it does not start when this host boots. That needs systemd, the package or `make install`, and {}",
             serve.id(),
             path.display(),
             config::SYSTEM_FILE

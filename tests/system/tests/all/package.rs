@@ -34,6 +34,9 @@ fn the_packages_carry_their_licences_and_leave_the_administrators_files() {
         fs::write(dist.join(part).join("manifest.json"), r#"{"packages": {"libc6": "2.41-12"}}"#).unwrap();
     }
     fs::copy(Path::new(REPO).join("scripts/install.sh"), dist.join("install.sh")).unwrap();
+    let mut service = Command::new("install");
+    service.current_dir(format!("{REPO}/packages/muster/usr/lib")).arg("-Dt").arg(dist.join("service"));
+    must(service.args(["systemd/system/muster.service", "sysusers.d/muster.conf"]));
     let mut agent_package = Command::new(format!("{REPO}/scripts/agent-package.sh"));
     must(agent_package.arg("x86_64").args([&dist.join("muster-agent-x86_64"), &dist]));
     let mut package = Command::new(format!("{REPO}/scripts/package.sh"));
