@@ -1,6 +1,6 @@
 //! The hardware that was detected on a machine. MAC, serial and UUID prove nothing: any machine can claim them.
 
-use crate::ids::{Arch, Mac};
+use crate::ids::{Arch, Mac, Number};
 use crate::wire::{Growing, Wire, first};
 use alloc::{string::String, vec::Vec};
 use core::fmt;
@@ -57,6 +57,9 @@ pub struct Disk {
     pub logical_block_bytes: u32,
     /// What the installer found on it; `None` if it did not look.
     pub contents: Option<Contents>,
+    /// The order in its marker, if it has one of this cluster. Only the boot image reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub marker_order: Option<Number>,
 }
 
 impl Disk {
@@ -70,23 +73,49 @@ impl Disk {
     }
 }
 
-/// For operators: kernel name, model, serial number and size, such as `sda (Samsung SSD 870, S1, 931.5 GiB)`.
+/// For operators: kernel name, model, label and size, such as `sda (Samsung SSD 870, S1, 931.5 GiB)`.
 impl fmt::Display for Disk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let model = self.model.as_deref().unwrap_or("unknown model");
-        let serial = self.id.serial.as_deref().or(self.id.wwn.as_deref()).unwrap_or("no serial");
+        let label = self.id.label();
         let tenths = (u128::from(self.id.size_bytes) * 10) >> 30;
-        write!(f, "{} ({model}, {serial}, {}.{} GiB)", self.name, tenths / 10, tenths % 10)
+        write!(f, "{} ({model}, {label}, {}.{} GiB)", self.name, tenths / 10, tenths % 10)
     }
 }
 
-/// Identifies a disk permanently: its size and at least one of `wwn` and `serial`.
+/// Identifies a disk by its size and its `wwn` or `serial`, or by its `path` if it has neither.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DiskId {
     pub wwn: Option<String>,
     pub serial: Option<String>,
+    /// The port that it is connected to. Another disk can take its place, so this alone permits no write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
     pub size_bytes: u64,
 }
+
+impl DiskId {
+    /// Whether it has a serial number or WWN, by which `cluster.toml` can name it.
+    pub fn has_number(&self) -> bool {
+        self.wwn.is_some() || self.serial.is_some()
+    }
+
+    /// Whether another disk of this size at the same port would have the same ID. That includes QEMU's SATA and IDE
+    /// disks, whose default serial numbers count the ports: `QM00001` and so on.
+    pub fn is_positional(&self) -> bool {
+        let counts_ports = |serial: &str| serial.len() == 7 && serial.starts_with("QM00");
+        self.wwn.is_none() && self.serial.as_deref().is_none_or(counts_ports)
+    }
+
+    /// For operators: the serial number, or else the WWN, or else the bus path.
+    pub fn label(&self) -> &str {
+        self.serial.as_deref().or(self.wwn.as_deref()).or(self.path.as_deref()).unwrap_or("no serial")
+    }
+}
+
+/// Part of each hint about a disk that needs a serial number.
+pub const SERIAL_HINT: &str = "to give a virtual disk a serial number, add `,serial=X` to its line in Proxmox's VMID.conf \
+    or to QEMU's -device, or `<serial>X</serial>` to libvirt's <disk>, then power the VM off and on";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -157,12 +186,13 @@ mod tests {
     fn a_disk_is_described_with_its_size_in_gib() {
         let mut disk = Disk {
             name: "sda".into(),
-            id: DiskId { wwn: None, serial: Some("S-1".into()), size_bytes: 32 << 30 },
+            id: DiskId { wwn: None, serial: Some("S-1".into()), path: None, size_bytes: 32 << 30 },
             model: None,
             bus: Bus::Sata,
             removable: false,
             rotational: false,
             logical_block_bytes: 512,
+            marker_order: None,
             contents: None,
         };
         assert_eq!(disk.to_string(), "sda (unknown model, S-1, 32.0 GiB)");

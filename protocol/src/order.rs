@@ -60,6 +60,7 @@ impl PlanId {
         }
         bytes.extend_from_slice(&disk.size_bytes.to_le_bytes());
         bytes.extend_from_slice(&evidence.0);
+        bytes.extend_from_slice(disk.path.as_deref().unwrap_or("").as_bytes());
         let mut short = [0; 8];
         short.copy_from_slice(&Digest::of(&bytes).0[..8]);
         Self(short)
@@ -68,6 +69,11 @@ impl PlanId {
 
 impl Wire for Order {
     type Form = Growing;
+    const LEVEL: u8 = 2;
+    /// An older agent would not check the bus path.
+    fn level(&self) -> u8 {
+        if self.disk.path.is_some() { 2 } else { 1 }
+    }
 }
 
 impl Statement for Order {

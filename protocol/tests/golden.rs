@@ -12,11 +12,13 @@ use muster_protocol::data_disk::{DataDisk, DiskName};
 use muster_protocol::grant::{Action, Command, Grant, Start};
 use muster_protocol::health::{CpuLoad, DiskHealth, GpuReadings, Health, UnreadDisk, WakeOnLan};
 use muster_protocol::hello::Hello;
+use muster_protocol::ids::Digest;
 use muster_protocol::image::ImageIndex;
+use muster_protocol::inventory::DiskId;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::lan::Packet;
 use muster_protocol::manifest::{Manifest, Registration};
-use muster_protocol::order::Order;
+use muster_protocol::order::{Order, PlanId};
 use muster_protocol::pod_data::{DataKind, DataPlace, PodData, PodDataQuery};
 use muster_protocol::registry::{Login, LoginId, Registry, SealedLogin};
 use muster_protocol::sealed::{SealedBox, Secret};
@@ -95,6 +97,25 @@ fn growing_formats_are_read_with_and_without_new_fields() {
     growing("0.1.0/report", 1, &report());
     growing("0.1.0/noted", 1, &noted());
     growing("0.1.0/clock", 1, &clock());
+}
+
+#[test]
+fn only_an_order_for_a_bus_path_needs_a_newer_agent() {
+    let path = Some("pci-0000:00:05.0-01.0-scsi-0:0:0".into());
+    let disk = DiskId { wwn: None, serial: None, path, ..disk_id() };
+    let mut hello = hello();
+    hello.inventory.disks[0].id = disk.clone();
+    hello.inventory.disks[0].marker_order = hello.marker.map(|marker| marker.order);
+    growing("0.3.0/hello-bus-path", 1, &hello);
+    let by_path = Order { disk, ..order() };
+    growing("0.3.0/order-bus-path", 2, &by_path);
+    assert_eq!([wire::encode(&order())[0], wire::encode(&by_path)[0]], [1, 2]);
+}
+
+#[test]
+fn the_plan_id_of_a_disk_with_a_serial_number_never_changes() {
+    let disk = DiskId { wwn: None, serial: Some("S1".into()), path: None, size_bytes: 32 << 30 };
+    assert_eq!(PlanId::of(&disk, &Digest([7; 32])).to_string(), "f5c1498e77d41b0a");
 }
 
 #[test]

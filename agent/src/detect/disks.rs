@@ -1,6 +1,7 @@
 //! Disks from `/sys/block`, without loop, RAM, device-mapper,
 //! md and optical devices and the boot areas of eMMC.
 
+use super::bus_path::read_bus_path;
 use super::text;
 use muster_protocol::inventory::{Bus, Disk, DiskId};
 use std::path::Path;
@@ -12,7 +13,7 @@ pub fn read(root: &Path) -> Vec<Disk> {
     text::entries(&root.join("sys/block"), MAX_DISKS)
         .into_iter()
         .filter(|(name, _)| is_disk(name))
-        .map(|(name, folder)| disk(name, &folder))
+        .map(|(name, folder)| disk(root, name, &folder))
         .filter(|disk| disk.id.size_bytes > 0)
         .collect()
 }
@@ -35,13 +36,17 @@ fn is_disk(name: &str) -> bool {
         || ["sd", "vd", "xvd"].iter().any(|kind| name.strip_prefix(kind).is_some_and(letters))
 }
 
-fn disk(name: String, folder: &Path) -> Disk {
+fn disk(root: &Path, name: String, folder: &Path) -> Disk {
     // The kernel always counts in units of 512 bytes.
     let size_bytes = text::number(folder.join("size")).and_then(|units| units.checked_mul(512)).unwrap_or(0);
     let block = text::number(folder.join("queue/logical_block_size"));
     let bus = bus(&name, folder);
+    let mut id = DiskId { wwn: wwn(folder), serial: serial(folder), path: None, size_bytes };
+    if !id.has_number() {
+        id.path = read_bus_path(root, folder);
+    }
     Disk {
-        id: DiskId { wwn: wwn(folder), serial: serial(folder), size_bytes },
+        id,
         model: text::attribute(folder.join("device/model"))
             .or_else(|| text::attribute(folder.join("device/name"))),
         removable: is_removable(bus, folder),
@@ -49,6 +54,7 @@ fn disk(name: String, folder: &Path) -> Disk {
         rotational: text::flag(folder.join("queue/rotational")),
         logical_block_bytes: block.and_then(|bytes| u32::try_from(bytes).ok()).unwrap_or(512),
         contents: None,
+        marker_order: None,
         name,
     }
 }

@@ -3,6 +3,8 @@
 //! The root directory is an argument, so that tests can use recorded files. Detection never fails: unreadable or
 //! invalid values are left out, so that a machine with odd firmware can still report to the provisioner.
 
+/// The port that a disk is connected to.
+mod bus_path;
 /// Processor and memory.
 pub(crate) mod cpu;
 /// Disks.

@@ -1,6 +1,7 @@
 //! Detects the hardware, and what is on each fixed disk that is not in use.
 
 use super::machine::Machine;
+use super::own_disk::markers;
 use crate::detect;
 use crate::disk::blockdev::BlockDevice;
 use crate::disk::busy::in_use;
@@ -21,6 +22,7 @@ pub(super) fn refresh(machine: &mut Machine, root: &Path) -> bool {
     for disk in &mut now.disks {
         let known = before.disks.iter().find(|known| known.name == disk.name && known.id == disk.id);
         disk.contents = known.and_then(|known| known.contents.clone());
+        disk.marker_order = known.and_then(|known| known.marker_order);
     }
     let names = |inventory: &Inventory| -> Vec<_> {
         inventory.disks.iter().map(|disk| (disk.name.clone(), disk.id.clone())).collect()
@@ -28,9 +30,17 @@ pub(super) fn refresh(machine: &mut Machine, root: &Path) -> bool {
     let changed = names(&now) != names(&before);
     machine.inventory = Some(now);
     if changed {
+        note_markers(machine, root);
         look(machine, root);
     }
     changed
+}
+
+/// Records in the inventory which disks have a marker of this cluster.
+pub(super) fn note_markers(machine: &mut Machine, root: &Path) {
+    if let (Some(trust), Some(inventory)) = (&machine.trust, &mut machine.inventory) {
+        markers(root).annotate(trust.cluster, &mut inventory.disks);
+    }
 }
 
 /// Reads what is on each fixed disk that was not read yet. It skips the disk that this machine boots from:

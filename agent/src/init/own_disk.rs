@@ -134,6 +134,15 @@ impl Markers {
         on_disks.into_iter().map(own_disk).collect()
     }
 
+    /// Sets each disk's `marker_order`, by which the provisioner finds the disk to reinstall.
+    pub(super) fn annotate(&self, cluster: ClusterId, disks: &mut [Disk]) {
+        for disk in disks {
+            let found =
+                self.on_disks.iter().find(|(name, marker)| *name == disk.name && marker.cluster == cluster);
+            disk.marker_order = found.map(|(_, marker)| marker.order);
+        }
+    }
+
     /// Whether an installed disk is there that certainly is this machine's.
     pub(super) fn is_certain(&self, cluster: ClusterId) -> bool {
         self.on_disks.iter().any(|(_, marker)| {
@@ -297,6 +306,22 @@ mod tests {
         put(&root, 0, &[0; 1024]);
         put(&root, 0x438, b"\x53\xef");
         assert_eq!(own_disk(&root), None, "a file system on the whole disk");
+    }
+
+    #[test]
+    fn a_disk_is_found_after_it_has_grown_and_another_has_taken_its_name() {
+        let (root, _) = installed_machine();
+        std::fs::rename(root.path("/dev/sda"), root.path("/dev/sdb")).unwrap();
+        File::options().write(true).open(root.path("/dev/sdb")).unwrap().set_len(2 * BYTES).unwrap();
+        root.write("/sys/block/sdb/size", (2 * BYTES / 512).to_string().as_bytes(), 0o644).unwrap();
+        empty_disk(&root);
+        assert_eq!(own_disk(&root), Some("sdb".into()));
+
+        let mut disks = disks::read(&root.path("/"));
+        for (cluster, order) in [(CLUSTER, Some(Cluster::number(5))), (ClusterId([1; 16]), None)] {
+            markers(&root.path("/")).annotate(cluster, &mut disks);
+            assert_eq!([disks[0].marker_order, disks[1].marker_order], [None, order]);
+        }
     }
 
     #[test]

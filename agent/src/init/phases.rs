@@ -196,6 +196,7 @@ fn disks(machine: &mut Machine) -> anyhow::Result<()> {
 
 fn detect(machine: &mut Machine) -> anyhow::Result<()> {
     inventory::refresh(machine, Path::new("/"));
+    inventory::note_markers(machine, Path::new("/"));
     let class = machine.class();
     let Inventory { arch, dmi, cpu, memory_bytes, disks, nics, pci, firmware, kvm: _ } =
         machine.inventory()?;

@@ -18,7 +18,7 @@ pub struct Candidate {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DiskRefusal {
-    #[error("the order identifies a disk by size only; a serial number or WWN is required")]
+    #[error("the order identifies a disk by size only; a serial number, WWN or bus path is required")]
     Nameless,
     #[error("no disk matches {wanted}; this machine has {present}")]
     NotFound { wanted: String, present: String },
@@ -36,6 +36,11 @@ pub enum DiskRefusal {
     OtherKey { order: String, mine: String },
     #[error("order {order} is too old: the disk was written by order {marker}")]
     Spent { order: Number, marker: Number },
+    #[error(
+        "{disk} does not hold the install that the order replaces\n\
+         hint: reconnect the node's disk, or erase this one with muster node install {node} --wipe {plan}"
+    )]
+    Swapped { disk: String, node: String, plan: PlanId },
     #[error("{disk} belongs to another cluster: {found}\nhint: muster node install {node} --wipe {plan}")]
     OtherCluster { disk: String, found: String, node: String, plan: PlanId },
     #[error("{disk} is not empty: {found}\nhint: muster node install {node} --wipe {plan}")]
@@ -49,7 +54,7 @@ pub enum DiskRefusal {
 
 /// Finds the disk that the order names.
 pub fn choose<'a>(wanted: &DiskId, disks: &'a [Candidate]) -> Result<&'a Candidate, DiskRefusal> {
-    if wanted.wwn.is_none() && wanted.serial.is_none() {
+    if !wanted.has_number() && wanted.path.is_none() {
         return Err(DiskRefusal::Nameless);
     }
     let matching: Vec<&Candidate> =
@@ -82,16 +87,20 @@ pub fn not_data(disk: &Disk, data_disks: &[DataDisk]) -> Result<(), DiskRefusal>
     declared_as(data_disks, &disk.id).map(refusal).map_or(Ok(()), Err)
 }
 
-/// Size must match, and so must WWN and serial number if the order has them.
+/// Size must match, and so must WWN, serial number and bus path if the order has them.
 fn matches_id(disk: &DiskId, wanted: &DiskId) -> bool {
     let same = |want: &Option<String>, have: &Option<String>| want.is_none() || want == have;
-    same(&wanted.wwn, &disk.wwn) && same(&wanted.serial, &disk.serial) && wanted.size_bytes == disk.size_bytes
+    same(&wanted.wwn, &disk.wwn)
+        && same(&wanted.serial, &disk.serial)
+        && same(&wanted.path, &disk.path)
+        && wanted.size_bytes == disk.size_bytes
 }
 
 fn describe(id: &DiskId) -> String {
     let mut words = Vec::new();
     words.extend(id.wwn.iter().map(|wwn| format!("wwn {wwn}")));
     words.extend(id.serial.iter().map(|serial| format!("serial {serial}")));
+    words.extend(id.path.iter().map(|path| format!("bus path {path}")));
     words.push(format!("{} bytes", id.size_bytes));
     words.join(", ")
 }
@@ -143,6 +152,11 @@ pub fn permit(
     }
     let plan = PlanId::of(&order.disk, &contents.evidence);
     let (disk, found, node) = (disk.to_string(), contents.found.join(", "), order.node.to_string());
+    // Only a marker tells the node's disk from an empty one that has taken its port.
+    let has_begun = ours.is_some_and(|marker| marker.order == order.number);
+    if order.replaces.is_some() && order.disk.is_positional() && !has_begun {
+        return Err(DiskRefusal::Swapped { disk, node, plan });
+    }
     match order.wipe {
         Wipe::Plan(allowed) if allowed == plan => Ok(Begin::Fresh { blank: contents.empty }),
         Wipe::Plan(allowed) => Err(DiskRefusal::Voided { disk, allowed, now: plan, found, node }),

@@ -32,6 +32,7 @@ pub(crate) fn inventory() -> Inventory {
             removable: false,
             rotational: false,
             logical_block_bytes: 512,
+            marker_order: None,
             contents: Some(Contents {
                 empty: false,
                 evidence: Digest([7; 32]),

@@ -73,6 +73,7 @@ pub(crate) fn disk_id() -> DiskId {
     DiskId {
         wwn: Some("eui.0025385391b1b1b1".into()),
         serial: Some("S4EVNF0M".into()),
+        path: None,
         size_bytes: 512 << 30,
     }
 }

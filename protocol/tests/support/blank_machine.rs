@@ -12,12 +12,13 @@ use muster_protocol::status::{Evidence, State, Status};
 pub(crate) fn blank_machine(seed: u8, mac: Mac) -> Hello {
     let disk = Disk {
         name: "nvme0n1".into(),
-        id: DiskId { wwn: None, serial: Some(format!("DISK-{seed}")), size_bytes: 64 << 30 },
+        id: DiskId { wwn: None, serial: Some(format!("DISK-{seed}")), path: None, size_bytes: 64 << 30 },
         model: Some("Fast".into()),
         bus: Bus::Nvme,
         removable: false,
         rotational: false,
         logical_block_bytes: 512,
+        marker_order: None,
         contents: Some(Contents {
             empty: true,
             evidence: Digest([seed ^ 0x80; 32]),

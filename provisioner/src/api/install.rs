@@ -35,6 +35,9 @@ pub struct DiskPart {
     pub model: Option<String>,
     pub serial: Option<String>,
     pub wwn: Option<String>,
+    /// The bus path, if it has neither a serial number nor a WWN.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
     pub size_bytes: u64,
     pub removable: bool,
     /// `None`: not looked at.

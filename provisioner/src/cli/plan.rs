@@ -46,7 +46,8 @@ pub(super) fn text(plan: &PlanPart) -> String {
 /// Name, model, serial number and size.
 pub(super) fn describe(disk: &DiskPart) -> String {
     let model = disk.model.as_deref().unwrap_or("unknown model");
-    let serial = disk.serial.as_deref().or(disk.wwn.as_deref()).unwrap_or("no serial");
+    let serial =
+        disk.serial.as_deref().or(disk.wwn.as_deref()).or(disk.path.as_deref()).unwrap_or("no serial");
     print::clean(&format!("{} ({model}, {serial}, {})", disk.name, print::bytes(disk.size_bytes)))
 }
 
@@ -56,11 +57,12 @@ fn row(disk: &DiskPart) -> Vec<String> {
         Some(true) => "empty".into(),
         Some(false) => disk.found.join(", "),
     };
+    let port = disk.path.as_ref().map(|path| format!("none, at {path}"));
     vec![
         if disk.chosen { "*" } else { "" }.into(),
         disk.name.clone(),
         print::or_dash(disk.model.as_ref()),
-        print::or_dash(disk.serial.as_ref().or(disk.wwn.as_ref())),
+        print::or_dash(disk.serial.as_ref().or(disk.wwn.as_ref()).or(port.as_ref())),
         print::bytes(disk.size_bytes),
         print::or_dash(disk.plan_id.as_ref()),
         disk.data_disk.iter().map(|mount| format!("data disk for {mount}: ")).chain([on_it]).collect(),

@@ -53,7 +53,7 @@ struct Up<'a> {
     args: &'a UpArgs,
     file: PathBuf,
     state: StateDir,
-    /// The disks that the operator has agreed to erase in this run, each with its content. Two machines can have equal ones.
+    /// The disks that the operator has chosen or agreed to erase, each with its content. Two machines can have equal ones.
     confirmed: Vec<(NodeName, PlanId)>,
 }
 

@@ -21,7 +21,7 @@ pub fn refusals(
     for machine in &new.machines {
         let (name, row) = (&machine.name, machine_row(view, &machine.name)?);
         let Some(marker) = row.marker.filter(|marker| marker.installed && row.installed) else { continue };
-        let system = installed_disk(view, name, Some(&marker))?;
+        let system = installed_disk(view, name, &row)?.and_then(Result::ok);
         if let Some(data) = system.and_then(|system| declared_as(&added, &system)) {
             found.push(format!(
                 "{} is the system disk of `{name}`, so it cannot be a data disk\nhint: muster plan {name} shows its disks",

@@ -289,6 +289,7 @@ fn describe(config: &Config, requester: &Requester, hello: &Hello) -> Discovered
         id: DiskId {
             wwn: disk.id.wwn.as_ref().map(cut),
             serial: disk.id.serial.as_ref().map(cut),
+            path: disk.id.path.as_ref().map(cut),
             ..disk.id
         },
         contents: disk.contents.as_ref().map(|contents| Contents {

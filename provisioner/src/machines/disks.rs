@@ -1,10 +1,12 @@
 //! Chooses the disk that a machine is installed on, by the rule in `cluster.toml` or by a plan ID.
 //!
-//! Disks are identified by WWN or serial number and size, never by a name such as `sda`.
+//! Disks are identified by WWN or serial number and size, never by a name such as `sda`. One that has neither
+//! number is identified by its bus path and size until it is installed, and then by its marker.
 
 use crate::config::checked::{DiskBus, DiskRule, MIN_DISK_BYTES};
 use muster_protocol::data_disk::{DataDisk, DiskName, declared_as};
-use muster_protocol::inventory::{Bus, Disk, DiskId};
+use muster_protocol::ids::Number;
+use muster_protocol::inventory::{Bus, Disk, DiskId, SERIAL_HINT};
 use muster_protocol::order::PlanId;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -13,21 +15,33 @@ pub enum NoDisk {
         "no usable disk ({seen} seen): it must be fixed, have at least 24 GiB and match `disk` in cluster.toml (hint: muster plan shows the disks; RAID, RST or VMD in the firmware can hide some)"
     )]
     None { seen: usize },
-    #[error("there are {} fixed disks ({}), and cluster.toml does not say which to use (hint: disk = \"serial:…\")", .disks.len(), .disks.join(", "))]
-    Several { disks: Vec<String> },
-    #[error("two disks have the same size ({}), so the choice is ambiguous (hint: disk = \"serial:…\")", .disks.join(", "))]
-    EqualSize { disks: Vec<String> },
+    #[error("there are {} fixed disks ({}), and cluster.toml does not say which to use (hint: {hint})", .disks.len(), .disks.join(", "))]
+    Several { disks: Vec<String>, hint: String },
+    #[error("two disks have the same size ({}), so the choice is ambiguous (hint: {hint})", .disks.join(", "))]
+    EqualSize { disks: Vec<String>, hint: String },
     #[error("no disk has the serial or WWN `{number}`; found: {}", .disks.join("; "))]
     NoSuchNumber { number: String, disks: Vec<String> },
+    #[error(
+        "no disk has the serial or WWN `{number}`, and {disk} has neither (hint: remove `disk` from cluster.toml; or, {SERIAL_HINT})"
+    )]
+    Unnumbered { number: String, disk: String },
     #[error(
         "{} disks have the serial or WWN `{number}`: {} (hint: disk = \"wwn:…\", with a WWN that is unique)",
         .disks.len(), .disks.join("; ")
     )]
     SameNumber { number: String, disks: Vec<String> },
-    #[error("two disks have the same identity ({disk}): they cannot be told apart")]
+    #[error("two disks have the same identity ({disk}): they cannot be told apart (hint: {SERIAL_HINT})")]
     Twins { disk: String },
-    #[error("{disk} reports neither a WWN nor a serial number, so it cannot be identified safely")]
+    #[error(
+        "{disk} reports no WWN, serial number or bus path (hint: if the boot image is old, run muster image build and restart the machine; or, {SERIAL_HINT})"
+    )]
     Nameless { disk: String },
+    #[error("several disks hold a copy of this node's install: {} (hint: disconnect those to keep, and restart the machine)", .disks.join(", "))]
+    Copies { disks: Vec<String> },
+    #[error(
+        "the machine has not reported which disk holds its install (hint: restart it; if its agent is old, update it with muster apply --system)"
+    )]
+    MarkerNotLocated,
     #[error("{disk} is too small: at least 24 GiB are needed")]
     TooSmall { disk: String },
     #[error("{disk} is a memory card or a USB device")]
@@ -86,6 +100,26 @@ pub fn plan_of(disk: &Disk) -> Option<PlanId> {
     disk.contents.as_ref().map(|contents| PlanId::of(&disk.id, &contents.evidence))
 }
 
+/// The present ID of the disk that was `ordered` when `order` installed it. Since then, it may have grown, moved to
+/// another port or been given a serial number, and another disk may have its old ID.
+pub fn locate_install<'a>(
+    order: Number,
+    ordered: &'a DiskId,
+    disks: &'a [Disk],
+) -> Result<&'a DiskId, NoDisk> {
+    let may_be_it =
+        |id: &DiskId| ordered.is_positional() || (id.wwn == ordered.wwn && id.serial == ordered.serial);
+    let marked: Vec<&Disk> =
+        disks.iter().filter(|disk| disk.marker_order == Some(order) && may_be_it(&disk.id)).collect();
+    match *marked {
+        [one] => unique_id(one, disks),
+        // An older agent reports no `marker_order`.
+        [] if ordered.has_number() => Ok(ordered),
+        [] => Err(NoDisk::MarkerNotLocated),
+        _ => Err(NoDisk::Copies { disks: marked.iter().map(ToString::to_string).collect() }),
+    }
+}
+
 /// The disk that a reinstall erases: the one with the install, or else the one that the rule means.
 pub fn to_reinstall<'a>(
     rule: &DiskRule,
@@ -117,18 +151,36 @@ fn only<'a>(disks: &[&'a Disk], seen: usize) -> Result<&'a Disk, NoDisk> {
     match disks {
         [] => Err(NoDisk::None { seen }),
         [one] => Ok(one),
-        several => Err(NoDisk::Several { disks: several.iter().map(ToString::to_string).collect() }),
+        several => Err(NoDisk::Several {
+            disks: several.iter().map(ToString::to_string).collect(),
+            hint: choice_hint(several),
+        }),
     }
 }
 
 fn extreme<'a>(disks: &[&'a Disk], seen: usize, rank: impl Fn(u64) -> u64) -> Result<&'a Disk, NoDisk> {
     let best = disks.iter().map(|disk| rank(disk.id.size_bytes)).max();
-    let best: Vec<&&Disk> = disks.iter().filter(|disk| Some(rank(disk.id.size_bytes)) == best).collect();
+    let best: Vec<&Disk> =
+        disks.iter().copied().filter(|disk| Some(rank(disk.id.size_bytes)) == best).collect();
     match best.as_slice() {
         [] => Err(NoDisk::None { seen }),
         [one] => Ok(one),
-        several => Err(NoDisk::EqualSize { disks: several.iter().map(ToString::to_string).collect() }),
+        several => Err(NoDisk::EqualSize {
+            disks: several.iter().map(ToString::to_string).collect(),
+            hint: choice_hint(several),
+        }),
     }
+}
+
+/// How the operator can choose one of these disks.
+fn choice_hint(disks: &[&Disk]) -> String {
+    const BY_SERIAL: &str = "disk = \"serial:…\"";
+    if disks.iter().all(|disk| disk.id.has_number()) {
+        return BY_SERIAL.into();
+    }
+    format!(
+        "muster node install NAME --wipe PLAN-ID with an ID from muster plan, or {BY_SERIAL}; {SERIAL_HINT}"
+    )
 }
 
 /// The only disk with this number.
@@ -139,6 +191,9 @@ fn numbered<'a>(disks: &'a [Disk], name: &DiskName) -> Result<&'a Disk, NoDisk> 
         [one] => Ok(one),
         [] if disks.is_empty() => Err(NoDisk::None { seen: 0 }),
         [] => {
+            if let Some(disk) = fixed(disks).into_iter().find(|disk| !disk.id.has_number()) {
+                return Err(NoDisk::Unnumbered { number: written.into(), disk: disk.to_string() });
+            }
             let disks: Vec<&Disk> = disks.iter().collect();
             Err(NoDisk::NoSuchNumber { number: written.into(), disks: list(&disks) })
         }
@@ -166,17 +221,23 @@ fn usable<'a>(disk: &'a Disk, data: &[DataDisk], all: &[Disk]) -> Result<&'a Dis
     if disk.id.size_bytes < MIN_DISK_BYTES {
         return Err(NoDisk::TooSmall { disk: text() });
     }
-    if disk.id.wwn.is_none() && disk.id.serial.is_none() {
-        return Err(NoDisk::Nameless { disk: text() });
-    }
-    if all.iter().filter(|other| other.id == disk.id).count() > 1 {
-        return Err(NoDisk::Twins { disk: text() });
-    }
+    unique_id(disk, all)?;
     match &disk.contents {
         None => Err(NoDisk::NotLookedAt { disk: text() }),
         Some(contents) if contents.busy => Err(NoDisk::Busy { disk: text(), found: contents.found.clone() }),
         Some(_) => Ok(disk),
     }
+}
+
+/// The disk's ID, if an order with it can mean no other disk of the machine.
+fn unique_id<'a>(disk: &'a Disk, all: &[Disk]) -> Result<&'a DiskId, NoDisk> {
+    if !disk.id.has_number() && disk.id.path.is_none() {
+        return Err(NoDisk::Nameless { disk: disk.to_string() });
+    }
+    if all.iter().filter(|other| other.id == disk.id).count() > 1 {
+        return Err(NoDisk::Twins { disk: disk.to_string() });
+    }
+    Ok(&disk.id)
 }
 
 #[cfg(test)]
@@ -188,12 +249,13 @@ mod tests {
     fn disk(name: &str, gib: u64) -> Disk {
         Disk {
             name: name.into(),
-            id: DiskId { wwn: None, serial: Some(format!("S-{name}")), size_bytes: gib << 30 },
+            id: DiskId { wwn: None, serial: Some(format!("S-{name}")), path: None, size_bytes: gib << 30 },
             model: None,
             bus: Bus::Nvme,
             removable: false,
             rotational: false,
             logical_block_bytes: 512,
+            marker_order: None,
             contents: Some(Contents {
                 empty: true,
                 evidence: Digest::of(name.as_bytes()),
@@ -267,6 +329,7 @@ mod tests {
         disks[0].id = DiskId {
             wwn: Some("naa.5002538e40a1b2c3".into()),
             serial: Some("WD-WX11A2".into()),
+            path: None,
             size_bytes: 100 << 30,
         };
         disks[1].id.wwn = Some("eui.0025385711b2c3d4".into());

@@ -14,7 +14,7 @@ use muster_protocol::hello::{MarkerSummary, Wait, wait};
 use muster_protocol::ids::{ClusterId, Digest, Number};
 use muster_protocol::inventory::{Disk, DiskId, Inventory};
 use muster_protocol::keys::Fingerprint;
-use muster_protocol::order::{PlanId, Wipe};
+use muster_protocol::order::{Order, PlanId, Wipe};
 
 /// All that the decision looks at, about a machine whose key is admitted.
 #[derive(Debug, Clone, Copy)]
@@ -78,9 +78,12 @@ impl Situation<'_> {
     fn reinstall(&self) -> Option<NextStep> {
         let replacement = self.replacement?;
         let marker = self.marker.filter(|marker| marker.cluster == self.cluster)?;
-        let disk = replacement.disk.as_ref()?;
-        let is_there = self.inventory.disks.iter().any(|seen| seen.id == *disk);
-        if marker.order >= replacement.fence || !is_there {
+        let ordered = replacement.disk.as_ref().filter(|_| marker.order < replacement.fence)?;
+        let disk = match disks::locate_install(marker.order, ordered, &self.inventory.disks) {
+            Ok(disk) => disk,
+            Err(why) => return Some(stop(wait::NO_DISK, why.to_string())),
+        };
+        if !self.inventory.disks.iter().any(|seen| seen.id == *disk) {
             return None;
         }
         // Its agent asks again for some minutes. After a restart of the provisioner, the servers must report first.
@@ -89,6 +92,14 @@ impl Situation<'_> {
             (Ok(()), Err(missing)) => stop(wait::NO_IMAGE, missing.with_hint()),
             (Ok(()), Ok(_)) => NextStep::Reinstall { disk: disk.clone(), replaces: marker.order },
         })
+    }
+
+    /// Whether the markers show that the order's ID no longer singles out the disk that it was made for.
+    fn is_displaced(&self, order: &Order) -> bool {
+        let seen = &self.inventory.disks;
+        let has_begun = seen.iter().any(|disk| disk.marker_order == Some(order.number));
+        let marker = if has_begun { Some(order.number) } else { order.replaces };
+        marker.is_some_and(|marker| disks::locate_install(marker, &order.disk, seen) != Ok(&order.disk))
     }
 
     /// An order that can still be carried out by this key.
@@ -121,6 +132,7 @@ fn next_by_order(now: &Situation<'_>) -> NextStep {
         return match now.live().filter(is_wanted) {
             Some(row)
                 if row.order.number > installed
+                    && !now.is_displaced(&row.order)
                     && now.member.is_ok()
                     && row.order.expires_at > now.now_unix =>
             {
@@ -165,7 +177,7 @@ fn open(now: &Situation<'_>, row: &OrderRow) -> NextStep {
         (Some(disk), Wipe::Plan(plan)) => disks::plan_of(disk) == Some(plan),
     };
     let expired = row.order.expires_at <= now.now_unix;
-    if wiped_as_planned && current && !expired {
+    if wiped_as_planned && current && !expired && !now.is_displaced(&row.order) {
         return NextStep::Give(row.order.number);
     }
     match (row.order.wipe, disk) {
@@ -185,10 +197,12 @@ fn open(now: &Situation<'_>, row: &OrderRow) -> NextStep {
 fn held(now: &Situation<'_>, row: &OrderRow, disk: &DiskId) -> NextStep {
     let name = &now.machine.name;
     let number = row.order.number;
-    if !now.inventory.disks.iter().any(|seen| seen.id == *disk) {
+    if !now.inventory.disks.iter().any(|seen| seen.id == *disk) || now.is_displaced(&row.order) {
         return stop(
             wait::NO_DISK,
-            format!("the disk on which the install started is gone (hint: muster node install {name})"),
+            format!(
+                "the disk on which the install started is gone or has moved (hint: muster node install {name})"
+            ),
         );
     }
     if row.order.expires_at <= now.now_unix {

@@ -23,12 +23,13 @@ fn machine(install: &str) -> MachineConfig {
 fn disk(serial: &str, empty: bool) -> Disk {
     Disk {
         name: "nvme0n1".into(),
-        id: DiskId { wwn: None, serial: Some(serial.into()), size_bytes: 64 << 30 },
+        id: DiskId { wwn: None, serial: Some(serial.into()), path: None, size_bytes: 64 << 30 },
         model: None,
         bus: Bus::Nvme,
         removable: false,
         rotational: false,
         logical_block_bytes: 512,
+        marker_order: None,
         contents: Some(Contents {
             empty,
             evidence: Digest::of(serial.as_bytes()),

@@ -1,6 +1,6 @@
 //! Makes install orders, and records who claims and finishes them. `install_rules` decides about them.
 
-use super::disks::not_data;
+use super::disks::{NoDisk, locate_install, not_data};
 use super::error::MachineError;
 use super::images::{Image, Missing, image};
 use super::install_rules::{self, ClaimOutcome, InstallRefused, NextStep, Replacement, Situation};
@@ -12,7 +12,7 @@ use crate::cluster::controller::{Controller, Moment};
 use crate::cluster::reasons;
 use crate::config::checked::MachineConfig;
 use crate::context::{Context, Now, OperatorId, Requester};
-use crate::store::rows::{ORDERS, OrderRow, OrderState, number_key};
+use crate::store::rows::{MachineRow, ORDERS, OrderRow, OrderState, number_key};
 use crate::store::{Read, StoreError, Tx, events};
 use muster_protocol::data_disk::DataDisk;
 use muster_protocol::hello::{Answer, MarkerSummary, Wait, wait};
@@ -57,7 +57,7 @@ impl<'a> InstallCase<'a> {
         let order = newest_order(view, name)?;
         let image = image(view, &cx.config, target.machine, target.inventory.arch)?;
         let member = may_write_disk(cluster, &cx.moment(view, now)?, name);
-        let disk = installed_disk(view, name, target.marker)?;
+        let disk = ordered_disk(view, name, target.marker)?;
         let change = cluster.record().change_of(name).filter(|change| change.waits_for_install());
         let replacement = change.map(|change| Replacement { fence: change.fence, disk });
         // A restore names no disk, so it installs only an empty one.
@@ -147,7 +147,7 @@ impl<'a> InstallCase<'a> {
         supersede(tx, name, number)?;
         let signed = cx.sign(&order);
         tx.put_signed(&order_key(number), &wire::encode(&signed))?;
-        let disk = order.disk.serial.clone().or(order.disk.wwn.clone()).unwrap_or_default();
+        let disk = order.disk.label();
         let what = format!("install ordered on disk {disk} (order {number})");
         events::note(tx, now.unix_ms, name.as_str(), what, by)?;
         let row = OrderRow { order, state: OrderState::Open, made_unix_ms: now.unix_ms, by };
@@ -246,8 +246,22 @@ pub fn newest_order(view: &impl Read, name: &NodeName) -> Result<Option<OrderRow
     }
 }
 
-/// The disk that the marker's order was for.
+/// The disk with the machine's install as of its last boot, or why that is unknown. `None`: it has no install.
 pub fn installed_disk(
+    view: &impl Read,
+    name: &NodeName,
+    row: &MachineRow,
+) -> Result<Option<Result<DiskId, NoDisk>>, StoreError> {
+    let ordered = ordered_disk(view, name, row.marker.as_ref())?;
+    let disks = row.inventory.as_ref().map(|inventory| &*inventory.disks).unwrap_or_default();
+    Ok(row
+        .marker
+        .zip(ordered)
+        .map(|(marker, ordered)| locate_install(marker.order, &ordered, disks).cloned()))
+}
+
+/// The disk that the marker's order was for.
+fn ordered_disk(
     view: &impl Read,
     name: &NodeName,
     marker: Option<&MarkerSummary>,

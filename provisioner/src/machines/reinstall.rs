@@ -1,6 +1,6 @@
 //! What must be known before a machine is reinstalled. Here, `key` is that of a machine that takes over the name.
 
-use super::disks;
+use super::disks::{self, NoDisk};
 use super::error::MachineError;
 use super::images::image;
 use super::install_rules::InstallRefused;
@@ -29,8 +29,14 @@ pub fn can_install(
         Some(key) if row.pending_key(key).is_none() => return Err(MachineError::NoSuchKey { name, key }),
         Some(_) | None => {}
     }
-    if let Some(disk) = installed_disk(view, &name, row.marker.as_ref())? {
-        disks::not_data(&config.data_disks(), &disk).map_err(InstallRefused::Disk)?;
+    let is_same = key.is_none_or(|key| row.key() == Some(key));
+    match installed_disk(view, &name, &row)? {
+        Some(Ok(disk)) => disks::not_data(&config.data_disks(), &disk).map_err(InstallRefused::Disk)?,
+        // A machine that has not said hello since its install locates the marker when it restarts.
+        Some(Err(why)) if is_same && why != NoDisk::MarkerNotLocated => {
+            return Err(InstallRefused::Disk(why).into());
+        }
+        Some(Err(_)) | None => {}
     }
     if let Some(inventory) = &row.inventory {
         image(view, config, machine, inventory.arch)?.map_err(InstallRefused::NoImage)?;
@@ -47,9 +53,10 @@ pub fn lost_disk(
 ) -> Result<Option<String>, StoreError> {
     let row = machine_row(view, &machine.name)?;
     let is_same = key.is_none_or(|key| row.key() == Some(key));
-    let Some(inventory) = row.inventory.filter(|_| is_same && !row.adopted) else { return Ok(None) };
-    let marker = row.marker.filter(|marker| marker.cluster == cx.trust.cluster);
-    let installed = installed_disk(view, &machine.name, marker.as_ref())?;
+    let Some(inventory) = row.inventory.as_ref().filter(|_| is_same && !row.adopted) else { return Ok(None) };
+    let is_ours = row.marker.is_some_and(|marker| marker.cluster == cx.trust.cluster);
+    let installed = installed_disk(view, &machine.name, &row)?.filter(|_| is_ours);
+    let Ok(installed) = installed.transpose() else { return Ok(None) };
     let disk =
         disks::to_reinstall(&machine.disk, &cx.config.data_disks(), &inventory.disks, installed.as_ref());
     Ok(disk.map(ToString::to_string))

@@ -96,7 +96,7 @@ impl Sources<'_> {
             part.order = newest_order(&view, &machine.name)?.map(|row| OrderPart {
                 number: row.order.number.to_string(),
                 state: order_word(&row.state).into(),
-                disk: row.order.disk.serial.or(row.order.disk.wwn).unwrap_or_default(),
+                disk: row.order.disk.label().into(),
             });
             machines.push(part);
         }

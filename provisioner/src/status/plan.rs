@@ -67,14 +67,14 @@ fn next_step(
         NextStep::Boot => "boots from its disk".into(),
         NextStep::Give(number) => format!("installs by order {number}"),
         NextStep::Issue { disk, wipe } => {
-            let disk = disk.serial.or(disk.wwn).unwrap_or_default();
+            let disk = disk.label();
             match wipe {
                 Wipe::OnlyEmpty => format!("is ordered to install on the empty disk {disk}"),
                 Wipe::Plan(plan) => format!("is ordered to install on {disk} by plan {plan}"),
             }
         }
         NextStep::Reinstall { disk, .. } => {
-            format!("is installed anew on {}", disk.serial.or(disk.wwn).unwrap_or_default())
+            format!("is installed anew on {}", disk.label())
         }
         NextStep::Wait(wait) => format!("waits: {}", wait.reason),
     };
@@ -89,6 +89,7 @@ fn disk_parts(machine: &MachineConfig, data: &[DataDisk], row: &MachineRow) -> V
         model: disk.model.clone(),
         serial: disk.id.serial.clone(),
         wwn: disk.id.wwn.clone(),
+        path: disk.id.path.clone(),
         size_bytes: disk.id.size_bytes,
         removable: disk.removable,
         empty: disk.contents.as_ref().map(|contents| contents.empty),

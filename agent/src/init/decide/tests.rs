@@ -25,7 +25,7 @@ fn order(n: u64) -> Order {
         key: KEY,
         class: Class::MiniPc,
         detected: None,
-        disk: DiskId { wwn: None, serial: Some("x".into()), size_bytes: 1 },
+        disk: DiskId { wwn: None, serial: Some("x".into()), path: None, size_bytes: 1 },
         wipe: Wipe::OnlyEmpty,
         replaces: None,
         image: Digest([0; 32]),

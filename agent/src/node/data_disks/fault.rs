@@ -23,6 +23,8 @@ pub(super) enum Fault {
         "the disk is missing, so pods cannot write to its mount point; this machine has {0}\nhint: connect it and run muster node reboot NAME, or fix data_disks in cluster.toml"
     )]
     Missing(String),
+    #[error("the disk is missing, or it is {0}, which has no serial number\nhint: {hint}", hint = muster_protocol::inventory::SERIAL_HINT)]
+    MissingOrUnnumbered(String),
     #[error("several disks match this ID: {0}\nhint: identify the disk by a unique `wwn`")]
     Ambiguous(String),
     #[error("it is the same disk as {0}\nhint: list it only once in cluster.toml")]

@@ -81,7 +81,8 @@ impl DataDisks {
                 }
                 Err(fault) => &{ fault },
             };
-            seen.is_awaited |= matches!(fault, Fault::Missing(_)) && running_ms < MISSING_MS;
+            seen.is_awaited |=
+                matches!(fault, Fault::Missing(_) | Fault::MissingOrUnnumbered(_)) && running_ms < MISSING_MS;
             seen.is_awaited |= matches!(fault, Fault::Pending) && running_ms < PENDING_MS;
             let with_name = |text: String, verb| {
                 text.replace(&format!("{verb} NAME"), &format!("{verb} {}", manifest.node))
@@ -152,15 +153,21 @@ fn find<'a>(
         Some(wwn) => format!("{disk} with wwn {wwn}"),
         None => disk.to_string(),
     };
+    let is_system = |disk: &Disk| system.is_some_and(|system| system.ends_with(&disk.name));
     let disk = match *data.disk.find(disks) {
         [one] => one,
         [] if disks.is_empty() => return Err(Fault::Missing("no disk".into())),
-        [] => return Err(Fault::Missing(disks.iter().map(describe).collect::<Vec<_>>().join(", "))),
+        [] => {
+            return Err(match disks.iter().find(|disk| disk.id.path.is_some() && !is_system(disk)) {
+                Some(disk) => Fault::MissingOrUnnumbered(disk.to_string()),
+                None => Fault::Missing(disks.iter().map(describe).collect::<Vec<_>>().join(", ")),
+            });
+        }
         ref all => {
             return Err(Fault::Ambiguous(all.iter().map(|it| describe(it)).collect::<Vec<_>>().join(", ")));
         }
     };
-    if system.is_some_and(|system| system.ends_with(&disk.name)) {
+    if is_system(disk) {
         return Err(Fault::SystemDisk);
     }
     let twice = earlier.iter().find(|other| other.disk.find(disks) == [disk]);

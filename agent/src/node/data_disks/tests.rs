@@ -197,3 +197,13 @@ fn a_number_must_name_one_disk_that_has_no_other_use() {
     assert!(matches!(find(&data, &[], &twins[1..], Some(Path::new("/dev/sdb"))), Err(Fault::SystemDisk)));
     assert!(matches!(find(&data, std::slice::from_ref(&data), &twins[1..], None), Err(Fault::Twice(_))));
 }
+
+#[test]
+fn a_disk_without_a_number_is_never_taken_for_a_data_disk() {
+    let mut disks = crate::testing::blank_machine(1, muster_protocol::ids::Mac([2; 6])).inventory.disks;
+    disks[0].id.serial = None;
+    disks[0].id.path = Some("vbd-51712".into());
+    let data = DataDisk { disk: DiskName::Serial("vbd-51712".into()), mount: MOUNT.into() };
+    assert!(matches!(find(&data, &[], &disks, None), Err(Fault::MissingOrUnnumbered(_))));
+    assert!(matches!(find(&data, &[], &disks, Some(Path::new(&disks[0].name))), Err(Fault::Missing(_))));
+}

@@ -113,7 +113,7 @@ fn a_disk_that_the_order_does_not_name_is_refused() {
         refused("no disk matches", |case| with_candidate(case, |one| one.disk.id = other));
     }
     refused("by size only", |case| {
-        case.world.order.disk = DiskId { wwn: None, serial: None, size_bytes: DISK_BYTES };
+        case.world.order.disk = DiskId { wwn: None, serial: None, path: None, size_bytes: DISK_BYTES };
     });
 }
 
@@ -298,6 +298,54 @@ fn a_reinstall_erases_only_the_install_that_it_replaces() {
     assert_eq!(used(Some(3), installed(4)), refused, "another install");
     assert_eq!(used(Some(4), Marker { node: "mini-pc-2".parse().unwrap(), ..installed(4) }), refused);
     assert_eq!(used(Some(4), marker(ClusterId([8; 16]), 4, MarkerState::Installed)), refused);
+}
+
+/// A disk without a serial number.
+fn at_port(port: u8) -> DiskId {
+    let path = Some(format!("pci-0000:00:05.0-scsi-0:0:{port}"));
+    DiskId { wwn: None, serial: None, path, size_bytes: DISK_BYTES }
+}
+
+#[test]
+fn a_disk_without_a_serial_number_is_installed_and_then_reinstalled_at_another_port() {
+    let disk = MemoryDisk::new(DISK_BYTES, 512);
+    let mut world = World::new();
+    for (port, order, replaces) in [(0, 5, None), (1, 6, Some(5))] {
+        world.order.disk = at_port(port);
+        world.order.number = number(order);
+        world.order.replaces = replaces.map(number);
+        let mut lab = Lab::new(&world, disk.clone());
+        lab.candidates.push(candidate("sdb", at_port(1 - port)));
+        lab.run().unwrap();
+    }
+}
+
+#[test]
+fn a_swapped_disk_without_a_serial_number_inherits_no_order() {
+    let swapped = |reason: &str, change: &dyn Fn(&mut Case)| {
+        refused(reason, |case| {
+            case.world.order.disk = at_port(0);
+            change(case);
+        });
+    };
+    for other in [at_port(1), disk_id(DISK_BYTES), DiskId { size_bytes: DISK_BYTES + 512, ..at_port(0) }] {
+        swapped("no disk matches", &|case| with_candidate(case, |one| one.disk.id = other.clone()));
+    }
+    swapped("is not empty", &|case| case.disk.put(0, &noise(4096, 1)));
+    // Other contents at the confirmed port, and the confirmed contents at another port.
+    for (port, seed) in [(0, 2), (1, 1)] {
+        swapped("changed after you confirmed plan", &|case| {
+            case.disk.put(0, &noise(4096, 1));
+            let contents = survey(&mut case.disk, &[], CLUSTER, &SMALL).unwrap();
+            case.world.order.wipe = Wipe::Plan(PlanId::of(&at_port(port), &contents.evidence));
+            case.disk.put(0, &noise(4096, seed));
+        });
+    }
+    swapped("does not hold the install", &|case| case.world.order.replaces = Some(number(4)));
+    swapped("does not hold the install", &|case| {
+        case.world.order.replaces = Some(number(4));
+        write_both(&mut case.disk, &marker(CLUSTER, 3, MarkerState::Installed)).unwrap();
+    });
 }
 
 #[test]

@@ -138,7 +138,7 @@ pub fn number(n: u64) -> Number {
 }
 
 pub fn disk_id(size_bytes: u64) -> DiskId {
-    DiskId { wwn: Some("eui.0011223344556677".into()), serial: Some("S1".into()), size_bytes }
+    DiskId { wwn: Some("eui.0011223344556677".into()), serial: Some("S1".into()), path: None, size_bytes }
 }
 
 /// A marker of the machine that [`World`] installs.
@@ -157,6 +157,7 @@ pub fn candidate(name: &str, id: DiskId) -> Candidate {
         removable: false,
         rotational: false,
         logical_block_bytes: 512,
+        marker_order: None,
         contents: None,
     };
     Candidate { disk, in_use: vec![] }

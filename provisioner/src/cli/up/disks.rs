@@ -16,7 +16,7 @@ use muster_protocol::order::PlanId;
 
 /// The operator's choice for a discovered machine.
 pub(super) enum DiskChoice {
-    /// Install it. If it has several disks, this is the value of `disk` in its entry.
+    /// Install it. If it has several disks and a rule can name the chosen one, this is `disk` in its entry.
     Install(Option<String>),
     Leave,
 }
@@ -57,7 +57,11 @@ impl Up<'_> {
                             (None, Some(serial)) => {
                                 (format!("serial:{serial}"), DiskRule::Serial(serial.clone()))
                             }
-                            (None, None) => Err(refusal(NoDisk::Nameless { disk: disk.to_string() }))?,
+                            // No rule can name it, so `order_install` orders it by its plan ID.
+                            (None, None) => {
+                                let plan = disks::plan_of(disk).context("the disk was not examined")?;
+                                return Ok(Some((disks::by_plan(plan, &data, all).map_err(refusal)?, None)));
+                            }
                         };
                         Ok(Some((disks::choose(&rule, &data, all).map_err(refusal)?, Some(text))))
                     })?;
@@ -73,7 +77,11 @@ impl Up<'_> {
             disk.contents.as_ref().zip(disks::plan_of(disk)).context("the disk was not examined")?;
         let data = (!contents.empty).then_some(&*contents.found);
         let candidate = Candidate { name: &disk.name, description: disk.to_string(), data, plan };
-        Ok(if self.may_erase(name, &candidate)? { DiskChoice::Install(rule) } else { DiskChoice::Leave })
+        if !self.may_erase(name, &candidate)? {
+            return Ok(DiskChoice::Leave);
+        }
+        self.confirmed.extend(contents.empty.then(|| (name.clone(), plan)));
+        Ok(DiskChoice::Install(rule))
     }
 
     /// For a declared machine that waits for its first install. Returns false if the operator declines.
@@ -85,16 +93,22 @@ impl Up<'_> {
             Some((disk.chosen, Candidate { name: &disk.name, description: plan::describe(disk), data, plan }))
         });
         let usable: Vec<(bool, Candidate<'_>)> = usable.collect();
+        let picked = usable
+            .iter()
+            .map(|(_, disk)| disk)
+            .find(|disk| self.confirmed.contains(&(name.clone(), disk.plan)));
         let disk = match usable.iter().find(|(is_chosen, _)| *is_chosen) {
             Some((_, disk)) => {
                 let hint = format!("muster node install {name}, or install = \"auto\" in its entry");
                 let text = format!("Install {name} on its empty disk {}?", disk.name);
                 (disk.data.is_some() || question(&text, &hint).yes_or_no(true)?).then_some(disk)
             }
+            None if picked.is_some() => picked,
             None => {
                 print::notes(&plan::text(machine));
-                let hint =
-                    format!("write `disk` into the entry of {name}; `muster plan {name}` shows its disks");
+                let hint = format!(
+                    "write `disk` into the entry of {name}, or run `muster node install {name} --wipe PLAN-ID`; `muster plan {name}` shows its disks"
+                );
                 question(&format!("Disk to install {name} on"), &hint).value("none", |typed| {
                     let found = usable.iter().map(|(_, disk)| disk).find(|disk| disk.name == typed);
                     anyhow::ensure!(found.is_some() || typed == "none", "type a name from the list above");

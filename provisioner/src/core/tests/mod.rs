@@ -59,5 +59,7 @@ mod snapshots;
 mod systems;
 /// A server whose OS update does not start etcd.
 mod trial;
+/// Disks without a serial number.
+mod unnumbered_disks;
 /// CPU load, memory and disk space.
 mod usage;
