@@ -32,6 +32,9 @@ pub struct DiscoveryPart {
     pub until_unix_ms: Option<u64>,
     /// How many machines wait to be added.
     pub waiting: usize,
+    /// The MAC addresses of the first machines that have downloaded the boot image, and whose agent is overdue.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_started: Vec<String>,
 }
 
 impl DiscoveryPart {

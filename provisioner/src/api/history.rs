@@ -52,6 +52,10 @@ pub struct UnknownMachines {
     pub count: usize,
     /// Only the newest few.
     pub macs: Vec<String>,
+    /// How many of them have asked for a BIOS boot.
+    pub bios_count: usize,
+    /// The newest of those.
+    pub bios_macs: Vec<String>,
 }
 
 impl UnknownMachines {

@@ -154,6 +154,9 @@ pub struct MachinePart {
     pub macs: Vec<String>,
     /// As declared: Muster never installs it.
     pub keeps_system: bool,
+    /// Why its network boot got no answer or stopped. It is also one of `reasons`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub boot_failure: Option<String>,
     pub address: Option<String>,
     pub state: MachineState,
     pub step: Option<Progress>,

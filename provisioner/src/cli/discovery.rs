@@ -75,7 +75,13 @@ pub(super) fn notices(part: &DiscoveryPart) -> String {
         part.until_unix_ms.map(|until| format!("discovery window open until {} UTC\n", print::date(until)));
     let waiting = (part.waiting > 0)
         .then(|| format!("machines waiting to be added: {} (hint: muster discovery list)\n", part.waiting));
-    open.into_iter().chain(waiting).collect()
+    let not_started = (!part.not_started.is_empty()).then(|| {
+        format!(
+            "machines that downloaded the boot image but have not started it: {} (hint: turn Secure Boot off; then muster discovery close, and open)\n",
+            part.not_started.join(", ")
+        )
+    });
+    open.into_iter().chain(waiting).chain(not_started).collect()
 }
 
 /// Some lines about one machine, safe for a terminal.

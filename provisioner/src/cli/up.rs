@@ -3,6 +3,8 @@
 //! It calls the single commands. It keeps no state of its own: each step looks at `cluster.toml`, the state directory and
 //! the provisioner to see what is missing. So it can be killed at any point and run again.
 
+/// Names the machines whose network boot fails.
+mod boot_problems;
 /// Lists the machines that netboot, and adds those that the operator picks.
 mod discover;
 /// Asks which disk to install on, and whether to erase it.

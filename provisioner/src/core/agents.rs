@@ -42,6 +42,7 @@ impl Core {
         if self.cx.config.declares(&hello.mac) {
             self.observed.note_agent(now, requester, hello.mac);
         }
+        self.discovery.note_started(hello);
         let marker = hello.marker.filter(|marker| marker.cluster == self.cx.trust.cluster);
         let installed = marker.filter(|marker| marker.installed).map(|marker| marker.order);
         self.write(now, |step| {

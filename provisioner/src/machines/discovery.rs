@@ -34,6 +34,10 @@ const GONE_MS: u64 = 60_000;
 const REMEMBER_MS: u64 = 600_000;
 /// A flood causes one write in this time, besides that of each tick.
 const SAVE_MS: u64 = 1000;
+/// How long an agent may take from the download to its hello. Spanning tree alone can block its port for 30 seconds.
+const START_TIMEOUT_MS: u64 = 60_000;
+/// How many machines that did not start the status names.
+const SHOWN_NOT_STARTED: usize = 16;
 
 pub struct Discovery {
     window: Window,
@@ -101,7 +105,7 @@ impl Discovery {
         let (_, machine) = self.find(key).ok_or(MachineError::NotWaiting(key))?;
         let (address, macs) = (machine.address, machine.macs.clone());
         self.visits.retain(|visit| visit.key != Some(key));
-        self.add(Visit { address, macs, key: Some(key), is_dismissed: true });
+        self.add(Visit { address, macs, key: Some(key), is_dismissed: true, silent_since_unix_ms: None });
         self.waiting.remove(&address);
         self.forget_at_ms = now.mono_ms + REMEMBER_MS;
         Ok(store.write(|tx| {
@@ -158,7 +162,13 @@ impl Discovery {
         if !self.is_recent(now) || self.visits.iter().any(|visit| visit.macs.contains(&mac)) {
             return Ok(());
         }
-        self.add(Visit { address, macs: vec![mac], key: None, is_dismissed: false });
+        self.add(Visit {
+            address,
+            macs: vec![mac],
+            key: None,
+            is_dismissed: false,
+            silent_since_unix_ms: Some(now.unix_ms),
+        });
         if now.mono_ms < self.next_save_ms {
             return Ok(());
         }
@@ -178,6 +188,22 @@ impl Discovery {
             self.visits.remove(at);
         }
         self.is_unsaved = true;
+    }
+
+    /// The boot image runs on this machine, whatever the answer to its hello is.
+    pub fn note_started(&mut self, hello: &Hello) {
+        let macs = macs(hello);
+        for visit in self.visits.iter_mut().filter(|visit| macs.iter().any(|mac| visit.macs.contains(mac))) {
+            self.is_unsaved |= visit.silent_since_unix_ms.take().is_some();
+        }
+    }
+
+    /// The undeclared machines that have downloaded the boot image, and whose agent is overdue.
+    fn not_started(&self, config: &Config, now: Now) -> Vec<String> {
+        let is_overdue = |since| now.unix_ms.saturating_sub(since) >= START_TIMEOUT_MS;
+        let overdue = self.visits.iter().filter(|visit| visit.silent_since_unix_ms.is_some_and(is_overdue));
+        let macs = overdue.flat_map(|visit| &visit.macs).filter(|mac| !config.declares(mac));
+        macs.take(SHOWN_NOT_STARTED).map(ToString::to_string).collect()
     }
 
     /// Whether the boot image that says this hello came from a discovery window.
@@ -262,7 +288,11 @@ impl Discovery {
 
     pub fn part(&self, config: &Config, view: &impl Read, now: Now) -> Result<DiscoveryPart, StoreError> {
         let until_unix_ms = self.window.current(view, now)?.map(|window| window.until_unix_ms);
-        Ok(DiscoveryPart { until_unix_ms, waiting: self.waiting(config).len() })
+        Ok(DiscoveryPart {
+            until_unix_ms,
+            waiting: self.waiting(config).len(),
+            not_started: self.not_started(config, now),
+        })
     }
 }
 

@@ -42,9 +42,20 @@ pub(super) fn reason(
     }
     // The first requests may have been ignored. Otherwise, repeated offers are no progress.
     let since = asked.max(trace.offer.filter(|_| !trace.ignored.is_empty())).unwrap_or(0);
-    let found =
-        diagnose(&machine.name, dhcp, boots_disk(machine, table), &without_outdated(trace, machine, table));
+    let mut trace = without_outdated(trace, machine, table);
+    // Its agent may have used another NIC.
+    trace.unstarted_download.take_if(|at| heard >= Some(*at));
+    let since = unstarted_download(&trace).unwrap_or(since);
+    let found = diagnose(&machine.name, dhcp, boots_disk(machine, table), &trace);
     (now_unix_ms.saturating_sub(since) >= found.patience_ms).then_some(found.line)
+}
+
+/// Firmware that refuses the boot image goes on to HTTP boot, or starts over. Such attempts are no progress, and the
+/// refusal remains the cause unless one of them has a definite failure.
+fn unstarted_download(trace: &BootTrace) -> Option<u64> {
+    let no_http = IgnoreReason::NoHttp.to_string();
+    let has_failed = trace.file_failed.is_some() || trace.ignored.keys().any(|why| *why != no_http);
+    trace.unstarted_download.filter(|_| !has_failed)
 }
 
 /// It is installed, and gets no boot answer, because its own image is gone.
@@ -90,8 +101,8 @@ pub(super) fn diagnose(name: &NodeName, dhcp: Dhcp, boots_disk: bool, trace: &Bo
             }
         }
     };
-    if let Some(done) = &trace.file_done {
-        if trace.hello.is_some_and(|at| at >= done.at_unix_ms) {
+    if let Some(sent) = trace.file_done.as_ref().map(|done| done.at_unix_ms).or(unstarted_download(trace)) {
+        if trace.hello.is_some_and(|at| at >= sent) {
             return guess(
                 "the boot image started and its agent reported, then stopped responding",
                 LOAD_MS,
@@ -105,7 +116,7 @@ pub(super) fn diagnose(name: &NodeName, dhcp: Dhcp, boots_disk: bool, trace: &Bo
             "the boot file was sent completely, but the agent never reported",
             LOAD_MS,
             &[
-                "Secure Boot may have rejected it: the firmware then shows its menu or the next boot entry",
+                "Secure Boot may have rejected it: turn that off in the firmware, and restart the machine",
                 "the kernel may have panicked, or may lack a driver for this NIC: check the console",
                 "an agent from another cluster's image ignores this provisioner: was the image built with this state directory?",
             ],

@@ -198,6 +198,7 @@ impl Sources<'_> {
         }
         // From here on, the reasons are the provisioner's.
         let own = part.reasons.clone();
+        part.boot_failure.clone_from(&failure);
         part.reasons.splice(..0, failure);
         let claims = |pending: &&PendingKey| now.unix_ms.saturating_sub(pending.last_unix_ms) < CLAIMS_MS;
         if let Some(other) = row.pending.iter().filter(|_| row.admitted.is_some()).find(claims) {

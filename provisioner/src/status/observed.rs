@@ -5,6 +5,7 @@ use super::live::LiveStatus;
 use super::timeline::{self, Traces};
 use crate::api::history::{BootLine, UnknownMachines};
 use crate::boot::event::{BootEvent, BootEventKind};
+use crate::boot::firmware::FirmwareArch;
 use crate::boot::seen::{UndeclaredMachine, UndeclaredMachines};
 use crate::config::checked::{Config, MachineConfig};
 use crate::context::{Now, Requester};
@@ -22,6 +23,8 @@ pub const NEWER_AGENT: &str = "its agent is newer than this muster: update muste
 const NAMED: usize = 4096;
 /// How many unknown machines the status names.
 const SHOWN_MACS: usize = 3;
+/// The same for those that ask for a BIOS boot. The operator has to fix each of them.
+const SHOWN_BIOS_MACS: usize = 16;
 
 #[derive(Default)]
 pub struct Observed {
@@ -76,7 +79,9 @@ impl Observed {
         let mut list = self.undeclared(config);
         list.retain(|(_, machine)| machine.is_recent(now) && !machine.is_answered);
         let macs = list.iter().take(SHOWN_MACS).map(|(mac, _)| mac.to_string()).collect();
-        UnknownMachines { count: list.len(), macs }
+        let bios = list.iter().filter(|(_, machine)| machine.firmware.arch == FirmwareArch::Bios);
+        let bios_macs = bios.clone().take(SHOWN_BIOS_MACS).map(|(mac, _)| mac.to_string()).collect();
+        UnknownMachines { count: list.len(), macs, bios_count: bios.count(), bios_macs }
     }
 
     /// The machine that this key is admitted for, or else the one that it said it is.

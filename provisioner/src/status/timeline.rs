@@ -18,6 +18,8 @@ const STEP_BYTES: usize = 64;
 const STAGES: usize = 64;
 /// A boot file that ended longer before the kernel's start than this belongs to another boot.
 const LOADING_MS: u64 = 180_000;
+/// Firmware that has refused a boot file tries its next network entry within this time, even after timeouts on IPv6.
+const NEXT_ENTRY_MS: u64 = 300_000;
 /// Traces of machines that are not declared are counted elsewhere; this bounds what a flood could do.
 const MACHINES: usize = 4096;
 
@@ -88,6 +90,7 @@ impl Traces {
             && trace.hello.is_none()
         {
             trace.hello = Some(unix_ms);
+            trace.unstarted_download = None;
             self.changed.insert(mac);
         }
     }
@@ -104,7 +107,10 @@ fn take(trace: &mut BootTrace, unix_ms: u64, what: &BootEventKind) -> bool {
             if trace.file_start.is_none() && again {
                 return false;
             }
-            *trace = BootTrace { discover: Some(unix_ms), ..BootTrace::default() };
+            let is_next_entry = newest(trace).is_some_and(|at| unix_ms.saturating_sub(at) <= NEXT_ENTRY_MS);
+            let download = trace.unstarted_download.or(trace.file_done.as_ref().map(|done| done.at_unix_ms));
+            let unstarted_download = download.filter(|_| is_next_entry && trace.hello.is_none());
+            *trace = BootTrace { discover: Some(unix_ms), unstarted_download, ..BootTrace::default() };
         }
         BootEventKind::DhcpOffer { .. } => trace.offer = Some(unix_ms),
         BootEventKind::DhcpRequest { .. } | BootEventKind::TftpProbe { .. } => return false,

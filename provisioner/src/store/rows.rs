@@ -281,12 +281,18 @@ pub struct Visit {
     pub key: Option<Fingerprint>,
     #[serde(default)]
     pub is_dismissed: bool,
+    /// When its download ended. `None` once its agent has said hello.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silent_since_unix_ms: Option<u64>,
 }
 
 /// What DHCP, TFTP and HTTP saw of a machine's last attempt to boot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BootTrace {
+    /// When the attempts just before this one first downloaded the boot image, if no agent has followed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unstarted_download: Option<u64>,
     pub discover: Option<u64>,
     pub offer: Option<u64>,
     pub request_4011: Option<u64>,

@@ -138,6 +138,7 @@ fn rows_about_machines_are_read_with_and_without_new_fields() {
     let stage = StageRow { step: "write".into(), at_unix_ms: 8, ms: 9, bytes: Some(10), boot: "0303".into() };
     growing("0.1.0/row-timeline", 1, &vec![stage]);
     let trace = BootTrace {
+        unstarted_download: None,
         discover: Some(1),
         offer: Some(2),
         request_4011: Some(3),
@@ -191,7 +192,11 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
     let window = WindowRow { opened_unix_ms: 6, until_unix_ms: 7, by: print, taken };
     growing("0.1.0/row-window", 1, &window);
     let (address, macs) = ([10, 77, 0, 100].into(), vec![Mac([2; 6])]);
-    growing("0.1.0/row-visits", 1, &vec![Visit { address, macs, key: Some(print), is_dismissed: true }]);
+    growing(
+        "0.1.0/row-visits",
+        1,
+        &vec![Visit { address, macs, key: Some(print), is_dismissed: true, silent_since_unix_ms: None }],
+    );
     let (heard, own) = (number(99), number(15));
     let frozen = FrozenRow { at_unix_ms: 8, heard, own, from: "mini-pc-1".into(), thawed: true };
     growing("0.1.0/row-frozen", 1, &frozen);

@@ -205,15 +205,23 @@ fn vip(status: &ClusterStatus) -> Option<(&str, Vec<&str>)> {
     Some((vip, holders.map(|machine| machine.name.as_str()).collect()))
 }
 
-fn unknown(UnknownMachines { count, macs }: &UnknownMachines) -> Option<String> {
-    let (who, them) = match *count {
-        0 => return None,
-        1 => ("1 unknown machine".into(), "it"),
-        seen::MOST.. => (format!("at least {count} unknown machines"), "them"),
-        _ => (format!("{count} unknown machines"), "them"),
+/// One line for the machines that `muster up` can add, and one for those that ask for a BIOS boot.
+fn unknown(UnknownMachines { count, macs, bios_count, bios_macs }: &UnknownMachines) -> Vec<String> {
+    let at_least = if *count >= seen::MOST { "at least " } else { "" };
+    let line = |count: usize, mut macs: Vec<String>, request: &str, hint: fn(&str) -> String| {
+        let (machines, them) = if count == 1 { ("machine", "it") } else { ("machines", "them") };
+        macs.extend((count > macs.len()).then(|| "...".into()));
+        let macs = macs.join(", ");
+        (count > 0).then(|| {
+            format!("{at_least}{count} unknown {machines} asked {request}: {macs} (hint: {})", hint(them))
+        })
     };
-    let (first, more) = (macs.join(", "), if *count > macs.len() { ", ..." } else { "" });
-    Some(format!(
-        "{who} asked to boot: {first}{more} (hint: muster up adds {them}; muster node list --seen lists {them})"
-    ))
+    let other_macs = macs.iter().filter(|mac| !bios_macs.contains(mac)).cloned().collect();
+    let others = line(count.saturating_sub(*bios_count), other_macs, "to boot", |them| {
+        format!("muster up adds {them}; muster node list --seen lists {them}")
+    });
+    let bios = line(*bios_count, bios_macs.clone(), "for a BIOS boot", |them| {
+        format!("Muster needs UEFI; set {them} to UEFI in the firmware, or to OVMF in the hypervisor")
+    });
+    others.into_iter().chain(bios).collect()
 }

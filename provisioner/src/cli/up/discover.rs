@@ -1,5 +1,6 @@
 //! Opens a discovery window, lists the machines that netboot, and adds those that the operator picks.
 
+use super::boot_problems::BootProblems;
 use super::disks::DiskChoice;
 use super::service::retry;
 use super::{Up, heading};
@@ -22,6 +23,7 @@ use muster_protocol::keys::Fingerprint;
 use nix::poll::{PollFd, PollFlags, poll};
 use std::io;
 use std::os::fd::AsFd;
+use std::time::Instant;
 
 const WINDOW: OpenWindow = OpenWindow { minutes: 30 };
 /// The questions about one machine need less time than this.
@@ -227,7 +229,7 @@ fn ask_address(config: &Config, found: &DiscoveredMachine) -> Result<Cidr, Failu
     }
 }
 
-/// Shows each machine when it appears. Returns their keys when the operator presses Enter.
+/// Shows each machine when it appears or fails to boot. Returns their keys when the operator presses Enter.
 fn list_until_enter(client: &mut Client, uses_window: bool) -> Result<Vec<Fingerprint>, Failure> {
     discard_input()?;
     print::note(
@@ -237,9 +239,12 @@ Each gets one try. For another one, for example after a firmware change, type r.
 Press Enter when all of them are listed.",
     );
     let mut shown = Vec::new();
+    let mut problems = BootProblems::default();
+    let began = Instant::now();
     loop {
         let typed = read_line()?;
-        if uses_window && retry(|| client.get(routes::STATUS))?.discovery.until_unix_ms.is_none() {
+        let status = retry(|| client.get(routes::STATUS))?;
+        if uses_window && status.discovery.until_unix_ms.is_none() {
             return Err(Code::TimedOut
                 .because("the discovery window has closed\nhint: `muster up` opens another one"));
         }
@@ -249,11 +254,15 @@ Press Enter when all of them are listed.",
                 shown.push(found.key);
             }
         }
+        for message in problems.new_messages(&status, began.elapsed()) {
+            print::note(&message);
+        }
         match typed.as_deref() {
             None => {}
             Some("r") if uses_window => {
                 client.call(routes::CLOSE_DISCOVERY, &())?;
                 client.call(routes::OPEN_DISCOVERY, &WINDOW)?;
+                problems.note_retry();
                 print::note("Reboot the missing machines. `muster node list --seen` shows who has asked.");
             }
             Some(_) => return Ok(shown),

@@ -1,5 +1,6 @@
 //! Admits, installs and adopts the machines of `cluster.toml`, and waits until they are ready.
 
+use super::boot_problems::{SILENCE_HINT, SILENCE_HINT_DELAY, describe_boot_failure};
 use super::discover::ask_name;
 use super::{Up, heading};
 use crate::api::admission::{Approve, OpenWindow};
@@ -61,6 +62,7 @@ impl Up<'_> {
         let (mut began, mut shown, mut states) =
             (Instant::now(), BTreeMap::new(), BTreeMap::<String, (MachineState, Instant)>::new());
         let mut archs = BTreeSet::new();
+        let mut silence_hint = Some(SILENCE_HINT);
         loop {
             let status = status_unless_away(client)?;
             let mut show = |name: &str, line: String| {
@@ -82,7 +84,8 @@ impl Up<'_> {
                     states.insert(name.clone(), (state.clone(), Instant::now()));
                 }
                 let lasts = states[name].1.elapsed();
-                let is_passing = lasts < PASSING && state != MachineState::Unseen;
+                let is_passing =
+                    lasts < PASSING && state != MachineState::Unseen && machine.boot_failure.is_none();
                 // It was added a moment ago, and has not asked under its name yet.
                 if state == MachineState::Unseen && machine.is_admitted && lasts < PASSING {
                     continue;
@@ -94,6 +97,11 @@ impl Up<'_> {
                         if is_passing { state.to_string() } else { doing(machine) }
                     ),
                 );
+                let has_sent_nothing = state == MachineState::Unseen && machine.shown_reasons().is_empty();
+                if let Some(hint) = silence_hint.take_if(|_| has_sent_nothing && lasts >= SILENCE_HINT_DELAY)
+                {
+                    print::note(hint);
+                }
                 stuck.extend((lasts > STUCK && is_standing_still(&state)).then(|| name.clone()));
             }
             // A machine of the class `generic` tells its architecture only now.
@@ -223,6 +231,9 @@ fn is_ready(machine: &MachinePart) -> bool {
 }
 
 fn doing(machine: &MachinePart) -> String {
+    if let Some(failure) = describe_boot_failure(machine) {
+        return failure;
+    }
     match (machine.shown_state(), machine.shown_reasons().first()) {
         (MachineState::Unseen, None) => "not seen yet: power it on, and let it boot from the network".into(),
         (state, Some(reason)) if !is_ready(machine) => print::state_and_reason(&state, reason),

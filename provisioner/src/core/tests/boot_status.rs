@@ -110,3 +110,44 @@ fn unknown_machines_are_counted_until_they_are_declared_answered_or_long_gone() 
     world.pass(1_800_000);
     assert!(unknown(&world).is_empty());
 }
+
+#[test]
+fn an_unknown_bios_machine_is_named_until_it_asks_with_uefi() {
+    let bios =
+        [Kind::DhcpDiscover { firmware: Firmware { method: BootMethod::Pxe, arch: FirmwareArch::Bios } }];
+    let mut world = World::new().with_artifacts();
+    world.boots(8, &[DISCOVER]);
+    world.boots(9, &bios);
+    assert_eq!(world.status().unknown_machines.bios_macs, ["02:00:00:00:00:09"]);
+    world.boots(9, &[DISCOVER]);
+    assert_eq!(world.status().unknown_machines.bios_count, 0);
+    (100..200).for_each(|mac| world.boots(mac, &bios));
+    let unknown = world.status().unknown_machines;
+    assert_eq!((unknown.count, unknown.bios_count, unknown.bios_macs.len()), (102, 100, 16));
+}
+
+#[test]
+fn further_attempts_of_the_firmware_do_not_hide_secure_boot() {
+    let attempt = [
+        DISCOVER,
+        Kind::DhcpOffer { file: "boot.efi".into() },
+        Kind::TftpStart { name: "boot.efi".into() },
+        Kind::TftpDone { name: "boot.efi".into(), bytes: 1, ms: 1 },
+    ];
+    // The firmware either drops the next offers, or downloads the image again and again.
+    for steps in [2, 4] {
+        let mut world = World::new().with_artifacts();
+        world.boots(1, &attempt);
+        for _ in 0..4 {
+            assert_eq!(world.part("s1").boot_failure, None);
+            world.pass(30_000);
+            world.boots(1, &attempt[..steps]);
+        }
+        assert!(world.part("s1").boot_failure.unwrap().contains("Secure Boot"));
+        assert!(world.explain("s1").next[0].contains("Secure Boot"));
+        world.hello(&Sim::new(1, 1));
+        world.pass(200_000);
+        world.boots(1, &attempt);
+        assert_eq!(world.part("s1").boot_failure, None);
+    }
+}

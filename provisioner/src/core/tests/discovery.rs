@@ -110,6 +110,29 @@ fn a_machine_is_answered_once_per_window_also_after_a_restart() {
 }
 
 #[test]
+fn a_download_without_an_agent_is_named_after_a_minute_and_can_be_retried() {
+    let mut world = World::discovering();
+    let not_started = |world: &World| world.status().discovery.not_started;
+    world.download(8);
+    world.download(9);
+    world.asks(8);
+    world.tick_after(59_000);
+    assert!(not_started(&world).is_empty());
+    let mut world = world.restart();
+    world.tick_after(1000);
+    assert_eq!(not_started(&world), [mac(9).to_string()]);
+
+    (100..200).for_each(|n| world.download(n));
+    world.tick_after(60_000);
+    assert_eq!(not_started(&world).len(), 16);
+    assert_eq!(not_started(&world)[0], mac(9).to_string());
+
+    world.core.close_discovery(world.now, world.person()).unwrap();
+    world.open_discovery();
+    assert!(not_started(&world).is_empty() && world.is_answered(9));
+}
+
+#[test]
 fn a_machine_restarts_when_it_is_dismissed_or_the_window_ends() {
     let mut world = World::discovering();
     assert_eq!(world.asks(8), wait::NOT_DECLARED);

@@ -130,7 +130,21 @@ fn unknown_machines_get_one_line() {
         (2, "2 unknown machines asked to boot: MAC, ... (hint: muster up adds them;"),
         (1024, "at least 1024 unknown machines"),
     ] {
-        let line = unknown(&UnknownMachines { count, macs: vec!["MAC".into()] }).unwrap_or_default();
+        let line =
+            unknown(&UnknownMachines { count, macs: vec!["MAC".into()], ..UnknownMachines::default() })
+                .concat();
         assert!(line.starts_with(start) && line.is_empty() == start.is_empty(), "{line}");
     }
+}
+
+#[test]
+fn muster_up_is_not_advised_for_a_bios_machine() {
+    let mut machines =
+        UnknownMachines { count: 1, macs: vec!["A".into()], bios_count: 1, bios_macs: vec!["A".into()] };
+    let bios = unknown(&machines).concat();
+    assert!(bios.contains("BIOS boot: A (hint: Muster needs UEFI") && !bios.contains("muster up"), "{bios}");
+    machines.count = 2;
+    machines.macs.push("B".into());
+    let lines = unknown(&machines);
+    assert!(lines[0].starts_with("1 unknown machine asked to boot: B (") && lines[1] == bios, "{lines:?}");
 }
