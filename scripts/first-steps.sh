@@ -3,19 +3,34 @@
 # package` has built. They end when pods run on four container machines. Then the same with the `muster` of `cargo install`.
 # k3s is the stand-in with real Kubernetes, from a local server.
 #
-#   first-steps.sh [bookworm|trixie|cargo]...      all when none is named
+# `vm` installs the directory MUSTER_DIST (default: target/dist) as `make install` does, and takes a QEMU guest from PXE to
+# a ready node. It needs no package, and runs no pods.
+#
+#   first-steps.sh [bookworm|trixie|cargo|vm]...      all when none is named
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
-[ $# -gt 0 ] || set -- bookworm trixie cargo
-package=$(ls target/packages/muster_*_amd64.deb) || die "no package in target/packages" "make package"
-scripts/setup.sh images demo
+[ $# -gt 0 ] || set -- bookworm trixie cargo vm
+groups=(images demo)
+for system in "$@"; do
+    if [ "$system" = vm ]; then
+        MUSTER_DIST=$(realpath -m "${MUSTER_DIST:-target/dist}")
+        [ -x "$MUSTER_DIST/install.sh" ] || die "no install.sh in $MUSTER_DIST" "make dist"
+        groups+=(lab)
+    else
+        MUSTER_PACKAGE=$(ls "$repo"/target/packages/muster_*_amd64.deb) || die "no package in target/packages" "make package"
+    fi
+done
+scripts/setup.sh "${groups[@]}"
+cargo build --quiet --locked --workspace --bins # the stand-in for k3s is among them
 MUSTER_MACHINE=$(tests/system/machine.sh)
-MUSTER_KUBERNETES=$(scripts/pods.sh 1.33.4 1.34.3)
-MUSTER_NODE_IMAGE=$(images/node/build.sh x86_64)/root.erofs
 K3S_STANDIN_ETCD=$(real_etcd)
-export MUSTER_MACHINE MUSTER_KUBERNETES MUSTER_NODE_IMAGE K3S_STANDIN_ETCD MUSTER_PACKAGE=$repo/$package
+if [ "$*" != vm ]; then
+    MUSTER_KUBERNETES=$(scripts/pods.sh 1.33.4 1.34.3)
+    MUSTER_NODE_IMAGE=$(images/node/build.sh x86_64)/root.erofs
+fi
+export MUSTER_MACHINE MUSTER_KUBERNETES MUSTER_NODE_IMAGE K3S_STANDIN_ETCD MUSTER_PACKAGE MUSTER_DIST
 
 # A Debian as its installer leaves it, without any recommended package.
 clean_debian() { # SUITE
@@ -37,9 +52,11 @@ clean_debian() { # SUITE
 }
 
 for system in "$@"; do
-    suite=$system
+    suite=$system test=up::first_steps
     unset MUSTER_PROGRAM
-    if [ "$system" = cargo ]; then
+    if [ "$system" = vm ]; then
+        suite=trixie test=up::virtual_machine
+    elif [ "$system" = cargo ]; then
         suite=trixie
         say "cargo install --git"
         # Without `--debug`, it is optimised for many minutes.
@@ -47,5 +64,5 @@ for system in "$@"; do
         export MUSTER_PROGRAM=$repo/target/installed/bin/muster
     fi
     say "the README's first steps on Debian $suite"
-    MUSTER_CLEAN_DEBIAN=$(clean_debian "$suite") cargo test --quiet --locked --workspace --test all -- --ignored --nocapture up::first_steps
+    MUSTER_CLEAN_DEBIAN=$(clean_debian "$suite") cargo test --quiet --locked --workspace --test all -- --ignored --nocapture "$test"
 done

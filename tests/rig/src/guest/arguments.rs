@@ -1,7 +1,7 @@
 //! Makes QEMU's command line from a machine's description. Pure.
 
 use super::devices::{self, USB};
-use super::firmware::Firmware;
+use super::firmware::{Firmware, FirmwareKind};
 use super::spec::{Arch, Direct, First, NicModel, Spec};
 use std::path::{Path, PathBuf};
 
@@ -40,8 +40,15 @@ pub(crate) fn arguments(spec: &Spec, wiring: &Wiring, accel: &str) -> Vec<String
     out.two("-accel", accel);
     match spec.arch {
         Arch::X86_64 => {
+            let smm = if wiring.firmware.kind == FirmwareKind::SecureBoot {
+                // This build of OVMF lets only System Management Mode write its variables.
+                out.two("-global", "driver=cfi.pflash01,property=secure,value=on");
+                "on"
+            } else {
+                "off"
+            };
             // Each device without a use is a driver to load and something that the firmware waits for.
-            out.two("-machine", "q35,smm=off,vmport=off,i8042=off,sata=off,smbus=off");
+            out.two("-machine", &format!("q35,smm={smm},vmport=off,i8042=off,sata=off,smbus=off"));
             // TCG is fastest with plain integer code: with ssse3, hashes and TLS take twice as long. Without svm, the
             // kernel does not load KVM. EDK2 and the kernel need rdrand for early random numbers.
             let emulated = "qemu64,-svm,+popcnt,+rdrand";
@@ -65,13 +72,16 @@ pub(crate) fn arguments(spec: &Spec, wiring: &Wiring, accel: &str) -> Vec<String
     out.two("-serial", if spec.serial_port { "chardev:console" } else { "none" });
     out.two("-qmp", &format!("unix:{},server=on,wait=off", path(&wiring.qmp)));
     out.two("-device", "virtio-rng-pci");
-    for (unit, (file, readonly)) in
-        [(&wiring.firmware.code, "on"), (&wiring.firmware.variables, "off")].iter().enumerate()
-    {
-        out.two(
-            "-drive",
-            &format!("if=pflash,format=raw,unit={unit},readonly={readonly},file={}", path(file)),
-        );
+    // Without flash memory, QEMU runs SeaBIOS.
+    if wiring.firmware.kind != FirmwareKind::Bios {
+        for (unit, (file, readonly)) in
+            [(&wiring.firmware.code, "on"), (&wiring.firmware.variables, "off")].iter().enumerate()
+        {
+            out.two(
+                "-drive",
+                &format!("if=pflash,format=raw,unit={unit},readonly={readonly},file={}", path(file)),
+            );
+        }
     }
     for option in spec.hardware.smbios(&spec.serial, &spec.uuid) {
         out.two("-smbios", &option);
@@ -111,7 +121,16 @@ pub(crate) fn arguments(spec: &Spec, wiring: &Wiring, accel: &str) -> Vec<String
     }
     for (n, (nic, tap)) in spec.nics.iter().zip(&wiring.taps).enumerate() {
         out.two("-netdev", &format!("tap,id=net{n},ifname={tap},script=no,downscript=no"));
-        out.two("-device", &devices::nic(n, nic, &path(&wiring.roms), (!has_stick).then_some(nic_index + n)));
+        out.two(
+            "-device",
+            &devices::nic(
+                n,
+                nic,
+                wiring.firmware.kind,
+                &path(&wiring.roms),
+                (!has_stick).then_some(nic_index + n),
+            ),
+        );
     }
     match &spec.direct {
         None => {}

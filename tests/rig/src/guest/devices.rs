@@ -1,5 +1,6 @@
 //! QEMU's options for a machine's disks and NICs. Pure.
 
+use super::firmware::FirmwareKind;
 use super::spec::{Bus, DiskSpec, NicModel, NicSpec};
 
 /// The name of the USB controller, which `arguments` adds if a device needs it.
@@ -7,7 +8,8 @@ pub(super) const USB: &str = "usb";
 
 /// The `-device` values for disk `n`: its controller, if it needs one, and the disk.
 pub(super) fn disk(n: usize, disk: &DiskSpec, boot_index: usize) -> Vec<String> {
-    let drive = format!("drive=disk{n},serial={},bootindex={boot_index}", disk.serial);
+    let serial = if disk.serial.is_empty() { String::new() } else { format!(",serial={}", disk.serial) };
+    let drive = format!("drive=disk{n}{serial},bootindex={boot_index}");
     match disk.bus {
         Bus::Virtio => vec![format!("virtio-blk-pci,{drive}")],
         Bus::Nvme => vec![format!("nvme,{drive}")],
@@ -19,8 +21,16 @@ pub(super) fn disk(n: usize, disk: &DiskSpec, boot_index: usize) -> Vec<String> 
 }
 
 /// The `-device` value for NIC `n`. `roms` is the directory with the ROMs of NICs.
-pub(super) fn nic(n: usize, nic: &NicSpec, roms: &str, boot_index: Option<usize>) -> String {
+pub(super) fn nic(
+    n: usize,
+    nic: &NicSpec,
+    firmware: FirmwareKind,
+    roms: &str,
+    boot_index: Option<usize>,
+) -> String {
     let model = match nic.model {
+        // SeaBIOS has no PXE client. QEMU's default ROM has one.
+        NicModel::Virtio if firmware == FirmwareKind::Bios => "virtio-net-pci".into(),
         // With an empty `romfile`, EDK2's own driver runs.
         NicModel::Virtio => "virtio-net-pci,romfile=".into(),
         // EDK2 has no driver for these. As on real NICs, it is in their ROM.

@@ -10,11 +10,23 @@ const AARCH64: &[(&str, &str)] = &[
     ("/usr/share/AAVMF/AAVMF_CODE.no-secboot.fd", "/usr/share/AAVMF/AAVMF_VARS.fd"),
     ("/usr/share/AAVMF/AAVMF_CODE.fd", "/usr/share/AAVMF/AAVMF_VARS.fd"),
 ];
+const X86_64_SECURE_BOOT: (&str, &str) =
+    ("/usr/share/OVMF/OVMF_CODE_4M.ms.fd", "/usr/share/OVMF/OVMF_VARS_4M.ms.fd");
 /// The flash memory of QEMU's `virt` machine has this size and accepts no smaller file.
 const VIRT_FLASH: u64 = 64 << 20;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FirmwareKind {
+    Uefi,
+    /// UEFI with Microsoft's keys enrolled.
+    SecureBoot,
+    /// SeaBIOS.
+    Bios,
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct Firmware {
+    pub(crate) kind: FirmwareKind,
     pub(crate) code: PathBuf,
     pub(crate) variables: PathBuf,
 }
@@ -52,7 +64,19 @@ impl Firmware {
                 code = padded;
             }
         }
-        Ok(Self { code, variables })
+        Ok(Self { kind: FirmwareKind::Uefi, code, variables })
+    }
+
+    /// Changes to another firmware for x86-64, and resets the variables.
+    pub(crate) fn replace(&mut self, kind: FirmwareKind) -> Result<()> {
+        let (code, template) = match kind {
+            FirmwareKind::SecureBoot => X86_64_SECURE_BOOT,
+            FirmwareKind::Uefi | FirmwareKind::Bios => Self::find(Arch::X86_64).context("no OVMF")?,
+        };
+        std::fs::copy(template, &self.variables).with_context(|| format!("copying {template}"))?;
+        self.kind = kind;
+        self.code = code.into();
+        Ok(())
     }
 }
 

@@ -53,6 +53,15 @@ pub const WORKSTATION: Hardware = Hardware {
     stand_in: Some("RTX GPU: QEMU has none, so the class is declared, not detected"),
 };
 
+pub const VIRTUAL_MACHINE: Hardware = Hardware {
+    vendor: "QEMU",
+    product: "Standard PC (Q35 + ICH9, 2009)",
+    version: "pc-q35",
+    board_vendor: "",
+    board: "",
+    stand_in: None,
+};
+
 impl Hardware {
     /// QEMU's `-smbios` options. A comma ends a value there, so one inside a value is doubled.
     pub(crate) fn smbios(&self, serial: &str, uuid: &str) -> Vec<String> {

@@ -17,6 +17,7 @@ mod variant;
 
 pub use accel::emulated;
 pub use console::{Console, Echo, Line, Mark};
+pub use firmware::FirmwareKind;
 pub use hardware::Hardware;
 pub use spec::{Arch, Bus, Direct, DiskSpec, First, NicModel, NicSpec, Spec};
 pub use variant::{ORDINARY_PC, Variant};
@@ -117,6 +118,28 @@ impl Guest {
         self.disks.insert(n, Disk::start(&socket, &backing, spec.size)?);
         spec.serial.push_str("-2");
         Ok(())
+    }
+
+    /// Adds an empty disk as disk 0, at that disk's bus address. The others move up by one. The machine must be off.
+    pub fn insert_first_disk(&mut self, disk: DiskSpec) -> Result<()> {
+        ensure!(!self.is_on(), "{} is on", self.spec.name);
+        let backing = |n: usize| self.folder.join(format!("{}.disk{n}", self.spec.name));
+        self.disks.clear();
+        let count = self.spec.disks.len();
+        (0..count).rev().try_for_each(|n| std::fs::rename(backing(n), backing(n + 1)))?;
+        self.spec.disks.insert(0, disk);
+        self.wiring.disks.push(self.wiring.qmp.with_extension(count.to_string()));
+        for (n, (disk, socket)) in self.spec.disks.iter().zip(&self.wiring.disks).enumerate() {
+            self.disks.push(Disk::start(socket, &backing(n), disk.size)?);
+        }
+        Ok(())
+    }
+
+    /// Gives an x86-64 machine another firmware, with fresh variables. The machine must be off.
+    pub fn replace_firmware(&mut self, kind: FirmwareKind) -> Result<()> {
+        ensure!(!self.is_on(), "{} is on", self.spec.name);
+        ensure!(self.spec.arch == Arch::X86_64, "{} is not an x86-64 machine", self.spec.name);
+        self.wiring.firmware.replace(kind)
     }
 
     /// From the next power-on, `echo` gets each line of the console, too.

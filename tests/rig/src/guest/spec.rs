@@ -48,6 +48,7 @@ pub struct NicSpec {
 pub struct DiskSpec {
     pub bus: Bus,
     pub size: u64,
+    /// Empty if it has none.
     pub serial: String,
 }
 

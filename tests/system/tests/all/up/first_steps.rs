@@ -29,13 +29,10 @@ fn the_readmes_first_steps_end_with_running_pods() {
     cluster.containers[5].kubernetes = Some(kubernetes);
     let (host, kept) = (cluster.machine(8), cluster.machine(9));
     boot_clean_debian(&cluster, host);
+    must(Command::new("cp").arg(var_os("MUSTER_PACKAGE").unwrap()).arg(host.path("root")));
     let _mirror = serve_k3s_release(&host.netns, &cluster.dir.join("releases"), KUBERNETES);
     let typed = |line: &str, answers| {
-        println!("# {line}");
-        let mut command = host.inside("setsid");
-        command.args(["--ctty", "--wait", "bash", "-c", &format!("cd && {line}")]);
-        command.env("HOME", "/root").env("MUSTER_RELEASES", MIRROR);
-        assert_eq!(operate(&cluster, &Terminal::start(command).unwrap(), answers, |_| false), Some(0));
+        assert_eq!(operate(&cluster, &type_command(host, line), answers, |_| false), Some(0));
     };
 
     let readme = include_str!("../../../../../README.md").split_once("## First steps").unwrap().1;
@@ -63,11 +60,19 @@ fn the_readmes_first_steps_end_with_running_pods() {
     assert!(host.run("HOME=/root muster status").lines().filter(|line| line.contains(" ready")).count() >= 5);
 }
 
+/// Runs a command line on a terminal, in root's home directory.
+pub(super) fn type_command(host: &Container, line: &str) -> Terminal {
+    println!("# {line}");
+    let mut command = host.inside("setsid");
+    command.args(["--ctty", "--wait", "bash", "-c", &format!("cd && {line}")]);
+    command.env("HOME", "/root").env("MUSTER_RELEASES", MIRROR);
+    Terminal::start(command).unwrap()
+}
+
 /// Replaces the machine's system, and gives it what an operator has before the first step.
-fn boot_clean_debian(cluster: &Cluster, host: &Container) {
+pub(super) fn boot_clean_debian(cluster: &Cluster, host: &Container) {
     fs::remove_dir_all(&host.dir).unwrap();
     must(Command::new("cp").arg("-aT").arg(var_os("MUSTER_CLEAN_DEBIAN").unwrap()).arg(&host.dir));
-    must(Command::new("cp").arg(var_os("MUSTER_PACKAGE").unwrap()).arg(host.path("root")));
     // The clock and the kernel are not this machine's to change, and nobody sits at its console.
     for unit in [
         "systemd-timesyncd",

@@ -4,6 +4,8 @@
 mod first_steps;
 /// `muster up` is killed at each step.
 mod killed;
+/// The first steps after `make install`, with a QEMU guest.
+mod virtual_machine;
 
 use netns::must;
 use rig::child::input;
@@ -76,12 +78,7 @@ fn operate(
                 power_on(cluster, terminal);
             }
         }
-        if (last.ends_with("]: ")
-            || last.ends_with("[y/N] ")
-            || last.ends_with("\": ")
-            || last == "Fixed address: ")
-            && answered != Some(lines.len())
-        {
+        if is_question(last) && answered != Some(lines.len()) {
             if stops(last) {
                 return Ok(Some(None));
             }
@@ -103,6 +100,10 @@ fn operate(
     let screen = terminal.lines().join("\n");
     println!("{screen}");
     ended.unwrap()
+}
+
+fn is_question(line: &str) -> bool {
+    line.ends_with("]: ") || line.ends_with("[y/N] ") || line.ends_with("\": ") || line == "Fixed address: "
 }
 
 /// One after the other, so that they get the names of their containers.

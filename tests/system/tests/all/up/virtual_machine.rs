@@ -1,0 +1,164 @@
+//! An installed Muster takes a QEMU guest with a hypervisor's defaults to a ready node. The operator follows the hints of
+//! `muster up`. `scripts/first-steps.sh vm` provides the clean Debian and the directory of `make dist`.
+
+use super::first_steps::{boot_clean_debian, type_command};
+use super::{Answers, POWER_ON, USUAL, is_question};
+use rig::cluster::Cluster;
+use rig::config::Declared;
+use rig::container::{Container, Disk};
+use rig::downloads::serve_k3s_release;
+use rig::guest::{Arch, Bus, DiskSpec, FirmwareKind, First, Guest, NicModel, NicSpec, Spec, hardware};
+use rig::lan::{address, dhcp, mac};
+use rig::programs::KUBERNETES;
+use rig::status::Status;
+use rig::terminal::Terminal;
+use rig::wait::{LIMIT, clock_ms, poll, wait_until};
+use std::time::Duration;
+
+const NODE: &str = "node-1";
+/// The mirror has the stand-in only as this version.
+const ANSWERS: Answers<'static> = &[("Use these settings", "n"), ("k3s [", KUBERNETES)];
+/// An emulated machine on a busy host is slower than a container.
+const STEP_TIMEOUT: Duration = LIMIT.saturating_mul(3);
+
+#[test]
+#[ignore = "scripts/first-steps.sh runs it"]
+fn a_vm_without_a_disk_serial_becomes_ready_once_its_firmware_is_fixed() {
+    let mut cluster = Cluster::temporary();
+    cluster.lan.start_dhcp(&dhcp::servers()).unwrap();
+    let declared = Declared { mac: vec![mac(8).to_string()], ..Declared::new("mini-pc-8", "host", "") };
+    cluster.add_container(&declared, Disk::Kept).unwrap();
+    let host = cluster.machine(8);
+    boot_clean_debian(&cluster, host);
+    install_muster(host);
+    let _mirror = serve_k3s_release(&host.netns, &cluster.dir.join("releases"), KUBERNETES);
+    let mut guest = Guest::new(&cluster.lan, &cluster.dir, vm_spec()).unwrap();
+
+    // In a guest, the stand-in runs no pods.
+    let terminal = type_command(host, "muster up --no-verify");
+    let mut operator =
+        Operator { cluster: &cluster, terminal, answers: ANSWERS.into(), read: 0, answered: 0 };
+    operator.answer_until(POWER_ON);
+
+    restart_with(&mut guest, FirmwareKind::Bios);
+    operator.answer_until(&format!("{} requests a BIOS boot", mac(1)));
+    let status = muster_status(host, &[]);
+    assert!(status.contains("asked for a BIOS boot") && !status.contains("muster up adds it"), "{status}");
+
+    restart_with(&mut guest, FirmwareKind::SecureBoot);
+    guest.wait_console("Access Denied", STEP_TIMEOUT).unwrap();
+    guest.power_off();
+    operator.answer_until(&format!("{} downloaded the boot image but has not started it", mac(1)));
+    operator.terminal.enter("r");
+    operator.answer_until("Reboot the missing machines");
+
+    restart_with(&mut guest, FirmwareKind::Uefi);
+    operator.answer_until("  disk sda");
+    operator.terminal.enter("");
+    operator.answer_until("The cluster home is ready");
+    assert!(operator.terminal.program.wait(LIMIT).unwrap().unwrap().success());
+    let on_node =
+        |script: &str| host.run(&format!("ssh -o StrictHostKeyChecking=no root@{} '{script}'", address(1)));
+    assert_eq!(on_node("lsblk --nodeps --noheadings --output SERIAL,WWN /dev/sda").trim(), "");
+
+    guest.shut_down(LIMIT).unwrap();
+    guest.insert_first_disk(disk_without_serial()).unwrap();
+    let restarted_ms = clock_ms();
+    guest.power_on().unwrap();
+    let is_ready_again = || {
+        let status: Status = serde_json::from_str(&muster_status(host, &["--output", "json"]))?;
+        Ok(status.machine(NODE).is_some_and(|node| node.is_ready_since(restarted_ms)))
+    };
+    wait_until("the node is ready with a second disk", STEP_TIMEOUT, is_ready_again).unwrap();
+    cluster.note(&muster_status(host, &[]));
+    assert_eq!(on_node("ls -d /sys/block/sd?").lines().count(), 2);
+    assert_eq!(guest.disk(0).unwrap().counters().unwrap().changes, 0, "the new disk is untouched");
+    assert_eq!(host.run("systemctl is-enabled muster; systemctl is-active muster"), "enabled\nactive\n");
+}
+
+/// The last step of `make install`. The installed Muster must not need the directory that it came from.
+fn install_muster(host: &Container) {
+    let dist = std::env::var_os("MUSTER_DIST").expect("scripts/first-steps.sh sets MUSTER_DIST");
+    netns::must(std::process::Command::new("cp").arg("-rHT").arg(dist).arg(host.path("root/dist")));
+    println!("{}", host.run("/root/dist/install.sh; rm -r /root/dist"));
+}
+
+/// Its exit code says whether the cluster is healthy, so it is not checked.
+fn muster_status(host: &Container, options: &[&str]) -> String {
+    let output = host.inside("muster").env("HOME", "/root").arg("status").args(options).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn restart_with(guest: &mut Guest, firmware: FirmwareKind) {
+    guest.power_off();
+    guest.replace_firmware(firmware).unwrap();
+    guest.power_on().unwrap();
+}
+
+fn disk_without_serial() -> DiskSpec {
+    DiskSpec { bus: Bus::Scsi, size: 32 << 30, serial: String::new() }
+}
+
+fn vm_spec() -> Spec {
+    Spec {
+        name: NODE.into(),
+        arch: Arch::X86_64,
+        nics: vec![NicSpec { mac: mac(1).to_string(), model: NicModel::Virtio, has_cable: true }],
+        late_link: false,
+        display: false,
+        serial_port: true,
+        hardware: hardware::VIRTUAL_MACHINE,
+        serial: String::new(),
+        uuid: "6d757374-6572-4c61-8062-000000000001".into(),
+        memory_mib: 1536,
+        cpus: 1,
+        disks: vec![disk_without_serial()],
+        first: First::Disk,
+        http: false,
+        clock_error_s: 0,
+        direct: None,
+    }
+}
+
+struct Operator<'a> {
+    cluster: &'a Cluster,
+    terminal: Terminal,
+    /// Each is given once. After that, a question gets the usual answer or its default.
+    answers: Vec<(&'static str, &'static str)>,
+    /// How many lines of the screen have been read.
+    read: usize,
+    /// How many lines the screen had at the last answer.
+    answered: usize,
+}
+
+impl Operator<'_> {
+    /// Prints the screen and answers its questions, until a new line has this text.
+    fn answer_until(&mut self, text: &str) {
+        let terminal = &self.terminal;
+        let has_appeared = || {
+            if terminal.program.ended().is_some() {
+                // Its last lines may still be on their way to the screen.
+                let is_shown = poll(Duration::from_secs(10), || Ok(terminal.raw().contains(text)), |is| *is)?;
+                anyhow::ensure!(is_shown, "it has ended without `{text}`:\n{}", terminal.lines().join("\n"));
+            }
+            let lines = terminal.lines();
+            let (last, complete) = lines.split_last().unwrap();
+            for line in complete.iter().skip(self.read) {
+                self.read += 1;
+                self.cluster.note(line);
+                if line.contains(text) {
+                    return Ok(true);
+                }
+            }
+            if is_question(last) && self.answered != lines.len() {
+                let is_asked = |(question, _): &(&str, &str)| last.starts_with(question);
+                let given = self.answers.iter().position(is_asked).map(|at| self.answers.remove(at));
+                let answer = given.or_else(|| USUAL.iter().copied().find(is_asked));
+                terminal.enter(answer.map_or("", |(_, answer)| answer));
+                self.answered = lines.len();
+            }
+            Ok(false)
+        };
+        rig::or_panic(wait_until(text, STEP_TIMEOUT, has_appeared));
+    }
+}
