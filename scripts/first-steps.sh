@@ -12,7 +12,7 @@
 cd "$repo"
 
 [ $# -gt 0 ] || set -- bookworm trixie cargo vm
-groups=(images demo)
+groups=(compile images machines)
 for system in "$@"; do
     if [ "$system" = vm ]; then
         MUSTER_DIST=$(realpath -m "${MUSTER_DIST:-target/dist}")
@@ -23,7 +23,7 @@ for system in "$@"; do
     fi
 done
 scripts/setup.sh "${groups[@]}"
-cargo build --quiet --locked --workspace --bins # the stand-in for k3s is among them
+scripts/compile.sh tests
 MUSTER_MACHINE=$(tests/system/machine.sh)
 K3S_STANDIN_ETCD=$(real_etcd)
 if [ "$*" != vm ]; then

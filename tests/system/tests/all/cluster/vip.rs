@@ -1,6 +1,6 @@
 //! keepalived moves the API's address when its server fails.
 //!
-//! `make soak` tries each fault on each server, and `make test` each on one.
+//! `make soak` tries each fault on each server, and `make test-all` each on one.
 
 use super::{VIP, Watched};
 use rig::clients::api::Api;

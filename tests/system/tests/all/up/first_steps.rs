@@ -16,7 +16,7 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 
 #[test]
-#[ignore = "scripts/first-steps.sh runs it"]
+#[ignore = "soak: scripts/first-steps.sh runs it"]
 fn the_readmes_first_steps_end_with_running_pods() {
     let kubernetes = Mode::Full(KUBERNETES).requirements().unwrap().unwrap();
     let mut cluster = Cluster::temporary();
@@ -36,7 +36,8 @@ fn the_readmes_first_steps_end_with_running_pods() {
     };
 
     let readme = include_str!("../../../../../README.md").split_once("## First steps").unwrap().1;
-    let steps: Vec<&str> = readme.split("```\n").nth(1).unwrap().lines().collect();
+    let steps: Vec<&str> =
+        readme.split("```\n").find(|block| block.starts_with("apt install")).unwrap().lines().collect();
     let [install, up] = steps[..] else { panic!("{steps:?} are not two commands") };
     typed(install, &[]);
     if let Some(program) = var_os("MUSTER_PROGRAM") {

@@ -22,7 +22,7 @@ const ANSWERS: Answers<'static> = &[("Use these settings", "n"), ("k3s [", KUBER
 const STEP_TIMEOUT: Duration = LIMIT.saturating_mul(3);
 
 #[test]
-#[ignore = "scripts/first-steps.sh runs it"]
+#[ignore = "soak: scripts/first-steps.sh runs it"]
 fn a_vm_without_a_disk_serial_becomes_ready_once_its_firmware_is_fixed() {
     let mut cluster = Cluster::temporary();
     cluster.lan.start_dhcp(&dhcp::servers()).unwrap();
