@@ -3,7 +3,7 @@
 # `core` and `alloc` are built from Debian's source.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
-become_builder
+become_builder "$@"
 cd "$repo"
 
 shared_target bare "$(short_hash <Cargo.lock)"

@@ -3,7 +3,7 @@
 # `ops` checks the Ansible collection.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
-become_builder
+become_builder "$@"
 cd "$repo"
 
 lock lint
