@@ -6,6 +6,8 @@ mod first_steps;
 mod killed;
 /// The first steps after `make install`, with a QEMU guest.
 mod virtual_machine;
+/// The disks have no serial numbers.
+mod unnumbered_disks;
 
 use netns::must;
 use rig::child::input;
@@ -79,6 +81,13 @@ fn operate(
             }
         }
         if is_question(last) && answered != Some(lines.len()) {
+        if (last.ends_with("]: ")
+            || last.ends_with("[y/N] ")
+            || last.ends_with("\": ")
+            || last.ends_with("or none: ")
+            || last == "Fixed address: ")
+            && answered != Some(lines.len())
+        {
             if stops(last) {
                 return Ok(Some(None));
             }

@@ -1,0 +1,53 @@
+//! `muster up` installs machines whose disks have no serial number. One has two equal disks, which later swap ports.
+
+use super::{add_machines, operate};
+use rig::cluster::{Cluster, Mode};
+use rig::config::{Config, K3S, name};
+use rig::container::Container;
+use rig::downloads::{MIRROR, serve_k3s_release};
+use rig::programs::{built, node_image};
+use rig::terminal::Terminal;
+use std::fs;
+use std::os::unix::fs::{MetadataExt, symlink};
+
+#[test]
+#[ignore = "slow; needs machines, sfdisk"]
+fn only_the_chosen_disk_is_installed_and_reinstalled() {
+    Mode::Light.requirements().unwrap();
+    let mut cluster = Cluster::temporary();
+    add_machines(&mut cluster, None);
+    for n in 1..=4 {
+        connect_without_serial(cluster.machine(n), "nvme0n1", 1);
+    }
+    let worker = cluster.machine(4);
+    worker.add_data_disk("");
+    connect_without_serial(worker, "sda", 2);
+
+    let muster = &cluster.provisioner;
+    let dist = cluster.dir.join("dist");
+    rig::images::real_parts(&dist, &node_image().unwrap());
+    fs::hard_link(built("muster"), dist.join("muster")).unwrap();
+    muster.use_program(&dist.join("muster")).unwrap();
+    let _mirror = serve_k3s_release(&muster.netns, &cluster.dir.join("releases"), K3S);
+    let mut up = muster.muster(&["up", "--no-verify", "--no-doctor"]);
+    up.env("MUSTER_RELEASES", MIRROR).env("HOME", &muster.dir).env_remove("SUDO_USER");
+    let terminal = Terminal::start(up).unwrap();
+    assert_eq!(operate(&cluster, &terminal, &[("Disk to install on", "nvme0n1")], |_| false), Some(0));
+    assert!(Config::read(&muster.config_file()).unwrap().machine(&name(4)).get("disk").is_none());
+
+    // The provisioner learns of this only when the machine restarts for its reinstall.
+    connect_without_serial(worker, "nvme0n1", 2);
+    connect_without_serial(worker, "sda", 1);
+    cluster.wait("the reinstall is accepted", || muster.succeeds(&["node", "reinstall", &name(4), "--yes"]));
+    cluster.wait("it is reinstalled", || worker.count("agent.log", "step mark done") == 2);
+    assert_eq!(worker.path("dev/sda").metadata().unwrap().blocks(), 0, "the other disk was written to");
+}
+
+fn connect_without_serial(machine: &Container, disk: &str, slot: u8) {
+    let device = format!("devices/pci0000:00/0000:00:0{slot}.0");
+    let link = machine.path(&format!("sys/block/{disk}/device"));
+    machine.put(&format!("sys/block/{disk}/wwid"), b"");
+    fs::create_dir_all(machine.path("sys").join(&device)).unwrap();
+    fs::remove_dir_all(&link).unwrap();
+    symlink(format!("../../{device}"), link).unwrap();
+}
