@@ -87,8 +87,8 @@ class Host(Checkout):
     def test_the_demo_names_the_cause_before_it_builds(self):
         self.root.chmod(0o755)
         self.program("scripts/setup.sh", "exit 9")
-        for restriction, cause in [("--reuid=65534", r"needs root\nhint: .*sudo"), ("--bounding-set=-sys_admin", r"CAP_SYS_ADMIN\nhint: .*--privileged")]:
-            self.assertRegex(self.shell(f"setpriv {restriction} scripts/demo.sh").stderr, cause)
+        self.assertRegex(self.shell("setpriv --reuid=65534 scripts/demo.sh").stderr, r"needs root\nhint: .*sudo")
+        self.assertRegex(self.shell("setpriv --bounding-set=-sys_admin scripts/demo.sh").stderr, r"CAP_SYS_ADMIN\nhint: .*--privileged")
         self.program("bin/losetup", "exit 1")
         self.assertIn("no usable loop device", self.shell("scripts/demo.sh").stderr)
         self.assertFalse((self.root / "target").exists())
