@@ -4,10 +4,10 @@
 mod first_steps;
 /// `muster up` is killed at each step.
 mod killed;
-/// The first steps after `make install`, with a QEMU guest.
-mod virtual_machine;
 /// The disks have no serial numbers.
 mod unnumbered_disks;
+/// The first steps after `make install`, with a QEMU guest.
+mod virtual_machine;
 
 use netns::must;
 use rig::child::input;
@@ -81,13 +81,6 @@ fn operate(
             }
         }
         if is_question(last) && answered != Some(lines.len()) {
-        if (last.ends_with("]: ")
-            || last.ends_with("[y/N] ")
-            || last.ends_with("\": ")
-            || last.ends_with("or none: ")
-            || last == "Fixed address: ")
-            && answered != Some(lines.len())
-        {
             if stops(last) {
                 return Ok(Some(None));
             }
@@ -112,7 +105,7 @@ fn operate(
 }
 
 fn is_question(line: &str) -> bool {
-    line.ends_with("]: ") || line.ends_with("[y/N] ") || line.ends_with("\": ") || line == "Fixed address: "
+    ["]: ", "[y/N] ", "\": ", "or none: "].iter().any(|end| line.ends_with(end)) || line == "Fixed address: "
 }
 
 /// One after the other, so that they get the names of their containers.
