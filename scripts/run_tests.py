@@ -7,11 +7,12 @@ CONTRIBUTING.md lists the needs.
 
 import argparse
 import json
-import os
 import re
 import shutil
 import subprocess
 import sys
+import tempfile
+import time
 from collections import Counter, defaultdict
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,6 +24,7 @@ REASON = re.compile(r"slow|(?:slow; )?needs (?P<needs>[\w.+-]+(?:, [\w.+-]+)*)")
 # Most tests wait for sockets and timers, so there are more threads than processors.
 THREADS = 8
 BINARY_TIMEOUT_SECONDS = 1200
+PROGRESS_SECONDS = 20
 
 
 @dataclass(frozen=True)
@@ -97,18 +99,33 @@ def list_tests(binary: Binary) -> list[Test]:
     return tests
 
 
-def run_with_harness(selected: dict[Binary, list[str]], options: list[str]) -> bool:
-    failed = []
-    for binary, names in selected.items():
-        print(f"--- {binary.id}", end="", flush=True)
-        command = [binary.path, "--include-ignored", *options, "--exact", *names]
-        environment = {**os.environ, "CARGO_MANIFEST_DIR": str(binary.directory)}
+def wait_with_progress(process: subprocess.Popen[bytes], name: str) -> bool:
+    for waited in range(PROGRESS_SECONDS, BINARY_TIMEOUT_SECONDS + 1, PROGRESS_SECONDS):
         try:
-            subprocess.run(command, cwd=binary.directory, env=environment, stdin=subprocess.DEVNULL, timeout=BINARY_TIMEOUT_SECONDS, check=True)
+            return process.wait(PROGRESS_SECONDS) == 0
         except subprocess.TimeoutExpired:
-            failed.append(f"{binary.id} (not finished after {BINARY_TIMEOUT_SECONDS} s)")
-        except subprocess.CalledProcessError:
-            failed.append(binary.id)
+            print(f"{waited:5} s  ... {name} is running", flush=True)
+    print(f"{name} has not finished after {BINARY_TIMEOUT_SECONDS} s", flush=True)
+    process.kill()
+    return False
+
+
+def run_with_harness(selected: dict[Binary, list[str]], is_verbose: bool) -> bool:
+    """Runs one test program after another. Unless `is_verbose`, it shows their output only if they fail."""
+    failed = []
+    options = ["--test-threads=1", "--nocapture"] if is_verbose else [f"--test-threads={THREADS}"]
+    for binary, names in selected.items():
+        command = [binary.path, "--quiet", "--include-ignored", *options, "--exact", *names]
+        started = time.monotonic()
+        with tempfile.TemporaryFile("w+", errors="replace") as log:
+            output = None if is_verbose else log
+            process = subprocess.Popen(command, cwd=binary.directory, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+            if wait_with_progress(process, binary.id):
+                print(f"{time.monotonic() - started:5.0f} s  {binary.id}: {len(names)} passed", flush=True)
+            else:
+                log.seek(0)
+                print(log.read(), flush=True)
+                failed.append(binary.id)
     if failed:
         print(f"tests failed in: {', '.join(failed)}", file=sys.stderr)
     return not failed
@@ -143,10 +160,8 @@ def main() -> None:
 
     if arguments.tier == "slow":
         passed = run_with_nextest(selected)
-    elif arguments.tier == "cluster":
-        passed = run_with_harness(selected, ["--quiet", "--test-threads=1", "--nocapture"])
     else:
-        passed = run_with_harness(selected, ["--quiet", f"--test-threads={THREADS}"])
+        passed = run_with_harness(selected, is_verbose=arguments.tier == "cluster")
     if not passed:
         sys.exit(1)
     with arguments.results.open("a") as results:
