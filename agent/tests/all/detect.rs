@@ -25,7 +25,12 @@ fn every_machine_is_detected_as_expected() {
     let mut wrong = Vec::new();
     for machine in machines {
         let expected = machine.with_extension("json");
-        let found = muster_agent::cli::detected(&machine).unwrap();
+        // Detection opens `dev/kvm` for writing, and the checkout may belong to another user.
+        let copy = tempfile::tempdir().unwrap();
+        let copied =
+            std::process::Command::new("cp").arg("-RP").arg(machine.join(".")).arg(copy.path()).status();
+        assert!(copied.unwrap().success());
+        let found = muster_agent::cli::detected(copy.path()).unwrap();
         if std::env::var_os("MUSTER_BLESS").is_some() {
             fs::write(&expected, &found).unwrap();
         }
