@@ -58,6 +58,7 @@ for arch in $agents; do
     scripts/build-static.sh "$arch" "${programs[@]}"
     scripts/agent-package.sh "$arch" "$dist/muster-agent-$arch" "$dist"
 done
+say "finishing the images"
 joined images
 install -m 755 scripts/install.sh "$dist/"
 install -D -m 644 -t "$dist/service" packages/muster/usr/lib/{systemd/system/muster.service,sysusers.d/muster.conf}

@@ -60,8 +60,8 @@ is_installed() { cmp -s SHA256SUMS "$to/SHA256SUMS" && (cd "$to" && sha256sum --
 if ! is_installed; then
     rm -rf "$to.new"
     cp -r . "$to.new"
-    # So both versions are complete after a power cut.
-    find "$to.new" -exec sync {} +
+    # So both versions are complete after a power cut. The links in recipes/ lead nowhere on this host.
+    find "$to.new" ! -type l -exec sync {} +
     if [ -L "$to" ]; then
         rm "$to" # leads to the Debian package, which stays
     elif [ -s "$to/SHA256SUMS" ] && ! grep -qvxFf SHA256SUMS "$to/SHA256SUMS"; then
