@@ -66,7 +66,7 @@ if ! is_installed; then
         rm "$to" # leads to the Debian package, which stays
     elif [ -s "$to/SHA256SUMS" ] && ! grep -qvxFf SHA256SUMS "$to/SHA256SUMS"; then
         # The same version with more parts, or a repair. The previous version stays, and so does a running `muster up`'s program.
-        cut -c 67- SHA256SUMS | while IFS= read -r file; do
+        find . -type f ! -name SHA256SUMS | while IFS= read -r file; do
             if cmp -s "$to.new/$file" "$to/$file"; then continue; fi
             mkdir -p "$(dirname "$to/$file")"
             mv "$to.new/$file" "$to/$file"

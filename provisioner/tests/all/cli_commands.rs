@@ -302,8 +302,12 @@ fn an_update_keeps_the_version_before_whose_installer_brings_it_back() {
         let installer = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/install.sh");
         std::fs::copy(installer, dist.join("install.sh")).unwrap();
         let script = r#"for arch in x86_64 aarch64; do printf '#!/bin/sh\necho %s\n' "$0" >muster-$arch; done
-            chmod 755 muster-*; sha256sum -- * >../sums; mv ../sums SHA256SUMS"#;
-        let made = Command::new("sh").args(["-ec", script, name]).current_dir(&dist).status().unwrap();
+            chmod 755 muster-*; cp -R "$1" recipes
+            find . -type f -exec sha256sum {} + >../sums; mv ../sums SHA256SUMS"#;
+        // These have dangling links, and a name that sha256sum escapes.
+        let recipes = concat!(env!("CARGO_MANIFEST_DIR"), "/../images/node/root");
+        let made =
+            Command::new("sh").args(["-ec", script, name, recipes]).current_dir(&dist).status().unwrap();
         assert!(made.success());
         dist.join("install.sh")
     };
