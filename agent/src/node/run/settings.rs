@@ -138,6 +138,25 @@ mod tests {
         assert!(!failures.contains("nbd") && !failures.contains("/opt/cni"), "{failures}");
     }
 
+    /// The kernel keeps 64 bytes of a domain name and reports success, as it does when it finds fewer huge pages.
+    #[test]
+    #[ignore = "needs root, namespaces"]
+    fn a_real_sysctl_is_written_and_read_back() {
+        const DOMAIN: &str = "/proc/sys/kernel/domainname";
+        let in_own_namespace = || {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWUTS).unwrap();
+            let root = scratch();
+            std::fs::create_dir_all(root.path("/proc/sys/kernel")).unwrap();
+            symlink(DOMAIN, root.path(DOMAIN)).unwrap();
+            let set = |value: &str| sysctls::apply(&root, &[("kernel.domainname".into(), value.into())].into());
+            assert_eq!(set("lab").concat(), "");
+            assert_eq!(std::fs::read_to_string(DOMAIN).unwrap(), "lab\n");
+            let failure = set(&"x".repeat(70)).concat();
+            assert!(failure.contains(&format!("the kernel has set it to {} ", "x".repeat(64))), "{failure}");
+        };
+        std::thread::spawn(in_own_namespace).join().unwrap();
+    }
+
     #[tokio::test]
     async fn a_container_leaves_the_kernel_of_its_host_alone() {
         let (root, mut manifest) = kernel();
