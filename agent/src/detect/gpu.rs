@@ -138,3 +138,25 @@ fn has_library(root: &Path) -> bool {
         LIBRARIES.iter().flat_map(|folder| std::fs::read_dir(root.join(folder)).into_iter().flatten());
     entries.flatten().any(|entry| entry.file_name().to_string_lossy().starts_with("libnvidia-ml.so."))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::scratch;
+
+    #[test]
+    fn the_driver_is_found_under_debian_s_names() {
+        let root = scratch();
+        for (file, is_driver) in [
+            ("nvidia.ko", true),
+            ("nvidia-current.ko.xz", true),
+            ("nvidia-current-open.ko", true),
+            ("nvidia-current-drm.ko.xz", false),
+            ("nvidia-wmi-ec-backlight.ko.xz", false),
+        ] {
+            root.write("/lib/modules/6.12/modules.dep", format!("updates/dkms/{file}:\n").as_bytes(), 0o644)
+                .unwrap();
+            assert_eq!(has_module(root.as_path(), "6.12"), is_driver, "{file}");
+        }
+    }
+}

@@ -131,3 +131,30 @@ impl Systems {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{a_boot, a_marker, scratch};
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn no_step_writes_to_a_mounted_esp() {
+        let root = scratch();
+        for (path, text) in [
+            ("/sys/block/sda/dev", "8:0"),
+            ("/sys/block/sda/sda1/dev", "8:1"),
+            ("/sys/block/sda/sda1/partition", "1"),
+            ("/proc/self/mountinfo", "30 1 8:1 / /mnt rw - vfat /dev/sda1 rw"),
+        ] {
+            root.write(path, text.as_bytes(), 0o644).unwrap();
+        }
+        let marker = a_marker();
+        let mut boot = json!(a_boot());
+        boot["slot"] = json!({ "disk": root.path("/dev/sda"), "index": 0, "image": marker.summary().image });
+        let boot: BootRecord = serde_json::from_str(&boot.to_string()).unwrap();
+        let systems = Systems::read(&root, &boot, Arch::X86_64, marker.cluster).unwrap();
+        let refusal = systems.with(|disk| disk.confirm()).await.unwrap_err().to_string();
+        assert!(refusal.contains("sda1 is mounted as /mnt"), "{refusal}");
+    }
+}

@@ -265,6 +265,42 @@ mod tests {
     }
 
     #[test]
+    fn a_setting_that_does_nothing_is_named() {
+        let plain = include_str!("../../tests/fixtures/check/ok-plain.toml").replace("move_vip = true", "");
+        let adopted = plain.replace("role = ", "os = 'keep'\nrole = ");
+        let generic = plain.replace("mini-pc", "generic");
+        let kata = "[kata]\nversion = '4.1.0'";
+        let worker =
+            "[[machine]]\nname = 'w'\nclass = 'dgx-spark'\nrole = 'worker'\nmac = ['02:00:00:00:01:04']";
+        let own_limits = plain.replace(
+            "extra = { ",
+            "extra = { kubelet-arg = ['eviction-hard=memory.available<1Gi', 'system-reserved=cpu=1'], ",
+        );
+        for (text, named) in [
+            (format!("{plain}disk = 'largest'\n{worker}\n{kata}\n[image]\nkernel_args = ['a.b=1']"), None),
+            (format!("{plain}{worker}\ndisk = 'largest'"), Some("`disk` of `w`")),
+            (format!("{plain}{worker}\nreplace = 'auto'"), Some("`replace` of `w`")),
+            (format!("{plain}{worker}\nquirks = ['no-http']"), Some("`quirks` of `w`")),
+            (format!("{own_limits}{worker}"), Some("`free_memory` of `w`")),
+            (format!("{adopted}[image]\npackages = ['htop']"), Some("[image]")),
+            (
+                format!("{plain}[image]\nkernel_args = ['rd.driver.blacklist=igc']"),
+                Some("`rd.driver.blacklist=igc`"),
+            ),
+            (format!("{generic}{kata}"), Some("[kata]")),
+            (
+                format!("{plain}{kata}\nruntime.enable_debug = true\nruntime.log_level = 'warn'"),
+                Some("`enable_debug`"),
+            ),
+        ] {
+            let mut said = warnings(&config::parse("t", &text).unwrap());
+            said.retain(|warning| warning.contains("has no effect"));
+            assert_eq!(said.len(), usize::from(named.is_some()), "{named:?}: {said:?}");
+            assert!(named.is_none_or(|named| said[0].contains(named)), "{named:?}: {said:?}");
+        }
+    }
+
+    #[test]
     fn the_provisioner_has_an_address_of_its_own() {
         let config = config::parse("t", include_str!("../../tests/fixtures/config/sound.toml")).unwrap();
         let warned = |own: [u8; 4]| taken_by_provisioner(&config, own.into()).unwrap_or_default();

@@ -208,4 +208,10 @@ c: pod, kata not checked: not Ready
         let expected = r#"{"apiVersion":"muster/v1","cluster":"lab","result":"failed","checks":[{"node":"a","check":"kata","result":"skipped","detail":"the node has no Kata"}]}"#;
         assert_eq!(serde_json::to_string(&report).unwrap(), expected);
     }
+
+    #[test]
+    fn a_gpu_that_passes_does_not_vouch_for_cuda() {
+        let passed = CheckResult { check: Check::Gpu, ..findings().remove(0) };
+        assert!(text(&[passed]).contains("CUDA is not checked"));
+    }
 }

@@ -141,4 +141,10 @@ mod tests {
         assert_eq!(text.lines().filter(|line| line.starts_with("ID=")).count(), 1);
         assert!(text.contains("PRETTY_NAME=\"Muster 1ID=evil (aarch64)\""), "{text}");
     }
+
+    #[test]
+    fn arm64_boots_without_the_driver_that_hangs_a_dgx_spark() {
+        let skips_it = |arch| command_line(arch).contains(" initcall_blacklist=tegra234_cbb_init ");
+        assert!(skips_it(Arch::Aarch64) && !skips_it(Arch::X86_64));
+    }
 }

@@ -1,6 +1,6 @@
 //! `k3s etcd-snapshot save|prune`: saves etcd's data in db/snapshots/<name>-<node>-<unix time>.
 
-use crate::base::clock::unix_now;
+use crate::base::clock::unix_now_rounded;
 use crate::base::log;
 use crate::base::paths::{Paths, write};
 use crate::base::settings::{Settings, Written};
@@ -59,7 +59,7 @@ async fn save(name: &str, settings: &Settings, paths: &Paths) -> anyhow::Result<
         bail!("a snapshot's name has no slash");
     }
     let node = settings.node_name.clone().unwrap_or_else(machine::hostname);
-    let file = format!("{name}-{node}-{}", unix_now());
+    let file = format!("{name}-{node}-{}", unix_now_rounded());
     log::info(&format!("Saving etcd snapshot to {}", paths.snapshots().join(&file).display()));
     let bytes = Gateway::open(paths)?.snapshot().await.context("etcd-snapshot")?;
     if bytes.is_empty() {

@@ -219,3 +219,32 @@ async fn changed_files_are_noticed_until_they_are_repaired() {
         wait_for(false).await;
     }
 }
+
+#[test]
+fn pods_can_only_size_their_guest_and_set_what_the_owner_lists() {
+    for (listed, more) in [
+        (None, vec![]),
+        (Some("[]"), vec![]),
+        (
+            Some(r#"["kernel_params", "^enable_iommu$", "default_memory"]"#),
+            vec!["enable_iommu", "kernel_params"],
+        ),
+        (Some(r#"["enable_(iommu|hugepages)"]"#), vec!["*"]),
+        (Some(r#"['", "io.katacontainers.*']"#), vec!["*"]),
+    ] {
+        let root = scratch();
+        let (mut kata, bytes) = archive("4.1.0");
+        kata.settings
+            .extend(listed.map(|list| ("hypervisor.qemu.enable_annotations".to_owned(), list.to_owned())));
+        run(&root, &kata, &mut MemoryArtifacts::new(vec![bytes]), false).unwrap();
+        let text = fs::read_to_string(root.path(CONTAINERD).join("config-v3.toml.d/50-kata.toml")).unwrap();
+        let parsed: toml::Table = text.parse().unwrap();
+        let runtimes = &parsed["plugins"]["io.containerd.cri.v1.runtime"]["containerd"]["runtimes"];
+        let names = ["default_memory", "default_vcpus"].into_iter().chain(more);
+        let mut expected: Vec<String> =
+            names.map(|name| format!("io.katacontainers.config.hypervisor.{name}")).collect();
+        expected.sort();
+        assert_eq!(runtimes["kata-qemu-runtime-rs"]["pod_annotations"], toml::Value::from(expected));
+        assert!(state(&root, K3S).unwrap().handler);
+    }
+}

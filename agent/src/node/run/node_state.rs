@@ -66,3 +66,25 @@ impl NodeState {
         status
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::BOOT;
+    use crate::testing::{Cluster, a_boot, node};
+
+    /// After an OS update, k3s starts while Kata's files are still being verified.
+    #[tokio::test]
+    async fn an_older_agent_s_kata_annotations_are_replaced_before_k3s_can_start() {
+        let old = "# Written by muster-agent; k3s reads it at each start.\npod_annotations = [\"io.katacontainers.*\"]\n";
+        for name in ["config-v3.toml.d/50-kata.toml", "config-v3.toml.tmpl"] {
+            let root = node(&Cluster::new(), 4);
+            let path = format!("/var/lib/rancher/k3s/agent/etc/containerd/{name}");
+            root.write(&path, old.as_bytes(), 0o644).unwrap();
+            root.publish(BOOT, &serde_json::to_vec(&a_boot()).unwrap()).unwrap();
+            NodeState::start(root.clone(), &root.path(BOOT)).await.unwrap();
+            let text = std::fs::read_to_string(root.path(&path)).unwrap();
+            assert!(text.contains("hypervisor.default_memory") && !text.contains('*'), "{text}");
+        }
+    }
+}

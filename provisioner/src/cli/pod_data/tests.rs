@@ -165,3 +165,20 @@ fn tolerations_match_as_in_kubernetes() {
         assert_eq!(pod.tolerates("a=1:NoExecute"), stays, "{toleration}");
     }
 }
+
+/// Such an agent takes every other file system for another disk, and does not know what leaving deletes.
+#[test]
+fn the_guess_of_an_older_agent_is_no_promise() {
+    let mut facts = facts();
+    let place = json!({
+        "kind": "volume", "path": "/mnt/photos", "owner": null, "bytes": 1, "is_partial": false, "is_on_other_disk": true,
+    });
+    facts.nodes[0].data.as_mut().unwrap().places[1] = serde_json::from_value(place).unwrap();
+    for loss in [Loss::Erased, Loss::Returned] {
+        let text = facts.describe_loss(loss);
+        assert!(text.contains("back it up first:\n  shop/photos-claim"), "{text}");
+        assert!(!text.contains("It is kept") && !text.contains("stays on the machine"), "{text}");
+    }
+    let text = facts.describe_loss(Loss::Erased);
+    assert!(text.contains("shop/photos-claim, shop/lvm-claim will be orphaned if"), "{text}");
+}

@@ -212,7 +212,12 @@ mod tests {
         std::fs::write(path("nvidiactl"), "").unwrap();
         assert!(!run().0, "there is no GPU");
         std::fs::write(path("nvidia0"), "").unwrap();
+        let (has_passed, said) = run();
+        assert!(!has_passed && said.contains("nvidia-uvm"), "{said}");
+        std::fs::write(path("nvidia-uvm"), "").unwrap();
         assert_eq!(run(), (true, format!("opened {}\n", path("nvidia0"))));
+        std::fs::remove_file(path("nvidia0")).unwrap();
+        assert!(!run().0, "there is only the driver");
     }
 
     /// Runs the scripts in busybox, without a container. `nslookup` only repeats the name that it gets.

@@ -6,6 +6,12 @@ pub fn unix_now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
 }
 
+/// Rounded to the nearest second, as in the name of a snapshot (pkg/etcd/snapshot.go).
+pub fn unix_now_rounded() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    now.as_secs() + u64::from(now.subsec_millis() >= 500)
+}
+
 pub fn rfc3339_now() -> String {
     rfc3339(unix_now())
 }

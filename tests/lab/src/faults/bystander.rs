@@ -27,7 +27,7 @@ const IP4_CONFIG: [u8; 4] = [0xd1, 0x6e, 0x44, 0x5b];
 
 /// The boot image has a driver for every NIC that this firmware can boot from, so one is forbidden.
 pub(super) fn setup(mut setup: Setup) -> Setup {
-    setup.config.set("image", "kernel_args", vec!["module_blacklist=e1000e"]);
+    setup.config.set("image", "kernel_args", vec!["modprobe.blacklist=e1000e"]);
     setup
 }
 

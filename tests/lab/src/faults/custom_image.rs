@@ -9,7 +9,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::path::Path;
 
-const ARGUMENT: &str = "pcie_aspm=off";
+/// An option of a driver that PID 1 loads. The kernel does not apply it by itself.
+const ARGUMENT: &str = "virtio-net.napi_weight=48";
+const OPTION_FILE: &str = "/sys/module/virtio_net/parameters/napi_weight";
 /// The kernel does not unpack its initramfs, so it panics before PID 1.
 const FATAL: &str = "initcall_blacklist=populate_rootfs";
 /// Fails unless the node has what Longhorn and Intel's GPUs need.
@@ -38,6 +40,8 @@ pub(super) fn run_test(site: &mut Site, bin: &Path) -> Result<Passed> {
     let (custom, command_line) = settle(site, since)?;
     let backports = running_kernel(site)?;
     ensure!(command_line.contains(ARGUMENT), "its command line is {command_line}");
+    let value = site.provisioner.ssh(&address(site)?, &format!("cat {OPTION_FILE}"))?;
+    ensure!(value.trim() == "48", "despite {ARGUMENT}, the driver has {value}");
     let script = format!("grep -q bpo /proc/version && htop --version && {WORKLOADS}");
     site.provisioner.ssh(&address(site)?, &script).with_context(|| format!("with kernel {backports}"))?;
     say(&format!("it runs kernel {backports} instead of {stable}, with {ARGUMENT} and htop"));

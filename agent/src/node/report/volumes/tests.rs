@@ -131,3 +131,21 @@ fn only_data_on_another_disk_survives() {
     assert_eq!(names(&lost), ["/var/mnt", "/var/mnt/memory"]);
     assert!(lost[0].bytes < 2 * BYTES, "{lost:?}");
 }
+
+/// A dead file server would block that thread for ever, and the runtime waits for it when the agent exits.
+#[test]
+fn the_periodic_measurement_takes_no_thread_of_the_runtime() {
+    let root = scratch();
+    fill(&root, "/var/db/table");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build().unwrap();
+    let (_release, released) = std::sync::mpsc::channel::<()>();
+    let _occupied = runtime.spawn_blocking(move || released.recv());
+    let mut volumes = Volumes::default();
+    let measured = async {
+        while volumes.look(&root, &Storage::default(), 0).volumes.is_empty() {
+            tokio::task::yield_now().await;
+        }
+    };
+    runtime.block_on(async { tokio::time::timeout(LIMIT / 3, measured).await }).unwrap();
+}

@@ -74,3 +74,16 @@ fn only_six_of_many_workers_download_a_snapshot() {
     };
     assert_eq!([1..=3, 4..=20].map(|nodes| nodes.filter(downloads).count()), [3, 6]);
 }
+
+#[tokio::test]
+async fn a_snapshot_whose_time_k3s_has_rounded_up_is_accepted() {
+    let (root, _) = sealed(&Cluster::new(), b"etcd");
+    saved(1, member()).save(&root).unwrap();
+    let directory = root.path(SNAPSHOTS);
+    std::fs::create_dir_all(&directory).unwrap();
+    let script = format!("#!/bin/sh\necho etcd >{directory:?}/{HOURLY}-mini-pc-1-$(($(date +%s) + 1))\n");
+    write_program(&root, K3S, script.as_bytes());
+    let shared = shared_status(&root, 1);
+    take(shared.clone(), identity()).await.unwrap();
+    assert!(shared.snapshot().is_some());
+}
