@@ -77,4 +77,20 @@ mod tests {
         let retry = Trial { boot: Some(InstanceId([2; 8])), ..trial };
         assert_eq!(read_failure(&root, &retry), failure(NOT_STARTED, false));
     }
+
+    /// An agent that hangs after its first round leaves the same record as a power cut.
+    #[test]
+    fn a_second_interruption_of_the_same_system_counts_as_its_failure() {
+        let root = scratch();
+        let is_excused = |(boot, image): (u8, u8)| {
+            let mut slot = a_marker().default_slot().unwrap().clone();
+            slot.image = muster_protocol::ids::Digest([image; 32]);
+            let boot = Some(InstanceId([boot; 8]));
+            let trial =
+                Trial { slot_id: SlotId::B, slot, state: TrialState::Started, boot, ready_within_s: 60 };
+            (0..2).for_each(|_| record_start(&root, &trial).unwrap());
+            read_failure(&root, &trial).interrupted
+        };
+        assert_eq!([(1, 7), (2, 7), (3, 7), (4, 8)].map(is_excused), [true, false, false, true]);
+    }
 }
