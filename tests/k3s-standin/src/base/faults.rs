@@ -17,6 +17,8 @@ pub enum Fault {
     KubeletNotReady,
     /// `--cluster-reset` does not begin.
     ResetWaits,
+    /// `--cluster-reset` rewrites the database, but never ends.
+    ResetHangs,
 }
 
 impl Fault {
@@ -27,6 +29,7 @@ impl Fault {
             Self::LearnerStalls => "learner-stalls",
             Self::KubeletNotReady => "kubelet-not-ready",
             Self::ResetWaits => "reset-waits",
+            Self::ResetHangs => "reset-hangs",
         }
     }
 }

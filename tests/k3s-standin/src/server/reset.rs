@@ -70,13 +70,13 @@ pub fn prepare(k3s: &K3s, etcd: &Path) -> anyhow::Result<()> {
         let name = crate::server::datastore::own_name(&k3s.paths.db().join("restored-name"), &k3s.node)?;
         std::fs::remove_file(k3s.paths.db().join("restored-name"))?;
         let me = Member { name: &name, ip: &k3s.ip };
-        // a new token gives the restored cluster a new ID, as seen on a real k3s
+        // k3s passes no token, so the cluster's ID and the member's depend only on this server's address
         let output = Command::new(&etcdutl)
             .args(["snapshot", "restore", snapshot, "--name", &name, "--data-dir"])
             .arg(&db)
             .args(["--initial-cluster", &format!("{name}={}", me.peer_url())])
             .args(["--initial-advertise-peer-urls", &me.peer_url()])
-            .args(["--initial-cluster-token", &crate::api::objects::uuid()])
+            .arg("--initial-cluster-token=")
             .output()
             .context("running etcdutl")?;
         if !output.status.success() {
@@ -84,6 +84,8 @@ pub fn prepare(k3s: &K3s, etcd: &Path) -> anyhow::Result<()> {
         }
         crate::base::paths::write(&k3s.paths.name_file(), 0o600, name.as_bytes())?;
     }
+    // as in k3s, a reset that is interrupted from here on leaves the flag behind
+    crate::base::paths::write(&k3s.paths.reset_flag(), 0o600, b"")?;
     Ok(())
 }
 
@@ -91,7 +93,7 @@ pub fn initial(k3s: &K3s) -> Initial {
     if k3s.settings.restore_path.is_some() { Initial::FromDisk } else { Initial::ForceNew }
 }
 
-/// Checks that etcd has one member, and writes the reset flag. Then k3s ends.
+/// Checks that etcd has one member. Then k3s ends.
 pub async fn finish(k3s: &K3s) -> anyhow::Result<()> {
     let members = k3s.gateway.members(std::time::Duration::from_secs(5)).await?;
     if members.len() != 1 {
@@ -105,7 +107,6 @@ pub async fn finish(k3s: &K3s) -> anyhow::Result<()> {
         log::warn("Updating bootstrap data on disk from datastore");
         unpack(&serde_json::from_slice(&kept.value)?, &k3s.paths)?;
     }
-    crate::base::paths::write(&k3s.paths.reset_flag(), 0o600, b"")?;
     Ok(())
 }
 

@@ -231,6 +231,10 @@ async fn try_live(
     if k3s.settings.cluster_reset {
         // the real k3s reads the datastore's bundle here and writes it to the disk
         reset::finish(k3s).await?;
+        if k3s.faults.is_on(Fault::ResetHangs) {
+            log::info("stand-in: stopped after the reset, because of a test's fault");
+            std::future::pending::<()>().await;
+        }
         return Err(End::Reset);
     }
     reset::keep_bundle(k3s).await?;

@@ -11,6 +11,7 @@ use std::fs;
 use std::process::Command;
 
 const KEPT: &str = "example.com/kept";
+const DATABASE: &str = "var/lib/rancher/k3s/server/db/etcd/member/snap/db";
 const RECOVERED: [&str; 5] = ["cluster", "recovered", "mini-pc-1", "--confirm", CLUSTER];
 
 #[test]
@@ -30,7 +31,14 @@ fn a_cluster_that_lost_its_quorum_goes_on_with_one_server() {
     });
     let told = cannot_recover(cluster.machine(1), &["--confirm", "other"]);
     assert!(told.contains("not confirmed") && told.contains("hint: "), "{told}");
-    the_power_fails_during_the_recovery(&cluster);
+    the_power_fails_during_the_recovery(&cluster, "reset-waits", || {
+        matches!(gate_record(cluster.machine(1)), GateRecord::Joining { .. })
+    });
+    the_power_fails_during_the_recovery(&cluster, "reset-hangs", || {
+        cluster.machine(1).count("agent.log", "stopped after the reset") == 1
+    });
+    // A container loses no writes with its power, as a disk may. Now only the recovery's copy has the data.
+    cluster.machine(1).put(DATABASE, b"half written");
     must(&mut recovery(cluster.machine(1), &["--confirm", CLUSTER]));
     cluster.wait("the first server is the only one", || cluster.etcd.voters(&[1]));
     cluster.wait("the provisioner knows", || cluster.provisioner.succeeds(&RECOVERED));
@@ -61,7 +69,7 @@ fn a_damaged_database_is_replaced_by_a_snapshot() {
     let before = cluster.etcd.answer(1).identity;
     let snapshot = cluster.machine(1).take_snapshot();
     cluster.machine(1).power_off();
-    cluster.machine(1).put("var/lib/rancher/k3s/server/db/etcd/member/snap/db", b"damaged");
+    cluster.machine(1).put(DATABASE, b"damaged");
     // The snapshot is a local file, although k3s also uploads snapshots.
     cluster.machine(1).put("etc/rancher/k3s/config.yaml.d/s3.yaml", b"etcd-s3: true\n");
     let starts = cluster.machine(1).starts();
@@ -75,15 +83,12 @@ fn a_damaged_database_is_replaced_by_a_snapshot() {
     cluster.wait("it is ready", || cluster.machine(1).is_ready());
 }
 
-/// The gate refuses k3s until the same command has ended.
-fn the_power_fails_during_the_recovery(cluster: &Watched) {
+/// `fault` halts k3s's reset at the point of the power cut. The gate refuses k3s until the same command has ended.
+fn the_power_fails_during_the_recovery(cluster: &Watched, fault: &str, is_halted: impl FnMut() -> bool) {
     let mut command = recovery(cluster.machine(1), &["--confirm", CLUSTER]);
-    // Otherwise the recovery may end before the power fails.
-    cluster.machine(1).set_fault(Some("reset-waits"));
+    cluster.machine(1).set_fault(Some(fault));
     cluster.machine(1).start(&mut command);
-    cluster.wait("k3s resets its database", || {
-        matches!(gate_record(cluster.machine(1)), GateRecord::Joining { .. })
-    });
+    cluster.wait(&format!("the recovery has reached {fault}"), is_halted);
     cluster.machine(1).power_off();
     cluster.machine(1).set_fault(None);
     let starts = cluster.machine(1).starts();
