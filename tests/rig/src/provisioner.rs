@@ -25,6 +25,11 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
+/// How `muster cluster restore` refuses until the servers have been silent for two minutes.
+pub const NOT_SILENT_YET: &[&str] = &["may still be alive", "is not lost", "try again in two minutes"];
+/// How a node's change is refused until an earlier change has ended.
+pub const BUSY: &str = "is busy";
+
 /// The exit code of a command that has given up waiting.
 const TIMED_OUT: i32 = 5;
 /// A service that recovers its store on a busy host starts slowly.
@@ -156,6 +161,17 @@ impl<H: Host> Provisioner<H> {
         let Output { code, stdout, stderr } = &output;
         let end = code.map_or("a signal".into(), |code| format!("code {code}"));
         ensure!(*code == Some(0), "`{}` exited with {end}: {stdout}{stderr}", command_line(args));
+        Ok(output)
+    }
+
+    /// Repeats a command while it is refused with one of these texts, which tell an operator to try again later. Any other
+    /// failure is an error.
+    pub fn check_after_refusals(&self, args: &[&str], refusals: &[&str], limit: Duration) -> Result<Output> {
+        let is_final = |output: &Output| {
+            output.code == Some(0) || !refusals.iter().any(|text| output.stderr.contains(text))
+        };
+        let output = poll(limit, || self.run(args, limit), is_final)?;
+        ensure!(output.code == Some(0), "`{}` failed: {}", command_line(args), output.stderr);
         Ok(output)
     }
 

@@ -4,14 +4,14 @@
 use super::{Run, checks, say, unless_stopped};
 use anyhow::{Result, bail};
 use rig::config::Declared;
-use rig::provisioner::{Output, Provisioner};
+use rig::provisioner::{BUSY, Output, Provisioner};
 use rig::status::{Machine, Status};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(15 * 60);
 /// For one `muster node reinstall`, which does not wait for the install.
-const ORDER: Duration = Duration::from_secs(60);
+const ORDER: Duration = Duration::from_mins(4);
 /// How long all servers may take to agree again.
 const SETTLE: Duration = Duration::from_secs(60);
 
@@ -81,6 +81,8 @@ impl Changing {
             if self.is_ordered {
                 say(&format!("muster node reinstall {name} --yes"));
                 text.lines().for_each(|line| println!("  {line}"));
+            } else if !text.contains(BUSY) {
+                bail!("`muster node reinstall {name}` was refused: {}", text.trim());
             }
             self.refused = text;
         }

@@ -4,8 +4,9 @@ use super::{Run, checks, unless_stopped};
 use crate::say;
 use anyhow::Result;
 use rig::config::Config;
+use rig::provisioner::NOT_SILENT_YET;
 use rig::status::Status;
-use rig::wait::{poll, wait_until};
+use rig::wait::wait_until;
 use std::time::{Duration, Instant};
 
 const INSTALL: Duration = Duration::from_mins(20);
@@ -100,7 +101,7 @@ impl Run<'_> {
         let (key, cluster) = (key.to_string_lossy(), config.text("cluster", "name")?);
         let arguments = ["cluster", "restore", "--recovery-key", &key, "--confirm", cluster];
         say("muster cluster restore");
-        poll(STEP, || Ok(provisioner.check(&arguments, COMMAND).map(drop)), Result::is_ok)?
+        provisioner.check_after_refusals(&arguments, NOT_SILENT_YET, STEP).map(drop)
     }
 }
 

@@ -12,7 +12,8 @@ use rig::config::{CLUSTER, Config, K3S, name};
 use rig::container::Container;
 use rig::lan::address;
 use rig::programs::KUBERNETES;
-use rig::wait::clock_ms;
+use rig::provisioner::NOT_SILENT_YET;
+use rig::wait::{LIMIT, clock_ms};
 use std::fs;
 use std::ops::Deref;
 use std::path::PathBuf;
@@ -86,7 +87,10 @@ fn a_new_machine_starts_from_the_snapshot_and_a_server_with_its_old_disk_joins()
     fs::remove_file(cluster.machine(1).key_path()).unwrap();
     cluster.follow("Restore the cluster");
     cluster.servers().for_each(Container::power_on);
-    cluster.wait("the new machine has a key", || cluster.machine(1).key().is_some());
+    cluster.wait("the new machine has asked for admission", || {
+        let shown = cluster.provisioner.run(&["node", "show", &name(1)], LIMIT).unwrap().stdout;
+        cluster.machine(1).key().is_some_and(|key| shown.contains(&key.public().fingerprint().to_string()))
+    });
     cluster.follow("A server is a new machine");
     cluster.follow("Switch the servers on");
     cluster.is_back();
@@ -217,9 +221,9 @@ impl Disaster {
                 // Without a terminal, the option stands for the typed name. The page says to repeat the command.
                 ["muster", arguments @ ..] if arguments.starts_with(&["cluster", "restore"]) => {
                     let arguments = [arguments, &["--confirm", CLUSTER]].concat();
-                    self.wait(command, || self.provisioner.succeeds(&arguments));
+                    self.provisioner.check_after_refusals(&arguments, NOT_SILENT_YET, LIMIT).unwrap();
                 }
-                ["muster", arguments @ ..] => self.wait(command, || self.provisioner.succeeds(arguments)),
+                ["muster", arguments @ ..] => drop(self.provisioner.must(arguments)),
                 _ => panic!("the page has an unknown command: {command}"),
             }
         }

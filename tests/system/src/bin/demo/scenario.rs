@@ -111,11 +111,7 @@ fn replace_server(cluster: &Cluster, screen: &mut Screen) {
         !matches!(state, Some("ready" | "degraded" | "installed" | "joining"))
     });
     println!("It is still an etcd member, so Muster reinstalls it only when you ask:");
-    println!("$ muster node reinstall {UNLUCKY} --yes");
-    // On a busy host, another server may miss one health check just now. The command is then refused.
-    rig::wait::wait("the reinstall is accepted", || {
-        cluster.provisioner.succeeds(&["node", "reinstall", UNLUCKY, "--yes"])
-    });
+    muster(cluster, &["node", "reinstall", UNLUCKY, "--yes"]);
     screen.until(cluster, "the server has rejoined", Status::is_settled);
 }
 

@@ -50,9 +50,7 @@ fn a_replacement_goes_on_after_any_fault() {
 
 fn a_fault(cluster: &Watched, fault: Fault, phase: &str) {
     let before = cluster.machine(N).order();
-    cluster.wait("it may be replaced", || {
-        cluster.provisioner.succeeds(&["node", "reinstall", &name(N), "--yes"])
-    });
+    cluster.provisioner.must(&["node", "reinstall", &name(N), "--yes"]);
     let mut is_injected = false;
     cluster.wait(&format!("it is replaced after {fault:?} in {phase:?}"), || {
         let now = cluster.change(N);

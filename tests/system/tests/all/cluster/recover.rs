@@ -7,6 +7,8 @@ use rig::config::CLUSTER;
 use rig::config::name;
 use rig::container::Container;
 use rig::programs;
+use rig::provisioner::BUSY;
+use rig::wait::LIMIT;
 use std::fs;
 use std::process::Command;
 
@@ -40,8 +42,8 @@ fn a_cluster_that_lost_its_quorum_goes_on_with_one_server() {
     // A container loses no writes with its power, as a disk may. Now only the recovery's copy has the data.
     cluster.machine(1).put(DATABASE, b"half written");
     must(&mut recovery(cluster.machine(1), &["--confirm", CLUSTER]));
+    cluster.provisioner.must(&RECOVERED);
     cluster.wait("the first server is the only one", || cluster.etcd.voters(&[1]));
-    cluster.wait("the provisioner knows", || cluster.provisioner.succeeds(&RECOVERED));
     assert!(has_value(&cluster), "what was acknowledged is still there");
 
     // Together they had a quorum of the old cluster.
@@ -76,9 +78,9 @@ fn a_damaged_database_is_replaced_by_a_snapshot() {
     cluster.machine(1).power_on();
     cluster.wait("k3s fails", || cluster.machine(1).starts() > starts);
     must(&mut recovery(cluster.machine(1), &["--snapshot", &snapshot, "--confirm", CLUSTER]));
+    cluster.provisioner.must(&RECOVERED);
     cluster.wait("it is the only server again", || cluster.etcd.voters(&[1]));
     assert_ne!(cluster.etcd.answer(1).identity, before);
-    cluster.wait("the provisioner knows", || cluster.provisioner.succeeds(&RECOVERED));
     assert!(has_value(&cluster));
     cluster.wait("it is ready", || cluster.machine(1).is_ready());
 }
@@ -114,7 +116,8 @@ fn cannot_recover(server: &Container, options: &[&str]) -> String {
 
 fn comes_back(cluster: &Watched, n: u8) {
     let ask = ["node", "reinstall", &name(n), "--yes"];
-    cluster.wait("it is to be replaced", || cluster.provisioner.succeeds(&ask));
+    // An old server may have begun to rejoin by itself.
+    cluster.provisioner.check_after_refusals(&ask, &[BUSY], LIMIT).unwrap();
     cluster.wait("it is to restart", || cluster.machine(n).went_off());
     assert!(cluster.machine(n).restart(&cluster.provisioner), "it is reinstalled");
     cluster.wait("it is a voter", || cluster.etcd.carry_on(&[1, n]) && cluster.etcd.listed(1, n).is_some());

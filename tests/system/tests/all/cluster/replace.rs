@@ -4,6 +4,7 @@ use super::Watched;
 use rig::clients::writer::Writer;
 use rig::config::name;
 use rig::lan::address;
+use std::time::Duration;
 
 #[test]
 #[ignore = "slow; needs machines"]
@@ -22,6 +23,43 @@ fn a_server_is_replaced_running_failed_and_as_the_leader() {
     replace_dead(&cluster, "dead-leader", leader);
     a_worker_is_reinstalled(&cluster);
     cluster.nothing_went_wrong();
+}
+
+/// Each reinstall is cancelled, so that the server returns with its disk. The test above completes them.
+#[test]
+#[ignore = "soak: part of `make soak`"]
+fn a_reinstall_is_accepted_at_the_first_try_after_each_of_ten_power_cuts() {
+    let cluster = Watched::new(3, 0);
+    let muster = &cluster.provisioner;
+    let is_whole = || {
+        cluster.etcd.three_voters()
+            && (1..=3).all(|n| cluster.machine(n).is_ready())
+            && muster.lock().is_none()
+    };
+    cluster.power_on();
+    for cut in 0..10_u64 {
+        cluster.wait("three servers are ready", is_whole);
+        let leader = leader(&cluster);
+        let n = if cut.is_multiple_of(3) { leader } else { leader % 3 + 1 };
+        let cable = cluster.lan.port(&name(n));
+        // Otherwise the host's kernel would refuse connections in its place, and no probe would time out.
+        cable.link(false).unwrap();
+        cluster.machine(n).power_off();
+        // This only shortens the command's attempt to ask the dead server for its pod data.
+        cluster.lan.provisioner().ip(&["neigh", "flush", "to", &address(n).to_string()]).unwrap();
+        let delay = Duration::from_millis(cut * 800);
+        netns::stop::pause(delay).unwrap();
+        muster.must(&["node", "reinstall", &name(n), "--yes"]);
+        assert_eq!(cluster.change(n).unwrap().0, "replace");
+        cluster.note(&format!(
+            "accepted for server {n}, asked {delay:?} after the cut; the leader was {leader}"
+        ));
+        muster.must(&["node", "cancel", &name(n)]);
+        cable.link(true).unwrap();
+        cluster.machine(n).power_on();
+    }
+    cluster.wait("three servers are ready", is_whole);
+    cluster.etcd.assert_one_cluster_and_one_change_at_a_time();
 }
 
 fn leader(cluster: &Watched) -> u8 {
@@ -66,7 +104,6 @@ fn replace_dead(cluster: &Watched, title: &'static str, n: u8) {
     let others = others(n);
     let writer = Writer::start(cluster, &[others[0], others[1]].map(address)).unwrap();
     cluster.machine(n).power_off();
-    cluster.wait("the others have a leader", || cluster.etcd.carry_on(&others));
     order(cluster, n);
     cluster
         .wait("it has left the cluster", || cluster.change(n).is_some_and(|(_, phase)| phase == "restart"));
@@ -83,10 +120,11 @@ fn others(n: u8) -> Vec<u8> {
 
 fn order(cluster: &Watched, n: u8) {
     let ask = ["node", "reinstall", &name(n)];
-    // The servers must have been connected for some seconds. Without `--yes` nothing happens.
-    cluster.wait("it may be replaced", || cluster.provisioner.refused(&ask).contains("not confirmed"));
-    cluster.note(&cluster.provisioner.refused(&ask));
-    cluster.wait("it is to be replaced", || cluster.provisioner.succeeds(&[ask[0], ask[1], ask[2], "--yes"]));
+    // Without `--yes` nothing happens.
+    let question = cluster.provisioner.refused(&ask);
+    assert!(question.contains("not confirmed"), "{question}");
+    cluster.note(&question);
+    cluster.provisioner.must(&[ask[0], ask[1], ask[2], "--yes"]);
 }
 
 fn joins_again(cluster: &Watched, n: u8) {

@@ -80,8 +80,7 @@ fn an_application_keeps_its_data_and_its_budget_through_all_changes() {
         }
     });
     during("server replacement", &|| {
-        let reinstall = ["node", "reinstall", "mini-pc-2", "--yes"];
-        cluster.wait("the replacement begins", || muster.succeeds(&reinstall));
+        muster.must(&["node", "reinstall", "mini-pc-2", "--yes"]);
         cluster.wait("it is installed again", || cluster.machine(2).installs() == 2);
     });
     // The stand-in runs CoreDNS all the same, so Muster's second replica would show.

@@ -38,7 +38,7 @@ fn only_the_chosen_disk_is_installed_and_reinstalled() {
     // The provisioner learns of this only when the machine restarts for its reinstall.
     connect_without_serial(worker, "nvme0n1", 2);
     connect_without_serial(worker, "sda", 1);
-    cluster.wait("the reinstall is accepted", || muster.succeeds(&["node", "reinstall", &name(4), "--yes"]));
+    muster.must(&["node", "reinstall", &name(4), "--yes"]);
     cluster.wait("it is reinstalled", || worker.count("agent.log", "step mark done") == 2);
     assert_eq!(worker.path("dev/sda").metadata().unwrap().blocks(), 0, "the other disk was written to");
 }
