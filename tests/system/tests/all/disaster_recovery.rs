@@ -5,7 +5,7 @@
 
 use muster::recovery::{backup::find, snapshot};
 use muster_protocol::backup::Backup;
-use muster_protocol::wire;
+use muster_protocol::{lan, wire};
 use rig::clients::web;
 use rig::cluster::{Cluster, Mode};
 use rig::config::{CLUSTER, Config, K3S, name};
@@ -95,6 +95,89 @@ fn a_new_machine_starts_from_the_snapshot_and_a_server_with_its_old_disk_joins()
     cluster.follow("Switch the servers on");
     cluster.is_back();
     assert_eq!(cluster.machine(3).installs(), 1, "its disk was not erased");
+}
+
+/// The second restore uses the snapshot that the worker has kept from before the first.
+#[test]
+#[ignore = "soak: part of `make soak`"]
+fn a_second_restore_keeps_its_data_although_two_old_servers_come_back() {
+    let cluster = Disaster::new(Mode::Light, 3);
+    let muster = &cluster.provisioner;
+    cluster.lose_the_servers(&[1, 2, 3]);
+    cluster.restore_the_cluster();
+    assert!(write_secret(cluster.machine(1), "abandoned"));
+    cluster.lose_the_servers(&[]);
+
+    let script = "cat /var/lib/muster/snapshot-before-restore-*";
+    let kept = cluster.machine(WORKER).inside("sh").args(["-c", script]).output().unwrap();
+    assert!(kept.status.success(), "the worker has no snapshot from before the restore");
+    let file = cluster.dir.join("kept-snapshot");
+    fs::write(&file, kept.stdout).unwrap();
+    let key = cluster.recovery_key();
+    let restore = [
+        "cluster",
+        "restore",
+        "--recovery-key",
+        &key,
+        "--confirm",
+        CLUSTER,
+        "--from",
+        file.to_str().unwrap(),
+    ];
+    let plan = muster.check_after_refusals(&restore, NOT_SILENT_YET, LIMIT).unwrap().stderr;
+    let first = cluster.servers().find(|server| plan.contains(&format!("2. {} (key", server.name))).unwrap();
+    first.power_on();
+    cluster.wait("it has started from the snapshot", || muster.status().cluster.state == "up");
+    assert!(write_secret(first, "early"));
+
+    // The others hear nothing of the restore, and run the old cluster before they meet the restored server.
+    muster.stop();
+    cluster.lan.drop_port(lan::PORT, true).unwrap();
+    first.power_off();
+    let old_servers = || cluster.servers().filter(|server| server.n != first.n);
+    old_servers().for_each(Container::power_on);
+    cluster.wait("the old cluster runs", || old_servers().all(|server| has_secret(server, "abandoned")));
+    first.power_on();
+    cluster.wait("the restored server answers", || has_secret(first, "kept"));
+    let mut written = vec!["kept".to_owned(), "early".to_owned()];
+    // This takes longer than an election of etcd.
+    for second in 0..15 {
+        let secret = format!("late-{second}");
+        assert!(write_secret(first, &secret) && has_secret(first, "early"), "the old cluster has taken over");
+        written.push(secret);
+        netns::stop::pause(Duration::from_secs(1)).unwrap();
+    }
+    assert!(
+        old_servers().all(|server| has_secret(server, "abandoned")),
+        "both clusters have run side by side"
+    );
+
+    cluster.lan.drop_port(lan::PORT, false).unwrap();
+    muster.serve();
+    cluster.wait("the old servers have joined", || {
+        old_servers().all(|server| has_secret(server, "early")) && cluster.is_ready()
+    });
+    for server in cluster.servers() {
+        let lost = Vec::from_iter(written.iter().filter(|secret| !has_secret(server, secret)));
+        assert!(lost.is_empty() && !has_secret(server, "abandoned"), "{} lacks {lost:?}", server.name);
+    }
+
+    // The command asks its questions before the provisioner finds that this cluster is alive.
+    let refusal = |options: &[&str]| muster.refused(&[restore.as_slice(), options].concat());
+    let told = refusal(&["--first", "mini-pc-1"]);
+    assert!(told.contains("not confirmed") && told.contains("--old-servers-off"), "{told}");
+    let told = refusal(&["--first", "mini-pc-1", "--old-servers-off"]);
+    assert!(told.contains("the cluster is not lost"), "{told}");
+}
+
+/// Returns whether the server has acknowledged it.
+fn write_secret(server: &Container, secret: &str) -> bool {
+    server.put("secret.yaml", SECRET.replace("kept", secret).as_bytes());
+    server.kubectl(&["apply", "--server-side", "-f", "/run/machine/secret.yaml"]).is_some()
+}
+
+fn has_secret(server: &Container, secret: &str) -> bool {
+    server.kubectl(&["get", "secret", secret, "-o", "json"]).is_some_and(|found| found.contains("c2VzYW1l"))
 }
 
 /// A cluster with a worker and a Secret, and what is known of it before the disaster.
