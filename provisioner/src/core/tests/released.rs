@@ -20,7 +20,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 /// Each release's commit, and how many machines its cluster has.
-const RELEASES: [(&str, usize); 2] = [("e636d78", 4), ("1d96fe6c", 7)];
+const RELEASES: [(&str, usize); 3] = [("e636d78", 4), ("1d96fe6c", 7), ("d9ec3ee4", 6)];
 const NOW: Now = Now { mono_ms: 1_000, unix_ms: 2_000_000_000_000, clock: true };
 
 /// A copy of one release's samples.
@@ -87,30 +87,40 @@ fn the_cluster_of_each_release_can_be_restored() {
 }
 
 #[test]
-fn the_backup_that_a_node_of_1d96fe6c_kept_makes_a_new_provisioner() {
-    let samples = Samples::of("1d96fe6c");
-    let backup = std::fs::read(samples.of_server("backup")).unwrap();
-    let backup = find::open(&backup, &samples.recovery_key()).unwrap();
-    let state = StateDir::new(samples.0.path().join("restored"));
-    let bob = Operator { name: "bob".into(), key: SecretKey::from_seed([0xb0; 32]).public() };
-    let (content, generation) = (Content::read(&backup.content).unwrap(), backup.number.generation + 1);
-    restore::restore(&state, &backup, &content, &bob, generation, NOW.unix_ms).unwrap();
-    assert_knows_its_cluster(samples.open(&state), 7);
+fn the_backup_of_an_earlier_release_makes_a_new_provisioner() {
+    for &(commit, machines) in &RELEASES[1..] {
+        let samples = Samples::of(commit);
+        let backup = std::fs::read(samples.of_server("backup")).unwrap();
+        let backup = find::open(&backup, &samples.recovery_key()).unwrap();
+        let state = StateDir::new(samples.0.path().join("restored"));
+        let bob = Operator { name: "bob".into(), key: SecretKey::from_seed([0xb0; 32]).public() };
+        let (content, generation) = (Content::read(&backup.content).unwrap(), backup.number.generation + 1);
+        restore::restore(&state, &backup, &content, &bob, generation, NOW.unix_ms).unwrap();
+        assert_knows_its_cluster(samples.open(&state), machines);
+    }
 }
 
 #[test]
-fn the_snapshot_that_a_node_of_1d96fe6c_kept_opens_with_the_recovery_key() {
-    let samples = Samples::of("1d96fe6c");
-    let (path, cluster) =
-        (samples.of_server("snapshot"), read_trust(&samples.state().trust()).unwrap().cluster);
-    assert_eq!(FoundSnapshot::in_file(&path, cluster).unwrap().snapshot.k3s, "v1.36.3+k3s1");
-    let server = SecretKey::from_seed([2; 32]);
-    let from = snapshot::for_server(&path, cluster, &samples.recovery_key(), &server.public()).unwrap();
-    assert!(SnapshotKeys::open(&from.keys, cluster, &server).unwrap().server_token.starts_with("K10"));
+fn the_snapshot_of_an_earlier_release_opens_with_the_recovery_key() {
+    for commit in ["1d96fe6c", "d9ec3ee4"] {
+        let samples = Samples::of(commit);
+        let (path, cluster) =
+            (samples.of_server("snapshot"), read_trust(&samples.state().trust()).unwrap().cluster);
+        assert_eq!(FoundSnapshot::in_file(&path, cluster).unwrap().snapshot.k3s, "v1.36.3+k3s1");
+        let server = SecretKey::from_seed([2; 32]);
+        let from = snapshot::for_server(&path, cluster, &samples.recovery_key(), &server.public()).unwrap();
+        assert!(SnapshotKeys::open(&from.keys, cluster, &server).unwrap().server_token.starts_with("K10"));
+    }
 }
 
 #[test]
 fn the_status_that_1d96fe6c_left_with_an_operator_is_read() {
     let text = include_str!("../../../../tests/samples/1d96fe6c/muster/xdg/muster/sharpi/status.json");
     assert_eq!(serde_json::from_str::<ClusterStatus>(text).unwrap().machines.len(), 7);
+}
+
+#[test]
+fn the_status_that_d9ec3ee4_left_with_an_operator_is_read() {
+    let text = include_str!("../../../../tests/samples/d9ec3ee4/muster/xdg/muster/home/status.json");
+    assert_eq!(serde_json::from_str::<ClusterStatus>(text).unwrap().machines.len(), 6);
 }

@@ -91,6 +91,9 @@ async fn a_node_of_an_earlier_release_starts_with_its_files() {
         ("1d96fe6c", "mini-pc-1", Role::Server),
         ("1d96fe6c", "mini-pc-4", Role::Worker),
         ("1d96fe6c", "dgx-spark-1", Role::Worker),
+        ("d9ec3ee4", "mini-pc-1", Role::Server),
+        ("d9ec3ee4", "mini-pc-4", Role::Worker),
+        ("d9ec3ee4", "rtx-host-1", Role::Worker),
     ] {
         let root = scratch();
         let from = sample_of(commit, &format!("nodes/{name}")).path("/.");

@@ -63,7 +63,7 @@ fn save(root: &Root, boots: &Boots) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::scratch;
+    use crate::testing::{sample_of, scratch};
     use muster_protocol::health::Health;
     use muster_protocol::status::Evidence;
 
@@ -88,5 +88,11 @@ mod tests {
         assert_eq!(start("e", 10), 1);
         root.write(BOOTS, b"\x01{", 0o600).unwrap();
         assert_eq!(start("f", 10), 0);
+    }
+
+    #[test]
+    fn the_boots_that_d9ec3ee4_recorded_are_read() {
+        let boots: Boots = sample_of("d9ec3ee4", "nodes/mini-pc-1").load(BOOTS).unwrap().unwrap();
+        assert!(boots.running.is_some());
     }
 }

@@ -65,14 +65,16 @@ async fn an_empty_server_starts_from_the_snapshot_of_its_grant_and_begins_again_
 }
 
 #[test]
-fn the_snapshot_that_a_node_of_1d96fe6c_kept_is_verified_and_decrypted() {
-    let (node, to) = (sample_of("1d96fe6c", "nodes/mini-pc-1"), scratch());
-    let cluster = node.trust().unwrap().unwrap().cluster;
-    let bytes = load(&node.path(SNAPSHOT), cluster).unwrap().unwrap().snapshot.bytes;
-    let hex = text(&sample_of("1d96fe6c", "muster/state"), "/keys/recovery.key");
-    let seed = std::array::from_fn(|at| u8::from_str_radix(&hex[2 * at..][..2], 16).unwrap());
-    let file = File::open(node.path(SNAPSHOT)).unwrap();
-    let (keys, _) = read_box(0, bytes, |into, at| file.read_exact_at(into, at)).unwrap().unwrap();
-    let keys = SnapshotKeys::open(&keys, cluster, &SecretKey::from_seed(seed)).unwrap();
-    decrypt(cluster, &keys, &node.path(SNAPSHOT), &to.path("/plain")).unwrap();
+fn the_snapshot_of_an_earlier_release_is_verified_and_decrypted() {
+    for commit in ["1d96fe6c", "d9ec3ee4"] {
+        let (node, to) = (sample_of(commit, "nodes/mini-pc-1"), scratch());
+        let cluster = node.trust().unwrap().unwrap().cluster;
+        let bytes = load(&node.path(SNAPSHOT), cluster).unwrap().unwrap().snapshot.bytes;
+        let hex = text(&sample_of(commit, "muster/state"), "/keys/recovery.key");
+        let seed = std::array::from_fn(|at| u8::from_str_radix(&hex[2 * at..][..2], 16).unwrap());
+        let file = File::open(node.path(SNAPSHOT)).unwrap();
+        let (keys, _) = read_box(0, bytes, |into, at| file.read_exact_at(into, at)).unwrap().unwrap();
+        let keys = SnapshotKeys::open(&keys, cluster, &SecretKey::from_seed(seed)).unwrap();
+        decrypt(cluster, &keys, &node.path(SNAPSHOT), &to.path("/plain")).unwrap();
+    }
 }
