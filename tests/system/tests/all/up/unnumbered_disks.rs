@@ -1,6 +1,7 @@
 //! `muster up` installs machines whose disks have no serial number. One has two equal disks, which later swap ports.
+//! For comparison, a server has two disks with serial numbers, and the operator chooses the one with data.
 
-use super::{add_machines, operate};
+use super::{add_machines, operate, put_windows};
 use rig::cluster::{Cluster, Mode};
 use rig::config::{Config, K3S, name};
 use rig::container::Container;
@@ -16,9 +17,12 @@ fn only_the_chosen_disk_is_installed_and_reinstalled() {
     Mode::Light.requirements().unwrap();
     let mut cluster = Cluster::temporary();
     add_machines(&mut cluster, None);
-    for n in 1..=4 {
+    for n in [1, 2, 4] {
         connect_without_serial(cluster.machine(n), "nvme0n1", 1);
     }
+    let server = cluster.machine(3);
+    put_windows(server);
+    server.add_data_disk("SPARE");
     let worker = cluster.machine(4);
     worker.add_data_disk("");
     connect_without_serial(worker, "sda", 2);
@@ -32,7 +36,12 @@ fn only_the_chosen_disk_is_installed_and_reinstalled() {
     let mut up = muster.muster(&["up", "--no-verify", "--no-doctor"]);
     up.env("MUSTER_RELEASES", MIRROR).env("HOME", &muster.dir).env_remove("SUDO_USER");
     let terminal = Terminal::start(up).unwrap();
-    assert_eq!(operate(&cluster, &terminal, &[("Disk to install on", "nvme0n1")], |_| false), Some(0));
+    // The server has no `sdz`, so its question is repeated.
+    let answers = ["sdz", "nvme0n1", "nvme0n1"].map(|disk| ("Disk to install on", disk));
+    assert_eq!(operate(&cluster, &terminal, &answers, |_| false), Some(0));
+    assert!(terminal.raw().contains(&format!("of {} has data", name(3))));
+    assert!(Config::read(&muster.config_file()).unwrap().machine(&name(3)).get("disk").is_some());
+    assert_eq!(server.path("dev/sda").metadata().unwrap().blocks(), 0, "the empty disk was written to");
     assert!(Config::read(&muster.config_file()).unwrap().machine(&name(4)).get("disk").is_none());
 
     // The provisioner learns of this only when the machine restarts for its reinstall.
