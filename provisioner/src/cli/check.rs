@@ -308,4 +308,13 @@ mod tests {
         assert!(warned([10, 77, 0, 11]).contains("the address of `one`, is the address of this host"));
         assert!(warned([10, 43, 7, 1]).contains("k3s uses 10.43.0.0/16"));
     }
+
+    #[test]
+    fn a_k3s_with_an_old_etcd_gets_a_warning() {
+        for (version, is_old) in [("v1.34.3", true), ("v1.36.1", true), ("v1.36.2", false)] {
+            let text = include_str!("../../tests/fixtures/config/sound.toml").replace("v1.36.3", version);
+            let config = config::parse("t", &text).unwrap().usable("t", &[]).unwrap();
+            assert_eq!(warnings(&config).concat().contains("etcd"), is_old, "{version}");
+        }
+    }
 }

@@ -151,4 +151,31 @@ mod tests {
         assert_eq!(of(&[&new, &old]), old);
         assert_eq!(of(&[&new, &new]), new);
     }
+
+    /// It has the server `one` and the worker `two`.
+    fn config_with(k3s: &str) -> Config {
+        let text = include_str!("../../tests/fixtures/config/sound.toml");
+        crate::config::parse("t", &text.replace("v1.36.3", k3s)).unwrap()
+    }
+
+    fn installed_with(node: &str, k3s: &str) -> BTreeMap<NodeName, Versions> {
+        BTreeMap::from([(node.parse().unwrap(), Versions { k3s: format!("{k3s}+k3s1"), kata: None })])
+    }
+
+    #[test]
+    fn a_server_needs_a_recent_etcd_before_v1_37() {
+        for (node, has, applied, new, is_refused) in [
+            ("one", "v1.36.1", "v1.36.1", "v1.37.0", true),
+            ("one", "v1.36.1", "v1.36.6", "v1.37.0", true),
+            ("one", "v1.36.2", "v1.36.2", "v1.37.0", false),
+            ("one", "v1.36.0", "v1.36.0", "v1.36.1", false),
+            ("one", "v1.36.1", "v1.37.0", "v1.37.0", false),
+            ("one", "v1.33.4", "v1.33.4", "v1.34.3", false),
+            ("two", "v1.36.1", "v1.36.1", "v1.37.0", false),
+        ] {
+            let installed = installed_with(node, has);
+            let found = crate::cluster::edits::refusals(&config_with(applied), &config_with(new), &installed);
+            assert_eq!(found.len(), usize::from(is_refused), "{node} {has} {applied} {new}: {found:?}");
+        }
+    }
 }

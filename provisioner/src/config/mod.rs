@@ -197,4 +197,36 @@ mod tests {
         assert_eq!(config.machines.len(), 7);
         assert_eq!(config.servers().count(), 3);
     }
+
+    #[test]
+    fn the_pod_network_has_a_range_for_each_machine() {
+        // The file has a server and a worker, so `ha` needs two more machines.
+        for (topology, prefix, argument, fits) in [
+            ("single", 23, "v=2", true),
+            ("single", 24, "v=2", false),
+            ("single", 25, "v=2", false),
+            ("ha", 22, "v=2", true),
+            ("ha", 23, "v=2", false),
+            ("single", 24, "node-cidr-mask-size=25", true),
+            ("single", 24, "--node-cidr-mask-size-ipv4=25", true),
+            ("single", 16, "node-cidr-mask-size=16", false),
+        ] {
+            let extra = format!(
+                "[k3s.extra]\ncluster-cidr = '10.52.0.0/{prefix}'\nkube-controller-manager-arg = ['{argument}']\n"
+            );
+            let config = parse("t", &(SOUND.replace("single", topology) + &extra)).unwrap();
+            assert_eq!(config.clone().usable("t", &[]).is_ok(), fits, "{topology} {extra}");
+            assert!(config.clone().usable("t", &config.unusable).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_huge_file_is_refused_before_it_is_parsed() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (bytes, is_read) in [(1 << 20, true), ((1 << 20) + 1, false)] {
+            fs::write(file.path(), SOUND.to_owned() + &"#".repeat(bytes - SOUND.len())).unwrap();
+            assert_eq!(load(file.path()).is_ok(), is_read);
+            assert_eq!(edit::Draft::new(file.path(), |text| Ok(text.into())).is_ok(), is_read);
+        }
+    }
 }

@@ -2,8 +2,10 @@
 //!
 //! Their comments say what the output must name (`# names:`), and which addresses are in use on the LAN.
 
-use crate::support::home::{EXAMPLE, Home};
+use crate::support::home::{EXAMPLE, Home, config};
 use crate::support::lan::QuietLan;
+use muster::store::Store;
+use muster::store::rows::{APPLIED, AppliedRow};
 use std::path::Path;
 
 /// Each file with the exit code, and a word in the line that names its subject.
@@ -66,4 +68,22 @@ fn the_json_has_the_counts_and_every_finding() {
         first["level"] == "warning" && first["hint"].as_str().unwrap().contains("authorized_keys"),
         "{out}"
     );
+}
+
+#[test]
+#[ignore = "needs namespaces, ethtool, nft"]
+fn a_small_pod_network_that_was_applied_is_only_a_warning() {
+    let with_pods =
+        |prefix: u8| format!("{}\n[k3s.extra]\ncluster-cidr = '10.52.0.0/{prefix}'\n", config("lab"));
+    let lan = QuietLan::with(&[]);
+    let home = Home::new(&config("lab"));
+    // An earlier release has accepted it.
+    let row = AppliedRow { text: with_pods(25), at_unix_ms: 1, by: None };
+    Store::open(&home.state().store()).unwrap().write(|tx| tx.put(APPLIED, "config", &row)).unwrap();
+    let _service = home.serve(lan.provisioner());
+    for (prefix, code) in [(25, 0), (26, REFUSED)] {
+        std::fs::write(home.path("cluster.toml"), with_pods(prefix)).unwrap();
+        let output = home.on(lan.provisioner(), &["check"]);
+        assert!(output.code == Some(code) && output.stderr.contains("has room for 0"), "{}", output.stderr);
+    }
 }

@@ -173,4 +173,9 @@ mod tests {
             assert!(networks_beside(lan.parse().unwrap())[0].starts_with(pods), "{lan}");
         }
     }
+
+    #[test]
+    fn the_default_k3s_has_the_security_fixes_of_v1_36_5() {
+        assert!(crate::cluster::versions::may_follow("v1.36.5+k3s1", K3S).is_ok());
+    }
 }

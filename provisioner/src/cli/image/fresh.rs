@@ -90,4 +90,20 @@ mod tests {
         std::fs::write(&script, "[ $1 = --check ]").unwrap();
         assert!(check().unwrap().build().is_err());
     }
+
+    #[test]
+    fn a_host_with_large_pages_builds_only_for_its_own_architecture() {
+        let cache = tempfile::tempdir().unwrap();
+        for arch in ["x86_64", "aarch64"] {
+            let output = Command::new("bash")
+                .args(["-c", r#"getconf() { echo 16384; }; export -f getconf; bash "$0" --check "$1""#])
+                .args([concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/fresh-images.sh"), arch])
+                .env("MUSTER_CACHE", cache.path())
+                .env_remove("SUDO_UID")
+                .output()
+                .unwrap();
+            let obstacle = String::from_utf8_lossy(&output.stdout);
+            assert_eq!(obstacle.contains("kernel8.img"), arch != std::env::consts::ARCH, "{output:?}");
+        }
+    }
 }
