@@ -57,3 +57,15 @@ pub(super) fn refused(refusal: OperatorError) -> Answer {
     let Hinted { message, hint } = Hinted::of_error(&refusal);
     problem(status, &message, hint.as_deref())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_state_disk_is_named_in_the_answer() {
+        let full = redb::StorageError::Io(std::io::ErrorKind::StorageFull.into());
+        let body = String::from_utf8(refused(OperatorError::Store(full.into())).body).unwrap();
+        assert!(body.contains("is full") && body.contains("df -h"), "{body}");
+    }
+}

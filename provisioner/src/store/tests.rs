@@ -106,5 +106,6 @@ fn a_damaged_file_is_refused_without_a_panic() {
     let folder = tempdir().unwrap();
     let path = folder.path().join("store.redb");
     std::fs::write(&path, vec![0x5a; 20_000]).unwrap();
-    assert!(Store::open(&path).is_err());
+    let error = Store::open(&path).err().unwrap().to_string();
+    assert!(error.contains("store.redb") && error.contains("muster restore"), "{error}");
 }
