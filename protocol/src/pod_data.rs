@@ -44,8 +44,25 @@ pub struct DataPlace {
     pub bytes: u64,
     /// Measuring was cut short, so `bytes` is a lower bound.
     pub is_partial: bool,
-    /// It is neither on the file system of `/var` nor in memory, so a reinstall keeps it.
+    /// For older readers: a reinstall keeps it. Older agents say so of every file system but that of `/var`.
     pub is_on_other_disk: bool,
+    /// `None` from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after_reinstall: Option<Fate>,
+    /// When an adopted machine leaves the cluster. `None` from older agents and installed nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after_leaving: Option<Fate>,
+}
+
+/// What a change does to the data in a place.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Fate {
+    Lost,
+    Kept,
+    /// The node can prove neither.
+    #[serde(other)]
+    Unknown,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

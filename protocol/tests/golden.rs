@@ -19,7 +19,7 @@ use muster_protocol::keys::SecretKey;
 use muster_protocol::lan::Packet;
 use muster_protocol::manifest::{Manifest, Registration};
 use muster_protocol::order::{Order, PlanId};
-use muster_protocol::pod_data::{DataKind, DataPlace, PodData, PodDataQuery};
+use muster_protocol::pod_data::{DataKind, DataPlace, Fate, PodData, PodDataQuery};
 use muster_protocol::registry::{Login, LoginId, Registry, SealedLogin};
 use muster_protocol::sealed::{SealedBox, Secret};
 use muster_protocol::signed::Signed;
@@ -127,6 +127,13 @@ fn the_data_of_pods_is_read_with_and_without_new_fields() {
     let places =
         [DataKind::Volume, DataKind::LonghornReplica, DataKind::EmptyDir, DataKind::Other].map(place);
     growing("0.1.0/pod-data", 1, &PodData { places: places.into(), is_partial: true });
+    let judged = DataPlace {
+        after_reinstall: Some(Fate::Lost),
+        after_leaving: Some(Fate::Kept),
+        ..place(DataKind::Volume)
+    };
+    growing("0.3.0/pod-data-fates", 1, &PodData { places: vec![judged], is_partial: true });
+    assert_eq!(serde_json::from_str::<Fate>("\"newer\"").unwrap(), Fate::Unknown);
     assert_eq!(serde_json::from_str::<DataKind>("\"newer\"").unwrap(), DataKind::Other);
 }
 

@@ -126,10 +126,8 @@ fn describe(name: &NodeName, action: NodeAction, plan: &NodePlan) -> String {
         Some(disk) => format!("Everything on its disk {} is lost", print::clean(disk)),
         None => "Everything on its disk is lost (its model, serial number and size are not known)".into(),
     };
-    let kept = plan
-        .data_disks
-        .iter()
-        .map(|disk| format!("\nThe data disk {} is kept, with all its data.", print::clean(disk)));
+    let kept =
+        plan.data_disks.iter().map(|disk| format!("\nThe data disk {} is not erased.", print::clean(disk)));
     format!("{text}{lost}.{}", kept.collect::<String>())
 }
 

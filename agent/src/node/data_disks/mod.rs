@@ -49,7 +49,7 @@ struct Attempt {
 #[derive(Debug, Default)]
 pub(crate) struct DataDisksSeen {
     /// Mount points that work.
-    working: Vec<String>,
+    pub(crate) working: Vec<String>,
     /// The others, each with a line for the status.
     faults: Vec<(String, String)>,
     /// k3s should not start yet.

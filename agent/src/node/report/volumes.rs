@@ -1,6 +1,8 @@
 //! Lists what pods have stored on this node, with sizes: periodically for the status, and on request for an operator.
 //! It only reads the disk, so it also works while Kubernetes is unavailable.
 
+/// Decides whether a place survives a reinstall, or leaving the cluster.
+mod fate;
 /// Finds the places that hold data.
 mod find;
 /// Measures one place.
@@ -34,12 +36,20 @@ pub(crate) struct Storage {
     paths: Vec<String>,
     /// The rest of `/var` belongs to the machine's own system.
     is_adopted: bool,
+    /// The mount points of the declared data disks that are mounted and working.
+    pub(crate) data_disks: Vec<String>,
+    /// What an adopted machine deletes when it leaves the cluster.
+    pub(crate) deleted_on_leaving: Option<Vec<String>>,
 }
 
 impl Storage {
     pub(crate) fn new(k3s: &K3s, is_adopted: bool) -> Self {
         let settings = k3s.shared.iter().filter(|(key, _)| plain(key) == "default-local-storage-path");
-        Self { paths: settings.flat_map(|(_, values)| values.clone()).collect(), is_adopted }
+        Self {
+            paths: settings.flat_map(|(_, values)| values.clone()).collect(),
+            is_adopted,
+            ..Self::default()
+        }
     }
 }
 
@@ -91,7 +101,7 @@ pub(crate) fn measure(root: &Root, storage: &Storage, requested: &[String], limi
     }
     // An empty volume still has a claim.
     let is_listed = |it: &FoundPlace| !it.is_empty || it.place.kind == DataKind::Volume;
-    let mut places: Vec<DataPlace> = found.places.into_iter().filter(is_listed).map(|it| it.place).collect();
+    let mut places = fate::judge_places(root, storage, found.places.into_iter().filter(is_listed));
     places.sort_by(|a, b| (Reverse(a.bytes), &a.path).cmp(&(Reverse(b.bytes), &b.path)));
     let is_partial = found.is_partial || places.len() > MAX_PLACES;
     places.truncate(MAX_PLACES);
@@ -112,7 +122,7 @@ impl FoundPlace {
     }
 }
 
-/// What is lost with the system disk, largest first. The last entry of a full list sums up the rest.
+/// What is not on a data disk, largest first. The last entry of a full list sums up the rest.
 fn summarize(data: PodData) -> DiskUse {
     let mut summary = DiskUse::default();
     for place in data.places.into_iter().filter(|place| !place.is_on_other_disk) {

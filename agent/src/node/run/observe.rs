@@ -3,6 +3,7 @@
 
 use crate::clock::{unix_ms, uptime_ms};
 use crate::node::adopted::boot_record;
+use crate::node::adopted::journal::Journal;
 use crate::node::artifacts::versions::Version;
 use crate::node::data_disks::DataDisks;
 use crate::node::k3s::files::{self, K3S};
@@ -96,7 +97,9 @@ impl Observer {
         let is_turn = |end| certificates::is_turn(end, manifest, unix_ms() / 1000);
         node.seen.may_renew =
             node.seen.certificates_end.is_some_and(is_turn) && ask_gate(&node.root, &node.local).is_ok();
-        let storage = Storage::new(&manifest.k3s, node.machine.boot.adopted);
+        let mut storage = Storage::new(&manifest.k3s, node.machine.boot.adopted);
+        storage.data_disks = node.seen.data_disks.working.clone();
+        storage.deleted_on_leaving = Journal::load(&node.root).ok().flatten().map(|journal| journal.created);
         node.seen.disk_use = self.volumes.look(&node.root, &storage, now_ms);
         node.shared.set_storage(storage);
         node.seen.gpu = self.gpus.look(&node.root, now_ms);

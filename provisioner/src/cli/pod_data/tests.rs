@@ -1,6 +1,6 @@
 use super::objects::{Pod, Volume};
 use super::*;
-use muster_protocol::pod_data::{DataKind, DataPlace};
+use muster_protocol::pod_data::{DataKind, DataPlace, Fate};
 use muster_protocol::status::LocalVolume;
 use serde_json::{Value, json};
 
@@ -35,7 +35,11 @@ fn facts() -> PodFacts {
     };
     let places = vec![
         place(DataKind::Volume, "/var/lib/rancher/k3s/storage/db", Some("shop/db-claim")),
-        DataPlace { is_on_other_disk: true, ..place(DataKind::Volume, "/mnt/photos", None) },
+        DataPlace {
+            after_reinstall: Some(Fate::Kept),
+            after_leaving: Some(Fate::Kept),
+            ..place(DataKind::Volume, "/mnt/photos", None)
+        },
         place(DataKind::LonghornReplica, "/var/lib/longhorn/replicas/long-1f2e", None),
         place(DataKind::EmptyDir, "/1", Some("shop/db-0")),
         place(DataKind::EmptyDir, "/2", Some("shop/logs-x")),
@@ -69,7 +73,7 @@ This pod data is lost:
   shop/db-0        1.0 MiB           emptyDir
   shop/logs-x      1.0 MiB           emptyDir
   shop/logs-x      at least 1.0 MiB  hostPath /var/lib/rook
-This data is on other disks. It is kept, and its claims stay valid:
+This data is on data disks. It is kept, and its claims stay valid:
   shop/photos-claim  1.0 MiB  local volume /mnt/photos
 Measuring on w was cut short, so it may hold more.
 The claim shop/db-claim will be orphaned, and its pods cannot start. Afterwards, run:

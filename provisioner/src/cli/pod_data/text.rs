@@ -4,7 +4,7 @@ use super::objects::{Pod, Volume};
 use super::{NodeFacts, PodFacts};
 use crate::cli::print;
 use muster_protocol::ids::NodeName;
-use muster_protocol::pod_data::{DataKind, DataPlace};
+use muster_protocol::pod_data::{DataKind, DataPlace, Fate};
 use muster_protocol::status::LocalVolume;
 use std::path::Path;
 
@@ -21,16 +21,19 @@ pub(in crate::cli) enum Loss {
 
 /// What an adopted machine deletes when it leaves, besides the kubelet's directory.
 const K3S_DATA: &str = "/var/lib/rancher/k3s";
+const UNPROVEN: &str = "Muster cannot tell whether this data survives, so back it up first:";
 const AFTERWARDS: &str = "A StatefulSet then creates a new claim. Create other claims and manually created volumes again, and \
     delete pods that still wait for the old ones.\n";
 
 impl Loss {
-    fn takes(self, place: &DataPlace) -> bool {
+    /// An older agent does not say, and nothing that it reports proves that data is kept.
+    fn fate_of(self, place: &DataPlace) -> Fate {
+        let guess = |is_lost: bool| if is_lost { Fate::Lost } else { Fate::Unknown };
         let is_k3s = place.kind == DataKind::EmptyDir || Path::new(&place.path).starts_with(K3S_DATA);
         match self {
-            Self::Erased => !place.is_on_other_disk,
-            Self::Removed => true,
-            Self::Returned => is_k3s,
+            Self::Erased => place.after_reinstall.unwrap_or(guess(!place.is_on_other_disk)),
+            Self::Removed => Fate::Lost,
+            Self::Returned => place.after_leaving.unwrap_or(guess(is_k3s)),
         }
     }
 }
@@ -41,7 +44,7 @@ impl PodFacts {
         let (lost, kept) = match loss {
             Loss::Erased => (
                 "This pod data is lost:",
-                "This data is on other disks. It is kept, and its claims stay valid:",
+                "This data is on data disks. It is kept, and its claims stay valid:",
             ),
             Loss::Removed => ("Pods lose access to this data:", ""),
             Loss::Returned => {
@@ -50,8 +53,9 @@ impl PodFacts {
         };
         let mut text = String::new();
         for node in &self.nodes {
-            text += &section(lost, self.rows(node, |place| loss.takes(place)));
-            text += &section(kept, self.rows(node, |place| !loss.takes(place)));
+            for (heading, fate) in [(lost, Fate::Lost), (UNPROVEN, Fate::Unknown), (kept, Fate::Kept)] {
+                text += &section(heading, self.rows(node, |place| loss.fate_of(place) == fate));
+            }
             let has_volumes = self.volumes(node).any(|volume| volume.is_tied_to(&node.name, false));
             if !has_volumes && node.data.as_ref().is_ok_and(|data| data.places.is_empty() && !data.is_partial)
             {
@@ -181,7 +185,7 @@ impl PodFacts {
 
     fn orphans(&self, node: &NodeFacts, loss: Loss) -> String {
         let (mut certain, mut possible) = (Vec::new(), Vec::new());
-        let is_orphaned = |place: &DataPlace| loss != Loss::Erased || loss.takes(place);
+        let is_orphaned = |place: &DataPlace| loss != Loss::Erased || loss.fate_of(place) != Fate::Kept;
         for volume in self.volumes(node) {
             let place = places(node).find(|place| Some(&place.path) == volume.path.as_ref());
             let Some(claim) =
@@ -189,10 +193,12 @@ impl PodFacts {
             else {
                 continue;
             };
-            match place.map(is_orphaned) {
-                None if loss == Loss::Erased => possible.push((claim, Some(volume))),
-                None | Some(true) => certain.push((claim, Some(volume))),
-                Some(false) => {}
+            // A node that leaves takes all its volumes with it.
+            let fate = if loss == Loss::Erased { place.map(|it| loss.fate_of(it)) } else { Some(Fate::Lost) };
+            match fate {
+                None | Some(Fate::Unknown) => possible.push((claim, Some(volume))),
+                Some(Fate::Lost) => certain.push((claim, Some(volume))),
+                Some(Fate::Kept) => {}
             }
         }
         if self.objects.is_err() {

@@ -4,11 +4,9 @@
 use super::{FoundPlace, Storage};
 use crate::state::Root;
 use muster_protocol::pod_data::{DataKind, DataPlace, MAX_PLACES};
-use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -38,15 +36,12 @@ pub(super) struct Found {
     pub(super) places: Vec<FoundPlace>,
     pub(super) is_partial: bool,
     root: PathBuf,
-    /// The file system that a reinstall erases.
-    device: Option<u64>,
     end: Instant,
 }
 
 pub(super) fn places(root: &Root, storage: &Storage, requested: &[String], end: Instant) -> Found {
-    let device = root.path("/var").metadata().ok().map(|facts| facts.dev());
     let real_root = root.as_path().canonicalize().unwrap_or_else(|_| root.as_path().into());
-    let mut found = Found { places: Vec::new(), is_partial: false, root: real_root, device, end };
+    let mut found = Found { places: Vec::new(), is_partial: false, root: real_root, end };
     for path in requested {
         if let Some(real) = found.resolve(path) {
             found.push(DataKind::Volume, path.clone(), claim(&real), vec![real]);
@@ -134,16 +129,8 @@ impl Found {
             self.is_partial = true;
             return;
         }
-        let is_on_other_disk = kind != DataKind::EmptyDir && roots.iter().all(|it| self.is_on_other_disk(it));
-        let place = DataPlace { kind, path, owner, bytes: 0, is_partial: true, is_on_other_disk };
+        let place = DataPlace { kind, path, owner, is_partial: true, ..DataPlace::default() };
         self.places.push(FoundPlace { place, roots, is_empty: false });
-    }
-
-    /// False in case of doubt.
-    fn is_on_other_disk(&self, path: &Path) -> bool {
-        let (Ok(facts), Some(device)) = (path.metadata(), self.device) else { return false };
-        let is_persistent = || statfs(path).is_ok_and(|it| it.filesystem_type() != TMPFS_MAGIC);
-        facts.file_type().is_block_device() || (facts.dev() != device && is_persistent())
     }
 
     fn has_places_in(&self, directory: &Path) -> bool {

@@ -1,5 +1,6 @@
 use super::*;
 use crate::testing::{Cluster, has_own_mounts, mount_at, scratch};
+use muster_protocol::pod_data::Fate;
 use std::fs;
 use std::os::unix::fs::symlink;
 
@@ -111,7 +112,7 @@ fn a_measurement_that_is_cut_short_says_so() {
 
 #[test]
 #[ignore = "needs namespaces"]
-fn only_data_on_another_disk_survives() {
+fn only_data_on_a_working_data_disk_survives() {
     if !has_own_mounts() {
         return;
     }
@@ -123,7 +124,18 @@ fn only_data_on_another_disk_survives() {
         mount_at(&root.path(at), what);
     }
     fill(&root, "/var/mnt/memory/file");
-    let data = measure(&root, &Storage::default(), &[], LIMIT);
+    let undeclared = measure(&root, &Storage::default(), &[], LIMIT);
+    assert!(undeclared.places.iter().all(|place| !place.is_on_other_disk), "{undeclared:?}");
+    let storage =
+        Storage { data_disks: vec!["/mnt/disk".into(), "/mnt/unmounted".into()], ..Storage::default() };
+    symlink("var/mnt", root.path("/mnt")).unwrap();
+    symlink("mnt/disk", root.path("/var/link")).unwrap();
+    for (path, is_kept) in [("/mnt/disk", true), ("/mnt/unmounted", false), ("/var/link", false)] {
+        let data = measure(&root, &storage, &[path.into()], LIMIT);
+        let place = data.places.iter().find(|place| place.path == path).unwrap();
+        assert_eq!(place.after_reinstall == Some(Fate::Kept), is_kept, "{path}");
+    }
+    let data = measure(&root, &storage, &[], LIMIT);
     ["/var/mnt/disk", "/var/mnt/memory"].iter().for_each(|at| nix::mount::umount(&root.path(at)).unwrap());
     let kept = data.places.iter().filter(|place| place.is_on_other_disk);
     assert_eq!(Vec::from_iter(kept.map(|place| place.path.as_str())), ["/var/mnt/disk"]);
@@ -148,4 +160,20 @@ fn the_periodic_measurement_takes_no_thread_of_the_runtime() {
         }
     };
     runtime.block_on(async { tokio::time::timeout(LIMIT / 3, measured).await }).unwrap();
+}
+
+#[test]
+fn what_leaving_deletes_is_lost_under_any_name() {
+    let root = scratch();
+    let volume = "/big/rancher/k3s/storage/pvc-0b_photos_library";
+    fill(&root, &format!("{volume}/originals"));
+    fill(&root, "/var/lib/rook/store.db");
+    symlink("../../big/rancher", root.path("/var/lib/rancher")).unwrap();
+    let deleted_on_leaving = Some(vec!["/var/lib/rancher/k3s".into()]);
+    let storage = Storage { is_adopted: true, deleted_on_leaving, ..Storage::default() };
+    let data = measure(&root, &storage, &["/big".into()], LIMIT);
+    for (path, fate) in [(volume, Fate::Lost), ("/big", Fate::Unknown), ("/var/lib/rook", Fate::Kept)] {
+        let place = data.places.iter().find(|place| place.path == path).unwrap();
+        assert_eq!(place.after_leaving, Some(fate), "{path}");
+    }
 }

@@ -56,7 +56,8 @@ fn a_volume_on_a_data_disk_outlives_the_system_disk() {
     reads("after an OS update");
 
     let asked = muster.check(&["node", "reinstall", WORKER, "--yes", "--wait"], LIMIT).unwrap().stderr;
-    assert!(asked.contains("The data disk serial:DATA-4 at /var/mnt/data is kept"), "{asked}");
+    assert!(asked.contains("The data disk serial:DATA-4 at /var/mnt/data is not erased"), "{asked}");
+    assert!(asked.split_once("It is kept").is_some_and(|(_, kept)| kept.contains("/mnt/data")), "{asked}");
     assert_eq!(worker.installs(), 2);
     reads("after a reinstall");
 

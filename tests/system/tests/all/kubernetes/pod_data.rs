@@ -116,12 +116,12 @@ fn set_taints(cluster: &Cluster, taints: &[&str]) {
 }
 
 fn a_reinstall_lists_data_that_was_just_written(cluster: &Cluster) -> String {
-    // A directory of the root file system serves as a data disk.
+    // A directory of the root file system serves as a disk that is not declared.
     cluster.container(WORKER).run("mkdir -p /var/mnt/disk; mount --bind /usr/sbin /var/mnt/disk");
     let question = cluster.provisioner.refused(&["node", "reinstall", WORKER]);
     cluster.container(WORKER).run("umount /var/mnt/disk");
     cluster.note(&question);
-    let (lost, kept) = question.split_once("on other disks").unwrap();
+    let (lost, unknown) = question.split_once("cannot tell whether this data survives").unwrap();
     for line in [
         ["default/data-db-0", "50.0 MiB", VOLUME],
         ["default/db-0", "2.0 MiB", "emptyDir"],
@@ -130,8 +130,8 @@ fn a_reinstall_lists_data_that_was_just_written(cluster: &Cluster) -> String {
     ] {
         assert!(has_line(lost, &line), "{line:?}: {question}");
     }
-    assert!(kept.contains("/var/mnt/disk") && !lost.contains("/var/mnt"), "{question}");
-    assert!(kept.contains("The claim default/data-db-0 will be orphaned,"), "{question}");
+    assert!(unknown.contains("/var/mnt/disk") && !lost.contains("/var/mnt"), "{question}");
+    assert!(unknown.contains("The claim default/data-db-0 will be orphaned,"), "{question}");
     question
 }
 
