@@ -21,6 +21,7 @@ use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use tokio::sync::{Semaphore, oneshot};
 
 /// The maximum length of each list in the status.
 const MAX_REPORTED: usize = 64;
@@ -28,6 +29,8 @@ const MAX_REPORTED: usize = 64;
 const PERIODIC_LIMIT: Duration = Duration::from_secs(5);
 /// Measures again after this time.
 const AGAIN_MS: u64 = 600_000;
+/// A dead disk or file server blocks its thread for ever, so their number is limited. The status takes at most one.
+static THREADS: Semaphore = Semaphore::const_new(3);
 
 /// Where to look on this node.
 #[derive(Debug, Clone, Default)]
@@ -72,13 +75,31 @@ impl Volumes {
     pub(crate) fn look(&mut self, root: &Root, storage: &Storage, now_ms: u64) -> DiskUse {
         self.counting.repeat(now_ms, AGAIN_MS, || {
             let (found, root, storage) = (self.found.clone(), root.clone(), storage.clone());
-            Task::start_blocking(move || {
-                let new = summarize(measure(&root, &storage, &[], PERIODIC_LIMIT));
-                *found.lock().unwrap_or_else(PoisonError::into_inner) = new;
+            Task::start(async move {
+                if let Some(data) = measure_on_thread(root, storage, Vec::new(), PERIODIC_LIMIT).await {
+                    *found.lock().unwrap_or_else(PoisonError::into_inner) = summarize(data);
+                }
             })
         });
         self.found.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
+}
+
+/// Does not use the runtime's few threads, which the service needs and waits for when it ends.
+pub(super) async fn measure_on_thread(
+    root: Root,
+    storage: Storage,
+    requested: Vec<String>,
+    limit: Duration,
+) -> Option<PodData> {
+    let permit = THREADS.acquire().await.ok()?;
+    let (send, result) = oneshot::channel();
+    let work = move || {
+        let _gone = send.send(measure(&root, &storage, &requested, limit));
+        drop(permit);
+    };
+    std::thread::Builder::new().spawn(work).ok()?;
+    result.await.ok()
 }
 
 /// Finds and measures all pod data, and the `requested` paths. It blocks for up to `limit`.
