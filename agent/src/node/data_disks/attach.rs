@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 pub(super) fn attach(root: &Root, disk: &Disk, mount_point: &File) -> Result<(), Fault> {
     let path = root.path("/dev").join(&disk.name);
-    let device = path.display().to_string();
+    let device = find_stable_path(root, &path);
     let open = |how: fn(&Path, u32) -> io::Result<BlockDevice>| {
         let opened = how(&path, disk.logical_block_bytes)?;
         // The kernel may have given its name to another disk since it was chosen.
@@ -48,13 +48,27 @@ pub(super) fn attach(root: &Root, disk: &Disk, mount_point: &File) -> Result<(),
     let remembered = root.write_if_other(&used_file(&disk.id), b"", 0o600);
     remembered.map_err(|error| Fault::Io("record the disk", io::Error::other(error)))?;
     if kind == "ext4" {
-        let device = source.display().to_string();
+        let device = find_stable_path(root, &source);
         fsck::repair(&source).map_err(|why| Fault::Damaged { why: why.to_string(), device })?;
     }
     mount(Some(&source), path_of(mount_point).as_str(), Some(kind), MsFlags::MS_NOATIME, None::<&str>)
         .map_err(|error| Fault::Io("mount the disk", error.into()))?;
     tracing::info!(%disk, kind, "mounted a data disk");
     Ok(())
+}
+
+/// A device's path for hints. When the operator runs the command, a name such as `/dev/sdb` may mean another disk.
+/// If udev has no link for the device, the path ends with a placeholder.
+fn find_stable_path(root: &Root, device: &Path) -> String {
+    const BY_ID: &str = "/dev/disk/by-id";
+    let links = root.path(BY_ID).read_dir().into_iter().flatten().flatten();
+    let name = links
+        .filter(|link| link.path().read_link().is_ok_and(|target| target.file_name() == device.file_name()))
+        .filter_map(|link| link.file_name().into_string().ok())
+        .filter(|name| name.bytes().all(|c| c.is_ascii_alphanumeric() || b"+-.:=@_".contains(&c)))
+        // This prefers `wwn-` to `ata-` and `usb-`.
+        .max();
+    format!("{BY_ID}/{}", name.as_deref().unwrap_or("ID"))
 }
 
 /// The only partition with a known format, if that can be mounted. Otherwise what the partitions have, in words.
