@@ -77,7 +77,7 @@ impl Systems {
     pub(crate) async fn write(&self, to: SystemId, uki_bytes: u64, from: SocketAddr) -> anyhow::Result<()> {
         let this = self.clone();
         self.with(move |disk| {
-            this.check_is_free()?;
+            this.check_is_free(SLOT_NUMBERS[this.facts.running.slot_id.other()])?;
             disk.write(to, uki_bytes, &mut Http::new(from), &mut |marker, step| {
                 *this.known() = Known { marker: Some(marker.clone()), step: Some(step) };
             })
@@ -93,6 +93,7 @@ impl Systems {
         let this = self.clone();
         let task = tokio::task::spawn_blocking(move || {
             let _locked = lock_marker();
+            this.check_is_free(ESP_NUMBER)?;
             let mut disk = BlockDevice::shared(&this.disk)
                 .with_context(|| format!("cannot open {}", this.disk.display()))?;
             let mut variables = Efivars::at(this.root.as_path(), GLOBAL).filter(|_| this.has_variables);
@@ -105,13 +106,12 @@ impl Systems {
         task.await.context("bug: a task of the service panicked")?
     }
 
-    /// Somebody may have mounted the ESP or the inactive slot.
-    fn check_is_free(&self) -> anyhow::Result<()> {
+    /// Somebody may have mounted the partition with this number.
+    fn check_is_free(&self, number: u32) -> anyhow::Result<()> {
         let name = self.disk.file_name().unwrap_or_default().to_string_lossy();
-        let inactive = SLOT_NUMBERS[self.facts.running.slot_id.other()];
-        let written = [ESP_NUMBER, inactive].map(|number| partition(&name, number) + " ");
+        let written = partition(&name, number) + " ";
         let uses = in_use(self.root.as_path(), &name);
-        match uses.iter().find(|used| written.iter().any(|part| used.starts_with(part))) {
+        match uses.iter().find(|used| used.starts_with(&written)) {
             Some(used) => bail!("{used}, so nothing was written\nhint: unmount it on the node"),
             None => Ok(()),
         }
