@@ -35,6 +35,8 @@ pub const SEEN: &str = "/var/lib/muster/seen";
 pub const TIME_SERVERS: &str = "/run/muster/chrony/muster.sources";
 /// [`BootRecord`] as JSON, written by PID 1. The node service keeps the address and the lease in it up to date.
 pub const BOOT: &str = "/run/muster/boot";
+/// An empty file: containerd's configuration has changed since k3s started. The k3s gate removes it.
+pub(crate) const CONTAINERD_CHANGED: &str = "/run/muster/containerd-changed";
 /// The node's status as JSON, for `muster-agent status`.
 pub const STATUS: &str = "/run/muster/status";
 /// An empty file. Its time stamp is the last time that was surely right. PID 1 starts with it if the machine's own clock is

@@ -133,7 +133,14 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
     let settings =
         |kata: &Option<KataConfig>| kata.as_ref().map(|kata| kata.settings.clone()).unwrap_or_default();
     let tuned = |(key, value): &(String, String)| format!("{key} = {value}");
-    found.list("kata.settings", &settings(&old.kata), &settings(kata), tuned, When::Now);
+    // containerd reads the list of annotations only when k3s starts.
+    for when in [When::Now, When::K3sStart] {
+        let mut both = [settings(&old.kata), settings(kata)];
+        for settings in &mut both {
+            settings.retain(|(key, _)| key.ends_with(".enable_annotations") == (when == When::K3sStart));
+        }
+        found.list("kata.settings", &both[0], &both[1], tuned, when);
+    }
     found.list("ssh.authorized_keys", &old.authorized_keys, authorized_keys, |key| short_key(key), When::Now);
     found.list("registries", &old.registries, registries, registry, When::K3sStart);
     let rule =

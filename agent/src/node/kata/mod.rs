@@ -5,7 +5,7 @@
 //! what a crash has left.
 
 /// containerd's configuration for Kata.
-mod containerd;
+pub(crate) mod containerd;
 /// The files that the shim needs.
 pub mod layout;
 /// The drop-in file with Kata's settings.
@@ -116,7 +116,7 @@ pub fn install(
     version.clear_damaged()?;
     let was_current = version.is_current();
     let current = version.switch(may_replace)?;
-    let configured = containerd::configure(root, k3s_version, may_replace)?;
+    let configured = containerd::configure(root, k3s_version, &kata.settings, may_replace)?;
     let modules: String = MODULE_NAMES.iter().map(|name| format!("{name}\n")).collect();
     root.write_if_other(MODULES, modules.as_bytes(), 0o644)?;
     Ok(Installed { changed: !complete || tuned || configured || (current && !was_current), current })
@@ -139,6 +139,7 @@ fn unpack_checked(kata: &Kata, archive: &Path, into: &Path) -> Result<(), KataEr
 
 /// Gives the settings to the version in use, which may be older than the manifest's.
 pub(crate) fn write_settings(root: &Root, kata: &Kata) -> Result<bool, StateError> {
+    containerd::update_annotations(root, &kata.settings)?;
     Ok(root.path(CURRENT).join(layout::CONFIG).exists() && settings::write(root, CURRENT, &kata.settings)?)
 }
 
@@ -150,8 +151,7 @@ pub fn current(root: &Root) -> Option<String> {
 /// The state of Kata for the node's status. The service fills in `files` and `in_place_ms`.
 pub fn state(root: &Root, k3s_version: &str) -> Option<KataSeen> {
     let version = current(root)?;
-    let (path, text) = containerd::file(k3s_version);
-    let written = root.read(&path).ok().flatten().is_some_and(|found| found == text.as_bytes());
+    let written = containerd::is_written(root, k3s_version);
     // After k3s has run, the configuration that it generated must include our file.
     let rendered = root.read(&format!("{CONTAINERD}/config.toml")).ok().flatten();
     let read = rendered.is_none_or(|rendered| {

@@ -9,7 +9,7 @@ use crate::node::report::lan::SharedStatus;
 use crate::node::report::stages::{BootStages, begins};
 use crate::node::run::prepare::Meter;
 use crate::node::run::round::{Memory, Seen};
-use crate::node::run::{health, host_files};
+use crate::node::run::{health, host_files, sandbox};
 use crate::state::Root;
 use anyhow::Context;
 use muster_protocol::status::{State, Status};
@@ -27,7 +27,7 @@ pub(super) struct NodeState {
 }
 
 impl NodeState {
-    /// Reads the node's files, writes the host files and loads Kata's kernel modules.
+    /// Reads the node's files, writes the host files and prepares the host for Kata.
     pub(super) async fn start(root: Root, boot_record: &Path) -> anyhow::Result<Self> {
         let started_ms = uptime_ms();
         begins(&root, "node");
@@ -38,6 +38,11 @@ impl NodeState {
         host_files::write(&root, local.manifest.get(), &machine.boot).context("writing hosts and keys")?;
         if local.manifest.get().kata.is_some() {
             kata::load_modules(&root).await;
+        }
+        if let Err(error) =
+            sandbox::upgrade_annotations(&root, local.manifest.get(), machine.boot.adopted).await
+        {
+            tracing::warn!("cannot limit the annotations of Kata pods yet: {error:#}");
         }
         let shared =
             Arc::new(SharedStatus::new(root.clone(), local.trust.clone(), local.key.clone(), inventory));

@@ -2,16 +2,44 @@
 
 use crate::detect::cpu::memory_bytes;
 use crate::node::adopted::journal::Journal;
+use crate::node::k3s::units::{self, unit};
 use crate::node::kata::watch::{FileWatch, kata_deploy_file};
-use crate::node::kata::{self, shm};
+use crate::node::kata::{self, containerd, shm};
 use crate::node::probe::kata_deploy::Traces;
 use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
+use crate::state::{CONTAINERD_CHANGED, Root};
 use anyhow::Context;
 use muster_protocol::hint::in_one_line;
+use muster_protocol::ids::Role;
+use muster_protocol::manifest::Manifest;
 
 const DAMAGED: &str = "Kata's files were modified; Muster restores them unless kata-deploy is on this node \
                        (hint: put your settings under [kata] in cluster.toml)";
+
+/// Replaces the annotations of an older agent when the service starts. Kata's installation would do that too late: after
+/// a boot, k3s does not wait for it.
+///
+/// An adopted machine gets its new agent without a boot, so a worker restarts k3s, which leaves its pods running. A server
+/// only reports it, because its restart could cost the quorum.
+pub(super) async fn upgrade_annotations(
+    root: &Root,
+    manifest: &Manifest,
+    is_adopted: bool,
+) -> anyhow::Result<()> {
+    let settings = manifest.kata.as_ref().map(|kata| kata.settings.as_slice()).unwrap_or_default();
+    let has_changed = containerd::update_annotations(root, settings)?;
+    let unit = unit(manifest.role);
+    if has_changed
+        && is_adopted
+        && manifest.role == Role::Worker
+        && units::state(unit).await?.active == "active"
+    {
+        tracing::info!(unit, "restarting k3s to limit the annotations of Kata pods");
+        units::restart(unit).await?;
+    }
+    Ok(())
+}
 
 /// Runs in each round, before k3s may be started. `traces` are those that this server has found in the cluster.
 pub(super) async fn maintain(node: &mut NodeState, watch: &mut FileWatch, traces: &Traces) {
@@ -48,7 +76,13 @@ pub(super) async fn maintain(node: &mut NodeState, watch: &mut FileWatch, traces
         )),
         (false, None) => kata::write_settings(root, wanted).err().map(|error| in_one_line(&error, None)),
     };
-    memory.problems.update(Topic::Kata, problem);
+    let outdated = (seen.unit.active == "active" && root.exists(CONTAINERD_CHANGED)).then(|| {
+        format!(
+            "the new list of annotations that Kata pods may set takes effect when k3s next starts (hint: muster node reboot {})",
+            local.manifest.get().node
+        )
+    });
+    memory.problems.update(Topic::Kata, problem.or(outdated));
 }
 
 fn kata_deploy_warning(trace: &str) -> String {

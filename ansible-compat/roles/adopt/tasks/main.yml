@@ -55,6 +55,8 @@
           - --trust
           - "{{ adopt_folder.path }}/trust"
           - "{{ '--plan' if ansible_check_mode else '--yes' }}"
+      # A new agent may restart k3s on a worker.
+      throttle: 1
       register: adopt_done
       changed_when: adopt_done.stderr is not search('Nothing had to be changed')
       check_mode: false

@@ -43,7 +43,7 @@ use crate::node::k3s::token_store::{K3S_AGENT_TOKEN, K3S_TOKEN, TokenError, Toke
 use crate::node::k3s::{hold, unpacked};
 use crate::node::probe::Prober;
 use crate::node::probe::client::TlsSetupError;
-use crate::state::{BOOT, Root, StateError};
+use crate::state::{BOOT, CONTAINERD_CHANGED, Root, StateError};
 use anyhow::Context;
 use local::LocalState;
 
@@ -249,6 +249,7 @@ fn common(root: &Root, local: &LocalState, address: Option<Ipv4Addr>, yaml: &str
         tracing::warn!(key, "ignoring a [k3s] extra setting that would prevent k3s from starting");
     }
     Registries::new(root, local).write()?;
+    root.remove(CONTAINERD_CHANGED)?;
     Ok(())
 }
 

@@ -71,7 +71,9 @@ async fn an_init_grant_is_good_for_one_start_and_leaves_its_traces_first() {
     let token = text(&root, TOKEN);
     assert!(matches!(pass(&root).await, Err(GateError::Refused(GateRefusal::NoGrant))));
     give(&root, &cluster, &grant);
+    root.write(CONTAINERD_CHANGED, b"", 0o644).unwrap();
     pass(&root).await.unwrap();
+    assert!(!root.exists(CONTAINERD_CHANGED));
     assert_eq!(text(&root, TOKEN), token);
     // With a WAL it starts offline, and says `cluster-init` no more.
     write_wal(&root, "mini-pc-1-1a2b3c4d");

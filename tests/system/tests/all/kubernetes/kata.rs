@@ -28,6 +28,8 @@ fn sandbox_nodes_are_prepared_and_get_kata_pods_only_with_kvm() {
     super::the_examples_of_the_workloads_page_are_accepted(&cluster);
     let shm_before = shm_holds_all_memory(&cluster, worker);
 
+    an_adopted_worker_restarts_k3s_without_an_older_agent_s_annotations(&cluster, worker);
+
     // Both nodes have the label, and now only the server has KVM.
     assert!(has_label(&cluster, SERVER) && has_label(&cluster, WORKER));
     server.run(DEVICES);
@@ -62,6 +64,21 @@ fn shm_holds_all_memory(cluster: &Cluster, worker: &Container) -> (u64, String) 
     worker.run("systemctl start muster-agent");
     cluster.wait("/dev/shm is large again, and has its flags", || shm(worker) == (memory, before.1.clone()));
     before
+}
+
+fn an_adopted_worker_restarts_k3s_without_an_older_agent_s_annotations(
+    cluster: &Cluster,
+    worker: &Container,
+) {
+    let file = "/var/lib/rancher/k3s/agent/etc/containerd/config-v3.toml.tmpl";
+    let started = || worker.run("systemctl show -P ActiveEnterTimestampMonotonic k3s-agent");
+    let before = started();
+    let widen = r#"s/^pod_annotations.*/pod_annotations = ["io.katacontainers.*"]/"#;
+    worker
+        .run(&format!("systemctl stop muster-agent; sed -i '{widen}' {file}; systemctl start muster-agent"));
+    cluster.wait("k3s has restarted", || started() != before);
+    assert!(!worker.run(&format!("cat {file}")).contains('*'));
+    cluster.settle();
 }
 
 fn has_label(cluster: &Cluster, node: &str) -> bool {
