@@ -33,7 +33,7 @@ pub const BASE: &str = "/var/lib/muster/kata";
 const CURRENT: &str = "/var/lib/muster/kata/current";
 const MODULES: &str = "/run/modules-load.d/50-muster-kata.conf";
 /// The host's kernel modules that Kata needs.
-const MODULE_NAMES: &[&str] = &["vhost_vsock", "vhost_net", "kvm_intel", "kvm_amd"];
+pub(crate) const MODULE_NAMES: &[&str] = &["vhost_vsock", "vhost_net", "kvm_intel", "kvm_amd"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum KataError {
@@ -166,19 +166,6 @@ pub fn state(root: &Root, k3s_version: &str) -> Option<KataSeen> {
 pub fn files_are_intact(root: &Root) -> bool {
     let Ok(folder) = fs::canonicalize(root.path(CURRENT)) else { return false };
     Contents::read(&folder).is_some_and(|contents| contents.is_intact(&folder))
-}
-
-/// Loads the kernel modules. Errors are ignored: a module may be built in or be for another CPU.
-pub async fn load_modules(root: &Root) {
-    if !root.is_system() {
-        return;
-    }
-    for name in MODULE_NAMES {
-        let loaded = tokio::process::Command::new("modprobe").args(["-q", name]).status().await;
-        if !loaded.is_ok_and(|status| status.success()) {
-            tracing::debug!(module = name, "cannot load a module");
-        }
-    }
 }
 
 #[cfg(test)]

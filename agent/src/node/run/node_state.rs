@@ -4,7 +4,6 @@ use crate::clock::uptime_ms;
 use crate::detect;
 use crate::node::boot_info::MachineInfo;
 use crate::node::k3s::gate::local::LocalState;
-use crate::node::kata;
 use crate::node::report::lan::SharedStatus;
 use crate::node::report::stages::{BootStages, begins};
 use crate::node::run::prepare::Meter;
@@ -37,7 +36,7 @@ impl NodeState {
         let roster = root.roster(&local.trust).context("reading the roster")?;
         host_files::write(&root, local.manifest.get(), &machine.boot).context("writing hosts and keys")?;
         if local.manifest.get().kata.is_some() {
-            kata::load_modules(&root).await;
+            sandbox::load_modules(&root, sandbox::MODPROBE_TIMEOUT).await;
         }
         if let Err(error) =
             sandbox::upgrade_annotations(&root, local.manifest.get(), machine.boot.adopted).await

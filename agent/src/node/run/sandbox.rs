@@ -8,14 +8,28 @@ use crate::node::kata::{self, containerd, shm};
 use crate::node::probe::kata_deploy::Traces;
 use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
+use crate::node::run::settings;
 use crate::state::{CONTAINERD_CHANGED, Root};
 use anyhow::Context;
 use muster_protocol::hint::in_one_line;
 use muster_protocol::ids::Role;
 use muster_protocol::manifest::Manifest;
+use std::time::Duration;
 
 const DAMAGED: &str = "Kata's files were modified; Muster restores them unless kata-deploy is on this node \
                        (hint: put your settings under [kata] in cluster.toml)";
+
+/// For each of Kata's four modules. systemd gives the service 90 s to start.
+pub(super) const MODPROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Loads Kata's kernel modules. Errors are ignored: a module may be for another CPU, and the status names a missing device.
+pub(super) async fn load_modules(root: &Root, limit: Duration) {
+    for name in kata::MODULE_NAMES {
+        if let Err(error) = settings::load(root, name, limit).await {
+            tracing::debug!("cannot load the kernel module {name}: {error:#}");
+        }
+    }
+}
 
 /// Replaces the annotations of an older agent when the service starts. Kata's installation would do that too late: after
 /// a boot, k3s does not wait for it.
@@ -90,4 +104,20 @@ fn kata_deploy_warning(trace: &str) -> String {
         "kata-deploy is installed ({trace}): it overwrites Muster's Kata and restarts k3s \
          (hint: uninstall it, for example with helm uninstall kata-deploy -n kube-system)"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{scratch, write_program};
+
+    #[tokio::test]
+    async fn a_modprobe_that_hangs_does_not_hold_up_the_service() {
+        let root = scratch();
+        write_program(&root, "/sbin/modprobe", b"#!/bin/sh\nexec sleep 600\n");
+        let limit = Duration::from_millis(20);
+        let began = std::time::Instant::now();
+        tokio::time::timeout(Duration::from_secs(60), load_modules(&root, limit)).await.unwrap();
+        assert!(began.elapsed() >= limit, "modprobe did not run");
+    }
 }

@@ -63,7 +63,7 @@ async fn load_all(root: &Root, modules: &[String]) -> Vec<String> {
     failures
 }
 
-async fn load(root: &Root, name: &str, limit: Duration) -> anyhow::Result<()> {
+pub(super) async fn load(root: &Root, name: &str, limit: Duration) -> anyhow::Result<()> {
     ensure!(is_plain_name(name), "invalid module name");
     sysctls::ensure_own_kernel(root)?;
     // Below another root, this is that root's own program, so no test can load a module.
