@@ -2,10 +2,11 @@
 //!
 //! Drivers can bring new devices, so the boot repeats this while it waits for disks or the network.
 
-use super::modules::Index;
+use super::modules::{Index, find_options, is_blacklisted};
 use nix::errno::Errno;
 use nix::kmod::{ModuleInitFlags, finit_module};
 use std::collections::BTreeSet;
+use std::ffi::CString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -63,16 +64,24 @@ impl Coldplug {
     }
 
     /// Loads one module by name, after its dependencies. Errors are only logged.
+    ///
+    /// As with `modprobe -b`, a blacklisted module is still loaded as a dependency of another one.
     pub(super) fn load(&mut self, module: &str) {
         if !self.allows_pstore && module.replace('-', "_") == PSTORE {
             self.wants_pstore = true;
+            return;
+        }
+        // Read here, because /proc is not mounted yet when PID 1 calls `new`.
+        let command_line = fs::read_to_string("/proc/cmdline").unwrap_or_default();
+        if is_blacklisted(&command_line, module) {
+            tracing::info!(module, "skipping a module in modprobe.blacklist");
             return;
         }
         for file in self.index.files(module).unwrap_or_default() {
             if self.loaded.contains(&file) {
                 continue;
             }
-            match insert(&file) {
+            match insert(&file, &find_options(&command_line, &file)) {
                 Ok(()) => tracing::debug!(file = %file.display(), "loaded"),
                 Err(error) => tracing::warn!(module, file = %file.display(), %error, "cannot load a module"),
             }
@@ -137,7 +146,8 @@ fn modaliases(folder: &Path, depth: usize, found: &mut dyn FnMut(String)) {
 /// MODULE_INIT_COMPRESSED_FILE (include/uapi/linux/module.h): the kernel decompresses the module itself.
 const COMPRESSED: u32 = 4;
 
-fn insert(file: &Path) -> Result<(), Errno> {
+fn insert(file: &Path, options: &str) -> Result<(), Errno> {
+    let options = CString::new(options).map_err(|_| Errno::EINVAL)?;
     let module =
         fs::File::open(file).map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO)))?;
     let flags = if file.extension().is_some_and(|kind| kind == "ko") {
@@ -145,7 +155,7 @@ fn insert(file: &Path) -> Result<(), Errno> {
     } else {
         ModuleInitFlags::from_bits_retain(COMPRESSED)
     };
-    match finit_module(&module, c"", flags) {
+    match finit_module(&module, &options, flags) {
         // Already built in or loaded.
         Ok(()) | Err(Errno::EEXIST) => Ok(()),
         Err(error) => Err(error),

@@ -124,6 +124,32 @@ impl Index {
     }
 }
 
+/// The options for a module's file among the kernel's arguments: `MODULE.OPTION[=VALUE]`, without the module's name.
+/// The kernel applies them only to built-in drivers (Documentation/admin-guide/kernel-parameters.rst).
+pub(super) fn find_options(command_line: &str, file: &Path) -> String {
+    let module = name_of(&file.to_string_lossy());
+    let dotted = split_arguments(command_line).filter_map(|argument| argument.split_once('.'));
+    let options: Vec<&str> =
+        dotted.filter(|(name, _)| normalized(name) == module).map(|(_, option)| option).collect();
+    options.join(" ")
+}
+
+/// Whether a `modprobe.blacklist=` among the kernel's arguments names this module.
+pub(super) fn is_blacklisted(command_line: &str, module: &str) -> bool {
+    let lists =
+        split_arguments(command_line).filter_map(|argument| argument.strip_prefix("modprobe.blacklist="));
+    lists.flat_map(|list| list.split(',')).any(|name| normalized(name) == normalized(module))
+}
+
+/// Double quotes protect the spaces in a value.
+fn split_arguments(command_line: &str) -> impl Iterator<Item = &str> {
+    let mut is_quoted = false;
+    command_line.split(move |c: char| {
+        is_quoted ^= c == '"';
+        c.is_ascii_whitespace() && !is_quoted
+    })
+}
+
 /// `kernel/drivers/net/e1000e.ko.zst` is `e1000e`.
 fn name_of(file: &str) -> String {
     let base = file.trim().rsplit('/').next().unwrap_or_default();
@@ -221,6 +247,24 @@ mod tests {
         assert_eq!(index.wanted("pci:v00008086d00001533sv00008086sd00000000bc02sc00i00"), ["igb"]);
         assert_eq!(index.wanted("usb:v0B95p1790d0200dcFFdscFFdp00icFFiscFFip00in00"), ["ax88179_178a"]);
         assert_eq!(index.wanted("pci:v00001AF4d00001000sv00001AF4sd00000001bc02sc00i00"), Vec::<&str>::new());
+    }
+
+    #[test]
+    fn a_module_gets_its_own_kernel_arguments() {
+        let line =
+            "nvme_core.io_timeout=9 a=nvme.b usb-storage.quirks=1:2:u nvme-core.multipath igc.c=\"1.5 d\"\n";
+        let options = |name: &str| find_options(line, Path::new(&format!("/lib/modules/6.12/{name}.ko.xz")));
+        assert_eq!(
+            ["nvme-core", "nvme", "usb-storage", "igc"].map(options),
+            ["io_timeout=9 multipath", "", "quirks=1:2:u", "c=\"1.5 d\""]
+        );
+    }
+
+    #[test]
+    fn every_blacklist_counts() {
+        let line = "modprobe.blacklist=uas,cdc-ncm igc.debug=1 modprobe.blacklist=e1000e\n";
+        assert!(["uas", "cdc_ncm", "e1000e"].iter().all(|name| is_blacklisted(line, name)));
+        assert!(!["igc", "e1000"].iter().any(|name| is_blacklisted(line, name)));
     }
 
     #[test]
