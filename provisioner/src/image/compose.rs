@@ -51,9 +51,14 @@ pub fn command_line(arch: Arch) -> String {
         Arch::X86_64 => "ttyS0,115200",
         Arch::Aarch64 => "ttyAMA0,115200",
     };
+    let workarounds = match arch {
+        Arch::X86_64 => "",
+        // This built-in driver of newer kernels is reported to hang a DGX Spark before any console output.
+        Arch::Aarch64 => " initcall_blacklist=tegra234_cbb_init",
+    };
     // `panic=30`: the last messages stay readable, then the machine tries again. `loglevel=4`: only warnings,
     // because all messages of the drivers would take seconds on a serial line.
-    format!("console={serial} console=tty0 panic=30 loglevel=4")
+    format!("console={serial} console=tty0{workarounds} panic=30 loglevel=4")
 }
 
 /// systemd-boot shows and sorts its entries by this.
