@@ -134,6 +134,9 @@ fn text(findings: &[CheckResult]) -> String {
     for (reason, nodes) in reasons(findings, &nodes) {
         text.push_str(&format!("{}: {}\n", print::clean(&nodes.join(", ")), print::clean(&reason)));
     }
+    if findings.iter().any(|one| one.check == Check::Gpu && one.result == Outcome::Passed) {
+        text.push_str("note: the GPU check only opens the device files; CUDA is not checked\n");
+    }
     text
 }
 

@@ -221,7 +221,7 @@ fn verdict(check: Check, node: &Node, name: &str, webs: &[&Node], seen: &Seen) -
         Gpu if pod.is_some_and(Progress::waits_for_gpu) => {
             (Skipped, "other pods use all GPUs of the node".into())
         }
-        Gpu if code == Some(0) && said.contains("opened") => (Passed, said.into()),
+        Gpu if code == Some(0) && said.contains("opened") => (Passed, format!("{said}; CUDA is not checked")),
         Gpu => seen.why(&seen.pods, name),
     }
 }

@@ -55,9 +55,14 @@ echo end
 const KERNEL: &str = "busybox uname -r | busybox tee /dev/termination-log; exit 42";
 pub(super) const KERNEL_CODE: i64 = 42;
 
-/// Opening its file starts a GPU, so no program of NVIDIA is needed.
+/// Opening its file starts a GPU, so no program of NVIDIA is needed. NVIDIA's runtime also starts a container without
+/// `/dev/nvidia-uvm`, in which no CUDA program can run.
 const OPEN: &str = r#"
 exec >/dev/termination-log 2>&1
+if ! true 2>/dev/null 3</dev/nvidia-uvm; then
+  echo "cannot open /dev/nvidia-uvm, which CUDA needs (hint: run nvidia-modprobe -u -c 0 on the node)"
+  exit 1
+fi
 for gpu in /dev/nvidia[0-9]*; do
   true 3<"$gpu" && echo "opened $gpu"
 done
