@@ -122,12 +122,13 @@ fn not_loaded(root: &Path, devices: &[&PciDevice]) -> Option<String> {
     })
 }
 
-/// Whether the running kernel has the module `nvidia`, compressed or not.
+/// Whether the running kernel has the module `nvidia`, compressed or not. Debian's packages rename its file.
 fn has_module(root: &Path, kernel: &str) -> bool {
     let list = std::fs::read_to_string(root.join("lib/modules").join(kernel).join("modules.dep"));
     let is_nvidia = |line: &str| {
         let path = line.split(':').next().unwrap_or_default();
-        path.rsplit('/').next().is_some_and(|file| file == "nvidia.ko" || file.starts_with("nvidia.ko."))
+        let file = path.rsplit('/').next().unwrap_or_default();
+        matches!(file.split_once(".ko"), Some(("nvidia" | "nvidia-current" | "nvidia-current-open", _)))
     };
     list.is_ok_and(|list| list.lines().any(is_nvidia))
 }
