@@ -8,6 +8,7 @@ use crate::api::spelling::counted;
 use crate::config;
 use crate::config::checked::{Config, MachineConfig, Os};
 use crate::config::read_network::network_of_k3s;
+use crate::machines::ineffective;
 use crate::serve::link;
 use clap::Args;
 use muster_protocol::hint::Hinted;
@@ -134,6 +135,7 @@ fn warnings(config: &Config) -> Vec<String> {
         .chain(taken_by_dhcp(config))
         .chain(unusual_vip(config))
         .chain(example_macs(config))
+        .chain(without_effect(config))
         .collect()
 }
 
@@ -148,6 +150,11 @@ pub(super) fn missing_servers(config: &Config) -> Option<String> {
             counted(needs, "machine")
         )
     })
+}
+
+fn without_effect(config: &Config) -> Vec<String> {
+    let lines = ineffective::warnings(config);
+    lines.iter().map(|line| format!("warning: {}", Hinted::of_line(line).two_lines())).collect()
 }
 
 fn without_login(config: &Config) -> Option<String> {

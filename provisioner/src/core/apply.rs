@@ -13,7 +13,7 @@ use crate::config::checked::Config;
 use crate::config::{self, ConfigError};
 use crate::context::{Now, OperatorId};
 use crate::machines::images::{Missing, missing_files};
-use crate::machines::{data_disks, keys, pinned, recipes, registries};
+use crate::machines::{data_disks, ineffective, keys, pinned, recipes, registries};
 use crate::store::rows::{APPLIED, AppliedRow};
 use crate::store::{Read, Store, StoreError, events};
 use muster_protocol::ids::{Digest, NodeName};
@@ -127,6 +127,7 @@ impl Core {
         let empty_dirs = drained.flat_map(|status| status.empty_dirs.clone()).collect();
         let warnings = edits::warnings(&edits, &installed);
         let warnings = [warnings, recipes::warnings(&view, &new)?, data_disks::warnings(old, &new)].concat();
+        let warnings = [warnings, ineffective::new_warnings(old, &new)].concat();
         let plan = ApplyPlan { edits, base: digest(&view)?, empty_dirs, warnings };
         if ask.base.is_some_and(|base| base != plan.base) {
             return Err(OperatorError::OtherBase);

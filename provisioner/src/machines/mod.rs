@@ -25,6 +25,8 @@ pub mod disks;
 pub mod failed_updates;
 /// Finds the files that a machine needs.
 pub mod images;
+/// Finds settings that do nothing.
+pub mod ineffective;
 /// Decides whether a machine boots, is installed, or waits.
 pub mod install_rules;
 /// Makes install orders, and records who claims and finishes them.
