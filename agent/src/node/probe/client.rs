@@ -9,8 +9,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem
 use rustls::{ClientConfig, ConfigBuilder, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The time limit of a request.
 pub const LIMIT: Duration = Duration::from_secs(2);
@@ -106,15 +107,26 @@ impl<'a> Ask<'a> {
     }
 
     /// Whether something speaks TLS at this address, even if one side refuses the other.
-    /// A slow answer does not count as none, so without one, a new handshake decides.
+    /// A slow answer does not count as none, so after half of the time limit, a new handshake is tried beside it.
     pub async fn speaks_tls(self, client: &Client) -> bool {
-        if client.knows(self.to) && self.tls(client).await.is_ok() {
+        let deadline = Instant::now() + self.limit;
+        let mut answers = pin!(async { client.knows(self.to) && self.tls(client).await.is_ok() });
+        let early = tokio::time::timeout(self.limit / 2, &mut answers).await;
+        if early == Ok(true) {
             return true;
         }
-        match self.within(client.connect(self.to)).await {
+        let late = async { early.is_err() && answers.await };
+        let (has_answered, has_handshake) = tokio::join!(late, self.try_handshake(client, deadline));
+        has_answered || has_handshake
+    }
+
+    /// Whether a new connection meets TLS before the deadline.
+    async fn try_handshake(self, client: &Client, deadline: Instant) -> bool {
+        let time_left = || deadline.saturating_duration_since(Instant::now());
+        match with_timeout(self.to, time_left(), client.connect(self.to)).await {
             Ok(connection) => {
                 // etcd would log a connection without a request as rejected.
-                let _whatever = self.within(self.first(connection, client)).await;
+                let _whatever = with_timeout(self.to, time_left(), self.first(connection, client)).await;
                 true
             }
             // An alert is TLS, too. etcd sends one to clients without a certificate.

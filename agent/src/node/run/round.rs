@@ -38,6 +38,8 @@ const WORKING: Duration = Duration::from_secs(1);
 /// because the provisioner needs reports that are at most 5 s old to change etcd's members.
 const WORKER: Duration = Duration::from_secs(5);
 const SERVER: Duration = Duration::from_secs(3);
+/// The limit for a server's round and pause together. Rounds take seconds while the probes of a dead peer time out.
+const SERVER_REPORT_INTERVAL: Duration = Duration::from_secs(4);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
@@ -309,7 +311,7 @@ impl Memory {
     /// is so slow that the rounds themselves would keep it busy.
     pub(super) fn pause(&self, role: Role, status: &Status, is_busy: bool, took: Duration) -> Duration {
         let longest = match role {
-            Role::Server => SERVER,
+            Role::Server => SERVER_REPORT_INTERVAL.saturating_sub(took).clamp(WORKING, SERVER),
             Role::Worker => WORKER,
         };
         let is_settled =
