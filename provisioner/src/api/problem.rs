@@ -12,6 +12,9 @@ pub struct Problem {
     pub status: u16,
     #[serde(default)]
     pub hint: Option<String>,
+    /// Nothing was changed, and the same request may be accepted within seconds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub temporary: bool,
 }
 
 /// The message for an undeclared name, with the declared one that was probably meant. The command line also uses it for

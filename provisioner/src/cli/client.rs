@@ -1,9 +1,9 @@
 //! Sends an operator's requests to the provisioner: JSON over TLS, which trusts only
 //! the cluster's online key.
 
-use super::Common;
 use super::credential::Credential;
 use super::exit::{Code, Failure, Unreachable};
+use super::{Common, print, progress};
 use crate::api::problem::{Problem, no_such_machine_among};
 use crate::api::route::{Download, Route};
 use crate::api::routes;
@@ -17,9 +17,11 @@ use muster_protocol::roster::Roster;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub(super) const LIMIT: Duration = Duration::from_secs(15);
+/// How long a request is repeated after a temporary refusal. Each round of an etcd election takes up to ten seconds.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Client {
     runtime: tokio::runtime::Runtime,
@@ -78,7 +80,8 @@ impl Client {
         limit: Duration,
     ) -> Result<R, Failure> {
         let body = if route.method == Method::POST { serde_json::to_vec(request)? } else { Vec::new() };
-        let reply = understand(self.request(route.method, &route.path, body, limit)?)?;
+        let send = || self.request(route.method.clone(), &route.path, body.clone(), limit);
+        let reply = understand(send_until_final(REFUSAL_TIMEOUT, send, progress::pause)?)?;
         self.remember(limit);
         Ok(reply)
     }
@@ -134,6 +137,31 @@ pub(super) fn find_declared<'a, T>(
         let names: Vec<&str> = all.iter().map(name_of).collect();
         Code::NotFound.because(no_such_machine_among(name, &names))
     })
+}
+
+/// Repeats a request while the provisioner refuses it only temporarily. Returns the last response.
+fn send_until_final(
+    timeout: Duration,
+    mut send: impl FnMut() -> Result<Response, Failure>,
+    pause: impl Fn(),
+) -> Result<Response, Failure> {
+    let began = Instant::now();
+    let mut has_explained = false;
+    loop {
+        let response = send()?;
+        if response.status != 409 || began.elapsed() >= timeout {
+            return Ok(response);
+        }
+        let problem: Problem = serde_json::from_slice(&response.body).unwrap_or_default();
+        if !problem.temporary {
+            return Ok(response);
+        }
+        if !has_explained {
+            print::note(&format!("waiting up to {} s for the servers: {}", timeout.as_secs(), problem.title));
+            has_explained = true;
+        }
+        pause();
+    }
 }
 
 fn unanswered(server: &str, error: RequestError) -> Failure {
@@ -198,6 +226,19 @@ fn resolve(server: &str) -> Result<SocketAddr, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_temporary_refusal_is_repeated_and_only_until_the_timeout() {
+        let status_after = |refusal: &str, timeout| {
+            let mut statuses = [409, 409, 200].into_iter();
+            let send = || Ok(Response { status: statuses.next().unwrap(), body: refusal.into() });
+            send_until_final(timeout, send, || {}).unwrap().status
+        };
+        let temporary = r#"{"title":"etcd has no leader","temporary":true}"#;
+        assert_eq!(status_after(temporary, REFUSAL_TIMEOUT), 200);
+        assert_eq!(status_after(temporary, Duration::ZERO), 409);
+        assert_eq!(status_after(r#"{"title":"it is busy"}"#, REFUSAL_TIMEOUT), 409);
+    }
 
     #[test]
     fn only_a_request_without_an_answer_is_transient() {

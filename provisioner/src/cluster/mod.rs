@@ -35,3 +35,5 @@ pub mod record;
 pub mod repair;
 /// Makes the cluster again from a snapshot, after all servers were lost.
 pub mod restore;
+/// Which refusals may end within seconds.
+pub mod temporary;

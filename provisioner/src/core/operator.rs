@@ -6,6 +6,7 @@ use super::transaction::Transaction;
 use crate::api::admission::WindowRow;
 use crate::cluster::controller::{Event, Request};
 use crate::cluster::reasons::Refusal;
+use crate::cluster::temporary::is_temporary;
 use crate::config::checked::Os;
 use crate::config::faults::Faults;
 use crate::context::{Now, OperatorId};
@@ -28,6 +29,9 @@ pub enum OperatorError {
     Machine(#[from] MachineError),
     #[error("{0}")]
     Cluster(#[from] Refusal),
+    /// The next reports may end this refusal.
+    #[error("{0}")]
+    Temporary(Refusal),
     #[error("{0}")]
     Config(#[from] Faults),
     #[error("another configuration was applied in the meantime\nhint: muster apply shows the new changes")]
@@ -57,6 +61,18 @@ impl Core {
     ) -> Result<Option<Number>, OperatorError> {
         self.not_frozen(now)?;
         self.write(now, |step| Ok(step.save(Some(by.key), step.cluster.request(&step.moment()?, request)?)?))
+    }
+
+    /// Marks the error of a request about `node` as [`OperatorError::Temporary`], if it is.
+    pub fn mark_temporary(&self, now: Now, node: &NodeName, error: OperatorError) -> OperatorError {
+        let OperatorError::Cluster(refusal) = error else { return error };
+        match self.cx.store.view().and_then(|view| self.cx.moment(&view, now)) {
+            Ok(moment) if self.cluster.with_view(&moment, |view| is_temporary(&refusal, view, node)) => {
+                OperatorError::Temporary(refusal)
+            }
+            Ok(_) => refusal.into(),
+            Err(error) => error.into(),
+        }
     }
 
     /// The operator compared this fingerprint on the machine's console.

@@ -24,9 +24,12 @@ pub(super) fn json(value: &impl Serialize) -> Answer {
 }
 
 pub(super) fn problem(status: u16, title: &str, hint: Option<&str>) -> Answer {
-    let problem = Problem { title: title.into(), status, hint: hint.map(Into::into) };
-    let body = serde_json::to_vec(&problem).unwrap_or_default();
-    Answer { status, content_type: "application/problem+json", body }
+    problem_answer(&Problem { title: title.into(), status, hint: hint.map(Into::into), temporary: false })
+}
+
+fn problem_answer(problem: &Problem) -> Answer {
+    let body = serde_json::to_vec(problem).unwrap_or_default();
+    Answer { status: problem.status, content_type: "application/problem+json", body }
 }
 
 /// An internal error. The client gets a short answer, the details are in the log.
@@ -47,6 +50,7 @@ pub(super) fn refused(refusal: OperatorError) -> Answer {
         }
         OperatorError::Machine(_)
         | OperatorError::Cluster(_)
+        | OperatorError::Temporary(_)
         | OperatorError::OtherBase
         | OperatorError::Edits(_)
         | OperatorError::Frozen(_)
@@ -55,7 +59,8 @@ pub(super) fn refused(refusal: OperatorError) -> Answer {
         | OperatorError::Backup(_) => 409,
     };
     let Hinted { message, hint } = Hinted::of_error(&refusal);
-    problem(status, &message, hint.as_deref())
+    let temporary = matches!(refusal, OperatorError::Temporary(_));
+    problem_answer(&Problem { title: message, status, hint, temporary })
 }
 
 #[cfg(test)]

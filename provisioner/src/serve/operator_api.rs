@@ -50,7 +50,8 @@ fn endpoints() -> Vec<Endpoint> {
         }),
         handle_item(routes::INSTALL, install),
         handle_item(routes::ACT, |call, name, ask| {
-            call.core.act_on_node(call.now, call.operator(), &name, &ask)
+            let plan = call.core.act_on_node(call.now, call.operator(), &name, &ask);
+            plan.map_err(|error| call.core.mark_temporary(call.now, &name, error))
         }),
         handle_item(routes::COMMAND, |call, number, ()| Ok(call.core.command(number))),
         handle(routes::COMPARE, |call, ask| call.core.compare(call.now, call.operator(), ask.text)),
@@ -89,7 +90,10 @@ fn endpoints() -> Vec<Endpoint> {
         }),
         handle(routes::WITHOUT, |call, ask| repair(call, &Request::Without(&ask.name))),
         handle(routes::ABANDON, |call, ask| repair(call, &Request::Abandon(&ask.name))),
-        handle(routes::RECOVERED, |call, ask| repair(call, &Request::Recovered(&ask.name))),
+        handle(routes::RECOVERED, |call, ask| {
+            let done = repair(call, &Request::Recovered(&ask.name));
+            done.map_err(|error| call.core.mark_temporary(call.now, &ask.name, error))
+        }),
         handle(routes::RESTORE, |call, order| repair(call, &Request::Restore(&order))),
         handle(routes::UNLOCK, |call, ()| repair(call, &Request::Unlock)),
         handle(routes::THAW, |call, ()| call.core.cluster_thaw(call.now, call.operator())),

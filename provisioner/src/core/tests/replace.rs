@@ -248,6 +248,19 @@ fn a_server_is_refused_while_too_few_others_are_well() {
 }
 
 #[test]
+fn a_refusal_is_temporary_while_reports_are_late_and_final_when_the_servers_are_silent() {
+    for (name, action) in [("s2", NodeAction::Reinstall), ("w", NodeAction::Drain)] {
+        let (mut servers, _worker) = Servers::with_worker();
+        for (pause_ms, is_temporary) in [(6_000, true), (10_000, false)] {
+            servers.world.pass(pause_ms);
+            let error = servers.order(name, &ask(action)).unwrap_err();
+            let error = servers.world.core.mark_temporary(servers.world.now, &name.parse().unwrap(), error);
+            assert_eq!(matches!(error, OperatorError::Temporary(_)), is_temporary, "{error}");
+        }
+    }
+}
+
+#[test]
 fn a_server_that_dies_during_the_upgrade_of_another_one_is_replaced_as_the_hint_says() {
     let mut servers = Servers::new();
     servers.world.register(ArtifactKind::K3s, "v1.37.0+k3s1");

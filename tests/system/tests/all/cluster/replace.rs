@@ -54,7 +54,9 @@ fn a_reinstall_is_accepted_at_the_first_try_after_each_of_ten_power_cuts() {
         cluster.note(&format!(
             "accepted for server {n}, asked {delay:?} after the cut; the leader was {leader}"
         ));
-        muster.must(&["node", "cancel", &name(n)]);
+        // Its exit code also covers the uncordon, which fails during an election.
+        muster.run(&["node", "cancel", &name(n)], rig::wait::LIMIT).unwrap();
+        assert_eq!(cluster.change(n), None);
         cable.link(true).unwrap();
         cluster.machine(n).power_on();
     }
