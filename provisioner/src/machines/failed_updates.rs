@@ -9,7 +9,8 @@ use crate::context::Now;
 use crate::store::artifacts::{has_file, latest};
 use crate::store::rows::{FAILED_UPDATES, FailedUpdate};
 use crate::store::{Read, StoreError, Tx, events};
-use muster_protocol::ids::NodeName;
+use muster_protocol::ids::{Digest, NodeName};
+use muster_protocol::keys::Fingerprint;
 use muster_protocol::status::{State, Status};
 use muster_protocol::system::{OtherState, SystemId, SystemSeen, SystemsSeen};
 
@@ -25,8 +26,16 @@ pub fn all(view: &impl Read) -> Result<Vec<FailedUpdate>, StoreError> {
 
 /// Whether this system has everything that may have caused the failure.
 pub fn condemns(failed: &FailedUpdate, system: SystemId) -> bool {
-    !failed.suspects.is_empty()
-        && failed.suspects.iter().all(|part| [system.image, system.uki].contains(part))
+    has_all(system, &failed.suspects)
+}
+
+/// The same for the machine with this key alone, even if the system works on others.
+pub fn condemns_on(failed: &FailedUpdate, key: Fingerprint, system: SystemId) -> bool {
+    failed.key == Some(key) && has_all(system, &failed.own_suspects)
+}
+
+fn has_all(system: SystemId, suspects: &[Digest]) -> bool {
+    !suspects.is_empty() && suspects.iter().all(|part| [system.image, system.uki].contains(part))
 }
 
 /// Saves what a node's status says about failed and successful updates.
@@ -34,19 +43,23 @@ pub fn note(tx: &mut Tx, now: Now, node: &NodeName, status: &Status) -> Result<(
     let Some(systems) = &status.systems else { return Ok(()) };
     let before = all(tx)?;
     let mut list = before.clone();
-    if let Some(failed) = reported(node, systems)
-        && insert(&mut list, &failed)
-        && failed.rolled_back
-    {
-        let what = format!("the OS update {} has failed: {}", failed.version, failed.why);
-        events::note(tx, now.unix_ms, node.as_str(), what, None)?;
+    if let Some(mut failed) = reported(node, systems) {
+        failed.key = machine_row(tx, node)?.key();
+        if insert(&mut list, &failed) && failed.rolled_back {
+            let what = format!("the OS update {} has failed: {}", failed.version, failed.why);
+            events::note(tx, now.unix_ms, node.as_str(), what, None)?;
+        }
     }
     let is_confirmed = systems.other.as_ref().is_some_and(|other| other.state == OtherState::Previous);
     if !systems.on_trial && (is_confirmed || status.state == State::Ready) {
         let works = systems.running.id;
         list.retain(|failed| failed.node != *node || failed.system != works);
+        let is_unproven = |part: &Digest| ![works.image, works.uki].contains(part);
         for failed in &mut list {
-            failed.suspects.retain(|part| ![works.image, works.uki].contains(part));
+            failed.suspects.retain(is_unproven);
+            if failed.node == *node {
+                failed.own_suspects.retain(is_unproven);
+            }
         }
     }
     if list == before { Ok(()) } else { tx.put(FAILED_UPDATES, KEY, &list) }
@@ -57,13 +70,17 @@ fn reported(node: &NodeName, systems: &SystemsSeen) -> Option<FailedUpdate> {
     let other = systems.other.as_ref()?;
     let failed = |new: &SystemSeen, old: SystemId, why: &str, is_cause: bool| {
         let parts = [(new.id.image, old.image), (new.id.uki, old.uki)];
+        let suspects: Vec<Digest> =
+            parts.iter().filter(|(new, old)| is_cause && new != old).map(|(new, _)| *new).collect();
         FailedUpdate {
             node: node.clone(),
             system: new.id,
             version: new.version.as_deref().unwrap_or(UNKNOWN).chars().take(TEXT_CHARS).collect(),
             why: why.chars().take(TEXT_CHARS).collect(),
             rolled_back: !systems.on_trial,
-            suspects: parts.iter().filter(|(new, old)| is_cause && new != old).map(|(new, _)| *new).collect(),
+            own_suspects: suspects.clone(),
+            suspects,
+            key: None,
         }
     };
     let running = &systems.running;
@@ -84,9 +101,16 @@ fn reported(node: &NodeName, systems: &SystemsSeen) -> Option<FailedUpdate> {
 /// Returns whether it is news. A node repeats its report until the next update.
 fn insert(list: &mut Vec<FailedUpdate>, new: &FailedUpdate) -> bool {
     if let Some(at) = list.iter().position(|old| old.node == new.node && old.system == new.system) {
-        let old = &list[at];
+        let old = &mut list[at];
+        // An earlier release has saved it, or another machine had this name.
+        if old.key != new.key {
+            old.key = new.key;
+            old.own_suspects.clone_from(&new.own_suspects);
+        }
         // Only a success clears a system: neither a second trial nor its interruption does.
-        let is_bad = |failed: &FailedUpdate| failed.rolled_back && !failed.suspects.is_empty();
+        let is_bad = |failed: &FailedUpdate| {
+            failed.rolled_back && !(failed.suspects.is_empty() && failed.own_suspects.is_empty())
+        };
         if old.why == new.why || (is_bad(old) && !is_bad(new)) {
             return false;
         }

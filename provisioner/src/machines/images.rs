@@ -11,6 +11,7 @@ use crate::store::rows::FailedUpdate;
 use crate::store::{Read, StoreError, events};
 use muster_protocol::ids::{Arch, Digest, NodeName};
 use muster_protocol::image::ImageIndex;
+use muster_protocol::keys::Fingerprint;
 use muster_protocol::manifest::{Kata, Versions};
 use muster_protocol::system::SystemId;
 use muster_protocol::wire;
@@ -40,6 +41,8 @@ pub enum Missing {
     DataDisks,
     #[error("the OS image {version} has failed on {node}, and no earlier one is registered")]
     Failed { version: String, node: NodeName },
+    #[error("the OS image {version} has failed on this machine, and an install cannot roll back")]
+    FailedHere { version: String },
     /// During an upgrade, some nodes still need a version that `cluster.toml` no longer declares.
     #[error("{what} {version} for {arch} is not registered")]
     Release { what: &'static str, version: String, arch: Arch, is_declared: bool },
@@ -52,7 +55,7 @@ impl Missing {
             Self::Image { arch, .. } => format!("muster image build --arch {arch}"),
             Self::Modules { .. } | Self::DataDisks => "muster image build".into(),
             Self::Files => "muster image build again".into(),
-            Self::Failed { .. } => {
+            Self::Failed { .. } | Self::FailedHere { .. } => {
                 "muster image build --fresh builds a new one; muster apply --system retries this one".into()
             }
             Self::Release { is_declared: true, .. } => "muster fetch".into(),
@@ -80,6 +83,25 @@ pub fn image(
     };
     let files = files(view, config, machine, arch, &pinned::of_install(view, config, machine)?)?;
     Ok(image.and_then(|image| files.map(|_| image)))
+}
+
+/// As [`image`], but refuses an image that has failed on the machine with this key. The machine cannot get an earlier one
+/// instead, because all machines boot the same kernel from the network.
+pub fn image_for_key(
+    view: &impl Read,
+    config: &Config,
+    machine: &MachineConfig,
+    arch: Arch,
+    key: Fingerprint,
+) -> Result<Result<Image, Missing>, StoreError> {
+    let failures = failed_updates::all(view)?;
+    Ok(image(view, config, machine, arch)?.and_then(|image| {
+        let system = SystemId { image: image.index, uki: image.uki.digest };
+        match failures.iter().any(|failed| failed_updates::condemns_on(failed, key, system)) {
+            true => Err(Missing::FailedHere { version: image.version }),
+            false => Ok(image),
+        }
+    }))
 }
 
 /// The newest images that are not known to be bad.

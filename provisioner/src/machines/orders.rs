@@ -2,7 +2,7 @@
 
 use super::disks::{NoDisk, locate_install, not_data};
 use super::error::MachineError;
-use super::images::{Image, Missing, image};
+use super::images::{Image, Missing, image_for_key};
 use super::install_rules::{self, ClaimOutcome, InstallRefused, NextStep, Replacement, Situation};
 use super::known::{ignores_data_disks, machine_row, name_of, update};
 use super::manifest::{NoManifest, Numbered, VALID_S, class_by_rule, manifest, roster};
@@ -55,7 +55,7 @@ impl<'a> InstallCase<'a> {
     ) -> Result<Self, StoreError> {
         let name = &target.machine.name;
         let order = newest_order(view, name)?;
-        let image = image(view, &cx.config, target.machine, target.inventory.arch)?;
+        let image = image_for_key(view, &cx.config, target.machine, target.inventory.arch, target.key)?;
         let member = may_write_disk(cluster, &cx.moment(view, now)?, name);
         let disk = ordered_disk(view, name, target.marker)?;
         let change = cluster.record().change_of(name).filter(|change| change.waits_for_install());

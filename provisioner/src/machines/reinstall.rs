@@ -2,7 +2,7 @@
 
 use super::disks::{self, NoDisk};
 use super::error::MachineError;
-use super::images::image;
+use super::images::image_for_key;
 use super::install_rules::InstallRefused;
 use super::known::machine_row;
 use super::orders::{installed_disk, newest_order};
@@ -38,8 +38,10 @@ pub fn can_install(
         }
         Some(Err(_)) | None => {}
     }
-    if let Some(inventory) = &row.inventory {
-        image(view, config, machine, inventory.arch)?.map_err(InstallRefused::NoImage)?;
+    if let Some(inventory) = &row.inventory
+        && let Some(key) = key.or(row.key())
+    {
+        image_for_key(view, config, machine, inventory.arch, key)?.map_err(InstallRefused::NoImage)?;
     }
     Ok(())
 }

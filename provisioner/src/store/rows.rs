@@ -247,6 +247,12 @@ pub struct FailedUpdate {
     /// The node image and boot image that may be the cause: those that were new on the node, and with which no node has
     /// been ready since. An interrupted trial has none.
     pub suspects: Vec<Digest>,
+    /// The same, but only this node's success clears them: the cause may be its hardware.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub own_suspects: Vec<Digest>,
+    /// The node's key. `own_suspects` do not apply to another machine that takes over its name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<Fingerprint>,
 }
 
 /// The current password of a registry.

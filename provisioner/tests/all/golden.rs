@@ -123,6 +123,8 @@ fn rows_about_machines_are_read_with_and_without_new_fields() {
         why: "not ready after 600 s".into(),
         rolled_back: true,
         suspects: vec![Digest([2; 32])],
+        own_suspects: Vec::new(),
+        key: None,
     };
     growing("0.1.0/row-failed-updates", 1, &[failed]);
     growing("0.1.0/row-machine-adopted", 1, &MachineRow { adopted: true, ..upgraded });
