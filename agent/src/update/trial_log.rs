@@ -2,6 +2,8 @@
 //!
 //! A power cut leaves no time to write. So the node service records an interruption when it first sees the trial, and
 //! replaces that when it rolls back. A trial without a record did not get as far as the node service.
+//!
+//! A system that hangs later leaves the same record as a power cut. So a second interruption in a row counts as its failure.
 
 use crate::state::{Root, StateError};
 use muster_protocol::ids::InstanceId;
@@ -28,10 +30,15 @@ impl Wire for TrialLog {
 
 /// Call this in every round of a trial. It writes only in the first one.
 pub(crate) fn record_start(root: &Root, trial: &Trial) -> Result<(), StateError> {
-    match load(root, trial) {
-        Some(_) => Ok(()),
-        None => save(root, trial, TrialFailure { why: INTERRUPTED.into(), interrupted: true }),
-    }
+    let last = root.load::<TrialLog>(FILE).ok().flatten();
+    let failure = match last.filter(|last| last.system == trial.slot.system_id()) {
+        Some(last) if last.boot == trial.boot => return Ok(()),
+        Some(last) if last.failure.why.starts_with(INTERRUPTED) => {
+            TrialFailure { why: format!("{INTERRUPTED} again"), interrupted: false }
+        }
+        Some(_) | None => TrialFailure { why: INTERRUPTED.into(), interrupted: true },
+    };
+    save(root, trial, failure)
 }
 
 /// Call this before the restart that rolls back. A full disk must not prevent that, so an error is only logged.
