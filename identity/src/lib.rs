@@ -9,6 +9,8 @@
 mod certificate;
 /// Whether this machine's clock can be trusted.
 pub mod clock;
+/// The ID that etcd gives a restored cluster.
+pub mod etcd_id;
 /// The HTTP client, plain or over TLS.
 pub mod http;
 /// The rustls configurations of client and server.

@@ -1,8 +1,9 @@
 //! Repairs of the cluster, its restore from a snapshot, and the provisioner's backups.
 
-use muster_protocol::ids::NodeName;
+use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::snapshot::FromSnapshot;
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct NodeRequest {
@@ -17,6 +18,18 @@ pub struct RestoreOrder {
     /// The version of k3s that took it.
     pub k3s: String,
     pub from: FromSnapshot,
+}
+
+/// What the provisioner knows about etcd's cluster IDs, so that a restore can avoid those that old servers may have.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EtcdIds {
+    /// For each declared server, the ID that a restore on it gives the cluster.
+    pub after_restore: BTreeMap<NodeName, u64>,
+    /// The IDs that the cluster has had, or may have had.
+    pub used: BTreeSet<u64>,
+    /// The fence of the last restore. Zero if there was none.
+    pub last_restore: Number,
 }
 
 /// The provisioner's backups, for `muster status`.

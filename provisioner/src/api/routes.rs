@@ -8,7 +8,7 @@ use super::history::{BootLine, EventRow, Explanation, UndeclaredPart};
 use super::install::{Install, Installed, PlanPart};
 use super::node::{ActOnNode, CommandPart, NodePlan};
 use super::os_update::{ApplySystem, SystemPlan};
-use super::recovery::{NodeRequest, RestoreOrder};
+use super::recovery::{EtcdIds, NodeRequest, RestoreOrder};
 use super::registry::{RegistryPart, SetLogin};
 use super::route::{Download, ItemRoute, Route};
 use super::status::ClusterStatus;
@@ -46,6 +46,7 @@ pub const SET_LOGIN: Route<SetLogin, ()> = Route::new(Method::POST, "/v1/registr
 pub const WITHOUT: Route<NodeRequest, ()> = Route::new(Method::POST, "/v1/cluster/without");
 pub const ABANDON: Route<NodeRequest, ()> = Route::new(Method::POST, "/v1/cluster/abandon");
 pub const RECOVERED: Route<NodeRequest, ()> = Route::new(Method::POST, "/v1/cluster/recovered");
+pub const ETCD_IDS: Route<(), EtcdIds> = Route::new(Method::GET, "/v1/cluster/etcd-ids");
 pub const RESTORE: Route<RestoreOrder, ()> = Route::new(Method::POST, "/v1/cluster/restore");
 pub const UNLOCK: Route<(), ()> = Route::new(Method::POST, "/v1/cluster/unlock");
 pub const THAW: Route<(), ()> = Route::new(Method::POST, "/v1/cluster/thaw");

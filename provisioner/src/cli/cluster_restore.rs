@@ -1,6 +1,8 @@
 //! `muster cluster restore`: makes the cluster again from the snapshot that every node keeps. And `muster cluster
 //! snapshots`, which lists these copies.
 
+/// Avoids the etcd IDs of earlier restores.
+mod first_server;
 /// Looks for servers that the provisioner does not hear.
 mod servers;
 #[cfg(test)]
@@ -26,6 +28,7 @@ use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{ClusterId, NodeName, Role};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::roster::Roster;
+use muster_protocol::snapshot::Snapshot;
 use muster_protocol::status::SnapshotCopy;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -38,10 +41,13 @@ pub(super) struct ClusterRestoreArgs {
     /// The recovery key that `muster init` generated
     #[arg(long, value_name = "FILE")]
     recovery_key: PathBuf,
-    /// The server that starts from the snapshot [default: the first one by name]
+    /// The server that starts from the snapshot [default: the first by name that no earlier restore has used]
     #[arg(long, value_name = "NAME")]
     first: Option<NodeName>,
-    /// Use this copy of a node's /var/lib/muster/snapshot instead of querying the nodes
+    /// Confirm that no server will start with its old disk; needed only if etcd's IDs may repeat
+    #[arg(long)]
+    old_servers_off: bool,
+    /// Use this copy of a node's /var/lib/muster/snapshot instead of the nodes' newest
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
     /// Also query the node at this address; for networks that drop broadcasts
@@ -68,13 +74,16 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
     }
     let roster = client.roster()?;
     let servers = || roster.nodes.iter().filter(|node| node.role == Role::Server);
+    let copies = copies(&state, trust.cluster);
+    let ids = client.get(routes::ETCD_IDS)?;
+    let snapshots = all_snapshots(&copies, &roster, args)?;
     let named = servers().filter(|node| args.first.as_ref().is_none_or(|first| node.name == *first));
-    let Some(first) = named.min_by_key(|node| &node.name) else {
+    let first = named.min_by_key(|node| (first_server::is_used(&node.name, &ids, &snapshots), &node.name));
+    let Some(first) = first else {
         return Err(Code::NotFound.because("no such server is admitted\nhint: muster status lists the servers; muster node approve admits one"));
     };
 
     let signers: Vec<_> = servers().map(|node| node.key.fingerprint()).chain(args.signed_by).collect();
-    let copies = copies(&state, trust.cluster);
     let found = match &args.from {
         Some(file) => {
             let found = FoundSnapshot::in_file(file, trust.cluster);
@@ -110,6 +119,9 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
     ));
     let nodes = Vec::from_iter(roster.nodes.iter().map(|node| node.name.clone()));
     print::notes(&PodFacts::gather(&mut client, &nodes)?.describe_restore());
+    if first_server::may_repeat_ids(&first.name, &ids, &snapshots) {
+        first_server::confirm_old_servers_are_off(&first.name, args.old_servers_off)?;
+    }
     confirmed(&client, &args.confirm)?;
     let order = RestoreOrder { first: first.name.clone(), k3s: fetched.found.snapshot.k3s.clone(), from };
     client.call(routes::RESTORE, &order)?;
@@ -119,6 +131,21 @@ pub(super) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
     note_newer(&copies, &fetched);
     print::note("next: power on the servers; `muster status --watch` shows the progress");
     Ok(())
+}
+
+/// Describes every snapshot within reach, whoever has signed it: the roster may lack a former server, and a forged one can
+/// only change the first server or cause a question.
+fn all_snapshots(
+    copies: &Copies,
+    roster: &Roster,
+    args: &ClusterRestoreArgs,
+) -> anyhow::Result<Vec<Snapshot>> {
+    let nodes = everybody(&addresses(roster, &args.node));
+    let mut found = snapshot::ask(&nodes, copies.cluster).context("cannot query the nodes")?;
+    found.extend(copies.saved());
+    found.extend(copies.others());
+    found.extend(args.from.as_ref().and_then(|file| FoundSnapshot::in_file(file, copies.cluster).ok()));
+    Ok(found.into_iter().map(|found| found.snapshot).collect())
 }
 
 /// Names the nodes that offered no usable snapshot.

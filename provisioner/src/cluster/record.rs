@@ -9,7 +9,7 @@ use muster_protocol::ids::{Digest, NodeName, Number};
 use muster_protocol::manifest::Versions;
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
@@ -34,6 +34,10 @@ pub struct Record {
     pub lost: Vec<NodeName>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
+    /// etcd's IDs of the clusters that restores and recoveries have replaced. `None` after a restore: an older release
+    /// wrote this record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_etcd_ids: Option<BTreeSet<u64>>,
     #[serde(default, skip_serializing_if = "Rollout::is_empty")]
     pub rollout: Rollout,
     /// The Nodes that Muster has cordoned. `None` during a change: an older release wrote this record.

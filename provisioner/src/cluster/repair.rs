@@ -3,6 +3,7 @@
 use super::evidence::{ClusterView, SILENT_MS};
 use super::reasons::Refusal;
 use super::record::{Cluster, Record};
+use super::restore::etcd_ids;
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::NodeName;
 
@@ -80,7 +81,12 @@ pub fn recovered(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Re
     }
     let others = view.declared.iter().map(|server| server.name.clone()).filter(|other| other != name);
     let (cluster, lost) = (Cluster::Up { identity }, others.collect());
-    Ok(Record { cluster, change: None, changed_at: view.now_unix, lost, ..record.clone() })
+    let mut next = Record { cluster, change: None, changed_at: view.now_unix, lost, ..record.clone() };
+    // A recovery from a snapshot changes etcd's ID.
+    if next.cluster != record.cluster {
+        next.former_etcd_ids = Some(etcd_ids(record, view).used);
+    }
+    Ok(next)
 }
 
 /// A server beside this one whose etcd has a quorum, by its own report or as another one sees it.

@@ -9,7 +9,8 @@ use super::evidence::{ClusterView, LastReport, SILENT_MS, agreed};
 use super::reasons::{Refusal, Wait};
 use super::record::{Cluster, Record, Restore};
 use super::repair::declared;
-use crate::api::recovery::RestoreOrder;
+use crate::api::recovery::{EtcdIds, RestoreOrder};
+use muster_identity::etcd_id::restored_cluster_id;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number};
@@ -67,8 +68,37 @@ pub fn ordered(
         applied: Default::default(),
         lost: Vec::new(),
         restore: Some(Restore { fence, order: Some(order.clone()), awaited: servers }),
+        former_etcd_ids: Some(etcd_ids(record, view).used),
         ..record.clone()
     })
+}
+
+/// The cluster IDs that old servers may have, and those that a restore would give.
+pub fn etcd_ids(record: &Record, view: &ClusterView<'_>) -> EtcdIds {
+    let servers = view.declared.iter();
+    let mut ids = EtcdIds {
+        after_restore: servers
+            .map(|server| (server.name.clone(), restored_cluster_id(server.address)))
+            .collect(),
+        used: record.former_etcd_ids.clone().unwrap_or_default(),
+        last_restore: Number::default(),
+    };
+    if let Cluster::Up { identity } = &record.cluster {
+        ids.used.insert(identity.cluster_id);
+    }
+    let Some(restore) = &record.restore else { return ids };
+    ids.last_restore = restore.fence;
+    // Older releases kept no list, and chose the first server by name.
+    if record.former_etcd_ids.is_none() {
+        ids.used.extend(ids.after_restore.values().next());
+    }
+    // No server has joined an unfinished restore, so it may be repeated. But a store from a backup may have missed its end.
+    if let Some(order) = &restore.order
+        && restore.fence.generation != view.newest.generation
+    {
+        ids.used.extend(ids.after_restore.get(&order.first));
+    }
+    ids
 }
 
 /// Gives the lock to the first server when it is blank. The others need not answer: the operator said that they are lost.

@@ -4,8 +4,10 @@
 use super::Core;
 use super::transaction::Transaction;
 use crate::api::admission::WindowRow;
+use crate::api::recovery::EtcdIds;
 use crate::cluster::controller::{Event, Request};
 use crate::cluster::reasons::Refusal;
+use crate::cluster::restore;
 use crate::cluster::temporary::is_temporary;
 use crate::config::checked::Os;
 use crate::config::faults::Faults;
@@ -73,6 +75,11 @@ impl Core {
             Ok(_) => refusal.into(),
             Err(error) => error.into(),
         }
+    }
+
+    pub fn etcd_ids(&self, now: Now) -> Result<EtcdIds, StoreError> {
+        let moment = self.cx.moment(&self.cx.store.view()?, now)?;
+        Ok(self.cluster.with_view(&moment, |view| restore::etcd_ids(self.cluster.record(), view)))
     }
 
     /// The operator compared this fingerprint on the machine's console.

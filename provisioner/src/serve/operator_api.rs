@@ -94,6 +94,7 @@ fn endpoints() -> Vec<Endpoint> {
             let done = repair(call, &Request::Recovered(&ask.name));
             done.map_err(|error| call.core.mark_temporary(call.now, &ask.name, error))
         }),
+        handle(routes::ETCD_IDS, |call, ()| Ok(call.core.etcd_ids(call.now)?)),
         handle(routes::RESTORE, |call, order| repair(call, &Request::Restore(&order))),
         handle(routes::UNLOCK, |call, ()| repair(call, &Request::Unlock)),
         handle(routes::THAW, |call, ()| call.core.cluster_thaw(call.now, call.operator())),

@@ -1,4 +1,5 @@
 use super::*;
+use crate::api::recovery::EtcdIds;
 use crate::recovery::snapshot::tests::{NOW, write};
 use clap::Parser;
 use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust};
@@ -36,4 +37,25 @@ fn the_nodes_that_offered_no_snapshot_are_named() {
     );
     let told = without_a_copy(&roster, &[found]).unwrap();
     assert!(told.starts_with("no snapshot from mini-pc-1, mini-pc-3, mini-pc-4:"), "{told}");
+}
+
+#[test]
+fn ids_may_repeat_on_a_used_server_and_on_any_if_the_store_has_missed_a_restore() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut snapshot = write(folder.path(), NOW, 0).snapshot;
+    snapshot.identity.cluster_id = 2;
+    let servers = [("a", 1), ("b", 2), ("c", 3)].map(|(name, id)| (name.parse().unwrap(), id));
+    let mut ids =
+        EtcdIds { after_restore: servers.into(), used: [1].into(), last_restore: snapshot.restored };
+    let repeats = |ids: &EtcdIds, snapshots: &[Snapshot]| {
+        Vec::from_iter(
+            ids.after_restore.keys().map(|name| first_server::may_repeat_ids(name, ids, snapshots)),
+        )
+    };
+    assert_eq!(repeats(&ids, &[]), [true, false, false]);
+    assert_eq!(repeats(&ids, std::slice::from_ref(&snapshot)), [true, true, false]);
+    snapshot.restored.n += 1;
+    assert_eq!(repeats(&ids, &[snapshot]), [true, true, true]);
+    ids.after_restore.retain(|_, id| *id == 1);
+    assert_eq!(repeats(&ids, &[]), [false], "a single server has no old peers");
 }

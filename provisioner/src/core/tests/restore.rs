@@ -6,9 +6,11 @@ use crate::api::artifacts::ArtifactKind;
 use crate::api::recovery::RestoreOrder;
 use crate::cluster::controller::Request;
 use crate::cluster::life::SILENCE_MS;
+use crate::cluster::record::Cluster;
 use crate::cluster::versions::outdated;
 use crate::config::checked::{Os, Topology};
 use crate::machines::{known, pinned};
+use muster_protocol::etcd::ClusterIdentity;
 use muster_protocol::ids::Digest;
 use muster_protocol::snapshot::FromSnapshot;
 use muster_protocol::status::State;
@@ -103,6 +105,37 @@ fn the_cluster_of_the_only_server_is_abandoned_by_the_same_rule() {
     assert!(world.request(&Request::Abandon(&s1)).unwrap_err().to_string().contains("may still be alive"));
     world.hello(&Sim::new(1, 1));
     world.request(&Request::Abandon(&s1)).unwrap();
+}
+
+/// For each server, whether a restore on it would repeat etcd's IDs.
+fn used_servers(world: &World) -> Vec<bool> {
+    let ids = world.core.etcd_ids(world.now).unwrap();
+    ids.after_restore.values().map(|id| ids.used.contains(id)).collect()
+}
+
+#[test]
+fn the_ids_of_finished_restores_are_remembered() {
+    let mut world = Servers::new().world;
+    world.pass(600_000);
+    world.restore(K3S).unwrap();
+    assert_eq!(used_servers(&world), [false; 3], "an unfinished restore may be repeated");
+    for cluster_id in world.core.etcd_ids(world.now).unwrap().after_restore.into_values().take(2) {
+        let identity = ClusterIdentity { ca: Digest([1; 32]), cluster_id };
+        world.core.cluster.record_mut().cluster = Cluster::Up { identity };
+        world.restore(K3S).unwrap();
+    }
+    assert_eq!(used_servers(&world.restart()), [true, true, false]);
+}
+
+#[test]
+fn a_record_from_an_older_release_or_a_backup_counts_the_servers_that_it_may_have_used() {
+    let mut world = Servers::new().world;
+    world.pass(600_000);
+    world.request(&Request::Restore(&order("s3", K3S))).unwrap();
+    world.core.cluster.record_mut().former_etcd_ids = None;
+    assert_eq!(used_servers(&world), [true, false, false]);
+    world.core.cluster.record_mut().restore.as_mut().unwrap().fence.generation += 1;
+    assert_eq!(used_servers(&world), [true, false, true]);
 }
 
 /// The k3s that each installed machine is told to run.
