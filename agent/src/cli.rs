@@ -28,6 +28,7 @@ usage: muster-agent COMMAND
   recover               reset etcd to this server after a permanent quorum loss
       --snapshot FILE     restore this etcd snapshot instead of the local data
       --confirm CLUSTER   confirm with the cluster's name, for scripts
+      --old-servers-off   confirm that no other server starts with its old disk
   status                print this node's latest status as JSON
   version               print the agent's version
   help                  print this help
@@ -71,6 +72,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, l
     let (mut trust, mut only_plan, mut yes) = (None, false, false);
     let mut networks = vec![PODS.1.to_owned(), SERVICES.1.to_owned()];
     let (mut snapshot, mut confirm) = (None, None);
+    let mut old_servers_off = false;
     while let Some(argument) = parser.next()? {
         match (command.as_deref(), argument) {
             (_, Short('h') | Long("help")) => return Ok(Command::Help),
@@ -88,6 +90,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, l
             (Some("adopt" | "leave"), Long("yes")) => yes = true,
             (Some("recover"), Long("snapshot")) => snapshot = Some(PathBuf::from(parser.value()?)),
             (Some("recover"), Long("confirm")) => confirm = Some(parser.value()?.string()?),
+            (Some("recover"), Long("old-servers-off")) => old_servers_off = true,
             (None, Value(word)) => command = Some(word.string()?),
             (Some("vip-check"), Value(address)) if vip.is_none() => vip = Some(address.parse()?),
             (_, other) => return Err(other.unexpected()),
@@ -100,9 +103,12 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, l
             Ok(Command::Adopt(adopt::AdoptOptions { root, trust, provisioner, networks, only_plan, yes }))
         }
         Some("leave") => Ok(Command::Leave { root: node_root(root), yes }),
-        Some("recover") => {
-            Ok(Command::Recover(recover::RecoverOptions { root: node_root(root), snapshot, confirm }))
-        }
+        Some("recover") => Ok(Command::Recover(recover::RecoverOptions {
+            root: node_root(root),
+            snapshot,
+            confirm,
+            old_servers_off,
+        })),
         Some("node") => Ok(Command::Node(ServiceOptions { root: node_root(root), boot, provisioner })),
         Some("k3s-gate") => Ok(Command::K3sGate { root: node_root(root) }),
         Some("vip-check") => {
@@ -184,8 +190,9 @@ mod tests {
             root: Root::new("/x"),
             snapshot: Some("/s".into()),
             confirm: Some("home".into()),
+            old_servers_off: true,
         };
-        let line = "recover --root /x --snapshot /s --confirm home";
+        let line = "recover --root /x --snapshot /s --confirm home --old-servers-off";
         assert_eq!(parsed(line), Some(Command::Recover(recover)));
         let wrong =
             ["", "dance", "detect more", "--root /x detect", "version --root /x", "k3s-gate --boot /b"];

@@ -15,17 +15,20 @@ use super::record::{DB, DatastoreFiles, GateState, RECOVERY, read_datastore};
 use super::{reset, write_member};
 use crate::clock::uptime_ms;
 use crate::console::prompt;
+use crate::node::k3s::snapshot_file::{self, SNAPSHOT};
 use crate::node::k3s::units::{self, unit};
 use crate::node::k3s::{hold, unpacked};
 use crate::node::probe::{Prober, others};
 use crate::state::Root;
 use crate::tasks::block_on;
 use anyhow::{Context, bail, ensure};
+use muster_identity::etcd_id::restored_cluster_id;
 use muster_protocol::etcd::{GateRecord, OtherMember, OwnMember};
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::quorum::sees_quorum;
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -46,6 +49,8 @@ pub struct RecoverOptions {
     pub snapshot: Option<PathBuf>,
     /// The cluster's name, as a confirmation.
     pub confirm: Option<String>,
+    /// The operator confirms that no other server will start with its old disk.
+    pub old_servers_off: bool,
 }
 
 /// A recovery that has begun.
@@ -107,6 +112,12 @@ fn may_recover(
     }
 }
 
+/// Whether a snapshot that is restored at this address may give etcd the IDs that old servers have. After a restore of the
+/// whole cluster (`restored`), only the provisioner knows the earlier IDs.
+fn may_repeat_ids(address: Ipv4Addr, cluster_id: Option<u64>, restored: Number) -> bool {
+    restored != Number::default() || cluster_id.is_none_or(|id| id == restored_cluster_id(address))
+}
+
 /// The gate's record for a member whose new name and cluster are not known yet. The node service completes it when etcd
 /// is healthy.
 fn after_reset(saved: &GateState) -> GateState {
@@ -136,6 +147,7 @@ pub fn recover_with(options: &RecoverOptions, patience: Patience) -> anyhow::Res
             check_name(given, attempt.cluster())?;
         }
         attempt.check_space()?;
+        attempt.confirm_old_servers_are_off()?;
         eprintln!(
             "Checking for quorum for {0} s, and for another {0} s after you confirm. Nothing is changed until then; press Ctrl-C to abort.",
             patience.watch.as_secs()
@@ -177,6 +189,34 @@ impl Attempt<'_> {
     /// Where the copy of the database is kept.
     fn kept(&self) -> PathBuf {
         self.options.root.path(DB).with_file_name(&self.plan.copy)
+    }
+
+    /// Asks only if the other servers could overwrite the restored snapshot.
+    fn confirm_old_servers_are_off(&self) -> anyhow::Result<()> {
+        let local = &self.local;
+        let address = local.address()?;
+        let is_single = local.manifest.get().k3s.servers.iter().all(|(_, other)| *other == address);
+        if self.plan.snapshot.is_none() || is_single || self.options.old_servers_off {
+            return Ok(());
+        }
+        // An earlier attempt removes the identity from the gate's record.
+        let identity = local.saved.expected.or_else(|| {
+            let kept = snapshot_file::load(&self.options.root.path(SNAPSHOT), local.trust.cluster).ok()??;
+            Some(kept.snapshot.identity)
+        });
+        if !may_repeat_ids(address, identity.map(|identity| identity.cluster_id), local.restored) {
+            return Ok(());
+        }
+        eprintln!(
+            "This server may have restored a snapshot before, so etcd may get the same IDs again. Servers that start with their old disks could then overwrite the restored data."
+        );
+        let answer =
+            prompt("Are all other servers off, and will they stay off until their disks are erased? [y/N] ")?;
+        ensure!(
+            matches!(answer.trim(), "y" | "Y" | "yes"),
+            "not confirmed; nothing was changed\nhint: power the other servers off; --old-servers-off confirms without a prompt"
+        );
+        Ok(())
     }
 
     fn check_space(&self) -> anyhow::Result<()> {

@@ -42,7 +42,8 @@ fn a_recovery_that_the_first_release_began_goes_on_with_its_copy() {
     let root = sample("more");
     assert!(root.exists(RECOVERY));
     let begun: Recovery = root.load(RECOVERY).unwrap().unwrap();
-    let options = RecoverOptions { root: (*scratch()).clone(), snapshot: None, confirm: None };
+    let options =
+        RecoverOptions { root: (*scratch()).clone(), snapshot: None, confirm: None, old_servers_off: false };
     let plan = plan(&options, Some(&begun), Cluster::number(20)).unwrap();
     assert_eq!((&*plan.copy, plan.snapshot.is_some()), ("db-before-1.0.14", true));
 }
@@ -64,4 +65,14 @@ fn after_a_reset_k3s_starts_as_a_member_with_a_new_name() {
     assert_eq!(allowed.mode, super::super::decide::StartMode::Resume);
     let other = DatastoreFiles { member_name: Some("mini-pc-3-ffffffff".into()), ..wal() };
     assert!(at(2, &other, &after_reset(&saved(5, member())), None).is_err());
+}
+
+#[test]
+fn a_snapshot_may_repeat_the_ids_unless_they_are_known_to_differ() {
+    let here = Cluster::address(2);
+    let restored_on = |n| Some(restored_cluster_id(Cluster::address(n)));
+    assert!(!may_repeat_ids(here, restored_on(1), Number::default()));
+    assert!(may_repeat_ids(here, restored_on(2), Number::default()));
+    assert!(may_repeat_ids(here, restored_on(1), Cluster::number(5)));
+    assert!(may_repeat_ids(here, None, Number::default()));
 }
