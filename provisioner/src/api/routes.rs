@@ -35,6 +35,7 @@ pub const APPLY_SYSTEM: Route<ApplySystem, SystemPlan> = Route::new(Method::POST
 pub const OPEN_WINDOW: Route<OpenWindow, WindowRow> = Route::new(Method::POST, "/v1/admission");
 pub const CLOSE_WINDOW: Route<(), ()> = Route::new(Method::DELETE, "/v1/admission");
 pub const OPEN_DISCOVERY: Route<OpenWindow, WindowRow> = Route::new(Method::POST, "/v1/discovery");
+pub const RETRY_DISCOVERY: Route<OpenWindow, WindowRow> = Route::new(Method::POST, "/v1/discovery/retry");
 pub const CLOSE_DISCOVERY: Route<(), ()> = Route::new(Method::DELETE, "/v1/discovery");
 pub const DISCOVERED: Route<(), Vec<DiscoveredMachine>> = Route::new(Method::GET, "/v1/discovery");
 pub const DISMISS: ItemRoute<(), ()> = ItemRoute::new(Method::POST, "/v1/discovery/*/dismiss");

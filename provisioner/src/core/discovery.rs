@@ -27,6 +27,18 @@ impl Core {
         self.discovery.open(&self.cx.store, now, by, minutes)
     }
 
+    /// Extends the window, and gives every machine another boot.
+    pub fn retry_discovery(
+        &mut self,
+        now: Now,
+        by: OperatorId,
+        minutes: u64,
+    ) -> Result<WindowRow, MachineError> {
+        let window = self.open_discovery(now, by, minutes)?;
+        self.discovery.retry(&self.cx.store)?;
+        Ok(window)
+    }
+
     /// It is no error if the window has already closed, which it does by itself.
     pub fn close_discovery(&mut self, now: Now, by: OperatorId) -> Result<(), MachineError> {
         match self.discovery.close(&self.cx.store, now, by) {

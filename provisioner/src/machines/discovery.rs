@@ -85,10 +85,26 @@ impl Discovery {
         let is_new = !self.window.is_saved(&store.view()?)?;
         let window = self.window.open(store, now, by, minutes)?;
         if is_new {
-            self.forget_visits();
+            self.allow_another_boot();
         }
         store.write(|tx| self.tick(tx, now))?;
         Ok(window)
+    }
+
+    /// Answers every machine once more. The window stays open, so no waiting machine is dismissed.
+    pub fn retry(&mut self, store: &Store) -> Result<(), StoreError> {
+        self.allow_another_boot();
+        store.write(|tx| self.save(tx))
+    }
+
+    /// Keeps the visits of machines that may still run the boot image, because they must be dismissed later.
+    fn allow_another_boot(&mut self) {
+        self.is_unsaved |= !self.visits.is_empty();
+        self.visits.retain(|visit| !visit.is_dismissed);
+        for visit in &mut self.visits {
+            visit.may_boot_again = true;
+            visit.silent_since_unix_ms = None;
+        }
     }
 
     pub fn close(&mut self, store: &Store, now: Now, by: OperatorId) -> Result<(), MachineError> {
@@ -105,7 +121,14 @@ impl Discovery {
         let (_, machine) = self.find(key).ok_or(MachineError::NotWaiting(key))?;
         let (address, macs) = (machine.address, machine.macs.clone());
         self.visits.retain(|visit| visit.key != Some(key));
-        self.add(Visit { address, macs, key: Some(key), is_dismissed: true, silent_since_unix_ms: None });
+        self.add(Visit {
+            address,
+            macs,
+            key: Some(key),
+            is_dismissed: true,
+            silent_since_unix_ms: None,
+            may_boot_again: false,
+        });
         self.waiting.remove(&address);
         self.forget_at_ms = now.mono_ms + REMEMBER_MS;
         Ok(store.write(|tx| {
@@ -148,7 +171,8 @@ impl Discovery {
 
     /// The MAC addresses that have had their boot in this window. `None` if it is not open.
     pub fn answered(&self, view: &impl Read, now: Now) -> Result<Option<BTreeSet<Mac>>, StoreError> {
-        let macs = || self.visits.iter().flat_map(|visit| &visit.macs).copied().collect();
+        let answered = self.visits.iter().filter(|visit| !visit.may_boot_again);
+        let macs = || answered.flat_map(|visit| &visit.macs).copied().collect();
         Ok(self.is_open(view, now)?.then(macs))
     }
 
@@ -159,15 +183,18 @@ impl Discovery {
         now: Now,
         (address, mac): (IpAddr, Mac),
     ) -> Result<(), StoreError> {
-        if !self.is_recent(now) || self.visits.iter().any(|visit| visit.macs.contains(&mac)) {
+        let is_counted = |visit: &Visit| !visit.may_boot_again && visit.macs.contains(&mac);
+        if !self.is_recent(now) || self.visits.iter().any(is_counted) {
             return Ok(());
         }
+        self.visits.retain(|visit| !visit.macs.contains(&mac));
         self.add(Visit {
             address,
             macs: vec![mac],
             key: None,
             is_dismissed: false,
             silent_since_unix_ms: Some(now.unix_ms),
+            may_boot_again: false,
         });
         if now.mono_ms < self.next_save_ms {
             return Ok(());

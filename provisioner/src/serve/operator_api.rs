@@ -64,6 +64,9 @@ fn endpoints() -> Vec<Endpoint> {
         handle(routes::OPEN_DISCOVERY, |call, ask| {
             Ok(call.core.open_discovery(call.now, call.operator(), ask.minutes)?)
         }),
+        handle(routes::RETRY_DISCOVERY, |call, ask| {
+            Ok(call.core.retry_discovery(call.now, call.operator(), ask.minutes)?)
+        }),
         handle(routes::CLOSE_DISCOVERY, |call, ()| {
             Ok(call.core.close_discovery(call.now, call.operator())?)
         }),

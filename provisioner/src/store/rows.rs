@@ -290,6 +290,9 @@ pub struct Visit {
     /// When its download ended. `None` once its agent has said hello.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_since_unix_ms: Option<u64>,
+    /// The operator has allowed another boot since this one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_boot_again: bool,
 }
 
 /// What DHCP, TFTP and HTTP saw of a machine's last attempt to boot.

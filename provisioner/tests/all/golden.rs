@@ -194,11 +194,16 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
     let window = WindowRow { opened_unix_ms: 6, until_unix_ms: 7, by: print, taken };
     growing("0.1.0/row-window", 1, &window);
     let (address, macs) = ([10, 77, 0, 100].into(), vec![Mac([2; 6])]);
-    growing(
-        "0.1.0/row-visits",
-        1,
-        &vec![Visit { address, macs, key: Some(print), is_dismissed: true, silent_since_unix_ms: None }],
-    );
+    let visit = Visit {
+        address,
+        macs,
+        key: Some(print),
+        is_dismissed: true,
+        silent_since_unix_ms: None,
+        may_boot_again: false,
+    };
+    growing("0.1.0/row-visits", 1, &vec![visit.clone()]);
+    growing("0.3.0/row-visits-retry", 1, &vec![Visit { may_boot_again: true, ..visit }]);
     let (heard, own) = (number(99), number(15));
     let frozen = FrozenRow { at_unix_ms: 8, heard, own, from: "mini-pc-1".into(), thawed: true };
     growing("0.1.0/row-frozen", 1, &frozen);

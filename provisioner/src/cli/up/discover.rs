@@ -260,8 +260,7 @@ Press Enter when all of them are listed.",
         match typed.as_deref() {
             None => {}
             Some("r") if uses_window => {
-                client.call(routes::CLOSE_DISCOVERY, &())?;
-                client.call(routes::OPEN_DISCOVERY, &WINDOW)?;
+                client.call(routes::RETRY_DISCOVERY, &WINDOW)?;
                 problems.note_retry();
                 print::note("Reboot the missing machines. `muster node list --seen` shows who has asked.");
             }
