@@ -75,7 +75,7 @@ pub(super) fn run(common: &Common, args: &BundleArgs) -> Result<(), Failure> {
 }
 
 fn add_config(bundle: &mut Bundle, path: &Path) {
-    match config::text::read(path).map(|text| config_file::without_secrets(&text)) {
+    match config::text::read_config(path).map(|text| config_file::without_secrets(&text)) {
         Ok(Some(text)) => bundle.text("cluster.toml", &text),
         Ok(None) => bundle.missing("cluster.toml", &"it is not valid TOML"),
         Err(error) => bundle.missing("cluster.toml", &error),

@@ -23,7 +23,7 @@ const LIMIT: Duration = Duration::from_secs(3);
 pub(super) fn of_file(common: &Common, cluster: &str, client: Option<&mut Client>) -> Option<Unapplied> {
     // A second read of a pipe could wait for ever.
     let path = config::find(common.config.as_deref()).ok().filter(|path| path.is_file())?;
-    let fault = match config::text::read(&path) {
+    let fault = match config::text::read_config(&path) {
         Ok(text) => match config::parse("cluster.toml", &text) {
             Ok(config) => return of_config(&path, &config, client?),
             Err(_) if cluster_name(&text).is_some_and(|name| name != cluster) => return None,

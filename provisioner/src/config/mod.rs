@@ -76,8 +76,8 @@ pub fn find(named: Option<&Path>) -> Result<PathBuf, ConfigError> {
 }
 
 pub fn load(path: &Path) -> Result<Config, ConfigError> {
-    let text =
-        text::read(path).map_err(|source| ConfigError::Unreadable { path: path.to_path_buf(), source })?;
+    let text = text::read_config(path)
+        .map_err(|source| ConfigError::Unreadable { path: path.to_path_buf(), source })?;
     Ok(parse(&path.display().to_string(), &text)?)
 }
 

@@ -1,8 +1,12 @@
 //! Text as users, editors and Windows save it, paste it and send it through a pipe.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 use zeroize::Zeroizing;
+
+/// The API accepts no larger request, so a larger `cluster.toml` could not be applied.
+const MAX_CONFIG_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
@@ -16,6 +20,22 @@ pub enum NotText {
 pub fn read(path: &Path) -> io::Result<String> {
     let bytes = Zeroizing::new(std::fs::read(path)?);
     decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+/// Like [`read`], with the size limit of `cluster.toml`.
+pub fn read_config(path: &Path) -> io::Result<String> {
+    decode(&read_config_bytes(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+/// Counts while it reads, because the file may be a pipe.
+pub(super) fn read_config_bytes(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_CONFIG_BYTES + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_CONFIG_BYTES {
+        let why = "it is larger than 1 MiB\nhint: shorten it, or name the right file with --config";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
+    Ok(bytes)
 }
 
 /// UTF-8 or UTF-16, with a byte-order mark or without. Windows' Notepad and PowerShell write all of these.

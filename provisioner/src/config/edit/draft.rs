@@ -27,7 +27,7 @@ impl Draft {
     ) -> Result<Self, EditError> {
         let unreadable = |source| ConfigError::Unreadable { path: path.into(), source };
         let decode = |bytes: &[u8]| text::decode(bytes).map_err(|why| unreadable(io::Error::other(why)));
-        let old = fs::read(path).map_err(unreadable)?;
+        let old = text::read_config_bytes(path).map_err(unreadable)?;
         let text = decode(&old)?;
         let encoding = Encoding::of(&old, &text);
         let encoding =
