@@ -34,6 +34,9 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
     let machines = read_machine::machines(reader, &file.machine, &network, kata.is_some());
     let extra = k3s.as_ref().map_or(&[][..], |k3s| &k3s.extra);
     read_network::addresses(reader, file, extra);
+    let servers = machines.iter().filter(|machine| machine.role == Role::Server).count();
+    let missing_servers = topology.map_or(0, |topology| topology.fewest_servers().saturating_sub(servers));
+    read_network::check_pod_ranges(reader, file, extra, machines.len() + missing_servers);
     read_network::resolvable(reader, file, &network, &machines);
     if let Some(k3s) = &k3s {
         read_needs::check(reader, &file.k3s, k3s, &machines);

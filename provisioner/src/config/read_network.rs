@@ -234,6 +234,34 @@ fn k3s_networks(reader: &mut Reader<'_>, file: &wire::File, extra: &Extra) {
     }
 }
 
+/// Kubernetes gives each node one range of the pod network. A node that gets none runs no pods (k3s#5556).
+pub(super) fn check_pod_ranges(reader: &mut Reader<'_>, file: &wire::File, extra: &Extra, nodes: usize) {
+    const CONTROLLER_OPTIONS: [&str; 2] = ["kube-controller-manager-arg", "kube-controller-arg"];
+    const DEFAULT_NODE_PREFIX: u8 = 24;
+    let find = |key: &str| file.k3s.extra.iter().find(|(written, _)| plain(written) == key);
+    let Some((_, text)) = [PODS.0].into_iter().chain(CONTROLLER_OPTIONS).find_map(find) else { return };
+    let mut node_prefix = DEFAULT_NODE_PREFIX;
+    for argument in CONTROLLER_OPTIONS.into_iter().flat_map(|key| values(extra, key)) {
+        if let Some(("node-cidr-mask-size" | "node-cidr-mask-size-ipv4", size)) =
+            argument.trim_start_matches('-').split_once('=')
+        {
+            node_prefix = size.parse().unwrap_or(node_prefix);
+        }
+    }
+    for (_, network) in ranges(extra, PODS) {
+        let Some((_, prefix)) = networks::parse(network) else { continue };
+        let capacity = node_prefix.checked_sub(prefix).map_or(0, |bits| 2_usize.saturating_pow(bits.into()));
+        if capacity < nodes {
+            let value = format!("{network} in /{node_prefix} ranges");
+            let what = format!(
+                "each node takes a /{node_prefix}, so the pod network {network} has room for {capacity} of {nodes} machines"
+            );
+            let hint = "choose a larger `cluster-cidr` before the first install, or declare fewer machines";
+            reader.cannot_work(text, ("k3s.extra", &value), what, hint);
+        }
+    }
+}
+
 /// The IPv4 networks that nodes get for this option, each as it is written.
 fn ranges<'a>(extra: &'a Extra, (key, default): (&str, &'static str)) -> Vec<(Range, &'a str)> {
     let set = values(extra, key).next().is_some();
