@@ -4,9 +4,10 @@ use super::client::Client;
 use super::credential::Credential;
 use super::exit::Failure;
 use super::{Common, Output, print, unapplied};
+use crate::api::routes;
 use crate::api::spelling::counted;
 use crate::config;
-use crate::config::checked::{Config, MachineConfig, Os};
+use crate::config::checked::{Config, MachineConfig, Os, Unusable};
 use crate::config::read_network::network_of_k3s;
 use crate::machines::ineffective;
 use crate::serve::link;
@@ -32,7 +33,12 @@ pub(super) struct CheckArgs {
 
 pub(super) fn run(common: &Common, args: &CheckArgs) -> Result<(), Failure> {
     let path = config::find(common.config.as_deref())?;
-    let config = config::load_new(&path)?;
+    let config = config::load(&path)?;
+    // The configuration may come from a pipe, which can be read only once.
+    let cluster = common.cluster.clone().unwrap_or_else(|| config.name.to_string());
+    let common = &Common { cluster: Some(cluster), ..common.clone() };
+    let applied = find_applied_unusable(common, &config);
+    let config = config.usable(&path.display().to_string(), &applied).map_err(config::ConfigError::Faulty)?;
     let (machines, servers) = (config.machines.len(), config.servers().count());
     let adopted = config.machines.iter().filter(|machine| machine.os == Os::Keep).count();
     if args.output == Output::Json {
@@ -58,13 +64,23 @@ pub(super) fn run(common: &Common, args: &CheckArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The file's unusable values that the provisioner already has. It is empty if the provisioner does not answer.
+fn find_applied_unusable(common: &Common, config: &Config) -> Vec<Unusable> {
+    if config.unusable.is_empty() {
+        return Vec::new();
+    }
+    let status = Client::new(common).ok().and_then(|mut client| client.get(routes::STATUS).ok());
+    let applied = status.map(|status| status.cluster.unusable).unwrap_or_default();
+    config.unusable.iter().filter(|value| applied.contains(&value.to_string())).cloned().collect()
+}
+
 /// Each starts with "warning: " or "note: ".
 fn findings(common: &Common, path: &Path, config: &Config) -> Vec<String> {
     let mut findings = [warnings(config), notes(config)].concat();
     findings.extend(encryption(config).map(String::from));
-    // The configuration may come from a pipe, which can be read only once.
-    let cluster = common.cluster.clone().unwrap_or_else(|| config.name.to_string());
-    let common = &Common { cluster: Some(cluster), ..common.clone() };
+    for Unusable { key, value, fault, .. } in &config.unusable {
+        findings.push(format!("warning: `{value}` in {key}: {}\nhint: {}", fault.what, fault.hint));
+    }
     let unapplied =
         Client::new(common).ok().and_then(|mut client| unapplied::of_config(path, config, &mut client));
     let roster = Credential::load(common).ok().and_then(|credential| credential.roster());
