@@ -6,6 +6,7 @@ use super::exit::Failure;
 use super::{Common, Output, print, unapplied};
 use crate::api::routes;
 use crate::api::spelling::counted;
+use crate::cluster::versions::has_old_etcd;
 use crate::config;
 use crate::config::checked::{Config, MachineConfig, Os, Unusable};
 use crate::config::read_network::network_of_k3s;
@@ -152,6 +153,7 @@ fn warnings(config: &Config) -> Vec<String> {
         .chain(unusual_vip(config))
         .chain(example_macs(config))
         .chain(without_effect(config))
+        .chain(old_etcd(config))
         .collect()
 }
 
@@ -171,6 +173,16 @@ pub(super) fn missing_servers(config: &Config) -> Option<String> {
 fn without_effect(config: &Config) -> Vec<String> {
     let lines = ineffective::warnings(config);
     lines.iter().map(|line| format!("warning: {}", Hinted::of_line(line).two_lines())).collect()
+}
+
+fn old_etcd(config: &Config) -> Option<String> {
+    let version = &config.k3s.version;
+    has_old_etcd(version).then(|| {
+        format!(
+            "warning: k3s {version} is older than v1.36.2, so its etcd needs an upgrade before v1.37\n\
+             hint: for a new cluster, write the newest v1.36 or a later release into [k3s]"
+        )
+    })
 }
 
 fn without_login(config: &Config) -> Option<String> {

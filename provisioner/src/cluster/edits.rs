@@ -64,6 +64,7 @@ pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versi
             });
         }
     }
+    found.extend(versions::etcd_refusals(old, new, installed));
     if !installed.is_empty() && old.missing_servers() == 0 {
         found.extend(final_options::refusals(old, new));
     }

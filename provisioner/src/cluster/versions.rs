@@ -90,6 +90,40 @@ pub fn may_follow(has: &str, wanted: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// Whether this k3s has an etcd before 3.6.11, the oldest that etcd's upgrade guide allows before 3.7.
+pub fn has_old_etcd(k3s: &str) -> bool {
+    K3sVersion::parse(k3s).is_some_and(|version| (version.major, version.minor, version.patch) < (1, 36, 2))
+}
+
+fn minor_version(k3s: &str) -> Option<u32> {
+    K3sVersion::parse(k3s).map(|version| version.minor)
+}
+
+/// The servers whose etcd may be too old for an upgrade to the declared k3s.
+pub fn etcd_warnings(config: &Config, installed: &BTreeMap<NodeName, Versions>) -> Vec<String> {
+    let wanted = &config.k3s.version;
+    let warning = |server: &MachineConfig| {
+        let has = &installed.get(&server.name)?.k3s;
+        let (etcd, first) = match (minor_version(has)?, minor_version(wanted)?) {
+            // k3s#13496
+            (33, 34) => ("3.5.26", "the newest v1.33"),
+            (36, 37) if has_old_etcd(has) => ("3.6.11", "v1.36.2 or a later v1.36"),
+            _ => return None,
+        };
+        Some(format!(
+            "`{}` has k3s {has}, and an upgrade to {wanted} needs etcd {etcd} or newer (hint: let all servers run {first} first)",
+            server.name
+        ))
+    };
+    config.servers().filter_map(warning).collect()
+}
+
+/// For v1.37, the warnings are certain. So they are refusals, unless v1.37 is already applied.
+pub fn etcd_refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versions>) -> Vec<String> {
+    let is_v1_37 = |config: &Config| minor_version(&config.k3s.version) == Some(37);
+    if is_v1_37(new) && !is_v1_37(old) { etcd_warnings(new, installed) } else { Vec::new() }
+}
+
 /// Why k3s cannot go from one version to the other in one upgrade. Only a restore leaves a node like that.
 pub fn gap(has: &str, wanted: &str) -> Option<Wait> {
     match may_follow(has, wanted) {
@@ -177,5 +211,14 @@ mod tests {
             let found = crate::cluster::edits::refusals(&config_with(applied), &config_with(new), &installed);
             assert_eq!(found.len(), usize::from(is_refused), "{node} {has} {applied} {new}: {found:?}");
         }
+    }
+
+    #[test]
+    fn an_upgrade_names_the_etcd_that_it_needs() {
+        let warned =
+            |has: &str, new: &str| etcd_warnings(&config_with(new), &installed_with("one", has)).concat();
+        assert!(warned("v1.33.4", "v1.34.3").contains("etcd 3.5.26"));
+        assert!(warned("v1.36.1", "v1.37.0").contains("etcd 3.6.11"));
+        assert_eq!(warned("v1.34.1", "v1.34.3"), "");
     }
 }

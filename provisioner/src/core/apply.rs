@@ -9,6 +9,7 @@ use crate::cluster::edits;
 use crate::cluster::phases::UpgradePhase;
 use crate::cluster::reasons::Refusal;
 use crate::cluster::record::Record;
+use crate::cluster::versions::etcd_warnings;
 use crate::config::checked::Config;
 use crate::config::{self, ConfigError};
 use crate::context::{Now, OperatorId};
@@ -125,7 +126,7 @@ impl Core {
         let drained = installed.keys().filter(|name| upgrades && Some(*name) != only);
         let drained = drained.filter_map(|name| self.observed.status(name));
         let empty_dirs = drained.flat_map(|status| status.empty_dirs.clone()).collect();
-        let warnings = edits::warnings(&edits, &installed);
+        let warnings = [edits::warnings(&edits, &installed), etcd_warnings(&new, &installed)].concat();
         let warnings = [warnings, recipes::warnings(&view, &new)?, data_disks::warnings(old, &new)].concat();
         let warnings = [warnings, ineffective::new_warnings(old, &new)].concat();
         let plan = ApplyPlan { edits, base: digest(&view)?, empty_dirs, warnings };
