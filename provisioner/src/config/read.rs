@@ -132,7 +132,7 @@ fn k3s(reader: &mut Reader<'_>, written: &wire::K3s) -> Option<K3sConfig> {
         reader.fault(
             &written.version,
             format!("`{version}` is not a k3s version"),
-            "use the name of a k3s release, such as v1.36.3+k3s1",
+            "use the name of a k3s release, such as v1.36.6+k3s1",
         );
     }
     let registration = match &written.registration {

@@ -9,7 +9,7 @@ use toml::{Table, Value, toml};
 /// The name of the cluster in [`Config::new`].
 pub const CLUSTER: &str = "lab";
 /// The version of k3s in [`Config::new`] and in the example.
-pub const K3S: &str = "v1.36.3+k3s1";
+pub const K3S: &str = "v1.36.6+k3s1";
 
 /// The name of machine `n`.
 pub fn name(n: u8) -> String {

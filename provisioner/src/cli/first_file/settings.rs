@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use toml_edit::{Array, Value};
 
 /// The k3s whose options this release knows.
-pub(super) const K3S: &str = "v1.36.3+k3s1";
+pub(super) const K3S: &str = "v1.36.6+k3s1";
 /// The Kata Containers whose layout this release knows.
 pub(super) const KATA: &str = "4.1.0";
 

@@ -33,7 +33,7 @@ fn set_up(test: &str, status: &str) -> PathBuf {
         "cache/netboot/x86_64-1",
         "cache/nic-roms",
         "cache/node/x86_64-1",
-        "cache/k3s/v1.36.3+k3s1/x86_64",
+        "cache/k3s/v1.36.6+k3s1/x86_64",
         "cache/kata/4.1.0/x86_64",
     ] {
         std::fs::create_dir_all(folder.join(place)).unwrap();
@@ -214,7 +214,7 @@ fn two_servers_are_reinstalled_and_upgraded_while_a_client_writes() {
     let machines = [server(1, "ready"), server(2, "STATE")];
     let status = json!({"source": "provisioner", "machines": machines, "etcd": etcd});
     let folder = set_up(test, &status.to_string());
-    for (file, text) in [("state", "ready"), ("order-1", "1"), ("order-2", "1"), ("version", "v1.36.3+k3s1")]
+    for (file, text) in [("state", "ready"), ("order-1", "1"), ("order-2", "1"), ("version", "v1.36.6+k3s1")]
     {
         std::fs::write(folder.join("bin").join(file), text).unwrap();
     }
@@ -236,7 +236,7 @@ fn two_servers_are_reinstalled_and_upgraded_while_a_client_writes() {
         "mini-pc-2 is back after ",
         "--- reinstalling mini-pc-1 ---",
         "  mini-pc-1 will be reinstalled\n",
-        "--- upgrading k3s from v1.36.3+k3s1 to v1.37.0+k3s1 ---",
+        "--- upgrading k3s from v1.36.6+k3s1 to v1.37.0+k3s1 ---",
         "all machines run k3s v1.37.0+k3s1\n",
         "FAILED: 10.77.0.12 has lost acknowledged writes: [\"write-",
     ];
