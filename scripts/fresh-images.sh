@@ -10,7 +10,11 @@
 
 obstacle() { # ARCH
     local binfmt=/proc/sys/fs/binfmt_misc probe=$cache/.probe-$$
-    if [ "$(id -u)" != 0 ]; then
+    if [ "$1" != "$(uname -m)" ] && [ "$(getconf PAGESIZE)" != 4096 ]; then
+        # With larger pages, qemu-user cannot load some libraries (tonistiigi/binfmt#307).
+        echo "it must emulate $1 programs, which needs a kernel with 4 KiB pages" \
+            "(on a Raspberry Pi 5, add kernel=kernel8.img to /boot/firmware/config.txt, and reboot)"
+    elif [ "$(id -u)" != 0 ]; then
         echo "it needs root"
     elif ! command -v apt-get >/dev/null || ! command -v dpkg >/dev/null; then
         echo "it needs Debian's apt-get and dpkg"
