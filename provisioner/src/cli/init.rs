@@ -1,26 +1,40 @@
 //! `muster init`: makes the keys, the store and the first operator of a new cluster.
 
-use super::ask::has_terminal;
+use super::ask::{has_terminal, question};
 use super::exit::{Code, Failure};
 use super::first_file::{FirstFileArgs, find_or_write};
-use super::{Common, credential, now_unix_ms, print};
+use super::{Common, cluster_restore, credential, now_unix_ms, print};
 use crate::config;
 use crate::config::checked::Config;
 use crate::doctor::{Finding, check_user, judge_clock};
+use crate::recovery::backup::find;
 use crate::store::founding::{create, is_free};
 use crate::store::keys::{read_key, read_trust};
 use crate::store::rows::OPERATORS;
 use crate::store::state_dir::StateDir;
 use crate::store::{Read, Store};
+use anyhow::Context;
+use clap::Args;
+use clap::builder::BoolishValueParser;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::roster::Operator;
 use muster_protocol::signed::Trust;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-pub(super) fn run(common: &Common, args: &FirstFileArgs) -> Result<(), Failure> {
-    let file = find_or_write(common, args, !has_terminal())?;
+#[derive(Debug, Args)]
+pub(super) struct InitArgs {
+    /// Generate keys even if nodes of an existing cluster run on this LAN
+    #[arg(long, env = "MUSTER_NEW_CLUSTER", value_parser = BoolishValueParser::new())]
+    new_cluster: bool,
+    #[command(flatten)]
+    pub(super) first_file: FirstFileArgs,
+}
+
+pub(super) fn run(common: &Common, args: &InitArgs) -> Result<(), Failure> {
+    let file = find_or_write(common, &args.first_file, !has_terminal())?;
     let (config, state) = (config::load_new(&file)?, StateDir::new(&common.state));
-    let (key, trust) = generate(&config, &state)?;
+    let (key, trust) = generate(&config, &state, args)?;
     let folder = credential::folder(config.name.as_str())?;
     print::note(&format!("generated the keys and the ID of cluster `{}`:", config.name));
     print::out(&format!("{}\n", trust.cluster))?;
@@ -66,11 +80,15 @@ If the real time is earlier, k3s will not start in this cluster. Then, before th
 }
 
 /// Generates the keys, or finishes what an interrupted command began. Returns the operator's key.
-pub(super) fn generate(config: &Config, state: &StateDir) -> Result<(SecretKey, Trust), Failure> {
+pub(super) fn generate(
+    config: &Config,
+    state: &StateDir,
+    args: &InitArgs,
+) -> Result<(SecretKey, Trust), Failure> {
     let folder = credential::folder(config.name.as_str())?;
     let (key, trust) = match interrupted(state, &folder)? {
         Some(made) => made,
-        None => make(config, state, &folder)?,
+        None => make(config, state, &folder, args)?,
     };
     credential::add_trust(&folder, &trust, &format!("127.0.0.1:{}", config.provisioner.api_port))?;
     Ok((key, trust))
@@ -88,7 +106,12 @@ fn interrupted(state: &StateDir, folder: &Path) -> Result<Option<(SecretKey, Tru
     Ok(if is_operator { Some((key, read_trust(&state.trust())?)) } else { None })
 }
 
-fn make(config: &Config, state: &StateDir, folder: &Path) -> Result<(SecretKey, Trust), Failure> {
+fn make(
+    config: &Config,
+    state: &StateDir,
+    folder: &Path,
+    args: &InitArgs,
+) -> Result<(SecretKey, Trust), Failure> {
     is_free(state)?;
     if folder.join("trust").exists() {
         return Err(Code::Failed.because(format!(
@@ -97,8 +120,38 @@ fn make(config: &Config, state: &StateDir, folder: &Path) -> Result<(SecretKey, 
             folder.display()
         )));
     }
+    if !args.new_cluster {
+        check_for_running_nodes(config)?;
+    }
     // The operator's key is written first, because nobody could control a cluster without one.
     let key = credential::key_or_new(folder)?;
     let operator = Operator { name: credential::person(), key: key.public() };
     Ok((key, create(state, config.name.as_str(), operator, now_unix_ms() / 1000)?))
+}
+
+/// A host that replaces a lost provisioner has no trace of the cluster, so only the nodes can tell. All interfaces are
+/// queried, because `cluster.toml` may name one of the old host.
+fn check_for_running_nodes(config: &Config) -> Result<(), Failure> {
+    let declared: Vec<Ipv4Addr> =
+        config.machines.iter().filter_map(|machine| Some(machine.address?.address)).collect();
+    let nodes = find::ask(&cluster_restore::everybody(&declared))
+        .context("cannot look for running nodes\nhint: --new-cluster skips this check")?;
+    let Some(first) = nodes.keys().next() else { return Ok(()) };
+    // The restore would keep a file that was written a moment ago, instead of the cluster's own.
+    let preparation = if config.machines.is_empty() { "delete the new cluster.toml and " } else { "" };
+    let hint = format!(
+        "if its provisioner is lost, {preparation}run `muster restore --recovery-key FILE`; --new-cluster creates a separate cluster"
+    );
+    if let Some(address) = declared.iter().find(|address| nodes.contains_key(&IpAddr::V4(**address))) {
+        return Err(Code::Failed.because(format!(
+            "the declared machine at {address} is a node of an existing cluster, so no keys were generated\nhint: {hint}"
+        )));
+    }
+    print::note(&format!(
+        "A node of an existing cluster answers at {first}. New keys cannot manage that cluster."
+    ));
+    if question("Create a second cluster on this LAN?", &hint).yes_or_no(false)? {
+        return Ok(());
+    }
+    Err(Code::Failed.because(format!("a cluster runs on this LAN, so no keys were generated\nhint: {hint}")))
 }

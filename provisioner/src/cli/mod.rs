@@ -134,7 +134,7 @@ enum Command {
     /// Install a cluster or add machines, guided step by step
     Up(up::UpArgs),
     /// Generate a new cluster's keys, and cluster.toml if missing
-    Init(first_file::FirstFileArgs),
+    Init(init::InitArgs),
     /// Validate cluster.toml
     Check(check::CheckArgs),
     /// Check this host and its network before the first boot

@@ -17,9 +17,9 @@ mod prepare;
 mod service;
 
 use super::exit::{Code, Failure};
-use super::first_file::{self, FirstFileArgs};
+use super::init::InitArgs;
 use super::interrupt::explain_on_interrupt;
-use super::{Cli, Common, duration, print};
+use super::{Cli, Common, duration, first_file, print};
 use crate::config::{self, checked::Config};
 use crate::store::state_dir::StateDir;
 use clap::{Args, Parser};
@@ -45,7 +45,7 @@ pub(super) struct UpArgs {
     #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration::parse_wait)]
     timeout: u64,
     #[command(flatten)]
-    first_file: FirstFileArgs,
+    init: InitArgs,
 }
 
 /// What the steps share.
@@ -82,7 +82,7 @@ fn heading(title: &str) {
 
 pub(super) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     let _interrupt = explain_on_interrupt("nothing is lost\nhint: `muster up` continues from here".into());
-    let file = first_file::find_or_write(common, &args.first_file, args.yes)?;
+    let file = first_file::find_or_write(common, &args.init.first_file, args.yes)?;
     let (common, state) =
         (Common { config: Some(file.clone()), ..common.clone() }, StateDir::new(&common.state));
     let mut up = Up { common, args, file, state, confirmed: Vec::new() };

@@ -75,10 +75,15 @@ impl<H: Host> Provisioner<H> {
         Ok(new)
     }
 
-    /// Writes `cluster.toml`, and runs `muster init`.
+    /// Writes `cluster.toml`, and runs `muster init` without its search for running nodes.
     pub fn init(&self, config: &Config) -> Result<()> {
         config.write(&self.config_file())?;
-        self.check(&["init"], START).map(drop)
+        let mut command = self.muster(&["init"]);
+        // Earlier releases would refuse the option, but they ignore the variable.
+        command.env("MUSTER_NEW_CLUSTER", "1");
+        let Output { code, stdout, stderr } = self.finish("muster init", command, START)?;
+        ensure!(code == Some(0), "`muster init` failed: {stdout}{stderr}");
+        Ok(())
     }
 
     /// From now on, `muster` is this program.

@@ -40,7 +40,7 @@ impl Up<'_> {
             )));
         }
         heading("Generating the cluster's keys (muster init)");
-        init::generate(&config::load_new(&self.file)?, &self.state).map(drop)
+        init::generate(&config::load_new(&self.file)?, &self.state, &self.args.init).map(drop)
     }
 
     /// It never replaces an image that is there: that would be an OS update.

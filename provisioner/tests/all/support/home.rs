@@ -41,6 +41,10 @@ impl Host for Isolated {
             None => (Command::new(program), "127.0.0.1:1"),
         };
         command.current_dir(&self.dir).env_clear().env("MUSTER_SERVER", server);
+        if self.netns.is_none() {
+            // Otherwise `muster init` would look for nodes on this host's real LAN.
+            command.env("MUSTER_NEW_CLUSTER", "1");
+        }
         command
     }
 }
