@@ -7,7 +7,7 @@ use super::exit::{Code, Failure};
 use crate::api::status::ClusterStatus;
 use crate::config;
 use crate::store::founding::random;
-use crate::store::keys::{key_text, read_key, read_trust, replace_private};
+use crate::store::keys::{KeyError, key_text, read_key, read_trust, replace_private};
 use anyhow::Context;
 use muster_protocol::ids::Number;
 use muster_protocol::keys::SecretKey;
@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 
 const NO_KEY: &str =
     "hint: run this as root on the provisioner, or copy the directory ~/.local/state/muster from there";
+const LOST_KEY: &str = "if no copy of the key is left, stop the provisioner, move its state directory's contents away and run `muster restore --recovery-key FILE`";
 /// The last status that `muster status` or `muster inventory` received.
 const LAST: &str = "status.json";
 
@@ -51,7 +52,21 @@ pub(super) fn key_or_new(folder: &Path) -> anyhow::Result<SecretKey> {
     if !path.exists() {
         replace_private(&path, key_text(&SecretKey::from_seed(random()?)).as_bytes())?;
     }
-    Ok(read_key(&path)?)
+    read_operator_key(&path)
+}
+
+fn read_operator_key(path: &Path) -> anyhow::Result<SecretKey> {
+    read_key(path).map_err(|error| {
+        explain_loss(error, &format!("move it away, and put a copy in its place; {LOST_KEY}"))
+    })
+}
+
+/// Gives the error this hint if its file is missing or damaged.
+fn explain_loss(error: KeyError, hint: &str) -> anyhow::Error {
+    if let Some(path) = error.lost_file() {
+        return anyhow::anyhow!("`{}` is missing or damaged\nhint: {hint}", path.display());
+    }
+    error.into()
 }
 
 pub(super) fn make_folder(folder: &Path) -> anyhow::Result<()> {
@@ -123,12 +138,17 @@ impl Credential {
         let path = folder.join("operator.key");
         if !path.exists() {
             return Err(Code::Denied.because(format!(
-                "there is no operator key for the cluster `{name}`: `{}` is missing\n{NO_KEY}",
+                "there is no operator key for the cluster `{name}`: `{}` is missing\n{NO_KEY}; {LOST_KEY}",
                 path.display()
             )));
         }
-        let key = read_key(&path).map_err(|error| Failure::new(Code::Denied, error))?;
-        let trust = read_trust(&folder.join("trust")).map_err(|error| Failure::new(Code::Denied, error))?;
+        let key = read_operator_key(&path).map_err(|error| Failure::new(Code::Denied, error))?;
+        let trust = read_trust(&folder.join("trust")).map_err(|error| {
+            Failure::new(
+                Code::Denied,
+                explain_loss(error, "copy `trust` from the provisioner's state directory"),
+            )
+        })?;
         Ok(Self { folder, key, trust })
     }
 

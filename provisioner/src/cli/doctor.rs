@@ -1,8 +1,9 @@
 //! `muster doctor`: checks whether this machine and its LAN are ready for the first boot.
 
 use super::client::Client;
+use super::credential::{self, Credential};
 use super::exit::{Code, Failure};
-use super::store_access::{is_served, open_store};
+use super::store_access::{check_for_loss, is_served, open_store};
 use super::{Common, Output, image, now_unix_ms, print, unapplied};
 use crate::api::recovery::{BackupPart, SnapshotPart};
 use crate::api::routes;
@@ -16,7 +17,7 @@ use crate::recovery::backup::report::of_stopped;
 use crate::store::artifacts::Register;
 use crate::store::state_dir::StateDir;
 use clap::Args;
-use muster_protocol::hint::Hinted;
+use muster_protocol::hint::{Hinted, with_causes};
 use muster_protocol::ids::NodeName;
 use serde::Serialize;
 use std::path::Path;
@@ -66,12 +67,30 @@ pub(super) fn report(common: &Common, config: &Config) -> Report {
         checks.push(Finding::warning("servers", message, hint.unwrap_or_default()));
     }
     if state.trust().exists() {
-        checks.extend(images(common, config));
-        checks.extend(backup(common, &state));
-        checks.extend(snapshot(common));
+        checks.extend(check_credential(common, config));
+        if let Err(failure) = check_for_loss(common) {
+            checks.push(finding_of("state", Level::Problem, failure));
+        } else {
+            checks.extend(images(common, config));
+            checks.extend(backup(common, &state));
+            checks.extend(snapshot(common));
+        }
     }
     let result = checks.iter().map(|finding| finding.result).max().unwrap_or(Level::Ok);
     Report { api_version: API_VERSION, result, checks }
+}
+
+/// A user without any credential gets only a warning, because another user may be the operator.
+fn check_credential(common: &Common, config: &Config) -> Option<Finding> {
+    let failure = Credential::load(common).err()?;
+    let is_operator = credential::folder(config.name.as_str()).is_ok_and(|folder| folder.exists());
+    Some(finding_of("operator", if is_operator { Level::Problem } else { Level::Warning }, failure))
+}
+
+fn finding_of(check: &'static str, result: Level, failure: Failure) -> Finding {
+    let error = failure.into_error();
+    let (what, hints) = with_causes(error.as_ref());
+    Finding { check, result, what, next: hints.into_iter().next() }
 }
 
 fn edits(common: &Common, path: &Path, config: &Config) -> Option<Finding> {

@@ -175,7 +175,8 @@ fn announce(common: &Common, state: &StateDir, rows: &[ArtifactRow]) -> Result<(
 pub(super) fn registered(common: &Common) -> Result<Vec<ArtifactRow>, Failure> {
     match open_store(common) {
         Ok(store) => Ok(store.view()?.all(ARTIFACTS, "")?.into_iter().map(|(_, row)| row).collect()),
-        // A provisioner uses the store, or it is on another host. Ask it.
+        Err(error) if error.is_loss() || matches!(error, StoreError::Newer { .. }) => Err(error.into()),
+        // A provisioner uses the store, or it runs as another user or on another host. Ask it.
         Err(_) => Client::new(common)?.get(routes::IMAGES),
     }
 }

@@ -5,6 +5,7 @@ use super::client::Client;
 use super::exit::{Code, Failure};
 use super::progress::pause;
 use crate::api::routes;
+use crate::store::keys::{KeyError, read_provisioner_keys};
 use crate::store::state_dir::StateDir;
 use crate::store::{Store, StoreError};
 use std::time::{Duration, Instant};
@@ -25,6 +26,17 @@ pub(super) fn open_store(common: &Common) -> Result<Store, StoreError> {
             return opened;
         }
         pause();
+    }
+}
+
+/// Fails if a file that the provisioner needs for its start is missing or damaged.
+pub(super) fn check_for_loss(common: &Common) -> Result<(), Failure> {
+    if let Err(error @ KeyError::Lost { .. }) = read_provisioner_keys(&StateDir::new(&common.state)) {
+        return Err(error.into());
+    }
+    match open_store(common) {
+        Err(error) if error.is_loss() => Err(error.into()),
+        Ok(_) | Err(_) => Ok(()),
     }
 }
 

@@ -17,6 +17,7 @@ pub mod packet;
 use crate::config::checked::{Clock, Config, Dhcp};
 use crate::serve::ports::{self, PortError};
 use crate::serve::privileges::OWN_USER;
+use crate::store::founding::is_free;
 use crate::store::state_dir::StateDir;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{Cidr, Mac};
@@ -217,7 +218,7 @@ pub fn judge_clock(clock: Clock, synchronised: bool) -> Finding {
 fn judge_keys(state: &StateDir) -> Finding {
     match state.trust().try_exists() {
         Ok(true) => {}
-        Ok(false) => return Finding::problem("keys", "this cluster has no keys yet", "muster init"),
+        Ok(false) => return judge_missing_trust(state),
         Err(error) => return not_checked("keys", &error),
     }
     let here = state.offline_keys();
@@ -230,6 +231,16 @@ fn judge_keys(state: &StateDir) -> Finding {
         "keys that should be stored offline are still on this host",
         format!("mv {} /media/USB-STICK/", names.join(" ")),
     )
+}
+
+fn judge_missing_trust(state: &StateDir) -> Finding {
+    let Err(error) = is_free(state) else {
+        let next =
+            "muster init; or, if this host replaces a lost provisioner, muster restore --recovery-key FILE";
+        return Finding::problem("keys", "this cluster has no keys yet", next);
+    };
+    let Hinted { message, hint } = Hinted::of_error(&error);
+    Finding::problem("keys", message, hint.unwrap_or_default())
 }
 
 /// Only root starts services, so there is nothing to check for others.
@@ -328,7 +339,8 @@ mod tests {
     fn keys_that_belong_offline_are_named_with_the_command() {
         let folder = tempfile::tempdir().unwrap();
         let state = StateDir::new(folder.path());
-        assert_eq!(judge_keys(&state).next.as_deref(), Some("muster init"));
+        let next = judge_keys(&state).next.unwrap();
+        assert!(next.starts_with("muster init") && next.contains("muster restore"), "{next}");
         std::fs::write(state.trust(), "").unwrap();
         assert_eq!(judge_keys(&state).result, Level::Ok);
         // Below a file there are no paths. That does not mean that there are no keys.

@@ -17,7 +17,7 @@ use crate::core::operator::OperatorError;
 use crate::core::{Core, CoreError};
 use crate::store::Store;
 use crate::store::artifacts::ServedFile;
-use crate::store::keys::{read_online, read_trust, signed_trust};
+use crate::store::keys::{ProvisionerKeys, read_provisioner_keys};
 use crate::store::state_dir::StateDir;
 use anyhow::Context as _;
 use muster_identity::{Identity, server_config};
@@ -45,9 +45,7 @@ fn core_with(
     state: &StateDir,
     config: impl FnOnce(&Store, &str) -> Result<Config, InForceError>,
 ) -> anyhow::Result<Core> {
-    let trust = read_trust(&state.trust())?;
-    let online = read_online(state, &trust)?;
-    let signed_trust = signed_trust(state)?;
+    let ProvisionerKeys { trust, online, signed_trust } = read_provisioner_keys(state)?;
     let store = Store::open(&state.store())?;
     let config = config(&store, &trust.cluster_name)?;
     let mut core = Core::open(Context { store, config, trust, online, artifacts: state.artifacts() })?;

@@ -22,7 +22,7 @@ pub enum FoundingError {
     )]
     StoreLost { path: PathBuf },
     #[error(
-        "`{}` has keys but no `trust`: an `init` or `restore` was interrupted there, or that file was lost\nhint: run `muster restore` again if it was interrupted; if no machine ever booted from it, remove the directory and run `muster init` again; if one did, put the copy of `trust` back", path.display()
+        "`{}` has keys but no `trust`: an `init` or `restore` was interrupted there, or that file was lost\nhint: run `muster restore` again if it was interrupted; if no machine ever booted from it, remove the directory and run `muster init` again; if one did, put the copy of `trust` back, or move the directory away and run `muster restore --recovery-key FILE`", path.display()
     )]
     Half { path: PathBuf },
     #[error("cannot create `{}`\nhint: run this as root, or choose another directory with --state DIR", path.display())]

@@ -3,7 +3,7 @@
 //! The root key is needed only to allow a new online key, and the recovery key only to open backups. Both
 //! should be kept offline, so nothing here fails when their files are gone.
 
-use super::error::denied;
+use super::error::{RESTORE_HINT, denied};
 use super::state_dir::StateDir;
 use crate::config::text;
 use muster_protocol::keys::SecretKey;
@@ -34,6 +34,28 @@ pub enum KeyError {
     OtherOnline { delegation: PathBuf, key: PathBuf },
     #[error("`{}` is not this cluster's root key", path.display())]
     OtherRoot { path: PathBuf },
+    #[error("`{}` is missing or damaged\n{}", path.display(), RESTORE_HINT)]
+    Lost { path: PathBuf },
+}
+
+impl KeyError {
+    /// The file, if it is missing or damaged.
+    pub fn lost_file(&self) -> Option<&Path> {
+        match self {
+            Self::Unreadable { path, source } | Self::UnreadableOffline { path, source } => {
+                denied(source).is_empty().then_some(path.as_path())
+            }
+            Self::Undecodable { source: Undecodable::TooNew { .. }, .. }
+            | Self::Unwritable { .. }
+            | Self::Open { .. }
+            | Self::Delegation { .. }
+            | Self::OtherOnline { .. }
+            | Self::OtherRoot { .. } => None,
+            Self::NotAKey { path } | Self::Undecodable { path, .. } | Self::Lost { path } => {
+                Some(path.as_path())
+            }
+        }
+    }
 }
 
 const ASK_INIT: &str =
@@ -152,4 +174,23 @@ pub fn read_online(state: &StateDir, trust: &Trust) -> Result<OnlineKey, KeyErro
         return Err(KeyError::OtherOnline { delegation: path, key: state.key("online") });
     }
     Ok(OnlineKey { secret, delegation, number: verified.number })
+}
+
+/// What a provisioner needs besides its store.
+pub struct ProvisionerKeys {
+    pub trust: Trust,
+    pub online: OnlineKey,
+    pub signed_trust: Option<Signed<Trust>>,
+}
+
+/// If the directory has held a cluster, the hint for an unusable file is the restore instead of `muster init`.
+pub fn read_provisioner_keys(state: &StateDir) -> Result<ProvisionerKeys, KeyError> {
+    let keys = read_trust(&state.trust()).and_then(|trust| {
+        let online = read_online(state, &trust)?;
+        Ok(ProvisionerKeys { trust, online, signed_trust: signed_trust(state)? })
+    });
+    keys.map_err(|error| match error.lost_file().map(Path::to_path_buf) {
+        Some(path) if super::founding::is_free(state).is_err() => KeyError::Lost { path },
+        Some(_) | None => error,
+    })
 }

@@ -93,7 +93,7 @@ impl Store {
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         Self::find(path)?;
         // Unlike `create`, this writes nothing into an empty file: a link may lead to one of root's.
-        Self::start(path, |builder| builder.open(path))
+        Self::start(path, |builder| builder.open(path)).map_err(|error| error.while_opening(path))
     }
 
     fn start(

@@ -8,6 +8,7 @@ use crate::cli::archs::{Need, Reported};
 use crate::cli::ask::{discard_input, has_terminal, question};
 use crate::cli::client::Client;
 use crate::cli::exit::{Code, Failure};
+use crate::cli::store_access::check_for_loss;
 use crate::cli::{credential, doctor, image, init, print, spinner};
 use crate::config::{self, checked::Os};
 use crate::doctor::{Level, judge_clock};
@@ -21,9 +22,10 @@ impl Up<'_> {
     pub(super) fn generate_keys(&self) -> Result<(), Failure> {
         let config = self.config()?;
         if self.state.trust().exists() {
+            check_for_loss(&self.common)?;
             let own = credential::folder(config.name.as_str())?;
             if own.join("trust").exists() {
-                return Ok(());
+                return credential::Credential::load(&self.common).map(drop);
             }
             if !own.join("operator.key").exists() {
                 // Another user has created this cluster. This fails, and says where the key is.
