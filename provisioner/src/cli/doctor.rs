@@ -104,7 +104,7 @@ fn edits(common: &Common, path: &Path, config: &Config) -> Option<Finding> {
 
 fn images(common: &Common, config: &Config) -> Vec<Finding> {
     const CHECK: &str = "images";
-    let rows = match image::registered(common) {
+    let rows = match image::available(common) {
         Ok(rows) => rows,
         Err(failure) => return vec![not_checked(CHECK, failure, "muster image list")],
     };

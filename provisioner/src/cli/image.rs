@@ -24,7 +24,7 @@ use crate::api::artifacts::ArtifactRow;
 use crate::api::routes;
 use crate::config;
 use crate::image::{base, compose};
-use crate::store::artifacts::register;
+use crate::store::artifacts::{register, without_lost};
 use crate::store::keys::read_trust;
 use crate::store::rows::ARTIFACTS;
 use crate::store::state_dir::StateDir;
@@ -179,6 +179,11 @@ pub(super) fn registered(common: &Common) -> Result<Vec<ArtifactRow>, Failure> {
         // A provisioner uses the store, or it runs as another user or on another host. Ask it.
         Err(_) => Client::new(common)?.get(routes::IMAGES),
     }
+}
+
+/// The registered artifacts whose files are in this host's state directory.
+pub(super) fn available(common: &Common) -> Result<Vec<ArtifactRow>, Failure> {
+    Ok(without_lost(&StateDir::new(&common.state).artifacts(), registered(common)?)?)
 }
 
 fn list(common: &Common, output: Output) -> Result<(), Failure> {

@@ -161,6 +161,38 @@ fn is_needed(view: &impl Read, artifact: &ArtifactRow) -> Result<bool, StoreErro
     }
 }
 
+/// Leaves out the artifacts with a file that is missing or has another size. Older ones that they supersede are left out
+/// too, because machines do not get those instead.
+pub fn without_lost(folder: &Path, mut rows: Vec<ArtifactRow>) -> Result<Vec<ArtifactRow>, StoreError> {
+    let mut lost = Vec::new();
+    for row in &rows {
+        if !is_complete(folder, row)? {
+            lost.push(row.clone());
+        }
+    }
+    rows.retain(|row| !lost.iter().any(|lost| is_or_supersedes(lost, row)));
+    Ok(rows)
+}
+
+fn is_complete(folder: &Path, row: &ArtifactRow) -> Result<bool, StoreError> {
+    for file in &row.files {
+        let path = path(folder, &file.digest);
+        match std::fs::metadata(&path) {
+            Ok(found) if found.len() == file.bytes => {}
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(&path)(error)),
+            Ok(_) | Err(_) => return Ok(false),
+        }
+    }
+    Ok(true)
+}
+
+fn is_or_supersedes(row: &ArtifactRow, other: &ArtifactRow) -> bool {
+    let is_chosen_by_version = matches!(row.kind, ArtifactKind::K3s | ArtifactKind::Kata);
+    (row.kind, row.arch) == (other.kind, other.arch)
+        && row.registered_unix_ms >= other.registered_unix_ms
+        && (!is_chosen_by_version || row.version == other.version)
+}
+
 pub fn has_file(row: &ArtifactRow, digest: &Digest) -> bool {
     row.files.iter().any(|file| file.digest == *digest)
 }

@@ -49,7 +49,7 @@ impl Up<'_> {
     pub(super) fn add_missing_artifacts(&self) -> Result<(), Failure> {
         let config = self.config()?;
         // A provisioner that is starting holds the store, but does not answer yet.
-        let rows = retry(|| image::registered(&self.common))?;
+        let rows = retry(|| image::available(&self.common))?;
         let is_here = |release: &Release| {
             rows.iter().any(|row| {
                 (row.kind, row.arch, &row.version) == (release.kind, release.arch, &release.version)
