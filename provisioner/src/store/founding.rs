@@ -50,14 +50,19 @@ pub fn is_free(state: &StateDir) -> Result<(), FoundingError> {
     if state.trust().exists() {
         return Err(FoundingError::Exists { path });
     }
-    if files(state).iter().any(|path| path.exists()) && !path.join(UNFINISHED).exists() {
+    if has_cluster_files(state) && !path.join(UNFINISHED).exists() {
         return Err(FoundingError::Half { path });
     }
     Ok(())
 }
 
+/// Whether `init` or `restore` would overwrite something. Other files, such as `lost+found`, are not in their way.
+pub(crate) fn has_cluster_files(state: &StateDir) -> bool {
+    state.trust().exists() || files(state).iter().any(|path| path.exists())
+}
+
 /// The trust file has this name until all other files are written. So keys beside it have never been used.
-const UNFINISHED: &str = "trust.unfinished";
+pub(crate) const UNFINISHED: &str = "trust.unfinished";
 
 fn files(state: &StateDir) -> Vec<PathBuf> {
     let keys = ["root", "online", "recovery"].map(|name| state.key(name));

@@ -4,7 +4,7 @@ use super::Content;
 use crate::api::artifacts::ArtifactRow;
 use crate::recovery::renumber::renumber;
 use crate::store::events;
-use crate::store::founding::{make_folder, make_folders};
+use crate::store::founding::{self, has_cluster_files, make_folder, make_folders};
 use crate::store::keys::{KeyError, read_trust, write_key, write_private};
 use crate::store::rows::{ARTIFACTS, COUNTERS, FROZEN, OPERATORS, WINDOW};
 use crate::store::state_dir::StateDir;
@@ -27,7 +27,7 @@ const RESTORED: &str = "restored from backup";
 
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    #[error("`{}` is not empty, so nothing was restored there\nhint: if this provisioner is broken, move that directory away; --state DIR selects another directory", path.display())]
+    #[error("`{}` is not empty, so nothing was restored there\nhint: if this provisioner is broken, move that directory's contents away; --state DIR selects another directory", path.display())]
     NotEmpty { path: PathBuf },
     #[error("cannot use `{}`", path.display())]
     Folder { path: PathBuf, source: io::Error },
@@ -43,16 +43,16 @@ pub enum RestoreError {
     Store(#[from] StoreError),
 }
 
-/// Whether the state directory is missing, empty, or left by an interrupted restore.
+/// Whether the state directory has no files of a cluster, or only those of an interrupted restore.
 pub fn is_free(state: &StateDir) -> Result<(), RestoreError> {
     let path = state.path().to_path_buf();
     let unfinished = path.join(UNFINISHED).exists() && !state.trust().exists();
-    let is_empty = match std::fs::read_dir(&path) {
-        Ok(mut entries) => entries.next().is_none(),
+    let is_unused = match std::fs::read_dir(&path) {
+        Ok(_) => !has_cluster_files(state),
         Err(error) if error.kind() == io::ErrorKind::NotFound => true,
         Err(source) => return Err(RestoreError::Folder { path, source }),
     };
-    if is_empty || unfinished { Ok(()) } else { Err(RestoreError::NotEmpty { path }) }
+    if is_unused || unfinished { Ok(()) } else { Err(RestoreError::NotEmpty { path }) }
 }
 
 /// Whether a restore for this recovery key is the last event of the cluster in this state directory.
@@ -85,7 +85,9 @@ pub fn restore(
     make_folder(state.path()).map_err(failed(state.path()))?;
     begin(&unfinished, &backup.trust).and_then(|()| sync(state.path())).map_err(failed(&unfinished))?;
     make_folders(state).map_err(|(path, source)| RestoreError::Folder { path, source })?;
-    for path in [state.key("online"), state.delegation(), state.signed_trust(), state.store()] {
+    // The mark of an interrupted `init` would allow a later one to overwrite the restored keys.
+    let init_mark = state.path().join(founding::UNFINISHED);
+    for path in [init_mark, state.key("online"), state.delegation(), state.signed_trust(), state.store()] {
         regular::remove(&path).map_err(failed(&path))?;
     }
     write_key(&state.key("online"), &SecretKey::from_seed(content.online))?;
