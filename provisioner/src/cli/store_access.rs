@@ -29,13 +29,13 @@ pub(super) fn open_store(common: &Common) -> Result<Store, StoreError> {
     }
 }
 
-/// Fails if a file that the provisioner needs for its start is missing or damaged.
+/// Fails if a file that the provisioner needs for its start is missing or damaged, or if its disk is full.
 pub(super) fn check_for_loss(common: &Common) -> Result<(), Failure> {
     if let Err(error @ KeyError::Lost { .. }) = read_provisioner_keys(&StateDir::new(&common.state)) {
         return Err(error.into());
     }
     match open_store(common) {
-        Err(error) if error.is_loss() => Err(error.into()),
+        Err(error) if error.is_loss() || error.is_disk_full() => Err(error.into()),
         Ok(_) | Err(_) => Ok(()),
     }
 }

@@ -36,6 +36,10 @@ fn problem_answer(problem: &Problem) -> Answer {
 pub(super) fn failed(error: &CoreError) -> Answer {
     let chain = anyhow::Chain::new(error).map(ToString::to_string).collect::<Vec<_>>().join(": ");
     tracing::error!(error = chain, "answering a request failed");
+    if matches!(error, CoreError::Store(error) if error.is_disk_full()) {
+        let hint = "free some space there (`df -h`), start the provisioner if it has stopped, and try again";
+        return problem(500, "the disk with the provisioner's state directory is full", Some(hint));
+    }
     problem(500, "the provisioner failed to handle the request; see its log", None)
 }
 

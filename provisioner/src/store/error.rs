@@ -34,6 +34,13 @@ impl StoreError {
         matches!(self, Self::Lost { .. } | Self::Damaged { .. })
     }
 
+    pub fn is_disk_full(&self) -> bool {
+        if let Self::Failed(error) = self {
+            return matches!(&**error, redb::Error::Io(source) if is_full(source));
+        }
+        matches!(self, Self::File { source, .. } if is_full(source))
+    }
+
     /// Tells a damaged file from other failures to open the store.
     pub(super) fn while_opening(self, path: &Path) -> Self {
         match self {

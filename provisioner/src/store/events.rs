@@ -24,7 +24,7 @@ pub fn note(
     for (key, _) in rows.iter().take((rows.len() + 1).saturating_sub(KEPT)) {
         tx.delete(EVENTS, key)?;
     }
-    tracing::info!(machine = name, "{what}");
+    tx.events_to_log.push((name.into(), what.clone()));
     tx.put(EVENTS, &format!("{name}/{:020}", newest + 1), &EventRow { at_unix_ms: unix_ms, what, by })
 }
 

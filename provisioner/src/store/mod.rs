@@ -148,7 +148,7 @@ impl Store {
     /// One transaction. All of it is on disk when this returns `Ok`, and nothing of it otherwise.
     pub fn write<R, E: From<StoreError>>(&self, act: impl FnOnce(&mut Tx) -> Result<R, E>) -> Result<R, E> {
         let inner = self.db.begin_write().map_err(StoreError::from)?;
-        let mut tx = Tx { inner, changed: false, timestamped: false };
+        let mut tx = Tx { inner, changed: false, timestamped: false, events_to_log: Vec::new() };
         let result = act(&mut tx)?;
         // Most hellos change nothing. Then nothing needs to be written to the disk.
         if tx.changed || tx.timestamped {
@@ -156,6 +156,9 @@ impl Store {
             tx.inner.commit().map_err(StoreError::from)?;
         } else {
             tx.inner.abort().map_err(StoreError::from)?;
+        }
+        for (machine, what) in tx.events_to_log {
+            tracing::info!(machine = machine.as_str(), "{what}");
         }
         Ok(result)
     }
@@ -264,6 +267,8 @@ pub struct Tx {
     inner: redb::WriteTransaction,
     changed: bool,
     timestamped: bool,
+    /// The machine and the text of each new event. They are logged only once they are saved.
+    events_to_log: Vec<(String, String)>,
 }
 
 impl Read for Tx {
