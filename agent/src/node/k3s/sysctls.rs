@@ -60,13 +60,26 @@ fn set(
     let path = root.path(&sysctl_path(name).context("invalid sysctl name")?);
     ensure!(path.is_file(), "this kernel has no such sysctl");
     let current = fs::read_to_string(&path)?;
-    if current.split_whitespace().eq(value.split_whitespace()) {
+    if is_same_value(&current, value) {
         return Ok(());
     }
     ensure_own_kernel(root)?;
     before_write(current.trim().into())?;
-    let mut file = fs::File::options().write(true).truncate(true).open(path)?;
-    Ok(file.write_all(format!("{value}\n").as_bytes())?)
+    let mut file = fs::File::options().write(true).truncate(true).open(&path)?;
+    file.write_all(format!("{value}\n").as_bytes())?;
+    // A write can succeed in part, for example if the kernel finds fewer huge pages.
+    let granted = fs::read_to_string(&path)?;
+    ensure!(is_same_value(&granted, value), "the kernel has set it to {}", granted.trim());
+    Ok(())
+}
+
+/// The kernel separates words with tabs, and prints a hexadecimal number in decimal.
+fn is_same_value(current: &str, wanted: &str) -> bool {
+    let normalise = |word: &str| {
+        let number = word.strip_prefix("0x").and_then(|digits| u64::from_str_radix(digits, 16).ok());
+        number.map_or_else(|| word.to_owned(), |number| number.to_string())
+    };
+    current.split_whitespace().map(normalise).eq(wanted.split_whitespace().map(normalise))
 }
 
 fn save(root: &Root, original: &Sysctls) -> anyhow::Result<()> {
