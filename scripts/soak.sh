@@ -41,6 +41,8 @@ say "OS updates with power cuts and with images that do not boot"
 scripts/faults.sh --only new-system --folder target/new-system
 say "a server gets a kernel argument, a package and the backports kernel, and rolls back a fatal argument"
 scripts/faults.sh --only custom-image --folder target/custom-image
+say "a sysctl kills one machine, which returns without it"
+scripts/faults.sh --only fatal-sysctl --folder target/fatal-sysctl
 say "upgrading a cluster that commit e636d78 installed"
 scripts/faults.sh --only first-release --folder target/first-release
 say "installing a machine from a USB stick"

@@ -38,6 +38,8 @@ mod immutable;
 pub mod node;
 /// Deletes directories, but nothing that is mounted in them.
 mod remove;
+/// Decides whether a node keeps new settings.
+pub mod settings_trial;
 /// The files of a node on its data partition.
 pub mod state;
 /// Runs futures, blocking work and other programs.

@@ -4,6 +4,7 @@
 //! tests can use a directory.
 
 use crate::durable::{sync_parent, write_whole};
+use crate::settings_trial::SettingsTrials;
 use muster_protocol::class::Class;
 use muster_protocol::hello::HighestSeen;
 use muster_protocol::ids::{Cidr, Digest, InstanceId, Mac, Number};
@@ -14,6 +15,7 @@ use muster_protocol::signed::{
     Accepted, Recipient, Signed, SignedBy, Statement, Trust, Verified, VerifyError,
 };
 use muster_protocol::slot::SlotId;
+use muster_protocol::staged::StagedSettings;
 use muster_protocol::status::Stage;
 use muster_protocol::wire::{self, Growing, Undecodable, Wire};
 use serde::{Deserialize, Serialize};
@@ -31,6 +33,7 @@ pub const TRUST: &str = "/var/lib/muster/trust";
 pub const MANIFEST: &str = "/var/lib/muster/manifest";
 pub const ROSTER: &str = "/var/lib/muster/roster";
 pub const SEEN: &str = "/var/lib/muster/seen";
+pub const SETTINGS_TRIALS: &str = "/var/lib/muster/settings-trials";
 /// chronyd reads every file of this kind there.
 pub const TIME_SERVERS: &str = "/run/muster/chrony/muster.sources";
 /// [`BootRecord`] as JSON, written by PID 1. The node service keeps the address and the lease in it up to date.
@@ -191,9 +194,27 @@ impl Root {
         Ok(self.load(SEEN)?.unwrap_or_default())
     }
 
+    /// `None` also if the file is damaged, because that must not keep a node from starting.
+    pub(crate) fn settings_trials(&self) -> Option<SettingsTrials> {
+        self.load(SETTINGS_TRIALS).ok().flatten()
+    }
+
+    /// The manifest that this node follows: the stored one, without settings that it did not survive.
+    pub fn manifest(&self, trust: &Trust, me: &PublicKey) -> Result<Option<Verified<Manifest>>, StateError> {
+        let Some(mut manifest) = self.signed_manifest(trust, me)? else { return Ok(None) };
+        if let Some(trials) = self.settings_trials() {
+            manifest.revert_to(trials.usable(StagedSettings::of(manifest.get()), manifest.get().role));
+        }
+        Ok(Some(manifest))
+    }
+
     /// The stored manifest. Signature and number are verified again. Its expiry is ignored, because a node
     /// must keep working without the provisioner.
-    pub fn manifest(&self, trust: &Trust, me: &PublicKey) -> Result<Option<Verified<Manifest>>, StateError> {
+    pub(crate) fn signed_manifest(
+        &self,
+        trust: &Trust,
+        me: &PublicKey,
+    ) -> Result<Option<Verified<Manifest>>, StateError> {
         let Some(signed) = self.load::<Signed<Manifest>>(MANIFEST)? else { return Ok(None) };
         let numbers = self.numbers()?;
         let recipient = Recipient { accepted: numbers.manifest, now: None, ..Recipient::default() };

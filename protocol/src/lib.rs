@@ -82,6 +82,8 @@ pub mod settings;
 pub mod slot;
 /// The encrypted copy of etcd's snapshot.
 pub mod snapshot;
+/// The settings that go to one node at a time.
+pub mod staged;
 /// The status of a node.
 pub mod status;
 /// What a running agent and the provisioner exchange.

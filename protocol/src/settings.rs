@@ -3,6 +3,7 @@
 //! An older agent ignores all of it, and `muster status` says so. `muster check` and the agent use the same rules for
 //! names, so that a value never becomes a path, an option or a second line.
 
+use crate::ids::Word;
 use crate::k3s::plain;
 use crate::wire::first;
 use alloc::collections::BTreeMap;
@@ -35,17 +36,17 @@ impl Settings {
 }
 
 /// Maps as lists of pairs, because every JSON object of a growing format may get unknown fields.
-mod pairs {
+pub(crate) mod pairs {
     use alloc::{collections::BTreeMap, string::String, vec::Vec};
     use serde::{Deserialize, Deserializer, Serializer};
 
     type Map = BTreeMap<String, String>;
 
-    pub(super) fn serialize<S: Serializer>(map: &Map, to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(map: &Map, to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(map)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Map, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Map, D::Error> {
         Ok(Vec::<(String, String)>::deserialize(from)?.into_iter().collect())
     }
 }
@@ -57,6 +58,9 @@ pub struct SettingsSeen {
     /// One line for each setting that is not in effect.
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "first::<256, _, _>")]
     pub failures: Vec<String>,
+    /// A `TrialVerdict`. `None`: an agent that applies settings without a trial.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trial: Option<Word>,
 }
 
 /// The file of a sysctl. As in sysctl.d(5), a slash stands for a dot in the name of an interface.

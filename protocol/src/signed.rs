@@ -234,6 +234,10 @@ impl<T> Verified<T> {
         &self.value
     }
 
+    pub(crate) fn get_mut(&mut self) -> &mut T {
+        &mut self.value
+    }
+
     pub fn into_inner(self) -> T {
         self.value
     }

@@ -104,6 +104,9 @@ pub struct SyncReply {
     /// The last restore of the cluster from a snapshot, if there was one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Signed<Restored>>,
+    /// It is this node's turn to restart k3s with the options of its manifest.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub may_restart_k3s: bool,
     /// Milliseconds until the next sync.
     pub next_ms: u32,
 }

@@ -9,11 +9,13 @@ use formats::growing;
 use muster_agent::node::k3s::gate::record::GateState;
 use muster_agent::node::kata::unpack::{self, Contents, Unpacked};
 use muster_agent::node::report::health::restarts::Boots;
+use muster_agent::settings_trial::{SettingsTrial, SettingsTrials};
 use muster_agent::state::Numbers;
 use muster_agent::update::trial_log::TrialLog;
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::{Digest, InstanceId};
 use muster_protocol::signed::Accepted;
+use muster_protocol::staged::StagedSettings;
 use muster_protocol::system::{SystemId, TrialFailure};
 use samples::{identity, number, server_report};
 
@@ -51,4 +53,20 @@ fn what_a_node_keeps_is_read_with_and_without_new_fields() {
         file("bin/kata", unpack::UnpackedKind::Symlink { target: "kata-runtime".into() }),
     ];
     growing("0.1.0/kata-contents", 1, &Contents { archive: Digest([8; 32]), files });
+}
+
+#[test]
+fn the_trials_of_settings_are_read() {
+    let proven = StagedSettings::of(&samples::manifest());
+    let wanted = StagedSettings { sysctls: [("vm.swappiness".into(), "1".into())].into(), ..proven.clone() };
+    let trial = SettingsTrial {
+        manifest: number(11),
+        boot: InstanceId([4; 8]),
+        names: "the sysctl vm.swappiness".into(),
+        was_working: true,
+        was_connected: true,
+        failure: Some("it crashed".into()),
+    };
+    let trials = SettingsTrials { proven, wanted, trials: [Some(trial), None, None], unfinished_starts: 1 };
+    growing("0.3.0/settings-trials", 1, &trials);
 }

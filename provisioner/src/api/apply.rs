@@ -77,11 +77,23 @@ impl Edit {
         self.machine.as_ref().filter(|_| evicts).map(|name| (name, self.to.as_str()))
     }
 
+    pub fn restarts_k3s_on(&self, node: &NodeName) -> bool {
+        self.restarts_k3s() && self.machine.as_ref().is_none_or(|machine| machine == node)
+    }
+
+    fn restarts_k3s(&self) -> bool {
+        ["k3s.extra", "k3s.files", "k3s.registration", "free_memory"].contains(&self.key.as_str())
+    }
+
     pub fn when_words(&self) -> &'static str {
-        // `When` is a released enumeration, so it gets no value for this.
-        match self.key.starts_with("image.") {
-            true => "after muster image build and muster apply --system",
-            false => self.when.words(),
+        // `When` is a released enumeration, so it gets no values for these.
+        match self.key.trim_start_matches("node.") {
+            key if key.starts_with("image.") => "after muster image build and muster apply --system",
+            _ if self.restarts_k3s() => "one node at a time, with a restart of k3s",
+            "sysctls" | "modules" | "network.dns" if self.when == When::Now => {
+                "one node at a time, workers first"
+            }
+            _ => self.when.words(),
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::machines::known::{name_of, note_hardware, note_seen};
 use crate::machines::manifest::{NoManifest, adopt, manifest};
 use crate::machines::orders::{self, InstallCase, InstallTarget};
 use crate::machines::registries::{keep_login, logins_for};
+use crate::machines::settings_rollout::{REPORT_LIFETIME_MS, SettingsRollout};
 use crate::machines::{failed_updates, reinstall, secrets};
 use crate::status::live::SILENT_MS;
 use crate::status::observed::NEWER_AGENT;
@@ -182,6 +183,10 @@ impl Core {
             self.cluster.record().restore.as_ref().map(|last| cx.sign(&Restored { fence: last.fence }));
         reply.backup = self.backups.offered();
         reply.backup_is_current = Some(self.backups.report(tx, now)?.warning.is_none());
+        let recent_status = &|name: &NodeName| self.observed.recent_status(name, now, REPORT_LIFETIME_MS);
+        let rollout = SettingsRollout { cx, record: self.cluster.record(), now, recent_status };
+        rollout.advance(tx, name)?;
+        reply.may_restart_k3s = rollout.may_restart_k3s(tx, name)?;
         let manifest = manifest(cx, tx, now, self.cluster.record(), name, seen.manifest)?;
         reply.manifest = manifest.ok().and_then(|manifest| manifest.newer_than(seen.manifest));
         reply.roster = self.roster.newer_than(cx, tx, seen.roster)?;

@@ -14,7 +14,7 @@ use crate::config::checked::Config;
 use crate::config::{self, ConfigError};
 use crate::context::{Now, OperatorId};
 use crate::machines::images::{Missing, missing_files};
-use crate::machines::{data_disks, ineffective, keys, pinned, recipes, registries};
+use crate::machines::{data_disks, ineffective, keys, pinned, recipes, registries, settings_rollout};
 use crate::store::rows::{APPLIED, AppliedRow};
 use crate::store::{Read, Store, StoreError, events};
 use muster_protocol::ids::{Digest, NodeName};
@@ -126,9 +126,14 @@ impl Core {
         let drained = installed.keys().filter(|name| upgrades && Some(*name) != only);
         let drained = drained.filter_map(|name| self.observed.status(name));
         let empty_dirs = drained.flat_map(|status| status.empty_dirs.clone()).collect();
-        let warnings = [edits::warnings(&edits, &installed), etcd_warnings(&new, &installed)].concat();
-        let warnings = [warnings, recipes::warnings(&view, &new)?, data_disks::warnings(old, &new)].concat();
-        let warnings = [warnings, ineffective::new_warnings(old, &new)].concat();
+        let mut warnings = edits::warnings(&edits, &installed);
+        warnings.extend(etcd_warnings(&new, &installed));
+        warnings.extend(recipes::warnings(&view, &new)?);
+        warnings.extend(data_disks::warnings(old, &new));
+        warnings.extend(ineffective::new_warnings(old, &new));
+        if has_begun && only.is_some_and(|only| edits.iter().any(|edit| edit.restarts_k3s_on(only))) {
+            warnings.push("the Kubernetes API is unavailable while the only server restarts k3s".into());
+        }
         let plan = ApplyPlan { edits, base: digest(&view)?, empty_dirs, warnings };
         if ask.base.is_some_and(|base| base != plan.base) {
             return Err(OperatorError::OtherBase);
@@ -155,6 +160,7 @@ impl Core {
             step.tx.put(APPLIED, "config", &row)?;
             registries::forget_old(step.tx, &new)?;
             pinned::pin_all(step.tx, &step.cx.config)?;
+            settings_rollout::hold_current(step.tx, &step.cx.config, &new, step.cluster.record())?;
             for (name, _) in &dropped {
                 keys::forget(step.tx, name)?;
                 // Its last report must not count if the name is declared again.

@@ -8,8 +8,9 @@ use crate::context::{Context, Now};
 use crate::machines::discovery::Discovery;
 use crate::machines::known::update;
 use crate::machines::window::Window;
-use crate::machines::{keys, pinned};
+use crate::machines::{keys, pinned, settings_rollout};
 use crate::recovery::freeze::{Alarms, Frozen};
+use crate::status::live::SILENT_MS;
 use crate::status::observed::Observed;
 use crate::store::rows::{COMMANDS, COUNTERS, SEALED_SECRETS, number_key};
 use crate::store::{Read, StoreError, Tx, events};
@@ -129,6 +130,8 @@ impl<'a> Transaction<'a> {
         Ok(Facts {
             frozen: self.frozen()?.map(|why| why.to_string()),
             nonce,
+            is_trying_settings: settings_rollout::node_on_trial(self.tx)?
+                .is_some_and(|node| self.observed.recent_status(&node, self.now, SILENT_MS).is_some()),
             versions: pinned::installed(self.tx, config)?,
             force: pinned::is_forced(self.tx)?,
             labels: labels::of_nodes(config, has_kata, has_gpu),

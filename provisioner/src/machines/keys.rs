@@ -4,6 +4,7 @@ use super::admission::{Admission, Candidate, KnownMachines, OwnSystem, recognise
 use super::error::{MachineError, declared};
 use super::known::{machine_row, name_of, update};
 use super::orders;
+use super::settings::held_key;
 use crate::api::admission::WindowRow;
 use crate::cluster::change::reachable;
 use crate::cluster::controller::{Controller, Moment};
@@ -11,7 +12,8 @@ use crate::cluster::record::{Cluster, Record};
 use crate::config::checked::{Config, Os};
 use crate::context::{Context, Now, OperatorId, Requester};
 use crate::store::rows::{
-    AdmissionMethod, AdmittedKey, KEYS, KeyRow, MACHINES, ORDERS, OrderState, PendingKey, WINDOW, number_key,
+    AdmissionMethod, AdmittedKey, HELD_SETTINGS, KEYS, KeyRow, MACHINES, ORDERS, OrderState, PendingKey,
+    WINDOW, number_key,
 };
 use crate::store::{Read, StoreError, Tx, events};
 use muster_protocol::class::{Class, classify};
@@ -259,6 +261,7 @@ pub fn forget(tx: &mut Tx, name: &NodeName) -> Result<(), StoreError> {
     }
     (row.order, row.installed, row.marker, row.versions) = (None, false, None, None);
     (row.adopted, row.moved_to) = (false, None);
+    tx.delete(HELD_SETTINGS, &held_key(name))?;
     tx.put(MACHINES, name.as_str(), &row)
 }
 

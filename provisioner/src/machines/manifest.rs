@@ -5,10 +5,9 @@
 
 use super::images::{Missing, files};
 use super::known::{machine_row, operators, update};
-use super::kubelet_memory::keep_free;
 use super::pinned;
 use super::registries::registries;
-use super::settings::{settings, withhold};
+use super::settings::{current_settings, settings};
 use crate::api::artifacts::ArtifactFile;
 use crate::cluster::record::Record;
 use crate::config::checked::{Config, MachineConfig};
@@ -96,7 +95,7 @@ pub fn manifest(
             registration: config.k3s.registration.clone(),
             // The system of an adopted machine is its owner's.
             move_vip: config.k3s.move_vip && !row.adopted,
-            shared: keep_free(&config.k3s.extra, machine.free_memory_mib, inventory.memory_bytes),
+            shared: Vec::new(),
             stand_in: k3s.stand_in,
             any_version: k3s.any_version,
         },
@@ -113,7 +112,7 @@ pub fn manifest(
         data_disks: if row.adopted { Vec::new() } else { machine.data_disks.clone() },
         expires_at: 0,
     };
-    manifest.settings.k3s = withhold(&mut manifest.k3s.shared);
+    current_settings(tx, config, record, machine, &row)?.write_to(&mut manifest);
     let (row_key, content) = (format!("manifest/{name}"), Digest::of(&wire::encode(&manifest)));
     if let Some((saved, expires_at)) = saved(cx, tx, &row_key, content)?
         && (saved.number == taken || expires_at > now.unix() + RENEW_S)

@@ -50,3 +50,5 @@ pub mod registries;
 pub mod secrets;
 /// The owner's sysctls, kernel modules and files for each node.
 pub mod settings;
+/// Gives settings that can stop a node to one node at a time.
+pub mod settings_rollout;

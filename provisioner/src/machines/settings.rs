@@ -1,15 +1,70 @@
 //! Collects the owner's settings for one node, and names those that an older agent ignores.
 
+use super::kubelet_memory::keep_free;
+use crate::cluster::record::Record;
 use crate::config::checked::{Config, MachineConfig, Os};
 use crate::config::read_node::KUBELET_SYSCTLS;
+use crate::store::rows::{HELD_SETTINGS, MachineRow};
+use crate::store::{Read, StoreError};
+use muster_protocol::ids::NodeName;
 use muster_protocol::k3s::options::{argument_name, is_on};
 use muster_protocol::k3s::plain;
 use muster_protocol::settings::{FILES, Settings, linked_directories};
+use muster_protocol::staged::{SettingsGroup, StagedSettings};
 use muster_protocol::status::Status;
 
 type Options = Vec<(String, Vec<String>)>;
 
 const PROTECT: &str = "protect-kernel-defaults";
+
+pub(super) const HELD_PREFIX: &str = "held-settings/";
+
+pub(super) fn held_key(name: &NodeName) -> String {
+    format!("{HELD_PREFIX}{name}")
+}
+
+/// What `cluster.toml` says for this machine.
+pub(super) fn declared_settings(
+    config: &Config,
+    machine: &MachineConfig,
+    row: &MachineRow,
+) -> StagedSettings {
+    let Settings { sysctls, modules, files, .. } = settings(config, machine);
+    let memory_bytes = row.inventory.as_ref().map_or(0, |inventory| inventory.memory_bytes);
+    let mut shared_options = keep_free(&config.k3s.extra, machine.free_memory_mib, memory_bytes);
+    StagedSettings {
+        sysctls,
+        modules,
+        dns: config.network.dns.clone(),
+        dependent_options: withhold(&mut shared_options),
+        shared_options,
+        files,
+        registration: config.k3s.registration.clone(),
+        address: machine.address,
+        gateway: config.network.gateway,
+        macs: machine.macs.clone(),
+    }
+}
+
+/// What this machine's manifest says. During a rollout, it holds its earlier settings.
+pub(super) fn current_settings(
+    view: &impl Read,
+    config: &Config,
+    record: &Record,
+    machine: &MachineConfig,
+    row: &MachineRow,
+) -> Result<StagedSettings, StoreError> {
+    let mut settings = declared_settings(config, machine, row);
+    if let Some(held) = view.get(HELD_SETTINGS, &held_key(&machine.name))? {
+        settings.copy_group(SettingsGroup::Host, &held);
+        // An upgrade restarts k3s on one node at a time, and the new version may need the new options.
+        let upgrade = record.upgrade_of(&machine.name).zip(row.versions.as_ref());
+        if upgrade.is_none_or(|(to, has)| to.k3s == has.k3s) {
+            settings.copy_group(SettingsGroup::K3s, &held);
+        }
+    }
+    Ok(settings)
+}
 
 /// The settings of this machine's manifest, without [`Settings::k3s`].
 pub fn settings(config: &Config, machine: &MachineConfig) -> Settings {

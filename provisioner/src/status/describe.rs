@@ -31,6 +31,7 @@ use crate::machines::orders::newest_order;
 use crate::machines::recipes;
 use crate::machines::registries::registry_logins;
 use crate::machines::settings;
+use crate::machines::settings_rollout::{REPORT_LIFETIME_MS, SettingsRollout};
 use crate::machines::window::Window;
 use crate::recovery::backup::schedule::Backups;
 use crate::recovery::freeze::Alarms;
@@ -67,6 +68,8 @@ impl Sources<'_> {
         let (config, record) = (&self.cx.config, self.cluster.record());
         let view = self.cx.store.view()?;
         let table = boot_table(self.cx, record)?;
+        let recent_status = &|name: &NodeName| self.observed.recent_status(name, now, REPORT_LIFETIME_MS);
+        let mut new_settings = SettingsRollout { cx: self.cx, record, now, recent_status }.describe(&view)?;
         let mut machines = Vec::new();
         for machine in &config.machines {
             let row = machine_row(&view, &machine.name)?;
@@ -84,6 +87,7 @@ impl Sources<'_> {
                     admitted.key.fingerprint()
                 ));
             }
+            part.warnings.extend(new_settings.remove(&machine.name));
             part.warnings.extend(status.and_then(|status| settings::ignored(config, machine, status)));
             let has_settings = config.kata_of(machine).is_some_and(|kata| !kata.settings.is_empty());
             let kata = status.and_then(|status| status.evidence.kata.as_ref());

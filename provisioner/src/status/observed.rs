@@ -55,6 +55,13 @@ impl Observed {
         self.live(name)?.status.as_ref()
     }
 
+    /// What the node's service has reported within the last `lifetime_ms`, unless it has rebooted since.
+    pub fn recent_status(&self, name: &NodeName, now: Now, lifetime_ms: u64) -> Option<&Status> {
+        let live =
+            self.live(name).filter(|live| now.mono_ms.saturating_sub(live.heard_mono_ms) <= lifetime_ms)?;
+        live.status.as_ref().filter(|status| status.is_of_a_node() && !live.has_rebooted && !live.newer_agent)
+    }
+
     /// The last network boot from any MAC address by which the machine is declared or was seen.
     pub fn trace(&self, machine: &MachineConfig, row: &MachineRow) -> Option<&BootTrace> {
         let seen = row.inventory.iter().flat_map(|inventory| inventory.nics.iter().map(|nic| nic.mac));

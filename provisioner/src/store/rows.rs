@@ -7,13 +7,14 @@ use crate::api::history::{EventRow, StageRow};
 use muster_protocol::class::Class;
 use muster_protocol::grant::Action;
 use muster_protocol::hello::MarkerSummary;
-use muster_protocol::ids::{ClusterId, Digest, Mac, NodeName, Number};
+use muster_protocol::ids::{ClusterId, Digest, InstanceId, Mac, NodeName, Number};
 use muster_protocol::inventory::{DiskId, Inventory};
 use muster_protocol::keys::{Fingerprint, PublicKey};
 use muster_protocol::manifest::Versions;
 use muster_protocol::order::Order;
 use muster_protocol::registry::{LoginId, SealedLogin};
 use muster_protocol::roster::Operator;
+use muster_protocol::staged::StagedSettings;
 use muster_protocol::system::SystemId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -55,6 +56,10 @@ pub const FAILED_UPDATES: Table<Vec<FailedUpdate>> = Table::new("applied");
 /// Key: [`data_disk_agent_key`]. The boot images whose agent mounts data disks. A row outlives its artifact, because a node
 /// can still roll back to that.
 pub const DATA_DISK_AGENTS: Table<bool> = Table::new("applied");
+/// Key: `held-settings/` and the node's name. What a node keeps in place of the declared settings, until it is its turn.
+pub const HELD_SETTINGS: Table<StagedSettings> = Table::new("applied");
+/// Key: `settings-trial`.
+pub const SETTINGS_TRIAL: Table<SettingsTrialRow> = Table::new("applied");
 
 /// Key: the registry's host.
 pub const LOGINS: Table<LoginRow> = Table::new("logins");
@@ -253,6 +258,19 @@ pub struct FailedUpdate {
     /// The node's key. `own_suspects` do not apply to another machine that takes over its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Fingerprint>,
+}
+
+/// The one node that has new settings, and has not confirmed them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsTrialRow {
+    pub node: NodeName,
+    /// The first manifest with these settings.
+    pub manifest: Number,
+    pub previous: StagedSettings,
+    pub was_working: bool,
+    /// For an agent that runs no trial itself: the boot and uptime since which it has worked with them.
+    pub steady_since: Option<(InstanceId, u64)>,
+    pub has_failed: bool,
 }
 
 /// The current password of a registry.

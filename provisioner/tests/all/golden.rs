@@ -19,7 +19,8 @@ use muster::store::rows::*;
 use muster::store::saved::SavedRow;
 use muster_protocol::class::Class;
 use muster_protocol::grant::Command;
-use muster_protocol::ids::{Arch, Digest, Mac};
+use muster_protocol::staged::StagedSettings;
+use muster_protocol::ids::{InstanceId, Arch, Digest, Mac};
 use muster_protocol::registry::LoginId;
 use muster_protocol::system::SystemId;
 use muster_protocol::wire::Wire;
@@ -209,6 +210,16 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
     growing("0.1.0/row-frozen", 1, &frozen);
     let login = LoginRow { id: LoginId([7; 16]), username: "bot".into(), at_unix_ms: 9, by: print };
     growing("0.1.0/row-login", 1, &login);
+    let trial = SettingsTrialRow {
+        node: manifest().node,
+        manifest: number(11),
+        previous: StagedSettings::of(&manifest()),
+        was_working: true,
+        steady_since: Some((InstanceId([4; 8]), 90_000)),
+        has_failed: false,
+    };
+    growing("0.3.0/row-held-settings", 1, &trial.previous);
+    growing("0.3.0/row-settings-trial", 1, &trial);
 }
 
 #[test]

@@ -45,6 +45,8 @@ mod prepare;
 mod retries;
 /// Applies the owner's kernel modules and sysctls.
 mod settings;
+/// Tries new settings, and reverts those that fail.
+mod settings_watch;
 /// Marks the booted slot as good.
 mod slot;
 

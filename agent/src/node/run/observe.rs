@@ -147,7 +147,8 @@ impl Seen {
             }
         }
         // The manifest may name a k3s that is still being downloaded.
-        let k3s = Version::current(&root.path(files::BASE)).unwrap_or_else(|| manifest.k3s.version.clone());
+        self.installed_k3s = Version::current(&root.path(files::BASE));
+        let k3s = self.installed_k3s.clone().unwrap_or_else(|| manifest.k3s.version.clone());
         self.kata = kata::state(root, &k3s);
         self.has_grant = root.exists(GRANT);
         self.is_held = hold::is_held(root);

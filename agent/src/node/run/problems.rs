@@ -29,6 +29,7 @@ words!(
         Registries = "registries",
         Roster = "roster",
         SealedToken = "sealed token",
+        Settings = "settings",
         Shm = "shm",
         Slot = "slot",
         Snapshot = "snapshot",

@@ -83,6 +83,8 @@ pub(super) struct Seen {
     /// There is a grant for the gate.
     pub(super) has_grant: bool,
     pub(super) has_k3s: bool,
+    /// The version that the unit starts. During an upgrade, the manifest names another one.
+    pub(super) installed_k3s: Option<String>,
     /// Kata's state, if it is installed.
     pub(super) kata: Option<KataSeen>,
     /// Kata's files have changed since they were installed.

@@ -19,6 +19,7 @@ use crate::node::run::os_update_watch::OsUpdateWatch;
 use crate::node::run::problems::Topic;
 use crate::node::run::screen::{Consoles, Page};
 use crate::node::run::settings::AppliedSettings;
+use crate::node::run::settings_watch::SettingsWatch;
 use crate::node::run::snapshot::{self, GrantedSnapshot};
 use crate::node::run::time_sync::Samples;
 use crate::node::run::uplink::{Exchange, Uplink, listen_for_beacons};
@@ -30,6 +31,7 @@ use crate::update::systems::Systems;
 use anyhow::Context;
 use muster_identity::clock::is_synchronised;
 use muster_protocol::hint::in_one_line;
+use muster_protocol::staged::is_working;
 use muster_protocol::status::Status;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -54,6 +56,7 @@ struct Service {
     observer: Observer,
     clocks: Samples,
     settings: AppliedSettings,
+    settings_watch: SettingsWatch,
     keepalived: Keepalived,
     installer: FileInstaller,
     granted_snapshot: GrantedSnapshot,
@@ -135,6 +138,7 @@ pub async fn run(options: ServiceOptions) -> anyhow::Result<()> {
     }
     notify("STOPPING=1\n");
     consoles.show_last(&Page::of_stopped_agent(service.node.local.manifest.get()));
+    service.settings_watch.stop(&service.node.root);
     restarts::service_stops(&service.node.root);
     Ok(())
 }
@@ -150,6 +154,7 @@ impl Service {
             observer,
             clocks: Samples::default(),
             settings: AppliedSettings::default(),
+            settings_watch: SettingsWatch::start(&node),
             keepalived: Keepalived::find(root),
             installer: FileInstaller::default(),
             granted_snapshot: GrantedSnapshot::default(),
@@ -165,7 +170,7 @@ impl Service {
     /// Returns the pause until the next round.
     async fn round(&mut self) -> Duration {
         let began = Instant::now();
-        self.settings.follow(&self.node.root, self.node.local.manifest.get()).await;
+        self.apply_settings().await;
         let now_ms = self.observe().await;
         self.act(now_ms).await;
         let status = self.build_status().await;
@@ -174,6 +179,15 @@ impl Service {
         self.publish(&status, now_ms);
         self.report(status);
         pause
+    }
+
+    async fn apply_settings(&mut self) {
+        let is_connected = self.uplink.is_answering();
+        if !self.commands.is_leaving()
+            && self.settings_watch.prepare(&mut self.node, is_connected, uptime_ms())
+        {
+            self.settings.follow(&self.node.root, self.node.local.manifest.get()).await;
+        }
     }
 
     /// Updates `node.seen`. Returns the uptime after the slow probes, which is the time of this round's decisions.
@@ -208,10 +222,18 @@ impl Service {
         self.granted_snapshot.fetch(&node.root, wanted, artifacts, &mut node.memory.problems).await;
     }
 
-    /// A trial boot is judged by the status, so this also confirms it or rolls it back.
+    /// A trial boot and new settings are judged by the status, so this also confirms them or rolls them back.
     async fn build_status(&mut self) -> Status {
         let mut status = self.node.build_status(&self.installer.meter);
-        status.evidence.settings = Some(self.settings.seen.clone());
+        let mut settings = self.settings.seen.clone();
+        if !self.commands.is_leaving() {
+            let is_working = is_working(&status.evidence);
+            let is_connected = self.uplink.is_answering();
+            self.settings_watch
+                .evaluate(&mut self.node, is_working, is_connected, uptime_ms(), &mut settings)
+                .await;
+        }
+        status.evidence.settings = Some(settings);
         self.os_update
             .watch(&mut self.node, &self.observer.prober, self.uplink.is_answering(), &mut status)
             .await;
@@ -250,6 +272,7 @@ impl Service {
         let ended = self.uplink.ended(exchange, &node.local.trust, uptime_ms());
         // Frequent reports end when the provisioner that asked for them stops answering.
         node.memory.pause = None;
+        self.settings_watch.may_restart_k3s = ended.as_ref().is_ok_and(|(_, reply, _)| reply.may_restart_k3s);
         let problems = &mut node.memory.problems;
         let Some((request, reply, clock)) = problems.check(Topic::Provisioner, ended) else { return false };
         if let Some(sample) = clock {

@@ -148,7 +148,8 @@ mod tests {
             let root = scratch();
             std::fs::create_dir_all(root.path("/proc/sys/kernel")).unwrap();
             symlink(DOMAIN, root.path(DOMAIN)).unwrap();
-            let set = |value: &str| sysctls::apply(&root, &[("kernel.domainname".into(), value.into())].into());
+            let set =
+                |value: &str| sysctls::apply(&root, &[("kernel.domainname".into(), value.into())].into());
             assert_eq!(set("lab").concat(), "");
             assert_eq!(std::fs::read_to_string(DOMAIN).unwrap(), "lab\n");
             let failure = set(&"x".repeat(70)).concat();

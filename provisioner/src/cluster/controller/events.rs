@@ -55,6 +55,8 @@ pub enum Event<'a> {
 /// What a decision needs to know besides the reports.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
+    /// A node may fail at any moment, so no upgrade or OS update begins.
+    pub is_trying_settings: bool,
     /// Why nothing may be changed.
     pub frozen: Option<String>,
     /// Random bytes for the case that a cluster begins.
@@ -221,9 +223,21 @@ impl Unsaved {
             }
         }
         let at_once = moment.config.k3s.workers_at_once;
-        upgrade::begin(&mut record, &view, &state.workers, &outdated, at_once, &mut numbers, &mut decision);
+        if !facts.is_trying_settings {
+            upgrade::begin(
+                &mut record,
+                &view,
+                &state.workers,
+                &outdated,
+                at_once,
+                &mut numbers,
+                &mut decision,
+            );
+        }
         system::tidy(&mut record, &view, &state.workers, |node| moment.config.machine(node).is_some());
-        system::begin(&mut record, &view, &state.workers, &mut numbers, &mut decision);
+        if !facts.is_trying_settings {
+            system::begin(&mut record, &view, &state.workers, &mut numbers, &mut decision);
+        }
         self.to_save.newest = numbers.newest;
 
         let Decision { record: _, grants, mut commands, mut waiting, events } = decision;

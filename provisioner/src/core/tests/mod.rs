@@ -53,6 +53,8 @@ mod restore;
 mod roster;
 /// The owner's sysctls, modules and files.
 mod settings;
+/// New settings reach one node at a time.
+mod settings_rollout;
 /// What the status says about etcd's snapshot.
 mod snapshots;
 /// Nodes get a new system.

@@ -14,6 +14,7 @@ mod variables;
 // the tests
 mod bystander;
 mod custom_image;
+mod fatal_sysctl;
 mod first_release;
 mod hung_system;
 mod joins;
@@ -72,6 +73,7 @@ words!(
         OwnSystem = "own-system",
         NewSystem = "new-system",
         CustomImage = "custom-image",
+        FatalSysctl = "fatal-sysctl",
         UsbStick = "usb-stick",
         FirstRelease = "first-release",
         OrdinaryPc = "ordinary-pc",
@@ -107,8 +109,8 @@ impl FaultTest {
             Self::Bystander => return bystander::specs(site),
             Self::OwnSystem => own_system::hardware(&mut spec, site)?,
             Self::UsbStick => spec.direct = Some(Direct::Stick(usb_stick::file(site))),
-            // They boot dozens of times, which is fastest with virtio.
-            Self::NewSystem | Self::CustomImage | Self::FirstRelease => {}
+            // They boot several times, which is fastest with virtio.
+            Self::NewSystem | Self::CustomImage | Self::FirstRelease | Self::FatalSysctl => {}
             Self::OrdinaryPc => spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]),
             Self::RealPod => {
                 spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]);
@@ -132,6 +134,7 @@ impl FaultTest {
             Self::OddHardware => odd_hardware::run_test(site),
             Self::RealPod => real_pod::run_test(site),
             Self::Bystander => bystander::run_test(site),
+            Self::FatalSysctl => fatal_sysctl::run_test(site),
             Self::Secrets => secrets::run_test(site),
             Self::UsbStick => usb_stick::run_test(site),
             Self::OwnSystem => own_system::run_test(site, &asked.inputs.bin, seed),
@@ -202,6 +205,7 @@ fn setup(asked: &Faults) -> Result<Setup> {
         [FaultTest::OddHardware] => odd_hardware::setup(&asked.inputs)?,
         [FaultTest::Bystander] => bystander::setup(Setup::of(&asked.inputs, &MACHINES[..1])?),
         [FaultTest::OrdinaryPc] => Setup::of(&asked.inputs, &[MACHINES[0], MACHINES[3]])?,
+        [FaultTest::FatalSysctl] => Setup::of(&asked.inputs, &MACHINES)?,
         [one] if one.runs_alone() => Setup::of(&asked.inputs, &MACHINES[..1])?,
         _ => Setup::of(&asked.inputs, &MACHINES)?,
     };

@@ -150,6 +150,14 @@ fn sans(manifest: &Manifest) -> Vec<String> {
     sans
 }
 
+const HEADER: &str = "# Written by muster-agent k3s-gate at each start, manifest ";
+
+/// The number of the manifest with which k3s was last started.
+pub(crate) fn started_with(root: &Root) -> Option<muster_protocol::ids::Number> {
+    let text = String::from_utf8(root.read(CONFIG).ok()??).ok()?;
+    text.lines().next()?.strip_prefix(HEADER)?.strip_suffix('.')?.parse().ok()
+}
+
 /// Flat YAML. All values are JSON strings, so that `0600` and `true` stay text.
 struct Yaml {
     text: String,
@@ -157,12 +165,7 @@ struct Yaml {
 
 impl Yaml {
     fn new(manifest: &Manifest) -> Self {
-        Self {
-            text: format!(
-                "# Written by muster-agent k3s-gate at each start, manifest {}.\n",
-                manifest.number
-            ),
-        }
+        Self { text: format!("{HEADER}{}.\n", manifest.number) }
     }
 
     fn one(&mut self, key: &str, value: &str) {

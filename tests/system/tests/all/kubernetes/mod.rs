@@ -15,6 +15,8 @@ mod kata;
 mod lifecycle;
 /// A cluster of the previous release is upgraded.
 mod old_release;
+/// New k3s options reach one node at a time.
+mod options;
 /// What questions say about the data of pods. It has a cluster of its own.
 mod pod_data;
 /// The upgrade of k3s, and `muster cluster stop`.

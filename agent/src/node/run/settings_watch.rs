@@ -1,0 +1,239 @@
+//! Runs the trials of new settings: saves their state, restarts k3s for them, and reverts those that fail.
+
+use crate::node::k3s::gate::config::started_with;
+use crate::node::k3s::gate::local::{LocalState, ask_gate};
+use crate::node::k3s::units::{self, unit};
+use crate::node::run::host_files;
+use crate::node::run::node_state::NodeState;
+use crate::node::run::problems::Topic;
+use crate::settings_trial::{SURVIVAL_MS, SettingsTrials, TrialClock, TrialFacts};
+use crate::state::{Root, SETTINGS_TRIALS};
+use muster_protocol::ids::Number;
+use muster_protocol::settings::SettingsSeen;
+use muster_protocol::staged::{SettingsGroup, StagedSettings};
+
+/// After this many starts in a row that ended early, the service starts once without sysctls and modules. A setting can
+/// be harmless on a running node, and fatal during its boot.
+const MAX_UNFINISHED_STARTS: u32 = 3;
+
+const FIX_HINT: &str = "(hint: fix cluster.toml, then run muster apply)";
+
+pub(super) struct SettingsWatch {
+    trials: SettingsTrials,
+    saved: Option<SettingsTrials>,
+    clocks: [Option<TrialClock>; 3],
+    /// The newest manifest that `trials` knows.
+    received: Option<Number>,
+    /// The trial for which k3s was restarted.
+    restarted_for: Option<Number>,
+    was_working: bool,
+    skips_kernel_settings: bool,
+    /// When to reboot if the node is still cut off after a setting was reverted.
+    reboot_at_ms: Option<u64>,
+    /// The provisioner has chosen this node, so no other one restarts k3s now.
+    pub(super) may_restart_k3s: bool,
+}
+
+impl SettingsWatch {
+    pub(super) fn start(node: &NodeState) -> Self {
+        let manifest = node.local.manifest.get();
+        let saved = node.root.settings_trials();
+        let mut trials = saved.clone().unwrap_or_else(|| {
+            let mut proven = StagedSettings::of(manifest);
+            // On a new node, nothing has been tried yet.
+            if !node.local.saved.started {
+                proven.sysctls.clear();
+                proven.modules.clear();
+            }
+            SettingsTrials::new(proven)
+        });
+        trials.note_start(manifest.role);
+        let skips_kernel_settings = trials.unfinished_starts >= MAX_UNFINISHED_STARTS;
+        if !trials.proven.sysctls.is_empty() || !trials.proven.modules.is_empty() {
+            trials.unfinished_starts = trials.unfinished_starts.saturating_add(1);
+        }
+        Self {
+            trials,
+            saved,
+            clocks: [None; 3],
+            received: None,
+            restarted_for: None,
+            was_working: false,
+            skips_kernel_settings,
+            reboot_at_ms: None,
+            may_restart_k3s: false,
+        }
+    }
+
+    /// Records what this round is going to try. Returns whether sysctls and modules may be applied.
+    pub(super) fn prepare(&mut self, node: &mut NodeState, is_connected: bool, now_ms: u64) -> bool {
+        let local = &node.local;
+        if self.received != Some(local.manifest.get().number) {
+            let signed = node.root.signed_manifest(&local.trust, &local.key.public());
+            let Some(Some(signed)) = node.memory.problems.check(Topic::Settings, signed) else {
+                return false;
+            };
+            let facts = self.gather_facts(node, is_connected, now_ms);
+            self.trials.receive(StagedSettings::of(signed.get()), &facts);
+            self.received = Some(facts.manifest);
+            // Options that come with a new version may be required by it, and the version is never reverted.
+            let is_upgrade =
+                node.seen.installed_k3s.as_ref().is_some_and(|has| *has != signed.get().k3s.version);
+            let is_untried = self.trials.is_pending(SettingsGroup::K3s, &facts);
+            if is_untried && (is_upgrade || !node.local.saved.started) {
+                self.trials.confirm(SettingsGroup::K3s);
+            }
+            // The network of an adopted machine is its owner's.
+            if node.machine.boot.adopted {
+                self.trials.confirm(SettingsGroup::Address);
+            }
+        }
+        let is_trying = self.trials.is_open(SettingsGroup::Host);
+        if is_trying {
+            self.trials.unfinished_starts = self.trials.unfinished_starts.max(1);
+            self.skips_kernel_settings = false;
+        } else if now_ms.saturating_sub(node.memory.started_ms) >= SURVIVAL_MS {
+            self.trials.unfinished_starts = 0;
+        }
+        self.save(node);
+        self.is_recorded() && !self.skips_kernel_settings
+    }
+
+    fn is_recorded(&self) -> bool {
+        self.trials.trials == *self.saved.as_ref().map_or(&[None, None, None], |saved| &saved.trials)
+    }
+
+    /// Judges the trials by this round's observations, and adds their results to `seen`.
+    pub(super) async fn evaluate(
+        &mut self,
+        node: &mut NodeState,
+        is_working: bool,
+        is_connected: bool,
+        now_ms: u64,
+        seen: &mut SettingsSeen,
+    ) {
+        self.was_working = is_working;
+        let facts = self.gather_facts(node, is_connected, now_ms);
+        let is_recorded = self.is_recorded();
+        let mut must_restart_k3s = false;
+        for (group, clock) in SettingsGroup::ALL.into_iter().zip(&mut self.clocks) {
+            // k3s was stopped on purpose, or the settings are not in effect yet.
+            if node.seen.is_held || !is_recorded {
+                *clock = None;
+            } else if self.trials.evaluate(group, clock, &facts) {
+                match group {
+                    // A module stays loaded, and some sysctls cannot be changed back.
+                    SettingsGroup::Host
+                        if self.trials.trial(group).is_some_and(|trial| trial.was_working) =>
+                    {
+                        self.reboot_at_ms = Some(now_ms + SURVIVAL_MS);
+                    }
+                    SettingsGroup::Host => {}
+                    SettingsGroup::K3s => must_restart_k3s = true,
+                    SettingsGroup::Address => self.reboot_at_ms = Some(now_ms),
+                }
+            }
+        }
+        let is_saved = self.save(node);
+        let pending = self
+            .trials
+            .trial(SettingsGroup::K3s)
+            .filter(|_| self.trials.is_pending(SettingsGroup::K3s, &facts));
+        if let Some(trial) = pending.filter(|trial| self.restarted_for != Some(trial.manifest)) {
+            if is_saved && self.can_restart_k3s(node) {
+                self.restarted_for = Some(trial.manifest);
+                must_restart_k3s = true;
+            } else {
+                seen.failures.push(format!(
+                    "a change of {} takes effect when k3s next starts (hint: muster node reboot {})",
+                    trial.names,
+                    node.local.manifest.get().node
+                ));
+            }
+        }
+        if must_restart_k3s {
+            tracing::info!("restarting k3s because its options have changed");
+            if node.memory.problems.check(Topic::Systemd, units::restart(unit(facts.role)).await).is_none() {
+                self.restarted_for = None;
+            }
+            node.seen.unit.process = None;
+        }
+        self.reboot_at_ms.take_if(|_| is_working || is_connected);
+        if is_saved && self.reboot_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+            tracing::warn!("rebooting to return to the previous settings");
+            node.memory.problems.check(Topic::Systemd, units::reboot(&node.root).await);
+        }
+        self.describe(node, seen);
+    }
+
+    /// A clean stop is no failure: an open trial begins again with the next start.
+    pub(super) fn stop(mut self, root: &Root) {
+        // A machine that has left the cluster must not get the file back.
+        if std::mem::take(&mut self.trials.unfinished_starts) > 0
+            && root.exists(SETTINGS_TRIALS)
+            && let Err(error) = root.save(SETTINGS_TRIALS, &self.trials)
+        {
+            tracing::warn!(%error, "cannot record that the service has stopped cleanly");
+        }
+    }
+
+    fn can_restart_k3s(&self, node: &NodeState) -> bool {
+        // k3s would start with an address that the node gets only at its next boot.
+        let awaits_address = self.trials.is_open(SettingsGroup::Address)
+            && self.trials.wanted.address != self.trials.proven.address;
+        self.may_restart_k3s
+            && !awaits_address
+            && !node.seen.is_in_command
+            && !node.seen.unit.is_down()
+            && ask_gate(&node.root, &node.local).is_ok()
+    }
+
+    fn describe(&self, node: &NodeState, seen: &mut SettingsSeen) {
+        let failures = self.trials.trials.iter().flatten().filter_map(|trial| trial.failure.as_ref());
+        seen.failures.extend(failures.map(|failure| format!("{failure} {FIX_HINT}")));
+        if self.skips_kernel_settings {
+            seen.failures.push(format!(
+                "it crashed or lost power {MAX_UNFINISHED_STARTS} times in a row while starting, so it runs without \
+                 `sysctls` and `modules` (hint: fix cluster.toml and run muster apply; or muster node reboot {} to retry)",
+                node.local.manifest.get().node
+            ));
+        }
+        seen.failures.extend(node.memory.problems.lines(|topic| topic == Topic::Settings));
+        seen.trial = Some(self.trials.verdict().into());
+    }
+
+    fn gather_facts(&self, node: &NodeState, is_connected: bool, now_ms: u64) -> TrialFacts {
+        let manifest = node.local.manifest.get();
+        TrialFacts {
+            now_ms,
+            role: manifest.role,
+            boot: node.machine.boot.boot,
+            manifest: manifest.number,
+            is_working: self.was_working,
+            is_connected,
+            k3s_manifest: started_with(&node.root),
+            k3s_active_since_ms: node.seen.unit.since_ms,
+        }
+    }
+
+    /// Saves the trials if they have changed, and reads the manifest again, whose settings depend on them. Returns
+    /// whether they are on the disk.
+    fn save(&mut self, node: &mut NodeState) -> bool {
+        if self.saved.as_ref() == Some(&self.trials) {
+            return true;
+        }
+        let NodeState { root, local, machine, memory, .. } = node;
+        let reread = root.save(SETTINGS_TRIALS, &self.trials).and_then(|()| LocalState::read(root));
+        let Some(new) = memory.problems.check(Topic::Settings, reread) else { return false };
+        if new.manifest != local.manifest {
+            tracing::warn!("reverting the settings that this node did not survive");
+            local.manifest = new.manifest;
+            memory.problems.check(Topic::Hosts, host_files::write(root, local.manifest.get(), &machine.boot));
+        }
+        self.saved = Some(self.trials.clone());
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests;

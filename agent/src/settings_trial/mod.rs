@@ -1,0 +1,229 @@
+//! Decides whether a node keeps new settings, or returns to the last ones that worked. Pure.
+//!
+//! The node service saves [`SettingsTrials`] before a setting takes effect. So after a crash, it knows what it was
+//! trying. The signed manifest stays as it is: `Root::manifest` replaces the failed settings for all its readers.
+
+use muster_protocol::ids::{InstanceId, Number, Role};
+use muster_protocol::staged::{STEADY_MS, SettingsGroup, StagedSettings, TrialVerdict};
+use muster_protocol::wire::{Growing, Wire};
+use serde::{Deserialize, Serialize};
+
+/// How long a node that worked before may take to work again.
+const RECOVERY_TIMEOUT_MS: u64 = 180_000;
+/// A node that did not work before keeps new settings if it is still running after this time.
+pub(crate) const SURVIVAL_MS: u64 = 60_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsTrials {
+    /// What the node returns to.
+    pub proven: StagedSettings,
+    /// The settings of the newest manifest.
+    pub wanted: StagedSettings,
+    /// In the order of [`SettingsGroup::ALL`]. `None`: the wanted settings of this group are proven.
+    pub trials: [Option<SettingsTrial>; 3],
+    /// How often in a row the service has set kernel settings or begun a trial, and then neither survived nor stopped
+    /// cleanly. This includes the current start.
+    pub unfinished_starts: u32,
+}
+
+impl Wire for SettingsTrials {
+    type Form = Growing;
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsTrial {
+    /// The manifest that brought the settings, and the boot in which it arrived.
+    pub manifest: Number,
+    pub boot: InstanceId,
+    /// The changed settings, for messages.
+    pub names: String,
+    pub was_working: bool,
+    pub was_connected: bool,
+    /// What happened to the node, if the trial has failed.
+    pub failure: Option<String>,
+}
+
+/// What the service knows about the node in one round.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TrialFacts {
+    pub(crate) now_ms: u64,
+    pub(crate) role: Role,
+    pub(crate) boot: InstanceId,
+    pub(crate) manifest: Number,
+    pub(crate) is_working: bool,
+    /// The provisioner answers.
+    pub(crate) is_connected: bool,
+    /// The manifest with which k3s was last started.
+    pub(crate) k3s_manifest: Option<Number>,
+    pub(crate) k3s_active_since_ms: Option<u64>,
+}
+
+/// The times of one trial since the service started.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TrialClock {
+    manifest: Number,
+    began_ms: u64,
+    last_fault_ms: u64,
+}
+
+impl SettingsTrials {
+    pub(crate) fn new(proven: StagedSettings) -> Self {
+        Self { wanted: proven.clone(), proven, trials: [None, None, None], unfinished_starts: 0 }
+    }
+
+    /// The settings of a manifest, with the proven ones in place of those that have failed.
+    pub(crate) fn usable(&self, mut settings: StagedSettings, role: Role) -> StagedSettings {
+        for group in SettingsGroup::ALL {
+            if self.has_failed(group) && settings.changes(&self.wanted, group, role).is_empty() {
+                settings.copy_group(group, &self.proven);
+            }
+        }
+        settings
+    }
+
+    /// Begins a trial for each group that a new manifest changes.
+    pub(crate) fn receive(&mut self, wanted: StagedSettings, facts: &TrialFacts) {
+        for group in SettingsGroup::ALL {
+            let edits = wanted.changes(&self.wanted, group, facts.role);
+            let unproven = wanted.changes(&self.proven, group, facts.role);
+            let is_running = self.is_running(group, facts);
+            if is_running && self.is_irreversible(group, facts.role) && !edits.is_empty() {
+                self.proven.copy_group(group, &self.wanted);
+            }
+            let trial = &mut self.trials[group as usize];
+            if !edits.is_empty() {
+                // The node may be down only because of the settings that these replace.
+                let replaced = trial.take();
+                *trial = (is_running || !unproven.is_empty()).then(|| SettingsTrial {
+                    manifest: facts.manifest,
+                    boot: facts.boot,
+                    names: if unproven.is_empty() { edits } else { unproven }.join(", "),
+                    was_working: facts.is_working || replaced.is_some_and(|old| old.was_working),
+                    was_connected: facts.is_connected,
+                    failure: None,
+                });
+            }
+            if trial.is_none() {
+                self.proven.copy_group(group, &wanted);
+            }
+        }
+        self.wanted = wanted;
+    }
+
+    /// Ends the trial of this group, and keeps its settings.
+    pub(crate) fn confirm(&mut self, group: SettingsGroup) {
+        self.proven.copy_group(group, &self.wanted);
+        self.trials[group as usize] = None;
+    }
+
+    /// Call this when the service starts. It fails the trial that the last run of the service did not survive.
+    pub(crate) fn note_start(&mut self, role: Role) {
+        if self.unfinished_starts > 0 && self.is_open(SettingsGroup::Host) {
+            self.fail(SettingsGroup::Host, role, "crashed or lost power");
+        }
+    }
+
+    /// Advances the trial of this group to the current round. Returns whether its settings must be reverted now.
+    pub(crate) fn evaluate(
+        &mut self,
+        group: SettingsGroup,
+        clock: &mut Option<TrialClock>,
+        facts: &TrialFacts,
+    ) -> bool {
+        let Some(trial) = self.trial(group).filter(|_| self.is_running(group, facts)) else { return false };
+        let now_ms = facts.now_ms;
+        clock.take_if(|clock| clock.manifest != trial.manifest);
+        let clock = clock.get_or_insert(TrialClock {
+            manifest: trial.manifest,
+            began_ms: now_ms,
+            last_fault_ms: now_ms,
+        });
+        // Without the provisioner, no correction could reach the node.
+        let is_cut_off = match group {
+            SettingsGroup::Host => trial.was_connected && !facts.is_connected,
+            SettingsGroup::K3s => false,
+            SettingsGroup::Address => !facts.is_connected && !facts.is_working,
+        };
+        let is_down = !facts.is_working && group != SettingsGroup::Address;
+        // A k3s that keeps crashing can look healthy in every round.
+        clock.last_fault_ms = match is_cut_off || is_down {
+            true => now_ms,
+            false => clock.last_fault_ms.max(facts.k3s_active_since_ms.unwrap_or(0)),
+        };
+        let elapsed_ms = now_ms.saturating_sub(clock.began_ms);
+        let is_no_worse = !is_cut_off && (!trial.was_working || group == SettingsGroup::Address);
+        if now_ms.saturating_sub(clock.last_fault_ms) >= STEADY_MS || is_no_worse && elapsed_ms >= SURVIVAL_MS
+        {
+            self.confirm(group);
+        } else if clock.last_fault_ms.saturating_sub(clock.began_ms) >= RECOVERY_TIMEOUT_MS {
+            return self.fail(
+                group,
+                facts.role,
+                if is_cut_off { "could not reach the provisioner" } else { "was not ready" },
+            );
+        }
+        false
+    }
+
+    /// Returns whether the settings are reverted.
+    fn fail(&mut self, group: SettingsGroup, role: Role, what: &str) -> bool {
+        let is_kept = self.is_irreversible(group, role);
+        if is_kept {
+            self.proven.copy_group(group, &self.wanted);
+        }
+        if let Some(trial) = &mut self.trials[group as usize] {
+            let outcome = if is_kept {
+                "Muster never reverts a datastore option"
+            } else {
+                "it has reverted that change"
+            };
+            trial.failure = Some(format!("it {what} after a change of {}; {outcome}", trial.names));
+        }
+        !is_kept
+    }
+
+    fn is_irreversible(&self, group: SettingsGroup, role: Role) -> bool {
+        group == SettingsGroup::K3s && role == Role::Server && self.wanted.changes_datastore(&self.proven)
+    }
+
+    pub(crate) fn trial(&self, group: SettingsGroup) -> Option<&SettingsTrial> {
+        self.trials[group as usize].as_ref()
+    }
+
+    pub(crate) fn is_open(&self, group: SettingsGroup) -> bool {
+        self.trial(group).is_some_and(|trial| trial.failure.is_none())
+    }
+
+    fn has_failed(&self, group: SettingsGroup) -> bool {
+        self.trial(group).is_some_and(|trial| trial.failure.is_some())
+    }
+
+    /// Whether this group's trial waits for a restart of k3s or of the machine.
+    pub(crate) fn is_pending(&self, group: SettingsGroup, facts: &TrialFacts) -> bool {
+        self.is_open(group)
+            && self.trial(group).is_some_and(|trial| match group {
+                SettingsGroup::Host => false,
+                SettingsGroup::K3s => facts.k3s_manifest < Some(trial.manifest),
+                SettingsGroup::Address => facts.boot == trial.boot,
+            })
+    }
+
+    fn is_running(&self, group: SettingsGroup, facts: &TrialFacts) -> bool {
+        self.is_open(group) && !self.is_pending(group, facts)
+    }
+
+    /// An address concerns only this node, so its trial holds up no rollout.
+    pub(crate) fn verdict(&self) -> TrialVerdict {
+        let groups = [SettingsGroup::Host, SettingsGroup::K3s];
+        if groups.iter().any(|group| self.is_open(*group)) {
+            TrialVerdict::Trying
+        } else if groups.iter().any(|group| self.has_failed(*group)) {
+            TrialVerdict::Failed
+        } else {
+            TrialVerdict::Passed
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,161 @@
+use super::*;
+use crate::testing::Cluster;
+use SettingsGroup::{Address, Host, K3s};
+use TrialVerdict::{Failed, Passed, Trying};
+
+/// A working server.
+struct Node {
+    trials: SettingsTrials,
+    facts: TrialFacts,
+    clocks: [Option<TrialClock>; 3],
+}
+
+fn original() -> StagedSettings {
+    StagedSettings::of(&Cluster::new().manifest(1))
+}
+
+fn with_option(key: &str, value: &str) -> StagedSettings {
+    let mut settings = original();
+    settings.shared_options.push((key.into(), vec![value.into()]));
+    settings
+}
+
+fn with_module() -> StagedSettings {
+    StagedSettings { modules: vec!["nbd".into()], ..original() }
+}
+
+impl Node {
+    fn new() -> Self {
+        let facts = TrialFacts {
+            now_ms: 1_000_000,
+            role: Role::Server,
+            boot: InstanceId([1; 8]),
+            manifest: Number::default(),
+            is_working: true,
+            is_connected: true,
+            k3s_manifest: Some(Number::default()),
+            k3s_active_since_ms: Some(1),
+        };
+        Self { trials: SettingsTrials::new(original()), facts, clocks: [None; 3] }
+    }
+
+    fn receive(&mut self, settings: StagedSettings) {
+        self.facts.manifest.n += 1;
+        self.trials.receive(settings, &self.facts);
+    }
+
+    fn restart_k3s(&mut self) {
+        self.facts.k3s_manifest = Some(self.facts.manifest);
+        self.facts.k3s_active_since_ms = Some(self.facts.now_ms);
+    }
+
+    /// Returns the groups that were reverted.
+    fn run(&mut self, seconds: u64) -> Vec<SettingsGroup> {
+        let mut reverted = Vec::new();
+        for _ in 0..seconds {
+            self.facts.now_ms += 1000;
+            for (group, clock) in SettingsGroup::ALL.into_iter().zip(&mut self.clocks) {
+                reverted.extend(self.trials.evaluate(group, clock, &self.facts).then_some(group));
+            }
+        }
+        reverted
+    }
+
+    fn outcome(&self) -> (TrialVerdict, StagedSettings) {
+        (self.trials.verdict(), self.trials.usable(self.trials.wanted.clone(), self.facts.role))
+    }
+}
+
+#[test]
+fn a_setting_is_confirmed_after_the_node_has_kept_working() {
+    let mut node = Node::new();
+    node.receive(with_module());
+    node.run(29);
+    assert_eq!(node.outcome(), (Trying, with_module()));
+    node.run(2);
+    assert_eq!(node.outcome(), (Passed, with_module()));
+}
+
+#[test]
+fn a_node_that_is_cut_off_reverts_the_setting_until_it_is_edited() {
+    let mut node = Node::new();
+    node.receive(with_module());
+    node.facts.is_connected = false;
+    assert_eq!(node.run(400), [Host]);
+    node.receive(with_module());
+    assert_eq!(node.outcome(), (Failed, original()));
+    node.receive(original());
+    assert_eq!(node.outcome(), (Passed, original()));
+    node.receive(with_module());
+    assert_eq!(node.outcome(), (Trying, with_module()));
+}
+
+#[test]
+fn an_option_is_judged_only_after_k3s_has_started_with_it_and_a_crash_loop_fails() {
+    let mut node = Node::new();
+    node.receive(with_option("kubelet-arg", "typo=1"));
+    assert_eq!(node.run(400), []);
+    assert!(node.trials.is_pending(K3s, &node.facts));
+    let crash = |_| {
+        node.restart_k3s();
+        node.run(20)
+    };
+    assert_eq!((0..12).flat_map(crash).collect::<Vec<_>>(), [K3s]);
+    assert_eq!(node.outcome(), (Failed, original()));
+}
+
+#[test]
+fn a_datastore_option_fails_but_only_the_operator_reverts_it() {
+    for (key, value) in [("etcd-arg", "quota-backend-bytes=1"), ("kube-apiserver-arg+", "--etcd-prefix=/x")] {
+        let mut node = Node::new();
+        node.receive(with_option(key, value));
+        node.restart_k3s();
+        node.facts.is_working = false;
+        assert_eq!(node.run(400), []);
+        assert_eq!(node.outcome(), (Failed, with_option(key, value)));
+        node.receive(original());
+        assert!(node.trials.is_pending(K3s, &node.facts));
+    }
+}
+
+#[test]
+fn a_second_mistake_during_a_trial_is_reverted_too() {
+    let mut node = Node::new();
+    for value in ["typo=1", "typo=2"] {
+        node.receive(with_option("kubelet-arg", value));
+        node.restart_k3s();
+        node.facts.is_working = false;
+        assert_eq!(node.run(100), []);
+    }
+    assert_eq!(node.run(100), [K3s]);
+    assert_eq!(node.outcome(), (Failed, original()));
+}
+
+#[test]
+fn a_node_that_was_down_before_keeps_a_setting() {
+    let mut node = Node::new();
+    node.facts.is_working = false;
+    node.receive(with_module());
+    node.run(61);
+    assert_eq!(node.outcome(), (Passed, with_module()));
+}
+
+#[test]
+fn a_worker_does_not_try_the_options_of_servers() {
+    let mut node = Node::new();
+    node.facts.role = Role::Worker;
+    node.receive(with_option("tls-san", "k3s.lan"));
+    assert_eq!(node.trials.verdict(), Passed);
+}
+
+#[test]
+fn an_address_is_reverted_only_if_the_node_reaches_nobody_after_a_boot() {
+    for (is_working, is_connected) in [(false, false), (true, false), (false, true)] {
+        let mut node = Node::new();
+        node.receive(StagedSettings { address: "10.1.2.3/24".parse().ok(), ..original() });
+        node.facts = TrialFacts { is_working, is_connected, ..node.facts };
+        assert_eq!(node.run(400), []);
+        node.facts.boot = InstanceId([2; 8]);
+        assert_eq!(node.run(400) == [Address], !is_working && !is_connected);
+    }
+}

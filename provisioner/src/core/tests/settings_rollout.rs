@@ -1,0 +1,213 @@
+//! New settings reach one node at a time.
+
+use super::cluster::Servers;
+use super::sim::{Sim, TOML, World, ready_node};
+use crate::api::artifacts::ArtifactKind;
+use muster_protocol::manifest::{Manifest, Registration};
+use muster_protocol::settings::SettingsSeen;
+use muster_protocol::staged::TrialVerdict::{self, Failed, Passed, Trying};
+use muster_protocol::status::{EtcdSeen, K3sSeen};
+
+const NAMES: [&str; 4] = ["s1", "s2", "s3", "w"];
+const NOBODY: [&str; 0] = [];
+const SYSCTL: &str = "[node]\nsysctls = { \"vm.min_free_kbytes\" = 1073741824 }\n";
+const OPTION: &str = "[k3s.extra]\nkubelet-arg = [\"v=2\"]\n";
+
+/// Four running nodes.
+struct Nodes {
+    world: World,
+    silent: Vec<&'static str>,
+    without_k3s: Vec<&'static str>,
+    /// Those that the last replies allowed to restart k3s.
+    restarting: Vec<&'static str>,
+}
+
+impl Nodes {
+    fn new() -> Self {
+        let world = Servers::with_worker().0.world;
+        let mut nodes = Self { world, silent: vec![], without_k3s: vec![], restarting: vec![] };
+        nodes.report(4, Some(Passed));
+        nodes
+    }
+
+    fn apply(&mut self, more: &str) {
+        self.world.apply(&format!("{TOML}{more}"), false).unwrap();
+    }
+
+    fn manifest(&self, name: &str) -> Manifest {
+        self.world.manifest(&name.parse().unwrap()).unwrap()
+    }
+
+    /// Each node reports this verdict about its newest manifest, every five seconds. `None` is an older agent.
+    fn report(&mut self, rounds: usize, verdict: Option<TrialVerdict>) {
+        for _ in 0..rounds {
+            self.world.pass(4_600);
+            self.restarting.clear();
+            for (n, name) in (1..).zip(NAMES).filter(|(_, name)| !self.silent.contains(name)) {
+                let machine = Sim::new(n, n);
+                let mut request = machine.request(name, 1_000_000 + self.world.now.mono_ms);
+                request.status.manifest = Some(self.manifest(name).number);
+                let evidence = &mut request.status.evidence;
+                evidence.settings = Some(SettingsSeen { trial: verdict.map(Into::into), failures: vec![] });
+                if !self.without_k3s.contains(&name) {
+                    evidence.k3s = Some(K3sSeen {
+                        version: String::new(),
+                        unit: "active".into(),
+                        restarts: 0,
+                        started_ms: None,
+                    });
+                    evidence.node = Some(ready_node(name));
+                    evidence.balancer = (name == "w").then_some(true);
+                    evidence.etcd = (name != "w").then(|| EtcdSeen {
+                        voter: true,
+                        leader: Some(1),
+                        member_id: n.into(),
+                        cluster_id: None,
+                        ca: None,
+                        ready: true,
+                        members: vec![],
+                    });
+                }
+                self.restarting.extend(self.world.sync(&machine, &request).may_restart_k3s.then_some(name));
+            }
+        }
+    }
+
+    /// The nodes whose manifest has one of the edits of these tests.
+    fn reached(&self) -> Vec<&'static str> {
+        let is_edited = |Manifest { settings, k3s, network, .. }| {
+            !settings.is_empty()
+                || !k3s.shared.is_empty()
+                || !network.dns.is_empty()
+                || k3s.registration != Registration::Hosts
+        };
+        NAMES.into_iter().filter(|name| is_edited(self.manifest(name))).collect()
+    }
+
+    fn assert_warning(&self, name: &str, words: &str) {
+        let warnings = self.world.part(name).warnings.join("\n");
+        assert!(warnings.contains(words), "{warnings}");
+    }
+}
+
+#[test]
+fn each_staged_key_reaches_the_worker_first_and_then_one_server_at_a_time() {
+    for edit in [
+        SYSCTL,
+        OPTION,
+        "[node]\nmodules = ['nbd']",
+        "[network]\ndns = ['10.77.0.2']",
+        "[k3s.files]\na = 'b'",
+    ] {
+        let mut nodes = Nodes::new();
+        nodes.apply(edit);
+        nodes.report(3, Some(Trying));
+        assert_eq!((nodes.reached(), &nodes.restarting), (vec!["w"], &vec!["w"]), "{edit}");
+        nodes.report(1, Some(Passed));
+        nodes.report(3, Some(Trying));
+        assert_eq!((nodes.reached(), &nodes.restarting), (vec!["s1", "w"], &vec!["s1"]), "{edit}");
+        nodes.report(3, Some(Passed));
+        assert_eq!(nodes.reached(), NAMES, "{edit}");
+        assert_eq!(NAMES.map(|name| nodes.world.part(name).warnings.len()), [0; 4], "{edit}");
+    }
+}
+
+#[test]
+fn a_failed_trial_stops_the_rollout_until_the_file_changes() {
+    let mut nodes = Nodes::new();
+    nodes.apply(SYSCTL);
+    nodes.report(2, Some(Failed));
+    let config = nodes.world.core.cx.config.clone();
+    nodes.world = nodes.world.restart();
+    nodes.world.core.cx.config = config;
+    // A reinstalled node would have forgotten the failure.
+    nodes.report(9, Some(Passed));
+    assert_eq!(nodes.reached(), ["w"]);
+    nodes.assert_warning("w", "the sysctl vm.min_free_kbytes has stopped here");
+    nodes.assert_warning("s2", "new settings wait until they work on w");
+
+    let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGxhYmxhYmxhYmxhYmxhYmxhYmxhYmxhYmxhYmxhYmxh me@here";
+    for keys in [vec![key], vec![]] {
+        nodes.apply(&format!("{SYSCTL}[ssh]\nauthorized_keys = {keys:?}"));
+        assert!(NAMES.iter().all(|name| nodes.manifest(name).authorized_keys == keys), "keys do not wait");
+        assert_eq!(nodes.reached(), ["w"]);
+    }
+    nodes.apply(&SYSCTL.replace("1073741824", "65536"));
+    nodes.report(9, Some(Passed));
+    assert_eq!(nodes.reached(), NAMES);
+}
+
+#[test]
+fn a_node_that_dies_in_its_trial_holds_up_the_others_until_the_edit_is_undone() {
+    let mut nodes = Nodes::new();
+    nodes.apply(SYSCTL);
+    nodes.report(1, Some(Passed));
+    nodes.silent = vec!["w"];
+    nodes.report(9, Some(Passed));
+    assert_eq!(nodes.reached(), ["w"]);
+    nodes.assert_warning("w", "fell silent while trying a change of the sysctl vm.min_free_kbytes");
+    nodes.apply("");
+    nodes.report(1, Some(Passed));
+    assert_eq!(nodes.reached(), NOBODY);
+    nodes.apply(OPTION);
+    nodes.report(9, Some(Passed));
+    assert_eq!(nodes.reached(), ["s1", "s2", "s3"]);
+}
+
+#[test]
+fn while_a_server_is_down_only_that_server_gets_new_settings() {
+    let mut nodes = Nodes::new();
+    nodes.silent = vec!["s3"];
+    nodes.apply(OPTION);
+    nodes.report(9, Some(Passed));
+    assert_eq!(nodes.reached(), ["w"]);
+    nodes.assert_warning("s1", "new settings wait until s3 is ready");
+    nodes.without_k3s = std::mem::take(&mut nodes.silent);
+    nodes.report(9, Some(Passed));
+    assert_eq!(nodes.reached(), ["s3", "w"]);
+
+    nodes.without_k3s.clear();
+    nodes.report(2, Some(Trying));
+    assert_eq!(nodes.restarting, ["s1"]);
+    nodes.silent = vec!["s2"];
+    nodes.report(2, Some(Trying));
+    assert_eq!(nodes.restarting, NOBODY);
+}
+
+#[test]
+fn a_correction_reaches_a_cluster_in_which_no_k3s_starts() {
+    let mut nodes = Nodes::new();
+    nodes.without_k3s = NAMES.into();
+    nodes.apply(OPTION);
+    nodes.report(9, Some(Passed));
+    assert_eq!(nodes.reached(), NAMES);
+}
+
+#[test]
+fn an_older_agent_must_keep_working_for_half_a_minute() {
+    let mut nodes = Nodes::new();
+    nodes.apply(SYSCTL);
+    nodes.report(7, None);
+    assert_eq!(nodes.reached(), ["w"]);
+    nodes.report(2, None);
+    assert_eq!(nodes.reached(), ["s1", "w"]);
+}
+
+#[test]
+fn servers_get_a_new_registration_address_before_workers() {
+    let mut nodes = Nodes::new();
+    nodes.world.apply(&TOML.replace("[kata]", "registration = 'dns:k3s.lan'\n[kata]"), false).unwrap();
+    nodes.report(2, Some(Trying));
+    assert_eq!(nodes.reached(), ["s1"]);
+    nodes.report(9, Some(Passed));
+    assert_eq!(nodes.reached(), NAMES);
+}
+
+#[test]
+fn options_that_come_with_a_new_version_wait_for_the_upgrade() {
+    let mut nodes = Nodes::new();
+    nodes.world.register(ArtifactKind::K3s, "v1.37.0+k3s1");
+    nodes.world.apply(&(TOML.replace("v1.36.3", "v1.37.0") + OPTION), false).unwrap();
+    nodes.report(9, Some(Passed));
+    assert_eq!(nodes.reached(), NOBODY);
+}
