@@ -12,9 +12,9 @@ pub struct Problem {
     pub status: u16,
     #[serde(default)]
     pub hint: Option<String>,
-    /// Nothing was changed, and the same request may be accepted within seconds.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub temporary: bool,
+    /// Nothing was changed, and the same request may be accepted within this many seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_for_s: Option<u16>,
 }
 
 /// The message for an undeclared name, with the declared one that was probably meant. The command line also uses it for

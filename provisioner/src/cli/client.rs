@@ -20,8 +20,6 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 pub(super) const LIMIT: Duration = Duration::from_secs(15);
-/// How long a request is repeated after a temporary refusal. Each round of an etcd election takes up to ten seconds.
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Client {
     runtime: tokio::runtime::Runtime,
@@ -81,7 +79,7 @@ impl Client {
     ) -> Result<R, Failure> {
         let body = if route.method == Method::POST { serde_json::to_vec(request)? } else { Vec::new() };
         let send = || self.request(route.method.clone(), &route.path, body.clone(), limit);
-        let reply = understand(send_until_final(REFUSAL_TIMEOUT, send, progress::pause)?)?;
+        let reply = understand(send_until_final(send, progress::pause)?)?;
         self.remember(limit);
         Ok(reply)
     }
@@ -141,7 +139,6 @@ pub(super) fn find_declared<'a, T>(
 
 /// Repeats a request while the provisioner refuses it only temporarily. Returns the last response.
 fn send_until_final(
-    timeout: Duration,
     mut send: impl FnMut() -> Result<Response, Failure>,
     pause: impl Fn(),
 ) -> Result<Response, Failure> {
@@ -149,11 +146,12 @@ fn send_until_final(
     let mut has_explained = false;
     loop {
         let response = send()?;
-        if response.status != 409 || began.elapsed() >= timeout {
+        if response.status != 409 {
             return Ok(response);
         }
         let problem: Problem = serde_json::from_slice(&response.body).unwrap_or_default();
-        if !problem.temporary {
+        let timeout = Duration::from_secs(problem.retry_for_s.unwrap_or(0).into());
+        if began.elapsed() >= timeout {
             return Ok(response);
         }
         if !has_explained {
@@ -229,15 +227,14 @@ mod tests {
 
     #[test]
     fn only_a_temporary_refusal_is_repeated_and_only_until_the_timeout() {
-        let status_after = |refusal: &str, timeout| {
+        let status_after = |refusal: &str| {
             let mut statuses = [409, 409, 200].into_iter();
             let send = || Ok(Response { status: statuses.next().unwrap(), body: refusal.into() });
-            send_until_final(timeout, send, || {}).unwrap().status
+            send_until_final(send, || {}).unwrap().status
         };
-        let temporary = r#"{"title":"etcd has no leader","temporary":true}"#;
-        assert_eq!(status_after(temporary, REFUSAL_TIMEOUT), 200);
-        assert_eq!(status_after(temporary, Duration::ZERO), 409);
-        assert_eq!(status_after(r#"{"title":"it is busy"}"#, REFUSAL_TIMEOUT), 409);
+        assert_eq!(status_after(r#"{"title":"etcd has no leader","retry_for_s":60}"#), 200);
+        assert_eq!(status_after(r#"{"title":"etcd has no leader","retry_for_s":0}"#), 409);
+        assert_eq!(status_after(r#"{"title":"it is busy"}"#), 409);
     }
 
     #[test]

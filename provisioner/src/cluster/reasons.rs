@@ -199,6 +199,8 @@ reasons! {
         Locked(holder: NodeName, work: Work)
             => "`{holder}` is busy ({}), and only one server can change at a time", work.doing()
             => "wait for it with muster status --watch, or cancel it with {}", way_out(holder, work);
+        TriesSettings(server: NodeName) => "`{server}` is trying new settings, and only one server can change at a time"
+            => "wait for it with muster status --watch";
         OnlyServer(node: NodeName) => "it is the only server: the cluster would be lost with it"
             => "add two more servers first; if its disk is dead, muster cluster init --abandon {node} creates a new, empty cluster";
         OthersUnhealthy(why: Wait) => "{why}" => "repair the other servers first; muster cluster status shows etcd's members";

@@ -4,6 +4,16 @@ use super::evidence::{ClusterView, SILENT_MS};
 use super::reasons::{Refusal, Wait};
 use muster_protocol::ids::NodeName;
 
+/// How many seconds a command waits for the end of a temporary refusal.
+pub fn longest_wait_s(refusal: &Refusal) -> u16 {
+    match refusal {
+        // Up to four other servers try them, for about a minute each.
+        Refusal::TriesSettings(_) => 300,
+        // Each round of an etcd election takes up to ten seconds.
+        _ => 60,
+    }
+}
+
 /// Whether the next reports may end this refusal of a request about `node`. They may during an election, or after a late
 /// report, but not if the servers that are needed have fallen silent.
 pub fn is_temporary(refusal: &Refusal, view: &ClusterView<'_>, node: &NodeName) -> bool {
@@ -26,6 +36,7 @@ pub fn is_temporary(refusal: &Refusal, view: &ClusterView<'_>, node: &NodeName) 
             !view.quorum.is_lost(view.now_ms) && view.declared.iter().any(|server| may_report(&server.name))
         }
         Refusal::NotHealthy(server) => may_report(server),
+        Refusal::TriesSettings(server) => may_report(server),
         _ => false,
     }
 }

@@ -11,6 +11,7 @@ use crate::context::{Now, OperatorId};
 use crate::machines::error::{MachineError, declared};
 use crate::machines::known::{ignores_data_disks, machine_row};
 use crate::machines::reinstall::{can_install, lost_disk};
+use crate::machines::settings_rollout::{REPORT_LIFETIME_MS, node_on_trial};
 use crate::status::live::SILENT_MS;
 use crate::store::View;
 use muster_protocol::grant::Action;
@@ -64,6 +65,12 @@ impl Core {
             }
             NodeAction::Cancel => Request::Cancel(name),
         };
+        if matches!(
+            ask.action,
+            NodeAction::Reinstall | NodeAction::Remove | NodeAction::Reboot | NodeAction::CutPower
+        ) {
+            self.check_no_other_server_is_on_trial(&view, now, name)?;
+        }
         self.cluster.may(&self.cx.moment(&view, now)?, &request)?;
         let plan = self.node_plan(&view, machine, ask)?;
         if ask.action == NodeAction::Reinstall {
@@ -81,6 +88,22 @@ impl Core {
             let command = step.save(Some(by.key), step.cluster.request(&step.moment()?, &request)?)?;
             Ok(NodePlan { command: command.map(|fence| fence.to_string()), cancelled_drain, ..plan })
         })
+    }
+
+    /// A server that tries new settings looks healthy, but may restart k3s or fail at any moment. So no other voter may stop.
+    fn check_no_other_server_is_on_trial(
+        &self,
+        view: &View,
+        now: Now,
+        name: &NodeName,
+    ) -> Result<(), OperatorError> {
+        let is_server = |node: &NodeName| self.cx.config.servers().any(|server| server.name == *node);
+        let status = self.observed.recent_status(name, now, REPORT_LIFETIME_MS);
+        let runs_etcd = status.is_some_and(|status| status.evidence.etcd.is_some());
+        match node_on_trial(view)?.filter(|other| runs_etcd && other != name && is_server(other)) {
+            Some(other) => Err(Refusal::TriesSettings(other).into()),
+            None => Ok(()),
+        }
     }
 
     /// Whether Kubernetes or etcd has it. After a restore from an old backup, they may have nodes that are not admitted.

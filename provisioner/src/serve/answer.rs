@@ -1,6 +1,7 @@
 //! An answer of the API, before it becomes HTTP. Refusals are problem+json (RFC 9457) with a hint.
 
 use crate::api::problem::Problem;
+use crate::cluster::temporary::longest_wait_s;
 use crate::core::CoreError;
 use crate::core::operator::OperatorError;
 use crate::machines::error::MachineError;
@@ -24,7 +25,7 @@ pub(super) fn json(value: &impl Serialize) -> Answer {
 }
 
 pub(super) fn problem(status: u16, title: &str, hint: Option<&str>) -> Answer {
-    problem_answer(&Problem { title: title.into(), status, hint: hint.map(Into::into), temporary: false })
+    problem_answer(&Problem { title: title.into(), status, hint: hint.map(Into::into), retry_for_s: None })
 }
 
 fn problem_answer(problem: &Problem) -> Answer {
@@ -63,8 +64,9 @@ pub(super) fn refused(refusal: OperatorError) -> Answer {
         | OperatorError::Backup(_) => 409,
     };
     let Hinted { message, hint } = Hinted::of_error(&refusal);
-    let temporary = matches!(refusal, OperatorError::Temporary(_));
-    problem_answer(&Problem { title: message, status, hint, temporary })
+    let retry_for_s =
+        if let OperatorError::Temporary(why) = &refusal { Some(longest_wait_s(why)) } else { None };
+    problem_answer(&Problem { title: message, status, hint, retry_for_s })
 }
 
 #[cfg(test)]

@@ -211,3 +211,20 @@ fn options_that_come_with_a_new_version_wait_for_the_upgrade() {
     nodes.report(9, Some(Passed));
     assert_eq!(nodes.reached(), NOBODY);
 }
+
+#[test]
+fn no_running_server_is_stopped_during_the_trial_of_another_one() {
+    let mut nodes = Nodes::new();
+    nodes.silent = vec!["w"];
+    nodes.apply(OPTION);
+    nodes.report(4, Some(Trying));
+    let waits_for_trial = |world: &mut World, name: &str| {
+        let ask = super::replace::ask(crate::api::node::NodeAction::Reinstall);
+        let done = world.core.act_on_node(world.now, world.person(), &name.parse().unwrap(), &ask);
+        done.is_err_and(|error| error.to_string().contains("`s1` is trying new settings"))
+    };
+    assert!(waits_for_trial(&mut nodes.world, "s2") && !waits_for_trial(&mut nodes.world, "s1"));
+    nodes.silent.push("s2");
+    nodes.report(2, Some(Trying));
+    assert!(!waits_for_trial(&mut nodes.world, "s2"), "a dead server can be replaced");
+}
