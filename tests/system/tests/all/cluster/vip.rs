@@ -43,7 +43,13 @@ impl Watched {
                 netns::stop::pause(Duration::from_millis(100)).unwrap();
             }
         });
-        asking.join().unwrap();
+        if asking.join().is_err() {
+            let logs = [1, 2, 3].map(|n| {
+                self.machine(n).inside("journalctl").args(["-u", "muster-vip", "-n", "30"]).output()
+            });
+            logs.iter().flatten().for_each(|log| eprintln!("{}", String::from_utf8_lossy(&log.stdout)));
+            panic!("these servers have the address: {:?}", self.holders());
+        }
     }
 }
 
