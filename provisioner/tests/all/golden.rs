@@ -19,9 +19,9 @@ use muster::store::rows::*;
 use muster::store::saved::SavedRow;
 use muster_protocol::class::Class;
 use muster_protocol::grant::Command;
-use muster_protocol::staged::StagedSettings;
-use muster_protocol::ids::{InstanceId, Arch, Digest, Mac};
+use muster_protocol::ids::{Arch, Digest, InstanceId, Mac};
 use muster_protocol::registry::LoginId;
+use muster_protocol::staged::StagedSettings;
 use muster_protocol::system::SystemId;
 use muster_protocol::wire::Wire;
 
@@ -73,6 +73,8 @@ fn the_record_of_the_cluster_is_read_with_and_without_new_fields() {
         ..record(up(), None)
     });
     growing("0.1.0/membership-cordons", 1, &cordoned);
+    let former_etcd_ids = Some([14_704_203_912_551_403_158].into());
+    growing("0.3.0/membership-former-ids", 1, &Record { former_etcd_ids, ..record(up(), None) });
     let recovered = Record { lost: vec!["mini-pc-2".parse().unwrap()], ..record(up(), None) };
     assert_eq!(recovered.level(), 3);
     growing("0.1.0/membership-recovered", 3, &recovered);
@@ -127,7 +129,9 @@ fn rows_about_machines_are_read_with_and_without_new_fields() {
         own_suspects: Vec::new(),
         key: None,
     };
+    let own = FailedUpdate { own_suspects: vec![Digest([3; 32])], key: Some(print), ..failed.clone() };
     growing("0.1.0/row-failed-updates", 1, &[failed]);
+    growing("0.3.0/row-failed-updates-own", 1, &[own]);
     growing("0.1.0/row-machine-adopted", 1, &MachineRow { adopted: true, ..upgraded });
     growing("0.1.0/row-key", 1, &KeyRow { name: "mini-pc-1".parse().unwrap(), key });
     let states = [
