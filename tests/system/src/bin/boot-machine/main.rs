@@ -226,8 +226,18 @@ fn installed(root: &Path, var: &str, agent: &Path, nspawn: &Path, system: &Path)
         command.arg(bind(&root.join("run").join(folder), &format!("/run/{folder}")));
     }
     // The boot has put a copy of this program there.
-    command.arg(bind(agent, "/run/muster/bin/muster-agent"));
+    command.arg(bind(&ensure_owned_by_root(agent, root)?, "/run/muster/bin/muster-agent"));
     Ok(command)
+}
+
+/// Under `sudo`, the user has built the agent. keepalived would ignore its health check, so the machine gets a copy.
+fn ensure_owned_by_root(agent: &Path, machine: &Path) -> anyhow::Result<PathBuf> {
+    if agent.metadata()?.uid() == 0 {
+        return Ok(agent.into());
+    }
+    let copy = machine.join("run/muster-agent");
+    run(Command::new("install").args(["-m", "755"]).arg(agent).arg(&copy))?;
+    Ok(copy)
 }
 
 /// The layout of the disk, if it is installed.
