@@ -37,7 +37,9 @@ case ${1:-} in
 demo) "${build[@]}" --bin={muster,muster-agent,k3s-standin,boot-machine,demo} ;;
 programs) "${build[@]}" --bins ;;
 tests)
-    cargo test --workspace --locked --no-run --message-format=json-render-diagnostics >target/tests.json
+    # Another command may be reading or writing the list.
+    cargo test --workspace --locked --no-run --message-format=json-render-diagnostics >target/tests.json.$$
+    mv target/tests.json.$$ target/tests.json
     keep_crates
     ;;
 *) die "unknown step \`${1:-}\`" "demo, programs or tests" ;;
