@@ -20,6 +20,8 @@ if [ -d "$rustup_home/toolchains" ]; then export RUSTUP_HOME=$rustup_home; fi
 # Only in directories of the user. A file with a second link may be in root's cache, and a device would open a disk.
 return_files() {
     local directory
+    # Another command may have running machines in target/, whose files must keep their owners. The last one returns all.
+    flock --nonblock 9 || return 0
     for directory in "$repo/target" "$cargo_home" "$rustup_home"; do
         [ "$(stat -c %u "$directory" 2>/dev/null)" = "$SUDO_UID" ] || continue
         find "$directory" -xdev ! -uid "$SUDO_UID" \( -type d -o -type f -links 1 \) -exec chown -h "$SUDO_UID:$SUDO_GID" {} + || true
@@ -31,7 +33,9 @@ if [ "$(stat -c %u "$repo")" = "$SUDO_UID" ]; then
     chown -h "$SUDO_UID:$SUDO_GID" "$repo/target"
     if as_user bash -c 'command -v cargo' >/dev/null; then export MUSTER_BUILDER_HOME=$user_home CARGO_HOME=$cargo_home; fi
 fi
+exec 9<"$repo"
 # An earlier run may have been killed.
 return_files
+flock --shared 9
 trap return_files EXIT
-"$@"
+"$@" 9<&-
