@@ -111,7 +111,7 @@ fn machine(shared: &[&str]) -> (TempDir, PathBuf) {
 }
 
 #[test]
-#[ignore = "needs fsck.fat, mcopy, mke2fs, sfdisk, sgdisk"]
+#[ignore = "needs root, fsck.fat, mcopy, mke2fs, sfdisk, sgdisk"]
 fn a_file_becomes_a_disk_that_other_tools_accept() {
     let (folder, path) = machine(&["sbin"]);
     symlink(".", folder.path().join("dev")).unwrap();
