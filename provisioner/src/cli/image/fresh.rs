@@ -100,6 +100,7 @@ mod tests {
                 .args([concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/fresh-images.sh"), arch])
                 .env("MUSTER_CACHE", cache.path())
                 .env_remove("SUDO_UID")
+                .env_remove("MUSTER_BUILDER_HOME")
                 .output()
                 .unwrap();
             let obstacle = String::from_utf8_lossy(&output.stdout);
