@@ -5,7 +5,8 @@ use crate::support::home::{Home, config};
 use crate::support::lan::{HostExt, QuietLan};
 use crate::support::text;
 use rig::wait::wait;
-use std::net::UdpSocket;
+use socket2::{Domain, Socket, Type};
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 #[test]
@@ -15,7 +16,13 @@ fn a_machine_gets_its_magic_packet_also_when_the_provisioner_is_off() {
     let (server, machine) = (lan.provisioner(), lan.add_host(99));
     let home = Home::new(&config("lab"));
     let is_woken = || {
-        let card = machine.call(|| UdpSocket::bind("0.0.0.0:9").unwrap());
+        let card = machine.call(|| {
+            let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap();
+            // A process that another test is starting may still hold a copy of the previous socket.
+            socket.set_reuse_address(true).unwrap();
+            socket.bind(&SocketAddr::from(([0, 0, 0, 0], 9)).into()).unwrap();
+            UdpSocket::from(socket)
+        });
         card.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         home.at(server).must(&["node", "wake", "one"]);
         let mut packet = [0; 200];
