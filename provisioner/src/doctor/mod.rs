@@ -339,8 +339,9 @@ mod tests {
     fn keys_that_belong_offline_are_named_with_the_command() {
         let folder = tempfile::tempdir().unwrap();
         let state = StateDir::new(folder.path());
-        let next = judge_keys(&state).next.unwrap();
-        assert!(next.starts_with("muster init") && next.contains("muster restore"), "{next}");
+        let next =
+            "muster init; or, if this host replaces a lost provisioner, muster restore --recovery-key FILE";
+        assert_eq!(judge_keys(&state).next.as_deref(), Some(next));
         std::fs::write(state.trust(), "").unwrap();
         assert_eq!(judge_keys(&state).result, Level::Ok);
         // Below a file there are no paths. That does not mean that there are no keys.
