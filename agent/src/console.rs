@@ -148,6 +148,11 @@ pub(crate) fn prompt(question: &str) -> std::io::Result<String> {
     Ok(typed)
 }
 
+/// Asks a question whose default is no.
+pub(crate) fn ask_yes_or_no(question: &str) -> std::io::Result<bool> {
+    Ok(matches!(prompt(&format!("{question} [y/N] "))?.trim(), "y" | "Y" | "yes"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

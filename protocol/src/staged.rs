@@ -74,7 +74,7 @@ impl StagedSettings {
         }
     }
 
-    pub fn write_to(self, manifest: &mut Manifest) {
+    fn write_to(self, manifest: &mut Manifest) {
         manifest.settings.sysctls = self.sysctls;
         manifest.settings.modules = self.modules;
         manifest.network.dns = self.dns;

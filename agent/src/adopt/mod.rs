@@ -15,7 +15,7 @@ mod join;
 /// Decides whether the machine can be adopted.
 pub mod preflight;
 
-use crate::console::prompt;
+use crate::console::ask_yes_or_no;
 use crate::node::adopted::journal::{Journal, SERVICE};
 use crate::node::adopted::{boot_record, leave};
 use crate::node::k3s::gate::record::DB;
@@ -131,7 +131,7 @@ fn trust(root: &Root, file: Option<&Path>) -> anyhow::Result<Trust> {
 }
 
 fn confirm(yes: bool) -> anyhow::Result<()> {
-    if yes || matches!(prompt("Continue? [y/N] ")?.trim(), "y" | "Y" | "yes") {
+    if yes || ask_yes_or_no("Continue?")? {
         return Ok(());
     }
     bail!("not confirmed; nothing was changed\nhint: in scripts, use --yes")

@@ -7,10 +7,15 @@ use clap::Args;
 
 /// Asks yes or no, unless `--yes` was given.
 pub(super) fn confirm(yes: bool) -> Result<(), Failure> {
-    if yes || matches!(&*print::answer("Continue? [y/N] ")?, "y" | "Y" | "yes") {
+    if yes || ask_yes_or_no("Continue?")? {
         return Ok(());
     }
     Err(Code::Usage.because("not confirmed\nhint: --yes confirms without a prompt"))
+}
+
+/// Asks a question whose default is no.
+pub(super) fn ask_yes_or_no(question: &str) -> Result<bool, Failure> {
+    Ok(matches!(&*print::answer(&format!("{question} [y/N] "))?, "y" | "Y" | "yes"))
 }
 
 #[derive(Debug, Args)]

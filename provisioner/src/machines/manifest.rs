@@ -7,7 +7,7 @@ use super::images::{Missing, files};
 use super::known::{machine_row, operators, update};
 use super::pinned;
 use super::registries::registries;
-use super::settings::{current_settings, settings};
+use super::settings::{current_settings, ntp_names};
 use crate::api::artifacts::ArtifactFile;
 use crate::cluster::record::Record;
 use crate::config::checked::{Config, MachineConfig};
@@ -21,6 +21,7 @@ use muster_protocol::inventory::Inventory;
 use muster_protocol::k3s::labels::kubelet_may_set;
 use muster_protocol::manifest::{K3s, Manifest, Network, PlacedFile};
 use muster_protocol::roster::{Member, Roster};
+use muster_protocol::settings::Settings;
 use muster_protocol::signed::{Signed, Statement};
 use muster_protocol::wire;
 use std::cell::Cell;
@@ -74,6 +75,7 @@ pub fn manifest(
     };
     let placed = |ArtifactFile { path, mode, digest, bytes }| PlacedFile { path, mode, digest, bytes };
     let servers = config.servers().filter_map(|server| Some((server.name.clone(), server.address?.address)));
+    let staged = current_settings(tx, config, record, machine, &row)?;
     let mut manifest = Manifest {
         number: Number::default(),
         node: machine.name.clone(),
@@ -82,25 +84,31 @@ pub fn manifest(
         role: machine.role,
         cluster_name: config.name.to_string(),
         network: Network {
-            macs: machine.macs.clone(),
-            address: machine.address,
-            gateway: config.network.gateway,
-            dns: config.network.dns.clone(),
+            macs: staged.macs,
+            address: staged.address,
+            gateway: staged.gateway,
+            dns: staged.dns,
             ntp: config.network.ntp.clone(),
         },
         k3s: K3s {
             version: versions.k3s.clone(),
             files: k3s.files.into_iter().map(placed).collect(),
             servers: servers.collect(),
-            registration: config.k3s.registration.clone(),
+            registration: staged.registration,
             // The system of an adopted machine is its owner's.
             move_vip: config.k3s.move_vip && !row.adopted,
-            shared: Vec::new(),
+            shared: staged.shared_options,
             stand_in: k3s.stand_in,
             any_version: k3s.any_version,
         },
         kata,
-        settings: settings(config, machine),
+        settings: Settings {
+            sysctls: staged.sysctls,
+            modules: staged.modules,
+            ntp_names: ntp_names(config, machine),
+            files: staged.files,
+            k3s: staged.dependent_options,
+        },
         // All labels are set through the API. Agents of the first release write what is here into k3s's configuration.
         labels: machine.labels.iter().filter(|(key, _)| kubelet_may_set(key)).cloned().collect(),
         taints: machine.taints.clone(),
@@ -112,7 +120,6 @@ pub fn manifest(
         data_disks: if row.adopted { Vec::new() } else { machine.data_disks.clone() },
         expires_at: 0,
     };
-    current_settings(tx, config, record, machine, &row)?.write_to(&mut manifest);
     let (row_key, content) = (format!("manifest/{name}"), Digest::of(&wire::encode(&manifest)));
     if let Some((saved, expires_at)) = saved(cx, tx, &row_key, content)?
         && (saved.number == taken || expires_at > now.unix() + RENEW_S)

@@ -66,8 +66,13 @@ pub(super) fn current_settings(
     Ok(settings)
 }
 
-/// The settings of this machine's manifest, without [`Settings::k3s`].
-pub fn settings(config: &Config, machine: &MachineConfig) -> Settings {
+/// The time servers by name. The clock of an adopted machine is its owner's.
+pub(super) fn ntp_names(config: &Config, machine: &MachineConfig) -> Vec<String> {
+    config.network.ntp_names.iter().filter(|_| machine.os == Os::Muster).cloned().collect()
+}
+
+/// The declared settings of this machine, without [`Settings::k3s`].
+fn settings(config: &Config, machine: &MachineConfig) -> Settings {
     let extra = &config.k3s.extra;
     let is_protected = is_on(extra, PROTECT)
         || extra.iter().flat_map(|(_, values)| values).any(|value| argument_name(value) == PROTECT);
@@ -78,8 +83,7 @@ pub fn settings(config: &Config, machine: &MachineConfig) -> Settings {
     Settings {
         sysctls: kubelet.chain(all.sysctls.clone()).chain(own.sysctls.clone()).collect(),
         modules: all.modules.iter().chain(more).cloned().collect(),
-        // The clock of an adopted machine is its owner's.
-        ntp_names: config.network.ntp_names.iter().filter(|_| machine.os == Os::Muster).cloned().collect(),
+        ntp_names: ntp_names(config, machine),
         files: config.k3s.files.clone(),
         k3s: Vec::new(),
     }

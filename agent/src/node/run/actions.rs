@@ -34,9 +34,7 @@ pub(super) async fn carry_out(
         Action::SaveTimeline => timeline.save(&node.root),
         Action::Install => installer.start(node, artifacts),
         Action::RestartK3s(why) => {
-            tracing::info!(unit, "restarting k3s {why}");
-            problems.check(Topic::Systemd, units::restart(unit).await);
-            node.seen.unit.process = None;
+            restart_k3s(node, why).await;
         }
         Action::Retire => {
             if problems.check(Topic::Record, restore::retire(&node.root, node.local.restored).await).is_some()
@@ -61,4 +59,13 @@ pub(super) async fn carry_out(
             timeline.add(&node.root, "joined", started_ms, now_ms);
         }
     }
+}
+
+/// Returns whether systemd has accepted the restart.
+pub(super) async fn restart_k3s(node: &mut NodeState, why: &str) -> bool {
+    let unit = unit(node.local.manifest.get().role);
+    tracing::info!(unit, "restarting k3s {why}");
+    let restarted = node.memory.problems.check(Topic::Systemd, units::restart(unit).await);
+    node.seen.unit.process = None;
+    restarted.is_some()
 }

@@ -2,7 +2,8 @@
 
 use crate::node::k3s::gate::config::started_with;
 use crate::node::k3s::gate::local::{LocalState, ask_gate};
-use crate::node::k3s::units::{self, unit};
+use crate::node::k3s::units;
+use crate::node::run::actions::restart_k3s;
 use crate::node::run::host_files;
 use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
@@ -151,12 +152,8 @@ impl SettingsWatch {
                 ));
             }
         }
-        if must_restart_k3s {
-            tracing::info!("restarting k3s because its options have changed");
-            if node.memory.problems.check(Topic::Systemd, units::restart(unit(facts.role)).await).is_none() {
-                self.restarted_for = None;
-            }
-            node.seen.unit.process = None;
+        if must_restart_k3s && !restart_k3s(node, "because its options have changed").await {
+            self.restarted_for = None;
         }
         self.reboot_at_ms.take_if(|_| is_working || is_connected);
         if is_saved && self.reboot_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
@@ -204,6 +201,9 @@ impl SettingsWatch {
 
     fn gather_facts(&self, node: &NodeState, is_connected: bool, now_ms: u64) -> TrialFacts {
         let manifest = node.local.manifest.get();
+        // Only a trial of k3s's options needs this file, so an idle node does not read it.
+        let may_try_options =
+            self.trials.is_open(SettingsGroup::K3s) || self.received != Some(manifest.number);
         TrialFacts {
             now_ms,
             role: manifest.role,
@@ -211,7 +211,7 @@ impl SettingsWatch {
             manifest: manifest.number,
             is_working: self.was_working,
             is_connected,
-            k3s_manifest: started_with(&node.root),
+            k3s_manifest: if may_try_options { started_with(&node.root) } else { None },
             k3s_active_since_ms: node.seen.unit.since_ms,
         }
     }

@@ -1,6 +1,7 @@
 //! Decides which servers can start from the snapshot without giving etcd the IDs that old servers have.
 
 use crate::api::recovery::EtcdIds;
+use crate::cli::confirm::ask_yes_or_no;
 use crate::cli::exit::{Code, Failure};
 use crate::cli::print;
 use muster_protocol::ids::NodeName;
@@ -28,8 +29,8 @@ pub(super) fn confirm_old_servers_are_off(first: &NodeName, is_confirmed: bool) 
     print::note(&format!(
         "{first} may have started an earlier restore, so etcd may get the same IDs again: servers that start with their old disks could then overwrite the restored data"
     ));
-    let question = "Are all old servers off, and will they stay off until their disks are erased? [y/N] ";
-    if is_confirmed || matches!(&*print::answer(question)?, "y" | "Y" | "yes") {
+    let question = "Are all old servers off, and will they stay off until their disks are erased?";
+    if is_confirmed || ask_yes_or_no(question)? {
         return Ok(());
     }
     Err(Code::Usage.because(

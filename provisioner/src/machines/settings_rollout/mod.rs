@@ -40,12 +40,22 @@ pub fn hold_current(tx: &mut Tx, old: &Config, new: &Config, record: &Record) ->
         let mut current = current_settings(tx, old, record, before, &row)?;
         let declared = declared_settings(new, machine, &row);
         current.copy_group(SettingsGroup::Address, &declared);
-        match current == declared {
-            true => tx.delete(HELD_SETTINGS, &held_key(&machine.name))?,
-            false => tx.put(HELD_SETTINGS, &held_key(&machine.name), &current)?,
-        }
+        hold_unless_declared(tx, &machine.name, &current, &declared)?;
     }
     Ok(())
+}
+
+/// A node that has the declared settings needs no row.
+fn hold_unless_declared(
+    tx: &mut Tx,
+    name: &NodeName,
+    settings: &StagedSettings,
+    declared: &StagedSettings,
+) -> Result<(), StoreError> {
+    match settings == declared {
+        true => tx.delete(HELD_SETTINGS, &held_key(name)),
+        false => tx.put(HELD_SETTINGS, &held_key(name), settings),
+    }
 }
 
 /// The node that is trying new settings, and may restart k3s or fail at any moment.
@@ -217,11 +227,8 @@ impl<'a> SettingsRollout<'a> {
         machine: &MachineConfig,
         settings: &StagedSettings,
     ) -> Result<(), StoreError> {
-        let key = held_key(&machine.name);
-        match *settings == declared_settings(&self.cx.config, machine, &machine_row(tx, &machine.name)?) {
-            true => tx.delete(HELD_SETTINGS, &key),
-            false => tx.put(HELD_SETTINGS, &key, settings),
-        }
+        let declared = declared_settings(&self.cx.config, machine, &machine_row(tx, &machine.name)?);
+        hold_unless_declared(tx, &machine.name, settings, &declared)
     }
 
     fn next_step(&self, view: &impl Read, machine: &MachineConfig) -> Result<SettingsStep, StoreError> {

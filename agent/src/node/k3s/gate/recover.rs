@@ -14,7 +14,7 @@ use super::local::LocalState;
 use super::record::{DB, DatastoreFiles, GateState, RECOVERY, read_datastore};
 use super::{reset, write_member};
 use crate::clock::uptime_ms;
-use crate::console::prompt;
+use crate::console::{ask_yes_or_no, prompt};
 use crate::node::k3s::snapshot_file::{self, SNAPSHOT};
 use crate::node::k3s::units::{self, unit};
 use crate::node::k3s::{hold, unpacked};
@@ -210,10 +210,8 @@ impl Attempt<'_> {
         eprintln!(
             "This server may have restored a snapshot before, so etcd may get the same IDs again. Servers that start with their old disks could then overwrite the restored data."
         );
-        let answer =
-            prompt("Are all other servers off, and will they stay off until their disks are erased? [y/N] ")?;
         ensure!(
-            matches!(answer.trim(), "y" | "Y" | "yes"),
+            ask_yes_or_no("Are all other servers off, and will they stay off until their disks are erased?")?,
             "not confirmed; nothing was changed\nhint: power the other servers off; --old-servers-off confirms without a prompt"
         );
         Ok(())
