@@ -1,11 +1,11 @@
 //! Runs the `muster` command, and turns an error into a message and an exit code.
 
-use muster::cli::{help, run};
+use muster::cli::{parse_arguments, run};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // Rust ignores SIGPIPE, so a closed pipe is reported as an error. `cli::exit` makes a success of it.
-    match run(help::parse()) {
+    // Rust ignores SIGPIPE, so a closed pipe is reported as an error. `Failure::report` makes a success of it.
+    match run(parse_arguments()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }

@@ -1,8 +1,6 @@
 //! What operators see in place of a machine's state while it goes through a planned change, or after its removal.
 
 use super::change::{ChangeKind, Phase};
-use super::status::{MachinePart, MachineState};
-use muster_protocol::status::State;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,23 +61,5 @@ pub fn doing(kind: ChangeKind, phase: Phase) -> &'static str {
         Phase::Ready => "waiting for the node to become ready",
         Phase::Uncordon => "uncordoning",
         Phase::Settle => "waiting for etcd to settle",
-    }
-}
-
-impl MachinePart {
-    /// The state for display. `waiting` and `failed` need the operator, so no activity hides them.
-    pub fn shown_state(&self) -> MachineState {
-        match (&self.activity, &self.state) {
-            (None, _) | (_, MachineState::Reported(State::Waiting | State::Failed)) => self.state.clone(),
-            (Some(activity), _) => MachineState::Other(activity.name.clone()),
-        }
-    }
-
-    pub fn is_removed(&self) -> bool {
-        self.activity.as_ref().is_some_and(Activity::is_removed)
-    }
-
-    pub fn shown_reasons(&self) -> &[String] {
-        self.activity.as_ref().map_or(&self.reasons, |activity| &activity.reasons)
     }
 }

@@ -297,6 +297,22 @@ impl EtcdPart {
 }
 
 impl MachinePart {
+    /// The state for display. `waiting` and `failed` need the operator, so no activity hides them.
+    pub fn shown_state(&self) -> MachineState {
+        match (&self.activity, &self.state) {
+            (None, _) | (_, MachineState::Reported(State::Waiting | State::Failed)) => self.state.clone(),
+            (Some(activity), _) => MachineState::Other(activity.name.clone()),
+        }
+    }
+
+    pub fn is_removed(&self) -> bool {
+        self.activity.as_ref().is_some_and(Activity::is_removed)
+    }
+
+    pub fn shown_reasons(&self) -> &[String] {
+        self.activity.as_ref().map_or(&self.reasons, |activity| &activity.reasons)
+    }
+
     pub fn is_silent(&self) -> bool {
         self.state == MachineState::Silent
     }

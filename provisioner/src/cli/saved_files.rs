@@ -1,8 +1,10 @@
 //! What people write, as Windows, editors and spreadsheets save it: the same result as the clean file, or a message
 //! that names the cause.
 
-use super::{kubeconfig, registry};
-use crate::config::{self, checked::Config};
+use crate::cli::commands::manage::registry;
+use crate::cli::operations::kubeconfig;
+use crate::config;
+use crate::config::checked::Config;
 use std::path::Path;
 use yaml_rust2::YamlLoader;
 

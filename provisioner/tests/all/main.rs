@@ -19,6 +19,7 @@ mod fetch;
 mod few_machines;
 mod golden;
 mod hostile_host;
+mod imports;
 mod lost_state;
 mod netboot_dhcp;
 mod netboot_http;

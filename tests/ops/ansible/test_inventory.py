@@ -88,7 +88,7 @@ class Inventory(unittest.TestCase):
             return core.run(*command, ANSIBLE_PIPELINING="0")
 
         self.assertIn("Failed to create temporary directory", ping()[1])
-        source = (REPO / "provisioner/src/cli/inventory.rs").read_text()
+        source = (REPO / "provisioner/src/cli/commands/inspect/inventory.rs").read_text()
         code, said = ping("-e", re.search('"ansible_remote_tmp": "(.+?)"', source).expand(r"ansible_remote_tmp=\1"))
         self.assertEqual(code, 0, said)
 

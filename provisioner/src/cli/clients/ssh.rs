@@ -1,0 +1,131 @@
+//! Runs scripts on another machine with the system's `ssh`, the operator's keys and settings. All calls share one
+//! connection, so that a password is typed only once.
+//!
+//! The machine's login shell may be any, and may print a greeting.
+
+use anyhow::{Context, bail, ensure};
+use muster_protocol::text::AsText;
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder};
+use std::io::{IsTerminal, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+pub(crate) struct Remote {
+    program: OsString,
+    target: String,
+    port: Option<u16>,
+    /// Only this user can read it, because everybody who reaches the socket in it can use the connection.
+    folder: PathBuf,
+    /// 16 random hexadecimal digits.
+    id: String,
+}
+
+impl Remote {
+    pub(crate) fn new(target: &str, port: Option<u16>) -> anyhow::Result<Self> {
+        Self::with("ssh".into(), target, port)
+    }
+
+    pub(crate) fn with(program: OsString, target: &str, port: Option<u16>) -> anyhow::Result<Self> {
+        let id = crate::store::founding::random::<8>()?.to_text();
+        let folder = std::env::temp_dir().join(format!("muster-ssh-{id}"));
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&folder)
+            .with_context(|| format!("creating {}", folder.display()))?;
+        Ok(Self { program, target: target.into(), port, folder, id })
+    }
+
+    pub(crate) fn target(&self) -> &str {
+        &self.target
+    }
+
+    /// For the names of files on the machine.
+    pub(crate) fn id(&self) -> &str {
+        &self.id
+    }
+
+    fn command(&self, options: &[&str]) -> Command {
+        let mut command = Command::new(&self.program);
+        // The path of a socket has 108 bytes at most.
+        let socket = format!("ControlPath=\"{}/s\"", self.folder.display());
+        // The operator's own settings may name a command for each login.
+        for option in ["RemoteCommand=none", "ControlMaster=auto", "ControlPersist=60", &socket] {
+            command.args(["-o", option]);
+        }
+        command.args(options);
+        if let Some(port) = self.port {
+            command.args(["-p", &port.to_string()]);
+        }
+        // After `--`, the target cannot be taken for an option.
+        command.args(["--", &self.target]);
+        command
+    }
+
+    /// Runs a script of `sh` on the machine, and returns what it prints.
+    pub(crate) fn output(&self, script: &str) -> anyhow::Result<String> {
+        self.send(script, b"")
+    }
+
+    /// The same, with input.
+    pub(crate) fn send(&self, script: &str, input: &[u8]) -> anyhow::Result<String> {
+        let mut command = self.command(&["-T"]);
+        // The login shell may print something before or after it.
+        let mark = format!("muster:{}", self.id);
+        let script = format!("echo {mark}; ( {script} ); code=$?; echo {mark}; exit $code");
+        command.arg(line("sh", &script)).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = command.spawn().context(
+            "running ssh\nhint: install OpenSSH's client, the package `openssh-client` on Debian and Ubuntu",
+        )?;
+        // If ssh ends early, its exit code says more than the broken pipe.
+        let _broken = child.stdin.take().map(|mut stdin| stdin.write_all(input));
+        let done = child.wait_with_output().context("running ssh")?;
+        let said = String::from_utf8_lossy(&done.stdout);
+        let mut parts = said.split(&mark);
+        match (done.status.code(), parts.next(), parts.next(), parts.next()) {
+            (Some(0), _, Some(printed), Some(_)) => Ok(printed.trim_start_matches('\n').into()),
+            (Some(255), _, None, _) => bail!(
+                "cannot reach {} over SSH\nhint: `ssh {}` must work from this host (muster adopt has --port)",
+                self.target,
+                self.target
+            ),
+            (_, Some(said), None, _) => bail!(
+                "{} does not run commands over SSH ({}): {}\nhint: `ssh {} true` must work from this host",
+                self.target,
+                done.status,
+                said.trim(),
+                self.target
+            ),
+            _ => bail!("a command on {} failed ({})", self.target, done.status),
+        }
+    }
+
+    /// Runs a script with `shell`, which is `sh` or `sudo sh`. Both can ask the person here.
+    pub(crate) fn talk(&self, shell: &str, script: &str) -> anyhow::Result<()> {
+        let terminal = if std::io::stdin().is_terminal() { "-t" } else { "-T" };
+        let done = self.command(&[terminal]).arg(line(shell, script)).status().context("running ssh")?;
+        ensure!(
+            done.success(),
+            "{} was not adopted\nhint: the reason is above; run the same command to retry",
+            self.target
+        );
+        Ok(())
+    }
+}
+
+/// A command that all login shells understand alike, also fish and csh: they change nothing between these quotes except
+/// what the scripts here do without.
+fn line(shell: &str, script: &str) -> String {
+    debug_assert!(!script.contains(['\'', '\\', '!', '\n']), "{script}");
+    format!("exec {shell} -c '{script}'")
+}
+
+impl Drop for Remote {
+    fn drop(&mut self) {
+        let mut end = self.command(&["-O", "exit"]);
+        // There is no connection to close if the first call failed.
+        let _none = end.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
+        let _gone = fs::remove_dir_all(&self.folder);
+    }
+}

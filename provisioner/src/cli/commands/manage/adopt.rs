@@ -1,0 +1,23 @@
+//! `muster adopt`: adds a machine that keeps its own OS, and waits until it is ready.
+
+use crate::api::routes;
+use crate::cli::clients::provisioner::Client;
+use crate::cli::clients::ssh::Remote;
+use crate::cli::operations::adoption::{AdoptArgs, install_agent, wait_until_ready};
+use crate::cli::options::Common;
+use crate::cli::terminal::exit::Failure;
+use crate::cli::terminal::print;
+use crate::cluster::reasons::Wait;
+
+pub(crate) fn run(common: &Common, args: &AdoptArgs) -> Result<(), Failure> {
+    let (name, mut client) = (&args.name, Client::new(common)?);
+    let new = install_agent(common, &mut client, args, || Remote::new(&args.ssh, args.port))?;
+    new.iter().try_for_each(|new| new.check_files(&mut client))?;
+    match client.get(routes::STATUS)?.cluster.missing_servers {
+        0 => wait_until_ready(&mut client, name, args.timeout),
+        count => {
+            print::note(&format!("{name} is adopted; the cluster is {}", Wait::MissingServers(count)));
+            Ok(())
+        }
+    }
+}

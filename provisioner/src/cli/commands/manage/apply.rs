@@ -1,0 +1,19 @@
+//! `muster apply`: applies a changed cluster.toml, or rolls out an OS update.
+
+use crate::cli::operations::apply_file::apply_file;
+use crate::cli::operations::os_update::{OsUpdateOptions, update_os};
+use crate::cli::options::{Common, PlanOptions};
+use crate::cli::terminal::exit::Failure;
+use clap::Args;
+
+#[derive(Debug, Args)]
+pub(crate) struct ApplyArgs {
+    #[command(flatten)]
+    options: PlanOptions,
+    #[command(flatten)]
+    system: OsUpdateOptions,
+}
+
+pub(crate) fn run(common: &Common, ApplyArgs { options, system }: &ApplyArgs) -> Result<(), Failure> {
+    if system.system { update_os(common, options, system) } else { apply_file(common, options) }
+}

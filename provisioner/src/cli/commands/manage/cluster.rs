@@ -1,0 +1,140 @@
+//! `muster cluster`: shows etcd's members, and lets the operator help when the cluster cannot go on by itself.
+
+mod power;
+mod restore;
+
+use crate::api::recovery::NodeRequest;
+use crate::api::route::Route;
+use crate::api::routes;
+use crate::api::status::EtcdMemberPart;
+use crate::cli::clients::provisioner::Client;
+use crate::cli::operations::read_status::Watcher;
+use crate::cli::options::{Common, Output};
+use crate::cli::terminal::confirm::{Confirm, confirm_by_name};
+use crate::cli::terminal::exit::{Code, Failure};
+use crate::cli::terminal::print;
+use clap::{Args, Subcommand};
+use muster_protocol::ids::NodeName;
+use restore::ClusterRestoreArgs;
+use serde::Serialize;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterCommand {
+    /// Show the etcd members, the change in progress and recent events
+    Status {
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: Output,
+    },
+    /// Stop all pods, then power off the workers and the servers
+    Stop(power::StopArgs),
+    /// Wake all nodes, wait until they are ready, and report any that are missing
+    Start(power::StartArgs),
+    /// Create the cluster even though a server is missing
+    Init {
+        #[command(flatten)]
+        way: InitChoice,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+    /// After quorum loss, continue with the server on which you ran `muster-agent recover`
+    Recovered {
+        name: NodeName,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+    /// Restore the cluster from the nodes' etcd snapshot, after all servers were lost
+    Restore(ClusterRestoreArgs),
+    /// Show the age of each node's copy of the etcd snapshot
+    Snapshots {
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: Output,
+    },
+    /// Release the lock held by a server that will not come back
+    Unlock {
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+    /// Continue with an outdated copy of the store; use only if no newer one exists
+    Thaw {
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+}
+
+#[derive(Debug, Args)]
+#[group(id = "way", required = true, multiple = false)]
+pub(crate) struct InitChoice {
+    /// Do not wait for this server
+    #[arg(long, value_name = "NAME")]
+    without: Option<NodeName>,
+    /// Start over, because the disk of this server was lost: the first one, or the only one
+    #[arg(long, value_name = "NAME")]
+    abandon: Option<NodeName>,
+}
+
+pub(crate) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failure> {
+    let node = |name: &NodeName| NodeRequest { name: name.clone() };
+    match command {
+        ClusterCommand::Status { output } => status(&mut Client::new(common)?, *output),
+        ClusterCommand::Stop(args) => power::stop(common, args),
+        ClusterCommand::Start(args) => power::start(common, args),
+        ClusterCommand::Restore(args) => restore::run(common, args),
+        ClusterCommand::Snapshots { output } => restore::list(common, *output),
+        ClusterCommand::Init { way, confirm } => match (&way.without, &way.abandon) {
+            (Some(name), _) => repair(common, confirm, routes::WITHOUT, &node(name)),
+            (None, Some(name)) => repair(common, confirm, routes::ABANDON, &node(name)),
+            (None, None) => Err(Code::Usage.because("--without or --abandon is required")),
+        },
+        ClusterCommand::Recovered { name, confirm } => {
+            repair(common, confirm, routes::RECOVERED, &node(name))?;
+            // This saves which servers are lost, for a `cluster start` without the provisioner.
+            let _saved = Watcher::default().look(common);
+            Ok(())
+        }
+        ClusterCommand::Unlock { confirm } => repair(common, confirm, routes::UNLOCK, &()),
+        ClusterCommand::Thaw { confirm } => repair(common, confirm, routes::THAW, &()),
+    }
+}
+
+/// Sends the request once the operator has confirmed it with the cluster's name.
+fn repair<Q: Serialize>(
+    common: &Common,
+    confirm: &Confirm,
+    route: Route<Q, ()>,
+    request: &Q,
+) -> Result<(), Failure> {
+    let mut client = Client::new(common)?;
+    confirm_by_name(&client.credential().trust.cluster_name, confirm)?;
+    client.call(route, request)
+}
+
+fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
+    let status = client.get(routes::STATUS)?;
+    let events = client.get(routes::EVENTS)?;
+    if output == Output::Json {
+        let value = serde_json::json!({ "cluster": status.cluster, "etcd": status.etcd, "events": events });
+        return Ok(print::json(&value)?);
+    }
+    let cluster = &status.cluster;
+    let state = if cluster.state == "none" { "not created yet" } else { cluster.state.as_str() };
+    let mut text = format!("cluster {} ({}): {state}\n", cluster.name, cluster.topology);
+    text.push_str(&match &cluster.lock {
+        Some(holder) => format!("lock: {}\n", print::clean(holder)),
+        None => "lock: free\n".into(),
+    });
+    if let Some(why) = &cluster.frozen {
+        text.push_str(&format!("frozen, installs and joins are blocked: {}\n", print::clean(why)));
+    }
+    if let Some(id) = &status.etcd.cluster_id {
+        text.push_str(&format!("etcd cluster id: {id}\n"));
+    }
+    let member = |part: &EtcdMemberPart| {
+        let voter = if status.etcd.leader.as_ref() == Some(&part.name) { "leader" } else { "voter" };
+        [part.name.clone(), part.id.clone(), if part.learner { "learner" } else { voter }.into()]
+    };
+    if !status.etcd.members.is_empty() {
+        text.push_str(&print::table(&["MEMBER", "ID", ""], status.etcd.members.iter().map(member)));
+    }
+    text.push_str(&print::events(&events));
+    Ok(print::out(&text)?)
+}

@@ -1,0 +1,7 @@
+//! The group "Manage" of `muster --help`.
+
+pub(crate) mod adopt;
+pub(crate) mod apply;
+pub(crate) mod cluster;
+pub(crate) mod node;
+pub(crate) mod registry;

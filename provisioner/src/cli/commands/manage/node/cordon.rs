@@ -1,0 +1,88 @@
+//! Orders a drain, an uncordon or a cancellation, and shows its progress until a server has done it.
+
+use crate::api::change::ChangeKind;
+use crate::api::node::{ActOnNode, CommandPart, CommandState, NodeAction};
+use crate::api::routes;
+use crate::cli::clients::provisioner::Client;
+use crate::cli::operations::progress::{self, AWAY};
+use crate::cli::options::{Common, duration};
+use crate::cli::terminal::exit::{Code, Failure};
+use crate::cli::terminal::print;
+use clap::Args;
+use muster_protocol::hint::Hinted;
+use muster_protocol::ids::NodeName;
+use std::ops::ControlFlow::{self, Break, Continue};
+
+#[derive(Debug, Args)]
+pub(crate) struct CancelArgs {
+    name: NodeName,
+    /// Stop waiting after this time for evictions to end and the node to be uncordoned
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_wait)]
+    timeout: u64,
+}
+
+/// `action` is a drain or an uncordon.
+pub(super) fn command(
+    common: &Common,
+    name: &NodeName,
+    action: NodeAction,
+    force: bool,
+    timeout_s: u64,
+) -> Result<(), Failure> {
+    let mut client = Client::new(common)?;
+    let ask = ActOnNode { action, key: None, force, dry_run: false };
+    let number = client.call(routes::ACT.at(name), &ask)?.command.unwrap_or_default();
+    let (what, hint) = match action {
+        NodeAction::Drain => ("drain", format!("muster node cancel {name} cancels it")),
+        _ => ("uncordon", format!("muster node drain {name} reverses it")),
+    };
+    let continues = format!("the {what} of {name} continues\nhint: {hint}");
+    progress::wait(timeout_s, &continues, || judge(name, what, look(&mut client, &number)?))
+}
+
+pub(super) fn cancel(common: &Common, CancelArgs { name, timeout }: &CancelArgs) -> Result<(), Failure> {
+    let mut client = Client::new(common)?;
+    let change = client.machine(name).ok().and_then(|machine| machine.change);
+    let ask = ActOnNode { action: NodeAction::Cancel, key: None, force: false, dry_run: false };
+    let plan = client.call(routes::ACT.at(name), &ask)?;
+    let again = match change.is_some_and(|change| change.kind == ChangeKind::Upgrade) {
+        true => "; its upgrade restarts when all servers are healthy",
+        false => "",
+    };
+    let continues =
+        format!("{name} is still being cancelled\nhint: muster status --watch shows the progress");
+    progress::wait(*timeout, &continues, || {
+        if let Some(drain) = &plan.cancelled_drain {
+            let part = look(&mut client, drain)?;
+            if part.state == CommandState::Pending {
+                return judge(name, "end of the drain", part);
+            }
+        }
+        let Some(uncordon) = &plan.command else { return Ok(Break(format!("{name}: cancelled{again}"))) };
+        let flow = judge(name, "uncordon", look(&mut client, uncordon)?)?;
+        Ok(flow.map_break(|_| format!("{name}: cancelled and uncordoned{again}")))
+    })
+}
+
+/// A provisioner that restarts keeps its commands.
+fn look(client: &mut Client, number: &str) -> Result<CommandPart, Failure> {
+    match client.get(routes::COMMAND.at(number)) {
+        Err(failure) if failure.is_transient() => {
+            Ok(CommandPart { state: CommandState::Pending, text: AWAY.into() })
+        }
+        answer => answer,
+    }
+}
+
+fn judge(name: &NodeName, what: &str, part: CommandPart) -> Result<ControlFlow<String, String>, Failure> {
+    let text = print::clean_lines(&part.text);
+    match part.state {
+        CommandState::Pending if text.is_empty() => Ok(Continue(format!("{name}: waiting for the {what}"))),
+        CommandState::Pending => Ok(Continue(format!("{name}: {text}"))),
+        CommandState::Unanswered => Err(Code::TimedOut.because(format!(
+            "the {what} of {name} was not answered in time\nhint: muster cluster status shows whether the servers are healthy"
+        ))),
+        CommandState::Done => Ok(Break(text)),
+        CommandState::Failed => Err(Code::Failed.because(Hinted::of_line(&text).two_lines())),
+    }
+}

@@ -1,0 +1,116 @@
+//! `muster up`: the whole first install, and adding machines to a running cluster.
+//!
+//! It calls what the single commands call. It keeps no state of its own: each step looks at `cluster.toml`, the state directory and
+//! the provisioner to see what is missing. So it can be killed at any point and run again.
+
+/// Names the machines whose network boot fails.
+mod boot_problems;
+/// Lists the machines that netboot, and adds those that the operator picks.
+mod discover;
+/// Asks which disk to install on, and whether to erase it.
+mod disks;
+/// Admits, installs and adopts the declared machines, and waits until they are ready.
+mod follow;
+/// Generates the keys, downloads, builds the images, and checks the host.
+mod prepare;
+/// Starts the provisioner.
+mod service;
+
+use crate::cli::operations::cluster_keys::InitArgs;
+use crate::cli::operations::first_file;
+use crate::cli::operations::kubeconfig::{Destination, write_kubeconfig};
+use crate::cli::operations::verification::verify_cluster;
+use crate::cli::options::{Common, Output, duration};
+use crate::cli::terminal::exit::{Code, Failure};
+use crate::cli::terminal::interrupt::explain_on_interrupt;
+use crate::cli::terminal::print;
+use crate::config;
+use crate::config::checked::Config;
+use crate::store::state_dir::StateDir;
+use clap::Args;
+use muster_protocol::ids::NodeName;
+use muster_protocol::order::PlanId;
+use std::path::PathBuf;
+
+const VERIFY_TIMEOUT_S: u64 = 5 * 60;
+
+#[derive(Debug, Args)]
+pub(crate) struct UpArgs {
+    /// Accept the proposed settings and apply edits of cluster.toml; it never admits a machine or erases a disk
+    #[arg(short, long)]
+    yes: bool,
+    /// Admit the first key of each machine in cluster.toml unchecked, as `muster admission open` does
+    #[arg(long)]
+    admit: bool,
+    /// Continue although `muster doctor` finds problems
+    #[arg(long)]
+    no_doctor: bool,
+    /// Do not run `muster verify` at the end
+    #[arg(long)]
+    no_verify: bool,
+    /// Stop waiting for the machines after this time; they continue
+    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration::parse_wait)]
+    timeout: u64,
+    #[command(flatten)]
+    init: InitArgs,
+}
+
+/// What the steps share.
+struct Up<'a> {
+    /// Its `config` is `file`.
+    common: Common,
+    args: &'a UpArgs,
+    file: PathBuf,
+    state: StateDir,
+    /// The disks that the operator has chosen or agreed to erase, each with its content. Two machines can have equal ones.
+    confirmed: Vec<(NodeName, PlanId)>,
+}
+
+impl Up<'_> {
+    fn config(&self) -> Result<Config, Failure> {
+        Ok(config::load(&self.file)?)
+    }
+}
+
+fn heading(title: &str) {
+    print::note(&format!("\n==> {title}"));
+}
+
+pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
+    let _interrupt = explain_on_interrupt("nothing is lost\nhint: `muster up` continues from here".into());
+    let file = first_file::find_or_write(common, &args.init.first_file, args.yes)?;
+    let (common, state) =
+        (Common { config: Some(file.clone()), ..common.clone() }, StateDir::new(&common.state));
+    let mut up = Up { common, args, file, state, confirmed: Vec::new() };
+    up.generate_keys()?;
+    up.add_missing_artifacts()?;
+    up.check_host()?;
+    let mut client = up.start_provisioner()?;
+    up.confirm_final_choices(&mut client)?;
+    up.apply_edits(&mut client)?;
+    up.discover(&mut client)?;
+    let not_ready = up.follow(&mut client)?;
+    heading("Writing the kubeconfig (muster kubeconfig)");
+    write_kubeconfig(&up.common, &Destination::Default)?;
+    let verified = if args.no_verify {
+        Ok(())
+    } else {
+        heading("Checking the cluster with pods (muster verify)");
+        verify_cluster(&up.common, VERIFY_TIMEOUT_S, Output::Table)
+    };
+    let keys = up.state.offline_keys();
+    if !keys.is_empty() {
+        heading("Move these keys to a safe place offline");
+        keys.iter().for_each(|key| print::note(&format!("  {}", key.display())));
+        print::note("Muster runs without them. You need them if this host is lost or stolen.");
+    }
+    verified?;
+    if !not_ready.is_empty() {
+        return Err(follow::not_ready(Code::Findings, &not_ready));
+    }
+    print::note(&format!(
+        "\nThe cluster {} is ready. As this user, try `muster status` and `kubectl get nodes`.",
+        up.config()?.name
+    ));
+    Ok(())
+}

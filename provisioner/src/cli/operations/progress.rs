@@ -1,0 +1,64 @@
+//! For commands that wait: asks the provisioner again and again, and shows what has changed.
+
+use crate::api::routes;
+use crate::api::status::ClusterStatus;
+use crate::cli::clients::provisioner::Client;
+use crate::cli::clock::pause;
+use crate::cli::terminal::exit::{Code, Failure};
+use crate::cli::terminal::interrupt::explain_on_interrupt;
+use crate::cli::terminal::print;
+use std::ops::ControlFlow;
+use std::time::Instant;
+
+/// Calls `look` until it breaks with the last line, and prints each line that differs from the one before. The work does not
+/// depend on this command. After Ctrl-C or `timeout_s`, it prints `continues`: what goes on, and a hint on how to cancel it.
+pub(crate) fn wait(
+    timeout_s: u64,
+    continues: &str,
+    mut look: impl FnMut() -> Result<ControlFlow<String, String>, Failure>,
+) -> Result<(), Failure> {
+    let (began, _interrupt) = (Instant::now(), explain_on_interrupt(continues.into()));
+    let mut shown = String::new();
+    loop {
+        match look()? {
+            ControlFlow::Break(last) => {
+                print::note(&last);
+                return Ok(());
+            }
+            ControlFlow::Continue(_) if began.elapsed().as_secs() >= timeout_s => {
+                let late = format!("not done after {timeout_s} s (--timeout); {continues}");
+                return Err(Code::TimedOut.because(late));
+            }
+            ControlFlow::Continue(line) if line != shown => {
+                print::note(&line);
+                shown = line;
+            }
+            ControlFlow::Continue(_) => {}
+        }
+        pause();
+    }
+}
+
+pub(crate) const AWAY: &str = "the provisioner does not answer (hint: is `muster serve` running?)";
+
+/// `None` while the provisioner does not answer. One that restarts continues its changes.
+pub(crate) fn status_unless_away(client: &mut Client) -> Result<Option<ClusterStatus>, Failure> {
+    match client.get(routes::STATUS) {
+        Err(failure) if failure.is_transient() => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_ends_at_its_timeout_and_says_what_continues() {
+        let look = || Ok(ControlFlow::Continue("evicting pods".into()));
+        let failure = wait(0, "the drain continues\nhint: cancel it", look).unwrap_err();
+        assert_eq!(failure.code, Code::TimedOut);
+        assert!(failure.into_error().to_string().ends_with("the drain continues\nhint: cancel it"));
+        wait(0, "", || Ok(ControlFlow::Break("done".into()))).expect("what is done is not late");
+    }
+}

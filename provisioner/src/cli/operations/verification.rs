@@ -1,0 +1,212 @@
+//! Checks the cluster from inside, with pods on every node.
+
+mod cleanup;
+mod evaluate;
+mod limits;
+mod plan;
+mod pods;
+mod run;
+
+use super::read_status::{self, Timeouts};
+use crate::api::status::{API_VERSION, MachinePart};
+use crate::cli::clients::kubernetes::{Access, Api};
+use crate::cli::clients::{lan, new_runtime};
+use crate::cli::options::{Common, Output};
+use crate::cli::terminal::exit::{Code, Failure};
+use crate::cli::terminal::print;
+use crate::store::founding::random;
+use evaluate::{CHECKS, Check, CheckResult, Outcome, fail_without_kvm, overall};
+use limits::Limits;
+use muster_protocol::text::AsText;
+use plan::StandIns;
+use pods::{PREFIX, Run};
+use run::{RunError, Verifier};
+use serde::Serialize;
+use std::future::pending;
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// What `-o json` prints.
+#[derive(Debug, Serialize)]
+struct Verified<'a> {
+    #[serde(rename = "apiVersion")]
+    api_version: &'static str,
+    cluster: &'a str,
+    result: Outcome,
+    checks: &'a [CheckResult],
+}
+
+pub(crate) fn verify_cluster(common: &Common, timeout_s: u64, output: Output) -> Result<(), Failure> {
+    let access = Access::ask(common)?;
+    let api = Api::new(&access)?;
+    let run = Run {
+        namespace: format!("{PREFIX}{}", random::<4>()?.to_text()),
+        token: random::<16>()?.to_text(),
+        seconds: timeout_s,
+    };
+    let limits = Limits {
+        checks: Duration::from_secs(timeout_s),
+        cleanup: Duration::from_secs(120),
+        late: Duration::from_secs(10),
+        poll: Duration::from_millis(500),
+        heartbeat: Duration::from_secs(5),
+    };
+    let machines = machines(common);
+    let stand_ins: StandIns =
+        machines.iter().map(|machine| (machine.name.clone(), machine.stand_ins.clone())).collect();
+    print::note("starting a few small pods on every node");
+    let runtime = new_runtime()?;
+    let mut verifier = Verifier::new(api, run, limits);
+    let findings = runtime.block_on(verifier.verify(&stand_ins, stopped));
+    for namespace in verifier.left {
+        print::note(&format!(
+            "the namespace `{namespace}` may still be there; the next `muster verify` deletes it"
+        ));
+    }
+    let mut findings = findings.map_err(|error| match error {
+        RunError::Api(_) | RunError::NoAccount(_) => Failure::new(Code::TimedOut, error),
+        RunError::Interrupted => Failure::new(Code::Failed, error),
+    })?;
+    machines.iter().for_each(|machine| fail_without_kvm(&mut findings, &machine.name, &machine.reasons));
+    let result = overall(&findings);
+    let report = Verified { api_version: API_VERSION, cluster: &access.cluster, result, checks: &findings };
+    match output {
+        Output::Json => print::json(&report)?,
+        Output::Table => print::out(&text(&findings))?,
+    }
+    match result {
+        Outcome::Passed => Ok(()),
+        Outcome::Failed => Err(Code::Failed.because("a check failed")),
+        Outcome::Skipped => Err(Code::Failed.because("no check could run")),
+    }
+}
+
+/// What the agents report. It only explains why a check cannot run, so the checks also run if nobody answers.
+fn machines(common: &Common) -> Vec<MachinePart> {
+    let timeouts = Timeouts { provisioner: Duration::from_secs(1), lan: lan::ROUNDS };
+    read_status::read_brief_status(common, &timeouts).map(|status| status.machines).unwrap_or_default()
+}
+
+/// Waits for a signal that ends this program.
+async fn stopped() {
+    let told = |kind| async move {
+        match signal(kind) {
+            Ok(mut signals) => drop(signals.recv().await),
+            Err(_) => pending().await,
+        }
+    };
+    tokio::select! {
+        () = told(SignalKind::interrupt()) => {}
+        () = told(SignalKind::terminate()) => {}
+        () = told(SignalKind::hangup()) => {}
+    }
+}
+
+/// A table with a row for each node, then the reasons for everything that did not pass.
+fn text(findings: &[CheckResult]) -> String {
+    let mut checks = CHECKS.map(|(check, _)| check).to_vec();
+    checks.retain(|check| *check != Check::Gpu || findings.iter().any(|one| one.check == Check::Gpu));
+    let mut nodes: Vec<&str> = findings.iter().map(|finding| finding.node.as_str()).collect();
+    nodes.dedup();
+    let cell = |node: &str, check: Check| {
+        let finding = findings.iter().find(|finding| finding.node == node && finding.check == check);
+        match finding.map(|finding| finding.result) {
+            Some(Outcome::Passed) => "ok",
+            Some(Outcome::Failed) => "failed",
+            Some(Outcome::Skipped) | None => "-",
+        }
+    };
+    let row = |node: &&str| -> Vec<String> {
+        let cells = checks.iter().map(|check| cell(node, *check).to_string());
+        [node.to_string()].into_iter().chain(cells).collect()
+    };
+    let heads: Vec<String> = checks.iter().map(|check| check.word().to_uppercase()).collect();
+    let heads: Vec<&str> = ["NODE"].into_iter().chain(heads.iter().map(String::as_str)).collect();
+    let mut text = print::table(&heads, nodes.iter().map(row));
+    for (reason, nodes) in reasons(findings, &nodes) {
+        text.push_str(&format!("{}: {}\n", print::clean(&nodes.join(", ")), print::clean(&reason)));
+    }
+    if findings.iter().any(|one| one.check == Check::Gpu && one.result == Outcome::Passed) {
+        text.push_str("note: the GPU check only opens the device files; CUDA is not checked\n");
+    }
+    text
+}
+
+/// Lists each reason once, with its nodes.
+fn reasons<'a>(findings: &[CheckResult], nodes: &[&'a str]) -> Vec<(String, Vec<&'a str>)> {
+    let mut reasons: Vec<(String, Vec<&str>)> = Vec::new();
+    for node in nodes {
+        let open = findings.iter().filter(|one| one.node == *node && one.result != Outcome::Passed);
+        let mut checks: Vec<(String, Vec<&str>)> = Vec::new();
+        for finding in open {
+            let word = if finding.result == Outcome::Failed { "failed" } else { "not checked" };
+            add(&mut checks, format!("{word}: {}", finding.detail), finding.check.word());
+        }
+        for (why, checks) in checks {
+            add(&mut reasons, format!("{} {why}", checks.join(", ")), node);
+        }
+    }
+    reasons
+}
+
+fn add<'a>(groups: &mut Vec<(String, Vec<&'a str>)>, key: String, value: &'a str) {
+    match groups.iter_mut().find(|(known, _)| *known == key) {
+        Some((_, values)) => values.push(value),
+        None => groups.push((key, vec![value])),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn findings() -> Vec<CheckResult> {
+        let finding = |node: &str, check, result, detail: &str| CheckResult {
+            node: node.into(),
+            check,
+            result,
+            detail: detail.into(),
+        };
+        vec![
+            finding("a", Check::Pod, Outcome::Passed, "busybox"),
+            finding("a", Check::Kata, Outcome::Skipped, "the node has no Kata"),
+            finding("b", Check::Pod, Outcome::Failed, "evil\x1b[2J"),
+            finding("b", Check::Kata, Outcome::Skipped, "the node has no Kata"),
+            finding("c", Check::Pod, Outcome::Skipped, "not Ready"),
+            finding("c", Check::Kata, Outcome::Skipped, "not Ready"),
+        ]
+    }
+
+    #[test]
+    fn the_table_has_a_row_for_each_node_and_each_reason_once() {
+        let expected = "\
+NODE  POD     DNS  NETWORK  SERVICE  KATA
+a     ok      -    -        -        -
+b     failed  -    -        -        -
+c     -       -    -        -        -
+a, b: kata not checked: the node has no Kata
+b: pod failed: evil\u{fffd}[2J
+c: pod, kata not checked: not Ready
+";
+        assert_eq!(text(&findings()), expected);
+    }
+
+    /// Other programs depend on this form.
+    #[test]
+    fn the_json_has_this_form() {
+        let report = Verified {
+            api_version: API_VERSION,
+            cluster: "lab",
+            result: Outcome::Failed,
+            checks: &findings()[1..2],
+        };
+        let expected = r#"{"apiVersion":"muster/v1","cluster":"lab","result":"failed","checks":[{"node":"a","check":"kata","result":"skipped","detail":"the node has no Kata"}]}"#;
+        assert_eq!(serde_json::to_string(&report).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_gpu_that_passes_does_not_vouch_for_cuda() {
+        let passed = CheckResult { check: Check::Gpu, ..findings().remove(0) };
+        assert!(text(&[passed]).contains("CUDA is not checked"));
+    }
+}

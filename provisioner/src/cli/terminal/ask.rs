@@ -1,0 +1,71 @@
+//! Asks the questions of `muster up` and `muster init`. Without a terminal, it never waits for an answer.
+
+use super::exit::{Code, Failure};
+use super::print;
+use dialoguer::Input;
+use nix::sys::termios::{FlushArg, tcflush};
+use std::io::{self, IsTerminal};
+
+pub(crate) fn has_terminal() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
+/// One question. Its text fits one line of 80 columns.
+pub(crate) struct Question<'a> {
+    text: &'a str,
+    in_scripts: &'a str,
+}
+
+/// `in_scripts` is the hint without a terminal: the option or command that supplies the answer.
+pub(crate) fn question<'a>(text: &'a str, in_scripts: &'a str) -> Question<'a> {
+    Question { text, in_scripts }
+}
+
+impl Question<'_> {
+    /// Repeats the question until `parse` accepts the answer. An empty answer means `default`.
+    pub(crate) fn value<T>(
+        &self,
+        default: &str,
+        mut parse: impl FnMut(&str) -> anyhow::Result<T>,
+    ) -> Result<T, Failure> {
+        let prompt = if default.is_empty() { self.text.into() } else { format!("{} [{default}]", self.text) };
+        loop {
+            let typed = self.line(&prompt)?;
+            match parse(if typed.is_empty() { default } else { &typed }) {
+                Ok(value) => return Ok(value),
+                Err(error) => print::note(&format!("{error:#}")),
+            }
+        }
+    }
+
+    pub(crate) fn yes_or_no(&self, default: bool) -> Result<bool, Failure> {
+        let prompt = format!("{} [{}]", self.text, if default { "Y/n" } else { "y/N" });
+        loop {
+            match &*self.line(&prompt)?.to_lowercase() {
+                "" => return Ok(default),
+                "y" | "yes" => return Ok(true),
+                "n" | "no" => return Ok(false),
+                _ => print::note("Answer y or n."),
+            }
+        }
+    }
+
+    pub(crate) fn unanswered(&self) -> Failure {
+        let Self { text, in_scripts } = self;
+        Code::Usage.because(format!("cannot ask \"{text}\" without a terminal\nhint: {in_scripts}"))
+    }
+
+    fn line(&self, prompt: &str) -> Result<String, Failure> {
+        if !has_terminal() {
+            return Err(self.unanswered());
+        }
+        discard_input()?;
+        let input = Input::<String>::new().with_prompt(print::clean(prompt)).allow_empty(true);
+        Ok(input.interact_text()?.trim().into())
+    }
+}
+
+/// Keys that were pressed before a question appeared must not answer it.
+pub(crate) fn discard_input() -> nix::Result<()> {
+    tcflush(io::stdin(), FlushArg::TCIFLUSH)
+}
