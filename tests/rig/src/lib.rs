@@ -13,6 +13,8 @@ pub mod config;
 pub mod lan;
 /// The operator's SSH key and shell.
 pub mod login;
+/// An operator who only follows hints.
+pub mod operator;
 /// Runs `muster`, as the service and as its operator.
 pub mod provisioner;
 /// What `muster status` says.

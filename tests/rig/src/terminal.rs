@@ -9,11 +9,13 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
 
 pub struct Terminal {
     pub program: Child,
     keyboard: File,
     output: Arc<Mutex<Vec<u8>>>,
+    reader: JoinHandle<()>,
 }
 
 impl Terminal {
@@ -30,13 +32,18 @@ impl Terminal {
         let (program, keyboard) = (Child::spawn("a terminal's program", command)?, File::from(pty.master));
         let (mut screen, output) = (keyboard.try_clone()?, Arc::new(Mutex::new(Vec::new())));
         let written = output.clone();
-        std::thread::spawn(move || {
+        let reader = std::thread::spawn(move || {
             let mut bytes = [0; 4096];
             while let Ok(length @ 1..) = screen.read(&mut bytes) {
                 locked(&written).extend(&bytes[..length]);
             }
         });
-        Ok(Self { program, keyboard, output })
+        Ok(Self { program, keyboard, output, reader })
+    }
+
+    /// Whether no program has the terminal open any more, and all output was read.
+    pub fn is_closed(&self) -> bool {
+        self.reader.is_finished()
     }
 
     /// Types this text, and presses Enter.

@@ -23,6 +23,8 @@ mod install;
 mod kubernetes;
 /// A worker follows its DHCP lease.
 mod lease;
+/// Machines are added, replaced, renamed and removed by following hints.
+mod lifecycle;
 /// The steps of other scenarios that check `muster node logs`.
 mod logs;
 /// OS updates and rollbacks.

@@ -1,0 +1,9 @@
+//! A node gets a new name, role or address.
+
+use super::{Needs, Row, Site};
+
+pub(super) const ROW: Row = Row { name: "rename", needs: Needs { worker: true, ..Needs::ONE_SERVER }, run };
+
+fn run(site: &mut Site) {
+    site.cluster.note("this row has no steps yet");
+}
