@@ -10,6 +10,11 @@ use muster_agent::update::guard;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    // Keeps these texts in the program file, where `muster image build` reads them.
+    std::hint::black_box((
+        muster_protocol::capability::EMBEDDED_LIST,
+        muster_protocol::compat::PROGRAM_MARKS,
+    ));
     if std::process::id() == 1 {
         init::run();
     }

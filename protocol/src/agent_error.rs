@@ -10,12 +10,6 @@ use serde::{Deserialize, Serialize};
 pub struct AgentError(pub String);
 
 impl AgentError {
-    /// Whether the agent refused an add-on of another release. Released agents send no error code, so these words are
-    /// part of the wire format.
-    pub fn is_unknown_addon(&self) -> bool {
-        self.0.contains("is not built into this agent")
-    }
-
     /// Reduces the log of a failed `kubectl drain` to its last line, which names a pod. Older agents send all of it,
     /// after the names of budgets that may not be involved.
     #[must_use]

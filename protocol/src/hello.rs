@@ -4,6 +4,7 @@
 //! `POST /agent/hello` over TLS. The question can grow, but its level stays 1. The answer has a frozen part, so that
 //! every agent understands the three possible answers: boot, install, or wait and why.
 
+use crate::capability::{Capabilities, Capability};
 use crate::ids::{ClusterId, Digest, Number};
 use crate::inventory::Inventory;
 use crate::order::Order;
@@ -28,6 +29,16 @@ pub struct Hello {
     /// Its key is new, and goes to the firmware only when the answer shows that the machine is declared.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub key_is_unsaved: bool,
+    /// `None` from releases up to 0.2.0, so ask [`Self::supports`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capabilities: Option<Capabilities>,
+}
+
+impl Hello {
+    /// Whether the agent that sent this is known to have a capability.
+    pub fn supports(&self, capability: Capability) -> bool {
+        crate::compat::capabilities_of_hello(self).contains(capability)
+    }
 }
 
 /// The file of an agent that writes nothing to an undeclared machine, and leaves it when it is dismissed, contains this

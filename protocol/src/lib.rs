@@ -36,6 +36,10 @@ pub mod backup;
 pub mod beacon;
 /// How a boot image knows itself.
 pub mod build_id;
+/// What an agent can do.
+pub mod capability;
+/// Infers the capabilities of agents that report none.
+pub mod compat;
 /// How data disks are named, and where they may be mounted.
 pub mod data_disk;
 /// DHCP packets, for the boot answers and for the agent's own client.

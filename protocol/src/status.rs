@@ -1,5 +1,6 @@
 //! The status of a node. Its agent makes it, the provisioner collects it, and `muster status` shows it.
 
+use crate::capability::{Capabilities, Capability};
 use crate::class::{Class, Fit};
 use crate::etcd::NodeSeen;
 use crate::gpu::GpuSeen;
@@ -55,6 +56,9 @@ pub struct Status {
     pub role: Option<Role>,
     pub address: Option<Ipv4Addr>,
     pub agent_version: String,
+    /// `None` from releases up to 0.2.0, so ask [`Self::supports`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capabilities: Option<Capabilities>,
     pub kernel: String,
     /// Image of the booted slot; `None` in the boot image, and on an adopted machine.
     pub image: Option<Digest>,
@@ -96,6 +100,11 @@ impl Wire for Status {
 }
 
 impl Status {
+    /// Whether the agent that sent this is known to have a capability.
+    pub fn supports(&self, capability: Capability) -> bool {
+        crate::compat::capabilities_of_status(self).contains(capability)
+    }
+
     /// It comes from the service of a node, not from the boot image.
     pub fn is_of_a_node(&self) -> bool {
         self.image.is_some() || self.adopted

@@ -7,6 +7,7 @@ mod samples;
 
 use golden::{frozen, growing, read_frozen};
 use muster_protocol::backup::Backup;
+use muster_protocol::capability::{Capabilities, Capability};
 use muster_protocol::class::Class;
 use muster_protocol::data_disk::{DataDisk, DiskName};
 use muster_protocol::grant::{Action, Command, Grant, Start};
@@ -310,4 +311,17 @@ fn a_snapshot_that_was_sealed_then_opens_now() {
     assert_eq!(read_box(0, end, read_at).unwrap(), Some((first, end)));
     assert_eq!(read_box(0, end - 1, read_at).unwrap(), None);
     assert_eq!(SignedSnapshot::read(file.len() as u64, read_at).unwrap(), Some(signed_snapshot()));
+}
+
+#[test]
+fn a_reported_list_of_capabilities_replaces_the_inferred_one() {
+    assert!(!status().supports(Capability::Journal) && !hello().supports(Capability::Discovery));
+    let unlisted = Status { agent_version: "0.2.0".into(), ..status() };
+    assert!(unlisted.supports(Capability::Journal));
+
+    let capabilities = Some(Capabilities::from_iter([Capability::OsUpdate, Capability::Discovery]));
+    let listed = Status { capabilities: capabilities.clone(), ..unlisted };
+    assert!(listed.supports(Capability::Discovery) && !listed.supports(Capability::Journal));
+    growing("0.3.0/status-capabilities", 1, &listed);
+    growing("0.3.0/hello-capabilities", 1, &Hello { capabilities, ..hello() });
 }

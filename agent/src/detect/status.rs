@@ -2,6 +2,7 @@
 
 use super::cpu::memory_bytes;
 use crate::clock::uptime_ms;
+use muster_protocol::capability::Capabilities;
 use muster_protocol::class::classify;
 use muster_protocol::ids::InstanceId;
 use muster_protocol::inventory::Inventory;
@@ -34,6 +35,7 @@ pub(crate) fn blank_status(
         role: None,
         address: None,
         agent_version: env!("CARGO_PKG_VERSION").into(),
+        capabilities: Some(Capabilities::current()),
         kernel: kernel.into(),
         image: None,
         systems: None,

@@ -14,7 +14,7 @@ use crate::detect::nics;
 use crate::net::find::{ConnectionAttempts, Found};
 use crate::talk::Provisioner;
 use anyhow::Context;
-use muster_protocol::hello::{Answer, DISCOVERY_MARK, wait};
+use muster_protocol::hello::{Answer, wait};
 use muster_protocol::order::Order;
 use muster_protocol::signed::Verified;
 use muster_protocol::slot::SlotId;
@@ -60,8 +60,6 @@ const STABLE_FOR: Duration = Duration::from_secs(2);
 const REMIND: Duration = Duration::from_secs(30);
 
 pub(super) async fn ask(machine: &mut Machine, net: &mut Net) -> anyhow::Result<Decision> {
-    // Keeps the text in the program's file.
-    std::hint::black_box(DISCOVERY_MARK);
     let without_answer = decide::next(&machine.facts()?, None);
     let deadline = match (&without_answer, &machine.own_disk) {
         (Next::Boot { .. }, Some(own_disk)) => {

@@ -22,6 +22,7 @@ use crate::state::{Numbers, Root};
 use crate::talk::Provisioner;
 use anyhow::Context;
 use muster_protocol::build_id::{self, BuildId};
+use muster_protocol::capability::Capabilities;
 use muster_protocol::class::{Class, classify};
 use muster_protocol::hello::Hello;
 use muster_protocol::ids::{Digest, InstanceId, Mac, Number};
@@ -202,6 +203,7 @@ impl Machine {
             mac,
             adopted: false,
             key_is_unsaved: self.key()?.storage == KeyStorage::Unsaved,
+            capabilities: Some(Capabilities::current()),
         })
     }
 

@@ -73,6 +73,7 @@ pub(crate) fn hello() -> Hello {
         mac: Mac([2, 0, 0, 0, 0, 1]),
         adopted: false,
         key_is_unsaved: false,
+        capabilities: None,
     }
 }
 

@@ -121,6 +121,7 @@ pub(crate) fn status() -> Status {
         role: Some(Role::Server),
         address: Some([10, 77, 0, 11].into()),
         agent_version: "0.1.0".into(),
+        capabilities: None,
         kernel: "6.12.48+deb13-amd64".into(),
         image: Some(Digest([1; 32])),
         systems: None,

@@ -45,6 +45,7 @@ pub(crate) fn blank_machine(seed: u8, mac: Mac) -> Hello {
         mac,
         adopted: false,
         key_is_unsaved: false,
+        capabilities: None,
     }
 }
 
@@ -65,6 +66,7 @@ pub(crate) fn blank_status(key: Fingerprint, state: State) -> Status {
         role: None,
         address: None,
         agent_version: "0.1.0".into(),
+        capabilities: None,
         kernel: "6.12".into(),
         image: None,
         systems: None,

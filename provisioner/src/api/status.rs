@@ -10,7 +10,9 @@ use super::os_update::{RolloutPart, SystemPart};
 use super::recovery::{BackupPart, SnapshotPart};
 use super::registry::RegistryPart;
 use super::usage::UsagePart;
+use muster_protocol::capability::{Capabilities, Capability};
 use muster_protocol::class::Fit;
+use muster_protocol::compat;
 use muster_protocol::etcd::EtcdMember;
 use muster_protocol::ids::{Role, Word};
 use muster_protocol::status::{Evidence, LocalVolume, Progress, State, Status};
@@ -188,6 +190,9 @@ pub struct MachinePart {
     pub gpu: Option<String>,
     pub usage: UsagePart,
     pub versions: Versions,
+    /// What its agent can do. `None`: it has not reported, or the source does not pass the list on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub capabilities: Option<Capabilities>,
     /// Only of a machine that runs Muster's node image.
     pub system: Option<SystemPart>,
     /// It keeps its own system, whose updates wait for a restart.
@@ -321,6 +326,12 @@ impl MachinePart {
         self.role.as_ref().is_some_and(|word| *word == role)
     }
 
+    /// Whether its agent has reported, and has not shown this capability.
+    pub fn agent_lacks(&self, capability: Capability) -> bool {
+        let infer = || Some(compat::infer_capabilities(self.versions.agent.as_ref()?, &self.evidence));
+        self.capabilities.clone().or_else(infer).is_some_and(|known| !known.contains(capability))
+    }
+
     /// What the machine's own agent says of it.
     pub fn add_status(&mut self, status: &Status, now_unix_ms: u64) {
         (self.system, self.needs_restart) = (SystemPart::of(status, now_unix_ms), status.needs_restart);
@@ -341,6 +352,7 @@ impl MachinePart {
         self.stand_ins = status.stand_ins.clone();
         self.gpu = status.evidence.gpu.as_ref().map(ToString::to_string);
         self.usage = UsagePart::of(status);
+        self.capabilities = Some(compat::capabilities_of_status(status));
         self.versions = Versions {
             agent: Some(status.agent_version.clone()),
             kernel: Some(status.kernel.clone()),

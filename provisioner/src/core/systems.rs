@@ -13,6 +13,7 @@ use crate::machines::known::{ignores_data_disks, machine_row, update};
 use crate::machines::recipes::Registered;
 use crate::machines::{failed_updates, images};
 use crate::store::View;
+use muster_protocol::capability::Capability;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::system::{OtherState, SystemId};
 
@@ -107,7 +108,9 @@ impl Core {
             _ if has == id => SystemStep::Current,
             Some(why) if has_its_kernel => SystemStep::NodeImageOnly { why },
             Some(why) => SystemStep::Impossible { why },
-            None if status.is_some() && systems.is_none() => SystemStep::OldAgent,
+            None if status.is_some_and(|status| !status.supports(Capability::OsUpdate)) => {
+                SystemStep::OldAgent
+            }
             None if self.is_only_server(machine) => SystemStep::Downtime,
             None => SystemStep::Restart,
         };

@@ -6,6 +6,7 @@ use crate::config::checked::{Config, MachineConfig, Os};
 use crate::config::read_node::KUBELET_SYSCTLS;
 use crate::store::rows::{HELD_SETTINGS, MachineRow};
 use crate::store::{Read, StoreError};
+use muster_protocol::capability::Capability;
 use muster_protocol::ids::NodeName;
 use muster_protocol::k3s::options::{argument_name, is_on};
 use muster_protocol::k3s::plain;
@@ -112,7 +113,7 @@ pub fn withhold(shared: &mut Options) -> Options {
 
 /// A warning for `muster status` if this node's agent is too old for something in `cluster.toml`.
 pub fn ignored(config: &Config, machine: &MachineConfig, status: &Status) -> Option<String> {
-    if !status.is_of_a_node() || status.evidence.settings.is_some() {
+    if !status.is_of_a_node() || status.supports(Capability::NodeSettings) {
         return None;
     }
     let Settings { sysctls, modules, ntp_names, files, k3s: _ } = settings(config, machine);

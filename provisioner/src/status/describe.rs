@@ -38,6 +38,7 @@ use crate::recovery::freeze::Alarms;
 use crate::recovery::snapshot_watch::SnapshotWatch;
 use crate::store::rows::{BootTrace, MachineRow, OrderState, PendingKey, TIMELINES};
 use crate::store::{Read, StoreError};
+use muster_protocol::capability::Capability;
 use muster_protocol::class::{classify, fits};
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::{NodeName, Role};
@@ -91,7 +92,7 @@ impl Sources<'_> {
             part.warnings.extend(status.and_then(|status| settings::ignored(config, machine, status)));
             let has_settings = config.kata_of(machine).is_some_and(|kata| !kata.settings.is_empty());
             let kata = status.and_then(|status| status.evidence.kata.as_ref());
-            if has_settings && kata.is_some_and(|kata| kata.vsock.is_none()) {
+            if has_settings && kata.is_some() && part.agent_lacks(Capability::KataSettings) {
                 part.warnings.push(
                     "its agent is too old for the settings in [kata] (hint: muster apply --system, or muster adopt if it keeps its own OS)".into(),
                 );

@@ -4,6 +4,7 @@ use crate::clock::uptime_ms;
 use crate::net::route::{OwnPort, port_towards, port_with};
 use crate::node::boot_info::unknown_boot;
 use crate::state::{BOOT, BootRecord, Root, StateError, boot_id};
+use muster_protocol::capability::Capabilities;
 use muster_protocol::hello::{Hello, HighestSeen};
 use muster_protocol::ids::{Cidr, Mac};
 use muster_protocol::inventory::Inventory;
@@ -39,6 +40,7 @@ pub(crate) fn hello(inventory: &Inventory, seen: HighestSeen, mac: Option<Mac>) 
         mac: mac.unwrap_or(Mac([0; 6])),
         adopted: true,
         key_is_unsaved: false,
+        capabilities: Some(Capabilities::current()),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::disk::busy;
 use crate::state::{Root, StateError};
 use fault::Fault;
 use mount_point::Mount;
-use muster_protocol::data_disk::{AGENT_MARK, DataDisk, real_path};
+use muster_protocol::data_disk::{DataDisk, real_path};
 use muster_protocol::hint::in_one_line;
 use muster_protocol::inventory::{Disk, DiskId};
 use muster_protocol::manifest::Manifest;
@@ -65,8 +65,6 @@ impl DataDisks {
         system: Option<&Path>,
         running_ms: u64,
     ) -> DataDisksSeen {
-        // Keeps the text in the program's file.
-        std::hint::black_box(AGENT_MARK);
         let (declared, mut seen) = (&manifest.data_disks, DataDisksSeen::default());
         let disks = if declared.is_empty() { Vec::new() } else { detect::disks::read(root.as_path()) };
         for (at, data) in declared.iter().enumerate() {

@@ -7,6 +7,7 @@ use crate::node::k3s::certificates;
 use crate::node::k3s::gate::local::LocalState;
 use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
+use muster_protocol::capability::Capabilities;
 use muster_protocol::class::{Fit, fits};
 use muster_protocol::manifest::{KataRequire, Manifest};
 use muster_protocol::ready::judge;
@@ -112,6 +113,7 @@ pub(super) fn status(
         role: Some(manifest.role),
         address: address.or(seen.address),
         agent_version: env!("CARGO_PKG_VERSION").into(),
+        capabilities: Some(Capabilities::current()),
         kernel: machine.boot.kernel_release.clone(),
         image: machine.boot.slot.as_ref().map(|slot| slot.image),
         systems: None,

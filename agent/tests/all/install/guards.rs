@@ -8,9 +8,10 @@ use muster_agent::disk::plan::plan;
 use muster_agent::disk::survey::survey;
 use muster_agent::install::choose::Candidate;
 use muster_agent::install::claim::{ClaimError, verify_answer};
+use muster_protocol::capability::Capabilities;
 use muster_protocol::class::Class;
-use muster_protocol::data_disk::{AGENT_MARK, DataDisk, DiskName};
-use muster_protocol::hello::DISCOVERY_MARK;
+use muster_protocol::compat::{PROGRAM_MARKS, capabilities_of_program};
+use muster_protocol::data_disk::{DataDisk, DiskName};
 use muster_protocol::ids::{Arch, ClusterId, Digest};
 use muster_protocol::inventory::{Bus, DiskId};
 use muster_protocol::keys::SecretKey;
@@ -73,10 +74,8 @@ fn a_data_disk_is_refused_even_when_the_order_names_it() {
     }
     let program = std::fs::read(env!("CARGO_BIN_EXE_muster-agent")).unwrap();
     let text = String::from_utf8_lossy(&program);
-    assert!(
-        text.contains(AGENT_MARK) && text.contains(DISCOVERY_MARK),
-        "`muster image build` looks for them"
-    );
+    assert_eq!(capabilities_of_program(&program), Capabilities::current());
+    assert!(PROGRAM_MARKS.iter().all(|(_, mark)| text.contains(mark)), "0.2.0 looks for them");
 }
 
 #[test]

@@ -12,6 +12,7 @@ use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Cluster, LabelsAndTaints, Record};
 use crate::cluster::versions;
 use crate::config::checked::{Config, Os};
+use muster_protocol::compat;
 use muster_protocol::grant::{Action, CommandResult};
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::manifest::Versions;
@@ -148,7 +149,7 @@ impl Unsaved {
                 cordons::note_done(next, moment, &action, said);
                 labels::note_removed(&mut next.record, &action);
             }
-            Err(why) if why.is_unknown_addon() => {
+            Err(why) if compat::is_unknown_addon(why) => {
                 next.tried.insert(maintenance::subject(node, &action), moment.now_ms + OTHER_RELEASE_MS);
             }
             Err(_) => {}

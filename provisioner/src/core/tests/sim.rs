@@ -319,6 +319,7 @@ impl Sim {
             mac: self.inventory.nics[0].mac,
             adopted: self.adopted,
             key_is_unsaved: false,
+            capabilities: None,
         }
     }
 

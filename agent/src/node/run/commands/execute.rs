@@ -8,6 +8,7 @@ use crate::node::run::commands::{addon, drain, os_update, removal, shutdown, upg
 use crate::state::{BootedSlot, Root};
 use crate::update::systems::Systems;
 use anyhow::{Context, Error, bail, ensure};
+use muster_protocol::compat::UNKNOWN_ADDON;
 use muster_protocol::etcd::{NodeSeen, OwnMember};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::ClusterId;
@@ -92,7 +93,7 @@ pub(super) async fn run(
         Action::Apply { name, yaml } => {
             ensure!(
                 ADDONS.contains(&(name, yaml)),
-                "add-on {name} is not built into this agent\nhint: the provisioner and the agent must be from the same release"
+                "add-on {name} {UNKNOWN_ADDON}\nhint: the provisioner and the agent must be from the same release"
             );
             addon::apply(k3s, name, yaml).await.with_context(|| format!("add-on {name}"))
         }
