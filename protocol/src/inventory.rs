@@ -23,6 +23,18 @@ pub struct Inventory {
     pub kvm: bool,
 }
 
+impl Inventory {
+    /// Whether KVM works once its modules are loaded, which the boot image does not do. `None` if that is unknown.
+    pub fn supports_kvm(&self) -> Option<bool> {
+        match self.arch {
+            Arch::X86_64 if self.kvm => Some(true),
+            Arch::X86_64 => self.cpu.virtualization,
+            // On arm64, KVM cannot be a module.
+            Arch::Aarch64 => Some(self.kvm),
+        }
+    }
+}
+
 impl Wire for Inventory {
     type Form = Growing;
 }
@@ -42,6 +54,9 @@ pub struct Dmi {
 pub struct Cpu {
     pub model: String,
     pub threads: u32,
+    /// Whether an x86 processor offers VT-x or AMD-V. `None` on arm64, and from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub virtualization: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -33,6 +33,9 @@ use samples::*;
 #[test]
 fn growing_formats_are_read_with_and_without_new_fields() {
     growing("0.1.0/inventory", 1, &inventory());
+    let mut with_virtualization = inventory();
+    with_virtualization.cpu.virtualization = Some(true);
+    growing("0.3.0/inventory-virtualization", 1, &with_virtualization);
     growing("0.1.0/hello", 1, &hello());
     growing("0.1.0/hello-adopted", 1, &Hello { adopted: true, marker: None, ..hello() });
     growing("0.1.0/manifest", 1, &manifest());

@@ -28,6 +28,8 @@ fn parse(cpuinfo: &str) -> Cpu {
         match key {
             "processor" => cpu.threads = cpu.threads.saturating_add(1),
             "model name" if cpu.model.is_empty() => cpu.model = text::clean(value.as_bytes()),
+            // Linux hides these flags if the firmware has turned virtualisation off.
+            "flags" => cpu.virtualization = Some(value.split(' ').any(|flag| matches!(flag, "vmx" | "svm"))),
             "CPU implementer" => implementer = hex(value),
             "CPU part" if !parts.contains(&(implementer, hex(value))) && parts.len() < 4 => {
                 parts.push((implementer, hex(value)));
@@ -69,13 +71,21 @@ mod tests {
         let cpu = parse(
             "processor\t: 0\nmodel name\t: Intel(R)  Core(TM) i5\nprocessor\t: 1\nmodel name\t: other\n",
         );
-        assert_eq!(cpu, Cpu { model: "Intel(R) Core(TM) i5".into(), threads: 2 });
+        assert_eq!(cpu, Cpu { model: "Intel(R) Core(TM) i5".into(), threads: 2, virtualization: None });
+    }
+
+    #[test]
+    fn virtualization_is_read_from_the_flags() {
+        for (flags, expected) in [("fpu vmx est", true), ("fpu svm", true), ("fpu svm_lock", false)] {
+            let cpu = parse(&format!("flags\t\t: {flags}\nvmx flags\t: ept\n"));
+            assert_eq!(cpu.virtualization, Some(expected), "{flags}");
+        }
     }
 
     #[test]
     fn both_kinds_of_core_of_an_arm_machine_are_named() {
         let core = |part| format!("processor : 0\nCPU implementer : 0x41\nCPU part : {part}\n\n");
         let cpu = parse(&[core("0xd87"), core("0xd85"), core("0xd87")].concat());
-        assert_eq!(cpu, Cpu { model: "Cortex-A725 + Cortex-X925".into(), threads: 3 });
+        assert_eq!(cpu, Cpu { model: "Cortex-A725 + Cortex-X925".into(), threads: 3, virtualization: None });
     }
 }

@@ -22,7 +22,7 @@ pub(crate) fn inventory() -> Inventory {
             uuid: Some("u".into()),
             bios_version: Some("5.36".into()),
         },
-        cpu: Cpu { model: "Cortex-X925".into(), threads: 20 },
+        cpu: Cpu { model: "Cortex-X925".into(), threads: 20, virtualization: None },
         memory_bytes: 128 << 30,
         disks: vec![Disk {
             name: "nvme0n1".into(),

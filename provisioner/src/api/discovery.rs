@@ -21,6 +21,9 @@ pub struct DiscoveredMachine {
     pub model: String,
     pub serial: Option<String>,
     pub memory_bytes: u64,
+    /// Whether it can run virtual machines. `None` if its boot image or the provisioner is too old to tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub supports_kvm: Option<bool>,
     pub disks: Vec<Disk>,
     pub first_unix_ms: u64,
 }

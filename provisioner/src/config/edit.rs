@@ -59,6 +59,8 @@ pub struct NewMachine {
     pub install: Install,
     /// The value of `disk`.
     pub disk: Option<String>,
+    /// The value of `sandbox`. `None` leaves it to the class.
+    pub sandbox: Option<bool>,
     /// What the machine said about itself (model); untrusted.
     pub comment: Option<String>,
 }
@@ -82,6 +84,7 @@ impl NewMachine {
         pairs.extend(self.disk.iter().map(|rule| pair("disk", rule)));
         pairs.push(pair("os", self.os.word()));
         pairs.extend((self.install != Install::Manual).then(|| pair("install", self.install.word())));
+        pairs.extend(self.sandbox.map(|sandbox| format!("sandbox = {sandbox}")));
         pairs
     }
 

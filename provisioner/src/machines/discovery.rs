@@ -367,6 +367,7 @@ fn describe(config: &Config, requester: &Requester, hello: &Hello) -> Discovered
         model: model.join(" "),
         serial: inventory.dmi.serial.as_ref().map(cut),
         memory_bytes: inventory.memory_bytes,
+        supports_kvm: inventory.supports_kvm(),
         disks: inventory.disks.iter().take(PARTS).map(disk).collect(),
         first_unix_ms: 0,
     }

@@ -28,6 +28,7 @@ pub(crate) fn propose_entry(name: NodeName, found: &DiscoveredMachine, os: Os) -
         os,
         install: if os == Os::Keep { Install::Manual } else { Install::Auto },
         disk: None,
+        sandbox: None,
         comment: Some(found.model.clone()).filter(|model| !model.is_empty()),
     }
 }

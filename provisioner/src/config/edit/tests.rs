@@ -17,6 +17,7 @@ fn machine() -> NewMachine {
         os: Os::Muster,
         install: Install::Auto,
         disk: None,
+        sandbox: None,
         comment: Some("Beelink EQ13".into()),
     }
 }

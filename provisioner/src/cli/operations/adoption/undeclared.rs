@@ -158,6 +158,7 @@ fn entry(
         os: Os::Keep,
         install: Install::Manual,
         disk: None,
+        sandbox: None,
         comment: Some(model),
     })
 }
