@@ -2,7 +2,8 @@
 //! number of requests is limited.
 
 use crate::node::report::lan::metrics::PROMETHEUS;
-use crate::node::report::lan::tls::{body, is_temporary, text};
+use crate::node::report::lan::response::{body, text};
+use crate::node::report::lan::tls::is_temporary;
 use crate::node::report::lan::{SharedStatus, snapshot};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};

@@ -21,6 +21,8 @@ pub(crate) mod metrics;
 mod peers;
 /// Measures the data of pods on request.
 mod pod_data;
+/// Builds HTTP responses.
+mod response;
 /// Serves the copy of etcd's snapshot.
 pub(crate) mod snapshot;
 /// Serves status, inventory and kubeconfig over TLS.

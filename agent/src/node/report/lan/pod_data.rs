@@ -1,7 +1,7 @@
 //! Measures the data of pods when an operator asks for it.
 
 use crate::node::report::lan::SharedStatus;
-use crate::node::report::lan::tls::{WIRE, body, text};
+use crate::node::report::lan::response::{WIRE, body, text};
 use crate::node::report::volumes::{Storage, measure_on_thread};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};

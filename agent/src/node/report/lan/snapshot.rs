@@ -4,7 +4,7 @@
 use crate::node::k3s::gate::restore;
 use crate::node::k3s::snapshot_file::{KeptSnapshot, SNAPSHOT};
 use crate::node::report::lan::SharedStatus;
-use crate::node::report::lan::tls::{body, text};
+use crate::node::report::lan::response::{body, text};
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_RANGE, HeaderValue};

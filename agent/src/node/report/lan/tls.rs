@@ -5,6 +5,7 @@
 //! must not get. So are `/pod-data`, which reads the whole disk, and the logs: `/log` and `/journal/UNIT`.
 
 use crate::node::report::lan::metrics::PROMETHEUS;
+use crate::node::report::lan::response::{WIRE, body, text};
 use crate::node::report::lan::{SharedStatus, journalctl, pod_data};
 use crate::state::Root;
 use anyhow::Context;
@@ -29,7 +30,6 @@ use tokio_rustls::TlsAcceptor;
 
 /// Written by k3s on servers, with the credential of the cluster's admin.
 const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
-pub(super) const WIRE: &str = "application/octet-stream";
 /// The maximum number of connections. Others wait.
 const MAX_CONNECTIONS: usize = 16;
 const HANDSHAKE: Duration = Duration::from_secs(5);
@@ -176,18 +176,6 @@ fn kubeconfig(root: &Root, peer: Peer) -> Response<Full<Bytes>> {
             text(StatusCode::INTERNAL_SERVER_ERROR, "cannot read the kubeconfig; see the agent's log\n")
         }
     }
-}
-
-pub(super) fn body(bytes: impl Into<Bytes>, kind: &'static str) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(bytes.into()));
-    response.headers_mut().insert("content-type", hyper::header::HeaderValue::from_static(kind));
-    response
-}
-
-pub(super) fn text(status: StatusCode, text: &'static str) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::from_static(text.as_bytes())));
-    *response.status_mut() = status;
-    response
 }
 
 #[cfg(test)]
