@@ -4,11 +4,14 @@ use crate::node::adopted::journal::{Journal, UNITS, is_replaced};
 use crate::state::{MANIFEST, Root, StateError};
 use muster_protocol::signed::Trust;
 
+const CGROUP_CONTROLLERS: &str = "/sys/fs/cgroup/cgroup.controllers";
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MachineFacts {
     pub is_root: bool,
     pub has_systemd: bool,
-    pub has_cgroup2: bool,
+    /// The controllers of cgroup v2. `None`: the system uses v1, alone or beside v2.
+    pub cgroup_controllers: Option<Vec<String>>,
     pub system: SystemName,
     /// Free bytes below `/var`, if known.
     pub free_bytes: Option<u64>,
@@ -104,7 +107,9 @@ pub fn look(root: &Root) -> Result<MachineFacts, StateError> {
     Ok(MachineFacts {
         is_root: nix::unistd::geteuid().is_root(),
         has_systemd: root.exists("/run/systemd/system"),
-        has_cgroup2: root.exists("/sys/fs/cgroup/cgroup.controllers"),
+        cgroup_controllers: root
+            .exists(CGROUP_CONTROLLERS)
+            .then(|| text(CGROUP_CONTROLLERS).split_whitespace().map(Into::into).collect()),
         system: system_name(&text("/etc/os-release")),
         free_bytes: root.free_bytes(),
         traces: TRACES
@@ -206,6 +211,8 @@ mod tests {
         assert_eq!((facts.system.id.as_str(), facts.system.version.as_str()), ("ubuntu", "24.04"));
         assert_eq!((facts.firewall, facts.membership), (Some("ufw"), Membership::None));
         assert_eq!(facts.traces, ["/var/lib/rancher/k3s"]);
-        assert!(!facts.has_systemd && !facts.has_cgroup2);
+        assert!(!facts.has_systemd && facts.cgroup_controllers.is_none());
+        root.write(CGROUP_CONTROLLERS, b"cpuset pids\n", 0o644).unwrap();
+        assert_eq!(look(&root).unwrap().cgroup_controllers.unwrap(), ["cpuset", "pids"]);
     }
 }

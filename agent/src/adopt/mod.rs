@@ -91,6 +91,9 @@ fn look(root: &Root, trust: &Trust) -> anyhow::Result<MachineFacts> {
     if !refusals.is_empty() {
         bail!("this machine cannot be adopted; nothing was changed:\n{}", refusals.join("\n"));
     }
+    if let Some(warning) = preflight::describe_untested_system(&facts.system) {
+        eprintln!("warning: {warning}");
+    }
     // A machine that is adopted already must still get a new agent.
     for path in &facts.changed_units {
         eprintln!("warning: {}", preflight::AdoptRefusal::ChangedUnit { path });

@@ -1,12 +1,14 @@
 //! Decides whether this machine can be adopted. Pure.
 
-use super::facts::{MachineFacts, Membership, TRACES, Trace};
+use super::facts::{MachineFacts, Membership, SystemName, TRACES, Trace};
 use muster_protocol::signed::Trust;
 
 /// k3s with its images, Kata Containers, and some pods.
 const ROOM: u64 = 5 << 30;
 /// The Kubernetes API and the kubelet.
 const PORTS: [u16; 2] = [6443, 10250];
+/// k3s exits without one of these. It checks the first three in `pkg/cgroups`, and `pids` when it configures the kubelet.
+const REQUIRED_CONTROLLERS: [&str; 4] = ["cpu", "cpuset", "memory", "pids"];
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdoptRefusal {
@@ -14,12 +16,15 @@ pub enum AdoptRefusal {
     NotRoot,
     #[error("systemd is not running, and Muster requires it")]
     NoSystemd,
-    #[error("`{system}` cannot be adopted; Muster supports Debian 12 and 13, Ubuntu 24.04 and DGX OS 7")]
-    OtherSystem { system: String },
+    /// k3s itself accepts v1, but its kubelet refuses that by default since Kubernetes 1.35.
     #[error(
-        "cgroup v2 is not enabled, and k3s requires it\nhint: remove systemd.unified_cgroup_hierarchy=0 from the kernel command line"
+        "cgroup v2 is not enabled, and Kubernetes requires it\nhint: set systemd.unified_cgroup_hierarchy=1 on the kernel command line, and reboot"
     )]
     NoCgroup2,
+    #[error(
+        "the cgroup controller `{name}` is not available, and k3s does not start without it\nhint: remove cgroup_disable={name} from the kernel command line, and reboot; on a Raspberry Pi, add cgroup_enable={name} to /boot/firmware/cmdline.txt"
+    )]
+    NoCgroupController { name: &'static str },
     #[error("/var has {} MiB free, but k3s, its images and Kata Containers need {} MiB", free >> 20, ROOM >> 20)]
     NoRoom { free: u64 },
     #[error("{what} is or was installed here: {path} exists\nhint: {remove}")]
@@ -63,11 +68,14 @@ pub fn refusals(facts: &MachineFacts, trust: &Trust) -> Vec<AdoptRefusal> {
         Membership::Installed => return [found, vec![AdoptRefusal::Installed]].concat(),
         Membership::None => {}
     }
-    refuse(!facts.has_cgroup2, AdoptRefusal::NoCgroup2);
-    refuse(
-        !is_known(&facts.system.id, &facts.system.version),
-        AdoptRefusal::OtherSystem { system: facts.system.pretty.clone() },
-    );
+    match &facts.cgroup_controllers {
+        None => refuse(true, AdoptRefusal::NoCgroup2),
+        Some(available) => {
+            for name in REQUIRED_CONTROLLERS {
+                refuse(!available.iter().any(|it| it == name), AdoptRefusal::NoCgroupController { name });
+            }
+        }
+    }
     if let Some(free) = facts.free_bytes {
         refuse(free < ROOM, AdoptRefusal::NoRoom { free });
     }
@@ -86,14 +94,19 @@ pub fn refusals(facts: &MachineFacts, trust: &Trust) -> Vec<AdoptRefusal> {
     found
 }
 
-/// DGX OS 7 calls itself Ubuntu 24.04.
-fn is_known(id: &str, version: &str) -> bool {
-    matches!((id, version), ("debian", "12" | "13") | ("ubuntu", "24.04"))
+/// The warning for an OS release that Muster was not written for. Its name alone is no reason to refuse it.
+pub fn describe_untested_system(system: &SystemName) -> Option<String> {
+    // DGX OS 7 calls itself Ubuntu 24.04.
+    let is_known = matches!(
+        (system.id.as_str(), system.version.as_str()),
+        ("debian", "12" | "13") | ("ubuntu", "24.04")
+    );
+    let name = if system.pretty.is_empty() { "this OS" } else { &system.pretty };
+    (!is_known).then(|| format!("Muster is not tested with {name}\nhint: once the node is ready, muster verify checks that it runs pods"))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::facts::SystemName;
     use super::*;
     use crate::node::adopted::journal::Journal;
     use crate::testing::Cluster;
@@ -103,7 +116,7 @@ mod tests {
         MachineFacts {
             is_root: true,
             has_systemd: true,
-            has_cgroup2: true,
+            cgroup_controllers: Some(REQUIRED_CONTROLLERS.map(Into::into).into()),
             system: SystemName {
                 id: "ubuntu".into(),
                 version: "24.04".into(),
@@ -116,17 +129,30 @@ mod tests {
     }
 
     #[test]
-    fn dgx_os_and_the_supported_debians_are_adopted() {
-        let trust = Cluster::new().trust;
-        assert_eq!(refusals(&spark(), &trust), []);
-        for version in ["12", "13"] {
-            let system = SystemName { id: "debian".into(), version: version.into(), pretty: String::new() };
-            assert_eq!(refusals(&MachineFacts { system, ..spark() }, &trust), []);
+    fn an_untested_release_gets_only_a_warning() {
+        for (id, version, is_untested) in [
+            ("debian", "12", false),
+            ("debian", "13", false),
+            ("ubuntu", "24.04", false),
+            ("ubuntu", "26.04", true),
+            ("", "", true),
+        ] {
+            let system = SystemName { id: id.into(), version: version.into(), pretty: String::new() };
+            assert_eq!(describe_untested_system(&system).is_some(), is_untested, "{system:?}");
+            assert_eq!(refusals(&MachineFacts { system, ..spark() }, &Cluster::new().trust), []);
         }
-        let old =
-            SystemName { id: "ubuntu".into(), version: "22.04".into(), pretty: "Ubuntu 22.04 LTS".into() };
-        let refused = refusals(&MachineFacts { system: old, ..spark() }, &trust);
-        assert_eq!(refused, [AdoptRefusal::OtherSystem { system: "Ubuntu 22.04 LTS".into() }]);
+    }
+
+    #[test]
+    fn a_missing_cgroup_controller_is_refused_by_name() {
+        // The first line is the default of Raspberry Pi OS.
+        for (available, name) in
+            [("cpuset cpu io pids", "memory"), ("cpuset memory pids", "cpu"), ("cpuset cpu memory", "pids")]
+        {
+            let cgroup_controllers = Some(available.split(' ').map(Into::into).collect());
+            let refused = refusals(&MachineFacts { cgroup_controllers, ..spark() }, &Cluster::new().trust);
+            assert_eq!(refused, [AdoptRefusal::NoCgroupController { name }]);
+        }
     }
 
     #[test]
@@ -147,7 +173,7 @@ mod tests {
     #[test]
     fn everything_that_is_wrong_is_told_at_once() {
         let refused = refusals(&MachineFacts::default(), &Cluster::new().trust);
-        assert_eq!(refused.len(), 4, "{refused:?}");
+        assert_eq!(refused.len(), 3, "{refused:?}");
         let isolated =
             refusals(&MachineFacts { lacks_default_route: true, ..spark() }, &Cluster::new().trust);
         assert_eq!(isolated, [AdoptRefusal::NoDefaultRoute]);

@@ -18,6 +18,17 @@ impl Container {
         let text = fs::read_to_string(&network).unwrap();
         assert!(text.contains(ADDRESS), "{text}");
         fs::write(network, text.replace(ADDRESS, &format!("{}/24", address(self.n)))).unwrap();
+        self.imitate_cgroup_controllers();
+    }
+
+    /// A container has only the cgroup controllers that its host passes on, often none. The stand-in for k3s needs none,
+    /// but adoption checks for those of the real k3s. So the machine mounts a PC's list over its own when it boots.
+    fn imitate_cgroup_controllers(&self) {
+        self.put("etc/cgroup.controllers", b"cpuset cpu io memory pids\n");
+        self.put(
+            "etc/systemd/system/ssh.service.d/cgroup-controllers.conf",
+            b"[Service]\nExecStartPre=mount --bind /etc/cgroup.controllers /sys/fs/cgroup/cgroup.controllers\n",
+        );
     }
 
     pub(super) fn authorize(&self, public_key: &str) {

@@ -45,12 +45,30 @@ fn a_debian_with_docker_and_a_firewall_is_adopted_and_removed() {
     let run = |script: &str| must(cluster.provisioner.command("ssh").args([ADMIN, script]));
     boot(&cluster);
     let firewall = run("sudo nft list table inet own");
+    machine.put("usr/lib/os-release", b"ID=ubuntu\nVERSION_ID=26.04\nPRETTY_NAME=\"Ubuntu 26.04 LTS\"\n");
     let before = files(&machine.dir);
 
     cluster.wait_for(NAME, "it may be adopted", |it| it.says("muster adopt mini-pc-4 --ssh USER@HOST"));
     // The admission window admits its key before `muster adopt` does. For a server that is not enough.
     cluster.provisioner.must(&["admission", "open", "--for", "30m"]);
-    adopt(&cluster, "one");
+    machine.put("etc/cgroup.controllers", b"cpuset cpu io pids\n");
+    let parts = prepare_parts(&cluster, "one");
+    let refused = cluster.provisioner.refused(&[
+        "adopt",
+        NAME,
+        "--ssh",
+        ADMIN,
+        "--yes",
+        "--parts",
+        parts.to_str().unwrap(),
+    ]);
+    assert!(
+        refused.contains("cgroup_enable=memory") && !machine.path("var/lib/muster").exists(),
+        "{refused}"
+    );
+    machine.put("etc/cgroup.controllers", b"cpuset cpu io memory pids\n");
+    let told = adopt(&cluster, "one");
+    assert!(told.contains("warning: Muster is not tested with Ubuntu 26.04 LTS"), "{told}");
     let log = cluster.provisioner.log();
     assert!(log.contains(" approved"), "{log}");
     let hosts = fs::read_to_string(machine.path("etc/hosts")).unwrap();
@@ -137,14 +155,20 @@ fn agent(cluster: &Cluster, release: &str) -> PathBuf {
     cluster.dir.join(release).join(format!("muster-agent-{}", std::env::consts::ARCH))
 }
 
-/// Runs `muster adopt` until the machine is ready. The first attempts are killed halfway.
-fn adopt(cluster: &Cluster, release: &str) -> String {
+/// Returns a directory with an agent that differs for each `release`.
+fn prepare_parts(cluster: &Cluster, release: &str) -> PathBuf {
     let (agent, parts) = (agent(cluster, release), cluster.dir.join(release));
     if !parts.exists() {
         fs::create_dir(&parts).unwrap();
         strip("muster-agent", &agent);
         File::options().append(true).open(&agent).unwrap().write_all(release.as_bytes()).unwrap();
     }
+    parts
+}
+
+/// Runs `muster adopt` until the machine is ready. The first attempts are killed halfway.
+fn adopt(cluster: &Cluster, release: &str) -> String {
+    let parts = prepare_parts(cluster, release);
     let args = ["adopt", NAME, "--ssh", ADMIN, "--yes", "--parts", parts.to_str().unwrap()];
     for ms in [600, 1200, 2400] {
         let _killed = cluster.provisioner.run(&args, Duration::from_millis(ms));

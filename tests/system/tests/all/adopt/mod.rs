@@ -19,7 +19,7 @@ fn lay_out(machine: &Container, systemctl: &Path) {
     machine.put("etc/os-release", b"ID=ubuntu\nVERSION_ID=\"24.04\"\nPRETTY_NAME=\"Ubuntu 24.04.3 LTS\"\n");
     machine.put("etc/hosts", b"127.0.0.1 localhost\n127.0.1.1 spark");
     machine.put("usr/bin/ctr", b"Docker's");
-    machine.put("sys/fs/cgroup/cgroup.controllers", b"");
+    machine.put("sys/fs/cgroup/cgroup.controllers", b"cpuset cpu io memory pids\n");
     for folder in [
         "run/systemd/system",
         "etc/systemd/system/multi-user.target.wants",
