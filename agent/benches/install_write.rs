@@ -6,6 +6,7 @@
 //! `MUSTER_BENCH_DIR` is where the drive's file goes (default: the directory for temporary files). Ends with 1 when the budget is
 //! missed.
 
+#![allow(clippy::disallowed_types, reason = "only the agent itself needs timeouts")]
 #![allow(clippy::unwrap_used, reason = "a bench that cannot run ends")]
 
 use muster_agent::disk::blockdev::BlockDevice;

@@ -6,6 +6,7 @@
 
 // `println!` and its kin panic when a write fails, as on a serial port without a chip. Use the log.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+#![cfg_attr(test, allow(clippy::disallowed_types, reason = "only the agent itself needs timeouts"))]
 
 /// PID 1 of the boot image.
 pub mod init;
@@ -36,13 +37,15 @@ pub mod durable;
 mod immutable;
 /// The service of an installed node, and the k3s gate.
 pub mod node;
+/// Runs other programs, each with a timeout.
+mod program;
 /// Deletes directories, but nothing that is mounted in them.
 mod remove;
 /// Decides whether a node keeps new settings.
 pub mod settings_trial;
 /// The files of a node on its data partition.
 pub mod state;
-/// Runs futures, blocking work and other programs.
+/// Runs futures and blocking work.
 pub mod tasks;
 
 /// Links, DHCP, and finding the provisioner.

@@ -7,9 +7,9 @@ use super::device::{CHUNK, Disk, read};
 use super::plan::Sizes;
 use super::survey::{head_of, is_zero, ranges_to_read, tail_of};
 use super::{gpt, marker, owner, signatures};
+use crate::program::{FileSystemTool, Program};
 use muster_protocol::marker::{LENGTH, OFFSET};
 use std::io;
-use std::process::{Command, Stdio};
 
 /// Shorter than a sector, so that a power cut cannot tear it.
 const NOTE: &[u8] = b"Muster is formatting this blank data disk. It has never been mounted.\n";
@@ -93,7 +93,7 @@ pub(crate) fn format(disk: &mut dyn Disk) -> io::Result<()> {
     disk.write_at(end, &note())?;
     // This flushes first.
     disk.lend(&mut |path| {
-        let mut mke2fs = Command::new("mke2fs");
+        let mut mke2fs = Program::without_timeout(FileSystemTool::Mke2fs("mke2fs".as_ref()));
         mke2fs.args([
             "-q",
             "-F",
@@ -110,7 +110,7 @@ pub(crate) fn format(disk: &mut dyn Disk) -> io::Result<()> {
         ]);
         // Discarding can take minutes, and a blank disk does not need it.
         mke2fs.args(["-E", "nodiscard"]).arg(path).arg(format!("{}k", end / 1024));
-        let output = mke2fs.stdin(Stdio::null()).output()?;
+        let output = mke2fs.run_blocking()?;
         let said = String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; ");
         if output.status.success() { Ok(()) } else { Err(io::Error::other(format!("mke2fs failed: {said}"))) }
     })?;

@@ -1,19 +1,20 @@
 //! Checks an ext4 file system with `e2fsck` before it is mounted.
 
+use crate::program::{FileSystemTool, Program};
 use anyhow::bail;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 /// Replays the journal after a power cut, and repairs what can be repaired without losing files. This takes
 /// long only if the kernel has found errors before. `Err` means damage that only an operator may repair.
 pub(crate) fn repair(partition: &Path) -> anyhow::Result<()> {
-    let output = match Command::new("e2fsck").arg("-p").arg(partition).stdin(Stdio::null()).output() {
-        Ok(output) => output,
-        Err(error) => {
-            tracing::warn!(%error, "cannot run e2fsck");
-            return Ok(());
-        }
-    };
+    let output =
+        match Program::without_timeout(FileSystemTool::E2fsck).arg("-p").arg(partition).run_blocking() {
+            Ok(output) => output,
+            Err(error) => {
+                tracing::warn!(%error, "cannot run e2fsck");
+                return Ok(());
+            }
+        };
     let said = [output.stdout, output.stderr].concat();
     let said = String::from_utf8_lossy(&said).trim().replace('\n', "; ");
     match output.status.code() {
@@ -30,6 +31,7 @@ pub(crate) fn repair(partition: &Path) -> anyhow::Result<()> {
 mod tests {
     use super::*;
     use std::path::PathBuf;
+    use std::process::Command;
     use tempfile::TempDir;
 
     fn run(program: &str, args: &[&str], partition: &Path) -> bool {

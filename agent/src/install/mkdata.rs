@@ -7,12 +7,12 @@ use super::seed::{Content, SeedFile};
 use crate::disk::device::{Disk, read};
 use crate::disk::plan::Partition;
 use crate::durable::write_whole;
+use crate::program::{FileSystemTool, Program};
 use crate::remove::remove_tree;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
@@ -40,7 +40,7 @@ pub fn make(
         .map_err(|source| DataError::Stage { folder: stage.into(), source })?;
     let mut outcome = Ok(());
     disk.lend(&mut |path| {
-        let output = command(mke2fs, path, part, &staged.0).output()?;
+        let output = command(mke2fs, path, part, &staged.0).run_blocking()?;
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
             outcome = Err(DataError::Failed { status: output.status.to_string(), said });
@@ -54,9 +54,9 @@ pub fn make(
     check(disk, part)
 }
 
-fn command(mke2fs: &Path, disk: &Path, part: &Partition, stage: &Path) -> Command {
+fn command(mke2fs: &Path, disk: &Path, part: &Partition, stage: &Path) -> Program {
     let uuid = part.guid;
-    let mut command = Command::new(mke2fs);
+    let mut command = Program::without_timeout(FileSystemTool::Mke2fs(mke2fs));
     command
         .args(["-q", "-F", "-t", "ext4", "-b", "4096", "-m", "1", "-L", part.name])
         .args(["-U", &uuid.to_string()])
@@ -65,8 +65,7 @@ fn command(mke2fs: &Path, disk: &Path, part: &Partition, stage: &Path) -> Comman
         .arg("-d")
         .arg(stage)
         .arg(disk)
-        .arg(format!("{}k", (part.bytes.end - part.bytes.start) / 1024))
-        .stdin(Stdio::null());
+        .arg(format!("{}k", (part.bytes.end - part.bytes.start) / 1024));
     command
 }
 

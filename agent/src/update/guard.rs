@@ -68,6 +68,7 @@ pub(crate) fn release(root: &Root) {
 }
 
 /// Starts the guard, after the first heartbeat was saved. Does nothing unless this is PID 1.
+#[expect(clippy::disallowed_types, reason = "the guard outlives this program, and nobody waits for it")]
 pub(crate) fn start() -> anyhow::Result<()> {
     if std::process::id() == 1 {
         // The working directory stays the same file system when PID 1 moves it to the new root.

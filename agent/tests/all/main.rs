@@ -1,5 +1,6 @@
 //! The agent's integration tests. They are one program, so that they are compiled and linked once.
 
+#![allow(clippy::disallowed_types, reason = "only the agent itself needs timeouts")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(unreachable_pub, reason = "a test program exports nothing")]
 

@@ -1,12 +1,14 @@
 //! Removes the network of k3s: its bridge and tunnels, and the firewall rules of kube-proxy, flannel and the CNI
 //! plugins. Rules and interfaces of others stay.
 
+use crate::program::{Program, RunError};
 use crate::state::Root;
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
+const TOOL_TIMEOUT: Duration = Duration::from_secs(60);
 /// As k3s's own k3s-killall.sh has them.
 const LINKS: [&str; 7] =
     ["cni0", "flannel.1", "flannel-v6.1", "flannel-wg", "flannel-wg-v6", "kube-ipvs0", "kube-bridge"];
@@ -41,30 +43,31 @@ pub(crate) fn remove(root: &Root) {
 
 /// The output, or `None` if there is no such tool or it failed.
 fn call(folders: &[PathBuf], tool: &str, arguments: &[&str], input: &str) -> Option<String> {
-    match run(folders, Command::new(tool).args(arguments), input) {
+    match Program::new(tool, TOOL_TIMEOUT)
+        .args(arguments)
+        .env("PATH", search_path(folders))
+        .input(input)
+        .run_blocking()
+    {
         Ok(done) if done.status.success() => Some(String::from_utf8_lossy(&done.stdout).into_owned()),
         Ok(done) => {
             let said = String::from_utf8_lossy(&done.stderr);
             tracing::warn!("{tool} {}: {}", arguments.join(" "), said.trim());
             None
         }
+        Err(RunError::Io(error)) if error.kind() == std::io::ErrorKind::NotFound => None,
         Err(error) => {
-            tracing::debug!(%error, tool, "cannot run a tool");
+            tracing::warn!(%error, tool, "cannot run a tool");
             None
         }
     }
 }
 
-/// Runs a tool with these directories at the end of `PATH`.
-fn run(folders: &[PathBuf], command: &mut Command, input: &str) -> io::Result<Output> {
+/// `PATH` with these directories at its end.
+fn search_path(folders: &[PathBuf]) -> OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let all = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
-    command.env("PATH", std::env::join_paths(all.chain(folders.to_vec())).unwrap_or(path));
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    if let Some(mut stdin) = child.stdin.take() {
-        stdin.write_all(input.as_bytes())?;
-    }
-    child.wait_with_output()
+    std::env::join_paths(all.chain(folders.to_vec())).unwrap_or(path)
 }
 
 /// The output of `iptables-save` without the chains and rules of k3s, or `None` if it has none.

@@ -1,17 +1,15 @@
 //! Calls the `k3s` program. A new one is asked for its version before it is used.
 
 use crate::node::probe::parse::k3s_version;
-use crate::tasks;
+use crate::program::Program;
 use anyhow::{Context, ensure};
 use muster_protocol::manifest::K3s;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Emulated machines need several seconds.
-const LIMIT: Duration = Duration::from_secs(60);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProgramError {
@@ -30,7 +28,7 @@ pub(super) fn check_version(program: &Path, wanted: &K3s) -> Result<(), ProgramE
     if wanted.any_version {
         return Ok(());
     }
-    match version(program, LIMIT) {
+    match version(program, VERSION_TIMEOUT) {
         Ok(found) if found == wanted.version => Ok(()),
         Ok(found) => Err(ProgramError::OtherVersion { found, wanted: wanted.version.clone() }),
         Err(_) if wanted.stand_in.is_some() => Ok(()),
@@ -38,33 +36,9 @@ pub(super) fn check_version(program: &Path, wanted: &K3s) -> Result<(), ProgramE
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "polls another process, which has no event to wait for")]
-fn version(program: &Path, limit: Duration) -> io::Result<String> {
-    let end = Instant::now() + limit;
-    let mut command = Command::new(program);
-    command.arg("--version").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut child = loop {
-        match command.spawn() {
-            // Another thread was starting a program while this one was being written.
-            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy && Instant::now() < end => {
-                sleep(Duration::from_millis(20));
-            }
-            started => break started?,
-        }
-    };
-    while child.try_wait()?.is_none() {
-        if Instant::now() >= end {
-            child.kill()?;
-            child.wait()?;
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out"));
-        }
-        sleep(Duration::from_millis(20));
-    }
-    let mut text = Vec::new();
-    if let Some(stdout) = child.stdout.take() {
-        stdout.take(4096).read_to_end(&mut text)?;
-    }
-    k3s_version(&String::from_utf8_lossy(&text))
+fn version(program: &Path, timeout: Duration) -> io::Result<String> {
+    let output = Program::new(program, timeout).arg("--version").run_blocking()?;
+    k3s_version(&String::from_utf8_lossy(&output.stdout))
         .ok_or_else(|| io::Error::other("`k3s --version` printed no version"))
 }
 
@@ -81,20 +55,17 @@ pub(crate) async fn call(
     input: Option<&str>,
     limit_s: u64,
 ) -> anyhow::Result<String> {
-    run(tokio::process::Command::new(k3s).args(arguments), input, limit_s).await
+    let mut program = Program::new(k3s, Duration::from_secs(limit_s));
+    if let Some(input) = input {
+        program.input(input);
+    }
+    run_subcommand(program.args(arguments), arguments.first().unwrap_or(&"")).await
 }
 
-/// Like [`call`], for a command that needs more than arguments.
-pub(super) async fn run(
-    k3s: &mut tokio::process::Command,
-    input: Option<&str>,
-    limit_s: u64,
-) -> anyhow::Result<String> {
-    let what = k3s.as_std().get_args().next().unwrap_or_default().to_string_lossy().into_owned();
-    let done = tasks::output(k3s, input, Duration::from_secs(limit_s)).await;
-    let done = done.with_context(|| format!("cannot run k3s {what}"))?;
-    let done = done.with_context(|| format!("k3s {what} timed out after {limit_s} s"))?;
-    ensure!(done.status.success(), "k3s {what}: {}", last_lines(&done.stderr, 10));
+/// Like [`call`], for a command that needs more than arguments. Errors call it `name`.
+pub(super) async fn run_subcommand(k3s: &mut Program, name: &str) -> anyhow::Result<String> {
+    let done = k3s.run().await.with_context(|| format!("cannot run k3s {name}"))?;
+    ensure!(done.status.success(), "k3s {name}: {}", last_lines(&done.stderr, 10));
     match String::from_utf8_lossy(&done.stdout).trim() {
         // `etcd-snapshot save` prints nothing, but its log names the snapshot.
         "" => Ok(last_lines(&done.stderr, 1)),

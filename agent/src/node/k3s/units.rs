@@ -1,18 +1,19 @@
 //! Starts and watches k3s's unit with `systemctl`. The lab's tests have a stand-in for `systemctl`.
 
+use crate::program::{Program, RunError};
 use crate::state::Root;
-use crate::tasks;
 use anyhow::{Context, anyhow, ensure};
 use muster_protocol::ids::Role;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::time::Duration;
-use tokio::process::Command;
 
 /// The time limit for `systemctl`. No call here waits for a unit to start.
-const LIMIT: Duration = Duration::from_secs(10);
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(10);
 /// systemd kills a unit that has not stopped after 90 s.
-const STOP: Duration = Duration::from_secs(100);
+const STOP_TIMEOUT: Duration = Duration::from_secs(100);
+/// A restart may take systemd's 90 s twice, and may have to wait for other jobs.
+const JOB_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// k3s's systemd unit.
 pub(crate) fn unit(role: Role) -> &'static str {
@@ -65,22 +66,23 @@ pub(crate) async fn restart(unit: &str) -> anyhow::Result<()> {
 
 /// Stops a unit and waits until it is down. k3s leaves its pods running.
 pub(crate) async fn stop(unit: &str) -> anyhow::Result<()> {
-    run(Path::new("systemctl"), &["stop", unit], STOP).await.map(drop)
+    run(Path::new("systemctl"), &["stop", unit], STOP_TIMEOUT).await.map(drop)
 }
 
 pub(crate) async fn reboot(root: &Root) -> anyhow::Result<()> {
-    run(&own_systemctl(root), &["reboot", "--no-block"], LIMIT).await.map(drop)
+    run(&own_systemctl(root), &["reboot", "--no-block"], SYSTEMCTL_TIMEOUT).await.map(drop)
 }
 
 pub(crate) async fn power_off(root: &Root) -> anyhow::Result<()> {
-    run(&own_systemctl(root), &["poweroff", "--no-block"], LIMIT).await.map(drop)
+    run(&own_systemctl(root), &["poweroff", "--no-block"], SYSTEMCTL_TIMEOUT).await.map(drop)
 }
 
-/// Calls `systemctl` while a machine is adopted or leaves, and waits without a time limit.
+/// Calls `systemctl` while a machine is adopted or leaves, and waits until its job is done.
 pub(crate) fn systemctl_blocking(root: &Root, arguments: &[&str]) -> anyhow::Result<()> {
-    let done = std::process::Command::new(own_systemctl(root)).args(arguments).output();
-    let said = success(&done.context("cannot run systemctl")?, arguments);
-    said.map(drop).map_err(|error| anyhow!("{error}\nhint: see journalctl -u muster-agent"))
+    let ended = Program::new(own_systemctl(root), JOB_TIMEOUT).args(arguments).run_blocking();
+    expect_success(ended, arguments)
+        .map(drop)
+        .map_err(|error| anyhow!("{error:#}\nhint: see journalctl -u muster-agent"))
 }
 
 /// Below another root, only that root's own `systemctl` is called, so that no test can change or restart the machine
@@ -109,16 +111,15 @@ fn parse(text: &str) -> UnitState {
 }
 
 async fn systemctl(arguments: &[&str]) -> anyhow::Result<String> {
-    run(Path::new("systemctl"), arguments, LIMIT).await
+    run(Path::new("systemctl"), arguments, SYSTEMCTL_TIMEOUT).await
 }
 
 async fn run(program: &Path, arguments: &[&str], limit: Duration) -> anyhow::Result<String> {
-    let done = tasks::output(Command::new(program).args(arguments), None, limit).await;
-    let late = || format!("`systemctl {}` timed out after {} s", arguments.join(" "), limit.as_secs());
-    success(&done.context("cannot run systemctl")?.with_context(late)?, arguments)
+    expect_success(Program::new(program, limit).args(arguments).run().await, arguments)
 }
 
-fn success(done: &Output, arguments: &[&str]) -> anyhow::Result<String> {
+fn expect_success(ended: Result<Output, RunError>, arguments: &[&str]) -> anyhow::Result<String> {
+    let done = ended.with_context(|| format!("cannot run systemctl {}", arguments.join(" ")))?;
     let said = String::from_utf8_lossy(&done.stderr);
     ensure!(done.status.success(), "`systemctl {}` failed: {}", arguments.join(" "), said.trim());
     Ok(String::from_utf8_lossy(&done.stdout).into_owned())

@@ -4,6 +4,7 @@
 mod parse;
 
 use crate::detect;
+use crate::program::{Program, RunError};
 use crate::state::Root;
 use crate::tasks::Task;
 use muster_protocol::gpu::{Gpu, GpuSeen};
@@ -12,11 +13,8 @@ use parse::{Output, Verdict};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::process::Command;
 
 const NVIDIA_SMI: &str = "/usr/bin/nvidia-smi";
 /// Without NVIDIA's persistence service, the driver starts the GPU for each question, which takes seconds.
@@ -112,10 +110,10 @@ async fn query(
     let mut output = Output::default();
     for fields in REASONS.map(|reasons| format!("{BASIC}{READINGS},{reasons}")).iter().chain([&BASIC.into()])
     {
-        let mut command = Command::new(program);
+        let mut command = Program::new(program, limit);
         command.args([&format!("--query-gpu={fields}"), "--format=csv,noheader,nounits"]);
         command.args(slot.map(|slot| format!("--id={slot}"))).env("LC_ALL", "C");
-        output = run(command, limit, &on_timeout).await;
+        output = collect_output(command.max_stdout(1 << 16), &on_timeout).await;
         if !output.text.contains("not a valid field") {
             break;
         }
@@ -123,40 +121,33 @@ async fn query(
     output
 }
 
-/// Ends when the program has ended, which can be long after its time is over. `on_timeout` gets the result before that.
-async fn run(mut command: Command, limit: Duration, on_timeout: impl Fn(&Output)) -> Output {
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    let mut child = match command.spawn() {
-        Ok(child) => child,
-        Err(error) => {
+/// Returns only when the process is gone, so that processes do not pile up in a driver that hangs. `on_timeout` gets the
+/// result before that.
+async fn collect_output(nvidia_smi: &mut Program, on_timeout: impl Fn(&Output)) -> Output {
+    let printed = |stdout: &[u8], stderr: &[u8], failure| {
+        let text = String::from_utf8_lossy(&[stdout, stderr].join(&b'\n')).into_owned();
+        Output { has_run: true, text, failure }
+    };
+    let (failure, mut killed) = match nvidia_smi.run().await {
+        Ok(done) => {
+            let failure = (!done.status.success()).then(|| format!("nvidia-smi failed with {}", done.status));
+            return printed(&done.stdout, &done.stderr, failure);
+        }
+        Err(RunError::Io(error)) => {
             // Some systems have only the driver.
             let failure =
                 (error.kind() != ErrorKind::NotFound).then(|| format!("cannot run nvidia-smi: {error}"));
             return Output { failure, ..Output::default() };
         }
+        Err(RunError::TimedOut(timeout, killed)) => {
+            (format!("nvidia-smi did not respond within {} s", timeout.as_secs()), killed)
+        }
+        Err(RunError::TooMuchOutput(killed)) => ("nvidia-smi printed too much".into(), killed),
     };
-    let (mut out, mut err, pipes) = (Vec::new(), Vec::new(), (child.stdout.take(), child.stderr.take()));
-    let work = async { tokio::join!(read(pipes.0, &mut out), read(pipes.1, &mut err), child.wait()).2 };
-    let ended = tokio::time::timeout(limit, work).await;
-    let failure = match &ended {
-        Ok(Ok(status)) => (!status.success()).then(|| format!("nvidia-smi failed with {status}")),
-        Ok(Err(error)) => Some(format!("cannot wait for nvidia-smi: {error}")),
-        Err(_) => Some(format!("nvidia-smi did not respond within {} s", limit.as_secs())),
-    };
-    let text = String::from_utf8_lossy(&[out, err].join(&b'\n')).into_owned();
-    let output = Output { has_run: true, text, failure };
-    if ended.is_err() {
-        on_timeout(&output);
-        let _killed = child.kill().await;
-    }
+    let output = printed(&killed.stdout, &killed.stderr, Some(failure));
+    on_timeout(&output);
+    killed.wait_until_gone().await;
     output
-}
-
-async fn read(pipe: Option<impl AsyncRead + Unpin>, into: &mut Vec<u8>) {
-    if let Some(pipe) = pipe {
-        // After an error, the text that was read before it counts.
-        let _read = pipe.take(1 << 16).read_to_end(into).await;
-    }
 }
 
 #[cfg(test)]

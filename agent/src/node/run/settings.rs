@@ -4,13 +4,12 @@
 
 use crate::node::adopted::journal::Journal;
 use crate::node::k3s::sysctls;
+use crate::program::Program;
 use crate::state::Root;
-use crate::tasks;
 use anyhow::{Context, ensure};
 use muster_protocol::manifest::Manifest;
 use muster_protocol::settings::{SettingsSeen, is_plain_name, linked_directories};
 use std::time::{Duration, Instant};
-use tokio::process::Command;
 
 /// For all modules together, because the round waits for them.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -67,9 +66,8 @@ pub(super) async fn load(root: &Root, name: &str, limit: Duration) -> anyhow::Re
     ensure!(is_plain_name(name), "invalid module name");
     sysctls::ensure_own_kernel(root)?;
     // Below another root, this is that root's own program, so no test can load a module.
-    let mut modprobe = Command::new(root.path("/sbin/modprobe"));
-    let done = tasks::output(modprobe.args(["--", name]), None, limit).await;
-    let done = done.context("cannot run modprobe")?.context("modprobe timed out")?;
+    let mut modprobe = Program::new(root.path("/sbin/modprobe"), limit);
+    let done = modprobe.args(["--", name]).run().await.context("cannot run modprobe")?;
     ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr).trim().replace('\n', "; "));
     Ok(())
 }

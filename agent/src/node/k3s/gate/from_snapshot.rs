@@ -22,9 +22,6 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// For a database of some GiB on a slow disk.
-const RESET_LIMIT_S: u64 = 1800;
-
 /// Makes the datastore from the snapshot. `to_save` is the gate's new record.
 pub(super) async fn run(
     root: &Root,
@@ -59,7 +56,7 @@ async fn reset(root: &Root, local: &LocalState, from: &FromSnapshot) -> anyhow::
     remove_tree(&root.path(DB).join("etcd")).context("cleaning up after the last attempt")?;
     // k3s makes a CA of its own before it reads the one in the snapshot. So the token must not name a CA.
     write_with(root, local, Datastore::Resume(None), (&Token::parse(server.password())?, &agent))?;
-    program::run(&mut reset::command(root, Some(&plain))?, None, RESET_LIMIT_S).await.map(drop)
+    program::run_subcommand(&mut reset::command(root, Some(&plain))?, "server").await.map(drop)
 }
 
 pub(crate) fn decrypt(cluster: ClusterId, keys: &SnapshotKeys, from: &Path, to: &Path) -> anyhow::Result<()> {

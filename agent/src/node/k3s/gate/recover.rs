@@ -30,7 +30,6 @@ use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 pub use watch::Patience;
@@ -359,8 +358,7 @@ async fn unless_interrupted(
 
 async fn reset(root: &Root, recovery: &Recovery) -> anyhow::Result<()> {
     let mut command = reset::command(root, recovery.snapshot.as_deref())?;
-    command.stdin(Stdio::null()).kill_on_drop(true);
-    let done = command.status().await.context("starting k3s server --cluster-reset")?;
+    let done = command.inherit_output().run().await.context("running k3s server --cluster-reset")?.status;
     if !done.success() {
         bail!(
             "`k3s server --cluster-reset` failed ({done}); see its output above\nhint: run this command again, or use --snapshot FILE to restore a snapshot from {}/snapshots",

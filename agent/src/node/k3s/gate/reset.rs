@@ -3,15 +3,19 @@
 use super::config::TOKEN;
 use crate::node::k3s::files::K3S;
 use crate::node::k3s::token::Token;
+use crate::program::Program;
 use crate::state::Root;
 use anyhow::Context;
 use std::path::Path;
-use tokio::process::Command;
+use std::time::Duration;
 use zeroize::Zeroizing;
 
+/// A reset may have to read a database of some GiB from a slow disk.
+const RESET_TIMEOUT: Duration = Duration::from_secs(1800);
+
 /// Resets etcd to one member, with the data on the disk or with a snapshot. Write k3s's configuration and tokens first.
-pub(super) fn command(root: &Root, snapshot: Option<&Path>) -> anyhow::Result<Command> {
-    let mut command = Command::new(root.path(K3S));
+pub(super) fn command(root: &Root, snapshot: Option<&Path>) -> anyhow::Result<Program> {
+    let mut command = Program::new(root.path(K3S), RESET_TIMEOUT);
     command.args(["server", "--cluster-reset"]);
     if let Some(snapshot) = snapshot {
         command.arg(format!("--cluster-reset-restore-path={}", snapshot.display()));

@@ -1,12 +1,11 @@
 //! Asks NVMe disks for their SMART log, with nvme-cli.
 
 use crate::detect::text::clean;
+use crate::program::{Program, RunError};
 use crate::state::Root;
-use crate::tasks;
 use muster_protocol::health::{DiskHealth, UnreadDisk};
 use serde_json::Value;
 use std::time::Duration;
-use tokio::process::Command;
 
 const NVME: &str = "/usr/sbin/nvme";
 pub(super) const LIMIT: Duration = Duration::from_secs(10);
@@ -17,16 +16,20 @@ pub(super) type Answer = Result<DiskHealth, UnreadDisk>;
 
 pub(super) async fn ask(root: &Root, name: &str, limit: Duration) -> Answer {
     let unread = |why, is_failing| UnreadDisk { name: name.into(), why, is_failing };
-    let mut command = Command::new(root.path(NVME));
+    let mut command = Program::new(root.path(NVME), limit);
     // nvme-cli groups digits as the locale says, also in JSON.
     command.arg("smart-log").arg(root.path("/dev").join(name)).arg("--output-format=json").env("LC_ALL", "C");
     let mut why = String::new();
     for pause in [Duration::ZERO, RETRY.min(limit)] {
         tokio::time::sleep(pause).await;
-        let done = tasks::output(&mut command, None, limit).await;
-        let done = done.map_err(|error| unread(format!("cannot run {NVME}: {error}"), false))?;
-        let done =
-            done.ok_or_else(|| unread(format!("it did not respond within {} s", limit.as_secs()), true))?;
+        let done = command.run().await.map_err(|error| match error {
+            RunError::TimedOut(..) => {
+                unread(format!("it did not respond within {} s", limit.as_secs()), true)
+            }
+            RunError::Io(_) | RunError::TooMuchOutput(_) => {
+                unread(format!("cannot run {NVME}: {error}"), false)
+            }
+        })?;
         let log = find_json(&done.stdout);
         if let Some(health) = understand(name, &log) {
             return Ok(health);

@@ -1,16 +1,15 @@
 //! Asks the NIC about Wake-on-LAN, with ethtool. Drivers forget the setting at each boot.
 
 use crate::detect::{nics, text};
+use crate::program::Program;
 use crate::state::Root;
-use crate::tasks;
 use muster_protocol::health::WakeOnLan;
 use muster_protocol::ids::Mac;
 use muster_protocol::inventory::Nic;
 use std::time::Duration;
-use tokio::process::Command;
 
 const ETHTOOL: &str = "/usr/sbin/ethtool";
-const LIMIT: Duration = Duration::from_secs(10);
+const ETHTOOL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The NICs that could get the magic packet of a machine whose address is on `port`. It is sent to the `declared` MACs.
 pub(super) fn cards(root: &Root, port: &str, declared: &[Mac]) -> Vec<String> {
@@ -55,7 +54,7 @@ async fn look_at(root: &Root, port: &str, switch_on: bool) -> Option<WakeOnLan> 
 }
 
 async fn ethtool(root: &Root, arguments: &[&str]) -> Option<String> {
-    let done = tasks::output(Command::new(root.path(ETHTOOL)).args(arguments), None, LIMIT).await.ok()??;
+    let done = Program::new(root.path(ETHTOOL), ETHTOOL_TIMEOUT).args(arguments).run().await.ok()?;
     done.status.success().then(|| String::from_utf8_lossy(&done.stdout).into_owned())
 }
 

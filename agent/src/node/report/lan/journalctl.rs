@@ -1,11 +1,9 @@
 //! Reads the journal, for `muster support-bundle` and `muster node logs`.
 
-use std::process::Stdio;
+use crate::program::{Program, RunError};
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
-use tokio::process::Command;
 
-const LIMIT: Duration = Duration::from_secs(10);
+const JOURNALCTL_TIMEOUT: Duration = Duration::from_secs(10);
 const ARGUMENTS: &[&str] = &[
     "--boot",
     "--lines=1000",
@@ -16,14 +14,14 @@ const ARGUMENTS: &[&str] = &[
     "--unit=k3s-agent",
 ];
 /// The maximum length of an answer with entries. The last one may be cut off; the client continues at a cursor.
-const PAGE: u64 = 1 << 20;
+const PAGE: usize = 1 << 20;
 /// Without `--all`, long messages are left out.
 const AS_JSON: &[&str] =
     &["--quiet", "--no-pager", "--all", "--output=json", "--output-fields=MESSAGE,SYSLOG_IDENTIFIER"];
 
 /// The newest lines of the agent and k3s. `None` if there is no journal.
 pub(super) async fn newest() -> Option<Vec<u8>> {
-    let done = crate::tasks::output(Command::new("journalctl").args(ARGUMENTS), None, LIMIT).await.ok()??;
+    let done = Program::new("journalctl", JOURNALCTL_TIMEOUT).args(ARGUMENTS).run().await.ok()?;
     done.status.success().then_some(done.stdout)
 }
 
@@ -47,16 +45,17 @@ pub(super) fn selection(unit: &str, query: Option<&str>) -> Option<Vec<String>> 
 
 /// One JSON object for each entry, as journalctl writes it. `None` if journalctl fails or takes too long.
 pub(super) async fn entries(selection: &[String]) -> Option<Vec<u8>> {
-    let mut command = Command::new("journalctl");
-    command.args(AS_JSON).args(selection).stdin(Stdio::null()).stdout(Stdio::piped());
-    // Its warnings would go into the journal that is being followed.
-    let mut child = command.stderr(Stdio::null()).kill_on_drop(true).spawn().ok()?;
-    let read = async {
-        let mut page = Vec::new();
-        let length = child.stdout.take()?.take(PAGE).read_to_end(&mut page).await.ok()?;
-        (length as u64 == PAGE || child.wait().await.ok()?.success()).then_some(page)
-    };
-    tokio::time::timeout(LIMIT, read).await.ok()?
+    match Program::new("journalctl", JOURNALCTL_TIMEOUT)
+        .args(AS_JSON)
+        .args(selection)
+        .max_stdout(PAGE)
+        .run()
+        .await
+    {
+        Ok(done) => done.status.success().then_some(done.stdout),
+        Err(RunError::TooMuchOutput(killed)) => Some(killed.stdout),
+        Err(RunError::Io(_) | RunError::TimedOut(..)) => None,
+    }
 }
 
 #[cfg(test)]

@@ -4,11 +4,11 @@
 
 use crate::node::k3s::volume_users::VolumeUsers;
 use crate::node::k3s::{hold, pods, units};
+use crate::program::Program;
 use crate::state::Root;
-use crate::tasks::{self, blocking};
+use crate::tasks::blocking;
 use nix::sys::signal::Signal;
 use std::time::Duration;
-use tokio::process::Command;
 
 /// Kubernetes' own default for the time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(30);
@@ -68,8 +68,13 @@ async fn end_in_order(root: &Root, local: bool) -> anyhow::Result<()> {
         .await?;
         // The end of a container flushes nothing, because the kubelet's mount stays.
         if !mounts.is_empty() {
-            let synced = tasks::output(Command::new("sync").arg("-f").args(mounts), None, FLUSH).await;
-            if !matches!(&synced, Ok(Some(done)) if done.status.success()) {
+            let synced = Program::new("sync", FLUSH)
+                .arg("-f")
+                .args(mounts)
+                .run()
+                .await
+                .map_err(|error| error.to_string());
+            if !matches!(&synced, Ok(done) if done.status.success()) {
                 tracing::warn!(?synced, "cannot flush all volumes");
             }
         }

@@ -13,12 +13,11 @@ use crate::net::route::{OwnPort, all_addresses};
 use crate::node::adopted::boot_record;
 use crate::node::run::host_files;
 use crate::node::run::problems::{Problems, Topic};
+use crate::program::Program;
 use crate::state::{BootRecord, Root, StateError};
-use crate::tasks;
 use choose::{Assigned, Lease, Situation, choose, with_address};
 use muster_protocol::manifest::Manifest;
 use std::time::Duration;
-use tokio::process::Command;
 
 /// systemd-networkd keeps a file for each port here, named by the port's index.
 const LEASES: &str = "/run/systemd/netif/leases";
@@ -64,9 +63,8 @@ impl LeaseWatch {
         }
         if std::mem::take(&mut self.has_new_time_servers) && root.is_system() {
             // If chronyd does not run, it reads the file when it starts.
-            let mut chronyc = Command::new("chronyc");
             let _failed =
-                tasks::output(chronyc.args(["reload", "sources"]), None, Duration::from_secs(2)).await;
+                Program::new("chronyc", Duration::from_secs(2)).args(["reload", "sources"]).run().await;
         }
     }
 
