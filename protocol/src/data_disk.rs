@@ -6,10 +6,6 @@ use alloc::{format, string::String, vec::Vec};
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// The file of an agent that mounts data disks contains this text. `muster image build` looks for it, because it cannot
-/// run an agent of another architecture to ask it.
-pub const AGENT_MARK: &str = "muster-agent: mounts data disks, level 2";
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataDisk {
     pub disk: DiskName,

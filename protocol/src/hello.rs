@@ -41,10 +41,6 @@ impl Hello {
     }
 }
 
-/// The file of an agent that writes nothing to an undeclared machine, and leaves it when it is dismissed, contains this
-/// text. `muster image build` looks for it, as for [`crate::data_disk::AGENT_MARK`].
-pub const DISCOVERY_MARK: &str = "muster-agent: leaves undeclared machines unchanged";
-
 impl Wire for Hello {
     type Form = Growing;
 }

@@ -2,8 +2,8 @@
 
 use crate::programs::arch;
 use crate::provisioner::Provisioner;
-use muster_protocol::data_disk::AGENT_MARK;
-use muster_protocol::hello::DISCOVERY_MARK;
+use muster_protocol::capability::EMBEDDED_LIST;
+use muster_protocol::compat::PROGRAM_MARKS;
 use muster_protocol::ids::{Arch, Digest};
 use netns::must;
 use std::fs;
@@ -89,7 +89,8 @@ fn boot_image(dir: &Path) {
     // Any program of this architecture will do, because nobody starts it. Machines run the agent of this build.
     put(
         &format!("muster-agent-{arch}"),
-        &[&elf(arch)[..], AGENT_MARK.as_bytes(), DISCOVERY_MARK.as_bytes()].concat(),
+        &[&elf(arch)[..], EMBEDDED_LIST.as_bytes(), PROGRAM_MARKS.map(|(_, mark)| mark).concat().as_bytes()]
+            .concat(),
     );
 }
 

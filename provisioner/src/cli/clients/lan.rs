@@ -190,12 +190,17 @@ async fn ask_all(
     let members = members(roster);
     let answers = ask_each(credential, nodes.into_iter(), "/status")?.join_all().await;
     let status = |(name, answer): (String, AgentResponse)| {
-        let response = answer.ok().filter(|response| response.status == 200)?;
-        let signed: Signed<Status> = wire::decode(&response.body).ok()?;
-        let by = SignedBy::Key(credential.trust.cluster, &members.get(name.as_str())?.key);
-        Some((name, signed.verify(by, &Recipient::default()).ok()?.into_inner()))
+        let status = verify_status(credential, members.get(name.as_str())?, &answer.ok()?)?;
+        Some((name, status))
     };
     Ok(answers.into_iter().filter_map(status).collect())
+}
+
+/// The status in a node's answer to `GET /status`, if that node has signed it.
+pub(crate) fn verify_status(credential: &Credential, node: &Member, response: &Response) -> Option<Status> {
+    let signed: Signed<Status> = wire::decode(&response.body).ok().filter(|_| response.status == 200)?;
+    let by = SignedBy::Key(credential.trust.cluster, &node.key);
+    Some(signed.verify(by, &Recipient::default()).ok()?.into_inner())
 }
 
 type AgentResponse = Result<Response, RequestError>;

@@ -13,6 +13,7 @@ use crate::cli::clock::pause;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
 use anyhow::{Context, ensure};
+use muster_protocol::capability::Capability;
 use muster_protocol::ids::NodeName;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -23,7 +24,7 @@ const AGENT: &str = "/run/muster/bin/muster-agent";
 const REPORTS: Duration = Duration::from_secs(120);
 
 fn is_old(machine: &MachinePart) -> bool {
-    machine.versions.agent.as_deref() == Some("0.1.0")
+    machine.agent_lacks(Capability::TrialInBootOrder)
 }
 
 /// The nodes whose old agent will try a new boot image.

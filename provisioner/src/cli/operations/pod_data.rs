@@ -21,6 +21,7 @@ use anyhow::Context;
 use hyper::Method;
 use muster_identity::Identity;
 use muster_identity::http::Client as Http;
+use muster_protocol::capability::Capability;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::lan::PORT;
 use muster_protocol::pod_data::{MAX_PLACES, MEASURE_S, PodData, PodDataQuery, ROUTE};
@@ -66,7 +67,9 @@ impl PodFacts {
             let volumes = facts.objects.iter().flat_map(|objects| objects.volumes_of(name));
             let member = roster.nodes.iter().find(|member| member.name == *name);
             let paths = volumes.filter_map(|volume| volume.path.clone()).take(MAX_PLACES).collect();
-            runtime.spawn(ask_node(connect(credential, member), PodDataQuery { paths }))
+            let is_too_old =
+                machines.iter().any(|it| it.name == name.as_str() && it.agent_lacks(Capability::PodData));
+            runtime.spawn(ask_node(connect(credential, member), PodDataQuery { paths }, is_too_old))
         };
         for (name, asked) in names.iter().zip(Vec::from_iter(names.iter().map(ask))) {
             let last = machines.iter().find(|it| it.name == name.as_str()).and_then(|it| it.pod_data.clone());
@@ -111,11 +114,15 @@ async fn ask_api(
         .context("the API does not answer in time")?
 }
 
-async fn ask_node(http: anyhow::Result<Http>, query: PodDataQuery) -> anyhow::Result<PodData> {
+async fn ask_node(
+    http: anyhow::Result<Http>,
+    query: PodDataQuery,
+    is_too_old: bool,
+) -> anyhow::Result<PodData> {
     let (kind, query) = ("application/octet-stream", wire::encode(&query));
     let response = http?.request(Method::POST, ROUTE, kind, query, NODE_LIMIT).await;
     let response = response.context("it does not answer")?;
-    read_answer(response.status, &response.body)
+    read_answer(response.status, &response.body, is_too_old)
 }
 
 fn connect(credential: &Credential, member: Option<&Member>) -> anyhow::Result<Http> {
@@ -125,10 +132,10 @@ fn connect(credential: &Credential, member: Option<&Member>) -> anyhow::Result<H
     lan::http(&identity, credential, member, (address, PORT).into())
 }
 
-fn read_answer(status: u16, body: &[u8]) -> anyhow::Result<PodData> {
+fn read_answer(status: u16, body: &[u8], is_too_old: bool) -> anyhow::Result<PodData> {
     match status {
         200 => wire::decode(body).context("its answer cannot be read"),
-        404 | 405 => anyhow::bail!("its agent is too old to measure it"),
+        _ if is_too_old => anyhow::bail!("its agent is too old to measure it"),
         _ => anyhow::bail!("{:.200}", String::from_utf8_lossy(body).trim()),
     }
 }

@@ -19,8 +19,8 @@ use crate::store::keys::read_trust;
 use crate::store::partial::Partial;
 use crate::store::state_dir::StateDir;
 use anyhow::Context;
-use muster_protocol::data_disk::AGENT_MARK;
-use muster_protocol::hello::DISCOVERY_MARK;
+use muster_protocol::capability::Capability;
+use muster_protocol::compat::capabilities_of_program;
 use muster_protocol::ids::Arch;
 use muster_protocol::wire;
 use serde::Deserialize;
@@ -189,8 +189,9 @@ fn boot_image(
         kernel_release: Some(base.kernel_release.clone()),
         ..ArtifactRow::new(kind, arch, version, vec![file], now_unix_ms())
     };
-    let has = |mark: &str| program.windows(mark.len()).any(|bytes| bytes == mark.as_bytes());
-    let (mounts_data_disks, supports_discovery) = (has(AGENT_MARK), has(DISCOVERY_MARK));
+    let capabilities = capabilities_of_program(&program);
+    let mounts_data_disks = capabilities.contains(Capability::DataDisks);
+    let supports_discovery = capabilities.contains(Capability::Discovery);
     let recipe =
         Recipe { kernel_args: wanted.kernel_args.clone(), kernel: base.kernel, packages: Vec::new() };
     Ok([

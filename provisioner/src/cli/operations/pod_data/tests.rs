@@ -107,7 +107,8 @@ fn a_node_that_cannot_tell_has_unknown_contents() {
         [(405, "", "too old"), (503, "no disk\n", "no disk."), (200, "{", "cannot be read")]
     {
         let mut facts = facts();
-        facts.nodes[0].data = read_answer(status, body.as_bytes()).map_err(|error| error.to_string());
+        facts.nodes[0].data =
+            read_answer(status, body.as_bytes(), status == 405).map_err(|error| error.to_string());
         for text in [facts.describe_loss(Loss::Erased), facts.describe_restore(), facts.describe_drain()] {
             assert!(text.contains("The pod data on w is unknown: ") && text.contains(why), "{text}");
         }

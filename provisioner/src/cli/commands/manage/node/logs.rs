@@ -16,9 +16,10 @@ use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
 use muster_identity::Identity;
 use muster_identity::http::{Client as Http, Response};
+use muster_protocol::capability::Capability;
 use muster_protocol::ids::NodeName;
 use muster_protocol::lan::PORT;
-use muster_protocol::status::State;
+use muster_protocol::status::{State, Status};
 use nix::poll::{PollFd, PollFlags, poll};
 use reader::Reader;
 use std::net::SocketAddr;
@@ -80,7 +81,10 @@ pub(super) fn run(common: &Common, args: &LogsArgs) -> Result<(), Failure> {
                     return Ok(());
                 }
             }
-            Ok(response) if is_first || !args.follow || response.status == 404 => {
+            Ok(_) if node.query_status().is_some_and(|it| !it.supports(Capability::Journal)) => {
+                return Err(refuse_old_agent(&args.name));
+            }
+            Ok(response) if is_first || !args.follow => {
                 return Err(refused(&args.name, &response));
             }
             Err(silence) if is_first || !args.follow => {
@@ -109,13 +113,16 @@ fn wait_for_closed_output() -> bool {
     poll(&mut [PollFd::new(stdout.as_fd(), PollFlags::empty())], EVERY_MS).is_ok_and(|ready| ready > 0)
 }
 
+fn refuse_old_agent(name: &NodeName) -> Failure {
+    Code::Failed.because(format!(
+        "the agent of `{name}` is too old for `muster node logs`\n\
+         hint: muster support-bundle gets its last lines. muster apply --system updates it, or muster adopt if it keeps its own OS"
+    ))
+}
+
 fn refused(name: &NodeName, response: &Response) -> Failure {
     let said = print::clean(&format!("{:.200}", String::from_utf8_lossy(&response.body).trim()));
     match response.status {
-        404 => Code::Failed.because(format!(
-            "the agent of `{name}` is too old for `muster node logs`\n\
-             hint: muster support-bundle gets its last lines. muster apply --system updates it, or muster adopt if it keeps its own OS"
-        )),
         403 => Code::Denied.because(format!("the agent of `{name}` says: {said}")),
         _ => Code::Failed.because(format!("the agent of `{name}` says: {said}")),
     }
@@ -192,6 +199,12 @@ impl Node<'_> {
         })
     }
 
+    fn query_status(&mut self) -> Option<Status> {
+        let response = self.get("/status").ok()?;
+        let member = self.credential.roster()?.nodes.into_iter().find(|member| member.name == *self.name)?;
+        lan::verify_status(&self.credential, &member, &response)
+    }
+
     fn get(&mut self, path: &str) -> anyhow::Result<Response> {
         // The agent closes each connection after a minute, even in the middle of a request.
         if let Some(Ok(response)) =
@@ -234,11 +247,9 @@ mod tests {
 
     #[test]
     fn a_refusal_has_its_cause_and_exit_code() {
-        for (status, code, words) in [
-            (404, Code::Failed, "too old"),
-            (403, Code::Denied, "says: no\u{fffd}[2J"),
-            (503, Code::Failed, "says: no"),
-        ] {
+        for (status, code, words) in
+            [(403, Code::Denied, "says: no\u{fffd}[2J"), (503, Code::Failed, "says: no")]
+        {
             let failure =
                 refused(&"one".parse().unwrap(), &Response { status, body: b"no\x1b[2J\n".to_vec() });
             assert_eq!(failure.code, code);
