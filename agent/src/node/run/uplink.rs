@@ -54,6 +54,8 @@ pub(super) struct Uplink {
     pub(super) asking: Task<Exchange>,
     /// The uptime when tokens for each recipient were last sent.
     tokens_sent_ms: BTreeMap<Fingerprint, u64>,
+    /// The servers in the roster at the last report.
+    known_servers: Vec<Fingerprint>,
     /// The hardware of an adopted machine, until the provisioner knows it. Others report it from the boot image.
     unsent_inventory: Option<Inventory>,
 }
@@ -150,6 +152,7 @@ impl Uplink {
         let (sealed_tokens, logins, recipients) = match node.shared.roster() {
             // Other nodes get tokens after this server's own ones are complete.
             Some(roster) if memory.tokens_complete => {
+                self.note_new_servers(&roster);
                 let sealed = self.sealed_tokens(root, local, &roster, uptime_ms());
                 let (sealed_tokens, recipients) = sealed.unwrap_or_else(|error| {
                     memory.problems.error(Topic::Token, &error);
@@ -238,6 +241,14 @@ impl Uplink {
         let round_trip = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
         let clock = said.and_then(|said| Sample::new(said, round_trip, received_ms, now_ms));
         Ok((request, reply, clock))
+    }
+
+    /// A worker that becomes a server keeps its key, and needs the server token at once.
+    fn note_new_servers(&mut self, roster: &Roster) {
+        let servers = roster.nodes.iter().filter(|node| node.role == Role::Server);
+        let servers: Vec<_> = servers.map(|node| node.key.fingerprint()).collect();
+        self.tokens_sent_ms.retain(|key, _| !servers.contains(key) || self.known_servers.contains(key));
+        self.known_servers = servers;
     }
 
     /// This server's tokens, sealed to other nodes, and their recipients.
