@@ -38,6 +38,8 @@ capabilities! {
     PodData = "pod-data",
     /// Serves its journal to `muster node logs`.
     Journal = "journal",
+    /// Replaces its own install with one under another name.
+    Rename = "rename",
 }
 
 /// The capabilities of one agent. Reading drops those that only a newer release knows.

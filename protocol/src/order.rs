@@ -24,6 +24,9 @@ pub struct Order {
     /// The install that this one replaces: a disk with this machine's marker of that order may be erased, too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<Number>,
+    /// The node's name in that marker, if this install renames it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_name: Option<NodeName>,
     /// Digest of the node image's `ImageIndex`.
     pub image: Digest,
     /// Digest and size of the UKI for the ESP.

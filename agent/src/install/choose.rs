@@ -3,7 +3,7 @@
 //! [`choose`] finds the disk. [`permit`] checks what is on it, and whether the install starts or resumes.
 
 use muster_protocol::data_disk::{DataDisk, declared_as};
-use muster_protocol::ids::{ClusterId, Number};
+use muster_protocol::ids::{ClusterId, NodeName, Number};
 use muster_protocol::inventory::{Contents, Disk, DiskId};
 use muster_protocol::marker::{Marker, MarkerState};
 use muster_protocol::order::{Order, PlanId, Wipe};
@@ -146,7 +146,8 @@ pub fn permit(
         return Err(DiskRefusal::InUse { name: disk.name.clone(), uses: contents.found.join(", ") });
     }
     // A running system changes its disk all the time, so no plan ID can name it. The marker does.
-    let ours = marker.filter(|marker| marker.cluster == cluster && marker.node == order.node);
+    let is_own_name = |name: &NodeName| *name == order.node || Some(name) == order.former_name.as_ref();
+    let ours = marker.filter(|marker| marker.cluster == cluster && is_own_name(&marker.node));
     if ours.is_some_and(|marker| order.replaces == Some(marker.order)) {
         return Ok(Begin::Fresh { blank: false });
     }

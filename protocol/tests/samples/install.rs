@@ -140,6 +140,7 @@ pub(crate) fn order() -> Order {
         disk: disk_id(),
         wipe: Wipe::Plan(muster_protocol::order::PlanId::of(&disk_id(), &Digest([7; 32]))),
         replaces: None,
+        former_name: None,
         image: Digest([1; 32]),
         uki: Digest([2; 32]),
         uki_bytes: 30 << 20,

@@ -71,6 +71,9 @@ pub struct Edit {
 }
 
 impl Edit {
+    /// The `key` of a name, role or address that only a reinstall gives to a node.
+    pub const IDENTITY: &str = "identity";
+
     /// The machine and its new taint, if that deletes pods.
     pub fn evicting_taint(&self) -> Option<(&NodeName, &str)> {
         let evicts = self.key == "taints" && self.to.ends_with(":NoExecute");
@@ -88,6 +91,7 @@ impl Edit {
     pub fn when_words(&self) -> &'static str {
         // `When` is a released enumeration, so it gets no values for these.
         match self.key.trim_start_matches("node.") {
+            Self::IDENTITY => "with muster node reinstall",
             key if key.starts_with("image.") => "after muster image build and muster apply --system",
             _ if self.restarts_k3s() => "one node at a time, with a restart of k3s",
             "sysctls" | "modules" | "network.dns" if self.when == When::Now => {

@@ -36,6 +36,8 @@ pub mod recipe;
 pub mod recovery;
 /// Logins of container registries.
 pub mod registry;
+/// Reinstalls, also on other hardware.
+pub mod reinstall;
 /// Suggestions for mistyped words, and plurals.
 pub mod spelling;
 /// The data that `muster status` shows.

@@ -10,6 +10,7 @@ use super::node::{ActOnNode, CommandPart, NodePlan};
 use super::os_update::{ApplySystem, SystemPlan};
 use super::recovery::{EtcdIds, NodeRequest, RestoreOrder};
 use super::registry::{RegistryPart, SetLogin};
+use super::reinstall::{DueReinstall, Reinstall, ReinstallPlan};
 use super::route::{Download, ItemRoute, Route};
 use super::status::ClusterStatus;
 use hyper::Method;
@@ -27,6 +28,9 @@ pub const APPROVE: ItemRoute<Approve, ()> = ItemRoute::new(Method::POST, "/v1/no
 pub const ACCEPT_DISK: ItemRoute<AcceptDisk, ()> = ItemRoute::new(Method::POST, "/v1/nodes/*/accept-disk");
 pub const INSTALL: ItemRoute<Install, Installed> = ItemRoute::new(Method::POST, "/v1/nodes/*/install");
 pub const ACT: ItemRoute<ActOnNode, NodePlan> = ItemRoute::new(Method::POST, "/v1/nodes/*/act");
+pub const REINSTALL: ItemRoute<Reinstall, ReinstallPlan> =
+    ItemRoute::new(Method::POST, "/v1/nodes/*/reinstall");
+pub const DUE_REINSTALLS: Route<Compare, Vec<DueReinstall>> = Route::new(Method::POST, "/v1/due-reinstalls");
 pub const COMMAND: ItemRoute<(), CommandPart> = ItemRoute::new(Method::GET, "/v1/commands/*");
 
 pub const COMPARE: Route<Compare, Difference> = Route::new(Method::POST, "/v1/compare");

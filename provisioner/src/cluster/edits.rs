@@ -9,6 +9,7 @@ use crate::config::checked::{
     Config, DiskRule, KataConfig, MachineConfig, NetworkConfig, NodeConfig, ProvisionerConfig,
     RegistryConfig, Topology, Unusable,
 };
+use crate::config::identity::IdentityChange;
 use crate::config::read_extra::setting;
 use muster_protocol::class::DmiRule;
 use muster_protocol::ids::{Digest, NodeName, Role};
@@ -28,7 +29,7 @@ pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versi
     for was in old.machines.iter().filter(|machine| installed.contains_key(&machine.name)) {
         let name = &was.name;
         let way_out = match old.missing_servers() {
-            0 => format!("hint: muster node remove {name}, then muster apply again"),
+            0 => format!("hint: muster node remove {name} --wait, then muster apply again"),
             _ => {
                 format!("hint: remove `{name}` from cluster.toml and run muster apply, then declare it again")
             }
@@ -100,6 +101,7 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
         hardware,
         image,
         machines,
+        held_identities,
         unusable,
     } = new;
     let mut found = Found { machine: None, edits: Vec::new() };
@@ -155,6 +157,13 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
             None => found.value("machine", "", &what(machine), When::Boot),
             Some(was) => of_machine(&mut found, was, machine),
         }
+        let describe = |all: &[IdentityChange]| {
+            all.iter()
+                .find(|held| held.from.name == machine.name)
+                .map(IdentityChange::describe)
+                .unwrap_or_default()
+        };
+        found.value(Edit::IDENTITY, &describe(&old.held_identities), &describe(held_identities), When::Boot);
     }
     for gone in old.machines.iter().filter(|machine| new.machine(&machine.name).is_none()) {
         found.machine = Some(gone.name.clone());

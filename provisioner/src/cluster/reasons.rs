@@ -212,6 +212,26 @@ reasons! {
         Uninstalls(node: NodeName) => "`{node}` has left the cluster, and its agent is uninstalling itself"
             => "muster adopt {node} --ssh USER@HOST adds it again afterwards";
 
+        // A new name, role or address.
+        NeedsReinstall(node: NodeName, what: String) => "only a reinstall can give `{node}` {what}"
+            => "muster node reinstall {node} lists the data that is lost, and applies this file";
+        AddressHeld(node: NodeName, address: Ipv4Addr) => "`{node}` uses {address} until it is reinstalled"
+            => "choose another address in cluster.toml";
+        OnlyServerIdentity(node: NodeName, what: String)
+            => "only a reinstall can give `{node}` {what}, and the cluster would be lost with its only server"
+            => "undo that edit of cluster.toml, and add two more servers first";
+        LostServerIdentity(node: NodeName) => "`{node}` must return from the recovery with its old name, role and address"
+            => "restore them in cluster.toml, then muster apply";
+        NoSuccessor(node: NodeName) => "the server `{node}` can become a worker only if another machine takes its place"
+            => "write role = \"server\" and an address for its successor in cluster.toml, then muster apply";
+        SuccessorIsWorker(node: NodeName, successor: NodeName) => "`{node}` stays a server until `{successor}` has become one"
+            => "muster node reinstall {successor}";
+        SuccessorNotApplied(node: NodeName, successor: NodeName) => "`{node}` stays a server until `{successor}` has joined"
+            => "muster apply adds `{successor}`";
+        SuccessorNotJoined(node: NodeName, successor: NodeName)
+            => "`{node}` stays a server until `{successor}` is a healthy member of etcd"
+            => "muster node explain {successor}";
+
         NotHeard(node: NodeName) => "`{node}` has not reported since the provisioner started" => "muster node explain {node}";
         NoPreviousSystem(node: NodeName) => "`{node}` has no previous OS image to roll back to"
             => "muster apply --system installs the latest registered image; muster node reboot {node} rolls back a node that is on trial";

@@ -7,6 +7,7 @@ use muster_protocol::agent_error::AgentError;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::ids::{Digest, NodeName, Number};
 use muster_protocol::manifest::Versions;
+use muster_protocol::order::PlanId;
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -197,11 +198,14 @@ pub struct Change {
     /// Evict also pods that no controller starts again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+    /// The disk and content that the operator has confirmed for this reinstall.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed_disk: Option<PlanId>,
 }
 
 impl Change {
     pub fn new(node: NodeName, fence: Number, work: Work) -> Self {
-        Self { node, fence, work, failed: None, force: false }
+        Self { node, fence, work, failed: None, force: false, confirmed_disk: None }
     }
 
     pub fn goes_on(&mut self, work: Work) {

@@ -1,6 +1,7 @@
 //! Defines the configuration after every check. No value in it is invalid, except those in `unusable`.
 
 use super::faults::{Fault, Faults};
+use super::identity::IdentityChange;
 use crate::api::recipe::Recipe;
 use muster_protocol::class::{Class, DmiRule};
 use muster_protocol::data_disk::DataDisk;
@@ -32,6 +33,8 @@ pub struct Config {
     pub hardware: Vec<DmiRule>,
     pub image: Recipe,
     pub machines: Vec<MachineConfig>,
+    /// The nodes for which `machines` differs from `text`. Only the configuration in force has any.
+    pub held_identities: Vec<IdentityChange>,
     pub unusable: Vec<Unusable>,
 }
 
@@ -85,7 +88,7 @@ impl Config {
 
     /// How many servers the topology still lacks. No cluster is created before they are declared.
     pub fn missing_servers(&self) -> usize {
-        self.topology.fewest_servers().saturating_sub(self.servers().count())
+        self.topology.fewest_servers().saturating_sub(self.future_servers().count())
     }
 
     /// The architecture that is assumed for the machines that are not declared yet.

@@ -14,6 +14,7 @@ use super::ConfigError;
 use super::checked::{Install, Os};
 use super::faults::{Faults, of_toml};
 use super::text::invisible;
+use crate::api::reinstall::HardwareEdits;
 use muster_protocol::class::Class;
 use muster_protocol::ids::{Cidr, Mac, NodeName, Role};
 use std::ops::Range;
@@ -177,6 +178,17 @@ pub fn set(text: &str, place: Place<'_>, key: &str, value: Value) -> Result<Stri
         }
     };
     Ok(splice(text, at..at, &new))
+}
+
+/// Writes a machine's new hardware into its entry.
+pub fn set_hardware(text: &str, name: &NodeName, edits: &HardwareEdits) -> Result<String, EditError> {
+    let values = [
+        ("mac", edits.macs.as_ref().map(|macs| macs.iter().map(ToString::to_string).collect())),
+        ("serial", edits.serial.as_ref().map(Value::from)),
+        ("disk", edits.disk.as_ref().map(Value::from)),
+    ];
+    let mut changed = values.into_iter().filter_map(|(key, value)| Some((key, value?)));
+    changed.try_fold(text.to_owned(), |text, (key, value)| set(&text, Place::Machine(name), key, value))
 }
 
 /// Whether the text has an entry with this name.

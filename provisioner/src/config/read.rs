@@ -81,6 +81,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
                 hardware,
                 image,
                 machines,
+                held_identities: Vec::new(),
                 unusable: std::mem::take(&mut reader.unusable),
             })
         }

@@ -7,9 +7,9 @@ use crate::cluster::evidence::LastReport;
 use crate::config::checked::Os;
 use crate::context::{Now, Requester};
 use crate::machines::admission::{Admission, AdmissionRefusal};
-use crate::machines::discovery::dismissal;
+use crate::machines::discovery::{describe, dismissal};
 use crate::machines::keys::{self, is_server};
-use crate::machines::known::{name_of, note_hardware, note_seen};
+use crate::machines::known::{machine_row, name_of, note_hardware, note_seen};
 use crate::machines::manifest::{NoManifest, adopt, manifest};
 use crate::machines::orders::{self, InstallCase, InstallTarget};
 use crate::machines::registries::{keep_login, logins_for};
@@ -44,6 +44,9 @@ impl Core {
             self.observed.note_agent(now, requester, hello.mac);
         }
         self.discovery.note_started(hello);
+        if !hello.adopted {
+            self.release_identity_if_due(now, requester)?;
+        }
         let marker = hello.marker.filter(|marker| marker.cluster == self.cx.trust.cluster);
         let installed = marker.filter(|marker| marker.installed).map(|marker| marker.order);
         self.write(now, |step| {
@@ -54,6 +57,10 @@ impl Core {
             let who = keys::identify(cx, step.tx, now, requester, hello, window)?;
             if let Some(name) = who.name() {
                 step.observed.note_name(requester.fingerprint(), name);
+                if matches!(who, Admission::Refused(_)) && !hello.adopted {
+                    let found = describe(&cx.config, requester, hello);
+                    step.observed.note_claimant(now, name, &machine_row(step.tx, name)?, found);
+                }
                 let server = matches!(who, Admission::Admitted(_)) && is_server(&cx.config, step.tx, name)?;
                 let numbers = (&hello.seen, marker.map(|marker| marker.order));
                 step.alarms.compare_numbers(cx, step.tx, now, name, server, numbers)?;
@@ -179,6 +186,16 @@ impl Core {
             reply.commands = commands.into_iter().filter(|(_, row)| is_due(row)).map(sign).collect();
             return Ok(reply);
         }
+        // An install with the node's former identity must never run k3s again. It can only be sent back to the installer.
+        if let Some(former) = machine_row(tx, name)?.former_name(request.installed) {
+            let allowed = commands.into_iter().filter(|(_, row)| {
+                matches!(row.action, Action::StopK3s | Action::Reboot { .. } | Action::ShutDown)
+            });
+            reply.commands = allowed
+                .map(|(fence, row)| sign((fence, CommandRow { node: former.clone(), ..row })))
+                .collect();
+            return Ok(reply);
+        }
         reply.restored =
             self.cluster.record().restore.as_ref().map(|last| cx.sign(&Restored { fence: last.fence }));
         reply.backup = self.backups.offered();
@@ -274,7 +291,8 @@ fn admitted_sync(
     if let Some(number) = request.installed {
         orders::close(tx, now, cx.trust.cluster, name, requester.fingerprint(), number)?;
     }
-    let server = is_server(&cx.config, tx, name)?;
+    let is_former = machine_row(tx, name)?.former_name(request.installed).is_some();
+    let server = !is_former && is_server(&cx.config, tx, name)?;
     if server {
         request.boxes.iter().try_for_each(|sealed| secrets::keep(cx, tx, now, requester, name, sealed))?;
         request.logins.iter().try_for_each(|login| keep_login(cx, tx, requester, login))?;
@@ -284,7 +302,7 @@ fn admitted_sync(
     }
     step.alarms.compare_numbers(cx, tx, now, name, server, (&request.seen, request.installed))?;
     let is_worker = cx.config.machine(name).is_some_and(|machine| machine.role == Role::Worker);
-    let report = match is_worker {
+    let report = match is_worker || is_former {
         true => {
             let k3s = request.status.evidence.k3s.as_ref();
             let unit = k3s.map_or_else(String::new, |k3s| k3s.unit.clone());
@@ -299,7 +317,7 @@ fn admitted_sync(
             at_ms: now.mono_ms,
             key: requester.fingerprint(),
             report,
-            wants_grant: request.wants_grant,
+            wants_grant: request.wants_grant && !is_former,
             held: request.held,
             prepared: request.prepared.clone(),
             systems: request.status.systems.clone(),

@@ -2,20 +2,24 @@
 
 use super::Core;
 use super::operator::OperatorError;
+use super::transaction::Transaction;
 use crate::api::apply::{Apply, ApplyPlan, Difference, When};
 use crate::api::spelling::counted;
 use crate::cluster::controller::Event;
 use crate::cluster::edits;
+use crate::cluster::identities::check_identity_changes;
 use crate::cluster::phases::UpgradePhase;
 use crate::cluster::reasons::Refusal;
-use crate::cluster::record::Record;
+use crate::cluster::record::{Cluster, Record};
 use crate::cluster::versions::etcd_warnings;
-use crate::config::checked::Config;
+use crate::config::checked::{Config, Os};
+use crate::config::identity::find_identity_changes;
 use crate::config::{self, ConfigError};
 use crate::context::{Now, OperatorId};
 use crate::machines::images::{Missing, missing_files};
+use crate::machines::known::machine_row;
 use crate::machines::{data_disks, ineffective, keys, pinned, recipes, registries, settings_rollout};
-use crate::store::rows::{APPLIED, AppliedRow};
+use crate::store::rows::{APPLIED, AppliedRow, HELD_IDENTITIES, HELD_IDENTITIES_KEY};
 use crate::store::{Read, Store, StoreError, events};
 use muster_protocol::ids::{Digest, NodeName};
 
@@ -60,6 +64,8 @@ pub fn in_force(
         return Ok(config);
     };
     let config = config::parse("the applied cluster.toml", &applied.text).map_err(InForceError::Applied)?;
+    let config =
+        config.hold_identities(store.view()?.get(HELD_IDENTITIES, HELD_IDENTITIES_KEY)?.unwrap_or_default());
     for unusable in &config.unusable {
         tracing::warn!("{unusable}");
     }
@@ -71,7 +77,8 @@ pub fn in_force(
         }
     };
     let provisioner = file.provisioner.clone();
-    let file = Config { provisioner: config.provisioner.clone(), ..file };
+    let file = Config { provisioner: config.provisioner.clone(), ..file }
+        .hold_identities(config.held_identities.clone());
     if !edits::edits(&config, &file).is_empty() {
         tracing::warn!("cluster.toml has unapplied changes (hint: muster apply --plan)");
     }
@@ -90,6 +97,15 @@ fn digest(view: &impl Read) -> Result<Digest, StoreError> {
     Ok(Digest::of(text.as_bytes()))
 }
 
+/// A configuration that has passed all checks, and is not saved yet.
+pub(super) struct PlannedConfig {
+    pub(super) new: Config,
+    pub(super) plan: ApplyPlan,
+    /// Installed machines that are no longer declared, and never were in a cluster.
+    dropped: Vec<NodeName>,
+    force: bool,
+}
+
 impl Core {
     /// Unlike a dry run, this refuses nothing if the file has no changes, not even while the provisioner is frozen.
     pub fn compare(&mut self, now: Now, by: OperatorId, text: String) -> Result<Difference, OperatorError> {
@@ -97,7 +113,7 @@ impl Core {
         let edits = match config::parse("cluster.toml", &text)
             .and_then(|new| new.usable("cluster.toml", &old.unusable))
         {
-            Ok(new) => edits::edits(old, &new),
+            Ok(new) => edits::edits(old, &self.hold_installed_identities(new)?),
             Err(faults) => return Ok(Difference { edits: Vec::new(), refusal: Some(faults.to_string()) }),
         };
         if edits.iter().all(|edit| edit.when == When::Serve) {
@@ -111,9 +127,27 @@ impl Core {
 
     /// Compares a new configuration with the one in force, and takes it unless this is a dry run.
     pub fn apply(&mut self, now: Now, by: OperatorId, ask: &Apply) -> Result<ApplyPlan, OperatorError> {
-        let (old, view) = (&self.cx.config, self.cx.store.view()?);
+        let planned = self.plan_config(now, ask, None)?;
+        if !ask.dry_run {
+            self.write(now, |step| save_config(step, by, &planned))?;
+            self.use_config(planned.new);
+        }
+        Ok(planned.plan)
+    }
+
+    /// Checks a new configuration. `reinstalled` is the node whose reinstall applies it.
+    pub(super) fn plan_config(
+        &self,
+        now: Now,
+        ask: &Apply,
+        reinstalled: Option<&NodeName>,
+    ) -> Result<PlannedConfig, OperatorError> {
+        let old = &self.cx.config;
+        let view = self.cx.store.view()?;
         let new = config::parse("cluster.toml", &ask.text)?.usable("cluster.toml", &old.unusable)?;
         self.not_frozen(now)?;
+        let new = self.hold_installed_identities(new)?;
+        check_identity_changes(old, &new, self.cluster.record(), reinstalled)?;
         let has_begun = self.cluster.has_begun();
         if has_begun {
             has_all_servers(&new)?;
@@ -145,34 +179,68 @@ impl Core {
         // `muster node remove` needs a cluster. While servers are missing, no k3s has run, and a machine can simply go.
         let is_dropped =
             |name: &NodeName| !has_begun && old.missing_servers() > 0 && new.machine(name).is_none();
-        let dropped: Vec<_> = installed.extract_if(.., |name, _| is_dropped(name)).collect();
+        let dropped = installed.extract_if(.., |name, _| is_dropped(name)).map(|(name, _)| name).collect();
         let mut refusals = edits::refusals(old, &new, &installed);
         refusals.extend(missing_files(&view, &new)?.iter().map(Missing::with_hint));
         refusals.extend(data_disks::refusals(&view, self.cluster.record(), old, &new)?);
         if !refusals.is_empty() {
             return Err(OperatorError::Edits(refusals));
         }
-        if ask.dry_run {
-            return Ok(plan);
+        Ok(PlannedConfig { new, plan, dropped, force: ask.force })
+    }
+
+    /// Lets the nodes that a reinstall can change keep their identities. `edits::refusals` decides about the others.
+    fn hold_installed_identities(&self, new: Config) -> Result<Config, StoreError> {
+        let old = &self.cx.config;
+        let record = self.cluster.record();
+        let view = self.cx.store.view()?;
+        let mut held = Vec::new();
+        for change in find_identity_changes(old, &new) {
+            let name = &change.from.name;
+            let row = machine_row(&view, name)?;
+            let is_held = old.held_identities.contains(&change) && row.admitted.is_some();
+            let can_reinstall = matches!(record.cluster, Cluster::Up { .. })
+                && (row.installed || record.change_of(name).is_some())
+                && !row.adopted
+                && [old.machine(name), new.machine(&change.to.name)]
+                    .iter()
+                    .flatten()
+                    .all(|it| it.os == Os::Muster);
+            held.extend((is_held || can_reinstall).then_some(change));
         }
-        self.write(now, |step| {
-            let row = AppliedRow { text: ask.text.clone(), at_unix_ms: now.unix_ms, by: Some(by.key) };
-            step.tx.put(APPLIED, "config", &row)?;
-            registries::forget_old(step.tx, &new)?;
-            pinned::pin_all(step.tx, &step.cx.config)?;
-            settings_rollout::hold_current(step.tx, &step.cx.config, &new, step.cluster.record())?;
-            for (name, _) in &dropped {
-                keys::forget(step.tx, name)?;
-                // Its last report must not count if the name is declared again.
-                step.handle(Event::NewKey(name))?;
-            }
-            pinned::force(step.tx, ask.force)?;
-            let what = format!("applied a new cluster.toml: {}", counted(plan.edits.len(), "change"));
-            events::note(step.tx, now.unix_ms, events::CLUSTER, what, Some(by.key))?;
-            step.handle(Event::Configured { new: &new, force: ask.force })
-        })?;
+        Ok(new.hold_identities(held))
+    }
+
+    /// Call this once [`save_config`] is committed.
+    pub(super) fn use_config(&mut self, new: Config) {
         // That section is read from the file when `muster serve` starts.
         self.cx.config = Config { provisioner: self.cx.config.provisioner.clone(), ..new };
-        Ok(plan)
     }
+}
+
+pub(super) fn save_config(
+    step: &mut Transaction<'_>,
+    by: OperatorId,
+    planned: &PlannedConfig,
+) -> Result<(), StoreError> {
+    let PlannedConfig { new, plan, dropped, force } = planned;
+    let unix_ms = step.now.unix_ms;
+    step.tx.put(
+        APPLIED,
+        "config",
+        &AppliedRow { text: new.text.clone(), at_unix_ms: unix_ms, by: Some(by.key) },
+    )?;
+    step.tx.put(HELD_IDENTITIES, HELD_IDENTITIES_KEY, &new.held_identities)?;
+    registries::forget_old(step.tx, new)?;
+    pinned::pin_all(step.tx, &step.cx.config)?;
+    settings_rollout::hold_current(step.tx, &step.cx.config, new, step.cluster.record())?;
+    for name in dropped {
+        keys::forget(step.tx, name)?;
+        // Its last report must not count if the name is declared again.
+        step.handle(Event::NewKey(name))?;
+    }
+    pinned::force(step.tx, *force)?;
+    let what = format!("applied a new cluster.toml: {}", counted(plan.edits.len(), "change"));
+    events::note(step.tx, unix_ms, events::CLUSTER, what, Some(by.key))?;
+    step.handle(Event::Configured { new, force: *force })
 }

@@ -10,10 +10,14 @@ mod agents;
 pub mod apply;
 /// The discovery window.
 mod discovery;
+/// Gives a node its new name, role or address.
+mod identity;
 /// Replaces, removes, drains and restarts nodes.
 pub mod node_action;
 /// The other requests of operators.
 pub mod operator;
+/// Plans and starts reinstalls.
+mod reinstall;
 /// Brings a new system to the nodes.
 pub mod systems;
 /// Saves all that a request changes, and only then lets the cluster's new state count.

@@ -75,6 +75,7 @@ impl Core {
         let plan = self.node_plan(&view, machine, ask)?;
         if ask.action == NodeAction::Reinstall {
             can_install(&self.cx.config, &view, machine, ask.key)?;
+            self.check_identity(now, &view, &self.cx.config, name)?;
         }
         if ask.dry_run {
             return Ok(plan);
@@ -91,7 +92,7 @@ impl Core {
     }
 
     /// A server that tries new settings looks healthy, but may restart k3s or fail at any moment. So no other voter may stop.
-    fn check_no_other_server_is_on_trial(
+    pub(super) fn check_no_other_server_is_on_trial(
         &self,
         view: &View,
         now: Now,
@@ -115,7 +116,7 @@ impl Core {
         })
     }
 
-    fn node_plan(
+    pub(super) fn node_plan(
         &self,
         view: &View,
         machine: &MachineConfig,

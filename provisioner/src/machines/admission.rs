@@ -132,7 +132,7 @@ pub fn take_over(machine: &MachineConfig, key: Fingerprint) -> String {
     let name = &machine.name;
     match machine.os {
         Os::Muster => format!("muster node reinstall {name} --key {key}"),
-        Os::Keep => format!("muster node remove {name}, then muster adopt {name} --ssh USER@HOST"),
+        Os::Keep => format!("muster adopt {name} --ssh USER@HOST"),
     }
 }
 

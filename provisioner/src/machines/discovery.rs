@@ -337,7 +337,7 @@ fn macs(hello: &Hello) -> Vec<Mac> {
 }
 
 /// Keeps a limited part of what the machine says.
-fn describe(config: &Config, requester: &Requester, hello: &Hello) -> DiscoveredMachine {
+pub fn describe(config: &Config, requester: &Requester, hello: &Hello) -> DiscoveredMachine {
     let inventory = &hello.inventory;
     let cut = |text: &String| text.chars().take(CHARACTERS).collect::<String>();
     let disk = |disk: &Disk| Disk {

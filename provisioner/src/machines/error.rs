@@ -1,6 +1,8 @@
 //! Why an operator's request about a machine is refused.
 
+use super::admission::AdmissionRefusal;
 use super::install_rules::InstallRefused;
+use super::target_disk::WrongDisk;
 use crate::api::problem::no_such_machine_among;
 use crate::config::checked::{Config, MachineConfig};
 use crate::store::StoreError;
@@ -11,7 +13,9 @@ use muster_protocol::keys::Fingerprint;
 pub enum MachineError {
     #[error("{0}")]
     NoSuchMachine(String),
-    #[error("key {key} has not asked to be `{name}`\nhint: muster node show {name} lists the keys that have")]
+    #[error(
+        "key {key} has not asked to be `{name}`\nhint: muster node show {name} lists the keys that have; a new machine needs muster discovery open, and a network boot"
+    )]
     NoSuchKey { name: NodeName, key: Fingerprint },
     #[error("key {key} is already admitted as `{other}`")]
     KeyOfAnother { key: Fingerprint, other: NodeName },
@@ -27,6 +31,22 @@ pub enum MachineError {
     NotInCluster(NodeName),
     #[error("the hardware of `{0}` is not known yet\nhint: it must boot from the network once")]
     NoInventory(NodeName),
+    #[error(
+        "`{0}` is still running, so no other machine can take its place\nhint: muster node drain {0}, then power it off and run this command again"
+    )]
+    StillRuns(NodeName),
+    #[error(
+        "`{0}` cannot get a new machine and a new name in one step\nhint: restore its name in cluster.toml, and rename it afterwards"
+    )]
+    RenamedAndReplaced(NodeName),
+    #[error(
+        "the agent of `{0}` is too old to install itself under another name\nhint: muster image build, then muster apply --system"
+    )]
+    CannotRename(NodeName),
+    #[error("{0}")]
+    Unfit(AdmissionRefusal),
+    #[error(transparent)]
+    WrongDisk(#[from] WrongDisk),
     #[error("{0}")]
     Order(#[from] InstallRefused),
     #[error(

@@ -6,6 +6,7 @@
 
 use super::disks::{self, NoDisk};
 use super::images::Missing;
+use super::target_disk::explain_missing_disk;
 use crate::cluster::reasons;
 use crate::config::checked::{Install, MachineConfig};
 use crate::store::rows::{OrderRow, OrderState};
@@ -37,12 +38,16 @@ pub struct Situation<'a> {
 }
 
 /// An operator ordered this machine to be replaced, and it has left the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Replacement {
     /// Only orders with a higher number belong to it.
     pub fence: Number,
     /// The disk that the marker's order was for.
     pub disk: Option<DiskId>,
+    /// The disk that the operator has confirmed instead. The one with the marker is then left alone.
+    pub confirmed_disk: Option<PlanId>,
+    /// `muster cluster restore` has ordered it, not `muster node reinstall`.
+    pub is_restore: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,9 +79,17 @@ impl Situation<'_> {
             .map(|marker| marker.order)
     }
 
-    /// What to do with the disk that holds the install to be replaced.
+    /// What to do with the confirmed disk, or else with the one that holds the install to be replaced.
     fn reinstall(&self) -> Option<NextStep> {
         let replacement = self.replacement?;
+        if let Some(plan) = replacement.confirmed_disk {
+            let is_done = self.installed().is_some_and(|order| order > replacement.fence);
+            let disk =
+                disks::by_plan(plan, self.data_disks, &self.inventory.disks).ok().filter(|_| !is_done)?;
+            return Some(
+                self.once_allowed(NextStep::Issue { disk: disk.id.clone(), wipe: Wipe::Plan(plan) }),
+            );
+        }
         let marker = self.marker.filter(|marker| marker.cluster == self.cluster)?;
         let ordered = replacement.disk.as_ref().filter(|_| marker.order < replacement.fence)?;
         let disk = match disks::locate_install(marker.order, ordered, &self.inventory.disks) {
@@ -86,12 +99,16 @@ impl Situation<'_> {
         if !self.inventory.disks.iter().any(|seen| seen.id == *disk) {
             return None;
         }
-        // Its agent asks again for some minutes. After a restart of the provisioner, the servers must report first.
-        Some(match (self.member, self.image) {
+        Some(self.once_allowed(NextStep::Reinstall { disk: disk.clone(), replaces: marker.order }))
+    }
+
+    /// The agent asks again for some minutes. After a restart of the provisioner, the servers must report first.
+    fn once_allowed(&self, step: NextStep) -> NextStep {
+        match (self.member, self.image) {
             (Err(why), _) => stop(wait::MEMBER_STILL_LISTED, why.to_string()),
             (Ok(()), Err(missing)) => stop(wait::NO_IMAGE, missing.with_hint()),
-            (Ok(()), Ok(_)) => NextStep::Reinstall { disk: disk.clone(), replaces: marker.order },
-        })
+            (Ok(()), Ok(_)) => step,
+        }
     }
 
     /// Whether the markers show that the order's ID no longer singles out the disk that it was made for.
@@ -233,6 +250,12 @@ fn unordered(now: &Situation<'_>) -> NextStep {
     }
     let disk = match disks::choose(&now.machine.disk, now.data_disks, &now.inventory.disks) {
         Ok(disk) => disk,
+        Err(why) if now.replacement.is_some_and(|replacement| !replacement.is_restore) => {
+            return stop(
+                wait::NO_DISK,
+                explain_missing_disk(name, &why, now.data_disks, &now.inventory.disks),
+            );
+        }
         Err(why) => return stop(wait::NO_DISK, why.to_string()),
     };
     if let Some(reason) = not_empty(now, disk) {

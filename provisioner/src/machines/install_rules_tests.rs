@@ -71,6 +71,7 @@ fn row(n: u64, serial: &str, wipe: Wipe, state: OrderState) -> OrderRow {
         disk: disk(serial, true).id,
         wipe,
         replaces: None,
+        former_name: None,
         image: IMAGE,
         uki: IMAGE,
         uki_bytes: 1,
@@ -307,7 +308,8 @@ fn a_replaced_machine_is_installed_once_on_its_old_disk() {
     world.order = Some(row(4, "s", Wipe::OnlyEmpty, OrderState::Done { at_unix_ms: 1 }));
     assert_eq!(world.next(), NextStep::Boot);
     let id = disk("s", false).id;
-    world.replacement = Some(Replacement { fence: number(6), disk: Some(id.clone()) });
+    world.replacement =
+        Some(Replacement { fence: number(6), disk: Some(id.clone()), ..Replacement::default() });
     assert_eq!(world.next(), NextStep::Reinstall { disk: id, replaces: number(4) });
     world.member = Err(still_listed());
     assert_eq!(world.code(), wait::MEMBER_STILL_LISTED, "etcd still counts on it");
@@ -332,11 +334,13 @@ fn an_order_ends_with_the_replacement_that_it_was_for() {
         let mut order = row(7, "s", Wipe::OnlyEmpty, state);
         order.order.replaces = Some(number(4));
         world.order = Some(order);
-        world.replacement = Some(Replacement { fence: number(6), disk: Some(id.clone()) });
+        world.replacement =
+            Some(Replacement { fence: number(6), disk: Some(id.clone()), ..Replacement::default() });
         assert_eq!(world.next(), NextStep::Give(number(7)));
         world.replacement = None;
         assert_eq!(world.next(), NextStep::Boot, "it was cancelled, and the machine has run since");
-        world.replacement = Some(Replacement { fence: number(8), disk: Some(id.clone()) });
+        world.replacement =
+            Some(Replacement { fence: number(8), disk: Some(id.clone()), ..Replacement::default() });
         assert_eq!(world.next(), NextStep::Reinstall { disk: id.clone(), replaces: number(4) });
     }
 }
@@ -346,7 +350,7 @@ fn a_replaced_machine_is_installed_on_its_new_disk_if_that_is_empty() {
     let mut world = World::new("manual", vec![disk("new", true)]);
     world.order = Some(row(4, "s", Wipe::OnlyEmpty, OrderState::Done { at_unix_ms: 1 }));
     assert_eq!(world.code(), wait::INSTALL_BY_HAND);
-    world.replacement = Some(Replacement { fence: number(6), disk: None });
+    world.replacement = Some(Replacement { fence: number(6), disk: None, ..Replacement::default() });
     assert_eq!(world.next(), NextStep::Issue { disk: disk("new", true).id, wipe: Wipe::OnlyEmpty });
     world.inventory = inventory(vec![disk("new", false)]);
     assert_eq!(world.code(), wait::DISK_NOT_EMPTY);

@@ -23,6 +23,8 @@ pub mod data_disks;
 pub mod disks;
 /// Remembers which OS updates have failed.
 pub mod failed_updates;
+/// Moves a machine's rows to its new name.
+pub mod identity;
 /// Finds the files that a machine needs.
 pub mod images;
 /// Finds settings that do nothing.
@@ -37,6 +39,8 @@ pub mod proposal;
 pub mod recipes;
 /// Checks a machine before it is reinstalled.
 pub mod reinstall;
+/// Finds the disk that a reinstall will write.
+pub mod target_disk;
 
 /// Makes the kubelet keep memory free.
 pub mod kubelet_memory;

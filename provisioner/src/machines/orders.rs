@@ -1,6 +1,6 @@
 //! Makes install orders, and records who claims and finishes them. `install_rules` decides about them.
 
-use super::disks::{NoDisk, locate_install, not_data};
+use super::disks::{NoDisk, locate_install, not_data, plan_of};
 use super::error::MachineError;
 use super::images::{Image, Missing, image_for_key};
 use super::install_rules::{self, ClaimOutcome, InstallRefused, NextStep, Replacement, Situation};
@@ -59,10 +59,18 @@ impl<'a> InstallCase<'a> {
         let member = may_write_disk(cluster, &cx.moment(view, now)?, name);
         let disk = ordered_disk(view, name, target.marker)?;
         let change = cluster.record().change_of(name).filter(|change| change.waits_for_install());
-        let replacement = change.map(|change| Replacement { fence: change.fence, disk });
+        let replacement = change.map(|change| Replacement {
+            fence: change.fence,
+            disk,
+            confirmed_disk: change.confirmed_disk,
+            is_restore: false,
+        });
         // A restore names no disk, so it installs only an empty one.
-        let replacement =
-            replacement.or(cluster.record().awaits(name).map(|fence| Replacement { fence, disk: None }));
+        let replacement = replacement.or(cluster.record().awaits(name).map(|fence| Replacement {
+            fence,
+            is_restore: true,
+            ..Replacement::default()
+        }));
         Ok(Self { cx, now, target, order, image, member, replacement, data_disks: cx.config.data_disks() })
     }
 
@@ -127,16 +135,18 @@ impl<'a> InstallCase<'a> {
         let Self { cx, now, target: InstallTarget { machine, key, .. }, .. } = *self;
         let number = tx.next_number(cx.online.number)?;
         let name = &machine.name;
-        let inventory = machine_row(tx, name)?.inventory;
+        let row = machine_row(tx, name)?;
+        let former_name = row.former_name(replaces).filter(|former| *former != name).cloned();
         let order = Order {
             number,
             node: name.clone(),
             key,
             class: machine.class,
-            detected: inventory.and_then(|inventory| class_by_rule(&inventory, &cx.config.hardware)),
+            detected: row.inventory.and_then(|inventory| class_by_rule(&inventory, &cx.config.hardware)),
             disk,
             wipe,
             replaces,
+            former_name,
             image: image.index,
             uki: image.uki.digest,
             uki_bytes: image.uki.bytes,
@@ -158,7 +168,11 @@ impl<'a> InstallCase<'a> {
 }
 
 /// Whether the cluster can do without what is on this machine's disk.
-fn may_write_disk(cluster: &Controller, moment: &Moment<'_>, name: &NodeName) -> Result<(), reasons::Wait> {
+pub fn may_write_disk(
+    cluster: &Controller,
+    moment: &Moment<'_>,
+    name: &NodeName,
+) -> Result<(), reasons::Wait> {
     has_left(cluster.record(), name)?;
     match moment.servers().iter().find(|server| server.name == *name) {
         Some(server) => cluster.with_view(moment, |view| may_install(cluster.record(), view, server)),
@@ -239,6 +253,30 @@ pub(super) fn supersede(tx: &mut Tx, name: &NodeName, by: Number) -> Result<(), 
     tx.put(ORDERS, &number_key(row.order.number), &OrderRow { state: OrderState::Superseded { by }, ..row })
 }
 
+/// Makes way for an order for the disk with this plan ID. An install that has begun on that disk continues.
+pub fn supersede_unless_begun_on(
+    cx: &Context,
+    tx: &mut Tx,
+    name: &NodeName,
+    plan: PlanId,
+) -> Result<(), StoreError> {
+    let disks = machine_row(tx, name)?.inventory.map(|inventory| inventory.disks).unwrap_or_default();
+    if let Some(OrderRow { state: OrderState::Held { disk, .. }, .. }) = newest_order(tx, name)?
+        && disks.iter().any(|seen| seen.id == disk && plan_of(seen) == Some(plan))
+    {
+        return Ok(());
+    }
+    let by = tx.next_number(cx.online.number)?;
+    supersede(tx, name, by)
+}
+
+/// The order of this machine's last finished install, also if that disk is gone.
+pub fn newest_install(view: &impl Read, name: &NodeName) -> Result<Option<Number>, StoreError> {
+    let marker = machine_row(view, name)?.marker.filter(|marker| marker.installed);
+    let done = newest_order(view, name)?.filter(|row| matches!(row.state, OrderState::Done { .. }));
+    Ok(marker.map(|marker| marker.order).max(done.map(|row| row.order.number)))
+}
+
 pub fn newest_order(view: &impl Read, name: &NodeName) -> Result<Option<OrderRow>, StoreError> {
     match machine_row(view, name)?.order {
         Some(number) => view.get(ORDERS, &number_key(number)),
@@ -267,8 +305,18 @@ fn ordered_disk(
     marker: Option<&MarkerSummary>,
 ) -> Result<Option<DiskId>, StoreError> {
     let Some(marker) = marker else { return Ok(None) };
-    let order = view.get(ORDERS, &number_key(marker.order))?;
-    Ok(order.filter(|row| row.order.node == *name).map(|row| row.order.disk))
+    Ok(own_order(view, name, marker.order)?.map(|order| order.disk))
+}
+
+/// The order with this number, if it was for this node under its present or former name.
+pub(super) fn own_order(
+    view: &impl Read,
+    name: &NodeName,
+    number: Number,
+) -> Result<Option<Order>, StoreError> {
+    let row = machine_row(view, name)?;
+    let name = row.former_name(Some(number)).unwrap_or(name);
+    Ok(view.get(ORDERS, &number_key(number))?.map(|row| row.order).filter(|order| order.node == *name))
 }
 
 fn order_key(number: Number) -> String {

@@ -1,17 +1,24 @@
 //! What must be known before a machine is reinstalled. Here, `key` is that of a machine that takes over the name.
 
+use super::admission::AdmissionRefusal;
 use super::disks::{self, NoDisk};
 use super::error::MachineError;
 use super::images::image_for_key;
 use super::install_rules::InstallRefused;
 use super::known::machine_row;
-use super::orders::{installed_disk, newest_order};
+use super::orders::{installed_disk, newest_order, own_order};
+use super::target_disk::{MachineDisks, WrongDisk};
+use crate::api::discovery::DiscoveredMachine;
+use crate::api::reinstall::{HardwareEdits, Reinstall, TargetDisk};
+use crate::cluster::record::Change;
 use crate::config::checked::{Config, MachineConfig, Os, Replace};
 use crate::context::Context;
 use crate::store::rows::OrderState;
 use crate::store::{Read, StoreError};
+use muster_protocol::class::fits;
 use muster_protocol::hello::Hello;
-use muster_protocol::ids::Role;
+use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::inventory::{Disk, DiskId};
 use muster_protocol::keys::Fingerprint;
 
 /// Checks that everything is there for the install, so that no node is taken out of the cluster in vain.
@@ -44,6 +51,80 @@ pub fn can_install(
         image_for_key(view, config, machine, inventory.arch, key)?.map_err(InstallRefused::NoImage)?;
     }
     Ok(())
+}
+
+/// As [`can_install`], for another machine whose hardware is known. Returns what changes in the entry, except for `disk`.
+pub fn check_replacement(
+    config: &Config,
+    view: &impl Read,
+    machine: &MachineConfig,
+    found: &DiscoveredMachine,
+) -> Result<HardwareEdits, MachineError> {
+    let name = machine.name.clone();
+    if machine.os == Os::Keep {
+        return Err(MachineError::KeepsItsSystem(name));
+    }
+    if let Err(wrong) = fits(machine.class, found.class) {
+        return Err(MachineError::Unfit(AdmissionRefusal::WrongClass { name, wrong }));
+    }
+    if let Some(declared) = machine.serial.clone().filter(|_| found.serial.is_none()) {
+        return Err(MachineError::Unfit(AdmissionRefusal::OtherSerial { name, declared, reported: None }));
+    }
+    image_for_key(view, config, machine, found.arch, found.key)?.map_err(InstallRefused::NoImage)?;
+    let is_declared = found.macs.iter().any(|mac| machine.macs.contains(mac));
+    Ok(HardwareEdits {
+        macs: (!is_declared).then(|| found.macs.clone()),
+        serial: found.serial.clone().filter(|serial| machine.serial.as_ref().is_some_and(|it| it != serial)),
+        disk: None,
+    })
+}
+
+/// The disk that this reinstall writes, and the new value of `disk` if the entry needs one. `change` is what the node is
+/// going through.
+pub fn plan_disk(
+    cx: &Context,
+    view: &impl Read,
+    machine: &MachineConfig,
+    replacement: Option<&DiscoveredMachine>,
+    change: Option<&Change>,
+    ask: &Reinstall,
+) -> Result<(TargetDisk, Option<String>), MachineError> {
+    let row = machine_row(view, &machine.name)?;
+    let is_new_machine = ask.key.is_some_and(|key| row.key() != Some(key));
+    let own = row.inventory.as_ref().filter(|_| !is_new_machine).map(|inventory| &inventory.disks);
+    let marker = row.marker.filter(|marker| marker.cluster == cx.trust.cluster);
+    let installed = match replacement {
+        Some(found) => find_own_install(view, &machine.name, &found.disks)?.map(Ok),
+        None => installed_disk(view, &machine.name, &row)?.filter(|_| marker.is_some()),
+    };
+    let (Some(all), Ok(installed)) = (replacement.map(|found| &found.disks).or(own), installed.transpose())
+    else {
+        return match ask.disk.is_some() || ask.wipe.is_some() {
+            true => Err(WrongDisk::NotReported.into()),
+            false => Ok((TargetDisk::Unknown, None)),
+        };
+    };
+    let data_disks = &cx.config.data_disks();
+    // A repeated command does not ask again about a disk that is unchanged.
+    let confirmed = change
+        .filter(|change| {
+            ask.disk.is_none() && !is_new_machine && marker.is_none_or(|it| it.order < change.fence)
+        })
+        .and_then(|change| change.confirmed_disk)
+        .filter(|plan| disks::by_plan(*plan, data_disks, all).is_ok());
+    let disks =
+        MachineDisks { all, installed: installed.as_ref(), rule: &machine.disk, data_disks, is_new_machine };
+    let target = disks.choose_target(ask.disk.as_deref(), ask.wipe.or(confirmed))?;
+    let rule = if let TargetDisk::Chosen { disk, .. } = &target { disks.rule_for(disk.plan) } else { None };
+    Ok((target, rule))
+}
+
+/// The disk of another machine that has an install of this node.
+fn find_own_install(view: &impl Read, name: &NodeName, disks: &[Disk]) -> Result<Option<DiskId>, StoreError> {
+    let newest =
+        disks.iter().filter_map(|disk| Some((disk.marker_order?, disk))).max_by_key(|(order, _)| *order);
+    let Some((order, disk)) = newest else { return Ok(None) };
+    Ok(own_order(view, name, order)?.map(|_| disk.id.clone()))
 }
 
 /// The disk whose data would be lost. Nothing is known about the disks of a machine with another key.

@@ -8,7 +8,7 @@ use crate::boot::seen::UndeclaredMachine;
 use crate::cluster::controller::Request;
 use crate::core::operator::OperatorError;
 use crate::machines::{images, keys, manifest::roster, registries};
-use crate::status::{explain::explain, plan::plan};
+use crate::status::{explain::explain, plan::plan, reinstalls::find_due_reinstalls};
 use crate::store::{Read, events, rows::ARTIFACTS};
 use muster_protocol::ids::{Mac, NodeName};
 use muster_protocol::order::Wipe;
@@ -52,6 +52,13 @@ fn endpoints() -> Vec<Endpoint> {
         handle_item(routes::ACT, |call, name, ask| {
             let plan = call.core.act_on_node(call.now, call.operator(), &name, &ask);
             plan.map_err(|error| call.core.mark_temporary(call.now, &name, error))
+        }),
+        handle_item(routes::REINSTALL, |call, name, ask| {
+            let plan = call.core.reinstall(call.now, call.operator(), &name, &ask);
+            plan.map_err(|error| call.core.mark_temporary(call.now, &name, error))
+        }),
+        handle(routes::DUE_REINSTALLS, |call, ask| {
+            Ok(find_due_reinstalls(&call.core.sources(), call.now, &ask.text)?)
         }),
         handle_item(routes::COMMAND, |call, number, ()| Ok(call.core.command(number))),
         handle(routes::COMPARE, |call, ask| call.core.compare(call.now, call.operator(), ask.text)),

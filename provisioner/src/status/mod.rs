@@ -16,6 +16,8 @@ pub mod live;
 pub mod observed;
 /// Says what an install would do, for `muster plan`.
 pub mod plan;
+/// Finds the nodes that wait for a reinstall.
+pub mod reinstalls;
 /// Collects the nodes' copies of etcd's snapshot.
 pub mod snapshots;
 /// When each stage of each boot began.

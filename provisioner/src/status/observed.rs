@@ -1,8 +1,9 @@
 //! What the provisioner has seen of the machines since it started: their boots, hellos and reports.
 
 use super::boot_log::BootLog;
-use super::live::LiveStatus;
+use super::live::{LiveStatus, SILENT_MS};
 use super::timeline::{self, Traces};
+use crate::api::discovery::DiscoveredMachine;
 use crate::api::history::{BootLine, UnknownMachines};
 use crate::boot::event::{BootEvent, BootEventKind};
 use crate::boot::firmware::FirmwareArch;
@@ -31,6 +32,8 @@ pub struct Observed {
     live: BTreeMap<NodeName, LiveStatus>,
     /// Which machine an unadmitted key said it is; for its reports.
     named: BTreeMap<Fingerprint, NodeName>,
+    /// The hardware of the pending keys of each name, and when each was last heard, on the monotonic clock.
+    claimants: BTreeMap<NodeName, Vec<(DiscoveredMachine, u64)>>,
     traces: Traces,
     boot_log: BootLog,
     undeclared: UndeclaredMachines,
@@ -103,6 +106,21 @@ impl Observed {
         self.named.insert(key, name.clone());
     }
 
+    /// Keeps the hardware of a machine that asks for this name. `row` limits how many there are.
+    pub fn note_claimant(&mut self, now: Now, name: &NodeName, row: &MachineRow, found: DiscoveredMachine) {
+        let claimants = self.claimants.entry(name.clone()).or_default();
+        claimants.retain(|(other, _)| other.key != found.key);
+        claimants.push((found, now.mono_ms));
+        claimants.retain(|(claimant, _)| row.pending_key(claimant.key).is_some());
+    }
+
+    /// The machines that are asking for this name, and are not admitted.
+    pub fn claimants(&self, name: &NodeName, now: Now) -> impl Iterator<Item = &DiscoveredMachine> {
+        let all = self.claimants.get(name).into_iter().flatten();
+        all.filter(move |(_, heard_ms)| now.mono_ms.saturating_sub(*heard_ms) <= SILENT_MS)
+            .map(|(found, _)| found)
+    }
+
     /// What DHCP, TFTP or HTTP saw.
     pub fn note_boot(&mut self, config: &Config, event: &BootEvent) {
         self.boot_log.note(event);
@@ -170,5 +188,6 @@ impl Observed {
 
     pub fn forget(&mut self, name: &NodeName) {
         self.live.remove(name);
+        self.claimants.remove(name);
     }
 }

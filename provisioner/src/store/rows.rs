@@ -4,6 +4,7 @@ use super::Table;
 use crate::api::admission::WindowRow;
 use crate::api::artifacts::ArtifactRow;
 use crate::api::history::{EventRow, StageRow};
+use crate::config::identity::IdentityChange;
 use muster_protocol::class::Class;
 use muster_protocol::grant::Action;
 use muster_protocol::hello::MarkerSummary;
@@ -58,6 +59,9 @@ pub const FAILED_UPDATES: Table<Vec<FailedUpdate>> = Table::new("applied");
 pub const DATA_DISK_AGENTS: Table<bool> = Table::new("applied");
 /// Key: `held-settings/` and the node's name. What a node keeps in place of the declared settings, until it is its turn.
 pub const HELD_SETTINGS: Table<StagedSettings> = Table::new("applied");
+/// The nodes that keep their name, role or address until they are reinstalled.
+pub const HELD_IDENTITIES: Table<Vec<IdentityChange>> = Table::new("applied");
+pub const HELD_IDENTITIES_KEY: &str = "held-identities";
 /// Key: `settings-trial`.
 pub const SETTINGS_TRIAL: Table<SettingsTrialRow> = Table::new("applied");
 
@@ -130,10 +134,26 @@ pub struct MachineRow {
     /// What its last rollout was to bring. Those files are kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_system: Option<SystemId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub former_install: Option<FormerInstall>,
     pub last_seen_unix_ms: u64,
 }
 
+/// The install that a machine had when it got another name, role or address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerInstall {
+    pub name: NodeName,
+    /// Its order is below this number.
+    pub before: Number,
+}
+
 impl MachineRow {
+    /// The name that the install with this order has, if the machine has got another identity since.
+    pub fn former_name(&self, order: Option<Number>) -> Option<&NodeName> {
+        let former = self.former_install.as_ref()?;
+        (order? < former.before).then_some(&former.name)
+    }
+
     /// The fingerprint of its admitted key.
     pub fn key(&self) -> Option<Fingerprint> {
         self.admitted.map(|admitted| admitted.key.fingerprint())

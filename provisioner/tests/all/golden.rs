@@ -110,6 +110,7 @@ fn rows_about_machines_are_read_with_and_without_new_fields() {
         versions: None,
         moved_to: None,
         next_system: None,
+        former_install: None,
         last_seen_unix_ms: 4,
     });
     growing("0.1.0/row-machine", 1, &machines);

@@ -28,6 +28,7 @@ fn order(n: u64) -> Order {
         disk: DiskId { wwn: None, serial: Some("x".into()), path: None, size_bytes: 1 },
         wipe: Wipe::OnlyEmpty,
         replaces: None,
+        former_name: None,
         image: Digest([0; 32]),
         uki: Digest([0; 32]),
         uki_bytes: 0,

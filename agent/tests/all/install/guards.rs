@@ -283,6 +283,7 @@ fn a_reinstall_erases_only_the_install_that_it_replaces() {
     let used = |replaces: Option<u64>, marker: Marker| {
         let mut world = World::new();
         world.order.replaces = replaces.map(number);
+        world.order.former_name = Some("old-name".parse().unwrap());
         let mut disk = MemoryDisk::new(DISK_BYTES, 512);
         disk.put(0, &noise(1 << 20, 1));
         write_both(&mut disk, &marker).unwrap();
@@ -292,7 +293,10 @@ fn a_reinstall_erases_only_the_install_that_it_replaces() {
     };
     let installed = |n| marker(CLUSTER, n, MarkerState::Installed);
     used(Some(4), installed(4)).unwrap();
+    let renamed = Marker { node: "old-name".parse().unwrap(), ..installed(4) };
+    used(Some(4), renamed.clone()).unwrap();
     let refused = Err(("choose", 0));
+    assert_eq!(used(Some(3), renamed), refused, "another install under the former name");
     assert_eq!(used(None, installed(4)), refused, "an ordinary order");
     assert_eq!(used(Some(3), installed(4)), refused, "another install");
     assert_eq!(used(Some(4), Marker { node: "mini-pc-2".parse().unwrap(), ..installed(4) }), refused);

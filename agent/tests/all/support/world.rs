@@ -73,6 +73,7 @@ impl World {
             disk: disk_id(DISK_BYTES),
             wipe: Wipe::OnlyEmpty,
             replaces: None,
+            former_name: None,
             image: Digest::of(&index),
             uki: Digest::of(&uki),
             uki_bytes: uki.len() as u64,

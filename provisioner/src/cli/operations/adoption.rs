@@ -8,7 +8,7 @@
 mod undeclared;
 
 use super::image_build::parts;
-use super::progress;
+use super::{progress, readopt};
 use crate::api::admission::Approve;
 use crate::api::routes;
 use crate::api::status::{MachinePart, MachineState};
@@ -87,6 +87,7 @@ pub(crate) fn install_agent(
     connect: impl FnOnce() -> anyhow::Result<Remote>,
 ) -> Result<Option<Undeclared>, Failure> {
     let name = &args.name;
+    readopt::finish_removal(client, name)?;
     let status = client.get(routes::STATUS)?;
     let declared = status.machines.iter().find(|machine| machine.name == name.as_str());
     if declared.is_some_and(|machine| !machine.keeps_system) {
@@ -104,6 +105,11 @@ pub(crate) fn install_agent(
     let agent = std::fs::read(&agent).with_context(|| format!("reading {}", agent.display()))?;
     let new = (name, args.role.unwrap_or(Role::Worker), host.arch);
     let new = declared.is_none().then(|| Undeclared::propose(common, client, &ssh, new)).transpose()?;
+    let old_node = declared.filter(|machine| machine.is_admitted && status.cluster.state == "up");
+    let has_fresh_os = old_node.map_or(Ok(false), |node| lacks_key_of(&ssh, node))?;
+    if has_fresh_os {
+        readopt::plan_removal(client, name, ssh.target())?;
+    }
 
     print::note(&format!("sending the agent for {} to {}", host.arch, ssh.target()));
     let trust = wire::encode(&client.credential().trust);
@@ -116,8 +122,17 @@ pub(crate) fn install_agent(
     ));
     new.iter().try_for_each(|new| new.declare(common, client))?;
     let key = key(&ssh)?;
+    if has_fresh_os {
+        readopt::remove_old_node(client, name, key)?;
+    }
     admit(client, &ssh, name, key)?;
     Ok(new)
+}
+
+/// Whether the host has no agent, or one with another key. An agent that is only stopped shows no key.
+fn lacks_key_of(ssh: &Remote, node: &MachinePart) -> anyhow::Result<bool> {
+    let has_agent = !ssh.output(&format!("ls {AGENT} 2>/dev/null; true"))?.trim().is_empty();
+    Ok(!has_agent || agent_key(ssh, AGENT)?.is_some_and(|key| Some(key) != node.key))
 }
 
 /// Runs `muster-agent adopt` on the machine. Nothing of it stays there if it fails.

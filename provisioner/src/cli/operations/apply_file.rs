@@ -1,7 +1,7 @@
 //! Shows what a changed cluster.toml changes, asks, and lets the provisioner do it.
 
 use super::pod_data::{PodFacts, drained, members};
-use crate::api::apply::{Apply, Edit, When};
+use crate::api::apply::{Apply, ApplyPlan, Edit, When};
 use crate::api::routes;
 use crate::api::spelling::counted;
 use crate::cli::clients::provisioner::Client;
@@ -34,11 +34,7 @@ pub(crate) fn apply_file(common: &Common, args: &PlanOptions) -> Result<(), Fail
         Output::Table if plan.edits.is_empty() => print::note("nothing changes"),
         Output::Table => print::out(&table(&plan.edits))?,
     }
-    print::notes(&facts.describe_drain());
-    for warning in &plan.warnings {
-        print::note(&format!("warning: {}", print::clean(warning)));
-    }
-    print::notes(&deleted_by_taints(&mut client, &plan.edits)?);
+    show_harm(&mut client, &plan, &facts)?;
     // With --force, an upgrade that waits for such pods continues.
     if args.plan || plan.edits.is_empty() && !args.force {
         return Ok(());
@@ -46,6 +42,25 @@ pub(crate) fn apply_file(common: &Common, args: &PlanOptions) -> Result<(), Fail
     confirm(args.yes)?;
     client.call(routes::APPLY, &Apply { dry_run: false, base: Some(plan.base), ..ask })?;
     print::note("applied. muster status --watch shows the progress");
+    Ok(())
+}
+
+/// Shows the edits that another command is about to apply, and what they do to running pods.
+pub(super) fn show_edits(client: &mut Client, plan: &ApplyPlan) -> Result<(), Failure> {
+    if !plan.edits.is_empty() {
+        print::out(&table(&plan.edits))?;
+    }
+    let nodes = drained(client, |name| plan.edits.iter().any(|edit| upgrades(edit, name)))?;
+    let facts = PodFacts::gather(client, &nodes)?;
+    show_harm(client, plan, &facts)
+}
+
+fn show_harm(client: &mut Client, plan: &ApplyPlan, drained: &PodFacts) -> Result<(), Failure> {
+    print::notes(&drained.describe_drain());
+    for warning in &plan.warnings {
+        print::note(&format!("warning: {}", print::clean(warning)));
+    }
+    print::notes(&deleted_by_taints(client, &plan.edits)?);
     Ok(())
 }
 

@@ -95,6 +95,17 @@ pub(crate) fn follow_change(
     action: NodeAction,
     timeout_s: u64,
 ) -> Result<(), Failure> {
+    follow_renaming_change(client, name, name, action, timeout_s)
+}
+
+/// The same for a node that is called `new_name` from some point on.
+pub(crate) fn follow_renaming_change(
+    client: &mut Client,
+    name: &NodeName,
+    new_name: &NodeName,
+    action: NodeAction,
+    timeout_s: u64,
+) -> Result<(), Failure> {
     let (mut last, mut changed) = (None, Instant::now());
     let what = if action == NodeAction::Remove { "removal" } else { "reinstall" };
     progress::wait(timeout_s, &describe_continuation(what, name), || {
@@ -103,6 +114,8 @@ pub(crate) fn follow_change(
             (last, changed) = (None, Instant::now());
             return Ok(Continue(format!("{name}: {AWAY}")));
         };
+        let is_renamed = status.machines.iter().any(|machine| machine.name == new_name.as_str());
+        let name = if is_renamed { new_name } else { name };
         let machine = status.machines.into_iter().find(|machine| machine.name == name.as_str());
         let Some(machine) = machine else { return Ok(Break(format!("{name} is no longer declared"))) };
         if let Some(end) = end(&machine, action, last.as_ref(), changed.elapsed()) {

@@ -4,6 +4,7 @@ use super::{Controller, Moment, Unsaved, cordons};
 use crate::cluster::change::{answers, system, upgrade};
 use crate::cluster::decision::{Decision, Numbers};
 use crate::cluster::evidence::LastReport;
+use crate::cluster::identities::lock_for_promoted;
 use crate::cluster::labels;
 use crate::cluster::maintenance::{self, Addon};
 use crate::cluster::membership::{decide, decide_workers};
@@ -12,10 +13,12 @@ use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Cluster, LabelsAndTaints, Record};
 use crate::cluster::versions;
 use crate::config::checked::{Config, Os};
+use crate::config::identity::IdentityChange;
 use muster_protocol::compat;
 use muster_protocol::grant::{Action, CommandResult};
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::manifest::Versions;
+use muster_protocol::order::PlanId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -47,6 +50,10 @@ pub enum Event<'a> {
     Ordered(&'a NodeName),
     /// Another key speaks for this machine from now on.
     NewKey(&'a NodeName),
+    /// An operator has ordered this node's reinstall, perhaps once more, and has confirmed this disk for it.
+    ReinstallConfirmed { node: &'a NodeName, disk: Option<PlanId>, force: bool },
+    /// A node that has left the cluster gets its new identity. Its reinstall continues under `fence`.
+    NewIdentity { change: &'a IdentityChange, fence: Number },
     /// A new configuration comes into force. Upgrades with `force` evict also pods that no controller starts again.
     Configured { new: &'a Config, force: bool },
     /// A second has passed: it is decided what comes next.
@@ -109,6 +116,16 @@ impl Controller {
             }
             Event::Ordered(node) => answers::is_ordered(&mut unsaved.next.record, node),
             Event::NewKey(node) => drop(unsaved.next.servers.remove(node)),
+            Event::ReinstallConfirmed { node, disk, force } => {
+                for change in unsaved.next.record.changes_mut().filter(|change| change.node == *node) {
+                    change.confirmed_disk = disk;
+                    change.force |= force;
+                    if let Work::Replace { by_itself, .. } = &mut change.work {
+                        *by_itself = false;
+                    }
+                }
+            }
+            Event::NewIdentity { change, fence } => unsaved.change_identity(change, fence),
             Event::Configured { new, force } => {
                 let record = &mut unsaved.next.record;
                 redirect(record, new, force);
@@ -197,6 +214,21 @@ impl Unsaved {
         }
     }
 
+    fn change_identity(&mut self, IdentityChange { from, to }: &IdentityChange, fence: Number) {
+        self.end_commands(|row| row.node == from.name);
+        let Controller { record, servers, workers, waiting, .. } = &mut self.next;
+        servers.remove(&from.name);
+        workers.remove(&from.name);
+        waiting.remove(&from.name);
+        record.dropped.retain(|labels| labels.node != from.name);
+        for change in record.changes_mut().filter(|change| change.node == from.name) {
+            change.node = to.name.clone();
+            change.fence = fence;
+        }
+        let demoted = record.change.take_if(|change| change.node == to.name && to.role == Role::Worker);
+        record.workers.extend(demoted);
+    }
+
     /// Decides what comes next.
     fn decide(&mut self, moment: &Moment<'_>, facts: &Facts) {
         let servers = moment.servers();
@@ -209,6 +241,7 @@ impl Unsaved {
         self.next.tried.retain(|_, until| moment.now_ms < *until);
         self.next.stopping.retain(|_, drain| moment.now_ms < drain.until_ms);
         self.expire(moment);
+        lock_for_promoted(&mut self.next.record, moment.config);
         let state = std::mem::take(&mut self.next);
         let view = state.view(moment, &servers);
         let mut numbers = Numbers { newest: self.to_save.newest, nonce: facts.nonce };

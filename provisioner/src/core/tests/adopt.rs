@@ -105,7 +105,9 @@ fn an_adopted_machine_with_a_new_disk_is_adopted_again_as_the_hint_says() {
     servers.world.core.cx.config.machines.iter_mut().for_each(|machine| machine.os = Os::Keep);
     servers.world.pass(40_000);
     servers.first_is_well();
-    assert!(servers.follow_hint(&refused.to_string()).unwrap().keeps_system);
+    assert!(refused.to_string().ends_with("hint: muster adopt w --ssh USER@HOST"), "{refused}");
+    // That command sends these requests.
+    assert!(servers.order("w", &ask(NodeAction::Remove)).unwrap().keeps_system);
     servers.drops_the_worker();
     assert_ne!(servers.world.events_with(events::CLUSTER, "run `muster-agent leave` on it"), 0);
     servers.world.approve("w", &new, false).unwrap();

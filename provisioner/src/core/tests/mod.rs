@@ -29,12 +29,16 @@ mod drains;
 mod failed_updates;
 /// Machines that lie.
 mod hostile;
+/// A reinstall gives a node another name, role or address.
+mod identity;
 /// What an idle provisioner writes.
 mod idle;
 /// A `cluster.toml` that lacks servers.
 mod incomplete;
 /// What k3s cannot take.
 mod k3s;
+/// A node returns on a new disk or machine.
+mod new_hardware;
 /// Running nodes, and what `muster status` shows of them.
 mod node;
 /// Power cuts by a plug.

@@ -5,6 +5,7 @@ mod change;
 mod cordon;
 mod logs;
 mod power;
+mod reinstall;
 mod rollback;
 mod show;
 
@@ -77,14 +78,8 @@ pub(crate) enum NodeCommand {
         #[arg(long, value_name = "PLAN-ID")]
         wipe: Option<PlanId>,
     },
-    /// Drain a node, reinstall it, and rejoin it to the cluster
-    Reinstall {
-        #[command(flatten)]
-        change: ChangeArgs,
-        /// The key of a replacement machine that takes over this name, as shown on its console
-        #[arg(long, value_name = "FINGERPRINT")]
-        key: Option<Fingerprint>,
-    },
+    /// Reinstall a node: also on a new disk or machine, or with its new name, role or address
+    Reinstall(reinstall::ReinstallArgs),
     /// Remove a node from the cluster permanently
     Remove(ChangeArgs),
     /// Cancel a drain, reinstall, removal, upgrade or rollout; k3s restarts if it was stopped
@@ -138,10 +133,8 @@ pub(crate) fn run(common: &Common, command: &NodeCommand) -> Result<(), Failure>
             ));
             Ok(())
         }
-        NodeCommand::Reinstall { change, key } => {
-            change::reinstall_or_remove(common, change, NodeAction::Reinstall, *key)
-        }
-        NodeCommand::Remove(args) => change::reinstall_or_remove(common, args, NodeAction::Remove, None),
+        NodeCommand::Reinstall(args) => reinstall::run(common, args),
+        NodeCommand::Remove(args) => change::remove(common, args),
         NodeCommand::Cancel(args) => cordon::cancel(common, args),
         NodeCommand::Drain(args) => change::drain(common, args),
         NodeCommand::Uncordon { name, timeout } => {

@@ -1,4 +1,4 @@
-//! `muster node reinstall|remove|drain|reboot`.
+//! `muster node remove|drain|reboot`.
 
 use super::cordon::command;
 use crate::api::node::{ActOnNode, NodeAction};
@@ -12,7 +12,6 @@ use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
 use clap::Args;
 use muster_protocol::ids::NodeName;
-use muster_protocol::keys::Fingerprint;
 
 #[derive(Debug, Args)]
 pub(crate) struct ChangeArgs {
@@ -45,16 +44,16 @@ pub(crate) struct DrainArgs {
     timeout: u64,
 }
 
-/// `action` is a reinstall or a removal.
-pub(crate) fn reinstall_or_remove(
-    common: &Common,
-    args: &ChangeArgs,
-    action: NodeAction,
-    key: Option<Fingerprint>,
-) -> Result<(), Failure> {
+pub(crate) fn remove(common: &Common, args: &ChangeArgs) -> Result<(), Failure> {
+    let action = NodeAction::Remove;
     let ChangeArgs { name, wait, timeout, force, yes } = args;
     let mut client = Client::new(common)?;
-    confirm_and_order(&mut client, name, ActOnNode { action, key, force: *force, dry_run: true }, *yes)?;
+    confirm_and_order(
+        &mut client,
+        name,
+        ActOnNode { action, key: None, force: *force, dry_run: true },
+        *yes,
+    )?;
     if *wait {
         return follow_change(&mut client, name, action, *timeout);
     }

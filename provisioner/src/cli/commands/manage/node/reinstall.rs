@@ -1,0 +1,55 @@
+//! `muster node reinstall`.
+
+use super::change::ChangeArgs;
+use crate::api::node::{ActOnNode, NodeAction};
+use crate::cli::clients::provisioner::Client;
+use crate::cli::operations::node_change::{confirm_and_order, follow_renaming_change};
+use crate::cli::operations::reinstall::{ReinstallOptions, can_plan_reinstalls, prepare_reinstall};
+use crate::cli::options::Common;
+use crate::cli::terminal::confirm::confirm;
+use crate::cli::terminal::exit::{Code, Failure};
+use crate::cli::terminal::print;
+use clap::Args;
+use muster_protocol::keys::Fingerprint;
+use muster_protocol::order::PlanId;
+
+#[derive(Debug, Args)]
+pub(crate) struct ReinstallArgs {
+    #[command(flatten)]
+    change: ChangeArgs,
+    /// The machine that takes over this name, as its screen and `muster discovery list` show it
+    #[arg(long, value_name = "FINGERPRINT")]
+    key: Option<Fingerprint>,
+    /// The disk to install on, such as nvme0n1 or serial:X [default: the one with its install, or `disk` in cluster.toml]
+    #[arg(long)]
+    disk: Option<String>,
+    /// Erase the disk with this plan ID; --yes alone erases only the node's own install
+    #[arg(long, value_name = "PLAN-ID")]
+    wipe: Option<PlanId>,
+}
+
+pub(crate) fn run(common: &Common, args: &ReinstallArgs) -> Result<(), Failure> {
+    let ReinstallArgs { change: ChangeArgs { ref name, wait, timeout, force, yes }, key, ref disk, wipe } =
+        *args;
+    let mut client = Client::new(common)?;
+    let action = NodeAction::Reinstall;
+    let (name, new_name) = if can_plan_reinstalls(&mut client)? {
+        let options = ReinstallOptions { name: name.clone(), key, disk: disk.clone(), wipe, force, yes };
+        let prepared = prepare_reinstall(common, &mut client, &options)?;
+        confirm(yes || prepared.plan.is_repeated)?;
+        let plan = prepared.start(&mut client)?;
+        (plan.name, plan.new_name)
+    } else if disk.is_some() || wipe.is_some() {
+        return Err(Code::Usage.because(
+            "the provisioner is too old for --disk and --wipe\nhint: update muster there, and restart it",
+        ));
+    } else {
+        confirm_and_order(&mut client, name, ActOnNode { action, key, force, dry_run: true }, yes)?;
+        (name.clone(), name.clone())
+    };
+    if wait {
+        return follow_renaming_change(&mut client, &name, &new_name, action, timeout);
+    }
+    print::note(&format!("{name}: started. muster status --watch shows the progress"));
+    Ok(())
+}
