@@ -173,6 +173,7 @@ pub(crate) fn a_status(n: u8) -> Status {
         boot: InstanceId([1; 8]),
         sequence: 4,
         uptime_ms: 60_000,
+        conditions: None,
         reasons: vec!["etcd has no leader".into()],
         declared: Some(manifest.class),
         role: Some(manifest.role),

@@ -45,10 +45,10 @@ impl GpuSeen {
         Some(match (&self.driver, &self.driver_fault) {
             (_, Some(_)) => return self.driver_warning(),
             (None, None) => {
-                "the GPU has no driver: install the NVIDIA driver, or adopt the machine with an OS that includes it".into()
+                "the GPU has no driver (hint: install the NVIDIA driver, or adopt the machine with an OS that includes it)".into()
             }
             (Some(_), None) if !self.toolkit => {
-                "the GPU works, but containers cannot use it: install nvidia-container-toolkit".into()
+                "the GPU works, but containers cannot use it (hint: install nvidia-container-toolkit)".into()
             }
             (Some(_), None) if self.handler == Some(false) => {
                 let unit = match role {
@@ -56,7 +56,7 @@ impl GpuSeen {
                     Role::Worker => "k3s-agent",
                 };
                 format!(
-                    "nvidia-container-toolkit was installed after k3s started: run systemctl restart {unit} to use it"
+                    "nvidia-container-toolkit was installed after k3s started (hint: run systemctl restart {unit} to use it)"
                 )
             }
             (Some(_), None) => return None,

@@ -40,6 +40,8 @@ pub mod build_id;
 pub mod capability;
 /// Infers the capabilities of agents that report none.
 pub mod compat;
+/// The one model of health: a code, a severity, a message and a hint.
+pub mod condition;
 /// How data disks are named, and where they may be mounted.
 pub mod data_disk;
 /// DHCP packets, for the boot answers and for the agent's own client.

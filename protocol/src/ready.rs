@@ -1,72 +1,90 @@
-//! Decides whether a node is ready. Agent and provisioner use the same pure function.
+//! Checks a node's evidence, and decides its state from its conditions alone.
 
 use crate::class::Class;
+use crate::condition::{Condition, ConditionCode, Conditions};
 use crate::ids::Role;
 use crate::manifest::{Kata, Manifest};
 use crate::status::{Evidence, State};
-use alloc::{format, string::String, vec::Vec};
+use alloc::format;
+use alloc::string::String;
 
-/// `Ready`, or the reasons why not. A node that was ready before is then `Degraded`.
-pub fn judge(manifest: &Manifest, evidence: &Evidence, was_ready: bool) -> (State, Vec<String>) {
-    let mut reasons = missing(manifest, evidence);
-    // A node whose GPU cannot be used takes part in the cluster too.
-    let has_joined = reasons.is_empty();
-    reasons.extend(gpu_fault(manifest, evidence));
-    let state = match (reasons.is_empty(), was_ready || has_joined) {
-        (true, _) => State::Ready,
-        (false, true) => State::Degraded,
-        (false, false) if evidence.k3s.is_some() => State::Joining,
-        (false, false) => State::Installed,
-    };
-    (state, reasons)
+/// The state of a node with these conditions. One that was ready before, and is not now, is `Degraded`.
+pub fn decide_state(conditions: &Conditions, was_ready: bool) -> State {
+    use ConditionCode::{CertificatesExpire, DataDiskUnusable, GpuUnusable};
+    let blocking = || conditions.iter().filter(|it| it.is_blocking()).map(Condition::known_code);
+    // A node takes part in the cluster in spite of these.
+    let has_joined =
+        blocking().all(|code| matches!(code, CertificatesExpire | DataDiskUnusable | GpuUnusable));
+    if blocking().next().is_none() {
+        State::Ready
+    } else if was_ready || has_joined {
+        State::Degraded
+    } else if conditions.has(ConditionCode::K3sNotStarted) {
+        State::Installed
+    } else {
+        State::Joining
+    }
 }
 
-fn missing(manifest: &Manifest, evidence: &Evidence) -> Vec<String> {
-    let mut reasons = Vec::new();
+/// A blocking condition for each check of k3s, etcd, Kata, the Node object and the GPU that fails.
+pub fn check_readiness(manifest: &Manifest, evidence: &Evidence) -> Conditions {
+    let mut failed = Conditions::default();
     match &evidence.k3s {
-        None => reasons.push("k3s has not started yet".into()),
-        Some(k3s) if k3s.unit != "active" => reasons.push(format!("k3s is {}", k3s.unit)),
+        None => failed.add(ConditionCode::K3sNotStarted.because("k3s has not started yet")),
+        Some(k3s) if k3s.unit != "active" => {
+            failed.add(ConditionCode::K3sDown.because(format!("k3s is {}", k3s.unit)))
+        }
         Some(_) => {}
     }
     match manifest.role {
         Role::Server => match &evidence.etcd {
-            None => reasons.push("etcd is not responding".into()),
+            None => failed.add(ConditionCode::EtcdUnhealthy.because("etcd is not responding")),
             Some(etcd) => {
                 if !etcd.voter {
-                    reasons.push("etcd member is a learner, not a voter yet".into());
+                    failed.add(
+                        ConditionCode::EtcdUnhealthy.because("etcd member is a learner, not a voter yet"),
+                    );
                 }
                 if etcd.leader.is_none() {
-                    reasons.push("etcd has no leader".into());
+                    failed.add(ConditionCode::EtcdUnhealthy.because("etcd has no leader"));
                 }
                 if !etcd.ready {
-                    reasons.push("the API server is not ready (/readyz)".into());
+                    failed
+                        .add(ConditionCode::ApiUnavailable.because("the API server is not ready (/readyz)"));
                 }
             }
         },
         Role::Worker => {
             if evidence.balancer != Some(true) {
-                reasons.push("the local load balancer has not reached a server yet".into());
+                failed.add(
+                    ConditionCode::ApiUnavailable
+                        .because("the local load balancer has not reached a server yet"),
+                );
             }
         }
     }
     if let Some(kata) = &manifest.kata {
-        reasons.extend(kata_missing(kata, evidence));
+        failed.extend(kata_missing(kata, evidence));
     }
     match &evidence.node {
-        None => reasons.push("no server has seen this node yet".into()),
+        None => failed.add(ConditionCode::NodeNotReady.because("no server has seen this node yet")),
         Some(node) => {
             if !node.ready {
-                reasons.push("its Node object is not Ready".into());
+                failed.add(ConditionCode::NodeNotReady.because("its Node object is not Ready"));
             }
             // Other taints are no fault: an operator may have set them, for example for maintenance.
             for taint in &manifest.taints {
                 if !node.taints.contains(taint) {
-                    reasons.push(format!("taint {taint} is missing from its Node object"));
+                    failed.add(
+                        ConditionCode::TaintMissing
+                            .because(format!("taint {taint} is missing from its Node object")),
+                    );
                 }
             }
         }
     }
-    reasons
+    failed.extend(gpu_fault(manifest, evidence).map(|why| ConditionCode::GpuUnusable.because(why)));
+    failed
 }
 
 /// Why a GPU host cannot use its GPU. `None` if it has no GPU, like virtual machines that replace GPU hosts.
@@ -78,10 +96,14 @@ fn gpu_fault(manifest: &Manifest, evidence: &Evidence) -> Option<String> {
 }
 
 /// Another version than the wanted one is no fault: it works until an upgrade has brought the new one.
-fn kata_missing(wanted: &Kata, evidence: &Evidence) -> Option<String> {
-    let Some(kata) = &evidence.kata else { return Some("Kata is not installed yet".into()) };
+fn kata_missing(wanted: &Kata, evidence: &Evidence) -> Option<Condition> {
+    let Some(kata) = &evidence.kata else {
+        return Some(ConditionCode::KataMissing.because("Kata is not installed yet"));
+    };
     if !kata.files || !kata.handler {
-        return Some("Kata's files or its containerd configuration were modified".into());
+        return Some(
+            ConditionCode::KataMissing.because("Kata's files or its containerd configuration were modified"),
+        );
     }
     kata.missing_device(wanted.require)
 }

@@ -2,6 +2,7 @@
 
 use crate::capability::{Capabilities, Capability};
 use crate::class::{Class, Fit};
+use crate::condition::{Condition, ConditionCode, Conditions};
 use crate::etcd::NodeSeen;
 use crate::gpu::GpuSeen;
 use crate::health::{CpuLoad, DiskHealth, Health, UnreadDisk};
@@ -12,7 +13,9 @@ use crate::settings::SettingsSeen;
 use crate::signed::{Kind, Statement};
 use crate::system::SystemsSeen;
 use crate::wire::{Growing, Wire, first};
-use alloc::{format, string::String, vec::Vec};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +49,10 @@ pub struct Status {
     pub state: Word,
     /// The step that runs now, such as `write`.
     pub step: Option<Progress>,
-    /// Why the node is not ready. On a ready node: what the agent refused of what the provisioner sent.
+    /// `None` from releases up to 0.2.0, so read [`Self::conditions`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conditions: Option<Conditions>,
+    /// The conditions as sentences, for those releases. They derive [`Self::derive_warnings`] themselves.
     #[serde(deserialize_with = "first::<256, _, _>")]
     pub reasons: Vec<String>,
     pub arch: Arch,
@@ -110,14 +116,35 @@ impl Status {
         self.image.is_some() || self.adopted
     }
 
-    /// The warnings of the evidence, and a broken GPU driver on a node that is ready without it.
-    pub fn warnings(&self) -> Vec<String> {
+    /// The node's conditions. The sentences of an older agent have the code `other`.
+    pub fn conditions(&self) -> Conditions {
+        self.conditions.clone().unwrap_or_else(|| {
+            let reasons =
+                self.reasons.iter().map(|text| Condition::from_untyped(text, self.state != State::Ready));
+            reasons.chain(self.derive_warnings()).collect()
+        })
+    }
+
+    #[must_use]
+    pub fn with_conditions(self, conditions: Conditions) -> Self {
+        Self { reasons: conditions.to_lines(), conditions: Some(conditions), ..self }
+    }
+
+    /// The conditions that follow from the other fields: hardware, settings and the OS.
+    pub fn derive_warnings(&self) -> Conditions {
+        let mut found = self.evidence.warnings();
         let driver = self.evidence.gpu.as_ref().and_then(GpuSeen::driver_warning);
-        driver
-            .filter(|text| !self.reasons.contains(text))
-            .into_iter()
-            .chain(self.evidence.warnings())
-            .collect()
+        found.extend(driver.map(|text| ConditionCode::GpuHealth.because(text)));
+        let failures = self.evidence.settings.iter().flat_map(|seen| &seen.failures);
+        found.extend(failures.map(|text| ConditionCode::SettingsFailed.because(text)));
+        if let Some(node) = self.node.as_ref().filter(|_| self.needs_restart) {
+            let condition = ConditionCode::RebootRequired.because("updates of its OS need a reboot");
+            found.add(condition.with_hint(format!("muster node reboot {node}")));
+        }
+        if let Some(why) = self.systems.as_ref().and_then(|systems| systems.keeps_boot_image.as_ref()) {
+            found.add(ConditionCode::KernelPinned.because(format!("it cannot get a new kernel: {why}")));
+        }
+        found
     }
 }
 
@@ -195,7 +222,7 @@ pub struct SnapshotCopy {
 
 impl Evidence {
     /// What the owner should know about the hardware, and what to do.
-    pub fn warnings(&self) -> Vec<String> {
+    pub fn warnings(&self) -> Conditions {
         let gpus = self.gpu.iter().flat_map(GpuSeen::warnings);
         let unread = self.health.unread_disks.iter().map(UnreadDisk::warning);
         let restarts = self.health.unclean_restarts.filter(|count| *count > 0).map(|count| {
@@ -205,7 +232,10 @@ impl Evidence {
             )
         });
         let disks = self.health.disks.iter().filter_map(DiskHealth::warning);
-        gpus.chain(unread).chain(disks).chain(restarts).collect()
+        let mut found: Conditions = gpus.map(|text| ConditionCode::GpuHealth.because(text)).collect();
+        found.extend(unread.chain(disks).map(|text| ConditionCode::DiskHealth.because(text)));
+        found.extend(restarts.map(|text| ConditionCode::UncleanRestarts.because(text)));
+        found
     }
 }
 
@@ -249,16 +279,13 @@ pub struct KataSeen {
 }
 
 impl KataSeen {
-    /// Why no guest can start on this node, if it is required to start one. The text begins with the missing device.
-    pub fn missing_device(&self, require: KataRequire) -> Option<String> {
-        match require {
-            KataRequire::Kvm if !self.kvm => {
-                Some(format!("{KVM} is missing: enable virtualization in the firmware"))
-            }
-            KataRequire::Kvm if self.vsock == Some(false) => {
-                Some(format!("{VSOCK} is missing (hint: run modprobe vhost_vsock on the node)"))
-            }
-            KataRequire::Kvm | KataRequire::Files => None,
-        }
+    /// Why no guest can start on this node, if it is required to start one.
+    pub fn missing_device(&self, require: KataRequire) -> Option<Condition> {
+        let (device, hint) = match require {
+            KataRequire::Kvm if !self.kvm => (KVM, "enable virtualization in the firmware"),
+            KataRequire::Kvm if self.vsock == Some(false) => (VSOCK, "run modprobe vhost_vsock on the node"),
+            KataRequire::Kvm | KataRequire::Files => return None,
+        };
+        Some(ConditionCode::NoVirtualization.because(format!("{device} is missing")).with_hint(hint))
     }
 }

@@ -240,6 +240,8 @@ fn settings_are_read_with_and_without_new_fields() {
     growing("0.1.0/manifest-settings", 1, &manifest);
     status.evidence.settings.get_or_insert_default().failures.push("cannot load nbd".into());
     growing("0.1.0/status-settings", 1, &status);
+    let conditions = status.conditions();
+    assert_eq!(Vec::from_iter(conditions.iter().map(|it| it.code.as_str())), ["other", "settings-failed"]);
 }
 
 #[test]

@@ -13,6 +13,7 @@ use crate::node::run::accept::{self, first_manifest};
 use crate::state::{BootRecord, Root, STATUS};
 use crate::talk::Provisioner;
 use anyhow::{Context, bail};
+use muster_protocol::condition::{ConditionCode, Conditions};
 use muster_protocol::hello::Answer;
 use muster_protocol::ids::InstanceId;
 use muster_protocol::inventory::Inventory;
@@ -154,11 +155,11 @@ impl Joiner<'_> {
     fn status(&self, record: &BootRecord, why: &str) -> Status {
         let key = self.key.public().fingerprint();
         Status {
-            reasons: vec![why.into()],
             address: record.address.map(|cidr| cidr.address),
             sequence: uptime_ms(),
             adopted: true,
             ..blank_status(self.root.as_path(), key, record.boot, &self.inventory, &record.kernel_release)
         }
+        .with_conditions(Conditions::from_iter([ConditionCode::NeedsProvisioner.because(why)]))
     }
 }

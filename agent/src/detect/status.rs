@@ -26,6 +26,7 @@ pub(crate) fn blank_status(
         uptime_ms: uptime_ms(),
         state: State::Waiting.into(),
         step: None,
+        conditions: None,
         reasons: Vec::new(),
         arch: inventory.arch,
         // Only the provisioner knows the declared class: the boot image has no manifest.

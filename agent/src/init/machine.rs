@@ -24,6 +24,7 @@ use anyhow::Context;
 use muster_protocol::build_id::{self, BuildId};
 use muster_protocol::capability::Capabilities;
 use muster_protocol::class::{Class, classify};
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::hello::Hello;
 use muster_protocol::ids::{Digest, InstanceId, Mac, Number};
 use muster_protocol::inventory::Inventory;
@@ -219,16 +220,23 @@ impl Machine {
         let address = port_to(&ports, Some(provisioner.at().ip())).and_then(|port| port.address.as_ref());
         let marker = self.own_disk.as_ref().map(|own_disk| &own_disk.marker);
         let key = self.key()?.secret.public().fingerprint();
+        let failure = self.failure.iter().map(|text| ConditionCode::InstallFailed.because(text));
+        let code = match self.state {
+            State::Failed => ConditionCode::InstallFailed,
+            State::Waiting => ConditionCode::InstallWaits,
+            _ => ConditionCode::Starting,
+        };
+        let reason = self.reason.iter().map(|text| code.because(text));
         let status = Status {
             node: marker.map(|marker| marker.node.clone()),
             sequence: self.sequence,
             state: self.state.into(),
             step,
-            reasons: self.failure.iter().chain(&self.reason).cloned().collect(),
             address: address.map(|address| address.cidr.address),
             stages: self.timeline.stages().to_vec(),
             ..blank_status(Path::new("/"), key, self.boot, self.inventory()?, &self.kernel)
-        };
+        }
+        .with_conditions(failure.chain(reason).collect());
         let on_disk = marker.filter(|marker| marker.summary().installed).map(|marker| marker.order);
         let log = if self.failure.is_some() { self.log.kept() } else { Vec::new() };
         provisioner.report(&Report { status, installed: installed.or(on_disk), log }).await?;

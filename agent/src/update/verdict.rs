@@ -3,8 +3,8 @@
 use super::guard::Heartbeat;
 use muster_protocol::etcd::{EtcdMember, OtherMember};
 use muster_protocol::manifest::Manifest;
-use muster_protocol::ready::judge;
-use muster_protocol::status::{Evidence, State};
+use muster_protocol::ready::check_readiness;
+use muster_protocol::status::Evidence;
 use serde_json::Value;
 
 /// The node must stay ready for so long.
@@ -80,7 +80,7 @@ pub(crate) fn is_ready(manifest: &Manifest, evidence: &Evidence, node: &[u8], bo
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     node["status"]["nodeInfo"]["bootID"] == boot_id
         && conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
-        && judge(manifest, &Evidence { gpu: None, ..evidence.clone() }, false).0 == State::Ready
+        && check_readiness(manifest, &Evidence { gpu: None, ..evidence.clone() }).is_empty()
 }
 
 /// What a server sees of the other servers. Only a member with a quorum answers with a list.
@@ -190,7 +190,7 @@ mod tests {
     fn a_gpu_without_a_driver_does_not_hold_up_a_trial() {
         let manifest = Manifest { kata: None, class: Class::RtxHost, ..Cluster::new().manifest(4) };
         let evidence = Evidence { gpu: Some(GpuSeen::default()), ..a_ready_worker() };
-        assert_eq!(judge(&manifest, &evidence, false).0, State::Degraded);
+        assert!(!check_readiness(&manifest, &evidence).is_empty());
         assert!(is_ready(&manifest, &evidence, NODE, BOOT));
     }
 

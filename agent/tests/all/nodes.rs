@@ -143,10 +143,9 @@ fn check(root: &Root, status: &Status, key: &str, right: &str) -> Option<String>
     let is_on = status.evidence.health.wake_on_lan.is_some_and(|card| card.is_on);
     let wake = is_on.then(|| "wake-on-lan: on".to_owned());
     let (found, pattern) = match key {
-        "says" | "says_not" => (
-            [status.reasons.clone(), status.warnings(), Vec::from_iter(wake)].concat().join("\n"),
-            right.into(),
-        ),
+        "says" | "says_not" => {
+            ([status.conditions().to_lines(), Vec::from_iter(wake)].concat().join("\n"), right.into())
+        }
         "metric" => (metrics().unwrap_or_default(), right.into()),
         "resolv" => (file("/run/muster/resolv.conf"), format!("^nameserver {right}$")),
         // The gate takes `node-ip` from the boot record.

@@ -113,6 +113,7 @@ pub(crate) fn status() -> Status {
         uptime_ms: 61_000,
         state: State::Joining.into(),
         step: Some(Progress { step: "write".into(), done: 4 << 20, total: 500 << 20 }),
+        conditions: None,
         reasons: vec!["mini-pc-2 joins first".into()],
         arch: Arch::X86_64,
         declared: Some(Class::MiniPc),

@@ -58,6 +58,7 @@ pub(crate) fn blank_status(key: Fingerprint, state: State) -> Status {
         uptime_ms: 6_000,
         state: state.into(),
         step: None,
+        conditions: None,
         reasons: Vec::new(),
         arch: Arch::X86_64,
         declared: None,

@@ -33,11 +33,6 @@ impl Activity {
     pub fn summary(&self) -> String {
         self.progress().map_or_else(|| self.name.clone(), |progress| format!("{}, {progress}", self.name))
     }
-
-    /// The summary and the first reason, for commands that wait.
-    pub fn line(&self) -> String {
-        self.reasons.first().map_or_else(|| self.summary(), |why| format!("{}; {why}", self.summary()))
-    }
 }
 
 /// What is happening in this phase.

@@ -73,13 +73,16 @@ pub struct Explanation {
     /// What to look at next.
     pub next: Vec<String>,
     pub events: Vec<EventRow>,
+    /// `None` from releases up to 0.2.0, so ask [`Self::has_findings`].
+    #[serde(default)]
+    pub needs_attention: Option<bool>,
 }
 
 impl Explanation {
-    /// The only entry of `next` if the machine has no problem. The command line's exit code depends on this text.
+    /// The only entry of `next` if the machine has no problem. Releases up to 0.2.0 take their exit code from this text.
     pub const NOTHING_MISSING: &str = "nothing is missing";
 
     pub fn has_findings(&self) -> bool {
-        self.next != [Self::NOTHING_MISSING]
+        self.needs_attention.unwrap_or_else(|| self.next != [Self::NOTHING_MISSING])
     }
 }

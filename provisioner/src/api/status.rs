@@ -13,6 +13,7 @@ use super::usage::UsagePart;
 use muster_protocol::capability::{Capabilities, Capability};
 use muster_protocol::class::Fit;
 use muster_protocol::compat;
+use muster_protocol::condition::{ConditionCode, Conditions, Severity};
 use muster_protocol::etcd::EtcdMember;
 use muster_protocol::ids::{Role, Word};
 use muster_protocol::status::{Evidence, LocalVolume, Progress, State, Status};
@@ -106,6 +107,7 @@ pub struct ClusterPart {
     pub topology: String,
     /// `none`, `initialising` or `up`.
     pub state: String,
+    pub conditions: Conditions,
     /// How many servers `cluster.toml` lacks before the cluster is created.
     pub missing_servers: usize,
     /// Who makes or joins the cluster now.
@@ -152,6 +154,8 @@ pub struct MachinePart {
     pub role: Option<Word>,
     pub class: ClassPart,
     pub architecture: Option<String>,
+    /// Vendor and product, as its firmware names them.
+    pub model: Option<String>,
     /// As declared: by these the machine is recognised.
     pub macs: Vec<String>,
     /// As declared: Muster never installs it.
@@ -162,8 +166,11 @@ pub struct MachinePart {
     pub address: Option<String>,
     pub state: MachineState,
     pub step: Option<Progress>,
+    /// What every display shows. Symptoms of a planned change are left out.
+    pub conditions: Conditions,
+    /// For scripts: why it is not ready, as sentences, including those symptoms.
     pub reasons: Vec<String>,
-    /// What is wrong with its hardware, also if it is ready.
+    /// For scripts: its warnings, as sentences.
     pub warnings: Vec<String>,
     /// Why Wake-on-LAN cannot work. `None`: it may, or nothing is known.
     pub cannot_wake: Option<String>,
@@ -262,6 +269,7 @@ impl ClusterStatus {
 
     /// What the LAN leaves out and does not change, as it was known last.
     pub fn complete(&mut self, last: Self) {
+        self.cluster.topology = last.cluster.topology;
         let mut last: BTreeMap<String, MachinePart> =
             last.machines.into_iter().map(|machine| (machine.name.clone(), machine)).collect();
         for machine in &mut self.machines {
@@ -272,6 +280,8 @@ impl ClusterStatus {
             machine.architecture = machine.architecture.take().or(last.architecture);
             // `muster node wake` needs these when everything is off.
             machine.macs = last.macs;
+            machine.model = last.model;
+            machine.keeps_system |= last.keeps_system;
             machine.lost = last.lost;
             if machine.evidence.health.wake_on_lan.is_none() {
                 machine.cannot_wake = last.cannot_wake;
@@ -314,6 +324,15 @@ impl MachinePart {
         self.activity.as_ref().is_some_and(Activity::is_removed)
     }
 
+    /// The step of its planned change and what holds that up, for commands that wait.
+    pub fn describe_activity(&self) -> Option<String> {
+        let summary = self.activity.as_ref()?.summary();
+        let mut obstacles = self.conditions.clone();
+        obstacles.retain(|it| it.severity != Severity::Warning || it.code == ConditionCode::Download);
+        Some(obstacles.most_relevant().map_or_else(|| summary.clone(), |why| format!("{summary}; {why}")))
+    }
+
+    /// The sentences for `muster node explain`.
     pub fn shown_reasons(&self) -> &[String] {
         self.activity.as_ref().map_or(&self.reasons, |activity| &activity.reasons)
     }
@@ -337,7 +356,7 @@ impl MachinePart {
         (self.system, self.needs_restart) = (SystemPart::of(status, now_unix_ms), status.needs_restart);
         self.state = status.state.as_str().into();
         self.step = status.step.clone();
-        self.reasons.extend(status.reasons.iter().cloned());
+        self.conditions.extend(status.conditions());
         self.architecture = Some(status.arch.to_string());
         if let Some(address) = status.address {
             self.address = Some(address.to_string());
@@ -346,8 +365,6 @@ impl MachinePart {
         self.class.fit = status.fit.map(ClassFit::Fits).or(self.class.fit.take());
         self.evidence = status.evidence.clone();
         self.cordoned = status.evidence.node.as_ref().and_then(|node| node.cordoned);
-        self.warnings = status.warnings();
-        self.warnings.extend(status.evidence.settings.iter().flat_map(|seen| seen.failures.clone()));
         self.cannot_wake = status.evidence.health.wake_on_lan.and_then(|card| card.fault()).map(Into::into);
         self.stand_ins = status.stand_ins.clone();
         self.gpu = status.evidence.gpu.as_ref().map(ToString::to_string);

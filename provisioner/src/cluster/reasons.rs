@@ -10,9 +10,6 @@ use muster_protocol::manifest::Versions;
 use std::fmt;
 use std::net::Ipv4Addr;
 
-/// The status finds [`Wait::NotLeft`] by these words in an earlier answer to a machine.
-pub const NOT_LEFT: &str = "has not left the cluster yet";
-
 /// Makes an error enum from rows `Variant(field: Type) => "message" => "hint";`. The hint is optional. Both are format
 /// strings that see the fields, and may have arguments. `as` names the method of [`Hinted`] that joins them.
 macro_rules! reasons {
@@ -124,7 +121,7 @@ reasons! {
 
         // Before a disk is written.
         BeingRemoved(node: NodeName) => "{node} is being removed";
-        NotLeft(node: NodeName, work: Work) => "{node} {NOT_LEFT}: {}", work.doing();
+        NotLeft(node: NodeName, work: Work) => "{node} has not left the cluster yet: {}", work.doing();
         MayHaveBegun(node: NodeName) => "{node} may have started creating the cluster on its old disk"
             => "muster cluster init --abandon {node}";
         StillListed(node: NodeName, by: NodeName) => "{by} still lists {node} as a member of etcd" => "muster node reinstall {node}";

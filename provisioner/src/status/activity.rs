@@ -1,18 +1,24 @@
 //! Describes a planned change or a removed machine, so that neither looks like an outage. Pure.
 
 use crate::api::activity::{Activity, doing};
-use crate::api::change::{ChangePart, Phase};
-use crate::api::status::{MachinePart, MachineState};
+use crate::api::change::Phase;
+use crate::api::status::MachineState;
 use crate::cluster::phases::Work;
-use crate::cluster::reasons::{NOT_LEFT, Wait};
+use crate::cluster::reasons::Wait;
 use crate::config::checked::{MachineConfig, Os};
-use muster_protocol::hello;
+use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::ids::Role;
 use muster_protocol::status::State;
 use std::iter::successors;
 
+/// The change, and what holds it up.
+///
 /// `None` for a join, which has its own states. The steps are numbered as in the plan that the operator confirmed.
-pub(super) fn of_change(work: &Work, is_worker: bool, wait: Option<&Wait>) -> Option<Activity> {
+pub(super) fn of_change(
+    work: &Work,
+    is_worker: bool,
+    wait: Option<&Wait>,
+) -> Option<(Activity, Option<Condition>)> {
     let (name, first) = match work {
         Work::Init { .. } | Work::Join { .. } => return None,
         Work::Replace { .. } => ("reinstalling", Work::replace(false)),
@@ -30,13 +36,15 @@ pub(super) fn of_change(work: &Work, is_worker: bool, wait: Option<&Wait>) -> Op
     };
     let (steps, left) = (phases_from(first).len(), phases_from(work.clone()));
     let phase = *left.first()?;
-    Some(Activity {
+    let activity = Activity {
         name: name.into(),
         step: steps.saturating_sub(left.len()) + 1,
         steps,
         doing: doing(work.kind(), phase).into(),
-        reasons: wait.filter(|wait| !is_routine(wait, phase)).iter().map(ToString::to_string).collect(),
-    })
+        reasons: Vec::new(),
+    };
+    let obstacle = wait.filter(|wait| !is_routine(wait, phase));
+    Some((activity, obstacle.map(|wait| ConditionCode::ChangeWaits.because(wait.to_string()))))
 }
 
 /// It only repeats the step, or the step itself causes it.
@@ -49,49 +57,17 @@ fn is_routine(wait: &Wait, phase: Phase) -> bool {
     )
 }
 
-/// Whether the installer was only told to wait until this change has taken the node out of the cluster. That answer is
-/// some seconds old, so it may name an earlier step, or the command that the operator has just run.
-pub(super) fn waits_for(work: &Work, told: &hello::Wait) -> bool {
-    matches!(work, Work::Replace { .. })
-        && told.code == hello::wait::MEMBER_STILL_LISTED
-        && (work.leaves().is_some() || told.reason.contains(NOT_LEFT))
-}
-
-/// Adds the reasons of `part` that the change does not explain. `own` are those that the machine itself gave.
-pub(super) fn with_reasons(
-    activity: Activity,
-    part: &MachinePart,
-    own: &[String],
-    waits_for_it: bool,
-) -> Activity {
-    let is_explained = waits_for_it && part.state == MachineState::Reported(State::Waiting);
-    let unexplained = if is_explained { &[] } else { unexplained(&part.state, own) };
-    let phase = part.change.as_ref().map(ChangePart::reason);
-    let is_shown = |reason: &&String| {
-        Some(*reason) != phase.as_ref()
-            && !activity.reasons.contains(reason)
-            && (!own.contains(reason) || unexplained.contains(reason))
-    };
-    let others: Vec<String> = part.reasons.iter().filter(is_shown).cloned().collect();
-    // What holds the change up says more than that the machine is silent.
-    let reasons = if part.is_silent() { [activity.reasons, others] } else { [others, activity.reasons] };
-    Activity { reasons: reasons.concat(), ..activity }
-}
-
-fn unexplained<'a>(state: &MachineState, reasons: &'a [String]) -> &'a [String] {
-    match state {
-        MachineState::Reported(State::Waiting | State::Failed) => reasons,
-        // The first says since when. The others are as old as that.
-        MachineState::Silent => reasons.get(..1).unwrap_or_default(),
-        MachineState::Reported(_)
-        | MachineState::Unseen
-        | MachineState::Starting
-        | MachineState::Other(_) => &[],
-    }
+/// Whether this change is why the installer was told that the node is still a member. That answer is some seconds old, so
+/// the node may have left by now.
+pub(super) fn explains_membership(work: &Work, has_left: bool) -> bool {
+    matches!(work, Work::Replace { .. }) && (work.leaves().is_some() || has_left)
 }
 
 /// For a machine whose key was forgotten. `None` once it asks to be installed or adopted again.
-pub(super) fn of_removed(machine: &MachineConfig, state: &MachineState) -> Option<Activity> {
+pub(super) fn of_removed(
+    machine: &MachineConfig,
+    state: &MachineState,
+) -> Option<(Activity, Option<Condition>)> {
     let again = match (machine.os, state) {
         (_, MachineState::Reported(State::Netbooted | State::Waiting | State::Failed)) => return None,
         (Os::Muster, MachineState::Starting) => return None,
@@ -106,7 +82,8 @@ pub(super) fn of_removed(machine: &MachineConfig, state: &MachineState) -> Optio
     let why = format!(
         "it is not in the cluster (hint: {edit} cluster.toml, then muster apply; to add it again, {again})"
     );
-    Some(Activity { name: Activity::REMOVED.into(), reasons: vec![why], ..Activity::default() })
+    let activity = Activity { name: Activity::REMOVED.into(), ..Activity::default() };
+    Some((activity, Some(ConditionCode::Removed.because(why))))
 }
 
 #[cfg(test)]
@@ -117,7 +94,7 @@ mod tests {
 
     #[test]
     fn steps_are_counted_for_the_role_and_the_kind_of_change() {
-        let at = |work: Work, is_worker| of_change(&work, is_worker, None).unwrap().summary();
+        let at = |work: Work, is_worker| of_change(&work, is_worker, None).unwrap().0.summary();
         let member = Work::replace(false).back_to(LeavePhase::Member);
         assert_eq!(at(member, false), "reinstalling, step 6 of 9: removing its etcd member");
         assert_eq!(at(Work::replace(true), true), "reinstalling, step 1 of 5: evicting pods");
@@ -131,31 +108,21 @@ mod tests {
 
     #[test]
     fn a_member_that_is_still_listed_after_it_has_left_is_not_hidden() {
-        let told =
-            |why: Wait| hello::Wait { code: hello::wait::MEMBER_STILL_LISTED, reason: why.to_string() };
         let leaving = Work::replace(false);
-        let left =
-            successors(Some(leaving.clone()), |work| work.next(false)).find(|work| work.leaves().is_none());
-        let (left, name) = (left.unwrap(), || "a".parse().unwrap());
-        let (listed, early) =
-            (told(Wait::StillListed(name(), name())), told(Wait::NotLeft(name(), leaving.clone())));
-        assert!(waits_for(&leaving, &listed) && waits_for(&left, &early));
-        assert!(!waits_for(&left, &listed) && !waits_for(&Work::remove(false), &listed));
-        assert!(!waits_for(&leaving, &hello::Wait { code: hello::wait::WRONG_CLASS, ..listed }));
+        let mut phases = successors(Some(leaving.clone()), |work| work.next(false));
+        let left = phases.find(|work| work.leaves().is_none()).unwrap();
+        assert!(explains_membership(&leaving, false) && explains_membership(&left, true));
+        assert!(!explains_membership(&left, false) && !explains_membership(&Work::remove(false), false));
     }
 
     #[test]
     fn only_what_the_step_itself_causes_is_left_out() {
         let differ = Wait::ListsDiffer("a".parse().unwrap(), "b".parse().unwrap());
         let shown = |phase, wait| {
-            of_change(&Work::replace(false).back_to(phase), false, Some(wait)).unwrap().reasons.len()
+            of_change(&Work::replace(false).back_to(phase), false, Some(wait)).unwrap().1.iter().count()
         };
         assert_eq!(shown(LeavePhase::Member, &differ), 0);
         assert_eq!(shown(LeavePhase::Check, &differ), 1);
         assert_eq!(shown(LeavePhase::Member, &Wait::NoLeader), 1);
-        let reasons = ["first".to_owned(), "second".to_owned()];
-        let kept = ["degraded", "silent", "waiting", "failed"]
-            .map(|state| unexplained(&state.into(), &reasons).len());
-        assert_eq!(kept, [0, 1, 2, 2]);
     }
 }

@@ -1,56 +1,48 @@
 //! Finds the state of the cluster and of each machine for `muster status`.
 //!
-//! An agent that is heard reports its own state. This file adds `unseen`, `starting` and `silent` for the
+//! An agent that is heard reports its own state. `checks` adds `unseen`, `starting` and `silent` for the
 //! others. docs/commands.md explains all states.
 
+mod checks;
+
+use super::cluster_conditions::derive_cluster_conditions;
 use super::live::{LiveStatus, SILENT_MS};
-use super::observed::{NEWER_AGENT, Observed};
-use super::{activity, boot_failure, snapshots, timeline};
+use super::machine_conditions::{describe_install_wait, merge_conditions};
+use super::observed::Observed;
+use super::{activity, snapshots};
+use crate::api::activity::Activity;
 use crate::api::change::ChangePart;
 use crate::api::os_update::{FailedUpdatePart, RolloutPart};
 use crate::api::status::{
     API_VERSION, AdmissionPart, ClassFit, ClassPart, ClusterPart, ClusterStatus, EtcdPart, MachinePart,
     MachineState, OrderPart, PendingPart, ReportedPodData, StatusSource, stand_ins,
 };
-use crate::boot::table::BootTable;
 use crate::cluster::controller::Controller;
-use crate::cluster::evidence::lost_quorum;
-use crate::cluster::phases::Work;
 use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Cluster, FellBack, Rollout};
 use crate::config::checked::{MachineConfig, Os};
 use crate::config::read_network::networks_of_k3s;
 use crate::context::{Context, Now};
-use crate::machines::admission::take_over;
 use crate::machines::boot_table::boot_table;
 use crate::machines::discovery::Discovery;
-use crate::machines::failed_updates;
-use crate::machines::keys::is_server;
 use crate::machines::known::machine_row;
 use crate::machines::orders::newest_order;
-use crate::machines::recipes;
 use crate::machines::registries::registry_logins;
-use crate::machines::settings;
 use crate::machines::settings_rollout::{REPORT_LIFETIME_MS, SettingsRollout};
 use crate::machines::window::Window;
+use crate::machines::{failed_updates, recipes};
 use crate::recovery::backup::schedule::Backups;
 use crate::recovery::freeze::Alarms;
 use crate::recovery::snapshot_watch::SnapshotWatch;
-use crate::store::rows::{BootTrace, MachineRow, OrderState, PendingKey, TIMELINES};
+use crate::store::rows::{MachineRow, OrderState, PendingKey, TIMELINES};
 use crate::store::{Read, StoreError};
-use muster_protocol::capability::Capability;
 use muster_protocol::class::{classify, fits};
-use muster_protocol::etcd::GateRecord;
+use muster_protocol::condition::{Condition, Conditions};
 use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::inventory::Inventory;
 use muster_protocol::status::{State, Status};
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::iter::successors;
-
-/// A key that asked within this time still claims its name; the time is saved once a minute.
-const CLAIMS_MS: u64 = 120_000;
-/// The slowest known machines need half of this from power-on, or from a restart, to the first word of the agent.
-const STARTING_MS: u64 = 300_000;
 
 /// Everything that the status is read from.
 pub struct Sources<'a> {
@@ -74,29 +66,22 @@ impl Sources<'_> {
         let mut machines = Vec::new();
         for machine in &config.machines {
             let row = machine_row(&view, &machine.name)?;
-            let mut part = self.machine_part(now, machine, &row, &table);
-            let status = self.observed.status(&machine.name);
-            let runs = status.is_some_and(Status::is_of_a_node);
-            if let Some(admitted) = row.admitted
-                && machine.role == Role::Server
-                && runs
-                && !is_server(config, &view, &machine.name)?
-            {
-                part.reasons.push(format!(
-                    "its key was admitted by an admission window, but no install is on record, so it cannot join the cluster (hint: muster node approve {} {})",
-                    machine.name,
-                    admitted.key.fingerprint()
-                ));
+            let mut part = self.machine_part(now, machine, &row);
+            let mut observed = self.check_presence(now, machine, &row, &table, &mut part);
+            observed.extend(self.check_membership(&view, now, machine, &row, &part)?);
+            observed.extend(self.check_agent(machine, &part));
+            observed.extend(new_settings.remove(&machine.name));
+            if self.waits_for_own_reinstall(&view, now, &machine.name, &part)? {
+                part.conditions = Conditions::default();
             }
-            part.warnings.extend(new_settings.remove(&machine.name));
-            part.warnings.extend(status.and_then(|status| settings::ignored(config, machine, status)));
-            let has_settings = config.kata_of(machine).is_some_and(|kata| !kata.settings.is_empty());
-            let kata = status.and_then(|status| status.evidence.kata.as_ref());
-            if has_settings && kata.is_some() && part.agent_lacks(Capability::KataSettings) {
-                part.warnings.push(
-                    "its agent is too old for the settings in [kata] (hint: muster apply --system, or muster adopt if it keeps its own OS)".into(),
-                );
+            if let Some((activity, condition)) = self.find_activity(machine, &row, &part) {
+                part.activity = Some(activity);
+                observed.extend(condition);
             }
+            merge_conditions(&mut part, observed);
+            // Scripts find the phase of a planned change among the reasons.
+            let phase = part.change.as_ref().filter(|_| part.activity.is_some()).map(ChangePart::reason);
+            part.reasons.splice(..0, phase);
             part.stages = view.get(TIMELINES, machine.name.as_str())?.unwrap_or_default();
             part.order = newest_order(&view, &machine.name)?.map(|row| OrderPart {
                 number: row.order.number.to_string(),
@@ -109,7 +94,7 @@ impl Sources<'_> {
         let copies = snapshots::copies(config, record, self.observed, now.mono_ms);
         let failed = failed_updates::current(&view, record)?;
         let behind = recipes::warnings(&view, config)?;
-        Ok(ClusterStatus {
+        let mut status = ClusterStatus {
             api_version: API_VERSION.into(),
             source: StatusSource::Provisioner,
             cluster: ClusterPart {
@@ -117,6 +102,7 @@ impl Sources<'_> {
                 id: self.cx.trust.cluster.to_string(),
                 topology: config.topology.word().into(),
                 state: cluster_word(&record.cluster).into(),
+                conditions: Conditions::default(),
                 missing_servers: config.missing_servers(),
                 lock: record.change.as_ref().map(|change| change.node.to_string()),
                 frozen: self.alarms.frozen(&view, now)?.map(|why| why.to_string()),
@@ -143,16 +129,12 @@ impl Sources<'_> {
             unknown_machines: self.observed.unknown(config, now),
             unapplied: None,
             machines,
-        })
+        };
+        status.cluster.conditions = derive_cluster_conditions(&status);
+        Ok(status)
     }
 
-    fn machine_part(
-        &self,
-        now: Now,
-        machine: &MachineConfig,
-        row: &MachineRow,
-        table: &BootTable,
-    ) -> MachinePart {
+    fn machine_part(&self, now: Now, machine: &MachineConfig, row: &MachineRow) -> MachinePart {
         let live = self.observed.live(&machine.name);
         let detected = row.inventory.as_ref().map(|inventory| classify(inventory, &self.cx.config.hardware));
         let address = machine.address.map(|cidr| cidr.address).or(row.address);
@@ -168,6 +150,7 @@ impl Sources<'_> {
                 }),
             },
             architecture: row.inventory.as_ref().map(|inventory| inventory.arch.to_string()),
+            model: row.inventory.as_ref().and_then(describe_model),
             address: address.map(|address| address.to_string()),
             macs: machine.macs.iter().map(ToString::to_string).collect(),
             keeps_system: machine.os == Os::Keep,
@@ -184,81 +167,24 @@ impl Sources<'_> {
         if let Some(live) = live {
             self.add_live(now, &mut part, live);
             part.pod_data = pod_data(live).filter(|_| row.admitted.is_some());
-        } else if part.last_seen_unix_ms.is_some() {
-            part.state = MachineState::Silent;
-            part.reasons.push("not seen since the provisioner started".into());
-        }
-        if machine.os == Os::Keep && row.admitted.is_none() && row.pending.is_empty() {
-            part.reasons = vec![not_adopted(&machine.name)];
-        }
-        let trace = self.observed.trace(machine, row);
-        let is_unheard = matches!(part.state, MachineState::Silent | MachineState::Unseen);
-        let (dhcp, heard) = (self.cx.config.provisioner.dhcp, part.last_seen_unix_ms);
-        let failure = trace
-            .filter(|_| is_unheard)
-            .and_then(|trace| boot_failure::reason(machine, dhcp, table, trace, heard, now.unix_ms));
-        if is_unheard && is_starting(now.unix_ms, trace, live) {
-            part.state = MachineState::Starting;
-            part.reasons = Vec::from_iter(failure.is_none().then(|| "its agent is not running yet".into()));
-        }
-        // From here on, the reasons are the provisioner's.
-        let own = part.reasons.clone();
-        part.boot_failure.clone_from(&failure);
-        part.reasons.splice(..0, failure);
-        let claims = |pending: &&PendingKey| now.unix_ms.saturating_sub(pending.last_unix_ms) < CLAIMS_MS;
-        if let Some(other) = row.pending.iter().filter(|_| row.admitted.is_some()).find(claims) {
-            let key = other.key.fingerprint();
-            part.reasons.push(format!(
-                "another machine claims this name with key {key} (hint: if it is the replacement, {})",
-                take_over(machine, key)
-            ));
         }
         part.cordoned = self.cluster.is_cordoned(now.mono_ms, &machine.name);
         part.change = self.change_part(machine);
-        let work = self.cluster.record().change_of(&machine.name).map(|change| &change.work);
-        let joins = matches!(work, Some(Work::Init { .. } | Work::Join { .. }));
-        let leaves = part.change.as_ref().filter(|_| !joins);
-        if let Some(change) = leaves {
-            part.reasons.insert(0, change.reason());
-        }
-        // Why k3s does not start is of interest once the installed system runs.
-        let runs = matches!(
-            part.state,
-            MachineState::Reported(State::Installed | State::Joining | State::Ready | State::Degraded)
-        );
-        if runs
-            && leaves.is_none()
-            && let Some(why) = self.cluster.waiting().get(&machine.name)
-        {
-            part.reasons.push(why.to_string());
-        }
-        if self.cluster.quorum().is_lost(now.mono_ms) && self.has_member(now, &machine.name) {
-            part.reasons.insert(0, lost_quorum(self.cluster.servers(), now.mono_ms).to_string());
-        }
-        // An agent often repeats the reason that the provisioner gave it.
-        let mut seen = BTreeSet::new();
-        part.reasons.retain(|reason| seen.insert(reason.clone()));
-        let wait = self.cluster.waiting().get(&machine.name);
-        let told = live.and_then(|live| live.hello.as_ref()?.wait.as_ref());
-        let waits_for_it = work.zip(told).is_some_and(|(work, told)| activity::waits_for(work, told));
-        part.activity =
-            match work.and_then(|work| activity::of_change(work, machine.role == Role::Worker, wait)) {
-                Some(change) => Some(activity::with_reasons(change, &part, &own, waits_for_it)),
-                None if row.is_removed() => activity::of_removed(machine, &part.state),
-                None => None,
-            };
         part
     }
 
-    /// It reports, and is one of several members of etcd.
-    fn has_member(&self, now: Now, name: &NodeName) -> bool {
-        let heard = self
-            .cluster
-            .servers()
-            .get(name)
-            .filter(|heard| now.mono_ms.saturating_sub(heard.at_ms) <= SILENT_MS);
-        let record = heard.map(|heard| &heard.report.record);
-        matches!(record, Some(GateRecord::Member { .. })) && self.cx.config.servers().count() > 1
+    /// The machine's planned change with what holds it up, or its removal.
+    fn find_activity(
+        &self,
+        machine: &MachineConfig,
+        row: &MachineRow,
+        part: &MachinePart,
+    ) -> Option<(Activity, Option<Condition>)> {
+        let wait = self.cluster.waiting().get(&machine.name);
+        let change = self.cluster.record().change_of(&machine.name);
+        change
+            .and_then(|change| activity::of_change(&change.work, machine.role == Role::Worker, wait))
+            .or_else(|| activity::of_removed(machine, &part.state).filter(|_| row.is_removed()))
     }
 
     fn change_part(&self, machine: &MachineConfig) -> Option<ChangePart> {
@@ -277,26 +203,14 @@ impl Sources<'_> {
         part.last_seen_unix_ms = Some(live.heard_unix_ms);
         part.key = part.key.take().or(Some(live.key.to_string()));
         let told = live.hello.as_ref().and_then(|hello| hello.wait.as_ref());
-        match live.status.as_ref().filter(|_| !live.has_rebooted) {
-            Some(status) => {
-                part.add_status(status, now.unix_ms);
-                // The hello is older than a status of the installed system.
-                if !status.is_of_a_node() {
-                    part.reasons.extend(told.map(|wait| wait.reason.clone()));
-                }
-            }
-            None => {
-                part.state = MachineState::Reported(told.map_or(State::Netbooted, |_| State::Waiting));
-                part.reasons.extend(told.map(|wait| wait.reason.clone()));
-            }
+        let status = live.status.as_ref().filter(|_| !live.has_rebooted);
+        // The hello is older than a status of the installed system.
+        if !status.is_some_and(Status::is_of_a_node) {
+            part.conditions.extend(told.map(describe_install_wait));
         }
-        if live.newer_agent {
-            part.reasons.insert(0, NEWER_AGENT.into());
-        }
-        if let Some(ms) = live.silent_for(now.mono_ms) {
-            part.reasons.insert(0, format!("not seen for {} s; it was {}", ms / 1000, part.state));
-            part.state = MachineState::Silent;
-            (part.step, part.usage) = Default::default();
+        match status {
+            Some(status) => part.add_status(status, now.unix_ms),
+            None => part.state = MachineState::Reported(told.map_or(State::Netbooted, |_| State::Waiting)),
         }
     }
 
@@ -324,12 +238,10 @@ pub fn not_adopted(name: &NodeName) -> String {
     format!("it keeps its own OS and is not adopted yet (hint: muster adopt {name} --ssh USER@HOST)")
 }
 
-/// A machine without a word from its agent is starting if it announced a restart or its firmware loads a boot file.
-fn is_starting(unix_ms: u64, trace: Option<&BootTrace>, live: Option<&LiveStatus>) -> bool {
-    let announced = live.filter(|live| live.restarts).map(|live| live.heard_unix_ms);
-    let last_heard = live.map_or(0, |live| live.heard_unix_ms);
-    let firmware = trace.and_then(timeline::newest).filter(|at| *at > last_heard);
-    announced.max(firmware).is_some_and(|since| unix_ms.saturating_sub(since) < STARTING_MS)
+fn describe_model(inventory: &Inventory) -> Option<String> {
+    let names: Vec<&str> =
+        inventory.dmi.vendor.iter().chain(&inventory.dmi.product).map(String::as_str).collect();
+    (!names.is_empty()).then(|| names.join(" "))
 }
 
 fn pending_part(pending: &PendingKey) -> PendingPart {

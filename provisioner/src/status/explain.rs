@@ -2,6 +2,7 @@
 
 use super::boot_failure::{Diagnosis, boots_disk, diagnose, without_outdated};
 use super::describe::Sources;
+use super::machine_conditions::hint_for_silence;
 use super::timeline;
 use crate::api::activity::Activity;
 use crate::api::history::Explanation;
@@ -33,7 +34,7 @@ struct BootFacts<'a> {
     activity: Option<&'a Activity>,
 }
 
-/// Verdict and next steps.
+/// Verdict and next steps. There are none if nothing is wrong.
 fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
     let step =
         |verdict: &str, next: &[&str]| (verdict.to_string(), next.iter().map(ToString::to_string).collect());
@@ -67,11 +68,14 @@ fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
     let spoke = facts.agent.is_some_and(|at| after_file.is_none_or(|file| at >= file));
     let may_be_off = matches!(facts.state, MachineState::Silent | MachineState::Starting);
     if spoke || (facts.agent.is_some() && !may_be_off) {
-        let verdict = facts
-            .activity
-            .map_or_else(|| format!("its agent is reporting: it is {}", facts.state), Activity::summary);
+        let verdict = match (facts.activity, facts.state) {
+            (Some(activity), _) => activity.summary(),
+            (None, MachineState::Silent) => "its agent has stopped reporting".into(),
+            (None, MachineState::Starting) => "it is restarting".into(),
+            (None, state) => format!("its agent is reporting: it is {state}"),
+        };
         let next = match (facts.reasons, facts.activity) {
-            ([], None) => vec![Explanation::NOTHING_MISSING.into()],
+            ([], None) => Vec::new(),
             // Scripts take exit code 0 to mean that the node is ready.
             ([], Some(_)) => vec!["wait until this operation has finished".into()],
             (reasons, _) => reasons.to_vec(),
@@ -82,7 +86,7 @@ fn infer(facts: &BootFacts<'_>) -> (String, Vec<String>) {
         if facts.row.last_seen_unix_ms > 0 {
             return step(
                 "it was known before, but has not been seen since the provisioner started",
-                &["is it powered on, and is its cable plugged in?"],
+                &[&hint_for_silence(facts.name.as_str(), false)],
             );
         }
         return step(
@@ -126,7 +130,9 @@ pub fn explain(sources: &Sources<'_>, now: Now, name: &NodeName) -> Result<Expla
         verdict = format!("{change}; {verdict}");
     }
     let events = events::of(&view, name.as_str())?;
-    Ok(Explanation { name: name.to_string(), verdict, next, events })
+    let needs_attention = Some(!next.is_empty());
+    let next = if next.is_empty() { vec![Explanation::NOTHING_MISSING.into()] } else { next };
+    Ok(Explanation { name: name.to_string(), verdict, next, events, needs_attention })
 }
 
 #[cfg(test)]

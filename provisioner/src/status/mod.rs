@@ -6,12 +6,16 @@ mod activity;
 mod boot_failure;
 /// Keeps the last packets of all boots for `muster support-bundle`.
 pub mod boot_log;
+/// The conditions of the cluster as a whole.
+pub mod cluster_conditions;
 /// Finds the state of each machine for `muster status`.
 pub mod describe;
 /// Finds out why a machine did not boot.
 pub mod explain;
 /// The last status of each machine, in memory.
 pub mod live;
+/// Which conditions a machine shows.
+pub mod machine_conditions;
 /// Owns what was seen of the machines since the provisioner started.
 pub mod observed;
 /// Says what an install would do, for `muster plan`.

@@ -30,7 +30,7 @@ const WORKER: &str = "[[machine]]\nname = \"two\"\nclass = \"mini-pc\"\nrole = \
     mac = [\"02:00:00:00:00:02\"]\ninstall = \"auto\"\n";
 const MARKUP: &str = "<img src=x onerror=\"document.title='run'\"><b>bold</b>&amp;";
 /// The worker's row. Each machine has a second one for its details.
-const TWO: &str = "#machines tbody tr:nth-child(3)";
+const TWO: &str = "#machines tbody:nth-of-type(2)";
 
 /// Its stdout goes into the file `address`.
 fn start_ui(home: &Home, mut command: std::process::Command) -> Child {
@@ -223,14 +223,14 @@ fn the_page_follows_a_machine_that_boots_fails_and_is_replaced() {
     (two.status.memory_available, two.status.memory_total) = (101 << 30, 120 << 30);
     (two.status.data_free, two.status.data_total) = (Some(800 << 30), Some(930 << 30));
     two.syncs(State::Degraded, None);
-    for text in ["one\tunknown", "two\t11.52", "of 16 CPUs", "\t101.0 GiB", "\t800.0 GiB", "of 930.0 GiB"] {
-        browser.shows("#usage", text);
+    for text in ["11.52 of 16 CPUs", "101.0 GiB", "800.0 GiB of 930.0 GiB"] {
+        browser.shows(TWO, text);
     }
     browser.shows(TWO, &format!("Next: {MARKUP}"));
     browser.shows(TWO, &format!("disk {MARKUP} is worn"));
     browser.shows("#versions", MARKUP);
     ["Tab", "Tab", "Enter"].into_iter().for_each(|key| browser.press(key));
-    browser.shows(&format!("{TWO} + tr"), &format!("{MARKUP} 900 ms"));
+    browser.shows(TWO, &format!("{MARKUP} 900 ms"));
     assert_eq!(browser.eval("document.querySelectorAll('img, b').length"), 0);
 
     site.operator("/v1/nodes/two/act", r#"{"action":"reinstall"}"#);
@@ -272,10 +272,10 @@ fn the_page_follows_a_machine_that_boots_fails_and_is_replaced() {
     let phone = json!({ "width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": false });
     browser.call("Emulation.setDeviceMetricsOverride", phone);
     let is_below = "(() => {
-        const [name, why] = ['tbody th', 'td.why'].map((it) => document.querySelector(`#machines ${it}`).getBoundingClientRect());
-        return why.top >= name.bottom - 1 && why.right <= 390;
+        const [name, disk] = ['tbody th', 'tbody td:nth-of-type(6)'].map((it) => document.querySelector(`#machines ${it}`).getBoundingClientRect());
+        return disk.top >= name.bottom - 1 && disk.right <= 390;
     })()";
-    assert_eq!(browser.eval(is_below), true, "on a phone, the reasons are below the name");
+    assert_eq!(browser.eval(is_below), true, "on a phone, the disk is below the name");
 
     site.ui.kill();
     browser.shows("#lost", "muster ui does not answer");

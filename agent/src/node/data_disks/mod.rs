@@ -17,6 +17,7 @@ use crate::disk::busy;
 use crate::state::{Root, StateError};
 use fault::Fault;
 use mount_point::Mount;
+use muster_protocol::condition::{ConditionCode, Conditions};
 use muster_protocol::data_disk::{DataDisk, real_path};
 use muster_protocol::hint::in_one_line;
 use muster_protocol::inventory::{Disk, DiskId};
@@ -115,8 +116,8 @@ impl Attempt {
 }
 
 impl DataDisksSeen {
-    pub(crate) fn faults(&self) -> impl Iterator<Item = String> {
-        self.faults.iter().map(|(_, line)| line.clone())
+    pub(crate) fn conditions(&self) -> Conditions {
+        self.faults.iter().map(|(_, line)| ConditionCode::DataDiskUnusable.because(line)).collect()
     }
 
     /// Call this outside of trial boots.

@@ -5,12 +5,12 @@ use crate::net::arp;
 use crate::node::boot_info::MachineInfo;
 use crate::node::k3s::certificates;
 use crate::node::k3s::gate::local::LocalState;
-use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
 use muster_protocol::capability::Capabilities;
-use muster_protocol::class::{Fit, fits};
+use muster_protocol::class::fits;
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::manifest::{KataRequire, Manifest};
-use muster_protocol::ready::judge;
+use muster_protocol::ready::{check_readiness, decide_state};
 use muster_protocol::status::{EtcdSeen, Evidence, K3sSeen, KataSeen, State, Status};
 
 fn evidence(local: &LocalState, seen: &Seen, memory: &Memory, now_ms: u64) -> Evidence {
@@ -61,40 +61,18 @@ pub(super) fn status(
 ) -> Status {
     let manifest = local.manifest.get();
     let evidence = evidence(local, seen, memory, now_ms);
-    let (mut state, mut reasons) = judge(manifest, &evidence, memory.was_ready);
-    let problems = &memory.problems;
-    if state == State::Ready {
-        // Even a ready node reports changes that it refused, and a lease that it has lost.
-        reasons = problems.lines(|about| {
-            use Topic::{Lease, Manifest, Registries, Roster, Slot, Vip};
-            matches!(about, Lease | Manifest | Roster | Registries | Slot | Vip)
-                || matches!(about, Topic::Files | Topic::Kata | Topic::KataDeploy | Topic::Shm)
-        });
-    } else {
-        let away = problems.lines(|about| about == Topic::Provisioner);
-        // Before k3s was started, the node needs the provisioner, so that comes first.
-        let (first, last) = if local.saved.started { (vec![], away) } else { (away, vec![]) };
-        reasons = [first, problems.lines(|about| about != Topic::Provisioner), reasons, last].concat();
-    }
-    if let Some(problem) =
-        seen.certificates_end.and_then(|end| certificates::problem(end, manifest, unix_ms() / 1000))
-    {
-        reasons.push(problem);
-        if state == State::Ready {
-            state = State::Degraded;
-        }
-    }
-    for (at, fault) in seen.data_disks.faults().enumerate() {
-        reasons.insert(at, fault);
-        if state == State::Ready {
-            state = State::Degraded;
-        }
-    }
+    let mut conditions = check_readiness(manifest, &evidence);
+    let expiry = seen.certificates_end.and_then(|end| certificates::problem(end, manifest, unix_ms() / 1000));
+    conditions.extend(expiry.map(|text| ConditionCode::CertificatesExpire.because(text)));
+    conditions.extend(seen.data_disks.conditions());
+    let state = decide_state(&conditions, memory.was_ready);
+    conditions.extend(memory.problems.to_conditions(state == State::Ready, local.saved.started));
     let address = manifest.network.address.map(|cidr| cidr.address);
     if let (Some(address), Some(other)) = (address, machine.boot.clash) {
         let boot = &machine.boot;
         let gave_way = boot.firmware_key.is_some() && boot.address != manifest.network.address;
-        reasons.insert(0, if gave_way { arp::left_to(address, other) } else { arp::clash(address, other) });
+        let text = if gave_way { arp::left_to(address, other) } else { arp::clash(address, other) };
+        conditions.add(ConditionCode::AddressConflict.because(text));
     }
     let fit = fits(manifest.class, manifest.detected.unwrap_or(machine.boot.detected)).ok();
     Status {
@@ -105,7 +83,8 @@ pub(super) fn status(
         uptime_ms: now_ms,
         state: state.into(),
         step: None,
-        reasons,
+        reasons: conditions.to_lines(),
+        conditions: Some(conditions),
         arch: machine.arch,
         declared: Some(manifest.class),
         detected: machine.boot.detected,
@@ -121,7 +100,7 @@ pub(super) fn status(
         adopted: machine.boot.adopted,
         manifest: Some(manifest.number),
         evidence,
-        stand_ins: stand_ins(manifest, fit),
+        stand_ins: stand_ins(manifest),
         memory_total: seen.usage.memory_total,
         memory_available: seen.usage.memory_available,
         data_free: seen.usage.data_free,
@@ -134,7 +113,7 @@ pub(super) fn status(
 }
 
 /// Everything on this node that is a stand-in.
-fn stand_ins(manifest: &Manifest, fit: Option<Fit>) -> Vec<String> {
+fn stand_ins(manifest: &Manifest) -> Vec<String> {
     let mut found: Vec<String> = manifest.k3s.stand_in.iter().map(|words| which_part("k3s", words)).collect();
     if let Some(kata) = &manifest.kata {
         found.extend(kata.stand_in.iter().map(|words| which_part("kata", words)));
@@ -144,10 +123,6 @@ fn stand_ins(manifest: &Manifest, fit: Option<Fit>) -> Vec<String> {
             }
             KataRequire::Kvm => {}
         }
-    }
-    match fit {
-        Some(Fit::DeclaredOnly) => found.push(format!("class {}: declared, not detected", manifest.class)),
-        Some(Fit::Detected) | None => {}
     }
     found
 }
@@ -164,6 +139,7 @@ fn which_part(part: &str, words: &str) -> String {
 mod tests {
     use super::*;
     use crate::node::k3s::units::UnitState;
+    use crate::node::run::problems::Topic;
     use crate::state::BootRecord;
     use crate::testing::{Cluster, a_boot, a_kata, node};
     use muster_protocol::etcd::NodeSeen;
@@ -198,9 +174,21 @@ mod tests {
     }
 
     #[test]
-    fn a_ready_node_has_no_reasons_whatever_troubled_it() {
+    fn a_ready_node_does_not_show_what_delayed_its_start() {
         let status = run(true, &ready_worker(), memory(&[(Topic::Gate, "there is no token here yet")]));
         assert_eq!((status.state, status.reasons.len()), (State::Ready.into(), 0));
+    }
+
+    #[test]
+    fn a_ready_node_warns_of_its_keys_clock_and_ports_and_has_nothing_blocking() {
+        let problems: Vec<_> = Topic::ALL.iter().map(|topic| (*topic, topic.word())).collect();
+        let status = run(true, &ready_worker(), memory(&problems));
+        let conditions = status.conditions();
+        for code in [ConditionCode::HostFiles, ConditionCode::Clock, ConditionCode::StatusPorts] {
+            assert!(conditions.has(code), "{code}: {conditions:?}");
+        }
+        assert_eq!(status.state, State::Ready);
+        assert_eq!(decide_state(&conditions, false), State::Ready);
     }
 
     #[test]
@@ -295,9 +283,12 @@ mod tests {
         let mut evidence = run(true, &ready_worker(), memory(&[])).evidence;
         for taints in [vec![], vec!["nvidia.com/gpu=absent:NoSchedule".to_owned()]] {
             evidence.node.as_mut().unwrap().taints = taints;
-            let (state, reasons) = judge(&manifest, &evidence, true);
-            assert_eq!(state, State::Degraded);
-            assert_eq!(reasons, ["taint nvidia.com/gpu=present:NoSchedule is missing from its Node object"]);
+            let failed = check_readiness(&manifest, &evidence);
+            assert_eq!(decide_state(&failed, true), State::Degraded);
+            assert_eq!(
+                failed.to_lines(),
+                ["taint nvidia.com/gpu=present:NoSchedule is missing from its Node object"]
+            );
         }
     }
 
@@ -305,17 +296,17 @@ mod tests {
     fn a_stand_in_is_told_for_the_part_that_it_is() {
         let mut manifest = Cluster::new().manifest(4);
         manifest.kata.as_mut().unwrap().stand_in = Some("placeholder files".into());
-        let told = stand_ins(&manifest, None);
+        let told = stand_ins(&manifest);
         assert_eq!(told[0], "kata: placeholder files");
         assert!(told.iter().all(|words| !words.contains("k3s")), "k3s is the real one: {told:?}");
         manifest.k3s.stand_in = Some("K3s v1.36.3: over Debian's etcd".into());
-        assert_eq!(stand_ins(&manifest, None)[0], "K3s v1.36.3: over Debian's etcd");
+        assert_eq!(stand_ins(&manifest)[0], "K3s v1.36.3: over Debian's etcd");
     }
 
     #[test]
     fn whatever_is_not_real_is_listed() {
         let stand_ins = run(true, &ready_worker(), memory(&[])).stand_ins;
-        assert!(stand_ins.iter().any(|text| text.contains("declared, not detected")), "{stand_ins:?}");
+        assert!(!stand_ins.concat().contains("class"), "an unlisted PC is real: {stand_ins:?}");
         assert!(stand_ins.iter().any(|text| text.contains("kata.require")), "{stand_ins:?}");
     }
 }

@@ -20,6 +20,8 @@ pub(super) fn write(root: &Root, manifest: &Manifest, boot: &BootRecord) -> Resu
         // Leaving removes the block from /etc/hosts, so it must not be written again.
         return if journal.leaving { Ok(()) } else { hosts::write(root, &names(manifest)) };
     }
+    // A failure of the other files must not keep a revoked key, nor a full /var the old names.
+    let keys = root.write_if_other(AUTHORIZED_KEYS, manifest.authorized_keys_file().as_bytes(), 0o600);
     let own = boot.address.map(|cidr| cidr.address);
     root.write_if_other(HOSTS, hosts(manifest, own).as_bytes(), 0o644)?;
     let dns = if manifest.network.dns.is_empty() { &boot.dns } else { &manifest.network.dns };
@@ -27,8 +29,7 @@ pub(super) fn write(root: &Root, manifest: &Manifest, boot: &BootRecord) -> Resu
     if !dns.is_empty() || !root.exists(RESOLV) {
         root.write_if_other(RESOLV, resolv(dns).as_bytes(), 0o644)?;
     }
-    root.write_if_other(AUTHORIZED_KEYS, manifest.authorized_keys_file().as_bytes(), 0o600)?;
-    Ok(())
+    keys.map(drop)
 }
 
 /// Writes the time servers of a lease, unless it has none or some are declared. Returns whether the file changed.

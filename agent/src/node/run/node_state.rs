@@ -7,6 +7,7 @@ use crate::node::k3s::gate::local::LocalState;
 use crate::node::report::lan::SharedStatus;
 use crate::node::report::stages::{BootStages, begins};
 use crate::node::run::prepare::Meter;
+use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
 use crate::node::run::{health, host_files, sandbox};
 use crate::state::Root;
@@ -52,6 +53,14 @@ impl NodeState {
         let memory =
             Memory { started_ms, timeline: BootStages::load(&root, &machine.boot), ..Memory::default() };
         Ok(Self { root, local, machine, shared, seen: Seen::default(), memory })
+    }
+
+    /// Repeats a write that has failed. Until it succeeds, a revoked SSH key may still work.
+    pub(super) fn retry_host_files(&mut self) {
+        if self.memory.problems.get(Topic::Hosts).is_some() {
+            let written = host_files::write(&self.root, self.local.manifest.get(), &self.machine.boot);
+            self.memory.problems.check(Topic::Hosts, written);
+        }
     }
 
     /// Builds the status, and records the stage `ready` when the node first reaches it.

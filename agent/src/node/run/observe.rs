@@ -192,7 +192,7 @@ mod tests {
         let local = LocalState::read(&root).unwrap();
         let mut memory = Memory::default();
         memory.problems.update(Topic::Gate, ask_gate(&root, &local).err().map(|refused| refused.why));
-        let shown = memory.problems.lines(|_| true);
+        let shown = memory.problems.to_conditions(false, true).to_lines();
         let expected = "k3s cannot start: found a SQLite datastore (server/db/state.db) (hint: back it up, then migrate it to etcd manually)";
         assert_eq!(shown, [expected]);
     }

@@ -1,11 +1,12 @@
-//! The node's current problems. The status contains them.
+//! The errors of the node service's parts, and which of them become conditions.
 
+use muster_protocol::condition::{ConditionCode, Conditions};
 use muster_protocol::hint::in_one_line;
 use muster_protocol::words;
 use std::collections::BTreeMap;
 
 words!(
-    /// What a problem is about. The status lists problems in this order.
+    /// The part of the service that has a problem. Each part sets and clears its own.
     Topic {
         Address = "address",
         Clock = "clock",
@@ -42,6 +43,47 @@ words!(
     }
 );
 
+/// When the status shows a problem. All of them are logged.
+enum Visibility {
+    Always(ConditionCode),
+    /// It can explain why the node is not ready. On a ready node it is routine, or left over from the start.
+    UnlessReady(ConditionCode),
+    LogOnly,
+}
+
+impl Topic {
+    fn visibility(self, has_started_k3s: bool) -> Visibility {
+        use ConditionCode as Code;
+        use Visibility::{Always, LogOnly, UnlessReady};
+        match self {
+            Self::Address | Self::Lease => Always(Code::Address),
+            Self::Clock => Always(Code::Clock),
+            Self::Files => Always(Code::Download),
+            Self::Hosts => Always(Code::HostFiles),
+            Self::Kata | Self::KataDeploy | Self::Shm => Always(Code::KataProblem),
+            Self::Lan => Always(Code::StatusPorts),
+            Self::Login | Self::Logins | Self::Registries => Always(Code::Registries),
+            Self::Manifest | Self::Roster => Always(Code::UpdateRefused),
+            Self::Leaving | Self::Numbers | Self::State | Self::Trial => Always(Code::StateFiles),
+            Self::Slot => Always(Code::OsSlot),
+            Self::Vip => Always(Code::VipUnavailable),
+            Self::Gate
+            | Self::Grant
+            | Self::Member
+            | Self::Record
+            | Self::SealedToken
+            | Self::Snapshot
+            | Self::Systemd
+            | Self::Token => UnlessReady(Code::StartRefused),
+            Self::Version => UnlessReady(Code::ClusterWaits),
+            Self::Provisioner if has_started_k3s => UnlessReady(Code::ProvisionerUnreachable),
+            Self::Provisioner => UnlessReady(Code::NeedsProvisioner),
+            // The clock's file only speeds up the next boot. Failed settings reach the status with the evidence.
+            Self::ClockFile | Self::Settings => LogOnly,
+        }
+    }
+}
+
 /// Current problems by topic, each in one line.
 #[derive(Debug, Default)]
 pub(super) struct Problems(BTreeMap<Topic, String>);
@@ -71,8 +113,17 @@ impl Problems {
         result.ok()
     }
 
-    /// The problems whose topic is `wanted`.
-    pub(super) fn lines(&self, wanted: impl Fn(Topic) -> bool) -> Vec<String> {
-        self.0.iter().filter(|(about, _)| wanted(**about)).map(|(_, text)| text.clone()).collect()
+    pub(super) fn get(&self, about: Topic) -> Option<&String> {
+        self.0.get(&about)
+    }
+
+    /// The problems that the status shows. On a ready node, none of them is blocking.
+    pub(super) fn to_conditions(&self, is_ready: bool, has_started_k3s: bool) -> Conditions {
+        let to_condition = |(about, text): (&Topic, &String)| match about.visibility(has_started_k3s) {
+            Visibility::Always(code) => Some(code.because(text)),
+            Visibility::UnlessReady(code) => (!is_ready).then(|| code.because(text)),
+            Visibility::LogOnly => None,
+        };
+        self.0.iter().filter_map(to_condition).collect()
     }
 }

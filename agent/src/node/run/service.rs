@@ -204,6 +204,11 @@ impl Service {
         node.seen.clock_is_right = self.clocks.are_right();
         let now_ms = uptime_ms();
         node.memory.problems.check(Topic::ClockFile, self.clocks.save(&node.root, now_ms));
+        // Only a reply of the provisioner measures the clock, and that may be off.
+        if is_synchronised() {
+            node.memory.problems.update(Topic::Clock, None);
+        }
+        node.retry_host_files();
         self.observer.observe_health(node, now_ms);
         now_ms
     }
@@ -237,6 +242,8 @@ impl Service {
         self.os_update
             .watch(&mut self.node, &self.observer.prober, self.uplink.is_answering(), &mut status)
             .await;
+        let warnings = status.derive_warnings();
+        status.conditions.get_or_insert_default().extend(warnings);
         status
     }
 
@@ -300,7 +307,7 @@ impl Service {
 
 /// The line that `systemctl status` shows.
 fn headline(status: Option<Status>) -> String {
-    let line = status.map(|status| match status.reasons.first() {
+    let line = status.map(|status| match status.conditions().most_relevant() {
         Some(reason) => format!("{}: {reason}", status.state),
         None => status.state.to_string(),
     });

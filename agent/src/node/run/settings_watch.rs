@@ -195,7 +195,7 @@ impl SettingsWatch {
                 node.local.manifest.get().node
             ));
         }
-        seen.failures.extend(node.memory.problems.lines(|topic| topic == Topic::Settings));
+        seen.failures.extend(node.memory.problems.get(Topic::Settings).cloned());
         seen.trial = Some(self.trials.verdict().into());
     }
 

@@ -144,10 +144,8 @@ impl Uplink {
             return;
         }
         let (root, local, memory) = (&node.root, &node.local, &mut node.memory);
-        let seen = match root.numbers() {
-            Ok(numbers) => numbers.seen(),
-            Err(error) => return memory.problems.error(Topic::Numbers, &error),
-        };
+        let Some(numbers) = memory.problems.check(Topic::Numbers, root.numbers()) else { return };
+        let seen = numbers.seen();
         let registries = Registries::new(root, local);
         let (sealed_tokens, logins, recipients) = match node.shared.roster() {
             // Other nodes get tokens after this server's own ones are complete.

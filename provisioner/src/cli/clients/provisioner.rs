@@ -11,6 +11,7 @@ use crate::cli::clock;
 use crate::cli::options::Common;
 use crate::cli::terminal::exit::{Code, Failure, Unreachable};
 use crate::cli::terminal::print;
+use crate::status::machine_conditions::add_missing_conditions;
 use anyhow::Context;
 use hyper::Method;
 use muster_identity::http::{Client as Http, RequestError, Response};
@@ -99,7 +100,9 @@ impl Client {
 
     /// This machine's part of the cluster's status.
     pub(crate) fn machine(&mut self, name: &NodeName) -> Result<MachinePart, Failure> {
-        find_machine(&self.get(routes::STATUS)?.machines, name).cloned()
+        let mut machine = find_machine(&self.get(routes::STATUS)?.machines, name)?.clone();
+        add_missing_conditions(&mut machine);
+        Ok(machine)
     }
 
     fn request(

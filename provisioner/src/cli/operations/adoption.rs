@@ -288,16 +288,19 @@ pub(crate) fn wait_until_ready(client: &mut Client, name: &NodeName, timeout_s: 
         if machine.state == MachineState::Reported(State::Ready) {
             return Ok(Break(format!("{name} is ready")));
         }
-        let now = match (&machine.step, machine.reasons.first()) {
+        let now = match (&machine.step, machine.conditions.most_relevant()) {
             (Some(step), _) => format!("installing {}", step.step),
-            (None, Some(reason)) => reason.clone(),
+            (None, Some(reason)) => reason.to_string(),
             (None, None) => machine.state.to_string(),
         };
         if machine.state != MachineState::Reported(State::Degraded) {
             well = Instant::now();
         }
         if well.elapsed() > DEGRADED_GRACE {
-            print::note(&format!("{name} is in the cluster, but degraded: {}", machine.reasons.join("; ")));
+            print::note(&format!(
+                "{name} is in the cluster, but degraded: {}",
+                machine.conditions.to_lines().join("; ")
+            ));
             return Err(Failure::findings());
         }
         Ok(Continue(format!("{name}: {now}")))

@@ -121,9 +121,9 @@ pub(crate) fn follow_renaming_change(
         if let Some(end) = end(&machine, action, last.as_ref(), changed.elapsed()) {
             return Ok(Break(format!("{name} is {}", end?)));
         }
-        let now = match (&machine.change, machine.step) {
-            (Some(change), _) => machine.activity.map_or_else(|| change.why.clone(), |it| it.line()),
-            (None, Some(step)) => step.step,
+        let now = match (&machine.change, &machine.step) {
+            (Some(change), _) => machine.describe_activity().unwrap_or_else(|| change.why.clone()),
+            (None, Some(step)) => step.step.clone(),
             (None, None) => machine.state.to_string(),
         };
         if machine.change.is_some() {
@@ -167,7 +167,7 @@ fn end(
         // A GPU host without a driver is also back.
         MachineState::Reported(State::Ready | State::Degraded) => Some(Ok(state.to_string())),
         _ if since > RETURN_TIMEOUT => {
-            let why = machine.reasons.first();
+            let why = machine.conditions.most_relevant();
             let state = why.map_or_else(|| state.to_string(), |why| print::state_and_reason(state, why));
             Some(Err(Unfinished::NotBack { name: name.clone(), state }))
         }

@@ -1,11 +1,10 @@
 //! Shows which nodes get another system, asks, and starts the rollout.
-//! Also the lines about systems in `muster status`.
 
 use super::old_agents;
 use super::pod_data::{PodFacts, drained};
 use super::progress::{self, AWAY, status_unless_away};
 use crate::api::change::ChangeKind;
-use crate::api::os_update::{ApplySystem, NodeSystemPlan, READY_WITHIN_S, SystemPart, SystemStep};
+use crate::api::os_update::{ApplySystem, NodeSystemPlan, READY_WITHIN_S, SystemStep};
 use crate::api::recipe::Recipe;
 use crate::api::routes;
 use crate::api::status::ClusterStatus;
@@ -18,6 +17,7 @@ use crate::cluster::reasons::Refusal;
 use crate::config::{self, ConfigError};
 use anyhow::anyhow;
 use clap::Args;
+use muster_protocol::condition::ConditionCode;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
 
@@ -221,57 +221,22 @@ fn evaluate_rollout(status: Option<&ClusterStatus>) -> Result<ControlFlow<String
 fn describe_rollout(status: &ClusterStatus) -> Option<String> {
     let changing = status.machines.iter().find_map(|machine| {
         let change = machine.change.as_ref().filter(|change| change.kind == ChangeKind::System)?;
-        let now = machine.activity.as_ref().map_or_else(|| change.why.clone(), |it| it.line());
+        let now = machine.describe_activity().unwrap_or_else(|| change.why.clone());
         Some(format!("{}: {now}", machine.name))
     });
     changing.or_else(|| {
         let next = status.cluster.rollout.left.first()?;
         let machine = status.machines.iter().find(|machine| machine.name == *next);
-        let why = machine.and_then(|machine| machine.reasons.last());
+        let why = machine.and_then(|machine| {
+            machine.conditions.find(ConditionCode::ClusterWaits).or(machine.conditions.most_relevant())
+        });
         Some(format!("{next} is next{}", why.map_or_else(String::new, |why| format!(": {why}"))))
     })
-}
-
-/// The lines below the table of `muster status`. Nodes with the same OS image share one, which is shown only
-/// with `verbose` or if the image is old.
-pub(crate) fn status_lines(status: &ClusterStatus, verbose: bool) -> Vec<String> {
-    let mut groups: Vec<(&SystemPart, Vec<&str>)> = Vec::new();
-    let mut notes = Vec::new();
-    for machine in &status.machines {
-        let name = machine.name.as_str();
-        if machine.needs_restart {
-            notes.push(format!("updates on {name} need a reboot (hint: muster node reboot {name})"));
-        }
-        let Some(system) = &machine.system else { continue };
-        notes.extend(
-            system.keeps_boot_image.iter().map(|why| format!("{name} cannot get a new kernel: {why}")),
-        );
-        match groups.iter_mut().find(|(known, _)| known.describe() == system.describe()) {
-            Some((_, names)) => names.push(name),
-            None => groups.push((system, vec![name])),
-        }
-    }
-    let line = |(system, names): &(&SystemPart, Vec<&str>)| {
-        let text = format!("OS image of {}: {}", names.join(", "), system.describe());
-        match system.is_old() {
-            true => format!("warning: {text} (hint: muster image build --fresh, then muster apply --system)"),
-            false => text,
-        }
-    };
-    let rollout = &status.cluster.rollout;
-    let left =
-        (!rollout.left.is_empty()).then(|| format!("OS update pending for {}", rollout.left.join(", ")));
-    let stopped = rollout.stopped.iter().map(|why| format!("warning: the rollout has stopped: {why}"));
-    let failed = rollout.failed.iter().map(|failed| format!("warning: {}", failed.describe()));
-    let behind = rollout.behind.iter().map(|why| format!("warning: {why}"));
-    let shown = groups.iter().filter(|(system, _)| verbose || system.is_old());
-    shown.map(line).chain(left).chain(stopped).chain(failed).chain(behind).chain(notes).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::status::MachinePart;
 
     fn planned(name: &str, step: SystemStep) -> NodeSystemPlan {
         NodeSystemPlan {
@@ -316,32 +281,5 @@ mod tests {
                 Code::TimedOut
             );
         }
-    }
-
-    #[test]
-    fn a_system_of_90_days_is_a_warning_and_one_of_unknown_age_is_none() {
-        let machine = |name: &str, version: &str, age_days| MachinePart {
-            name: name.into(),
-            system: Some(SystemPart { version: version.into(), age_days, ..SystemPart::default() }),
-            ..MachinePart::default()
-        };
-        let machines = vec![
-            machine("a", "d-2", Some(89)),
-            machine("b", "d-1", Some(90)),
-            machine("c", "d-2", Some(89)),
-            machine("d", "unknown", None),
-            MachinePart { name: "spark".into(), needs_restart: true, ..MachinePart::default() },
-        ];
-        let status = ClusterStatus { machines, ..ClusterStatus::default() };
-        assert_eq!(status_lines(&status, false).len(), 2, "only what needs attention");
-        assert_eq!(
-            status_lines(&status, true),
-            [
-                "OS image of a, c: d-2, 89 days old",
-                "warning: OS image of b: d-1, 90 days old (hint: muster image build --fresh, then muster apply --system)",
-                "OS image of d: unknown version, unknown age",
-                "updates on spark need a reboot (hint: muster node reboot spark)",
-            ]
-        );
     }
 }

@@ -7,6 +7,7 @@ use crate::cli::clock::pause;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
 use crate::cli::terminal::print;
+use crate::status::machine_conditions::add_missing_conditions;
 use std::ops::ControlFlow;
 use std::time::Instant;
 
@@ -45,7 +46,11 @@ pub(crate) const AWAY: &str = "the provisioner does not answer (hint: is `muster
 pub(crate) fn status_unless_away(client: &mut Client) -> Result<Option<ClusterStatus>, Failure> {
     match client.get(routes::STATUS) {
         Err(failure) if failure.is_transient() => Ok(None),
-        answer => answer.map(Some),
+        Err(failure) => Err(failure),
+        Ok(mut status) => {
+            status.machines.iter_mut().for_each(add_missing_conditions);
+            Ok(Some(status))
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Reads the cluster's status from the provisioner, or from the agents if the provisioner does not answer.
 
+use super::unapplied;
 use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart};
 use crate::cli::clients::credential::Credential;
@@ -8,7 +9,10 @@ use crate::cli::clients::provisioner::{self, Client};
 use crate::cli::options::Common;
 use crate::cli::terminal::exit::{Code, Failure, Unreachable};
 use crate::cli::terminal::print;
+use crate::status::cluster_conditions::derive_cluster_conditions;
+use crate::status::machine_conditions::add_missing_conditions;
 use anyhow::Context;
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::ids::NodeName;
 use std::time::Duration;
 
@@ -35,6 +39,20 @@ impl Watcher {
         let timeouts = default_timeouts(common)?;
         or_from_lan(common, Some(from_provisioner(common, &mut self.client, &timeouts)), true, &timeouts)
     }
+
+    /// As [`Self::look`], and with the edits of this host's `cluster.toml`.
+    pub(crate) fn read_for_display(&mut self, common: &Common) -> Result<ClusterStatus, Failure> {
+        let mut status = self.look(common)?;
+        add_unapplied_edits(common, &mut status, self.client.as_mut());
+        Ok(status)
+    }
+}
+
+/// The provisioner cannot add this condition, because the file is on the operator's host.
+pub(crate) fn add_unapplied_edits(common: &Common, status: &mut ClusterStatus, client: Option<&mut Client>) {
+    status.unapplied = unapplied::of_file(common, &status.cluster.name, client);
+    let condition = status.unapplied.as_ref().map(|it| ConditionCode::UnappliedEdits.because(&it.warning));
+    status.cluster.conditions.extend(condition);
 }
 
 /// Until the first nodes are known, only the provisioner can answer. It may be busy with their images.
@@ -94,7 +112,12 @@ pub(crate) fn or_from_lan(
 ) -> Result<ClusterStatus, Failure> {
     let credential = Credential::load(common)?;
     let roster = match provisioner {
-        Some(Ok(status)) => {
+        Some(Ok(mut status)) => {
+            // A provisioner up to release 0.2.0 sends no conditions.
+            status.machines.iter_mut().for_each(add_missing_conditions);
+            if status.cluster.conditions.is_empty() {
+                status.cluster.conditions = derive_cluster_conditions(&status);
+            }
             credential.remember_status(&status);
             return Ok(status);
         }
@@ -120,6 +143,7 @@ pub(crate) fn or_from_lan(
     if let Some(last) = credential.last_status() {
         status.complete(last);
     }
+    status.cluster.conditions = derive_cluster_conditions(&status);
     if !status.is_silent() {
         credential.remember_status(&status);
     }

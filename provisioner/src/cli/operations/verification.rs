@@ -7,10 +7,10 @@ mod plan;
 mod pods;
 mod run;
 
-use super::read_status::{self, Timeouts};
+use super::read_status::Watcher;
 use crate::api::status::{API_VERSION, MachinePart};
 use crate::cli::clients::kubernetes::{Access, Api};
-use crate::cli::clients::{lan, new_runtime};
+use crate::cli::clients::new_runtime;
 use crate::cli::options::{Common, Output};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
@@ -67,7 +67,9 @@ pub(crate) fn verify_cluster(common: &Common, timeout_s: u64, output: Output) ->
         RunError::Api(_) | RunError::NoAccount(_) => Failure::new(Code::TimedOut, error),
         RunError::Interrupted => Failure::new(Code::Failed, error),
     })?;
-    machines.iter().for_each(|machine| fail_without_kvm(&mut findings, &machine.name, &machine.reasons));
+    machines
+        .iter()
+        .for_each(|machine| fail_without_kvm(&mut findings, &machine.name, machine.evidence.kata.as_ref()));
     let result = overall(&findings);
     let report = Verified { api_version: API_VERSION, cluster: &access.cluster, result, checks: &findings };
     match output {
@@ -83,8 +85,7 @@ pub(crate) fn verify_cluster(common: &Common, timeout_s: u64, output: Output) ->
 
 /// What the agents report. It only explains why a check cannot run, so the checks also run if nobody answers.
 fn machines(common: &Common) -> Vec<MachinePart> {
-    let timeouts = Timeouts { provisioner: Duration::from_secs(1), lan: lan::ROUNDS };
-    read_status::read_brief_status(common, &timeouts).map(|status| status.machines).unwrap_or_default()
+    Watcher::default().look(common).map(|status| status.machines).unwrap_or_default()
 }
 
 /// Waits for a signal that ends this program.
@@ -162,6 +163,7 @@ mod tests {
 
     fn findings() -> Vec<CheckResult> {
         let finding = |node: &str, check, result, detail: &str| CheckResult {
+            lacks_kata_label: false,
             node: node.into(),
             check,
             result,

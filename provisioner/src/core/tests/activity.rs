@@ -65,7 +65,7 @@ fn a_machine_with_a_new_disk_does_not_repeat_the_step_that_it_waits_for() {
     assert_eq!(servers.world.wait_code(&worker), wait::MEMBER_STILL_LISTED);
     let is_repeated = |reasons: &[String]| reasons.iter().any(|why| why.contains("has not left the cluster"));
     let (part, explained) = shown(&servers);
-    assert!(is_repeated(&part.reasons) && !is_repeated(part.shown_reasons()), "{part:?}");
+    assert!(!is_repeated(&part.conditions.to_lines()), "{part:?}");
     assert!(explained.verdict.starts_with("reinstalling, step "), "{explained:?}");
 }
 

@@ -16,6 +16,7 @@ use crate::config::checked::{Config, MachineConfig};
 use crate::context::{Context, Now};
 use crate::store::rows::{COMMANDS, HELD_SETTINGS, SETTINGS_TRIAL, SettingsTrialRow};
 use crate::store::{Read, StoreError, Tx, events};
+use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::staged::{SettingsGroup, StagedSettings, is_working};
@@ -128,7 +129,7 @@ impl<'a> SettingsRollout<'a> {
     }
 
     /// A line for `muster status` for each node that has not confirmed the declared settings.
-    pub fn describe(&self, view: &impl Read) -> Result<BTreeMap<NodeName, String>, StoreError> {
+    pub fn describe(&self, view: &impl Read) -> Result<BTreeMap<NodeName, Condition>, StoreError> {
         let mut lines = BTreeMap::new();
         let trial = view.get(SETTINGS_TRIAL, TRIAL_KEY)?;
         if trial.is_none() && view.all(HELD_SETTINGS, HELD_PREFIX)?.is_empty() {
@@ -148,7 +149,10 @@ impl<'a> SettingsRollout<'a> {
                     .as_ref()
                     .map_or_else(|| "its turn".into(), RolloutWait::to_string),
             };
-            lines.insert(node.name.clone(), format!("new settings wait until {wait}"));
+            lines.insert(
+                node.name.clone(),
+                ConditionCode::SettingsPending.because(format!("new settings wait until {wait}")),
+            );
         }
         Ok(lines)
     }
@@ -158,7 +162,7 @@ impl<'a> SettingsRollout<'a> {
         view: &impl Read,
         trial: &SettingsTrialRow,
         node: &RolloutNode<'_>,
-    ) -> Result<String, StoreError> {
+    ) -> Result<Condition, StoreError> {
         let mut changes = Vec::new();
         if let Some(machine) = self.cx.config.machine(node.name) {
             let tried = self.next_step(view, machine)?.current;
@@ -171,13 +175,13 @@ impl<'a> SettingsRollout<'a> {
             false => format!("a change of {}", changes.join(", ")),
         };
         Ok(match (trial.has_failed, node.status) {
-            (true, _) => format!(
+            (true, _) => ConditionCode::SettingsFailed.because(format!(
                 "the rollout of {what} has stopped here (hint: fix cluster.toml, then run muster apply)"
-            ),
-            (false, Some(_)) => format!("trying {what}"),
-            (false, None) => format!(
+            )),
+            (false, Some(_)) => ConditionCode::SettingsPending.because(format!("trying {what}")),
+            (false, None) => ConditionCode::SettingsFailed.because(format!(
                 "it fell silent while trying {what} (hint: if it does not return in a few minutes, power-cycle it)"
-            ),
+            )),
         })
     }
 

@@ -110,7 +110,7 @@ mod tests {
         values.iter().for_each(|(key, value)| log[key] = serde_json::from_str(value).unwrap());
         let disks = vec![understand("nvme0", &log).unwrap()];
         let evidence = Evidence { health: Health { disks, ..Health::default() }, ..Evidence::default() };
-        evidence.warnings().iter().map(|text| text.split_once(" (hint: ").unwrap().0.into()).collect()
+        evidence.warnings().into_iter().map(|warning| warning.message).collect()
     }
 
     #[test]

@@ -83,7 +83,7 @@ mod tests {
         assert_eq!(start("b", 1), 0, "it was shut down");
         assert_eq!([start("c", 2), start("d", 3), start("e", 4)], [1, 2, 3]);
         let health = Health { unclean_restarts: Some(start("e", 8)), ..Health::default() };
-        let said = Evidence { health, ..Evidence::default() }.warnings();
+        let said = Evidence { health, ..Evidence::default() }.warnings().to_lines();
         assert!(said[0].starts_with("3 unclean restarts this week (hint: "), "{said:?}");
         assert_eq!(start("e", 10), 1);
         root.write(BOOTS, b"\x01{", 0o600).unwrap();

@@ -171,7 +171,12 @@ fn brief(status: &Status, nonce: [u8; 16]) -> Option<(NodeName, BriefStatus)> {
         uptime_ms: status.uptime_ms,
         state: status.state.clone(),
         step: status.step.as_ref().map(|progress| progress.step.clone()),
-        reason: status.reasons.first().map(|reason| shorten(reason, MAX_REASON)),
+        reason: status
+            .conditions()
+            .most_relevant()
+            .map(ToString::to_string)
+            .filter(|line| status.reasons.contains(line))
+            .map(|line| shorten(&line, MAX_REASON)),
         address: status.address,
         k3s_version: evidence.k3s.as_ref().map(|k3s| k3s.version.clone()),
         stand_ins: status.stand_ins.iter().map(|words| cut(words, MAX_STAND_IN)).collect(),

@@ -6,6 +6,7 @@
 use muster_protocol::health::{DiskHealth, GpuReadings, Health, Slow};
 use muster_protocol::ids::Role;
 use muster_protocol::status::{Evidence, State, Status};
+use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
 
 /// The content type of the metrics.
@@ -30,6 +31,7 @@ pub(crate) struct Extra {
 pub(crate) fn text(status: &Status, extra: &Extra) -> String {
     let mut text = Text::default();
     node(&mut text, status);
+    write_conditions(&mut text, status);
     let synchronized = u8::from(extra.clock_synchronized);
     text.one(
         "muster_clock_synchronized",
@@ -98,7 +100,7 @@ fn node(text: &mut Text, status: &Status) {
     text.one("muster_node_ready", "Whether the node passes its agent's readiness checks.", Some(ready));
     text.one(
         "muster_node_problems",
-        "Number of reasons why the node is not ready.",
+        "Number of reasons in the node's status. A ready node can have some.",
         Some(status.reasons.len()),
     );
     text.one("muster_node_uptime_seconds", "Time since boot.", Some(status.uptime_ms as f64 / 1e3));
@@ -115,6 +117,18 @@ fn node(text: &mut Text, status: &Status) {
         "Unclean restarts in the last seven days.",
         status.evidence.health.unclean_restarts,
     );
+}
+
+/// Messages are left out, because the metrics are public.
+fn write_conditions(text: &mut Text, status: &Status) {
+    const NAME: &str = "muster_node_condition";
+    let conditions = status.conditions();
+    let series: BTreeSet<_> = conditions.iter().map(|it| (it.code.as_str(), it.severity.word())).collect();
+    text.head(NAME, "1 for each condition that the node has.");
+    for (code, severity) in series {
+        // Alert rules set a label `severity` of their own.
+        text.sample(NAME, &[("code", code), ("level", severity)], 1);
+    }
 }
 
 fn k3s(text: &mut Text, status: &Status) {

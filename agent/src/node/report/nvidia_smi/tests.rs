@@ -2,8 +2,8 @@ use super::*;
 use crate::testing::{Cluster, Scratch, a_ready_worker, a_status, scratch, write_program};
 use muster_protocol::class::Class;
 use muster_protocol::manifest::Manifest;
-use muster_protocol::ready::judge;
-use muster_protocol::status::{Evidence, State, Status};
+use muster_protocol::ready::{check_readiness, decide_state};
+use muster_protocol::status::{Evidence, Status};
 
 /// `tests/fixtures/gpu` has a directory for each case, and beside it what `muster status` shows. `MUSTER_BLESS=1`
 /// rewrites that.
@@ -22,10 +22,15 @@ async fn each_state_of_a_gpu_host_has_its_own_words() {
         let gpu = settled(&root, &mut Gpus::new(&detect::inventory(&case).pci)).await;
         let manifest = Manifest { class, kata: None, ..Cluster::new().manifest(4) };
         let evidence = Evidence { gpu: Some(gpu.clone()), ..a_ready_worker() };
-        let (state, reasons) = judge(&manifest, &evidence, false);
+        let reasons = check_readiness(&manifest, &evidence);
+        let state = decide_state(&reasons, false);
         let said = format!(
             "{state}\n{}gpu: {gpu}\n",
-            reasons.iter().chain(&evidence.warnings()).map(|why| format!("{why}\n")).collect::<String>()
+            reasons
+                .iter()
+                .chain(evidence.warnings().iter())
+                .map(|why| format!("{why}\n"))
+                .collect::<String>()
         );
         let expected = case.with_extension("txt");
         if std::env::var_os("MUSTER_BLESS").is_some() {
@@ -34,7 +39,7 @@ async fn each_state_of_a_gpu_host_has_its_own_words() {
         assert_eq!(std::fs::read_to_string(&expected).unwrap_or_default(), said, "{name}");
         // On any other machine a GPU is an extra.
         let other = Manifest { class: Class::Generic, ..manifest };
-        assert_eq!(judge(&other, &evidence, false).0, State::Ready);
+        assert!(check_readiness(&other, &evidence).is_empty());
     }
 }
 
@@ -68,7 +73,7 @@ fn each_output_gives_its_sentence() {
             Output { has_run: true, text: line.clone(), failure: None }.judge(slot, &[]);
         let gpu = Gpu { readings, fault, ..Gpu::default() };
         let seen = GpuSeen { gpus: vec![gpu], ..GpuSeen::default() };
-        let said = Evidence { gpu: Some(seen), ..Evidence::default() }.warnings().concat();
+        let said = Evidence { gpu: Some(seen), ..Evidence::default() }.warnings().to_lines().concat();
         assert_eq!(said.split(" (hint: ").next(), Some(sentence), "{line}");
     }
 }
@@ -148,7 +153,7 @@ async fn each_gpu_is_judged_by_itself() {
         let seen = settled(&root, &mut gpus).await;
         assert_eq!(seen.driver_fault.is_none(), works, "{script}: {seen:?}");
         let evidence = Evidence { gpu: Some(seen.clone()), ..Evidence::default() };
-        let said = Status { evidence, ..a_status(4) }.warnings().concat();
+        let said = Status { evidence, ..a_status(4) }.derive_warnings().to_lines().concat();
         for (gpu, part) in seen.gpus.iter().zip(faults) {
             let fault = gpu.fault.as_deref().unwrap_or_default();
             assert!(fault.contains(part) && fault.is_empty() == part.is_empty(), "{script}: {gpu:?}");

@@ -1,6 +1,7 @@
 //! Renders the status of an installed node as a text box. Pure.
 
 use crate::console::{FIELD, frame, wrap};
+use muster_protocol::condition::{Condition, Severity};
 use muster_protocol::hint::Hinted;
 use muster_protocol::manifest::Manifest;
 use muster_protocol::status::{State, Status};
@@ -21,19 +22,16 @@ pub(in crate::node::run) struct Page {
 type Line = (&'static str, String);
 
 impl Page {
-    /// State, reasons and warnings are those that `muster status` gets from this node.
+    /// State and conditions are those that `muster status` gets from this node.
     pub(in crate::node::run) fn of_node(manifest: &Manifest, status: &Status) -> Self {
         let state = status.state.to_string().to_ascii_uppercase();
-        let reasons = status.reasons.iter().map(|reason| ("reason", Hinted::of_line(reason)));
-        let warnings = status.warnings();
-        let faults: Vec<_> =
-            reasons.chain(warnings.iter().map(|warning| ("warning", Hinted::of_line(warning)))).collect();
+        let conditions = Vec::from_iter(status.conditions());
 
         let head = [heading(manifest), field("state", &state, 1)].concat();
-        let next = next_step(manifest, status, &faults).map(|next| field("next step", &next, NEXT_LINES));
+        let next = next_step(manifest, status, &conditions).map(|next| field("next step", &next, NEXT_LINES));
         let tail = [next.unwrap_or_default(), details(manifest, status)].concat();
         let room = LINES.saturating_sub(head.len() + tail.len());
-        Self { state, text: frame(&[head, fault_lines(&faults, room), tail].concat()) }
+        Self { state, text: frame(&[head, condition_lines(&conditions, room), tail].concat()) }
     }
 
     /// Replaces the last status, which nobody keeps up to date any more.
@@ -66,27 +64,32 @@ fn heading(manifest: &Manifest) -> Vec<Line> {
 }
 
 /// The first hint. Without one, the command that shows more.
-fn next_step(manifest: &Manifest, status: &Status, faults: &[(&str, Hinted)]) -> Option<String> {
-    let hint = faults.iter().find_map(|(_, fault)| fault.hint.clone());
+fn next_step(manifest: &Manifest, status: &Status, conditions: &[Condition]) -> Option<String> {
+    let hint = conditions.iter().find_map(|condition| condition.hint.clone());
     let show = format!("run `muster node show {}` on the provisioner", manifest.node);
     let is_starting = status.state == State::Installed || status.state == State::Joining;
     let otherwise =
         if is_starting { format!("wait; if this lasts more than a few minutes, {show}") } else { show };
-    hint.or((!faults.is_empty()).then_some(otherwise))
+    hint.or((!conditions.is_empty()).then_some(otherwise))
 }
 
-/// As many faults as fit into `room` lines. The first one is cut if it is too long.
-fn fault_lines(faults: &[(&'static str, Hinted)], room: usize) -> Vec<Line> {
+/// As many conditions as fit into `room` lines. The first one is cut if it is too long.
+fn condition_lines(conditions: &[Condition], room: usize) -> Vec<Line> {
     let mut lines = Vec::new();
-    for (at, (name, fault)) in faults.iter().enumerate() {
-        let is_last = at + 1 == faults.len();
+    for (at, condition) in conditions.iter().enumerate() {
+        let name = match condition.severity {
+            Severity::Blocking | Severity::Progress => "reason",
+            Severity::Warning => "warning",
+            Severity::Info => "note",
+        };
+        let is_last = at + 1 == conditions.len();
         let free = room.saturating_sub(lines.len() + usize::from(!is_last));
-        let whole = field(name, &fault.message, usize::MAX);
+        let whole = field(name, &condition.message, usize::MAX);
         if at > 0 && whole.len() > free {
-            lines.push(("", format!("and {} more: see `muster status`", faults.len() - at)));
+            lines.push(("", format!("and {} more: see `muster status`", conditions.len() - at)));
             break;
         }
-        lines.extend(field(name, &fault.message, free));
+        lines.extend(field(name, &condition.message, free));
     }
     lines
 }
@@ -139,7 +142,7 @@ mod tests {
     use super::*;
     use crate::testing::{Cluster, a_kata, a_ready_worker, a_status};
     use muster_protocol::ids::Digest;
-    use muster_protocol::ready::judge;
+    use muster_protocol::ready::{check_readiness, decide_state};
     use muster_protocol::status::Evidence;
     use muster_protocol::system::{SystemId, SystemSeen, SystemsSeen};
     use proptest::prelude::*;
@@ -149,12 +152,12 @@ mod tests {
         let mut evidence =
             Evidence { k3s: a_status(4).evidence.k3s, kata: Some(a_kata()), ..a_ready_worker() };
         change(&mut evidence);
-        let (state, reasons) = judge(&Cluster::new().manifest(4), &evidence, was_ready);
+        let failed = check_readiness(&Cluster::new().manifest(4), &evidence);
         let id = SystemId { image: Digest([0xab; 32]), uki: Digest([2; 32]) };
         let running = SystemSeen { id, version: Some("debian-13.2".into()), built_at: None };
         Status {
-            state: state.into(),
-            reasons,
+            state: decide_state(&failed, was_ready).into(),
+            reasons: failed.to_lines(),
             evidence,
             agent_version: "0.1.0".into(),
             kernel: "6.12.48+deb13-amd64".into(),
@@ -175,7 +178,7 @@ mod tests {
         let mut crowded = worker(false, |evidence| *evidence = Evidence::default());
         let refused = "k3s cannot start: found a datastore that Muster did not create \x1b[2J(hint: is text)";
         crowded.reasons.insert(0, format!("{refused} (hint: muster node reinstall mini-pc-4 erases it)"));
-        crowded.reasons.extend(vec!["one more reason".to_owned(); 9]);
+        crowded.reasons.extend((1..=9).map(|n| format!("reason {n}")));
         (crowded.address, crowded.systems, crowded.stand_ins) = (None, None, vec!["k3s: stand-in".into()]);
         for (name, page) in [
             ("ready", page(worker(true, |_| {}))),
@@ -204,7 +207,7 @@ mod tests {
             let manifest = Manifest { node: "n".repeat(40).parse().unwrap(), ..Cluster::new().manifest(4) };
             let text = Page::of_node(&manifest, &status).text;
             prop_assert!(text.lines().count() <= 21, "{text}");
-            prop_assert!(["| reason", "| next step", "| Kata"].iter().all(|name| text.contains(name)), "{text}");
+            prop_assert!(["| warning", "| next step", "| Kata"].iter().all(|name| text.contains(name)), "{text}");
             for line in text.lines() {
                 prop_assert!(line.len() == 76 && line.bytes().all(|c| c == b' ' || c.is_ascii_graphic()), "{line}");
             }

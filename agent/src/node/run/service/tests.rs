@@ -9,6 +9,7 @@ use crate::node::run::round::{Action, Memory};
 use crate::state::{MANIFEST, Numbers, SEEN};
 use crate::testing::{Cluster, Newer, ROOT, Scratch, loopback, node, online_key, tls_acceptor};
 use muster_protocol::backup::BackupOffer;
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::grant::{self, Command};
 use muster_protocol::ids::{Cidr, Digest, InstanceId};
 use muster_protocol::manifest::{K3s, Manifest, Network};
@@ -48,7 +49,7 @@ async fn files_of_a_manifest_that_was_replaced_meanwhile_count_for_nothing() {
     for done in [failed, Ok(prepared_k3s())] {
         FileInstaller::finish(&mut service.node, old, &done);
         let Memory { has_files, problems, timeline, .. } = &service.node.memory;
-        assert!(!has_files && problems.lines(|_| true).is_empty() && !timeline.has("k3s"));
+        assert!(!has_files && problems.to_conditions(false, false).is_empty() && !timeline.has("k3s"));
     }
 
     FileInstaller::finish(&mut service.node, Cluster::number(11), &Ok(prepared_k3s()));
@@ -75,6 +76,26 @@ async fn a_manifest_for_newer_agents_is_reported_and_the_old_one_stays_in_force(
     assert!(accept(&mut service, news(cluster.sign(&next(12)))));
     assert_eq!(service.node.local.manifest.get(), &next(12));
     assert!(status(&mut service).reasons.iter().all(|why| !why.contains("newer agent")));
+}
+
+#[tokio::test]
+async fn a_failed_write_of_the_ssh_keys_is_reported_and_retried() {
+    let cluster = Cluster::new();
+    let root = node(&cluster, 4);
+    let mut service = started(&root, None).await;
+    let keys = root.path("/var/lib/muster/ssh/authorized_keys");
+    std::fs::remove_file(&keys).unwrap();
+    std::fs::create_dir(&keys).unwrap();
+    let next = Manifest { number: Cluster::number(11), ..cluster.manifest(4) };
+    let reply = SyncReply { manifest: Some(cluster.sign(&next)), ..SyncReply::default() };
+    accept::reply(&mut service.node, &reply, Some(1_800_000_000));
+    service.node.retry_host_files();
+    assert!(status(&mut service).conditions().has(ConditionCode::HostFiles));
+
+    std::fs::remove_dir(&keys).unwrap();
+    service.node.retry_host_files();
+    assert!(!status(&mut service).conditions().has(ConditionCode::HostFiles));
+    assert_eq!(std::fs::read_to_string(keys).unwrap(), next.authorized_keys_file());
 }
 
 /// A certificate authority like those of k3s.

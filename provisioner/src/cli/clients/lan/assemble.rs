@@ -9,11 +9,13 @@ use crate::cli::clients::credential::Credential;
 use crate::cli::clock::now_unix_ms;
 use crate::cli::terminal::print;
 use crate::cluster::reasons::Wait;
+use crate::status::machine_conditions::merge_conditions;
+use muster_protocol::condition::{Condition, ConditionCode, Conditions};
 use muster_protocol::ids::Role;
 use muster_protocol::lan::BriefStatus;
 use muster_protocol::quorum::LOST_MS;
 use muster_protocol::roster::Roster;
-use muster_protocol::status::{Progress, Status};
+use muster_protocol::status::{Progress, State, Status};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -40,17 +42,22 @@ pub(super) fn assemble(
             (None, Some((brief, from))) => from_brief(brief, *from),
             (None, None) => MachinePart {
                 state: MachineState::Silent,
-                reasons: vec!["did not answer on the LAN".into()],
                 address: member.address.map(|address| address.to_string()),
                 ..MachinePart::default()
             },
         };
+        let mut observed = Conditions::default();
+        if part.is_silent() {
+            let condition = ConditionCode::Silent.because("did not answer on the LAN");
+            observed.add(condition.with_hint("check its power and cable"));
+        }
         if quorum_is_lost && part.evidence.no_quorum_ms.is_some() {
-            part.reasons.insert(0, Wait::QuorumLost.to_string());
+            observed.add(ConditionCode::QuorumLost.because(Wait::QuorumLost.to_string()));
         }
         part.role = Some(member.role.into());
         part.key = Some(member.key.fingerprint().to_string());
         part.name = name;
+        merge_conditions(&mut part, observed);
         machines.push(part);
     }
     machines.sort_by_cached_key(|machine| print::name_order(&machine.name));
@@ -64,6 +71,7 @@ pub(super) fn assemble(
         cluster: ClusterPart {
             name: credential.trust.cluster_name.clone(),
             id: credential.trust.cluster.to_string(),
+            vip: roster.vip.map(|vip| vip.to_string()),
             ..ClusterPart::default()
         },
         etcd: etcd.map(|etcd| EtcdPart::of(&etcd.members, etcd.leader, etcd.cluster_id)).unwrap_or_default(),
@@ -90,7 +98,11 @@ fn from_brief(brief: &BriefStatus, from: SocketAddr) -> MachinePart {
         address: Some(brief.address.map_or_else(|| from.ip().to_string(), |address| address.to_string())),
         state: brief.state.as_str().into(),
         step: brief.step.clone().map(|step| Progress { step, done: 0, total: 0 }),
-        reasons: brief.reason.clone().into_iter().collect(),
+        conditions: brief
+            .reason
+            .iter()
+            .map(|text| Condition::from_untyped(text, brief.state != State::Ready))
+            .collect(),
         taints: brief.taints.clone(),
         stand_ins: brief.stand_ins.clone(),
         versions: Versions {

@@ -6,8 +6,9 @@ mod report;
 use crate::api::status::ClusterStatus;
 use crate::cli::clients::new_runtime;
 use crate::cli::clock::now_unix_ms;
-use crate::cli::operations::read_status::{Timeouts, default_timeouts, from_provisioner, or_from_lan};
-use crate::cli::operations::unapplied;
+use crate::cli::operations::read_status::{
+    Timeouts, add_unapplied_edits, default_timeouts, from_provisioner, or_from_lan,
+};
 use crate::cli::options::{Common, Output};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
@@ -27,13 +28,12 @@ pub(crate) struct StatusArgs {
     /// Query the nodes' agents instead of the provisioner
     #[arg(long)]
     lan: bool,
-    /// Also show every reason, etcd members, OS images, GPUs, Wake-on-LAN, backups and stand-ins
+    /// Also show every condition with its code, etcd members, OS images, GPUs, Wake-on-LAN, backups and stand-ins
     #[arg(short, long)]
     verbose: bool,
 }
 
 pub(crate) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
-    let full = args.output == Output::Json;
     let mut client = None;
     let mut ask = |timeouts: Timeouts| -> Result<ClusterStatus, Failure> {
         let mut status = match (!args.lan).then(|| from_provisioner(common, &mut client, &timeouts)) {
@@ -42,9 +42,9 @@ pub(crate) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
                     "the provisioner cannot report the status\nhint: muster status --lan queries the agents";
                 return Err(failure.into_error().context(what).into());
             }
-            provisioner => or_from_lan(common, provisioner, full, &timeouts)?,
+            provisioner => or_from_lan(common, provisioner, true, &timeouts)?,
         };
-        status.unapplied = unapplied::of_file(common, &status.cluster.name, client.as_mut());
+        add_unapplied_edits(common, &mut status, client.as_mut());
         Ok(status)
     };
     if !args.watch {
@@ -58,7 +58,9 @@ pub(crate) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
     let mut shown = String::new();
     loop {
         match ask(default_timeouts(common)?) {
-            Ok(status) if full => print::out(&format!("{}\n", serde_json::to_string(&status)?))?,
+            Ok(status) if args.output == Output::Json => {
+                print::out(&format!("{}\n", serde_json::to_string(&status)?))?
+            }
             Ok(status) => {
                 let text = report::text(&status, now_unix_ms(), args.verbose);
                 if std::io::stdout().is_terminal() {

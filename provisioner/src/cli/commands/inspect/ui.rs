@@ -93,7 +93,7 @@ fn open(credential: &Credential, address: &str) -> anyhow::Result<()> {
 fn answer_questions(common: &Common, asked: &mpsc::Receiver<oneshot::Sender<Bytes>>) {
     let mut watcher = Watcher::default();
     while let Ok(first) = asked.recv() {
-        let answer = match watcher.look(common) {
+        let answer = match watcher.read_for_display(common) {
             Ok(status) => json!({ "now_unix_ms": now_unix_ms(), "status": status }),
             Err(failure) => {
                 let (error, hints) = hint::with_causes(failure.into_error().as_ref());

@@ -6,7 +6,8 @@ use crate::api::spelling::counted;
 use Check::{Dns, Gpu, Kata, Network, Pod, Service};
 use Outcome::{Failed, Passed, Skipped};
 use Progress::Ended;
-use muster_protocol::manifest::{KVM, VSOCK};
+use muster_protocol::manifest::KataRequire;
+use muster_protocol::status::KataSeen;
 use muster_protocol::words;
 use serde::Serialize;
 use serde_json::Value;
@@ -41,6 +42,9 @@ pub(super) struct CheckResult {
     pub(super) result: Outcome,
     /// Why it failed or could not run, or what it found.
     pub(super) detail: String,
+    /// This is the check of Kata, and it was skipped because the Node is not labelled for it.
+    #[serde(skip)]
+    pub(super) lacks_kata_label: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -176,7 +180,8 @@ pub(super) fn judge(nodes: &[Node], seen: &Seen) -> Vec<CheckResult> {
         let has_gpu = (node.has_gpu || node.lacks_gpu) && node.image.is_ok();
         for (check, app) in CHECKS.into_iter().filter(|(check, _)| *check != Gpu || has_gpu) {
             let (result, detail) = verdict(check, node, &node.pod(app), &webs, seen);
-            findings.push(CheckResult { node: node.name.clone(), check, result, detail });
+            let lacks_kata_label = check == Kata && node.image.is_ok() && node.kata == Err(Skip::NoKata);
+            findings.push(CheckResult { node: node.name.clone(), check, result, detail, lacks_kata_label });
         }
     }
     findings
@@ -226,16 +231,12 @@ fn verdict(check: Check, node: &Node, name: &str, webs: &[&Node], seen: &Seen) -
     }
 }
 
-/// A sandbox node without KVM has no label, so the cluster shows it as one without Kata. Its agent's `reasons` tell.
-pub(super) fn fail_without_kvm(findings: &mut [CheckResult], node: &str, reasons: &[String]) {
-    let Some(reason) = reasons.iter().find(|reason| reason.starts_with(KVM) || reason.starts_with(VSOCK))
-    else {
-        return;
-    };
-    for finding in
-        findings.iter_mut().filter(|one| one.node == node && one.detail == Skip::NoKata.to_string())
-    {
-        (finding.result, finding.detail) = (Failed, reason.clone());
+/// A sandbox node without KVM has no label, so the cluster shows it as one without Kata. Its agent's evidence tells.
+pub(super) fn fail_without_kvm(findings: &mut [CheckResult], node: &str, kata: Option<&KataSeen>) {
+    let Some(missing) = kata.and_then(|kata| kata.missing_device(KataRequire::Kvm)) else { return };
+    for finding in findings.iter_mut().filter(|finding| finding.node == node && finding.lacks_kata_label) {
+        finding.result = Failed;
+        finding.detail = missing.to_string();
     }
 }
 
@@ -310,10 +311,16 @@ mod tests {
         let node = Node { lacks_gpu: true, kata: Err(Skip::NoKata), ..node(0) };
         let mut findings = judge(&[node], &Seen::default());
         assert!(findings[5].result == Failed && findings[5].detail.contains("offers no GPU"), "{findings:?}");
-        for (node, reason, result) in
-            [("a", "k3s is inactive", Skipped), ("b", KVM, Skipped), ("a", VSOCK, Failed)]
-        {
-            fail_without_kvm(&mut findings, node, &[reason.into()]);
+        for (node, kvm, result) in [("a", true, Skipped), ("b", false, Skipped), ("a", false, Failed)] {
+            let kata = KataSeen {
+                version: "4.1.0".into(),
+                files: true,
+                kvm,
+                vsock: None,
+                in_place_ms: 0,
+                handler: true,
+            };
+            fail_without_kvm(&mut findings, node, Some(&kata));
             assert_eq!((findings[4].check, findings[4].result), (Kata, result));
         }
     }
@@ -355,7 +362,13 @@ mod tests {
 
     #[test]
     fn nothing_checked_is_not_passed() {
-        let finding = |result| CheckResult { node: "a".into(), check: Pod, result, detail: String::new() };
+        let finding = |result| CheckResult {
+            node: "a".into(),
+            check: Pod,
+            result,
+            detail: String::new(),
+            lacks_kata_label: false,
+        };
         let all = |results: &[Outcome]| overall(&results.iter().copied().map(finding).collect::<Vec<_>>());
         assert_eq!(all(&[]), Skipped);
         assert_eq!(all(&[Skipped, Passed]), Passed);

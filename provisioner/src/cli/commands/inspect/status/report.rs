@@ -1,16 +1,13 @@
-//! Lays out `muster status` in 80 columns: a table of the machines, and below it what needs attention.
+//! Lays out `muster status` in 80 columns: the cluster's conditions, a table of the machines, and their conditions.
 
 #[cfg(test)]
 mod tests;
 
 use crate::api::activity::Activity;
-use crate::api::discovery::DiscoveryPart;
-use crate::api::history::UnknownMachines;
 use crate::api::status::{ClusterStatus, EtcdMemberPart, MachinePart, MachineState, StatusSource};
-use crate::boot::seen;
-use crate::cli::operations::os_update;
 use crate::cli::terminal::{print, wrap};
-use crate::cluster::reasons::Wait;
+use crate::status::cluster_conditions::find_vip_holders;
+use muster_protocol::condition::{Condition, Severity};
 use muster_protocol::status::State;
 
 const COLUMNS: [&str; 6] = ["NAME", "ROLE", "CLASS", "ARCH", "ADDRESS", "STATE"];
@@ -22,13 +19,20 @@ const STATE_WIDTH: usize = 15;
 pub(super) fn text(status: &ClusterStatus, now_unix_ms: u64, verbose: bool) -> String {
     let mut status = status.clone();
     status.machines.sort_by_cached_key(|machine| print::name_order(&machine.name));
-    let mut text: String = head(&status).iter().map(|line| wrap::message(line)).collect();
+    let mut text = wrap::message(&format_heading(&status));
+    for condition in status.cluster.conditions.iter() {
+        let prefix = if condition.severity == Severity::Warning { "warning: " } else { "" };
+        text.push_str(&wrap::message(&format!("{prefix}{}", format_condition(condition, verbose))));
+    }
     text.push_str(&table(&status.machines));
     let mut notes = grouped(&status.machines, |machine| reasons(machine, verbose));
-    // What a removed machine reported last needs no action.
+    let warnings = grouped(&status.machines, |machine| {
+        let warnings = machine.conditions.iter().filter(|it| it.severity == Severity::Warning);
+        warnings.map(|warning| format_condition(warning, verbose)).collect()
+    });
+    notes.extend(warnings.iter().map(|line| format!("warning for {line}")));
+    // What a removed machine reported last is outdated.
     status.machines.retain(|machine| !machine.is_removed());
-    notes.extend(warnings(&status));
-    notes.extend(os_update::status_lines(&status, verbose));
     if verbose {
         notes.extend(details(&status, now_unix_ms));
     } else if !status.stand_ins.is_empty() {
@@ -41,24 +45,24 @@ pub(super) fn text(status: &ClusterStatus, now_unix_ms: u64, verbose: bool) -> S
     text
 }
 
-fn head(status: &ClusterStatus) -> Vec<String> {
+fn format_heading(status: &ClusterStatus) -> String {
     let cluster = &status.cluster;
     if status.source == StatusSource::Lan {
-        return vec![format!("cluster {}, asked on the LAN, without the provisioner", cluster.name)];
+        return format!("cluster {}, asked on the LAN, without the provisioner", cluster.name);
     }
-    let state = if cluster.state == "none" { "not created yet" } else { cluster.state.as_str() };
+    let has = |severity| cluster.conditions.iter().any(|condition| condition.severity == severity);
+    let state = match cluster.state.as_str() {
+        "none" => "not created yet".into(),
+        _ if has(Severity::Blocking) => "needs attention".into(),
+        state if has(Severity::Warning) => format!("{state}, with warnings"),
+        state => state.into(),
+    };
     let lock = cluster.lock.as_ref().map(|holder| format!(", a change is in progress on {holder}"));
-    let mut lines =
-        vec![format!("cluster {} ({}): {state}{}", cluster.name, cluster.topology, lock.unwrap_or_default())];
-    if cluster.missing_servers > 0 {
-        lines.push(Wait::MissingServers(cluster.missing_servers).to_string());
-    }
-    lines.extend(cluster.frozen.iter().map(|why| format!("frozen, installs and joins are blocked: {why}")));
-    lines.extend(describe_discovery(&status.discovery).lines().map(String::from));
-    if let Some(until) = status.admission.until_unix_ms.filter(|_| status.admission.open) {
-        lines.push(format!("admission window open until {} UTC", print::date(until)));
-    }
-    lines
+    format!("cluster {} ({}): {state}{}", cluster.name, cluster.topology, lock.unwrap_or_default())
+}
+
+fn format_condition(condition: &Condition, shows_code: bool) -> String {
+    if shows_code { format!("[{}] {condition}", condition.code) } else { condition.to_string() }
 }
 
 fn table(machines: &[MachinePart]) -> String {
@@ -126,48 +130,18 @@ fn reasons(machine: &MachinePart, verbose: bool) -> Vec<String> {
         0 => format!("at step `{}`", step.step),
         total => format!("at step `{}`, {}%", step.step, u128::from(step.done).min(total) * 100 / total),
     }));
-    if machine.cordoned == Some(true) && machine.activity.is_none() {
-        lines.push(format!("cordoned (hint: muster node uncordon {name})"));
-    }
-    match machine.shown_reasons() {
-        [first, others @ ..] if others.len() > 1 && !verbose => {
-            lines.push(first.clone());
-            lines.push(format!("{} more reasons (hint: muster node show {name})", others.len()));
-        }
-        all => lines.extend_from_slice(all),
-    }
-    lines
-}
-
-fn warnings(status: &ClusterStatus) -> Vec<String> {
-    let cluster = &status.cluster;
-    let mut lines: Vec<String> = Vec::new();
-    for machine in &status.machines {
-        lines.extend(
-            machine.warnings.iter().map(|warning| format!("warning for {}: {warning}", machine.name)),
-        );
-    }
-    lines.extend(unknown(&status.unknown_machines));
-    let general = cluster
-        .unusable
-        .iter()
-        .chain(status.unapplied.as_ref().map(|unapplied| &unapplied.warning))
-        .chain(cluster.snapshot.as_ref().and_then(|snapshot| snapshot.warning.as_ref()));
-    lines.extend(general.map(|warning| format!("warning: {warning}")));
-    lines.extend(cluster.backup.as_ref().and_then(|backup| backup.warning.clone()));
-    lines.extend(vip(status).and_then(|(vip, holders)| match holders.len() {
-        0 => Some(format!(
-            "warning: no server has the API address {vip} (hint: servers of the first release need muster apply --system)"
-        )),
-        1 => None,
-        _ => Some(format!(
-            "warning: {} have the API address {vip} (hint: if this persists, allow VRRP, IP protocol 112, between them)",
-            holders.join(" and ")
-        )),
-    }));
-    for registry in cluster.registries.iter().filter(|registry| registry.login_unix_ms.is_none()) {
-        let host = &registry.host;
-        lines.push(format!("no password for {host} (hint: muster registry login {host})"));
+    let mut shown = machine.conditions.clone();
+    shown.retain(|condition| condition.severity != Severity::Warning);
+    // One cause usually makes several checks fail, and those have no next step of their own.
+    let cause = shown.most_relevant();
+    let is_detail = |it: &&Condition| it.is_blocking() && it.hint.is_none() && Some(*it) != cause;
+    let details = shown.iter().filter(is_detail).count();
+    let hides_details = details > 1 && !verbose;
+    lines.extend(
+        shown.iter().filter(|it| !(hides_details && is_detail(it))).map(|it| format_condition(it, verbose)),
+    );
+    if hides_details {
+        lines.push(format!("{details} more reasons (hint: muster node show {name})"));
     }
     lines
 }
@@ -184,9 +158,11 @@ fn details(status: &ClusterStatus, now_unix_ms: u64) -> Vec<String> {
     if !members.is_empty() {
         lines.push(format!("etcd: {}", members.join(", ")));
     }
-    if let Some((vip, holders)) = vip(status).filter(|(_, holders)| holders.len() == 1) {
-        lines.push(format!("API address: {vip}, on {}", holders[0]));
+    if let (Some(vip), [holder]) = (&status.cluster.vip, &*find_vip_holders(status)) {
+        lines.push(format!("API address: {vip}, on {holder}"));
     }
+    let images = grouped(&status.machines, |machine| machine.system.iter().map(|it| it.describe()).collect());
+    lines.extend(images.iter().map(|line| format!("OS image of {line}")));
     let gpus = grouped(&status.machines, |machine| machine.gpu.iter().cloned().collect());
     lines.extend(gpus.iter().map(|line| format!("GPU of {line}")));
     let cannot_wake = grouped(&status.machines, |machine| machine.cannot_wake.iter().cloned().collect());
@@ -198,47 +174,4 @@ fn details(status: &ClusterStatus, now_unix_ms: u64) -> Vec<String> {
     );
     lines.extend(status.stand_ins.iter().map(|stand_in| format!("stand-in: {stand_in}")));
     lines
-}
-
-/// The virtual address of the API, and the servers that hold it.
-fn vip(status: &ClusterStatus) -> Option<(&str, Vec<&str>)> {
-    let vip = status.cluster.vip.as_deref().filter(|_| !status.etcd.members.is_empty())?;
-    let holders = status.machines.iter().filter(|machine| machine.evidence.holds_vip && !machine.is_silent());
-    Some((vip, holders.map(|machine| machine.name.as_str()).collect()))
-}
-
-/// One line for the machines that `muster up` can add, and one for those that ask for a BIOS boot.
-fn unknown(UnknownMachines { count, macs, bios_count, bios_macs }: &UnknownMachines) -> Vec<String> {
-    let at_least = if *count >= seen::MOST { "at least " } else { "" };
-    let line = |count: usize, mut macs: Vec<String>, request: &str, hint: fn(&str) -> String| {
-        let (machines, them) = if count == 1 { ("machine", "it") } else { ("machines", "them") };
-        macs.extend((count > macs.len()).then(|| "...".into()));
-        let macs = macs.join(", ");
-        (count > 0).then(|| {
-            format!("{at_least}{count} unknown {machines} asked {request}: {macs} (hint: {})", hint(them))
-        })
-    };
-    let other_macs = macs.iter().filter(|mac| !bios_macs.contains(mac)).cloned().collect();
-    let others = line(count.saturating_sub(*bios_count), other_macs, "to boot", |them| {
-        format!("muster up adds {them}; muster node list --seen lists {them}")
-    });
-    let bios = line(*bios_count, bios_macs.clone(), "for a BIOS boot", |them| {
-        format!("Muster needs UEFI; set {them} to UEFI in the firmware, or to OVMF in the hypervisor")
-    });
-    others.into_iter().chain(bios).collect()
-}
-
-/// The lines for `muster status`.
-pub(crate) fn describe_discovery(part: &DiscoveryPart) -> String {
-    let open =
-        part.until_unix_ms.map(|until| format!("discovery window open until {} UTC\n", print::date(until)));
-    let waiting = (part.waiting > 0)
-        .then(|| format!("machines waiting to be added: {} (hint: muster discovery list)\n", part.waiting));
-    let not_started = (!part.not_started.is_empty()).then(|| {
-        format!(
-            "machines that downloaded the boot image but have not started it: {} (hint: turn Secure Boot off; then muster discovery close, and open)\n",
-            part.not_started.join(", ")
-        )
-    });
-    open.into_iter().chain(waiting).chain(not_started).collect()
 }

@@ -5,6 +5,8 @@ const TONES = new Map([
   ["ready", "good"], ["degraded", "bad"], ["failed", "bad"], ["silent", "bad"], ["waiting", "wait"], ["unseen", "idle"],
   ["removed", "idle"],
 ]);
+const SEVERITY_TONES = new Map([["blocking", "bad"], ["warning", "wait"], ["progress", "busy"], ["info", "idle"]]);
+const COLUMNS = ["Name", "State", "Role", "Address", "CPU load", "Memory available", "Disk free", "Kata", "GPU"];
 // The colour of a stage, what it means, and its stages. All others count as the start of the system.
 const GROUPS = [
   ["netboot", "network boot", ["dhcp", "boot-file"]],
@@ -56,8 +58,8 @@ const show = (id, ...children) => patch(document.getElementById(id), el("div", c
 const pill = (tone, text) => el(`span.pill.${tone}`, text);
 const tone = (state) => TONES.get(state) ?? "busy";
 const heading = (text) => set(el("th", text), { scope: "row" });
-const table = (columns, rows) =>
-  el("table", el("thead", el("tr", columns.map((column) => set(el("th", column), { scope: "col" })))), el("tbody", rows));
+const tableHead = (columns) => el("thead", el("tr", columns.map((column) => set(el("th", column), { scope: "col" }))));
+const table = (columns, rows) => el("table", tableHead(columns), el("tbody", rows));
 
 function span(ms) {
   const s = Math.max(ms, 0) / 1000;
@@ -69,10 +71,10 @@ function span(ms) {
 
 const ago = (now, then) => (now - then < 10000 ? "just now" : `${span(now - then)} ago`);
 
-// A reason ends with "(hint: ...)", or with a line "hint: ...".
-function reason(text, kind = "p") {
-  const [, what, hint] = /^(.*?) \(hint: (.*)\)$/s.exec(text) ?? /^(.*?)\nhint: (.*)$/s.exec(text) ?? [null, text];
-  return [el(kind, what), hint && nextStep(hint)];
+// The page has no rules about health: it shows the conditions that it gets, in their order.
+function renderCondition({ code, severity, message, hint }) {
+  return el(`div.notice.${SEVERITY_TONES.get(severity) ?? "wait"}`,
+    el("p", message, code && [" ", el("span.code.mono.dim", code)]), hint && nextStep(hint));
 }
 
 function nextStep(hint) {
@@ -80,29 +82,41 @@ function nextStep(hint) {
   return el("p.next", el("span.dim", "Next: "), isCommand ? el("code", hint) : hint);
 }
 
-// A planned change or a removal takes the place of the state and the reasons. "waiting" and "failed" need the operator.
+// A planned change or a removal takes the place of the state. "waiting" and "failed" need the operator.
 function withActivity(machine) {
   const { activity, state } = machine;
-  if (!activity) return machine;
-  const doing = activity.steps > 0 ? [`step ${activity.step} of ${activity.steps}: ${activity.doing}`] : [];
-  return { ...machine, state: ["waiting", "failed"].includes(state) ? state : activity.name, reasons: [...doing, ...activity.reasons] };
+  return !activity || ["waiting", "failed"].includes(state) ? machine : { ...machine, state: activity.name };
 }
 
-function why(machine) {
-  const { step, reasons, state, name } = machine;
-  const warnings = machine.warnings ?? [];
+// What the machine is doing, and its conditions. A healthy machine has neither.
+function renderNotes({ activity, step, conditions }) {
   const progress = step?.total > 0 && set(el("progress"), { max: step.total, value: step.done, "aria-label": step.step });
-  const needsHelp = ["unseen", "silent", "failed"].includes(state) && !reasons.some((text) => text.includes("hint: "));
-  const help = state === "unseen" ? "power it on and boot it from the network" : `muster node explain ${name}`;
-  const isCordoned = machine.cordoned && !machine.activity;
-  const isQuiet = !isCordoned && !step && !needsHelp && !reasons.length && !warnings.length;
-  return el("td.why",
+  return [
+    activity?.steps > 0 && el("p", `step ${activity.step} of ${activity.steps}: ${activity.doing}`),
     step && el("p", step.step, progress),
-    isCordoned && reason(`cordoned: no new pods start on it (hint: muster node uncordon ${name})`),
-    reasons.map((text) => reason(text)),
-    needsHelp && nextStep(help),
-    warnings.map((text) => reason(text, "p.warning")),
-    isQuiet && el("p.dim", state === "ready" ? "nothing to do" : "in progress"));
+    ...conditions.map(renderCondition),
+  ].filter(Boolean);
+}
+
+// A cell with a value, the whole that it is part of, and a bar for the share in use.
+function renderUsage(value, whole, used, format, formatWhole = format) {
+  if (value == null) return el("td.dim", "unknown");
+  if (!whole) return el("td", format(value));
+  const bar = set(el("meter"), { value: used / whole, high: 0.9, optimum: 0, "aria-label": "in use" });
+  return el("td", format(value), el("span.dim", ` of ${formatWhole(whole)}`), bar);
+}
+
+function renderCells({ state, role, address, usage, versions, gpu }) {
+  const space = (free, whole) => renderUsage(free, whole, whole - free, size);
+  const optional = (kind, text) => (text ? el(kind, text) : el("td.dim.none", "-"));
+  const cells = [
+    el("td.state", pill(tone(state), state)), el("td", role), optional("td.mono.dim", address),
+    renderUsage(usage.load, usage.cpus, usage.load, (load) => load.toFixed(2), (cpus) => (cpus === 1 ? "1 CPU" : `${cpus} CPUs`)),
+    space(usage.memory_available_bytes, usage.memory_bytes), space(usage.disk_free_bytes, usage.disk_bytes),
+    optional("td.mono", versions.kata), optional("td.gpu", gpu),
+  ];
+  // A phone has no room for the table's head, so each cell carries its label.
+  return cells.map((cell, at) => set(cell, { "data-label": COLUMNS[at + 1] }));
 }
 
 function details(machine, now) {
@@ -112,25 +126,25 @@ function details(machine, now) {
     ["MAC", machine.macs.join(", ")],
     ["no Wake-on-LAN", machine.cannot_wake],
     ["architecture", machine.architecture],
-    ["GPU", machine.gpu],
+    ["model", machine.model],
+    ["class", machine.class.declared],
     ["install order", machine.order && `${machine.order.number} (${machine.order.state}), disk ${machine.order.disk}`],
     ["taints", machine.taints.join(", ")],
     ["last boot", lastBoot(machine)?.stages.map((stage) => `${stage.step} ${span(stage.ms)}`).join(" · ")],
     ["stand-ins", machine.stand_ins.join("; ")],
   ];
-  const list = el("dl", facts.filter(([, value]) => value).map(([name, value]) => [el("dt", name), el("dd", value)]));
-  return set(el("td", list), { colspan: 6 });
+  return el("dl", facts.filter(([, value]) => value).map(([name, value]) => [el("dt", name), el("dd", value)]));
 }
 
 function machines(status, now) {
-  const rows = status.machines.map((machine) => {
+  const groups = status.machines.map((machine) => {
     const isOpen = opened.has(machine.name);
     const button = set(el("button", machine.name), { "data-name": machine.name, "aria-expanded": isOpen });
-    const row = el("tr", heading(button), el("td", pill(tone(machine.state), machine.state)), why(machine),
-      el("td", machine.role), el("td.dim", machine.class.declared), el("td.mono.dim", machine.address));
-    return [row, set(el("tr.details", isOpen && details(machine, now)), isOpen ? {} : { hidden: "" })];
+    const notes = [...renderNotes(machine), ...(isOpen ? [details(machine, now)] : [])];
+    return el("tbody", el("tr", heading(button), renderCells(machine)),
+      notes.length > 0 && el("tr.notes", set(el("td", notes), { colspan: COLUMNS.length })));
   });
-  return table(["Name", "State", "Reason and next step", "Role", "Class", "Address"], rows);
+  return el("table", tableHead(COLUMNS), groups);
 }
 
 function changes({ machines, cluster, source }) {
@@ -138,7 +152,7 @@ function changes({ machines, cluster, source }) {
   const step = (when, what) => el("li", el("span.dim", when), el("div", what));
   const now = machines.filter((machine) => machine.change).map(({ name, change, activity }) =>
     el("div", el("h3", `${name}: ${activity?.name ?? KINDS.get(change.kind) ?? change.kind}`),
-      el("ol.steps", step("now", reason(activity?.doing ?? change.why)), (change.next ?? []).map((what, at) => step(at ? "" : "then", what)))));
+      el("ol.steps", step("now", activity?.doing ?? change.why), (change.next ?? []).map((what, at) => step(at ? "" : "then", what)))));
   const others = machines.filter((machine) => !machine.change && machine.state !== "removed");
   const those = (text, is) => {
     const names = others.filter(is).map((machine) => machine.name);
@@ -150,7 +164,6 @@ function changes({ machines, cluster, source }) {
     those("Waiting for you", (machine) => machine.state === "waiting"),
     those("Still to join", (machine) => ["installed", "joining"].includes(machine.state)),
     those("OS update pending", (machine) => cluster.rollout.left.includes(machine.name)),
-    those("Updates need a reboot", (machine) => machine.needs_restart),
     those(`Not yet on k3s ${cluster.k3s}`, (machine) => machine.versions.k3s && machine.versions.k3s !== cluster.k3s),
   ].filter(Boolean);
   return all.length ? all : el("p.dim", "No changes are in progress or pending.");
@@ -219,16 +232,6 @@ function size(bytes) {
   return `${(Math.floor((bytes * 10) / unit) / 10).toFixed(1)} ${name}`;
 }
 
-function usage({ machines }) {
-  const cell = (value, whole, format, formatWhole = format) => value == null ? el("td.dim", "unknown")
-    : el("td", format(value), whole != null && [" ", el("span.dim", `of ${formatWhole(whole)}`)]);
-  const rows = machines.map(({ name, usage }) =>
-    el("tr", heading(name),
-      cell(usage.load, usage.cpus, (load) => load.toFixed(2), (cpus) => (cpus === 1 ? "1 CPU" : `${cpus} CPUs`)),
-      cell(usage.memory_available_bytes, usage.memory_bytes, size), cell(usage.disk_free_bytes, usage.disk_bytes, size)));
-  return table(["Name", "CPU load", "Memory available", "Disk free"], rows);
-}
-
 function versions({ machines }) {
   const hasSystem = machines.some((machine) => machine.system);
   const age = (days) => (days === 1 ? "1 day old" : `${days} days old`);
@@ -237,28 +240,16 @@ function versions({ machines }) {
       : el("td.dim", keeps_system ? "its own" : "-");
   const rows = machines.map((machine) =>
     el("tr", heading(machine.name), hasSystem && system(machine),
-      ["k3s", "kata", "kernel", "agent"].map((part) => el("td.mono", machine.versions[part] ?? "-"))));
-  return table(["Name", ...(hasSystem ? ["OS image"] : []), "k3s", "Kata", "Kernel", "Agent"], rows);
+      ["k3s", "kernel", "agent"].map((part) => el("td.mono", machine.versions[part] ?? "-"))));
+  return table(["Name", ...(hasSystem ? ["OS image"] : []), "k3s", "Kernel", "Agent"], rows);
 }
 
-function notices({ source, cluster, admission, discovery, stand_ins }) {
-  const notice = (tone, text) => text && el(`div.notice.${tone}`, reason(text));
-  const until = admission.open && admission.until_unix_ms && new Date(admission.until_unix_ms).toLocaleTimeString();
-  const lacking = cluster.registries.filter((registry) => registry.login_unix_ms == null);
+function notices({ source, cluster, stand_ins }) {
+  const note = (message) => renderCondition({ severity: "info", message });
   return [
-    notice("wait", source === "lan" && "The provisioner does not answer. This status comes directly from the nodes."),
-    notice("bad", cluster.frozen && `Frozen, installs and joins are blocked: ${cluster.frozen}`),
-    notice("wait", until && `The admission window is open until ${until} (hint: muster admission close)`),
-    notice("wait", discovery?.until_unix_ms && "The discovery window is open: any PC that netboots starts Muster (hint: muster discovery close)"),
-    notice("wait", discovery?.waiting > 0 && `Machines waiting to be added: ${discovery.waiting} (hint: muster discovery list)`),
-    notice("bad", cluster.rollout.stopped && `The rollout has stopped: ${cluster.rollout.stopped}`),
-    (cluster.rollout.failed ?? []).map(({ node, version, why, is_bad }) =>
-      notice("wait", `Installs ${is_bad ? "avoid" : "still use"} the OS image ${version}, which has failed on ${node}: ${why}`)),
-    notice("wait", cluster.backup?.warning),
-    notice("wait", cluster.snapshot?.warning),
-    cluster.unusable.map((text) => notice("wait", text)),
-    lacking.map(({ host }) => notice("wait", `No password for ${host} (hint: muster registry login ${host})`)),
-    notice("idle", stand_ins.length > 0 && "Some parts are stand-ins. The details of each machine name them."),
+    source === "lan" && note("The provisioner does not answer. This status comes directly from the nodes."),
+    cluster.conditions.map(renderCondition),
+    stand_ins.length > 0 && note("Some parts are stand-ins. The details of each machine name them."),
   ];
 }
 
@@ -271,8 +262,7 @@ export function render(answer) {
   for (const { state } of status.machines) counts.set(state, (counts.get(state) ?? 0) + 1);
   const ready = `${counts.get("ready")} of ${status.machines.length - (counts.get("removed") ?? 0)} ready`;
   const backup = cluster.backup?.made_unix_ms && `last backup ${ago(now, cluster.backup.made_unix_ms)}`;
-  const state = cluster.state === "none" ? "not created yet" : cluster.state;
-  const about = ["Muster", state && `cluster ${state}`, cluster.k3s && `k3s ${cluster.k3s}`, backup];
+  const about = ["Muster", cluster.state === "none" && "cluster not created yet", cluster.k3s && `k3s ${cluster.k3s}`, backup];
   document.title = `${ready} · ${cluster.name} · Muster`;
   show("cluster", el("h1", cluster.name), el("p.dim", about.filter(Boolean).join(" · ")));
   show("summary", [...counts].map(([state, count]) =>
@@ -281,7 +271,6 @@ export function render(answer) {
   show("machines", machines(status, now));
   show("changes", changes(status));
   show("etcd", etcd(status));
-  show("usage", usage(status));
   show("boots", boots(status, now));
   show("versions", versions(status));
   document.querySelector("main").hidden = false;

@@ -186,7 +186,7 @@ fn nodes_to_wake(status: ClusterStatus) -> (Vec<MachinePart>, Vec<MachinePart>) 
 }
 
 fn why_missing(machine: &MachinePart, is_heard: bool) -> String {
-    match (is_heard, &machine.cannot_wake, machine.reasons.first()) {
+    match (is_heard, &machine.cannot_wake, machine.conditions.most_relevant()) {
         (true, _, Some(reason)) => print::state_and_reason(&machine.state, reason),
         (true, _, None) => machine.state.to_string(),
         (false, Some(why), _) => format!("missing; press its power button. Wake-on-LAN cannot work: {why}"),

@@ -14,6 +14,7 @@ use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::hardware;
 use crate::cli::terminal::print::{self, or_dash};
 use clap::Args;
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::ids::NodeName;
 
 #[derive(Debug, Args)]
@@ -52,19 +53,20 @@ pub(super) fn state(machine: &MachinePart) -> String {
 fn details(machine: &MachinePart, plan: Option<&PlanPart>, verbose: bool) -> String {
     let mut rows = Vec::new();
     let mut add = |name: &str, value: &str| rows.push([name.to_owned(), value.to_owned()]);
-    let (class, versions, shown) = (&machine.class, &machine.versions, machine.shown_reasons());
+    let MachinePart { class, versions, conditions, .. } = machine;
+    let list = |values: &[String]| or_dash((!values.is_empty()).then(|| values.join(", ")));
     add("state", &state(machine));
     add("role", &or_dash(machine.role.as_ref()));
     add("class", &format!("{} ({})", or_dash(class.declared.as_ref()), or_dash(class.fit.as_ref())));
+    add("model", &or_dash(machine.model.as_ref()));
+    add("MAC", &list(&machine.macs));
     add("address", &or_dash(machine.address.as_ref()));
     add("key", &or_dash(machine.key.as_ref()));
     add("agent", &or_dash(versions.agent.as_ref()));
     add("kernel", &or_dash(versions.kernel.as_ref()));
     add("k3s", &or_dash(versions.k3s.as_ref()));
     add("kata", &or_dash(versions.kata.as_ref()));
-    if machine.cordoned == Some(true) {
-        add("cordoned", "yes: no new pods start on it");
-    }
+    add("taints", &list(&machine.taints));
     if let Some(system) = &machine.system {
         add("OS image", &system.describe());
         system.previous.iter().for_each(|previous| add("previous OS image", previous));
@@ -74,14 +76,16 @@ fn details(machine: &MachinePart, plan: Option<&PlanPart>, verbose: bool) -> Str
     if let Some(order) = &machine.order {
         add("order", &format!("{} {} ({})", order.number, order.state, order.disk));
     }
-    shown.iter().for_each(|reason| add("reason", reason));
-    // If a change is stuck, its symptoms may tell why.
-    if !machine.is_removed() && !shown.is_empty() {
+    for condition in conditions.iter() {
+        add(condition.severity.word(), &format!("[{}] {condition}", condition.code));
+    }
+    // If a change is stuck or the machine is silent, its last symptoms may tell why.
+    if conditions.has(ConditionCode::ChangeWaits) || conditions.has(ConditionCode::Silent) {
+        let shown = conditions.to_lines();
         let phase = machine.change.as_ref().map(ChangePart::reason);
         let is_new = |reason: &&String| Some(*reason) != phase.as_ref() && !shown.contains(reason);
         machine.reasons.iter().filter(is_new).for_each(|reason| add("reported", reason));
     }
-    machine.warnings.iter().for_each(|warning| add("warning", warning));
     machine.pending.iter().for_each(|it| add("pending", &format!("{} from {}", it.key, it.mac)));
     machine.stand_ins.iter().for_each(|what| add("stand-in", what));
     let mut text = print::table(&["NAME", &print::clean(&machine.name)], &rows);
@@ -119,19 +123,29 @@ mod tests {
 
     #[test]
     fn symptoms_are_shown_only_for_a_change_that_is_held_up() {
-        let shown = |name: &str, steps, reasons: &[&str]| {
-            let reasons = reasons.iter().map(ToString::to_string).collect();
-            let activity =
-                Some(Activity { name: name.into(), step: 1, steps, doing: "evicting pods".into(), reasons });
+        let shown = |name: &str, steps, codes: &[ConditionCode]| {
+            let conditions = codes.iter().map(|code| code.because("why")).collect();
+            let activity = Some(Activity {
+                name: name.into(),
+                step: 1,
+                steps,
+                doing: "evicting pods".into(),
+                reasons: vec![],
+            });
             let reasons = vec!["k3s was stopped".into()];
-            let machine =
-                MachinePart { state: "degraded".into(), reasons, activity, ..MachinePart::default() };
+            let machine = MachinePart {
+                state: "degraded".into(),
+                reasons,
+                conditions,
+                activity,
+                ..MachinePart::default()
+            };
             details(&machine, None, false)
         };
         let text = shown("removing", 3, &[]);
         assert!(text.contains("removing, step 1 of 3: evicting pods") && !text.contains("stopped"), "{text}");
-        assert!(shown("removing", 3, &["no API"]).contains("reported  k3s was stopped"));
-        let text = shown("removed", 0, &["it is not in the cluster"]);
+        assert!(shown("removing", 3, &[ConditionCode::ChangeWaits]).contains("reported  k3s was stopped"));
+        let text = shown("removed", 0, &[ConditionCode::Removed]);
         assert!(!text.contains("degraded") && !text.contains("stopped"), "{text}");
     }
 

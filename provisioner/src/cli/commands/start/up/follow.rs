@@ -15,6 +15,7 @@ use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
 use crate::cli::terminal::print;
 use crate::machines::proposal;
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::status::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,7 +100,7 @@ impl Up<'_> {
                         if is_passing { state.to_string() } else { doing(machine) }
                     ),
                 );
-                let has_sent_nothing = state == MachineState::Unseen && machine.shown_reasons().is_empty();
+                let has_sent_nothing = machine.conditions.has(ConditionCode::Unseen);
                 if let Some(hint) = silence_hint.take_if(|_| has_sent_nothing && lasts >= SILENCE_HINT_DELAY)
                 {
                     print::note(hint);
@@ -236,8 +237,8 @@ fn doing(machine: &MachinePart) -> String {
     if let Some(failure) = describe_boot_failure(machine) {
         return failure;
     }
-    match (machine.shown_state(), machine.shown_reasons().first()) {
-        (MachineState::Unseen, None) => "not seen yet: power it on, and let it boot from the network".into(),
+    match (machine.shown_state(), machine.conditions.most_relevant()) {
+        (MachineState::Unseen, Some(reason)) => reason.to_string(),
         (state, Some(reason)) if !is_ready(machine) => print::state_and_reason(&state, reason),
         (state, _) => state.to_string(),
     }

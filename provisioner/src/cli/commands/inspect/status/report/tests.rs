@@ -4,6 +4,8 @@ use super::*;
 use crate::api::recovery::{BackupPart, SnapshotPart};
 use crate::api::registry::RegistryPart;
 use crate::api::status::ClusterPart;
+use crate::status::cluster_conditions::derive_cluster_conditions;
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::status::Progress;
 
 fn machine(name: &str, state: &str) -> MachinePart {
@@ -48,11 +50,12 @@ fn a_healthy_cluster_is_only_a_table_and_verbose_adds_the_rest() {
 }
 
 #[test]
-fn what_needs_attention_is_below_the_table() {
+fn conditions_of_the_cluster_are_above_the_table_and_those_of_machines_below() {
     let mut status = cluster(vec![machine("pc-1", "installing"), machine("pc-2", "degraded")]);
     status.machines[0].step = Some(Progress { step: "write".into(), done: 50, total: 200 });
-    status.machines[1].reasons = vec!["first\x1b[2J".into(), "second".into(), "third".into()];
-    status.machines[1].warnings = vec!["disk nvme0 is worn".into()];
+    let reasons = ["first\x1b[2J", "second", "third"].map(|text| ConditionCode::K3sDown.because(text));
+    status.machines[1].conditions.extend(reasons);
+    status.machines[1].conditions.add(ConditionCode::DiskHealth.because("disk nvme0 is worn"));
     status.stand_ins = vec!["Kata".into()];
     let part = &mut status.cluster;
     (part.state, part.unusable) = ("none".into(), vec!["`tls_san = x` in k3s.extra".into()]);
@@ -60,25 +63,32 @@ fn what_needs_attention_is_below_the_table() {
     part.backup = Some(BackupPart { made_unix_ms: None, copies: None, warning: Some("no backup".into()) });
     part.snapshot =
         Some(SnapshotPart { taken_unix_ms: Some(0), copies: 3, warning: Some("it is old".into()) });
+    status.cluster.conditions = derive_cluster_conditions(&status);
     let shown = text(&status, 0, false);
-    assert!(shown.starts_with("cluster lab (ha): not created yet\n"), "{shown}");
+    let above = "\
+cluster lab (ha): not created yet
+warning: `tls_san = x` in k3s.extra
+warning: it is old
+warning: no backup
+warning: no password for ghcr.io
+  hint: muster registry login ghcr.io
+NAME ";
+    assert!(shown.starts_with(above), "{shown}");
     let below = "\
 pc-1: at step `write`, 25%
 pc-2: first\u{fffd}[2J
 pc-2: 2 more reasons
   hint: muster node show pc-2
 warning for pc-2: disk nvme0 is worn
-warning: `tls_san = x` in k3s.extra
-warning: it is old
-no backup
-no password for ghcr.io
-  hint: muster registry login ghcr.io
 note: stand-ins are in use
   hint: muster status --verbose lists them
 ";
     assert_eq!(shown.split_once("\n\n").unwrap().1, below);
     let verbose = text(&status, 0, true);
-    assert!(verbose.contains("\npc-2: third\n") && verbose.ends_with("\nstand-in: Kata\n"), "{verbose}");
+    assert!(
+        verbose.contains("\npc-2: [k3s-down] third\n") && verbose.ends_with("\nstand-in: Kata\n"),
+        "{verbose}"
+    );
     assert!(!verbose.contains("backup: "), "{verbose}");
 }
 
@@ -86,8 +96,12 @@ note: stand-ins are in use
 fn long_names_and_reasons_fit_80_columns() {
     for length in 1..=63 {
         let mut long = machine(&"n".repeat(length), "a-state-of-a-newer-agent");
-        long.reasons = vec![format!("{} (hint: muster node show {})", "word ".repeat(60), long.name)];
-        long.warnings = vec!["x".repeat(300)];
+        long.conditions.add(ConditionCode::K3sDown.because(format!(
+            "{} (hint: muster node show {})",
+            "word ".repeat(60),
+            long.name
+        )));
+        long.conditions.add(ConditionCode::DiskHealth.because("x".repeat(300)));
         let shown = text(&cluster(vec![long]), 0, true);
         assert!(shown.lines().all(|line| line.len() <= 80), "{shown}");
     }
@@ -112,39 +126,4 @@ fn a_planned_change_is_shown_in_place_of_its_symptoms() {
     assert_eq!(row(&machine)[5], "reinstalling");
     assert_eq!(reasons(&machine, true), ["reinstalling, step 5 of 9: stopping k3s"]);
     assert_eq!(row(&MachinePart { state: "failed".into(), ..machine })[5], "failed");
-}
-
-#[test]
-fn a_removed_machine_has_no_hints_below_the_table() {
-    let activity = Some(Activity { name: Activity::REMOVED.into(), ..Activity::default() });
-    let machines = vec![MachinePart { needs_restart: true, activity, ..MachinePart::default() }];
-    let text = text(&ClusterStatus { machines, ..ClusterStatus::default() }, 0, true);
-    assert!(text.contains("removed") && !text.contains("hint"), "{text}");
-}
-
-#[test]
-fn unknown_machines_get_one_line() {
-    for (count, start) in [
-        (0, ""),
-        (1, "1 unknown machine asked to boot: MAC (hint: muster up adds it;"),
-        (2, "2 unknown machines asked to boot: MAC, ... (hint: muster up adds them;"),
-        (1024, "at least 1024 unknown machines"),
-    ] {
-        let line =
-            unknown(&UnknownMachines { count, macs: vec!["MAC".into()], ..UnknownMachines::default() })
-                .concat();
-        assert!(line.starts_with(start) && line.is_empty() == start.is_empty(), "{line}");
-    }
-}
-
-#[test]
-fn muster_up_is_not_advised_for_a_bios_machine() {
-    let mut machines =
-        UnknownMachines { count: 1, macs: vec!["A".into()], bios_count: 1, bios_macs: vec!["A".into()] };
-    let bios = unknown(&machines).concat();
-    assert!(bios.contains("BIOS boot: A (hint: Muster needs UEFI") && !bios.contains("muster up"), "{bios}");
-    machines.count = 2;
-    machines.macs.push("B".into());
-    let lines = unknown(&machines);
-    assert!(lines[0].starts_with("1 unknown machine asked to boot: B (") && lines[1] == bios, "{lines:?}");
 }

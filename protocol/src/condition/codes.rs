@@ -1,0 +1,109 @@
+//! The codes of all conditions, with their severities. docs/troubleshooting.md explains each one.
+
+use super::Severity;
+use crate::ids::words;
+
+macro_rules! codes {
+    ($($variant:ident = $word:literal, $severity:ident;)+) => {
+        words!(
+            /// What a condition is about. A released word never changes. The order is that of display: a cause comes
+            /// before its symptoms.
+            ConditionCode { $($variant = $word),+ }
+        );
+
+        impl ConditionCode {
+            pub fn severity(self) -> Severity {
+                match self {
+                    $(Self::$variant => Severity::$severity,)+
+                }
+            }
+        }
+    };
+}
+
+codes! {
+    // The cluster.
+    Frozen = "frozen", Blocking;
+    MissingServers = "missing-servers", Blocking;
+    QuorumUnknown = "quorum-unknown", Blocking;
+    RedundancyLost = "redundancy-lost", Warning;
+    VipUnheld = "vip-unheld", Warning;
+    VipConflict = "vip-conflict", Warning;
+    OsUpdateFailed = "os-update-failed", Warning;
+    ImageMismatch = "image-mismatch", Warning;
+    UnappliedEdits = "unapplied-edits", Warning;
+    UnusableSetting = "unusable-setting", Warning;
+    SnapshotStale = "snapshot-stale", Warning;
+    BackupFailed = "backup-failed", Warning;
+    RegistryPassword = "registry-password", Warning;
+    OsUpdatePending = "os-update-pending", Progress;
+    DiscoveryOpen = "discovery-open", Info;
+    AdmissionOpen = "admission-open", Info;
+    MachinesDiscovered = "machines-discovered", Info;
+    UnknownMachines = "unknown-machines", Info;
+    UnknownBootFailed = "unknown-boot-failed", Info;
+
+    // A machine, seen from outside.
+    QuorumLost = "quorum-lost", Blocking;
+    Removed = "removed", Info;
+    BootFailed = "boot-failed", Blocking;
+    NotAdopted = "not-adopted", Blocking;
+    NotAdmitted = "not-admitted", Blocking;
+    WrongHardware = "wrong-hardware", Blocking;
+    StillMember = "still-member", Blocking;
+    DiskNotEmpty = "disk-not-empty", Blocking;
+    NoDisk = "no-disk", Blocking;
+    MissingImage = "missing-image", Blocking;
+    InstallFailed = "install-failed", Blocking;
+    InstallWaits = "install-waits", Blocking;
+    ChangeWaits = "change-waits", Progress;
+    Silent = "silent", Blocking;
+    Unseen = "unseen", Blocking;
+    Starting = "starting", Progress;
+    AgentTooNew = "agent-too-new", Warning;
+
+    // A node: causes.
+    AddressConflict = "address-conflict", Warning;
+    DataDiskUnusable = "data-disk-unusable", Blocking;
+    NeedsProvisioner = "needs-provisioner", Blocking;
+    Address = "address", Warning;
+    Clock = "clock", Warning;
+    Download = "download", Warning;
+    StartRefused = "start-refused", Blocking;
+    StateFiles = "state-files", Warning;
+    UpdateRefused = "update-refused", Warning;
+    Other = "other", Blocking;
+
+    // A node: readiness checks.
+    K3sNotStarted = "k3s-not-started", Blocking;
+    K3sDown = "k3s-down", Blocking;
+    EtcdUnhealthy = "etcd-unhealthy", Blocking;
+    ApiUnavailable = "api-unavailable", Blocking;
+    KataMissing = "kata-missing", Blocking;
+    NoVirtualization = "no-virtualization", Blocking;
+    NodeNotReady = "node-not-ready", Blocking;
+    TaintMissing = "taint-missing", Blocking;
+    GpuUnusable = "gpu-unusable", Blocking;
+    CertificatesExpire = "certificates-expire", Blocking;
+    ClusterWaits = "cluster-waits", Progress;
+    ProvisionerUnreachable = "provisioner-unreachable", Info;
+
+    // A node: warnings.
+    NameClaimed = "name-claimed", Warning;
+    HostFiles = "host-files", Warning;
+    StatusPorts = "status-ports", Warning;
+    KataProblem = "kata-problem", Warning;
+    Registries = "registries", Warning;
+    OsSlot = "os-slot", Warning;
+    VipUnavailable = "vip-unavailable", Warning;
+    GpuHealth = "gpu-health", Warning;
+    DiskHealth = "disk-health", Warning;
+    UncleanRestarts = "unclean-restarts", Warning;
+    SettingsFailed = "settings-failed", Warning;
+    AgentTooOld = "agent-too-old", Warning;
+    OsOutdated = "os-outdated", Warning;
+    SettingsPending = "settings-pending", Progress;
+    RebootRequired = "reboot-required", Info;
+    KernelPinned = "kernel-pinned", Info;
+    Cordoned = "cordoned", Info;
+}

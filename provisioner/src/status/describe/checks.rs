@@ -1,0 +1,179 @@
+//! Finds the conditions of a machine that only the provisioner knows.
+
+use super::{Sources, not_adopted};
+use crate::api::status::{MachinePart, MachineState};
+use crate::boot::table::BootTable;
+use crate::cluster::evidence::lost_quorum;
+use crate::cluster::phases::Work;
+use crate::config::checked::{MachineConfig, Os};
+use crate::context::Now;
+use crate::machines::admission::take_over;
+use crate::machines::keys::is_server;
+use crate::machines::orders::may_write_disk;
+use crate::machines::settings;
+use crate::status::activity::explains_membership;
+use crate::status::live::{LiveStatus, SILENT_MS};
+use crate::status::machine_conditions::{describe_silence, hint_for_silence};
+use crate::status::observed::NEWER_AGENT;
+use crate::status::{boot_failure, timeline};
+use crate::store::rows::{BootTrace, MachineRow, PendingKey};
+use crate::store::{Read, StoreError};
+use muster_protocol::capability::Capability;
+use muster_protocol::condition::{Condition, ConditionCode, Conditions};
+use muster_protocol::etcd::GateRecord;
+use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::status::{State, Status};
+
+/// A key that asked within this time still claims its name; the time is saved once a minute.
+const CLAIMS_MS: u64 = 120_000;
+/// The slowest known machines need half of this from power-on, or from a restart, to the first word of the agent.
+const STARTING_MS: u64 = 300_000;
+
+impl Sources<'_> {
+    /// Whether the machine is there, and if not, why. It also sets the state of a machine that does not report.
+    pub(super) fn check_presence(
+        &self,
+        now: Now,
+        machine: &MachineConfig,
+        row: &MachineRow,
+        table: &BootTable,
+        part: &mut MachinePart,
+    ) -> Conditions {
+        let live = self.observed.live(&machine.name);
+        let silence = match live {
+            Some(live) => live.silent_for(now.mono_ms).map(|ms| describe_silence(ms, &part.state)),
+            None => part.last_seen_unix_ms.map(|_| "not seen since the provisioner started".into()),
+        };
+        if silence.is_some() {
+            part.state = MachineState::Silent;
+            (part.step, part.usage) = Default::default();
+        }
+        let mut found = Conditions::default();
+        if matches!(part.state, MachineState::Silent | MachineState::Unseen) {
+            let trace = self.observed.trace(machine, row);
+            let dhcp = self.cx.config.provisioner.dhcp;
+            part.boot_failure = trace.and_then(|trace| {
+                boot_failure::reason(machine, dhcp, table, trace, part.last_seen_unix_ms, now.unix_ms)
+            });
+            found.extend(part.boot_failure.iter().map(|text| ConditionCode::BootFailed.because(text)));
+            if is_starting(now.unix_ms, trace, live) {
+                part.state = MachineState::Starting;
+                part.conditions = Conditions::default();
+                if found.is_empty() {
+                    found.add(ConditionCode::Starting.because("its agent is not running yet"));
+                }
+                return found;
+            }
+        }
+        if machine.os == Os::Keep && row.admitted.is_none() && row.pending.is_empty() {
+            part.conditions = Conditions::default();
+            found.add(ConditionCode::NotAdopted.because(not_adopted(&machine.name)));
+        } else if let Some(message) = silence {
+            // A change and a failed boot have their own next steps.
+            let needs_hint = part.change.is_none() && found.is_empty();
+            let hint = needs_hint.then(|| hint_for_silence(&part.name, part.keeps_system));
+            found.add(Condition { hint, ..ConditionCode::Silent.because(message) });
+        } else if part.state == MachineState::Unseen && found.is_empty() {
+            let hint = "power it on, and let it boot from the network";
+            found.add(ConditionCode::Unseen.because("not seen yet").with_hint(hint));
+        }
+        found
+    }
+
+    /// What concerns its key and its place in the cluster.
+    pub(super) fn check_membership(
+        &self,
+        view: &impl Read,
+        now: Now,
+        machine: &MachineConfig,
+        row: &MachineRow,
+        part: &MachinePart,
+    ) -> Result<Conditions, StoreError> {
+        let name = &machine.name;
+        let mut found = Conditions::default();
+        let claims = |pending: &&PendingKey| now.unix_ms.saturating_sub(pending.last_unix_ms) < CLAIMS_MS;
+        if let Some(other) = row.pending.iter().filter(|_| row.admitted.is_some()).find(claims) {
+            let key = other.key.fingerprint();
+            let message = format!("another machine claims this name with key {key}");
+            let hint = format!("if it is the replacement, {}", take_over(machine, key));
+            found.add(ConditionCode::NameClaimed.because(message).with_hint(hint));
+        }
+        if let Some(admitted) = row.admitted
+            && machine.role == Role::Server
+            && self.observed.status(name).is_some_and(Status::is_of_a_node)
+            && !is_server(&self.cx.config, view, name)?
+        {
+            let message = "its key was admitted by an admission window, but no install is on record, so it cannot join the cluster";
+            let hint = format!("muster node approve {name} {}", admitted.key.fingerprint());
+            found.add(ConditionCode::NotAdmitted.because(message).with_hint(hint));
+        }
+        // Why k3s does not start is of interest once the installed system runs. Other changes are shown as activities.
+        let runs = matches!(
+            part.state,
+            MachineState::Reported(State::Installed | State::Joining | State::Ready | State::Degraded)
+        );
+        let work = self.cluster.record().change_of(name).map(|change| &change.work);
+        if runs && matches!(work, None | Some(Work::Init { .. } | Work::Join { .. })) {
+            let wait = self.cluster.waiting().get(name);
+            found.extend(wait.map(|wait| ConditionCode::ClusterWaits.because(wait.to_string())));
+        }
+        if self.cluster.quorum().is_lost(now.mono_ms) && self.has_member(now, name) {
+            let advice = lost_quorum(self.cluster.servers(), now.mono_ms);
+            found.add(ConditionCode::QuorumLost.because(advice.to_string()));
+        }
+        Ok(found)
+    }
+
+    /// Whether its agent is too new for this provisioner, or too old for `cluster.toml`.
+    pub(super) fn check_agent(&self, machine: &MachineConfig, part: &MachinePart) -> Conditions {
+        let config = &self.cx.config;
+        let mut found = Conditions::default();
+        if self.observed.live(&machine.name).is_some_and(|live| live.newer_agent) {
+            found.add(ConditionCode::AgentTooNew.because(NEWER_AGENT));
+        }
+        let ignored =
+            self.observed.status(&machine.name).and_then(|it| settings::ignored(config, machine, it));
+        found.extend(ignored.map(|text| ConditionCode::AgentTooOld.because(text)));
+        let has_settings = config.kata_of(machine).is_some_and(|kata| !kata.settings.is_empty());
+        if has_settings && part.evidence.kata.is_some() && part.agent_lacks(Capability::KataSettings) {
+            let condition =
+                ConditionCode::AgentTooOld.because("its agent is too old for the settings in [kata]");
+            found.add(condition.with_hint("muster apply --system, or muster adopt if it keeps its own OS"));
+        }
+        found
+    }
+
+    /// Whether the installer was only told to wait until its reinstall has taken the node out of the cluster.
+    pub(super) fn waits_for_own_reinstall(
+        &self,
+        view: &impl Read,
+        now: Now,
+        name: &NodeName,
+        part: &MachinePart,
+    ) -> Result<bool, StoreError> {
+        let Some(change) = self.cluster.record().change_of(name) else { return Ok(false) };
+        let has_left = may_write_disk(self.cluster, &self.cx.moment(view, now)?, name).is_ok();
+        Ok(part.state == MachineState::Reported(State::Waiting)
+            && part.conditions.has(ConditionCode::StillMember)
+            && explains_membership(&change.work, has_left))
+    }
+
+    /// It reports, and is one of several members of etcd.
+    fn has_member(&self, now: Now, name: &NodeName) -> bool {
+        let heard = self
+            .cluster
+            .servers()
+            .get(name)
+            .filter(|heard| now.mono_ms.saturating_sub(heard.at_ms) <= SILENT_MS);
+        let record = heard.map(|heard| &heard.report.record);
+        matches!(record, Some(GateRecord::Member { .. })) && self.cx.config.servers().count() > 1
+    }
+}
+
+/// A machine without a word from its agent is starting if it announced a restart or its firmware loads a boot file.
+fn is_starting(unix_ms: u64, trace: Option<&BootTrace>, live: Option<&LiveStatus>) -> bool {
+    let announced = live.filter(|live| live.restarts).map(|live| live.heard_unix_ms);
+    let last_heard = live.map_or(0, |live| live.heard_unix_ms);
+    let firmware = trace.and_then(timeline::newest).filter(|at| *at > last_heard);
+    announced.max(firmware).is_some_and(|since| unix_ms.saturating_sub(since) < STARTING_MS)
+}
