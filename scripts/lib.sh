@@ -290,6 +290,13 @@ python_programs() { # FOLDER PACKAGE==VERSION...
     as_builder tee "$venv/installed" <<<"$*" >/dev/null
 }
 
+# Copies the manual and the cluster add-ons. They keep their paths, on which the manual's links and commands rely.
+copy_manual() { # DIRECTORY
+    mkdir -p "$1/images"
+    cp -r "$repo"/{README.md,docs,examples} "$1"
+    cp -r "$repo/images/addons" "$1/images"
+}
+
 # Copies the scripts that `muster image build --fresh` runs.
 copy_recipes() { # DIRECTORY
     mkdir -p "$1"/{images,scripts}

@@ -34,6 +34,7 @@ for arch in x86_64 aarch64; do
     ln -s "../lib/muster/muster-$arch" "$root/usr/bin/muster"
     copy_recipes "$lib/recipes"
     cp examples/cluster.toml "$root/usr/share/doc/muster"
+    copy_manual "$root/usr/share/doc/muster"
     "$manuals" "$root/usr/share"
     notices=("$dist/notices/images-x86_64.txt")
     for program in "$lib"/muster*; do

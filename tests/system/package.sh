@@ -81,6 +81,10 @@ says "and they were found" scripts/debian13.sh "$(xargs </scripts)"
 install /packages/muster-images-arm64_*_all.deb
 is "arm64's images lie beside the others" "netboot-aarch64 netboot-x86_64" "$(cd /usr/lib/muster && echo netboot-*)"
 
+step="the manual and the alerts"
+test -s /usr/share/doc/muster/docs/configuration.md
+test -s /usr/share/doc/muster/images/addons/alerting/kustomization.yaml
+
 step="licences and changelogs"
 install /packages/muster-agent_*_amd64.deb
 notices() { zcat "/usr/share/doc/$1/notices/$2.txt.gz"; }
