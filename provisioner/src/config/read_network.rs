@@ -174,7 +174,7 @@ fn in_k3s_networks(reader: &mut Reader<'_>, places: &[WrittenRange<'_>], extra: 
         let free = free.map(|first| Range::of(first.into(), 16)).into_iter().find(|range| !taken(range));
         let hint = match free {
             Some(free) => format!(
-                "before the first install, give {what} another network in [k3s]: extra = {{ {} = \"{}/16\" }}",
+                "before the first install, give {what} another network in [k3s.extra]: {} = \"{}/16\"",
                 option.0, free.first
             ),
             None => format!("before the first install, set `{}` in [k3s] extra", option.0),

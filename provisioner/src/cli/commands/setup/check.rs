@@ -141,7 +141,7 @@ fn encryption(config: &Config) -> Option<&'static str> {
     let is_chosen = config.k3s.extra.iter().any(|(key, _)| plain(key) == "flannel-backend");
     (!is_chosen && config.machines.len() + config.missing_servers() > 1).then_some(
         "note: traffic between pods on different nodes is unencrypted, and this cannot be changed in a running cluster\n\
-         hint: if devices that you do not trust share this network, write extra = { flannel-backend = \"wireguard-native\" } into [k3s]. It costs some speed. \"vxlan\" keeps the default and hides this note",
+         hint: if devices that you do not trust share this network, write flannel-backend = \"wireguard-native\" into [k3s.extra]. It costs some speed. \"vxlan\" keeps the default and hides this note",
     )
 }
 
