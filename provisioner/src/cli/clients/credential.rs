@@ -2,6 +2,7 @@
 //! `$XDG_STATE_HOME/muster`. It has the operator's key, the trust file, the last roster, the provisioner's
 //! address, and the last status.
 
+use super::sudo::inherit_owner;
 use crate::api::status::ClusterStatus;
 use crate::cli::options::Common;
 use crate::cli::terminal::exit::{Code, Failure};
@@ -17,8 +18,7 @@ use muster_protocol::status::Evidence;
 use muster_protocol::wire;
 use std::path::{Path, PathBuf};
 
-const NO_KEY: &str =
-    "hint: run this as root on the provisioner, or copy the directory ~/.local/state/muster from there";
+const NO_KEY: &str = "hint: run this as root on the provisioner (with sudo), or copy the directory ~/.local/state/muster from there";
 const LOST_KEY: &str = "if no copy of the key is left, stop the provisioner, move its state directory's contents away and run `muster restore --recovery-key FILE`";
 /// The last status that `muster status` or `muster inventory` received.
 const LAST: &str = "status.json";
@@ -50,7 +50,7 @@ pub(crate) fn key_or_new(folder: &Path) -> anyhow::Result<SecretKey> {
     make_folder(folder)?;
     let path = folder.join("operator.key");
     if !path.exists() {
-        replace_private(&path, key_text(&SecretKey::from_seed(random()?)).as_bytes())?;
+        save_private(&path, key_text(&SecretKey::from_seed(random()?)).as_bytes())?;
     }
     read_operator_key(&path)
 }
@@ -70,14 +70,22 @@ fn explain_loss(error: KeyError, hint: &str) -> anyhow::Error {
 }
 
 pub(crate) fn make_folder(folder: &Path) -> anyhow::Result<()> {
-    let made = crate::store::founding::make_folder(folder);
+    let missing: Vec<&Path> =
+        folder.ancestors().take_while(|path| *path != Path::new("") && !path.exists()).collect();
+    let made = crate::store::founding::make_folder(folder)
+        .and_then(|()| missing.into_iter().rev().try_for_each(inherit_owner));
     made.with_context(|| format!("cannot create `{}`", folder.display()))
+}
+
+fn save_private(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
+    replace_private(path, bytes)?;
+    inherit_owner(path).with_context(|| format!("cannot set the owner of `{}`", path.display()))
 }
 
 /// Writes the trust file last, because with it the credential is complete.
 pub(crate) fn add_trust(folder: &Path, trust: &Trust, server: &str) -> anyhow::Result<()> {
-    replace_private(&folder.join("server"), format!("{server}\n").as_bytes())?;
-    Ok(replace_private(&folder.join("trust"), &wire::encode(trust))?)
+    save_private(&folder.join("server"), format!("{server}\n").as_bytes())?;
+    save_private(&folder.join("trust"), &wire::encode(trust))
 }
 
 /// The credential for a restored provisioner: the one on this host, or a new one.
@@ -217,7 +225,7 @@ impl Credential {
 
 /// Replaces the whole file or nothing. The command does not fail if this does.
 fn replace(path: &Path, bytes: &[u8]) {
-    if let Err(error) = replace_private(path, bytes) {
+    if let Err(error) = save_private(path, bytes) {
         tracing::debug!(%error, path = %path.display(), "not kept");
     }
 }

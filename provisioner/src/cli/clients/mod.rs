@@ -6,6 +6,7 @@ pub(crate) mod lan;
 pub(crate) mod provisioner;
 pub(crate) mod ssh;
 pub(crate) mod store_access;
+pub(crate) mod sudo;
 
 pub(crate) fn new_runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()

@@ -3,12 +3,15 @@
 //!
 //! The machine's login shell may be any, and may print a greeting.
 
+use super::sudo::find_sudo_user;
 use anyhow::{Context, bail, ensure};
 use muster_protocol::text::AsText;
+use nix::unistd::{Uid, User};
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
 use std::io::{IsTerminal, Write};
 use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
@@ -20,11 +23,27 @@ pub(crate) struct Remote {
     folder: PathBuf,
     /// 16 random hexadecimal digits.
     id: String,
+    /// Who runs `ssh`, if not this process's user.
+    user: Option<User>,
 }
 
 impl Remote {
     pub(crate) fn new(target: &str, port: Option<u16>) -> anyhow::Result<Self> {
-        Self::with("ssh".into(), target, port)
+        let own = Self::with("ssh".into(), target, port)?;
+        // Under `sudo`, the keys and known hosts are usually those of the calling user. Root's go first if they work.
+        let Some(user) = find_sudo_user().filter(|_| !own.connects_silently()) else { return Ok(own) };
+        let mut callers = Self::with("ssh".into(), target, port)?;
+        std::os::unix::fs::lchown(&callers.folder, Some(user.uid.as_raw()), None)
+            .with_context(|| format!("setting the owner of {}", callers.folder.display()))?;
+        callers.user = Some(user);
+        Ok(if has_root_ssh_setup() && !callers.connects_silently() { own } else { callers })
+    }
+
+    /// Whether a login needs no password, passphrase or new host key.
+    fn connects_silently(&self) -> bool {
+        let mut login = self.command(&["-T", "-o", "BatchMode=yes", "-o", "ConnectTimeout=10"]);
+        login.arg("true").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        login.status().is_ok_and(|status| status.success())
     }
 
     pub(crate) fn with(program: OsString, target: &str, port: Option<u16>) -> anyhow::Result<Self> {
@@ -34,7 +53,7 @@ impl Remote {
             .mode(0o700)
             .create(&folder)
             .with_context(|| format!("creating {}", folder.display()))?;
-        Ok(Self { program, target: target.into(), port, folder, id })
+        Ok(Self { program, target: target.into(), port, folder, id, user: None })
     }
 
     pub(crate) fn target(&self) -> &str {
@@ -48,10 +67,13 @@ impl Remote {
 
     fn command(&self, options: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
+        if let Some(user) = &self.user {
+            command.uid(user.uid.as_raw()).gid(user.gid.as_raw()).env("HOME", &user.dir);
+        }
         // The path of a socket has 108 bytes at most.
         let socket = format!("ControlPath=\"{}/s\"", self.folder.display());
         // The operator's own settings may name a command for each login.
-        for option in ["RemoteCommand=none", "ControlMaster=auto", "ControlPersist=60", &socket] {
+        for option in ["RemoteCommand=none", "ControlMaster=auto", "ControlPersist=600", &socket] {
             command.args(["-o", option]);
         }
         command.args(options);
@@ -112,6 +134,14 @@ impl Remote {
         );
         Ok(())
     }
+}
+
+/// Whether root has SSH keys or settings of its own.
+fn has_root_ssh_setup() -> bool {
+    let Ok(Some(root)) = User::from_uid(Uid::from_raw(0)) else { return false };
+    let mut names =
+        root.dir.join(".ssh").read_dir().into_iter().flatten().flatten().map(|entry| entry.file_name());
+    names.any(|name| name == "config" || name.to_string_lossy().starts_with("id_"))
 }
 
 /// A command that all login shells understand alike, also fish and csh: they change nothing between these quotes except

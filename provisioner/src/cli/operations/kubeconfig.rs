@@ -4,7 +4,7 @@
 mod merge;
 
 use crate::cli::clients::kubernetes::Access;
-use crate::cli::clients::{credential, new_runtime};
+use crate::cli::clients::{credential, new_runtime, sudo};
 use crate::cli::options::Common;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
@@ -45,10 +45,8 @@ pub(crate) enum Destination {
 }
 
 pub(crate) fn write_kubeconfig(common: &Common, destination: &Destination) -> Result<(), Failure> {
-    let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
     let path = match destination {
-        Destination::Default => default_path(variable("KUBECONFIG"), variable("HOME"))
-            .context("neither KUBECONFIG nor HOME is set\nhint: `--output FILE` names the file to write")?,
+        Destination::Default => default_kubeconfig()?,
         Destination::MergeInto(path) | Destination::Replace(path) => path.clone(),
     };
     let old =
@@ -73,6 +71,12 @@ pub(crate) fn write_kubeconfig(common: &Common, destination: &Destination) -> Re
         return Err(Code::TimedOut.because("no API server is responding\nhint: `muster status` says why; run this command again when a server is ready"));
     }
     Ok(())
+}
+
+pub(crate) fn default_kubeconfig() -> anyhow::Result<PathBuf> {
+    let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
+    default_path(variable("KUBECONFIG"), variable("HOME"))
+        .context("neither KUBECONFIG nor HOME is set\nhint: `--output FILE` names the file to write")
 }
 
 /// The file that kubectl would use: the first existing one of the list, or the last one.
@@ -193,8 +197,10 @@ fn replace(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
             );
         }
         written => {
-            let replaced =
-                written.map_err(anyhow::Error::from).and_then(|()| Ok(std::fs::rename(&lock, &path)?));
+            let replaced = written.map_err(anyhow::Error::from).and_then(|()| {
+                sudo::inherit_owner(&lock)?;
+                Ok(std::fs::rename(&lock, &path)?)
+            });
             if replaced.is_err() {
                 let _removed = std::fs::remove_file(&lock);
             }
