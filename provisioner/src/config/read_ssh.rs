@@ -27,11 +27,13 @@ pub(super) fn keys(reader: &mut Reader<'_>, written: Option<&Spanned<wire::Ssh>>
         }
         let Some(blob) = blob.filter(|_| !key.contains('\n') && KINDS.iter().any(|k| kind.starts_with(k)))
         else {
-            reader.fault(
-                text,
-                "this is not an SSH public key",
-                "use the line from a file such as id_ed25519.pub",
-            );
+            let has_options =
+                !key.contains('\n') && KINDS.iter().any(|kind| key.contains(&format!(" {kind}")));
+            let what = match has_options {
+                true => "options before an SSH key, such as from=, are not supported",
+                false => "this is not an SSH public key",
+            };
+            reader.fault(text, what, "use the line from a file such as id_ed25519.pub");
             continue;
         };
         if blob.contains("...") || blob.contains('…') {

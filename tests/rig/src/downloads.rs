@@ -5,11 +5,13 @@ use crate::lan::listens;
 use crate::or_panic;
 use crate::programs::{built, etcd};
 use crate::provisioner::Provisioner;
+use muster_protocol::ids::Digest;
 use netns::{Netns, must};
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+use serde_json::json;
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// For `MUSTER_RELEASES`.
@@ -63,8 +65,30 @@ pub(crate) fn register_empty_k3s(provisioner: &Provisioner, dir: &Path) {
     build(provisioner, "--k3s", dir, "k3s: empty");
 }
 
-/// The archive has Kata's real layout. Its files say that they are stand-ins.
 pub(crate) fn register_kata(provisioner: &Provisioner, dir: &Path) {
+    build(provisioner, "--kata", &pack_kata(dir), "kata: stand-in");
+}
+
+/// Adds a stand-in for this release of Kata to the directory of [`serve_k3s_release`].
+pub fn add_kata_release(dir: &Path, version: &str) {
+    let archive = fs::read(pack_kata(dir)).unwrap();
+    let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    let name = format!("kata-static-{version}-{arch}.tar.zst");
+    let release = json!({"assets": [{"name": name, "digest": format!("sha256:{}", Digest::of(&archive))}]});
+    for (path, bytes) in [
+        (format!("kata-containers/kata-containers/releases/download/{version}/{name}"), archive),
+        (
+            format!("repos/kata-containers/kata-containers/releases/tags/{version}"),
+            release.to_string().into(),
+        ),
+    ] {
+        fs::create_dir_all(dir.join(&path).parent().unwrap()).unwrap();
+        fs::write(dir.join(path), bytes).unwrap();
+    }
+}
+
+/// The archive has Kata's real layout. Its files say that they are stand-ins.
+fn pack_kata(dir: &Path) -> PathBuf {
     let (tar, archive) = (dir.join("kata.tar"), dir.join("kata.tar.zst"));
     if !archive.exists() {
         for (path, text) in [
@@ -80,7 +104,7 @@ pub(crate) fn register_kata(provisioner: &Provisioner, dir: &Path) {
         must(Command::new("tar").arg("-cf").arg(&tar).arg("opt").current_dir(dir));
         fs::write(&archive, compress_to_vec(&*fs::read(tar).unwrap(), CompressionLevel::Fastest)).unwrap();
     }
-    build(provisioner, "--kata", &archive, "kata: stand-in");
+    archive
 }
 
 fn build(provisioner: &Provisioner, option: &str, source: &Path, stand_in: &str) {

@@ -20,9 +20,9 @@ use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
 use crate::cli::terminal::print;
 use crate::config::checked::Config;
+use crate::machines::proposal::table::Hardware;
 use anyhow::{Context, bail};
 use clap::Args;
-use muster_protocol::class::Class;
 use muster_protocol::ids::{Arch, NodeName, Role};
 use muster_protocol::k3s::networks::{self, PODS, SERVICES};
 use muster_protocol::keys::Fingerprint;
@@ -44,6 +44,9 @@ pub(crate) struct AdoptArgs {
     /// The role of a machine that is not in cluster.toml yet: worker or server [default: worker]
     #[arg(long)]
     role: Option<Role>,
+    /// Write sandbox = true into its new entry, so that it gets Kata Containers whatever its class
+    #[arg(long)]
+    sandbox: bool,
     /// Its SSH port
     #[arg(long)]
     pub(crate) port: Option<u16>,
@@ -65,17 +68,29 @@ const DEGRADED_GRACE: Duration = Duration::from_secs(30);
 /// Where the agent is on an adopted machine.
 const AGENT: &str = "/var/lib/muster/bin/muster-agent";
 
-/// For `muster up`: returns once the key is admitted. `name` gets the detected class.
+/// Reads what `muster up` shows of a machine, and changes nothing there.
+pub(crate) fn probe_hardware(config: &Config, client: &Client, ssh: &Remote) -> anyhow::Result<Hardware> {
+    undeclared::read_hardware(config, client, ssh, Host::ask(ssh)?.arch)
+}
+
+/// Adopts a declared machine for `muster up`, and returns once its key is admitted. With `yes`, the agent does not ask.
 pub(crate) fn begin_adoption(
     common: &Common,
     client: &mut Client,
-    (target, config): (&str, &Config),
-    name: impl FnOnce(Class) -> Result<NodeName, Failure>,
+    ssh: Remote,
+    name: &NodeName,
+    yes: bool,
 ) -> Result<(), Failure> {
-    let ssh = Remote::new(target, None)?;
-    let name = name(Undeclared::class(config, client, &ssh, Host::ask(&ssh)?.arch)?)?;
-    let args =
-        AdoptArgs { name, ssh: target.into(), role: None, port: None, parts: None, timeout: 0, yes: false };
+    let args = AdoptArgs {
+        name: name.clone(),
+        ssh: ssh.target().into(),
+        role: None,
+        sandbox: false,
+        port: None,
+        parts: None,
+        timeout: 0,
+        yes,
+    };
     install_agent(common, client, &args, || Ok(ssh)).map(drop)
 }
 
@@ -98,13 +113,19 @@ pub(crate) fn install_agent(
         let hint = "hint: leave out --role, or change `role` in cluster.toml and run muster apply";
         return Err(Code::Usage.because(format!("`{name}` is declared, but not as a {role}\n{hint}")));
     }
+    if args.sandbox && declared.is_some() {
+        print::note(&format!("note: `{name}` is declared, so `sandbox` in its entry decides, not --sandbox"));
+    }
     let ssh = connect()?;
     let host = Host::ask(&ssh)?;
     declared.map(|machine| host.is_declared_as(machine, ssh.target())).transpose()?;
     let agent = parts::agent(args.parts.as_deref(), host.arch)?;
     let agent = std::fs::read(&agent).with_context(|| format!("reading {}", agent.display()))?;
     let new = (name, args.role.unwrap_or(Role::Worker), host.arch);
-    let new = declared.is_none().then(|| Undeclared::propose(common, client, &ssh, new)).transpose()?;
+    let new = declared
+        .is_none()
+        .then(|| Undeclared::propose(common, client, &ssh, new, args.sandbox))
+        .transpose()?;
     let old_node = declared.filter(|machine| machine.is_admitted && status.cluster.state == "up");
     let has_fresh_os = old_node.map_or(Ok(false), |node| lacks_key_of(&ssh, node))?;
     if has_fresh_os {

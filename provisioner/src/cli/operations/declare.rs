@@ -50,9 +50,18 @@ pub(crate) fn apply_only(
     text: String,
     expected: impl Fn(&Edit) -> bool,
 ) -> Result<(), Failure> {
-    let refusal = "cluster.toml has other changes that are not applied\nhint: muster apply";
-    let apply = request(client, text, expected)?.ok_or_else(|| Code::Failed.because(refusal))?;
+    let apply = plan_only(client, text, expected)?;
     client.call(routes::APPLY, &apply).map(drop)
+}
+
+/// The request that applies `text`, if it has only the `expected` changes.
+pub(crate) fn plan_only(
+    client: &mut Client,
+    text: String,
+    expected: impl Fn(&Edit) -> bool,
+) -> Result<Apply, Failure> {
+    let refusal = "cluster.toml has other changes that are not applied\nhint: muster apply";
+    request(client, text, expected)?.ok_or_else(|| Code::Failed.because(refusal))
 }
 
 /// The request that applies `text`. `None` if a dry run shows other changes than the `expected` ones.

@@ -2,8 +2,12 @@
 
 /// Finds this host's settings.
 mod host;
+/// Compares the options with an existing file.
+mod ignored_options;
 /// The settings and their text.
 mod settings;
+/// Finds the operator's SSH keys.
+mod ssh_keys;
 
 use crate::cli::clock::now_unix_ms;
 use crate::cli::options::Common;
@@ -18,6 +22,7 @@ use anyhow::Context;
 use clap::Args;
 use host::Interface;
 use settings::{KATA, Settings, networks_beside};
+use ssh_keys::{find_keys, read_keys};
 use std::io::Write;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -39,9 +44,18 @@ pub(crate) struct FirstFileArgs {
     /// The version of k3s [default: the one that this release was written for]
     #[arg(long, value_name = "VERSION")]
     k3s: Option<String>,
-    /// Install this version of Kata Containers
+    /// Install Kata Containers, optionally this version [default: only if the settings are asked for]
     #[arg(long, value_name = "VERSION", num_args = 0..=1, default_missing_value = KATA)]
     kata: Option<String>,
+    /// Do not propose Kata Containers
+    #[arg(long, conflicts_with = "kata")]
+    no_kata: bool,
+    /// A free address that the servers share as the API's virtual IP [default: proposed in the table of `muster up`]
+    #[arg(long, value_name = "ADDRESS")]
+    vip: Option<Ipv4Addr>,
+    /// The addresses that your DHCP server hands out, such as 192.168.1.100-192.168.1.199
+    #[arg(long, value_name = "FIRST-LAST")]
+    dhcp_range: Option<String>,
     /// Encrypt traffic between pods on different nodes; final
     #[arg(long)]
     encrypt: bool,
@@ -64,9 +78,6 @@ pub(crate) fn find_or_write(common: &Common, args: &FirstFileArgs, accept: bool)
     };
     // A dangling link or an unreadable directory is not a missing file.
     if !path.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
-        if *args != FirstFileArgs::default() {
-            print::note(&format!("{} exists, so the options for a first file are ignored", path.display()));
-        }
         return Ok(path);
     }
     match is_free(&StateDir::new(&common.state)) {
@@ -98,21 +109,43 @@ pub(crate) fn find_or_write(common: &Common, args: &FirstFileArgs, accept: bool)
     Ok(path)
 }
 
-fn choose(args: &FirstFileArgs, accept: bool) -> Result<Settings, Failure> {
-    let (interfaces, default) = (host::interfaces(), Settings::default());
-    let mut settings = Settings {
+/// Reports the options that an existing `cluster.toml` contradicts. They are an error only if `is_interactive`.
+pub(crate) fn check_existing(
+    common: &Common,
+    args: &FirstFileArgs,
+    is_interactive: bool,
+) -> Result<(), Failure> {
+    config::find(common.config.as_deref())
+        .map_or(Ok(()), |path| ignored_options::check_options(&path, args, is_interactive))
+}
+
+/// Kata is a default only if `is_interactive`, so that a script keeps creating the same cluster.
+fn settings_of_options(args: &FirstFileArgs, is_interactive: bool) -> Settings {
+    let default = Settings::default();
+    let settings = Settings {
         name: args.name.clone().unwrap_or(default.name),
         clock: if args.local_clock { Clock::Local } else { Clock::Ntp },
-        ssh_keys: match &args.ssh_key {
-            Some(file) => named_keys(file)?,
-            None => found_keys(),
-        },
+        dhcp_range: args.dhcp_range.clone(),
+        virtual_ip: args.vip,
         k3s: args.k3s.clone().unwrap_or(default.k3s),
         kata: args.kata.clone(),
         encrypts: args.encrypt,
         has_service_lb: !args.no_servicelb,
         shares_images: args.share_images,
         ..default
+    };
+    let with_kata = Settings { kata: Some(KATA.into()), ..settings.clone() };
+    // The chosen k3s may be too old for Kata.
+    let proposes_kata = is_interactive && !args.no_kata && args.kata.is_none() && with_kata.checked().is_ok();
+    if proposes_kata { with_kata } else { settings }
+}
+
+fn choose(args: &FirstFileArgs, accept: bool) -> Result<Settings, Failure> {
+    let interfaces = host::interfaces();
+    let mut settings = settings_of_options(args, !accept);
+    settings.ssh_keys = match &args.ssh_key {
+        Some(file) => read_keys(file)?,
+        None => find_keys(),
     };
     settings.checked()?;
     let interface = match (&args.interface, host::best(&interfaces)) {
@@ -124,6 +157,7 @@ fn choose(args: &FirstFileArgs, accept: bool) -> Result<Settings, Failure> {
         }
         (None, None) => ask_interface(&interfaces, "")?,
     };
+    check_on_lan(args.vip, interface).map_err(|error| Failure::new(Code::Usage, error))?;
     use_interface(&mut settings, interface);
     if accept {
         print::note(&summary(&settings, &interfaces));
@@ -138,8 +172,15 @@ fn choose(args: &FirstFileArgs, accept: bool) -> Result<Settings, Failure> {
             break;
         }
         edit(&mut settings, &interfaces)?;
+        ask_final_choices(&mut settings)?;
     }
-    ask_final_choices(args, &mut settings)?;
+    if args.name.is_none() {
+        let default = settings.name.clone();
+        ask_setting(&mut settings, "Name of the cluster, which is final", default, |settings, typed| {
+            settings.name = typed.into();
+            Ok(())
+        })?;
+    }
     if settings.clock == Clock::Ntp && !muster_identity::clock::is_synchronised() {
         print::note(&format!(
             "\nNTP does not synchronise this host's clock. It says {} UTC.",
@@ -157,6 +198,16 @@ fn named<'a>(interfaces: &'a [Interface], name: &str) -> anyhow::Result<&'a Inte
     found.with_context(|| {
         format!("`{name}` is not an interface with a link and an address\nhint: use {}", list(interfaces))
     })
+}
+
+fn check_on_lan(address: Option<Ipv4Addr>, interface: &Interface) -> anyhow::Result<()> {
+    let Interface { name, address: lan, .. } = interface;
+    match address.filter(|address| !lan.contains(*address)) {
+        Some(address) => {
+            anyhow::bail!("{address} is not in the network of {name}\nhint: use an address near {lan}")
+        }
+        None => Ok(()),
+    }
 }
 
 fn list(interfaces: &[Interface]) -> String {
@@ -179,29 +230,6 @@ fn use_interface(settings: &mut Settings, interface: &Interface) {
     [settings.pods, settings.services] = networks_beside(interface.address);
 }
 
-/// The lines that are public keys without options. A key with options is meant for less than a root shell.
-fn valid_keys(lines: Vec<String>) -> Vec<String> {
-    let is_valid =
-        |key: &String| Settings { ssh_keys: vec![key.clone()], ..Settings::default() }.checked().is_ok();
-    let mut keys: Vec<String> = Vec::new();
-    for key in lines.into_iter().filter(is_valid) {
-        if keys.iter().all(|known| known.split_whitespace().nth(1) != key.split_whitespace().nth(1)) {
-            keys.push(key);
-        }
-    }
-    keys
-}
-
-fn found_keys() -> Vec<String> {
-    valid_keys(host::ssh_key_files().iter().flat_map(|file| host::lines(file).unwrap_or_default()).collect())
-}
-
-fn named_keys(file: &Path) -> anyhow::Result<Vec<String>> {
-    let keys = valid_keys(host::lines(file).with_context(|| format!("cannot read `{}`", file.display()))?);
-    anyhow::ensure!(!keys.is_empty(), "`{}` has no public SSH key\nhint: name a .pub file", file.display());
-    Ok(keys)
-}
-
 fn or_none<T: ToString>(values: impl IntoIterator<Item = T>) -> String {
     let texts: Vec<String> = values.into_iter().map(|value| value.to_string()).collect();
     if texts.is_empty() { "none".into() } else { texts.join(", ") }
@@ -216,6 +244,7 @@ fn summary(settings: &Settings, interfaces: &[Interface]) -> String {
         },
     );
     let owner = |key: &String| key.splitn(3, ' ').nth(2).unwrap_or("a key without a comment").to_owned();
+    let describe_final = |is_on| format!("{} (final)", if is_on { "on" } else { "off" });
     let rows = [
         ("interface", interface),
         ("gateway", or_none(settings.gateway)),
@@ -224,9 +253,18 @@ fn summary(settings: &Settings, interfaces: &[Interface]) -> String {
         ("k3s", settings.k3s.clone()),
         ("Kata Containers", or_none(&settings.kata)),
         ("pods, Services", format!("{}, {} (final)", settings.pods, settings.services)),
+        ("pod encryption", describe_final(settings.encrypts)),
+        ("k3s's ServiceLB", describe_final(settings.has_service_lb)),
+        ("image sharing", describe_final(settings.shares_images)),
     ];
     let rows = rows.map(|(name, value)| format!("  {name:<19}{}", print::clean(&value)));
-    format!("Settings for a new cluster:\n{}", rows.join("\n"))
+    let warning = match settings.ssh_keys.is_empty() {
+        true => {
+            "\nwarning: without an SSH key, nobody can log in to repair a node\nhint: `ssh-keygen` creates one; name it with --ssh-key FILE, or later in [ssh]"
+        }
+        false => "",
+    };
+    format!("Settings for a new cluster:\n{}{warning}", rows.join("\n"))
 }
 
 /// Asks for one setting until the whole file is valid with it.
@@ -270,7 +308,7 @@ fn edit(settings: &mut Settings, interfaces: &[Interface]) -> Result<(), Failure
     let now = settings.clone();
     ask_setting(settings, "Gateway", or_none(now.gateway), |settings, typed| {
         settings.gateway = addresses(typed)?.pop();
-        Ok(())
+        check_on_lan(settings.gateway, named(interfaces, &settings.interface)?)
     })?;
     ask_setting(settings, "Name servers", or_none(now.dns), |settings, typed| {
         settings.dns = addresses(typed)?;
@@ -281,23 +319,16 @@ fn edit(settings: &mut Settings, interfaces: &[Interface]) -> Result<(), Failure
             "keep" => {}
             "none" => settings.ssh_keys.clear(),
             key if key.contains(" AAAA") => settings.ssh_keys = vec![key.into()],
-            file => settings.ssh_keys = named_keys(file.as_ref())?,
+            file => settings.ssh_keys = read_keys(file.as_ref())?,
         }
         Ok(())
     })?;
+    let has_kata = question("Install Kata Containers?", ACCEPT).yes_or_no(now.kata.is_some())?;
+    settings.kata = has_kata.then(|| now.kata.unwrap_or_else(|| KATA.into()));
     ask_setting(settings, "k3s", now.k3s, |settings, typed| {
         settings.k3s = typed.into();
         Ok(())
     })?;
-    ask_setting(
-        settings,
-        &format!("Kata Containers, such as {KATA}"),
-        or_none(now.kata),
-        |settings, typed| {
-            settings.kata = words(typed).next().map(Into::into);
-            Ok(())
-        },
-    )?;
     ask_setting(settings, "Pods, Services", or_none([now.pods, now.services]), |settings, typed| {
         let [pods, services] = words(typed).collect::<Vec<_>>()[..] else {
             anyhow::bail!("write two networks")
@@ -307,39 +338,13 @@ fn edit(settings: &mut Settings, interfaces: &[Interface]) -> Result<(), Failure
     })
 }
 
-fn ask_final_choices(args: &FirstFileArgs, settings: &mut Settings) -> Result<(), Failure> {
+fn ask_final_choices(settings: &mut Settings) -> Result<(), Failure> {
     print::note("\nThese choices are final. docs/configuration.md lists a few rarer ones.");
-    if args.name.is_none() {
-        ask_setting(settings, "Name of the cluster", settings.name.clone(), |settings, typed| {
-            settings.name = typed.into();
-            Ok(())
-        })?;
-    }
     let ask = |text, default| question(text, ACCEPT).yes_or_no(default);
-    settings.encrypts = args.encrypt || ask("Encrypt pod traffic between nodes (WireGuard, slower)?", false)?;
+    settings.encrypts = ask("Encrypt pod traffic between nodes (WireGuard, slower)?", settings.encrypts)?;
     settings.has_service_lb =
-        !args.no_servicelb && ask("Use k3s's load balancer? Say no if you plan to use MetalLB.", true)?;
+        ask("Use k3s's load balancer? Say no if you plan to use MetalLB.", settings.has_service_lb)?;
     settings.shares_images =
-        args.share_images || ask("Let nodes share container images with each other?", false)?;
+        ask("Let nodes share container images with each other?", settings.shares_images)?;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_complete_public_keys_without_options_are_taken_and_each_once() {
-        let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEB";
-        let lines = [
-            format!("command=\"backup\" {key} robot"),
-            format!("{key} alice"),
-            format!("{key} alice again"),
-            key[..40].into(),
-            "-----BEGIN OPENSSH PRIVATE KEY-----".into(),
-            "# a comment".into(),
-            String::new(),
-        ];
-        assert_eq!(valid_keys(lines.into()), [format!("{key} alice")]);
-    }
 }

@@ -15,6 +15,7 @@ pub(crate) mod host_checks;
 pub(crate) mod image_build;
 pub(crate) mod install_plans;
 pub(crate) mod kubeconfig;
+pub(crate) mod machine_table;
 pub(crate) mod node_change;
 pub(crate) mod old_agents;
 pub(crate) mod os_update;

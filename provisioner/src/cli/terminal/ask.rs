@@ -39,12 +39,20 @@ impl Question<'_> {
     }
 
     pub(crate) fn yes_or_no(&self, default: bool) -> Result<bool, Failure> {
-        let prompt = format!("{} [{}]", self.text, if default { "Y/n" } else { "y/N" });
+        self.read_yes_or_no(if default { "Y/n" } else { "y/N" }, Some(default))
+    }
+
+    /// For a question where both answers have a cost. Enter repeats it.
+    pub(crate) fn explicit_yes_or_no(&self) -> Result<bool, Failure> {
+        self.read_yes_or_no("y/n", None)
+    }
+
+    fn read_yes_or_no(&self, choices: &str, default: Option<bool>) -> Result<bool, Failure> {
         loop {
-            match &*self.line(&prompt)?.to_lowercase() {
-                "" => return Ok(default),
-                "y" | "yes" => return Ok(true),
-                "n" | "no" => return Ok(false),
+            match (&*self.line(&format!("{} [{choices}]", self.text))?.to_lowercase(), default) {
+                ("", Some(default)) => return Ok(default),
+                ("y" | "yes", _) => return Ok(true),
+                ("n" | "no", _) => return Ok(false),
                 _ => print::note("Answer y or n."),
             }
         }

@@ -2,7 +2,7 @@
 
 use crate::cli::clients::credential;
 use crate::cli::operations::cluster_keys::{InitArgs, generate_keys};
-use crate::cli::operations::first_file::find_or_write;
+use crate::cli::operations::first_file::{check_existing, find_or_write};
 use crate::cli::options::Common;
 use crate::cli::terminal::ask::has_terminal;
 use crate::cli::terminal::exit::Failure;
@@ -12,6 +12,7 @@ use crate::doctor::{Finding, check_user, judge_clock};
 use crate::store::state_dir::StateDir;
 
 pub(crate) fn run(common: &Common, args: &InitArgs) -> Result<(), Failure> {
+    check_existing(common, &args.first_file, false)?;
     let file = find_or_write(common, &args.first_file, !has_terminal())?;
     let (config, state) = (config::load_new(&file)?, StateDir::new(&common.state));
     let (key, trust) = generate_keys(&config, &state, args)?;

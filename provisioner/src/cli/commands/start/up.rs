@@ -3,6 +3,10 @@
 //! It calls what the single commands call. It keeps no state of its own: each step looks at `cluster.toml`, the state directory and
 //! the provisioner to see what is missing. So it can be killed at any point and run again.
 
+/// Writes the kubeconfig, and names the commands to try.
+mod access;
+/// Adopts the machines that keep their OS.
+mod adopt;
 /// Names the machines whose network boot fails.
 mod boot_problems;
 /// Lists the machines that netboot, and adds those that the operator picks.
@@ -13,30 +17,31 @@ mod disks;
 mod follow;
 /// Generates the keys, downloads, builds the images, and checks the host.
 mod prepare;
+/// Offers to reinstall or remove existing nodes.
+mod repair;
 /// Starts the provisioner.
 mod service;
 
 use crate::cli::operations::cluster_keys::InitArgs;
 use crate::cli::operations::first_file;
-use crate::cli::operations::kubeconfig::{Destination, write_kubeconfig};
 use crate::cli::operations::verification::verify_cluster;
 use crate::cli::options::{Common, Output, duration};
+use crate::cli::terminal::ask::has_terminal;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
 use crate::cli::terminal::print;
 use crate::config;
 use crate::config::checked::Config;
+use crate::machines::ineffective;
 use crate::store::state_dir::StateDir;
 use clap::Args;
-use muster_protocol::ids::NodeName;
-use muster_protocol::order::PlanId;
 use std::path::PathBuf;
 
 const VERIFY_TIMEOUT_S: u64 = 5 * 60;
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
-    /// Accept the proposed settings and apply edits of cluster.toml; it never admits a machine or erases a disk
+    /// Use the options instead of asking for settings, and apply edits of cluster.toml; it never admits a machine or erases a disk
     #[arg(short, long)]
     yes: bool,
     /// Admit the first key of each machine in cluster.toml unchecked, as `muster admission open` does
@@ -62,8 +67,6 @@ struct Up<'a> {
     args: &'a UpArgs,
     file: PathBuf,
     state: StateDir,
-    /// The disks that the operator has chosen or agreed to erase, each with its content. Two machines can have equal ones.
-    confirmed: Vec<(NodeName, PlanId)>,
 }
 
 impl Up<'_> {
@@ -78,20 +81,24 @@ fn heading(title: &str) {
 
 pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     let _interrupt = explain_on_interrupt("nothing is lost\nhint: `muster up` continues from here".into());
+    first_file::check_existing(common, &args.init.first_file, has_terminal() && !args.yes)?;
     let file = first_file::find_or_write(common, &args.init.first_file, args.yes)?;
     let (common, state) =
         (Common { config: Some(file.clone()), ..common.clone() }, StateDir::new(&common.state));
-    let mut up = Up { common, args, file, state, confirmed: Vec::new() };
+    let up = Up { common, args, file, state };
     up.generate_keys()?;
     up.add_missing_artifacts()?;
     up.check_host()?;
     let mut client = up.start_provisioner()?;
     up.confirm_final_choices(&mut client)?;
+    let mut offered = Vec::new();
+    up.offer_reinstalls(&mut client, &mut offered)?;
     up.apply_edits(&mut client)?;
     up.discover(&mut client)?;
+    // The operator may have powered on a node with a new disk only now.
+    up.offer_reinstalls(&mut client, &mut offered)?;
     let not_ready = up.follow(&mut client)?;
-    heading("Writing the kubeconfig (muster kubeconfig)");
-    write_kubeconfig(&up.common, &Destination::Default)?;
+    up.write_kubeconfig(&mut client)?;
     let verified = if args.no_verify {
         Ok(())
     } else {
@@ -108,9 +115,8 @@ pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     if !not_ready.is_empty() {
         return Err(follow::not_ready(Code::Findings, &not_ready));
     }
-    print::note(&format!(
-        "\nThe cluster {} is ready. As this user, try `muster status` and `kubectl get nodes`.",
-        up.config()?.name
-    ));
-    Ok(())
+    for warning in ineffective::warnings(&up.config()?) {
+        print::note(&format!("warning: {warning}"));
+    }
+    up.print_closing_lines()
 }

@@ -14,9 +14,10 @@ use crate::config::checked::{Config, Install, Os};
 use crate::config::edit::NewMachine;
 use crate::config::{self, ConfigError};
 use crate::machines::images;
+use crate::machines::proposal::table::{Hardware, Source};
 use crate::store::artifacts::Register;
 use anyhow::{Context, ensure};
-use muster_protocol::class::{Class, classify};
+use muster_protocol::class::classify;
 use muster_protocol::ids::{Arch, Cidr, Mac, NodeName, Role};
 use muster_protocol::inventory::{Cpu, Dmi, Firmware, Inventory, PciDevice};
 use std::net::{IpAddr, Ipv4Addr};
@@ -36,6 +37,7 @@ impl Undeclared {
         client: &mut Client,
         ssh: &Remote,
         (name, role, arch): (&NodeName, Role, Arch),
+        sandbox: bool,
     ) -> Result<Self, Failure> {
         let path = config::find(common.config.as_deref()).map_err(|_: ConfigError| {
             Code::NotFound.because(format!(
@@ -44,8 +46,9 @@ impl Undeclared {
             ))
         })?;
         let said = ssh.output(&script("/sys"))?;
-        let machine = entry(&said, (name, role, arch), &config::load(&path)?, client.at().ip())
+        let mut machine = entry(&said, (name, role, arch), &config::load(&path)?, client.at().ip())
             .with_context(|| format!("cannot declare {}", ssh.target()))?;
+        machine.sandbox = sandbox.then_some(true);
         let (draft, _) = dry_run(common, client, &machine)?;
         let (path, entry) = (path.display(), machine.entry());
         print::note(&format!(
@@ -57,11 +60,6 @@ impl Undeclared {
             ));
         }
         Ok(Self { machine, arch, config: draft.config })
-    }
-
-    pub(super) fn class(config: &Config, client: &Client, ssh: &Remote, arch: Arch) -> anyhow::Result<Class> {
-        let any = (&config.name, Role::Worker, arch);
-        Ok(entry(&ssh.output(&script("/sys"))?, any, config, client.at().ip())?.class)
     }
 
     pub(super) fn declare(&self, common: &Common, client: &mut Client) -> Result<(), Failure> {
@@ -83,6 +81,27 @@ impl Undeclared {
             ))
         })
     }
+}
+
+pub(super) fn read_hardware(
+    config: &Config,
+    client: &Client,
+    ssh: &Remote,
+    arch: Arch,
+) -> anyhow::Result<Hardware> {
+    let any = (&config.name, Role::Worker, arch);
+    let NewMachine { class, macs, comment, .. } =
+        entry(&ssh.output(&script("/sys"))?, any, config, client.at().ip())?;
+    // The flags count too, because the agent loads KVM's modules.
+    let kvm = ssh.output("if test -e /dev/kvm || grep -qw -e vmx -e svm /proc/cpuinfo; then echo yes; fi")?;
+    Ok(Hardware {
+        source: Source::Ssh(ssh.target().into()),
+        class,
+        model: comment.unwrap_or_default(),
+        macs,
+        disks: Vec::new(),
+        supports_kvm: Some(!kvm.trim().is_empty()),
+    })
 }
 
 /// Prints one line for each fact, with its kind as the first word. A port is what the agent counts as one.

@@ -1,11 +1,9 @@
-//! Finds this host's network settings and the operator's SSH keys.
+//! Finds this host's network settings.
 
-use crate::config::text;
 use crate::doctor::interface::links;
 use muster_protocol::ids::Cidr;
-use nix::unistd::User;
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// An interface with a link and an IPv4 address.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,18 +67,6 @@ fn reachable_servers(resolv_conf: &str) -> Vec<Ipv4Addr> {
         resolv_conf.lines().filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
     let is_own = |server: &Ipv4Addr| server.is_loopback() || server.is_unspecified() || *server == TAILSCALE;
     named.filter_map(|text| text.parse().ok()).filter(|server| !is_own(server)).take(3).collect()
-}
-
-/// The files with the operator's own public keys, and with those that may log in to this host.
-pub(super) fn ssh_key_files() -> Vec<PathBuf> {
-    let sudo = std::env::var("SUDO_USER").ok().and_then(|name| User::from_name(&name).ok().flatten());
-    let homes = sudo.map(|user| user.dir).into_iter().chain(std::env::var_os("HOME").map(PathBuf::from));
-    let names = ["id_ed25519.pub", "id_ecdsa.pub", "id_rsa.pub", "authorized_keys"];
-    homes.flat_map(|home| names.map(|name| home.join(".ssh").join(name))).collect()
-}
-
-pub(super) fn lines(file: &Path) -> std::io::Result<Vec<String>> {
-    Ok(text::read(file)?.lines().map(|line| line.trim().to_owned()).collect())
 }
 
 #[cfg(test)]

@@ -20,6 +20,8 @@ pub(super) struct Settings {
     pub(super) clock: Clock,
     pub(super) gateway: Option<Ipv4Addr>,
     pub(super) dns: Vec<Ipv4Addr>,
+    pub(super) dhcp_range: Option<String>,
+    pub(super) virtual_ip: Option<Ipv4Addr>,
     pub(super) ssh_keys: Vec<String>,
     pub(super) k3s: String,
     pub(super) kata: Option<String>,
@@ -38,6 +40,8 @@ impl Default for Settings {
             clock: Clock::Ntp,
             gateway: None,
             dns: Vec::new(),
+            dhcp_range: None,
+            virtual_ip: None,
             ssh_keys: Vec::new(),
             k3s: K3S.into(),
             kata: None,
@@ -71,6 +75,15 @@ impl Settings {
         let line = |is_set: bool, text: String| format!("{}{text}", if is_set { "" } else { "# " });
         let gateway = self.gateway.map_or_else(|| "192.168.1.1".into(), |gateway| gateway.to_string());
         let keys: String = self.ssh_keys.iter().map(|key| format!("  {},\n", quoted(key))).collect();
+        let dhcp_pool = self
+            .dhcp_range
+            .as_ref()
+            .map(|range| format!("dhcp_pool = {}\n", quoted(range)))
+            .unwrap_or_default();
+        let virtual_ip = self
+            .virtual_ip
+            .map(|address| format!("registration = \"vip:{address}\"\nmove_vip = true\n"))
+            .unwrap_or_default();
         let has_kata = self.kata.is_some();
         format!(
             r#"# Muster's configuration. After a change, run `muster apply`.
@@ -87,11 +100,10 @@ clock = "{clock}" # "ntp": trusted only while NTP synchronises it; "local": alwa
 [network] # for machines with a fixed address
 {gateway}
 dns = {dns}
-# dhcp_pool = "192.168.1.100-192.168.1.199" # the range that your router hands out
-
+{dhcp_pool}
 [k3s]
 version = {k3s}
-
+{virtual_ip}
 [k3s.extra] # options of k3s; these are final once a machine is installed
 flannel-backend = "{backend}" # "wireguard-native" encrypts traffic between nodes, "vxlan" does not
 {pods}

@@ -45,8 +45,8 @@ fn the_readmes_first_steps_end_with_running_pods() {
         fs::copy(program, host.path("usr/local/bin/muster")).unwrap();
         host.run("rm /usr/lib/muster/muster-x86_64");
     }
-    // The stand-in has real Kubernetes only in this version.
-    typed(up, &[("Use these settings", "n"), ("k3s [", KUBERNETES)]);
+    // The stand-in has real Kubernetes only in this version, and runs no Kata pods.
+    typed(up, &[("Use these settings", "n"), ("Install Kata", "n"), ("k3s [", KUBERNETES)]);
     assert_eq!(host.run("systemctl is-enabled muster"), "enabled\n");
     assert!((1..=4).all(|n| cluster.machine(n).installs() == 1));
     host.run(&format!("ssh -o StrictHostKeyChecking=no root@{} true", address(1)));
@@ -57,7 +57,7 @@ fn the_readmes_first_steps_end_with_running_pods() {
     let login = format!("admin@{}", address(kept.n));
     let scan = format!("ssh-keyscan {} >>/root/.ssh/known_hosts", address(kept.n));
     cluster.wait("its SSH server runs", || host.inside("sh").args(["-c", &scan]).status().unwrap().success());
-    typed(up, &[("SSH login", &login), ("Continue", "y")]);
+    typed(up, &[("SSH login", &login)]);
     assert!(host.run("HOME=/root muster status").lines().filter(|line| line.contains(" ready")).count() >= 5);
 }
 

@@ -1,11 +1,9 @@
 //! `muster up` is killed at each new step and question, and run again. Once, the provisioner is killed, too.
 
-use super::{add_machines, operate};
+use super::{TABLE, add_machines, install_on_provisioner, muster_command, operate};
 use rig::cluster::{Cluster, Mode};
 use rig::config::{Config, K3S, name};
-use rig::downloads::{MIRROR, serve_k3s_release};
 use rig::lan::address;
-use rig::programs::{built, node_image};
 use rig::terminal::Terminal;
 use rig::wait::LIMIT;
 use std::collections::BTreeSet;
@@ -21,25 +19,28 @@ fn killed_at_each_step_it_creates_one_cluster_and_installs_nothing_twice() {
     let mut cluster = Cluster::temporary();
     add_machines(&mut cluster, None);
     cluster.machine(4).put("sys/class/dmi/id/product_name", MODEL.as_bytes());
-    let (muster, dist) = (&cluster.provisioner, cluster.dir.join("dist"));
-    // It looks for the parts of the images beside itself.
-    rig::images::real_parts(&dist, &node_image().unwrap());
-    fs::hard_link(built("muster"), dist.join("muster")).unwrap();
-    muster.use_program(&dist.join("muster")).unwrap();
-    let _mirror = serve_k3s_release(&muster.netns, &cluster.dir.join("releases"), K3S);
-    let up = |options: &[&str]| {
-        // The light mode has no pods.
-        let mut command = muster.muster(&[&["up", "--no-verify"], options].concat());
-        command.env("MUSTER_RELEASES", MIRROR).env("HOME", &muster.dir).env_remove("SUDO_USER");
-        command
-    };
+    let muster = &cluster.provisioner;
+    let _mirror = install_on_provisioner(&cluster, K3S);
+    // The light mode has no pods, and the machines have no /dev/kvm.
+    let up =
+        |options: &[&str]| muster_command(&cluster, &[&["up", "--no-verify", "--no-kata"], options].concat());
     let scripted = |options: &[&str]| muster.finish("muster up", up(options), LIMIT).unwrap();
     let refused = scripted(&[]);
     assert!(refused.code == Some(2) && refused.stderr.contains("hint: --yes"), "{refused:?}");
     assert!(!muster.config_file().exists());
 
-    // The first address is in the DHCP server's range, the second one is its own. A "y" erases nothing.
-    let answers = [("Fixed address", "10.77.0.150"), ("Fixed address", "10.77.0.2"), ("Type \"erase", "y")];
+    // Enter dismisses no machine. The range is typed too small, so only the LAN shows that the first address is in it. The
+    // second one is the DHCP server's own. A "y" erases nothing.
+    let answers = [
+        ("Are these all yours", ""),
+        ("DHCP range", "100-120"),
+        (TABLE, "1 address 10.77.0.150"),
+        (TABLE, "2 address 10.77.0.2"),
+        (TABLE, ""),
+        (TABLE, "1 address auto"),
+        (TABLE, "2 address auto"),
+        ("Type \"erase", "y"),
+    ];
     let (mut seen, mut screens, mut trusts) = (BTreeSet::new(), String::new(), BTreeSet::new());
     let code = loop {
         // These checks listen for seconds.
@@ -47,20 +48,14 @@ fn killed_at_each_step_it_creates_one_cluster_and_installs_nothing_twice() {
             if screens.contains("Starting the provisioner") { &["--no-doctor"] } else { &[] };
         let terminal = Terminal::start(up(options)).unwrap();
         let is_step = |line: &str| {
-            ["==> ", "Wrote ", "Added ", "Name ", "Type ", "Open ", "SSH "]
+            ["==> ", "Wrote ", "Added ", "Name ", "Type ", "Open ", "SSH ", TABLE]
                 .iter()
                 .any(|it| line.starts_with(it))
         };
-        let answers = if screens.contains("Added ") && screens.contains("Type \"erase nvme0n1\" or") {
-            &[][..]
-        } else if screens.contains("Added ") {
-            &answers[2..]
-        } else {
-            &answers[..]
-        };
+        let answers = if screens.contains("is in use") { &answers[7..] } else { &answers[..] };
         let code = operate(&cluster, &terminal, answers, |line| {
             // A question is the same with its answer.
-            let step = line.split_once(": ").map_or(line, |(question, _)| question);
+            let step = line.split(['[', ':']).next().unwrap_or(line).trim();
             (is_step(line) || line.ends_with("installing")) && seen.insert(step.to_owned())
         });
         terminal.program.kill();
@@ -74,6 +69,7 @@ fn killed_at_each_step_it_creates_one_cluster_and_installs_nothing_twice() {
             nix::sys::signal::kill(nix::unistd::Pid::from_raw(serve.unwrap()), nix::sys::signal::SIGKILL)
                 .unwrap();
         }
+        assert!(!(screens.contains("Added ") && screen.contains("Type \"erase")), "the answer was lost");
         screens.push_str(&screen);
         trusts.extend(fs::read(muster.state("trust")));
         if let Some(code) = code {
@@ -81,7 +77,7 @@ fn killed_at_each_step_it_creates_one_cluster_and_installs_nothing_twice() {
         }
     };
     assert_eq!((code, trusts.len()), (0, 1));
-    assert!(seen.len() >= 20, "{seen:?}");
+    assert!(seen.len() >= 17, "{seen:?}");
     for text in
         ["is in the range of the DHCP server", "10.77.0.2 is in use", "partition 3: NTFS", "recovery.key"]
     {

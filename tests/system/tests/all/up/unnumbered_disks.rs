@@ -1,12 +1,10 @@
 //! `muster up` installs machines whose disks have no serial number. One has two equal disks, which later swap ports.
 //! For comparison, a server has two disks with serial numbers, and the operator chooses the one with data.
 
-use super::{add_machines, operate, put_windows};
+use super::{TABLE, add_machines, install_on_provisioner, muster_command, operate, put_windows};
 use rig::cluster::{Cluster, Mode};
 use rig::config::{Config, K3S, name};
 use rig::container::Container;
-use rig::downloads::{MIRROR, serve_k3s_release};
-use rig::programs::{built, node_image};
 use rig::terminal::Terminal;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
@@ -28,16 +26,12 @@ fn only_the_chosen_disk_is_installed_and_reinstalled() {
     connect_without_serial(worker, "sda", 2);
 
     let muster = &cluster.provisioner;
-    let dist = cluster.dir.join("dist");
-    rig::images::real_parts(&dist, &node_image().unwrap());
-    fs::hard_link(built("muster"), dist.join("muster")).unwrap();
-    muster.use_program(&dist.join("muster")).unwrap();
-    let _mirror = serve_k3s_release(&muster.netns, &cluster.dir.join("releases"), K3S);
-    let mut up = muster.muster(&["up", "--no-verify", "--no-doctor"]);
-    up.env("MUSTER_RELEASES", MIRROR).env("HOME", &muster.dir).env_remove("SUDO_USER");
-    let terminal = Terminal::start(up).unwrap();
-    // The server has no `sdz`, so its question is repeated.
-    let answers = ["sdz", "nvme0n1", "nvme0n1"].map(|disk| ("Disk to install on", disk));
+    let _mirror = install_on_provisioner(&cluster, K3S);
+    let terminal =
+        Terminal::start(muster_command(&cluster, &["up", "--no-verify", "--no-doctor", "--no-kata"]))
+            .unwrap();
+    // The server has no `sdz`, so the question is repeated.
+    let answers = ["3 disk sdz", "3 disk /dev/nvme0n1", "4 disk nvme0n1"].map(|change| (TABLE, change));
     assert_eq!(operate(&cluster, &terminal, &answers, |_| false), Some(0));
     assert!(terminal.raw().contains(&format!("of {} has data", name(3))));
     assert!(Config::read(&muster.config_file()).unwrap().machine(&name(3)).get("disk").is_some());

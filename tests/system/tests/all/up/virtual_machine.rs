@@ -17,7 +17,8 @@ use std::time::Duration;
 
 const NODE: &str = "node-1";
 /// The mirror has the stand-in only as this version.
-const ANSWERS: Answers<'static> = &[("Use these settings", "n"), ("k3s [", KUBERNETES)];
+const ANSWERS: Answers<'static> =
+    &[("Use these settings", "n"), ("Install Kata", "n"), ("k3s [", KUBERNETES)];
 /// An emulated machine on a busy host is slower than a container.
 const STEP_TIMEOUT: Duration = LIMIT.saturating_mul(3);
 

@@ -1,44 +1,36 @@
 //! Opens a discovery window, lists the machines that netboot, and adds those that the operator picks.
 
 use super::boot_problems::BootProblems;
-use super::disks::DiskChoice;
 use super::service::retry;
 use super::{Up, heading};
-use crate::api::admission::OpenWindow;
-use crate::api::discovery::DiscoveredMachine;
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
-use crate::cli::clock::now_unix_ms;
-use crate::cli::operations::add_machine::{self, DISCOVERY_RISK};
+use crate::cli::operations::add_machine::DISCOVERY_RISK;
 use crate::cli::operations::declare;
+use crate::cli::operations::machine_table::review::review_table;
+use crate::cli::operations::machine_table::{DISCOVERY_WINDOW, dismiss_machine, extend_window};
+use crate::cli::operations::reinstall::replaceable_nodes;
 use crate::cli::terminal::ask::{discard_input, has_terminal, question};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::hardware::describe_discovered;
 use crate::cli::terminal::interrupt::explain_on_interrupt;
-use crate::cli::terminal::{print, spinner};
-use crate::config::checked::{Config, Dhcp, Os, Topology};
-use crate::config::default_os;
-use crate::config::edit::{self, Draft, NewMachine, Place};
+use crate::cli::terminal::print;
+use crate::config::checked::{Dhcp, Topology};
+use crate::config::edit::{self, Draft, Place};
 use crate::doctor;
-use crate::machines::proposal;
-use muster_protocol::ids::{Cidr, NodeName, Role};
+use crate::machines::proposal::table::{MachineTable, Source};
 use muster_protocol::keys::Fingerprint;
 use nix::poll::{PollFd, PollFlags, poll};
 use std::io;
 use std::os::fd::AsFd;
 use std::time::Instant;
 
-const WINDOW: OpenWindow = OpenWindow { minutes: 30 };
-/// The questions about one machine need less time than this.
-const EXTEND_BELOW_MS: u64 = 15 * 60_000;
-/// ARP probes for a proposal, all sent at once.
-const PROBES: usize = 32;
 const IN_SCRIPTS: &str =
     "cluster.toml lacks servers: declare them there, or use `muster discovery open` and `muster node add`";
 
 impl Up<'_> {
     /// Ends when `cluster.toml` has its servers, and no machine waits to be added.
-    pub(super) fn discover(&mut self, client: &mut Client) -> Result<(), Failure> {
+    pub(super) fn discover(&self, client: &mut Client) -> Result<(), Failure> {
         let status = client.get(routes::STATUS)?;
         let lacks_servers = self.config()?.missing_servers() > 0;
         let ask = question("Open a discovery window for 30 minutes?", IN_SCRIPTS);
@@ -46,28 +38,28 @@ impl Up<'_> {
             return if lacks_servers { Err(ask.unanswered()) } else { Ok(()) };
         }
         heading("Finding machines");
+        for node in replaceable_nodes(&status) {
+            print::note(&format!(
+                "{node} does not report. A PC that boots in a discovery window can replace it."
+            ));
+        }
         let mut uses_window = status.discovery.until_unix_ms.is_some();
         if !uses_window {
             print::note(DISCOVERY_RISK);
             uses_window = ask.yes_or_no(lacks_servers)?;
         }
         // Machines that were started from a USB stick wait without a window.
-        if !uses_window && status.discovery.waiting == 0 {
-            return self.settle_servers(client)?.then_some(()).ok_or_else(too_few_servers);
+        if !uses_window && status.discovery.waiting == 0 && !self.settle_servers(client)? {
+            return Err(too_few_servers());
         }
-        if self.config()?.provisioner.dhcp == Dhcp::Off {
+        if uses_window && self.config()?.provisioner.dhcp == Dhcp::Off {
             print::note("cluster.toml says dhcp = \"off\", so your DHCP server must name the boot file.");
         }
-        let _interrupt = explain_on_interrupt(
+        let _interrupt = uses_window.then(|| explain_on_interrupt(
             "the discovery window stays open\nhint: `muster up` continues from here; `muster discovery close` closes it".into(),
-        );
+        ));
         let is_complete = loop {
-            if uses_window {
-                client.call(routes::OPEN_DISCOVERY, &WINDOW)?;
-            }
-            let shown = list_until_enter(client, uses_window)?;
-            let own = ask_which_are_own(client, &shown)?;
-            self.pick_all(client, &own)?;
+            let shown = self.add_machines(client, uses_window)?;
             if client.get(routes::DISCOVERED)?.iter().any(|found| !shown.contains(&found.key)) {
                 continue;
             }
@@ -94,7 +86,7 @@ impl Up<'_> {
         }
         if config.topology == Topology::Ha && config.servers().count() == 1 {
             print::note("\nWith one server, the cluster stops when that machine fails. Three survive that.");
-            if question("Create the cluster with one server?", IN_SCRIPTS).yes_or_no(true)? {
+            if question("Run the cluster with one server?", IN_SCRIPTS).yes_or_no(true)? {
                 let single = Topology::Single.word().into();
                 Draft::new(&self.file, |text| edit::set(text, Place::Table("cluster"), "topology", single))?
                     .save()?;
@@ -106,72 +98,44 @@ impl Up<'_> {
         Ok(false)
     }
 
-    fn pick_all(&mut self, client: &mut Client, shown: &[Fingerprint]) -> Result<(), Failure> {
-        for (at, key) in shown.iter().enumerate() {
-            let until = client.get(routes::STATUS)?.discovery.until_unix_ms;
-            if until.is_some_and(|until| until < now_unix_ms() + EXTEND_BELOW_MS) {
-                client.call(routes::OPEN_DISCOVERY, &WINDOW)?;
+    /// Fills one table, and carries it out. Returns the keys of all machines that were listed.
+    fn add_machines(&self, client: &mut Client, uses_window: bool) -> Result<Vec<Fingerprint>, Failure> {
+        let config = self.config()?;
+        let own_addresses = doctor::own_addresses(&config.provisioner.interface);
+        let mut table = MachineTable::new(config, own_addresses);
+        let mut shown = Vec::new();
+        let mut connections = Vec::new();
+        loop {
+            if uses_window {
+                client.call(routes::OPEN_DISCOVERY, &DISCOVERY_WINDOW)?;
             }
-            let waiting = client.get(routes::DISCOVERED)?;
-            let Some(found) = waiting.iter().find(|found| found.key == *key) else {
-                print::note(&format!("\n{key} is no longer waiting."));
-                continue;
-            };
-            let is_left = |other: &&DiscoveredMachine| {
-                shown[at..].contains(&other.key) && default_os(other.class, None) == Os::Muster
-            };
-            let role = proposal::role(&self.config()?, waiting.iter().filter(is_left).count());
-            print::note(&format!(
-                "\nMachine {} of {}: {}",
-                at + 1,
-                shown.len(),
-                describe_discovered(found).trim_end()
-            ));
-            loop {
-                let Some(machine) = self.pick(found, role)? else {
-                    dismiss(client, key)?;
-                    break;
-                };
-                // Another answer may help, for example after a fourth server was refused.
-                if let Err(refusal) = declare::dry_run(&self.common, client, &machine) {
-                    refusal.say();
-                    continue;
+            if uses_window || !client.get(routes::DISCOVERED)?.is_empty() {
+                let listed = list_until_enter(client, uses_window)?;
+                add_own_machines(client, &mut table, &listed)?;
+                shown.extend(listed);
+            }
+            extend_window(client)?;
+            connections.extend(self.ask_for_logins(client, &mut table)?);
+            if table.rows.is_empty() {
+                return Ok(shown);
+            }
+            heading("Choosing names, roles, addresses and disks");
+            table.dead_nodes = replaceable_nodes(&client.get(routes::STATUS)?);
+            while let Some(mut accepted) = review_table(&self.file, client, &mut table)? {
+                let mut replacement = None;
+                if let Some((node, key)) = accepted.plan.replacement() {
+                    replacement = self.offer_reinstall(client, node, Some(key))?;
+                    if replacement.is_none() {
+                        continue;
+                    }
+                    accepted.redraft(&self.file, client)?;
                 }
-                add_machine::declare_and_admit(&self.common, client, found, &machine)?;
-                break;
+                let plan = accepted.apply(client)?;
+                self.adopt_rows(client, &plan, connections);
+                replacement.iter().try_for_each(|started| self.wait_for_reinstall(client, started))?;
+                return Ok(shown);
             }
         }
-        Ok(())
-    }
-
-    /// `None` if the machine is to be left as it is.
-    fn pick(&mut self, found: &DiscoveredMachine, role: Role) -> Result<Option<NewMachine>, Failure> {
-        let config = self.config()?;
-        let default = if default_os(found.class, None) == Os::Keep { "adopt" } else { role.word() };
-        let choice =
-            question("Role: server, worker, adopt (keep its OS) or skip", "").value(default, |typed| {
-                match typed {
-                    "server" if config.topology == Topology::Single && config.servers().count() > 0 => {
-                        anyhow::bail!("cluster.toml says topology = \"single\", and has its server")
-                    }
-                    "server" => Ok(Some((Role::Server, Os::Muster))),
-                    "worker" => Ok(Some((Role::Worker, Os::Muster))),
-                    "adopt" => Ok(Some((Role::Worker, Os::Keep))),
-                    "skip" => Ok(None),
-                    _ => anyhow::bail!("Type server, worker, adopt or skip."),
-                }
-            })?;
-        let Some((role, os)) = choice else { return Ok(None) };
-        let name = ask_name(&config, &proposal::name(&config, found.class))?;
-        let disk = match os {
-            Os::Keep => None,
-            Os::Muster => match self.choose_disk(&name, &found.disks)? {
-                DiskChoice::Install(rule) => rule,
-                DiskChoice::Leave => return Ok(None),
-            },
-        };
-        let address = if role == Role::Server { Some(ask_address(&config, found)?) } else { None };
-        Ok(Some(NewMachine { role, address, disk, ..add_machine::propose_entry(name, found, os) }))
     }
 }
 
@@ -183,60 +147,33 @@ hint: a machine that keeps its OS becomes a server with `muster adopt NAME --rol
     )
 }
 
-/// A machine that is admitted gets a token of the cluster, so Enter alone admits none. Dismisses the others.
-fn ask_which_are_own(client: &mut Client, shown: &[Fingerprint]) -> Result<Vec<Fingerprint>, Failure> {
-    if shown.is_empty()
-        || question("Are these all yours, with the fingerprints on their screens?", "").yes_or_no(false)?
-    {
-        return Ok(shown.to_vec());
-    }
-    let mut own = Vec::new();
-    for key in shown {
-        match question(&format!("Does one of your machines show {key}?"), "").yes_or_no(false)? {
-            true => own.push(*key),
-            false => dismiss(client, key)?,
+/// Adds a row for each listed machine that is the operator's, and dismisses the others. An admitted machine gets a token
+/// of the cluster, and a dismissed one needs another boot, so Enter does neither.
+fn add_own_machines(
+    client: &mut Client,
+    table: &mut MachineTable,
+    listed: &[Fingerprint],
+) -> Result<(), Failure> {
+    let mut new = client.get(routes::DISCOVERED)?;
+    new.retain(|found| {
+        listed.contains(&found.key)
+            && table.rows.iter().all(|row| row.hardware.source != Source::Netboot(found.key))
+    });
+    let owns_all = new.is_empty()
+        || question("Are these all yours, with the fingerprints on their screens?", "")
+            .explicit_yes_or_no()?;
+    for found in &new {
+        if owns_all
+            || question(&format!("Does one of your machines show {}?", found.key), "").explicit_yes_or_no()?
+        {
+            // A machine that has restarted since it got its row has a new key.
+            table.rows.retain(|row| row.hardware.macs != found.macs);
+            table.add_row(found.into());
+        } else {
+            dismiss_machine(client, &found.key)?;
         }
     }
-    Ok(own)
-}
-
-fn dismiss(client: &mut Client, key: &Fingerprint) -> Result<(), Failure> {
-    if client.get(routes::DISCOVERED)?.iter().any(|found| found.key == *key) {
-        client.call(routes::DISMISS.at(key), &())?;
-    }
-    print::note("Skipped. It reboots into its own OS, and nothing was written to it.");
     Ok(())
-}
-
-pub(super) fn ask_name(config: &Config, default: &str) -> Result<NodeName, Failure> {
-    question("Name", "").value(default, |typed| {
-        let name: NodeName = typed.parse()?;
-        anyhow::ensure!(config.machine(&name).is_none(), "cluster.toml already has a machine `{name}`");
-        Ok(name)
-    })
-}
-
-fn ask_address(config: &Config, found: &DiscoveredMachine) -> Result<Cidr, Failure> {
-    let interface = &config.provisioner.interface;
-    let mut candidates = proposal::addresses(config, &doctor::own_addresses(interface));
-    candidates.truncate(PROBES);
-    let addresses: Vec<_> = candidates.iter().map(|cidr| cidr.address).collect();
-    // If the probes fail, `free_address` says so.
-    let used = spinner::during("looking for a free address", || doctor::in_use(interface, &addresses))
-        .unwrap_or_default();
-    let mut default = addresses.iter().find(|address| !used.contains(address)).map(ToString::to_string);
-    loop {
-        let cidr = question("Fixed address", "").value(&default.take().unwrap_or_default(), |typed| {
-            spinner::during("checking that it is free", || {
-                add_machine::parse_free_address(config, found, typed)
-            })
-        })?;
-        let text = format!("Is {} outside your router's DHCP range?", cidr.address);
-        if config.network.dhcp_pool.is_some() || question(&text, "").yes_or_no(false)? {
-            return Ok(cidr);
-        }
-        print::note("The router could give it to another device. Its DHCP or LAN settings show the range.");
-    }
 }
 
 /// Shows each machine when it appears or fails to boot. Returns their keys when the operator presses Enter.
@@ -270,7 +207,7 @@ Press Enter when all of them are listed.",
         match typed.as_deref() {
             None => {}
             Some("r") if uses_window => {
-                client.call(routes::RETRY_DISCOVERY, &WINDOW)?;
+                client.call(routes::RETRY_DISCOVERY, &DISCOVERY_WINDOW)?;
                 problems.note_retry();
                 print::note("Reboot the missing machines. `muster node list --seen` shows who has asked.");
             }

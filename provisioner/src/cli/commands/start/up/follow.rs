@@ -1,20 +1,19 @@
 //! Admits, installs and adopts the machines of `cluster.toml`, and waits until they are ready.
 
+use super::access::has_only_api;
 use super::boot_problems::{SILENCE_HINT, SILENCE_HINT_DELAY, describe_boot_failure};
-use super::discover::ask_name;
+use super::disks::order_install;
 use super::{Up, heading};
 use crate::api::admission::{Approve, OpenWindow};
 use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart, MachineState};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::clock::pause;
-use crate::cli::operations::adoption;
 use crate::cli::operations::progress::{AWAY, status_unless_away};
-use crate::cli::terminal::ask::{has_terminal, question};
+use crate::cli::terminal::ask::question;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
 use crate::cli::terminal::print;
-use crate::machines::proposal;
 use muster_protocol::condition::ConditionCode;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::status::State;
@@ -37,10 +36,10 @@ struct Declined {
 
 impl Up<'_> {
     /// Returns a line for each machine that is not ready, and will not be without the operator. At least one is ready.
-    pub(super) fn follow(&mut self, client: &mut Client) -> Result<Vec<String>, Failure> {
+    pub(super) fn follow(&self, client: &mut Client) -> Result<Vec<String>, Failure> {
         let _interrupt = explain_on_interrupt(CONTINUES.into());
         let mut declined = Declined::default();
-        self.offer_adoption(client, &mut declined)?;
+        declined.machines.extend(self.adopt_declared(client)?);
         heading("Waiting until the machines are ready");
         let status = client.get(routes::STATUS)?;
         let opens = self.args.admit && status.machines.iter().any(needs_admission);
@@ -61,10 +60,11 @@ impl Up<'_> {
         waited
     }
 
-    fn wait(&mut self, client: &mut Client, declined: &mut Declined) -> Result<Vec<String>, Failure> {
+    fn wait(&self, client: &mut Client, declined: &mut Declined) -> Result<Vec<String>, Failure> {
         let (mut began, mut shown, mut states) =
             (Instant::now(), BTreeMap::new(), BTreeMap::<String, (MachineState, Instant)>::new());
         let mut archs = BTreeSet::new();
+        let mut needs_cni = self.uses_own_cni()?;
         let mut silence_hint = Some(SILENCE_HINT);
         loop {
             let status = status_unless_away(client)?;
@@ -112,6 +112,10 @@ impl Up<'_> {
             {
                 self.add_missing_artifacts()?;
             }
+            if needs_cni && has_only_api(&status) {
+                needs_cni = false;
+                self.ask_to_install_cni(client);
+            }
             if let Some(left) = left_out(&status, &declined.machines, &stuck) {
                 let left =
                     left.iter().map(|machine| print::clean(&format!("{}: {}", machine.name, doing(machine))));
@@ -141,7 +145,7 @@ impl Up<'_> {
 
     /// Returns whether there was something to decide.
     fn ask_what_is_needed(
-        &mut self,
+        &self,
         client: &mut Client,
         status: &ClusterStatus,
         declined: &mut Declined,
@@ -156,7 +160,7 @@ impl Up<'_> {
             let hint = format!(
                 "muster node approve {name} {key}; or --admit, which admits every declared machine unchecked"
             );
-            if question(&format!("Does the screen of {name} show {key}?"), &hint).yes_or_no(false)? {
+            if question(&format!("Does the screen of {name} show {key}?"), &hint).explicit_yes_or_no()? {
                 client.call(routes::APPROVE.at(&name), &Approve { key: key.parse()?, replace: false })?;
             } else {
                 print::note(&format!(
@@ -176,42 +180,10 @@ impl Up<'_> {
         else {
             return Ok(false);
         };
-        if !self.order_install(client, plan)? {
+        if !order_install(client, plan)? {
             declined.machines.insert(plan.name.clone());
         }
         Ok(true)
-    }
-
-    /// Asks for the declared machines that keep their OS, and then for further ones. After a failure, it asks again.
-    fn offer_adoption(&self, client: &mut Client, declined: &mut Declined) -> Result<(), Failure> {
-        let is_open = |it: &MachinePart| it.keeps_system && !it.is_admitted && !it.is_removed();
-        let open = |client: &mut Client| -> Result<Vec<String>, Failure> {
-            Ok(client.get(routes::STATUS)?.machines.into_iter().filter(is_open).map(|it| it.name).collect())
-        };
-        if !has_terminal() {
-            declined.machines.extend(open(client)?);
-            return Ok(());
-        }
-        heading("Adopting machines that keep their OS, such as a DGX Spark or a GPU host");
-        loop {
-            let declared = open(client)?.into_iter().find(|name| !declined.machines.contains(name));
-            let text = format!("SSH login (USER@HOST) of {}", declared.as_deref().unwrap_or("a machine"));
-            let target = question(&text, "").value("none", |typed| Ok(typed.to_owned()))?;
-            if target == "none" {
-                let Some(name) = declared else { return Ok(()) };
-                declined.machines.insert(name);
-                continue;
-            }
-            let config = self.config()?;
-            let name = |class| match &declared {
-                Some(name) => Ok(name.parse()?),
-                None => ask_name(&config, &proposal::name(&config, class)),
-            };
-            match adoption::begin_adoption(&self.common, client, (&target, &config), name) {
-                Ok(()) => self.add_missing_artifacts()?,
-                Err(failure) => drop(failure.say()),
-            }
-        }
     }
 }
 

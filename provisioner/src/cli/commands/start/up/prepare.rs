@@ -17,7 +17,7 @@ use crate::cli::terminal::ask::{discard_input, has_terminal, question};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::{print, spinner};
 use crate::config;
-use crate::config::checked::Os;
+use crate::config::checked::{Os, Topology};
 use crate::doctor::{Level, judge_clock};
 use crate::fetch::plan::{Release, releases};
 use crate::machines::images;
@@ -127,13 +127,20 @@ docs/configuration.md lists all final choices."
             return Ok(());
         }
         Err(Code::Usage.because(format!(
-            "no machine was installed\nhint: in [k3s] of {}, write for example extra = {{ flannel-backend = \"wireguard-native\", disable = [\"servicelb\"] }}. Then run `muster up` again",
+            "no machine was installed\nhint: in [k3s.extra] of {}, write for example flannel-backend = \"wireguard-native\" or disable = [\"servicelb\"]. Then run `muster up` again",
             self.file.display()
         )))
     }
 
     pub(super) fn apply_edits(&self, client: &mut Client) -> Result<(), Failure> {
-        let dry_run = Apply { text: self.config()?.text, dry_run: true, force: false, base: None };
+        let config = self.config()?;
+        let cluster = client.get(routes::STATUS)?.cluster;
+        // A single server's file that says "ha" can be applied only with the table that adds the other two.
+        let is_single = cluster.topology == Topology::Single.word() && cluster.missing_servers == 0;
+        if is_single && config.topology == Topology::Ha && config.servers().count() == 1 && has_terminal() {
+            return Ok(());
+        }
+        let dry_run = Apply { text: config.text, dry_run: true, force: false, base: None };
         let edits = client.call(routes::APPLY, &dry_run)?.edits;
         if edits.iter().any(|edit| edit.when != When::Serve) {
             if self.args.yes {

@@ -1,0 +1,71 @@
+//! Gives the operator access to the cluster: the kubeconfig, and the commands to try.
+
+use super::{Up, heading};
+use crate::api::status::ClusterStatus;
+use crate::cli::clients::credential;
+use crate::cli::clients::provisioner::Client;
+use crate::cli::clients::sudo::prefix_to_read;
+use crate::cli::clock::pause;
+use crate::cli::operations::kubeconfig::{Destination, default_kubeconfig, write_kubeconfig};
+use crate::cli::operations::progress::status_unless_away;
+use crate::cli::terminal::exit::Failure;
+use crate::cli::terminal::print;
+use muster_protocol::k3s::plain;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// How long the servers may take to claim the virtual IP. Without it, kubectl would depend on one server.
+const VIRTUAL_IP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Where `make install` and the package put the manual.
+const MANUAL_DIRECTORIES: [&str; 2] = ["/usr/local/lib/muster/doc/docs", "/usr/share/doc/muster/docs"];
+
+impl Up<'_> {
+    pub(super) fn write_kubeconfig(&self, client: &mut Client) -> Result<(), Failure> {
+        heading("Writing the kubeconfig (muster kubeconfig)");
+        if self.config()?.k3s.moved_vip().is_some() {
+            let began = Instant::now();
+            let is_held = |status: ClusterStatus| status.machines.iter().any(|it| it.evidence.holds_vip);
+            while !status_unless_away(client)?.is_some_and(is_held) && began.elapsed() < VIRTUAL_IP_TIMEOUT {
+                pause();
+            }
+        }
+        write_kubeconfig(&self.common, &Destination::Default)
+    }
+
+    pub(super) fn uses_own_cni(&self) -> Result<bool, Failure> {
+        let extra = self.config()?.k3s.extra;
+        Ok(extra.iter().any(|(key, values)| plain(key) == "flannel-backend" && *values == ["none"]))
+    }
+
+    /// No node is ready without a CNI plugin, and the operator needs the kubeconfig to install one.
+    pub(super) fn ask_to_install_cni(&self, client: &mut Client) {
+        if let Err(failure) = self.write_kubeconfig(client) {
+            failure.say();
+        }
+        let sudo = default_kubeconfig().map_or("", |file| prefix_to_read(&file));
+        print::note(&format!(
+            "cluster.toml turns Flannel off, so no node is ready until you install a CNI plugin.\n\
+             Install Cilium or Calico in another terminal, for example with `{sudo}cilium install`.\n\
+             This command waits for it."
+        ));
+    }
+
+    pub(super) fn print_closing_lines(&self) -> Result<(), Failure> {
+        let name = self.config()?.name;
+        let manual = MANUAL_DIRECTORIES.into_iter().find(|path| Path::new(path).is_dir()).unwrap_or("docs");
+        print::note(&format!(
+            "\nFor alerts in Slack or Discord, see {manual}/alerting.md.\n\
+             The cluster {name} is ready. Try `{}muster status` and `{}kubectl get nodes`.",
+            prefix_to_read(&credential::folder(name.as_str())?),
+            prefix_to_read(&default_kubeconfig()?)
+        ));
+        Ok(())
+    }
+}
+
+/// Whether an API server answers while Kubernetes has no ready node.
+pub(super) fn has_only_api(status: &ClusterStatus) -> bool {
+    let evidence = || status.machines.iter().map(|machine| &machine.evidence);
+    evidence().any(|it| it.etcd.as_ref().is_some_and(|etcd| etcd.ready))
+        && !evidence().any(|it| it.node.as_ref().is_some_and(|node| node.ready))
+}

@@ -1,0 +1,72 @@
+//! Offers the commands that existing nodes wait for. Each loses data, so neither Enter nor `--yes` starts one.
+
+use super::{Up, heading};
+use crate::api::node::NodeAction;
+use crate::api::reinstall::{DueReinstall, ReinstallPlan};
+use crate::cli::clients::provisioner::Client;
+use crate::cli::operations::node_change::follow_renaming_change;
+use crate::cli::operations::reinstall::{ReinstallOptions, find_due_reinstalls, prepare_reinstall};
+use crate::cli::terminal::ask::{has_terminal, question};
+use crate::cli::terminal::exit::Failure;
+use crate::cli::terminal::print;
+use muster_protocol::ids::NodeName;
+use muster_protocol::keys::Fingerprint;
+
+impl Up<'_> {
+    /// For nodes with a new disk, name, role or address. Those in `offered` are not offered again.
+    pub(super) fn offer_reinstalls(
+        &self,
+        client: &mut Client,
+        offered: &mut Vec<DueReinstall>,
+    ) -> Result<(), Failure> {
+        if !has_terminal() {
+            return Ok(());
+        }
+        while let Some(due) =
+            find_due_reinstalls(&self.common, client)?.into_iter().find(|it| !offered.contains(it))
+        {
+            let DueReinstall { name, key, why } = &due;
+            heading(&format!("{name} needs a reinstall (muster node reinstall {name})"));
+            print::note(&print::clean(why));
+            let is_trusted = match key {
+                Some(key) => {
+                    question(&format!("Does the screen of {name} show {key}?"), "").explicit_yes_or_no()?
+                }
+                None => true,
+            };
+            if is_trusted && let Some(started) = self.offer_reinstall(client, name, *key)? {
+                self.wait_for_reinstall(client, &started)?;
+            }
+            offered.push(due);
+        }
+        Ok(())
+    }
+
+    /// Shows the plan, asks, and starts it. `None` if the operator or the provisioner refuses, and nothing has changed.
+    pub(super) fn offer_reinstall(
+        &self,
+        client: &mut Client,
+        name: &NodeName,
+        key: Option<Fingerprint>,
+    ) -> Result<Option<ReinstallPlan>, Failure> {
+        let options = ReinstallOptions { key, ..ReinstallOptions::new(name.clone()) };
+        let prepared = match prepare_reinstall(&self.common, client, &options) {
+            Ok(prepared) => prepared,
+            Err(refusal) => {
+                refusal.say();
+                return Ok(None);
+            }
+        };
+        let is_confirmed =
+            prepared.plan.is_repeated || question(&format!("Reinstall {name}?"), "").explicit_yes_or_no()?;
+        is_confirmed.then(|| prepared.start(client)).transpose()
+    }
+
+    pub(super) fn wait_for_reinstall(
+        &self,
+        client: &mut Client,
+        plan: &ReinstallPlan,
+    ) -> Result<(), Failure> {
+        follow_renaming_change(client, &plan.name, &plan.new_name, NodeAction::Reinstall, self.args.timeout)
+    }
+}

@@ -1,0 +1,118 @@
+//! Adds several machines with one edit of `cluster.toml`, from a table that the operator accepts.
+
+/// Shows the table until the operator accepts it.
+pub(crate) mod review;
+/// Formats the table.
+pub(crate) mod text;
+
+use super::declare::plan_only;
+use crate::api::admission::{Approve, OpenWindow};
+use crate::api::apply::Apply;
+use crate::api::install::Install;
+use crate::api::routes;
+use crate::cli::clients::provisioner::Client;
+use crate::cli::clock::{now_unix_ms, pause};
+use crate::cli::terminal::exit::Failure;
+use crate::cli::terminal::print;
+use crate::config::edit::Draft;
+use crate::machines::disks::plan_of;
+use crate::machines::proposal::plan::{PlannedRow, TablePlan};
+use crate::machines::proposal::table::{Purpose, Source};
+use muster_protocol::keys::Fingerprint;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+pub(crate) const DISCOVERY_WINDOW: OpenWindow = OpenWindow { minutes: 30 };
+/// One answer about the table needs less time than this.
+const EXTEND_BELOW_MS: u64 = 15 * 60_000;
+/// How long a machine that was just added may take to ask under its name. It normally asks every five seconds.
+const FIRST_HELLO_TIMEOUT: Duration = Duration::from_secs(30);
+/// The settings that a table can change besides adding machines.
+const TABLE_SETTINGS: [&str; 3] = ["cluster.topology", "k3s.registration", "k3s.move_vip"];
+
+/// A table that the provisioner has checked, and of which the operator has confirmed each disk with data.
+pub(crate) struct AcceptedTable {
+    pub(crate) plan: TablePlan,
+    draft: Draft,
+    request: Apply,
+}
+
+impl AcceptedTable {
+    /// Bases the edit on the file as it is now, after a replacement has changed it.
+    pub(crate) fn redraft(&mut self, file: &Path, client: &mut Client) -> Result<(), Failure> {
+        (self.draft, self.request) = draft_table(file, client, &self.plan)?;
+        Ok(())
+    }
+
+    /// Declares all rows, then admits and installs the machines that netboot. The caller adopts the others.
+    pub(crate) fn apply(self, client: &mut Client) -> Result<TablePlan, Failure> {
+        let Self { plan, draft, request } = self;
+        draft.save()?;
+        client.call(routes::APPLY, &request)?;
+        for row in &plan.rows {
+            let Source::Netboot(key) = row.hardware.source else { continue };
+            match row.purpose {
+                Purpose::Server | Purpose::Worker => {
+                    client.call(routes::APPROVE.at(&row.name), &Approve { key, replace: false })?;
+                }
+                Purpose::Skip => dismiss_machine(client, &key)?,
+                // An adopted machine gets another key in its own OS, and a reinstall admits its key itself.
+                Purpose::Adopt | Purpose::Replace(_) => {}
+            }
+        }
+        let deadline = Instant::now() + FIRST_HELLO_TIMEOUT;
+        plan.rows.iter().try_for_each(|row| order_install(client, row, deadline))?;
+        let added: Vec<String> =
+            plan.rows.iter().filter_map(|row| Some(row.entry()?.name.to_string())).collect();
+        if !added.is_empty() {
+            print::note(&format!("Added to cluster.toml: {}.", added.join(", ")));
+        }
+        Ok(plan)
+    }
+}
+
+/// The new file and the request that applies it. It refuses a file with other changes that are not applied.
+fn draft_table(file: &Path, client: &mut Client, plan: &TablePlan) -> Result<(Draft, Apply), Failure> {
+    let draft = Draft::new(file, |text| plan.edit_file(text))?;
+    let request = plan_only(client, draft.config.text.clone(), |edit| match &edit.machine {
+        Some(name) => edit.key == "machine" && plan.rows.iter().any(|row| row.name == *name),
+        None => TABLE_SETTINGS.contains(&edit.key.as_str()),
+    })?;
+    Ok((draft, request))
+}
+
+/// Orders an install that does not start by itself, so that an interruption does not lose the operator's answer.
+/// If the machine is late or its disk has changed, it keeps waiting for an order, as any declared machine does.
+fn order_install(client: &mut Client, row: &PlannedRow, deadline: Instant) -> Result<(), Failure> {
+    let system = row.disk_to_install().filter(|it| !it.is_empty() || !it.disk.id.has_number());
+    let Some(confirmed) = system.and_then(|it| plan_of(&it.disk)) else { return Ok(()) };
+    let machine = loop {
+        let mut machines = client.get(routes::PLAN)?.into_iter();
+        match machines.find(|it| it.name == row.name.as_str() && !it.disks.is_empty()) {
+            Some(machine) => break machine,
+            None if Instant::now() < deadline => pause(),
+            None => return Ok(()),
+        }
+    };
+    if machine.needs_order && machine.disks.iter().any(|disk| disk.plan_id == Some(confirmed.to_string())) {
+        client.call(routes::INSTALL.at(&row.name), &Install { plan: Some(confirmed) })?;
+    }
+    Ok(())
+}
+
+pub(crate) fn dismiss_machine(client: &mut Client, key: &Fingerprint) -> Result<(), Failure> {
+    if client.get(routes::DISCOVERED)?.iter().any(|found| found.key == *key) {
+        client.call(routes::DISMISS.at(key), &())?;
+    }
+    print::note(&format!("Skipped {key}. It reboots into its own OS, unchanged."));
+    Ok(())
+}
+
+/// Keeps an open discovery window from closing while the operator answers.
+pub(crate) fn extend_window(client: &mut Client) -> Result<(), Failure> {
+    let until = client.get(routes::STATUS)?.discovery.until_unix_ms;
+    if until.is_some_and(|until| until < now_unix_ms() + EXTEND_BELOW_MS) {
+        client.call(routes::OPEN_DISCOVERY, &DISCOVERY_WINDOW)?;
+    }
+    Ok(())
+}

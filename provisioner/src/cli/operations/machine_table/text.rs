@@ -1,0 +1,104 @@
+//! Formats the table of new machines, and the notes below it. Pure.
+
+use crate::cli::terminal::print;
+use crate::config::checked::{Os, Topology};
+use crate::config::default_os;
+use crate::machines::proposal::kata::NoKata;
+use crate::machines::proposal::plan::{PlannedRow, TablePlan};
+use crate::machines::proposal::table::{MachineTable, Purpose, Source};
+
+pub(crate) fn format_table(table: &MachineTable, plan: &TablePlan) -> String {
+    let numbered = || (1..).zip(&plan.rows);
+    let cells = numbered().map(|(number, row)| format_cells(number, row));
+    let text = print::table(&["#", "NAME", "ROLE", "ADDRESS", "DISK", "KATA", "MACHINE"], cells);
+    let mut notes = describe_cluster(table, plan);
+    notes.extend(numbered().flat_map(|(number, row)| describe_row(number, row)));
+    let spare = numbered().find(|(_, row)| row.disk_to_install().is_some());
+    if let Some((number, _)) = spare.filter(|_| plan.replacement().is_none()) {
+        notes.extend(table.dead_nodes.iter().map(|node| {
+            format!(
+                "{node} does not report. To give up its data and replace it, type: {number} replace {node}"
+            )
+        }));
+    }
+    notes.extend(plan.obstacles.iter().map(ToString::to_string));
+    notes.iter().fold(text + "\n", |text, note| text + &print::clean(note) + "\n")
+}
+
+fn format_cells(number: usize, row: &PlannedRow) -> [String; 7] {
+    let (name, role) = match &row.purpose {
+        Purpose::Server => (row.name.as_str(), "server"),
+        Purpose::Worker => (row.name.as_str(), "worker"),
+        Purpose::Adopt => (row.name.as_str(), "adopt"),
+        Purpose::Replace(node) => (node.as_str(), "replace"),
+        Purpose::Skip => ("-", "skip"),
+    };
+    let address = row.address.map(|cidr| cidr.address.to_string());
+    let address = address.or_else(|| (row.purpose == Purpose::Worker).then(|| "DHCP".into()));
+    let disk = row.disk_to_install().map(|system| {
+        let contents = if system.is_empty() { "empty" } else { "HAS DATA" };
+        format!("{}, {contents}", system.disk.name)
+    });
+    let kata = row.entry().map(|_| if row.kata.is_ok() { "yes" } else { "no" });
+    let machine = match &row.hardware.source {
+        Source::Netboot(key) => key.to_string(),
+        Source::Ssh(login) => login.clone(),
+    };
+    [
+        number.to_string(),
+        name.into(),
+        role.into(),
+        print::or_dash(address),
+        print::or_dash(disk),
+        print::or_dash(kata),
+        machine,
+    ]
+}
+
+fn describe_cluster(table: &MachineTable, plan: &TablePlan) -> Vec<String> {
+    let mut notes = Vec::new();
+    notes.extend(plan.virtual_ip.map(|cidr| format!("Virtual IP of the Kubernetes API: {}", cidr.address)));
+    match plan.topology {
+        Some(Topology::Single) => {
+            notes.push(
+                "With one server, the cluster stops when that machine fails. Three survive that.".into(),
+            );
+        }
+        Some(Topology::Ha) if table.config.missing_servers() == 0 => notes.push(format!(
+            "The cluster grows to {} servers: a snapshot, then one join at a time.",
+            plan.servers
+        )),
+        Some(Topology::Ha) | None => {}
+    }
+    if plan.rows.iter().any(|row| row.purpose == Purpose::Adopt) {
+        notes.push("adopt: it keeps its OS, and gets Muster's agent and k3s as a worker.".into());
+    }
+    notes
+}
+
+fn describe_row(number: usize, row: &PlannedRow) -> Vec<String> {
+    let name = &row.name;
+    let mut notes = Vec::new();
+    if let (Purpose::Skip, Source::Netboot(_), Err(why)) = (&row.purpose, &row.hardware.source, &row.disk) {
+        notes.push(format!("Machine {number} cannot be installed: {why}"));
+    }
+    if row.disk_to_install().is_some() && default_os(row.hardware.class, None) == Os::Keep {
+        notes.push(format!(
+            "warning: Muster's OS has no NVIDIA driver for the GPU of {name}. To keep its own OS, type: {number} adopt"
+        ));
+    }
+    let why_no_kata = match row.kata {
+        _ if row.entry().is_none() => None,
+        Ok(()) | Err(NoKata::NotConfigured | NoKata::Declined) => None,
+        Err(NoKata::GpuHost) => Some("it is tainted, and runs only GPU workloads.".into()),
+        Err(NoKata::NoVirtualization) => Some(
+            "its CPU offers no virtualisation. Enable VT-x or AMD-V (in a VM: nesting), then set sandbox = true in its entry."
+                .into(),
+        ),
+        Err(NoKata::UnknownVirtualization) => {
+            Some(format!("the boot image is too old to detect virtualisation. If it has it, type: {number} kata yes"))
+        }
+    };
+    notes.extend(why_no_kata.map(|why| format!("{name} gets no Kata: {why}")));
+    notes
+}

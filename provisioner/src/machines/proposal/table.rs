@@ -1,0 +1,172 @@
+//! The machines that `muster up` is about to add, with the operator's choices. [`super::plan`] fills in the rest.
+
+use crate::api::discovery::DiscoveredMachine;
+use crate::config::checked::{Config, DiskRule};
+use crate::machines::disks::{self, NoDisk};
+use muster_protocol::class::Class;
+use muster_protocol::ids::{Cidr, Mac, NodeName};
+use muster_protocol::inventory::{Bus, Disk};
+use muster_protocol::keys::Fingerprint;
+use std::net::Ipv4Addr;
+
+#[derive(Debug, Clone)]
+pub struct MachineTable {
+    /// `cluster.toml` without these machines. Its `dhcp_pool` may be an answer that is not saved yet.
+    pub config: Config,
+    /// This host's addresses. The first one is on the machines' LAN.
+    pub own_addresses: Vec<Cidr>,
+    /// The addresses that may be proposed, the best first.
+    pub free_addresses: Vec<Cidr>,
+    /// The installed nodes that do not report, so that a new machine may replace one.
+    pub dead_nodes: Vec<NodeName>,
+    pub virtual_ip: VirtualIp,
+    pub rows: Vec<Row>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VirtualIp {
+    /// The cluster exists, or its file has chosen a `registration`.
+    AsInFile,
+    Proposed,
+    Chosen(Cidr),
+    Declined,
+}
+
+/// One machine. Where a choice is `None`, Muster proposes a value.
+#[derive(Debug, Clone)]
+pub struct Row {
+    pub hardware: Hardware,
+    pub name: NodeName,
+    pub purpose: Option<Purpose>,
+    pub address: Option<Cidr>,
+    /// Such as `nvme0n1`.
+    pub disk: Option<String>,
+    pub kata: Option<bool>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Purpose {
+    Server,
+    Worker,
+    /// A worker that keeps its OS.
+    Adopt,
+    /// It takes the name, role and address of this node.
+    Replace(NodeName),
+    Skip,
+}
+
+/// What a machine says about itself.
+#[derive(Debug, Clone)]
+pub struct Hardware {
+    pub source: Source,
+    pub class: Class,
+    pub model: String,
+    pub macs: Vec<Mac>,
+    pub disks: Vec<Disk>,
+    pub supports_kvm: Option<bool>,
+}
+
+/// How a machine was found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Source {
+    Netboot(Fingerprint),
+    /// At this `USER@HOST`.
+    Ssh(String),
+}
+
+impl From<&DiscoveredMachine> for Hardware {
+    fn from(found: &DiscoveredMachine) -> Self {
+        Self {
+            source: Source::Netboot(found.key),
+            class: found.class,
+            model: found.model.clone(),
+            macs: found.macs.clone(),
+            disks: found.disks.clone(),
+            supports_kvm: found.supports_kvm,
+        }
+    }
+}
+
+/// The disk that a machine is installed on.
+#[derive(Debug, Clone)]
+pub struct SystemDisk {
+    pub disk: Disk,
+    /// `disk` in the machine's entry. `None` for its only disk, and for one without a WWN or serial number.
+    pub rule: Option<String>,
+}
+
+impl SystemDisk {
+    pub fn is_empty(&self) -> bool {
+        self.disk.contents.as_ref().is_some_and(|contents| contents.empty)
+    }
+}
+
+impl MachineTable {
+    pub fn new(config: Config, own_addresses: Vec<Cidr>) -> Self {
+        let has_registration = toml_edit::Document::parse(config.text.as_str())
+            .is_ok_and(|file| file.get("k3s").is_some_and(|k3s| k3s.get("registration").is_some()));
+        let is_new = config.servers().next().is_none();
+        Self {
+            virtual_ip: if is_new && !has_registration { VirtualIp::Proposed } else { VirtualIp::AsInFile },
+            config,
+            own_addresses,
+            free_addresses: Vec::new(),
+            dead_nodes: Vec::new(),
+            rows: Vec::new(),
+        }
+    }
+
+    /// Adds a row with a name such as `mini-pc-2`.
+    pub fn add_row(&mut self, hardware: Hardware) {
+        let stem = if hardware.class == Class::Generic { "node" } else { hardware.class.word() };
+        let name = (1..u32::MAX)
+            .filter_map(|number| format!("{stem}-{number}").parse().ok())
+            .find(|name| !self.has_name(name))
+            .expect("there are more numbers than machines");
+        self.rows.push(Row { hardware, name, purpose: None, address: None, disk: None, kata: None });
+    }
+
+    pub fn has_name(&self, name: &NodeName) -> bool {
+        self.config.machine(name).is_some() || self.rows.iter().any(|row| row.name == *name)
+    }
+
+    /// Whether the operator has chosen this address for a row or as the virtual IP.
+    pub fn has_address(&self, address: Ipv4Addr) -> bool {
+        matches!(self.virtual_ip, VirtualIp::Chosen(chosen) if chosen.address == address)
+            || self.rows.iter().filter_map(|row| row.address).any(|chosen| chosen.address == address)
+    }
+
+    /// The chosen disk. Without a choice, an empty one goes first, then NVMe, then the smallest.
+    pub fn system_disk(&self, row: &Row) -> Result<SystemDisk, NoDisk> {
+        let all = &row.hardware.disks;
+        if let Some(chosen) = all.iter().find(|disk| Some(&disk.name) == row.disk.as_ref()) {
+            return self.select_disk(chosen, all);
+        }
+        let why = match disks::choose(&DiskRule::Only, &self.config.data_disks(), all) {
+            Ok(only) => return Ok(SystemDisk { disk: only.clone(), rule: None }),
+            Err(why) => why,
+        };
+        let usable = all.iter().filter_map(|disk| self.select_disk(disk, all).ok());
+        usable.min_by_key(|it| (!it.is_empty(), it.disk.bus != Bus::Nvme, it.disk.id.size_bytes)).ok_or(why)
+    }
+
+    /// Finds the rule that selects `disk`, if it may be installed on.
+    fn select_disk(&self, disk: &Disk, all: &[Disk]) -> Result<SystemDisk, NoDisk> {
+        let data = self.config.data_disks();
+        let plan = disks::plan_of(disk).ok_or_else(|| NoDisk::NotLookedAt { disk: disk.to_string() })?;
+        disks::by_plan(plan, &data, all)?;
+        let rule = match (&disk.id.wwn, &disk.id.serial) {
+            _ if disks::choose(&DiskRule::Only, &data, all).is_ok() => None,
+            (Some(wwn), _) => {
+                disks::choose(&DiskRule::Wwn(wwn.clone()), &data, all)?;
+                Some(format!("wwn:{wwn}"))
+            }
+            (None, Some(serial)) => {
+                disks::choose(&DiskRule::Serial(serial.clone()), &data, all)?;
+                Some(format!("serial:{serial}"))
+            }
+            (None, None) => None,
+        };
+        Ok(SystemDisk { disk: disk.clone(), rule })
+    }
+}
