@@ -4,6 +4,7 @@ use muster_identity::http::{Client, RequestError};
 use muster_identity::{Expect, Identity, IdentityError, client_config};
 use muster_protocol::hello::{Answer, Hello};
 use muster_protocol::keys::SecretKey;
+use muster_protocol::removal::{EraseReply, EraseReport};
 use muster_protocol::signed::Trust;
 use muster_protocol::sync::{Claim, ClaimAnswer, Report, ReportReply, SyncReply, SyncRequest};
 use muster_protocol::wire::{self, Undecodable, Wire};
@@ -65,6 +66,11 @@ impl Provisioner {
     /// Reports the status of a machine in the boot image.
     pub async fn report(&mut self, report: &Report) -> Result<ReportReply, TalkError> {
         self.ask("/agent/v1/report", report).await
+    }
+
+    /// Reports how far the erase of a removed node has come.
+    pub async fn report_erase(&mut self, report: &EraseReport) -> Result<EraseReply, TalkError> {
+        self.ask("/agent/v1/erase", report).await
     }
 
     /// Exchanges status, manifest and commands with an installed node, periodically.

@@ -34,6 +34,8 @@ capabilities! {
     DataDisks = "data-disks",
     /// Writes nothing to an undeclared machine, and leaves it when it is dismissed.
     Discovery = "discovery",
+    /// Erases a removed node under an order, and offers its disk for a new install after a removal notice.
+    Erase = "erase",
     /// Measures the data of pods on request.
     PodData = "pod-data",
     /// Serves its journal to `muster node logs`.

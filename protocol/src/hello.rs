@@ -8,6 +8,7 @@ use crate::capability::{Capabilities, Capability};
 use crate::ids::{ClusterId, Digest, Number};
 use crate::inventory::Inventory;
 use crate::order::Order;
+use crate::removal::{EraseOrder, RemovalNotice};
 use crate::signed::Signed;
 use crate::wire::{self, Frozen, Growing, Wire};
 use alloc::{string::String, vec::Vec};
@@ -80,6 +81,10 @@ pub enum Answer {
     /// Permission to write one disk.
     Install(Signed<Order>),
     Wait(Wait),
+    /// Ask again as a machine with data. An older agent reads this as `Boot`.
+    Removed(Signed<RemovalNotice>),
+    /// Permission to erase one disk. An older agent reads this as `Boot`.
+    Erase(Signed<EraseOrder>),
 }
 
 impl Wire for Answer {
@@ -108,6 +113,10 @@ enum Act {
 struct More {
     /// The code of [`Wait`].
     code: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    removed: Option<Signed<RemovalNotice>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    erase: Option<Signed<EraseOrder>>,
 }
 
 impl Wire for More {
@@ -116,24 +125,31 @@ impl Wire for More {
 
 impl From<Answer> for SentAnswer {
     fn from(answer: Answer) -> Self {
+        let mut more = More::default();
         let (act, Wait { code, reason }) = match answer {
             Answer::Boot => (Act::Boot, Wait::default()),
             Answer::Install(order) => (Act::Install(order), Wait::default()),
             Answer::Wait(wait) => (Act::Wait, wait),
+            Answer::Removed(notice) => {
+                more.removed = Some(notice);
+                (Act::Boot, Wait::default())
+            }
+            Answer::Erase(order) => {
+                more.erase = Some(order);
+                (Act::Boot, Wait::default())
+            }
         };
-        Self { act, reason, more: wire::encode(&More { code }) }
+        Self { act, reason, more: wire::encode(&More { code, ..more }) }
     }
 }
 
 impl From<SentAnswer> for Answer {
     fn from(SentAnswer { act, reason, more }: SentAnswer) -> Self {
+        let More { code, removed, erase } = wire::decode(&more).unwrap_or_default();
         match act {
-            Act::Boot => Self::Boot,
+            Act::Boot => erase.map(Self::Erase).or(removed.map(Self::Removed)).unwrap_or(Self::Boot),
             Act::Install(order) => Self::Install(order),
-            Act::Wait => {
-                let More { code } = wire::decode(&more).unwrap_or_default();
-                Self::Wait(Wait { code, reason })
-            }
+            Act::Wait => Self::Wait(Wait { code, reason }),
         }
     }
 }

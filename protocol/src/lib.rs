@@ -80,6 +80,8 @@ pub mod quorum;
 pub mod ready;
 /// Registries of container images, and their encrypted logins.
 pub mod registry;
+/// What a removed node is told, and how it reports an erase.
+pub mod removal;
 /// The list of nodes and operators.
 pub mod roster;
 /// The owner's sysctls, kernel modules, time servers and files.

@@ -36,6 +36,8 @@ pub enum Kind {
     Backup = 16,
     Snapshot = 17,
     Restored = 18,
+    RemovalNotice = 19,
+    EraseOrder = 20,
 }
 
 /// A type that can be signed.

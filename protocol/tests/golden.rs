@@ -118,6 +118,20 @@ fn only_an_order_for_a_bus_path_needs_a_newer_agent() {
 }
 
 #[test]
+fn what_a_removed_node_is_told_and_reports_stays_readable() {
+    use muster_protocol::removal::{EraseOrder, EraseProgress, EraseReply, EraseReport, RemovalNotice};
+    let Order { key, number: install, disk, expires_at, .. } = order();
+    growing("0.3.0/removal-notice", 1, &RemovalNotice { key, install, expires_at });
+    growing("0.3.0/erase-order", 1, &EraseOrder { key, install, disk, expires_at });
+    growing(
+        "0.3.0/erase-report",
+        1,
+        &EraseReport { install, progress: EraseProgress::Erasing { percent: 7 } },
+    );
+    growing("0.3.0/erase-reply", 1, &EraseReply { is_accepted: true });
+}
+
+#[test]
 fn the_plan_id_of_a_disk_with_a_serial_number_never_changes() {
     let disk = DiskId { wwn: None, serial: Some("S1".into()), path: None, size_bytes: 32 << 30 };
     assert_eq!(PlanId::of(&disk, &Digest([7; 32])).to_string(), "f5c1498e77d41b0a");

@@ -111,7 +111,7 @@ impl Joiner<'_> {
                 }
                 Answer::Wait(wait) => self.tell(&wait.reason),
                 // Its disk is never written.
-                Answer::Install(_) => self.tell(
+                Answer::Install(_) | Answer::Erase(_) | Answer::Removed(_) => self.tell(
                     "the provisioner wants to install this machine, but adopted machines are never installed (hint: set os = \"keep\" for it in cluster.toml)",
                 ),
             }

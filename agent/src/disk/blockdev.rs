@@ -4,8 +4,10 @@
 //! dm, ZFS, swap). O_DIRECT bypasses the page cache, so that `verify` reads what is really on the disk.
 
 use super::device::Disk;
+use nix::fcntl::{FallocateFlags, fallocate};
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -122,6 +124,14 @@ impl Disk for BlockDevice {
 
     fn flush(&mut self) -> io::Result<()> {
         self.file()?.sync_all()
+    }
+
+    fn offload_zeroing(&mut self, range: Range<u64>) -> io::Result<()> {
+        // On a block device this is Write Zeroes, which unlike a discard guarantees that the range reads as zeros.
+        let mode = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        let offset = range.start.try_into().map_err(io::Error::other)?;
+        let length = (range.end - range.start).try_into().map_err(io::Error::other)?;
+        Ok(fallocate(self.file()?, mode, offset, length)?)
     }
 
     fn lend(&mut self, work: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {

@@ -15,6 +15,11 @@ pub trait Disk: Send {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     fn flush(&mut self) -> io::Result<()>;
 
+    /// Lets the disk set a range to zeros without transferring them. Not every disk can.
+    fn offload_zeroing(&mut self, _range: Range<u64>) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Closes the disk, lets another program change it by its path, and opens it again.
     fn lend(&mut self, _work: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
         Err(io::Error::new(io::ErrorKind::Unsupported, "this disk has no path"))

@@ -92,6 +92,12 @@ pub fn apply(variables: &mut dyn Variables, option: &[u8]) -> io::Result<Outcome
     Ok(Outcome::Written)
 }
 
+/// Removes all entries of ours. Those of other systems keep their order.
+pub fn remove_own_entries(variables: &mut dyn Variables) -> io::Result<()> {
+    remove_trial(variables)?;
+    once::remove_entries(variables, |option| description(option).as_deref() == Some(DESCRIPTION))
+}
+
 fn write_order(variables: &mut dyn Variables, order: &[u16]) -> io::Result<()> {
     let value: Vec<u8> = order.iter().flat_map(|number| number.to_le_bytes()).collect();
     if value.is_empty() { variables.delete("BootOrder") } else { variables.write("BootOrder", &value) }

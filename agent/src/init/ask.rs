@@ -15,7 +15,9 @@ use crate::net::find::{ConnectionAttempts, Found};
 use crate::talk::Provisioner;
 use anyhow::Context;
 use muster_protocol::hello::{Answer, wait};
+use muster_protocol::ids::Number;
 use muster_protocol::order::Order;
+use muster_protocol::removal::EraseOrder;
 use muster_protocol::signed::Verified;
 use muster_protocol::slot::SlotId;
 use muster_protocol::status::State;
@@ -33,6 +35,12 @@ pub(super) enum Decision {
         provisioner: Box<Provisioner>,
         found: Found,
     },
+    Erase {
+        order: Box<Verified<EraseOrder>>,
+        provisioner: Box<Provisioner>,
+    },
+    /// This install was removed from the cluster: run the phases again without it.
+    SetAside(Number),
     /// A disk of this cluster appeared late: run the phases again.
     StartOver,
     /// This is somebody else's PC.
@@ -65,7 +73,10 @@ pub(super) async fn ask(machine: &mut Machine, net: &mut Net) -> anyhow::Result<
         (Next::Boot { .. }, Some(own_disk)) => {
             Some(Instant::now() + answer_limit(own_disk.marker.reinstall_pending))
         }
-        (Next::Boot { .. } | Next::Install(_) | Next::Wait { .. }, _) => None,
+        (
+            Next::Boot { .. } | Next::Install(_) | Next::Erase(_) | Next::SetAside(_) | Next::Wait { .. },
+            _,
+        ) => None,
     };
     let (mut failed, mut answered) = (None, Instant::now());
     loop {
@@ -110,7 +121,7 @@ fn boot_without_answer(without_answer: Next) -> anyhow::Result<Decision> {
             Ok(Decision::Boot { slots })
         }
         // Only machines that can boot have a deadline.
-        Next::Install(_) | Next::Wait { .. } => {
+        Next::Install(_) | Next::Erase(_) | Next::SetAside(_) | Next::Wait { .. } => {
             anyhow::bail!("bug: timed out waiting for the provisioner, but there is nothing to boot")
         }
     }
@@ -240,6 +251,9 @@ async fn ask_until_decided(
                 if let Answer::Install(_) = answer {
                     tracing::warn!("the install order was refused; booting from the disk");
                 }
+                if let Answer::Erase(_) | Answer::Removed(_) = answer {
+                    tracing::warn!("the erase order or removal notice was refused; booting from the disk");
+                }
                 tracing::info!("step boot begins");
                 machine.show(State::Booting, None);
                 send_report(machine, &mut provisioner).await;
@@ -249,6 +263,8 @@ async fn ask_until_decided(
                 let provisioner = Box::new(provisioner);
                 return Ok(Decision::Install { order, provisioner, found });
             }
+            Next::Erase(order) => return Ok(Decision::Erase { order, provisioner: Box::new(provisioner) }),
+            Next::SetAside(install) => return Ok(Decision::SetAside(install)),
             Next::Wait { code: wait::DISMISSED, reason } => return Ok(leave_after(machine, &reason).await),
             Next::Wait { code, reason } => {
                 // The same answer comes every few seconds. Log it once.
@@ -285,7 +301,10 @@ fn disks_changed(machine: &mut Machine) -> bool {
     if !new {
         return false;
     }
-    let own_disk = own_disk::choose(own_disk::markers(Path::new("/")), cluster);
+    let own_disk = own_disk::choose(
+        own_disk::markers(Path::new("/")).after_removal_of(machine.removed_install),
+        cluster,
+    );
     let name = |own_disk: &Option<own_disk::OwnDisk>| {
         own_disk.as_ref().map(|own_disk| (own_disk.name.clone(), own_disk.marker.order))
     };

@@ -1,8 +1,9 @@
 //! Decides what a machine does after the provisioner's answer, or without one. Pure.
 //!
-//! An installed machine boots from its disk whatever the answer is, and without one. The only exception is a
-//! verified install order for this machine's key with a higher number than the one in the marker. If a reinstall was
-//! announced, the machine asks again for some minutes when it is told to wait.
+//! An installed machine boots from its disk whatever the answer is, and without one. The only exceptions are signed
+//! for this machine's key: an install order with a higher number than the one in the marker, and an erase order or a
+//! removal notice for exactly that number. If a reinstall was announced, the machine asks again for some minutes when it
+//! is told to wait.
 
 use crate::clock::date;
 use crate::update::slots::find_armed_trial;
@@ -12,7 +13,8 @@ use muster_protocol::ids::{Digest, Number};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::marker::{Marker, MarkerState};
 use muster_protocol::order::Order;
-use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust, Verified, VerifyError};
+use muster_protocol::removal::{EraseOrder, RemovalNotice};
+use muster_protocol::signed::{Recipient, Signed, SignedBy, Statement, Trust, Verified, VerifyError};
 use muster_protocol::slot::SlotId;
 
 /// What this machine knows about itself.
@@ -45,6 +47,9 @@ pub(super) enum Next {
         slots: Vec<SlotId>,
     },
     Install(Box<Verified<Order>>),
+    Erase(Box<Verified<EraseOrder>>),
+    /// This install was removed from the cluster. Ask again as a machine with data.
+    SetAside(Number),
     /// Keep asking. The code is one of `hello::wait`, or 0 if the reason comes from this machine.
     Wait {
         code: u16,
@@ -77,6 +82,14 @@ pub(super) fn next(facts: &BootFacts<'_>, answer: Option<&Answer>) -> Next {
             Ok(order) => return Next::Install(Box::new(order)),
             Err(why) => Some(why.to_string()),
         },
+        Some(Answer::Erase(signed)) => match accept_erase(facts, signed) {
+            Ok(order) => return Next::Erase(Box::new(order)),
+            Err(why) => Some(format!("the erase order is not valid: {why}")),
+        },
+        Some(Answer::Removed(signed)) => match accept_removal(facts, signed) {
+            Ok(install) => return Next::SetAside(install),
+            Err(why) => Some(format!("the removal notice is not valid: {why}")),
+        },
         Some(Answer::Boot | Answer::Wait(_)) | None => None,
     };
     let here = |reason: String| Next::Wait { code: 0, reason };
@@ -100,7 +113,7 @@ pub(super) fn next(facts: &BootFacts<'_>, answer: Option<&Answer>) -> Next {
             here("the provisioner told this machine to boot, but it has no installed disk".into())
         }
         Some(Answer::Wait(waiting)) => Next::Wait { code: waiting.code, reason: waiting.reason.clone() },
-        Some(Answer::Install(_)) => here(refused.unwrap_or_default()),
+        Some(Answer::Install(_) | Answer::Erase(_) | Answer::Removed(_)) => here(refused.unwrap_or_default()),
     }
 }
 
@@ -108,6 +121,7 @@ pub(super) fn next(facts: &BootFacts<'_>, answer: Option<&Answer>) -> Next {
 pub(super) fn is_admitted(answer: &Answer) -> bool {
     match answer {
         Answer::Boot | Answer::Install(_) => true,
+        Answer::Erase(_) | Answer::Removed(_) => false,
         Answer::Wait(waiting) => !matches!(
             waiting.code,
             wait::NOT_DECLARED | wait::DISMISSED | wait::NOT_ADMITTED | wait::OTHER_KEY | wait::TWO_MACHINES
@@ -148,11 +162,31 @@ fn no_slot(marker: &Marker, kernel: &str) -> String {
     )
 }
 
+fn verify<T: Statement>(facts: &BootFacts<'_>, signed: &Signed<T>) -> Result<Verified<T>, VerifyError> {
+    let recipient = Recipient { delegation: facts.delegation, now: Some(facts.now), ..Recipient::default() };
+    signed.verify(SignedBy::Online(facts.trust), &recipient)
+}
+
+/// A machine without a marker accepts it too, because an interrupted erase may have left only the firmware to clean.
+fn accept_erase(facts: &BootFacts<'_>, signed: &Signed<EraseOrder>) -> anyhow::Result<Verified<EraseOrder>> {
+    let order = verify(facts, signed)?;
+    let EraseOrder { key, install, .. } = *order.get();
+    let is_own = key == facts.key && facts.marker.is_none_or(|marker| marker.order == install);
+    anyhow::ensure!(is_own, "it is for install {install} of key {key}");
+    Ok(order)
+}
+
+fn accept_removal(facts: &BootFacts<'_>, signed: &Signed<RemovalNotice>) -> anyhow::Result<Number> {
+    let RemovalNotice { key, install, .. } = verify(facts, signed)?.into_inner();
+    let is_own = key == facts.key && facts.marker.is_some_and(|marker| marker.order == install);
+    anyhow::ensure!(is_own, "it is for install {install} of key {key}");
+    Ok(install)
+}
+
 fn accept(facts: &BootFacts<'_>, signed: &Signed<Order>) -> Result<Verified<Order>, NoOrder> {
     // The key identifies the machine.
     // The name is not checked, because a new machine learns it from this order.
-    let recipient = Recipient { delegation: facts.delegation, now: Some(facts.now), ..Recipient::default() };
-    let verified = signed.verify(SignedBy::Online(facts.trust), &recipient).map_err(|error| match error {
+    let verified = verify(facts, signed).map_err(|error| match error {
         VerifyError::Expired { at, now } => NoOrder::Expired { order: date(at), clock: date(now) },
         other => NoOrder::Refused(other),
     })?;

@@ -88,6 +88,13 @@ pub(super) fn in_firmware(root: &Path) -> Option<Fingerprint> {
     Some(SecretKey::from_seed(*seed).public().fingerprint())
 }
 
+/// Deletes this key from the firmware. Another key stays: it belongs to the node that this machine was before a disk moved.
+pub(super) fn delete_from_firmware(root: &Path, key: Fingerprint) -> std::io::Result<()> {
+    let Some(mut variables) = Efivars::at(root, VENDOR) else { return Ok(()) };
+    let found = stored(&mut variables)?.map(|seed| SecretKey::from_seed(*seed).public().fingerprint());
+    if found == Some(key) { variables.delete(NAME) } else { Ok(()) }
+}
+
 /// Reads the seed from the firmware. A variable of the wrong length counts as absent and is overwritten.
 fn stored(variables: &mut dyn Variables) -> std::io::Result<Option<Zeroizing<[u8; 32]>>> {
     let Some(bytes) = variables.read(NAME)?.map(Zeroizing::new) else { return Ok(None) };

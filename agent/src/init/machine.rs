@@ -51,6 +51,8 @@ pub(super) struct Machine {
     pub trust: Option<Trust>,
     pub inventory: Option<Inventory>,
     pub own_disk: Option<OwnDisk>,
+    /// The install that a removal notice has named. For the rest of this boot, it counts as any other data.
+    pub removed_install: Option<Number>,
     pub numbers: Numbers,
     pub manifest: Option<Manifest>,
     pub key: Option<NodeKey>,
@@ -87,6 +89,7 @@ impl Machine {
             trust: None,
             inventory: None,
             own_disk: None,
+            removed_install: None,
             numbers: Numbers::default(),
             manifest: None,
             key: None,
@@ -122,7 +125,16 @@ impl Machine {
     /// Whether it restarts into its own system when nobody answers.
     pub(super) fn leaves(&self) -> anyhow::Result<bool> {
         let disks = self.inventory.as_ref().map_or(&[][..], |inventory| &inventory.disks);
-        Ok(self.own_disk.is_none() && self.standing.leaves(self.key()?.storage, disks))
+        let has_system = self.removed_install.is_some() || self.standing.leaves(self.key()?.storage, disks);
+        Ok(self.own_disk.is_none() && has_system)
+    }
+
+    /// Stops being the node of this install, whose name and address may belong to another machine by now.
+    pub(super) fn set_install_aside(&mut self, install: Number) -> anyhow::Result<()> {
+        tracing::info!(%install, "this node was removed from the cluster; asking again as a machine with data");
+        self.removed_install = Some(install);
+        self.manifest = None;
+        self.own_disk.take().map_or(Ok(()), |mut own_disk| own_disk.release())
     }
 
     /// Call this after each step. Ends the precautions for a stranger once the machine is known to be none.

@@ -45,6 +45,8 @@ mod stranger;
 mod attempts;
 /// Switches into the installed system.
 mod boot;
+/// Erases a removed node.
+mod erase;
 /// Files for systemd and the node service.
 mod handover;
 /// Runs the installer and reports its progress.
@@ -110,6 +112,8 @@ fn run_until_error(machine: &mut Machine) -> anyhow::Error {
 pub enum BootOutcome {
     /// Reboot from the disk: the install is complete, or the machine is not to be installed.
     Restart,
+    /// The machine is erased.
+    PowerOff,
     /// Switch into the first of these slots that can be mounted.
     Boot { slots: Vec<SlotId> },
 }
@@ -126,7 +130,7 @@ pub fn rehearse(log: &'static Log, kernel: Option<String>, prepare: bool) -> any
     phases::run(&mut machine, phases::PHASES.iter().filter(|phase| !phase.kernel))?;
     loop {
         if let Some(end) = ask_and_act(&mut machine)? {
-            if prepare && end != BootOutcome::Restart {
+            if prepare && matches!(end, BootOutcome::Boot { .. }) {
                 boot::prepare(&mut machine).map_err(BootFailure::into_error)?;
             }
             return Ok(end);
@@ -144,15 +148,29 @@ fn ask_and_act(machine: &mut Machine) -> anyhow::Result<Option<BootOutcome>> {
             trial::give_up(machine);
             match install::install(machine, &order, provisioner, found) {
                 Ok(()) => Ok(Some(BootOutcome::Restart)),
-                Err(error) => {
-                    tracing::error!("{error:#}");
-                    end::pause(AFTER_FAILURE);
-                    start_over(machine)
-                }
+                Err(error) => start_over_after(machine, &error),
             }
+        }
+        Decision::Erase { order, mut provisioner } => {
+            trial::give_up(machine);
+            match erase::erase_machine(machine, &order, &mut provisioner) {
+                Ok(()) => Ok(Some(BootOutcome::PowerOff)),
+                Err(error) => start_over_after(machine, &error),
+            }
+        }
+        Decision::SetAside(install) => {
+            trial::give_up(machine);
+            machine.set_install_aside(install)?;
+            start_over(machine)
         }
         Decision::Boot { slots } => Ok(Some(BootOutcome::Boot { slots })),
     }
+}
+
+fn start_over_after(machine: &mut Machine, error: &anyhow::Error) -> anyhow::Result<Option<BootOutcome>> {
+    tracing::error!("{error:#}");
+    end::pause(AFTER_FAILURE);
+    start_over(machine)
 }
 
 fn start_over(machine: &mut Machine) -> anyhow::Result<Option<BootOutcome>> {
@@ -166,6 +184,7 @@ fn end_boot(machine: &mut Machine, end: BootOutcome) -> anyhow::Result<()> {
     }
     match end {
         BootOutcome::Restart => end::reboot(),
+        BootOutcome::PowerOff => end::power_off(),
         BootOutcome::Boot { .. } => match boot::boot(machine) {
             BootFailure::Broken(error) => Err(error.context("the installed system cannot be started")),
             BootFailure::NoSlot(why) => {

@@ -9,7 +9,7 @@ use crate::disk::marker::{read_marker, write_one};
 use crate::disk::plan::{DATA_NUMBER, Sizes};
 use crate::disk::{fsck, owner};
 use anyhow::Context;
-use muster_protocol::ids::ClusterId;
+use muster_protocol::ids::{ClusterId, Number};
 use muster_protocol::inventory::Disk;
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::marker::{Marker, MarkerState};
@@ -119,6 +119,15 @@ fn valid_marker(name: &str, device: &mut BlockDevice) -> io::Result<Option<Marke
 }
 
 impl Markers {
+    /// Once its install is known to be removed, a machine boots no other disk instead. It only continues a new install.
+    pub(super) fn after_removal_of(mut self, removed: Option<Number>) -> Self {
+        if let Some(removed) = removed {
+            self.on_disks
+                .retain(|(_, marker)| marker.state == MarkerState::Installing && marker.order > removed);
+        }
+        self
+    }
+
     /// This cluster's disks, the one to boot first. A disk with this machine's key wins, so that an old disk of
     /// another node does not turn this machine into that node. An installed disk wins over a half installed one,
     /// so that a machine still boots when its move to a new disk was interrupted.

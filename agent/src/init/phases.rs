@@ -152,7 +152,10 @@ fn disks(machine: &mut Machine) -> anyhow::Result<()> {
         let now = uptime_ms();
         if is_settled(certain, any, now.saturating_sub(changed), now.saturating_sub(started)) {
             // The markers were not read in this round if the list of disks stayed the same.
-            break found.unwrap_or_else(|| markers(Path::new("/"))).ranked(cluster);
+            break found
+                .unwrap_or_else(|| markers(Path::new("/")))
+                .after_removal_of(machine.removed_install)
+                .ranked(cluster);
         }
         end::pause(Duration::from_millis(LOOK_MS));
     };

@@ -25,7 +25,8 @@ pub(super) enum Standing {
 impl Standing {
     pub(super) fn of(answer: &Answer) -> Self {
         match answer {
-            Answer::Boot | Answer::Install(_) => Self::Declared,
+            Answer::Boot | Answer::Install(_) | Answer::Erase(_) => Self::Declared,
+            Answer::Removed(_) => Self::Unknown,
             Answer::Wait(waiting) => match waiting.code {
                 wait::NOT_DECLARED | wait::DISMISSED => Self::Undeclared,
                 wait::NOT_ADMITTED..=wait::OTHER_MACHINE => Self::Declared,

@@ -27,3 +27,6 @@ pub mod seed;
 
 /// Connects the installer to the real machine.
 pub mod env;
+
+/// Undoes an install.
+pub mod erase;

@@ -20,6 +20,8 @@ pub mod artifacts;
 pub mod change;
 /// Undeclared machines that wait to be added.
 pub mod discovery;
+/// The erase of a node that is removed.
+pub mod erase;
 /// Events, boot stages and boot attempts.
 pub mod history;
 /// Install orders and plans.

@@ -4,6 +4,7 @@ use super::admission::{AcceptDisk, Approve, OpenWindow, WindowRow};
 use super::apply::{Apply, ApplyPlan, Compare, Difference};
 use super::artifacts::ArtifactRow;
 use super::discovery::DiscoveredMachine;
+use super::erase::{EraseNode, ErasePlan, ErasureRow};
 use super::history::{BootLine, EventRow, Explanation, UndeclaredPart};
 use super::install::{Install, Installed, PlanPart};
 use super::node::{ActOnNode, CommandPart, NodePlan};
@@ -32,6 +33,8 @@ pub const REINSTALL: ItemRoute<Reinstall, ReinstallPlan> =
     ItemRoute::new(Method::POST, "/v1/nodes/*/reinstall");
 pub const DUE_REINSTALLS: Route<Compare, Vec<DueReinstall>> = Route::new(Method::POST, "/v1/due-reinstalls");
 pub const COMMAND: ItemRoute<(), CommandPart> = ItemRoute::new(Method::GET, "/v1/commands/*");
+pub const ERASE: ItemRoute<EraseNode, ErasePlan> = ItemRoute::new(Method::POST, "/v1/nodes/*/erase");
+pub const ERASURES: Route<(), Vec<ErasureRow>> = Route::new(Method::GET, "/v1/erasures");
 
 pub const COMPARE: Route<Compare, Difference> = Route::new(Method::POST, "/v1/compare");
 pub const APPLY: Route<Apply, ApplyPlan> = Route::new(Method::POST, "/v1/apply");
@@ -63,6 +66,7 @@ pub enum AgentRoute {
     Claim,
     Report,
     Sync,
+    Erase,
 }
 
 /// The agents' paths. All take POST.
@@ -71,4 +75,5 @@ pub const AGENT_ROUTES: &[(&str, AgentRoute)] = &[
     ("/agent/v1/claim", AgentRoute::Claim),
     ("/agent/v1/report", AgentRoute::Report),
     ("/agent/v1/sync", AgentRoute::Sync),
+    ("/agent/v1/erase", AgentRoute::Erase),
 ];

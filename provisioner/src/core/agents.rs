@@ -8,9 +8,10 @@ use crate::config::checked::Os;
 use crate::context::{Now, Requester};
 use crate::machines::admission::{Admission, AdmissionRefusal};
 use crate::machines::discovery::{describe, dismissal};
+use crate::machines::former_nodes::should_set_install_aside;
 use crate::machines::keys::{self, is_server};
 use crate::machines::known::{machine_row, name_of, note_hardware, note_seen};
-use crate::machines::manifest::{NoManifest, adopt, manifest};
+use crate::machines::manifest::{NoManifest, VALID_S, adopt, manifest};
 use crate::machines::orders::{self, InstallCase, InstallTarget};
 use crate::machines::registries::{keep_login, logins_for};
 use crate::machines::settings_rollout::{REPORT_LIFETIME_MS, SettingsRollout};
@@ -19,11 +20,13 @@ use crate::status::live::SILENT_MS;
 use crate::status::observed::NEWER_AGENT;
 use crate::store::rows::CommandRow;
 use crate::store::{StoreError, Tx, events};
+use muster_protocol::capability::Capability;
 use muster_protocol::etcd::{NodeSeen, ServerReport};
 use muster_protocol::grant::{Action, Command, Grant};
 use muster_protocol::hello::{Answer, Hello, Wait, wait};
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::keys::Fingerprint;
+use muster_protocol::removal::RemovalNotice;
 use muster_protocol::signed::Clock;
 use muster_protocol::snapshot::Restored;
 use muster_protocol::status::Status;
@@ -49,6 +52,10 @@ impl Core {
         }
         let marker = hello.marker.filter(|marker| marker.cluster == self.cx.trust.cluster);
         let installed = marker.filter(|marker| marker.installed).map(|marker| marker.order);
+        // This comes first, so that no admission window takes the key back.
+        if let Some(order) = self.erase_order(now, requester, hello)? {
+            return Ok(Answer::Erase(order));
+        }
         self.write(now, |step| {
             let cx = step.cx;
             step.window.expire(step.tx, now)?;
@@ -64,6 +71,16 @@ impl Core {
                 let server = matches!(who, Admission::Admitted(_)) && is_server(&cx.config, step.tx, name)?;
                 let numbers = (&hello.seen, marker.map(|marker| marker.order));
                 step.alarms.compare_numbers(cx, step.tx, now, name, server, numbers)?;
+            }
+            if let Some(install) = installed.filter(|_| hello.supports(Capability::Erase)) {
+                let key = requester.fingerprint();
+                let is_invited = step.discovery.invites(step.tx, now, hello)?;
+                if should_set_install_aside(step.tx, step.cluster.record(), &who, key, install, is_invited)?
+                    && step.frozen()?.is_none()
+                {
+                    let notice = RemovalNotice { key, install, expires_at: now.unix() + VALID_S };
+                    return Ok(Answer::Removed(cx.sign(&notice)));
+                }
             }
             let answer = match &who {
                 Admission::Refused(AdmissionRefusal::NotDeclared { .. })
@@ -85,7 +102,7 @@ impl Core {
             let (answer, wait) = match answer {
                 Answer::Wait(_) if installed.is_some() => (Answer::Boot, None),
                 Answer::Wait(wait) => (Answer::Wait(wait.clone()), Some(wait)),
-                Answer::Boot | Answer::Install(_) => (answer, None),
+                Answer::Boot | Answer::Install(_) | Answer::Erase(_) | Answer::Removed(_) => (answer, None),
             };
             if let Some(name) = who.name()
                 && let Some(live) = step.observed.live_mut(&cx.config, step.tx, now, requester, name)?
@@ -146,8 +163,9 @@ impl Core {
     ) -> Result<SyncReply, CoreError> {
         let Some(name) = name_of(&self.cx.store.view()?, &from.key)? else {
             self.write(now, |step| unadmitted_sync(step, from, request))?;
-            // It is only told when to ask again.
-            return Ok(SyncReply { next_ms: WAIT_MS, ..SyncReply::default() });
+            // It is only told when to ask again, and to restart if it is to be erased.
+            let commands = Vec::from_iter(self.reboot_for_erase(now, from, request)?);
+            return Ok(SyncReply { next_ms: WAIT_MS, commands, ..SyncReply::default() });
         };
         self.backups.note_copy(&name, request.backup);
         let server = self.write(now, |step| admitted_sync(step, from, request, &name))?;

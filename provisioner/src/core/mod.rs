@@ -10,6 +10,8 @@ mod agents;
 pub mod apply;
 /// The discovery window.
 mod discovery;
+/// Erases removed nodes.
+mod erase;
 /// Gives a node its new name, role or address.
 mod identity;
 /// Replaces, removes, drains and restarts nodes.

@@ -26,6 +26,12 @@ impl Core {
         name: &NodeName,
         ask: &ActOnNode,
     ) -> Result<NodePlan, OperatorError> {
+        // A removed machine has no change, and need not be declared.
+        let is_idle =
+            self.cluster.record().change_of(name).is_none() && self.cluster.drain_of(name).is_none();
+        if ask.action == NodeAction::Cancel && !ask.dry_run && is_idle && self.cancel_erase(now, by, name)? {
+            return Ok(NodePlan::default());
+        }
         let machine = declared(&self.cx.config, name)?;
         // A shutdown rests on nothing that an old copy of the store could have wrong.
         if !(matches!(ask.action, NodeAction::ShutDown | NodeAction::EndVolumeUsers { .. }) && ask.force) {

@@ -6,6 +6,7 @@ use crate::cluster::{labels, maintenance};
 use crate::config::checked::MachineConfig;
 use crate::context::{Context, Now};
 use crate::machines::discovery::Discovery;
+use crate::machines::erasure::drop_cancelled_erasures;
 use crate::machines::known::update;
 use crate::machines::window::Window;
 use crate::machines::{keys, pinned, settings_rollout};
@@ -88,6 +89,9 @@ impl<'a> Transaction<'a> {
             update(tx, node, |row| row.versions = Some(versions.clone()))?;
         }
         removed.iter().try_for_each(|node| keys::forget(tx, node))?;
+        if let Some(record) = record {
+            drop_cancelled_erasures(tx, record)?;
+        }
         if *forget_secrets {
             tx.delete_all(SEALED_SECRETS, "")?;
         }

@@ -239,6 +239,14 @@ impl Discovery {
         self.visits.iter().any(|visit| macs.iter().any(|mac| visit.macs.contains(mac)))
     }
 
+    /// Whether a window is open, and this machine was not dismissed from it.
+    pub fn invites(&self, view: &impl Read, now: Now, hello: &Hello) -> Result<bool, StoreError> {
+        let macs = macs(hello);
+        let mut dismissed =
+            self.visits.iter().filter(|visit| visit.is_dismissed).flat_map(|visit| &visit.macs);
+        Ok(self.is_open(view, now)? && !dismissed.any(|mac| macs.contains(mac)))
+    }
+
     /// Answers the boot image of an undeclared machine. Without a window, that can only come from a USB stick.
     pub fn hello(
         &mut self,

@@ -1,6 +1,7 @@
 //! Why an operator's request about a machine is refused.
 
 use super::admission::AdmissionRefusal;
+use super::erasure::EraseRefusal;
 use super::install_rules::InstallRefused;
 use super::target_disk::WrongDisk;
 use crate::api::problem::no_such_machine_among;
@@ -49,6 +50,8 @@ pub enum MachineError {
     WrongDisk(#[from] WrongDisk),
     #[error("{0}")]
     Order(#[from] InstallRefused),
+    #[error(transparent)]
+    Erase(#[from] EraseRefusal),
     #[error(
         "Kubernetes still has the Node of the old `{name}`, and rejects a different key for it\nhint: {hint}"
     )]

@@ -12,8 +12,8 @@ use crate::cluster::record::{Cluster, Record};
 use crate::config::checked::{Config, Os};
 use crate::context::{Context, Now, OperatorId, Requester};
 use crate::store::rows::{
-    AdmissionMethod, AdmittedKey, HELD_SETTINGS, KEYS, KeyRow, MACHINES, ORDERS, OrderState, PendingKey,
-    WINDOW, number_key,
+    AdmissionMethod, AdmittedKey, ERASURES, HELD_SETTINGS, KEYS, KeyRow, MACHINES, ORDERS, OrderState,
+    PendingKey, WINDOW, erasure_key, number_key,
 };
 use crate::store::{Read, StoreError, Tx, events};
 use muster_protocol::class::{Class, classify};
@@ -160,6 +160,7 @@ fn admit(
         tx.delete(KEYS, &old.key.fingerprint().to_string())?;
     }
     row.pending.retain(|pending| pending.key != key);
+    tx.delete(ERASURES, &erasure_key(key.fingerprint()))?;
     tx.put(KEYS, &key.fingerprint().to_string(), &KeyRow { name: name.clone(), key })?;
     tx.put(MACHINES, name.as_str(), &row)
 }

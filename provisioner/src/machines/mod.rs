@@ -8,6 +8,8 @@ pub mod admission;
 pub mod discovery;
 /// Why an operator's request about a machine is refused.
 pub mod error;
+/// Recognises the installs of removed nodes.
+pub mod former_nodes;
 /// Saves admitted keys, and those that wait for an operator.
 pub mod keys;
 /// What the store knows about each machine.
@@ -21,6 +23,8 @@ pub mod boot_table;
 pub mod data_disks;
 /// Chooses the disk that a machine is installed on.
 pub mod disks;
+/// Keeps the orders to erase removed nodes.
+pub mod erasure;
 /// Remembers which OS updates have failed.
 pub mod failed_updates;
 /// Moves a machine's rows to its new name.

@@ -1,9 +1,10 @@
 //! After a restore or a new online key, machines refuse the old numbers. So unfinished orders and changes get
 //! new ones here.
 
+use crate::api::erase::EraseState;
 use crate::cluster::phases::Work;
 use crate::cluster::record::{Change, Record};
-use crate::store::rows::{COMMANDS, ORDERS, OrderState};
+use crate::store::rows::{COMMANDS, ERASURE_PREFIX, ERASURES, ORDERS, OrderState};
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::wire;
 
@@ -15,6 +16,12 @@ pub fn renumber(tx: &mut Tx, delegation: u32) -> Result<(), StoreError> {
         if row.state == OrderState::Open {
             row.order.expires_at = 0;
             tx.put(ORDERS, &key, &row)?;
+        }
+    }
+    // An erase that has not begun may have been cancelled since the backup, so the operator must order it again.
+    for (key, row) in tx.all(ERASURES, ERASURE_PREFIX)? {
+        if row.state == EraseState::Ordered {
+            tx.delete(ERASURES, &key)?;
         }
     }
     if let Some(mut record) = tx.decoded::<Record>("membership")? {

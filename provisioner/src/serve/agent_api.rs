@@ -5,6 +5,7 @@ use crate::api::routes::AgentRoute;
 use crate::context::{Now, Requester};
 use crate::core::{Core, CoreError};
 use muster_protocol::hello::Hello;
+use muster_protocol::removal::EraseReport;
 use muster_protocol::sync::{Claim, Report, SyncRequest};
 use muster_protocol::wire::{self, Undecodable, Wire};
 
@@ -20,6 +21,7 @@ pub(super) fn respond(
         AgentRoute::Claim => ask(body, |claim: Claim| core.claim(now, requester, &claim)),
         AgentRoute::Report => ask(body, |report: Report| core.report(now, requester, &report)),
         AgentRoute::Sync => ask(body, |request: SyncRequest| core.sync(now, requester, &request)),
+        AgentRoute::Erase => ask(body, |report: EraseReport| core.report_erase(now, requester, &report)),
     };
     let why = match answered {
         Ok(answer) => return answer,

@@ -7,6 +7,7 @@ use crate::api::routes;
 use crate::boot::seen::UndeclaredMachine;
 use crate::cluster::controller::Request;
 use crate::core::operator::OperatorError;
+use crate::machines::erasure::list_erasures;
 use crate::machines::{images, keys, manifest::roster, registries};
 use crate::status::{explain::explain, plan::plan, reinstalls::find_due_reinstalls};
 use crate::store::{Read, events, rows::ARTIFACTS};
@@ -61,6 +62,11 @@ fn endpoints() -> Vec<Endpoint> {
             Ok(find_due_reinstalls(&call.core.sources(), call.now, &ask.text)?)
         }),
         handle_item(routes::COMMAND, |call, number, ()| Ok(call.core.command(number))),
+        handle_item(routes::ERASE, |call, name, ask| {
+            let plan = call.core.erase_node(call.now, call.operator(), &name, &ask);
+            plan.map_err(|error| call.core.mark_temporary(call.now, &name, error))
+        }),
+        handle(routes::ERASURES, |call, ()| Ok(list_erasures(&call.core.context().store.view()?)?)),
         handle(routes::COMPARE, |call, ask| call.core.compare(call.now, call.operator(), ask.text)),
         handle(routes::APPLY, |call, ask| call.core.apply(call.now, call.operator(), &ask)),
         handle(routes::APPLY_SYSTEM, |call, ask| call.core.apply_system(call.now, call.operator(), &ask)),

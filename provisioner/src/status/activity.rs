@@ -71,7 +71,7 @@ pub(super) fn of_removed(
     let again = match (machine.os, state) {
         (_, MachineState::Reported(State::Netbooted | State::Waiting | State::Failed)) => return None,
         (Os::Muster, MachineState::Starting) => return None,
-        (Os::Muster, _) => "erase its disk and boot it from the network".into(),
+        (Os::Muster, _) => "muster discovery open, and boot it from the network".into(),
         (Os::Keep, _) => format!("muster adopt {} --ssh USER@HOST", machine.name),
     };
     // The number of servers must stay odd.

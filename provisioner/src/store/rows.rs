@@ -3,6 +3,7 @@
 use super::Table;
 use crate::api::admission::WindowRow;
 use crate::api::artifacts::ArtifactRow;
+use crate::api::erase::ErasureRow;
 use crate::api::history::{EventRow, StageRow};
 use crate::config::identity::IdentityChange;
 use muster_protocol::class::Class;
@@ -64,6 +65,9 @@ pub const HELD_IDENTITIES: Table<Vec<IdentityChange>> = Table::new("applied");
 pub const HELD_IDENTITIES_KEY: &str = "held-identities";
 /// Key: `settings-trial`.
 pub const SETTINGS_TRIAL: Table<SettingsTrialRow> = Table::new("applied");
+/// Key: [`erasure_key`].
+pub const ERASURES: Table<ErasureRow> = Table::new("applied");
+pub const ERASURE_PREFIX: &str = "erasure/";
 
 /// Key: the registry's host.
 pub const LOGINS: Table<LoginRow> = Table::new("logins");
@@ -96,6 +100,10 @@ pub(super) const TABLES: &[&str] = &[
 /// A key that sorts in the order of the numbers.
 pub fn number_key(number: Number) -> String {
     format!("{:010}.{:010}.{:020}", number.delegation, number.generation, number.n)
+}
+
+pub fn erasure_key(key: Fingerprint) -> String {
+    format!("{ERASURE_PREFIX}{key}")
 }
 
 pub fn data_disk_agent_key(uki: &Digest) -> String {

@@ -52,8 +52,12 @@ pub fn is_trial_boot(variables: &mut dyn Variables) -> bool {
 
 /// Removes the entry of a trial, its place in the boot order, and `BootNext` if it names that entry.
 pub fn remove_trial(variables: &mut dyn Variables) -> io::Result<()> {
+    remove_entries(variables, is_trial)
+}
+
+pub(super) fn remove_entries(variables: &mut dyn Variables, is_meant: fn(&[u8]) -> bool) -> io::Result<()> {
     let mut listed = list(variables)?;
-    for (number, _) in listed.options.iter().filter(|(_, option)| is_trial(option)) {
+    for (number, _) in listed.options.iter().filter(|(_, option)| is_meant(option)) {
         if variables.read(NEXT)?.is_some_and(|next| next == number.to_le_bytes()) {
             variables.delete(NEXT)?;
         }

@@ -143,7 +143,7 @@ fn a_blank_machine_waits_with_a_reason_unless_it_gets_its_order() {
         match next(&facts(&trust, None), answer.as_ref()) {
             Next::Wait { reason, .. } => assert!(!reason.is_empty(), "{answer:?}"),
             Next::Install(order) => assert!(order.get().number >= Cluster::number(4)),
-            Next::Boot { .. } => panic!("nothing to boot: {answer:?}"),
+            Next::Boot { .. } | Next::Erase(_) | Next::SetAside(_) => panic!("nothing to boot: {answer:?}"),
         }
     }
 }
@@ -225,5 +225,27 @@ proptest! {
         let next = next(&facts(&trust, Some(&marker)), Some(&signed(&order(offered), 1)));
         let allowed = offered > have || (!installed && offered == have);
         prop_assert_eq!(matches!(next, Next::Install(_)), allowed);
+    }
+}
+
+#[test]
+fn an_erase_order_or_removal_notice_stops_only_the_install_that_it_names() {
+    let trust = trust();
+    let marker = marker(MarkerState::Installed, 5);
+    let decide = |key, n, expires_at, root| {
+        let install = Cluster::number(n);
+        let erase = Answer::Erase(sign(&EraseOrder { key, install, disk: order(n).disk, expires_at }, root));
+        let removed = Answer::Removed(sign(&RemovalNotice { key, install, expires_at }, root));
+        [erase, removed].map(|answer| next(&facts(&trust, Some(&marker)), Some(&answer)))
+    };
+    assert!(matches!(decide(KEY, 5, 100, 1), [Next::Erase(_), Next::SetAside(_)]));
+    for (fault, decided) in [
+        ("an earlier install", decide(KEY, 4, 100, 1)),
+        ("a later install", decide(KEY, 6, 100, 1)),
+        ("another key", decide(Fingerprint([8; 10]), 5, 100, 1)),
+        ("expired", decide(KEY, 5, 10, 1)),
+        ("another root key", decide(KEY, 5, 100, 2)),
+    ] {
+        assert!(matches!(decided, [Next::Boot { .. }, Next::Boot { .. }]), "{fault}: {decided:?}");
     }
 }

@@ -25,6 +25,7 @@ pub(crate) mod progress;
 pub(crate) mod read_status;
 pub(crate) mod readopt;
 pub(crate) mod reinstall;
+pub(crate) mod remove_node;
 pub(crate) mod snapshots;
 pub(crate) mod unapplied;
 pub(crate) mod verification;

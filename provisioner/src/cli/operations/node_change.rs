@@ -34,7 +34,7 @@ pub(crate) fn confirm_and_order(
 }
 
 const NOT_ERASED: &str =
-    "The disk is not erased and still holds cluster secrets: erase it before you use it elsewhere";
+    "The disk is not erased and still holds cluster secrets; --erase erases it, also later";
 
 pub(crate) fn describe_plan(name: &NodeName, action: NodeAction, plan: &NodePlan) -> String {
     let mut text = match action {

@@ -49,6 +49,8 @@ mod recipes;
 mod registries;
 /// The state that earlier releases left.
 mod released;
+/// Removed machines are erased, or discovered again.
+mod removed;
 /// Nodes are replaced, removed and restarted.
 mod replace;
 /// The cluster is restored from a snapshot.

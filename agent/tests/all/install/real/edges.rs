@@ -4,6 +4,7 @@ use crate::support::tools::{Loop, in_own_namespace, tool};
 use crate::support::world::CLUSTER;
 use muster_agent::disk::blockdev::BlockDevice;
 use muster_agent::disk::busy::in_use;
+use muster_agent::disk::device::Disk;
 use muster_agent::disk::plan::Sizes;
 use muster_agent::disk::survey::survey;
 use muster_agent::efi::bootentry::Variables;
@@ -36,6 +37,20 @@ fn a_mounted_or_held_disk_cannot_even_be_opened() {
     assert_eq!(opened, Err(io::ErrorKind::ResourceBusy));
     assert_eq!(in_use(Path::new("/"), device.name()), Vec::<String>::new());
     BlockDevice::exclusive(&device.0, 512).unwrap();
+}
+
+#[test]
+#[ignore = "needs loop"]
+fn a_block_device_zeroes_exactly_the_range_that_is_offloaded() {
+    let folder = tempdir().unwrap();
+    let file = folder.path().join("disk");
+    let mut expected = vec![0xff; 1 << 20];
+    fs::write(&file, &expected).unwrap();
+    let device = Loop::new(&file, 512);
+    let mut disk = BlockDevice::exclusive(&device.0, 512).unwrap();
+    disk.offload_zeroing(1024..66_048).and_then(|()| disk.flush()).unwrap();
+    expected[1024..66_048].fill(0);
+    assert!(fs::read(&file).unwrap() == expected);
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod cordon;
 mod logs;
 mod power;
 mod reinstall;
+mod remove;
 mod rollback;
 mod show;
 
@@ -81,8 +82,8 @@ pub(crate) enum NodeCommand {
     /// Reinstall a node: also on a new disk or machine, or with its new name, role or address
     Reinstall(reinstall::ReinstallArgs),
     /// Remove a node from the cluster permanently
-    Remove(ChangeArgs),
-    /// Cancel a drain, reinstall, removal, upgrade or rollout; k3s restarts if it was stopped
+    Remove(remove::RemoveArgs),
+    /// Cancel a drain, reinstall, removal, erase, upgrade or rollout; k3s restarts if it was stopped
     Cancel(cordon::CancelArgs),
     /// Cordon a node and evict its pods
     Drain(DrainArgs),
@@ -134,7 +135,7 @@ pub(crate) fn run(common: &Common, command: &NodeCommand) -> Result<(), Failure>
             Ok(())
         }
         NodeCommand::Reinstall(args) => reinstall::run(common, args),
-        NodeCommand::Remove(args) => change::remove(common, args),
+        NodeCommand::Remove(args) => remove::run(common, args),
         NodeCommand::Cancel(args) => cordon::cancel(common, args),
         NodeCommand::Drain(args) => change::drain(common, args),
         NodeCommand::Uncordon { name, timeout } => {

@@ -86,6 +86,7 @@ fn boot(prepare: bool) -> anyhow::Result<()> {
     let kernel = fs::read_to_string("/kernel-release").ok();
     match rehearse(Log::of_pid_1().install(), kernel, prepare)? {
         BootOutcome::Restart => println!("restart"),
+        BootOutcome::PowerOff => println!("off"),
         BootOutcome::Boot { slots } => println!("boot {slots:?}"),
     }
     println!("wrote {}", written()?);
@@ -170,6 +171,9 @@ fn boot_installed(root: &Path, agent: &Path, nspawn: &Path, system: &Path) -> an
         let mut boot = Command::new(own);
         let boot = boot.arg(INSIDE).arg(root).stderr(Stdio::inherit()).output().context("booting")?;
         ensure!(boot.status.success(), "the boot ended with {}", boot.status);
+        if boot.stdout.starts_with(b"off") {
+            return fs::write(root.join("run/off"), "").context("powering off");
+        }
         if !boot.stdout.starts_with(b"boot") {
             continue;
         }

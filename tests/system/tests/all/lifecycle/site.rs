@@ -80,6 +80,14 @@ impl Site {
         self.cluster.containers.iter().find(has_mac).expect("a machine has its MAC address")
     }
 
+    /// Deletes a machine from `cluster.toml`, but does not apply the file.
+    pub(super) fn delete_entry(&self, node: &str) {
+        self.cluster
+            .provisioner
+            .edit(|config| config.machines().retain(|entry| entry["name"].as_str() != Some(node)));
+        self.cluster.note(&format!("{node} is deleted from cluster.toml"));
+    }
+
     /// All machines are ready in the cluster of the beginning, and all replicas of its application answer.
     pub(super) fn assert_cluster_survived(&self) {
         let cluster = &self.cluster;

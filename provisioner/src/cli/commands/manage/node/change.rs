@@ -1,12 +1,10 @@
-//! `muster node remove|drain|reboot`.
+//! `muster node drain|reboot`.
 
 use super::cordon::command;
 use crate::api::node::{ActOnNode, NodeAction};
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
-use crate::cli::operations::node_change::{
-    confirm_and_order, describe_plan, describe_pod_data, follow_change,
-};
+use crate::cli::operations::node_change::{confirm_and_order, describe_plan, describe_pod_data};
 use crate::cli::options::{Common, duration};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
@@ -42,23 +40,6 @@ pub(crate) struct DrainArgs {
     /// Stop waiting after this time; the drain continues
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_wait)]
     timeout: u64,
-}
-
-pub(crate) fn remove(common: &Common, args: &ChangeArgs) -> Result<(), Failure> {
-    let action = NodeAction::Remove;
-    let ChangeArgs { name, wait, timeout, force, yes } = args;
-    let mut client = Client::new(common)?;
-    confirm_and_order(
-        &mut client,
-        name,
-        ActOnNode { action, key: None, force: *force, dry_run: true },
-        *yes,
-    )?;
-    if *wait {
-        return follow_change(&mut client, name, action, *timeout);
-    }
-    print::note(&format!("{name}: started. muster status --watch shows the progress"));
-    Ok(())
 }
 
 pub(crate) fn drain(common: &Common, args: &DrainArgs) -> Result<(), Failure> {

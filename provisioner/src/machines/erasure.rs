@@ -1,0 +1,129 @@
+//! Finds what `muster node remove --erase` would erase, and keeps its order until the machine reports the end.
+//!
+//! An order is saved when the removal begins, but only a key that is no longer admitted gets it. It is dropped when the
+//! removal is cancelled, or the key is admitted again.
+
+use super::disks::{NoDisk, locate_install, not_data};
+use super::error::{MachineError, declared};
+use super::known::{machine_row, update};
+use crate::api::erase::{EraseState, EraseTarget, ErasureRow};
+use crate::cluster::phases::Work;
+use crate::cluster::record::Record;
+use crate::config::checked::{Config, Os};
+use crate::context::Now;
+use crate::store::rows::{ERASURE_PREFIX, ERASURES, KEYS, ORDERS, OrderState, erasure_key};
+use crate::store::{Read, StoreError, Tx, events};
+use muster_protocol::ids::NodeName;
+use muster_protocol::inventory::Disk;
+use muster_protocol::keys::Fingerprint;
+use muster_protocol::order::Order;
+use muster_protocol::removal::EraseProgress;
+
+/// Why no erase is ordered.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EraseRefusal {
+    #[error(
+        "`{0}` keeps its own OS, which Muster never erases\nhint: muster node remove {0} deletes only what Muster and k3s have put on it"
+    )]
+    KeepsItsSystem(NodeName),
+    #[error(
+        "no disk of `{0}` is known to hold an install by Muster, so none can be erased\nhint: muster node remove {0} takes a node out without erasing it"
+    )]
+    NoInstall(NodeName),
+    #[error("the machine that was `{name}` has since become `{other}`\nhint: muster node show {other}")]
+    Reused { name: NodeName, other: NodeName },
+    #[error("{0}")]
+    Disk(NoDisk),
+    #[error(
+        "the agent of `{0}` is too old to erase its disk\nhint: muster image build, then muster apply --system; or muster node remove {0}, which keeps the disk"
+    )]
+    OldAgent(NodeName),
+    #[error(
+        "the agent on the disk of `{0}` is too old to erase it\nhint: muster image build, then muster discovery open, boot the machine from the network, and run muster node remove {0} --erase"
+    )]
+    OldRemovedAgent(NodeName),
+    #[error(
+        "`{0}` has not reported since the provisioner started, so it is unknown whether it can erase its disk\nhint: power it on and try again; or muster node remove {0} now, and erase it later"
+    )]
+    UnknownAgent(NodeName),
+    #[error(
+        "the disk or the install of `{0}` has changed since the question\nhint: muster node remove {0} --erase asks again"
+    )]
+    Changed(NodeName),
+}
+
+/// The last install under this name. The node may have been removed, and deleted from `cluster.toml`.
+pub fn find_erase_target(
+    config: &Config,
+    view: &impl Read,
+    name: &NodeName,
+) -> Result<EraseTarget, MachineError> {
+    let row = machine_row(view, name)?;
+    if !row.is_removed() {
+        declared(config, name)?;
+    }
+    let is_to_keep = config.machine(name).is_some_and(|machine| machine.os == Os::Keep);
+    if row.adopted || is_to_keep && row.marker.is_none() {
+        return Err(EraseRefusal::KeepsItsSystem(name.clone()).into());
+    }
+    let no_install = || EraseRefusal::NoInstall(name.clone());
+    let orders = view.all(ORDERS, "")?.into_iter().map(|(_, row)| row);
+    let installs: Vec<Order> =
+        orders.filter(|row| matches!(row.state, OrderState::Done { .. })).map(|row| row.order).collect();
+    let is_current = |order: &&Order| {
+        row.key().is_none_or(|key| key == order.key && row.marker.is_some_and(|it| it.order == order.number))
+    };
+    let own = installs.iter().filter(|order| order.node == *name).max_by_key(|order| order.number);
+    let order = own.filter(is_current).ok_or_else(no_install)?;
+
+    let admitted_as = view.get(KEYS, &order.key.to_string())?.map(|row| row.name);
+    let later = installs.iter().rfind(|later| later.key == order.key && later.number > order.number);
+    if let Some(other) = admitted_as.or(later.map(|later| later.node.clone())).filter(|other| other != name) {
+        return Err(EraseRefusal::Reused { name: name.clone(), other }.into());
+    }
+    let disks = row.inventory.map(|inventory| inventory.disks).unwrap_or_default();
+    let id = locate_install(order.number, &order.disk, &disks).map_err(EraseRefusal::Disk)?;
+    not_data(&config.data_disks(), id).map_err(EraseRefusal::Disk)?;
+    let disk = disks.iter().find(|disk| disk.id == *id).ok_or_else(no_install)?;
+    let disk = Disk { contents: None, marker_order: None, ..disk.clone() };
+    Ok(EraseTarget { node: name.clone(), key: order.key, install: order.number, disk })
+}
+
+pub fn list_erasures(view: &impl Read) -> Result<Vec<ErasureRow>, StoreError> {
+    Ok(view.all(ERASURES, ERASURE_PREFIX)?.into_iter().map(|(_, row)| row).collect())
+}
+
+/// The erase of the machine with this key, once it has left the cluster.
+pub fn erasure_of_removed(view: &impl Read, key: Fingerprint) -> Result<Option<ErasureRow>, StoreError> {
+    let is_admitted = view.get(KEYS, &key.to_string())?.is_some();
+    Ok(view.get(ERASURES, &erasure_key(key))?.filter(|_| !is_admitted))
+}
+
+pub fn is_leaving(record: &Record, name: &NodeName) -> bool {
+    record.change_of(name).is_some_and(|change| matches!(change.work, Work::Remove { .. }))
+}
+
+/// Drops the orders of nodes that are still admitted and no longer leaving, so that a later removal does not erase them.
+pub fn drop_cancelled_erasures(tx: &mut Tx, record: &Record) -> Result<(), StoreError> {
+    for ErasureRow { target, .. } in list_erasures(tx)? {
+        if tx.get(KEYS, &target.key.to_string())?.is_some() && !is_leaving(record, &target.node) {
+            tx.delete(ERASURES, &erasure_key(target.key))?;
+        }
+    }
+    Ok(())
+}
+
+/// Saves a new state, and notes an end among the machine's events.
+pub fn save_erase_state(tx: &mut Tx, now: Now, row: ErasureRow, state: EraseState) -> Result<(), StoreError> {
+    if row.state == state {
+        return Ok(());
+    }
+    let EraseTarget { node, key, disk, .. } = &row.target;
+    if state.is_done() {
+        update(tx, node, |machine| machine.pending.retain(|pending| pending.key.fingerprint() != *key))?;
+        events::note(tx, now.unix_ms, node.as_str(), format!("disk {disk} erased"), None)?;
+    } else if let EraseState::Reported(EraseProgress::Failed { reason }) = &state {
+        events::note(tx, now.unix_ms, node.as_str(), format!("erase failed: {reason}"), None)?;
+    }
+    tx.put(ERASURES, &erasure_key(*key), &ErasureRow { state, ..row })
+}
