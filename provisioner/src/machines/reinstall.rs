@@ -6,7 +6,7 @@ use super::error::MachineError;
 use super::images::image_for_key;
 use super::install_rules::InstallRefused;
 use super::known::machine_row;
-use super::orders::{installed_disk, newest_order, own_order};
+use super::orders::{installed_disk, newest_order};
 use super::target_disk::{MachineDisks, WrongDisk};
 use crate::api::discovery::DiscoveredMachine;
 use crate::api::reinstall::{HardwareEdits, Reinstall, TargetDisk};
@@ -17,8 +17,7 @@ use crate::store::rows::OrderState;
 use crate::store::{Read, StoreError};
 use muster_protocol::class::fits;
 use muster_protocol::hello::Hello;
-use muster_protocol::ids::{NodeName, Role};
-use muster_protocol::inventory::{Disk, DiskId};
+use muster_protocol::ids::Role;
 use muster_protocol::keys::Fingerprint;
 
 /// Checks that everything is there for the install, so that no node is taken out of the cluster in vain.
@@ -94,7 +93,10 @@ pub fn plan_disk(
     let own = row.inventory.as_ref().filter(|_| !is_new_machine).map(|inventory| &inventory.disks);
     let marker = row.marker.filter(|marker| marker.cluster == cx.trust.cluster);
     let installed = match replacement {
-        Some(found) => find_own_install(view, &machine.name, &found.disks)?.map(Ok),
+        // The node's disk may have moved there.
+        Some(found) => marker
+            .and_then(|marker| found.disks.iter().find(|disk| disk.marker_order == Some(marker.order)))
+            .map(|disk| Ok(disk.id.clone())),
         None => installed_disk(view, &machine.name, &row)?.filter(|_| marker.is_some()),
     };
     let (Some(all), Ok(installed)) = (replacement.map(|found| &found.disks).or(own), installed.transpose())
@@ -117,14 +119,6 @@ pub fn plan_disk(
     let target = disks.choose_target(ask.disk.as_deref(), ask.wipe.or(confirmed))?;
     let rule = if let TargetDisk::Chosen { disk, .. } = &target { disks.rule_for(disk.plan) } else { None };
     Ok((target, rule))
-}
-
-/// The disk of another machine that has an install of this node.
-fn find_own_install(view: &impl Read, name: &NodeName, disks: &[Disk]) -> Result<Option<DiskId>, StoreError> {
-    let newest =
-        disks.iter().filter_map(|disk| Some((disk.marker_order?, disk))).max_by_key(|(order, _)| *order);
-    let Some((order, disk)) = newest else { return Ok(None) };
-    Ok(own_order(view, name, order)?.map(|_| disk.id.clone()))
 }
 
 /// The disk whose data would be lost. Nothing is known about the disks of a machine with another key.
