@@ -90,6 +90,7 @@ codes! {
 
     // A node: warnings.
     NameClaimed = "name-claimed", Warning;
+    ReinstallDue = "reinstall-due", Warning;
     HostFiles = "host-files", Warning;
     StatusPorts = "status-ports", Warning;
     KataProblem = "kata-problem", Warning;

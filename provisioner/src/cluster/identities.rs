@@ -54,6 +54,16 @@ pub fn check_identity_changes(
     }
 }
 
+/// The warning for an identity that is applied, but not in effect.
+pub fn describe_pending(change: &IdentityChange) -> String {
+    let name = &change.from.name;
+    let when = if change.is_demotion() { "once its successor has joined, " } else { "" };
+    format!(
+        "{name} gets {} only with its own reinstall (hint: {when}muster node reinstall {name})",
+        change.describe()
+    )
+}
+
 /// What a reinstall needs besides the usual checks, if `config` holds the node's identity.
 pub fn may_change_identity(
     config: &Config,

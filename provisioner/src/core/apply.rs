@@ -7,7 +7,7 @@ use crate::api::apply::{Apply, ApplyPlan, Difference, When};
 use crate::api::spelling::counted;
 use crate::cluster::controller::Event;
 use crate::cluster::edits;
-use crate::cluster::identities::check_identity_changes;
+use crate::cluster::identities::{check_identity_changes, describe_pending};
 use crate::cluster::phases::UpgradePhase;
 use crate::cluster::reasons::Refusal;
 use crate::cluster::record::{Cluster, Record};
@@ -161,6 +161,10 @@ impl Core {
         let drained = drained.filter_map(|name| self.observed.status(name));
         let empty_dirs = drained.flat_map(|status| status.empty_dirs.clone()).collect();
         let mut warnings = edits::warnings(&edits, &installed);
+        let waiting = new.held_identities.iter().filter(|held| {
+            reinstalled != Some(&held.from.name) && self.cluster.record().change_of(&held.from.name).is_none()
+        });
+        warnings.extend(waiting.map(describe_pending));
         warnings.extend(etcd_warnings(&new, &installed));
         warnings.extend(recipes::warnings(&view, &new)?);
         warnings.extend(data_disks::warnings(old, &new));

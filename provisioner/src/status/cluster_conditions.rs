@@ -71,7 +71,17 @@ fn check_redundancy(status: &ClusterStatus) -> Option<Condition> {
     let risk = if healthy == quorum { "; another failure stops the cluster" } else { "" };
     // A server in any other state is on its way, or has a hint of its own.
     let silent = missing.iter().find(|server| server.is_silent() && server.activity.is_none());
-    let hint = silent.map(|it| format!("for {}, {}", it.name, hint_for_silence(&it.name, it.keeps_system)));
+    let hint = silent.map(|server| {
+        // Only the provisioner knows whether a replacement is waiting.
+        let own =
+            server.conditions.find(ConditionCode::Silent).filter(|_| status.source != StatusSource::Lan);
+        let hint = own.and_then(|silence| silence.hint.clone());
+        format!(
+            "for {}, {}",
+            server.name,
+            hint.unwrap_or_else(|| hint_for_silence(&server.name, server.keeps_system))
+        )
+    });
     Some(Condition { hint, ..ConditionCode::RedundancyLost.because(format!("{count}{risk}")) })
 }
 

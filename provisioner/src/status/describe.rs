@@ -69,6 +69,7 @@ impl Sources<'_> {
             let mut part = self.machine_part(now, machine, &row);
             let mut observed = self.check_presence(now, machine, &row, &table, &mut part);
             observed.extend(self.check_membership(&view, now, machine, &row, &part)?);
+            observed.extend(self.check_identity(&view, now, &machine.name, &row)?);
             observed.extend(self.check_agent(machine, &part));
             observed.extend(new_settings.remove(&machine.name));
             if self.waits_for_own_reinstall(&view, now, &machine.name, &part)? {
@@ -180,7 +181,11 @@ impl Sources<'_> {
         row: &MachineRow,
         part: &MachinePart,
     ) -> Option<(Activity, Option<Condition>)> {
+        // The controller does not hear the installer.
+        let has_booted = part.state == MachineState::Reported(State::Waiting);
         let wait = self.cluster.waiting().get(&machine.name);
+        let wait =
+            wait.filter(|wait| !(has_booted && matches!(wait, Wait::NetworkBoot | Wait::MayStillRun(_))));
         let change = self.cluster.record().change_of(&machine.name);
         change
             .and_then(|change| activity::of_change(&change.work, machine.role == Role::Worker, wait))

@@ -78,11 +78,11 @@ pub(super) fn describe_silence(silent_ms: u64, last_state: &MachineState) -> Str
     format!("not seen for over {time}; it was {last_state}")
 }
 
-/// The next step for a node that does not report. Neither command changes anything before it has asked.
+/// The next step for a node that does not report. None of these harms a node that is only switched off.
 pub fn hint_for_silence(name: &str, keeps_system: bool) -> String {
     let replace = match keeps_system {
         true => format!("if it has a fresh OS, muster adopt {name} --ssh USER@HOST"),
-        false => "if it is dead, muster up replaces its disk or the whole machine".into(),
+        false => "a new disk needs a network boot; to replace the machine, muster discovery open".into(),
     };
     format!("check its power and cable; {replace}")
 }

@@ -122,6 +122,22 @@ pub(crate) fn replaceable_nodes(status: &ClusterStatus) -> Vec<NodeName> {
     silent.filter(|it| it.is_admitted && !it.keeps_system).filter_map(|it| it.name.parse().ok()).collect()
 }
 
+/// Refuses to add a new machine under the name of a node, and names the command that replaces that node.
+pub(crate) fn refuse_taken_name(
+    client: &mut Client,
+    name: &NodeName,
+    key: Fingerprint,
+) -> Result<(), Failure> {
+    let mut nodes =
+        client.get(routes::STATUS)?.machines.into_iter().filter(|it| it.is_admitted && !it.keeps_system);
+    match nodes.any(|node| node.name == name.as_str()) {
+        true => Err(Code::Usage.because(format!(
+            "`{name}` is already a node\nhint: if this machine replaces it, muster node reinstall {name} --key {key}; otherwise choose another name"
+        ))),
+        false => Ok(()),
+    }
+}
+
 /// A plain reinstall needs no file.
 fn read_valid_file(common: &Common) -> Option<String> {
     let path = config::find(common.config.as_deref()).ok().filter(|path| path.is_file())?;

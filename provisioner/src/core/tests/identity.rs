@@ -7,6 +7,7 @@ use crate::api::node::NodeAction;
 use crate::api::reinstall::Reinstall;
 use crate::config::ConfigError;
 use crate::core::apply::in_force;
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::grant::Action;
 use muster_protocol::hello::Answer;
 use muster_protocol::ids::Role;
@@ -83,7 +84,8 @@ fn a_cancelled_rename_keeps_the_old_name_and_can_be_undone() {
     let (mut servers, worker) = start_reinstall("w", &renamed());
     servers.order("w", &ask(NodeAction::Cancel)).unwrap();
     assert_eq!(servers.world.hello(&worker), Answer::Boot);
-    assert_eq!(servers.due_reinstalls(&renamed()), ["w"]);
+    assert_eq!(servers.hint_of("w", ConditionCode::ReinstallDue), "muster node reinstall w");
+    assert!(servers.world.apply(&renamed(), true).unwrap().warnings.concat().contains("node reinstall w"));
     assert_eq!(servers.world.apply(TOML, false).unwrap().edits.len(), 1);
     assert_eq!(servers.world.core.cx.config.held_identities, []);
 }
@@ -102,6 +104,7 @@ fn an_old_install_that_boots_after_the_rename_only_gets_back_to_the_installer() 
     servers.order("nas", &ask(NodeAction::Cancel)).unwrap();
     let reply = report(&mut servers);
     assert!(reply.manifest.is_none() && reply.commands.is_empty(), "k3s stays stopped");
+    assert_eq!(servers.hint_of("nas", ConditionCode::ReinstallDue), "muster node reinstall nas");
 
     servers.reinstall("nas", &Reinstall::default()).unwrap();
     let reply = report(&mut servers);

@@ -8,6 +8,7 @@ use crate::api::reinstall::{Reinstall, ReinstallPlan, TargetDisk};
 use crate::config::checked::DiskRule;
 use crate::machines::disks::plan_of;
 use crate::status::reinstalls::find_due_reinstalls;
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::hello::{Answer, wait};
 use muster_protocol::ids::Digest;
 use muster_protocol::inventory::Disk;
@@ -25,6 +26,10 @@ impl Servers {
     pub(super) fn due_reinstalls(&self, text: &str) -> Vec<String> {
         let due = find_due_reinstalls(&self.world.core.sources(), self.world.now, text).unwrap();
         due.iter().map(|it| it.name.to_string()).collect()
+    }
+
+    pub(super) fn hint_of(&self, name: &str, code: ConditionCode) -> String {
+        self.world.part(name).conditions.find(code).unwrap().hint.clone().unwrap()
     }
 
     fn plan_disk(&mut self, ask: &Reinstall) -> TargetDisk {
@@ -89,6 +94,7 @@ fn the_disk_that_is_left_is_never_taken_unasked_and_the_hint_chooses_it() {
     worker.inventory.disks = vec![disk("sdb", None)];
     let Answer::Wait(told) = servers.world.hello(&worker) else { panic!("it got an order") };
     assert!(told.reason.ends_with("(hint: muster node reinstall w --disk sdb)"), "{}", told.reason);
+    assert!(!servers.world.part("w").conditions.has(ConditionCode::ChangeWaits), "it has booted");
     assert!(matches!(servers.plan_disk(&Reinstall::default()), TargetDisk::Undecided { .. }));
     servers.reinstall("w", &on_disk("sdb")).unwrap();
     servers.world.order(&worker);

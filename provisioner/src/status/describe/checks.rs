@@ -4,6 +4,7 @@ use super::{Sources, not_adopted};
 use crate::api::status::{MachinePart, MachineState};
 use crate::boot::table::BootTable;
 use crate::cluster::evidence::lost_quorum;
+use crate::cluster::identities::may_change_identity;
 use crate::cluster::phases::Work;
 use crate::config::checked::{MachineConfig, Os};
 use crate::context::Now;
@@ -21,6 +22,7 @@ use crate::store::{Read, StoreError};
 use muster_protocol::capability::Capability;
 use muster_protocol::condition::{Condition, ConditionCode, Conditions};
 use muster_protocol::etcd::GateRecord;
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::status::{State, Status};
 
@@ -71,13 +73,62 @@ impl Sources<'_> {
         } else if let Some(message) = silence {
             // A change and a failed boot have their own next steps.
             let needs_hint = part.change.is_none() && found.is_empty();
-            let hint = needs_hint.then(|| hint_for_silence(&part.name, part.keeps_system));
+            let hint = needs_hint.then(|| self.hint_for_dead_node(now, machine));
             found.add(Condition { hint, ..ConditionCode::Silent.because(message) });
         } else if part.state == MachineState::Unseen && found.is_empty() {
             let hint = "power it on, and let it boot from the network";
             found.add(ConditionCode::Unseen.because("not seen yet").with_hint(hint));
         }
         found
+    }
+
+    /// Names the command that replaces the node, once a machine waits that could take its place.
+    fn hint_for_dead_node(&self, now: Now, machine: &MachineConfig) -> String {
+        let name = &machine.name;
+        let mut candidates: Vec<_> = self.observed.claimants(name, now).collect();
+        if candidates.is_empty() {
+            candidates = self.discovery.waiting(&self.cx.config);
+        }
+        let key = match (machine.os, &*candidates) {
+            (Os::Keep, _) | (_, []) => return hint_for_silence(name.as_str(), machine.os == Os::Keep),
+            (Os::Muster, [only]) => only.key.to_string(),
+            (Os::Muster, _) => "FINGERPRINT".into(),
+        };
+        format!(
+            "check its power and cable; to replace it with the machine whose screen shows this key, muster node reinstall {name} --key {key}"
+        )
+    }
+
+    /// Whether it waits for the reinstall that gives it its new name, role or address.
+    pub(super) fn check_identity(
+        &self,
+        view: &impl Read,
+        now: Now,
+        name: &NodeName,
+        row: &MachineRow,
+    ) -> Result<Option<Condition>, StoreError> {
+        let config = &self.cx.config;
+        let record = self.cluster.record();
+        let message = match config.held_identity(name) {
+            _ if record.change_of(name).is_some() => return Ok(None),
+            Some(change) => format!("cluster.toml gives it {}, which needs a reinstall", change.describe()),
+            None if row.former_name(row.marker.map(|marker| marker.order)).is_some() => {
+                "its install has its former name, role or address, so k3s stays stopped".into()
+            }
+            None => return Ok(None),
+        };
+        let moment = self.cx.moment(view, now)?;
+        let code = ConditionCode::ReinstallDue;
+        Ok(Some(
+            match self.cluster.with_view(&moment, |view| may_change_identity(config, record, view, name)) {
+                Ok(()) if record.change.is_none() => {
+                    code.because(message).with_hint(format!("muster node reinstall {name}"))
+                }
+                Ok(()) => code.because(format!("{message}; a server is changing first")),
+                // The successor has its own hint.
+                Err(why) => code.because(format!("{message}; {}", Hinted::of_error(&why).message)),
+            },
+        ))
     }
 
     /// What concerns its key and its place in the cluster.

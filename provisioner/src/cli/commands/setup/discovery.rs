@@ -49,7 +49,7 @@ pub(crate) fn run(common: &Common, command: &DiscoveryCommand) -> Result<(), Fai
             (machines, Output::Table) => {
                 print::out(&machines.iter().map(describe_discovered).collect::<String>())?;
                 print::note(
-                    "next: muster node add NAME --key FINGERPRINT, or muster discovery dismiss FINGERPRINT",
+                    "next: muster node add NAME --key FINGERPRINT, or muster discovery dismiss FINGERPRINT; to replace a dead node, muster node reinstall NAME --key FINGERPRINT",
                 );
             }
         },

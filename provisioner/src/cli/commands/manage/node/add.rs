@@ -5,6 +5,7 @@ use crate::cli::clients::provisioner::Client;
 use crate::cli::operations::add_machine::{
     declare_and_admit, parse_free_address, propose_entry, resume_admission,
 };
+use crate::cli::operations::reinstall::refuse_taken_name;
 use crate::cli::options::Common;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
@@ -40,6 +41,7 @@ pub(super) fn run(common: &Common, args: &AddArgs) -> Result<(), Failure> {
     let Some(found) = client.get(routes::DISCOVERED)?.into_iter().find(|found| found.key == *key) else {
         return resume_admission(&mut client, name, *key);
     };
+    refuse_taken_name(&mut client, name, *key)?;
     let os = args.os.unwrap_or(config::default_os(found.class, None));
     let is_needed = os == Os::Muster && args.address.is_some() && config.missing_servers() > 0;
     let role = args.role.unwrap_or(if is_needed { Role::Server } else { Role::Worker });
