@@ -31,6 +31,13 @@ impl Container {
         );
     }
 
+    /// Replaces its whole system with a new copy.
+    pub fn install_fresh_os(&self) {
+        assert!(!self.is_on(), "{} is on", self.name);
+        must(Command::new("rm").args(["-rf", "--one-file-system"]).arg(&self.dir));
+        self.copy_debian();
+    }
+
     pub(super) fn authorize(&self, public_key: &str) {
         self.put("home/admin/.ssh/authorized_keys", public_key.as_bytes());
         must(Command::new("chown").args(["-R", "1000:1000"]).arg(self.path("home/admin/.ssh")));

@@ -1,4 +1,4 @@
-//! Replaces servers and a worker with one command each, while a client writes through the other servers.
+//! Replaces etcd's leader, running and dead, while a client writes through the other servers.
 
 use super::Watched;
 use rig::clients::writer::Writer;
@@ -17,11 +17,8 @@ fn a_server_is_replaced_running_failed_and_as_the_leader() {
 
     let leader = leader(&cluster);
     replace_alive(&cluster, "alive", leader);
-    let follower = (1..=3).find(|n| *n != self::leader(&cluster)).unwrap();
-    replace_dead(&cluster, "dead-follower", follower);
     let leader = self::leader(&cluster);
     replace_dead(&cluster, "dead-leader", leader);
-    a_worker_is_reinstalled(&cluster);
     cluster.nothing_went_wrong();
 }
 
@@ -147,14 +144,4 @@ fn end(cluster: &Watched, writer: Writer, title: &str) {
         "{title}: nothing could be written for {:?}",
         written.longest_gap
     );
-}
-
-fn a_worker_is_reinstalled(cluster: &Watched) {
-    order(cluster, 4);
-    cluster.wait("the worker is to restart", || cluster.machine(4).went_off());
-    let node = cluster.machine(1).kubectl(&["get", "node", &name(4), "-o", "name"]);
-    assert_eq!(node, None, "its Node is deleted");
-    assert!(cluster.machine(4).restart(&cluster.provisioner), "it is reinstalled");
-    cluster
-        .wait("the worker is ready again", || cluster.machine(4).is_ready() && cluster.change(4).is_none());
 }

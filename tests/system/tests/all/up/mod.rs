@@ -83,7 +83,7 @@ fn muster_command(cluster: &Cluster, args: &[&str]) -> Command {
 }
 
 /// Windows's partitions and the signatures of its file systems, without its files.
-fn put_windows(machine: &Container) {
+pub(crate) fn put_windows(machine: &Container) {
     let table = "label: gpt\nstart=1MiB, size=100MiB, type=uefi\nsize=16MiB, type=E3C9E316-0B5C-4DB8-817D-F92DF00215AE\n\
                  type=EBD0A0A2-B9E5-4433-87C0-68B6B72699C7\n";
     must(Command::new("sfdisk").arg("--quiet").arg(machine.disk_path()).stdin(input(table)));
