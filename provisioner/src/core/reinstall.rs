@@ -23,7 +23,7 @@ use crate::machines::error::{MachineError, declared};
 use crate::machines::known::{machine_row, update};
 use crate::machines::reinstall::{can_install, check_replacement, plan_disk};
 use crate::machines::{keys, orders, pinned};
-use crate::store::View;
+use crate::store::{StoreError, View};
 use muster_protocol::capability::Capability;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
@@ -39,6 +39,8 @@ impl Core {
         ask: &Reinstall,
     ) -> Result<ReinstallPlan, OperatorError> {
         let view = self.cx.store.view()?;
+        let renamed = self.find_renamed(&view, name)?;
+        let name = renamed.as_ref().unwrap_or(name);
         let (identity, text) = self.find_new_identity(name, ask.text.as_deref());
         let name = &identity.as_ref().map_or(name, |change| &change.from.name).clone();
         let machine = declared(&self.cx.config, name)?;
@@ -58,9 +60,10 @@ impl Core {
             config: None,
             is_repeated: false,
         };
-        // Without these options, a second command asks for a second install.
-        let names_hardware = ask.key.is_some() || ask.disk.is_some() || ask.wipe.is_some();
-        if names_hardware && new_key.is_none() && identity.is_none() && self.is_installing(now, name) {
+        // Without these options or the former name, a second command asks for a second install.
+        let is_same_command =
+            renamed.is_some() || ask.key.is_some() || ask.disk.is_some() || ask.wipe.is_some();
+        if is_same_command && new_key.is_none() && identity.is_none() && self.is_installing(now, name) {
             return Ok(ReinstallPlan { is_repeated: true, ..plan });
         }
 
@@ -110,6 +113,20 @@ impl Core {
         })?;
         config.into_iter().for_each(|config| self.use_config(config.new));
         Ok(plan)
+    }
+
+    /// The present name of a node that had this one when its reinstall began.
+    fn find_renamed(&self, view: &View, name: &NodeName) -> Result<Option<NodeName>, StoreError> {
+        for change in self.cluster.record().changes().filter(|_| self.cx.config.machine(name).is_none()) {
+            let former =
+                machine_row(view, &change.node)?.former_install.filter(|former| former.name == *name);
+            if former.is_some_and(|former| {
+                former.before == change.fence || matches!(change.work, Work::Join { .. })
+            }) {
+                return Ok(Some(change.node.clone()));
+            }
+        }
+        Ok(None)
     }
 
     /// The identity that this node gets, and the operator's file if it has to be applied for that.

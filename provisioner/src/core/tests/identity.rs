@@ -69,6 +69,7 @@ fn one_reinstall_renames_a_node_also_across_a_restart_of_the_provisioner() {
         assert_eq!(order.node.as_str(), "nas");
         assert_eq!(order.former_name.unwrap().as_str(), "w");
         assert_eq!(order.replaces, worker.marker.map(|marker| marker.order));
+        assert!(servers.reinstall("w", &with_file(&renamed())).unwrap().is_repeated);
         worker.install(&servers.world.trust, order.number);
         assert_eq!(servers.world.hello(&worker), Answer::Boot);
         assert!(servers.world.sync(&worker, &worker.request("nas", 9)).manifest.is_some());
