@@ -30,6 +30,15 @@ impl Hinted {
         Self { message: message.unwrap_or(text).into(), hint }
     }
 
+    /// The first of several messages, each in either form.
+    pub fn of_first(text: &str) -> Self {
+        let (line, rest) = text.split_at(text.find('\n').unwrap_or(text.len()));
+        match rest.strip_prefix(OWN_LINE).and_then(|rest| rest.lines().next()) {
+            Some(hint) => Self { message: line.into(), hint: Some(hint.into()) },
+            None => Self::of_line(line),
+        }
+    }
+
     /// The form for a status.
     pub fn one_line(self) -> String {
         self.message + &self.hint.map(|hint| format!("{BRACKET}{hint})")).unwrap_or_default()

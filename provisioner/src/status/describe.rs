@@ -182,10 +182,9 @@ impl Sources<'_> {
         part: &MachinePart,
     ) -> Option<(Activity, Option<Condition>)> {
         // The controller does not hear the installer.
-        let has_booted = part.state == MachineState::Reported(State::Waiting);
+        let has_booted = matches!(part.state, MachineState::Reported(_));
         let wait = self.cluster.waiting().get(&machine.name);
-        let wait =
-            wait.filter(|wait| !(has_booted && matches!(wait, Wait::NetworkBoot | Wait::MayStillRun(_))));
+        let wait = wait.filter(|wait| !(has_booted && matches!(wait, Wait::NetworkBoot)));
         let change = self.cluster.record().change_of(&machine.name);
         change
             .and_then(|change| activity::of_change(&change.work, machine.role == Role::Worker, wait))

@@ -67,7 +67,7 @@ fn describe(path: &Path, Difference { edits, refusal }: &Difference, hint: &str)
     let needs_restart = |edit: &Edit| edit.when == When::Serve;
     let warning = match refusal {
         Some(refusal) => {
-            let why = Hinted::of_line(refusal.lines().next().unwrap_or_default());
+            let why = Hinted::of_first(refusal);
             let hint = why.hint.as_deref().unwrap_or("muster apply --plan shows details");
             format!("{path} cannot be applied: {} (hint: {hint})", why.message)
         }

@@ -58,7 +58,14 @@ impl Sources<'_> {
                 boot_failure::reason(machine, dhcp, table, trace, part.last_seen_unix_ms, now.unix_ms)
             });
             found.extend(part.boot_failure.iter().map(|text| ConditionCode::BootFailed.because(text)));
-            if is_starting(now.unix_ms, trace, live) {
+            // The silence is that of the old key. The new one asks again within seconds.
+            let has_new_key = silence.is_some()
+                && live.is_none()
+                && row.admitted.is_some_and(|key| {
+                    key.at_unix_ms > row.last_seen_unix_ms
+                        && now.unix_ms.saturating_sub(key.at_unix_ms) < SILENT_MS
+                });
+            if has_new_key || is_starting(now.unix_ms, trace, live) {
                 part.state = MachineState::Starting;
                 part.conditions = Conditions::default();
                 if found.is_empty() {
