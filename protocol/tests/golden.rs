@@ -56,6 +56,8 @@ fn growing_formats_are_read_with_and_without_new_fields() {
     growing("0.1.0/status-vip", 1, &holding);
     growing("0.1.0/roster-vip", 1, &muster_protocol::roster::Roster { vip: Some(vip), ..roster() });
     growing("0.1.0/order", 1, &order());
+    let former_name = Some("old-name".parse().unwrap());
+    growing("0.3.0/order-renames", 1, &Order { replaces: Some(number(9)), former_name, ..order() });
     growing("0.1.0/order-replaces", 1, &Order { replaces: Some(number(9)), ..order() });
     growing("0.1.0/order-detected", 1, &Order { detected: Some(Class::MiniPc), ..order() });
     growing("0.1.0/marker", 1, &marker());

@@ -14,12 +14,13 @@ use muster::cluster::phases::{JoinPhase, LeavePhase, NewSystem, ReplacePhase, Up
 use muster::cluster::record::{
     Change, Cluster, Cordon, FellBack, LabelsAndTaints, Queued, Record, Restore, Rollout,
 };
+use muster::config::identity::{IdentityChange, NodeIdentity};
 use muster::recovery::backup::Content;
 use muster::store::rows::*;
 use muster::store::saved::SavedRow;
 use muster_protocol::class::Class;
 use muster_protocol::grant::Command;
-use muster_protocol::ids::{Arch, Digest, InstanceId, Mac};
+use muster_protocol::ids::{Arch, Digest, InstanceId, Mac, Role};
 use muster_protocol::registry::LoginId;
 use muster_protocol::staged::StagedSettings;
 use muster_protocol::system::SystemId;
@@ -244,4 +245,20 @@ fn a_backup_is_read_with_and_without_new_fields() {
         rows,
     };
     growing("0.1.0/backup", 1, &content);
+}
+
+#[test]
+fn what_a_reinstall_saves_stays_readable() {
+    let from = NodeIdentity { name: "mini-pc-4".parse().unwrap(), role: Role::Worker, address: None };
+    let to = NodeIdentity {
+        name: "nas".parse().unwrap(),
+        role: Role::Server,
+        address: "10.77.0.14/24".parse().ok(),
+    };
+    let former_install = Some(FormerInstall { name: from.name.clone(), before: number(13) });
+    growing("0.3.0/row-machine-renamed", 1, &MachineRow { former_install, ..MachineRow::default() });
+    let change = Change::new(to.name.clone(), number(13), Work::replace(false));
+    let workers = vec![Change { confirmed_disk: "0123456789abcdef".parse().ok(), ..change }];
+    growing("0.3.0/membership-confirmed-disk", 2, &Record { workers, ..Record::default() });
+    growing("0.3.0/row-held-identities", 1, &vec![IdentityChange { from, to }]);
 }
