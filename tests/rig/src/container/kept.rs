@@ -29,6 +29,14 @@ impl Container {
             "etc/systemd/system/ssh.service.d/cgroup-controllers.conf",
             b"[Service]\nExecStartPre=mount --bind /etc/cgroup.controllers /sys/fs/cgroup/cgroup.controllers\n",
         );
+        // The real kubelet refuses to read that file across a mount.
+        for unit in ["k3s", "k3s-agent"] {
+            self.put(
+                &format!("usr/lib/systemd/system/{unit}.service.d/cgroup-controllers.conf"),
+                b"[Service]\nExecStartPre=-sh -c 'while umount -q /sys/fs/cgroup/cgroup.controllers; do :; done'\n\
+                  ExecStopPost=mount --bind /etc/cgroup.controllers /sys/fs/cgroup/cgroup.controllers\n",
+            );
+        }
     }
 
     /// Replaces its whole system with a new copy.
