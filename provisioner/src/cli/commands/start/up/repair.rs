@@ -1,11 +1,14 @@
 //! Offers the commands that existing nodes wait for. Each loses data, so neither Enter nor `--yes` starts one.
 
 use super::{Up, heading};
+use crate::api::apply::Compare;
 use crate::api::node::NodeAction;
 use crate::api::reinstall::{DueReinstall, ReinstallPlan};
+use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::operations::node_change::follow_renaming_change;
 use crate::cli::operations::reinstall::{ReinstallOptions, find_due_reinstalls, prepare_reinstall};
+use crate::cli::operations::remove_node::remove_deleted_node;
 use crate::cli::terminal::ask::{has_terminal, question};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
@@ -13,7 +16,25 @@ use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
 
 impl Up<'_> {
-    /// For nodes with a new disk, name, role or address. Those in `offered` are not offered again.
+    /// For nodes whose entries were deleted. The provisioner refuses the file while they are in the cluster.
+    fn offer_removals(&self, client: &mut Client) -> Result<(), Failure> {
+        let difference = client.call(routes::COMPARE, &Compare { text: self.config()?.text })?;
+        if difference.refusal.is_none() || client.get(routes::STATUS)?.cluster.missing_servers > 0 {
+            return Ok(());
+        }
+        let deleted = difference.edits.iter().filter(|edit| edit.key == "machine" && edit.to.is_empty());
+        for name in deleted.filter_map(|edit| edit.machine.as_ref()) {
+            let machine = client.machine(name)?;
+            if machine.is_admitted && !machine.is_removed() {
+                heading(&format!("{name} is no longer in cluster.toml (muster node remove {name})"));
+                print::note("To keep it, answer n and restore its entry.");
+                remove_deleted_node(client, name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// For deleted entries, and nodes with a new disk, name, role or address. Those in `offered` are not offered again.
     pub(super) fn offer_reinstalls(
         &self,
         client: &mut Client,
@@ -22,6 +43,7 @@ impl Up<'_> {
         if !has_terminal() {
             return Ok(());
         }
+        self.offer_removals(client)?;
         while let Some(due) =
             find_due_reinstalls(&self.common, client)?.into_iter().find(|it| !offered.contains(it))
         {
