@@ -206,6 +206,10 @@ impl Options {
         let (run, root) = (self.run(), self.paths.agent().join("containerd"));
         let (run, root, bundle) = (run.display(), root.display(), self.bundle.display());
         let (is_container, is_machine) = (self.host == Host::Container, self.host == Host::Machine);
+        // Without Flannel, a server is not ready until somebody writes a network into `conf_dir`.
+        let has_flannel =
+            self.settings.critical.get("flannel-backend").is_none_or(|backend| backend != "none");
+        let template = if has_flannel { format!("{run}/cni.template") } else { String::new() };
         format!(
             r#"version = 2
 root = "{root}"
@@ -223,7 +227,7 @@ restrict_oom_score_adj = {is_container}
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = "{bundle}/cni"
 conf_dir = "{run}/cni"
-conf_template = "{run}/cni.template"
+conf_template = "{template}"
 [plugins."io.containerd.grpc.v1.cri".registry]
 config_path = "{run}/registries"
 [plugins."io.containerd.grpc.v1.cri".containerd]

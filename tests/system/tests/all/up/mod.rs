@@ -1,9 +1,17 @@
 //! Four unknown machines, one of them with Windows, become a cluster. The operator only answers `muster up`.
 
+/// Seven machines with every default, under `sudo`.
+mod defaults;
 /// The README's first steps, with the package in a clean Debian.
 mod first_steps;
 /// `muster up` is killed at each step.
 mod killed;
+/// Later runs grow and repair the cluster.
+mod later_runs;
+/// The operator brings a CNI plugin.
+mod own_cni;
+/// The install without a terminal.
+mod scripted;
 /// The disks have no serial numbers.
 mod unnumbered_disks;
 /// The first steps after `make install`, with a QEMU guest.
