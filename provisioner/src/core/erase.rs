@@ -41,6 +41,11 @@ impl Core {
         if ask.confirmed.as_ref().is_some_and(|confirmed| *confirmed != target) {
             return Err(MachineError::from(EraseRefusal::Changed(name.clone())).into());
         }
+        let change = self.cluster.record().change_of(name);
+        if ask.force && is_leaving(self.cluster.record(), name) && change.is_some_and(|change| !change.force)
+        {
+            return Err(MachineError::from(EraseRefusal::BegunWithoutForce(name.clone())).into());
+        }
         let earlier = view.get(ERASURES, &erasure_key(target.key))?;
         let state = earlier.filter(|row| row.target.install == target.install).map(|row| row.state);
         if state.as_ref().is_some_and(|state| state.is_open() || state.is_done()) {

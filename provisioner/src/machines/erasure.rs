@@ -50,6 +50,10 @@ pub enum EraseRefusal {
         "the disk or the install of `{0}` has changed since the question\nhint: muster node remove {0} --erase asks again"
     )]
     Changed(NodeName),
+    #[error(
+        "the removal of `{0}` has begun without --force\nhint: muster node cancel {0}, then muster node remove {0} --erase --force"
+    )]
+    BegunWithoutForce(NodeName),
 }
 
 /// The last install under this name. The node may have been removed, and deleted from `cluster.toml`.

@@ -135,6 +135,8 @@ fn an_erase_that_cannot_be_done_is_refused_before_the_removal() {
 fn a_cancelled_erase_does_not_come_back_with_a_plain_removal() {
     let (mut servers, worker) = running_worker();
     servers.world.order_erase().unwrap();
+    let forced = servers.world.ask_erase(&EraseNode { confirmed: None, force: true });
+    assert_eq!(forced.unwrap_err(), EraseRefusal::BegunWithoutForce(w()));
     servers.order("w", &ask(NodeAction::Cancel)).unwrap();
     servers.order("w", &ask(NodeAction::Remove)).unwrap();
     finish_removal(&mut servers);
