@@ -4,6 +4,8 @@
 pub mod edits;
 /// The options of k3s that a cluster keeps for good.
 mod final_options;
+/// Whether one server may become three.
+pub mod growth;
 /// When a node may get another name, role or address.
 pub mod identities;
 /// Which version of k3s may follow which.

@@ -96,6 +96,9 @@ reasons! {
         JoinsFirst(other: NodeName) => "waiting for {other} to join first";
         NeverReported(node: NodeName, uptime_ms: u64) => "{node} has not reported since the provisioner started"
             => "{}", no_report_hint(node, *uptime_ms);
+        ThirdServerMissing(node: NodeName)
+            => "{node} has not reported since the provisioner started, and two servers are less reliable than one"
+            => "muster node explain {node}";
         Snapshot => "taking a snapshot before etcd's members change";
         OldMemberListed(node: NodeName, _id: u64) => "etcd still lists an old member of {node}";
         DiskHasSqlite => "its disk holds a SQLite cluster: back it up and remove server/db manually";
@@ -199,7 +202,7 @@ reasons! {
         TriesSettings(server: NodeName) => "`{server}` is trying new settings, and only one server can change at a time"
             => "wait for it with muster status --watch";
         OnlyServer(node: NodeName) => "it is the only server: the cluster would be lost with it"
-            => "add two more servers first; if its disk is dead, muster cluster init --abandon {node} creates a new, empty cluster";
+            => "add two more servers first, with muster cluster grow; if its disk is dead, muster cluster init --abandon {node} creates a new, empty cluster";
         OthersUnhealthy(why: Wait) => "{why}" => "repair the other servers first; muster cluster status shows etcd's members";
         OtherRestarts(other: NodeName) => "`{other}` is restarting, and only one server can be down at a time"
             => "wait until muster status shows it as ready";
@@ -269,6 +272,10 @@ reasons! {
             => "topology `{topology}` needs {}, not {declared}: the cluster exists or is being created",
                 if *topology == Topology::Ha { "3 or 5 servers" } else { "one server" }
             => "declare all servers in cluster.toml; to replace one, add the new one in the same edit";
+        GrowthLacksServers => "topology `ha` needs 3 or 5 servers, and the running cluster has one"
+            => "muster cluster grow adds two more";
+        GrowthLacksThirdServer => "the running cluster has one server, and two would be less reliable than that"
+            => "declare a third server in the same edit; or delete the second one's entry, and run muster cluster grow";
         OtherImage => "another node image was registered in the meantime" => "muster apply --system shows the new plan";
         OlderImage(node: NodeName) => "the latest registered image is older than the one on `{node}`, and may lack security updates"
             => "muster image build --fresh builds a current one; muster apply --system --allow-older uses this one anyway";

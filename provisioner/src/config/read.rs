@@ -254,7 +254,7 @@ fn server_count(reader: &mut Reader<'_>, file: &wire::File, topology: Topology) 
         Topology::Single if servers > 1 => reader.fault(
             at,
             format!("topology `single` needs one server, not {servers}"),
-            "give one machine `role = \"server\"`, or write topology = \"ha\" with 3 or 5 servers",
+            "give one machine `role = \"server\"`, or write topology = \"ha\" with 3 or 5 servers; muster cluster grow adds two to a running cluster",
         ),
         Topology::Ha | Topology::Single => {}
     }

@@ -7,6 +7,7 @@ use crate::api::apply::{Apply, ApplyPlan, Difference, When};
 use crate::api::spelling::counted;
 use crate::cluster::controller::Event;
 use crate::cluster::edits;
+use crate::cluster::growth::{GROWTH_WARNING, check_growth, is_growth};
 use crate::cluster::identities::{check_identity_changes, describe_pending};
 use crate::cluster::phases::UpgradePhase;
 use crate::cluster::reasons::Refusal;
@@ -148,6 +149,7 @@ impl Core {
         self.not_frozen(now)?;
         let new = self.hold_installed_identities(new)?;
         check_identity_changes(old, &new, self.cluster.record(), reinstalled)?;
+        check_growth(old, &new, self.cluster.record())?;
         let has_begun = self.cluster.has_begun();
         if has_begun {
             has_all_servers(&new)?;
@@ -165,6 +167,7 @@ impl Core {
             reinstalled != Some(&held.from.name) && self.cluster.record().change_of(&held.from.name).is_none()
         });
         warnings.extend(waiting.map(describe_pending));
+        warnings.extend(is_growth(old, &new, self.cluster.record()).then(|| GROWTH_WARNING.into()));
         warnings.extend(etcd_warnings(&new, &installed));
         warnings.extend(recipes::warnings(&view, &new)?);
         warnings.extend(data_disks::warnings(old, &new));

@@ -44,7 +44,15 @@ pub fn begin(
         .iter()
         .find(|server| !view.reports.contains_key(&server.name) && !next.without.contains(&server.name));
     if let Some(server) = silent {
-        return decision.wait(&joiner.name, Wait::NeverReported(server.name.clone(), view.now_ms));
+        // A single server is not advised to go on without the third one, unless a disaster has left it alone.
+        let is_growing = next.lost.is_empty()
+            && next.restore.is_none()
+            && agreed(view, identity, None).is_ok_and(|agreed| agreed.voters.len() == 1);
+        let why = match is_growing {
+            true => Wait::ThirdServerMissing(server.name.clone()),
+            false => Wait::NeverReported(server.name.clone(), view.now_ms),
+        };
+        return decision.wait(&joiner.name, why);
     }
     match may_lock(next, identity, view, joiner) {
         Ok(()) => {

@@ -4,6 +4,7 @@ use super::{Controller, Moment, Unsaved, cordons};
 use crate::cluster::change::{answers, system, upgrade};
 use crate::cluster::decision::{Decision, Numbers};
 use crate::cluster::evidence::LastReport;
+use crate::cluster::growth::is_growth;
 use crate::cluster::identities::lock_for_promoted;
 use crate::cluster::labels;
 use crate::cluster::maintenance::{self, Addon};
@@ -129,6 +130,10 @@ impl Controller {
             Event::Configured { new, force } => {
                 let record = &mut unsaved.next.record;
                 redirect(record, new, force);
+                // This makes the first join take a new snapshot, instead of accepting the last hourly one.
+                if is_growth(moment.config, new, record) {
+                    record.changed_at = moment.now_unix;
+                }
                 let all = |config| labels::of_nodes(config, |_| true, |_| true);
                 labels::note_dropped(record, &all(moment.config), &all(new));
             }

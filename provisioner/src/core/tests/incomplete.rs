@@ -14,12 +14,12 @@ use muster_protocol::grant::Start;
 const NAMES: [&str; 4] = ["s1", "s2", "s3", "w"];
 
 /// The file with these of its machines, counted from 1.
-fn file(machines: &[u8]) -> String {
+pub(super) fn file(machines: &[u8]) -> String {
     let parts: Vec<&str> = TOML.split("[[machine]]").collect();
     [0].iter().chain(machines).map(|n| parts[usize::from(*n)]).collect::<Vec<_>>().join("[[machine]]")
 }
 
-fn single(machines: &[u8]) -> String {
+pub(super) fn single(machines: &[u8]) -> String {
     file(machines).replace("[cluster]", "[cluster]\ntopology = \"single\"")
 }
 

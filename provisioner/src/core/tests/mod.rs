@@ -27,6 +27,8 @@ mod discovery;
 mod drains;
 /// Installs after an OS update has failed.
 mod failed_updates;
+/// One server becomes three.
+mod growth;
 /// Machines that lie.
 mod hostile;
 /// A reinstall gives a node another name, role or address.

@@ -149,7 +149,12 @@ fn a_server_that_has_never_reported_prevents_a_join() {
     scene.reports.remove(&name(2));
     let decision = scene.decide();
     assert_eq!(scene.next().change, None);
-    assert_eq!(decision.waiting[&name(3)], Wait::NeverReported(name(2), NOW_MS));
+    assert_eq!(decision.waiting[&name(3)], Wait::ThirdServerMissing(name(2)));
+
+    let mut scene = Scene::new();
+    scene.all_list(&[member(1), member(2)]);
+    scene.reports.remove(&name(2));
+    assert_eq!(scene.decide().waiting[&name(3)], Wait::NeverReported(name(2), NOW_MS));
 }
 
 /// A store that was restored from a copy does not know the locks it gave since. The node that holds such a grant does.
