@@ -262,6 +262,11 @@ pub struct EtcdMemberPart {
 }
 
 impl ClusterStatus {
+    /// Whether the cluster exists, and the applied configuration allows only one server.
+    pub fn runs_with_one_server(&self) -> bool {
+        self.cluster.is_up() && self.cluster.topology == "single"
+    }
+
     /// Nobody on the LAN answered.
     pub fn is_silent(&self) -> bool {
         self.source == StatusSource::Lan && self.machines.iter().all(MachinePart::is_silent)
@@ -290,6 +295,13 @@ impl ClusterStatus {
             machine.address = machine.address.take().or(last.address);
             machine.last_seen_unix_ms = machine.last_seen_unix_ms.or(last.last_seen_unix_ms);
         }
+    }
+}
+
+impl ClusterPart {
+    /// Whether the cluster was created. It says nothing about its health.
+    pub fn is_up(&self) -> bool {
+        self.state == "up"
     }
 }
 

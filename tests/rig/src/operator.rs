@@ -14,6 +14,7 @@ use crate::provisioner::{Host, Provisioner};
 use crate::terminal::Terminal;
 use crate::wait::{self, poll, poll_every};
 use anyhow::{Context, Result, bail, ensure};
+use nix::sys::signal::Signal;
 use reading::Hint;
 use std::time::{Duration, Instant};
 
@@ -30,6 +31,7 @@ pub struct Operator<'a, H: Host = netns::Netns> {
     answers: Vec<(String, String)>,
     preferred_words: Vec<String>,
     chores: Vec<Chore<'a>>,
+    interrupt_words: Option<String>,
     /// The hints of the last command, which come before those of the status.
     unread_hints: Vec<Hint>,
     followed: Vec<String>,
@@ -77,6 +79,7 @@ impl<'a, H: Host> Operator<'a, H> {
             answers: Vec::new(),
             preferred_words: Vec::new(),
             chores: Vec::new(),
+            interrupt_words: None,
             unread_hints: Vec::new(),
             followed: Vec::new(),
             transcript: String::new(),
@@ -113,6 +116,13 @@ impl<'a, H: Host> Operator<'a, H> {
     #[must_use]
     pub fn when_told(mut self, words: &str, work: impl FnOnce() + 'a) -> Self {
         self.chores.push(Chore { words: words.into(), work: Box::new(work) });
+        self
+    }
+
+    /// Presses Ctrl-C when a command first shows `words`.
+    #[must_use]
+    pub fn interrupting_at(mut self, words: &str) -> Self {
+        self.interrupt_words = Some(words.into());
         self
     }
 
@@ -220,7 +230,10 @@ impl<'a, H: Host> Operator<'a, H> {
 
     fn run_on_terminal(&mut self, command: &str) -> Result<Screen> {
         let args = command.strip_prefix("muster ").context("the operator runs only `muster`")?;
-        let terminal = Terminal::start(self.provisioner.muster(&Vec::from_iter(args.split_whitespace())))?;
+        // Tests that run as a shell's background job would pass on that Ctrl-C is ignored.
+        let mut program = self.provisioner.command("env");
+        program.args(["--default-signal=INT", "muster"]).args(args.split_whitespace());
+        let terminal = Terminal::start(program)?;
         let code = self.answer_questions(&terminal);
         // The last output may still be on its way. A program that it has started can keep the terminal open.
         poll(Duration::from_secs(5), || Ok(code.is_err() || terminal.is_closed()), |is_closed| *is_closed)?;
@@ -245,6 +258,10 @@ impl<'a, H: Host> Operator<'a, H> {
             ensure!(began.elapsed() < self.timeouts.progress, "it does not end");
             let lines = terminal.lines();
             self.do_chores(&lines.join("\n"));
+            if self.interrupt_words.take_if(|words| lines.iter().any(|line| line.contains(&*words))).is_some()
+            {
+                terminal.program.signal(Signal::SIGINT);
+            }
             // A line that is still being written can look like a question.
             let is_waiting = lines == previous_lines && answered_row != Some(lines.len());
             if let Some(question) = lines.last().filter(|line| is_waiting && reading::is_question(line)) {

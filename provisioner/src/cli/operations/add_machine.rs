@@ -1,6 +1,11 @@
 //! Declares a discovered machine in `cluster.toml`, and admits its key.
 
+/// Checks the options of `muster node add`.
+pub(crate) mod options;
+
 use super::declare::declare;
+use super::first_install::wait_for_disks;
+use super::reinstall::refuse_taken_name;
 use crate::api::admission::Approve;
 use crate::api::discovery::DiscoveredMachine;
 use crate::api::routes;
@@ -8,60 +13,146 @@ use crate::cli::clients::provisioner::Client;
 use crate::cli::options::Common;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
-use crate::config::checked::{Config, Install, Os};
+use crate::config;
+use crate::config::checked::{Config, Install, MachineConfig, Os};
 use crate::config::edit::NewMachine;
 use crate::doctor;
 use crate::machines::proposal;
 use anyhow::Context;
 use muster_protocol::ids::{Cidr, NodeName, Role};
 use muster_protocol::keys::Fingerprint;
+use options::{EntryOptions, check_declared_disk, plan_first_install};
 use std::net::Ipv4Addr;
 
-/// A worker with what was detected.
-pub(crate) fn propose_entry(name: NodeName, found: &DiscoveredMachine, os: Os) -> NewMachine {
+/// A repeat with the same options completes an interrupted call. One with other options is refused.
+pub(crate) fn add_machine(
+    common: &Common,
+    name: &NodeName,
+    key: Fingerprint,
+    options: &EntryOptions,
+) -> Result<(), Failure> {
+    let mut config = config::load(&config::find(common.config.as_deref())?)?;
+    let client = &mut Client::new(common)?;
+    // The list comes first, because a machine moves from there to the status.
+    let found = client.get(routes::DISCOVERED)?.into_iter().find(|found| found.key == key);
+    let status = client.get(routes::STATUS)?;
+    let declared = status.machines.iter().filter(|machine| machine.name == name.as_str());
+    let mut keys = declared.flat_map(|it| it.key.iter().chain(it.pending.iter().map(|pending| &pending.key)));
+    if keys.any(|known| *known == key.to_string()) {
+        config.machine(name).map(|entry| check_repeat(entry, options)).transpose()?;
+        return resume_admission(client, &config, name, key, options);
+    }
+    let Some(found) = found else {
+        let hint = "hint: `muster discovery list` shows the machines that do; `muster discovery open` lets more of them boot";
+        return Err(Code::NotFound.because(format!("no machine with key {key} waits to be added\n{hint}")));
+    };
+    refuse_taken_name(client, name, key)?;
+    let data_disks = config.data_disks();
+    // An interrupted call may have saved the entry, whose address must not count as taken.
+    let saved = config.machines.extract_if(.., |entry| entry.name == *name).next();
+    let mut machine = propose_entry(&config, name, &found, options);
+    if machine.role == Role::Server && status.runs_with_one_server() {
+        return Err(Code::Usage.because(
+            "the cluster has one server, and two would be less reliable than that\nhint: muster cluster grow adds two at once",
+        ));
+    }
+    let wrong_usage = |error| Failure::new(Code::Usage, error);
+    machine.address = options
+        .address
+        .as_ref()
+        .map(|text| parse_free_address(&config, &found, text))
+        .transpose()
+        .map_err(wrong_usage)?;
+    if machine.role == Role::Server && machine.address.is_none() {
+        let hint = "hint: add --address with a free one outside your DHCP server's range";
+        return Err(Code::Usage.because(format!("a server needs a fixed address\n{hint}")));
+    }
+    if machine.os == Os::Keep {
+        return add_for_adoption(common, client, &machine, options);
+    }
+    let rule = saved.as_ref().map(|entry| &entry.disk);
+    let install = plan_first_install(name, &found.disks, &data_disks, rule, options.disk.as_deref())
+        .map_err(wrong_usage)?;
+    machine.disk = install.rule;
+    declare(common, client, &machine)?;
+    client.call(routes::APPROVE.at(name), &Approve { key, replace: false })?;
+    print::note(&format!("Added {name} to cluster.toml as a {}.", machine.role));
+    if !install.is_automatic && !found.disks.is_empty() {
+        wait_for_disks(client, name)?;
+    }
+    print::note(&install.next_step);
+    Ok(())
+}
+
+/// The entry without its address and its disk.
+fn propose_entry(
+    config: &Config,
+    name: &NodeName,
+    found: &DiscoveredMachine,
+    options: &EntryOptions,
+) -> NewMachine {
+    let os = options.os.unwrap_or(config::default_os(found.class, None));
+    let is_needed = os == Os::Muster && options.address.is_some() && config.missing_servers() > 0;
     NewMachine {
-        name,
+        name: name.clone(),
         class: found.class,
-        role: Role::Worker,
+        role: options.role.unwrap_or(if is_needed { Role::Server } else { Role::Worker }),
         macs: found.macs.clone(),
         address: None,
         os,
         install: if os == Os::Keep { Install::Manual } else { Install::Auto },
         disk: None,
-        sandbox: None,
+        sandbox: options.sandbox.then_some(true),
         comment: Some(found.model.clone()).filter(|model| !model.is_empty()),
     }
 }
 
-pub(crate) fn declare_and_admit(
+/// No key is admitted, because the machine gets another one in its own OS.
+fn add_for_adoption(
     common: &Common,
     client: &mut Client,
-    found: &DiscoveredMachine,
     machine: &NewMachine,
+    options: &EntryOptions,
 ) -> Result<(), Failure> {
-    declare(common, client, machine)?;
-    // An adopted machine gets another key in its own system.
-    if machine.os == Os::Muster {
-        client.call(routes::APPROVE.at(&machine.name), &Approve { key: found.key, replace: false })?;
+    let name = &machine.name;
+    if options.disk.is_some() {
+        let hint = "hint: leave out --disk, or add --os muster";
+        return Err(Code::Usage.because(format!("`{name}` keeps its OS, so no disk is installed\n{hint}")));
     }
-    print::note(&format!("Added {} to cluster.toml as a {}.", machine.name, machine.role));
+    declare(common, client, machine)?;
+    print::note(&format!("Added {name} to cluster.toml as a {}.", machine.role));
+    print::note(&format!("next: it reboots into its own OS; then run `muster adopt {name} --ssh USER@HOST`"));
     Ok(())
 }
 
-/// An interrupted command has declared the machine, so it now asks under its name.
-pub(crate) fn resume_admission(
+fn check_repeat(entry: &MachineConfig, options: &EntryOptions) -> Result<(), Failure> {
+    match options.find_differing_keys(entry).join(" and ").as_str() {
+        "" => Ok(()),
+        keys => Err(Code::Usage.because(format!(
+            "`{}` is already in cluster.toml with another {keys}; nothing was changed\nhint: edit its entry there, then run muster apply",
+            entry.name
+        ))),
+    }
+}
+
+/// An earlier call has declared the machine, so it now asks under its name.
+fn resume_admission(
     client: &mut Client,
+    config: &Config,
     name: &NodeName,
     key: Fingerprint,
+    options: &EntryOptions,
 ) -> Result<(), Failure> {
-    let text = key.to_string();
-    let machines = client.get(routes::STATUS)?.machines;
-    let has_key = machines.iter().filter(|machine| machine.name == name.as_str()).any(|machine| {
-        machine.key.as_ref() == Some(&text) || machine.pending.iter().any(|pending| pending.key == text)
-    });
-    if !has_key {
-        let hint = "hint: `muster discovery list` shows the machines that do; `muster discovery open` lets more of them boot";
-        return Err(Code::NotFound.because(format!("no machine with key {key} waits to be added\n{hint}")));
+    if let Some((typed, entry)) = options.disk.as_ref().zip(config.machine(name)) {
+        // Admitting the key can start the install, so the disk is checked first.
+        let unknown = || {
+            format!(
+                "cannot compare --disk with the entry of `{name}`, whose disks are not known\nhint: check `disk` in cluster.toml, then run muster node approve {name} {key}"
+            )
+        };
+        let machine = wait_for_disks(client, name)?.with_context(unknown)?;
+        check_declared_disk(&entry.disk, &machine, typed)
+            .map_err(|error| Failure::new(Code::Usage, error))?;
     }
     client.call(routes::APPROVE.at(name), &Approve { key, replace: false })?;
     print::note(&format!("{name} is already in cluster.toml, and key {key} is admitted"));
@@ -69,11 +160,7 @@ pub(crate) fn resume_admission(
 }
 
 /// Reads an address with or without its prefix length, and checks on the LAN that nobody uses it or hands it out.
-pub(crate) fn parse_free_address(
-    config: &Config,
-    found: &DiscoveredMachine,
-    text: &str,
-) -> anyhow::Result<Cidr> {
+fn parse_free_address(config: &Config, found: &DiscoveredMachine, text: &str) -> anyhow::Result<Cidr> {
     let (interface, own) =
         (&config.provisioner.interface, doctor::own_addresses(&config.provisioner.interface));
     let cidr: Cidr = match text.parse::<Ipv4Addr>() {

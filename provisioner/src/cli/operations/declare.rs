@@ -79,6 +79,7 @@ fn request(
 
 fn is_same(entry: &MachineConfig, new: &NewMachine) -> bool {
     entry.macs.iter().any(|mac| new.macs.contains(mac))
+        && new.sandbox.is_none_or(|sandbox| sandbox == entry.sandbox)
         && (entry.class, entry.role, entry.address, entry.os, entry.install)
             == (new.class, new.role, new.address, new.os, new.install)
 }

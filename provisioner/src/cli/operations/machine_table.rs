@@ -6,27 +6,26 @@ pub(crate) mod review;
 pub(crate) mod text;
 
 use super::declare::plan_only;
+use super::first_install::wait_for_disks;
 use crate::api::admission::{Approve, OpenWindow};
 use crate::api::apply::Apply;
 use crate::api::install::Install;
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
-use crate::cli::clock::{now_unix_ms, pause};
+use crate::cli::clock::now_unix_ms;
+use crate::cli::terminal::ask::question;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
 use crate::config::edit::Draft;
 use crate::machines::disks::plan_of;
 use crate::machines::proposal::plan::{PlannedRow, TablePlan};
-use crate::machines::proposal::table::{Purpose, Source};
+use crate::machines::proposal::table::{MachineTable, Purpose, Source};
 use muster_protocol::keys::Fingerprint;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 pub(crate) const DISCOVERY_WINDOW: OpenWindow = OpenWindow { minutes: 30 };
 /// One answer about the table needs less time than this.
 const EXTEND_BELOW_MS: u64 = 15 * 60_000;
-/// How long a machine that was just added may take to ask under its name. It normally asks every five seconds.
-const FIRST_HELLO_TIMEOUT: Duration = Duration::from_secs(30);
 /// The settings that a table can change besides adding machines.
 const TABLE_SETTINGS: [&str; 3] = ["cluster.topology", "k3s.registration", "k3s.move_vip"];
 
@@ -60,8 +59,7 @@ impl AcceptedTable {
                 Purpose::Adopt | Purpose::Replace(_) => {}
             }
         }
-        let deadline = Instant::now() + FIRST_HELLO_TIMEOUT;
-        plan.rows.iter().try_for_each(|row| order_install(client, row, deadline))?;
+        plan.rows.iter().try_for_each(|row| order_install(client, row))?;
         let added: Vec<String> =
             plan.rows.iter().filter_map(|row| Some(row.entry()?.name.to_string())).collect();
         if !added.is_empty() {
@@ -83,24 +81,46 @@ fn draft_table(file: &Path, client: &mut Client, plan: &TablePlan) -> Result<(Dr
 
 /// Orders an install that does not start by itself, so that an interruption does not lose the operator's answer.
 /// If the machine is late or its disk has changed, it keeps waiting for an order, as any declared machine does.
-fn order_install(client: &mut Client, row: &PlannedRow, deadline: Instant) -> Result<(), Failure> {
+fn order_install(client: &mut Client, row: &PlannedRow) -> Result<(), Failure> {
     let system = row.disk_to_install().filter(|it| !it.is_empty() || !it.disk.id.has_number());
     let Some(confirmed) = system.and_then(|it| plan_of(&it.disk)) else { return Ok(()) };
-    let machine = loop {
-        let mut machines = client.get(routes::PLAN)?.into_iter();
-        match machines.find(|it| it.name == row.name.as_str() && !it.disks.is_empty()) {
-            Some(machine) => break machine,
-            None if Instant::now() < deadline => pause(),
-            None => return Ok(()),
-        }
-    };
+    let Some(machine) = wait_for_disks(client, &row.name)? else { return Ok(()) };
     if machine.needs_order && machine.disks.iter().any(|disk| disk.plan_id == Some(confirmed.to_string())) {
         client.call(routes::INSTALL.at(&row.name), &Install { plan: Some(confirmed) })?;
     }
     Ok(())
 }
 
-pub(crate) fn dismiss_machine(client: &mut Client, key: &Fingerprint) -> Result<(), Failure> {
+/// Adds a row for each listed machine that is the operator's, and dismisses the others. An admitted machine gets a token
+/// of the cluster, and a dismissed one needs another boot, so Enter does neither.
+pub(crate) fn add_own_machines(
+    client: &mut Client,
+    table: &mut MachineTable,
+    listed: &[Fingerprint],
+) -> Result<(), Failure> {
+    let mut new = client.get(routes::DISCOVERED)?;
+    new.retain(|found| {
+        listed.contains(&found.key)
+            && table.rows.iter().all(|row| row.hardware.source != Source::Netboot(found.key))
+    });
+    let owns_all = new.is_empty()
+        || question("Are these all yours, with the fingerprints on their screens?", "")
+            .explicit_yes_or_no()?;
+    for found in &new {
+        if owns_all
+            || question(&format!("Does one of your machines show {}?", found.key), "").explicit_yes_or_no()?
+        {
+            // A machine that has restarted since it got its row has a new key.
+            table.rows.retain(|row| row.hardware.macs != found.macs);
+            table.add_row(found.into());
+        } else {
+            dismiss_machine(client, &found.key)?;
+        }
+    }
+    Ok(())
+}
+
+fn dismiss_machine(client: &mut Client, key: &Fingerprint) -> Result<(), Failure> {
     if client.get(routes::DISCOVERED)?.iter().any(|found| found.key == *key) {
         client.call(routes::DISMISS.at(key), &())?;
     }

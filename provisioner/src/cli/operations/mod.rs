@@ -11,6 +11,8 @@ pub(crate) mod declare;
 pub(crate) mod downloads;
 pub(crate) mod erase_question;
 pub(crate) mod first_file;
+pub(crate) mod first_install;
+pub(crate) mod grow_cluster;
 pub(crate) mod host_checks;
 pub(crate) mod image_build;
 pub(crate) mod install_plans;

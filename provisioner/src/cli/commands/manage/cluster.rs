@@ -8,8 +8,9 @@ use crate::api::route::Route;
 use crate::api::routes;
 use crate::api::status::EtcdMemberPart;
 use crate::cli::clients::provisioner::Client;
+use crate::cli::operations::grow_cluster::grow_cluster;
 use crate::cli::operations::read_status::Watcher;
-use crate::cli::options::{Common, Output};
+use crate::cli::options::{Common, Output, duration};
 use crate::cli::terminal::confirm::{Confirm, confirm_by_name};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
@@ -24,6 +25,12 @@ pub(crate) enum ClusterCommand {
     Status {
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,
+    },
+    /// Add two servers to a cluster that has one, while its pods keep running
+    Grow {
+        /// Stop waiting for the new servers after this time; they continue to join
+        #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration::parse_wait)]
+        timeout: u64,
     },
     /// Stop all pods, then power off the workers and the servers
     Stop(power::StopArgs),
@@ -76,6 +83,7 @@ pub(crate) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failu
     let node = |name: &NodeName| NodeRequest { name: name.clone() };
     match command {
         ClusterCommand::Status { output } => status(&mut Client::new(common)?, *output),
+        ClusterCommand::Grow { timeout } => grow_cluster(common, *timeout),
         ClusterCommand::Stop(args) => power::stop(common, args),
         ClusterCommand::Start(args) => power::start(common, args),
         ClusterCommand::Restore(args) => restore::run(common, args),

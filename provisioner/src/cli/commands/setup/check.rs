@@ -80,7 +80,9 @@ fn find_applied_unusable(common: &Common, config: &Config) -> Vec<Unusable> {
 
 /// Each starts with "warning: " or "note: ".
 fn findings(common: &Common, path: &Path, config: &Config) -> Vec<String> {
-    let mut findings = [warnings(config), notes(config)].concat();
+    // If the cluster exists, the provisioner's refusal of the file says how to add servers.
+    let incomplete = describe_missing_servers(config).filter(|_| !cluster_exists(common));
+    let mut findings = [Vec::from_iter(incomplete), warnings(config), notes(config)].concat();
     findings.extend(encryption(config).map(String::from));
     for Unusable { key, value, fault, .. } in &config.unusable {
         findings.push(format!("warning: `{value}` in {key}: {}\nhint: {}", fault.what, fault.hint));
@@ -93,6 +95,12 @@ fn findings(common: &Common, path: &Path, config: &Config) -> Vec<String> {
     }
     findings.extend(unapplied.map(|it| format!("warning: {}", Hinted::of_line(&it.warning).two_lines())));
     findings
+}
+
+fn cluster_exists(common: &Common) -> bool {
+    Client::new(common)
+        .and_then(|mut client| client.get(routes::STATUS))
+        .is_ok_and(|status| status.cluster.is_up())
 }
 
 fn to_json(finding: &str) -> Value {
@@ -148,10 +156,7 @@ fn encryption(config: &Config) -> Option<&'static str> {
 /// What Muster accepts, but what may cause problems.
 fn warnings(config: &Config) -> Vec<String> {
     let own = link::look(&config.provisioner.interface).map(|link| link.address);
-    let warnings = describe_missing_servers(config)
-        .into_iter()
-        .chain(without_internet(config))
-        .chain(without_login(config));
+    let warnings = without_internet(config).into_iter().chain(without_login(config));
     warnings
         .chain(own.and_then(|own| taken_by_provisioner(config, own)))
         .chain(taken_by_dhcp(config))

@@ -11,8 +11,6 @@ mod adopt;
 mod boot_problems;
 /// Lists the machines that netboot, and adds those that the operator picks.
 mod discover;
-/// Asks which disk to install on, and whether to erase it.
-mod disks;
 /// Admits, installs and adopts the declared machines, and waits until they are ready.
 mod follow;
 /// Generates the keys, downloads, builds the images, and checks the host.

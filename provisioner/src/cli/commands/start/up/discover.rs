@@ -8,7 +8,7 @@ use crate::cli::clients::provisioner::Client;
 use crate::cli::operations::add_machine::DISCOVERY_RISK;
 use crate::cli::operations::declare;
 use crate::cli::operations::machine_table::review::review_table;
-use crate::cli::operations::machine_table::{DISCOVERY_WINDOW, dismiss_machine, extend_window};
+use crate::cli::operations::machine_table::{DISCOVERY_WINDOW, add_own_machines, extend_window};
 use crate::cli::operations::reinstall::replaceable_nodes;
 use crate::cli::terminal::ask::{discard_input, has_terminal, question};
 use crate::cli::terminal::exit::{Code, Failure};
@@ -18,7 +18,7 @@ use crate::cli::terminal::print;
 use crate::config::checked::{Dhcp, Topology};
 use crate::config::edit::{self, Draft, Place};
 use crate::doctor;
-use crate::machines::proposal::table::{MachineTable, Source};
+use crate::machines::proposal::table::MachineTable;
 use muster_protocol::keys::Fingerprint;
 use nix::poll::{PollFd, PollFlags, poll};
 use std::io;
@@ -145,35 +145,6 @@ fn too_few_servers() -> Failure {
 hint: run `muster up` again with more machines, or after deleting the entry of a second server
 hint: a machine that keeps its OS becomes a server with `muster adopt NAME --role server --ssh USER@HOST`",
     )
-}
-
-/// Adds a row for each listed machine that is the operator's, and dismisses the others. An admitted machine gets a token
-/// of the cluster, and a dismissed one needs another boot, so Enter does neither.
-fn add_own_machines(
-    client: &mut Client,
-    table: &mut MachineTable,
-    listed: &[Fingerprint],
-) -> Result<(), Failure> {
-    let mut new = client.get(routes::DISCOVERED)?;
-    new.retain(|found| {
-        listed.contains(&found.key)
-            && table.rows.iter().all(|row| row.hardware.source != Source::Netboot(found.key))
-    });
-    let owns_all = new.is_empty()
-        || question("Are these all yours, with the fingerprints on their screens?", "")
-            .explicit_yes_or_no()?;
-    for found in &new {
-        if owns_all
-            || question(&format!("Does one of your machines show {}?", found.key), "").explicit_yes_or_no()?
-        {
-            // A machine that has restarted since it got its row has a new key.
-            table.rows.retain(|row| row.hardware.macs != found.macs);
-            table.add_row(found.into());
-        } else {
-            dismiss_machine(client, &found.key)?;
-        }
-    }
-    Ok(())
 }
 
 /// Shows each machine when it appears or fails to boot. Returns their keys when the operator presses Enter.

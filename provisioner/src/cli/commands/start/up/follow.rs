@@ -2,13 +2,13 @@
 
 use super::access::has_only_api;
 use super::boot_problems::{SILENCE_HINT, SILENCE_HINT_DELAY, describe_boot_failure};
-use super::disks::order_install;
 use super::{Up, heading};
 use crate::api::admission::{Approve, OpenWindow};
 use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart, MachineState};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::clock::pause;
+use crate::cli::operations::first_install::order_install;
 use crate::cli::operations::progress::{AWAY, status_unless_away};
 use crate::cli::terminal::ask::question;
 use crate::cli::terminal::exit::{Code, Failure};

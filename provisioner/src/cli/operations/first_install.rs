@@ -3,12 +3,17 @@
 use crate::api::install::{Install, PlanPart};
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
+use crate::cli::clock::pause;
 use crate::cli::operations::erase_question::ask_to_erase;
 use crate::cli::terminal::ask::question;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::{hardware, print};
 use muster_protocol::ids::NodeName;
 use muster_protocol::order::PlanId;
+use std::time::{Duration, Instant};
+
+/// How long a machine that was just added may take to ask under its name. It normally asks every five seconds.
+const FIRST_HELLO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A disk as the questions name it.
 struct Candidate<'a> {
@@ -21,7 +26,7 @@ struct Candidate<'a> {
 }
 
 /// For a declared machine that waits for its first install. Returns false if the operator declines.
-pub(super) fn order_install(client: &mut Client, machine: &PlanPart) -> Result<bool, Failure> {
+pub(crate) fn order_install(client: &mut Client, machine: &PlanPart) -> Result<bool, Failure> {
     let name: NodeName = machine.name.parse()?;
     let usable = machine.disks.iter().filter_map(|disk| {
         let (plan, data) =
@@ -62,4 +67,16 @@ pub(super) fn order_install(client: &mut Client, machine: &PlanPart) -> Result<b
     }
     client.call(routes::INSTALL.at(&name), &Install { plan: Some(disk.plan) })?;
     Ok(true)
+}
+
+/// Waits until a machine that was just added has reported its disks under its name. No install can be ordered before.
+pub(super) fn wait_for_disks(client: &mut Client, name: &NodeName) -> Result<Option<PlanPart>, Failure> {
+    let deadline = Instant::now() + FIRST_HELLO_TIMEOUT;
+    loop {
+        let mut machines = client.get(routes::PLAN)?.into_iter();
+        match machines.find(|it| it.name == name.as_str() && !it.disks.is_empty()) {
+            None if Instant::now() < deadline => pause(),
+            found => return Ok(found),
+        }
+    }
 }
