@@ -30,6 +30,24 @@ pub(super) fn check_layers(heading: &str, roots: &[&str]) {
     }
 }
 
+/// No files import each other, directly or through others. A module and those inside it may.
+pub(super) fn check_for_cycles() {
+    let mut imports = read_imports();
+    for (module, imported) in &mut imports {
+        imported.retain(|other| !is_within(other, module) && !is_within(module, other));
+    }
+    let reaches_itself = |start: &&String| {
+        let mut reached = BTreeSet::new();
+        let mut next = vec![*start];
+        while let Some(module) = next.pop() {
+            next.extend(imports[module].iter().filter(|other| reached.insert(*other)));
+        }
+        reached.contains(start)
+    };
+    let in_cycles: Vec<&String> = imports.keys().filter(reaches_itself).collect();
+    assert!(in_cycles.is_empty(), "these files import each other: {in_cycles:?}");
+}
+
 /// Each module of the crate, such as `node/k3s/gate`, with the modules that it imports from.
 pub(super) fn read_imports() -> BTreeMap<String, BTreeSet<String>> {
     let mut paths = BTreeMap::new();

@@ -7,3 +7,8 @@ mod rules;
 fn every_module_imports_only_what_its_row_allows() {
     rules::check_layers("The agent's modules", &["", "node"]);
 }
+
+#[test]
+fn no_files_import_each_other() {
+    rules::check_for_cycles();
+}

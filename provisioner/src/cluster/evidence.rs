@@ -2,7 +2,7 @@
 //!
 //! What a server says about itself counts if it is at most [`FRESH_MS`] old.
 
-use super::reasons::Wait;
+use super::reasons::{Refusal, Wait};
 use crate::store::rows::Commands;
 use muster_protocol::etcd::{ClusterIdentity, EtcdMember, OwnMember, ServerReport};
 use muster_protocol::ids::{NodeName, Number};
@@ -308,4 +308,8 @@ pub fn clocks(view: &ClusterView<'_>, names: impl Iterator<Item = NodeName>) -> 
         }
     }
     Ok(())
+}
+
+pub(super) fn check_is_server(view: &ClusterView<'_>, name: &NodeName) -> Result<(), Refusal> {
+    view.server(name.as_str()).map(drop).ok_or_else(|| Refusal::NotAServer(name.clone()))
 }

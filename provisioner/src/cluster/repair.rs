@@ -1,6 +1,6 @@
 //! Repairs of the cluster that only an operator may order: the commands of `muster cluster`.
 
-use super::evidence::{ClusterView, SILENT_MS};
+use super::evidence::{ClusterView, SILENT_MS, check_is_server};
 use super::reasons::Refusal;
 use super::record::{Cluster, Record};
 use super::restore::etcd_ids;
@@ -10,7 +10,7 @@ use muster_protocol::ids::NodeName;
 /// `muster cluster init --without NAME`: nothing need wait for an answer of this server. Once the cluster is up it only
 /// means that a join does not wait for its first report; a listed member is always asked.
 pub fn without(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, Refusal> {
-    declared(view, name)?;
+    check_is_server(view, name)?;
     match &record.cluster {
         Cluster::Initialising { node, .. } if node == name => Err(Refusal::IsTheFirst(name.clone())),
         Cluster::None | Cluster::Initialising { .. } | Cluster::Up { .. } => {
@@ -26,7 +26,7 @@ pub fn without(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Resu
 /// `muster cluster init --abandon NODE`: the disk of an init died. Every other server must have answered "no data". Or the disk
 /// of the only server died, and the cluster with it: then everything starts over.
 pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, Refusal> {
-    declared(view, name)?;
+    check_is_server(view, name)?;
     match &record.cluster {
         Cluster::Up { .. } if view.declared.len() > 1 => return Err(Refusal::AlreadyUp(name.clone())),
         Cluster::Up { .. } => {
@@ -63,7 +63,7 @@ pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Resu
 /// (`muster-agent recover`). Its cluster counts from now on, and servers with the old data stay stopped until they are installed
 /// again.
 pub fn recovered(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, Refusal> {
-    declared(view, name)?;
+    check_is_server(view, name)?;
     if let Cluster::Initialising { node, .. } = &record.cluster {
         return Err(Refusal::IsTheFirst(node.clone()));
     }
@@ -112,8 +112,4 @@ pub fn unlock(record: &Record) -> Result<Record, Refusal> {
         (Some(change), Cluster::Initialising { .. }) => Err(Refusal::IsTheFirst(change.node.clone())),
         (Some(_), Cluster::None | Cluster::Up { .. }) => Ok(Record { change: None, ..record.clone() }),
     }
-}
-
-pub(super) fn declared(view: &ClusterView<'_>, name: &NodeName) -> Result<(), Refusal> {
-    view.server(name.as_str()).map(|_| ()).ok_or_else(|| Refusal::NotAServer(name.clone()))
 }

@@ -5,10 +5,9 @@
 
 use super::change::{init, reachable};
 use super::decision::{Decision, Numbers};
-use super::evidence::{ClusterView, LastReport, SILENT_MS, agreed};
+use super::evidence::{ClusterView, LastReport, SILENT_MS, agreed, check_is_server};
 use super::reasons::{Refusal, Wait};
 use super::record::{Cluster, Record, Restore};
-use super::repair::declared;
 use crate::api::recovery::{EtcdIds, RestoreOrder};
 use muster_identity::etcd_id::restored_cluster_id;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
@@ -43,7 +42,7 @@ pub fn ordered(
     order: &RestoreOrder,
     fence: Number,
 ) -> Result<Record, Refusal> {
-    declared(view, &order.first)?;
+    check_is_server(view, &order.first)?;
     for server in view.declared {
         let (name, last) = (|| server.name.clone(), view.reports.get(&server.name));
         match last.filter(|last| view.now_ms.saturating_sub(last.at_ms) <= SILENT_MS) {

@@ -10,6 +10,8 @@ pub mod checked;
 pub mod edit;
 /// Mistakes in the file, and how they are shown.
 pub mod faults;
+/// Keeps old identities in the configuration in force.
+pub mod held_identities;
 /// The name, role and address that a node keeps until it is reinstalled.
 pub mod identity;
 /// What the options of k3s need of a node.

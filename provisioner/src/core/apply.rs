@@ -14,7 +14,7 @@ use crate::cluster::reasons::Refusal;
 use crate::cluster::record::{Cluster, Record};
 use crate::cluster::versions::etcd_warnings;
 use crate::config::checked::{Config, Os};
-use crate::config::identity::find_identity_changes;
+use crate::config::held_identities::find_identity_changes;
 use crate::config::{self, ConfigError};
 use crate::context::{Now, OperatorId};
 use crate::machines::images::{Missing, missing_files};

@@ -8,9 +8,9 @@ use crate::cluster::controller::Request;
 use crate::context::{Now, OperatorId, Requester};
 use crate::machines::disks::not_data;
 use crate::machines::erasure::{
-    EraseRefusal, erasure_of_removed, find_erase_target, is_leaving, list_erasures, save_erase_state,
+    erasure_of_removed, find_erase_target, is_leaving, list_erasures, save_erase_state,
 };
-use crate::machines::error::MachineError;
+use crate::machines::error::{EraseRefusal, MachineError};
 use crate::machines::known::machine_row;
 use crate::machines::manifest::VALID_S;
 use crate::store::rows::{ERASURES, erasure_key};

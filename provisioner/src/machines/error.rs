@@ -1,7 +1,7 @@
 //! Why an operator's request about a machine is refused.
 
 use super::admission::AdmissionRefusal;
-use super::erasure::EraseRefusal;
+use super::disks::NoDisk;
 use super::install_rules::InstallRefused;
 use super::target_disk::WrongDisk;
 use crate::api::problem::no_such_machine_among;
@@ -87,4 +87,41 @@ pub fn declared<'a>(config: &'a Config, name: &NodeName) -> Result<&'a MachineCo
         let names: Vec<&str> = config.machines.iter().map(|machine| machine.name.as_str()).collect();
         MachineError::NoSuchMachine(no_such_machine_among(name, &names))
     })
+}
+
+/// Why no erase is ordered.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EraseRefusal {
+    #[error(
+        "`{0}` keeps its own OS, which Muster never erases\nhint: muster node remove {0} deletes only what Muster and k3s have put on it"
+    )]
+    KeepsItsSystem(NodeName),
+    #[error(
+        "no disk of `{0}` is known to hold an install by Muster, so none can be erased\nhint: muster node remove {0} takes a node out without erasing it"
+    )]
+    NoInstall(NodeName),
+    #[error("the machine that was `{name}` has since become `{other}`\nhint: muster node show {other}")]
+    Reused { name: NodeName, other: NodeName },
+    #[error("{0}")]
+    Disk(NoDisk),
+    #[error(
+        "the agent of `{0}` is too old to erase its disk\nhint: muster image build, then muster apply --system; or muster node remove {0}, which keeps the disk"
+    )]
+    OldAgent(NodeName),
+    #[error(
+        "the agent on the disk of `{0}` is too old to erase it\nhint: muster image build, then muster discovery open, boot the machine from the network, and run muster node remove {0} --erase"
+    )]
+    OldRemovedAgent(NodeName),
+    #[error(
+        "`{0}` has not reported since the provisioner started, so it is unknown whether it can erase its disk\nhint: power it on and try again; or muster node remove {0} now, and erase it later"
+    )]
+    UnknownAgent(NodeName),
+    #[error(
+        "the disk or the install of `{0}` has changed since the question\nhint: muster node remove {0} --erase asks again"
+    )]
+    Changed(NodeName),
+    #[error(
+        "the removal of `{0}` has begun without --force\nhint: muster node cancel {0}, then muster node remove {0} --erase --force"
+    )]
+    BegunWithoutForce(NodeName),
 }

@@ -6,7 +6,7 @@ use crate::cluster::identities::may_change_identity;
 use crate::cluster::record::Cluster;
 use crate::config;
 use crate::config::checked::Os;
-use crate::config::identity::find_identity_changes;
+use crate::config::held_identities::find_identity_changes;
 use crate::context::Now;
 use crate::machines::known::machine_row;
 use crate::store::StoreError;

@@ -3,7 +3,7 @@
 
 use super::keys::{KeyError, replace_private, sign_trust, write_key, write_private};
 use super::rows::{COUNTERS, HOME, OPERATORS, StoreIdentity};
-use super::state_dir::StateDir;
+use super::state_dir::{StateDir, UNFINISHED, has_held_cluster, list_cluster_files};
 use super::{Store, StoreError};
 use muster_protocol::ids::ClusterId;
 use muster_protocol::keys::SecretKey;
@@ -50,23 +50,10 @@ pub fn is_free(state: &StateDir) -> Result<(), FoundingError> {
     if state.trust().exists() {
         return Err(FoundingError::Exists { path });
     }
-    if has_cluster_files(state) && !path.join(UNFINISHED).exists() {
+    if has_held_cluster(state) {
         return Err(FoundingError::Half { path });
     }
     Ok(())
-}
-
-/// Whether `init` or `restore` would overwrite something. Other files, such as `lost+found`, are not in their way.
-pub(crate) fn has_cluster_files(state: &StateDir) -> bool {
-    state.trust().exists() || files(state).iter().any(|path| path.exists())
-}
-
-/// The trust file has this name until all other files are written. So keys beside it have never been used.
-pub(crate) const UNFINISHED: &str = "trust.unfinished";
-
-fn files(state: &StateDir) -> Vec<PathBuf> {
-    let keys = ["root", "online", "recovery"].map(|name| state.key(name));
-    [state.store(), state.delegation(), state.signed_trust()].into_iter().chain(keys).collect()
 }
 
 /// Returns the directory that cannot be made, and why.
@@ -95,7 +82,11 @@ pub fn create(
     let directory = std::fs::File::open(state.path()).map_err(failed)?;
     directory.lock().map_err(failed)?;
     is_free(state)?;
-    files(state).iter().filter(|path| path.exists()).try_for_each(std::fs::remove_file).map_err(failed)?;
+    list_cluster_files(state)
+        .iter()
+        .filter(|path| path.exists())
+        .try_for_each(std::fs::remove_file)
+        .map_err(failed)?;
     let (root, online, recovery) =
         (SecretKey::from_seed(random()?), SecretKey::from_seed(random()?), SecretKey::from_seed(random()?));
     let cluster = ClusterId(random()?);
@@ -195,7 +186,10 @@ mod tests {
             let state = StateDir::new(folder.path().join(written.to_string()));
             found(&state).unwrap();
             std::fs::rename(state.trust(), state.path().join(UNFINISHED)).unwrap();
-            files(&state).iter().skip(written).for_each(|path| std::fs::remove_file(path).unwrap());
+            list_cluster_files(&state)
+                .iter()
+                .skip(written)
+                .for_each(|path| std::fs::remove_file(path).unwrap());
             let trust = found(&state).unwrap();
             assert!(read_online(&state, &trust).is_ok() && !state.path().join(UNFINISHED).exists());
         }

@@ -4,7 +4,7 @@
 //! should be kept offline, so nothing here fails when their files are gone.
 
 use super::error::{RESTORE_HINT, denied};
-use super::state_dir::StateDir;
+use super::state_dir::{StateDir, has_held_cluster};
 use crate::config::text;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::signed::{Delegation, OnlineKey, Recipient, Signed, SignedBy, Trust, VerifyError};
@@ -190,7 +190,7 @@ pub fn read_provisioner_keys(state: &StateDir) -> Result<ProvisionerKeys, KeyErr
         Ok(ProvisionerKeys { trust, online, signed_trust: signed_trust(state)? })
     });
     keys.map_err(|error| match error.lost_file().map(Path::to_path_buf) {
-        Some(path) if super::founding::is_free(state).is_err() => KeyError::Lost { path },
+        Some(path) if has_held_cluster(state) => KeyError::Lost { path },
         Some(_) | None => error,
     })
 }

@@ -52,3 +52,21 @@ impl StateDir {
         self.0.join("artifacts")
     }
 }
+
+/// The trust file has this name until all other files are written. So keys beside it have never been used.
+pub(crate) const UNFINISHED: &str = "trust.unfinished";
+
+/// Whether `init` or `restore` would overwrite something. Other files, such as `lost+found`, are not in their way.
+pub(crate) fn has_cluster_files(state: &StateDir) -> bool {
+    state.trust().exists() || list_cluster_files(state).iter().any(|path| path.exists())
+}
+
+pub(super) fn list_cluster_files(state: &StateDir) -> Vec<PathBuf> {
+    let keys = ["root", "online", "recovery"].map(|name| state.key(name));
+    [state.store(), state.delegation(), state.signed_trust()].into_iter().chain(keys).collect()
+}
+
+/// Whether a cluster is or was here. The files of an interrupted `muster init` do not count.
+pub(super) fn has_held_cluster(state: &StateDir) -> bool {
+    state.trust().exists() || (has_cluster_files(state) && !state.path().join(UNFINISHED).exists())
+}

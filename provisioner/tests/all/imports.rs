@@ -21,3 +21,8 @@ fn no_command_imports_another() {
         }
     }
 }
+
+#[test]
+fn no_files_import_each_other() {
+    rules::check_for_cycles();
+}

@@ -87,7 +87,8 @@ impl Observer {
 
     /// Checks Kata's files, its settings and `/dev/shm`, and looks for kata-deploy.
     pub(super) async fn follow_kata(&mut self, node: &mut NodeState) {
-        sandbox::maintain(node, &mut self.kata_files, &self.prober.kata_deploy).await;
+        let NodeState { root, local, seen, memory, .. } = node;
+        sandbox::maintain(root, local, seen, memory, &mut self.kata_files, &self.prober.kata_deploy).await;
     }
 
     /// Checks k3s's certificates, the volumes, the hardware and the registries.

@@ -2,12 +2,13 @@
 
 use crate::detect::cpu::memory_bytes;
 use crate::node::adopted::journal::Journal;
+use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::units::{self, unit};
 use crate::node::kata::watch::{FileWatch, kata_deploy_file};
 use crate::node::kata::{self, containerd, shm};
 use crate::node::probe::kata_deploy::Traces;
-use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
+use crate::node::run::round::{Memory, Seen};
 use crate::node::run::settings;
 use crate::state::{CONTAINERD_CHANGED, Root};
 use anyhow::Context;
@@ -56,8 +57,14 @@ pub(super) async fn upgrade_annotations(
 }
 
 /// Runs in each round, before k3s may be started. `traces` are those that this server has found in the cluster.
-pub(super) async fn maintain(node: &mut NodeState, watch: &mut FileWatch, traces: &Traces) {
-    let NodeState { root, local, seen, memory, .. } = node;
+pub(super) async fn maintain(
+    root: &Root,
+    local: &LocalState,
+    seen: &mut Seen,
+    memory: &mut Memory,
+    watch: &mut FileWatch,
+    traces: &Traces,
+) {
     let wanted = local.manifest.get().kata.as_ref();
     let file = wanted.and_then(|_| kata_deploy_file(root));
     // A cluster without Muster's Kata may use kata-deploy.

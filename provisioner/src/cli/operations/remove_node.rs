@@ -10,7 +10,7 @@ use crate::cli::clients::provisioner::Client;
 use crate::cli::terminal::ask::question;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
-use crate::machines::erasure::EraseRefusal;
+use crate::machines::error::EraseRefusal;
 use muster_protocol::ids::NodeName;
 use muster_protocol::removal::EraseProgress;
 use std::ops::ControlFlow::{self, Break, Continue};

@@ -3,12 +3,11 @@
 use super::Content;
 use crate::api::artifacts::ArtifactRow;
 use crate::recovery::renumber::renumber;
-use crate::store::events;
-use crate::store::founding::{self, has_cluster_files, make_folder, make_folders};
+use crate::store::founding::{make_folder, make_folders};
 use crate::store::keys::{KeyError, read_trust, write_key, write_private};
 use crate::store::rows::{ARTIFACTS, COUNTERS, FROZEN, OPERATORS, WINDOW};
-use crate::store::state_dir::StateDir;
-use crate::store::{Read, Store, StoreError, Tx, regular, saved};
+use crate::store::state_dir::{self, StateDir, has_cluster_files};
+use crate::store::{Read, Store, StoreError, Tx, events, regular, saved};
 use muster_protocol::backup::OpenedBackup;
 use muster_protocol::keys::{PublicKey, SecretKey};
 use muster_protocol::roster::Operator;
@@ -86,7 +85,7 @@ pub fn restore(
     begin(&unfinished, &backup.trust).and_then(|()| sync(state.path())).map_err(failed(&unfinished))?;
     make_folders(state).map_err(|(path, source)| RestoreError::Folder { path, source })?;
     // The mark of an interrupted `init` would allow a later one to overwrite the restored keys.
-    let init_mark = state.path().join(founding::UNFINISHED);
+    let init_mark = state.path().join(state_dir::UNFINISHED);
     for path in [init_mark, state.key("online"), state.delegation(), state.signed_trust(), state.store()] {
         regular::remove(&path).map_err(failed(&path))?;
     }
