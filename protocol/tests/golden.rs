@@ -258,6 +258,7 @@ fn settings_are_read_with_and_without_new_fields() {
     growing("0.1.0/status-settings", 1, &status);
     let conditions = status.conditions();
     assert_eq!(Vec::from_iter(conditions.iter().map(|it| it.code.as_str())), ["other", "settings-failed"]);
+    growing("0.3.0/status-conditions", 1, &status.with_conditions(conditions));
 }
 
 #[test]

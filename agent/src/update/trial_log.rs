@@ -22,6 +22,9 @@ pub struct TrialLog {
     pub boot: Option<InstanceId>,
     pub system: SystemId,
     pub failure: TrialFailure,
+    /// `failure` is a second interruption, which counts against the image.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_repeated_interruption: bool,
 }
 
 impl Wire for TrialLog {
@@ -31,19 +34,18 @@ impl Wire for TrialLog {
 /// Call this in every round of a trial. It writes only in the first one.
 pub(crate) fn record_start(root: &Root, trial: &Trial) -> Result<(), StateError> {
     let last = root.load::<TrialLog>(FILE).ok().flatten();
-    let failure = match last.filter(|last| last.system == trial.slot.system_id()) {
+    let is_repeated = match last.filter(|last| last.system == trial.slot.system_id()) {
         Some(last) if last.boot == trial.boot => return Ok(()),
-        Some(last) if last.failure.why.starts_with(INTERRUPTED) => {
-            TrialFailure { why: format!("{INTERRUPTED} again"), interrupted: false }
-        }
-        Some(_) | None => TrialFailure { why: INTERRUPTED.into(), interrupted: true },
+        Some(last) => last.failure.interrupted || last.is_repeated_interruption,
+        None => false,
     };
-    save(root, trial, failure)
+    let why = if is_repeated { format!("{INTERRUPTED} again") } else { INTERRUPTED.into() };
+    save(root, trial, TrialFailure { why, interrupted: !is_repeated }, is_repeated)
 }
 
 /// Call this before the restart that rolls back. A full disk must not prevent that, so an error is only logged.
 pub(crate) fn record_rollback(root: &Root, trial: &Trial, why: String) {
-    if let Err(error) = save(root, trial, TrialFailure { why, interrupted: false }) {
+    if let Err(error) = save(root, trial, TrialFailure { why, interrupted: false }, false) {
         tracing::warn!(%error, "cannot record why the OS update failed");
     }
 }
@@ -58,8 +60,16 @@ fn load(root: &Root, trial: &Trial) -> Option<TrialFailure> {
     (log.boot == trial.boot && log.system == trial.slot.system_id()).then_some(log.failure)
 }
 
-fn save(root: &Root, trial: &Trial, failure: TrialFailure) -> Result<(), StateError> {
-    root.save(FILE, &TrialLog { boot: trial.boot, system: trial.slot.system_id(), failure })
+fn save(
+    root: &Root,
+    trial: &Trial,
+    failure: TrialFailure,
+    is_repeated_interruption: bool,
+) -> Result<(), StateError> {
+    root.save(
+        FILE,
+        &TrialLog { boot: trial.boot, system: trial.slot.system_id(), failure, is_repeated_interruption },
+    )
 }
 
 #[cfg(test)]

@@ -35,7 +35,9 @@ fn what_a_node_keeps_is_read_with_and_without_new_fields() {
     growing("0.1.0/boots", 1, &boots);
     let system = SystemId { image: Digest([2; 32]), uki: Digest([3; 32]) };
     let failure = TrialFailure { why: "not ready after 600 s".into(), interrupted: false };
-    growing("0.1.0/trial", 1, &TrialLog { boot: Some(InstanceId([4; 8])), system, failure });
+    let trial = TrialLog { boot: Some(InstanceId([4; 8])), system, failure, is_repeated_interruption: false };
+    growing("0.1.0/trial", 1, &trial);
+    growing("0.3.0/trial-repeated", 1, &TrialLog { is_repeated_interruption: true, ..trial });
     let records = [
         GateRecord::Fresh,
         GateRecord::Initialising { nonce: [1; 16] },

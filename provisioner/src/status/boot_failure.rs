@@ -5,6 +5,7 @@ use crate::boot::answer::IgnoreReason;
 use crate::boot::table::{BootTable, System};
 use crate::config::checked::{Dhcp, MachineConfig, Os, Quirk};
 use crate::store::rows::BootTrace;
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::NodeName;
 
 /// Firmware takes the next step of DHCP or TFTP within seconds.
@@ -93,7 +94,7 @@ pub(super) fn diagnose(name: &NodeName, dhcp: Dhcp, boots_disk: bool, trace: &Bo
     let unanswered = |verdict: &'static str, next: &[&str]| {
         let mut causes: Vec<&str> = trace.ignored.keys().map(String::as_str).collect();
         // One with a hint needs the operator.
-        causes.sort_by_key(|cause| !cause.contains("hint: "));
+        causes.sort_by_key(|cause| Hinted::of_line(cause).hint.is_none());
         match causes.first() {
             None => guess(verdict, NEXT_PACKET_MS, next),
             Some(cause) => {
