@@ -9,6 +9,8 @@ mod adopt;
 mod cable;
 /// Three servers become one k3s cluster and stay one.
 mod cluster;
+/// Every display shows the same conditions of a troubled cluster.
+mod conditions;
 /// A blank machine installs the node image, and starts it with its own systemd.
 mod container;
 /// All servers are lost, and the cluster is restored from a snapshot.
