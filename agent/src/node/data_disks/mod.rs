@@ -5,6 +5,8 @@
 
 /// Formats and mounts one disk.
 mod attach;
+/// Finds the devices of a mirror.
+mod btrfs;
 /// Why a disk cannot be used.
 mod fault;
 /// Makes mount points, and keeps them unwritable.
@@ -198,8 +200,8 @@ fn look<'a>(
 
 fn check_mount(root: &Root, real: &str, disk: &Disk, mount: Mount) -> Result<(), Fault> {
     let device = mount.source.rsplit('/').next().unwrap_or_default();
-    if device != disk.name && !busy::partitions(root.as_path(), &disk.name).iter().any(|name| name == device)
-    {
+    let is_mounted = |name: &String| name == device || btrfs::share_file_system(root, name, device);
+    if !is_mounted(&disk.name) && !busy::partitions(root.as_path(), &disk.name).iter().any(is_mounted) {
         return Err(Fault::OtherMount(mount.source));
     }
     // After an error, Btrfs becomes read-only, ext4 counts it, and XFS fails every request.
