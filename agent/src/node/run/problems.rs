@@ -52,6 +52,17 @@ enum Visibility {
 }
 
 impl Topic {
+    /// For errors of the OS, which bring no hint of their own.
+    fn default_hint(self) -> Option<&'static str> {
+        match self {
+            Self::Hosts => {
+                Some("check that its disk is writable and not full; a revoked SSH key may work until then")
+            }
+            Self::Lan => Some("stop the program that uses the port; `ss -lntup` on the node names it"),
+            _ => None,
+        }
+    }
+
     fn visibility(self, has_started_k3s: bool) -> Visibility {
         use ConditionCode as Code;
         use Visibility::{Always, LogOnly, UnlessReady};
@@ -120,7 +131,11 @@ impl Problems {
     /// The problems that the status shows. On a ready node, none of them is blocking.
     pub(super) fn to_conditions(&self, is_ready: bool, has_started_k3s: bool) -> Conditions {
         let to_condition = |(about, text): (&Topic, &String)| match about.visibility(has_started_k3s) {
-            Visibility::Always(code) => Some(code.because(text)),
+            Visibility::Always(code) => {
+                let mut condition = code.because(text);
+                condition.hint = condition.hint.or(about.default_hint().map(Into::into));
+                Some(condition)
+            }
             Visibility::UnlessReady(code) => (!is_ready).then(|| code.because(text)),
             Visibility::LogOnly => None,
         };
