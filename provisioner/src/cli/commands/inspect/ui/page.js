@@ -98,20 +98,20 @@ function renderNotes({ activity, step, conditions }) {
   ].filter(Boolean);
 }
 
-// A cell with a value, the whole that it is part of, and a bar for the share in use.
-function renderUsage(value, whole, used, format, formatWhole = format) {
+// A cell with a value, the whole that it is part of, and a bar for its share. `limits` say where the bar warns.
+function renderUsage(value, whole, limits, format, formatWhole = format) {
   if (value == null) return el("td.dim", "unknown");
   if (!whole) return el("td", format(value));
-  const bar = set(el("meter"), { value: used / whole, high: 0.9, optimum: 0, "aria-label": "in use" });
+  const bar = set(el("meter"), { value: value / whole, ...limits, "aria-hidden": true });
   return el("td", format(value), el("span.dim", ` of ${formatWhole(whole)}`), bar);
 }
 
 function renderCells({ state, role, address, usage, versions, gpu }) {
-  const space = (free, whole) => renderUsage(free, whole, whole - free, size);
+  const space = (free, whole) => renderUsage(free, whole, { low: 0.1, optimum: 1 }, size);
   const optional = (kind, text) => (text ? el(kind, text) : el("td.dim.none", "-"));
   const cells = [
     el("td.state", pill(tone(state), state)), el("td", role), optional("td.mono.dim", address),
-    renderUsage(usage.load, usage.cpus, usage.load, (load) => load.toFixed(2), (cpus) => (cpus === 1 ? "1 CPU" : `${cpus} CPUs`)),
+    renderUsage(usage.load, usage.cpus, { high: 0.9, optimum: 0 }, (load) => load.toFixed(2), (cpus) => (cpus === 1 ? "1 CPU" : `${cpus} CPUs`)),
     space(usage.memory_available_bytes, usage.memory_bytes), space(usage.disk_free_bytes, usage.disk_bytes),
     optional("td.mono", versions.kata), optional("td.gpu", gpu),
   ];
