@@ -29,6 +29,7 @@ codes! {
     RedundancyLost = "redundancy-lost", Warning;
     VipUnheld = "vip-unheld", Warning;
     VipConflict = "vip-conflict", Warning;
+    EraseUnfinished = "erase-unfinished", Warning;
     OsUpdateFailed = "os-update-failed", Warning;
     ImageMismatch = "image-mismatch", Warning;
     UnappliedEdits = "unapplied-edits", Warning;

@@ -86,7 +86,8 @@ impl Core {
         }
     }
 
-    /// Withdraws the orders for removed machines of this name that have not begun. Returns whether there was one.
+    /// Withdraws the orders for removed machines of this name that are not done. Returns whether there was one.
+    /// A machine that is already writing finishes its disk, but keeps its key.
     pub(super) fn cancel_erase(
         &mut self,
         now: Now,
@@ -95,7 +96,7 @@ impl Core {
     ) -> Result<bool, StoreError> {
         self.cx.store.write(|tx| {
             let mut waiting = list_erasures(tx)?;
-            waiting.retain(|row| row.target.node == *name && row.state == EraseState::Ordered);
+            waiting.retain(|row| row.target.node == *name && !row.state.is_done());
             for row in &waiting {
                 tx.delete(ERASURES, &erasure_key(row.target.key))?;
                 events::note(tx, now.unix_ms, name.as_str(), "erase cancelled", Some(by.key))?;

@@ -6,6 +6,7 @@
 mod checks;
 
 use super::cluster_conditions::derive_cluster_conditions;
+use super::erasures::check_erasures;
 use super::live::{LiveStatus, SILENT_MS};
 use super::machine_conditions::{describe_install_wait, merge_conditions};
 use super::observed::Observed;
@@ -132,6 +133,7 @@ impl Sources<'_> {
             machines,
         };
         status.cluster.conditions = derive_cluster_conditions(&status);
+        status.cluster.conditions.extend(check_erasures(&view)?);
         Ok(status)
     }
 

@@ -10,6 +10,8 @@ pub mod boot_log;
 pub mod cluster_conditions;
 /// Finds the state of each machine for `muster status`.
 pub mod describe;
+/// Warns of erases that are not done.
+mod erasures;
 /// Finds out why a machine did not boot.
 pub mod explain;
 /// The last status of each machine, in memory.

@@ -72,7 +72,7 @@ pub(crate) fn remove_and_erase(
         client.call(routes::ERASE.at(name), &ask)?;
     }
     let continues = format!(
-        "the erase of {name} stays ordered, and is not known to be done\nhint: muster node remove {name} --erase waits for it again; after a power cut, the machine may need a network boot; muster node cancel {name} cancels it unless it has begun"
+        "the erase of {name} stays ordered, and is not known to be done\nhint: muster node remove {name} --erase waits for it again; after a power cut, the machine may need a network boot; muster node cancel {name} cancels it, which saves the disk only if the erase has not begun"
     );
     progress::wait(options.timeout_s, &continues, || match query_progress(client, &plan.target) {
         Err(failure) if failure.is_transient() => Ok(Continue(format!("{name}: {AWAY}"))),

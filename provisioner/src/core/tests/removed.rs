@@ -11,6 +11,7 @@ use crate::machines::error::{EraseRefusal, MachineError};
 use crate::machines::known::update;
 use crate::recovery::renumber::renumber;
 use muster_protocol::capability::Capabilities;
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::grant::{Action, Command, CommandResult};
 use muster_protocol::hello::{Answer, Hello, wait};
 use muster_protocol::ids::{NodeName, Number};
@@ -214,4 +215,22 @@ fn a_node_and_an_install_that_the_store_does_not_know_boot_in_a_discovery_window
     world.invite_machines();
     assert_eq!(world.boot_current_agent(&worker), Answer::Boot);
     assert_eq!(world.boot_current_agent(&Sim { marker: worker.marker, ..Sim::new(9, 9) }), Answer::Boot);
+}
+
+#[test]
+fn the_status_warns_of_an_unfinished_erase_and_never_hints_at_erasing_a_successor() {
+    let (mut world, worker) = removed_worker();
+    let warning = |world: &World| {
+        let conditions = world.status().cluster.conditions;
+        conditions.iter().find(|it| it.code == ConditionCode::EraseUnfinished).map(ToString::to_string)
+    };
+    world.order_erase().unwrap();
+    assert!(warning(&world).unwrap().contains("muster node remove w --erase"));
+    assert!(world.accepts_report(&worker, EraseProgress::Failed { reason: "disk I/O failed".into() }));
+    let successor = Sim::new(9, 4);
+    world.hello(&successor);
+    world.approve("w", &successor, false).unwrap();
+    assert!(!warning(&world).unwrap().contains("--erase"));
+    world.core.act_on_node(world.now, world.person(), &w(), &ask(NodeAction::Cancel)).unwrap();
+    assert_eq!(warning(&world), None);
 }

@@ -33,13 +33,14 @@ fn run(site: &mut Site) {
     let last_write = || second_disk.metadata().unwrap().modified().unwrap();
     let before = last_write();
 
-    let mut operator = site.operator();
-    machine.power_on();
+    let mut operator = site.operator().when_told("power it on", || machine.power_on());
+    operator.run("muster status");
+    operator.follow_hints_until(&name, || machine.key().is_none());
     assert_eq!(operator.run(&command).code, Some(0));
     assert!(is_all_zero(machine));
     assert_eq!(list_own_variables(machine), [""; 0]);
     assert_eq!(last_write(), before, "the second disk is untouched");
-    cluster.wait("the machine has powered off", || machine.went_off());
+    cluster.wait("the machine has powered off", || machine.went_off() || !machine.is_on());
     machine.power_off();
 
     site.delete_entry(&name);
