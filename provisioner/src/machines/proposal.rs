@@ -5,7 +5,7 @@ pub mod kata;
 pub mod plan;
 pub mod table;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use crate::config::checked::Config;
 use muster_protocol::ids::Cidr;

@@ -75,7 +75,7 @@ impl MachineTable {
         let first_address = rows.iter().find_map(|row| row.address).map_or(0, |cidr| cidr.address.to_bits());
         let virtual_ip = match self.virtual_ip {
             VirtualIp::Proposed if new_servers > 0 => {
-                free.min_by_key(|cidr| cidr.address.to_bits().abs_diff(first_address))
+                free.min_by_key(|cidr| (cidr.address.to_bits().abs_diff(first_address), cidr.address))
             }
             VirtualIp::Chosen(chosen) => Some(chosen),
             VirtualIp::Proposed | VirtualIp::AsInFile | VirtualIp::Declined => None,

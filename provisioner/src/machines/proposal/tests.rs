@@ -9,9 +9,9 @@ use muster_protocol::ids::{Digest, Mac};
 use muster_protocol::inventory::{Bus, Contents, Disk, DiskId};
 use muster_protocol::keys::SecretKey;
 
-const KATA: &str = "kata.version = '4.1.0'";
+pub(crate) const KATA: &str = "kata.version = '4.1.0'";
 
-fn config_with(topology: &str, servers: u8, settings: &str) -> Config {
+pub(crate) fn config_with(topology: &str, servers: u8, settings: &str) -> Config {
     let machine = |n| {
         format!(
             "[[machine]]\nname = 'mini-pc-{n}'\nclass = 'mini-pc'\nrole = 'server'\nmac = ['02:00:00:00:00:0{n}']\naddress = '10.0.0.2{n}/24'\n"
@@ -38,7 +38,7 @@ fn disk_named(name: &str, bus: Bus, empty: bool) -> Disk {
     }
 }
 
-fn table_of(config: Config, classes: &[Class]) -> MachineTable {
+pub(crate) fn table_of(config: Config, classes: &[Class]) -> MachineTable {
     let mut table = MachineTable::new(config, vec!["10.0.0.2/24".parse().unwrap()]);
     for (n, class) in (1..).zip(classes) {
         table.add_row(Hardware {
@@ -103,7 +103,11 @@ fn the_proposed_roles_complete_the_chosen_ones() {
         let added = config.machines.iter().skip(declared.into());
         assert_eq!(added.map(|it| &it.role.word()[..1]).collect::<String>(), roles, "{topology} {declared}");
         assert_eq!(config.topology == Topology::Single, config.servers().count() == 1);
-        assert_eq!(config.k3s.move_vip, declared == 0, "only a new cluster gets a virtual IP");
+        assert_eq!(
+            config.k3s.moved_vip(),
+            (declared == 0).then_some([10, 0, 0, 10].into()),
+            "only a new cluster gets a virtual IP"
+        );
     }
 }
 

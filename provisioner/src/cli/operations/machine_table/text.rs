@@ -6,6 +6,7 @@ use crate::config::default_os;
 use crate::machines::proposal::kata::NoKata;
 use crate::machines::proposal::plan::{PlannedRow, TablePlan};
 use crate::machines::proposal::table::{MachineTable, Purpose, Source};
+use muster_protocol::manifest::Registration;
 
 pub(crate) fn format_table(table: &MachineTable, plan: &TablePlan) -> String {
     let numbered = || (1..).zip(&plan.rows);
@@ -70,6 +71,10 @@ fn describe_cluster(table: &MachineTable, plan: &TablePlan) -> Vec<String> {
         )),
         Some(Topology::Ha) | None => {}
     }
+    let lacks_virtual_ip = plan.virtual_ip.is_none() && table.config.k3s.registration == Registration::Hosts;
+    if plan.adds_servers() && plan.servers > 1 && lacks_virtual_ip {
+        notes.push("Without a virtual IP, kubectl depends on one server. See docs/operate.md.".into());
+    }
     if plan.rows.iter().any(|row| row.purpose == Purpose::Adopt) {
         notes.push("adopt: it keeps its OS, and gets Muster's agent and k3s as a worker.".into());
     }
@@ -101,4 +106,28 @@ fn describe_row(number: usize, row: &PlannedRow) -> Vec<String> {
     };
     notes.extend(why_no_kata.map(|why| format!("{name} gets no Kata: {why}")));
     notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machines::proposal::tests::{KATA, config_with, table_of};
+    use muster_protocol::class::Class;
+
+    #[test]
+    fn the_notes_say_what_the_cluster_and_its_machines_will_lack() {
+        let mut table =
+            table_of(config_with("single", 1, KATA), &[Class::MiniPc, Class::Generic, Class::RtxHost]);
+        table.rows[1].hardware.supports_kvm = Some(false);
+        table.change("3 worker").unwrap();
+        let text = format_table(&table, &table.plan());
+        for note in [
+            "Without a virtual IP",
+            "node-1 gets no Kata: its CPU offers no virtualisation",
+            "no NVIDIA driver for the GPU of rtx-host-1",
+        ] {
+            assert!(text.contains(note), "{text}");
+        }
+        assert!(!text.contains("mini-pc-2 gets no Kata"), "{text}");
+    }
 }
