@@ -11,6 +11,7 @@ use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
 use crate::config;
 use crate::config::checked::Config;
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::NodeName;
 
 pub(crate) fn apply_file(common: &Common, args: &PlanOptions) -> Result<(), Failure> {
@@ -28,7 +29,9 @@ pub(crate) fn apply_file(common: &Common, args: &PlanOptions) -> Result<(), Fail
     for unusable in &config.unusable {
         print::note(&format!("warning: {unusable}"));
     }
-    incomplete.iter().for_each(|warning| print::note(warning));
+    if let Some(warning) = incomplete {
+        print::note(&format!("warning: {}", warning.two_lines()));
+    }
     match args.output {
         Output::Json => print::json(&plan)?,
         Output::Table if plan.edits.is_empty() => print::note("nothing changes"),
@@ -85,15 +88,15 @@ fn table(edits: &[Edit]) -> String {
     print::table(&["MACHINE", "WHAT", "FROM", "TO", "WHEN"], edits.iter().map(row))
 }
 
-pub(crate) fn describe_missing_servers(config: &Config) -> Option<String> {
+pub(crate) fn describe_missing_servers(config: &Config) -> Option<Hinted> {
     let (has, needs) = (config.servers().count(), config.topology.fewest_servers());
     let single = if has == 1 { "; or write topology = \"single\" into [cluster]" } else { "" };
-    (has < needs).then(|| {
-        format!(
-            "warning: no cluster is created yet: topology `{}` needs {} with role = \"server\", and the file has {has}\n\
-             hint: muster node add, or add a [[machine]] and run muster apply{single}",
+    (has < needs).then(|| Hinted {
+        message: format!(
+            "no cluster is created yet: topology `{}` needs {} with role = \"server\", and the file has {has}",
             config.topology,
             counted(needs, "machine")
-        )
+        ),
+        hint: Some(format!("muster node add, or add a [[machine]] and run muster apply{single}")),
     })
 }

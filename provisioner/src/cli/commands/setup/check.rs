@@ -20,14 +20,32 @@ use muster_protocol::hint::Hinted;
 use muster_protocol::k3s::options::is_on;
 use muster_protocol::k3s::plain;
 use muster_protocol::settings::linked_directories;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-/// Shown until this host knows a node of the cluster.
-const FINAL: &str = "note: some choices are final after the first install, such as the cluster's name, the networks of pods and \
-    Services, the CNI, and whether ServiceLB runs\n\
-    hint: \"Choices that are final\" in docs/configuration.md lists them all";
+/// Something that Muster accepts, but that the operator should know.
+#[derive(Debug, Clone, Serialize)]
+struct FileFinding {
+    level: &'static str,
+    message: String,
+    hint: Option<String>,
+}
+
+impl FileFinding {
+    fn warning(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { level: "warning", message: message.into(), hint: Some(hint.into()) }
+    }
+
+    fn note(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { level: "note", ..Self::warning(message, hint) }
+    }
+
+    fn warning_of(Hinted { message, hint }: Hinted) -> Self {
+        Self { level: "warning", message, hint }
+    }
+}
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
@@ -46,8 +64,7 @@ pub(crate) fn run(common: &Common, args: &CheckArgs) -> Result<(), Failure> {
     let (machines, servers) = (config.machines.len(), config.servers().count());
     let adopted = config.machines.iter().filter(|machine| machine.os == Os::Keep).count();
     if args.output == Output::Json {
-        let findings: Vec<Value> =
-            findings(common, &path, &config).iter().map(|text| to_json(text)).collect();
+        let findings = findings(common, &path, &config);
         return Ok(print::json(&json!({
             "file": path.display().to_string(),
             "cluster": config.name.as_str(),
@@ -64,7 +81,9 @@ pub(crate) fn run(common: &Common, args: &CheckArgs) -> Result<(), Failure> {
         counted(machines, "machine"),
         counted(servers, "server"),
     ))?;
-    findings(common, &path, &config).iter().for_each(|text| print::note(text));
+    for FileFinding { level, message, hint } in findings(common, &path, &config) {
+        print::note(&format!("{level}: {}", Hinted { message, hint }.two_lines()));
+    }
     Ok(())
 }
 
@@ -78,22 +97,23 @@ fn find_applied_unusable(common: &Common, config: &Config) -> Vec<Unusable> {
     config.unusable.iter().filter(|value| applied.contains(&value.to_string())).cloned().collect()
 }
 
-/// Each starts with "warning: " or "note: ".
-fn findings(common: &Common, path: &Path, config: &Config) -> Vec<String> {
+fn findings(common: &Common, path: &Path, config: &Config) -> Vec<FileFinding> {
     // If the cluster exists, the provisioner's refusal of the file says how to add servers.
     let incomplete = describe_missing_servers(config).filter(|_| !cluster_exists(common));
-    let mut findings = [Vec::from_iter(incomplete), warnings(config), notes(config)].concat();
-    findings.extend(encryption(config).map(String::from));
+    let mut findings =
+        [Vec::from_iter(incomplete.map(FileFinding::warning_of)), warnings(config), notes(config)].concat();
+    findings.extend(encryption(config));
     for Unusable { key, value, fault, .. } in &config.unusable {
-        findings.push(format!("warning: `{value}` in {key}: {}\nhint: {}", fault.what, fault.hint));
+        findings.push(FileFinding::warning(format!("`{value}` in {key}: {}", fault.what), &fault.hint));
     }
     let unapplied =
         Client::new(common).ok().and_then(|mut client| unapplied::of_config(path, config, &mut client));
     let roster = Credential::load(common).ok().and_then(|credential| credential.roster());
     if roster.is_none_or(|roster| roster.nodes.is_empty()) {
-        findings.push(FINAL.into());
+        findings.push(FileFinding::note("some choices are final after the first install, such as the cluster's name, the networks of pods and \
+             Services, the CNI, and whether ServiceLB runs", "\"Choices that are final\" in docs/configuration.md lists them all"));
     }
-    findings.extend(unapplied.map(|it| format!("warning: {}", Hinted::of_line(&it.warning).two_lines())));
+    findings.extend(unapplied.map(|it| FileFinding::warning_of(Hinted::of_line(&it.warning))));
     findings
 }
 
@@ -103,26 +123,20 @@ fn cluster_exists(common: &Common) -> bool {
         .is_ok_and(|status| status.cluster.is_up())
 }
 
-fn to_json(finding: &str) -> Value {
-    let (level, text) = finding.split_once(": ").unwrap_or(("note", finding));
-    let (message, hint) = text.split_once("\nhint: ").unzip();
-    json!({ "level": level, "message": message.unwrap_or(text), "hint": hint })
-}
-
 /// Options that work, but leave something to the owner.
-fn notes(config: &Config) -> Vec<String> {
+fn notes(config: &Config) -> Vec<FileFinding> {
     let extra = &config.k3s.extra;
     let has_image = config.machines.iter().any(|machine| machine.os == Os::Muster);
     let linked = linked_directories(extra).into_iter().filter(|_| has_image);
-    let mut notes: Vec<String> = linked
+    let mut notes: Vec<FileFinding> = linked
         .map(|(option, directory)| {
             let effect = match option {
                 "flannel-backend" => "no node is ready until you install a CNI plugin. It can write to",
                 _ => "this is on the system disk unless another disk is mounted there. Nodes can write to",
             };
-            format!(
-                "note: `{option}`: {effect} {directory}, except in older node images\n\
-                 hint: muster status names such nodes, and muster apply --system updates them"
+            FileFinding::note(
+                format!("`{option}`: {effect} {directory}, except in older node images"),
+                "muster status names such nodes, and muster apply --system updates them",
             )
         })
         .collect();
@@ -139,22 +153,24 @@ fn notes(config: &Config) -> Vec<String> {
             "`protect-kernel-defaults`: the agent sets the kubelet's sysctls, also on adopted machines",
         ),
     ] {
-        notes.extend(is_set.then(|| format!("note: {note}")));
+        notes.extend(is_set.then(|| FileFinding { level: "note", message: note.into(), hint: None }));
     }
     notes
 }
 
 /// A note about unencrypted traffic between the nodes. The choice cannot be changed later.
-fn encryption(config: &Config) -> Option<&'static str> {
+fn encryption(config: &Config) -> Option<FileFinding> {
     let is_chosen = config.k3s.extra.iter().any(|(key, _)| plain(key) == "flannel-backend");
-    (!is_chosen && config.machines.len() + config.missing_servers() > 1).then_some(
-        "note: traffic between pods on different nodes is unencrypted, and this cannot be changed in a running cluster\n\
-         hint: if devices that you do not trust share this network, write flannel-backend = \"wireguard-native\" into [k3s.extra]. It costs some speed. \"vxlan\" keeps the default and hides this note",
-    )
+    (!is_chosen && config.machines.len() + config.missing_servers() > 1).then(|| {
+        FileFinding::note(
+            "traffic between pods on different nodes is unencrypted, and this cannot be changed in a running cluster",
+            "if devices that you do not trust share this network, write flannel-backend = \"wireguard-native\" into [k3s.extra]. It costs some speed. \"vxlan\" keeps the default and hides this note",
+        )
+    })
 }
 
 /// What Muster accepts, but what may cause problems.
-fn warnings(config: &Config) -> Vec<String> {
+fn warnings(config: &Config) -> Vec<FileFinding> {
     let own = link::look(&config.provisioner.interface).map(|link| link.address);
     let warnings = without_internet(config).into_iter().chain(without_login(config));
     warnings
@@ -167,56 +183,56 @@ fn warnings(config: &Config) -> Vec<String> {
         .collect()
 }
 
-fn without_effect(config: &Config) -> Vec<String> {
+fn without_effect(config: &Config) -> Vec<FileFinding> {
     let lines = ineffective::warnings(config);
-    lines.iter().map(|line| format!("warning: {}", Hinted::of_line(line).two_lines())).collect()
+    lines.iter().map(|line| FileFinding::warning_of(Hinted::of_line(line))).collect()
 }
 
-fn old_etcd(config: &Config) -> Option<String> {
+fn old_etcd(config: &Config) -> Option<FileFinding> {
     let version = &config.k3s.version;
     has_old_etcd(version).then(|| {
-        format!(
-            "warning: k3s {version} is older than v1.36.2, so its etcd needs an upgrade before v1.37\n\
-             hint: for a new cluster, write the newest v1.36 or a later release into [k3s]"
+        FileFinding::warning(
+            format!("k3s {version} is older than v1.36.2, so its etcd needs an upgrade before v1.37"),
+            "for a new cluster, write the newest v1.36 or a later release into [k3s]",
         )
     })
 }
 
-fn without_login(config: &Config) -> Option<String> {
+fn without_login(config: &Config) -> Option<FileFinding> {
     let installs = config.machines.iter().any(|machine| machine.os == Os::Muster);
     (installs && config.authorized_keys.is_empty()).then(|| {
-        "warning: nobody can log in with SSH to the machines that Muster installs, not even to repair them\n\
-         hint: write the line of your ~/.ssh/id_ed25519.pub into [ssh]: authorized_keys = [\"ssh-ed25519 ...\"]"
-            .into()
+        FileFinding::warning(
+            "nobody can log in with SSH to the machines that Muster installs, not even to repair them",
+            "write the line of your ~/.ssh/id_ed25519.pub into [ssh]: authorized_keys = [\"ssh-ed25519 ...\"]",
+        )
     })
 }
 
 /// `own` is the address of this host, which usually is the provisioner.
-fn taken_by_provisioner(config: &Config, own: Ipv4Addr) -> Option<String> {
+fn taken_by_provisioner(config: &Config, own: Ipv4Addr) -> Option<FileFinding> {
     if let Some(network) = network_of_k3s(&config.k3s.extra, own) {
-        return Some(format!(
-            "warning: k3s uses {network}, so its nodes cannot reach this host at {own}\n\
-             hint: before the first install, set `cluster-cidr` and `service-cidr` in [k3s] extra"
+        return Some(FileFinding::warning(
+            format!("k3s uses {network}, so its nodes cannot reach this host at {own}"),
+            "before the first install, set `cluster-cidr` and `service-cidr` in [k3s] extra",
         ));
     }
     if config.k3s.registration.vip() == Some(own) {
         let unless = if config.k3s.move_vip { "is not the provisioner" } else { "runs your load balancer" };
-        return Some(format!(
-            "warning: {own}, the virtual address, is the address of this host\n\
-             hint: choose a free one, unless this host {unless}"
+        return Some(FileFinding::warning(
+            format!("{own}, the virtual address, is the address of this host"),
+            format!("choose a free one, unless this host {unless}"),
         ));
     }
     let has_own = |machine: &&MachineConfig| machine.address.is_some_and(|cidr| cidr.address == own);
     let machine = config.machines.iter().filter(|machine| machine.os == Os::Muster).find(has_own)?;
-    Some(format!(
-        "warning: {own}, the address of `{}`, is the address of this host\n\
-         hint: choose a free one, unless this host is not the provisioner",
-        machine.name
+    Some(FileFinding::warning(
+        format!("{own}, the address of `{}`, is the address of this host", machine.name),
+        "choose a free one, unless this host is not the provisioner",
     ))
 }
 
 /// Without `move_vip`, a load balancer may have the virtual address anywhere. With it, these are mistakes in the file.
-fn unusual_vip(config: &Config) -> Option<String> {
+fn unusual_vip(config: &Config) -> Option<FileFinding> {
     let (vip, network) = (config.k3s.registration.vip()?, &config.network);
     let why = if network.dhcp_pool.is_some_and(|(first, last)| (first..=last).contains(&vip)) {
         "is in the range of your DHCP server"
@@ -229,14 +245,14 @@ fn unusual_vip(config: &Config) -> Option<String> {
     } else {
         return None;
     };
-    Some(format!(
-        "warning: {vip}, the virtual address, {why}\n\
-         hint: choose a free one of the servers' network, unless your load balancer owns this address"
+    Some(FileFinding::warning(
+        format!("{vip}, the virtual address, {why}"),
+        "choose a free one of the servers' network, unless your load balancer owns this address",
     ))
 }
 
 /// A machine with a fixed address does not learn the gateway and the DNS servers from DHCP.
-fn without_internet(config: &Config) -> Option<String> {
+fn without_internet(config: &Config) -> Option<FileFinding> {
     let is_fixed = |machine: &MachineConfig| machine.os == Os::Muster && machine.address.is_some();
     let missing = match (config.network.gateway, config.network.dns.as_slice()) {
         (None, []) => "`gateway` and `dns`",
@@ -244,40 +260,46 @@ fn without_internet(config: &Config) -> Option<String> {
         (_, []) => "`dns`",
         _ => return None,
     };
-    config.machines.iter().any(is_fixed).then(|| format!(
-        "warning: machines with a fixed address cannot download container images: [network] has no {missing}\n\
-         hint: write your router's address there: gateway = \"192.168.1.1\", dns = [\"192.168.1.1\"]"
-    ))
+    config.machines.iter().any(is_fixed).then(|| {
+        FileFinding::warning(
+            format!(
+                "machines with a fixed address cannot download container images: [network] has no {missing}"
+            ),
+            "write your router's address there: gateway = \"192.168.1.1\", dns = [\"192.168.1.1\"]",
+        )
+    })
 }
 
 /// The docs use the addresses that are reserved for documentation (RFC 7042, section 2.1.2).
-fn example_macs(config: &Config) -> impl Iterator<Item = String> {
+fn example_macs(config: &Config) -> impl Iterator<Item = FileFinding> {
     let all = config.machines.iter().flat_map(|it| it.macs.iter().map(move |mac| (&it.name, mac)));
     all.filter(|(_, mac)| mac.0.starts_with(&[0, 0, 0x5e, 0, 0x53])).map(|(name, mac)| {
-        format!(
-            "warning: {mac}, the MAC address of `{name}`, is only an example\n\
-             hint: write the one on its label or in its firmware; muster node list --seen shows those that ask to boot"
+        FileFinding::warning(
+            format!("{mac}, the MAC address of `{name}`, is only an example"),
+            "write the one on its label or in its firmware; muster node list --seen shows those that ask to boot",
         )
     })
 }
 
 /// A DHCP server can reserve addresses in its range, or give them to others.
-fn taken_by_dhcp(config: &Config) -> Vec<String> {
+fn taken_by_dhcp(config: &Config) -> Vec<FileFinding> {
     let addresses =
         || config.machines.iter().filter_map(|machine| Some((&machine.name, machine.address?.address)));
     let Some((first, last)) = config.network.dhcp_pool else {
-        let text = "warning: `muster check` does not know which addresses your DHCP server assigns\n\
-                    hint: write the range into cluster.toml: [network] dhcp_pool = \"FIRST-LAST\"";
-        return addresses().next().map(|_| text.to_owned()).into_iter().collect();
+        let finding = FileFinding::warning(
+            "`muster check` does not know which addresses your DHCP server assigns",
+            "write the range into cluster.toml: [network] dhcp_pool = \"FIRST-LAST\"",
+        );
+        return addresses().next().map(|_| finding).into_iter().collect();
     };
     let inside = addresses().filter(|(_, address)| (first..=last).contains(address));
-    let text = |(name, address)| {
-        format!(
-            "warning: your DHCP server may give {address}, the address of `{name}`, to another machine\n\
-             hint: choose one outside {first}-{last}, or reserve it for `{name}` in your DHCP server"
+    let finding = |(name, address)| {
+        FileFinding::warning(
+            format!("your DHCP server may give {address}, the address of `{name}`, to another machine"),
+            format!("choose one outside {first}-{last}, or reserve it for `{name}` in your DHCP server"),
         )
     };
-    inside.map(text).collect()
+    inside.map(finding).collect()
 }
 
 #[cfg(test)]
@@ -292,7 +314,8 @@ mod tests {
             [("1.10", ""), ("1.150", "DHCP server"), ("1.1", "[network] names"), ("2.10", "is not in the")]
         {
             let text = file.replace("vip:192.168.1.10", &format!("vip:192.168.{vip}"));
-            let warning = unusual_vip(&config::parse("t", &text).unwrap()).unwrap_or_default();
+            let warning =
+                unusual_vip(&config::parse("t", &text).unwrap()).map(|it| it.message).unwrap_or_default();
             assert!(warning.contains(said) && warning.is_empty() == said.is_empty(), "{vip}: {warning}");
         }
     }
@@ -328,9 +351,9 @@ mod tests {
             ),
         ] {
             let mut said = warnings(&config::parse("t", &text).unwrap());
-            said.retain(|warning| warning.contains("has no effect"));
+            said.retain(|warning| warning.message.contains("has no effect"));
             assert_eq!(said.len(), usize::from(named.is_some()), "{named:?}: {said:?}");
-            assert!(named.is_none_or(|named| said[0].contains(named)), "{named:?}: {said:?}");
+            assert!(named.is_none_or(|named| said[0].message.contains(named)), "{named:?}: {said:?}");
         }
     }
 
@@ -338,7 +361,8 @@ mod tests {
     fn the_provisioner_has_an_address_of_its_own() {
         let config =
             config::parse("t", include_str!("../../../../tests/fixtures/config/sound.toml")).unwrap();
-        let warned = |own: [u8; 4]| taken_by_provisioner(&config, own.into()).unwrap_or_default();
+        let warned =
+            |own: [u8; 4]| taken_by_provisioner(&config, own.into()).map(|it| it.message).unwrap_or_default();
         assert_eq!(warned([10, 77, 0, 1]), "");
         assert!(warned([10, 77, 0, 11]).contains("the address of `one`, is the address of this host"));
         assert!(warned([10, 43, 7, 1]).contains("k3s uses 10.43.0.0/16"));
@@ -350,7 +374,7 @@ mod tests {
             let text =
                 include_str!("../../../../tests/fixtures/config/sound.toml").replace("v1.36.3", version);
             let config = config::parse("t", &text).unwrap().usable("t", &[]).unwrap();
-            assert_eq!(warnings(&config).concat().contains("etcd"), is_old, "{version}");
+            assert_eq!(warnings(&config).iter().any(|it| it.message.contains("etcd")), is_old, "{version}");
         }
     }
 }

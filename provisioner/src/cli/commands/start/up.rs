@@ -90,11 +90,11 @@ pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     let mut client = up.start_provisioner()?;
     up.confirm_final_choices(&mut client)?;
     let mut offered = Vec::new();
-    up.offer_reinstalls(&mut client, &mut offered)?;
+    up.offer_repairs(&mut client, &mut offered)?;
     up.apply_edits(&mut client)?;
     up.discover(&mut client)?;
     // The operator may have powered on a node with a new disk only now.
-    up.offer_reinstalls(&mut client, &mut offered)?;
+    up.offer_repairs(&mut client, &mut offered)?;
     let not_ready = up.follow(&mut client)?;
     up.write_kubeconfig(&mut client)?;
     let verified = if args.no_verify {

@@ -35,7 +35,7 @@ impl Up<'_> {
     }
 
     /// For deleted entries, and nodes with a new disk, name, role or address. Those in `offered` are not offered again.
-    pub(super) fn offer_reinstalls(
+    pub(super) fn offer_repairs(
         &self,
         client: &mut Client,
         offered: &mut Vec<DueReinstall>,
