@@ -98,6 +98,7 @@ codes! {
     Registries = "registries", Warning;
     OsSlot = "os-slot", Warning;
     VipUnavailable = "vip-unavailable", Warning;
+    DataDiskFull = "data-disk-full", Warning;
     GpuHealth = "gpu-health", Warning;
     DiskHealth = "disk-health", Warning;
     UncleanRestarts = "unclean-restarts", Warning;

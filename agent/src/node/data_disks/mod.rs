@@ -11,6 +11,8 @@ mod btrfs;
 mod fault;
 /// Makes mount points, and keeps them unwritable.
 mod mount_point;
+/// Warns of a full disk.
+mod space;
 #[cfg(test)]
 mod tests;
 
@@ -55,6 +57,7 @@ pub(crate) struct DataDisksSeen {
     pub(crate) working: Vec<String>,
     /// The others, each with a line for the status.
     faults: Vec<(String, String)>,
+    warnings: Conditions,
     /// k3s should not start yet.
     pub(crate) is_awaited: bool,
 }
@@ -75,6 +78,7 @@ impl DataDisks {
             let fault = match look(root, data, disk) {
                 Ok(None) => {
                     seen.working.push(data.mount.clone());
+                    seen.warnings.extend(space::check_free_space(root, data));
                     continue;
                 }
                 Ok(Some((disk, directory))) => {
@@ -119,7 +123,8 @@ impl Attempt {
 
 impl DataDisksSeen {
     pub(crate) fn conditions(&self) -> Conditions {
-        self.faults.iter().map(|(_, line)| ConditionCode::DataDiskUnusable.because(line)).collect()
+        let faults = self.faults.iter().map(|(_, line)| ConditionCode::DataDiskUnusable.because(line));
+        faults.chain(self.warnings.clone()).collect()
     }
 
     /// Call this outside of trial boots.

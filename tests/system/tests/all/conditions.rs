@@ -1,5 +1,5 @@
 //! One troubled cluster, as every display shows it: a server is off, no server holds the API's address, and one node
-//! cannot write its SSH keys.
+//! cannot write its SSH keys and has a full data disk.
 
 use rig::child::Child;
 use rig::cluster::{Cluster, Mode};
@@ -10,7 +10,7 @@ use std::io::{BufRead, BufReader};
 
 const KEYS: &str = "/var/lib/muster/ssh/authorized_keys";
 /// The codes that the first server reports itself.
-const OF_NODE: &[&str] = &["host-files"];
+const OF_NODE: &[&str] = &["host-files", "data-disk-full"];
 
 #[test]
 #[ignore = "slow; needs machines, curl"]
@@ -52,7 +52,14 @@ fn start_troubled_cluster() -> Cluster {
     let mut config = Config::new(3, 0);
     config.set("k3s", "registration", format!("vip:{}", address(0)));
     config.set("k3s", "move_vip", true);
-    let cluster = Cluster::start(Mode::Light, config);
+    config
+        .machine(&name(1))
+        .extend(toml::toml! { data_disks = [{ serial = "DATA-1", mount = "/mnt/data" }] });
+    let cluster = Cluster::new(Mode::Light, config);
+    cluster.machine(1).add_data_disk("DATA-1");
+    cluster.bring_up(Mode::Light);
+    // This reserves all blocks without writing them, and then fails.
+    cluster.machine(1).run("! fallocate --length 1T /mnt/data/large");
     cluster.machine(3).power_off();
     (1..=2).for_each(|n| drop(cluster.machine(n).run("systemctl stop muster-vip")));
     cluster.machine(1).run(&format!("rm {KEYS} && mkdir {KEYS}"));
