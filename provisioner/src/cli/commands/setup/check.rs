@@ -110,8 +110,11 @@ fn findings(common: &Common, path: &Path, config: &Config) -> Vec<FileFinding> {
         Client::new(common).ok().and_then(|mut client| unapplied::of_config(path, config, &mut client));
     let roster = Credential::load(common).ok().and_then(|credential| credential.roster());
     if roster.is_none_or(|roster| roster.nodes.is_empty()) {
-        findings.push(FileFinding::note("some choices are final after the first install, such as the cluster's name, the networks of pods and \
-             Services, the CNI, and whether ServiceLB runs", "\"Choices that are final\" in docs/configuration.md lists them all"));
+        findings.push(FileFinding::note(
+            "some choices are final after the first install, such as the cluster's name, the networks of pods and \
+             Services, the CNI, and whether ServiceLB runs",
+            "\"Choices that are final\" in docs/configuration.md lists them all",
+        ));
     }
     findings.extend(unapplied.map(|it| FileFinding::warning_of(Hinted::of_line(&it.warning))));
     findings
