@@ -78,7 +78,7 @@ fn machines_that_get_no_boot_answer_are_mentioned() {
         pxe::broadcast(&machine, vec![discover(1), discover(9), discover(9)], Duration::from_millis(100));
         let text = service.status_text();
         text.contains("no boot answer: there is no boot image for x86_64")
-            && text.contains("\n1 unknown machine asked to boot: 02:00:00:00:00:09\n  hint: ")
+            && text.contains("] 1 unknown machine asked to boot: 02:00:00:00:00:09\n  hint: ")
     });
     let log = fs::read_to_string(service.serve_log()).unwrap();
     assert_eq!(log.matches("an unknown machine is trying to boot").count(), 1, "{log}");

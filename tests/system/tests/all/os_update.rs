@@ -61,7 +61,8 @@ fn an_os_update_keeps_all_data_and_a_broken_one_stops_at_the_first_node() {
     register(&cluster, "second", &node_image().unwrap());
     muster.must(&["apply", "--system", "--yes", "--wait"]);
     assert_eq!(versions(&cluster), ["second"; 4]);
-    assert!(!muster.status_text().contains("warning"));
+    // The last node may report that it is ready a moment after the rollout has ended.
+    cluster.wait("no warning is left", || !muster.status_text().contains("warning"));
     assert_eq!(
         muster.must(&["apply", "--system", "--plan"]).matches("it has the newest OS image").count(),
         4

@@ -39,7 +39,9 @@ fn a_cluster_comes_back_after_a_stop_and_after_power_cuts() {
         assert_eq!(unclean_restarts(&cluster), [u32::from(cut); 7]);
     }
     cluster.wait("status counts them", || {
-        cluster.provisioner.status_text().matches("5 unclean restarts this week").count() == 7
+        let text = cluster.provisioner.status_text();
+        let line = text.lines().find(|line| line.contains("5 unclean restarts this week"));
+        line.is_some_and(|line| line.matches("mini-pc-").count() == 7)
     });
     cluster.nothing_went_wrong();
 }
