@@ -65,7 +65,9 @@ fn check_redundancy(status: &ClusterStatus) -> Option<Condition> {
     let quorum = if voters == 0 { wanted } else { voters } / 2 + 1;
     let count = format!("{healthy} of {wanted} servers {} healthy", if healthy == 1 { "is" } else { "are" });
     if healthy < quorum {
-        let condition = ConditionCode::QuorumUnknown.because(format!("{count}, so etcd may have no quorum"));
+        let condition = ConditionCode::QuorumUnknown.because(format!(
+            "etcd's quorum is not confirmed: a healthy member is reported by {healthy} of {wanted} servers"
+        ));
         return Some(condition.with_hint("power on any servers that are off, and wait a minute"));
     }
     let risk = if healthy == quorum { "; another failure stops the cluster" } else { "" };
@@ -216,7 +218,11 @@ mod tests {
             ("ready ready silent", 3, "2 of 3 servers are healthy; another failure stops the cluster"),
             ("ready", 1, "1 of 3 servers is healthy; another failure stops the cluster"),
             ("ready ready ready ready silent", 5, "4 of 5 servers are healthy"),
-            ("degraded silent silent", 0, "0 of 3 servers are healthy, so etcd may have no quorum"),
+            (
+                "degraded silent silent",
+                0,
+                "etcd's quorum is not confirmed: a healthy member is reported by 0 of 3 servers",
+            ),
         ] {
             let found = derive_cluster_conditions(&cluster_of(states, voters));
             assert_eq!(found.most_relevant().map_or("", |it| &it.message), message);

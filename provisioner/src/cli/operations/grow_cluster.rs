@@ -208,9 +208,8 @@ fn describe_progress(server: &MachinePart) -> String {
     let doing = match server.conditions.most_relevant() {
         // It was admitted a moment ago, and has not asked again yet.
         _ if is_unaware && server.is_admitted => "admitted".into(),
-        // The reason for silence counts the seconds, which would print a line for each.
-        Some(reason) if !server.is_silent() => print::state_and_reason(&state, reason),
-        Some(_) | None => state.to_string(),
+        Some(reason) => print::state_and_reason(&state, reason),
+        None => state.to_string(),
     };
     print::clean(&format!("{}: {doing}", server.name))
 }

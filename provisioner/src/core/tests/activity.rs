@@ -113,3 +113,12 @@ fn a_machine_that_is_not_in_the_cluster_cannot_be_removed_drained_or_restarted()
     servers.first_is_well();
     servers.order("w", &ask(NodeAction::Remove)).unwrap();
 }
+
+#[test]
+fn no_replacement_is_advised_before_a_node_could_report_to_a_restarted_provisioner() {
+    let mut world = scene().0.world.restart();
+    world.now.mono_ms = 0;
+    assert!(!world.part("w").conditions.to_lines().concat().contains("replace"));
+    world.pass(31_000);
+    assert!(world.part("w").conditions.to_lines().concat().contains("replace"));
+}

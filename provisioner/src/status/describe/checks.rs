@@ -80,7 +80,12 @@ impl Sources<'_> {
         } else if let Some(message) = silence {
             // A change and a failed boot have their own next steps.
             let needs_hint = part.change.is_none() && found.is_empty();
-            let hint = needs_hint.then(|| self.hint_for_dead_node(now, machine));
+            let hint = needs_hint.then(|| match live {
+                None if now.mono_ms < SILENT_MS => {
+                    "wait half a minute; the provisioner has just started".into()
+                }
+                Some(_) | None => self.hint_for_dead_node(now, machine),
+            });
             found.add(Condition { hint, ..ConditionCode::Silent.because(message) });
         } else if part.state == MachineState::Unseen && found.is_empty() {
             let hint = "power it on, and let it boot from the network";
