@@ -78,7 +78,7 @@ enum Command {
     /// Log in to private container registries
     #[command(subcommand)]
     Registry(registry::RegistryCommand),
-    /// Inspect, stop, start or recover the cluster
+    /// Inspect, grow, stop, start or recover the cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Write a backup of the provisioner to a file
