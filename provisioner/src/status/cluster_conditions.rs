@@ -32,7 +32,7 @@ pub fn find_vip_holders(status: &ClusterStatus) -> Vec<&str> {
 fn is_created(status: &ClusterStatus) -> bool {
     match status.source {
         StatusSource::Lan => servers_of(status).any(|server| server.evidence.k3s.is_some()),
-        StatusSource::Provisioner | StatusSource::Other(_) => status.cluster.state == "up",
+        StatusSource::Provisioner | StatusSource::Other(_) => status.cluster.is_up(),
     }
 }
 

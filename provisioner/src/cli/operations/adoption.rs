@@ -126,7 +126,7 @@ pub(crate) fn install_agent(
         .is_none()
         .then(|| Undeclared::propose(common, client, &ssh, new, args.sandbox))
         .transpose()?;
-    let old_node = declared.filter(|machine| machine.is_admitted && status.cluster.state == "up");
+    let old_node = declared.filter(|machine| machine.is_admitted && status.cluster.is_up());
     let has_fresh_os = old_node.map_or(Ok(false), |node| lacks_key_of(&ssh, node))?;
     if has_fresh_os {
         readopt::plan_removal(client, name, ssh.target())?;

@@ -14,7 +14,7 @@ use crate::api::status::{ClusterStatus, MachinePart, MachineState};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::clock::pause;
 use crate::cli::options::{Common, Output, PlanOptions};
-use crate::cli::terminal::ask::{has_terminal, question};
+use crate::cli::terminal::ask::{confirm_fingerprint, has_terminal, question};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::hardware::describe_discovered;
 use crate::cli::terminal::interrupt::explain_on_interrupt;
@@ -188,7 +188,7 @@ fn ask_open_questions(client: &mut Client, server: &MachinePart) -> Result<(), F
         server.pending.iter().max_by_key(|pending| pending.last_unix_ms).map(|pending| &pending.key);
     if let Some(key) = newest_key.filter(|_| !server.is_admitted && !server.is_removed()) {
         let in_scripts = format!("muster node approve {name} {key}");
-        if !question(&format!("Does the screen of {name} show {key}?"), &in_scripts).explicit_yes_or_no()? {
+        if !confirm_fingerprint(&name, key, &in_scripts)? {
             return Err(declined());
         }
         client.call(routes::APPROVE.at(&name), &Approve { key: key.parse()?, replace: false })?;

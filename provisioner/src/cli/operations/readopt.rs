@@ -6,7 +6,7 @@ use super::node_change::{describe_pod_data, follow_change};
 use crate::api::change::ChangeKind;
 use crate::api::node::{ActOnNode, NodeAction};
 use crate::api::routes;
-use crate::api::status::{ClusterStatus, MachinePart, MachineState};
+use crate::api::status::{ClusterStatus, MachinePart};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::clock::pause;
 use crate::cli::terminal::exit::{Code, Failure};
@@ -21,7 +21,7 @@ const REMOVAL_TIMEOUT_S: u64 = 1800;
 
 /// The adopted nodes that may have got a fresh OS.
 pub(crate) fn silent_adopted_nodes(status: &ClusterStatus) -> Vec<NodeName> {
-    let silent = status.machines.iter().filter(|machine| machine.state == MachineState::Silent);
+    let silent = status.machines.iter().filter(|machine| machine.is_silent());
     silent.filter(|it| it.is_admitted && it.keeps_system).filter_map(|it| it.name.parse().ok()).collect()
 }
 

@@ -11,7 +11,7 @@ use crate::api::apply::{Compare, Edit};
 use crate::api::node::NodeAction;
 use crate::api::reinstall::{DueReinstall, Reinstall, ReinstallPlan, TargetDisk};
 use crate::api::routes;
-use crate::api::status::{ClusterStatus, MachineState};
+use crate::api::status::ClusterStatus;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::options::Common;
 use crate::cli::terminal::exit::{Code, Failure};
@@ -118,7 +118,7 @@ fn query_due_reinstalls(client: &mut Client, text: String) -> Result<Option<Vec<
 
 /// The silent nodes, whose place a discovered machine can take.
 pub(crate) fn replaceable_nodes(status: &ClusterStatus) -> Vec<NodeName> {
-    let silent = status.machines.iter().filter(|machine| machine.state == MachineState::Silent);
+    let silent = status.machines.iter().filter(|machine| machine.is_silent());
     silent.filter(|it| it.is_admitted && !it.keeps_system).filter_map(|it| it.name.parse().ok()).collect()
 }
 

@@ -3,7 +3,9 @@
 use super::exit::{Code, Failure};
 use super::print;
 use dialoguer::Input;
+use muster_protocol::ids::NodeName;
 use nix::sys::termios::{FlushArg, tcflush};
+use std::fmt::Display;
 use std::io::{self, IsTerminal};
 
 pub(crate) fn has_terminal() -> bool {
@@ -76,4 +78,13 @@ impl Question<'_> {
 /// Keys that were pressed before a question appeared must not answer it.
 pub(crate) fn discard_input() -> nix::Result<()> {
     tcflush(io::stdin(), FlushArg::TCIFLUSH)
+}
+
+/// Asks the operator to compare a key with the machine's screen. Enter never trusts one.
+pub(crate) fn confirm_fingerprint(
+    name: &NodeName,
+    key: impl Display,
+    in_scripts: &str,
+) -> Result<bool, Failure> {
+    question(&format!("Does the screen of {name} show {key}?"), in_scripts).explicit_yes_or_no()
 }

@@ -10,7 +10,7 @@ use crate::cli::clients::provisioner::Client;
 use crate::cli::clock::pause;
 use crate::cli::operations::first_install::order_install;
 use crate::cli::operations::progress::{AWAY, status_unless_away};
-use crate::cli::terminal::ask::question;
+use crate::cli::terminal::ask::confirm_fingerprint;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
 use crate::cli::terminal::print;
@@ -160,7 +160,7 @@ impl Up<'_> {
             let hint = format!(
                 "muster node approve {name} {key}; or --admit, which admits every declared machine unchecked"
             );
-            if question(&format!("Does the screen of {name} show {key}?"), &hint).explicit_yes_or_no()? {
+            if confirm_fingerprint(&name, key, &hint)? {
                 client.call(routes::APPROVE.at(&name), &Approve { key: key.parse()?, replace: false })?;
             } else {
                 print::note(&format!(

@@ -9,7 +9,7 @@ use crate::cli::clients::provisioner::Client;
 use crate::cli::operations::node_change::follow_renaming_change;
 use crate::cli::operations::reinstall::{ReinstallOptions, find_due_reinstalls, prepare_reinstall};
 use crate::cli::operations::remove_node::remove_deleted_node;
-use crate::cli::terminal::ask::{has_terminal, question};
+use crate::cli::terminal::ask::{confirm_fingerprint, has_terminal, question};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
 use muster_protocol::ids::NodeName;
@@ -51,9 +51,7 @@ impl Up<'_> {
             heading(&format!("{name} needs a reinstall (muster node reinstall {name})"));
             print::note(&print::clean(why));
             let is_trusted = match key {
-                Some(key) => {
-                    question(&format!("Does the screen of {name} show {key}?"), "").explicit_yes_or_no()?
-                }
+                Some(key) => confirm_fingerprint(name, key, "")?,
                 None => true,
             };
             if is_trusted && let Some(started) = self.offer_reinstall(client, name, *key)? {
