@@ -49,7 +49,8 @@ spec:
           configMap: {name: notify}
         # Without this Secret the pod waits, and `kubectl describe pod` names what is missing.
         - name: webhooks
-          secret: {secretName: alerting-webhooks, defaultMode: 0440}
+          # The mode is 0440. YAML parsers disagree about octal numbers.
+          secret: {secretName: alerting-webhooks, defaultMode: 288}
         # Not a PersistentVolume: with k3s's local-path it would tie the pod to one node, perhaps the dead one.
         - name: state
           emptyDir: {}

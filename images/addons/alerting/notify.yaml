@@ -10,6 +10,11 @@ route:
     - matchers: [alertname="Watchdog"]
       receiver: heartbeat
       repeat_interval: 5m
+    # The message of `muster alerts test`.
+    - matchers: [alertname="MusterTest"]
+      receiver: test
+      group_by: [run]
+      group_wait: 0s
 
 inhibit_rules:
   # A dead node is one message, not three.
@@ -24,6 +29,11 @@ receivers:
       - url_file: /etc/webhooks/heartbeat
         # The end of the Watchdog means that monitoring is dead. It must not count as a sign of life.
         send_resolved: false
+  - name: test
+    slack_configs:
+      - {api_url_file: /etc/webhooks/slack, title: TEST, title_link: '', fallback: TEST, text: &test "Alertmanager posts the cluster's alerts here"}
+    discord_configs:
+      - {webhook_url_file: /etc/webhooks/discord, send_resolved: false, title: TEST, message: *test}
   - name: chat
     slack_configs:
       - api_url_file: /etc/webhooks/slack
@@ -31,9 +41,11 @@ receivers:
         title: &title '{{ if eq .Status "firing" }}{{ .CommonLabels.severity }}{{ else }}resolved{{ end }}: {{ .CommonLabels.alertname }}'
         title_link: ''
         fallback: *title
+        # A summary contains labels, which machines and pods choose. They must not mention or link anything.
         text: &text |-
-          {{ range .Alerts.Firing }}{{ .Annotations.summary }}
-          {{ end }}{{ range .Alerts.Resolved }}Resolved: {{ .Annotations.summary }}
+          {{ define "summary" }}{{ .Annotations.summary | reReplaceAll `[<>@\[\]\\]|:/+|[^ -~]` " " | reReplaceAll `\.(\pL)` "[.]$1" }}{{ end -}}
+          {{ range .Alerts.Firing }}{{ template "summary" . }}
+          {{ end }}{{ range .Alerts.Resolved }}Resolved: {{ template "summary" . }}
           {{ end }}{{ if eq .Status "firing" }}
           {{ .CommonAnnotations.description }}
           What to do: {{ .CommonAnnotations.runbook }}{{ end }}

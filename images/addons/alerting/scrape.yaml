@@ -33,3 +33,15 @@ scrape_configs:
       - {source_labels: [__meta_kubernetes_node_name], target_label: node}
     metric_relabel_configs:
       - {source_labels: [__name__], regex: kubelet_volume_stats_.+|kubelet_running_pods, action: keep}
+
+  # Every container with `vllm` in its name or image: at its declared ports, or else at vLLM's default port.
+  - job_name: vllm
+    kubernetes_sd_configs:
+      - role: pod
+    relabel_configs:
+      - source_labels: [__meta_kubernetes_pod_phase, __meta_kubernetes_pod_container_init, __meta_kubernetes_pod_container_name, __meta_kubernetes_pod_container_image]
+        regex: Running;false;.*vllm.*
+        action: keep
+      - {source_labels: [__address__], regex: "([^:]+)", target_label: __address__, replacement: "$1:8000"}
+      - {source_labels: [__meta_kubernetes_namespace], target_label: namespace}
+      - {source_labels: [__meta_kubernetes_pod_name], target_label: pod}

@@ -28,8 +28,15 @@ class Config(unittest.TestCase):
         self.assertEqual(json.loads(found["data"]["muster-dashboard.json"])["uid"], "muster")
 
     def test_pods_are_pinned_small_and_without_rights(self):
-        pods = [o["spec"]["template"]["spec"] for o in rendered() if o["kind"] == "Deployment"]
-        self.assertEqual(len(pods), 2)
+        objects = rendered()
+        # Only `muster alerts enable` installs these two.
+        for name in "victoria-metrics", "kube-state-metrics":
+            objects += yaml.safe_load_all((table.ADDON / f"{name}.yaml").read_text())
+        pods = [o["spec"]["template"]["spec"] for o in objects if o["kind"] == "Deployment"]
+        self.assertEqual(len(pods), 4)
+        chart = yaml.safe_load((table.ADDON / "kube-state-metrics.values.yaml").read_text())
+        for pod in [*pods, chart]:
+            self.assertEqual([toleration["tolerationSeconds"] for toleration in pod["tolerations"]], [30, 30])
         for pod in pods:
             [container] = pod["containers"]
             with self.subTest(container["name"]):

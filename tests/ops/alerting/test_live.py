@@ -172,6 +172,14 @@ class Live(unittest.TestCase):
         self.assertEqual(self.next_message(SLACK)["attachments"][0]["title"], "warning: Test")
         self.until(lambda: f"open {self.folder}/discord: no such file" in self.log(), "Alertmanager's log names the missing address")
 
+    def test_a_label_cannot_mention_or_link_anything(self):
+        self.start_alertmanager(slack=SLACK, discord=DISCORD)
+        alerts = [{"labels": {"alertname": "Test"}, "annotations": {"summary": "<!channel> @here [a](https://b.test) 1.5"}}]
+        request = urllib.request.Request(f"{self.alerts}/api/v2/alerts", json.dumps(alerts).encode(), {"Content-Type": "application/json"})
+        urllib.request.urlopen(request).close()
+        for text in self.next_message(SLACK)["attachments"][0]["text"], self.next_message(DISCORD)["embeds"][0]["description"]:
+            self.assertEqual(text.splitlines()[0].split(), ["!channel", "here", "a", "(https", "b[.]test)", "1.5"])
+
     def assert_both(self, title, text, slack_color, discord_color):
         [attachment] = self.next_message(SLACK)["attachments"]
         self.assertEqual([attachment[key].strip() for key in ("title", "fallback", "text", "color")], [title, title, text, slack_color])
