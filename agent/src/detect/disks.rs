@@ -2,7 +2,7 @@
 //! md and optical devices and the boot areas of eMMC.
 
 use super::bus_path::read_bus_path;
-use super::text;
+use super::{text, usb_disk};
 use muster_protocol::inventory::{Bus, Disk, DiskId};
 use std::path::Path;
 
@@ -42,6 +42,9 @@ fn disk(root: &Path, name: String, folder: &Path) -> Disk {
     let block = text::number(folder.join("queue/logical_block_size"));
     let bus = bus(&name, folder);
     let mut id = DiskId { wwn: wwn(folder), serial: serial(folder), path: None, size_bytes };
+    if !id.has_number() && bus == Bus::Usb {
+        id.serial = usb_disk::read_enclosure_serial(folder).filter(|serial| is_real_serial(serial));
+    }
     if !id.has_number() {
         id.path = read_bus_path(root, folder);
     }
@@ -85,8 +88,12 @@ fn serial(folder: &Path) -> Option<String> {
     let said = text::attribute(folder.join("serial"))
         .or_else(|| text::attribute(folder.join("device/serial")))
         .or_else(|| vital_product_data(&text::bytes(folder.join("device/vpd_pg80"))?))?;
-    // USB bridges and cheap drives without a serial number return only zeros.
-    said.bytes().any(|c| c.is_ascii_alphanumeric() && c != b'0').then_some(said)
+    is_real_serial(&said).then_some(said)
+}
+
+/// USB bridges and cheap drives without a serial number return only zeros.
+fn is_real_serial(serial: &str) -> bool {
+    serial.bytes().any(|c| c.is_ascii_alphanumeric() && c != b'0')
 }
 
 /// The serial number in SCSI page 0x80:

@@ -21,6 +21,8 @@ pub mod nics;
 pub(crate) mod pci;
 /// Reads and cleans text from sysfs.
 pub(crate) mod text;
+/// The serial numbers of USB disks.
+pub(crate) mod usb_disk;
 
 /// The status of a machine of which only the hardware is known.
 pub(crate) mod status;

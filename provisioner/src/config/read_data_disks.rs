@@ -6,7 +6,7 @@ use super::wire;
 use muster_protocol::data_disk::{DataDisk, DiskName, overlap, real_path};
 use toml::Spanned;
 
-/// Fills in the data disks. A disk is compared with those of all machines, because disks get moved.
+/// Fills in the data disks. A disk is compared with the system disks of all machines, because disks get moved.
 pub(super) fn add(reader: &mut Reader<'_>, written: &[wire::Machine], machines: &mut [MachineConfig]) {
     for machine in written {
         let owner = machine.name.get_ref();
@@ -20,7 +20,8 @@ pub(super) fn add(reader: &mut Reader<'_>, written: &[wire::Machine], machines: 
                 );
                 break;
             }
-            let (disk, mount) = (name(reader, entry, machines), mount(reader, entry, &machines[at]));
+            let disk = name(reader, entry, &machines[at], machines);
+            let mount = mount(reader, entry, &machines[at]);
             machines[at].data_disks.extend(disk.zip(mount).map(|(disk, mount)| DataDisk { disk, mount }));
         }
     }
@@ -29,6 +30,7 @@ pub(super) fn add(reader: &mut Reader<'_>, written: &[wire::Machine], machines: 
 fn name(
     reader: &mut Reader<'_>,
     entry: &Spanned<wire::DataDisk>,
+    owner: &MachineConfig,
     machines: &[MachineConfig],
 ) -> Option<DiskName> {
     const WHERE: &str = "muster plan shows the disks; so does lsblk -o NAME,SERIAL,WWN on the machine";
@@ -47,7 +49,8 @@ fn name(
         return None;
     }
     for MachineConfig { name: other, disk, data_disks, .. } in machines {
-        if data_disks.iter().any(|data| data.disk.resembles(number)) {
+        // USB enclosures of one model often share a serial number, so different machines may name the same one.
+        if *other == owner.name && data_disks.iter().any(|data| data.disk.resembles(number)) {
             let what = format!("`{number}` is already a data disk of `{other}`");
             reader.fault(text, what, "name each disk once; virtual disks need different serial numbers");
             return None;
@@ -99,6 +102,7 @@ mod tests {
             parse("t", &good).unwrap().data_disks().iter().map(ToString::to_string).collect();
         assert_eq!(read, ["serial:A-1 at /mnt/a", "wwn:eui.0025 at /var/lib/longhorn"]);
         let second = |keys: &str| format!("{good}{keys}\n");
+        parse("t", &second("os = 'muster'\ndata_disks = [{ serial = 'A-1', mount = '/mnt/a' }]")).unwrap();
         for (text, expected) in [
             (with("{ mount = '/mnt/b' }"), "either `serial` or `wwn`"),
             (with("{ serial = 'B', wwn = 'B', mount = '/mnt/b' }"), "either `serial` or `wwn`"),
@@ -114,10 +118,6 @@ mod tests {
             (with("{ serial = 'B', mount = '/data' }"), "read-only"),
             (with("{ serial = 'B', mount = '/var/lib/rancher' }"), "its own state"),
             (second("data_disks = [{ serial = 'B', mount = '/mnt/a' }]"), "/etc/fstab"),
-            (
-                second("os = 'muster'\ndata_disks = [{ serial = 'A-1', mount = '/mnt/a' }]"),
-                "already a data disk of `one`",
-            ),
             (second("os = 'muster'\ndisk = 'wwn:0x0025'"), "`disk` that `two` is installed on"),
         ] {
             let said = parse("t", &text).unwrap_err().to_string();

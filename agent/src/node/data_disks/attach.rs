@@ -17,10 +17,13 @@ use std::path::{Path, PathBuf};
 pub(super) fn attach(root: &Root, disk: &Disk, mount_point: &File) -> Result<(), Fault> {
     let path = root.path("/dev").join(&disk.name);
     let device = find_stable_path(root, &path);
+    let is_same_disk = |found: &Disk| {
+        found == disk || detect::usb_disk::with_udev_numbers(root.as_path(), found).as_ref() == Some(disk)
+    };
     let open = |how: fn(&Path, u32) -> io::Result<BlockDevice>| {
         let opened = how(&path, disk.logical_block_bytes)?;
         // The kernel may have given its name to another disk since it was chosen.
-        match detect::disks::read(root.as_path()).contains(disk) {
+        match detect::disks::read(root.as_path()).iter().any(is_same_disk) {
             true => Ok(opened),
             false => Err(io::Error::other("the disk has disappeared")),
         }

@@ -22,7 +22,7 @@ use crate::state::{Root, StateError};
 use fault::Fault;
 use mount_point::Mount;
 use muster_protocol::condition::{ConditionCode, Conditions};
-use muster_protocol::data_disk::{DataDisk, real_path};
+use muster_protocol::data_disk::{DataDisk, declared_as, real_path};
 use muster_protocol::hint::in_one_line;
 use muster_protocol::inventory::{Disk, DiskId};
 use muster_protocol::manifest::Manifest;
@@ -72,7 +72,7 @@ impl DataDisks {
         running_ms: u64,
     ) -> DataDisksSeen {
         let (declared, mut seen) = (&manifest.data_disks, DataDisksSeen::default());
-        let disks = if declared.is_empty() { Vec::new() } else { detect::disks::read(root.as_path()) };
+        let disks = if declared.is_empty() { Vec::new() } else { read_disks(root, declared) };
         for (at, data) in declared.iter().enumerate() {
             let disk = find(data, &declared[..at], &disks, system);
             let fault = match look(root, data, disk) {
@@ -146,6 +146,18 @@ impl DataDisksSeen {
 pub(crate) fn unprotected<'a>(root: &Root, manifest: &'a Manifest) -> Option<&'a str> {
     let mut mounts = manifest.data_disks.iter().map(|data| data.mount.as_str());
     mounts.find(|mount| !real_path(mount).is_ok_and(|real| mount_point::is_protected(root, &real)))
+}
+
+/// The machine's disks. The kernel and udev can have different numbers for a USB disk, so it gets those that are declared.
+fn read_disks(root: &Root, declared: &[DataDisk]) -> Vec<Disk> {
+    let is_declared = |disk: &Disk| declared_as(declared, &disk.id).is_some();
+    let mut disks = detect::disks::read(root.as_path());
+    for disk in disks.iter_mut().filter(|disk| !is_declared(disk)) {
+        if let Some(named) = detect::usb_disk::with_udev_numbers(root.as_path(), disk).filter(is_declared) {
+            *disk = named;
+        }
+    }
+    disks
 }
 
 /// The disk that an entry names. `earlier` are the entries before it.
