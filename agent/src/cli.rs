@@ -36,6 +36,7 @@ usage: muster-agent COMMAND
 Run by systemd or keepalived:
   node                  run the node service
   k3s-gate              configure k3s, or exit with 1 if it must not start
+  k3s-handover          pass etcd's leadership and the virtual IP on
   vip-check ADDRESS     check whether this server may hold the API's virtual IP
 
 For tests, `adopt`, `leave`, `recover`, `node`, `k3s-gate` and `status` accept
@@ -55,6 +56,7 @@ pub enum Command {
     Recover(recover::RecoverOptions),
     Node(ServiceOptions),
     K3sGate { root: Root },
+    K3sHandover { root: Root },
     VipCheck { root: Root, vip: Ipv4Addr },
     Status { root: Root },
     Version,
@@ -111,6 +113,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, l
         })),
         Some("node") => Ok(Command::Node(ServiceOptions { root: node_root(root), boot, provisioner })),
         Some("k3s-gate") => Ok(Command::K3sGate { root: node_root(root) }),
+        Some("k3s-handover") => Ok(Command::K3sHandover { root: node_root(root) }),
         Some("vip-check") => {
             Ok(Command::VipCheck { root: node_root(root), vip: vip.ok_or("missing ADDRESS")? })
         }

@@ -55,6 +55,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Recover(options) => gate::recover::recover(&options)?,
         Command::Node(options) => block_on(adopt::run_service(options))?,
         Command::K3sGate { root } => block_on(gate::run_once(&root))?,
+        Command::K3sHandover { root } => block_on(muster_agent::node::handover::hand_over(&root))?,
         Command::VipCheck { root, vip } => block_on(muster_agent::node::vip::check(&root, vip))?,
         Command::Status { root } => print!("{}", cli::last_status(&root)?),
         Command::Version => println!("muster-agent {}", env!("CARGO_PKG_VERSION")),

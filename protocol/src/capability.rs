@@ -42,6 +42,8 @@ capabilities! {
     Journal = "journal",
     /// Replaces its own install with one under another name.
     Rename = "rename",
+    /// Shortens the timers of etcd, keepalived and Kubernetes.
+    FastFailover = "fast-failover",
 }
 
 /// The capabilities of one agent. Reading drops those that only a newer release knows.

@@ -64,6 +64,9 @@ pub struct K3s {
     /// The servers move the address of [`Registration::Vip`] between them.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub move_vip: bool,
+    /// etcd, keepalived and Kubernetes get shorter timers than k3s's.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub fast_failover: bool,
     /// Settings that must be equal on all servers (k3s's CriticalControlArgs and `[k3s.extra]`), with their values.
     pub shared: Vec<(String, Vec<String>)>,
     /// Describes the stand-in that runs instead of k3s. Shown wherever the version is shown.

@@ -24,7 +24,7 @@ pub const STEADY_MS: u64 = 30_000;
 pub enum SettingsGroup {
     /// Sysctls, modules and name servers. They take effect at once.
     Host,
-    /// k3s's options, files and registration address. They take effect when k3s starts.
+    /// k3s's options, files, timers and registration address. They take effect when k3s starts.
     K3s,
     /// The node's address, gateway and NICs. They take effect at boot.
     Address,
@@ -52,6 +52,8 @@ pub struct StagedSettings {
     #[serde(with = "pairs")]
     pub files: BTreeMap<String, String>,
     pub registration: Registration,
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub fast_failover: bool,
     pub address: Option<Cidr>,
     pub gateway: Option<Ipv4Addr>,
     pub macs: Vec<Mac>,
@@ -68,6 +70,7 @@ impl StagedSettings {
             dependent_options: settings.k3s,
             files: settings.files,
             registration: k3s.registration,
+            fast_failover: k3s.fast_failover,
             address: network.address,
             gateway: network.gateway,
             macs: network.macs,
@@ -82,6 +85,7 @@ impl StagedSettings {
         manifest.settings.k3s = self.dependent_options;
         manifest.settings.files = self.files;
         manifest.k3s.registration = self.registration;
+        manifest.k3s.fast_failover = self.fast_failover;
         manifest.network.address = self.address;
         manifest.network.gateway = self.gateway;
         manifest.network.macs = self.macs;
@@ -100,6 +104,7 @@ impl StagedSettings {
                 self.dependent_options = from.dependent_options;
                 self.files = from.files;
                 self.registration = from.registration;
+                self.fast_failover = from.fast_failover;
             }
             SettingsGroup::Address => {
                 self.address = from.address;
@@ -171,6 +176,9 @@ impl StagedSettings {
                     Registration::Vip(address) => vec![address.to_string()],
                 };
                 add("`registration`".into(), &registration);
+                if self.fast_failover {
+                    add("`fast_failover`".into(), &[]);
+                }
             }
             SettingsGroup::Address => {
                 add("`address`".into(), &texts(self.address.as_slice()));

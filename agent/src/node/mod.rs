@@ -10,6 +10,8 @@ pub mod run;
 pub(crate) mod adopted;
 /// Mounts the data disks.
 pub(crate) mod data_disks;
+/// Passes etcd's leadership and the virtual IP on before k3s stops.
+pub mod handover;
 /// k3s's files, tokens and unit, and the gate.
 pub mod k3s;
 /// Installs Kata Containers.

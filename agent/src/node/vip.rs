@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use muster_protocol::ids::Role;
 use muster_protocol::manifest::Manifest;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 const UNIT: &str = "muster-vip.service";
 const CONFIG: &str = "/run/muster/keepalived.conf";
@@ -73,6 +74,19 @@ impl Keepalived {
     }
 }
 
+/// Offers the address to the other servers, and waits until it is gone. A stopping keepalived tells them to take over, and
+/// a new one needs seconds before it would take the address.
+pub(crate) async fn release(root: &Root, manifest: &Manifest) -> anyhow::Result<()> {
+    if root.exists(CONFIG) {
+        // During a shutdown systemd refuses this, and stops keepalived itself.
+        units::restart(UNIT).await?;
+        while is_held(manifest) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+    Ok(())
+}
+
 /// Whether this server has the address now.
 pub(crate) fn is_held(manifest: &Manifest) -> bool {
     manifest.role == Role::Server && manifest.k3s.moved_vip().and_then(port_with).is_some()
@@ -92,6 +106,11 @@ fn config(manifest: &Manifest, vip: Ipv4Addr, port: &OwnPort) -> String {
             own.address
         ),
     };
+    // A higher priority takes over sooner. With equal ones, all other servers would take the address at once.
+    let earlier_servers = manifest.k3s.servers.iter().take_while(|(_, address)| *address != own.address);
+    let priority = 250 - 40 * earlier_servers.count().min(6);
+    // No server passes the check during an etcd election. Three checks outlast one with the short timers.
+    let (advert_seconds, failed_checks) = if manifest.k3s.fast_failover { ("0.5", 3) } else { ("1", 2) };
     format!(
         "# Written by muster-agent.
 global_defs {{
@@ -104,7 +123,7 @@ vrrp_script api {{
     script \"/run/muster/bin/muster-agent vip-check {vip}\"
     interval 1
     timeout 3
-    fall 2
+    fall {failed_checks}
     rise 2
     init_fail
 }}
@@ -113,7 +132,8 @@ vrrp_instance api {{
     nopreempt
     interface {name}
     virtual_router_id {}
-    advert_int 1
+    priority {priority}
+    advert_int {advert_seconds}
 {unicast}    virtual_ipaddress {{
         {vip}/{}
     }}

@@ -98,6 +98,7 @@ impl Cluster {
                 servers: (1..=3).map(|n| (Self::name(n), Self::address(n))).collect(),
                 registration: Registration::Hosts,
                 move_vip: false,
+                fast_failover: false,
                 shared: vec![("disable".into(), vec!["traefik".into()])],
                 stand_in: None,
                 // These files are no programs.

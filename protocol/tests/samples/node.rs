@@ -45,6 +45,7 @@ pub(crate) fn manifest() -> Manifest {
             servers: vec![(name("mini-pc-1"), [10, 77, 0, 11].into())],
             registration: Registration::Hosts,
             move_vip: false,
+            fast_failover: false,
             shared: vec![("disable".into(), vec!["traefik".into()])],
             stand_in: Some("k3s is a stand-in".into()),
             any_version: false,

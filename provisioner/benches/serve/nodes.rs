@@ -80,6 +80,7 @@ fn manifest(n: u8) -> Manifest {
             servers: vec![(name(0), address(0))],
             registration: Registration::Hosts,
             move_vip: false,
+            fast_failover: false,
             shared: vec![],
             stand_in: None,
             any_version: false,

@@ -85,7 +85,8 @@ impl Edit {
     }
 
     fn restarts_k3s(&self) -> bool {
-        ["k3s.extra", "k3s.files", "k3s.registration", "free_memory"].contains(&self.key.as_str())
+        ["k3s.extra", "k3s.files", "k3s.registration", "k3s.fast_failover", "free_memory"]
+            .contains(&self.key.as_str())
     }
 
     pub fn when_words(&self) -> &'static str {

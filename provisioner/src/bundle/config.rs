@@ -9,7 +9,7 @@ const HARMLESS: &[(&str, &[&str])] = &[
     ("provisioner", &["interface", "dhcp", "user", "api_port", "clock"]),
     ("network", &["gateway", "dns", "ntp"]),
     ("node", &["sysctls", "modules"]),
-    ("k3s", &["version", "registration", "move_vip"]),
+    ("k3s", &["version", "registration", "move_vip", "fast_failover"]),
     ("kata", &["version", "require"]),
     ("hardware", &["class", "vendor", "product"]),
     (

@@ -115,6 +115,7 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
     let (was, is) = (registration(&old.k3s.registration), registration(&k3s.registration));
     found.value("k3s.registration", &was, &is, When::K3sStart);
     found.value("k3s.move_vip", &old.k3s.move_vip, &k3s.move_vip, When::Now);
+    found.value("k3s.fast_failover", &old.k3s.fast_failover, &k3s.fast_failover, When::K3sStart);
     found.value("k3s.workers_at_once", &old.k3s.workers_at_once, &k3s.workers_at_once, When::Now);
     let extra = |(key, values): &(String, Vec<String>)| setting(key, values);
     found.list("k3s.extra", &old.k3s.extra, &k3s.extra, extra, When::K3sStart);

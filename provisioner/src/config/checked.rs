@@ -213,6 +213,7 @@ pub struct K3sConfig {
     pub registration: Registration,
     /// The servers move the address of `registration` between them.
     pub move_vip: bool,
+    pub fast_failover: bool,
     pub workers_at_once: usize,
     /// Other settings of k3s, each with its values, sorted by key.
     pub extra: Vec<(String, Vec<String>)>,
@@ -221,6 +222,17 @@ pub struct K3sConfig {
 }
 
 impl K3sConfig {
+    /// Whether the version is this one, such as `[1, 32]`, or a later one.
+    pub fn is_at_least(&self, oldest: &[u32]) -> bool {
+        let core = self.version.trim_start_matches('v').split(['-', '+']).next().unwrap_or_default();
+        core.split('.').filter_map(|part| part.parse::<u32>().ok()).ge(oldest.iter().copied())
+    }
+
+    /// Older versions ignore the file that makes a kubelet report more often, so healthy nodes would count as dead.
+    pub fn supports_fast_failover(&self) -> bool {
+        self.is_at_least(&[1, 32])
+    }
+
     /// The virtual address, if the servers move it themselves.
     pub fn moved_vip(&self) -> Option<Ipv4Addr> {
         self.registration.vip().filter(|_| self.move_vip)

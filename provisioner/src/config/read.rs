@@ -40,9 +40,18 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
     read_network::resolvable(reader, file, &network, &machines);
     if let Some(k3s) = &k3s {
         read_needs::check(reader, &file.k3s, k3s, &machines);
+        if let Some(key) =
+            file.k3s.fast_failover.as_ref().filter(|_| k3s.fast_failover && !k3s.supports_fast_failover())
+        {
+            reader.fault(
+                key,
+                "`fast_failover` needs k3s v1.32 or newer",
+                "remove the key until you have upgraded",
+            );
+        }
     }
     let needs_template = kata.is_some() && machines.iter().any(|machine| machine.sandbox);
-    if k3s.is_some() && needs_template && !has_containerd_2(file.k3s.version.get_ref()) {
+    if needs_template && k3s.as_ref().is_some_and(|k3s| !has_containerd_2(k3s)) {
         reader.cannot_work(
             &file.k3s.version,
             ("k3s.version", file.k3s.version.get_ref()),
@@ -154,6 +163,7 @@ fn k3s(reader: &mut Reader<'_>, written: &wire::K3s) -> Option<K3sConfig> {
         version: version.clone(),
         registration,
         move_vip,
+        fast_failover: written.fast_failover.as_ref().is_some_and(|on| *on.get_ref()),
         workers_at_once: at_once.into(),
         extra,
         files: read_node::files(reader, &written.files),
@@ -174,11 +184,8 @@ fn k3s_version(text: &str) -> bool {
 }
 
 /// As of February 2025. Older ones read another template for containerd (k3s docs: Advanced options).
-fn has_containerd_2(k3s_version: &str) -> bool {
-    let core = k3s_version.trim_start_matches('v').split(['-', '+']).next().unwrap_or_default();
-    let release: Vec<u32> = core.split('.').filter_map(|part| part.parse().ok()).collect();
-    let since = |other: &[u32]| *release >= *other;
-    since(&[1, 32, 2]) || since(&[1, 31, 6]) && !since(&[1, 32])
+fn has_containerd_2(k3s: &K3sConfig) -> bool {
+    k3s.is_at_least(&[1, 32, 2]) || k3s.is_at_least(&[1, 31, 6]) && !k3s.is_at_least(&[1, 32])
 }
 
 fn registration(reader: &mut Reader<'_>, text: &Spanned<String>) -> Option<Registration> {

@@ -67,6 +67,7 @@ pub struct K3s {
     pub version: Text,
     pub registration: Option<Text>,
     pub move_vip: Option<Spanned<bool>>,
+    pub fast_failover: Option<Spanned<bool>>,
     pub workers_at_once: Option<Spanned<u16>>,
     #[serde(default)]
     pub extra: BTreeMap<String, Spanned<toml::Value>>,

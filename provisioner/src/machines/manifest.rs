@@ -97,6 +97,7 @@ pub fn manifest(
             registration: staged.registration,
             // The system of an adopted machine is its owner's.
             move_vip: config.k3s.move_vip && !row.adopted,
+            fast_failover: staged.fast_failover,
             shared: staged.shared_options,
             stand_in: k3s.stand_in,
             any_version: k3s.any_version,

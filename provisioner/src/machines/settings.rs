@@ -41,6 +41,7 @@ pub(super) fn declared_settings(
         shared_options,
         files,
         registration: config.k3s.registration.clone(),
+        fast_failover: config.k3s.fast_failover,
         address: machine.address,
         gateway: config.network.gateway,
         macs: machine.macs.clone(),
@@ -113,9 +114,25 @@ pub fn withhold(shared: &mut Options) -> Options {
 
 /// A warning for `muster status` if this node's agent is too old for something in `cluster.toml`.
 pub fn ignored(config: &Config, machine: &MachineConfig, status: &Status) -> Option<String> {
-    if !status.is_of_a_node() || status.supports(Capability::NodeSettings) {
+    if !status.is_of_a_node() {
         return None;
     }
+    let mut names = Vec::new();
+    if !status.supports(Capability::NodeSettings) {
+        names = name_node_settings(config, machine, status);
+    }
+    if config.k3s.fast_failover && !status.supports(Capability::FastFailover) {
+        names.push("`fast_failover`".into());
+    }
+    let hint = match status.adopted {
+        true => format!("muster adopt {} --ssh USER@HOST", machine.name),
+        false => "muster image build, then muster apply --system".into(),
+    };
+    (!names.is_empty()).then(|| format!("its agent is too old to apply {} (hint: {hint})", names.join(", ")))
+}
+
+/// The settings of this machine that need [`Capability::NodeSettings`].
+fn name_node_settings(config: &Config, machine: &MachineConfig, status: &Status) -> Vec<String> {
     let Settings { sysctls, modules, ntp_names, files, k3s: _ } = settings(config, machine);
     let lacking = [
         (!sysctls.is_empty(), "`sysctls`"),
@@ -129,9 +146,5 @@ pub fn ignored(config: &Config, machine: &MachineConfig, status: &Status) -> Opt
     let linked = linked_directories(&config.k3s.extra).into_iter().filter(|_| !status.adopted);
     let options = withheld.iter().map(|(key, _)| plain(key)).chain(linked.map(|(key, _)| key));
     names.extend(options.map(|key| format!("`{key}`")));
-    let hint = match status.adopted {
-        true => format!("muster adopt {} --ssh USER@HOST", machine.name),
-        false => "muster image build, then muster apply --system".into(),
-    };
-    (!names.is_empty()).then(|| format!("its agent is too old to apply {} (hint: {hint})", names.join(", ")))
+    names
 }

@@ -19,6 +19,8 @@ pub(crate) const UNIT_DIGESTS: &[&str] = &[
     "5f90e8f79e468bf7f6abb5f61e388f125aabbc40fd1b2e308c90324cf9cc56ab",
     "96a9be7f7e747dd0f801ca38ad60b46a3fe38a5ecd7d2b75d1efb041afa3ebc7",
     "96eeec63520dfe31990feb869aa60613e6f9fabf2f1876407e01dc44d6727619",
+    "aaf38f1c74c7d97420e4f02d9bd16722492dcccec89e72c6b7ccdef98c7cb5f3",
+    "68a95536f94dceb498869f61b8c1f368ac1f8dcf2f3d0d597fff29069695d3d5",
 ];
 /// What `systemctl enable` would make.
 pub(crate) const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/muster-agent.service";

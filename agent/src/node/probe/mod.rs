@@ -235,6 +235,28 @@ impl Prober {
         self.etcd(path, json, true).await
     }
 
+    /// The members that are connected to ours at this moment. Empty unless ours is the leader.
+    pub async fn list_connected_followers(&self) -> anyhow::Result<Vec<EtcdMember>> {
+        let status = self.etcd("/v3/maintenance/status", "{}", false).await?;
+        if parse::etcd_status(&status.body).is_none_or(|status| status.leader != Some(status.member_id)) {
+            return Ok(Vec::new());
+        }
+        let metrics = Ask::get(loopback(METRICS), "/metrics").plain().await?;
+        let connected = parse::active_peers(&String::from_utf8_lossy(&metrics.body));
+        let list = self.etcd("/v3/cluster/member/list", "{}", false).await?;
+        let mut members = parse::db_info(list.status, &list.body)?;
+        members.retain(|member| connected.contains(&member.id));
+        Ok(members)
+    }
+
+    /// Passes etcd's leadership from our member to another one.
+    pub async fn move_leader(&self, to: u64) -> anyhow::Result<()> {
+        let request = format!("{{\"targetID\":\"{to}\"}}");
+        let answer = self.gateway("/v3/maintenance/transfer-leadership", &request).await.context("etcd")?;
+        ensure!(answer.status == 200, "etcd: {}", parse::refusal(answer.status, &answer.body));
+        Ok(())
+    }
+
     /// Sends a request to etcd's JSON gateway, with etcd's client certificate.
     async fn etcd(&self, path: &str, json: &str, changes: bool) -> anyhow::Result<Response> {
         let client = self.client(ETCD).ok_or(TlsSetupError::Pem)?;

@@ -73,6 +73,7 @@ impl World {
                 servers,
                 registration,
                 move_vip,
+                fast_failover,
                 shared,
                 stand_in: _,
                 any_version: _,
@@ -89,6 +90,7 @@ impl World {
             add(name, "order of servers", servers);
             add(name, "k3s.registration", registration);
             add(name, "k3s.move_vip", move_vip);
+            add(name, "k3s.fast_failover", fast_failover);
             add(name, "k3s.extra", shared);
             add(name, "kata.require", &kata.as_ref().map(|kata| kata.require));
             add(name, "kata.settings", &kata.as_ref().map(|kata| &kata.settings));
@@ -145,6 +147,7 @@ const EDITS: &[(&str, &str, &str)] = &[
     ("an option of k3s", "[kata]", "extra = { disable = [\"traefik\"] }\n[kata]"),
     ("another way to the servers", "[kata]", "registration = \"dns:k3s.lan\"\n[kata]"),
     ("a virtual address", "dns:k3s.lan", "vip:10.77.0.10"),
+    ("shorter timers", "[kata]", "fast_failover = true\n[kata]"),
     ("which the servers move", "[kata]", "move_vip = true\n[kata]"),
     ("what Kata needs", "require = \"files\"", "require = \"kvm\""),
     (

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 /// On a server, the API server's own port. On a worker, that of the load balancer.
 pub const API_PORT: u16 = 6444;
+/// On a worker, the port that leads to the API servers themselves. The stand-in in front of them speaks only HTTP/1.1.
+pub const HTTP2_PORT: u16 = 6445;
 pub const SOCKET: &str = "/run/k3s/containerd/containerd.sock";
 const POD_CIDR: &str = "10.42.0.0/16";
 const SERVICE_CIDR: &str = "10.43.0.0/16";
@@ -44,6 +46,8 @@ pub struct Options {
     /// As k3s writes it: `v1.34.3+k3s1`.
     pub release: String,
     pub host: Host,
+    /// Where this node's programs reach the API: [`API_PORT`] or [`HTTP2_PORT`].
+    pub api_port: u16,
     /// The directory of `scripts/kubernetes.sh`.
     pub bundle: PathBuf,
 }
@@ -52,6 +56,11 @@ impl Options {
     /// The directory for configuration files.
     pub fn run(&self) -> PathBuf {
         self.paths.rooted("/run/k3s/standin")
+    }
+
+    /// The directory whose files change the kubelet's configuration, as in k3s 1.32 and later.
+    pub fn kubelet_drop_ins(&self) -> PathBuf {
+        self.paths.agent().join("etc/kubelet.conf.d")
     }
 
     /// Our own options, then those of `PROGRAM-arg` in config.yaml, which win.
@@ -78,6 +87,7 @@ impl Options {
                 format!("version={release}"),
                 format!("kubeconfig={run}/kubelet.kubeconfig"),
                 format!("config={run}/kubelet.json"),
+                format!("config-dir={}", self.kubelet_drop_ins().display()),
                 format!("hostname-override={node}"),
                 format!("node-ip={ip}"),
                 format!("node-labels={}", settings.node_label.join(",")),
@@ -153,7 +163,8 @@ impl Options {
     /// The configuration files, by their paths below [`Self::run`].
     pub fn files(&self) -> Vec<(&'static str, String)> {
         let (agent, tls) = (self.paths.agent(), self.paths.tls());
-        let client = |stem: PathBuf| kubeconfig(&agent.join("server-ca.crt"), &stem).to_string();
+        let client =
+            |stem: PathBuf| kubeconfig(self.api_port, &agent.join("server-ca.crt"), &stem).to_string();
         vec![
             ("admin.kubeconfig", client(tls.join("client-admin"))),
             ("kubelet.kubeconfig", client(agent.join("client-kubelet"))),
@@ -260,8 +271,8 @@ NoNewKeyring = {is_container}
     }
 }
 
-fn kubeconfig(ca: &Path, stem: &Path) -> Value {
-    let cluster = json!({"server": format!("https://127.0.0.1:{API_PORT}"), "certificate-authority": ca});
+fn kubeconfig(port: u16, ca: &Path, stem: &Path) -> Value {
+    let cluster = json!({"server": format!("https://127.0.0.1:{port}"), "certificate-authority": ca});
     let user =
         json!({"client-certificate": stem.with_extension("crt"), "client-key": stem.with_extension("key")});
     json!({
@@ -285,6 +296,7 @@ mod tests {
             node: "mini-pc-1".into(),
             ip: "10.77.0.11".into(),
             release: "v1.34.3+k3s1".into(),
+            api_port: API_PORT,
             host,
             bundle: "/bundle".into(),
         }

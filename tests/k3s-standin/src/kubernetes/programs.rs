@@ -1,12 +1,10 @@
 //! Finds, starts and watches the programs of Kubernetes. If one ends, the stand-in ends, as k3s does.
 
-use crate::base::child;
-use crate::base::log;
 use crate::base::paths::{Paths, write};
 use crate::base::settings::Settings;
-use crate::base::{unpack, version};
+use crate::base::{child, log, unpack, version};
 use crate::kubernetes::host::Host;
-use crate::kubernetes::options::{Options, Program, SOCKET};
+use crate::kubernetes::options::{API_PORT, HTTP2_PORT, Options, Program, SOCKET};
 use crate::kubernetes::routes;
 use crate::server::state::End;
 use anyhow::{Context, ensure};
@@ -27,6 +25,11 @@ const SHIM: &str = "containerd-shim-runc-v2";
 pub fn bundle() -> Option<PathBuf> {
     let beside = version::exe_dir().map(|directory| directory.join("kubernetes"));
     [MOUNTED.into()].into_iter().chain(beside).find(|directory: &PathBuf| directory.is_dir())
+}
+
+/// Whether this worker relies on HTTP/2's pings to notice a dead server.
+pub fn needs_http2() -> bool {
+    std::env::var_os("HTTP2_PING_TIMEOUT_SECONDS").is_some()
 }
 
 /// `v1.34.3+k3s1` runs the programs in `v1.34.3`.
@@ -73,12 +76,14 @@ impl Kubernetes {
             ip: ip.to_owned(),
             release: release.to_owned(),
             host: Host::detect(),
+            api_port: if needs_http2() { HTTP2_PORT } else { API_PORT },
             bundle,
         };
         for (name, text) in options.files() {
             write(&options.run().join(name), 0o600, text.as_bytes())
                 .with_context(|| format!("writing {name}"))?;
         }
+        std::fs::create_dir_all(options.kubelet_drop_ins()).context("creating the kubelet's directory")?;
         options.host.prepare(&options.run())?;
         // The agent recognises pods by a shim that runs from k3s's data directory.
         let unpacked = unpack::bin(paths, release)?;

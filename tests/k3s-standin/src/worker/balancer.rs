@@ -1,6 +1,8 @@
 //! Forwards TCP connections from 127.0.0.1:6444 to the first server that accepts them. Keeps the servers in a file.
 
 use crate::base::{log, paths};
+use crate::kubernetes::options::API_PORT;
+use crate::kubernetes::programs::needs_http2;
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -9,6 +11,15 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
 const DIAL: Duration = Duration::from_secs(2);
+/// How long the real k3s dials a server. It counts where short timers are under test.
+const K3S_DIAL: Duration = Duration::from_secs(10);
+
+/// Which program on a server gets a connection.
+#[derive(Clone, Copy)]
+pub enum Target {
+    StandIn,
+    ApiServer,
+}
 
 /// agent/etc/k3s-agent-load-balancer.json, in the form of a real k3s.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,9 +79,14 @@ impl Balancer {
         }
     }
 
-    async fn dial(&self) -> Option<TcpStream> {
+    async fn dial(&self, target: Target) -> Option<TcpStream> {
+        let timeout = if needs_http2() { K3S_DIAL } else { DIAL };
         for address in self.candidates() {
-            if let Ok(Ok(stream)) = tokio::time::timeout(DIAL, TcpStream::connect(&address)).await {
+            let to = match target {
+                Target::StandIn => address.clone(),
+                Target::ApiServer => format!("{}:{API_PORT}", address.rsplit_once(':')?.0),
+            };
+            if let Ok(Ok(stream)) = tokio::time::timeout(timeout, TcpStream::connect(to)).await {
                 self.prefer(&address);
                 return Some(stream);
             }
@@ -79,12 +95,12 @@ impl Balancer {
     }
 
     /// Forwards connections for ever.
-    pub async fn run(self: Rc<Self>, listener: TcpListener) {
+    pub async fn run(self: Rc<Self>, listener: TcpListener, target: Target) {
         loop {
             let Ok((mut client, _)) = listener.accept().await else { continue };
             let balancer = self.clone();
             tokio::task::spawn_local(async move {
-                match balancer.dial().await {
+                match balancer.dial(target).await {
                     Some(mut server) => {
                         let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
                     }

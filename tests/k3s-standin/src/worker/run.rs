@@ -8,10 +8,11 @@ use crate::base::tls::Trust;
 use crate::base::{log, notify};
 use crate::kubelet::heartbeat::Kubelet;
 use crate::kubelet::{machine, password};
+use crate::kubernetes::options::HTTP2_PORT;
 use crate::kubernetes::programs::{self, Kubernetes};
 use crate::server::bootstrap::trusted_ca;
 use crate::server::state::End;
-use crate::worker::balancer::Balancer;
+use crate::worker::balancer::{Balancer, Target};
 use anyhow::{Context, ensure};
 use hyper::Method;
 use hyper::body::Bytes;
@@ -81,7 +82,11 @@ async fn try_live(
         .await
         .with_context(|| format!("listen tcp {local}"))?;
     log::info(&format!("Running load balancer k3s-agent-load-balancer 127.0.0.1:{}", settings.balancer_port));
-    tokio::task::spawn_local(balancer.clone().run(listener));
+    tokio::task::spawn_local(balancer.clone().run(listener, Target::StandIn));
+    if programs::needs_http2() {
+        let listener = TcpListener::bind(("127.0.0.1", HTTP2_PORT)).await.context("listening for HTTP/2")?;
+        tokio::task::spawn_local(balancer.clone().run(listener, Target::ApiServer));
+    }
 
     certificates(&paths, &server, &token, &name, &ip, &secret).await;
 

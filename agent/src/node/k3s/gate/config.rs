@@ -3,6 +3,7 @@
 //! All servers have the same shared block. `cluster-init` is set only in a start with an init grant. Workers
 //! get only keys that `k3s agent` knows, because it exits on any other.
 
+use super::timers;
 use crate::state::Root;
 use muster_protocol::ids::NodeName;
 use muster_protocol::k3s::labels::kubelet_may_set;
@@ -76,6 +77,9 @@ pub fn server(manifest: &Manifest, address: Ipv4Addr, datastore: Datastore, file
             Some((_, known)) => known.clone_from(values),
             None => shared.push((key.clone(), values.clone())),
         }
+    }
+    if manifest.k3s.fast_failover {
+        timers::add_server_options(&mut shared);
     }
     // All servers need the same order, so that the block can be compared.
     shared.sort();

@@ -14,6 +14,8 @@ pub mod config;
 pub mod decide;
 /// Checks the files in `config.yaml.d`.
 mod dropin;
+/// Writes k3s's environment variables.
+mod environment;
 /// Starts from a snapshot, after all servers are lost.
 pub(crate) mod from_snapshot;
 /// Reads everything that the gate needs from the disk.
@@ -33,6 +35,8 @@ mod reset;
 pub mod restore;
 #[cfg(test)]
 pub(crate) mod testing;
+/// The timers of `fast_failover`.
+mod timers;
 
 use crate::clock::unix_ms;
 use crate::net::route::port_with;
@@ -248,6 +252,8 @@ fn common(root: &Root, local: &LocalState, address: Option<Ipv4Addr>, yaml: &str
     for key in config::left_out(local.manifest.get()) {
         tracing::warn!(key, "ignoring a [k3s] extra setting that would prevent k3s from starting");
     }
+    timers::write_kubelet_drop_in(root, local.manifest.get())?;
+    environment::write_environment(root, local.manifest.get())?;
     Registries::new(root, local).write()?;
     root.remove(CONTAINERD_CHANGED)?;
     Ok(())

@@ -27,8 +27,7 @@ pub(super) async fn delete_node(k3s: &Path, node: &NodeName) -> anyhow::Result<S
 }
 
 pub(super) async fn move_leader(root: &Root, to: u64) -> anyhow::Result<String> {
-    let ask = format!("{{\"targetID\":\"{to}\"}}");
-    etcd(root, "/v3/maintenance/transfer-leadership", &ask).await?;
+    Prober::new(root.clone())?.move_leader(to).await?;
     Ok(format!("member {to:x} is now the leader"))
 }
 
