@@ -37,6 +37,8 @@ pub struct Ask<'a> {
     pub path: &'a str,
     /// Sends a `POST` with this JSON, or a `GET` if `None`.
     pub json: Option<&'a str>,
+    /// Sends `json` as a strategic merge patch of Kubernetes instead.
+    pub is_patch: bool,
     /// Whether the request changes something. Then it ends with its time limit, and is sent only once.
     pub changes: bool,
     pub limit: Duration,
@@ -46,7 +48,7 @@ pub struct Ask<'a> {
 
 impl<'a> Ask<'a> {
     pub fn get(to: SocketAddr, path: &'a str) -> Self {
-        Self { to, path, json: None, changes: false, limit: LIMIT, longest: LONG }
+        Self { to, path, json: None, is_patch: false, changes: false, limit: LIMIT, longest: LONG }
     }
 
     /// With the limit for answers from other machines.
@@ -69,7 +71,7 @@ impl<'a> Ask<'a> {
         let (path, json, client) = (self.path.to_owned(), self.json.map(str::to_owned), client.clone());
         let request = tokio::spawn(async move {
             let json = json.as_deref();
-            let ask = Ask { to, path: &path, json, changes: false, limit: limit.max(PATIENCE), longest };
+            let ask = Ask { json, limit: limit.max(PATIENCE), longest, ..Ask::get(to, &path) };
             ask.within(ask.send(&client)).await
         });
         self.within(async { request.await.unwrap_or(Err(RequestError::Answer { to })) }).await
@@ -147,8 +149,12 @@ impl<'a> Ask<'a> {
     async fn exchange(&self, connection: &mut Connection) -> Result<Response, RequestError> {
         let host = self.to.to_string();
         let mut headers = vec![("host", host.as_str())];
-        headers.extend(self.json.map(|_| ("content-type", "application/json")));
-        let method = if self.json.is_some() { Method::POST } else { Method::GET };
+        let (method, content_type) = match self.json {
+            Some(_) if self.is_patch => (Method::PATCH, Some("application/strategic-merge-patch+json")),
+            Some(_) => (Method::POST, Some("application/json")),
+            None => (Method::GET, None),
+        };
+        headers.extend(content_type.map(|kind| ("content-type", kind)));
         let body = self.json.unwrap_or_default().into();
         connection.ready().await?;
         connection.send(method, self.path, &headers, body).await?.collect(self.longest).await

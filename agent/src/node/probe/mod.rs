@@ -2,6 +2,8 @@
 
 /// Sends single requests.
 pub mod client;
+/// Finds the pods of a node that Services use, and marks them as not ready.
+pub mod endpoints;
 /// Finds kata-deploy in the cluster.
 pub mod kata_deploy;
 /// Parses the answers.

@@ -4,7 +4,7 @@ use crate::node::k3s::files::K3S;
 use crate::node::k3s::program::call;
 use crate::node::k3s::snapshot_room::check_room;
 use crate::node::k3s::{hold, units};
-use crate::node::run::commands::{addon, drain, os_update, removal, shutdown, upgrade};
+use crate::node::run::commands::{addon, drain, os_update, removal, shutdown, upgrade, withdraw};
 use crate::state::{BootedSlot, Root};
 use crate::update::systems::Systems;
 use anyhow::{Context, Error, bail, ensure};
@@ -66,6 +66,9 @@ pub(super) async fn run(
         Action::StartK3s => hold::release(root).map(|()| "k3s may start".into()).map_err(Error::msg),
         Action::Reboot { reinstall } => {
             os_update::record_restart(root, systems.as_ref());
+            if !reinstall && let Err(why) = withdraw::withdraw_from_services(root, unit).await {
+                tracing::warn!("cannot take the pods out of their Services before rebooting: {why:#}");
+            }
             // systemd would end all pods at once. A failure must not prevent the restart.
             if !reinstall && let Err(why) = shutdown::end_volume_users(root, true, units::stop(unit)).await {
                 tracing::warn!("cannot stop the pods that use volumes before rebooting: {why:#}");

@@ -20,6 +20,8 @@ mod removal;
 mod shutdown;
 /// Switches to other versions of k3s and Kata.
 mod upgrade;
+/// Takes this node's pods out of their Services before a reboot.
+mod withdraw;
 
 use crate::node::adopted::journal::is_adopted;
 use crate::node::adopted::leave;

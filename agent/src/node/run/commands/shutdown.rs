@@ -15,7 +15,7 @@ const GRACE: Duration = Duration::from_secs(30);
 /// How long volumes may take to write what is cached.
 const FLUSH: Duration = Duration::from_secs(20);
 /// If no shutdown follows within this time, k3s starts the pods again.
-const AWAIT_SHUTDOWN: Duration = Duration::from_secs(900);
+pub(super) const AWAIT_SHUTDOWN: Duration = Duration::from_secs(900);
 
 /// `stop` stops k3s, which would otherwise start the pods again. After a failure, k3s may start again.
 pub(super) async fn run(
