@@ -1,6 +1,6 @@
 //! Reads what the operator types to change the table, such as `2 name nas`.
 
-use super::table::{MachineTable, Purpose, Source, VirtualIp};
+use super::table::{Failover, MachineTable, Purpose, Source, VirtualIp};
 use super::why_taken;
 use anyhow::{Context, Result, bail, ensure};
 use muster_protocol::class::Class;
@@ -18,6 +18,8 @@ impl MachineTable {
         match typed.split_whitespace().collect::<Vec<_>>().as_slice() {
             ["dhcp", range @ ..] => self.set_dhcp_range(&range.concat()),
             ["vip", address] => self.set_virtual_ip(address),
+            ["failover", "fast"] => self.set_failover(Failover::Fast),
+            ["failover", "default"] => self.set_failover(Failover::Default),
             [number, words @ ..] if !words.is_empty() => {
                 let number: usize = number.parse().ok().context(CHANGE_HELP)?;
                 ensure!((1..=self.rows.len()).contains(&number), "The table has no row {number}.");
@@ -58,6 +60,15 @@ impl MachineTable {
             "none" => VirtualIp::Declined,
             _ => VirtualIp::Chosen(self.parse_free_address(typed)?),
         };
+        Ok(())
+    }
+
+    fn set_failover(&mut self, chosen: Failover) -> Result<()> {
+        ensure!(
+            self.failover != Failover::AsInFile,
+            "To change this cluster's timers, edit `fast_failover` in cluster.toml and run `muster apply`."
+        );
+        self.failover = chosen;
         Ok(())
     }
 

@@ -1,13 +1,14 @@
 //! Completes the table with roles, addresses, disks and Kata, and turns it into one edit of `cluster.toml`.
 
 use super::kata::{NoKata, check_kata};
-use super::table::{Hardware, MachineTable, Purpose, Row, Source, SystemDisk, VirtualIp};
+use super::table::{Failover, Hardware, MachineTable, Purpose, Row, Source, SystemDisk, VirtualIp};
 use super::why_taken;
 use crate::config::checked::{Install, Os, Topology};
 use crate::config::default_os;
 use crate::config::edit::{self, EditError, NewMachine, Place};
 use crate::machines::disks::NoDisk;
 use muster_protocol::ids::{Cidr, NodeName, Role};
+use muster_protocol::inventory::Bus;
 use muster_protocol::keys::Fingerprint;
 use std::net::Ipv4Addr;
 
@@ -21,6 +22,8 @@ pub struct TablePlan {
     pub topology: Option<Topology>,
     /// `None` if it does not change.
     pub virtual_ip: Option<Cidr>,
+    /// `None` if it does not change.
+    pub fast_failover: Option<bool>,
     pub dhcp_range: Option<(Ipv4Addr, Ipv4Addr)>,
     /// The table can be accepted only if there is none.
     pub obstacles: Vec<Obstacle>,
@@ -82,6 +85,7 @@ impl MachineTable {
         };
         let topology = if servers == 1 { Topology::Single } else { Topology::Ha };
         let mut plan = TablePlan {
+            fast_failover: self.propose_fast_failover(&rows),
             rows,
             servers,
             topology: (new_servers > 0 && topology != self.config.topology).then_some(topology),
@@ -91,6 +95,19 @@ impl MachineTable {
         };
         plan.obstacles = self.find_obstacles(&plan);
         plan
+    }
+
+    /// A leader whose disk stalls for a second loses an election with the short timers. Hard disks, eMMC, cheap SATA SSDs
+    /// and a hypervisor's shared disks do that, so every server needs NVMe.
+    fn propose_fast_failover(&self, rows: &[PlannedRow]) -> Option<bool> {
+        let servers = || rows.iter().filter(|row| row.purpose == Purpose::Server);
+        let has_nvme = |row: &PlannedRow| row.disk_to_install().is_some_and(|it| it.disk.bus == Bus::Nvme);
+        match self.failover {
+            Failover::AsInFile => None,
+            Failover::Proposed => (servers().count() >= 3).then(|| servers().all(has_nvme)),
+            Failover::Fast => Some(true),
+            Failover::Default => Some(false),
+        }
     }
 
     /// Machines without a chosen role become servers until there are three, or one if three cannot be reached.
@@ -175,6 +192,9 @@ impl TablePlan {
         if let Some(Cidr { address, .. }) = self.virtual_ip {
             text = edit::set(&text, Place::Table("k3s"), "registration", format!("vip:{address}").into())?;
             text = edit::set(&text, Place::Table("k3s"), "move_vip", true.into())?;
+        }
+        if let Some(is_fast) = self.fast_failover {
+            text = edit::set(&text, Place::Table("k3s"), "fast_failover", is_fast.into())?;
         }
         let mut entries = self.rows.iter().filter_map(PlannedRow::entry);
         entries.try_fold(text, |text, entry| edit::add_machine(&text, &entry))

@@ -20,6 +20,7 @@ pub struct MachineTable {
     /// The installed nodes that do not report, so that a new machine may replace one.
     pub dead_nodes: Vec<NodeName>,
     pub virtual_ip: VirtualIp,
+    pub failover: Failover,
     pub rows: Vec<Row>,
 }
 
@@ -30,6 +31,17 @@ pub enum VirtualIp {
     Proposed,
     Chosen(Cidr),
     Declined,
+}
+
+/// Whether the cluster gets `fast_failover`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Failover {
+    /// The cluster exists, its file has the key, or its k3s is too old.
+    AsInFile,
+    /// If its servers are suitable.
+    Proposed,
+    Fast,
+    Default,
 }
 
 /// One machine. Where a choice is `None`, Muster proposes a value.
@@ -103,11 +115,19 @@ impl SystemDisk {
 
 impl MachineTable {
     pub fn new(config: Config, own_addresses: Vec<Cidr>) -> Self {
-        let has_registration = toml_edit::Document::parse(config.text.as_str())
-            .is_ok_and(|file| file.get("k3s").is_some_and(|k3s| k3s.get("registration").is_some()));
+        let has_key = |key: &str| {
+            toml_edit::Document::parse(config.text.as_str())
+                .is_ok_and(|file| file.get("k3s").is_some_and(|k3s| k3s.get(key).is_some()))
+        };
         let is_new = config.servers().next().is_none();
+        let may_choose_timers = is_new && !has_key("fast_failover") && config.k3s.supports_fast_failover();
         Self {
-            virtual_ip: if is_new && !has_registration { VirtualIp::Proposed } else { VirtualIp::AsInFile },
+            failover: if may_choose_timers { Failover::Proposed } else { Failover::AsInFile },
+            virtual_ip: if is_new && !has_key("registration") {
+                VirtualIp::Proposed
+            } else {
+                VirtualIp::AsInFile
+            },
             config,
             own_addresses,
             free_addresses: Vec::new(),

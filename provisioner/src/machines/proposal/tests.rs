@@ -208,3 +208,22 @@ fn addresses_continue_those_of_the_file_and_avoid_the_dhcp_range() {
         assert_eq!(candidates.first().map(ToString::to_string).as_deref(), expected);
     }
 }
+
+#[test]
+fn short_timers_are_proposed_only_for_a_new_cluster_whose_servers_all_have_nvme() {
+    let is_fast = |table: &MachineTable| accept_table(table).k3s.fast_failover;
+    let mut table = table_of(config_with("ha", 0, ""), &[Class::MiniPc; 4]);
+    table.rows[3].hardware.disks = vec![disk_named("sda", Bus::Sata, true)];
+    assert!(is_fast(&table), "a worker's disk does not count");
+    table.rows.swap(0, 3);
+    assert!(!is_fast(&table));
+    table.change("failover fast").unwrap();
+    assert!(is_fast(&table));
+
+    let mut old_k3s = config_with("ha", 0, "");
+    old_k3s.k3s.version = "v1.31.9+k3s1".into();
+    for config in [config_with("single", 1, ""), config_with("ha", 0, "k3s.fast_failover = false"), old_k3s] {
+        let mut table = table_of(config, &[Class::MiniPc; 3]);
+        assert!(table.change("failover fast").is_err() && !is_fast(&table));
+    }
+}

@@ -59,6 +59,10 @@ fn format_cells(number: usize, row: &PlannedRow) -> [String; 7] {
 fn describe_cluster(table: &MachineTable, plan: &TablePlan) -> Vec<String> {
     let mut notes = Vec::new();
     notes.extend(plan.virtual_ip.map(|cidr| format!("Virtual IP of the Kubernetes API: {}", cidr.address)));
+    notes.extend(plan.fast_failover.map(|is_fast| match is_fast {
+        true => "Failover: short timers, for NVMe disks. For k3s's own, type: failover default".into(),
+        false => "Failover: k3s's timers, for any disk. For shorter ones, type: failover fast".into(),
+    }));
     match plan.topology {
         Some(Topology::Single) => {
             notes.push(
