@@ -203,7 +203,8 @@ impl Options {
             Host::Container => json!({
                 "cgroupDriver": "cgroupfs",
                 "cgroupsPerQOS": false,
-                "enforceNodeAllocatable": [],
+                // With a directory of drop-ins, an empty list would become the default again.
+                "enforceNodeAllocatable": ["none"],
                 "oomScoreAdj": 0,
                 "evictionHard": {"nodefs.available": "100Mi", "imagefs.available": "100Mi"},
             }),
