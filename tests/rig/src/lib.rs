@@ -9,6 +9,9 @@ pub mod cluster;
 /// Its `cluster.toml`.
 pub mod config;
 
+/// Finds and moves the virtual IP.
+pub mod vip;
+
 /// The network.
 pub mod lan;
 /// The operator's SSH key and shell.

@@ -46,6 +46,14 @@ impl Api {
         serde_json::from_slice(&response.body_mut().read_to_vec().ok()?).ok()
     }
 
+    /// Whether the server has applied the merge patch, and said so in time.
+    pub fn patch(&self, server: Ipv4Addr, path: &str, patch: &Value, limit: Duration) -> bool {
+        let request =
+            self.0.patch(format!("https://{server}:6443{path}")).content_type("application/merge-patch+json");
+        let response = request.config().timeout_global(Some(limit)).build().send(patch.to_string());
+        response.is_ok_and(|mut response| response.body_mut().read_to_vec().is_ok())
+    }
+
     /// Whether the server has created the object, and said so in time.
     pub fn create(&self, server: Ipv4Addr, path: &str, object: &Value, limit: Duration) -> bool {
         let request = self.0.post(format!("https://{server}:6443{path}")).content_type("application/json");

@@ -15,6 +15,8 @@ mod conditions;
 mod container;
 /// All servers are lost, and the cluster is restored from a snapshot.
 mod disaster_recovery;
+/// How long failures and planned changes interrupt the API and a Service.
+mod failover;
 /// Three servers and a worker, from empty disks to pods.
 mod first_cluster;
 /// The provisioner runs on arm64, and in a container.

@@ -41,13 +41,9 @@ use muster_protocol::etcd::GateRecord;
 use rig::cluster::{Cluster, Mode};
 use rig::config::{Config, name};
 use rig::container::Container;
-use rig::lan::address;
+use rig::vip::VIP;
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 use std::ops::Deref;
-
-/// The servers' virtual address. Unless a test lets keepalived move it, it stays on the first server.
-const VIP: Ipv4Addr = address(0);
 
 /// A cluster of seeded machines whose etcd is watched. The fields are dropped from top to bottom.
 struct Watched {

@@ -15,22 +15,8 @@ enum Fault {
 }
 
 impl Watched {
-    fn holders(&self) -> Vec<u8> {
-        let has = |n: &u8| self.machine(*n).netns.ip(&["address"]).unwrap().contains(&format!("inet {VIP}/"));
-        (1..=3).filter(has).collect()
-    }
-
     fn systemctl(&self, n: u8, words: &str) {
         self.machine(n).run(&format!("systemctl {words}"));
-    }
-
-    fn move_address_to(&self, n: u8) {
-        let others = || (1..=3).filter(move |other| *other != n);
-        others().for_each(|other| self.systemctl(other, "stop muster-vip"));
-        self.wait("the server has the address", || self.holders() == [n]);
-        others().for_each(|other| self.systemctl(other, "start muster-vip"));
-        // keepalived logs no event that a test could wait for. Two checks make it ready to take over.
-        netns::stop::pause(Duration::from_secs(4)).unwrap();
     }
 
     /// Waits until the API lists the Nodes at the address.
@@ -48,7 +34,7 @@ impl Watched {
                 self.machine(n).inside("journalctl").args(["-u", "muster-vip", "-n", "30"]).output()
             });
             logs.iter().flatten().for_each(|log| eprintln!("{}", String::from_utf8_lossy(&log.stdout)));
-            panic!("these servers have the address: {:?}", self.holders());
+            panic!("these servers have the address: {:?}", self.vip_holders());
         }
     }
 }
@@ -60,14 +46,14 @@ fn the_address_survives_a_power_cut_a_stopped_k3s_and_a_cut_cable() {
     cluster.machine(1).netns.ip(&["addr", "del", &format!("{VIP}/24"), "dev", "eth0"]).unwrap();
     (1..=3).for_each(|n| cluster.machine(n).power_on());
     cluster.wait("three voters", || cluster.etcd.three_voters());
-    assert!(cluster.holders().is_empty(), "without the key, the address is somebody else's");
+    assert!(cluster.vip_holders().is_empty(), "without the key, the address is somebody else's");
 
     cluster.provisioner.edit(|config| config.set("k3s", "move_vip", true));
     cluster.provisioner.must(&["apply", "--yes"]);
     cluster.machine(4).power_on();
     cluster.wait("the worker has joined through the address", || cluster.machine(4).is_ready());
     let line = |cluster: &Watched| {
-        format!("API address: {VIP}, on {}\n", name(cluster.holders().first().copied().unwrap_or(9)))
+        format!("API address: {VIP}, on {}\n", name(cluster.vip_holders().first().copied().unwrap_or(9)))
     };
     cluster
         .wait("the status names its server", || cluster.provisioner.status_text().contains(&line(&cluster)));
@@ -80,7 +66,7 @@ fn the_address_survives_a_power_cut_a_stopped_k3s_and_a_cut_cable() {
     let api = Api::new(&cluster.provisioner).unwrap();
     for (fault, one) in [(Fault::PowerCut, 1), (Fault::K3sStops, 2), (Fault::CableCut, 3)] {
         for n in (1..=3).filter(|n| rig::is_soak() || *n == one) {
-            cluster.move_address_to(n);
+            cluster.move_vip_to(n);
             let (began, cable) = (Instant::now(), cluster.lan.port(&name(n)));
             match fault {
                 Fault::PowerCut => {
@@ -105,12 +91,14 @@ fn the_address_survives_a_power_cut_a_stopped_k3s_and_a_cut_cable() {
             }
             cable.link(true).unwrap();
             cluster.wait("it is back, and one server has the address", || {
-                cluster.etcd.three_voters() && cluster.machine(n).is_ready() && cluster.holders().len() == 1
+                cluster.etcd.three_voters()
+                    && cluster.machine(n).is_ready()
+                    && cluster.vip_holders().len() == 1
             });
         }
     }
     cluster.provisioner.edit(|config| config.set("k3s", "move_vip", false));
     cluster.provisioner.must(&["apply", "--yes"]);
-    cluster.wait("nobody has the address", || cluster.holders().is_empty());
+    cluster.wait("nobody has the address", || cluster.vip_holders().is_empty());
     cluster.nothing_went_wrong();
 }
