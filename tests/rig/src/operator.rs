@@ -20,6 +20,9 @@ use std::time::{Duration, Instant};
 
 /// The exit code of a command that has worked and found something, such as `muster node explain`.
 const FINDINGS: i32 = 6;
+/// These only show more of the status, which the operator watches anyway. Hints name them whenever a step is slow.
+const DISPLAYS: [&str; 5] =
+    ["muster status", "muster cluster status", "muster node show", "muster node explain", "muster node logs"];
 /// Hints that differ each time, for example in a plan ID, are a circle after this many commands.
 const MAX_COMMANDS: usize = 12;
 /// A question that comes this often in a row does not accept its answer.
@@ -189,6 +192,7 @@ impl<'a, H: Host> Operator<'a, H> {
             self.do_chores(&text);
             let advice = self.choose_advice(&reading::find_status_hints(&text, node));
             if advice != previous {
+                println!("(the status advises {advice:?})");
                 shown_since = Instant::now();
                 previous = advice;
             }
@@ -218,8 +222,7 @@ impl<'a, H: Host> Operator<'a, H> {
                 let help = self.provisioner.muster(words).arg("--help").output();
                 help.is_ok_and(|help| help.status.success())
             });
-            // The operator watches the status anyway.
-            commands.retain(|command| !command.starts_with("muster status"));
+            commands.retain(|command| !DISPLAYS.iter().any(|display| command.starts_with(display)));
             if commands.iter().any(|command| !self.followed.contains(command)) {
                 return Advice::Run(commands);
             }

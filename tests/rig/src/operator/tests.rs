@@ -70,9 +70,12 @@ fn hints_that_lead_in_a_circle_fail() {
 }
 
 #[test]
-fn a_status_that_only_hints_at_itself_fails() {
-    let error = follow_script("status) echo 'a: joining (hint: run muster status)';;", Duration::ZERO).0;
-    assert!(error.unwrap_err().starts_with("no hint says how to go on with a"));
+fn a_status_that_only_hints_at_displays_fails() {
+    for display in ["status", "node show a"] {
+        let branches = format!("status) echo 'a: joining (hint: run muster {display})';;");
+        let error = follow_script(&branches, Duration::ZERO).0.unwrap_err();
+        assert!(error.starts_with("no hint says how to go on with a"), "{error}");
+    }
 }
 
 #[test]

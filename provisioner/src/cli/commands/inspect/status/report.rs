@@ -140,7 +140,8 @@ fn reasons(machine: &MachinePart, verbose: bool) -> Vec<String> {
     lines.extend(
         shown.iter().filter(|it| !(hides_details && is_detail(it))).map(|it| format_condition(it, verbose)),
     );
-    if hides_details {
+    // Until a node has joined, all later checks fail as a matter of course.
+    if hides_details && machine.state != MachineState::Reported(State::Joining) {
         lines.push(format!("{details} more reasons (hint: muster node show {name})"));
     }
     lines

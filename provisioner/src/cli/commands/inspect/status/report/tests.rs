@@ -127,3 +127,10 @@ fn a_planned_change_is_shown_in_place_of_its_symptoms() {
     assert_eq!(reasons(&machine, true), ["reinstalling, step 5 of 9: stopping k3s"]);
     assert_eq!(row(&MachinePart { state: "failed".into(), ..machine })[5], "failed");
 }
+
+#[test]
+fn a_join_shows_its_cause_and_asks_nothing_of_the_operator() {
+    let mut joining = machine("pc-1", "joining");
+    joining.conditions.extend(["first", "second", "third"].map(|text| ConditionCode::K3sDown.because(text)));
+    assert_eq!(reasons(&joining, false), ["first"]);
+}
