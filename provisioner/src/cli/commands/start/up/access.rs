@@ -10,6 +10,7 @@ use crate::cli::operations::kubeconfig::{Destination, default_kubeconfig, write_
 use crate::cli::operations::progress::status_unless_away;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
+use crate::status::cluster_conditions::find_vip_holders;
 use muster_protocol::k3s::plain;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ impl Up<'_> {
         heading("Writing the kubeconfig (muster kubeconfig)");
         if self.config()?.k3s.moved_vip().is_some() {
             let began = Instant::now();
-            let is_held = |status: ClusterStatus| status.machines.iter().any(|it| it.evidence.holds_vip);
+            let is_held = |status: ClusterStatus| !find_vip_holders(&status).is_empty();
             while !status_unless_away(client)?.is_some_and(is_held) && began.elapsed() < VIRTUAL_IP_TIMEOUT {
                 pause();
             }
