@@ -16,6 +16,7 @@ import time
 from collections import Counter, defaultdict
 from dataclasses import dataclass
 from pathlib import Path
+from xml.etree import ElementTree
 
 # test.sh provides these or says why it cannot. Any other need is the name of a program.
 FACILITIES = {"root", "namespaces", "loop", "etcd", "kubectl", "containerd", "machines", "kubernetes"}
@@ -25,6 +26,8 @@ REASON = re.compile(r"slow|(?:slow; )?needs (?P<needs>[\w.+-]+(?:, [\w.+-]+)*)")
 THREADS = 8
 BINARY_TIMEOUT_SECONDS = 1200
 PROGRESS_SECONDS = 20
+NEXTEST_REPORT = Path("target/nextest/default/junit.xml")
+PANIC_LINES = 8
 
 
 @dataclass(frozen=True)
@@ -134,7 +137,21 @@ def run_with_harness(selected: dict[Binary, list[str]], is_verbose: bool) -> boo
 def run_with_nextest(selected: dict[Binary, list[str]]) -> bool:
     """nextest gives each test a process, and limits how many clusters run at once: see .config/nextest.toml."""
     filters = [f"--filterset=binary_id(={binary.id}) & test(={name})" for binary, names in selected.items() for name in names]
-    return not filters or subprocess.call(["cargo", "nextest", "run", "--workspace", "--locked", "--run-ignored=only", *filters]) == 0
+    NEXTEST_REPORT.unlink(missing_ok=True)
+    if not filters or subprocess.call(["cargo", "nextest", "run", "--workspace", "--locked", "--run-ignored=only", *filters]) == 0:
+        return True
+    if NEXTEST_REPORT.exists():
+        print(summarise_failures(NEXTEST_REPORT.read_text()), file=sys.stderr)
+    return False
+
+
+def summarise_failures(report: str) -> str:
+    """Repeats each first panic for the end of the log. A scenario prints it among thousands of lines."""
+    lines = []
+    for case in ElementTree.fromstring(report).iterfind(".//testcase[failure]"):
+        panic = case.findtext("system-err", "").partition("panicked at ")[2]
+        lines += [f"{case.get('name')} failed:", *(f"    {line[:300]}" for line in panic.splitlines()[:PANIC_LINES])]
+    return "\n".join(lines)
 
 
 def main() -> None:
