@@ -2,13 +2,24 @@
 # Measures Muster beside other programs in one run, and prints each limit. docs/bench.md has the results.
 #
 #   bench.sh [PART]...     only these parts of provisioner/benches/serve, such as `scale`
+#   bench.sh failover      only the failover times, and the stability of the short timers; it takes over an hour
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
 scripts/host.sh require rust machines
 scripts/setup.sh build images machines lab test test-network test-slow {x86_64,aarch64}-unknown-linux-musl aarch64-unknown-uefi
-if [ $# -gt 0 ]; then
+bench_failover() {
+    scripts/machine-parts.sh
+    use_machine_parts
+    scripts/compile.sh tests
+    cargo test --locked --workspace --test all -- --include-ignored --nocapture --test-threads 1 \
+        failover::benchmark count_needless_failovers
+}
+if [ "$*" = failover ]; then
+    bench_failover
+    exit
+elif [ $# -gt 0 ]; then
     scripts/build-static.sh "$(uname -m)" agent provisioner
     exec cargo bench --quiet --locked --workspace --profile dev --bench serve -- "$@"
 fi
@@ -66,4 +77,5 @@ median=$("${CARGO_TARGET_DIR:-target}/debug/lab" waiting --bin "$dist" --runs 3 
 awk -v seen="${median:-999}" 'BEGIN {
     printf "power-on to waiting, median      %6.1f s   budget 25 s   %s\n", seen, seen <= 25 ? "met" : "MISSED"
     exit seen > 25 }' || missed=1
+bench_failover
 [ "$missed" = 0 ] || say "some budgets are missed: the tables say which"

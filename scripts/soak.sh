@@ -30,7 +30,7 @@ use_machine_parts
 images/lab/old-release.sh 1d96fe6c >/dev/null
 scripts/compile.sh tests
 cargo test --locked --package system-tests --test all -- --include-ignored --nocapture --test-threads 1 \
-    a_replacement_goes_on_after_any_fault a_reinstall_is_accepted_at_the_first_try \
+    a_replacement_goes_on_after_any_fault a_reinstall_is_accepted_at_the_first_try switching_the_timers \
     os_update:: cluster::one_by_one cluster::vip cluster::power disaster_recovery:: kubernetes:: following_the_hints \
     up::defaults up::later_runs up::own_cni up::scripted
 say "ten demos in a row"
