@@ -6,6 +6,7 @@ use crate::kubernetes::options::API_PORT;
 use crate::server::supervisor::internal_ip;
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -30,6 +31,8 @@ pub fn follow(paths: &Paths, own: &str) -> anyhow::Result<impl Future<Output = (
             if let Ok(reply) = api.get("/api/v1/nodes?resourceVersion=0", Duration::from_secs(10)).await
                 && reply.status == 200
             {
+                // An unplugged cable takes the routes with it.
+                made.retain(is_in_kernel);
                 let wanted = wanted(&reply.json(), &own);
                 for gone in made.extract_if(.., |route| !wanted.contains(route)).collect::<Vec<_>>() {
                     change("del", &gone).await;
@@ -56,4 +59,10 @@ fn wanted(nodes: &Value, own: &str) -> BTreeSet<Route> {
 async fn change(verb: &str, (pods, node): &Route) -> bool {
     let status = Command::new("ip").args(["route", verb, pods, "via", node]).status().await;
     status.is_ok_and(|status| status.success())
+}
+
+fn is_in_kernel((pods, _): &Route) -> bool {
+    let table = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let network = pods.split('/').next().and_then(|address| address.parse::<Ipv4Addr>().ok());
+    network.is_some_and(|it| table.contains(&format!("\t{:08X}\t", u32::from_ne_bytes(it.octets()))))
 }
