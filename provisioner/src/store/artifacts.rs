@@ -161,7 +161,7 @@ fn is_needed(view: &impl Read, artifact: &ArtifactRow) -> Result<bool, StoreErro
     }
 }
 
-/// Leaves out the artifacts with a file that is missing or has another size. Older ones that they supersede are left out
+/// Leaves out the artifacts with a file that is missing or damaged. Older ones that they supersede are left out
 /// too, because machines do not get those instead.
 pub fn without_lost(folder: &Path, mut rows: Vec<ArtifactRow>) -> Result<Vec<ArtifactRow>, StoreError> {
     let mut lost = Vec::new();
@@ -181,6 +181,10 @@ fn is_complete(folder: &Path, row: &ArtifactRow) -> Result<bool, StoreError> {
             Ok(found) if found.len() == file.bytes => {}
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(&path)(error)),
             Ok(_) | Err(_) => return Ok(false),
+        }
+        // Firmware starts a boot image unchecked. Agents verify the other files, which take too long to read here.
+        if row.kind == ArtifactKind::Uki && digest_of(&path).is_ok_and(|(digest, _)| digest != file.digest) {
+            return Ok(false);
         }
     }
     Ok(true)

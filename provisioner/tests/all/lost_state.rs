@@ -80,6 +80,6 @@ fn each_lost_artifact_leads_to_its_rebuild() {
     // Machines get the newest boot image, so an older one is no substitute.
     home.register_images(b"newer");
     let mut files = fs::read_dir(home.state().artifacts()).unwrap().map(|file| file.unwrap().path());
-    fs::remove_file(files.find(|file| fs::read(file).unwrap() == b"newer").unwrap()).unwrap();
+    fs::write(files.find(|file| fs::read(file).unwrap() == b"newer").unwrap(), [0; 5]).unwrap();
     assert!(problems(&home, lan.provisioner()).contains("muster image build"));
 }
