@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// UDP and TCP port of the provisioner.
 pub const PORT: u16 = 7480;
+/// The port for boot files and artifacts, unless a beacon or a sync reply names another.
+pub const DEFAULT_HTTP_PORT: u16 = 80;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beacon {

@@ -40,6 +40,8 @@ capabilities! {
     PodData = "pod-data",
     /// Serves its journal to `muster node logs`.
     Journal = "journal",
+    /// Takes the port for downloads from each sync reply.
+    HttpPort = "http-port",
     /// Replaces its own install with one under another name.
     Rename = "rename",
     /// Shortens the timers of etcd, keepalived and Kubernetes.

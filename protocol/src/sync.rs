@@ -107,6 +107,9 @@ pub struct SyncReply {
     /// It is this node's turn to restart k3s with the options of its manifest.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub may_restart_k3s: bool,
+    /// The provisioner's port for artifacts, for nodes that hear no beacon or have booted before it changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http_port: Option<u16>,
     /// Milliseconds until the next sync.
     pub next_ms: u32,
 }

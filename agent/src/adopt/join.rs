@@ -86,7 +86,7 @@ pub(crate) async fn join(
     }
 }
 
-/// An address that an operator gave. Artifacts are on port 80, unless a beacon says otherwise.
+/// An address that an operator gave. Artifacts are on port 80, until the provisioner names another.
 fn without_beacon(api: SocketAddr) -> Found {
     let http = SocketAddr::new(api.ip(), 80);
     Found { api, http, instance: InstanceId([0; 8]), sequence: 0, delegation: 0 }
@@ -102,8 +102,8 @@ impl Joiner<'_> {
             let hello = boot_record::hello(&self.inventory, self.root.numbers()?.seen(), port.mac);
             match provisioner.hello(&hello).await? {
                 Answer::Boot => {
-                    let record = boot_record::record(Some(port), &self.inventory, Some(found.api), found.http.port());
-                    if self.take_manifest(&mut provisioner, &record).await? {
+                    let mut record = boot_record::record(Some(port), &self.inventory, Some(found.api), found.http.port());
+                    if self.take_manifest(&mut provisioner, &mut record).await? {
                         boot_record::save(self.root, &record)?;
                         return Ok(record);
                     }
@@ -123,11 +123,12 @@ impl Joiner<'_> {
     async fn take_manifest(
         &self,
         provisioner: &mut Provisioner,
-        record: &BootRecord,
+        record: &mut BootRecord,
     ) -> anyhow::Result<bool> {
         let status = self.status(record, "fetching the manifest");
         let request = SyncRequest::new(status, self.root.numbers()?.seen());
         let reply = provisioner.sync(&request).await?;
+        record.http_port = reply.http_port.unwrap_or(record.http_port);
         if let Some(roster) = &reply.roster {
             accept::roster(self.root, &self.trust, roster)?;
         }

@@ -312,6 +312,7 @@ pub(crate) fn sync_request() -> SyncRequest {
 pub(crate) fn sync_reply() -> SyncReply {
     SyncReply {
         may_restart_k3s: false,
+        http_port: None,
         manifest: Some(Signed::by_online(CLUSTER, &online(), &manifest())),
         roster: Some(Signed::by_online(CLUSTER, &online(), &roster())),
         clock: None,

@@ -58,7 +58,7 @@ pub(super) fn measure(lan: &QuietLan) -> bool {
 fn simulate(home: &Home, orders: &[Number]) -> u64 {
     let mut core = run::core(config::load(&home.path("cluster.toml")).unwrap(), &home.state()).unwrap();
     let (trust, began) = (core.context().trust.clone(), clock_ms());
-    let mut beacon = BeaconState::new(trust.clone(), core.context().online.clone(), InstanceId([0; 8]), 0);
+    let mut beacon = BeaconState::new(trust.clone(), core.context().online.clone(), InstanceId([0; 8]), 0, 0);
     // As in an old cluster, whose backups are larger.
     let filled: Result<(), StoreError> = core.context().store.write(|tx| {
         let mut notes = (1..=NODES).flat_map(|n| (0..200).map(move |_| name(n)));

@@ -9,10 +9,11 @@ use super::{
     table::{BootFile, BootTable, PxeMode, System},
 };
 use muster_protocol::{
+    beacon::DEFAULT_HTTP_PORT,
     dhcp::{Field, MessageType, Op, Options, Packet, code},
     ids::{Arch, Mac},
 };
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Port {
@@ -72,13 +73,13 @@ pub enum IgnoreReason {
     NoImage(Arch),
 }
 
-/// `firmware` is what [`super::firmware::recognise`] found in the packet.
+/// `firmware` is what [`super::firmware::recognise`] found in the packet. `server` is our address, with the port for HTTP.
 pub fn answer(
     packet: &Packet,
     firmware: Option<Firmware>,
     port: Port,
     table: &BootTable,
-    server: Ipv4Addr,
+    server: SocketAddrV4,
 ) -> Result<Reply, IgnoreReason> {
     if packet.op != Op::Request {
         return Err(IgnoreReason::NotRequest);
@@ -109,7 +110,7 @@ pub fn answer(
         // PXE 2.1 sends a request here. Some ROMs send an inform message, which WDS also accepts.
         (Port::Boot, BootMethod::Pxe, MessageType::Request | MessageType::Inform) => {
             match packet.options.address(code::SERVER_ID) {
-                Some(other) if other != server => return Err(IgnoreReason::OtherServer(other)),
+                Some(other) if other != *server.ip() => return Err(IgnoreReason::OtherServer(other)),
                 Some(_) | None => {}
             }
             let to =
@@ -148,19 +149,20 @@ fn reply(
     asked: &Packet,
     message: MessageType,
     method: BootMethod,
-    server: Ipv4Addr,
+    server: SocketAddrV4,
     file: &BootFile,
 ) -> Packet {
     let mut packet = Packet::new(Op::Reply, asked.xid, asked.mac);
     packet.broadcast = asked.broadcast;
     // EDK2 uses `siaddr` as the address of the TFTP server and of port 4011. It uses the server
     // identifier only without it.
-    packet.siaddr = server;
-    let address = server.to_string();
+    packet.siaddr = *server.ip();
+    let address = server.ip().to_string();
     let name = match method {
         BootMethod::Pxe => file.to_string(),
         // No redirect and no double slash: some firmware fails with them.
-        BootMethod::Http => format!("http://{address}/boot/{file}"),
+        BootMethod::Http if server.port() == DEFAULT_HTTP_PORT => format!("http://{address}/boot/{file}"),
+        BootMethod::Http => format!("http://{server}/boot/{file}"),
     };
     // In both places: U-Boot reads the header's field, and EDK2 reads option 67. `BootFile`
     // limits the length for both.
@@ -168,7 +170,7 @@ fn reply(
     packet
         .options
         .set_message(message)
-        .set_address(code::SERVER_ID, server)
+        .set_address(code::SERVER_ID, *server.ip())
         .set(code::VENDOR_CLASS, method.class());
     match method {
         BootMethod::Pxe => {

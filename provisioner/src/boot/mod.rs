@@ -3,6 +3,8 @@
 
 /// Answers one DHCP packet.
 pub mod answer;
+/// What another DHCP server must say for machines to boot.
+pub mod dhcp_setting;
 /// Events of the boot servers.
 pub mod event;
 /// Recognises firmware that boots over the network.

@@ -6,7 +6,7 @@ use toml::{Table, Value};
 /// Sections and their harmless keys. All other keys lose their values.
 const HARMLESS: &[(&str, &[&str])] = &[
     ("cluster", &["name", "topology"]),
-    ("provisioner", &["interface", "dhcp", "user", "api_port", "clock"]),
+    ("provisioner", &["interface", "dhcp", "user", "api_port", "http_port", "clock"]),
     ("network", &["gateway", "dns", "ntp"]),
     ("node", &["sysctls", "modules"]),
     ("k3s", &["version", "registration", "move_vip", "fast_failover"]),

@@ -197,11 +197,12 @@ fn of_image(found: &mut Found, old: &Recipe, Recipe { kernel_args, packages, ker
 }
 
 fn of_provisioner(found: &mut Found, old: &ProvisionerConfig, new: &ProvisionerConfig) {
-    let ProvisionerConfig { interface, dhcp, user, api_port, clock } = new;
+    let ProvisionerConfig { interface, dhcp, user, api_port, http_port, clock } = new;
     found.value("provisioner.interface", &old.interface, interface, When::Serve);
     found.value("provisioner.dhcp", old.dhcp.word(), dhcp.word(), When::Serve);
     found.value("provisioner.user", &or_empty(&old.user), &or_empty(user), When::Serve);
     found.value("provisioner.api_port", &old.api_port, api_port, When::Serve);
+    found.value("provisioner.http_port", &or_empty(&old.http_port), &or_empty(http_port), When::Serve);
     found.value("provisioner.clock", old.clock.word(), clock.word(), When::Serve);
 }
 

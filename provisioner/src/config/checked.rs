@@ -68,6 +68,12 @@ impl Unusable {
 }
 
 impl Config {
+    /// The addresses that are known to be in the machines' network.
+    pub fn lan_addresses(&self) -> Vec<Ipv4Addr> {
+        let fixed = self.machines.iter().filter_map(|machine| Some(machine.address?.address));
+        fixed.chain(self.network.gateway).collect()
+    }
+
     /// Refuses unusable values, except those that are `accepted` already. `file` is its name in messages.
     pub fn usable(self, file: &str, accepted: &[Unusable]) -> Result<Self, Faults> {
         let new = self.unusable.iter().filter(|one| !accepted.iter().any(|known| known.is_same(one)));
@@ -186,6 +192,8 @@ pub struct ProvisionerConfig {
     /// The user that the process becomes after the ports are open. `None`: `muster`, if this user exists.
     pub user: Option<String>,
     pub api_port: u16,
+    /// `None`: the port of the last run, at first 80, or a spare one if that is taken.
+    pub http_port: Option<u16>,
     pub clock: Clock,
 }
 

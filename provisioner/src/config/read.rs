@@ -127,11 +127,17 @@ fn provisioner(reader: &mut Reader<'_>, written: &wire::Provisioner) -> Option<P
             "0 is not a valid port, and 80 serves boot files; omit the key to use 7480",
         );
     }
+    let api_port = written.api_port.as_ref().map_or(muster_protocol::beacon::PORT, |port| *port.get_ref());
+    if let Some(taken) = written.http_port.as_ref().filter(|port| [0, api_port].contains(port.get_ref())) {
+        let what = format!("`http_port` cannot be {}", taken.get_ref());
+        reader.fault(taken, what, "use neither 0 nor `api_port`; omit the key to let Muster choose");
+    }
     Some(ProvisionerConfig {
         interface: interface.clone(),
         dhcp,
         user: written.user.as_ref().map(|user| user.get_ref().clone()),
-        api_port: written.api_port.as_ref().map_or(muster_protocol::beacon::PORT, |port| *port.get_ref()),
+        api_port,
+        http_port: written.http_port.as_ref().map(|port| *port.get_ref()),
         clock,
     })
 }

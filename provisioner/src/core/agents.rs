@@ -18,6 +18,7 @@ use crate::machines::settings_rollout::{REPORT_LIFETIME_MS, SettingsRollout};
 use crate::machines::{failed_updates, reinstall, secrets};
 use crate::status::live::SILENT_MS;
 use crate::status::observed::NEWER_AGENT;
+use crate::store::http_port::SavedHttpPort;
 use crate::store::rows::CommandRow;
 use crate::store::{StoreError, Tx, events};
 use muster_protocol::capability::Capability;
@@ -189,6 +190,7 @@ impl Core {
             next_ms: if is_awaited { BUSY_MS } else { next_ms(&request.status) },
             clock: nonce.map(|nonce| cx.sign(&Clock { unix_ms: now.unix_ms, nonce })),
             node: self.seen_by_servers(now, name),
+            http_port: Some(SavedHttpPort::read(tx)?.number),
             ..SyncReply::default()
         };
         let ForNode { grant, commands } = self.cluster.answer(&cx.moment(tx, now)?, name);

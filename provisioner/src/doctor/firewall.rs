@@ -2,16 +2,21 @@
 //! can say more than is read here.
 
 use super::Finding;
+use crate::host_network::lan::Lan;
 use serde_json::Value;
 use std::process::{Command, Stdio};
 
 const CHECK: &str = "firewall";
 
-pub(super) fn check(interface: &str) -> Finding {
+/// Machines may send to any of this host's ports in the LAN.
+pub(super) fn check(lan: &Lan) -> Finding {
     let listed = Command::new("nft").args(["-j", "list", "ruleset"]).stdin(Stdio::null()).output();
     let rules = listed.ok().filter(|output| output.status.success());
     match rules.and_then(|output| serde_json::from_slice(&output.stdout).ok()) {
-        Some(rules) => judge(interface, &rules),
+        Some(rules) => {
+            let mut findings = lan.ports().map(|port| judge(&port.name, &rules));
+            findings.find(|finding| finding.next.is_some()).unwrap_or_else(|| judge(&lan.interface, &rules))
+        }
         None => Finding::warning(
             CHECK,
             "not checked: `nft` is missing, or is not allowed to list the rules",

@@ -8,26 +8,34 @@ mod arp;
 /// Looks for a firewall that drops the packets of machines.
 mod firewall;
 /// Checks the interface to the machines.
-pub mod interface;
+mod interface;
 /// Finds other DHCP and boot servers.
 mod offers;
 /// Sends and receives Ethernet frames.
 pub mod packet;
+/// Checks this host's routes.
+mod routes;
 
+use crate::boot::dhcp_setting::DhcpSetting;
 use crate::config::checked::{Clock, Config, Dhcp};
+use crate::host_network::lan::Lan;
+use crate::host_network::read::read_lan;
+use crate::host_network::snapshot::Link;
 use crate::serve::ports::{self, PortError};
 use crate::serve::privileges::OWN_USER;
 use crate::store::founding::is_free;
+use crate::store::keys::read_offline_key;
 use crate::store::state_dir::StateDir;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{Cidr, Mac};
 use muster_protocol::words;
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{User, geteuid};
-use offers::Offer;
+use offers::DhcpSurvey;
 use serde::Serialize;
 use std::io;
 use std::net::Ipv4Addr;
+use std::path::Path;
 
 words!(
     /// How bad it is.
@@ -86,29 +94,47 @@ fn fixed_addresses(config: &Config) -> Vec<FixedAddress> {
 /// Makes all checks of this host and its LAN. Takes some seconds, because DHCP servers are slow. `is_served` tells whether this
 /// state's provisioner runs.
 pub fn examine(config: &Config, state: &StateDir, is_served: impl FnOnce() -> bool) -> Vec<Finding> {
-    let interface = config.provisioner.interface.as_str();
-    let fixed = fixed_addresses(config);
-    let links = interface::links();
-    let mut findings = vec![interface::judge(interface, &links, &fixed)];
-    findings.push(judge_ports(&ports::test(&config.provisioner), is_served));
+    let mut findings = match read_lan(&config.provisioner.interface, &config.lan_addresses()) {
+        Ok(lan) => examine_network(config, &lan, is_served),
+        Err(error) => vec![not_checked("interface", &error)],
+    };
     findings.push(judge_clock(config.provisioner.clock, muster_identity::clock::is_synchronised()));
-    findings.push(firewall::check(interface));
-    // Without an address, the other checks would only say the same.
-    if let Some(link) = links.iter().find(|link| link.name == interface && link.works()) {
-        let proxy = config.provisioner.dhcp != Dhcp::Off;
-        findings.extend(look_around(link, &fixed, proxy));
-    }
     findings.extend(free_bytes(state).map(|free| judge_space(state, free)));
     findings.push(judge_keys(state));
+    findings.extend(state.offline_keys().iter().filter_map(|path| check_offline_key(path)));
     findings.extend(check_user(config));
     findings
 }
 
-/// This host's addresses on an interface.
-pub fn own_addresses(interface: &str) -> Vec<Cidr> {
-    let all =
-        interface::links().into_iter().filter(|link| link.name == interface).flat_map(|link| link.addresses);
+fn examine_network(config: &Config, lan: &Lan, is_served: impl FnOnce() -> bool) -> Vec<Finding> {
+    let fixed = fixed_addresses(config);
+    let mut findings = vec![
+        interface::judge(lan, &fixed),
+        judge_ports(&ports::test(&config.provisioner, lan), is_served),
+        firewall::check(lan),
+    ];
+    // Without an address, the other checks would only say the same.
+    if lan.link().is_some_and(Link::works) {
+        findings.extend(look_around(lan, &fixed, config.provisioner.dhcp != Dhcp::Off));
+    }
+    findings.extend(routes::judge_k3s_networks(config, &lan.host));
+    findings
+}
+
+/// This host's addresses on the provisioning interface, beginning with the one in the machines' network.
+pub fn own_addresses(config: &Config) -> Vec<Cidr> {
+    let all = read_lan(&config.provisioner.interface, &config.lan_addresses())
+        .into_iter()
+        .flat_map(|lan| lan.addresses);
     all.filter(|own| !own.address.is_link_local()).collect()
+}
+
+/// If a program on this host is the LAN's only DHCP server, returns what it must say for machines to boot.
+pub fn find_own_dhcp_server(config: &Config) -> Option<DhcpSetting> {
+    let lan = read_lan(&config.provisioner.interface, &config.lan_addresses()).ok()?;
+    let setting = ports::find_local_dhcp_server(&lan).filter(|_| lan.link().is_some_and(Link::works))?;
+    let offers = offers::ask(&lan, &[]).ok()?.offers;
+    offers.iter().all(|offer| lan.own_addresses().contains(&offer.server)).then_some(setting)
 }
 
 /// Those of these addresses for which a device answers.
@@ -118,11 +144,11 @@ pub fn in_use(interface: &str, addresses: &[Ipv4Addr]) -> io::Result<Vec<Ipv4Add
 
 /// Why the machine with these MAC addresses cannot have this fixed address. The text follows the address.
 pub fn why_unavailable(interface: &str, address: Ipv4Addr, macs: &[Mac]) -> io::Result<Option<String>> {
-    let (offers, users) = ask_lan(interface, &[address]);
+    let (offers, users) = ask_lan(&read_lan(interface, &[address])?, &[address], &[address]);
     if let Some(mac) = users?.into_values().flatten().find(|mac| !macs.contains(mac)) {
         return Ok(Some(format!("is in use by {mac}")));
     }
-    let offer = offers?.into_iter().find(|offer| offer.address == Some(address));
+    let offer = offers?.offers.into_iter().find(|offer| offer.address == Some(address));
     Ok(offer.map(|offer| format!("is in the range of the DHCP server {}", offer.server)))
 }
 
@@ -144,25 +170,35 @@ fn judge_space(state: &StateDir, free: u64) -> Finding {
 }
 
 /// Looks for other servers and for used addresses at the same time, because both take seconds.
-fn ask_lan(interface: &str, addresses: &[Ipv4Addr]) -> (io::Result<Vec<Offer>>, io::Result<arp::Users>) {
+fn ask_lan(
+    lan: &Lan,
+    wanted: &[Ipv4Addr],
+    probed: &[Ipv4Addr],
+) -> (io::Result<DhcpSurvey>, io::Result<arp::Users>) {
     std::thread::scope(|scope| {
-        let users = scope.spawn(|| arp::ask(interface, addresses));
-        let offers = offers::ask(interface, addresses);
+        let users = scope.spawn(|| arp::ask(&lan.interface, probed));
+        let offers = offers::ask(lan, wanted);
         (offers, users.join().unwrap_or_else(|_| Err(io::Error::other("the check itself failed"))))
     })
 }
 
-fn look_around(link: &interface::LinkFacts, fixed: &[FixedAddress], proxy: bool) -> Vec<Finding> {
-    let near =
-        |machine: &&FixedAddress| link.addresses.iter().any(|own| own.contains(machine.address.address));
-    let wanted: Vec<Ipv4Addr> = fixed.iter().filter(near).map(|machine| machine.address.address).collect();
-    let (offers, users) = ask_lan(&link.name, &wanted);
+fn look_around(lan: &Lan, fixed: &[FixedAddress], proxy: bool) -> Vec<Finding> {
+    let wanted: Vec<Ipv4Addr> = fixed
+        .iter()
+        .map(|machine| machine.address.address)
+        .filter(|address| lan.contains(*address))
+        .collect();
+    // A second port that is really in this LAN answers probes for this host's own addresses.
+    let own = lan.own_addresses().into_iter().filter(|_| lan.preferred_port().is_some());
+    let probed: Vec<Ipv4Addr> = wanted.iter().copied().chain(own).collect();
+    let (offers, users) = ask_lan(lan, &wanted, &probed);
     let mut findings = match offers {
-        Ok(offers) => offers::judge(&link.name, &offers, fixed, proxy),
+        Ok(survey) => offers::judge(lan, &survey, fixed, proxy),
         Err(error) => vec![not_checked("dhcp", &error)],
     };
+    findings.extend(routes::judge_replies(lan, users.as_ref().ok()));
     findings.push(match users {
-        Ok(users) => arp::judge(fixed, &users, &link.addresses),
+        Ok(users) => arp::judge(fixed, &users, &lan.addresses),
         Err(error) => not_checked("addresses", &error),
     });
     findings
@@ -177,12 +213,14 @@ fn not_checked(check: &'static str, error: &io::Error) -> Finding {
 }
 
 fn judge_ports(failed: &[PortError], is_served: impl FnOnce() -> bool) -> Finding {
-    // In a container, root may not see who holds a port. But a provisioner runs only if it has got all of its ports.
-    let is_hidden = |error: &PortError| matches!(error, PortError::Taken { holder: None, .. });
-    let hidden_are_ours = failed.iter().any(is_hidden) && is_served();
-    let ours = |error: &&PortError| {
-        matches!(error, PortError::Taken { holder: Some((name, _)), .. } if name == "muster")
-            || (hidden_are_ours && is_hidden(error))
+    // A provisioner runs only if it has got all of its ports. Other holders then have them on other interfaces.
+    let is_running = !failed.is_empty() && is_served();
+    let ours = |error: &&PortError| match error {
+        PortError::Taken { holder, .. } => {
+            is_running || holder.as_ref().is_some_and(|(name, _)| name == "muster")
+        }
+        PortError::NotAllowed { .. } => is_running,
+        PortError::NoInterface | PortError::Failed { .. } => false,
     };
     let (serving, others): (Vec<_>, Vec<_>) = failed.iter().partition(ours);
     if others.is_empty() {
@@ -231,6 +269,14 @@ fn judge_keys(state: &StateDir) -> Finding {
         "keys that should be stored offline are still on this host",
         format!("mv {} /media/USB-STICK/", names.join(" ")),
     )
+}
+
+/// Nothing else reads the root and recovery keys before they are needed.
+fn check_offline_key(path: &Path) -> Option<Finding> {
+    let error = read_offline_key(path).err()?;
+    let what = format!("`{}` is damaged", error.lost_file()?.display());
+    let next = "replace it with your offline copy. Without one, start a new cluster if you still can, or move the file away and see docs/disaster-recovery.md";
+    Some(Finding::problem("state", what, next))
 }
 
 fn judge_missing_trust(state: &StateDir) -> Finding {
@@ -299,7 +345,12 @@ mod tests {
     }
 
     fn taken(port: u16, name: &str, pid: u32) -> PortError {
-        PortError::Taken { kind: PortKind::Udp, port, holder: Some((name.into(), pid)) }
+        PortError::Taken {
+            kind: PortKind::Udp,
+            port,
+            holder: Some((name.into(), pid)),
+            hint: "stop that program".into(),
+        }
     }
 
     #[test]
@@ -307,10 +358,15 @@ mod tests {
         assert_eq!(judge_ports(&[], || false).what, "all ports are free");
         let ours = taken(67, "muster", 7);
         assert_eq!(judge_ports(&[ours], || false).result, Level::Ok);
-        let hidden = [PortError::Taken { kind: PortKind::Tcp, port: 80, holder: None }];
+        let hidden = [PortError::Taken { kind: PortKind::Tcp, port: 80, holder: None, hint: String::new() }];
         assert_eq!(judge_ports(&hidden, || true).result, Level::Ok);
         assert_eq!(judge_ports(&hidden, || false).result, Level::Problem);
-        let finding = judge_ports(&[taken(67, "muster", 7), taken(69, "in.tftpd", 8)], || true);
+        assert_eq!(
+            judge_ports(&[taken(67, "dnsmasq", 6)], || true).result,
+            Level::Ok,
+            "it serves another link"
+        );
+        let finding = judge_ports(&[taken(67, "muster", 7), taken(69, "in.tftpd", 8)], || false);
         assert_eq!(finding.result, Level::Problem);
         assert_eq!(finding.what, "port 69/udp is in use by `in.tftpd` (process 8)");
         assert!(finding.next.is_some_and(|next| next.starts_with("stop that program")));
@@ -351,5 +407,8 @@ mod tests {
         std::fs::write(state.key("recovery"), "").unwrap();
         let next = judge_keys(&state).next.unwrap();
         assert!(next.starts_with("mv ") && next.contains("recovery.key"), "{next}");
+        assert!(
+            check_offline_key(&state.key("recovery")).unwrap().what.ends_with("recovery.key` is damaged")
+        );
     }
 }

@@ -5,12 +5,16 @@
 
 use super::packet::{ETHERNET, EtherType, PacketSocket};
 use super::{Finding, FixedAddress};
+use crate::boot::dhcp_setting::{DhcpSetting, current_boot_file};
+use crate::host_network::lan::Lan;
+use crate::serve::ports::find_local_dhcp_server;
 use crate::store::founding::random;
 use muster_protocol::dhcp::datagram::{CLIENT_PORT, datagram, payload};
 use muster_protocol::dhcp::{MessageType, Op, Packet, code};
-use muster_protocol::ids::Mac;
+use muster_protocol::ids::{Arch, Mac};
+use socket2::{Domain, Socket, Type};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::{Duration, Instant};
 
 /// How long to wait for answers. Some servers first check for three seconds whether an address is free.
@@ -22,12 +26,24 @@ pub(super) struct Offer {
     pub(super) address: Option<Ipv4Addr>,
     /// The boot file that it names. Empty if it only says that it is a boot server.
     pub(super) boot: Option<String>,
+    /// Where firmware would fetch that file.
+    next_server: Ipv4Addr,
+}
+
+/// What is known of the LAN's DHCP servers.
+pub(super) struct DhcpSurvey {
+    pub(super) offers: Vec<Offer>,
+    /// Present if another program on this host has port 67.
+    local_server: Option<DhcpSetting>,
 }
 
 /// Asks for an address: first for the lowest of `wanted`, then for the highest. A server offers an
 /// address if it is in its range.
-pub(super) fn ask(interface: &str, wanted: &[Ipv4Addr]) -> io::Result<Vec<Offer>> {
-    let socket = PacketSocket::open(interface, EtherType::Ipv4, &[CLIENT_PORT])?;
+pub(super) fn ask(lan: &Lan, wanted: &[Ipv4Addr]) -> io::Result<DhcpSurvey> {
+    let local_server = find_local_dhcp_server(lan);
+    // The answers of a server on this host are outgoing frames.
+    let frames = if local_server.is_some() { EtherType::All } else { EtherType::Ipv4 };
+    let socket = PacketSocket::open(&lan.interface, frames, &[CLIENT_PORT])?;
     let [a, b, c, d, e, xid @ ..] = random::<9>().map_err(io::Error::other)?;
     let xid = u32::from_be_bytes(xid);
     // Locally administered, so that no device has it.
@@ -44,13 +60,24 @@ pub(super) fn ask(interface: &str, wanted: &[Ipv4Addr]) -> io::Result<Vec<Offer>
         let packet = discover(xid, mac, wish.copied()).encode();
         let question = datagram(Ipv4Addr::UNSPECIFIED, Ipv4Addr::BROADCAST, &packet);
         socket.broadcast(EtherType::Ipv4, &question)?;
+        if local_server.is_some() {
+            broadcast_with_loopback(&lan.interface, &packet)?;
+        }
         let end = Instant::now() + WAIT;
         while let Some(frame) = socket.receive(end)? {
             let offer = frame.get(ETHERNET..).and_then(|bytes| read(xid, bytes));
             offers.extend(offer.filter(|offer| !offers.contains(offer)));
         }
     }
-    Ok(offers)
+    Ok(DhcpSurvey { offers, local_server })
+}
+
+/// Unlike a raw frame, a broadcast from a UDP socket also reaches the programs on this host.
+fn broadcast_with_loopback(interface: &str, packet: &[u8]) -> io::Result<()> {
+    let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
+    socket.bind_device(Some(interface.as_bytes()))?;
+    socket.set_broadcast(true)?;
+    socket.send_to(packet, &SocketAddrV4::new(Ipv4Addr::BROADCAST, 67).into()).map(drop)
 }
 
 /// The packet that UEFI on x86-64 sends.
@@ -81,22 +108,37 @@ fn read(xid: u32, bytes: &[u8]) -> Option<Offer> {
     let class = packet.options.bytes(code::VENDOR_CLASS).unwrap_or_default();
     let field = Some(String::from_utf8_lossy(packet.file.as_bytes())).filter(|field| !field.is_empty());
     let file = packet.options.text(code::BOOT_FILE).or(field.as_deref()).map(str::to_string);
+    let server = packet.options.address(code::SERVER_ID).or_else(source)?;
     Some(Offer {
-        server: packet.options.address(code::SERVER_ID).or_else(source)?,
+        server,
+        next_server: if packet.siaddr.is_unspecified() { server } else { packet.siaddr },
         address: (!packet.yiaddr.is_unspecified()).then_some(packet.yiaddr),
         boot: file.or_else(|| class.starts_with(b"PXEClient").then(String::new)),
     })
 }
 
 /// `proxy`: Muster itself answers network boots, so no other server should.
-pub(super) fn judge(interface: &str, offers: &[Offer], fixed: &[FixedAddress], proxy: bool) -> Vec<Finding> {
-    vec![judge_dhcp(interface, offers, fixed), judge_boot(offers, proxy)]
+pub(super) fn judge(lan: &Lan, survey: &DhcpSurvey, fixed: &[FixedAddress], proxy: bool) -> Vec<Finding> {
+    match &survey.local_server {
+        // It may answer only the clients that it knows.
+        Some(setting) if survey.offers.is_empty() => vec![Finding::warning(
+            "dhcp",
+            "not checked: the DHCP server on this host does not answer an unknown client",
+            format!("unless you have done so, {}", setting.hint()),
+        )],
+        Some(_) | None => vec![judge_dhcp(lan, &survey.offers, fixed), judge_boot(lan, survey, proxy)],
+    }
 }
 
-fn judge_dhcp(interface: &str, offers: &[Offer], fixed: &[FixedAddress]) -> Finding {
+fn judge_dhcp(lan: &Lan, offers: &[Offer], fixed: &[FixedAddress]) -> Finding {
     const CHECK: &str = "dhcp";
+    let interface = &lan.interface;
     let mut servers: Vec<Ipv4Addr> =
         offers.iter().filter(|offer| offer.address.is_some()).map(|offer| offer.server).collect();
+    // A server on this host answers once on each port.
+    let own_addresses = lan.own_addresses();
+    let first_own = servers.iter().copied().find(|server| own_addresses.contains(server));
+    servers.retain(|server| !own_addresses.contains(server) || Some(*server) == first_own);
     servers.sort_unstable();
     servers.dedup();
     let taken = fixed.iter().find_map(|machine| {
@@ -117,7 +159,23 @@ fn judge_dhcp(interface: &str, offers: &[Offer], fixed: &[FixedAddress]) -> Find
             ),
             "shrink that DHCP server's range, or declare addresses outside it",
         ),
-        ([server], None) => Finding::ok(CHECK, format!("{server} hands out addresses")),
+        ([server], None) => match lan.address().zip(offers.iter().find_map(|offer| offer.address)) {
+            Some((own, leased)) if !lan.contains(leased) => Finding::problem(
+                CHECK,
+                format!("{server} hands out {leased}, but {interface} has {own} in another network"),
+                format!(
+                    "give {interface} an address in the network of {leased}, or correct `interface` in cluster.toml"
+                ),
+            ),
+            Some((own, leased)) if !own.contains(leased) => Finding::warning(
+                CHECK,
+                format!(
+                    "{server} hands out {leased}, so machines reach {own} only if their router forwards to it"
+                ),
+                format!("in cluster.toml, use a `gateway` and addresses in the network of {leased}"),
+            ),
+            Some(_) | None => Finding::ok(CHECK, format!("{server} hands out addresses")),
+        },
         (several, None) => {
             let names: Vec<String> = several.iter().map(ToString::to_string).collect();
             Finding::warning(
@@ -129,28 +187,47 @@ fn judge_dhcp(interface: &str, offers: &[Offer], fixed: &[FixedAddress]) -> Find
     }
 }
 
-fn judge_boot(offers: &[Offer], proxy: bool) -> Finding {
+fn judge_boot(lan: &Lan, survey: &DhcpSurvey, proxy: bool) -> Finding {
     const CHECK: &str = "boot-servers";
-    let rival = offers.iter().find_map(|offer| Some((offer.server, offer.boot.as_ref()?)));
-    match (rival, proxy) {
-        (None, true) => Finding::ok(CHECK, "no other server answers network boot requests"),
-        (None, false) => Finding::problem(
-            CHECK,
-            "no server answers network boot requests, and cluster.toml says dhcp = \"off\"",
-            "write dhcp = \"proxy\", or let your DHCP server provide the boot file",
+    let hint = match &survey.local_server {
+        Some(setting) => setting.hint(),
+        None => format!(
+            "write dhcp = \"proxy\", or {}",
+            DhcpSetting::new(None, lan.address().map(|own| own.address)).hint()
         ),
-        (Some((server, file)), _) => {
-            let file = if file.is_empty() { String::new() } else { format!(" with `{file}`") };
-            let what = format!("{server} answers network boot requests{file}");
-            if !proxy {
-                return Finding::ok(CHECK, what);
-            }
-            Finding::problem(
+    };
+    let is_our_file = |file: &str| Arch::ALL.iter().any(|arch| file == current_boot_file(*arch));
+    let is_here = |offer: &Offer| lan.own_addresses().contains(&offer.next_server);
+    let boot_offers = survey.offers.iter().filter_map(|offer| Some((offer, offer.boot.as_deref()?)));
+    let Some((offer, file)) = boot_offers.min_by_key(|(offer, file)| is_here(offer) && is_our_file(file))
+    else {
+        return match proxy {
+            true => Finding::ok(CHECK, "no other server answers network boot requests"),
+            false => Finding::problem(
                 CHECK,
-                format!("{what}, and machines may boot from it"),
-                "disable network boot there: look for PXE, TFTP, or DHCP options 66 and 67",
-            )
+                "no server answers network boot requests, and cluster.toml says dhcp = \"off\"",
+                hint,
+            ),
+        };
+    };
+    let with_file = if file.is_empty() { String::new() } else { format!(" with `{file}`") };
+    let what = format!("{} answers network boot requests{with_file}", offer.server);
+    match (is_our_file(file), is_here(offer), proxy) {
+        (true, true, _) => Finding::ok(CHECK, what),
+        (_, _, true) => Finding::problem(
+            CHECK,
+            format!("{what}, and machines may boot from it"),
+            "disable network boot there: look for PXE, TFTP, or DHCP options 66 and 67",
+        ),
+        (false, true, false) if !file.is_empty() => {
+            Finding::problem(CHECK, format!("{what}, which Muster does not serve"), hint)
         }
+        // The owner's boot menu may load Muster's image.
+        (_, _, false) => Finding::warning(
+            CHECK,
+            format!("{what}, and sends machines to {} instead of Muster", offer.next_server),
+            hint,
+        ),
     }
 }
 
@@ -159,6 +236,7 @@ mod tests {
     use super::*;
     use crate::doctor::Level;
     use crate::doctor::tests::{MAC, declared};
+    use crate::host_network::testing::lan;
     use muster_protocol::dhcp::Field;
 
     const SERVER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 2);
@@ -177,7 +255,7 @@ mod tests {
     fn a_boot_server_is_known_by_its_file_or_its_class() {
         let address = Ipv4Addr::new(10, 0, 0, 100);
         let plain = reply(|packet| packet.yiaddr = address).unwrap();
-        assert_eq!(plain, Offer { server: SERVER, address: Some(address), boot: None });
+        assert_eq!(plain, Offer { server: SERVER, address: Some(address), boot: None, next_server: SERVER });
         assert_eq!(reply(|packet| packet.file = Field::new(b"a").unwrap()).unwrap().boot, Some("a".into()));
         let set = |code: u8, value: &[u8]| reply(|packet| _ = packet.options.set(code, value)).unwrap().boot;
         assert_eq!(set(code::BOOT_FILE, b"b"), Some("b".into()));
@@ -192,10 +270,13 @@ mod tests {
         let offer = |host: u8, address: Option<u8>, boot: Option<&str>| Offer {
             server: Ipv4Addr::new(10, 0, 0, host),
             address: address.map(|host| Ipv4Addr::new(10, 0, 0, host)),
+            next_server: Ipv4Addr::new(10, 0, 0, host),
             boot: boot.map(Into::into),
         };
+        let lan = lan("eth0 10.0.0.5/24", "");
         let results = |offers: &[Offer], proxy| {
-            let findings = judge("eth0", offers, &fixed, proxy);
+            let findings =
+                judge(&lan, &DhcpSurvey { offers: offers.into(), local_server: None }, &fixed, proxy);
             assert!(findings.iter().all(|finding| (finding.result == Ok) == finding.next.is_none()));
             (findings[0].result, findings[1].result)
         };
@@ -205,7 +286,13 @@ mod tests {
         assert_eq!(results(&[offer(2, Some(11), None)], true), (Problem, Ok), "in the range");
         assert_eq!(results(&[offer(2, Some(100), None), offer(3, Some(50), None)], true), (Warning, Ok));
         assert_eq!(results(&[offer(2, Some(100), None), offer(3, None, Some(""))], true), (Ok, Problem));
-        assert_eq!(results(&[offer(2, Some(100), Some("x"))], false), (Ok, Ok));
+        assert_eq!(results(&[offer(2, Some(100), Some("x"))], false), (Ok, Warning));
+        assert_eq!(results(&[offer(5, Some(100), Some("x"))], false), (Ok, Problem));
+        for proxy in [false, true] {
+            assert_eq!(results(&[offer(5, Some(100), Some("boot-x86_64.efi"))], proxy), (Ok, Ok));
+        }
+        let elsewhere = Offer { address: Some([10, 9, 0, 100].into()), ..offer(2, None, None) };
+        assert_eq!(results(&[elsewhere], true), (Problem, Ok));
         assert_eq!(results(&[offer(2, Some(100), None)], false), (Ok, Problem));
     }
 }

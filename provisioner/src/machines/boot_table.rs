@@ -4,6 +4,7 @@ use super::images::installable;
 use super::known::machine_row;
 use super::orders::newest_order;
 use crate::api::artifacts::{ArtifactFile, ArtifactKind};
+use crate::boot::dhcp_setting::current_boot_file;
 use crate::boot::table::{BootFile, BootTable, DeclaredMachine, PxeMode, System};
 use crate::cluster::phases::Work;
 use crate::cluster::record::{Cluster, Record};
@@ -37,7 +38,7 @@ pub fn boot_table(cx: &Context, record: &Record) -> Result<BootTable, StoreError
     }
     for arch in Arch::ALL {
         if latest(&view, ArtifactKind::Uki, *arch, None)?.is_some()
-            && let Ok(file) = BootFile::new(&current_name(*arch))
+            && let Ok(file) = BootFile::new(&current_boot_file(*arch))
         {
             table.images.insert(*arch, file);
         }
@@ -96,7 +97,7 @@ pub fn served(cx: &Context, record: &Record) -> Result<Vec<ServedFile>, StoreErr
     }
     for arch in Arch::ALL {
         if let Some(file) = current(&view, *arch)? {
-            add(current_name(*arch), &file);
+            add(current_boot_file(*arch), &file);
         }
     }
     if let Some(FromSnapshot { digest, bytes, .. }) = record.restore_order().map(|order| &order.from) {
@@ -125,10 +126,6 @@ fn current(view: &impl Read, arch: Arch) -> Result<Option<ArtifactFile>, StoreEr
         // If nothing can be installed, the last boot image can at least show why.
         Err(_) => latest(view, ArtifactKind::Uki, arch, None)?.and_then(|row| row.files.into_iter().next()),
     })
-}
-
-fn current_name(arch: Arch) -> String {
-    format!("boot-{arch}.efi")
 }
 
 pub fn uki_name(digest: &Digest) -> String {

@@ -5,10 +5,14 @@
 
 use super::agent_api;
 use super::answer::{Answer, failed, problem};
+use super::bindings::Traffic;
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::endpoint::{Call, Endpoint};
+use super::lan_watch::{LanWatch, REFRESH_INTERVAL};
 use super::operator_api::ENDPOINTS;
+use super::server_port::ServerPort;
 use super::shared::Shared;
+use super::sockets::open_listener;
 use crate::api::routes::{AGENT_ROUTES, AgentRoute};
 use crate::context::{Now, Requester};
 use crate::core::Core;
@@ -134,8 +138,9 @@ pub fn read(core: &mut Core, now: Now, path: &str) -> anyhow::Result<Vec<u8>> {
 }
 
 /// Opens the TCP port on all addresses: operators also come from this host and from elsewhere.
-pub fn open(port: u16) -> io::Result<std::net::TcpListener> {
-    super::link::tcp(None, port, 1024)
+/// Must run inside a tokio runtime.
+pub fn open(watch: &LanWatch, port: u16) -> io::Result<ServerPort<TcpListener>> {
+    ServerPort::open(watch, Traffic::Api, port, |binding, port| open_listener(binding, port, 1024))
 }
 
 /// What every connection needs.
@@ -187,13 +192,13 @@ impl ApiContext {
 
 /// Serves until `stop` says so, then finishes the answers that have begun.
 pub async fn run(
-    listener: std::net::TcpListener,
+    mut listener: ServerPort<TcpListener>,
     tls: Arc<rustls::ServerConfig>,
     trust: Trust,
     shared: Shared,
     mut stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let listener = TcpListener::from_std(listener)?;
+    let mut refreshes = tokio::time::interval(REFRESH_INTERVAL);
     let (trust, (unadmitted, key_locks)) = (Arc::new(trust), Default::default());
     let context = ApiContext { shared, trust, tls: tls.into(), stop: stop.clone(), unadmitted, key_locks };
     let mut slots = ConnectionSlots::default();
@@ -219,6 +224,7 @@ pub async fn run(
                 }
             },
             Some(_) = connections.join_next() => {}
+            _ = refreshes.tick() => listener.refresh(),
             () = stopped(&mut stop) => break,
         }
     }

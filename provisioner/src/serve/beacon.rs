@@ -3,8 +3,11 @@
 //! Anybody can repeat our beacon, and we may hear it ourselves on a second network card. So only a sender
 //! that signs a fresh nonce counts as a second provisioner. An answer is never longer than the question.
 
-use super::link::broadcast_udp;
+use super::bindings::Traffic;
+use super::lan_watch::LanWatch;
+use super::server_port::ServerPort;
 use super::shared::Shared;
+use super::sockets::open_broadcast_udp;
 use crate::store::rows::COUNTERS;
 use crate::store::{Read, Store, StoreError};
 use muster_protocol::beacon::{Beacon, BeaconMessage, BeaconProof, PORT};
@@ -12,7 +15,7 @@ use muster_protocol::ids::InstanceId;
 use muster_protocol::signed::{OnlineKey, Recipient, Signed, SignedBy, Trust};
 use muster_protocol::wire;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
@@ -42,6 +45,7 @@ pub struct BeaconState {
     online: OnlineKey,
     instance: InstanceId,
     api_port: u16,
+    http_port: u16,
     sequence: u64,
     reserved: u64,
     open: Vec<[u8; 16]>,
@@ -49,8 +53,18 @@ pub struct BeaconState {
 }
 
 impl BeaconState {
-    pub fn new(trust: Trust, online: OnlineKey, instance: InstanceId, api_port: u16) -> Self {
-        Self { trust, online, instance, api_port, sequence: 0, reserved: 0, open: Vec::new(), proofs: (0, 0) }
+    pub fn new(trust: Trust, online: OnlineKey, instance: InstanceId, api_port: u16, http_port: u16) -> Self {
+        Self {
+            trust,
+            online,
+            instance,
+            api_port,
+            http_port,
+            sequence: 0,
+            reserved: 0,
+            open: Vec::new(),
+            proofs: (0, 0),
+        }
     }
 
     /// The next beacon. `None` if a new block of numbers must be reserved first.
@@ -63,8 +77,7 @@ impl BeaconState {
             instance: self.instance,
             sequence: self.sequence,
             api_port: self.api_port,
-            // HTTP boot has no other port in its URL.
-            http_port: 80,
+            http_port: self.http_port,
         };
         let signed = Signed::by_online(self.trust.cluster, &self.online, &beacon);
         Some(wire::encode(&BeaconMessage::Beacon(signed)))
@@ -164,14 +177,11 @@ pub enum BeaconError {
     Core,
 }
 
-pub struct Socket {
-    interface: String,
-    udp: UdpSocket,
-}
+pub type BeaconPort = ServerPort<UdpSocket>;
 
 /// Opens 7480/udp; must run inside a tokio runtime.
-pub fn open(interface: &str) -> io::Result<Socket> {
-    Ok(Socket { interface: interface.into(), udp: broadcast_udp(interface, PORT)? })
+pub fn open(watch: &LanWatch) -> io::Result<BeaconPort> {
+    ServerPort::open(watch, Traffic::Beacon, PORT, open_broadcast_udp)
 }
 
 fn nonce() -> Result<[u8; 16], BeaconError> {
@@ -180,20 +190,20 @@ fn nonce() -> Result<[u8; 16], BeaconError> {
     Ok(nonce)
 }
 
-const EVERYBODY: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::BROADCAST, PORT));
+const EVERYBODY: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::BROADCAST, PORT);
 
 /// Asks the LAN for other provisioners of this cluster. Returns an error if one answers.
-pub async fn check_alone(socket: &Socket, state: &mut BeaconState) -> Result<(), BeaconError> {
+pub async fn check_alone(socket: &BeaconPort, state: &mut BeaconState) -> Result<(), BeaconError> {
     let end = Instant::now() + LISTEN;
     let question = state.challenge(nonce()?);
-    socket.udp.send_to(&question, EVERYBODY).await?;
+    socket.send(&question, EVERYBODY).await?;
     let mut buffer = [0; 2048];
-    while let Ok(received) = timeout_at(end, socket.udp.recv_from(&mut buffer)).await {
+    while let Ok(received) = timeout_at(end, socket.receive(&mut buffer)).await {
         let (length, from) = received?;
-        match state.handle(0, from.ip(), &buffer[..length], nonce()?) {
+        match state.handle(0, (*from.ip()).into(), &buffer[..length], nonce()?) {
             Reaction::Nothing => {}
             Reaction::Reply(reply) => {
-                socket.udp.send_to(&reply, from).await?;
+                socket.send(&reply, from).await?;
             }
             Reaction::Second(at) => return Err(BeaconError::Second(at)),
         }
@@ -202,14 +212,14 @@ pub async fn check_alone(socket: &Socket, state: &mut BeaconState) -> Result<(),
 }
 
 /// Sends beacons and answers packets for ever.
-pub async fn run(mut socket: Socket, mut state: BeaconState, shared: Shared) -> Result<(), BeaconError> {
+pub async fn run(mut socket: BeaconPort, mut state: BeaconState, shared: Shared) -> Result<(), BeaconError> {
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut buffer = [0; 2048];
     loop {
         tokio::select! {
             _ = ticks.tick() => state = send_beacon(&mut socket, state, &shared).await?,
-            received = socket.udp.recv_from(&mut buffer) => match received {
+            received = socket.receive(&mut buffer) => match received {
                 Ok((length, from)) => receive(&socket, &mut state, &shared, from, &buffer[..length]).await?,
                 Err(error) => {
                     tracing::debug!(%error, "receiving failed");
@@ -221,7 +231,7 @@ pub async fn run(mut socket: Socket, mut state: BeaconState, shared: Shared) -> 
 }
 
 async fn send_beacon(
-    socket: &mut Socket,
+    socket: &mut BeaconPort,
     mut state: BeaconState,
     shared: &Shared,
 ) -> Result<BeaconState, BeaconError> {
@@ -229,29 +239,26 @@ async fn send_beacon(
         let reserved = shared.ask(move |core, _| state.reserve(&core.context().store).map(|()| state)).await;
         state = reserved.map_err(|_| BeaconError::Core)??;
     }
+    socket.refresh();
     let Some(bytes) = state.next_beacon() else { return Ok(state) };
-    if let Err(error) = socket.udp.send_to(&bytes, EVERYBODY).await {
+    if let Err(error) = socket.send(&bytes, EVERYBODY).await {
         tracing::debug!(%error, "beacon not sent");
-        // The interface has gone. When it comes back, the kernel gives it another index.
-        if let Ok(again) = broadcast_udp(&socket.interface, PORT) {
-            socket.udp = again;
-        }
     }
     Ok(state)
 }
 
 async fn receive(
-    socket: &Socket,
+    socket: &BeaconPort,
     state: &mut BeaconState,
     shared: &Shared,
-    from: SocketAddr,
+    from: SocketAddrV4,
     bytes: &[u8],
 ) -> Result<(), BeaconError> {
     let now_ms = shared.now().mono_ms;
-    match state.handle(now_ms, from.ip(), bytes, nonce()?) {
+    match state.handle(now_ms, (*from.ip()).into(), bytes, nonce()?) {
         Reaction::Nothing => {}
         Reaction::Reply(reply) => {
-            if let Err(error) = socket.udp.send_to(&reply, from).await {
+            if let Err(error) = socket.send(&reply, from).await {
                 tracing::debug!(%error, %from, "answer not sent");
             }
         }
@@ -291,6 +298,7 @@ mod tests {
             OnlineKey { secret, delegation, number: 1 },
             InstanceId([instance; 8]),
             7480,
+            80,
         );
         state.reserved = 10;
         state

@@ -2,9 +2,12 @@
 //! interface. `boot::answer` decides.
 
 use super::{
+    bindings::Traffic,
     events::Events,
-    link::{LOOK, broadcast_udp, index, look, master},
-    ports::{PortError, PortKind, explain},
+    lan_watch::{LanWatch, REFRESH_INTERVAL},
+    ports::{PortError, Service},
+    server_port::ServerPort,
+    sockets::open_broadcast_udp,
 };
 use crate::boot::{
     answer::{Destination, IgnoreReason, Port, Reply, answer},
@@ -12,50 +15,40 @@ use crate::boot::{
     firmware::recognise,
     table::BootTable,
 };
+use crate::host_network::lan::Lan;
 use muster_protocol::dhcp::Packet;
-use nix::{
-    libc::{in_addr, in_pktinfo},
-    sys::socket::{ControlMessage, MsgFlags, SockaddrIn, sendmsg},
-};
 use std::{
-    io::{self, IoSlice},
-    net::{Ipv4Addr, SocketAddr, SocketAddrV4},
-    os::fd::AsRawFd,
+    io,
+    net::{Ipv4Addr, SocketAddrV4},
 };
-use tokio::{io::Interest, net::UdpSocket, sync::watch, time::interval};
+use tokio::{net::UdpSocket, sync::watch, time::interval};
 use tracing::{debug, info, warn};
 
-/// Both sockets. They are opened before root's rights are dropped.
+/// Both ports. They are opened before root's rights are dropped.
 #[derive(Debug)]
 pub struct Sockets {
-    interface: String,
-    /// The index of the interface that both are bound to.
-    index: u32,
-    /// `None` while the interface has no IPv4 address. Then nobody is answered.
-    address: Option<Ipv4Addr>,
-    dhcp: UdpSocket,
-    boot: UdpSocket,
+    dhcp: ServerPort<UdpSocket>,
+    boot: ServerPort<UdpSocket>,
+    /// The port in the URL for HTTP boot.
+    http_port: u16,
 }
 
-/// Opens 67 and 4011 on `interface`; must run inside a tokio runtime. The interface may get its address later: after a
+/// Opens 67 and 4011; must run inside a tokio runtime. The interface may get its address later: after a
 /// power cut, the router can need longer than this machine.
-pub fn open(interface: &str) -> Result<Sockets, PortError> {
-    let listen = |port| broadcast_udp(interface, port).map_err(|error| explain(PortKind::Udp, port, error));
-    let address = look(interface).map(|link| link.address);
-    if address.is_none() {
-        warn_of_no_address(interface);
+pub fn open(watch: &LanWatch, http_port: u16) -> Result<Sockets, PortError> {
+    let dhcp = ServerPort::open(watch, Traffic::Dhcp, 67, open_broadcast_udp);
+    let dhcp = dhcp.map_err(|error| Service::Dhcp.explain(&watch.current(), error))?;
+    let boot = ServerPort::open(watch, Traffic::BootUdp, 4011, open_broadcast_udp);
+    let boot = boot.map_err(|error| Service::Pxe.explain(&dhcp.lan, error))?;
+    if dhcp.lan.address().is_none() {
+        warn_of_no_address(&dhcp.lan);
     }
-    Ok(Sockets {
-        interface: interface.into(),
-        index: index(interface),
-        address,
-        dhcp: listen(67)?,
-        boot: listen(4011)?,
-    })
+    Ok(Sockets { dhcp, boot, http_port })
 }
 
-fn warn_of_no_address(interface: &str) {
-    match master(interface) {
+fn warn_of_no_address(lan: &Lan) {
+    let interface = &lan.interface;
+    match lan.master().map(|master| &master.name) {
         Some(master) => warn!(
             "`{interface}` belongs to `{master}`: no machine can boot (hint: set interface = \"{master}\" in cluster.toml and restart muster serve)"
         ),
@@ -68,15 +61,15 @@ fn warn_of_no_address(interface: &str) {
 }
 
 pub async fn run(mut sockets: Sockets, table: watch::Receiver<BootTable>, events: Events) -> io::Result<()> {
-    let mut looks = interval(LOOK);
+    let mut looks = interval(REFRESH_INTERVAL);
     // Large enough for jumbo frames. DHCP packets are far shorter.
     let (mut on67, mut on4011) = ([0; LARGEST], [0; LARGEST]);
     loop {
         let (port, received) = tokio::select! {
-            received = sockets.dhcp.recv_from(&mut on67) => (Port::Dhcp, received),
-            received = sockets.boot.recv_from(&mut on4011) => (Port::Boot, received),
+            received = sockets.dhcp.receive(&mut on67) => (Port::Dhcp, received),
+            received = sockets.boot.receive(&mut on4011) => (Port::Boot, received),
             _ = looks.tick() => {
-                sockets = refresh(sockets);
+                refresh(&mut sockets);
                 continue;
             }
         };
@@ -89,7 +82,7 @@ pub async fn run(mut sockets: Sockets, table: watch::Receiver<BootTable>, events
                 debug!(?port, %error, "receiving failed");
                 // An interface that is down fails at once each time: wait before the next try.
                 looks.tick().await;
-                sockets = refresh(sockets);
+                refresh(&mut sockets);
             }
         }
     }
@@ -98,21 +91,29 @@ pub async fn run(mut sockets: Sockets, table: watch::Receiver<BootTable>, events
 async fn respond(
     sockets: &Sockets,
     bytes: &[u8],
-    peer: SocketAddr,
+    peer: SocketAddrV4,
     port: Port,
     table: &watch::Receiver<BootTable>,
     events: &Events,
 ) {
-    let Some(address) = sockets.address else { return };
+    let server_port = match port {
+        Port::Dhcp => &sockets.dhcp,
+        Port::Boot => &sockets.boot,
+    };
+    let Some(own) = server_port.lan.address() else { return };
+    if !server_port.is_bound_to_links() && !server_port.lan.contains(*peer.ip()) {
+        return debug!(%peer, "a request from another network");
+    }
     let packet = match Packet::decode(bytes) {
         Ok(packet) => packet,
         Err(why) => return debug!(%peer, %why, "not a DHCP packet"),
     };
     let firmware = recognise(&packet.options);
-    let verdict = answer(&packet, firmware, port, &table.borrow(), address);
+    let verdict =
+        answer(&packet, firmware, port, &table.borrow(), SocketAddrV4::new(own.address, sockets.http_port));
     let boot_events = boot_events(&packet, firmware, port, &verdict);
     match verdict {
-        Ok(reply) => match send(sockets, address, &reply, peer, port).await {
+        Ok(reply) => match send(server_port, &reply, peer).await {
             Ok(()) => info!(mac = %packet.mac, %peer, file = %reply.file, ?port, "boot answer sent"),
             Err(error) => warn!(mac = %packet.mac, %peer, %error, "boot answer not sent"),
         },
@@ -128,69 +129,30 @@ async fn respond(
         Err(why) => debug!(mac = %packet.mac, %peer, %why, "no boot answer"),
     }
     for what in boot_events {
-        events.send(Some(packet.mac), peer.ip(), what);
+        events.send(Some(packet.mac), (*peer.ip()).into(), what);
     }
 }
 
-async fn send(
-    sockets: &Sockets,
-    address: Ipv4Addr,
-    reply: &Reply,
-    peer: SocketAddr,
-    port: Port,
-) -> io::Result<()> {
-    let socket = match port {
-        Port::Dhcp => &sockets.dhcp,
-        Port::Boot => &sockets.boot,
-    };
-    let to = match (reply.to, peer) {
+async fn send(port: &ServerPort<UdpSocket>, reply: &Reply, peer: SocketAddrV4) -> io::Result<()> {
+    let to = match reply.to {
         // A client without an address can only be reached by broadcast.
-        (Destination::Sender, SocketAddr::V4(peer)) if !peer.ip().is_unspecified() => peer,
-        (Destination::Everybody | Destination::Sender, _) => SocketAddrV4::new(Ipv4Addr::BROADCAST, CLIENT),
+        Destination::Sender if !peer.ip().is_unspecified() => peer,
+        Destination::Everybody | Destination::Sender => SocketAddrV4::new(Ipv4Addr::BROADCAST, CLIENT),
     };
-    let bytes = reply.packet.encode();
-    let info = in_pktinfo {
-        ipi_ifindex: i32::try_from(sockets.index).unwrap_or(0),
-        // The answer must come from the address that it names as the server's.
-        ipi_spec_dst: in_addr { s_addr: u32::from(address).to_be() },
-        ipi_addr: in_addr { s_addr: 0 },
-    };
-    socket
-        .async_io(Interest::WRITABLE, || {
-            let control = [ControlMessage::Ipv4PacketInfo(&info)];
-            let (slice, to) = ([IoSlice::new(&bytes)], SockaddrIn::from(to));
-            Ok(sendmsg(socket.as_raw_fd(), &slice, &control, MsgFlags::MSG_DONTWAIT, Some(&to))?)
-        })
-        .await
-        .map(drop)
+    port.send(&reply.packet.encode(), to).await
 }
 
-/// Follows the interface: opens new sockets if it was replaced, and takes over a new address.
-fn refresh(mut sockets: Sockets) -> Sockets {
-    let interface = &sockets.interface;
-    let Some(link) = look(interface) else {
-        if sockets.address.take().is_some() {
-            warn_of_no_address(interface);
-        }
-        return sockets;
-    };
-    if link.index != sockets.index {
-        match (broadcast_udp(interface, 67), broadcast_udp(interface, 4011)) {
-            (Ok(dhcp), Ok(boot)) => {
-                info!(interface, "interface is back: reopened the sockets");
-                (sockets.dhcp, sockets.boot, sockets.index) = (dhcp, boot, link.index);
-            }
-            (Err(error), _) | (_, Err(error)) => {
-                warn!(interface, %error, "cannot reopen the DHCP sockets");
-                return sockets;
-            }
-        }
+/// Follows the interface, and logs a change of its address.
+fn refresh(sockets: &mut Sockets) {
+    let before = sockets.dhcp.lan.address();
+    sockets.dhcp.refresh();
+    sockets.boot.refresh();
+    let lan = &sockets.dhcp.lan;
+    match lan.address() {
+        same if same == before => {}
+        Some(own) => info!(interface = lan.interface, address = %own.address, "interface has a new address"),
+        None => warn_of_no_address(lan),
     }
-    if sockets.address != Some(link.address) {
-        info!(interface = sockets.interface, address = %link.address, "interface has a new address");
-        sockets.address = Some(link.address);
-    }
-    sockets
 }
 
 /// Where DHCP clients listen.

@@ -9,6 +9,8 @@ mod answer;
 pub mod api;
 /// Sends the beacon, and looks for a second provisioner.
 pub mod beacon;
+/// Decides what the sockets are bound to.
+mod bindings;
 /// Boot files and artifacts over HTTP.
 pub mod boot_http;
 /// Chooses which connection ends when a server is full.
@@ -21,21 +23,25 @@ mod endpoint;
 pub mod events;
 /// Drops the capabilities that are not needed.
 pub mod kernel;
-/// Finds the provisioning interface.
-pub mod link;
+/// Shares a recent snapshot of this host's network.
+pub mod lan_watch;
 /// Finds the MAC address behind a download.
 mod neighbours;
 /// Tells systemd when the service is ready.
 pub mod notify;
 /// The requests of operators.
 mod operator_api;
-/// Finds out which program holds a port.
+/// Finds free ports, and the programs that hold the others.
 pub mod ports;
 /// Gives up root's rights once the ports are open.
 pub mod privileges;
 /// Starts and ends all of this for `muster serve`.
 pub mod run;
+/// The sockets of one port.
+pub mod server_port;
 /// Gives one request at a time access to the core.
 pub mod shared;
+/// Opens sockets, and sends through a chosen link.
+mod sockets;
 /// Boot files over TFTP.
 pub mod tftp;

@@ -2,8 +2,10 @@
 //! serves until it is stopped.
 
 use super::beacon::{self, BeaconError, BeaconState};
+use super::lan_watch::LanWatch;
 use super::notify::Notify;
-use super::ports::{PortError, PortKind, explain};
+use super::ports::{Service, find_http_port};
+use super::server_port::ServerPort;
 use super::shared::Shared;
 use super::{api, boot_http, dhcp, events, neighbours, privileges, tftp};
 use crate::boot::event::BootEvent;
@@ -17,6 +19,7 @@ use crate::core::operator::OperatorError;
 use crate::core::{Core, CoreError};
 use crate::store::Store;
 use crate::store::artifacts::ServedFile;
+use crate::store::http_port::SavedHttpPort;
 use crate::store::keys::{ProvisionerKeys, read_provisioner_keys};
 use crate::store::state_dir::StateDir;
 use anyhow::Context as _;
@@ -25,8 +28,8 @@ use muster_protocol::ids::InstanceId;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::collections::BTreeSet;
 use std::io;
-use std::net::TcpListener;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc::Receiver, watch};
@@ -58,34 +61,38 @@ fn core_with(
 
 /// The open ports. Root's rights are dropped after this.
 struct Ports {
-    api: TcpListener,
-    beacon: beacon::Socket,
+    api: ServerPort<TcpListener>,
+    beacon: beacon::BeaconPort,
     dhcp: Option<dhcp::Sockets>,
     tftp: tftp::TftpPort,
     http: boot_http::HttpPort,
 }
 
-fn opened<T>(kind: PortKind, port: u16, result: io::Result<T>) -> Result<T, PortError> {
-    result.map_err(|error| explain(kind, port, error))
-}
-
 /// Opens the ports. Each socket is made inside the runtime that uses it: `main` and
 /// `files` have a thread each.
-fn open(config: &Config, main: &Runtime, files: &Runtime) -> anyhow::Result<Ports> {
+fn open(
+    config: &Config,
+    watch: &LanWatch,
+    last_http_port: u16,
+    main: &Runtime,
+    files: &Runtime,
+) -> anyhow::Result<Ports> {
     let provisioner = &config.provisioner;
-    let interface = provisioner.interface.as_str();
-    let api = opened(PortKind::Tcp, provisioner.api_port, api::open(provisioner.api_port))?;
+    let lan = watch.current();
+    let _inside = main.enter();
+    let api_port = provisioner.api_port;
+    let api = api::open(watch, api_port).map_err(|error| Service::Api(api_port).explain(&lan, error))?;
+    let http_port = provisioner.http_port.unwrap_or_else(|| find_http_port(&lan, last_http_port, api_port));
     let http = {
         let _inside = files.enter();
-        opened(PortKind::Tcp, 80, boot_http::open(interface))?
+        boot_http::open(watch, http_port).map_err(|error| Service::Http(http_port).explain(&lan, error))?
     };
-    let _inside = main.enter();
-    let beacon = opened(PortKind::Udp, muster_protocol::beacon::PORT, beacon::open(interface))?;
+    let beacon = beacon::open(watch).map_err(|error| Service::Beacon.explain(&lan, error))?;
     let dhcp = match provisioner.dhcp {
-        Dhcp::Proxy => Some(dhcp::open(interface)?),
+        Dhcp::Proxy => Some(dhcp::open(watch, http_port)?),
         Dhcp::Off => None,
     };
-    let tftp = opened(PortKind::Udp, 69, tftp::open(interface))?;
+    let tftp = tftp::open(watch).map_err(|error| Service::Tftp.explain(&lan, error))?;
     Ok(Ports { api, beacon, dhcp, tftp, http })
 }
 
@@ -128,8 +135,18 @@ pub fn run(file: Result<Config, ConfigError>, state: &StateDir) -> anyhow::Resul
     let tls = server_config(&identity, &core.context().trust)?;
     let (main, files) = (runtime()?, runtime()?);
     raise_descriptors();
-    let ports = open(&config, &main, &files)?;
+    let lan_watch = LanWatch::new(&config.provisioner.interface, config.lan_addresses())
+        .context("cannot read this host's addresses and routes")?;
+    let last_http_port = SavedHttpPort::read(&core.context().store.view()?)?.number;
+    let ports = open(&config, &lan_watch, last_http_port, &main, &files)?;
     let beacon_state = main.block_on(prepare_beacon(&core, &ports, &config))?;
+    if ports.http.number != last_http_port {
+        let number = ports.http.number;
+        SavedHttpPort { number, since_unix_ms: unix_ms }.save(&core.context().store)?;
+        tracing::info!(
+            "HTTP moves from port {last_http_port} to {number}; `http_port` in cluster.toml chooses it"
+        );
+    }
     warn_of_keys(state);
     let what = privileges::drop_to(config.provisioner.user.as_deref(), state.path())?;
     tracing::info!("{what}");
@@ -145,6 +162,7 @@ pub fn run(file: Result<Config, ConfigError>, state: &StateDir) -> anyhow::Resul
             shared: shared.clone(),
             published: published.clone(),
             tables,
+            lan_watch,
             offered: BTreeSet::new(),
         };
         // The tables must be filled before the first answer. Otherwise a waiting machine would be ignored,
@@ -172,7 +190,8 @@ async fn prepare_beacon(core: &Core, ports: &Ports, config: &Config) -> anyhow::
     let mut instance = [0; 8];
     getrandom::fill(&mut instance).map_err(|_| CoreError::Random)?;
     let (trust, online) = (core.context().trust.clone(), core.context().online.clone());
-    let mut beacon_state = BeaconState::new(trust, online, InstanceId(instance), config.provisioner.api_port);
+    let mut beacon_state =
+        BeaconState::new(trust, online, InstanceId(instance), config.provisioner.api_port, ports.http.number);
     match beacon::check_alone(&ports.beacon, &mut beacon_state).await {
         Ok(()) => {}
         // The interface may have no carrier yet. Start anyway: the beacon repeats the question later.
@@ -252,6 +271,7 @@ struct Refresher {
     shared: Shared,
     published: Published,
     tables: watch::Sender<BootTable>,
+    lan_watch: LanWatch,
     offered: BTreeSet<ServedFile>,
 }
 
@@ -277,13 +297,14 @@ impl Refresher {
     }
 
     async fn refresh(&mut self) -> anyhow::Result<()> {
-        let (table, served) = self
+        let (table, served, neighbours) = self
             .shared
             .ask(|core, now| {
                 core.tick(now)?;
                 Ok::<_, CoreError>((
                     BootTable { discovery: core.discovery_table(now)?, ..core.boot_table()? },
                     core.served()?,
+                    core.context().config.lan_addresses(),
                 ))
             })
             .await??;
@@ -295,6 +316,7 @@ impl Refresher {
             self.published.publish(&new.name, &new.path, new.bytes, new.digest);
         }
         self.offered = served;
+        self.lan_watch.set_neighbours(neighbours);
         self.tables.send_replace(table);
         Ok(())
     }

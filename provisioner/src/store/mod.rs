@@ -13,6 +13,8 @@ mod error;
 pub mod events;
 /// Makes the keys, the trust file and the store for `muster init`.
 pub mod founding;
+/// The port for downloads.
+pub mod http_port;
 /// The provisioner's and the operator's keys on disk.
 pub mod keys;
 /// Writes a file under a temporary name, then renames it.

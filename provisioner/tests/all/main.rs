@@ -26,6 +26,7 @@ mod netboot_http;
 mod netboot_tftp;
 #[path = "../../../protocol/tests/samples/mod.rs"]
 mod samples;
+mod shared_host;
 mod support;
 mod support_bundle;
 mod ui;

@@ -11,7 +11,7 @@ use muster_agent::net::dhcp::{DhcpClient, Output};
 use muster_protocol::dhcp::{MessageType, Op, Packet, code, datagram};
 use muster_protocol::ids::{Arch, Digest, Mac};
 use muster_protocol::snapshot::{CHUNK, parse_range};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
@@ -44,7 +44,7 @@ pub(crate) fn dhcp_server(input: &[u8]) -> Option<()> {
     assert_eq!(Packet::decode(&packet.encode()).as_ref(), Ok(&packet));
     let firmware = recognise(&packet.options);
     let replies = [Port::Dhcp, Port::Boot].map(|port| {
-        let verdict = answer(&packet, firmware, port, &TABLE, SERVER);
+        let verdict = answer(&packet, firmware, port, &TABLE, SocketAddrV4::new(SERVER, u16::MAX));
         boot_events(&packet, firmware, port, &verdict);
         let reply = verdict.ok()?.packet.encode();
         assert!(packet.mac == MAC && reply.len() <= 548, "RFC 2131 §2: every client takes 548 bytes");

@@ -73,7 +73,7 @@ pub(crate) fn beacons() -> Vec<Vec<u8>> {
 /// A record is a packet (tag 0), or the body of a beacon (1) or of a proof (2), which gets a valid signature.
 pub(crate) fn beacon(input: &[u8]) -> Option<()> {
     let ((online, trust), from) = (&*KEYS, SocketAddr::from(([10, 77, 0, 2], 7480)));
-    let mut provisioner = BeaconState::new(trust.clone(), online.clone(), InstanceId([1; 8]), 7480);
+    let mut provisioner = BeaconState::new(trust.clone(), online.clone(), InstanceId([1; 8]), 7480, 80);
     let mut found = None;
     for (tag, bytes) in records(input).take(3) {
         let packet = match tag % 3 {

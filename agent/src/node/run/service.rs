@@ -276,6 +276,7 @@ impl Service {
     /// Passes each part of the provisioner's reply to its owner. Returns whether the next round should start at once.
     fn handle_reply(&mut self, exchange: Exchange) -> bool {
         let (node, was_unreachable) = (&mut self.node, self.uplink.has_failed());
+        let former_artifacts = self.uplink.artifacts();
         let ended = self.uplink.ended(exchange, &node.local.trust, uptime_ms());
         // Frequent reports end when the provisioner that asked for them stops answering.
         node.memory.pause = None;
@@ -286,7 +287,7 @@ impl Service {
             let (runs, adopted) = (!node.seen.unit.is_down(), node.machine.boot.adopted);
             problems.check(Topic::Clock, self.clocks.compare(sample, runs, adopted));
         }
-        if was_unreachable {
+        if was_unreachable || self.uplink.artifacts() != former_artifacts {
             node.memory.retry_now();
         }
         node.memory.acknowledged = request.server.map(|server| server.record);

@@ -231,6 +231,7 @@ impl Uplink {
         }
         let reply = reply.inspect_err(|_| self.failures += 1)?;
         self.failures = 0;
+        self.http_port = reply.http_port.unwrap_or(self.http_port);
         self.unsent_inventory = None;
         self.tokens_sent_ms.extend(recipients.into_iter().map(|print| (print, now_ms)));
         let said = request.clock_nonce.zip(reply.clock.as_ref());

@@ -15,7 +15,7 @@ const INSTALLED: Mac = Mac([0x52, 0x54, 0, 0, 0, 0x12]);
 const STRANGER: Mac = Mac([0x52, 0x54, 0, 0, 0, 0x99]);
 
 fn answer(packet: &Packet, port: Port, table: &BootTable, server: Ipv4Addr) -> Result<Reply, IgnoreReason> {
-    super::answer(packet, recognise(&packet.options), port, table, server)
+    super::answer(packet, recognise(&packet.options), port, table, SocketAddrV4::new(server, 80))
 }
 
 fn table() -> BootTable {

@@ -161,8 +161,7 @@ fn resume_admission(
 
 /// Reads an address with or without its prefix length, and checks on the LAN that nobody uses it or hands it out.
 fn parse_free_address(config: &Config, found: &DiscoveredMachine, text: &str) -> anyhow::Result<Cidr> {
-    let (interface, own) =
-        (&config.provisioner.interface, doctor::own_addresses(&config.provisioner.interface));
+    let (interface, own) = (&config.provisioner.interface, doctor::own_addresses(config));
     let cidr: Cidr = match text.parse::<Ipv4Addr>() {
         Ok(address) => {
             let lan = own.iter().find(|own| own.contains(address));

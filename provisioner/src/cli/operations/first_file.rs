@@ -16,11 +16,13 @@ use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
 use crate::config::checked::Clock;
 use crate::config::{self, ConfigError};
+use crate::serve::ports::find_http_port;
 use crate::store::founding::{FoundingError, is_free};
 use crate::store::state_dir::StateDir;
 use anyhow::Context;
 use clap::Args;
 use host::Interface;
+use muster_protocol::beacon::{DEFAULT_HTTP_PORT, PORT};
 use settings::{KATA, Settings, networks_beside};
 use ssh_keys::{find_keys, read_keys};
 use std::io::Write;
@@ -141,7 +143,7 @@ fn settings_of_options(args: &FirstFileArgs, is_interactive: bool) -> Settings {
 }
 
 fn choose(args: &FirstFileArgs, accept: bool) -> Result<Settings, Failure> {
-    let interfaces = host::interfaces();
+    let interfaces = host::read_interfaces()?;
     let mut settings = settings_of_options(args, !accept);
     settings.ssh_keys = match &args.ssh_key {
         Some(file) => read_keys(file)?,
@@ -223,11 +225,11 @@ fn ask_interface<'a>(interfaces: &'a [Interface], default: &str) -> Result<&'a I
 fn use_interface(settings: &mut Settings, interface: &Interface) {
     settings.interface.clone_from(&interface.name);
     settings.gateway = interface.gateway;
-    settings.dns = host::name_servers();
-    if settings.dns.is_empty() {
-        settings.dns.extend(interface.gateway);
-    }
-    [settings.pods, settings.services] = networks_beside(interface.address);
+    settings.dns.clone_from(&interface.dns);
+    let http_port = find_http_port(&interface.lan, DEFAULT_HTTP_PORT, PORT);
+    settings.http_port = Some(http_port).filter(|port| *port != DEFAULT_HTTP_PORT);
+    [settings.pods, settings.services] =
+        networks_beside(interface.address, &host::list_used_networks(&interface.lan.host));
 }
 
 fn or_none<T: ToString>(values: impl IntoIterator<Item = T>) -> String {
@@ -240,7 +242,11 @@ fn summary(settings: &Settings, interfaces: &[Interface]) -> String {
         |_| String::new(),
         |found| {
             let wireless = if found.is_wireless { "; Wi-Fi is unreliable for netbooting" } else { "" };
-            format!("{} ({}{wireless})", found.name, found.address)
+            let port = settings
+                .http_port
+                .map(|port| format!(", HTTP on port {port}: 80 is taken"))
+                .unwrap_or_default();
+            format!("{} ({}{wireless}){port}", found.name, found.address)
         },
     );
     let owner = |key: &String| key.splitn(3, ' ').nth(2).unwrap_or("a key without a comment").to_owned();

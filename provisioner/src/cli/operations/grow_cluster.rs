@@ -82,7 +82,7 @@ fn add_discovered_servers(client: &mut Client, file: &Path, config: Config) -> R
     let _interrupt = explain_on_interrupt(
         "a discovery window may still be open\nhint: muster cluster grow continues; muster discovery close closes it".into(),
     );
-    let own_addresses = doctor::own_addresses(&config.provisioner.interface);
+    let own_addresses = doctor::own_addresses(&config);
     let mut table = MachineTable::new(config, own_addresses);
     let mut shown = Vec::new();
     let accepted = loop {

@@ -31,6 +31,8 @@ mod failed_updates;
 mod growth;
 /// Machines that lie.
 mod hostile;
+/// Another port for downloads.
+mod http_port;
 /// A reinstall gives a node another name, role or address.
 mod identity;
 /// What an idle provisioner writes.

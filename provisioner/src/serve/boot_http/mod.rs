@@ -1,5 +1,4 @@
-//! Serves boot files and artifacts over HTTP/1.1 on port 80. Only published names are served, and none is
-//! secret.
+//! Serves boot files and artifacts over HTTP/1.1. Only published names are served, and none is secret.
 //!
 //! It answers GET and HEAD with at most 16 KiB of headers, and sends files with sendfile(2). It uses neither
 //! redirects nor chunked encoding. It does not use hyper, which cannot call sendfile(2).
@@ -12,35 +11,37 @@ pub mod request;
 pub mod response;
 
 use super::{
+    bindings::Traffic,
     connection_slots::ConnectionSlots,
     events::Events,
-    link::{InterfacePort, LOOK, tcp},
+    lan_watch::{LanWatch, REFRESH_INTERVAL},
+    server_port::ServerPort,
+    sockets::open_listener,
 };
 use crate::boot::published::Published;
+use crate::host_network::read::is_reached_through;
 use connection::{FileServer, serve};
 use socket2::SockRef;
-use std::{io, time::Duration};
+use std::{io, net::SocketAddr, time::Duration};
 use tokio::{net::TcpListener, task::JoinSet, time::interval};
 use tracing::debug;
 
-pub type HttpPort = InterfacePort<TcpListener>;
+pub type HttpPort = ServerPort<TcpListener>;
 
-/// Opens port 80 on `interface`; must run inside a tokio runtime.
-pub fn open(interface: &str) -> io::Result<HttpPort> {
-    InterfacePort::open(interface, 80, |interface, port| {
-        TcpListener::from_std(tcp(Some(interface), port, 128)?)
-    })
+/// Must run inside a tokio runtime.
+pub fn open(watch: &LanWatch, port: u16) -> io::Result<HttpPort> {
+    ServerPort::open(watch, Traffic::Http, port, |binding, port| open_listener(binding, port, 128))
 }
 
 /// Serves for ever; dropping the future ends all connections.
 pub async fn run(mut listener: HttpPort, published: Published, events: Events) -> io::Result<()> {
     let mut slots = ConnectionSlots::default();
     let mut connections = JoinSet::new();
-    let mut looks = interval(LOOK);
+    let mut looks = interval(REFRESH_INTERVAL);
     loop {
         let accepted = loop {
             tokio::select! {
-                accepted = listener.socket.accept(), if connections.len() < MOST => break accepted,
+                accepted = listener.accept(), if connections.len() < MOST => break accepted,
                 Some(_) = connections.join_next() => {}
                 _ = looks.tick() => {
                     listener.refresh();
@@ -51,6 +52,11 @@ pub async fn run(mut listener: HttpPort, published: Published, events: Events) -
             }
         };
         match accepted {
+            Ok((_, SocketAddr::V4(peer)))
+                if !listener.is_bound_to_links() && !is_reached_through(&listener.lan, *peer.ip()) =>
+            {
+                debug!(%peer, "a connection from another network");
+            }
             Ok((mut stream, peer)) => {
                 if connections.len() + 1 >= MOST {
                     slots.evict();

@@ -24,17 +24,20 @@ pub mod transfer;
 /// Waits for a client's next packet.
 mod wait;
 
+use super::bindings::{Binding, Traffic};
 use super::events::Events;
-use super::link::{InterfacePort, udp};
+use super::lan_watch::LanWatch;
+use super::server_port::ServerPort;
+use super::sockets::open_udp;
 use crate::boot::published::Published;
 use nix::sys::socket::{setsockopt, sockopt::Ipv4PacketInfo};
 use server::TftpServer;
 use std::{io, net::UdpSocket};
 
-pub type TftpPort = InterfacePort<UdpSocket>;
+pub type TftpPort = ServerPort<UdpSocket>;
 
-pub fn open(interface: &str) -> io::Result<TftpPort> {
-    InterfacePort::open(interface, 69, listen)
+pub fn open(watch: &LanWatch) -> io::Result<TftpPort> {
+    ServerPort::open(watch, Traffic::BootUdp, 69, listen)
 }
 
 /// Serves for ever; dropping the future ends all threads.
@@ -43,8 +46,8 @@ pub async fn run(port: TftpPort, published: Published, events: Events) -> io::Re
     tokio::task::spawn_blocking(move || TftpServer::new(port, published, events).run(&stop)).await?
 }
 
-fn listen(interface: &str, port: u16) -> io::Result<UdpSocket> {
-    let socket = udp(interface, port)?;
+fn listen(binding: &Binding, port: u16) -> io::Result<UdpSocket> {
+    let socket = open_udp(binding, port)?;
     // Tells which of our addresses was asked.
     setsockopt(&socket, Ipv4PacketInfo, &true)?;
     Ok(socket.into())

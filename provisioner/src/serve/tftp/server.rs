@@ -8,7 +8,8 @@ use super::terms::{agree, largest_block};
 use super::transfer::{End, Transfer};
 use crate::boot::event::BootEventKind;
 use crate::boot::published::{NotServed, Opened, Published};
-use crate::serve::link::{LOOK, LocalNetworks, udp_at};
+use crate::serve::lan_watch::REFRESH_INTERVAL;
+use crate::serve::sockets::{open_transfer_udp, send_from};
 use crate::serve::{
     connection_slots::{ConnectionSlot, ConnectionSlots},
     events::Events,
@@ -18,7 +19,7 @@ use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg};
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, IoSliceMut, PipeReader};
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
@@ -60,28 +61,35 @@ impl TftpServer {
 
     /// Serves until the other end of `stop` is closed.
     pub(super) fn run(mut self, stop: &PipeReader) -> io::Result<()> {
-        let (mut next_look, mut local_networks) = (Instant::now(), LocalNetworks::default());
+        let mut next_refresh = Instant::now();
         let mut buffer = [0; LONGEST_REQUEST];
         let ended = loop {
-            let mut ready =
-                [stop.as_fd(), self.port.socket.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-            match poll(&mut ready, LOOK.as_millis() as u16) {
+            let sockets = self.port.sockets.iter().map(|(_, socket)| socket.as_fd());
+            let mut ready: Vec<_> = [stop.as_fd()]
+                .into_iter()
+                .chain(sockets)
+                .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
+                .collect();
+            let wait = next_refresh.saturating_duration_since(Instant::now());
+            match poll(&mut ready, wait.as_millis() as u16 + 1) {
                 Ok(_) if ready[0].any() == Some(true) => break Ok(()),
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(errno) => break Err(errno.into()),
             }
-            if Instant::now() >= next_look {
-                next_look = Instant::now() + LOOK;
+            if Instant::now() >= next_refresh {
+                next_refresh = Instant::now() + REFRESH_INTERVAL;
                 self.forget_ended();
-                if let Some(link) = self.port.refresh() {
+                self.port.refresh();
+                if let Some(link) = self.port.lan.reply_link() {
                     self.largest_block = largest_block(link.mtu);
-                    local_networks = LocalNetworks::of(&self.port.interface);
                 }
             }
-            let Some((length, peer, local)) = self.receive(&mut buffer) else { continue };
+            let received =
+                self.port.sockets.iter().find_map(|(_, socket)| Self::receive(socket, &mut buffer));
+            let Some((length, peer, local)) = received else { continue };
             // A client behind a router did not boot from this network. Its address is probably forged, so
             // that our answers hit somebody else.
-            if local_networks.contains(*peer.ip()) {
+            if self.port.lan.contains(*peer.ip()) {
                 self.answer(&buffer[..length], peer, local);
             } else {
                 debug!(%peer, "a request from another network");
@@ -95,9 +103,9 @@ impl TftpServer {
     }
 
     /// Returns a datagram's length, its sender, and which of our addresses it was sent to.
-    fn receive(&self, buffer: &mut [u8]) -> Option<(usize, SocketAddrV4, Ipv4Addr)> {
+    fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> Option<(usize, SocketAddrV4, Ipv4Addr)> {
         let (mut parts, mut control) = ([IoSliceMut::new(buffer)], nix::cmsg_space!(libc::in_pktinfo));
-        let fd = self.port.socket.as_raw_fd();
+        let fd = socket.as_raw_fd();
         let received = recvmsg::<SockaddrIn>(fd, &mut parts, Some(&mut control), MsgFlags::empty()).ok()?;
         let ControlMessageOwned::Ipv4PacketInfo(info) = received.cmsgs().ok()?.next()? else { return None };
         let (peer, local) = (received.address?, info.ipi_spec_dst.s_addr);
@@ -123,7 +131,7 @@ impl TftpServer {
                 (ErrorCode::IllegalOperation, "not a request")
             }
         };
-        self.refuse(peer, code, text);
+        self.refuse(peer, local, code, text);
     }
 
     fn answer_read(&mut self, request: &ReadRequest, peer: SocketAddrV4, asked: Asked) {
@@ -134,21 +142,28 @@ impl TftpServer {
             return debug!(%peer, "duplicate request");
         }
         self.stop(peer.into(), End::AskedAgain);
+        let local = asked.local;
         if request.mode != Mode::Octet {
-            return self.refuse_file(peer, request, ErrorCode::NotDefined, "only octet mode is served");
+            return self.refuse_file(
+                peer,
+                local,
+                request,
+                ErrorCode::NotDefined,
+                "only octet mode is served",
+            );
         }
         let name = self.published.meant_by(request.name).ok_or(NotServed::Unknown);
         match name.and_then(|name| Ok((self.published.open(&name)?, name))) {
             Ok((file, name)) => {
                 if let Err(error) = self.start(request, file, &name, peer, asked) {
                     warn!(%peer, name, %error, "cannot start a transfer");
-                    self.refuse(peer, ErrorCode::NotDefined, "busy, ask again");
+                    self.refuse(peer, local, ErrorCode::NotDefined, "busy, ask again");
                 }
             }
             Err(why @ NotServed::Unknown) => {
-                self.refuse_file(peer, request, ErrorCode::NotFound, &why.to_string())
+                self.refuse_file(peer, local, request, ErrorCode::NotFound, &why.to_string())
             }
-            Err(why) => self.refuse_file(peer, request, ErrorCode::NotDefined, &why.to_string()),
+            Err(why) => self.refuse_file(peer, local, request, ErrorCode::NotDefined, &why.to_string()),
         }
     }
 
@@ -166,8 +181,8 @@ impl TftpServer {
             self.stop(evicted, End::Evicted);
         }
         // The answer must come from the address that was asked.
-        let socket = udp_at(&self.port.interface, SocketAddrV4::new(asked.local, 0))?;
-        socket.set_nonblocking(false)?;
+        let (binding, _) = self.port.sockets.first().ok_or(io::ErrorKind::NetworkDown)?;
+        let socket = open_transfer_udp(&self.port.lan, binding, asked.local)?;
         // Room for a few windows of 64; the kernel gives what its limits allow.
         socket.set_send_buffer_size(1 << 20)?;
         let (began, size) = (Instant::now(), file.size);
@@ -215,17 +230,32 @@ impl TftpServer {
         self.threads.retain(|_, transfer| !transfer.thread.is_finished());
     }
 
-    fn refuse_file(&self, peer: SocketAddrV4, request: &ReadRequest, code: ErrorCode, why: &str) {
+    fn refuse_file(
+        &self,
+        peer: SocketAddrV4,
+        local: Ipv4Addr,
+        request: &ReadRequest,
+        code: ErrorCode,
+        why: &str,
+    ) {
         let what = BootEventKind::refused(request.name, why);
         info!(%peer, "{what}");
         // The client does not get the reason, which may name a path on this host.
-        self.refuse(peer, code, if code == ErrorCode::NotFound { "no such file" } else { "not served" });
+        self.refuse(
+            peer,
+            local,
+            code,
+            if code == ErrorCode::NotFound { "no such file" } else { "not served" },
+        );
         self.events.send(None, (*peer.ip()).into(), what);
     }
 
-    fn refuse(&self, peer: SocketAddrV4, code: ErrorCode, text: &str) {
+    fn refuse(&self, peer: SocketAddrV4, local: Ipv4Addr, code: ErrorCode, text: &str) {
         // If this packet is lost, the client asks again.
-        let _ = self.port.socket.send_to(&error(code, text), peer);
+        let _ = self
+            .port
+            .any_socket()
+            .and_then(|socket| send_from(socket, &self.port.lan, local, &error(code, text), peer));
     }
 }
 
@@ -239,7 +269,7 @@ const LONGEST_REQUEST: usize = 1500;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::serve::{events::queue, tftp::listen};
+    use crate::serve::{bindings::Traffic, events::queue, lan_watch::LanWatch, tftp::listen};
     use nix::time::{ClockId, clock_gettime};
     use std::time::Duration;
 
@@ -247,7 +277,8 @@ mod tests {
     fn a_server_without_transfers_uses_no_cpu_time() {
         let (stopped, stop) = io::pipe().unwrap();
         let running = thread::spawn(move || {
-            let port = TftpPort::open("lo", 0, listen).unwrap();
+            let watch = LanWatch::new("lo", Vec::new()).unwrap();
+            let port = TftpPort::open(&watch, Traffic::BootUdp, 0, listen).unwrap();
             TftpServer::new(port, Published::default(), queue().0).run(&stopped).unwrap();
             Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap())
         });

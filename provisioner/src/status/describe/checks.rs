@@ -17,8 +17,10 @@ use crate::status::live::{LiveStatus, SILENT_MS};
 use crate::status::machine_conditions::{describe_silence, hint_for_silence};
 use crate::status::observed::NEWER_AGENT;
 use crate::status::{boot_failure, timeline};
+use crate::store::http_port::SavedHttpPort;
 use crate::store::rows::{BootTrace, MachineRow, PendingKey};
 use crate::store::{Read, StoreError};
+use muster_protocol::beacon::DEFAULT_HTTP_PORT;
 use muster_protocol::capability::Capability;
 use muster_protocol::condition::{Condition, ConditionCode, Conditions};
 use muster_protocol::etcd::GateRecord;
@@ -204,6 +206,30 @@ impl Sources<'_> {
             found.add(condition.with_hint("muster apply --system, or muster adopt if it keeps its own OS"));
         }
         found
+    }
+
+    /// An older agent reads the port for downloads from the beacon at boot. On an adopted machine, it assumes port 80.
+    pub(super) fn check_http_port(
+        &self,
+        view: &impl Read,
+        machine: &MachineConfig,
+    ) -> Result<Option<Condition>, StoreError> {
+        let is_old = |status: &Status| status.is_of_a_node() && !status.supports(Capability::HttpPort);
+        let Some(live) =
+            self.observed.live(&machine.name).filter(|live| live.status.as_ref().is_some_and(is_old))
+        else {
+            return Ok(None);
+        };
+        let port = SavedHttpPort::read(view)?;
+        let hint = match machine.os {
+            Os::Keep if port.number != DEFAULT_HTTP_PORT => "run muster adopt for it again".into(),
+            Os::Muster if live.kernel_unix_ms < port.since_unix_ms => {
+                format!("muster node reboot {}", machine.name)
+            }
+            Os::Keep | Os::Muster => return Ok(None),
+        };
+        let message = format!("its agent may not know that downloads have moved to port {}", port.number);
+        Ok(Some(ConditionCode::AgentTooOld.because(message).with_hint(hint)))
     }
 
     /// Whether the installer was only told to wait until its reinstall has taken the node out of the cluster.

@@ -10,6 +10,7 @@ use muster::config;
 use muster::context::Context;
 use muster::core::Core;
 use muster::serve::api;
+use muster::serve::lan_watch::LanWatch;
 use muster::serve::shared::Shared;
 use muster::store::founding::create;
 use muster::store::keys::read_online;
@@ -100,7 +101,7 @@ impl Served {
         let artifacts = state.artifacts();
         let core = Core::open(Context { store, config, trust: trust.clone(), online, artifacts }).unwrap();
         let shared = Shared::new(core).unwrap();
-        let listener = api::open(0).unwrap();
+        let listener = api::open(&LanWatch::new("lo", Vec::new()).unwrap(), 0).unwrap();
         let at = SocketAddr::from(([127, 0, 0, 1], listener.local_addr().unwrap().port()));
         let (stop, told) = watch::channel(false);
         let running = tokio::spawn(api::run(listener, tls, trust.clone(), shared.clone(), told));

@@ -8,7 +8,7 @@ use muster::{
         published::Published,
         table::BootTable,
     },
-    serve::{boot_http, dhcp, events, tftp},
+    serve::{boot_http, dhcp, events, lan_watch::LanWatch, tftp},
 };
 use netns::Netns;
 use std::{
@@ -53,9 +53,10 @@ impl Servers {
         let (_, tables) = watch::channel(table);
         let thread = host.run(move || {
             block_on(async move {
-                let dhcp_sockets = dhcp::open("eth0").unwrap();
-                let tftp_socket = tftp::open("eth0").unwrap();
-                let http_socket = boot_http::open("eth0").unwrap();
+                let lan = LanWatch::new("eth0", Vec::new()).unwrap();
+let dhcp_sockets = dhcp::open(&lan, 80).unwrap();
+                let tftp_socket = tftp::open(&lan).unwrap();
+                let http_socket = boot_http::open(&lan, 80).unwrap();
                 ready.send(()).unwrap();
                 tokio::select! {
                     end = dhcp::run(dhcp_sockets, tables, events.clone()) => panic!("DHCP ended: {end:?}"),

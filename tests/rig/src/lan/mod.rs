@@ -103,6 +103,17 @@ impl Lan {
         Port { hub: self.hub().clone(), name: name.into() }
     }
 
+    /// Also connects the provisioner by eth1, with an address of its own and the worse route, as Wi-Fi beside a cable.
+    pub fn add_second_provisioner_port(&self) -> Result<(Port, Mac)> {
+        let host = self.provisioner();
+        let mac = Mac([0x52, 0x54, 0, 0, 0x98, 1]);
+        self.hub().ip(&["link", "add", "wifi", "type", "veth", "peer", "eth1", "netns", host.name()])?;
+        self.hub().ip(&["link", "set", "wifi", "master", BRIDGE, "up"])?;
+        host.ip(&["link", "set", "eth1", "address", &mac.to_string(), "up"])?;
+        host.ip(&["addr", "add", "10.77.0.5/24", "dev", "eth1", "metric", "600"])?;
+        Ok((self.port("wifi"), mac))
+    }
+
     /// A new port for a NIC of QEMU, with its cable plugged in.
     pub fn add_tap(&self) -> Result<Port> {
         let tap = format!("tap{}", self.taps.fetch_add(1, Ordering::Relaxed));

@@ -13,8 +13,8 @@ use crate::cluster::versions::has_old_etcd;
 use crate::config;
 use crate::config::checked::{Config, MachineConfig, Os, Unusable};
 use crate::config::read_network::network_of_k3s;
+use crate::host_network::read::read_lan;
 use crate::machines::ineffective;
-use crate::serve::link;
 use clap::Args;
 use muster_protocol::hint::Hinted;
 use muster_protocol::k3s::options::is_on;
@@ -174,10 +174,10 @@ fn encryption(config: &Config) -> Option<FileFinding> {
 
 /// What Muster accepts, but what may cause problems.
 fn warnings(config: &Config) -> Vec<FileFinding> {
-    let own = link::look(&config.provisioner.interface).map(|link| link.address);
+    let own = read_lan(&config.provisioner.interface, &config.lan_addresses()).map(|lan| lan.own_addresses());
     let warnings = without_internet(config).into_iter().chain(without_login(config));
     warnings
-        .chain(own.and_then(|own| taken_by_provisioner(config, own)))
+        .chain(own.into_iter().flatten().filter_map(|own| taken_by_provisioner(config, own)))
         .chain(taken_by_dhcp(config))
         .chain(unusual_vip(config))
         .chain(example_macs(config))

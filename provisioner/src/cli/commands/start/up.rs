@@ -84,6 +84,7 @@ pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     let (common, state) =
         (Common { config: Some(file.clone()), ..common.clone() }, StateDir::new(&common.state));
     let up = Up { common, args, file, state };
+    up.yield_to_own_dhcp_server()?;
     up.generate_keys()?;
     up.add_missing_artifacts()?;
     up.check_host()?;

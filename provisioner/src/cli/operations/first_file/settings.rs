@@ -17,6 +17,7 @@ pub(super) const KATA: &str = "4.1.0";
 pub(super) struct Settings {
     pub(super) name: String,
     pub(super) interface: String,
+    pub(super) http_port: Option<u16>,
     pub(super) clock: Clock,
     pub(super) gateway: Option<Ipv4Addr>,
     pub(super) dns: Vec<Ipv4Addr>,
@@ -37,6 +38,7 @@ impl Default for Settings {
         Self {
             name: "home".into(),
             interface: "eth0".into(),
+            http_port: None,
             clock: Clock::Ntp,
             gateway: None,
             dns: Vec::new(),
@@ -54,13 +56,23 @@ impl Default for Settings {
     }
 }
 
-/// The networks of pods and Services: k3s's own, unless they overlap the LAN.
-pub(super) fn networks_beside(lan: Cidr) -> [String; 2] {
-    let pairs = [[[10, 42], [10, 43]], [[10, 52], [10, 53]], [[172, 28], [172, 29]]];
-    let pairs = pairs.map(|pair| pair.map(|[a, b]| Ipv4Addr::new(a, b, 0, 0)));
-    let is_free = |network: &Ipv4Addr| !Range::of(*network, 16).overlaps(&Range::of(lan.address, lan.prefix));
-    let free = pairs.into_iter().find(|pair| pair.iter().all(is_free));
-    free.unwrap_or(pairs[0]).map(|network| format!("{network}/16"))
+/// The networks of pods and Services: k3s's own, or the next pair that overlaps neither the LAN nor a `used` network.
+///
+/// If a VPN claims all private addresses, the pair avoids at least the narrower networks.
+pub(super) fn networks_beside(lan: Cidr, used: &[Cidr]) -> [String; 2] {
+    let more = (62..=252)
+        .step_by(10)
+        .map(|second| (10, second))
+        .chain((16..=30).rev().step_by(2).map(|second| (172, second)));
+    let pairs = [(10, 42), (10, 52), (172, 28)]
+        .into_iter()
+        .chain(more)
+        .map(|(first, second)| [second, second + 1].map(|second| Ipv4Addr::new(first, second, 0, 0)));
+    let best = pairs.min_by_key(|[pods, _]| {
+        let overlaps = |other: &Cidr| Range::of(*pods, 15).overlaps(&Range::of(other.address, other.prefix));
+        (overlaps(&lan), used.iter().filter(|other| overlaps(other)).map(|other| other.prefix).max())
+    });
+    best.expect("the list is not empty").map(|network| format!("{network}/16"))
 }
 
 impl Settings {
@@ -84,6 +96,10 @@ impl Settings {
             .virtual_ip
             .map(|address| format!("registration = \"vip:{address}\"\nmove_vip = true\n"))
             .unwrap_or_default();
+        let http_port = self
+            .http_port
+            .map(|port| format!("http_port = {port} # another program has port 80\n"))
+            .unwrap_or_default();
         let has_kata = self.kata.is_some();
         format!(
             r#"# Muster's configuration. After a change, run `muster apply`.
@@ -96,7 +112,7 @@ topology = "ha" # "ha": 3 or 5 servers; "single": one
 [provisioner]
 interface = {interface} # towards the machines
 clock = "{clock}" # "ntp": trusted only while NTP synchronises it; "local": always
-
+{http_port}
 [network] # for machines with a fixed address
 {gateway}
 dns = {dns}
@@ -147,7 +163,7 @@ mod tests {
     fn every_choice_reaches_the_configuration_and_text_stays_text() {
         let key =
             "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEB a\"] # '''b\\";
-        let [pods, services] = networks_beside("10.42.7.9/24".parse().unwrap());
+        let [pods, services] = networks_beside("10.42.7.9/24".parse().unwrap(), &[]);
         let settings = Settings {
             gateway: Some(Ipv4Addr::new(10, 42, 7, 1)),
             dns: vec![Ipv4Addr::new(10, 42, 7, 1); 1],
@@ -180,10 +196,20 @@ mod tests {
     }
 
     #[test]
-    fn pods_and_services_avoid_the_lan() {
-        for (lan, pods) in [("192.168.1.2/24", "10.42"), ("10.43.0.2/24", "10.52"), ("10.0.0.2/8", "172.28")]
-        {
-            assert!(networks_beside(lan.parse().unwrap())[0].starts_with(pods), "{lan}");
+    fn pods_and_services_avoid_the_lan_and_all_other_networks_of_this_host() {
+        use crate::cli::operations::first_file::host::list_used_networks;
+        use crate::host_network::testing::{host, look_up_path};
+        for (lan, routes, name_server, pods) in [
+            ("192.168.1.2/24", "0.0.0.0/1 wg0", "192.168.1.1", "10.42"),
+            ("10.43.0.2/24", "", "192.168.1.1", "10.52"),
+            ("10.0.0.2/8", "", "192.168.1.1", "172.28"),
+            ("192.168.1.2/24", "10.42.0.0/24 wg0, 172.29.0.0/16 wg0", "10.53.20.53", "10.62"),
+            ("192.168.1.2/24", "10.0.0.0/8 wg0, 172.16.0.0/12 wg0", "10.42.20.53", "10.52"),
+        ] {
+            let mut host = host(&format!("eth0 {lan}, wg0"), routes);
+            look_up_path(&mut host, name_server.parse().unwrap());
+            let [chosen, _] = networks_beside(lan.parse().unwrap(), &list_used_networks(&host));
+            assert!(chosen.starts_with(pods), "{lan}; {routes}: {chosen}");
         }
     }
 

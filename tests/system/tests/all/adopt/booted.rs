@@ -38,6 +38,8 @@ fn a_debian_with_docker_and_a_firewall_is_adopted_and_removed() {
     let mut config = Config::new(1, 1).with_kata();
     config.machine(NAME).retain(|key, _| !["address", "install"].contains(&key));
     config.machine(NAME).insert("os".into(), "keep".into());
+    // The firewall drops the beacon, so the agent learns this port only from the sync reply.
+    config.set("provisioner", "http_port", 7483);
     let cluster = Cluster::new(Mode::Seeded, config);
     cluster.provisioner.must(&["admission", "close"]);
     cluster.machine(1).power_on();

@@ -101,7 +101,7 @@ impl Up<'_> {
     /// Fills one table, and carries it out. Returns the keys of all machines that were listed.
     fn add_machines(&self, client: &mut Client, uses_window: bool) -> Result<Vec<Fingerprint>, Failure> {
         let config = self.config()?;
-        let own_addresses = doctor::own_addresses(&config.provisioner.interface);
+        let own_addresses = doctor::own_addresses(&config);
         let mut table = MachineTable::new(config, own_addresses);
         let mut shown = Vec::new();
         let mut connections = Vec::new();

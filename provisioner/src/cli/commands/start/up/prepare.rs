@@ -4,6 +4,7 @@ use super::service::retry;
 use super::{Up, heading};
 use crate::api::apply::{Apply, When};
 use crate::api::routes;
+use crate::boot::dhcp_setting::DhcpSetting;
 use crate::cli::clients::credential;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::clients::store_access::check_for_loss;
@@ -17,8 +18,9 @@ use crate::cli::terminal::ask::{discard_input, has_terminal, question};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::{print, spinner};
 use crate::config;
-use crate::config::checked::{Os, Topology};
-use crate::doctor::{Level, judge_clock};
+use crate::config::checked::{Dhcp, Os, Topology};
+use crate::config::edit::{self, Draft, Place};
+use crate::doctor::{Level, find_own_dhcp_server, judge_clock};
 use crate::fetch::plan::{Release, releases};
 use crate::machines::images;
 use crate::store::artifacts::Register;
@@ -26,6 +28,30 @@ use muster_protocol::ids::Arch;
 use muster_protocol::k3s::plain;
 
 impl Up<'_> {
+    /// Two programs cannot share port 67, so a DHCP server on this host must name the boot file itself.
+    pub(super) fn yield_to_own_dhcp_server(&self) -> Result<(), Failure> {
+        let config = self.config()?;
+        if config.provisioner.dhcp == Dhcp::Off {
+            return Ok(());
+        }
+        let Some(DhcpSetting { place, line }) = find_own_dhcp_server(&config) else { return Ok(()) };
+        heading("This host is the LAN's DHCP server");
+        print::note(&format!(
+            "Add this line to {place}, and restart that server:
+
+  {line}
+
+Every PC that boots from the network then starts Muster, also outside a discovery
+window. docs/boot.md shows how to limit that."
+        ));
+        Draft::new(&self.file, |text| {
+            edit::set(text, Place::Table("provisioner"), "dhcp", Dhcp::Off.word().into())
+        })?
+        .save()?;
+        print::note(&format!("Wrote dhcp = \"off\" into {}.", self.file.display()));
+        Ok(())
+    }
+
     pub(super) fn generate_keys(&self) -> Result<(), Failure> {
         let config = self.config()?;
         if self.state.trust().exists() {
