@@ -48,6 +48,8 @@ say "upgrading a cluster that commit e636d78 installed"
 scripts/faults.sh --only first-release --folder target/first-release
 say "installing a machine from a USB stick"
 scripts/faults.sh --only usb-stick --folder target/usb-stick
+say "a provisioner with two ports and a web server"
+scripts/faults.sh --only shared-host --folder target/shared-host
 say "a PC without a serial port, and machines with unusual hardware"
 scripts/faults.sh --only ordinary-pc --folder target/ordinary-pc
 scripts/faults.sh --only odd-hardware --folder target/odd-hardware

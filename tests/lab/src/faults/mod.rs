@@ -28,6 +28,7 @@ mod power_cycles;
 mod real_pod;
 mod rough_boot;
 mod secrets;
+mod shared_host;
 mod usb_stick;
 
 use crate::arguments::Faults;
@@ -75,6 +76,7 @@ words!(
         CustomImage = "custom-image",
         FatalSysctl = "fatal-sysctl",
         UsbStick = "usb-stick",
+        SharedHost = "shared-host",
         FirstRelease = "first-release",
         OrdinaryPc = "ordinary-pc",
         OddHardware = "odd-hardware",
@@ -136,6 +138,7 @@ impl FaultTest {
             Self::Bystander => bystander::run_test(site),
             Self::FatalSysctl => fatal_sysctl::run_test(site),
             Self::Secrets => secrets::run_test(site),
+            Self::SharedHost => shared_host::run_test(site),
             Self::UsbStick => usb_stick::run_test(site),
             Self::OwnSystem => own_system::run_test(site, &asked.inputs.bin, seed),
             Self::NewSystem => new_system::run_test(site, &asked.inputs.bin, is_soak, seed),
