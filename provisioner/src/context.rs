@@ -2,6 +2,7 @@
 
 use crate::cluster::controller::Moment;
 use crate::config::checked::Config;
+use crate::store::state_dir::StateDir;
 use crate::store::{Read, Store, StoreError, highest};
 use muster_protocol::keys::{Fingerprint, PublicKey};
 use muster_protocol::signed::{OnlineKey, Signed, Statement, Trust};
@@ -19,6 +20,11 @@ pub struct Context {
 }
 
 impl Context {
+    /// The state directory, which contains `artifacts`.
+    pub fn state_dir(&self) -> StateDir {
+        StateDir::new(self.artifacts.with_file_name(""))
+    }
+
     pub fn sign<T: Statement>(&self, statement: &T) -> Signed<T> {
         Signed::by_online(self.trust.cluster, &self.online, statement)
     }

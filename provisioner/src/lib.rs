@@ -28,6 +28,9 @@ pub mod machines;
 /// Backups of the provisioner, and what stops an old copy of it or a second one.
 pub mod recovery;
 
+/// Posts dead nodes, lost quorum and rollbacks to Slack or Discord.
+pub mod alerts;
+
 /// Builds boot images, and packs node images.
 pub mod image;
 

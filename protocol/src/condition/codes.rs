@@ -36,6 +36,7 @@ codes! {
     UnusableSetting = "unusable-setting", Warning;
     SnapshotStale = "snapshot-stale", Warning;
     BackupFailed = "backup-failed", Warning;
+    WebhookFailing = "webhook-failing", Warning;
     RegistryPassword = "registry-password", Warning;
     OsUpdatePending = "os-update-pending", Progress;
     DiscoveryOpen = "discovery-open", Info;

@@ -12,6 +12,8 @@ pub mod routes;
 pub mod activity;
 /// Approval of keys, and admission windows.
 pub mod admission;
+/// The webhook for alerts, and test messages.
+pub mod alerts;
 /// A new `cluster.toml`, and what it changes.
 pub mod apply;
 /// Boot images, node images, k3s and Kata.

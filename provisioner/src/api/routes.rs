@@ -1,6 +1,7 @@
 //! All routes of the API. Only operators may use the typed ones, and only node keys the agents' routes.
 
 use super::admission::{AcceptDisk, Approve, OpenWindow, WindowRow};
+use super::alerts::{AlertSettings, TestOutcome, Webhook};
 use super::apply::{Apply, ApplyPlan, Compare, Difference};
 use super::artifacts::ArtifactRow;
 use super::discovery::DiscoveredMachine;
@@ -50,6 +51,12 @@ pub const IMAGES: Route<(), Vec<ArtifactRow>> = Route::new(Method::GET, "/v1/ima
 pub const REGISTER_IMAGE: Route<ArtifactRow, ()> = Route::new(Method::POST, "/v1/images");
 pub const REGISTRIES: Route<(), Vec<RegistryPart>> = Route::new(Method::GET, "/v1/registries");
 pub const SET_LOGIN: Route<SetLogin, ()> = Route::new(Method::POST, "/v1/registries");
+
+/// The reply contains the webhook's URL. It is `None` until the operator has enabled or declined alerts.
+pub const ALERTS: Route<(), Option<AlertSettings>> = Route::new(Method::GET, "/v1/alerts");
+pub const SET_ALERTS: Route<AlertSettings, ()> = Route::new(Method::POST, "/v1/alerts");
+pub const TEST_WEBHOOK: Route<Webhook, u64> = Route::new(Method::POST, "/v1/alerts/tests");
+pub const WEBHOOK_TEST: ItemRoute<(), TestOutcome> = ItemRoute::new(Method::GET, "/v1/alerts/tests/*");
 
 pub const WITHOUT: Route<NodeRequest, ()> = Route::new(Method::POST, "/v1/cluster/without");
 pub const ABANDON: Route<NodeRequest, ()> = Route::new(Method::POST, "/v1/cluster/abandon");

@@ -6,6 +6,8 @@
 
 /// The requests of agents: hello, claim, report and sync.
 mod agents;
+/// Connects the notifier to the status and the store.
+mod alerts;
 /// Applies a new `cluster.toml`.
 pub mod apply;
 /// The discovery window.
@@ -25,6 +27,7 @@ pub mod systems;
 /// Saves all that a request changes, and only then lets the cluster's new state count.
 mod transaction;
 
+use crate::alerts::notifier::Notifier;
 use crate::boot::event::BootEvent;
 use crate::boot::table::BootTable;
 use crate::cluster::controller::{Controller, Event};
@@ -69,6 +72,7 @@ pub struct Core {
     alarms: Alarms,
     backups: Backups,
     snapshots: SnapshotWatch,
+    notifier: Notifier,
 }
 
 /// How often the time is remembered.
@@ -83,6 +87,7 @@ impl Core {
         let commands = view.all(COMMANDS, "")?.into_iter();
         let commands = commands.filter_map(|(key, row)| Some((key.parse().ok()?, row))).collect();
         Ok(Self {
+            notifier: Notifier::load(&view, cx.state_dir().webhook())?,
             cx,
             cluster: Controller::new(view.decoded("membership")?.unwrap_or_default(), commands),
             roster: RosterCache::default(),
@@ -101,7 +106,7 @@ impl Core {
 
     /// All parts, for questions that change nothing.
     pub fn sources(&self) -> Sources<'_> {
-        let Self { cx, cluster, window, discovery, observed, alarms, backups, snapshots, roster: _ } = self;
+        let Self { cx, cluster, window, discovery, observed, alarms, backups, snapshots, .. } = self;
         Sources { cx, cluster, window, discovery, observed, alarms, backups, snapshots }
     }
 
@@ -120,6 +125,7 @@ impl Core {
         self.backups.tick(&self.cx, now, &self.alarms);
         let copies = copies(&self.cx.config, self.cluster.record(), &self.observed, now.mono_ms);
         self.snapshots.tick(&copies, now.unix(), now.mono_ms);
+        self.queue_due_alerts(now)?;
         self.write(now, |step| {
             // A clock that later shows an earlier time is not believed.
             if now.clock && now.unix() > step.tx.get(COUNTERS, "unix")?.unwrap_or(0) + TIME_EVERY_S {

@@ -86,6 +86,8 @@ impl Core {
         if ask.dry_run {
             return Ok(plan);
         }
+        let boot = self.observed.status(name).map(|status| status.boot);
+        self.notifier.note_action(&self.cx.store, now, name, ask.action, boot)?;
         let drain = self.cluster.drain_of(name).filter(|_| ask.action == NodeAction::Cancel);
         let cancelled_drain = drain.map(|(fence, _)| fence.to_string());
         self.write(now, |step| {

@@ -20,6 +20,7 @@ use crate::recovery::backup::BackupError;
 use crate::recovery::backup::report::failure_text;
 use crate::recovery::freeze::{Frozen, thaw};
 use crate::store::StoreError;
+use crate::store::keys::KeyError;
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::order::{PlanId, Wipe};
@@ -49,6 +50,8 @@ pub enum OperatorError {
     NoBackups,
     #[error("{}", failure_text(.0))]
     Backup(BackupError),
+    #[error("cannot save the webhook\nhint: check the free space and permissions of the state directory")]
+    WebhookFile(#[from] KeyError),
     #[error(transparent)]
     Store(#[from] StoreError),
 }

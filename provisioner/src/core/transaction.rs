@@ -39,8 +39,7 @@ impl Core {
         now: Now,
         act: impl FnOnce(&mut Transaction<'_>) -> Result<R, E>,
     ) -> Result<R, E> {
-        let Self { cx, cluster, window, discovery, observed, alarms, backups: _, snapshots: _, roster: _ } =
-            self;
+        let Self { cx, cluster, window, discovery, observed, alarms, .. } = self;
         let mut next = cluster.clone();
         let result = cx.store.write(|tx| {
             act(&mut Transaction { cx, now, tx, cluster: &mut next, window, discovery, observed, alarms })

@@ -107,30 +107,7 @@ impl Source {
             Some((_, Some(scheme))) if scheme == "http" || scheme == "https" => scheme == "http",
             Some((url, _)) => return Err(SourceError::NotAMirror { url: url.into() }),
         };
-        let ring = Arc::new(rustls::crypto::ring::default_provider());
-        let roots = match root_certificates() {
-            // Only a redirect to https would need them.
-            Err(SourceError::NoRoots) if plain => RootCerts::Specific(Arc::default()),
-            roots => roots?,
-        };
-        let tls = TlsConfig::builder().root_certs(roots).unversioned_rustls_crypto_provider(ring).build();
-        let web = Web::new(|proxy| {
-            ureq::Agent::config_builder()
-                .tls_config(tls.clone())
-                .https_only(!plain)
-                .proxy(proxy)
-                .max_redirects(0)
-                .http_status_as_error(false)
-                .user_agent(concat!("muster/", env!("CARGO_PKG_VERSION")))
-                .timeout_resolve(Some(PATIENCE))
-                .timeout_connect(Some(PATIENCE))
-                // Both times are counted from the last byte, because a slow download may take hours.
-                .timeout_per_read(Some(PATIENCE))
-                .timeout_per_write(Some(PATIENCE))
-                .build()
-                .new_agent()
-        });
-        Ok(Self::Web { web, mirror })
+        Ok(Self::Web { web: build_web_client(plain)?, mirror })
     }
 
     /// Whether somebody on the way can change the files and the sums that they are checked with.
@@ -178,6 +155,34 @@ impl Source {
         content.reader.take(MOST).read_to_end(&mut bytes).map_err(broke)?;
         Ok(bytes)
     }
+}
+
+/// A client with the system's root certificates. `plain` allows HTTP without TLS.
+pub(crate) fn build_web_client(plain: bool) -> Result<Web, SourceError> {
+    let ring = Arc::new(rustls::crypto::ring::default_provider());
+    let roots = match root_certificates() {
+        // Only a redirect to https would need them.
+        Err(SourceError::NoRoots) if plain => RootCerts::Specific(Arc::default()),
+        roots => roots?,
+    };
+    let tls = TlsConfig::builder().root_certs(roots).unversioned_rustls_crypto_provider(ring).build();
+    let web = Web::new(|proxy| {
+        ureq::Agent::config_builder()
+            .tls_config(tls.clone())
+            .https_only(!plain)
+            .proxy(proxy)
+            .max_redirects(0)
+            .http_status_as_error(false)
+            .user_agent(concat!("muster/", env!("CARGO_PKG_VERSION")))
+            .timeout_resolve(Some(PATIENCE))
+            .timeout_connect(Some(PATIENCE))
+            // Both times are counted from the last byte, because a slow download may take hours.
+            .timeout_per_read(Some(PATIENCE))
+            .timeout_per_write(Some(PATIENCE))
+            .build()
+            .new_agent()
+    });
+    Ok(web)
 }
 
 /// The directory has the layout of a mirror, or all files are beside each other.

@@ -25,12 +25,16 @@ impl Web {
         Self { proxied: agent(proxy), direct: agent(None), no_proxy }
     }
 
+    pub(crate) fn select_agent(&self, url: &str) -> &Agent {
+        let is_direct = url.parse().is_ok_and(|url| is_excepted(&self.no_proxy, &url));
+        if is_direct { &self.direct } else { &self.proxied }
+    }
+
     /// Opens this address from this byte on, and follows redirects.
     pub(super) fn get(&self, url: &str, from: u64) -> Result<Response<Body>, ureq::Error> {
         let (mut url, mut redirects) = (url.to_string(), 0);
         loop {
-            let past = url.parse().is_ok_and(|url| is_excepted(&self.no_proxy, &url));
-            let mut request = if past { &self.direct } else { &self.proxied }.get(&url);
+            let mut request = self.select_agent(&url).get(&url);
             if from > 0 {
                 request = request.header(header::RANGE, format!("bytes={from}-"));
             }

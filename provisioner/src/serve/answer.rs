@@ -50,6 +50,7 @@ pub(super) fn refused(refusal: OperatorError) -> Answer {
             MachineError::NoSuchMachine(_) | MachineError::NoSuchKey { .. } | MachineError::NotWaiting(_),
         ) => 404,
         OperatorError::Machine(MachineError::WindowLength) | OperatorError::Config(_) => 422,
+        OperatorError::WebhookFile(_) => 500,
         OperatorError::Machine(MachineError::Store(error)) | OperatorError::Store(error) => {
             return failed(&error.into());
         }

@@ -3,6 +3,8 @@
 
 /// The requests of agents.
 mod agent_api;
+/// Sends alerts to the webhook.
+mod alert_delivery;
 /// An answer of the API.
 mod answer;
 /// The TLS API on port 7480: who may connect, and who may ask what.

@@ -21,7 +21,7 @@ pub(super) static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(endpoints);
 
 fn endpoints() -> Vec<Endpoint> {
     vec![
-        handle(routes::STATUS, |call, ()| Ok(call.core.sources().status(call.now)?)),
+        handle(routes::STATUS, |call, ()| Ok(call.core.status(call.now)?)),
         handle(routes::PLAN, |call, ()| Ok(plan(&call.core.sources(), call.now)?)),
         handle(routes::SEEN, |call, ()| {
             Ok(call
@@ -104,6 +104,10 @@ fn endpoints() -> Vec<Endpoint> {
         handle(routes::SET_LOGIN, |call, ask| {
             Ok(registries::set_login(call.core.context(), call.now, call.requester, &ask)?)
         }),
+        handle(routes::ALERTS, |call, ()| Ok(call.core.notifier().settings())),
+        handle(routes::SET_ALERTS, |call, ask| call.core.configure_alerts(call.now, call.operator(), ask)),
+        handle(routes::TEST_WEBHOOK, |call, webhook| Ok(call.core.start_alert_test(call.now, webhook))),
+        handle_item(routes::WEBHOOK_TEST, |call, id, ()| Ok(call.core.notifier().test_outcome(id))),
         handle(routes::WITHOUT, |call, ask| repair(call, &Request::Without(&ask.name))),
         handle(routes::ABANDON, |call, ask| repair(call, &Request::Abandon(&ask.name))),
         handle(routes::RECOVERED, |call, ask| {

@@ -7,7 +7,7 @@ use super::notify::Notify;
 use super::ports::{Service, find_http_port};
 use super::server_port::ServerPort;
 use super::shared::Shared;
-use super::{api, boot_http, dhcp, events, neighbours, privileges, tftp};
+use super::{alert_delivery, api, boot_http, dhcp, events, neighbours, privileges, tftp};
 use crate::boot::event::BootEvent;
 use crate::boot::published::Published;
 use crate::boot::table::BootTable;
@@ -174,6 +174,7 @@ pub fn run(file: Result<Config, ConfigError>, state: &StateDir) -> anyhow::Resul
         let beacon_shared = shared.clone();
         tasks.spawn(async move { Ok(beacon::run(ports.beacon, beacon_state, beacon_shared).await?) });
         tasks.spawn(refresher.run(boot_events));
+        tasks.spawn(alert_delivery::run(shared.clone()));
         if let Some(sockets) = ports.dhcp {
             let (table, events) = (table.clone(), events.clone());
             tasks.spawn(async move { dhcp::run(sockets, table, events).await.context("DHCP") });

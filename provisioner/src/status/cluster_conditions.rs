@@ -46,7 +46,7 @@ fn is_reporting(machine: &MachinePart) -> bool {
 }
 
 /// A server that is degraded for another reason, such as a data disk, still counts for the quorum.
-fn is_healthy_voter(server: &MachinePart) -> bool {
+pub fn is_healthy_voter(server: &MachinePart) -> bool {
     let votes = server.evidence.etcd.as_ref().is_some_and(|etcd| etcd.voter && etcd.leader.is_some());
     is_reporting(server) && (votes || server.state == MachineState::Reported(State::Ready))
 }

@@ -44,6 +44,11 @@ impl StateDir {
         self.keys().join("trust.signed")
     }
 
+    /// The URL to which alerts are posted.
+    pub fn webhook(&self) -> PathBuf {
+        self.keys().join("webhook")
+    }
+
     pub fn trust(&self) -> PathBuf {
         self.0.join(TRUST)
     }

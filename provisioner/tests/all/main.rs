@@ -3,6 +3,7 @@
 
 mod api_agent;
 mod api_operator;
+mod cli_alerts;
 mod cli_check;
 mod cli_commands;
 mod cli_help;

@@ -22,6 +22,8 @@ pub mod operator;
 pub mod provisioner;
 /// What `muster status` says.
 pub mod status;
+/// Stands in for Slack and Discord.
+pub mod webhook;
 
 /// A machine in a container.
 pub mod container;

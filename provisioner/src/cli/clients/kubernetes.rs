@@ -189,9 +189,32 @@ impl Api {
         }
     }
 
+    /// Creates or updates the object at `path` with a server-side apply. Fields that only others have set stay.
+    pub(crate) async fn apply(
+        &mut self,
+        path: &str,
+        manager: &str,
+        object: &Value,
+    ) -> Result<Value, ApiError> {
+        let path = format!("{path}?fieldManager={manager}&force=true");
+        self.send(Method::PATCH, &path, "application/apply-patch+yaml", object).await
+    }
+
+    /// An answer that is not JSON is returned as a string.
     pub(crate) async fn call(&mut self, method: Method, path: &str, body: &Value) -> Result<Value, ApiError> {
+        let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        self.send(method, path, kind, body).await
+    }
+
+    async fn send(
+        &mut self,
+        method: Method,
+        path: &str,
+        kind: &'static str,
+        body: &Value,
+    ) -> Result<Value, ApiError> {
         loop {
-            let answer = self.try_each(&method, path, body).await;
+            let answer = self.try_each(&method, path, kind, body).await;
             let has_time = self.retry_until.is_some_and(|end| Instant::now() < end);
             match answer {
                 Err(error) if error.is_temporary() && has_time => tracing::debug!(%error, "asked again"),
@@ -201,14 +224,20 @@ impl Api {
         }
     }
 
-    async fn try_each(&mut self, method: &Method, path: &str, body: &Value) -> Result<Value, ApiError> {
-        let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+    async fn try_each(
+        &mut self,
+        method: &Method,
+        path: &str,
+        kind: &'static str,
+        body: &Value,
+    ) -> Result<Value, ApiError> {
         let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
         let mut failure = ApiError::NoServers;
         for _ in 0..self.servers.len() {
             match self.servers[0].request(method.clone(), path, kind, body.clone(), LIMIT).await {
                 Ok(Response { status, body, .. }) => {
-                    let value: Value = serde_json::from_slice(&body).unwrap_or_default();
+                    let value: Value = serde_json::from_slice(&body)
+                        .unwrap_or_else(|_| String::from_utf8_lossy(&body).into());
                     if status < 300 {
                         return Ok(value);
                     }

@@ -16,7 +16,7 @@ use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
 use clap::{CommandFactory, Parser, Subcommand};
 use inspect::{inventory, status, ui};
-use manage::{adopt, apply, cluster, node, registry};
+use manage::{adopt, alerts, apply, cluster, node, registry};
 use recover::{backup, key, restore};
 use setup::{admission, check, discovery, doctor, fetch, image, init, serve};
 use start::{kubeconfig, up, verify};
@@ -75,6 +75,9 @@ enum Command {
     /// Build and list boot images and node images
     #[command(subcommand)]
     Image(image::ImageCommand),
+    /// Send alerts to Slack or Discord
+    #[command(subcommand)]
+    Alerts(alerts::AlertsCommand),
     /// Log in to private container registries
     #[command(subcommand)]
     Registry(registry::RegistryCommand),
@@ -114,6 +117,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Discovery(args) => discovery::run(&common, &args),
         Command::Fetch(args) => fetch::run(&common, &args),
         Command::Image(args) => image::run(&common, &args),
+        Command::Alerts(args) => alerts::run(&common, &args),
         Command::Registry(args) => registry::run(&common, &args),
         Command::Cluster(args) => cluster::run(&common, &args),
         Command::Backup(args) => backup::run(&common, &args),

@@ -2,6 +2,7 @@
 
 pub(crate) mod add_machine;
 pub(crate) mod adoption;
+pub(crate) mod alerts;
 pub(crate) mod apply_file;
 pub(crate) mod archs;
 pub(crate) mod artifacts;

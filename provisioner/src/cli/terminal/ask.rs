@@ -4,9 +4,12 @@ use super::exit::{Code, Failure};
 use super::print;
 use dialoguer::Input;
 use muster_protocol::ids::NodeName;
-use nix::sys::termios::{FlushArg, tcflush};
+use nix::sys::signal::{Signal, raise};
+use nix::sys::termios::SpecialCharacterIndices::{VEOL, VINTR};
+use nix::sys::termios::{FlushArg, LocalFlags, SetArg, tcflush, tcgetattr, tcsetattr};
 use std::fmt::Display;
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
+use zeroize::Zeroizing;
 
 pub(crate) fn has_terminal() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
@@ -34,6 +37,19 @@ impl Question<'_> {
         loop {
             let typed = self.line(&prompt)?;
             match parse(if typed.is_empty() { default } else { &typed }) {
+                Ok(value) => return Ok(value),
+                Err(error) => print::note(&format!("{error:#}")),
+            }
+        }
+    }
+
+    /// Repeats the question until `parse` accepts the answer, which the terminal does not show.
+    pub(crate) fn secret<T>(&self, mut parse: impl FnMut(&str) -> anyhow::Result<T>) -> Result<T, Failure> {
+        if !has_terminal() {
+            return Err(self.unanswered());
+        }
+        loop {
+            match parse(String::from_utf8_lossy(&read_hidden_line(self.text)?).trim()) {
                 Ok(value) => return Ok(value),
                 Err(error) => print::note(&format!("{error:#}")),
             }
@@ -73,6 +89,28 @@ impl Question<'_> {
         let input = Input::<String>::new().with_prompt(print::clean(prompt)).allow_empty(true);
         Ok(input.interact_text()?.trim().into())
     }
+}
+
+/// Reads one line from the terminal without showing it. The result ends with the line break.
+pub(crate) fn read_hidden_line(prompt: &str) -> anyhow::Result<Zeroizing<Vec<u8>>> {
+    let shown = tcgetattr(io::stdin())?;
+    let mut hidden = shown.clone();
+    // Ctrl-C only ends the line, so that the echo is on again before the program ends.
+    let interrupt = shown.control_chars[VINTR as usize];
+    hidden.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
+    hidden.control_chars[VEOL as usize] = interrupt;
+    tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &hidden)?;
+    let mut buffer = Zeroizing::new([0; 4096]);
+    let prompted = write!(io::stderr(), "{prompt}: ");
+    let length = prompted.and_then(|()| Ok(nix::unistd::read(io::stdin(), &mut *buffer)?));
+    tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &shown)?;
+    writeln!(io::stderr())?;
+    let line = &buffer[..length?];
+    if line.ends_with(&[interrupt]) {
+        raise(Signal::SIGINT)?;
+    }
+    anyhow::ensure!(line.ends_with(b"\n"), "the question was not answered");
+    Ok(Zeroizing::new(line.to_vec()))
 }
 
 /// Keys that were pressed before a question appeared must not answer it.

@@ -9,6 +9,8 @@ mod activity;
 mod admission;
 /// Machines that keep their own system.
 mod adopt;
+/// Messages to the webhook.
+mod alerts;
 /// A new `cluster.toml`.
 mod apply;
 /// Backup and restore.

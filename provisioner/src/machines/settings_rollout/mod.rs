@@ -27,7 +27,7 @@ use turn::{RolloutNode, RolloutWait, check_safety, check_turn, follow_trial};
 /// How long a report counts. Workers report every five seconds.
 pub const REPORT_LIFETIME_MS: u64 = 8_000;
 
-const TRIAL_KEY: &str = "settings-trial";
+pub const TRIAL_KEY: &str = "settings-trial";
 
 /// Call this before `new` replaces the configuration, so that it does not reach all nodes at once.
 pub fn hold_current(tx: &mut Tx, old: &Config, new: &Config, record: &Record) -> Result<(), StoreError> {

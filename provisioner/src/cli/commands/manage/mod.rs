@@ -1,6 +1,7 @@
 //! The group "Manage" of `muster --help`.
 
 pub(crate) mod adopt;
+pub(crate) mod alerts;
 pub(crate) mod apply;
 pub(crate) mod cluster;
 pub(crate) mod node;

@@ -6,6 +6,7 @@ use crate::api::registry::SetLogin;
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::options::Common;
+use crate::cli::terminal::ask::read_hidden_line;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
 use crate::config::text;
@@ -14,8 +15,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
 use muster_protocol::ids::Role;
 use muster_protocol::registry::{Login, LoginId};
-use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
-use std::io::{BufRead, IsTerminal, Read, Write};
+use std::io::{IsTerminal, Read};
 use zeroize::Zeroizing;
 
 /// Tokens of registries are long, but not that long.
@@ -68,17 +68,7 @@ fn password(host: &str) -> Result<String, Failure> {
     let stdin = std::io::stdin();
     let mut typed = Zeroizing::new(Vec::new());
     if stdin.is_terminal() {
-        let shown = tcgetattr(&stdin)?;
-        let mut hidden = shown.clone();
-        hidden.local_flags.remove(LocalFlags::ECHO);
-        let mut stderr = std::io::stderr();
-        write!(stderr, "Password or token for {host}: ")?;
-        stderr.flush()?;
-        tcsetattr(&stdin, SetArg::TCSAFLUSH, &hidden)?;
-        let read = stdin.lock().read_until(b'\n', &mut typed);
-        tcsetattr(&stdin, SetArg::TCSAFLUSH, &shown)?;
-        writeln!(stderr)?;
-        read?;
+        typed = read_hidden_line(&format!("Password or token for {host}"))?;
     } else {
         stdin.take(MAX_BYTES).read_to_end(&mut typed)?;
     }

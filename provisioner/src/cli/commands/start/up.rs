@@ -7,6 +7,8 @@
 mod access;
 /// Adopts the machines that keep their OS.
 mod adopt;
+/// Asks for a webhook, and installs the alerts.
+mod alerts;
 /// Names the machines whose network boot fails.
 mod boot_problems;
 /// Lists the machines that netboot, and adds those that the operator picks.
@@ -20,6 +22,7 @@ mod repair;
 /// Starts the provisioner.
 mod service;
 
+use crate::cli::operations::alerts::read_webhook_file;
 use crate::cli::operations::cluster_keys::InitArgs;
 use crate::cli::operations::first_file;
 use crate::cli::operations::verification::verify_cluster;
@@ -51,6 +54,9 @@ pub(crate) struct UpArgs {
     /// Do not run `muster verify` at the end
     #[arg(long)]
     no_verify: bool,
+    /// Send alerts to the Slack or Discord webhook whose URL is in this file; - is stdin
+    #[arg(long, value_name = "FILE")]
+    webhook_file: Option<PathBuf>,
     /// Stop waiting for the machines after this time; they continue
     #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration::parse_wait)]
     timeout: u64,
@@ -79,6 +85,7 @@ fn heading(title: &str) {
 
 pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     let _interrupt = explain_on_interrupt("nothing is lost\nhint: `muster up` continues from here".into());
+    let webhook = args.webhook_file.as_deref().map(read_webhook_file).transpose()?;
     first_file::check_existing(common, &args.init.first_file, has_terminal() && !args.yes)?;
     let file = first_file::find_or_write(common, &args.init.first_file, args.yes)?;
     let (common, state) =
@@ -96,6 +103,7 @@ pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     up.discover(&mut client)?;
     // The operator may have powered on a node with a new disk only now.
     up.offer_repairs(&mut client, &mut offered)?;
+    up.choose_webhook(&mut client, webhook.as_ref())?;
     let not_ready = up.follow(&mut client)?;
     up.write_kubeconfig(&mut client)?;
     let verified = if args.no_verify {
@@ -104,6 +112,13 @@ pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
         heading("Checking the cluster with pods (muster verify)");
         verify_cluster(&up.common, VERIFY_TIMEOUT_S, Output::Table)
     };
+    let alerts = up.install_alerts(&mut client).map_err(|failure| {
+        // The error is shown now, because the cluster is usable and the closing lines follow.
+        failure.say();
+        failure
+            .code
+            .because("the alerts in the cluster do not work yet; see above\nhint: muster alerts enable")
+    });
     let keys = up.state.offline_keys();
     if !keys.is_empty() {
         heading("Move these keys to a safe place offline");
@@ -117,5 +132,6 @@ pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     for warning in ineffective::warnings(&up.config()?) {
         print::note(&format!("warning: {warning}"));
     }
-    up.print_closing_lines()
+    up.print_closing_lines()?;
+    alerts
 }

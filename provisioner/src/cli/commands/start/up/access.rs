@@ -55,7 +55,7 @@ impl Up<'_> {
         let name = self.config()?.name;
         let manual = MANUAL_DIRECTORIES.into_iter().find(|path| Path::new(path).is_dir()).unwrap_or("docs");
         print::note(&format!(
-            "\nFor alerts in Slack or Discord, see {manual}/alerting.md.\n\
+            "\nThe manual is in {manual}.\n\
              The cluster {name} is ready. Try `{}muster status` and `{}kubectl get nodes`.",
             prefix_to_read(&credential::folder(name.as_str())?),
             prefix_to_read(&default_kubeconfig()?)
