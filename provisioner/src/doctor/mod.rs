@@ -134,7 +134,8 @@ pub fn find_own_dhcp_server(config: &Config) -> Option<DhcpSetting> {
     let lan = read_lan(&config.provisioner.interface, &config.lan_addresses()).ok()?;
     let setting = ports::find_local_dhcp_server(&lan).filter(|_| lan.link().is_some_and(Link::works))?;
     let offers = offers::ask(&lan, &[]).ok()?.offers;
-    offers.iter().all(|offer| lan.own_addresses().contains(&offer.server)).then_some(setting)
+    let is_alone = offers.iter().all(|offer| lan.own_addresses().contains(&offer.server));
+    (is_alone && offers.iter().any(|offer| offer.address.is_some())).then_some(setting)
 }
 
 /// Those of these addresses for which a device answers.
