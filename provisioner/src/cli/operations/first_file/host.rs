@@ -93,12 +93,11 @@ fn parse_name_servers(resolv_conf: &[u8]) -> Vec<Ipv4Addr> {
         .collect()
 }
 
-/// A server on this host is left out as well, because no running node may depend on the provisioner.
+/// A server at this host's own address in the LAN, such as Pi-hole, stays: the machines reach it too.
 fn keep_usable_servers(lan: &Lan, servers: &[Ipv4Addr]) -> Vec<Ipv4Addr> {
     let mut usable = Vec::new();
     for &server in servers {
-        let is_near =
-            lan.address().is_some_and(|own| own.contains(server)) && !lan.own_addresses().contains(&server);
+        let is_near = lan.address().is_some_and(|own| own.contains(server));
         // The machines have no address in a second network on the same link.
         let is_routed = !lan.contains(server)
             && lan.host.paths.get(&server).copied().flatten().is_some_and(|link| lan.has_port(link));
@@ -123,8 +122,9 @@ mod tests {
         let routes = "100.77.0.0/16 wg0, 172.17.0.0/16 docker0, 0.0.0.0/0 wlan0 10.0.0.1";
         // A `|` begins the next file.
         for (files, expected) in [
-            ("100.77.12.40 172.17.0.2 10.9.0.1 10.0.0.2 169.254.1.1 100.100.100.100 fe80::1", "[10.0.0.1]"),
+            ("100.77.12.40 172.17.0.2 10.9.0.1 169.254.1.1 100.100.100.100 fe80::1", "[10.0.0.1]"),
             ("100.77.12.40 10.0.0.53 192.0.2.53 10.0.0.53", "[10.0.0.53, 192.0.2.53]"),
+            ("10.0.0.2", "[10.0.0.2]"),
             ("127.0.0.53|100.77.12.40 10.0.0.53", "[10.0.0.53]"),
         ] {
             let parse = |file: &str| {
