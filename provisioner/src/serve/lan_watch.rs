@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a snapshot is reused. The servers ask at about the same time.
 const MAX_AGE: Duration = Duration::from_millis(250);
+/// A router with a huge table reads it less often.
+const AGE_PER_ROUTE: Duration = Duration::from_millis(1);
 
 /// Clones share the snapshot.
 #[derive(Debug, Clone)]
@@ -38,7 +40,7 @@ impl LanWatch {
 
     pub(super) fn current(&self) -> Arc<Lan> {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.read_at.elapsed() > MAX_AGE {
+        if last.read_at.elapsed() > MAX_AGE + AGE_PER_ROUTE * last.lan.host.routes.len() as u32 {
             last.read_at = Instant::now();
             match read_lan(&last.lan.interface, &last.neighbours) {
                 Ok(lan) => last.lan = Arc::new(lan),
