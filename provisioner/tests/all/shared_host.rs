@@ -1,8 +1,10 @@
 //! Tests a provisioner that has more ports, addresses, routes and servers than Muster needs.
 
+use crate::support::boot_servers::Servers;
 use crate::support::home::{Home, config};
 use crate::support::lan::{HostExt, QuietLan};
 use crate::support::{pxe, tftp};
+use muster::boot::{published::Published, table::BootTable};
 use muster_protocol::beacon::{BeaconMessage, PORT};
 use muster_protocol::dhcp::{MessageType, code};
 use muster_protocol::ids::Mac;
@@ -194,4 +196,33 @@ fn sudo_leaves_new_directories_to_a_user_who_is_not_in_passwd() {
     init.envs([("SUDO_USER", "from-ldap"), ("SUDO_UID", "54321"), ("SUDO_GID", "54321")]);
     must(init.env("XDG_STATE_HOME", home.path("user/.local/state")));
     assert_eq!(home.path("user/.local").metadata().unwrap().uid(), 54321);
+}
+
+#[test]
+#[ignore = "needs namespaces, ethtool, nft, curl"]
+fn another_network_of_this_host_gets_no_file_even_with_an_address_of_the_lan() {
+    let lan = QuietLan::with(&["curl"]);
+    let host = lan.provisioner();
+    let outside = lan.switch().host("outside").unwrap();
+    set_rp_filter(host, "0");
+    run_ip(host, &format!("link add wan0 type veth peer eth0 netns {}", outside.name()));
+    run_ip(host, "link set wan0 up; addr add 192.0.2.1/24 dev wan0");
+    run_ip(&outside, "link set eth0 up; addr add 192.0.2.9/24 dev eth0; addr add 10.77.0.99/32 dev eth0");
+    run_ip(&outside, "route add default via 192.0.2.1");
+    let published = Published::default();
+    lan.folder.publish(&published, "a.efi", 100);
+    let _servers = Servers::start(host, BootTable::default(), &published);
+    let machine = lan.add_host(11);
+    for url in ["http://10.77.0.1/boot/a.efi", "tftp://10.77.0.1/a.efi"] {
+        let download = |client: &Netns, source, seconds| {
+            let curl = [seconds, "curl", "-sfN", "--noproxy", "*", "--interface", source, url];
+            client.command("timeout").args(curl).output().unwrap().stdout.len()
+        };
+        assert_eq!(download(&machine, "10.77.0.11", "60"), 100, "{url}");
+        assert_eq!(
+            ["192.0.2.9", "10.77.0.99"].map(|source| download(&outside, source, "0.5")),
+            [0, 0],
+            "{url}"
+        );
+    }
 }

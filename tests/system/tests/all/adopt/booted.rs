@@ -38,7 +38,7 @@ fn a_debian_with_docker_and_a_firewall_is_adopted_and_removed() {
     let mut config = Config::new(1, 1).with_kata();
     config.machine(NAME).retain(|key, _| !["address", "install"].contains(&key));
     config.machine(NAME).insert("os".into(), "keep".into());
-    // The firewall drops the beacon, so the agent learns this port only from the sync reply.
+    // The agent is given only the address of the API, and must learn this port.
     config.set("provisioner", "http_port", 7483);
     let cluster = Cluster::new(Mode::Seeded, config);
     cluster.provisioner.must(&["admission", "close"]);
