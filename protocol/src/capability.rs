@@ -44,6 +44,10 @@ capabilities! {
     HttpPort = "http-port",
     /// Replaces its own install with one under another name.
     Rename = "rename",
+    /// Gives the owner's files to systemd-networkd, on trial.
+    NetworkFiles = "network-files",
+    /// Gives containerd a proxy and private CAs.
+    ImagePulls = "image-pulls",
     /// Shortens the timers of etcd, keepalived and Kubernetes.
     FastFailover = "fast-failover",
 }

@@ -62,6 +62,8 @@ pub mod hello;
 pub mod hint;
 /// The index of a node image.
 pub mod image;
+/// The proxy and private CAs for container images.
+pub mod image_pulls;
 /// What k3s accepts in its configuration.
 pub mod k3s;
 /// Status questions to agents over UDP.
@@ -70,6 +72,8 @@ pub mod lan;
 pub mod manifest;
 /// The record on a disk that says whether it is installed.
 pub mod marker;
+/// The owner's files for systemd-networkd.
+pub mod networkd;
 /// Permission to install one disk.
 pub mod order;
 /// What pods keep on a node's disks.

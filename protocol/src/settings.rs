@@ -1,10 +1,12 @@
-//! What the owner has set for a node beyond its role: sysctls, kernel modules, time servers by name and files for k3s.
+//! What the owner has set for a node beyond its role: sysctls, kernel modules, time servers by name, files and a proxy.
 //!
 //! An older agent ignores all of it, and `muster status` says so. `muster check` and the agent use the same rules for
 //! names, so that a value never becomes a path, an option or a second line.
 
 use crate::ids::Word;
+use crate::image_pulls::ImagePulls;
 use crate::k3s::plain;
+use crate::networkd::NetworkFiles;
 use crate::wire::first;
 use alloc::collections::BTreeMap;
 use alloc::{format, string::String, vec::Vec};
@@ -27,6 +29,10 @@ pub struct Settings {
     pub files: BTreeMap<String, String>,
     /// Options with which k3s starts only if it has these files or sysctls. They replace the same keys of `K3s::shared`.
     pub k3s: Vec<(String, Vec<String>)>,
+    #[serde(with = "pairs", skip_serializing_if = "BTreeMap::is_empty")]
+    pub network_files: NetworkFiles,
+    #[serde(skip_serializing_if = "ImagePulls::is_empty")]
+    pub image_pulls: ImagePulls,
 }
 
 impl Settings {

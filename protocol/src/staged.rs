@@ -4,9 +4,11 @@
 //! node does not survive. Everything else in a manifest, such as a revoked SSH key, always applies at once.
 
 use crate::ids::{Cidr, Mac, Role, words};
+use crate::image_pulls::ImagePulls;
 use crate::k3s::options::{argument_name, is_for_workers};
 use crate::k3s::plain;
 use crate::manifest::{Manifest, Registration};
+use crate::networkd::NetworkFiles;
 use crate::settings::pairs;
 use crate::signed::Verified;
 use crate::status::Evidence;
@@ -22,9 +24,9 @@ pub const STEADY_MS: u64 = 30_000;
 /// Settings that take effect together, and are reverted together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SettingsGroup {
-    /// Sysctls, modules and name servers. They take effect at once.
+    /// Sysctls, modules, name servers and network files. They take effect at once.
     Host,
-    /// k3s's options, files, timers and registration address. They take effect when k3s starts.
+    /// k3s's options, files, timers, proxy and registration address. They take effect when k3s starts.
     K3s,
     /// The node's address, gateway and NICs. They take effect at boot.
     Address,
@@ -57,6 +59,10 @@ pub struct StagedSettings {
     pub address: Option<Cidr>,
     pub gateway: Option<Ipv4Addr>,
     pub macs: Vec<Mac>,
+    #[serde(default, with = "pairs", skip_serializing_if = "BTreeMap::is_empty")]
+    pub network_files: NetworkFiles,
+    #[serde(default, skip_serializing_if = "ImagePulls::is_empty")]
+    pub image_pulls: ImagePulls,
 }
 
 impl StagedSettings {
@@ -74,6 +80,8 @@ impl StagedSettings {
             address: network.address,
             gateway: network.gateway,
             macs: network.macs,
+            network_files: settings.network_files,
+            image_pulls: settings.image_pulls,
         }
     }
 
@@ -89,6 +97,8 @@ impl StagedSettings {
         manifest.network.address = self.address;
         manifest.network.gateway = self.gateway;
         manifest.network.macs = self.macs;
+        manifest.settings.network_files = self.network_files;
+        manifest.settings.image_pulls = self.image_pulls;
     }
 
     pub fn copy_group(&mut self, group: SettingsGroup, from: &Self) {
@@ -98,11 +108,13 @@ impl StagedSettings {
                 self.sysctls = from.sysctls;
                 self.modules = from.modules;
                 self.dns = from.dns;
+                self.network_files = from.network_files;
             }
             SettingsGroup::K3s => {
                 self.shared_options = from.shared_options;
                 self.dependent_options = from.dependent_options;
                 self.files = from.files;
+                self.image_pulls = from.image_pulls;
                 self.registration = from.registration;
                 self.fast_failover = from.fast_failover;
             }
@@ -160,6 +172,9 @@ impl StagedSettings {
                     add(format!("the module {name}"), &[]);
                 }
                 add("`dns`".into(), &texts(&self.dns));
+                for (name, text) in &self.network_files {
+                    add(format!("the network file {name}"), core::slice::from_ref(text));
+                }
             }
             SettingsGroup::K3s => {
                 for (key, values) in
@@ -176,6 +191,10 @@ impl StagedSettings {
                     Registration::Vip(address) => vec![address.to_string()],
                 };
                 add("`registration`".into(), &registration);
+                let ImagePulls { proxy, no_proxy, ca } = &self.image_pulls;
+                add("`proxy`".into(), proxy.as_slice());
+                add("`no_proxy`".into(), no_proxy);
+                add("`ca`".into(), ca.as_slice());
                 if self.fast_failover {
                     add("`fast_failover`".into(), &[]);
                 }

@@ -255,6 +255,11 @@ fn settings_are_read_with_and_without_new_fields() {
     (settings.modules, settings.ntp_names) = (vec!["nbd".into()], vec!["ntp.lan".into()]);
     settings.k3s = vec![("resolv-conf".into(), vec!["/run/muster/files/resolv.conf".into()])];
     growing("0.1.0/manifest-settings", 1, &manifest);
+    manifest.settings.network_files.insert("20-storage.network".into(), "[Match]\nName=storage\n".into());
+    manifest.settings.image_pulls.proxy = Some("http://proxy.lan:3128".into());
+    manifest.settings.image_pulls.no_proxy.push(".lan".into());
+    manifest.settings.image_pulls.ca = Some("PEM".into());
+    growing("0.3.0/manifest-network", 1, &manifest);
     status.evidence.settings.get_or_insert_default().failures.push("cannot load nbd".into());
     growing("0.1.0/status-settings", 1, &status);
     let conditions = status.conditions();

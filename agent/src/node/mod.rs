@@ -16,6 +16,8 @@ pub mod handover;
 pub mod k3s;
 /// Installs Kata Containers.
 pub mod kata;
+/// The owner's network files.
+pub(crate) mod networkd;
 /// Queries k3s and etcd.
 pub mod probe;
 /// Facts for the status, and the ports that serve it.

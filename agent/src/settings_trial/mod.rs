@@ -3,13 +3,20 @@
 //! The node service saves [`SettingsTrials`] before a setting takes effect. So after a crash, it knows what it was
 //! trying. The signed manifest stays as it is: `Root::manifest` replaces the failed settings for all its readers.
 
+/// Decides whether new network files have cost a node its LAN.
+pub(crate) mod lan;
+
+use lan::LanFault;
 use muster_protocol::ids::{InstanceId, Number, Role};
+use muster_protocol::networkd::NetworkFiles;
 use muster_protocol::staged::{STEADY_MS, SettingsGroup, StagedSettings, TrialVerdict};
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 
 /// How long a node that worked before may take to work again.
 const RECOVERY_TIMEOUT_MS: u64 = 180_000;
+/// How long new network files may cut a node off. A new MTU can restart the link, and spanning tree then blocks it for 30 s.
+const LAN_TIMEOUT_MS: u64 = 60_000;
 /// A node that did not work before keeps new settings if it is still running after this time.
 pub(crate) const SURVIVAL_MS: u64 = 60_000;
 
@@ -56,6 +63,22 @@ pub(crate) struct TrialFacts {
     /// The manifest with which k3s was last started.
     pub(crate) k3s_manifest: Option<Number>,
     pub(crate) k3s_active_since_ms: Option<u64>,
+    /// What pings say about the network files on trial. `None` if there are none, or if no peer can tell.
+    pub(crate) lan: Option<Result<(), LanFault>>,
+    /// The proxy on trial has not accepted a connection.
+    pub(crate) is_proxy_unreachable: bool,
+}
+
+/// What a node cannot reach with the settings on trial.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+enum CutOff {
+    /// No correction could reach the node.
+    #[error("could not reach the provisioner")]
+    Provisioner,
+    #[error("could not connect to the proxy")]
+    Proxy,
+    #[error(transparent)]
+    Lan(LanFault),
 }
 
 /// The times of one trial since the service started.
@@ -138,12 +161,10 @@ impl SettingsTrials {
             began_ms: now_ms,
             last_fault_ms: now_ms,
         });
-        // Without the provisioner, no correction could reach the node.
-        let is_cut_off = match group {
-            SettingsGroup::Host => trial.was_connected && !facts.is_connected,
-            SettingsGroup::K3s => false,
-            SettingsGroup::Address => !facts.is_connected && !facts.is_working,
-        };
+        let cut_off = self.find_cut_off(group, trial, facts);
+        let is_cut_off = cut_off.is_some();
+        let timeout_ms =
+            if matches!(cut_off, Some(CutOff::Lan(_))) { LAN_TIMEOUT_MS } else { RECOVERY_TIMEOUT_MS };
         let is_down = !facts.is_working && group != SettingsGroup::Address;
         // A k3s that keeps crashing can look healthy in every round.
         clock.last_fault_ms = match is_cut_off || is_down {
@@ -155,14 +176,51 @@ impl SettingsTrials {
         if now_ms.saturating_sub(clock.last_fault_ms) >= STEADY_MS || is_no_worse && elapsed_ms >= SURVIVAL_MS
         {
             self.confirm(group);
-        } else if clock.last_fault_ms.saturating_sub(clock.began_ms) >= RECOVERY_TIMEOUT_MS {
-            return self.fail(
-                group,
-                facts.role,
-                if is_cut_off { "could not reach the provisioner" } else { "was not ready" },
-            );
+        } else if clock.last_fault_ms.saturating_sub(clock.began_ms) >= timeout_ms {
+            let what = cut_off.map_or("was not ready".into(), |cut_off| cut_off.to_string());
+            return self.fail(group, facts.role, &what);
         }
         false
+    }
+
+    fn find_cut_off(
+        &self,
+        group: SettingsGroup,
+        trial: &SettingsTrial,
+        facts: &TrialFacts,
+    ) -> Option<CutOff> {
+        match (group, facts.lan) {
+            (SettingsGroup::Host, Some(Err(fault))) => Some(CutOff::Lan(fault)),
+            (SettingsGroup::Host, Some(Ok(()))) if self.tries_only_network_files(facts.role) => None,
+            (SettingsGroup::Host, _) => {
+                (trial.was_connected && !facts.is_connected).then_some(CutOff::Provisioner)
+            }
+            (SettingsGroup::K3s, _) => facts.is_proxy_unreachable.then_some(CutOff::Proxy),
+            (SettingsGroup::Address, _) => {
+                (!facts.is_connected && !facts.is_working).then_some(CutOff::Provisioner)
+            }
+        }
+    }
+
+    fn tries_only_network_files(&self, role: Role) -> bool {
+        let others =
+            StagedSettings { network_files: self.proven.network_files.clone(), ..self.wanted.clone() };
+        others.changes(&self.proven, SettingsGroup::Host, role).is_empty()
+    }
+
+    pub(crate) fn network_files_on_trial(&self) -> Option<&NetworkFiles> {
+        let files = &self.wanted.network_files;
+        (self.is_open(SettingsGroup::Host) && *files != self.proven.network_files).then_some(files)
+    }
+
+    pub(crate) fn proxy_on_trial(&self) -> Option<&String> {
+        let proxy = &self.wanted.image_pulls.proxy;
+        proxy.as_ref().filter(|_| self.is_open(SettingsGroup::K3s) && *proxy != self.proven.image_pulls.proxy)
+    }
+
+    /// Whether the node worked when this group's trial began.
+    pub(crate) fn was_working(&self, group: SettingsGroup) -> bool {
+        self.trial(group).is_some_and(|trial| trial.was_working)
     }
 
     /// Returns whether the settings are reverted.

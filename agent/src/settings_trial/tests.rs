@@ -35,6 +35,8 @@ impl Node {
             is_connected: true,
             k3s_manifest: Some(Number::default()),
             k3s_active_since_ms: Some(1),
+            lan: None,
+            is_proxy_unreachable: false,
         };
         Self { trials: SettingsTrials::new(original()), facts, clocks: [None; 3] }
     }
@@ -158,4 +160,49 @@ fn an_address_is_reverted_only_if_the_node_reaches_nobody_after_a_boot() {
         node.facts.boot = InstanceId([2; 8]);
         assert_eq!(node.run(400) == [Address], !is_working && !is_connected);
     }
+}
+
+fn with_network_file() -> StagedSettings {
+    StagedSettings { network_files: [("20-a.network".into(), "[Match]".into())].into(), ..original() }
+}
+
+#[test]
+fn peers_decide_about_network_files_and_the_provisioner_only_without_them() {
+    let lost = Some(Err(LanFault::Lost([10, 0, 0, 1].into())));
+    for (lan, seconds, expected) in
+        [(Some(Ok(())), 31, Passed), (lost, 59, Trying), (lost, 61, Failed), (None, 181, Failed)]
+    {
+        let mut node = Node::new();
+        node.receive(with_network_file());
+        node.facts.is_connected = false;
+        node.facts.lan = lan;
+        node.run(seconds);
+        assert_eq!(
+            node.outcome(),
+            (expected, if expected == Failed { original() } else { with_network_file() })
+        );
+    }
+}
+
+#[test]
+fn network_files_are_not_applied_again_after_a_power_cut_during_their_trial() {
+    let mut node = Node::new();
+    node.receive(with_network_file());
+    assert!(node.trials.network_files_on_trial().is_some());
+    node.trials.unfinished_starts = 1;
+    node.trials.note_start(Role::Server);
+    assert_eq!(node.trials.network_files_on_trial(), None);
+    assert_eq!(node.outcome(), (Failed, original()));
+}
+
+#[test]
+fn a_proxy_that_accepts_no_connection_is_reverted_although_the_node_is_ready() {
+    let mut node = Node::new();
+    let mut settings = original();
+    settings.image_pulls.proxy = Some("http://proxy:3128".into());
+    node.receive(settings);
+    node.restart_k3s();
+    node.facts.is_proxy_unreachable = node.trials.proxy_on_trial().is_some();
+    assert_eq!(node.run(181), [K3s]);
+    assert_eq!(node.outcome(), (Failed, original()));
 }

@@ -104,6 +104,7 @@ codes! {
     DiskHealth = "disk-health", Warning;
     UncleanRestarts = "unclean-restarts", Warning;
     SettingsFailed = "settings-failed", Warning;
+    KernelArgsLost = "kernel-args-lost", Warning;
     AgentTooOld = "agent-too-old", Warning;
     OsOutdated = "os-outdated", Warning;
     SettingsPending = "settings-pending", Progress;

@@ -85,8 +85,9 @@ impl Edit {
     }
 
     fn restarts_k3s(&self) -> bool {
-        ["k3s.extra", "k3s.files", "k3s.registration", "k3s.fast_failover", "free_memory"]
-            .contains(&self.key.as_str())
+        self.key.starts_with("image_pulls.")
+            || ["k3s.extra", "k3s.files", "k3s.registration", "k3s.fast_failover", "free_memory"]
+                .contains(&self.key.as_str())
     }
 
     pub fn when_words(&self) -> &'static str {
@@ -95,7 +96,7 @@ impl Edit {
             Self::IDENTITY => "with muster node reinstall",
             key if key.starts_with("image.") => "after muster image build and muster apply --system",
             _ if self.restarts_k3s() => "one node at a time, with a restart of k3s",
-            "sysctls" | "modules" | "network.dns" if self.when == When::Now => {
+            "sysctls" | "modules" | "network_files" | "network.dns" if self.when == When::Now => {
                 "one node at a time, workers first"
             }
             _ => self.when.words(),

@@ -13,6 +13,7 @@ use crate::config::identity::IdentityChange;
 use crate::config::read_extra::setting;
 use muster_protocol::class::DmiRule;
 use muster_protocol::ids::{Digest, NodeName, Role};
+use muster_protocol::image_pulls::ImagePulls;
 use muster_protocol::manifest::{Registration, Versions};
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -98,6 +99,7 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
         kata,
         authorized_keys,
         registries,
+        image_pulls,
         hardware,
         image,
         machines,
@@ -119,11 +121,13 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
     found.value("k3s.workers_at_once", &old.k3s.workers_at_once, &k3s.workers_at_once, When::Now);
     let extra = |(key, values): &(String, Vec<String>)| setting(key, values);
     found.list("k3s.extra", &old.k3s.extra, &k3s.extra, extra, When::K3sStart);
-    let files = |files: &BTreeMap<String, String>| -> Vec<String> {
-        let digest = |text: &String| Digest::of(text.as_bytes()).to_string();
-        files.iter().map(|(name, text)| format!("{name} (SHA-256 {:.12})", digest(text))).collect()
-    };
-    found.list("k3s.files", &files(&old.k3s.files), &files(&k3s.files), String::clone, When::K3sStart);
+    found.list(
+        "k3s.files",
+        &describe_files(&old.k3s.files),
+        &describe_files(&k3s.files),
+        String::clone,
+        When::K3sStart,
+    );
     // Otherwise a file that only lacks them could not be applied.
     let is_gone = |one: &&Unusable| one.is_left_out && !unusable.iter().any(|other| other.is_same(one));
     for gone in old.unusable.iter().filter(is_gone) {
@@ -147,6 +151,7 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
     }
     found.list("ssh.authorized_keys", &old.authorized_keys, authorized_keys, |key| short_key(key), When::Now);
     found.list("registries", &old.registries, registries, registry, When::K3sStart);
+    of_image_pulls(&mut found, &old.image_pulls, image_pulls);
     let rule =
         |rule: &DmiRule| format!("{}: {} {}", rule.class, rule.vendor, rule.product).trim_end().to_owned();
     found.list("hardware", &old.hardware, hardware, rule, When::Boot);
@@ -178,6 +183,21 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
     };
     found.value("order of servers", &order(old, new).join(", "), &order(new, old).join(", "), When::Now);
     found.edits
+}
+
+fn describe_files(files: &BTreeMap<String, String>) -> Vec<String> {
+    files.iter().map(|(name, text)| format!("{name} ({})", short_digest(text))).collect()
+}
+
+fn short_digest(text: &str) -> String {
+    format!("SHA-256 {:.12}", Digest::of(text.as_bytes()).to_string())
+}
+
+fn of_image_pulls(found: &mut Found, old: &ImagePulls, ImagePulls { proxy, no_proxy, ca }: &ImagePulls) {
+    found.value("image_pulls.proxy", &or_empty(&old.proxy), &or_empty(proxy), When::K3sStart);
+    found.value("image_pulls.no_proxy", &joined(&old.no_proxy), &joined(no_proxy), When::K3sStart);
+    let digest = |ca: &Option<String>| ca.as_deref().map(short_digest).unwrap_or_default();
+    found.value("image_pulls.ca", &digest(&old.ca), &digest(ca), When::K3sStart);
 }
 
 fn registry(registry: &RegistryConfig) -> String {
@@ -216,7 +236,7 @@ fn of_network(found: &mut Found, old: &NetworkConfig, new: &NetworkConfig) {
 }
 
 fn of_node(found: &mut Found, section: &str, old: &NodeConfig, new: &NodeConfig) {
-    let NodeConfig { sysctls, modules } = new;
+    let NodeConfig { sysctls, modules, network_files } = new;
     let texts = |all: &BTreeMap<String, String>| -> Vec<String> {
         all.iter().map(|(name, value)| format!("{name}={value}")).collect()
     };
@@ -224,6 +244,14 @@ fn of_node(found: &mut Found, section: &str, old: &NodeConfig, new: &NodeConfig)
     // No module is unloaded.
     let when = if old.modules.iter().all(|name| modules.contains(name)) { When::Now } else { When::Boot };
     found.value(&format!("{section}modules"), &joined(&old.modules), &joined(modules), when);
+    let key = format!("{section}network_files");
+    found.list(
+        &key,
+        &describe_files(&old.network_files),
+        &describe_files(network_files),
+        String::clone,
+        When::Now,
+    );
 }
 
 fn of_machine(found: &mut Found, old: &MachineConfig, new: &MachineConfig) {

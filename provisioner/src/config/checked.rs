@@ -6,7 +6,9 @@ use crate::api::recipe::Recipe;
 use muster_protocol::class::{Class, DmiRule};
 use muster_protocol::data_disk::DataDisk;
 use muster_protocol::ids::{Arch, Cidr, Digest, Mac, NodeName, Role};
+use muster_protocol::image_pulls::ImagePulls;
 use muster_protocol::manifest::{KataRequire, Registration};
+use muster_protocol::networkd::NetworkFiles;
 use muster_protocol::words;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,6 +32,7 @@ pub struct Config {
     pub kata: Option<KataConfig>,
     pub authorized_keys: Vec<String>,
     pub registries: Vec<RegistryConfig>,
+    pub image_pulls: ImagePulls,
     pub hardware: Vec<DmiRule>,
     pub image: Recipe,
     pub machines: Vec<MachineConfig>,
@@ -208,11 +211,12 @@ pub struct NetworkConfig {
     pub dhcp_pool: Option<(Ipv4Addr, Ipv4Addr)>,
 }
 
-/// Settings of the kernel, for all nodes or for one.
+/// Settings of the kernel and the network, for all nodes or for one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeConfig {
     pub sysctls: BTreeMap<String, String>,
     pub modules: Vec<String>,
+    pub network_files: NetworkFiles,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -283,7 +287,7 @@ pub struct MachineConfig {
     pub sandbox: bool,
     pub labels: Vec<(String, String)>,
     pub taints: Vec<String>,
-    /// Adds to [`Config::node`], and overrides its sysctls.
+    /// Adds to [`Config::node`], and overrides its sysctls and network files.
     pub node: NodeConfig,
     /// How much memory the kubelet keeps free, in MiB. 0: as k3s does it.
     pub free_memory_mib: u64,

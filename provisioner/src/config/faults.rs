@@ -42,12 +42,23 @@ fn show(f: &mut fmt::Formatter<'_>, file: &str, text: &str, fault: &Fault) -> fm
     writeln!(f, "{}", fault.what)?;
     writeln!(f, "{margin}--> {file}:{number}:{}", place.column)?;
     writeln!(f, "{margin} |")?;
-    writeln!(f, "{number} | {}", place.content)?;
+    writeln!(f, "{number} | {}", hide_secret(place.content))?;
     write!(f, "{margin} | {}{}", " ".repeat(place.column - 1), "^".repeat(place.width))?;
     if !fault.hint.is_empty() {
         write!(f, "\nhint: {}", fault.hint)?;
     }
     Ok(())
+}
+
+/// Mistakes are shown and logged with their line. So this hides a value with a proxy's password or a private key.
+fn hide_secret(line: &str) -> String {
+    let compact = line.to_ascii_lowercase().replace([' ', '\t'], "");
+    let has_secret = compact.contains("proxy") && compact.contains('@')
+        || ["privatekey", "presharedkey", "\\nkey="].iter().any(|word| compact.contains(word));
+    match line.split_once('=').filter(|_| has_secret) {
+        Some((key, _)) => format!("{key}= (hidden)"),
+        None => line.into(),
+    }
 }
 
 /// The place where a span begins. Lines and columns are counted from one, columns in characters.

@@ -24,6 +24,8 @@ mod read_data_disks;
 pub mod read_extra;
 /// Checks what goes into the images.
 mod read_image;
+/// Checks the proxy and CAs for image pulls.
+mod read_image_pulls;
 /// Checks the settings for Kata's configuration.
 mod read_kata;
 /// Checks the machines, and adds the defaults of their class.
@@ -32,6 +34,8 @@ mod read_machine;
 mod read_needs;
 /// Checks addresses and networks.
 pub mod read_network;
+/// Checks the files for systemd-networkd.
+mod read_network_files;
 /// Checks sysctls, kernel modules and files.
 pub mod read_node;
 /// Checks the registries.

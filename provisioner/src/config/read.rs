@@ -3,6 +3,8 @@
 
 use super::checked::{Clock, Config, Dhcp, K3sConfig, KataConfig, ProvisionerConfig, Topology};
 use super::faults::{Fault, did_you_mean};
+use super::read_image_pulls::read_image_pulls;
+use super::read_network_files::read_network_files;
 use super::reader::Reader;
 use super::wire;
 use super::{
@@ -24,14 +26,16 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
     let topology = reader.word_or(&file.cluster.topology, "topology", Topology::WORDS, Topology::Ha);
     let provisioner = provisioner(reader, &file.provisioner);
     let network = read_network::network(reader, file.network.as_ref());
-    let node = read_node::node(reader, &file.node.sysctls, &file.node.modules);
+    let mut node = read_node::node(reader, &file.node.sysctls, &file.node.modules);
     let k3s = k3s(reader, &file.k3s);
     let kata = file.kata.as_ref().and_then(|written| kata(reader, written));
     let authorized_keys = read_ssh::keys(reader, file.ssh.as_ref());
     let registries = read_registry::registries(reader, &file.registries);
+    let image_pulls = read_image_pulls(reader, &file.image_pulls);
     let hardware = file.hardware.iter().filter_map(|line| hardware(reader, line)).collect();
     let image = read_image::recipe(reader, file.image.as_ref());
-    let machines = read_machine::machines(reader, &file.machine, &network, kata.is_some());
+    let mut machines = read_machine::machines(reader, &file.machine, &network, kata.is_some());
+    node.network_files = read_network_files(reader, file, &mut machines);
     let extra = k3s.as_ref().map_or(&[][..], |k3s| &k3s.extra);
     read_network::addresses(reader, file, extra);
     let servers = machines.iter().filter(|machine| machine.role == Role::Server).count();
@@ -87,6 +91,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
                 kata,
                 authorized_keys,
                 registries,
+                image_pulls,
                 hardware,
                 image,
                 machines,

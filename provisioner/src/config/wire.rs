@@ -21,6 +21,8 @@ pub struct File {
     #[serde(default)]
     pub registries: BTreeMap<String, Spanned<Registry>>,
     #[serde(default)]
+    pub image_pulls: ImagePulls,
+    #[serde(default)]
     pub hardware: Vec<Hardware>,
     #[serde(default)]
     pub machine: Vec<Machine>,
@@ -60,6 +62,7 @@ pub struct Network {
 pub struct Node {
     pub sysctls: BTreeMap<String, Spanned<toml::Value>>,
     pub modules: Vec<Text>,
+    pub network_files: BTreeMap<String, Text>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -121,6 +124,14 @@ pub struct Registry {
     pub password: Option<toml::Value>,
 }
 
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ImagePulls {
+    pub proxy: Option<Text>,
+    pub no_proxy: Vec<Text>,
+    pub ca: Option<Text>,
+}
+
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DataDisk {
@@ -161,6 +172,8 @@ pub struct Machine {
     pub sysctls: BTreeMap<String, Spanned<toml::Value>>,
     #[serde(default)]
     pub modules: Vec<Text>,
+    #[serde(default)]
+    pub network_files: BTreeMap<String, Text>,
     pub free_memory: Option<Text>,
     #[serde(default)]
     pub quirks: Vec<Text>,

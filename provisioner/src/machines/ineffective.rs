@@ -17,6 +17,7 @@ pub fn warnings(config: &Config) -> Vec<String> {
             ("disk", machine.disk != DiskRule::Only),
             ("replace", machine.replace == Replace::Auto),
             ("quirks", !machine.quirks.is_empty()),
+            ("network_files", !machine.node.network_files.is_empty()),
         ] {
             if is_set && machine.os == Os::Keep {
                 warn(&format!("`{key}` of `{name}`"), "the machine keeps its own OS", "remove the key");
@@ -27,6 +28,15 @@ pub fn warnings(config: &Config) -> Vec<String> {
             let hint = "reserve memory there, and write free_memory = \"0\"";
             warn(&format!("`free_memory` of `{name}`"), "your `kubelet-arg` overrides it", hint);
         }
+    }
+    let adopted: Vec<&str> =
+        machines.iter().filter(|it| it.os == Os::Keep).map(|it| it.name.as_str()).collect();
+    if !config.node.network_files.is_empty() && !adopted.is_empty() {
+        let setting = format!("on {}, [node.network_files]", adopted.join(", "));
+        warn(&setting, "an adopted machine keeps its own network", "make these changes in its OS");
+    }
+    if config.image_pulls.proxy.is_none() && !config.image_pulls.no_proxy.is_empty() {
+        warn("`no_proxy`", "[image_pulls] has no `proxy`", "remove the key");
     }
     if config.image != Recipe::default()
         && !machines.is_empty()

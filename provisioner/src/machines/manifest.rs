@@ -109,6 +109,8 @@ pub fn manifest(
             ntp_names: ntp_names(config, machine),
             files: staged.files,
             k3s: staged.dependent_options,
+            network_files: staged.network_files,
+            image_pulls: staged.image_pulls,
         },
         // All labels are set through the API. Agents of the first release write what is here into k3s's configuration.
         labels: machine.labels.iter().filter(|(key, _)| kubelet_may_set(key)).cloned().collect(),

@@ -10,6 +10,7 @@ use muster_protocol::capability::Capability;
 use muster_protocol::ids::NodeName;
 use muster_protocol::k3s::options::{argument_name, is_on};
 use muster_protocol::k3s::plain;
+use muster_protocol::networkd::NetworkFiles;
 use muster_protocol::settings::{FILES, Settings, linked_directories};
 use muster_protocol::staged::{SettingsGroup, StagedSettings};
 use muster_protocol::status::Status;
@@ -30,7 +31,7 @@ pub(super) fn declared_settings(
     machine: &MachineConfig,
     row: &MachineRow,
 ) -> StagedSettings {
-    let Settings { sysctls, modules, files, .. } = settings(config, machine);
+    let Settings { sysctls, modules, files, network_files, image_pulls, .. } = settings(config, machine);
     let memory_bytes = row.inventory.as_ref().map_or(0, |inventory| inventory.memory_bytes);
     let mut shared_options = keep_free(&config.k3s.extra, machine.free_memory_mib, memory_bytes);
     StagedSettings {
@@ -45,6 +46,9 @@ pub(super) fn declared_settings(
         address: machine.address,
         gateway: config.network.gateway,
         macs: machine.macs.clone(),
+        // A machine with `os = "muster"` can still run its own system.
+        network_files: if row.adopted { NetworkFiles::new() } else { network_files },
+        image_pulls,
     }
 }
 
@@ -73,6 +77,12 @@ pub(super) fn ntp_names(config: &Config, machine: &MachineConfig) -> Vec<String>
     config.network.ntp_names.iter().filter(|_| machine.os == Os::Muster).cloned().collect()
 }
 
+/// A machine's own file replaces the one of that name in `[node]`. The network of an adopted machine is its owner's.
+fn merge_network_files(config: &Config, machine: &MachineConfig) -> NetworkFiles {
+    let files = config.node.network_files.clone().into_iter().chain(machine.node.network_files.clone());
+    files.filter(|_| machine.os == Os::Muster).collect()
+}
+
 /// The declared settings of this machine, without [`Settings::k3s`].
 fn settings(config: &Config, machine: &MachineConfig) -> Settings {
     let extra = &config.k3s.extra;
@@ -88,6 +98,8 @@ fn settings(config: &Config, machine: &MachineConfig) -> Settings {
         ntp_names: ntp_names(config, machine),
         files: config.k3s.files.clone(),
         k3s: Vec::new(),
+        network_files: merge_network_files(config, machine),
+        image_pulls: config.image_pulls.clone(),
     }
 }
 
@@ -124,6 +136,15 @@ pub fn ignored(config: &Config, machine: &MachineConfig, status: &Status) -> Opt
     if config.k3s.fast_failover && !status.supports(Capability::FastFailover) {
         names.push("`fast_failover`".into());
     }
+    if !status.supports(Capability::NetworkFiles)
+        && !status.adopted
+        && !merge_network_files(config, machine).is_empty()
+    {
+        names.push("`network_files`".into());
+    }
+    if !status.supports(Capability::ImagePulls) && !config.image_pulls.is_empty() {
+        names.push("[image_pulls]".into());
+    }
     let hint = match status.adopted {
         true => format!("muster adopt {} --ssh USER@HOST", machine.name),
         false => "muster image build, then muster apply --system".into(),
@@ -133,7 +154,7 @@ pub fn ignored(config: &Config, machine: &MachineConfig, status: &Status) -> Opt
 
 /// The settings of this machine that need [`Capability::NodeSettings`].
 fn name_node_settings(config: &Config, machine: &MachineConfig, status: &Status) -> Vec<String> {
-    let Settings { sysctls, modules, ntp_names, files, k3s: _ } = settings(config, machine);
+    let Settings { sysctls, modules, ntp_names, files, .. } = settings(config, machine);
     let lacking = [
         (!sysctls.is_empty(), "`sysctls`"),
         (!modules.is_empty(), "`modules`"),

@@ -7,6 +7,8 @@ pub mod service;
 mod actions;
 /// Builds the node's status.
 mod health;
+/// Warns of lost kernel arguments.
+mod kernel_args;
 /// Decides whether this server has become an etcd member.
 mod member;
 /// The state that the parts of the service share.
@@ -39,8 +41,12 @@ mod file_installer;
 mod host_files;
 /// Follows the DHCP lease.
 mod lease;
+/// Applies network files, and pings the peers during their trial.
+mod network_watch;
 /// Installs everything that k3s needs before its first start.
 mod prepare;
+/// Checks that a new proxy accepts connections.
+mod proxy_check;
 /// Retries of failed steps.
 mod retries;
 /// Applies the owner's kernel modules and sysctls.

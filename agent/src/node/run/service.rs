@@ -13,6 +13,7 @@ use crate::node::report::lan::metrics::Extra;
 use crate::node::run::backup::BackupCopy;
 use crate::node::run::commands::CommandRunner;
 use crate::node::run::file_installer::FileInstaller;
+use crate::node::run::kernel_args::check_kernel_args;
 use crate::node::run::node_state::NodeState;
 use crate::node::run::observe::Observer;
 use crate::node::run::os_update_watch::OsUpdateWatch;
@@ -30,6 +31,7 @@ use crate::tasks::Task;
 use crate::update::systems::Systems;
 use anyhow::Context;
 use muster_identity::clock::is_synchronised;
+use muster_protocol::condition::Condition;
 use muster_protocol::hint::in_one_line;
 use muster_protocol::staged::is_working;
 use muster_protocol::status::Status;
@@ -57,6 +59,7 @@ struct Service {
     clocks: Samples,
     settings: AppliedSettings,
     settings_watch: SettingsWatch,
+    lost_kernel_args: Option<Condition>,
     keepalived: Keepalived,
     installer: FileInstaller,
     granted_snapshot: GrantedSnapshot,
@@ -155,6 +158,7 @@ impl Service {
             clocks: Samples::default(),
             settings: AppliedSettings::default(),
             settings_watch: SettingsWatch::start(&node),
+            lost_kernel_args: check_kernel_args(root, &machine.boot),
             keepalived: Keepalived::find(root),
             installer: FileInstaller::default(),
             granted_snapshot: GrantedSnapshot::default(),
@@ -183,11 +187,13 @@ impl Service {
 
     async fn apply_settings(&mut self) {
         let is_connected = self.uplink.is_answering();
-        if !self.commands.is_leaving()
-            && self.settings_watch.prepare(&mut self.node, is_connected, uptime_ms())
-        {
+        if self.commands.is_leaving() {
+            return;
+        }
+        if self.settings_watch.prepare(&mut self.node, is_connected, uptime_ms()) {
             self.settings.follow(&self.node.root, self.node.local.manifest.get()).await;
         }
+        self.settings_watch.follow_network(&self.node, self.uplink.artifacts()).await;
     }
 
     /// Updates `node.seen`. Returns the uptime after the slow probes, which is the time of this round's decisions.
@@ -242,7 +248,8 @@ impl Service {
         self.os_update
             .watch(&mut self.node, &self.observer.prober, self.uplink.is_answering(), &mut status)
             .await;
-        let warnings = status.derive_warnings();
+        let mut warnings = status.derive_warnings();
+        warnings.extend(self.lost_kernel_args.clone());
         status.conditions.get_or_insert_default().extend(warnings);
         status
     }

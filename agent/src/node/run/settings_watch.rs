@@ -1,17 +1,21 @@
 //! Runs the trials of new settings: saves their state, restarts k3s for them, and reverts those that fail.
 
 use crate::node::k3s::gate::config::started_with;
+use crate::node::k3s::gate::environment::lacks_environment;
 use crate::node::k3s::gate::local::{LocalState, ask_gate};
 use crate::node::k3s::units;
 use crate::node::run::actions::restart_k3s;
 use crate::node::run::host_files;
+use crate::node::run::network_watch::NetworkWatch;
 use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
+use crate::node::run::proxy_check::ProxyCheck;
 use crate::settings_trial::{SURVIVAL_MS, SettingsTrials, TrialClock, TrialFacts};
 use crate::state::{Root, SETTINGS_TRIALS};
 use muster_protocol::ids::Number;
 use muster_protocol::settings::SettingsSeen;
 use muster_protocol::staged::{SettingsGroup, StagedSettings};
+use std::net::SocketAddr;
 
 /// After this many starts in a row that ended early, the service starts once without sysctls and modules. A setting can
 /// be harmless on a running node, and fatal during its boot.
@@ -31,6 +35,8 @@ pub(super) struct SettingsWatch {
     skips_kernel_settings: bool,
     /// When to reboot if the node is still cut off after a setting was reverted.
     reboot_at_ms: Option<u64>,
+    network: NetworkWatch,
+    proxy: ProxyCheck,
     /// The provisioner has chosen this node, so no other one restarts k3s now.
     pub(super) may_restart_k3s: bool,
 }
@@ -41,6 +47,8 @@ impl SettingsWatch {
         let saved = node.root.settings_trials();
         let mut trials = saved.clone().unwrap_or_else(|| {
             let mut proven = StagedSettings::of(manifest);
+            // Network files are proven only by a recorded trial. An older agent may have ignored them.
+            proven.network_files.clear();
             // On a new node, nothing has been tried yet.
             if !node.local.saved.started {
                 proven.sysctls.clear();
@@ -62,6 +70,8 @@ impl SettingsWatch {
             was_working: false,
             skips_kernel_settings,
             reboot_at_ms: None,
+            network: NetworkWatch::start(&node.root),
+            proxy: ProxyCheck::default(),
             may_restart_k3s: false,
         }
     }
@@ -100,6 +110,15 @@ impl SettingsWatch {
         self.is_recorded() && !self.skips_kernel_settings
     }
 
+    /// Applies the network files, and probes peers and proxy for their trials. Call this after [`Self::prepare`].
+    pub(super) async fn follow_network(&mut self, node: &NodeState, provisioner: Option<SocketAddr>) {
+        self.proxy.follow(self.trials.proxy_on_trial()).await;
+        if !node.machine.boot.adopted {
+            let on_trial = self.trials.network_files_on_trial().filter(|_| self.is_recorded());
+            self.network.follow(node, &self.trials.proven.network_files, on_trial, provisioner).await;
+        }
+    }
+
     fn is_recorded(&self) -> bool {
         self.trials.trials == *self.saved.as_ref().map_or(&[None, None, None], |saved| &saved.trials)
     }
@@ -119,14 +138,15 @@ impl SettingsWatch {
         let mut must_restart_k3s = false;
         for (group, clock) in SettingsGroup::ALL.into_iter().zip(&mut self.clocks) {
             // k3s was stopped on purpose, or the settings are not in effect yet.
-            if node.seen.is_held || !is_recorded {
+            if node.seen.is_held
+                || !is_recorded
+                || group == SettingsGroup::Host && self.network.awaits_baseline()
+            {
                 *clock = None;
             } else if self.trials.evaluate(group, clock, &facts) {
                 match group {
-                    // A module stays loaded, and some sysctls cannot be changed back.
-                    SettingsGroup::Host
-                        if self.trials.trial(group).is_some_and(|trial| trial.was_working) =>
-                    {
+                    // A module stays loaded, and some sysctls and link settings cannot be changed back.
+                    SettingsGroup::Host if self.trials.was_working(group) || self.network.is_isolated() => {
                         self.reboot_at_ms = Some(now_ms + SURVIVAL_MS);
                     }
                     SettingsGroup::Host => {}
@@ -155,7 +175,8 @@ impl SettingsWatch {
         if must_restart_k3s && !restart_k3s(node, "because its options have changed").await {
             self.restarted_for = None;
         }
-        self.reboot_at_ms.take_if(|_| is_working || is_connected);
+        // A single server also works without its LAN.
+        self.reboot_at_ms.take_if(|_| is_connected || is_working && !self.network.is_isolated());
         if is_saved && self.reboot_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
             tracing::warn!("rebooting to return to the previous settings");
             node.memory.problems.check(Topic::Systemd, units::reboot(&node.root).await);
@@ -196,6 +217,12 @@ impl SettingsWatch {
             ));
         }
         seen.failures.extend(node.memory.problems.get(Topic::Settings).cloned());
+        let manifest = node.local.manifest.get();
+        if node.seen.unit.since_ms.is_some() && lacks_environment(&node.root, manifest) {
+            seen.failures.push(format!(
+"an older agent has started k3s without [image_pulls] or `fast_failover` (hint: muster node reboot {})", manifest.node));
+        }
+        seen.failures.extend(self.network.list_failures(node));
         seen.trial = Some(self.trials.verdict().into());
     }
 
@@ -213,6 +240,8 @@ impl SettingsWatch {
             is_connected,
             k3s_manifest: if may_try_options { started_with(&node.root) } else { None },
             k3s_active_since_ms: node.seen.unit.since_ms,
+            lan: self.network.evaluate_lan(self.trials.was_working(SettingsGroup::Host)),
+            is_proxy_unreachable: self.proxy.is_unreachable,
         }
     }
 

@@ -86,6 +86,8 @@ impl World {
             add(name, "network.ntp", &(ntp, &settings.ntp_names));
             add(name, "node.sysctls", &settings.sysctls);
             add(name, "node.modules", &settings.modules);
+            add(name, "node.network_files", &settings.network_files);
+            add(name, "image_pulls.proxy", &settings.image_pulls.proxy);
             add(name, "k3s.files", &settings.files);
             add(name, "order of servers", servers);
             add(name, "k3s.registration", registration);
@@ -140,6 +142,8 @@ const EDITS: &[(&str, &str, &str)] = &[
     ("name servers", "[k3s]", "[network]\ndns = [\"10.77.0.1\"]\n[k3s]"),
     ("a gateway", "dns = [", "gateway = \"10.77.0.1\"\ndns = ["),
     ("a time server's name", "dns = [", "ntp = [\"ntp.lan\"]\ndns = ["),
+    ("a network file", "[k3s]", "[node.network_files]\n'20-a.network' = \"[Match]\\nName=eth1\"\n[k3s]"),
+    ("a proxy", "[k3s]", "[image_pulls]\nproxy = 'http://proxy:3128'\n[k3s]"),
     ("a sysctl", "[k3s]", "[node]\nsysctls = { \"vm.swappiness\" = 1 }\n[k3s]"),
     ("a module", "[k3s]", "modules = [\"nbd\"]\n[k3s]"),
     ("a file", "[kata]", "files = { a = \"one\" }\n[kata]"),

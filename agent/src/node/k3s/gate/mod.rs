@@ -15,9 +15,11 @@ pub mod decide;
 /// Checks the files in `config.yaml.d`.
 mod dropin;
 /// Writes k3s's environment variables.
-mod environment;
+pub(crate) mod environment;
 /// Starts from a snapshot, after all servers are lost.
 pub(crate) mod from_snapshot;
+/// containerd's proxy and private CAs.
+mod image_pulls;
 /// Reads everything that the gate needs from the disk.
 pub(crate) mod local;
 /// The gate's own record, and the facts about k3s's datastore.
@@ -253,7 +255,7 @@ fn common(root: &Root, local: &LocalState, address: Option<Ipv4Addr>, yaml: &str
         tracing::warn!(key, "ignoring a [k3s] extra setting that would prevent k3s from starting");
     }
     timers::write_kubelet_drop_in(root, local.manifest.get())?;
-    environment::write_environment(root, local.manifest.get())?;
+    environment::write_environment(root, local)?;
     Registries::new(root, local).write()?;
     root.remove(CONTAINERD_CHANGED)?;
     Ok(())
