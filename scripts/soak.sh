@@ -27,12 +27,13 @@ tests/fuzz/run.sh
 say "the system tests that have a long variant: replacements, OS updates, the API's address, power cuts, disaster recovery, verify"
 scripts/machine-parts.sh 1.33.4 1.34.3
 use_machine_parts
+real_containerd >/dev/null
 images/lab/old-release.sh 1d96fe6c >/dev/null
 scripts/compile.sh tests
 cargo test --locked --package system-tests --test all -- --include-ignored --nocapture --test-threads 1 \
     a_replacement_goes_on_after_any_fault a_reinstall_is_accepted_at_the_first_try switching_the_timers \
     os_update:: cluster::one_by_one cluster::vip cluster::power disaster_recovery:: kubernetes:: following_the_hints \
-    up::defaults up::later_runs up::own_cni up::scripted
+    up::defaults up::later_runs up::own_cni up::scripted network_files::
 say "ten demos in a row"
 for run in {1..10}; do logged "$repo/target/demo-$run.log" scripts/demo.sh; done
 say "all fault tests of the lab, and a cluster with a pulled cable that must fail"
@@ -44,6 +45,8 @@ say "a server gets a kernel argument, a package and the backports kernel, and ro
 scripts/faults.sh --only custom-image --folder target/custom-image
 say "a sysctl kills one machine, which returns without it"
 scripts/faults.sh --only fatal-sysctl --folder target/fatal-sysctl
+say "a machine gets jumbo frames, a VLAN and a USB data disk, and undoes files that cut it off"
+scripts/faults.sh --only node-network --folder target/node-network
 say "upgrading a cluster that commit e636d78 installed"
 scripts/faults.sh --only first-release --folder target/first-release
 say "installing a machine from a USB stick"

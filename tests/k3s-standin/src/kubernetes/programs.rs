@@ -103,6 +103,13 @@ impl Kubernetes {
         let path = format!("{}:{}:/usr/sbin:/usr/bin", self.unpacked.display(), tools.display());
         let mut command = child::command(&directory.join(name))?;
         command.args(self.options.arguments(program)).env("PATH", path);
+        if program == Program::Containerd {
+            // k3s passes these on without their prefix.
+            command.envs(
+                std::env::vars()
+                    .filter_map(|(name, value)| Some((name.strip_prefix("CONTAINERD_")?.to_owned(), value))),
+            );
+        }
         log::info(&format!("Running {name}"));
         let mut child = command.spawn().with_context(|| format!("starting {name}"))?;
         let ends = self.ends.clone();

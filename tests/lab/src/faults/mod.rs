@@ -19,6 +19,7 @@ mod first_release;
 mod hung_system;
 mod joins;
 mod new_system;
+mod node_network;
 mod odd_hardware;
 mod ordinary_pc;
 mod own_system;
@@ -75,6 +76,7 @@ words!(
         NewSystem = "new-system",
         CustomImage = "custom-image",
         FatalSysctl = "fatal-sysctl",
+        NodeNetwork = "node-network",
         UsbStick = "usb-stick",
         SharedHost = "shared-host",
         FirstRelease = "first-release",
@@ -110,6 +112,7 @@ impl FaultTest {
             Self::OddHardware => return odd_hardware::specs(setup, site),
             Self::Bystander => return bystander::specs(site),
             Self::OwnSystem => own_system::hardware(&mut spec, site)?,
+            Self::NodeNetwork => node_network::add_hardware(&mut spec),
             Self::UsbStick => spec.direct = Some(Direct::Stick(usb_stick::file(site))),
             // They boot several times, which is fastest with virtio.
             Self::NewSystem | Self::CustomImage | Self::FirstRelease | Self::FatalSysctl => {}
@@ -137,6 +140,7 @@ impl FaultTest {
             Self::RealPod => real_pod::run_test(site),
             Self::Bystander => bystander::run_test(site),
             Self::FatalSysctl => fatal_sysctl::run_test(site),
+            Self::NodeNetwork => node_network::run_test(site),
             Self::Secrets => secrets::run_test(site),
             Self::SharedHost => shared_host::run_test(site),
             Self::UsbStick => usb_stick::run_test(site),
@@ -207,7 +211,9 @@ fn setup(asked: &Faults) -> Result<Setup> {
     let mut setup = match asked.only[..] {
         [FaultTest::OddHardware] => odd_hardware::setup(&asked.inputs)?,
         [FaultTest::Bystander] => bystander::setup(Setup::of(&asked.inputs, &MACHINES[..1])?),
-        [FaultTest::OrdinaryPc] => Setup::of(&asked.inputs, &[MACHINES[0], MACHINES[3]])?,
+        [FaultTest::OrdinaryPc | FaultTest::NodeNetwork] => {
+            Setup::of(&asked.inputs, &[MACHINES[0], MACHINES[3]])?
+        }
         [FaultTest::FatalSysctl] => Setup::of(&asked.inputs, &MACHINES)?,
         [one] if one.runs_alone() => Setup::of(&asked.inputs, &MACHINES[..1])?,
         _ => Setup::of(&asked.inputs, &MACHINES)?,

@@ -2,7 +2,7 @@
 
 use super::devices::{self, USB};
 use super::firmware::{Firmware, FirmwareKind};
-use super::spec::{Arch, Direct, First, NicModel, Spec};
+use super::spec::{Arch, Bus, Direct, First, NicModel, Spec};
 use std::path::{Path, PathBuf};
 
 /// Where the machine is connected.
@@ -106,7 +106,8 @@ pub(crate) fn arguments(spec: &Spec, wiring: &Wiring, accel: &str) -> Vec<String
         First::Network => (1 + spec.nics.len(), 1),
     };
     let has_stick = matches!(spec.direct, Some(Direct::Stick(_)));
-    if has_stick || spec.nics.iter().any(|nic| nic.model == NicModel::Usb) {
+    let has_usb_disk = spec.disks.iter().any(|disk| disk.bus == Bus::Usb);
+    if has_stick || has_usb_disk || spec.nics.iter().any(|nic| nic.model == NicModel::Usb) {
         out.two("-device", &format!("qemu-xhci,id={USB}"));
     }
     for (n, (disk, socket)) in spec.disks.iter().zip(&wiring.disks).enumerate() {

@@ -16,6 +16,7 @@ pub(super) fn disk(n: usize, disk: &DiskSpec, boot_index: usize) -> Vec<String> 
         Bus::Nvme4k => vec![format!("nvme,{drive},logical_block_size=4096,physical_block_size=4096")],
         Bus::Sata => vec![format!("ich9-ahci,id=ahci{n}"), format!("ide-hd,bus=ahci{n}.0,{drive}")],
         Bus::Scsi => vec![format!("virtio-scsi-pci,id=scsi{n}"), format!("scsi-hd,bus=scsi{n}.0,{drive}")],
+        Bus::Usb => vec![format!("usb-storage,bus={USB}.0,{drive}")],
         Bus::SdCard => vec!["sdhci-pci".into(), format!("sd-card,drive=disk{n}")],
     }
 }

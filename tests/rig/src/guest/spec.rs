@@ -24,6 +24,8 @@ pub enum Bus {
     Scsi,
     /// It has the drivers of an eMMC. Its size must be a power of two.
     SdCard,
+    /// For the driver `usb-storage`.
+    Usb,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -31,6 +31,8 @@ mod lease;
 mod lifecycle;
 /// The steps of other scenarios that check `muster node logs`.
 mod logs;
+/// Nodes try network files, and undo those that cut them off.
+mod network_files;
 /// OS updates and rollbacks.
 mod os_update;
 /// The Debian package.

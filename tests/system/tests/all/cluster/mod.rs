@@ -22,7 +22,7 @@ mod question;
 /// Most servers are lost.
 mod recover;
 /// Images from a private registry.
-mod registries;
+pub(crate) mod registries;
 /// Servers are replaced while a client writes.
 mod replace;
 /// The provisioner is lost and restored.

@@ -19,7 +19,7 @@ const PASSWORD: &str = "pull-only-7f3a9c";
 /// The user and the password, made with `htpasswd -B`.
 const HTPASSWD: &str = "robot:$2b$04$Ff42Y9lny9Fs..IDqzBZHO7CBkdGV4zue/ikJ9z6X5Ox6PMd/46sG\n";
 const REGISTRIES: &str = "var/lib/muster/etc-rancher/k3s/registries.yaml";
-const IMAGE: &str = "team/app";
+pub(crate) const IMAGE: &str = "team/app";
 const BOOTED: &str = "containerd successfully booted";
 
 #[test]
@@ -119,8 +119,8 @@ fn containerd_config(registries: &str, folder: &Path) {
     fs::write(folder.join("config.toml"), config).unwrap();
 }
 
-/// Starts a registry with one small image, as if someone had pushed it.
-fn serve_image(machine: &Container, programs: &Path, folder: &Path, host: &str) {
+/// Writes one small image into a registry's directory, as if someone had pushed it.
+pub(crate) fn store_image(folder: &Path) {
     let put = |path: String, bytes: &[u8]| {
         let path = folder.join("docker/registry/v2").join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -152,7 +152,11 @@ fn serve_image(machine: &Container, programs: &Path, folder: &Path, host: &str) 
     blob("manifest.v1+json", manifest.as_bytes());
     link(&format!("_manifests/revisions/sha256/{digest}"), digest);
     link("_manifests/tags/1/current", digest);
+}
 
+/// Starts a registry with that image, which requires a login.
+fn serve_image(machine: &Container, programs: &Path, folder: &Path, host: &str) {
+    store_image(folder);
     let (users, config) = (folder.join("users"), folder.join("config.yaml"));
     fs::write(&users, HTPASSWD).unwrap();
     let text = json!({

@@ -9,6 +9,8 @@ pub(crate) mod contract;
 mod data_disk;
 /// Drains that wait or are cancelled, cordons, and the order in which pods end. It has a cluster of its own.
 mod drains;
+/// A proxy and a private CA.
+mod image_pulls;
 /// What sandbox nodes write and mount, and where Kata pods are scheduled.
 mod kata;
 /// An application with data lives through an upgrade, OS updates and the replacement of a server.
