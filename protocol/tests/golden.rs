@@ -53,6 +53,8 @@ fn growing_formats_are_read_with_and_without_new_fields() {
     (moving.k3s.registration, moving.k3s.move_vip, holding.evidence.holds_vip) =
         (Registration::Vip(vip), true, true);
     growing("0.1.0/manifest-vip", 1, &moving);
+    moving.k3s.fast_failover = true;
+    growing("0.3.0/manifest-fast-failover", 1, &moving);
     growing("0.1.0/status-vip", 1, &holding);
     growing("0.1.0/roster-vip", 1, &muster_protocol::roster::Roster { vip: Some(vip), ..roster() });
     growing("0.1.0/order", 1, &order());

@@ -170,6 +170,15 @@ mod tests {
         }
     }
 
+    #[test]
+    fn no_two_servers_take_over_at_the_same_moment() {
+        for (n, priority) in [(1, 250), (2, 210), (3, 170)] {
+            let manifest = Cluster::new().manifest(n);
+            let port = OwnPort { name: "eth0".into(), address: manifest.network.address.unwrap(), mac: None };
+            assert!(config(&manifest, VIP, &port).contains(&format!("priority {priority}\n")));
+        }
+    }
+
     #[tokio::test]
     async fn an_address_that_somebody_else_moves_is_left_alone_and_an_old_system_is_named() {
         let (root, mut manifest) = (scratch(), Cluster::new().manifest(1));

@@ -29,6 +29,8 @@ mod discovery;
 mod drains;
 /// Installs after an OS update has failed.
 mod failed_updates;
+/// The short timers on their way to the nodes.
+mod failover;
 /// One server becomes three.
 mod growth;
 /// Machines that lie.

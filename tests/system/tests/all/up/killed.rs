@@ -39,6 +39,7 @@ fn killed_at_each_step_it_creates_one_cluster_and_installs_nothing_twice() {
         (TABLE, ""),
         (TABLE, "1 address auto"),
         (TABLE, "2 address auto"),
+        (TABLE, "failover default"),
         ("Type \"erase", "y"),
     ];
     let (mut seen, mut screens, mut trusts) = (BTreeSet::new(), String::new(), BTreeSet::new());
@@ -86,6 +87,7 @@ fn killed_at_each_step_it_creates_one_cluster_and_installs_nothing_twice() {
 
     let mut config = Config::read(&muster.config_file()).unwrap();
     assert_eq!(config.declared().len(), 4);
+    assert_eq!(config.get("k3s", "fast_failover"), Some(&false.into()));
     for n in 1..=4 {
         let (entry, is_server) = (config.machine(&name(n)), n <= 3);
         assert_eq!(entry["role"].as_str(), Some(if is_server { "server" } else { "worker" }));
