@@ -117,8 +117,8 @@ impl Evidence {
 }
 
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
-    let chunks = bytes.chunks_exact(16);
-    chunks.remainder().iter().all(|byte| *byte == 0) && chunks.into_iter().all(|chunk| chunk == [0; 16])
+    static ZEROS: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk))
 }
 
 fn describe_marker(marker: &Marker, ours: ClusterId, taken: bool) -> String {
