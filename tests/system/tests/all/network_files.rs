@@ -12,7 +12,7 @@ const JUMBO: &str = "[Link]\nMTUBytes=9000\n";
 #[test]
 #[ignore = "soak: each change has a trial on each node"]
 fn jumbo_frames_stop_at_a_switch_that_drops_them() {
-    let cluster = Cluster::start(Mode::Seeded, Config::new(1, 1));
+    let cluster = Cluster::start(Mode::Light, Config::new(1, 1));
     let mtus =
         || [WORKER, SERVER].map(|n| cluster.machine(n).run("cat /sys/class/net/eth0/mtu").trim().to_owned());
 
@@ -38,7 +38,7 @@ fn jumbo_frames_stop_at_a_switch_that_drops_them() {
 #[test]
 #[ignore = "soak: each change has a trial"]
 fn a_single_server_undoes_network_files_and_keeps_its_proven_ones() {
-    let cluster = Cluster::start(Mode::Seeded, Config::new(1, 0));
+    let cluster = Cluster::start(Mode::Light, Config::new(1, 0));
     let server = cluster.machine(SERVER);
     let has_route = |text: &str| server.run("ip route").contains(text);
     let netdev = ("20-lab.netdev", "[NetDev]\nName=lab\nKind=bridge");
