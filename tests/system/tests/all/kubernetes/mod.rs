@@ -1,6 +1,8 @@
 //! Everything that Muster does with Kubernetes, in the stand-in's full mode: the API server, controllers, kubelet,
 //! containerd and pods are real. All checks share one cluster, because it takes a minute to create.
 
+/// `muster alerts`, a power cut and an OS update. They have clusters of their own.
+mod alerts;
 /// Labels, taints, drains, and the removal of a node.
 mod changes;
 /// Requests that must get the same answers in the light mode.
