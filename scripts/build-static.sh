@@ -39,7 +39,7 @@ tools=$cache/tools/bin
 key=$(versions_key "$cache/tools/installed")
 # A release build takes many minutes. With its own directory and lock, it does not block the tests.
 if [ "$profile" = release ]; then shared_target musl-release "$key"; else shared_target musl "$key"; fi
-# A release is stripped, and aborts on a panic, so nothing useful reads its unwind tables. They are an eighth of its size.
+# A release is stripped, and aborts on a panic, so nothing useful reads its unwind tables.
 if [ "$profile" = release ]; then flags=-Cforce-unwind-tables=no; else flags=; fi
 mkdir -p "$dist"
 cd "$repo"
