@@ -39,8 +39,6 @@ tools=$cache/tools/bin
 key=$(versions_key "$cache/tools/installed")
 # A release build takes many minutes. With its own directory and lock, it does not block the tests.
 if [ "$profile" = release ]; then shared_target musl-release "$key"; else shared_target musl "$key"; fi
-# A release is stripped, and aborts on a panic, so nothing useful reads its unwind tables.
-if [ "$profile" = release ]; then flags=-Cforce-unwind-tables=no; else flags=; fi
 mkdir -p "$dist"
 cd "$repo"
 
@@ -57,13 +55,13 @@ for arch in "${architectures[@]}"; do
     if has_rustup_target "$target"; then
         say "$target: rustup's target, $(rustc --version)"
         rustc=rustc
-        PATH=$tools:$PATH RUSTFLAGS="${RUSTFLAGS:-} $flags" cargo zigbuild "${options[@]}" >&2
+        PATH=$tools:$PATH cargo zigbuild "${options[@]}" >&2
     elif by_debian; then
         say "$target: Debian's $(/usr/bin/rustc --version), standard library from source"
         rustc=/usr/bin/rustc
         # Self-contained linking wants crt objects that only rustup ships; zig brings its own.
         # `-Zbuild-std` is unstable, hence RUSTC_BOOTSTRAP; no other unstable feature is used.
-        PATH=$tools:/usr/bin:/bin:/usr/sbin:/sbin RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Clink-self-contained=no $flags" \
+        PATH=$tools:/usr/bin:/bin:/usr/sbin:/sbin RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Clink-self-contained=no" \
             cargo zigbuild "${options[@]}" -Zbuild-std=std,panic_abort >&2
     else
         die "no standard library for $target" "scripts/setup.sh $target"
