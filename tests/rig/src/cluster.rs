@@ -201,8 +201,15 @@ impl Cluster {
         self.containers.iter().for_each(Container::power_on);
     }
 
+    /// Waits until a machine that keeps its own system has booted far enough to be adopted.
+    pub fn wait_for_ssh(&self, machine: &Container) {
+        let login = format!("admin@{}", address(machine.n));
+        wait::wait("its SSH server runs", || self.provisioner.ssh(&login, "true").is_ok());
+    }
+
     /// Runs `muster adopt`, which returns when the machine is ready.
     pub fn adopt(&self, machine: &Container) {
+        self.wait_for_ssh(machine);
         let (target, parts) =
             (format!("admin@{}", address(machine.n)), self.dir.join("parts").join(&machine.name));
         fs::create_dir_all(&parts).unwrap();

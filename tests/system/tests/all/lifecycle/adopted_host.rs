@@ -15,6 +15,7 @@ fn run(site: &mut Site) {
     host.trust(&cluster.provisioner);
     host.disable_firewall();
     host.power_on();
+    cluster.wait_for_ssh(host);
     cluster.wait_for(&host.name, "it is silent", |it| it.state.as_deref() == Some("silent"));
 
     // No package is installed here, so the agent comes from where the first adoption has put it.

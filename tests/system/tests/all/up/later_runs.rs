@@ -99,7 +99,7 @@ fn adopt_again(cluster: &mut Cluster) {
         host.trust(&cluster.provisioner);
         host.disable_firewall();
         host.power_on();
-        cluster.wait("its SSH server runs", || cluster.provisioner.ssh(&login, "true").is_ok());
+        cluster.wait_for_ssh(host);
     };
     boot_host();
     run_up(cluster, &[], &[("SSH login", &login), (TABLE, "1 name spark")]);
