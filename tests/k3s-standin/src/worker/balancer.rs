@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 
 const DIAL: Duration = Duration::from_secs(2);
 /// How long the real k3s dials a server. It counts where short timers are under test.
@@ -35,6 +36,7 @@ pub struct Balancer {
     state: RefCell<State>,
     /// The server in the config.
     fallback: String,
+    list_changed: Notify,
 }
 
 impl Balancer {
@@ -44,7 +46,7 @@ impl Balancer {
         let stored = std::fs::read_to_string(file).ok().and_then(|t| serde_json::from_str::<State>(&t).ok());
         let fresh = State { server_url: server_url.to_owned(), server_addresses: vec![fallback.clone()] };
         let state = stored.filter(|s| s.server_url == server_url).unwrap_or(fresh);
-        Self { file: file.into(), state: RefCell::new(state), fallback }
+        Self { file: file.into(), state: RefCell::new(state), fallback, list_changed: Notify::new() }
     }
 
     /// Takes the list from the API. Known servers keep their order, so that a working one stays first.
@@ -59,6 +61,7 @@ impl Balancer {
             }
             state.server_addresses = next;
         }
+        self.list_changed.notify_waiters();
         let text = serde_json::to_string_pretty(&*self.state.borrow()).map_err(std::io::Error::other)?;
         paths::write(&self.file, 0o600, text.as_bytes())
     }
@@ -79,7 +82,18 @@ impl Balancer {
         }
     }
 
-    async fn dial(&self, target: Target) -> Option<TcpStream> {
+    /// k3s closes its connections to an address that is not in a new list. So none stays with a virtual IP, where it
+    /// would hang after a move.
+    async fn wait_until_unlisted(&self, address: &String) {
+        loop {
+            self.list_changed.notified().await;
+            if !self.state.borrow().server_addresses.contains(address) {
+                return;
+            }
+        }
+    }
+
+    async fn dial(&self, target: Target) -> Option<(String, TcpStream)> {
         let timeout = if needs_http2() { K3S_DIAL } else { DIAL };
         for address in self.candidates() {
             let to = match target {
@@ -88,7 +102,7 @@ impl Balancer {
             };
             if let Ok(Ok(stream)) = tokio::time::timeout(timeout, TcpStream::connect(to)).await {
                 self.prefer(&address);
-                return Some(stream);
+                return Some((address, stream));
             }
         }
         None
@@ -101,9 +115,10 @@ impl Balancer {
             let balancer = self.clone();
             tokio::task::spawn_local(async move {
                 match balancer.dial(target).await {
-                    Some(mut server) => {
-                        let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
-                    }
+                    Some((address, mut server)) => tokio::select! {
+                        _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}
+                        () = balancer.wait_until_unlisted(&address) => {}
+                    },
                     None => log::error("Load balancer k3s-agent-load-balancer: no healthy server"),
                 }
             });
