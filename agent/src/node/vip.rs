@@ -79,7 +79,9 @@ impl Keepalived {
 pub(crate) async fn release(root: &Root, manifest: &Manifest) -> anyhow::Result<()> {
     if root.exists(CONFIG) {
         // During a shutdown systemd refuses this, and stops keepalived itself.
-        units::restart(UNIT).await?;
+        if let Err(why) = units::restart(UNIT).await {
+            tracing::debug!("keepalived was not restarted: {why:#}");
+        }
         while is_held(manifest) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
