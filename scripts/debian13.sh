@@ -12,6 +12,7 @@
 #   debian13.sh unpack ARCH FOLDER PACKAGE... download and unpack these packages (not their dependencies)
 #
 # ARCH is x86_64 or aarch64. With MUSTER_IMAGE_KERNEL=backports, kernel and firmware come from trixie-backports.
+# MUSTER_IMAGE_NVIDIA=BRANCH adds NVIDIA's repositories.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 
@@ -19,6 +20,7 @@ keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 root=$cache/debian13
 # It has lists of its own, so that other builds work with a mirror that lacks backports.
 if wants_backports; then root=$cache/debian13-backports; fi
+if wants_nvidia; then root=$cache/debian13-nvidia-$nvidia_branch; fi
 
 # Makes apt use the packages of this architecture.
 choose() { # ARCH
@@ -39,6 +41,7 @@ configure() { # ARCH
     mkdir -p "$folder"/etc/apt/{apt.conf.d,preferences.d,trusted.gpg.d,sources.list.d} \
         "$folder"/var/lib/{apt/lists/partial,dpkg} "$folder"/var/cache/apt/archives/partial
     [ -e "$folder/var/lib/dpkg/status" ] || : >"$folder/var/lib/dpkg/status"
+    if wants_nvidia; then "$repo/images/nvidia/configure-apt.sh" "$folder/etc/apt"; fi
     # Several builds may run at the same time, and with a half-written file apt would use the host's sources. So each
     # file is moved to its place when it is complete.
     settings=$(mktemp -d "$folder/.settings-XXXXXX")
@@ -83,7 +86,7 @@ update() { # ARCH...
         configure "$arch"
         choose "$arch"
         # Without this error mode, apt succeeds even if it could not download a list.
-        apt-get -qq -o APT::Update::Error-Mode=any -o Acquire::Retries=3 update >&2 || die "cannot read Debian 13's package lists from $mirror" \
+        apt-get -qq -o APT::Update::Error-Mode=any -o Acquire::Retries=3 update >&2 || die "cannot read Debian 13's package lists from $mirror${nvidia_branch:+, or those of NVIDIA}" \
             "check the network, or set MUSTER_DEBIAN_MIRROR; debian-archive-keyring must be 2023.3+deb12u2 or newer"
         # Deletes packages that Debian no longer has, because each kernel has a hundred megabytes.
         apt-get -qq -o "Dir::Cache::Archives=$root/$(debian_arch "$arch")/packages/" autoclean >&2

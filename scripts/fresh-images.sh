@@ -4,13 +4,16 @@
 #
 #   fresh-images.sh ARCH [KERNEL [PACKAGE...]]    x86_64 or aarch64, then `kernel` and `packages` of [image]; as root
 #   fresh-images.sh --to DIR ARCH ...             also copies them to DIR, for `muster image build --parts DIR` on another host
+#   fresh-images.sh --nvidia BRANCH x86_64 ...    with `nvidia` of [image]
 #   fresh-images.sh --check ARCH                  only prints why this host cannot build them, if it cannot
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 
 obstacle() { # ARCH
     local binfmt=/proc/sys/fs/binfmt_misc probe=$cache/.probe-$$
-    if [ "$1" != "$(uname -m)" ] && [ "$(getconf PAGESIZE)" != 4096 ]; then
+    if wants_nvidia && [ "$(uname -m)" != x86_64 ]; then
+        echo "NVIDIA's driver must be compiled on an x86-64 host"
+    elif [ "$1" != "$(uname -m)" ] && [ "$(getconf PAGESIZE)" != 4096 ]; then
         # With larger pages, qemu-user cannot load some libraries (tonistiigi/binfmt#307).
         echo "it must emulate $1 programs, which needs a kernel with 4 KiB pages" \
             "(on a Raspberry Pi 5, add kernel=kernel8.img to /boot/firmware/config.txt, and reboot)"
@@ -25,24 +28,36 @@ obstacle() { # ARCH
     elif [ "$1" != "$(uname -m)" ] && [ ! -e "$binfmt/qemu-$1" ] && [ ! -w $binfmt/register ] &&
         ! unshare --mount mount -t binfmt_misc none $binfmt 2>/dev/null; then
         echo "it must emulate $1 programs, and binfmt_misc is not available"
+    elif wants_nvidia && [ "$(df --output=avail -BG "$cache" | tr -dc 0-9)" -lt 8 ]; then
+        echo "NVIDIA's driver needs 8 GiB of free space in $cache"
     fi
 }
 
-to=
-case ${1:-} in
---check) obstacle "${2:?usage: fresh-images.sh --check ARCH}" && exit ;;
---to) to=${2:?usage: fresh-images.sh --to DIR ARCH} && shift 2 ;;
-esac
-arch=${1:?usage: fresh-images.sh [--to DIR] ARCH [KERNEL [PACKAGE...]]}
+usage="usage: fresh-images.sh [--check] [--to DIR] [--nvidia BRANCH] ARCH [KERNEL [PACKAGE...]]"
+to='' only_check='' nvidia_branch=''
+while :; do
+    case ${1:-} in
+    --check) only_check=yes && shift ;;
+    --to) to=${2:?$usage} && shift 2 ;;
+    --nvidia) nvidia_branch=${2:?$usage} && shift 2 ;;
+    *) break ;;
+    esac
+done
+arch=${1:?$usage}
+if [ -n "$only_check" ]; then obstacle "$arch" && exit; fi
 debian_arch "$arch" >/dev/null
-export MUSTER_IMAGE_KERNEL=${2:-stable} MUSTER_IMAGE_PACKAGES=${*:3}
+export MUSTER_IMAGE_KERNEL=${2:-stable} MUSTER_IMAGE_PACKAGES=${*:3} MUSTER_IMAGE_NVIDIA=$nvidia_branch
 wants_backports || [ "$MUSTER_IMAGE_KERNEL" = stable ] || die "unknown kernel \`$2\`" "stable or backports"
+if wants_nvidia && ! [[ "$nvidia_branch $arch $MUSTER_IMAGE_KERNEL" =~ ^[0-9]+\ x86_64\ stable$ ]]; then
+    die "--nvidia needs the number of a branch, x86_64 and the stable kernel" "fresh-images.sh --nvidia 595 x86_64"
+fi
 why=$(obstacle "$arch")
 [ -z "$why" ] || die "the build cannot run here: $why"
 [ -z "$to" ] || mkdir -p "$to"
 
 groups=(images)
 if [ "$arch" != "$(uname -m)" ]; then groups+=(foreign); fi
+if wants_nvidia; then groups+=(nvidia); fi
 "$repo/scripts/setup.sh" "${groups[@]}"
 for kernel in stable ${MUSTER_IMAGE_KERNEL#stable}; do
     MUSTER_IMAGE_KERNEL=$kernel MUSTER_LISTS_DAYS=${MUSTER_LISTS_DAYS:-0} "$repo/scripts/debian13.sh" update "$arch"

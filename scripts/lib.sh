@@ -147,6 +147,8 @@ debian_mirror() { # debian|debian-security
 wants_backports() { [ "${MUSTER_IMAGE_KERNEL:-stable}" = backports ]; }
 # shellcheck disable=SC2034 # for those who source this
 read -ra extra_packages <<<"${MUSTER_IMAGE_PACKAGES:-}"
+nvidia_branch=${MUSTER_IMAGE_NVIDIA:-}
+wants_nvidia() { [ -n "$nvidia_branch" ]; }
 
 has_rustup_target() { (cd "$repo" && rustup target list --installed 2>/dev/null) | grep -Fx "$1" >/dev/null; }
 
@@ -300,7 +302,7 @@ copy_manual() { # DIRECTORY
 # Copies the scripts that `muster image build --fresh` runs.
 copy_recipes() { # DIRECTORY
     mkdir -p "$1"/{images,scripts}
-    cp -r "$repo"/images/{netboot,node} "$1/images"
+    cp -r "$repo"/images/{netboot,node,nvidia} "$1/images"
     cp "$repo"/scripts/{{lib,setup,debian13,fresh-images}.sh,manifest.py} "$1/scripts"
     chmod 644 "$1/scripts/lib.sh"
 }

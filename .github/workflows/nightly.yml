@@ -1,4 +1,4 @@
-# Runs the released k3s and Kata Containers in the lab, and checks security advisories. See docs/testing.md.
+# Runs the released k3s and Kata Containers in the lab, builds NVIDIA's driver, and checks security advisories. See docs/testing.md.
 name: nightly
 
 on:
@@ -23,6 +23,19 @@ jobs:
         with:
           persist-credentials: false
       - run: scripts/nightly.sh advisories
+
+  # The only build from NVIDIA's own repositories. Its licence applies to the image, which is not uploaded.
+  nvidia:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container:
+      image: docker.io/library/rust:1.95.0-trixie
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: scripts/fresh-images.sh --nvidia 595 x86_64
 
   cluster:
     # The variable names a runner with nested KVM, in case GitHub's own cannot run Kata inside the lab's machines.

@@ -21,6 +21,12 @@ options=(--variant=essential --mode=root --format=tar
     --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*'
     --dpkgopt='path-exclude=/usr/share/info/*' --dpkgopt='path-exclude=/usr/share/lintian/*'
     --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-include=/usr/share/doc/*/copyright')
+if wants_nvidia; then
+    builds=$cache/node-base-custom
+    packages+=(nvidia-driver-cuda nvidia-persistenced firmware-nvidia-gsp nvidia-container-toolkit-base)
+    # apt's own user may be unable to read a local repository.
+    options+=(--aptopt='APT::Sandbox::User "root"' --setup-hook="$(printf %q "$repo/images/nvidia/configure-apt.sh") \"\$1/etc/apt\"")
+fi
 
 "$debian13" update "$arch"
 "$debian13" require "$arch" "${extra_packages[@]}"

@@ -18,17 +18,19 @@ debian13=$repo/scripts/debian13.sh
 
 "$debian13" update "$arch"
 release=$("$debian13" kernel "$arch")
+if wants_nvidia; then nvidia_modules=$("$repo/images/nvidia/modules.sh" "$release"); fi
 base=$("$here/base.sh" "$arch")
 firmware=(firmware-realtek firmware-misc-nonfree firmware-intel-misc firmware-intel-graphics)
 kernel_packages=$("$debian13" kernel-packages "$arch")
 mapfile -t kernel <<<"$kernel_packages"
 builds=$cache/node${for_containers:+-containers}
-if wants_backports || [ ${#extra_packages[@]} != 0 ]; then builds+=-custom; fi
+if wants_backports || wants_nvidia || [ ${#extra_packages[@]} != 0 ]; then builds+=-custom; fi
 # mkfs.erofs of Debian 13, because Debian 12's makes larger images. It runs here, so it is this machine's.
 tools=$("$debian13" closure "$(uname -m)" erofs-utils)
 key=$({
     (cd "$here" && find . -type f ! -name base.sh -exec sha256sum {} + | sort -k2 && find . -type l -printf '%p %l\n' | sort)
     basename "$base"
+    if wants_nvidia; then cat "$repo"/images/nvidia/* "$nvidia_modules"/*; fi
     "$debian13" versions "$arch" "${kernel[@]}" "${firmware[@]}"
     echo "$tools$for_containers" "${extra_packages[@]}"
 } | short_hash)
@@ -82,6 +84,7 @@ add_modules() {
     done
 }
 [ -n "$for_containers" ] || add_modules
+if wants_nvidia; then "$repo/images/nvidia/install.sh" "$root" "$release" "$nvidia_modules"; fi
 
 # --- our files, links and masks ---
 # What Debian's scripts left behind and a read-only root with its own data elsewhere must not have; sshd
