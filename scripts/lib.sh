@@ -295,7 +295,7 @@ python_programs() { # FOLDER PACKAGE==VERSION...
 # Copies the manual and the cluster add-ons. They keep their paths, on which the manual's links and commands rely.
 copy_manual() { # DIRECTORY
     mkdir -p "$1/images"
-    cp -r "$repo"/{README.md,docs,examples} "$1"
+    cp -r "$repo"/{{README,ARCHITECTURE,CONTRIBUTING,SECURITY}.md,docs,examples} "$1"
     cp -r "$repo/images/addons" "$1/images"
 }
 

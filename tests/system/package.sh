@@ -83,6 +83,7 @@ is "arm64's images lie beside the others" "netboot-aarch64 netboot-x86_64" "$(cd
 
 step="the manual and the alerts"
 test -s /usr/share/doc/muster/docs/configuration.md
+test -s /usr/share/doc/muster/ARCHITECTURE.md
 test -s /usr/share/doc/muster/images/addons/alerting/kustomization.yaml
 
 step="licences and changelogs"
