@@ -2,7 +2,7 @@
 # Measures Muster beside other programs in one run, and prints each limit. docs/bench.md has the results.
 #
 #   bench.sh [PART]...     only these parts of provisioner/benches/serve, such as `scale`
-#   bench.sh failover      only the failover times, and the stability of the short timers; it takes over an hour
+#   bench.sh failover      only the failover times, and the stability of the short timers; it takes hours
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 cd "$repo"

@@ -13,10 +13,21 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The virtual IP can move seconds after the API first answers again, so the client ends only after this many more writes.
 const FINAL_WRITES: usize = 50;
+/// One for each write that can be under way. Writes to the same object conflict, and the API server's retries would prolong
+/// every pause.
+const OBJECTS: u128 = WRITE_TIMEOUT.as_millis() / WRITE_INTERVAL.as_millis();
+
+/// The objects that the client writes to, for `kubectl apply`.
+pub(super) fn format_objects() -> String {
+    let objects = (0..OBJECTS).map(
+        |n| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("writes-{n}")}}),
+    );
+    json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(objects)}).to_string()
+}
 
 pub(super) struct ApiClient {
     acknowledged: Arc<Mutex<Vec<Instant>>>,
-    _writing: Repeating<()>,
+    _writing: Repeating<u128>,
 }
 
 impl ApiClient {
@@ -24,14 +35,20 @@ impl ApiClient {
         let acknowledged: Arc<Mutex<Vec<Instant>>> = Arc::default();
         let api = site.api.clone();
         let times = acknowledged.clone();
-        let write = move || {
+        let write = move |object: u128| {
+            let path = format!("/api/v1/namespaces/default/configmaps/writes-{object}");
             let patch = json!({"data": {"time": clock_ms().to_string()}});
-            if api.patch(VIP, "/api/v1/namespaces/default/configmaps/writes", &patch, WRITE_TIMEOUT) {
+            if api.patch(VIP, &path, &patch, WRITE_TIMEOUT) {
                 locked(&times).push(Instant::now());
             }
         };
-        let start_write = move |(): &mut ()| drop(std::thread::spawn(write.clone()));
-        let _writing = Repeating::start(site.cluster.lan.provisioner(), WRITE_INTERVAL, (), start_write);
+        let start_write = move |count: &mut u128| {
+            *count += 1;
+            let object = *count % OBJECTS;
+            let write = write.clone();
+            std::thread::spawn(move || write(object));
+        };
+        let _writing = Repeating::start(site.cluster.lan.provisioner(), WRITE_INTERVAL, 0, start_write);
         wait("the API accepts writes", || !locked(&acknowledged).is_empty());
         Self { acknowledged, _writing }
     }
@@ -40,6 +57,13 @@ impl ApiClient {
     pub(super) fn end(self) -> Duration {
         let enough = locked(&self.acknowledged).len() + FINAL_WRITES;
         wait("the API accepts writes again", || locked(&self.acknowledged).len() >= enough);
-        locked(&self.acknowledged).windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
+        let times = locked(&self.acknowledged);
+        let (pause, began) = times.windows(2).map(|pair| (pair[1] - pair[0], pair[0])).max().unwrap();
+        // The journals of the machines tell what happened then.
+        println!(
+            "the pause of {pause:.2?} began at {} (Unix ms)",
+            u128::from(clock_ms()) - began.elapsed().as_millis()
+        );
+        pause
     }
 }

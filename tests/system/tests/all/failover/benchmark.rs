@@ -1,6 +1,6 @@
-//! `scripts/bench.sh failover`: runs all events on two clusters side by side, one with each set of timers.
+//! `scripts/bench.sh failover`: runs all events with each set of timers. Two clusters side by side would starve each other.
 //!
-//! `MUSTER_ROUNDS` (default 5) and `MUSTER_ROWS=Power,Reboot` shorten it.
+//! `MUSTER_ROUNDS` (default 5), `MUSTER_ROWS=Power,Reboot` and `MUSTER_TIMERS=fast` or `k3s` shorten it.
 
 use super::events::{Event, Measurement};
 use super::read_number;
@@ -10,12 +10,15 @@ use std::collections::BTreeMap;
 #[test]
 #[ignore = "soak: a benchmark, which `make bench` runs"]
 fn both_sets_of_timers() {
-    let runs = [false, true].map(|is_fast| std::thread::spawn(move || measure_events(is_fast)));
-    let [default, fast] = runs.map(|run| run.join()).map(Result::unwrap);
+    let names = std::env::var("MUSTER_TIMERS").unwrap_or("k3s,fast".into());
+    assert!(names.split(',').all(|name| ["k3s", "fast"].contains(&name)), "MUSTER_TIMERS is k3s or fast");
+    let runs: Vec<_> = names.split(',').map(|name| (name, measure_events(name == "fast"))).collect();
     println!("\nThe worst of each event, with real etcd, keepalived and Kubernetes under the k3s stand-in:");
-    for (event, measurements) in default {
-        println!("{event:?}\n  k3s's timers:  {}", summarise(&measurements));
-        println!("  fast_failover: {}", summarise(&fast[&event]));
+    for event in select_events() {
+        println!("{event:?}");
+        for (name, results) in &runs {
+            println!("  {name:4} timers: {}", summarise(&results[&event]));
+        }
     }
 }
 

@@ -37,7 +37,7 @@ impl Site {
         config.set("k3s", "fast_failover", is_fast);
         let cluster = Cluster::start(Mode::Full(KUBERNETES), config);
         cluster.apply(web::MANIFEST);
-        cluster.kubectl(&["create", "configmap", "writes"]);
+        cluster.apply(&super::api_client::format_objects());
         let etcd_login = Root::new(cluster.dir.join("etcd-login"));
         for file in ["server-ca.crt", "client.crt", "client.key"] {
             let path = format!("/var/lib/rancher/k3s/server/tls/etcd/{file}");
