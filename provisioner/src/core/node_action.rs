@@ -10,10 +10,12 @@ use crate::config::checked::MachineConfig;
 use crate::context::{Now, OperatorId};
 use crate::machines::error::{MachineError, declared};
 use crate::machines::known::{ignores_data_disks, machine_row};
+use crate::machines::orders::{self, newest_order};
 use crate::machines::reinstall::{can_install, lost_disk};
 use crate::machines::settings_rollout::{REPORT_LIFETIME_MS, node_on_trial};
 use crate::status::live::SILENT_MS;
 use crate::store::View;
+use crate::store::rows::OrderState;
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number, Role};
 use std::iter::successors;
@@ -90,7 +92,14 @@ impl Core {
         self.notifier.note_action(&self.cx.store, now, name, ask.action, boot)?;
         let drain = self.cluster.drain_of(name).filter(|_| ask.action == NodeAction::Cancel);
         let cancelled_drain = drain.map(|(fence, _)| fence.to_string());
+        // An install that has begun continues, because the disk's data is lost already.
+        let cancels_order = ask.action == NodeAction::Cancel
+            && self.cluster.waits_for_install(name)
+            && newest_order(&view, name)?.is_some_and(|row| row.state == OrderState::Open);
         self.write(now, |step| {
+            if cancels_order {
+                orders::withdraw_order_for_new_disk(step.cx, step.tx, name)?;
+            }
             if let Some(key) = ask.key.filter(|_| ask.action == NodeAction::Reinstall) {
                 admit_key(step, by, name, key)?;
             }

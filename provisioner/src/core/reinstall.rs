@@ -22,7 +22,7 @@ use crate::config::identity::IdentityChange;
 use crate::context::{Now, OperatorId};
 use crate::machines::error::{MachineError, declared};
 use crate::machines::known::{machine_row, update};
-use crate::machines::reinstall::{can_install, check_replacement, plan_disk};
+use crate::machines::reinstall::{can_install, check_replacement, check_same_disk, plan_disk};
 use crate::machines::{keys, orders, pinned};
 use crate::store::{StoreError, View};
 use muster_protocol::capability::Capability;
@@ -65,6 +65,7 @@ impl Core {
         let is_same_command =
             renamed.is_some() || ask.key.is_some() || ask.disk.is_some() || ask.wipe.is_some();
         if is_same_command && new_key.is_none() && identity.is_none() && self.is_installing(now, name) {
+            check_same_disk(&view, name, ask)?;
             return Ok(ReinstallPlan { is_repeated: true, ..plan });
         }
 
@@ -103,6 +104,9 @@ impl Core {
             ask.key.iter().try_for_each(|key| admit_key(step, by, name, *key))?;
             if !is_leaving {
                 step.save(Some(by.key), step.cluster.request(&step.moment()?, &request)?)?;
+            }
+            if ask.disk.is_some() && matches!(plan.disk, TargetDisk::Installed { .. }) {
+                orders::withdraw_order_for_new_disk(step.cx, step.tx, name)?;
             }
             disk.iter()
                 .try_for_each(|plan| orders::supersede_unless_begun_on(step.cx, step.tx, name, *plan))?;

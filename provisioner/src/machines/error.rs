@@ -37,6 +37,10 @@ pub enum MachineError {
     )]
     StillRuns(NodeName),
     #[error(
+        "`{0}` is being installed on another disk\nhint: wait until muster status shows it as ready, and run this command again"
+    )]
+    InstallsOnOtherDisk(NodeName),
+    #[error(
         "`{0}` cannot get a new machine and a new name in one step\nhint: restore its name in cluster.toml, and rename it afterwards"
     )]
     RenamedAndReplaced(NodeName),

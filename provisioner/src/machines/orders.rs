@@ -270,6 +270,16 @@ pub fn supersede_unless_begun_on(
     supersede(tx, name, by)
 }
 
+/// Ends an order for a disk that does not hold the node's install, when the operator no longer wants that disk. Unlike an
+/// order that replaces an install, it would stay valid without its reinstall.
+pub fn withdraw_order_for_new_disk(cx: &Context, tx: &mut Tx, name: &NodeName) -> Result<(), StoreError> {
+    if newest_order(tx, name)?.is_some_and(|row| row.state.is_open() && row.order.replaces.is_none()) {
+        let by = tx.next_number(cx.online.number)?;
+        supersede(tx, name, by)?;
+    }
+    Ok(())
+}
+
 /// The order of this machine's last finished install, also if that disk is gone.
 pub fn newest_install(view: &impl Read, name: &NodeName) -> Result<Option<Number>, StoreError> {
     let marker = machine_row(view, name)?.marker.filter(|marker| marker.installed);

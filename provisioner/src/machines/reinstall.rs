@@ -7,7 +7,7 @@ use super::images::image_for_key;
 use super::install_rules::InstallRefused;
 use super::known::machine_row;
 use super::orders::{installed_disk, newest_order};
-use super::target_disk::{MachineDisks, WrongDisk};
+use super::target_disk::{MachineDisks, WrongDisk, find_named};
 use crate::api::discovery::DiscoveredMachine;
 use crate::api::reinstall::{HardwareEdits, Reinstall, TargetDisk};
 use crate::cluster::record::Change;
@@ -17,8 +17,9 @@ use crate::store::rows::OrderState;
 use crate::store::{Read, StoreError};
 use muster_protocol::class::fits;
 use muster_protocol::hello::Hello;
-use muster_protocol::ids::Role;
+use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::keys::Fingerprint;
+use muster_protocol::order::Wipe;
 
 /// Checks that everything is there for the install, so that no node is taken out of the cluster in vain.
 pub fn can_install(
@@ -119,6 +120,19 @@ pub fn plan_disk(
     let target = disks.choose_target(ask.disk.as_deref(), ask.wipe.or(confirmed))?;
     let rule = if let TargetDisk::Chosen { disk, .. } = &target { disks.rule_for(disk.plan) } else { None };
     Ok((target, rule))
+}
+
+/// A command that is repeated during the install changes nothing, so it must not name another disk.
+pub fn check_same_disk(view: &impl Read, name: &NodeName, ask: &Reinstall) -> Result<(), MachineError> {
+    let Some(order) = newest_order(view, name)?.map(|row| row.order) else { return Ok(()) };
+    let all = machine_row(view, name)?.inventory.map(|inventory| inventory.disks).unwrap_or_default();
+    let named = ask.disk.as_deref().map(|typed| find_named(&all, typed)).transpose()?;
+    if named.is_some_and(|disk| disk.id != order.disk)
+        || ask.wipe.is_some_and(|plan| order.wipe != Wipe::Plan(plan))
+    {
+        return Err(MachineError::InstallsOnOtherDisk(name.clone()));
+    }
+    Ok(())
 }
 
 /// The disk whose data would be lost. Nothing is known about the disks of a machine with another key.

@@ -41,7 +41,7 @@ pub enum WrongDisk {
 impl MachineDisks<'_> {
     /// `typed` and `wipe` are the operator's `--disk` and `--wipe`.
     pub fn choose_target(&self, typed: Option<&str>, wipe: Option<PlanId>) -> Result<TargetDisk, WrongDisk> {
-        let named = typed.map(|typed| self.find_named(typed)).transpose()?;
+        let named = typed.map(|typed| find_named(self.all, typed)).transpose()?;
         let installed = self.all.iter().find(|disk| Some(&disk.id) == self.installed);
         let disk = match (wipe, named.or(installed)) {
             (Some(plan), _) => {
@@ -87,20 +87,21 @@ impl MachineDisks<'_> {
             chosen => chosen,
         }
     }
+}
 
-    fn find_named(&self, typed: &str) -> Result<&Disk, WrongDisk> {
-        let found = match typed.split_once(':') {
-            Some(("serial", serial)) => DiskName::Serial(serial.into()).find(self.all),
-            Some(("wwn", wwn)) => DiskName::Wwn(wwn.into()).find(self.all),
-            _ => self.all.iter().filter(|disk| disk.name == typed.trim_start_matches("/dev/")).collect(),
-        };
-        match *found {
-            [one] => Ok(one),
-            _ => Err(WrongDisk::NotFound {
-                typed: typed.into(),
-                disks: self.all.iter().map(ToString::to_string).collect(),
-            }),
-        }
+/// The disk that `--disk` names.
+pub(super) fn find_named<'a>(all: &'a [Disk], typed: &str) -> Result<&'a Disk, WrongDisk> {
+    let found = match typed.split_once(':') {
+        Some(("serial", serial)) => DiskName::Serial(serial.into()).find(all),
+        Some(("wwn", wwn)) => DiskName::Wwn(wwn.into()).find(all),
+        _ => all.iter().filter(|disk| disk.name == typed.trim_start_matches("/dev/")).collect(),
+    };
+    match *found {
+        [one] => Ok(one),
+        _ => Err(WrongDisk::NotFound {
+            typed: typed.into(),
+            disks: all.iter().map(ToString::to_string).collect(),
+        }),
     }
 }
 

@@ -154,15 +154,18 @@ fn a_pc_with_windows_replaces_a_dead_worker_however_often_the_request_is_repeate
 
 #[test]
 fn data_is_kept_if_it_was_not_confirmed_or_has_changed_or_the_reinstall_was_cancelled() {
-    for case in ["not confirmed", "changed", "cancelled"] {
+    for case in ["not confirmed", "changed", "cancelled", "cancelled after the order"] {
         let (mut servers, _dead) = cluster_with_dead_worker("");
         let (mut pc, confirmed) = discover_windows_pc(&mut servers);
         let wipe = confirmed.wipe.filter(|_| case != "not confirmed");
         servers.reinstall("w", &Reinstall { wipe, ..confirmed }).unwrap();
         servers.drops_the_worker();
+        if case == "cancelled after the order" {
+            servers.world.order(&pc);
+        }
         if case == "changed" {
             pc.inventory.disks = vec![disk("sda", Some("NTFS, with new files"))];
-        } else if case == "cancelled" {
+        } else if case.starts_with("cancelled") {
             servers.order("w", &ask(NodeAction::Cancel)).unwrap();
         }
         assert_eq!(servers.world.wait_code(&pc), wait::DISK_NOT_EMPTY, "{case}");
@@ -192,4 +195,36 @@ fn a_machine_with_the_declared_mac_shows_its_disk_and_brings_its_serial_number()
     assert!(matches!(plan.disk, TargetDisk::Chosen { .. }) && plan.hardware.macs.is_none(), "{plan:?}");
     servers.drops_the_worker();
     servers.world.order(&board);
+}
+
+#[test]
+fn another_disk_is_refused_while_the_install_runs() {
+    let (mut servers, mut worker) = cluster_with_dead_worker("");
+    worker.inventory.disks = vec![disk("sda", Some("ext4")), disk("sdb", None)];
+    servers.world.hello(&worker);
+    servers.reinstall("w", &on_disk("sdb")).unwrap();
+    servers.drops_the_worker();
+    servers.world.order(&worker);
+    assert!(servers.reinstall("w", &on_disk("sdb")).unwrap().is_repeated);
+    for other in
+        [on_disk("sda"), Reinstall { wipe: plan_of(&worker.inventory.disks[0]), ..Reinstall::default() }]
+    {
+        assert!(servers.reinstall("w", &other).unwrap_err().contains("on another disk"));
+    }
+}
+
+#[test]
+fn a_return_to_the_installed_disk_ends_the_order_for_another_one() {
+    let (mut servers, mut worker) = Servers::with_worker();
+    servers.loses("w");
+    worker.inventory.disks.push(disk("sdb", None));
+    servers.world.hello(&worker);
+    servers
+        .reinstall("w", &Reinstall { wipe: plan_of(&worker.inventory.disks[1]), ..on_disk("sdb") })
+        .unwrap();
+    servers.drops_the_worker();
+    assert_eq!(servers.world.order(&worker).disk, worker.inventory.disks[1].id);
+    servers.loses("w");
+    servers.reinstall("w", &on_disk(&worker.inventory.disks[0].name)).unwrap();
+    assert_eq!(servers.world.order(&worker).disk, worker.inventory.disks[0].id);
 }
