@@ -228,3 +228,15 @@ fn no_running_server_is_stopped_during_the_trial_of_another_one() {
     nodes.report(2, Some(Trying));
     assert!(!waits_for_trial(&mut nodes.world, "s2"), "a dead server can be replaced");
 }
+
+#[test]
+fn the_trial_of_a_removed_node_ends() {
+    let mut nodes = Nodes::new();
+    nodes.apply(SYSCTL);
+    nodes.report(2, Some(Trying));
+    let worker = "w".parse().unwrap();
+    nodes.world.core.write(nodes.world.now, |step| crate::machines::keys::forget(step.tx, &worker)).unwrap();
+    nodes.silent = vec!["w"];
+    nodes.report(9, Some(Passed));
+    assert!(!nodes.manifest("s3").settings.is_empty());
+}

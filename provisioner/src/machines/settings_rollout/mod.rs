@@ -209,9 +209,12 @@ impl<'a> SettingsRollout<'a> {
         Ok(Some(trial))
     }
 
-    /// A node that stays silent holds up nothing once the operator has undone the edit, or has undeclared the node.
+    /// A node that stays silent holds up nothing once the operator has undone the edit, or has removed the node.
     fn abandon_if_undone(&self, tx: &mut Tx, trial: &SettingsTrialRow) -> Result<bool, StoreError> {
         let Some(machine) = self.cx.config.machine(&trial.node) else { return Ok(true) };
+        if machine_row(tx, &trial.node)?.admitted.is_none() {
+            return Ok(true);
+        }
         if (self.recent_status)(&trial.node).is_some() {
             return Ok(false);
         }
