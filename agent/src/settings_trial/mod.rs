@@ -60,6 +60,8 @@ pub(crate) struct TrialFacts {
     pub(crate) is_working: bool,
     /// The provisioner answers.
     pub(crate) is_connected: bool,
+    /// The provisioner allows it, because the other servers are healthy.
+    pub(crate) may_restart_k3s: bool,
     /// The manifest with which k3s was last started.
     pub(crate) k3s_manifest: Option<Number>,
     pub(crate) k3s_active_since_ms: Option<u64>,
@@ -173,10 +175,16 @@ impl SettingsTrials {
         };
         let elapsed_ms = now_ms.saturating_sub(clock.began_ms);
         let is_no_worse = !is_cut_off && (!trial.was_working || group == SettingsGroup::Address);
+        // Reverting restarts k3s. The quorum may need this voter, which works without its proxy.
+        let awaits_permission = matches!(cut_off, Some(CutOff::Proxy))
+            && facts.role == Role::Server
+            && facts.is_working
+            && facts.is_connected
+            && !facts.may_restart_k3s;
         if now_ms.saturating_sub(clock.last_fault_ms) >= STEADY_MS || is_no_worse && elapsed_ms >= SURVIVAL_MS
         {
             self.confirm(group);
-        } else if clock.last_fault_ms.saturating_sub(clock.began_ms) >= timeout_ms {
+        } else if clock.last_fault_ms.saturating_sub(clock.began_ms) >= timeout_ms && !awaits_permission {
             let what = cut_off.map_or("was not ready".into(), |cut_off| cut_off.to_string());
             return self.fail(group, facts.role, &what);
         }

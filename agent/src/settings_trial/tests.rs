@@ -33,6 +33,7 @@ impl Node {
             manifest: Number::default(),
             is_working: true,
             is_connected: true,
+            may_restart_k3s: true,
             k3s_manifest: Some(Number::default()),
             k3s_active_since_ms: Some(1),
             lan: None,
@@ -203,6 +204,9 @@ fn a_proxy_that_accepts_no_connection_is_reverted_although_the_node_is_ready() {
     node.receive(settings);
     node.restart_k3s();
     node.facts.is_proxy_unreachable = node.trials.proxy_on_trial().is_some();
-    assert_eq!(node.run(181), [K3s]);
+    node.facts.may_restart_k3s = false;
+    assert_eq!(node.run(181), [], "another server is down");
+    node.facts.may_restart_k3s = true;
+    assert_eq!(node.run(1), [K3s]);
     assert_eq!(node.outcome(), (Failed, original()));
 }

@@ -238,6 +238,7 @@ impl SettingsWatch {
             manifest: manifest.number,
             is_working: self.was_working,
             is_connected,
+            may_restart_k3s: self.may_restart_k3s,
             k3s_manifest: if may_try_options { started_with(&node.root) } else { None },
             k3s_active_since_ms: node.seen.unit.since_ms,
             lan: self.network.evaluate_lan(self.trials.was_working(SettingsGroup::Host)),
