@@ -67,7 +67,8 @@ fn run_steps(
     let candidates =
         disks::read(root).into_iter().map(|disk| Candidate { in_use: busy::in_use(root, &disk.name), disk });
     let candidates: Vec<Candidate> = candidates.collect();
-    let disk = &job.choose_disk(&candidates)?.disk;
+    let installed = machine.own_disk.as_ref().map(|own_disk| own_disk.name.as_str());
+    let disk = &job.choose_disk(&candidates, installed)?.disk;
     let mut device = BlockDevice::exclusive(&root.join("dev").join(&disk.name), disk.logical_block_bytes)
         .with_context(|| format!("opening {disk}"))?;
 

@@ -42,9 +42,18 @@ pub enum EraseError {
 }
 
 impl EraseJob<'_> {
-    /// Finds the disk that the order names.
-    pub fn choose_disk<'a>(&self, disks: &'a [Candidate]) -> Result<&'a Candidate, DiskRefusal> {
+    /// Finds the disk that the order names. `installed` is the one that has this node's install, if any has.
+    pub fn choose_disk<'a>(
+        &self,
+        disks: &'a [Candidate],
+        installed: Option<&str>,
+    ) -> Result<&'a Candidate, DiskRefusal> {
         let chosen = choose(&self.order.get().disk, disks)?;
+        // Disks without serial numbers can swap ports. An empty one would then count as erased.
+        if let Some(other) = installed.filter(|name| *name != chosen.disk.name) {
+            let what = format!("the install is now on `{other}`");
+            return Err(DiskRefusal::Changed { name: chosen.disk.name.clone(), what });
+        }
         not_data(&chosen.disk, self.data_disks).map(|()| chosen)
     }
 

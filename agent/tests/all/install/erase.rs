@@ -102,11 +102,12 @@ fn only_the_ordered_disk_is_chosen_and_never_a_data_disk() {
     let order = sign_order(&world, |_| ());
     let other = DiskId { serial: Some("S2".into()), ..world.order.disk.clone() };
     let disks = [candidate("sda", other), candidate("sdb", world.order.disk.clone())];
-    assert_eq!(job(&world, &order).choose_disk(&disks).unwrap().disk.name, "sdb");
-    assert!(job(&world, &order).choose_disk(&disks[..1]).is_err());
+    assert_eq!(job(&world, &order).choose_disk(&disks, Some("sdb")).unwrap().disk.name, "sdb");
+    assert!(job(&world, &order).choose_disk(&disks, Some("sda")).is_err(), "the disks have swapped ports");
+    assert!(job(&world, &order).choose_disk(&disks[..1], None).is_err());
     let data_disks = [DataDisk { disk: DiskName::Serial("s1".into()), mount: "/srv".into() }];
     let job = EraseJob { data_disks: &data_disks, ..job(&world, &order) };
-    assert!(matches!(job.choose_disk(&disks), Err(DiskRefusal::DataDisk { .. })));
+    assert!(matches!(job.choose_disk(&disks, None), Err(DiskRefusal::DataDisk { .. })));
 }
 
 #[test]
