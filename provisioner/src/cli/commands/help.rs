@@ -1,6 +1,7 @@
 //! Parses the command line, and lays out `muster --help`. clap cannot group subcommands, so the list is built here.
 
 use super::Cli;
+use crate::cli::options::find_manual;
 use clap::{CommandFactory, FromArgMatches};
 
 const GROUPS: &[(&str, &[&str])] = &[
@@ -43,6 +44,7 @@ fn command() -> clap::Command {
                 .push_str(&format!("  {name:<16}{}\n", about.map(ToString::to_string).unwrap_or_default()));
         }
     }
+    template.push_str(&format!("\nThe manual is in {}.\n", find_manual()));
     command.help_template(template + "\nGlobal options:\n{options}{after-help}")
 }
 

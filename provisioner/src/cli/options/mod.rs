@@ -4,7 +4,7 @@ pub(crate) mod duration;
 
 use crate::store::state_dir;
 use clap::{Args, ValueEnum};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Options of all commands.
 #[derive(Debug, Clone, Args)]
@@ -44,4 +44,10 @@ pub(crate) struct PlanOptions {
     pub(crate) yes: bool,
     #[arg(short, long, value_enum, default_value = "table")]
     pub(crate) output: Output,
+}
+
+/// The directory that messages call `docs`: where `make install` or the package has put it, or else that of a clone.
+pub(crate) fn find_manual() -> &'static str {
+    let installed = ["/usr/local/lib/muster/doc/docs", "/usr/share/doc/muster/docs"];
+    installed.into_iter().find(|path| Path::new(path).is_dir()).unwrap_or("docs")
 }

@@ -8,17 +8,15 @@ use crate::cli::clients::sudo::prefix_to_read;
 use crate::cli::clock::pause;
 use crate::cli::operations::kubeconfig::{Destination, default_kubeconfig, write_kubeconfig};
 use crate::cli::operations::progress::status_unless_away;
+use crate::cli::options::find_manual;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
 use crate::status::cluster_conditions::find_vip_holders;
 use muster_protocol::k3s::plain;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long the servers may take to claim the virtual IP. Without it, kubectl would depend on one server.
 const VIRTUAL_IP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Where `make install` and the package put the manual.
-const MANUAL_DIRECTORIES: [&str; 2] = ["/usr/local/lib/muster/doc/docs", "/usr/share/doc/muster/docs"];
 
 impl Up<'_> {
     pub(super) fn write_kubeconfig(&self, client: &mut Client) -> Result<(), Failure> {
@@ -53,7 +51,7 @@ impl Up<'_> {
 
     pub(super) fn print_closing_lines(&self) -> Result<(), Failure> {
         let name = self.config()?.name;
-        let manual = MANUAL_DIRECTORIES.into_iter().find(|path| Path::new(path).is_dir()).unwrap_or("docs");
+        let manual = find_manual();
         print::note(&format!(
             "\nThe manual is in {manual}.\n\
              The cluster {name} is ready. Try `{}muster status` and `{}kubectl get nodes`.",
