@@ -29,9 +29,17 @@ pub fn is_temporary(refusal: &Refusal, view: &ClusterView<'_>, node: &NodeName) 
             Wait::NoReports
             | Wait::NoMemberList
             | Wait::NoLeader
+            | Wait::LeadersDiffer
             | Wait::ListsDiffer(..)
             | Wait::NotConnected(..),
         ) => others > 0,
+        Refusal::OthersUnhealthy(
+            Wait::StaleReport(server)
+            | Wait::EtcdSilent(server)
+            | Wait::EtcdUnhealthy(server)
+            | Wait::KnowsNoLeader(server)
+            | Wait::KnowsNoCluster(server),
+        ) => may_report(server),
         Refusal::NoApi => {
             !view.quorum.is_lost(view.now_ms) && view.declared.iter().any(|server| may_report(&server.name))
         }

@@ -39,19 +39,7 @@ pub fn begin(
     }
     // The store may be an old copy. Only the nodes can tell, by reporting a higher fence than the store knows.
     // So no join begins before every server has reported once.
-    let silent = view
-        .declared
-        .iter()
-        .find(|server| !view.reports.contains_key(&server.name) && !next.without.contains(&server.name));
-    if let Some(server) = silent {
-        // A single server is not advised to go on without the third one, unless a disaster has left it alone.
-        let is_growing = next.lost.is_empty()
-            && next.restore.is_none()
-            && agreed(view, identity, None).is_ok_and(|agreed| agreed.voters.len() == 1);
-        let why = match is_growing {
-            true => Wait::ThirdServerMissing(server.name.clone()),
-            false => Wait::NeverReported(server.name.clone(), view.now_ms),
-        };
+    if let Some(why) = wait_for_unreported(next, identity, view) {
         return decision.wait(&joiner.name, why);
     }
     match may_lock(next, identity, view, joiner) {
@@ -241,4 +229,20 @@ fn unlisted(latest: &LastReport, server: &DeclaredServer) -> bool {
     latest.report.outside.iter().any(|seen| {
         seen.members.as_ref().is_ok_and(|list| !list.iter().any(|member| is_same(member, server)))
     })
+}
+
+/// Why a join waits, if a server has not reported since the provisioner started.
+pub(super) fn wait_for_unreported(
+    record: &Record,
+    identity: ClusterIdentity,
+    view: &ClusterView<'_>,
+) -> Option<Wait> {
+    let mut names = view.declared.iter().map(|server| &server.name);
+    let silent =
+        names.find(|name| !view.reports.contains_key(*name) && !record.without.contains(*name))?.clone();
+    // A single server is not advised to go on without the third one, unless a disaster has left it alone.
+    let is_growing = record.lost.is_empty()
+        && record.restore.is_none()
+        && agreed(view, identity, None).is_ok_and(|agreed| agreed.voters.len() == 1);
+    Some(if is_growing { Wait::ThirdServerMissing(silent) } else { Wait::NeverReported(silent, view.now_ms) })
 }

@@ -241,6 +241,10 @@ fn install_server(
     }
     // Its old system may have come back for a moment, and made it again.
     delete_node(change, helper(view, Some(&change.node)))?;
+    // A promoted worker would be the second voter.
+    if let Some(why @ Wait::ThirdServerMissing(_)) = join::wait_for_unreported(record, identity, view) {
+        return Err(Next::Wait(why));
+    }
     Err(match join::may_lock(record, identity, view, server) {
         Ok(()) => Next::Join,
         Err(JoinBlocked::NeedsSnapshot(leader)) => Next::Command(leader, join::snapshot(record)),

@@ -1,12 +1,14 @@
 //! Tests a new name, role or address: the node keeps the old one until it has left the cluster and runs the installer.
 
 use super::cluster::Servers;
+use super::incomplete::{file, single};
 use super::replace::ask;
 use super::sim::{Sim, TOML};
 use crate::api::node::NodeAction;
 use crate::api::reinstall::Reinstall;
 use crate::config::ConfigError;
 use crate::core::apply::in_force;
+use crate::core::operator::OperatorError;
 use muster_protocol::condition::ConditionCode;
 use muster_protocol::grant::Action;
 use muster_protocol::hello::Answer;
@@ -126,6 +128,42 @@ fn a_promoted_worker_takes_the_lock_and_its_predecessor_stays_a_server() {
     servers.first_is_well();
     assert_eq!([role(&servers, "w"), role(&servers, "s3")], [Role::Server; 2]);
     assert_eq!(servers.world.status().cluster.lock.as_deref(), Some("w"));
+}
+
+#[test]
+fn a_promoted_worker_waits_for_the_third_server() {
+    let mut servers = Servers::only_first();
+    servers.world.apply(&single(&[1, 4]), false).unwrap();
+    let mut worker = servers.world.installed(4);
+    servers.nodes = vec!["s1", "w"];
+    while servers.does().is_some() {}
+    let text =
+        file(&[1, 3, 4]).replace("role = \"worker\"", "role = \"server\"\naddress = \"10.77.0.14/24\"");
+    servers.reinstall("w", &with_file(&text)).unwrap();
+    servers.worker_leaves(&worker);
+    let order = servers.world.order(&worker);
+    worker.install(&servers.world.trust, order.number);
+    servers.world.hello(&worker);
+    for sequence in 20..30 {
+        servers.snapshot = Some(servers.world.pass(1_000).unix());
+        servers.first_is_well();
+        assert_eq!(servers.world.grant(&worker, "w", sequence), None);
+    }
+    let hints = format!("{:?}", servers.world.part("w").conditions);
+    assert!(hints.contains("muster node explain s3"), "{hints}");
+}
+
+#[test]
+fn a_promotion_outlasts_one_failed_probe() {
+    let (mut servers, _worker) = Servers::with_worker();
+    let mut report = servers.first_report();
+    report.own.as_mut().unwrap().healthy = false;
+    servers.says(1, report, Vec::new());
+    let world = &mut servers.world;
+    let name = "w".parse().unwrap();
+    let error = world.core.reinstall(world.now, world.person(), &name, &with_file(&swapped())).unwrap_err();
+    assert!(error.to_string().contains("s1"), "{error}");
+    assert!(matches!(world.core.mark_temporary(world.now, &name, error), OperatorError::Temporary(_)));
 }
 
 #[test]
