@@ -189,6 +189,10 @@ impl<'a, H: Host> Operator<'a, H> {
             if is_done {
                 return Ok(Some(None));
             }
+            // The provisioner was slow, so the nodes have answered. They know nothing of its changes.
+            if text.contains("asked on the LAN") && began.elapsed() < self.timeouts.progress {
+                return Ok(None);
+            }
             self.do_chores(&text);
             let advice = self.choose_advice(&reading::find_status_hints(&text, node));
             if advice != previous {
@@ -231,12 +235,17 @@ impl<'a, H: Host> Operator<'a, H> {
         advice
     }
 
-    fn run_on_terminal(&mut self, command: &str) -> Result<Screen> {
+    /// Starts a command whose questions the caller answers.
+    pub fn start_on_terminal(&self, command: &str) -> Result<Terminal> {
         let args = command.strip_prefix("muster ").context("the operator runs only `muster`")?;
         // Tests that run as a shell's background job would pass on that Ctrl-C is ignored.
         let mut program = self.provisioner.command("env");
         program.args(["--default-signal=INT", "muster"]).args(args.split_whitespace());
-        let terminal = Terminal::start(program)?;
+        Terminal::start(program)
+    }
+
+    fn run_on_terminal(&mut self, command: &str) -> Result<Screen> {
+        let terminal = self.start_on_terminal(command)?;
         let code = self.answer_questions(&terminal);
         // The last output may still be on its way. A program that it has started can keep the terminal open.
         poll(Duration::from_secs(5), || Ok(code.is_err() || terminal.is_closed()), |is_closed| *is_closed)?;

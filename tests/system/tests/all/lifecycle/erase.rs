@@ -6,7 +6,6 @@ use nix::sys::signal::Signal;
 use nix::unistd::{Whence, lseek};
 use rig::container::Container;
 use rig::container::blank::DATA_DISK;
-use rig::terminal::Terminal;
 use rig::wait::{LIMIT, poll_every};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -22,7 +21,8 @@ fn run(site: &mut Site) {
     assert_eq!(list_own_variables(machine).len(), 2, "a key and a boot entry");
 
     assert_eq!(site.operator().answering("erase nvme0n1", "keep").run(&command).code, Some(2));
-    assert!(cluster.provisioner.status().is_settled(), "nothing was changed");
+    assert!(cluster.provisioner.status().machine(&name).unwrap().change.is_none(), "nothing has begun");
+    cluster.settle();
 
     confirm_and_interrupt(site, &name);
     cut_power_during_erase(site, machine);
@@ -49,8 +49,7 @@ fn run(site: &mut Site) {
 }
 
 fn confirm_and_interrupt(site: &Site, name: &str) {
-    let terminal =
-        Terminal::start(site.cluster.provisioner.muster(&["node", "remove", name, "--erase"])).unwrap();
+    let terminal = site.operator().start_on_terminal(&format!("muster node remove {name} --erase")).unwrap();
     site.cluster.wait("it asks", || terminal.raw().contains("Type \"erase nvme0n1\""));
     terminal.enter("erase nvme0n1");
     site.cluster.wait("the removal has begun", || terminal.raw().contains(&format!("{name}: remov")));

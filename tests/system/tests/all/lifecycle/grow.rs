@@ -47,7 +47,7 @@ fn run(site: &mut Site) {
 
     operator.run("muster cluster status");
     assert_joins_were_serial(&muster.events()[earlier_events..]);
-    assert_eq!(muster.status().etcd.unwrap().members.len(), 3);
+    assert_eq!(site.list_members().len(), 3);
     assert_eq!(cluster.machine(1).starts(), starts, "k3s kept running on the first server");
     if let Some((replicas, client)) = application {
         cluster.note(&format!("requests during the growth: {:?}", client.end()));

@@ -2,6 +2,7 @@
 
 use super::{Needs, Row, Site};
 use rig::lan::address;
+use rig::wait::{LIMIT, poll};
 
 pub(super) const ROW: Row =
     Row { name: "rename", needs: Needs { three_servers: true, worker: true, ..Needs::ONE_SERVER }, run };
@@ -43,9 +44,10 @@ fn swap_worker_and_server(site: &Site) {
         [format!("muster node reinstall {DEMOTED}")]
     );
 
-    let members = muster.json(&["status", "-o", "json"])["etcd"]["members"].to_string();
+    let members = site.list_members().join(" ");
     assert!(members.contains(NEW_NAME) && !members.contains(DEMOTED), "{members}");
-    let nodes = site.machine_of(NEW_NAME).kubectl(&["get", "nodes", "-o", "name"]).unwrap();
+    let list_nodes = || Ok(site.machine_of(NEW_NAME).kubectl(&["get", "nodes", "-o", "name"]));
+    let nodes = poll(LIMIT, list_nodes, Option::is_some).unwrap().expect("the API answers");
     assert!(nodes.contains(NEW_NAME) && !nodes.contains(&worker), "{nodes}");
 }
 

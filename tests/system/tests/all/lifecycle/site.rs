@@ -101,6 +101,13 @@ impl Site {
         }
     }
 
+    /// The names of etcd's members. The status has none while the probes of all servers time out.
+    pub(super) fn list_members(&self) -> Vec<String> {
+        let ask = || Ok(self.cluster.provisioner.status().etcd.map(|etcd| etcd.members).unwrap_or_default());
+        let members = rig::wait::poll(rig::wait::LIMIT, ask, |members| !members.is_empty()).unwrap();
+        members.into_iter().map(|member| member.name.unwrap_or_default()).collect()
+    }
+
     fn declared(&self) -> Vec<Declared> {
         Config::read(&self.cluster.provisioner.config_file()).unwrap().declared()
     }
