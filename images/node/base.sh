@@ -24,8 +24,6 @@ options=(--variant=essential --mode=root --format=tar
 if wants_nvidia; then
     builds=$cache/node-base-custom
     packages+=(nvidia-driver-cuda nvidia-persistenced firmware-nvidia-gsp nvidia-container-toolkit-base)
-    # apt's own user may be unable to read a local repository.
-    options+=(--aptopt='APT::Sandbox::User "root"' --setup-hook="$(printf %q "$repo/images/nvidia/configure-apt.sh") \"\$1/etc/apt\"")
 fi
 
 "$debian13" update "$arch"
@@ -36,6 +34,10 @@ lock "node-base-$arch"
 if [ -e "$tar" ]; then finished "$tar"; exit 0; fi
 
 can_run "$arch"
+if wants_nvidia; then
+    # apt's own user may be unable to read a local repository.
+    options+=(--aptopt='APT::Sandbox::User "root"' --setup-hook="$(printf %q "$repo/images/nvidia/configure-apt.sh") \"\$1/etc/apt\"")
+fi
 
 mirror=$(debian_mirror debian)
 security=$(debian_mirror debian-security)

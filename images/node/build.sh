@@ -30,7 +30,7 @@ tools=$("$debian13" closure "$(uname -m)" erofs-utils)
 key=$({
     (cd "$here" && find . -type f ! -name base.sh -exec sha256sum {} + | sort -k2 && find . -type l -printf '%p %l\n' | sort)
     basename "$base"
-    if wants_nvidia; then cat "$repo"/images/nvidia/* "$nvidia_modules"/*; fi
+    if wants_nvidia; then cat "$repo"/images/nvidia/{install.sh,services.conf} "$nvidia_modules"/*; fi
     "$debian13" versions "$arch" "${kernel[@]}" "${firmware[@]}"
     echo "$tools$for_containers" "${extra_packages[@]}"
 } | short_hash)

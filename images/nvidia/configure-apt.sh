@@ -9,7 +9,7 @@ apt=${1:?usage: configure-apt.sh DIRECTORY}
 repositories=${MUSTER_NVIDIA_REPOSITORIES:-$repo/images/nvidia/repositories}
 work=$(mktemp -d "$apt/.nvidia-XXXXXX")
 trap 'rm -rf "$work"' EXIT
-gpg=(gpg --batch --quiet --no-autostart --homedir "$work")
+gpg=(gpg --batch --quiet --no-autostart --homedir "$work" --log-file /dev/null)
 
 list=$(tr -d '\r' <"$repositories" | grep -Ev '^\s*(#|$)') || die "$repositories names no repository"
 while read -r address key_address fingerprint; do
