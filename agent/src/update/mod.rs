@@ -23,3 +23,5 @@ pub mod guard;
 pub mod trial_log;
 /// Decides whether a trial boot is confirmed or rolled back (pure).
 pub mod verdict;
+/// Remembers how many GPUs worked before a trial boot.
+pub(crate) mod working_gpus;

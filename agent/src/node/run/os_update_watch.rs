@@ -10,8 +10,8 @@ use crate::node::run::slot;
 use crate::tasks::Task;
 use crate::update::guard::{self, Heartbeat};
 use crate::update::systems::Systems;
-use crate::update::trial_log;
 use crate::update::verdict::{Look, Others, Steady, Verdict, is_ready, judge_other_servers};
+use crate::update::{trial_log, working_gpus};
 use muster_protocol::ids::Role;
 use muster_protocol::marker::Trial;
 use muster_protocol::status::Status;
@@ -65,7 +65,8 @@ impl OsUpdateWatch {
             let look = observe_trial(node, prober, provisioner_answers, status).await;
             return self.watch_trial(node, systems, &trial, look, status).await;
         }
-        node.memory.problems.check(Topic::Trial, node.seen.data_disks.save(&node.root));
+        let gpus_saved = working_gpus::save(&node.root, node.seen.gpu.as_ref());
+        node.memory.problems.check(Topic::Trial, node.seen.data_disks.save(&node.root).and(gpus_saved));
         if status.systems.is_some() && Heartbeat::load(&node.root).is_some() {
             guard::release(&node.root);
             console::say(node.root.as_path(), "the OS update is confirmed");
@@ -102,8 +103,14 @@ impl OsUpdateWatch {
                 self.is_going_back = true;
                 let (limit, why) = (trial.ready_within_s, status.reasons.join("; "));
                 let line = format!("the OS update is not ready after {limit} s; rolling back");
-                tracing::error!(why, "{line}");
-                let cause = if why.is_empty() { "its Node was not Ready" } else { &why };
+                let cause = match why.as_str() {
+                    "" if working_gpus::has_lost_one(&node.root, node.seen.gpu.as_ref()) => {
+                        "a GPU that worked before is missing or unusable"
+                    }
+                    "" => "its Node was not Ready",
+                    reasons => reasons,
+                };
+                tracing::error!(why = cause, "{line}");
                 trial_log::record_rollback(&node.root, trial, format!("not ready after {limit} s: {cause}"));
                 console::say(node.root.as_path(), &line);
                 node.memory.problems.check(Topic::Trial, units::reboot(&node.root).await);
@@ -146,6 +153,7 @@ async fn observe_trial(
     let boot_id = String::from_utf8_lossy(&boot_id);
     Look {
         is_ready: !node.seen.data_disks.has_lost_one(&node.root)
+            && !working_gpus::has_lost_one(&node.root, node.seen.gpu.as_ref())
             && object
                 .is_some_and(|object| is_ready(manifest, &status.evidence, &object.body, boot_id.trim())),
         restarts: node.seen.unit.restarts,

@@ -19,6 +19,8 @@ mod disaster_recovery;
 mod failover;
 /// Three servers and a worker, from empty disks to pods.
 mod first_cluster;
+/// An OS update that loses a simulated GPU rolls back.
+mod gpu_update;
 /// The provisioner runs on arm64, and in a container.
 mod hosts;
 /// A machine is installed while its provisioner is killed.
