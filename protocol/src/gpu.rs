@@ -45,7 +45,7 @@ impl GpuSeen {
         Some(match (&self.driver, &self.driver_fault) {
             (_, Some(_)) => return self.driver_warning(),
             (None, None) => {
-                "the GPU has no driver (hint: install the NVIDIA driver, or adopt the machine with an OS that includes it)".into()
+                "the GPU has no driver (hint: install the NVIDIA driver in its own OS; Muster's OS gets it on x86-64 from `nvidia` in [image] of cluster.toml)".into()
             }
             (Some(_), None) if !self.toolkit => {
                 "the GPU works, but containers cannot use it (hint: install nvidia-container-toolkit)".into()

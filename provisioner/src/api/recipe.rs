@@ -1,5 +1,6 @@
 //! The `[image]` table of `cluster.toml`: what it asks for, and what an image was built with.
 
+use muster_protocol::ids::Arch;
 use muster_protocol::words;
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +13,13 @@ pub struct Recipe {
     /// Debian packages beside Muster's own, sorted.
     pub packages: Vec<String>,
     pub kernel: Kernel,
+    /// The branch of NVIDIA's driver, such as `595`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nvidia: Option<String>,
 }
+
+/// The branch that `muster up` writes into `cluster.toml`. The nightly workflow builds the same one.
+pub const PROPOSED_NVIDIA_BRANCH: &str = "595";
 
 words!(
     /// The Debian suite that the kernel and its firmware come from.
@@ -31,9 +38,15 @@ impl Recipe {
         *self == Self::default()
     }
 
+    /// Only x86-64 images get NVIDIA's driver, because Debian's arm64 kernels cannot run CUDA on a DGX Spark.
+    #[must_use]
+    pub fn for_arch(&self, arch: Arch) -> Self {
+        Self { nvidia: self.nvidia.clone().filter(|_| arch == Arch::X86_64), ..self.clone() }
+    }
+
     /// Whether the released parts cannot give such images.
     pub fn needs_fresh(&self) -> bool {
-        !self.packages.is_empty() || self.kernel != Kernel::Stable
+        !self.packages.is_empty() || self.kernel != Kernel::Stable || self.nvidia.is_some()
     }
 
     /// The command that builds such images.
@@ -54,6 +67,7 @@ impl Recipe {
             found.extend(extra.map(|one| format!("the unlisted {what} `{one}`")));
         };
         compare("package", &self.packages, &wanted.packages);
+        compare("NVIDIA driver", self.nvidia.as_slice(), wanted.nvidia.as_slice());
         compare("kernel argument", &self.kernel_args, &wanted.kernel_args);
         if found.is_empty() && self.kernel_args != wanted.kernel_args {
             found.push(format!("the kernel arguments `{}`", self.kernel_args.join(" ")));
@@ -69,8 +83,12 @@ mod tests {
     #[test]
     fn every_difference_is_named() {
         let words = |text: &str| text.split_whitespace().map(String::from).collect();
-        let recipe =
-            |args, packages, kernel| Recipe { kernel_args: words(args), packages: words(packages), kernel };
+        let recipe = |args, packages, kernel| Recipe {
+            kernel_args: words(args),
+            packages: words(packages),
+            kernel,
+            nvidia: None,
+        };
         let wanted = recipe("a b", "htop", Kernel::Backports);
         for (args, packages, kernel, difference) in [
             ("a b", "htop", Kernel::Backports, None),

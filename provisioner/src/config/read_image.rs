@@ -2,7 +2,7 @@
 
 use super::reader::Reader;
 use super::wire;
-use crate::api::recipe::{Kernel, Recipe};
+use crate::api::recipe::{Kernel, PROPOSED_NVIDIA_BRANCH, Recipe};
 
 /// The kernel cuts its command line at 2,048 bytes, and Muster and the firmware add to it.
 const MAX_BYTES: usize = 1024;
@@ -52,8 +52,25 @@ pub(super) fn recipe(reader: &mut Reader<'_>, written: Option<&wire::Image>) -> 
     let mut packages: Vec<String> = texts(&written.packages);
     packages.sort();
     packages.dedup();
-    let kernel = reader.word_or(&written.kernel, "kernel", Kernel::WORDS, Kernel::Stable);
-    Recipe { kernel_args: texts(&written.kernel_args), packages, kernel: kernel.unwrap_or_default() }
+    let kernel = reader.word_or(&written.kernel, "kernel", Kernel::WORDS, Kernel::Stable).unwrap_or_default();
+    let nvidia = written.nvidia.as_ref().map(|branch| read_nvidia_branch(reader, branch, kernel));
+    Recipe { kernel_args: texts(&written.kernel_args), packages, kernel, nvidia }
+}
+
+/// Whether the branch exists is checked by the build.
+fn read_nvidia_branch(reader: &mut Reader<'_>, written: &toml::Spanned<String>, kernel: Kernel) -> String {
+    let branch = written.get_ref();
+    if !(3..=4).contains(&branch.len()) || !branch.bytes().all(|c| c.is_ascii_digit()) {
+        reader.fault(
+            written,
+            format!("`{}` is not a branch of NVIDIA's driver", branch.escape_debug()),
+            format!("write the first number of its version: nvidia = \"{PROPOSED_NVIDIA_BRANCH}\""),
+        );
+    } else if kernel != Kernel::Stable {
+        let hint = "remove `kernel`; or remove `nvidia`, and adopt the GPU host";
+        reader.fault(written, "NVIDIA's driver is built only for the stable kernel", hint);
+    }
+    branch.clone()
 }
 
 /// The error has the mistake and a hint.
@@ -148,6 +165,16 @@ mod tests {
             for value in values.split('|') {
                 assert_eq!(is_accepted(key, &[value]), accepted, "{key}: {value:?}");
             }
+        }
+    }
+
+    #[test]
+    fn nvidia_is_the_number_of_a_branch_and_needs_the_stable_kernel() {
+        let sound = include_str!("../../tests/fixtures/config/sound.toml");
+        let read = |value| parse("t", &format!("{sound}\n[image]\nnvidia = {value}\n"));
+        assert_eq!(read("'595'").unwrap().image.nvidia.as_deref(), Some("595"));
+        for value in ["''", "'595.91'", "'59*'", "'--to'", "true", "'595'\nkernel = 'backports'"] {
+            assert!(read(value).is_err(), "{value}");
         }
     }
 

@@ -112,6 +112,7 @@ pub struct Image {
     #[serde(default)]
     pub packages: Vec<Text>,
     pub kernel: Option<Text>,
+    pub nvidia: Option<Text>,
 }
 
 #[derive(Debug, Deserialize)]

@@ -35,6 +35,7 @@ impl Registered {
     /// Why the newest images must not be rolled out, with a hint.
     pub fn behind(&self, wanted: &Recipe) -> Option<String> {
         let has = self.newest()?;
+        let wanted = &wanted.for_arch(self.arch);
         let (arch, difference) = (self.arch, has.difference(wanted)?);
         // The released parts are older than those that the nodes got with `--fresh`.
         let build = if has.needs_fresh() { has.command() } else { wanted.command() };
@@ -46,7 +47,11 @@ impl Registered {
 }
 
 fn combine(uki: &ArtifactRow, node: &ArtifactRow) -> Recipe {
-    Recipe { packages: node.recipe.packages.clone(), ..uki.recipe.clone() }
+    Recipe {
+        packages: node.recipe.packages.clone(),
+        nvidia: node.recipe.nvidia.clone(),
+        ..uki.recipe.clone()
+    }
 }
 
 /// For each architecture, a warning about its images or, if they match, about the nodes that do not run them yet.
@@ -64,7 +69,8 @@ pub fn warnings(view: &impl Read, config: &Config) -> Result<Vec<String>, StoreE
             let marker = row.marker.filter(|_| row.installed && !row.adopted);
             let has =
                 marker.and_then(|marker| registered.of(SystemId { image: marker.image, uki: marker.uki }));
-            names.extend(has.filter(|has| *has != config.image).map(|_| machine.name.as_str()));
+            names
+                .extend(has.filter(|has| *has != config.image.for_arch(arch)).map(|_| machine.name.as_str()));
         }
         if !names.is_empty() {
             let names = names.join(", ");

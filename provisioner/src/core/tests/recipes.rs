@@ -27,6 +27,7 @@ fn images_that_lack_something_are_installed_but_not_rolled_out() {
     for (table, lacks, command) in [
         ("kernel_args = ['a=b']", "no kernel argument `a=b`", "muster image build, then"),
         ("packages = ['htop']", "no package `htop`", "muster image build --fresh"),
+        ("nvidia = '595'", "no NVIDIA driver `595`", "muster image build --fresh"),
         ("kernel = 'backports'", "the stable kernel instead of backports", "muster image build --fresh"),
     ] {
         let mut servers = Servers::new();

@@ -21,11 +21,14 @@ impl Fresh {
     /// Takes no time. If this host cannot build, the error says how to build on another one.
     pub(super) fn check(named: Option<&Path>, arch: Arch, recipe: &Recipe) -> anyhow::Result<Self> {
         let agent = parts::agent(named, arch)?;
-        let arguments = [&[arch.to_string(), recipe.kernel.to_string()], recipe.packages.as_slice()].concat();
+        let mut arguments =
+            recipe.for_arch(arch).nvidia.map_or_else(Vec::new, |branch| vec!["--nvidia".into(), branch]);
+        arguments.extend([arch.to_string(), recipe.kernel.to_string()]);
+        arguments.extend_from_slice(&recipe.packages);
         let folders = parts::folders(named);
         let why = match folders.iter().map(|folder| folder.join(SCRIPT)).find(|script| script.is_file()) {
             None => format!("`{SCRIPT}` of the Debian package `muster` is not in {}", parts::list(&folders)),
-            Some(script) => match run(&script, &["--check".into(), arch.to_string()]) {
+            Some(script) => match run(&script, &[&["--check".into()], arguments.as_slice()].concat()) {
                 Ok(why) if why.is_empty() => return Ok(Self { script, arguments, agent }),
                 Ok(why) => why,
                 Err(error) => format!("{error:#}"),
@@ -89,6 +92,22 @@ mod tests {
         assert_eq!(check().unwrap().build().unwrap(), Parts { netboot, agent, node_image });
         std::fs::write(&script, "[ $1 = --check ]").unwrap();
         assert!(check().unwrap().build().is_err());
+    }
+
+    #[test]
+    fn an_arm64_host_says_first_that_it_cannot_compile_the_nvidia_driver() {
+        let folder = tempfile::tempdir().unwrap();
+        let script = folder.path().join(SCRIPT);
+        let real = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/fresh-images.sh");
+        std::fs::create_dir_all(script.parent().unwrap()).unwrap();
+        let on_arm64 =
+            format!("uname() {{ echo aarch64; }}; export -f uname; unset SUDO_UID; bash '{real}' \"$@\"");
+        std::fs::write(script, on_arm64).unwrap();
+        std::fs::write(folder.path().join("muster-agent-x86_64"), "").unwrap();
+        let recipe = Recipe { nvidia: Some("595".into()), ..Recipe::default() };
+        let refused = Fresh::check(Some(folder.path()), Arch::X86_64, &recipe).unwrap_err().to_string();
+        assert!(refused.contains("compiled on an x86-64 host"), "{refused}");
+        assert!(refused.contains("--to parts --nvidia 595 x86_64 stable`"), "{refused}");
     }
 
     #[test]

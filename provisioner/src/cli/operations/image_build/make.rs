@@ -90,7 +90,7 @@ fn all_parts(
     if !build.fresh {
         let find = |arch| {
             let parts = parts::find(named, arch)?;
-            check_recipe(common, &parts, arch, &config.image)?;
+            check_recipe(common, &parts, arch, &config.image.for_arch(arch))?;
             Ok((arch, parts))
         };
         return archs.into_iter().map(find).collect();
@@ -106,13 +106,13 @@ fn all_parts(
     archs.into_iter().zip(checked).map(build).collect()
 }
 
-/// Parts without the packages or the kernel of `[image]` are only a warning, so that disaster recovery needs no internet access.
+/// Parts without the packages, kernel or driver of `[image]` are only a warning, so that disaster recovery needs no internet access.
 /// But installs take the newest images, so such parts must not replace images that have them.
 fn check_recipe(common: &Common, parts: &Parts, arch: Arch, wanted: &Recipe) -> anyhow::Result<()> {
     let has = Recipe {
-        packages: NodeImageManifest::beside(&parts.node_image)?.added_packages(wanted),
+        kernel_args: wanted.kernel_args.clone(),
         kernel: base::read(&parts.netboot)?.kernel,
-        ..wanted.clone()
+        ..NodeImageManifest::beside(&parts.node_image)?.recipe(wanted)
     };
     let Some(difference) = has.difference(wanted) else { return Ok(()) };
     let what = format!("the parts for {arch} do not match [image] in cluster.toml: they have {difference}");
@@ -122,6 +122,7 @@ fn check_recipe(common: &Common, parts: &Parts, arch: Arch, wanted: &Recipe) -> 
         let is_lost = |name| current.packages.contains(name) && !has.packages.contains(name);
         wanted.packages.iter().any(is_lost)
             || (current.kernel == wanted.kernel && has.kernel != wanted.kernel)
+            || (wanted.nvidia.is_some() && current.nvidia.is_some() && has.nvidia.is_none())
     };
     anyhow::ensure!(
         !current.is_some_and(loses),
@@ -192,8 +193,7 @@ fn boot_image(
     let capabilities = capabilities_of_program(&program);
     let mounts_data_disks = capabilities.contains(Capability::DataDisks);
     let supports_discovery = capabilities.contains(Capability::Discovery);
-    let recipe =
-        Recipe { kernel_args: wanted.kernel_args.clone(), kernel: base.kernel, packages: Vec::new() };
+    let recipe = Recipe { kernel_args: wanted.kernel_args.clone(), kernel: base.kernel, ..Recipe::default() };
     Ok([
         ArtifactRow { recipe, mounts_data_disks, supports_discovery, ..of(ArtifactKind::Uki, uki) },
         of(ArtifactKind::Loader, loader),
@@ -234,6 +234,13 @@ impl NodeImageManifest {
         serde_json::from_slice(&text).with_context(|| format!("cannot read `{}`", path.display()))
     }
 
+    /// The part of a recipe that a node image determines.
+    fn recipe(&self, wanted: &Recipe) -> Recipe {
+        let driver_version = self.packages["nvidia-driver-cuda"].as_str();
+        let nvidia = driver_version.and_then(|version| version.split('.').next()).map(String::from);
+        Recipe { packages: self.added_packages(wanted), nvidia, ..Recipe::default() }
+    }
+
     /// Those that it was built with, and the wanted ones that it has anyway.
     fn added_packages(&self, wanted: &Recipe) -> Vec<String> {
         let anyway =
@@ -250,7 +257,7 @@ fn node_image(
     folder: &Path,
 ) -> anyhow::Result<ArtifactRow> {
     let manifest = NodeImageManifest::beside(image)?;
-    let recipe = Recipe { packages: manifest.added_packages(wanted), ..Recipe::default() };
+    let recipe = manifest.recipe(wanted);
     let hint = "or manifest.json beside the image";
     let arch = build.arch.or(manifest.arch);
     let arch =
