@@ -7,9 +7,11 @@ mod make;
 pub(crate) mod parts;
 
 use super::artifacts::register_all;
+use crate::api::recipe::Recipe;
 use crate::cli::options::Common;
 use crate::cli::terminal::exit::Failure;
 use crate::config;
+use crate::config::checked::Config;
 use crate::store::state_dir::StateDir;
 use clap::Args;
 use muster_protocol::ids::Arch;
@@ -24,7 +26,7 @@ pub(crate) struct BuildArgs {
     #[arg(long, value_name = "DIR", conflicts_with_all = ["netboot", "node_image", "kata", "k3s"])]
     parts: Option<PathBuf>,
     /// First build new parts from current Debian packages, with the scripts of the package `muster`; as root.
-    /// `packages` and `kernel` of `[image]` need this
+    /// `packages`, `kernel` and `nvidia` of `[image]` need this
     #[arg(long, conflicts_with_all = ["netboot", "node_image", "kata", "k3s"])]
     fresh: bool,
     /// Compose the boot image from the base parts in this directory (images/netboot/build.sh)
@@ -73,7 +75,20 @@ impl BuildArgs {
 }
 
 pub(crate) fn build_images(common: &Common, build: &BuildArgs) -> Result<(), Failure> {
-    let config = config::load(&config::find(common.config.as_deref())?)?;
+    build_and_register(common, build, &config::load(&config::find(common.config.as_deref())?)?)
+}
+
+/// Fails with the reason if this host cannot run [`build_fresh_images`].
+pub(crate) fn check_fresh_build(arch: Arch, recipe: &Recipe) -> anyhow::Result<()> {
+    fresh::Fresh::check(None, arch, recipe).map(drop)
+}
+
+/// `muster image build --fresh`, for a configuration that need not be saved yet.
+pub(crate) fn build_fresh_images(common: &Common, arch: Arch, config: &Config) -> Result<(), Failure> {
+    build_and_register(common, &BuildArgs { fresh: true, ..BuildArgs::for_arch(arch) }, config)
+}
+
+fn build_and_register(common: &Common, build: &BuildArgs, config: &Config) -> Result<(), Failure> {
     let state = StateDir::new(&common.state);
-    register_all(common, &state, &make::make(common, build, &config, &state)?)
+    register_all(common, &state, &make::make(common, build, config, &state)?)
 }

@@ -27,8 +27,8 @@ pub(crate) const DISCOVERY_WINDOW: OpenWindow = OpenWindow { minutes: 30 };
 /// One answer about the table needs less time than this.
 const EXTEND_BELOW_MS: u64 = 15 * 60_000;
 /// The settings that a table can change besides adding machines.
-const TABLE_SETTINGS: [&str; 4] =
-    ["cluster.topology", "k3s.registration", "k3s.move_vip", "k3s.fast_failover"];
+const TABLE_SETTINGS: [&str; 5] =
+    ["cluster.topology", "k3s.registration", "k3s.move_vip", "k3s.fast_failover", "image.nvidia"];
 
 /// A table that the provisioner has checked, and of which the operator has confirmed each disk with data.
 pub(crate) struct AcceptedTable {

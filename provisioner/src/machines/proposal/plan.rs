@@ -7,6 +7,7 @@ use crate::config::checked::{Install, Os, Topology};
 use crate::config::default_os;
 use crate::config::edit::{self, EditError, NewMachine, Place};
 use crate::machines::disks::NoDisk;
+use muster_protocol::class::Class;
 use muster_protocol::ids::{Cidr, NodeName, Role};
 use muster_protocol::inventory::Bus;
 use muster_protocol::keys::Fingerprint;
@@ -24,6 +25,8 @@ pub struct TablePlan {
     pub virtual_ip: Option<Cidr>,
     /// `None` if it does not change.
     pub fast_failover: Option<bool>,
+    /// The branch of NVIDIA's driver, if a row is installed with it.
+    pub nvidia: Option<String>,
     pub dhcp_range: Option<(Ipv4Addr, Ipv4Addr)>,
     /// The table can be accepted only if there is none.
     pub obstacles: Vec<Obstacle>,
@@ -86,6 +89,11 @@ impl MachineTable {
         let topology = if servers == 1 { Topology::Single } else { Topology::Ha };
         let mut plan = TablePlan {
             fast_failover: self.propose_fast_failover(&rows),
+            nvidia: self
+                .nvidia
+                .branch()
+                .filter(|_| rows.iter().any(PlannedRow::installs_rtx_host))
+                .map(String::from),
             rows,
             servers,
             topology: (new_servers > 0 && topology != self.config.topology).then_some(topology),
@@ -134,8 +142,11 @@ impl MachineTable {
     /// `None` if the machine can be a server or a worker, and the operator has not chosen.
     fn fixed_purpose(&self, row: &Row) -> Option<Purpose> {
         let Hardware { source, class, .. } = &row.hardware;
+        let has_driver = *class == Class::RtxHost && self.nvidia.branch().is_some();
         if row.purpose.is_some() {
             row.purpose.clone()
+        } else if has_driver && !row.hardware.may_have_os() && self.system_disk(row).is_ok() {
+            Some(Purpose::Worker)
         } else if matches!(source, Source::Ssh(_)) || default_os(*class, None) == Os::Keep {
             Some(Purpose::Adopt)
         } else {
@@ -196,6 +207,9 @@ impl TablePlan {
         if let Some(is_fast) = self.fast_failover {
             text = edit::set(&text, Place::Table("k3s"), "fast_failover", is_fast.into())?;
         }
+        if let Some(branch) = &self.nvidia {
+            text = edit::set(&text, Place::Table("image"), "nvidia", branch.into())?;
+        }
         let mut entries = self.rows.iter().filter_map(PlannedRow::entry);
         entries.try_fold(text, |text, entry| edit::add_machine(&text, &entry))
     }
@@ -205,6 +219,10 @@ impl PlannedRow {
     /// `None` unless the machine is installed as a new node.
     pub fn disk_to_install(&self) -> Option<&SystemDisk> {
         self.disk.as_ref().ok().filter(|_| matches!(self.purpose, Purpose::Server | Purpose::Worker))
+    }
+
+    pub fn installs_rtx_host(&self) -> bool {
+        self.hardware.class == Class::RtxHost && self.disk_to_install().is_some()
     }
 
     /// `None` if the machine gets no entry of its own.

@@ -21,7 +21,27 @@ pub struct MachineTable {
     pub dead_nodes: Vec<NodeName>,
     pub virtual_ip: VirtualIp,
     pub failover: Failover,
+    pub nvidia: NvidiaDriver,
     pub rows: Vec<Row>,
+}
+
+/// Whether an RTX host that is installed would get NVIDIA's driver.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NvidiaDriver {
+    Unavailable,
+    /// This host can build an image with this branch.
+    Buildable(String),
+    /// The registered image has this branch.
+    InImage(String),
+}
+
+impl NvidiaDriver {
+    pub fn branch(&self) -> Option<&str> {
+        match self {
+            Self::Unavailable => None,
+            Self::Buildable(branch) | Self::InImage(branch) => Some(branch),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,6 +98,15 @@ pub struct Hardware {
     pub supports_kvm: Option<bool>,
 }
 
+impl Hardware {
+    /// Whether a disk may hold an OS. One that was not inspected counts, but a USB stick does not.
+    pub fn may_have_os(&self) -> bool {
+        let is_empty = |disk: &Disk| disk.contents.as_ref().is_some_and(|contents| contents.empty);
+        matches!(self.source, Source::Ssh(_))
+            || self.disks.iter().any(|disk| disk.is_fixed() && !is_empty(disk))
+    }
+}
+
 /// How a machine was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
@@ -128,6 +157,7 @@ impl MachineTable {
             } else {
                 VirtualIp::AsInFile
             },
+            nvidia: config.image.nvidia.clone().map_or(NvidiaDriver::Unavailable, NvidiaDriver::InImage),
             config,
             own_addresses,
             free_addresses: Vec::new(),

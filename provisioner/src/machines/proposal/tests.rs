@@ -1,8 +1,8 @@
 use super::kata::NoKata;
 use super::plan::Obstacle;
-use super::table::{Hardware, MachineTable, Purpose, Source};
+use super::table::{Hardware, MachineTable, NvidiaDriver, Purpose, Source};
 use super::*;
-use crate::config::checked::{DiskRule, GPU_TAINT, Topology};
+use crate::config::checked::{DiskRule, GPU_TAINT, Os, Topology};
 use crate::config::parse;
 use muster_protocol::class::Class;
 use muster_protocol::ids::{Digest, Mac};
@@ -79,6 +79,24 @@ fn the_defaults_give_three_servers_a_virtual_ip_the_gpu_taint_and_kata() {
         assert_eq!(machine.sandbox, machine.class != RtxHost, "{}", machine.name);
         assert_eq!(machine.taints == [GPU_TAINT], machine.class == RtxHost, "{}", machine.name);
     }
+}
+
+#[test]
+fn only_an_rtx_host_without_an_os_is_installed_with_the_driver() {
+    let mut table = table_of(config_with("single", 1, ""), &[Class::RtxHost, Class::DgxSpark]);
+    let accept = |table: &MachineTable| {
+        let config = accept_table(table);
+        assert_eq!(config.machines[1].taints, [GPU_TAINT]);
+        assert_eq!(config.machines[2].os, Os::Keep, "a DGX Spark is always adopted");
+        (config.machines[1].os, config.image.nvidia)
+    };
+    assert_eq!(accept(&table), (Os::Keep, None), "this host cannot build the driver");
+    table.nvidia = NvidiaDriver::Buildable("595".into());
+    assert_eq!(accept(&table), (Os::Muster, Some("595".into())));
+    table.rows[0].hardware.disks.push(disk_named("sda", Bus::Nvme, false));
+    assert_eq!(accept(&table), (Os::Keep, None), "its other disk may have an OS");
+    table.change("1 worker").unwrap();
+    assert_eq!(accept(&table), (Os::Muster, Some("595".into())));
 }
 
 #[test]

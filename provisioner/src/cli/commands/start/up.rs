@@ -15,6 +15,8 @@ mod boot_problems;
 mod discover;
 /// Admits, installs and adopts the declared machines, and waits until they are ready.
 mod follow;
+/// Builds NVIDIA's driver into the image, for an RTX host that is installed.
+mod nvidia;
 /// Generates the keys, downloads, builds the images, and checks the host.
 mod prepare;
 /// Offers to reinstall or remove existing nodes.
@@ -94,6 +96,7 @@ pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     up.yield_to_own_dhcp_server()?;
     up.generate_keys()?;
     up.add_missing_artifacts()?;
+    up.add_declared_nvidia_driver()?;
     up.check_host()?;
     let mut client = up.start_provisioner()?;
     up.confirm_final_choices(&mut client)?;

@@ -162,7 +162,7 @@ fn check_addresses(table: &MachineTable, plan: &TablePlan) -> Result<(), Failure
 }
 
 /// Returns whether a machine has stopped waiting since it was listed.
-fn remove_absent_rows(client: &mut Client, table: &mut MachineTable) -> Result<bool, Failure> {
+pub(crate) fn remove_absent_rows(client: &mut Client, table: &mut MachineTable) -> Result<bool, Failure> {
     let waiting = client.get(routes::DISCOVERED)?;
     let before = table.rows.len();
     table.rows.retain(|row| match row.hardware.source {

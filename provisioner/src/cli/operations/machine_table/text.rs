@@ -5,7 +5,7 @@ use crate::config::checked::{Os, Topology};
 use crate::config::default_os;
 use crate::machines::proposal::kata::NoKata;
 use crate::machines::proposal::plan::{PlannedRow, TablePlan};
-use crate::machines::proposal::table::{MachineTable, Purpose, Source};
+use crate::machines::proposal::table::{MachineTable, NvidiaDriver, Purpose, Source};
 use muster_protocol::manifest::Registration;
 
 pub(crate) fn format_table(table: &MachineTable, plan: &TablePlan) -> String {
@@ -13,7 +13,7 @@ pub(crate) fn format_table(table: &MachineTable, plan: &TablePlan) -> String {
     let cells = numbered().map(|(number, row)| format_cells(number, row));
     let text = print::table(&["#", "NAME", "ROLE", "ADDRESS", "DISK", "KATA", "MACHINE"], cells);
     let mut notes = describe_cluster(table, plan);
-    notes.extend(numbered().flat_map(|(number, row)| describe_row(number, row)));
+    notes.extend(numbered().flat_map(|(number, row)| describe_row(number, row, plan)));
     let spare = numbered().find(|(_, row)| row.disk_to_install().is_some());
     if let Some((number, _)) = spare.filter(|_| plan.replacement().is_none()) {
         notes.extend(table.dead_nodes.iter().map(|node| {
@@ -79,19 +79,28 @@ fn describe_cluster(table: &MachineTable, plan: &TablePlan) -> Vec<String> {
     if plan.adds_servers() && plan.servers > 1 && lacks_virtual_ip {
         notes.push("Without a virtual IP, kubectl depends on one server. See docs/operate.md.".into());
     }
+    if plan.nvidia.is_some() && matches!(table.nvidia, NvidiaDriver::Buildable(_)) {
+        notes.push("This host first compiles NVIDIA's driver into the image of all x86-64 nodes.".into());
+    }
     if plan.rows.iter().any(|row| row.purpose == Purpose::Adopt) {
         notes.push("adopt: it keeps its OS, and gets Muster's agent and k3s as a worker.".into());
     }
     notes
 }
 
-fn describe_row(number: usize, row: &PlannedRow) -> Vec<String> {
+fn describe_row(number: usize, row: &PlannedRow, plan: &TablePlan) -> Vec<String> {
     let name = &row.name;
     let mut notes = Vec::new();
     if let (Purpose::Skip, Source::Netboot(_), Err(why)) = (&row.purpose, &row.hardware.source, &row.disk) {
         notes.push(format!("Machine {number} cannot be installed: {why}"));
     }
-    if row.disk_to_install().is_some() && default_os(row.hardware.class, None) == Os::Keep {
+    if let Some(branch) = plan.nvidia.as_ref().filter(|_| row.installs_rtx_host()) {
+        notes.extend([
+            format!("{name} gets Muster's OS with NVIDIA's driver {branch}, under NVIDIA's licence."),
+            "This is experimental: it has never run with a GPU or NVIDIA's own packages.".into(),
+            format!("To install an OS and the driver yourself, type: {number} adopt"),
+        ]);
+    } else if row.disk_to_install().is_some() && default_os(row.hardware.class, None) == Os::Keep {
         notes.push(format!(
             "warning: Muster's OS has no NVIDIA driver for the GPU of {name}. To keep its own OS, type: {number} adopt"
         ));

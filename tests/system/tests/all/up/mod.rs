@@ -10,6 +10,8 @@ mod killed;
 mod later_runs;
 /// The operator brings a CNI plugin.
 mod own_cni;
+/// An RTX host with an empty disk is installed.
+mod rtx_host;
 /// The install without a terminal.
 mod scripted;
 /// The disks have no serial numbers.

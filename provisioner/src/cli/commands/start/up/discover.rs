@@ -7,7 +7,7 @@ use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::operations::add_machine::DISCOVERY_RISK;
 use crate::cli::operations::declare;
-use crate::cli::operations::machine_table::review::review_table;
+use crate::cli::operations::machine_table::review::{remove_absent_rows, review_table};
 use crate::cli::operations::machine_table::{DISCOVERY_WINDOW, add_own_machines, extend_window};
 use crate::cli::operations::reinstall::replaceable_nodes;
 use crate::cli::terminal::ask::{discard_input, has_terminal, question};
@@ -121,7 +121,14 @@ impl Up<'_> {
             }
             heading("Choosing names, roles, addresses and disks");
             table.dead_nodes = replaceable_nodes(&client.get(routes::STATUS)?);
+            self.offer_nvidia_driver(&mut table)?;
             while let Some(mut accepted) = review_table(&self.file, client, &mut table)? {
+                if accepted.plan.nvidia.is_some()
+                    && (!self.provide_nvidia_driver(client, &mut table)
+                        || remove_absent_rows(client, &mut table)?)
+                {
+                    continue;
+                }
                 let mut replacement = None;
                 if let Some((node, key)) = accepted.plan.replacement() {
                     replacement = self.offer_reinstall(client, node, Some(key))?;
