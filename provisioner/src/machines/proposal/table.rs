@@ -186,7 +186,7 @@ impl MachineTable {
             || self.rows.iter().filter_map(|row| row.address).any(|chosen| chosen.address == address)
     }
 
-    /// The chosen disk. Without a choice, an empty one goes first, then NVMe, then the smallest.
+    /// The chosen disk. Without a choice, an empty one goes first, then a former system disk, then NVMe, then the smallest.
     pub fn system_disk(&self, row: &Row) -> Result<SystemDisk, NoDisk> {
         let all = &row.hardware.disks;
         if let Some(chosen) = all.iter().find(|disk| Some(&disk.name) == row.disk.as_ref()) {
@@ -197,7 +197,16 @@ impl MachineTable {
             Err(why) => why,
         };
         let usable = all.iter().filter_map(|disk| self.select_disk(disk, all).ok());
-        usable.min_by_key(|it| (!it.is_empty(), it.disk.bus != Bus::Nvme, it.disk.id.size_bytes)).ok_or(why)
+        usable
+            .min_by_key(|it| {
+                (
+                    !it.is_empty(),
+                    it.disk.marker_order.is_none(),
+                    it.disk.bus != Bus::Nvme,
+                    it.disk.id.size_bytes,
+                )
+            })
+            .ok_or(why)
     }
 
     /// Finds the rule that selects `disk`, if it may be installed on.

@@ -245,3 +245,14 @@ fn short_timers_are_proposed_only_for_a_new_cluster_whose_servers_all_have_nvme(
         assert!(table.change("failover fast").is_err() && !is_fast(&table));
     }
 }
+
+#[test]
+fn of_two_disks_with_data_the_former_system_disk_is_proposed() {
+    let mut table = table_of(config_with("single", 1, ""), &[Class::MiniPc]);
+    let former = Disk {
+        marker_order: Some(muster_protocol::ids::Number::default()),
+        ..disk_named("sda", Bus::Sata, false)
+    };
+    table.rows[0].hardware.disks = vec![disk_named("nvme0n1", Bus::Nvme, false), former];
+    assert_eq!(table.system_disk(&table.rows[0]).unwrap().disk.name, "sda");
+}
