@@ -33,7 +33,7 @@ scripts/compile.sh tests
 cargo test --locked --package system-tests --test all -- --include-ignored --nocapture --test-threads 1 \
     a_replacement_goes_on_after_any_fault a_reinstall_is_accepted_at_the_first_try switching_the_timers \
     os_update:: cluster::one_by_one cluster::vip cluster::power disaster_recovery:: kubernetes:: following_the_hints \
-    up::defaults up::later_runs up::own_cni up::scripted network_files::
+    up::defaults up::later_runs up::own_cni up::scripted up::rtx_host gpu_update:: network_files::
 say "ten demos in a row"
 for run in {1..10}; do logged "$repo/target/demo-$run.log" scripts/demo.sh; done
 say "all fault tests of the lab, and a cluster with a pulled cable that must fail"
@@ -43,6 +43,8 @@ say "OS updates with power cuts and with images that do not boot"
 scripts/faults.sh --only new-system --folder target/new-system
 say "a server gets a kernel argument, a package and the backports kernel, and rolls back a fatal argument"
 scripts/faults.sh --only custom-image --folder target/custom-image
+say "an image with NVIDIA's driver, from a stand-in for its repository, on a machine without a GPU"
+scripts/faults.sh --only nvidia --folder target/nvidia
 say "a sysctl kills one machine, which returns without it"
 scripts/faults.sh --only fatal-sysctl --folder target/fatal-sysctl
 say "a machine gets jumbo frames, a VLAN and a USB data disk, and undoes files that cut it off"

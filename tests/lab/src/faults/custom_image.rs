@@ -75,12 +75,17 @@ fn declare(site: &Site, kernel_args: &[&str]) -> Result<()> {
 
 /// Returns when the machine restarts for its trial, which ends QEMU.
 fn roll_out(site: &Site, bin: &Path) -> Result<()> {
-    let arch = site.vm().spec().arch;
-    // The provisioner's LAN has no Debian mirror, so scripts/faults.sh has built the parts as another host would.
-    let (folder, agent) = (bin.join("custom-image"), format!("muster-agent-{arch}"));
-    std::fs::copy(bin.join(&agent), folder.join(&agent)).context("scripts/faults.sh builds the parts")?;
-    let folder = std::path::absolute(folder)?.display().to_string();
-    site.provisioner.check(&parts::build(arch, &["--parts".into(), folder]), LONG)?;
+    register_parts(site, bin, "custom-image")?;
     site.provisioner.check(&["apply", "--system", "--yes", "--allow-older"], LONG)?;
     site.vm().wait_off(LONG).context("it did not reboot")
+}
+
+/// The provisioner's LAN has no Debian mirror, so scripts/faults.sh has built the parts of this test as another host would.
+pub(super) fn register_parts(site: &Site, bin: &Path, test: &str) -> Result<()> {
+    let arch = site.vm().spec().arch;
+    let folder = bin.join(test);
+    let agent = format!("muster-agent-{arch}");
+    std::fs::copy(bin.join(&agent), folder.join(&agent)).context("scripts/faults.sh builds the parts")?;
+    let folder = std::path::absolute(folder)?.display().to_string();
+    site.provisioner.check(&parts::build(arch, &["--parts".into(), folder]), LONG).map(drop)
 }

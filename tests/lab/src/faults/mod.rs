@@ -20,6 +20,7 @@ mod hung_system;
 mod joins;
 mod new_system;
 mod node_network;
+mod nvidia;
 mod odd_hardware;
 mod ordinary_pc;
 mod own_system;
@@ -75,6 +76,7 @@ words!(
         OwnSystem = "own-system",
         NewSystem = "new-system",
         CustomImage = "custom-image",
+        Nvidia = "nvidia",
         FatalSysctl = "fatal-sysctl",
         NodeNetwork = "node-network",
         UsbStick = "usb-stick",
@@ -115,7 +117,7 @@ impl FaultTest {
             Self::NodeNetwork => node_network::add_hardware(&mut spec),
             Self::UsbStick => spec.direct = Some(Direct::Stick(usb_stick::file(site))),
             // They boot several times, which is fastest with virtio.
-            Self::NewSystem | Self::CustomImage | Self::FirstRelease | Self::FatalSysctl => {}
+            Self::NewSystem | Self::CustomImage | Self::FirstRelease | Self::FatalSysctl | Self::Nvidia => {}
             Self::OrdinaryPc => spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]),
             Self::RealPod => {
                 spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]);
@@ -147,6 +149,7 @@ impl FaultTest {
             Self::OwnSystem => own_system::run_test(site, &asked.inputs.bin, seed),
             Self::NewSystem => new_system::run_test(site, &asked.inputs.bin, is_soak, seed),
             Self::CustomImage => custom_image::run_test(site, &asked.inputs.bin),
+            Self::Nvidia => nvidia::run_test(site, &asked.inputs.bin),
             Self::FirstRelease => first_release::run_test(site, &asked.inputs.bin, seed),
         }
     }
