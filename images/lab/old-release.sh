@@ -3,13 +3,17 @@
 #
 #   old-release.sh e636d78      muster-ARCH  node/  cluster.toml, and for QEMU: muster-agent-x86_64  netboot/
 #   old-release.sh 1d96fe6c     muster-ARCH  node/  cluster.toml, and for containers: muster-agent  boot-machine
+#   old-release.sh d9ec3ee4     the same as for 1d96fe6c
 #
 # As root. The images are for x86-64, and have today's Debian packages.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../../scripts/lib.sh"
 
 commit=${1:-}
-case $commit in e636d78 | 1d96fe6c) ;; *) die "\`$commit\` is not a release" "old-release.sh e636d78, or 1d96fe6c" ;; esac
+case $commit in
+e636d78 | 1d96fe6c | d9ec3ee4) ;;
+*) die "\`$commit\` is not a release" "old-release.sh e636d78, 1d96fe6c or d9ec3ee4" ;;
+esac
 out=$cache/release-$commit
 lock "release-$commit"
 if [ -d "$out" ]; then finished "$out"; exit 0; fi

@@ -17,7 +17,7 @@ mod image_pulls;
 mod kata;
 /// An application with data lives through an upgrade, OS updates and the replacement of a server.
 mod lifecycle;
-/// A cluster of the previous release is upgraded.
+/// Clusters of earlier releases are upgraded.
 mod old_release;
 /// New k3s options reach one node at a time.
 mod options;
