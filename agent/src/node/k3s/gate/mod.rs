@@ -241,6 +241,9 @@ fn worker(root: &Root, local: &LocalState, address: Option<Ipv4Addr>) -> Result<
     common(root, local, address, &yaml)
 }
 
+/// k3s copies the kubelet's `config` here at each start, and keeps the copy when the option is removed.
+const KUBELET_CONFIG_COPY: &str = "/var/lib/rancher/k3s/agent/etc/kubelet.conf.d/10-cli-config.conf";
+
 fn common(root: &Root, local: &LocalState, address: Option<Ipv4Addr>, yaml: &str) -> Result<(), GateError> {
     // On `lo`, nobody else would reach the pods.
     let port = address.and_then(port_with).filter(|port| port.name != "lo");
@@ -254,6 +257,7 @@ fn common(root: &Root, local: &LocalState, address: Option<Ipv4Addr>, yaml: &str
     for key in config::left_out(local.manifest.get()) {
         tracing::warn!(key, "ignoring a [k3s] extra setting that would prevent k3s from starting");
     }
+    root.remove(KUBELET_CONFIG_COPY)?;
     timers::write_kubelet_drop_in(root, local.manifest.get())?;
     environment::write_environment(root, local)?;
     Registries::new(root, local).write()?;

@@ -132,6 +132,17 @@ async fn k3s_gets_the_owner_s_files_with_the_options_that_name_them() {
 }
 
 #[tokio::test]
+async fn the_kubelet_does_not_read_the_copy_of_a_withdrawn_config() {
+    let root = node(&Cluster::new(), 4);
+    receive(&root, Secret::AgentToken, &"a".repeat(64));
+    let files = ["10-cli-config.conf", "50-own.conf"]
+        .map(|name| format!("/var/lib/rancher/k3s/agent/etc/kubelet.conf.d/{name}"));
+    files.iter().for_each(|file| root.write(file, b"maxPods: -1", 0o600).unwrap());
+    pass(&root).await.unwrap();
+    assert_eq!(files.map(|file| root.exists(&file)), [false, true]);
+}
+
+#[tokio::test]
 async fn a_disk_in_another_machine_starts_k3s_only_after_it_was_accepted_there() {
     let cluster = Cluster::new();
     let root = node(&cluster, 4);
