@@ -69,7 +69,7 @@ fn set(
     file.write_all(format!("{value}\n").as_bytes())?;
     // A write can succeed in part, for example if the kernel finds fewer huge pages.
     let granted = fs::read_to_string(&path)?;
-    ensure!(is_same_value(&granted, value), "the kernel has set it to {}", granted.trim());
+    ensure!(is_granted(&granted, value), "the kernel has set it to {}", granted.trim());
     Ok(())
 }
 
@@ -82,6 +82,25 @@ fn is_same_value(current: &str, wanted: &str) -> bool {
     current.split_whitespace().map(normalise).eq(wanted.split_whitespace().map(normalise))
 }
 
+/// Whether a write has taken effect. The kernel keeps the words that were left out, and it sorts and merges a list with
+/// commas, which it takes whole or refuses.
+fn is_granted(current: &str, written: &str) -> bool {
+    let words = Vec::from_iter(current.split_whitespace().take(written.split_whitespace().count()));
+    written.contains(',') || is_same_value(&words.join(" "), written)
+}
+
 fn save(root: &Root, original: &Sysctls) -> anyhow::Result<()> {
     root.publish(ORIGINAL, &serde_json::to_vec(original)?).with_context(|| format!("cannot write {ORIGINAL}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_granted;
+
+    #[test]
+    fn the_kernel_may_print_a_value_in_its_own_form() {
+        assert!(is_granted("2379-2380\n", "2380,2379"));
+        assert!(is_granted("3\t4\t1\t7\n", "3"));
+        assert!(!is_granted("10\n", "1024"));
+    }
 }
