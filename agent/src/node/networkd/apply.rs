@@ -51,10 +51,11 @@ impl AppliedNetwork {
                 self.original_mtus.push((nic.index, nic.mtu));
             }
         }
-        self.is_incomplete = true;
+        // An interrupted change may have undone the old files already.
+        let is_repeated = std::mem::replace(&mut self.is_incomplete, true);
         self.changed_at_unix_ms = unix_ms();
         self.save(root)?;
-        let must_reconfigure = self.undo_files(root, files, &interfaces).await;
+        let must_reconfigure = self.undo_files(root, files, &interfaces).await || is_repeated;
         for name in self.files.keys().filter(|name| !files.contains_key(*name)) {
             root.remove(&format!("{DIRECTORY}/{name}"))?;
         }
@@ -93,7 +94,12 @@ impl AppliedNetwork {
                 None if plan.deleted_interfaces.contains(name) => {
                     run_tool(root, "ip", &["link", "delete", "dev", name]).await
                 }
-                Some(_) | None => continue,
+                // The default MTU of a VLAN, bond or bridge is not known here.
+                None => {
+                    self.needs_reboot |= sets_mtu(&self.files, interface) && !sets_mtu(new, interface);
+                    continue;
+                }
+                Some(_) => continue,
             };
             has_changed = true;
             self.needs_reboot |= result.inspect_err(|error| tracing::warn!("{error:#}")).is_err();
@@ -108,6 +114,14 @@ impl AppliedNetwork {
     fn save(&self, root: &Root) -> anyhow::Result<()> {
         Ok(root.write(RECORD, &serde_json::to_vec(self)?, 0o600)?)
     }
+}
+
+fn sets_mtu(files: &NetworkFiles, interface: &Interface) -> bool {
+    interface
+        .network_file
+        .as_ref()
+        .and_then(|name| files.get(name))
+        .is_some_and(|text| text.contains("MTUBytes"))
 }
 
 /// udev applies `.link` files only when a device is added.
@@ -129,4 +143,35 @@ pub(super) async fn run_tool(root: &Root, name: &str, arguments: &[&str]) -> any
     let complaint = String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; ");
     ensure!(output.status.success(), "`{name} {}` failed: {complaint}", arguments.join(" "));
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{scratch, write_program};
+
+    fn vlan_file(more: &str) -> NetworkFiles {
+        [("20-vlan.network".into(), format!("[Match]\nName=vlan7\n{more}"))].into()
+    }
+
+    #[tokio::test]
+    async fn a_repeated_change_reconfigures_all_links_and_a_withdrawn_mtu_asks_for_a_reboot() {
+        let root = scratch();
+        for (path, text) in [
+            ("/sys/class/net/vlan7/ifindex", "7"),
+            ("/sys/class/net/vlan7/mtu", "1400"),
+            ("/run/systemd/netif/links/7", "NETWORK_FILE=/run/20-vlan.network"),
+        ] {
+            root.write(path, text.as_bytes(), 0o644).unwrap();
+        }
+        let mut network = AppliedNetwork::default();
+        let with_mtu = vlan_file("[Link]\nMTUBytes=1400\n");
+        network.replace_files(&root, &with_mtu).await.unwrap_err();
+        write_program(&root, "/usr/bin/networkctl", b"#!/bin/sh\necho \"$@\" >>\"$0.log\"\n");
+        network.replace_files(&root, &with_mtu).await.unwrap();
+        assert_eq!(root.read("/usr/bin/networkctl.log").unwrap().unwrap(), b"reload\nreconfigure vlan7\n");
+        assert!(!network.needs_reboot);
+        network.replace_files(&root, &vlan_file("")).await.unwrap();
+        assert!(network.needs_reboot);
+    }
 }
