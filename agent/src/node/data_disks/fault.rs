@@ -40,7 +40,7 @@ pub(super) enum Fault {
     )]
     NotBlank { found: String, device: String },
     #[error(
-        "the disk had a file system and now reads as blank, so it may be failing\nhint: replace it; to start over without its data, run on the node: mkfs.ext4 {0}"
+        "the disk had a file system and now reads as blank, so it may be failing\nhint: replace it; if it is a new disk in the same enclosure, or to start over without its data, run on the node: mkfs.ext4 {0}"
     )]
     LostContents(String),
     #[error("cannot {0}: {1}\nhint: check journalctl -k on the node; the agent keeps retrying")]
