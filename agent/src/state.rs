@@ -5,6 +5,7 @@
 
 use crate::durable::{sync_parent, write_whole};
 use crate::settings_trial::SettingsTrials;
+use muster_protocol::beacon::DEFAULT_HTTP_PORT;
 use muster_protocol::class::Class;
 use muster_protocol::hello::HighestSeen;
 use muster_protocol::ids::{Cidr, Digest, InstanceId, Mac, Number};
@@ -19,11 +20,10 @@ use muster_protocol::staged::StagedSettings;
 use muster_protocol::status::Stage;
 use muster_protocol::wire::{self, Growing, Undecodable, Wire};
 use serde::{Deserialize, Serialize};
-use std::fs;
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 use zeroize::Zeroizing;
 
 /// The node's own directory on the data partition.
@@ -294,7 +294,7 @@ pub struct BootRecord {
     /// The provisioner's TLS API, if it answered.
     pub provisioner: Option<SocketAddr>,
     /// The provisioner's port for artifacts.
-    #[serde(default = "port_80")]
+    #[serde(default = "default_http_port")]
     pub http_port: u16,
     pub detected: Class,
     /// The order by which the disk was installed.
@@ -312,8 +312,8 @@ pub struct BootRecord {
     pub adopted: bool,
 }
 
-fn port_80() -> u16 {
-    80
+fn default_http_port() -> u16 {
+    DEFAULT_HTTP_PORT
 }
 
 /// The slot that PID 1 switched into.

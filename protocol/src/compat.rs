@@ -5,7 +5,6 @@
 
 use crate::agent_error::AgentError;
 use crate::capability::{Capabilities, Capability};
-use crate::hello::Hello;
 use crate::status::{Evidence, Status};
 
 /// The sentences by which the program file of 0.2.0 shows its capabilities. Newer agents carry them too, for the
@@ -26,11 +25,6 @@ pub fn capabilities_of_status(status: &Status) -> Capabilities {
         inferred.extend(status.systems.is_some().then_some(Capability::OsUpdate));
         inferred
     })
-}
-
-/// The capabilities of the agent that sent this hello. A hello without a list proves none.
-pub fn capabilities_of_hello(hello: &Hello) -> Capabilities {
-    hello.capabilities.clone().unwrap_or_default()
 }
 
 /// The capabilities of the agent in this program file.

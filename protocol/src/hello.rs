@@ -38,7 +38,7 @@ pub struct Hello {
 impl Hello {
     /// Whether the agent that sent this is known to have a capability.
     pub fn supports(&self, capability: Capability) -> bool {
-        crate::compat::capabilities_of_hello(self).contains(capability)
+        self.capabilities.as_ref().is_some_and(|all| all.contains(capability))
     }
 }
 

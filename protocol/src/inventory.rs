@@ -78,6 +78,11 @@ pub struct Disk {
 }
 
 impl Disk {
+    /// `false` also if its contents are not known.
+    pub fn is_empty(&self) -> bool {
+        self.contents.as_ref().is_some_and(|contents| contents.empty)
+    }
+
     /// Whether it belongs to the machine. Only such a disk is installed on, and only from such a disk a machine boots.
     pub fn is_fixed(&self) -> bool {
         let is_plugged = match self.bus {

@@ -13,6 +13,7 @@ use crate::node::run::accept::{self, first_manifest};
 use crate::state::{BootRecord, Root, STATUS};
 use crate::talk::Provisioner;
 use anyhow::{Context, bail};
+use muster_protocol::beacon::DEFAULT_HTTP_PORT;
 use muster_protocol::condition::{ConditionCode, Conditions};
 use muster_protocol::hello::Answer;
 use muster_protocol::ids::InstanceId;
@@ -88,7 +89,7 @@ pub(crate) async fn join(
 
 /// An address that an operator gave. Artifacts are on port 80, until the provisioner names another.
 fn without_beacon(api: SocketAddr) -> Found {
-    let http = SocketAddr::new(api.ip(), 80);
+    let http = SocketAddr::new(api.ip(), DEFAULT_HTTP_PORT);
     Found { api, http, instance: InstanceId([0; 8]), sequence: 0, delegation: 0 }
 }
 
@@ -146,7 +147,7 @@ impl Joiner<'_> {
             tracing::info!("{why}");
             self.told = Some(why.into());
         }
-        let record = boot_record::record(None, &self.inventory, None, 80);
+        let record = boot_record::record(None, &self.inventory, None, DEFAULT_HTTP_PORT);
         if let Ok(json) = serde_json::to_vec(&self.status(&record, why)) {
             // An error does no harm: the next attempt writes it again.
             let _lost = self.root.publish(STATUS, &json);

@@ -25,6 +25,7 @@ use crate::node::run::service;
 use crate::state::{BOOT, MANIFEST, Root, TRUST};
 use anyhow::{Context, bail};
 use facts::{MachineFacts, Membership};
+use muster_protocol::beacon::DEFAULT_HTTP_PORT;
 use muster_protocol::signed::Trust;
 use muster_protocol::wire;
 use std::io::BufRead;
@@ -179,7 +180,10 @@ pub async fn run_service(options: service::ServiceOptions) -> anyhow::Result<()>
         join::join(root, &journal, given).await?;
     } else if !root.exists(BOOT) {
         let inventory = crate::detect::inventory(root.as_path());
-        boot_record::save(root, &boot_record::record(None, &inventory, given.or(journal.provisioner), 80))?;
+        boot_record::save(
+            root,
+            &boot_record::record(None, &inventory, given.or(journal.provisioner), DEFAULT_HTTP_PORT),
+        )?;
     }
     service::run(options).await
 }

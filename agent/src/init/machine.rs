@@ -21,6 +21,7 @@ use crate::log::Log;
 use crate::state::{Numbers, Root};
 use crate::talk::Provisioner;
 use anyhow::Context;
+use muster_protocol::beacon::DEFAULT_HTTP_PORT;
 use muster_protocol::build_id::{self, BuildId};
 use muster_protocol::capability::Capabilities;
 use muster_protocol::class::{Class, classify};
@@ -97,7 +98,7 @@ impl Machine {
             net: None,
             ports: None,
             provisioner: None,
-            http_port: 80,
+            http_port: DEFAULT_HTTP_PORT,
             failure: None,
             attempts: Attempts::default(),
             standing: Standing::Unknown,

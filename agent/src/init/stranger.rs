@@ -40,8 +40,7 @@ impl Standing {
     /// a provisioner, it would be stuck in its firmware. A key in the firmware shows that it was declared once, and with
     /// empty disks there is no other system to restart into.
     pub(super) fn leaves(self, key: KeyStorage, disks: &[Disk]) -> bool {
-        let is_empty = |disk: &Disk| disk.contents.as_ref().is_some_and(|contents| contents.empty);
-        let is_blank = !disks.is_empty() && disks.iter().all(is_empty);
+        let is_blank = !disks.is_empty() && disks.iter().all(Disk::is_empty);
         match self {
             Self::Declared => false,
             Self::Unknown if key == KeyStorage::Firmware => false,

@@ -1,6 +1,7 @@
 //! What is known about this boot. Only the address and the lease change.
 
 use crate::state::{BootRecord, Root, StateError};
+use muster_protocol::beacon::DEFAULT_HTTP_PORT;
 use muster_protocol::class::classify;
 use muster_protocol::ids::{Arch, InstanceId};
 use muster_protocol::inventory::Inventory;
@@ -41,7 +42,7 @@ pub(crate) fn unknown_boot(inventory: &Inventory) -> BootRecord {
         gateway: None,
         dns: Vec::new(),
         provisioner: None,
-        http_port: 80,
+        http_port: DEFAULT_HTTP_PORT,
         detected: classify(inventory, &[]),
         order: None,
         slot: None,

@@ -190,7 +190,7 @@ fn open(now: &Situation<'_>, row: &OrderRow) -> NextStep {
     let current = now.image.ok().is_none_or(|image| image == row.order.image);
     let wiped_as_planned = match (disk, row.order.wipe) {
         (None, _) => false,
-        (Some(disk), Wipe::OnlyEmpty) => is_empty(disk),
+        (Some(disk), Wipe::OnlyEmpty) => disk.is_empty(),
         (Some(disk), Wipe::Plan(plan)) => disks::plan_of(disk) == Some(plan),
     };
     let expired = row.order.expires_at <= now.now_unix;
@@ -234,7 +234,7 @@ fn held(now: &Situation<'_>, row: &OrderRow, disk: &DiskId) -> NextStep {
 /// The install is gone: its disk is missing or empty, or another system has taken it.
 fn lost(now: &Situation<'_>, row: &OrderRow) -> String {
     let name = &now.machine.name;
-    let disk = now.inventory.disks.iter().find(|disk| disk.id == row.order.disk && !is_empty(disk));
+    let disk = now.inventory.disks.iter().find(|disk| disk.id == row.order.disk && !disk.is_empty());
     let now_has = match disk.and_then(|disk| Some((disk, disk.contents.as_ref()?))) {
         Some((disk, contents)) => format!("{disk} now has other data: {}", contents.found.join(", ")),
         None => "its disk has no record of that".into(),
@@ -271,10 +271,6 @@ fn unordered(now: &Situation<'_>) -> NextStep {
     }
 }
 
-fn is_empty(disk: &Disk) -> bool {
-    disk.contents.as_ref().is_some_and(|contents| contents.empty)
-}
-
 fn not_empty(now: &Situation<'_>, disk: &Disk) -> Option<String> {
     let name = &now.machine.name;
     let hint = disks::plan_of(disk)
@@ -282,7 +278,7 @@ fn not_empty(now: &Situation<'_>, disk: &Disk) -> Option<String> {
     if now.marker.is_some_and(|marker| marker.cluster != now.cluster) {
         return Some(format!("{} carries the marker of another cluster{hint}", disk));
     }
-    if is_empty(disk) {
+    if disk.is_empty() {
         return None;
     }
     let found = disk.contents.as_ref().map(|contents| contents.found.join(", ")).unwrap_or_default();

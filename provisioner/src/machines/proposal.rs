@@ -8,6 +8,7 @@ pub mod table;
 pub(crate) mod tests;
 
 use crate::config::checked::Config;
+use anyhow::Context;
 use muster_protocol::ids::Cidr;
 use std::net::Ipv4Addr;
 
@@ -55,4 +56,18 @@ pub fn why_taken(config: &Config, own: &[Cidr], cidr: Cidr) -> Option<String> {
         let pool = network.dhcp_pool.filter(|(first, last)| (*first..=*last).contains(&address));
         pool.map(|(first, last)| format!("is in your DHCP server's range, {first}-{last}"))
     }
+}
+
+/// Reads an address. Without a prefix length, it takes that of this host's address in the same network.
+pub fn parse_address(own: &[Cidr], typed: &str) -> anyhow::Result<Cidr> {
+    let Ok(address) = typed.parse::<Ipv4Addr>() else {
+        return typed
+            .parse()
+            .ok()
+            .with_context(|| format!("`{typed}` is not an IPv4 address such as 192.168.1.11"));
+    };
+    let lan = own.iter().find(|own| own.contains(address)).with_context(|| {
+        format!("{address} is not in this host's network\nhint: choose an address in that network, or write it as {address}/24")
+    })?;
+    Ok(Cidr { address, ..*lan })
 }

@@ -166,6 +166,5 @@ pub fn is_automatic(
     let order = newest_order(view, &machine.name)?;
     let was_installed = order.is_some_and(|row| matches!(row.state, OrderState::Done { .. }));
     let disk = disks::choose(&machine.disk, &config.data_disks(), &hello.inventory.disks).ok();
-    let is_empty = disk.and_then(|disk| disk.contents.as_ref()).is_some_and(|contents| contents.empty);
-    Ok(was_installed && is_empty)
+    Ok(was_installed && disk.is_some_and(|disk| disk.is_empty()))
 }

@@ -232,9 +232,11 @@ impl Prober {
         Ok(())
     }
 
-    /// Sends a request that may change something to etcd.
+    /// Sends a request that may change something to etcd. A refusal is an error.
     pub async fn gateway(&self, path: &str, json: &str) -> anyhow::Result<Response> {
-        self.etcd(path, json, true).await
+        let answer = self.etcd(path, json, true).await.map_err(|error| anyhow::anyhow!("etcd: {error}"))?;
+        ensure!(answer.status == 200, "etcd: {}", parse::refusal(answer.status, &answer.body));
+        Ok(answer)
     }
 
     /// The members that are connected to ours at this moment. Empty unless ours is the leader.
@@ -254,9 +256,7 @@ impl Prober {
     /// Passes etcd's leadership from our member to another one.
     pub async fn move_leader(&self, to: u64) -> anyhow::Result<()> {
         let request = format!("{{\"targetID\":\"{to}\"}}");
-        let answer = self.gateway("/v3/maintenance/transfer-leadership", &request).await.context("etcd")?;
-        ensure!(answer.status == 200, "etcd: {}", parse::refusal(answer.status, &answer.body));
-        Ok(())
+        self.gateway("/v3/maintenance/transfer-leadership", &request).await.map(drop)
     }
 
     /// Sends a request to etcd's JSON gateway, with etcd's client certificate.

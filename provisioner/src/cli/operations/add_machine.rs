@@ -13,16 +13,14 @@ use crate::cli::clients::provisioner::Client;
 use crate::cli::options::Common;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
-use crate::config;
 use crate::config::checked::{Config, Install, MachineConfig, Os};
 use crate::config::edit::NewMachine;
-use crate::doctor;
 use crate::machines::proposal;
+use crate::{config, doctor};
 use anyhow::Context;
 use muster_protocol::ids::{Cidr, NodeName, Role};
 use muster_protocol::keys::Fingerprint;
 use options::{EntryOptions, check_declared_disk, plan_first_install};
-use std::net::Ipv4Addr;
 
 /// A repeat with the same options completes an interrupted call. One with other options is refused.
 pub(crate) fn add_machine(
@@ -162,19 +160,7 @@ fn resume_admission(
 /// Reads an address with or without its prefix length, and checks on the LAN that nobody uses it or hands it out.
 fn parse_free_address(config: &Config, found: &DiscoveredMachine, text: &str) -> anyhow::Result<Cidr> {
     let (interface, own) = (&config.provisioner.interface, doctor::own_addresses(config));
-    let cidr: Cidr = match text.parse::<Ipv4Addr>() {
-        Ok(address) => {
-            let lan = own.iter().find(|own| own.contains(address));
-            let hint = format!("hint: choose an address in that network, or write it as {address}/24");
-            Cidr {
-                address,
-                ..*lan.with_context(|| format!("{address} is not in the network of {interface}\n{hint}"))?
-            }
-        }
-        Err(_) => {
-            text.parse().ok().with_context(|| format!("`{text}` is not an address such as 192.168.1.11"))?
-        }
-    };
+    let cidr = proposal::parse_address(&own, text)?;
     if let Some(why) = proposal::why_taken(config, &own, cidr) {
         anyhow::bail!("{} {why}\nhint: choose another address", cidr.address);
     }

@@ -1,6 +1,7 @@
 //! Asks which disk a declared machine is installed on, and whether to erase it.
 
 use crate::api::install::{Install, PlanPart};
+use crate::api::reinstall::InspectedDisk;
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::clock::pause;
@@ -9,34 +10,23 @@ use crate::cli::terminal::ask::question;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::{hardware, print};
 use muster_protocol::ids::NodeName;
-use muster_protocol::order::PlanId;
 use std::time::{Duration, Instant};
 
 /// How long a machine that was just added may take to ask under its name. It normally asks every five seconds.
 const FIRST_HELLO_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A disk as the questions name it.
-struct Candidate<'a> {
-    name: &'a str,
-    /// With model, serial number and size.
-    description: String,
-    /// `None` if it is empty.
-    data: Option<&'a [String]>,
-    plan: PlanId,
-}
-
 /// For a declared machine that waits for its first install. Returns false if the operator declines.
 pub(crate) fn order_install(client: &mut Client, machine: &PlanPart) -> Result<bool, Failure> {
     let name: NodeName = machine.name.parse()?;
     let usable = machine.disks.iter().filter_map(|disk| {
-        let (plan, data) =
-            (disk.plan_id.as_ref()?.parse().ok()?, (disk.empty != Some(true)).then_some(&*disk.found));
+        let plan = disk.plan_id.as_ref()?.parse().ok()?;
+        let data = (disk.empty != Some(true)).then(|| disk.found.clone());
         Some((
             disk.chosen,
-            Candidate { name: &disk.name, description: hardware::describe_disk(disk), data, plan },
+            InspectedDisk { name: disk.name.clone(), description: hardware::describe_disk(disk), data, plan },
         ))
     });
-    let usable: Vec<(bool, Candidate<'_>)> = usable.collect();
+    let usable: Vec<(bool, InspectedDisk)> = usable.collect();
     let disk = match usable.iter().find(|(is_chosen, _)| *is_chosen) {
         Some((_, disk)) => {
             let hint = format!("muster node install {name}, or install = \"auto\" in its entry");
@@ -60,8 +50,8 @@ pub(crate) fn order_install(client: &mut Client, machine: &PlanPart) -> Result<b
     };
     let Some(disk) = disk else { return Ok(false) };
     let hint = format!("muster node install {name} --wipe {} erases it", disk.plan);
-    if let Some(data) = disk.data
-        && !ask_to_erase(&name, disk.name, &disk.description, data, &hint)?
+    if let Some(data) = &disk.data
+        && !ask_to_erase(&name, &disk.name, &disk.description, data, &hint)?
     {
         return Ok(false);
     }

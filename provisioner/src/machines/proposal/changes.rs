@@ -1,7 +1,7 @@
 //! Reads what the operator types to change the table, such as `2 name nas`.
 
 use super::table::{Failover, MachineTable, Purpose, Source, VirtualIp};
-use super::why_taken;
+use super::{parse_address, why_taken};
 use anyhow::{Context, Result, bail, ensure};
 use muster_protocol::class::Class;
 use muster_protocol::ids::{Cidr, NodeName};
@@ -145,13 +145,7 @@ impl MachineTable {
     }
 
     fn parse_free_address(&self, typed: &str) -> Result<Cidr> {
-        let cidr = match typed.parse::<Ipv4Addr>() {
-            Ok(address) => {
-                let lan = self.own_addresses.iter().find(|own| own.contains(address));
-                Cidr { address, ..*lan.with_context(|| format!("{address} is not in this host's network."))? }
-            }
-            Err(_) => typed.parse().ok().with_context(|| format!("`{typed}` is not an IPv4 address."))?,
-        };
+        let cidr = parse_address(&self.own_addresses, typed)?;
         if let Some(why) = why_taken(&self.config, &self.own_addresses, cidr) {
             bail!("{} {why}.", cidr.address);
         }

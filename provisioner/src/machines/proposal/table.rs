@@ -101,9 +101,8 @@ pub struct Hardware {
 impl Hardware {
     /// Whether a disk may hold an OS. One that was not inspected counts, but a USB stick does not.
     pub fn may_have_os(&self) -> bool {
-        let is_empty = |disk: &Disk| disk.contents.as_ref().is_some_and(|contents| contents.empty);
         matches!(self.source, Source::Ssh(_))
-            || self.disks.iter().any(|disk| disk.is_fixed() && !is_empty(disk))
+            || self.disks.iter().any(|disk| disk.is_fixed() && !disk.is_empty())
     }
 }
 
@@ -138,7 +137,7 @@ pub struct SystemDisk {
 
 impl SystemDisk {
     pub fn is_empty(&self) -> bool {
-        self.disk.contents.as_ref().is_some_and(|contents| contents.empty)
+        self.disk.is_empty()
     }
 }
 

@@ -10,8 +10,7 @@ use crate::node::probe::{Prober, parse};
 use crate::node::run::slot;
 use crate::state::{BootedSlot, Root};
 use crate::tasks::blocking;
-use anyhow::{Error, anyhow, bail, ensure};
-use muster_identity::http::Response;
+use anyhow::{Error, bail, ensure};
 use muster_protocol::etcd::EtcdMember;
 use muster_protocol::ids::{ClusterId, NodeName};
 use std::net::Ipv4Addr;
@@ -38,11 +37,12 @@ pub(super) async fn remove_member(
     name: Option<&str>,
     peer: Option<Ipv4Addr>,
 ) -> anyhow::Result<String> {
-    let list = etcd(root, "/v3/cluster/member/list", "{\"linearizable\":true}").await?;
+    let prober = Prober::new(root.clone()).map_err(Error::msg)?;
+    let list = prober.gateway("/v3/cluster/member/list", "{\"linearizable\":true}").await?;
     match check_member(&parse::db_info(list.status, &list.body)?, id, name, peer)? {
         false => Ok("the member was already removed".into()),
         true => {
-            etcd(root, "/v3/cluster/member/remove", &format!("{{\"ID\":\"{id}\"}}")).await?;
+            prober.gateway("/v3/cluster/member/remove", &format!("{{\"ID\":\"{id}\"}}")).await?;
             Ok(format!("removed member {id:x}"))
         }
     }
@@ -60,13 +60,6 @@ fn check_member(
         Some(member) if member.name.as_deref() == name && member.peer == peer => Ok(true),
         Some(member) => bail!("member {id:x} has changed: {member:?}"),
     }
-}
-
-async fn etcd(root: &Root, path: &str, ask: &str) -> anyhow::Result<Response> {
-    let prober = Prober::new(root.clone()).map_err(Error::msg)?;
-    let answer = prober.gateway(path, ask).await.map_err(|error| anyhow!("etcd: {error}"))?;
-    ensure!(answer.status == 200, "etcd: {}", parse::refusal(answer.status, &answer.body));
-    Ok(answer)
 }
 
 /// Stops k3s and its pods on a node that leaves the cluster or is reinstalled.
