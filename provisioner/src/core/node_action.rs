@@ -52,8 +52,7 @@ impl Core {
         let back;
         let request = match ask.action {
             NodeAction::Reinstall => {
-                let marker = row.marker.filter(|marker| marker.installed);
-                Request::Replace { node: name, force, installed: marker.map(|marker| marker.order) }
+                Request::Replace { node: name, force, installed: orders::newest_install(&view, name)? }
             }
             NodeAction::Remove => Request::Remove { node: name, force, adopted: row.adopted },
             NodeAction::Drain => Request::Drain { node: name, force },
