@@ -283,8 +283,11 @@ fn admitted_hello(
     }
     let target = InstallTarget { machine, key, inventory: &hello.inventory, marker: hello.marker.as_ref() };
     let answer = InstallCase::read(cx, step.tx, now, step.cluster, target)?.answer(step.tx)?;
-    if let Answer::Install(_) = answer {
-        step.handle(Event::Ordered(name))?;
+    // The disk to install on is missing, and the old system boots instead. Another restart would end the same way.
+    let has_failed = installed.is_some()
+        && matches!(answer, Answer::Boot | Answer::Wait(Wait { code: wait::NO_DISK, .. }));
+    if has_failed || matches!(answer, Answer::Install(_)) {
+        step.handle(Event::ReachedInstaller(name))?;
     }
     Ok(answer)
 }

@@ -67,8 +67,8 @@ fn is_for(action: &Action, work: &Work) -> bool {
     }
 }
 
-/// The machine got its install order.
-pub fn is_ordered(record: &mut Record, node: &NodeName) {
+/// The machine got its install order, or lacks the disk for one. Either way, it needs no further restart.
+pub fn note_installer(record: &mut Record, node: &NodeName) {
     for change in record.changes_mut().filter(|change| change.node == *node) {
         if let Work::Replace { phase: phase @ ReplacePhase::Restart, .. } = &mut change.work {
             *phase = ReplacePhase::Install;

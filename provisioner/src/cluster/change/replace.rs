@@ -187,7 +187,7 @@ fn uninstall(node: &NodeName, life: Life) -> Result<(), Next> {
     }
 }
 
-/// Over when its boot image got an install order (see [`is_ordered`](super::answers::is_ordered)). An old system that comes back is sent there again.
+/// Over when its boot image has asked for an install order (see [`note_installer`](super::answers::note_installer)). An old system that comes back is sent there again.
 fn restart(change: &Change, life: Life) -> Result<(), Next> {
     match life {
         life if life.is_new(change.fence) => Ok(()),
@@ -201,10 +201,11 @@ fn restart(change: &Change, life: Life) -> Result<(), Next> {
 }
 
 fn not_installed(change: &Change, life: Life) -> Next {
-    Next::Wait(match life {
-        Life::Runs { .. } => Wait::InstallFailed(change.node.clone()),
-        Life::Unclear | Life::Off => Wait::Installing,
-    })
+    match life {
+        Life::Runs { held: false, .. } => Next::Command(change.node.clone(), Action::StopK3s),
+        Life::Runs { held: true, .. } => Next::Wait(Wait::InstallFailed(change.node.clone())),
+        Life::Unclear | Life::Off => Next::Wait(Wait::Installing),
+    }
 }
 
 /// A command that was meant for its old system may have reached the new one.

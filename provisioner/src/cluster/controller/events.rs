@@ -47,8 +47,8 @@ pub enum Event<'a> {
     Boots { node: &'a NodeName, installed: Option<Number>, adopted: bool },
     /// A worker came back with an empty disk, and `cluster.toml` allows to replace it then.
     LostDisk(&'a NodeName),
-    /// A machine got its install order.
-    Ordered(&'a NodeName),
+    /// A machine got its install order, or lacks the disk for one.
+    ReachedInstaller(&'a NodeName),
     /// Another key speaks for this machine from now on.
     NewKey(&'a NodeName),
     /// An operator has ordered this node's reinstall, perhaps once more, and has confirmed this disk for it.
@@ -115,7 +115,7 @@ impl Controller {
                     unsaved.begin(moment, change);
                 }
             }
-            Event::Ordered(node) => answers::is_ordered(&mut unsaved.next.record, node),
+            Event::ReachedInstaller(node) => answers::note_installer(&mut unsaved.next.record, node),
             Event::NewKey(node) => drop(unsaved.next.servers.remove(node)),
             Event::ReinstallConfirmed { node, disk, force } => {
                 for change in unsaved.next.record.changes_mut().filter(|change| change.node == *node) {

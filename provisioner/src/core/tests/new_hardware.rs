@@ -9,6 +9,7 @@ use crate::config::checked::DiskRule;
 use crate::machines::disks::plan_of;
 use crate::status::reinstalls::find_due_reinstalls;
 use muster_protocol::condition::ConditionCode;
+use muster_protocol::grant::Action;
 use muster_protocol::hello::{Answer, wait};
 use muster_protocol::ids::Digest;
 use muster_protocol::inventory::Disk;
@@ -227,4 +228,31 @@ fn a_return_to_the_installed_disk_ends_the_order_for_another_one() {
     servers.loses("w");
     servers.reinstall("w", &on_disk(&worker.inventory.disks[0].name)).unwrap();
     assert_eq!(servers.world.order(&worker).disk, worker.inventory.disks[0].id);
+}
+
+#[test]
+fn an_old_disk_that_returns_in_place_of_the_confirmed_one_is_stopped_and_not_restarted() {
+    let (mut servers, old) = Servers::with_worker();
+    servers.loses("w");
+    let mut new = Sim::new(4, 4);
+    new.inventory.disks = vec![disk("sdb", Some("NTFS"))];
+    servers.world.hello(&new);
+    servers
+        .reinstall("w", &Reinstall { wipe: plan_of(&new.inventory.disks[0]), ..Reinstall::default() })
+        .unwrap();
+    servers.drops_the_worker();
+
+    assert_eq!(servers.world.hello(&old), Answer::Boot);
+    let mut commands = Vec::new();
+    for sequence in 2..8 {
+        commands.extend(servers.worker(&old, sequence, !commands.is_empty()));
+        servers.world.tick_after(100);
+    }
+    assert!(
+        !commands.is_empty() && commands.iter().all(|(_, action)| *action == Action::StopK3s),
+        "{commands:?}"
+    );
+    let shown = format!("{:?}", servers.world.part("w"));
+    assert!(shown.contains("it booted its old OS again"), "{shown}");
+    assert_eq!(servers.world.order(&new).disk, new.inventory.disks[0].id);
 }

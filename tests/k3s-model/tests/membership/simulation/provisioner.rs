@@ -229,7 +229,7 @@ impl Provisioner {
         if may.is_err() && !node.is_worker && !is_early {
             return BootAnswer::Wait;
         }
-        self.happens(now, Event::Ordered(name));
+        self.happens(now, Event::ReachedInstaller(name));
         self.store.newest.n += 1;
         BootAnswer::Install(self.store.newest)
     }
