@@ -49,7 +49,7 @@ impl Core {
         }
         self.discovery.note_started(hello);
         if !hello.adopted {
-            self.release_identity_if_due(now, requester)?;
+            self.release_identity_if_due(now, requester, hello)?;
         }
         let marker = hello.marker.filter(|marker| marker.cluster == self.cx.trust.cluster);
         let installed = marker.filter(|marker| marker.installed).map(|marker| marker.order);

@@ -9,14 +9,25 @@ use crate::machines::known::name_of;
 use crate::machines::orders::may_write_disk;
 use crate::store::rows::{HELD_IDENTITIES, HELD_IDENTITIES_KEY};
 use crate::store::{StoreError, events};
+use muster_protocol::capability::Capability;
+use muster_protocol::hello::Hello;
 
 impl Core {
     /// Call this before a hello of the boot image is answered. Until then, the node's old system needs the old identity, and
     /// the reinstall can be cancelled without a trace.
-    pub(super) fn release_identity_if_due(&mut self, now: Now, from: &Requester) -> Result<(), StoreError> {
+    pub(super) fn release_identity_if_due(
+        &mut self,
+        now: Now,
+        from: &Requester,
+        hello: &Hello,
+    ) -> Result<(), StoreError> {
         let view = self.cx.store.view()?;
         let Some(name) = name_of(&view, &from.key)? else { return Ok(()) };
         let Some(change) = self.cx.config.held_identity(&name).cloned() else { return Ok(()) };
+        // An older agent refuses to overwrite an install with another name. This reinstall updates it, and the next one renames.
+        if change.to.name != name && hello.marker.is_some() && !hello.supports(Capability::Rename) {
+            return Ok(());
+        }
         let work = self.cluster.record().change_of(&name).map(|change| &change.work);
         if !matches!(work, Some(Work::Replace { phase: ReplacePhase::Restart, by_itself: false }))
             || self.alarms.frozen(&view, now)?.is_some()

@@ -9,6 +9,7 @@ use crate::api::reinstall::Reinstall;
 use crate::config::ConfigError;
 use crate::core::apply::in_force;
 use crate::core::operator::OperatorError;
+use muster_protocol::capability::Capabilities;
 use muster_protocol::condition::ConditionCode;
 use muster_protocol::grant::Action;
 use muster_protocol::hello::Answer;
@@ -56,7 +57,7 @@ fn start_reinstall(name: &str, text: &str) -> (Servers, Sim) {
     servers.reinstall(name, &with_file(text)).unwrap();
     assert_eq!(servers.world.hello(&worker), Answer::Boot, "it has not left yet");
     servers.worker_leaves(&worker);
-    (servers, worker)
+    (servers, Sim { capabilities: Some(Capabilities::current()), ..worker })
 }
 
 #[test]
@@ -208,4 +209,17 @@ fn a_node_whose_agent_would_refuse_the_new_name_stays_in_the_cluster() {
     let (mut servers, worker) = Servers::with_worker();
     servers.worker(&worker, 1, false);
     assert!(servers.reinstall("w", &with_file(&renamed())).unwrap_err().contains("is too old"));
+}
+
+#[test]
+fn an_older_agent_that_was_off_at_the_request_is_reinstalled_under_its_old_name() {
+    let (mut servers, mut worker) = start_reinstall("w", &renamed());
+    worker.capabilities = None;
+    let order = servers.world.order(&worker);
+    assert_eq!((order.node.as_str(), order.former_name), ("w", None));
+    worker.install(&servers.world.trust, order.number);
+    servers.worker(&worker, 9, false);
+    servers.nodes = vec!["s1", "w"];
+    servers.first_is_well();
+    assert_eq!(servers.hint_of("w", ConditionCode::ReinstallDue), "muster node reinstall w");
 }

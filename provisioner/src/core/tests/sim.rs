@@ -20,6 +20,7 @@ use crate::store::keys::read_online;
 use crate::store::state_dir::StateDir;
 use crate::store::{Store, View, artifacts, events};
 use blank_machine::{blank_machine, blank_status};
+use muster_protocol::capability::Capabilities;
 use muster_protocol::class::Class;
 use muster_protocol::etcd::{NodeSeen, ServerReport};
 use muster_protocol::grant::Grant;
@@ -289,6 +290,8 @@ pub(super) struct Sim {
     pub(super) seen: HighestSeen,
     /// Whether it keeps its own system.
     pub(super) adopted: bool,
+    /// What its boot image lists.
+    pub(super) capabilities: Option<Capabilities>,
 }
 
 impl Sim {
@@ -299,6 +302,7 @@ impl Sim {
             marker: None,
             seen: HighestSeen::default(),
             adopted: false,
+            capabilities: None,
         }
     }
 
@@ -319,7 +323,7 @@ impl Sim {
             mac: self.inventory.nics[0].mac,
             adopted: self.adopted,
             key_is_unsaved: false,
-            capabilities: None,
+            capabilities: self.capabilities.clone(),
         }
     }
 
