@@ -3,7 +3,11 @@
 use super::cluster::Servers;
 use super::sim::{Sim, TOML, World, ready_node};
 use crate::api::artifacts::ArtifactKind;
-use muster_protocol::manifest::{Manifest, Registration};
+use crate::cluster::phases::{UpgradePhase, Work};
+use crate::cluster::record::Change;
+use muster_protocol::condition::ConditionCode;
+use muster_protocol::ids::Number;
+use muster_protocol::manifest::{Manifest, Registration, Versions};
 use muster_protocol::settings::SettingsSeen;
 use muster_protocol::staged::TrialVerdict::{self, Failed, Passed, Trying};
 use muster_protocol::status::{EtcdSeen, K3sSeen};
@@ -239,4 +243,19 @@ fn the_trial_of_a_removed_node_ends() {
     nodes.silent = vec!["w"];
     nodes.report(9, Some(Passed));
     assert!(!nodes.manifest("s3").settings.is_empty());
+}
+
+#[test]
+fn a_correction_that_arrives_with_an_upgrade_ends_the_failed_trial() {
+    let mut nodes = Nodes::new();
+    nodes.apply(OPTION);
+    nodes.report(2, Some(Failed));
+    nodes.world.register(ArtifactKind::K3s, "v1.37.0+k3s1");
+    nodes.world.apply(&TOML.replace("v1.36.3", "v1.37.0"), false).unwrap();
+    let to = Versions { k3s: "v1.37.0+k3s1".into(), kata: None };
+    let work = Work::Upgrade { phase: UpgradePhase::Fetch, to };
+    nodes.world.core.cluster.record_mut().workers =
+        vec![Change::new("w".parse().unwrap(), Number::default(), work)];
+    nodes.report(3, Some(Passed));
+    assert!(!nodes.world.part("w").conditions.has(ConditionCode::SettingsFailed));
 }

@@ -90,6 +90,9 @@ impl<'a> SettingsRollout<'a> {
         // An upgrade has brought new options.
         if held != current {
             self.hold(tx, machine, &current)?;
+            if let Some(failed) = trial.clone().filter(|trial| trial.node == *name && trial.has_failed) {
+                return self.repeat_trial(tx, failed);
+            }
         }
         // After a restart of the provisioner, a worker that should go first may not have reported yet.
         let is_too_early = self.now.mono_ms < 2 * REPORT_LIFETIME_MS;
@@ -117,6 +120,19 @@ impl<'a> SettingsRollout<'a> {
         };
         tx.put(SETTINGS_TRIAL, TRIAL_KEY, &trial)?;
         events::note(tx, self.now.unix_ms, name.as_str(), "trying new settings", None)
+    }
+
+    /// Awaits a new verdict, because the options that have failed may be corrected now.
+    fn repeat_trial(&self, tx: &mut Tx, trial: SettingsTrialRow) -> Result<(), StoreError> {
+        let Ok(manifest) = manifest(self.cx, tx, self.now, self.record, &trial.node, Number::default())?
+        else {
+            return Ok(());
+        };
+        tx.put(
+            SETTINGS_TRIAL,
+            TRIAL_KEY,
+            &SettingsTrialRow { manifest: manifest.number, has_failed: false, ..trial },
+        )
     }
 
     /// Whether this node may restart k3s for its trial. Another server may have failed since the trial began.
