@@ -10,6 +10,7 @@ use crate::site::parts::{self, System};
 use crate::site::setup::Setup;
 use anyhow::{Context, Result, ensure};
 use muster_protocol::system::OtherState;
+use rig::config::K3S;
 use rig::guest::Arch;
 use serde_json::json;
 use std::path::Path;
@@ -20,6 +21,8 @@ pub(super) fn setup() -> Result<Setup> {
     let old = rig::programs::old_release("e636d78")?;
     let inputs = Inputs { config: old.join("cluster.toml"), bin: old.clone() };
     let mut setup = Setup::of(&inputs, &MACHINES[..1])?;
+    // The stand-in is built only for the version in the current example.
+    setup.config.set("k3s", "version", K3S);
     let options =
         [System::of_first_release(&old)?.options(&old, ARCH)?, parts::downloads(ARCH, &setup.config, None)?];
     setup.builds.push(parts::build(ARCH, &options.concat()));
