@@ -38,6 +38,7 @@ pub fn run(asked: &ClusterRun) -> Result<bool> {
     let Prepared { setup, specs, cycled, real_k3s, newer } = Prepared::look(asked)?;
     say("starting the LAN and the provisioner");
     let mut site = Site::open(&setup, FOLDER.as_ref())?;
+    site.ignores_lan_answers = true;
     if asked.fetch {
         fetched::fetch(&site.provisioner)?;
     }

@@ -31,6 +31,9 @@ pub(crate) struct Site {
     pub(crate) declared: Vec<Declared>,
     /// The newest answer that `watch` has got.
     pub(crate) last: Status,
+    /// Whether `watch` skips the answers that `muster status` collects from the agents when the provisioner is slow. They
+    /// have no stages, orders or changes.
+    pub(crate) ignores_lan_answers: bool,
     /// What `watch` has last printed about each machine.
     shown: BTreeMap<String, String>,
     /// Printed times count from here.
@@ -64,7 +67,14 @@ impl Site {
         }
         let (declared, began_ms) = (setup.declared.clone(), clock_ms());
         provisioner.try_serve()?;
-        Ok(Self { cluster, declared, last: Status::default(), shown: BTreeMap::new(), began_ms })
+        Ok(Self {
+            cluster,
+            declared,
+            last: Status::default(),
+            ignores_lan_answers: false,
+            shown: BTreeMap::new(),
+            began_ms,
+        })
     }
 
     /// Fails if the provisioner or a machine has stopped by itself.

@@ -27,6 +27,10 @@ impl Site {
         let ask = || {
             self.check_running()?;
             match self.provisioner.try_status() {
+                Ok(answer) if self.ignores_lan_answers && answer.source == "lan" => {
+                    eprintln!("lab: the provisioner did not report the status in time");
+                    return Ok(false);
+                }
                 Ok(answer) => self.last = answer,
                 Err(error) if stop::requested() => return Err(error),
                 // One lost answer does not matter.
