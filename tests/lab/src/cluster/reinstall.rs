@@ -142,8 +142,11 @@ impl Run<'_> {
             Ok(changing.iter().all(|one| one.is_done))
         });
         let writer = writer.stop();
-        if let Some(one) = changing.iter().find(|one| !one.is_ordered) {
-            bail!("`muster node reinstall {}` was refused: {}", one.reinstall.name, one.refused.trim());
+        if let Err(error) = &watched
+            && let Some(one) = changing.iter().find(|one| !one.is_ordered && !one.refused.is_empty())
+        {
+            let name = &one.reinstall.name;
+            bail!("{error:#}; `muster node reinstall {name}` was last refused with: {}", one.refused.trim());
         }
         watched?;
         // A reinstalled disk still has blocks of its old files.
