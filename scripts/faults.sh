@@ -22,6 +22,12 @@ case "$*" in *nvidia*) tests/nvidia/prepare.sh target/programs/nvidia ;; esac
 case "$*" in *first-release*) images/lab/old-release.sh e636d78 >/dev/null ;; esac
 case "$*" in *real-pod*) MUSTER_KUBERNETES=$(scripts/kubernetes.sh) K3S_STANDIN_ETCD=$(real_etcd) && export MUSTER_KUBERNETES K3S_STANDIN_ETCD ;; esac
 # Only `own-system` has an arm64 machine, whose images take long.
-case "$*" in *own-system*) ;; *) export MUSTER_LAB_ARCHITECTURES=${MUSTER_LAB_ARCHITECTURES:-x86_64} ;; esac
+case "$*" in
+*own-system*)
+    scripts/setup.sh images foreign
+    tests/system/machine.sh aarch64 >/dev/null
+    ;;
+*) export MUSTER_LAB_ARCHITECTURES=${MUSTER_LAB_ARCHITECTURES:-x86_64} ;;
+esac
 
 run_lab faults "$@"
