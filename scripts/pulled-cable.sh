@@ -5,6 +5,8 @@
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
+# Both machines are x86-64, and the arm64 images take long.
+export MUSTER_LAB_ARCHITECTURES=x86_64
 pulled=mini-pc-4
 said=$(mktemp)
 trap 'rm -f "$said"' EXIT
