@@ -1,5 +1,5 @@
 //! The provisioner runs on another kind of host, from the files that `make package` has put into `target/packages`. It installs
-//! one container machine.
+//! container machines.
 
 /// The package for arm64, in an emulated host with little memory.
 mod arm64;
@@ -28,7 +28,6 @@ struct Site {
     _mirror: Child,
     /// Its `provisioner` runs no service. It passes commands to the host, after [`Site::reach_muster_with`].
     cluster: Cluster,
-    config: Config,
     /// What the mirror serves.
     releases: PathBuf,
     dir: TempDir,
@@ -50,7 +49,7 @@ impl Site {
         server.args(["-m", "http.server", &MIRROR_PORT.to_string(), "--directory"]).arg(&releases);
         let log = dir.path().join("mirror.log");
         let mirror = or_panic(Child::start_server("mirror", server, &log, || listens(host, MIRROR_PORT)));
-        Self { _mirror: mirror, cluster, config, releases, dir }
+        Self { _mirror: mirror, cluster, releases, dir }
     }
 
     /// From now on, `muster` is this shell command, followed by the arguments.
@@ -61,15 +60,11 @@ impl Site {
     /// The machine boots from the network, and becomes a ready node.
     fn install(&self) {
         let machine = self.cluster.machine(1);
-        self.cluster.wait("the provisioner answers", || self.answers());
+        self.cluster.wait("the provisioner answers", || provisioner_answers(&self.cluster));
         or_panic(self.cluster.admit());
         machine.netboot();
         machine.power_on();
         self.cluster.wait_for(&machine.name, "the machine is ready", Machine::is_ready);
-    }
-
-    fn answers(&self) -> bool {
-        self.cluster.provisioner.try_status().is_ok_and(|status| status.source == "provisioner")
     }
 }
 
@@ -77,6 +72,10 @@ impl Drop for Site {
     fn drop(&mut self) {
         self.dir.disable_cleanup(std::thread::panicking());
     }
+}
+
+fn provisioner_answers(cluster: &Cluster) -> bool {
+    cluster.provisioner.try_status().is_ok_and(|status| status.source == "provisioner")
 }
 
 fn build_releases(to: &Path) {

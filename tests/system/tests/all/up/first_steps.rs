@@ -1,7 +1,7 @@
 //! Types the README's first steps on a clean Debian with its own systemd. `scripts/first-steps.sh` provides that system and the
 //! package. A second `muster up` then adopts a machine.
 
-use super::{add_machines, operate};
+use super::{Answers, add_machines, operate};
 use netns::must;
 use rig::cluster::{Cluster, Mode};
 use rig::config::Declared;
@@ -14,6 +14,10 @@ use std::env::var_os;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::process::Command;
+
+/// The stand-in has real Kubernetes only in this version, and runs no Kata pods.
+pub(crate) const STAND_IN_ANSWERS: Answers<'static> =
+    &[("Use these settings", "n"), ("Install Kata", "n"), ("k3s [", KUBERNETES)];
 
 #[test]
 #[ignore = "soak: scripts/first-steps.sh runs it"]
@@ -45,8 +49,7 @@ fn the_readmes_first_steps_end_with_running_pods() {
         fs::copy(program, host.path("usr/local/bin/muster")).unwrap();
         host.run("rm /usr/lib/muster/muster-x86_64");
     }
-    // The stand-in has real Kubernetes only in this version, and runs no Kata pods.
-    typed(up, &[("Use these settings", "n"), ("Install Kata", "n"), ("k3s [", KUBERNETES)]);
+    typed(up, STAND_IN_ANSWERS);
     assert_eq!(host.run("systemctl is-enabled muster"), "enabled\n");
     assert!((1..=4).all(|n| cluster.machine(n).installs() == 1));
     host.run(&format!("ssh -o StrictHostKeyChecking=no root@{} true", address(1)));
@@ -62,7 +65,7 @@ fn the_readmes_first_steps_end_with_running_pods() {
 }
 
 /// Runs a command line on a terminal, in root's home directory.
-pub(super) fn type_command(host: &Container, line: &str) -> Terminal {
+pub(crate) fn type_command(host: &Container, line: &str) -> Terminal {
     println!("# {line}");
     let mut command = host.inside("setsid");
     command.args(["--ctty", "--wait", "bash", "-c", &format!("cd && {line}")]);

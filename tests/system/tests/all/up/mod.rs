@@ -3,7 +3,7 @@
 /// Seven machines with every default, under `sudo`.
 mod defaults;
 /// The README's first steps, with the package in a clean Debian.
-mod first_steps;
+pub(crate) mod first_steps;
 /// `muster up` is killed at each step.
 mod killed;
 /// Later runs grow and repair the cluster.
@@ -51,7 +51,7 @@ const USUAL: Answers<'static> = &[
     ("Type \"erase nvme0n1\"", "erase nvme0n1"),
 ];
 
-fn add_machines(cluster: &mut Cluster, kubernetes: Option<&PathBuf>) {
+pub(crate) fn add_machines(cluster: &mut Cluster, kubernetes: Option<&PathBuf>) {
     cluster.lan.start_dhcp(&dhcp::servers()).unwrap();
     for n in 1..=4 {
         let declared = Declared { mac: vec![mac(n).to_string()], ..Declared::new(&name(n), "", "") };
@@ -103,7 +103,7 @@ pub(crate) fn put_windows(machine: &Container) {
 }
 
 /// Plays the operator until the program ends, and returns its exit code. `None` if `stops` has accepted a line before that.
-fn operate(
+pub(crate) fn operate(
     cluster: &Cluster,
     terminal: &Terminal,
     answers: Answers<'_>,

@@ -1,8 +1,8 @@
 //! An installed Muster takes a QEMU guest with a hypervisor's defaults to a ready node. The operator follows the hints of
 //! `muster up`. `scripts/first-steps.sh vm` provides the clean Debian and the directory of `make dist`.
 
-use super::first_steps::{boot_clean_debian, type_command};
-use super::{Answers, POWER_ON, USUAL, is_question};
+use super::first_steps::{STAND_IN_ANSWERS, boot_clean_debian, type_command};
+use super::{POWER_ON, USUAL, is_question};
 use rig::cluster::Cluster;
 use rig::config::Declared;
 use rig::container::{Container, Disk};
@@ -16,9 +16,6 @@ use rig::wait::{LIMIT, clock_ms, poll, wait_until};
 use std::time::Duration;
 
 const NODE: &str = "node-1";
-/// The mirror has the stand-in only as this version.
-const ANSWERS: Answers<'static> =
-    &[("Use these settings", "n"), ("Install Kata", "n"), ("k3s [", KUBERNETES)];
 /// An emulated machine on a busy host is slower than a container.
 const STEP_TIMEOUT: Duration = LIMIT.saturating_mul(3);
 
@@ -38,7 +35,7 @@ fn a_vm_without_a_disk_serial_becomes_ready_once_its_firmware_is_fixed() {
     // In a guest, the stand-in runs no pods.
     let terminal = type_command(host, "muster up --no-verify");
     let mut operator =
-        Operator { cluster: &cluster, terminal, answers: ANSWERS.into(), read: 0, answered: 0 };
+        Operator { cluster: &cluster, terminal, answers: STAND_IN_ANSWERS.into(), read: 0, answered: 0 };
     operator.answer_until(POWER_ON);
 
     restart_with(&mut guest, FirmwareKind::Bios);
