@@ -292,11 +292,14 @@ python_programs() { # FOLDER PACKAGE==VERSION...
     as_builder tee "$venv/installed" <<<"$*" >/dev/null
 }
 
-# Copies the manual and the cluster add-ons. They keep their paths, on which the manual's links and commands rely.
+# Copies the manual, the cluster add-ons, and the files that the manual links to, except for source code. They keep their
+# paths, on which the manual's links and commands rely.
 copy_manual() { # DIRECTORY
-    mkdir -p "$1/images"
-    cp -r "$repo"/{{README,ARCHITECTURE,CONTRIBUTING,SECURITY}.md,docs,examples} "$1"
+    mkdir -p "$1"/images/{netboot,nvidia}
+    cp -r "$repo"/{{README,ARCHITECTURE,CHANGELOG,CONTRIBUTING,SECURITY}.md,LICENSE,docs,examples} "$1"
     cp -r "$repo/images/addons" "$1/images"
+    cp "$repo"/images/netboot/modules.* "$1/images/netboot"
+    cp "$repo/images/nvidia/repositories" "$1/images/nvidia"
 }
 
 # Copies the scripts that `muster image build --fresh` runs.
