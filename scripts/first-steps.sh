@@ -64,5 +64,6 @@ for system in "$@"; do
         export MUSTER_PROGRAM=$repo/target/installed/bin/muster
     fi
     say "the README's first steps on Debian $suite"
-    MUSTER_CLEAN_DEBIAN=$(clean_debian "$suite") cargo test --quiet --locked --workspace --test all -- --ignored --nocapture "$test"
+    debian=$(set -e; clean_debian "$suite") # a command substitution does not inherit -e
+    MUSTER_CLEAN_DEBIAN=$debian cargo test --quiet --locked --workspace --test all -- --ignored --nocapture "$test"
 done
