@@ -205,8 +205,10 @@ fn judge_boot(lan: &Lan, survey: &DhcpSurvey, proxy: bool) -> Finding {
             true => Finding::ok(CHECK, "no other server answers network boot requests"),
             false => Finding::problem(
                 CHECK,
-                "no server answers network boot requests, and cluster.toml says dhcp = \"off\"",
-                hint,
+                "no server offers a boot file to an unknown machine, and cluster.toml says dhcp = \"off\"",
+                format!(
+                    "ignore this if your DHCP server names the file only for your machines; otherwise {hint}"
+                ),
             ),
         };
     };
