@@ -1,6 +1,7 @@
 //! Finds the nodes that wait for `muster node reinstall`.
 
 use super::describe::Sources;
+use super::live::SILENT_MS;
 use crate::api::reinstall::DueReinstall;
 use crate::cluster::identities::may_change_identity;
 use crate::cluster::record::Cluster;
@@ -34,7 +35,9 @@ pub fn find_due_reinstalls(
         let row = machine_row(&view, name)?;
         let live = observed.live(name).filter(|live| live.silent_for(now.mono_ms).is_none());
         let told = live.and_then(|live| live.hello.as_ref()?.wait.as_ref());
-        let claimant = observed.claimants(name, now).next().filter(|_| live.is_none());
+        // Right after the provisioner's start, a running node may not have reported yet.
+        let is_silent = live.is_none() && now.mono_ms > SILENT_MS;
+        let claimant = observed.claimants(name, now).next().filter(|_| is_silent);
         let identity = file.held_identity(name).filter(|_| {
             cluster
                 .with_view(&moment, |view| may_change_identity(&file, cluster.record(), view, name))

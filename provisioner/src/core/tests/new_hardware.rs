@@ -256,3 +256,12 @@ fn an_old_disk_that_returns_in_place_of_the_confirmed_one_is_stopped_and_not_res
     assert!(shown.contains("it booted its old OS again"), "{shown}");
     assert_eq!(servers.world.order(&new).disk, new.inventory.disks[0].id);
 }
+
+#[test]
+fn no_replacement_is_offered_before_the_node_had_time_to_report() {
+    let (mut servers, _running) = Servers::with_worker();
+    servers.world = servers.world.restart();
+    servers.world.now.mono_ms = 0;
+    assert_eq!(servers.world.wait_code(&Sim::new(9, 4)), wait::OTHER_KEY);
+    assert!(servers.due_reinstalls("").is_empty());
+}
