@@ -141,7 +141,8 @@ fn exit_codes_tell_what_kind_of_failure_it_was() {
     assert_eq!(home.run(&["no-such-command"]).0, 2);
     assert_eq!(home.run(&["node", "show", "NOT_A_NAME"]).0, 2);
     assert_eq!(home.run(&["admission", "open", "--for", "soon"]).0, 2);
-    assert_eq!(home.run(&["node", "list"]).0, 4, "no credential on this host");
+    let (code, _, err) = home.run(&["node", "list"]);
+    assert!(code == 4 && err.contains("sudo") && !err.contains("muster restore"), "{code}: {err}");
     assert_eq!(home.run(&["serve"]).0, 1, "no state");
     assert_eq!(home.run(&["init"]).0, 0);
     assert_eq!(home.run(&["image", "build", "--any-version"]).0, 2, "of nothing");

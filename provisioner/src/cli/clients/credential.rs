@@ -145,8 +145,10 @@ impl Credential {
         let folder = folder(&name)?;
         let path = folder.join("operator.key");
         if !path.exists() {
+            // Without the directory, the operator is probably another user.
+            let if_lost = if folder.exists() { format!("; {LOST_KEY}") } else { String::new() };
             return Err(Code::Denied.because(format!(
-                "there is no operator key for the cluster `{name}`: `{}` is missing\n{NO_KEY}; {LOST_KEY}",
+                "there is no operator key for the cluster `{name}`: `{}` is missing\n{NO_KEY}{if_lost}",
                 path.display()
             )));
         }
