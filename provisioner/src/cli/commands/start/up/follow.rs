@@ -111,6 +111,7 @@ impl Up<'_> {
             if status.machines.iter().filter_map(|it| it.architecture.clone()).any(|arch| archs.insert(arch))
             {
                 self.add_missing_artifacts()?;
+                states.clear();
             }
             if needs_cni && has_only_api(&status) {
                 needs_cni = false;
@@ -127,6 +128,8 @@ impl Up<'_> {
                 };
             }
             if self.ask_what_is_needed(client, &status, declined)? {
+                // No machine is stuck because the operator took long to answer.
+                states.clear();
                 began = Instant::now();
             }
             self.check_time(began)?;
