@@ -95,8 +95,8 @@ pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     let up = Up { common, args, file, state };
     up.yield_to_own_dhcp_server()?;
     up.generate_keys()?;
-    up.add_missing_artifacts()?;
     up.add_declared_nvidia_driver()?;
+    up.add_missing_artifacts()?;
     up.check_host()?;
     let mut client = up.start_provisioner()?;
     up.confirm_final_choices(&mut client)?;
