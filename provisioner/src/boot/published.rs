@@ -48,13 +48,15 @@ impl Published {
     /// Serves the file at `path` under `name`, instead of an earlier file with that name.
     /// Running transfers go on.
     pub fn publish(&self, name: &str, path: &Path, size: u64, digest: Digest) {
-        let entry = Entry { path: path.into(), size, digest, open: Weak::new() };
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(name.into(), entry);
+        let mut table = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if table.get(name).is_none_or(|old| (&*old.path, old.size, old.digest) != (path, size, digest)) {
+            table.insert(name.into(), Entry { path: path.into(), size, digest, open: Weak::new() });
+        }
     }
 
-    /// Stops serving `name`. Running transfers go on.
-    pub fn withdraw(&self, name: &str) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(name);
+    /// Stops serving all other names. Running transfers go on.
+    pub fn retain(&self, is_kept: impl Fn(&str) -> bool) {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).retain(|name, _| is_kept(name));
     }
 
     /// The published name that a TFTP client means. Some ROMs read the name in option 67 up to the next zero byte, and
@@ -130,7 +132,7 @@ mod tests {
         for name in ["", "Boot.efi", "./boot.efi", path.to_str().unwrap(), "../boot.efi"] {
             assert!(matches!(published.open(name), Err(NotServed::Unknown)), "{name}");
         }
-        published.withdraw("boot.efi");
+        published.retain(|name| name != "boot.efi");
         assert!(matches!(published.open("boot.efi"), Err(NotServed::Unknown)));
     }
 

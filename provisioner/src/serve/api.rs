@@ -11,7 +11,7 @@ use super::endpoint::{Call, Endpoint};
 use super::lan_watch::{LanWatch, REFRESH_INTERVAL};
 use super::operator_api::ENDPOINTS;
 use super::server_port::ServerPort;
-use super::shared::Shared;
+use super::shared::{Shared, publish_files};
 use super::sockets::open_listener;
 use crate::api::routes::{AGENT_ROUTES, AgentRoute};
 use crate::context::{Now, Requester};
@@ -328,8 +328,16 @@ async fn answer(
         Ok(Ok(body)) => {
             let (body, logged, peer, from) =
                 (body.to_bytes(), path.clone(), client.peer, client.slot.peer.ip());
-            let asked = context
-                .ask(client, move |core, now| respond(core, now, peer, from, method.as_str(), &path, &body));
+            let published = context.shared.published.clone();
+            let may_add_files = known && peer.role == PeerRole::Operator && method != Method::GET;
+            let asked = context.ask(client, move |core, now| {
+                let answer = respond(core, now, peer, from, method.as_str(), &path, &body);
+                // The very next answer to an agent may name a new file.
+                if may_add_files && let Err(error) = publish_files(core, &published) {
+                    tracing::error!(%error, "cannot update the served files");
+                }
+                answer
+            });
             asked.await.unwrap_or_else(|error| {
                 tracing::error!(%error, path = logged, "answering a request failed: this is a bug in muster");
                 problem(500, "answering failed", None)

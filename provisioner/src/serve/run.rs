@@ -6,7 +6,7 @@ use super::lan_watch::LanWatch;
 use super::notify::Notify;
 use super::ports::{Service, find_http_port};
 use super::server_port::ServerPort;
-use super::shared::Shared;
+use super::shared::{Shared, publish_files};
 use super::{alert_delivery, api, boot_http, dhcp, events, neighbours, privileges, tftp};
 use crate::boot::event::BootEvent;
 use crate::boot::published::Published;
@@ -18,7 +18,6 @@ use crate::core::apply::{InForceError, in_force};
 use crate::core::operator::OperatorError;
 use crate::core::{Core, CoreError};
 use crate::store::Store;
-use crate::store::artifacts::ServedFile;
 use crate::store::http_port::SavedHttpPort;
 use crate::store::keys::{ProvisionerKeys, read_provisioner_keys};
 use crate::store::state_dir::StateDir;
@@ -26,13 +25,13 @@ use anyhow::Context as _;
 use muster_identity::{Identity, server_config};
 use muster_protocol::ids::InstanceId;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc::Receiver, watch};
+use tokio::sync::mpsc::Receiver;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 /// How long to wait for open connections at the end.
@@ -154,17 +153,11 @@ pub fn run(file: Result<Config, ConfigError>, state: &StateDir) -> anyhow::Resul
     let shared = Shared::new(core)?;
     let (events, boot_events) = events::queue();
     let (stop_sender, stop) = watch::channel(false);
-    let published = Published::default();
+    let published = shared.published.clone();
     let http = files_thread(files, ports.http, published.clone(), events.clone(), stop.clone())?;
     main.block_on(async move {
         let (tables, table) = watch::channel(BootTable::default());
-        let mut refresher = Refresher {
-            shared: shared.clone(),
-            published: published.clone(),
-            tables,
-            lan_watch,
-            offered: BTreeSet::new(),
-        };
+        let mut refresher = Refresher { shared: shared.clone(), tables, lan_watch };
         // The tables must be filled before the first answer. Otherwise a waiting machine would be ignored,
         // and a ROM asks only four times.
         refresher.refresh().await?;
@@ -270,10 +263,8 @@ async fn drain(tasks: &mut JoinSet<anyhow::Result<()>>) {
 /// Passes boot events to the core, and updates the boot answers and served files from it once a second.
 struct Refresher {
     shared: Shared,
-    published: Published,
     tables: watch::Sender<BootTable>,
     lan_watch: LanWatch,
-    offered: BTreeSet<ServedFile>,
 }
 
 impl Refresher {
@@ -298,25 +289,18 @@ impl Refresher {
     }
 
     async fn refresh(&mut self) -> anyhow::Result<()> {
-        let (table, served, neighbours) = self
+        let published = self.shared.published.clone();
+        let (table, neighbours) = self
             .shared
-            .ask(|core, now| {
+            .ask(move |core, now| {
                 core.tick(now)?;
+                publish_files(core, &published)?;
                 Ok::<_, CoreError>((
                     BootTable { discovery: core.discovery_table(now)?, ..core.boot_table()? },
-                    core.served()?,
                     core.context().config.lan_addresses(),
                 ))
             })
             .await??;
-        let served: BTreeSet<ServedFile> = served.into_iter().collect();
-        for gone in self.offered.difference(&served) {
-            self.published.withdraw(&gone.name);
-        }
-        for new in served.difference(&self.offered) {
-            self.published.publish(&new.name, &new.path, new.bytes, new.digest);
-        }
-        self.offered = served;
         self.lan_watch.set_neighbours(neighbours);
         self.tables.send_replace(table);
         Ok(())

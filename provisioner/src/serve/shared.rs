@@ -1,9 +1,12 @@
 //! Gives one request at a time access to the core, on a thread that may wait for the disk.
 
+use crate::boot::published::Published;
 use crate::config::checked::Clock;
 use crate::context::Now;
 use crate::core::{Core, CoreError};
+use crate::store::StoreError;
 use nix::time::{ClockId, clock_gettime};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::Mutex;
@@ -16,13 +19,21 @@ pub struct Shared {
     started: Duration,
     clock: Clock,
     earliest: u64,
+    /// The files that TFTP and HTTP serve.
+    pub published: Published,
 }
 
 impl Shared {
     pub fn new(core: Core) -> Result<Self, CoreError> {
         let clock = core.context().config.provisioner.clock;
         let earliest = core.earliest()?;
-        Ok(Self { core: Arc::new(Mutex::new(core)), started: uptime(), clock, earliest })
+        Ok(Self {
+            core: Arc::new(Mutex::new(core)),
+            started: uptime(),
+            clock,
+            earliest,
+            published: Published::default(),
+        })
     }
 
     pub fn now(&self) -> Now {
@@ -56,4 +67,13 @@ impl Shared {
 /// not stay open while a laptop sleeps.
 fn uptime() -> Duration {
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::ZERO, Duration::from)
+}
+
+/// Serves exactly the files that the core may name in its answers.
+pub(super) fn publish_files(core: &Core, published: &Published) -> Result<(), StoreError> {
+    let files = core.served()?;
+    files.iter().for_each(|file| published.publish(&file.name, &file.path, file.bytes, file.digest));
+    let names: BTreeSet<&str> = files.iter().map(|file| file.name.as_str()).collect();
+    published.retain(|name| names.contains(name));
+    Ok(())
 }

@@ -79,3 +79,14 @@ async fn an_image_is_registered_only_with_its_file_in_place() {
     assert_eq!(served.get_json("/v1/images").await.as_array().unwrap().len(), 4);
     served.stop().await;
 }
+
+#[tokio::test]
+async fn an_image_is_served_as_soon_as_its_registration_is_answered() {
+    let served = Served::start().await;
+    let row = served.get_json("/v1/images").await[0].clone();
+    let is_served = || served.shared.published.open(row["files"][0]["digest"].as_str().unwrap()).is_ok();
+    assert!(!is_served());
+    assert_eq!(served.post_json("/v1/images", &row.to_string()).await.status, 200);
+    assert!(is_served());
+    served.stop().await;
+}
