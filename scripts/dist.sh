@@ -63,7 +63,6 @@ joined images
 install -m 755 scripts/install.sh "$dist/"
 install -D -m 644 -t "$dist/service" packages/muster/usr/lib/{systemd/system/muster.service,sysusers.d/muster.conf}
 copy_recipes "$dist/recipes"
-rm -rf "$dist/doc"
 copy_manual "$dist/doc"
 cd "$dist"
 find . -type f ! -name SHA256SUMS -printf '%P\n' | sort | xargs -d '\n' sha256sum >"$dist.sums"

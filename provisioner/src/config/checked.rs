@@ -7,6 +7,7 @@ use muster_protocol::class::{Class, DmiRule};
 use muster_protocol::data_disk::DataDisk;
 use muster_protocol::ids::{Arch, Cidr, Digest, Mac, NodeName, Role};
 use muster_protocol::image_pulls::ImagePulls;
+use muster_protocol::k3s::plain;
 use muster_protocol::manifest::{KataRequire, Registration};
 use muster_protocol::networkd::NetworkFiles;
 use muster_protocol::words;
@@ -114,9 +115,15 @@ impl Config {
         self.machines.iter().flat_map(|machine| machine.data_disks.clone()).collect()
     }
 
+    /// `None` if the file leaves it to k3s.
+    pub fn flannel_backend(&self) -> Option<&str> {
+        let (_, values) = self.k3s.extra.iter().find(|(key, _)| plain(key) == "flannel-backend")?;
+        values.last().map(String::as_str)
+    }
+
     /// Whether `disable` in `[k3s] extra` names this component. k3s also splits each value at commas.
     pub fn disables(&self, component: &str) -> bool {
-        let values = self.k3s.extra.iter().filter(|(key, _)| muster_protocol::k3s::plain(key) == "disable");
+        let values = self.k3s.extra.iter().filter(|(key, _)| plain(key) == "disable");
         values
             .flat_map(|(_, values)| values)
             .flat_map(|value| value.split(','))

@@ -341,7 +341,8 @@ pub fn highest(view: &impl Read, delegation: u32) -> Result<Number, StoreError> 
 }
 
 /// The keys and bytes of all rows, for tests that search them.
-pub fn dump(view: &View) -> Result<Vec<u8>, StoreError> {
+#[cfg(test)]
+pub(crate) fn dump(view: &View) -> Result<Vec<u8>, StoreError> {
     let mut all = Vec::new();
     for name in rows::TABLES {
         for (key, value) in view.range(name, "")? {

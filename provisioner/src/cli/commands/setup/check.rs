@@ -163,7 +163,7 @@ fn notes(config: &Config) -> Vec<FileFinding> {
 
 /// A note about unencrypted traffic between the nodes. The choice cannot be changed later.
 fn encryption(config: &Config) -> Option<FileFinding> {
-    let is_chosen = config.k3s.extra.iter().any(|(key, _)| plain(key) == "flannel-backend");
+    let is_chosen = config.flannel_backend().is_some();
     (!is_chosen && config.machines.len() + config.missing_servers() > 1).then(|| {
         FileFinding::note(
             "traffic between pods on different nodes is unencrypted, and this cannot be changed in a running cluster",

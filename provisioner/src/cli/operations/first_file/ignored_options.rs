@@ -7,7 +7,6 @@ use crate::cli::terminal::print;
 use crate::config;
 use crate::config::checked::{Clock, Config};
 use muster_protocol::k3s::options::is_on;
-use muster_protocol::k3s::plain;
 use std::path::Path;
 
 /// An option that the file contradicts is an error if the command `is_interactive`. Otherwise it is a warning, because
@@ -43,9 +42,7 @@ fn find_ignored(
     config: &Config,
 ) -> Vec<(&'static str, &'static str)> {
     let differs = |option: &Option<String>, value: &str| option.as_ref().is_some_and(|given| given != value);
-    let extra = &config.k3s.extra;
-    let encrypts =
-        extra.iter().any(|(key, values)| plain(key) == "flannel-backend" && *values == ["wireguard-native"]);
+    let encrypts = config.flannel_backend() == Some("wireguard-native");
     let has_keys = keys.is_some_and(|keys| keys.iter().all(|key| config.authorized_keys.contains(key)));
     let kata = config.kata.as_ref().map_or("", |kata| &kata.version);
     let pool = config.network.dhcp_pool.map(|(first, last)| format!("{first}-{last}")).unwrap_or_default();
@@ -63,7 +60,7 @@ fn find_ignored(
         (
             "--share-images",
             "[k3s.extra] embedded-registry",
-            args.share_images && !is_on(extra, "embedded-registry"),
+            args.share_images && !is_on(&config.k3s.extra, "embedded-registry"),
         ),
         (
             "--local-clock",

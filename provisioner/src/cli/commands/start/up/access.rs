@@ -12,7 +12,6 @@ use crate::cli::options::find_manual;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
 use crate::status::cluster_conditions::find_vip_holders;
-use muster_protocol::k3s::plain;
 use std::time::{Duration, Instant};
 
 /// How long the servers may take to claim the virtual IP. Without it, kubectl would depend on one server.
@@ -32,8 +31,7 @@ impl Up<'_> {
     }
 
     pub(super) fn uses_own_cni(&self) -> Result<bool, Failure> {
-        let extra = self.config()?.k3s.extra;
-        Ok(extra.iter().any(|(key, values)| plain(key) == "flannel-backend" && *values == ["none"]))
+        Ok(self.config()?.flannel_backend() == Some("none"))
     }
 
     /// No node is ready without a CNI plugin, and the operator needs the kubeconfig to install one.

@@ -17,15 +17,14 @@ use crate::cli::options::{Output, PlanOptions};
 use crate::cli::terminal::ask::{discard_input, has_terminal, question};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::{print, spinner};
-use crate::config;
 use crate::config::checked::{Dhcp, Os, Topology};
 use crate::config::edit::{self, Draft, Place};
+use crate::config::{self};
 use crate::doctor::{Level, find_own_dhcp_server, judge_clock};
 use crate::fetch::plan::{Release, releases};
 use crate::machines::images;
 use crate::store::artifacts::Register;
 use muster_protocol::ids::Arch;
-use muster_protocol::k3s::plain;
 
 impl Up<'_> {
     /// Two programs cannot share port 67, so a DHCP server on this host must name the boot file itself.
@@ -137,7 +136,7 @@ window. docs/boot.md shows how to limit that."
     /// For a file that somebody wrote by hand. Every first file names `flannel-backend`.
     pub(super) fn confirm_final_choices(&self, client: &mut Client) -> Result<(), Failure> {
         let config = self.config()?;
-        let has_chosen = config.k3s.extra.iter().any(|(key, _)| plain(key) == "flannel-backend");
+        let has_chosen = config.flannel_backend().is_some();
         let has_begun = client.get(routes::STATUS)?.machines.iter().any(|machine| machine.is_admitted);
         if has_chosen || has_begun || self.args.yes || !has_terminal() {
             return Ok(());
