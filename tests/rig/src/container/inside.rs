@@ -9,11 +9,14 @@ use std::process::Command;
 impl Container {
     /// A command on the running machine.
     pub fn inside(&self, program: &str) -> Command {
-        let is_init = |pid: &i32| {
-            let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-            status.lines().any(|line| line.starts_with("NSpid:") && line.ends_with("\t1"))
+        // A container in the machine's network has a PID 1 too, in a deeper namespace.
+        let with_depth = |pid: i32| {
+            let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+            let line = status.lines().find(|line| line.starts_with("NSpid:") && line.ends_with("\t1"))?;
+            Some((line.matches('\t').count(), pid))
         };
-        let init = self.netns.pids().unwrap().into_iter().find(is_init).unwrap_or_default();
+        let (_, init) =
+            self.netns.pids().unwrap().into_iter().filter_map(with_depth).min().unwrap_or_default();
         let mut command = self.command("nsenter");
         command
             .arg(format!("--target={init}"))
