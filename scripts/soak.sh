@@ -28,7 +28,7 @@ say "the system tests that have a long variant: replacements, OS updates, the AP
 scripts/machine-parts.sh 1.33.4 1.34.3
 use_machine_parts
 real_containerd >/dev/null
-images/lab/old-release.sh 1d96fe6c >/dev/null
+for commit in 1d96fe6c d9ec3ee4; do images/lab/old-release.sh "$commit" >/dev/null; done
 scripts/compile.sh tests
 cargo test --locked --package system-tests --test all -- --include-ignored --nocapture --test-threads 1 \
     a_replacement_goes_on_after_any_fault a_reinstall_is_accepted_at_the_first_try switching_the_timers \
@@ -66,7 +66,6 @@ tests/system/cgroup2.sh
 say "all seven machines in QEMU; two of them are reinstalled"
 scripts/lab.sh --all --reinstall rtx-host --swap-disk mini-pc-3
 say "adopting an arm64 machine"
-tests/system/machine.sh aarch64 >/dev/null
 scripts/faults.sh --only own-system --folder target/own-system
 other=aarch64
 if [ "$(uname -m)" = aarch64 ]; then other=x86_64; fi
