@@ -86,12 +86,13 @@ impl Discovery {
         let window = self.window.open(store, now, by, minutes)?;
         if is_new {
             self.allow_another_boot();
+            self.visits.retain(|visit| !visit.is_dismissed);
         }
         store.write(|tx| self.tick(tx, now))?;
         Ok(window)
     }
 
-    /// Answers every machine once more. The window stays open, so no waiting machine is dismissed.
+    /// Answers every machine once more, unless it was dismissed. The window stays open, so waiting machines stay.
     pub fn retry(&mut self, store: &Store) -> Result<(), StoreError> {
         self.allow_another_boot();
         store.write(|tx| self.save(tx))
@@ -100,8 +101,7 @@ impl Discovery {
     /// Keeps the visits of machines that may still run the boot image, because they must be dismissed later.
     fn allow_another_boot(&mut self) {
         self.is_unsaved |= !self.visits.is_empty();
-        self.visits.retain(|visit| !visit.is_dismissed);
-        for visit in &mut self.visits {
+        for visit in self.visits.iter_mut().filter(|visit| !visit.is_dismissed) {
             visit.may_boot_again = true;
             visit.silent_since_unix_ms = None;
         }
