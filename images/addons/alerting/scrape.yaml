@@ -26,7 +26,7 @@ scrape_configs:
     authorization:
       credentials_file: /var/run/secrets/kubernetes.io/serviceaccount/token
     tls_config:
-      insecure_skip_verify: true
+      ca_file: /var/run/secrets/kubernetes.io/serviceaccount/ca.crt
     kubernetes_sd_configs:
       - role: node
     relabel_configs:

@@ -75,7 +75,13 @@ class Config(unittest.TestCase):
         self.assertEqual(nobody, {"name": "nobody"}, "this receiver has no destination")
 
     def test_the_scrape_configuration_is_valid(self):
-        file = str(table.ADDON / "scrape.yaml")
+        # vmagent opens the CA's file, which exists only in a pod.
+        text = (table.ADDON / "scrape.yaml").read_text()
+        self.assertNotIn("insecure_skip_verify", text, "whoever takes a node's address would get the token")
+        copy = self.enterContext(tempfile.NamedTemporaryFile("w"))
+        copy.write(text.replace("/var/run/secrets/kubernetes.io/serviceaccount/ca.crt", "/etc/ssl/certs/ca-certificates.crt"))
+        copy.flush()
+        file = copy.name
         vmagent = ["vmagent", "-dryRun", "-promscrape.config.strictParse", f"-promscrape.config={file}", "-remoteWrite.url=http://127.0.0.1"]
         for command in [vmagent, ["promtool", "check", "config", "--syntax-only", file]]:
             with self.subTest(command[0]):
