@@ -119,6 +119,8 @@ reasons! {
         Installing => "installing the OS";
         InstallFailed(node: NodeName) => "the install failed: it booted its old OS again"
             => "muster node explain {node}; muster node reinstall {node} tries again";
+        SecondVoter(node: NodeName) => "it is one of only two etcd voters, so it cannot leave before a third server has joined"
+            => "muster node cancel {node}, and repeat the command after that join";
         PreparesK3s => "installed, preparing k3s";
         WorkerJoins => "installed, joining the cluster";
 

@@ -54,7 +54,7 @@ pub fn next(
         return Step { work: change.work.clone().back_to(LeavePhase::Stop), next: Next::Continue };
     }
     let (helper, life) = (helper(view, Some(&change.node)), life(view, server, &others));
-    let quorum = || others.are_enough().map_err(Next::Wait);
+    let quorum = || check_quorum(server, &others);
     let to_do = match (change.work.leaves(), &change.work) {
         (Some(LeavePhase::Check), _) => quorum(),
         (Some(LeavePhase::Snapshot), _) => snapshot(record, view, &others),
@@ -73,6 +73,16 @@ pub fn next(
         (None, _) => afterwards(change, life),
     };
     advance(change, to_do, false)
+}
+
+/// A second server that was still joining at the request may have got its vote since. Waiting does not help then, because
+/// this change keeps the third server from joining.
+fn check_quorum(server: &DeclaredServer, others: &Others) -> Result<(), Next> {
+    let has_vote = others.lists(server).is_some_and(|member| !member.learner);
+    others.are_enough().map_err(|why| match why {
+        Wait::TooFewVoters(_, 2, _) if has_vote => Next::Wait(Wait::SecondVoter(server.name.clone())),
+        why => Next::Wait(why),
+    })
 }
 
 /// What a worker needs next. `latest` is its last report.
@@ -162,7 +172,7 @@ fn stay_stopped(node: &NodeName, life: Life) -> Result<(), Next> {
 /// Over when every list agrees that it is gone.
 fn member(server: &DeclaredServer, others: &Others) -> Result<(), Next> {
     let Some(member) = others.lists(server) else { return Ok(()) };
-    others.are_enough().map_err(Next::Wait)?;
+    check_quorum(server, others)?;
     let Some(by) = others.well.first() else { return Err(Next::Wait(Wait::NoApi)) };
     let remove = Action::RemoveMember { id: member.id, name: member.name.clone(), peer: member.peer };
     Err(Next::Command(by.name.clone(), remove))

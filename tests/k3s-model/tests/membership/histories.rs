@@ -19,29 +19,41 @@ pub(crate) fn count() -> u64 {
     std::env::var("MUSTER_HISTORIES").ok().and_then(|n| n.parse().ok()).unwrap_or(4_000)
 }
 
+fn check_history(seed: u64) -> Result<(), String> {
+    let plan = Plan::of(seed);
+    let is_whole = |o: &Outcome| o.voters == 3 && o.up && o.lock_free && o.up_to_date;
+    match History::new(plan).run() {
+        Err(Broken { at_ms, violation, faults }) => {
+            Err(format!("seed {seed}: at {at_ms} ms {violation}\nfaults: {faults:?}"))
+        }
+        Ok(outcome) if plan.quiet_ms > 0 && !is_whole(&outcome) => {
+            Err(format!("seed {seed}: it did not recover: {outcome:?}"))
+        }
+        Ok(_) => Ok(()),
+    }
+}
+
+#[test]
+fn a_second_server_that_gets_its_vote_during_its_reinstall_does_not_block_the_third() {
+    check_history(21_404).unwrap();
+}
+
 #[test]
 #[ignore = "slow"]
 fn no_history_breaks_an_invariant_and_repaired_ones_end_with_three_voters() {
-    let (next, count) = (AtomicU64::new(0), count());
+    let first = std::env::var("MUSTER_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
+    let next = AtomicU64::new(first);
+    let end = first + count();
     let histories = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= count {
+            if seed >= end {
                 return;
             }
-            let plan = Plan::of(seed);
-            let is_whole = |o: &Outcome| o.voters == 3 && o.up && o.lock_free && o.up_to_date;
-            let why = match History::new(plan).run() {
-                Err(Broken { at_ms, violation, faults }) => {
-                    format!("seed {seed}: at {at_ms} ms {violation}\nfaults: {faults:?}")
-                }
-                Ok(outcome) if plan.quiet_ms > 0 && !is_whole(&outcome) => {
-                    format!("seed {seed}: it did not recover: {outcome:?}")
-                }
-                Ok(_) => continue,
-            };
-            next.store(count, Ordering::Relaxed);
-            panic!("{why}");
+            if let Err(why) = check_history(seed) {
+                next.store(end, Ordering::Relaxed);
+                panic!("{why}");
+            }
         }
     };
     let threads = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);

@@ -7,6 +7,7 @@ use super::random::Random;
 use k3s_model::world::Server as Machine;
 use muster::cluster::controller::Request;
 use muster::cluster::phases::Work;
+use muster::cluster::reasons::Wait;
 use muster_protocol::ids::Number;
 
 /// A fault. The number is the index of the machine.
@@ -186,6 +187,15 @@ impl History {
         self.inject(Fault::StartProvisioner);
         self.crash_next = false;
         (0..self.nodes.len()).for_each(|at| self.power_on(at));
+    }
+
+    /// The operator cancels a change if `muster status` says so.
+    pub(super) fn follow_hint(&mut self) {
+        let mut waits = self.provisioner.controller.waiting().values();
+        if let Some(Wait::SecondVoter(node)) = waits.find(|why| matches!(why, Wait::SecondVoter(_))).cloned()
+        {
+            self.provisioner.request(self.now, &Request::Cancel(&node));
+        }
     }
 
     /// A machine that is being replaced starts its boot image. Any other one boots its disk.

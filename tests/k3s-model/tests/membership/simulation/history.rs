@@ -170,6 +170,9 @@ impl History {
             if !with_faults && self.now - STEP_MS <= self.plan.faults_ms {
                 self.repair_all();
             }
+            if !with_faults {
+                self.follow_hint();
+            }
             if let Err(violation) = self.step(with_faults) {
                 return Err(Broken { violation, at_ms: self.now, faults: self.faults });
             }
