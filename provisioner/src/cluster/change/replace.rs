@@ -95,6 +95,11 @@ pub fn next_worker(change: &Change, view: &ClusterView<'_>, latest: Option<&Last
         }
         (Some(LeavePhase::Drain), _) => drain(change, life, helper),
         (Some(LeavePhase::Stop), _) => stop(&change.node, life),
+        // It may have registered after the servers last listed the Nodes, so only the command's result ends this.
+        (Some(LeavePhase::Node), Work::Replace { .. }) => stay_stopped(&change.node, life).and_then(|()| {
+            let (by, _) = helper.ok_or(Next::Wait(Wait::NoApi))?;
+            Err(Next::Command(by.clone(), Action::DeleteNode { node: change.node.clone() }))
+        }),
         (Some(LeavePhase::Node), _) => {
             stay_stopped(&change.node, life).and_then(|()| delete_node(change, helper))
         }

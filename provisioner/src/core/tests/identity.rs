@@ -111,6 +111,7 @@ fn an_old_install_that_boots_after_the_rename_only_gets_back_to_the_installer() 
     assert_eq!(servers.hint_of("nas", ConditionCode::ReinstallDue), "muster node reinstall nas");
 
     servers.reinstall("nas", &Reinstall::default()).unwrap();
+    servers.drops_the_worker();
     let reply = report(&mut servers);
     let command = servers.world.verified(&reply.commands[0]);
     assert_eq!((command.node.as_str(), command.action), ("w", Action::Reboot { reinstall: true }));

@@ -39,6 +39,11 @@ fn a_second_server_that_gets_its_vote_during_its_reinstall_does_not_block_the_th
 }
 
 #[test]
+fn a_worker_that_no_server_lists_yet_has_its_node_deleted() {
+    [36_814, 50_684, 57_604].into_iter().try_for_each(check_history).unwrap();
+}
+
+#[test]
 #[ignore = "slow"]
 fn no_history_breaks_an_invariant_and_repaired_ones_end_with_three_voters() {
     let first = std::env::var("MUSTER_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
