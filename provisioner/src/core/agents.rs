@@ -283,10 +283,10 @@ fn admitted_hello(
     }
     let target = InstallTarget { machine, key, inventory: &hello.inventory, marker: hello.marker.as_ref() };
     let answer = InstallCase::read(cx, step.tx, now, step.cluster, target)?.answer(step.tx)?;
-    // The disk to install on is missing, and the old system boots instead. Another restart would end the same way.
-    let has_failed = installed.is_some()
+    // In a reinstall, this means that the target disk is missing. Another restart would end the same way.
+    let keeps_install = installed.is_some()
         && matches!(answer, Answer::Boot | Answer::Wait(Wait { code: wait::NO_DISK, .. }));
-    if has_failed || matches!(answer, Answer::Install(_)) {
+    if keeps_install || matches!(answer, Answer::Install(_)) {
         step.handle(Event::ReachedInstaller(name))?;
     }
     Ok(answer)

@@ -66,13 +66,13 @@ fn system(
     if ukis.contains(&marker.uki) && !is_to_install {
         return Ok(System::Muster { image: BootFile::new(&uki_name(&marker.uki)).ok() });
     }
-    let note_installer =
+    let is_ordered =
         newest_order(view, name)?.is_some_and(|row| row.order.number > marker.order && row.state.is_open());
     // Its cluster was given up with its disk.
     let is_to_begin =
         matches!(record.cluster, Cluster::None) && record.restore.is_none() || record.awaits(name).is_some();
     let is_replaced = change.is_some_and(|change| matches!(change.work, Work::Replace { .. }));
-    Ok(match is_replaced || note_installer || is_to_begin {
+    Ok(match is_replaced || is_ordered || is_to_begin {
         // Its disk may be dead.
         true => System::Muster { image: None },
         false => System::Keep,
