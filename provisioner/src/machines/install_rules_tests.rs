@@ -146,7 +146,7 @@ fn plan(serial: &str) -> Wipe {
 }
 
 #[test]
-fn an_empty_disk_note_installer_at_admission() {
+fn an_empty_disk_is_ordered_at_admission() {
     let world = World::new("auto", vec![disk("s", true)]);
     assert_eq!(world.next(), NextStep::Issue { disk: disk("s", true).id, wipe: Wipe::OnlyEmpty });
     assert_eq!(World::new("manual", vec![disk("s", true)]).code(), wait::INSTALL_BY_HAND);
@@ -269,7 +269,7 @@ fn an_order_of_a_replaced_key_is_not_given_to_the_new_one() {
 }
 
 #[test]
-fn without_an_image_nothing_note_installer() {
+fn without_an_image_nothing_is_ordered() {
     let mut world = World::new("auto", vec![disk("s", true)]);
     world.image = Err(Missing::Files);
     assert_eq!(world.code(), wait::NO_IMAGE);

@@ -17,7 +17,7 @@ fn name(text: &str) -> NodeName {
 }
 
 #[test]
-fn a_declared_machine_waits_for_approval_and_note_installer_after_it() {
+fn a_declared_machine_waits_for_approval_and_is_ordered_after_it() {
     let mut world = World::new().with_artifacts();
     let machine = Sim::new(1, 1);
     assert_eq!(world.wait_code(&machine), wait::NOT_ADMITTED);

@@ -132,7 +132,7 @@ fn each_obstacle_alone_prevents_a_join_and_is_named() {
 }
 
 #[test]
-fn a_missing_snapshot_note_installer_from_the_leader_once() {
+fn a_missing_snapshot_is_ordered_from_the_leader_once() {
     let mut scene = Scene::new();
     (1..=2).for_each(|n| scene.report(n).newest_snapshot = None);
     let commands = scene.decide().commands;
