@@ -110,8 +110,9 @@ pub enum RemovePhase {
     /// After an adopted machine has left: its agent removes k3s and itself.
     #[serde(rename = "leave")]
     Uninstall,
+    /// The last command has succeeded. The API reports this as the phase before.
     #[serde(rename = "restart")]
-    Uninstalled,
+    Finish,
     #[serde(untagged)]
     Leave(LeavePhase),
 }
@@ -242,10 +243,11 @@ impl Work {
                     RemovePhase::Leave(leave) => match leave.next(is_worker) {
                         Some(leave) => RemovePhase::Leave(leave),
                         None if *adopted => RemovePhase::Uninstall,
+                        None if is_worker => RemovePhase::Finish,
                         None => return None,
                     },
-                    RemovePhase::Uninstall => RemovePhase::Uninstalled,
-                    RemovePhase::Uninstalled => return None,
+                    RemovePhase::Uninstall => RemovePhase::Finish,
+                    RemovePhase::Finish => return None,
                 }
             }
             Self::Upgrade { phase, .. } | Self::System { phase, .. } => *phase = phase.next(is_worker)?,
@@ -295,7 +297,8 @@ impl Work {
             | Self::Remove { phase: RemovePhase::Leave(leave), .. } => leave.phase(),
             Self::Replace { phase: ReplacePhase::Restart, .. } => Phase::Restart,
             Self::Replace { phase: ReplacePhase::Install, .. } => Phase::Install,
-            Self::Remove { phase: RemovePhase::Uninstall | RemovePhase::Uninstalled, .. } => Phase::Leave,
+            Self::Remove { phase: RemovePhase::Finish, adopted: false } => Phase::Node,
+            Self::Remove { phase: RemovePhase::Uninstall | RemovePhase::Finish, .. } => Phase::Leave,
             Self::Upgrade { phase, .. } | Self::System { phase, .. } => phase.phase(),
         }
     }

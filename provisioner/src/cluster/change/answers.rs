@@ -29,8 +29,7 @@ pub fn answered(record: &mut Record, by: &NodeName, action: &Action, outcome: &R
     let ends = matches!(
         action,
         Action::Drain { .. } | Action::SwitchVersions { .. } | Action::Uncordon { .. } | Action::Leave
-    ) || is_worker
-        && matches!((action, &change.work), (Action::DeleteNode { .. }, Work::Replace { .. }));
+    ) || is_worker && matches!(action, Action::DeleteNode { .. });
     if outcome.is_ok()
         && ends
         && let Some(next) = change.work.next(is_worker)

@@ -96,11 +96,12 @@ pub fn next_worker(change: &Change, view: &ClusterView<'_>, latest: Option<&Last
         (Some(LeavePhase::Drain), _) => drain(change, life, helper),
         (Some(LeavePhase::Stop), _) => stop(&change.node, life),
         // It may have registered after the servers last listed the Nodes, so only the command's result ends this.
-        (Some(LeavePhase::Node), Work::Replace { .. }) => stay_stopped(&change.node, life).and_then(|()| {
+        (Some(LeavePhase::Node), _) => stay_stopped(&change.node, life).and_then(|()| {
             let (by, _) = helper.ok_or(Next::Wait(Wait::NoApi))?;
             Err(Next::Command(by.clone(), Action::DeleteNode { node: change.node.clone() }))
         }),
-        (Some(LeavePhase::Node), _) => {
+        // The removal ends only when the status no longer shows the Node.
+        (None, Work::Remove { adopted: false, .. }) => {
             stay_stopped(&change.node, life).and_then(|()| delete_node(change, helper))
         }
         (None, Work::Replace { phase: ReplacePhase::Install, .. }) => install_worker(change, life, helper),

@@ -86,6 +86,15 @@ fn removed_worker() -> (World, Sim) {
 }
 
 #[test]
+fn a_removal_deletes_a_node_that_the_servers_have_not_listed_yet() {
+    let (mut servers, _) = running_worker();
+    servers.nodes = vec!["s1"];
+    servers.first_is_well();
+    servers.order("w", &ask(NodeAction::Remove)).unwrap();
+    finish_removal(&mut servers);
+}
+
+#[test]
 fn a_node_gets_its_erase_order_only_after_it_has_left_and_until_it_is_done() {
     let (mut servers, worker) = running_worker();
     servers.world.ask_erase(&EraseNode::default()).unwrap();
