@@ -292,14 +292,18 @@ python_programs() { # FOLDER PACKAGE==VERSION...
     as_builder tee "$venv/installed" <<<"$*" >/dev/null
 }
 
-# Copies the manual, the cluster add-ons, and the files that the manual links to, except for source code. They keep their
-# paths, on which the manual's links and commands rely.
+# Copies the manual, the cluster add-ons, and the files that the manual links to. They keep their paths, on which the
+# manual's links and commands rely.
 copy_manual() { # DIRECTORY
-    mkdir -p "$1"/images/{netboot,nvidia}
+    local page link file
+    mkdir -p "$1/images/netboot"
     cp -r "$repo"/{{README,ARCHITECTURE,CHANGELOG,CONTRIBUTING,SECURITY}.md,LICENSE,docs,examples} "$1"
     cp -r "$repo/images/addons" "$1/images"
     cp "$repo"/images/netboot/modules.* "$1/images/netboot"
-    cp "$repo/images/nvidia/repositories" "$1/images/nvidia"
+    grep -oP '\]\(\K[^)#]+' "$repo"/{.,docs}/*.md | while IFS=: read -r page link; do
+        file=$(realpath -m --relative-to="$repo" "${page%/*}/$link")
+        if [ -f "$repo/$file" ] && [ ! -e "$1/$file" ]; then install -D -m 644 "$repo/$file" "$1/$file"; fi
+    done
 }
 
 # Copies the scripts that `muster image build --fresh` runs.

@@ -57,7 +57,7 @@ fn the_container_image_installs_a_cluster_and_keeps_its_state_in_one_volume() {
     assert_eq!(operate(&cluster, &terminal, STAND_IN_ANSWERS, |_| false), Some(0));
     let kubeconfig = host.path(VOLUME).join("home/.kube/config");
     fs::remove_file(&kubeconfig).expect("`muster up` has written it");
-    inside("test -s /usr/share/doc/muster/docs/provisioner.md");
+    inside("cd /usr/share/doc/muster/docs; test -s provisioner.md; test -s ../provisioner/src/api/status.rs");
     let report = muster.json(&["doctor", "-o", "json"]);
     let checks = report["checks"].as_array().unwrap();
     for name in ["ports", "dhcp", "addresses", "user", "images"] {
