@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # Follows the README's first steps word by word, in a clean Debian 12 and 13 without a compiler, with the package that `make
-# package` has built. They end when pods run on four container machines. Then the same with the `muster` of `cargo install`.
-# k3s is the stand-in with real Kubernetes, from a local server.
+# package` has built. They end when pods run on four container machines. k3s is the stand-in with real Kubernetes, from a
+# local server.
 #
-# `vm` installs the directory MUSTER_DIST (default: target/dist) as `make install` does, and takes a QEMU guest from PXE to
-# a ready node. It needs no package, and runs no pods.
+# Two cases need the directory MUSTER_DIST (default: target/dist) instead of the package. `cargo` takes only the images from
+# it, and `muster` from `cargo install`. `vm` installs it as `make install` does, and takes a QEMU guest from PXE to a ready
+# node without pods.
 #
 #   first-steps.sh [bookworm|trixie|cargo|vm]...      all when none is named
 # shellcheck source=scripts/lib.sh
@@ -14,10 +15,10 @@ cd "$repo"
 [ $# -gt 0 ] || set -- bookworm trixie cargo vm
 groups=(compile images machines)
 for system in "$@"; do
-    if [ "$system" = vm ]; then
+    if [ "$system" = vm ]; then groups+=(lab); fi
+    if [[ $system = vm || $system = cargo ]]; then
         MUSTER_DIST=$(realpath -m "${MUSTER_DIST:-target/dist}")
         [ -x "$MUSTER_DIST/install.sh" ] || die "no install.sh in $MUSTER_DIST" "make dist"
-        groups+=(lab)
     else
         MUSTER_PACKAGE=$(ls "$repo"/target/packages/muster_*_amd64.deb) || die "no package in target/packages" "make package"
     fi
@@ -52,12 +53,11 @@ clean_debian() { # SUITE
 }
 
 for system in "$@"; do
-    suite=$system test=up::first_steps
-    unset MUSTER_PROGRAM
+    suite=$system test=up::first_steps::the_readme
     if [ "$system" = vm ]; then
         suite=trixie test=up::virtual_machine
     elif [ "$system" = cargo ]; then
-        suite=trixie
+        suite=trixie test=up::first_steps::after_cargo_install
         say "cargo install --git"
         # Without `--debug`, it is optimised for many minutes.
         cargo install --debug --force --quiet --locked --git "file://$repo" --target-dir target --root target/installed muster

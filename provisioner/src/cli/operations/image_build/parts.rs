@@ -58,7 +58,7 @@ pub(crate) fn agent(named: Option<&Path>, arch: Arch) -> anyhow::Result<PathBuf>
 
 fn missing(what: &str, folders: &[PathBuf]) -> anyhow::Error {
     anyhow::anyhow!(
-        "{what} not in {}\nhint: install the Debian packages `muster` and, for arm64's images, `muster-images-arm64`; or let `make install` finish, which builds the arm64 agent last; or name the directory that `make dist` made with --parts",
+        "{what} not in {}\nhint: install the Debian packages `muster` and, for arm64's images, `muster-images-arm64`; or let `make install` finish, which builds the arm64 agent last; or name the directory that `make dist` made: `muster image build --parts DIR`, and the same option for `muster adopt`",
         list(folders)
     )
 }

@@ -1,8 +1,9 @@
 //! Types the README's first steps on a clean Debian with its own systemd. `scripts/first-steps.sh` provides that system and the
-//! package. A second `muster up` then adopts a machine.
+//! package, or the program of `cargo install`.
 
 use super::{Answers, add_machines, operate};
 use netns::must;
+use rig::child::Child;
 use rig::cluster::{Cluster, Mode};
 use rig::config::Declared;
 use rig::container::{Container, Disk};
@@ -19,22 +20,15 @@ use std::process::Command;
 pub(crate) const STAND_IN_ANSWERS: Answers<'static> =
     &[("Use these settings", "n"), ("Install Kata", "n"), ("k3s [", KUBERNETES)];
 
+const HOST: u8 = 8;
+const ADOPTED: u8 = 9;
+
 #[test]
 #[ignore = "soak: scripts/first-steps.sh runs it"]
 fn the_readmes_first_steps_end_with_running_pods() {
-    let kubernetes = Mode::Full(KUBERNETES).requirements().unwrap().unwrap();
-    let mut cluster = Cluster::temporary();
-    add_machines(&mut cluster, Some(&kubernetes));
-    for (name, n) in [("host", 8), ("gpu", 9)] {
-        let declared =
-            Declared { mac: vec![mac(n).to_string()], ..Declared::new(&format!("mini-pc-{n}"), name, "") };
-        cluster.add_container(&declared, Disk::Kept).unwrap();
-    }
-    cluster.containers[5].kubernetes = Some(kubernetes);
-    let (host, kept) = (cluster.machine(8), cluster.machine(9));
-    boot_clean_debian(&cluster, host);
+    let (cluster, _mirror) = start_site();
+    let (host, kept) = (cluster.machine(HOST), cluster.machine(ADOPTED));
     must(Command::new("cp").arg(var_os("MUSTER_PACKAGE").unwrap()).arg(host.path("root")));
-    let _mirror = serve_k3s_release(&host.netns, &cluster.dir.join("releases"), KUBERNETES);
     let typed = |line: &str, answers| {
         assert_eq!(operate(&cluster, &type_command(host, line), answers, |_| false), Some(0));
     };
@@ -44,11 +38,6 @@ fn the_readmes_first_steps_end_with_running_pods() {
         readme.split("```\n").find(|block| block.starts_with("apt install")).unwrap().lines().collect();
     let [install, up] = steps[..] else { panic!("{steps:?} are not two commands") };
     typed(install, &[]);
-    if let Some(program) = var_os("MUSTER_PROGRAM") {
-        // Cargo's directory comes first in the PATH of whoever has Rust.
-        fs::copy(program, host.path("usr/local/bin/muster")).unwrap();
-        host.run("rm /usr/lib/muster/muster-x86_64");
-    }
     typed(up, STAND_IN_ANSWERS);
     assert_eq!(host.run("systemctl is-enabled muster"), "enabled\n");
     assert!((1..=4).all(|n| cluster.machine(n).installs() == 1));
@@ -62,6 +51,42 @@ fn the_readmes_first_steps_end_with_running_pods() {
     cluster.wait("its SSH server runs", || host.inside("sh").args(["-c", &scan]).status().unwrap().success());
     typed(up, &[("SSH login", &login)]);
     assert!(host.run("HOME=/root muster status").lines().filter(|line| line.contains(" ready")).count() >= 5);
+}
+
+#[test]
+#[ignore = "soak: scripts/first-steps.sh runs it"]
+fn after_cargo_install_the_hint_leads_to_running_pods() {
+    const BUILD: &str = "muster image build --parts DIR";
+    let (cluster, _mirror) = start_site();
+    let host = cluster.machine(HOST);
+    fs::copy(var_os("MUSTER_PROGRAM").unwrap(), host.path("usr/local/bin/muster")).unwrap();
+    must(Command::new("cp").arg("-rHT").arg(var_os("MUSTER_DIST").unwrap()).arg(host.path("root/DIR")));
+
+    let first = type_command(host, "muster up");
+    assert_eq!(operate(&cluster, &first, STAND_IN_ANSWERS, |_| false), Some(1));
+    cluster.wait("the hint names the next command", || first.raw().contains(BUILD));
+    assert!(include_str!("../../../../../docs/provisioner.md").contains(BUILD));
+    for line in [BUILD, "muster up"] {
+        assert_eq!(operate(&cluster, &type_command(host, line), &[], |_| false), Some(0));
+    }
+    assert!((1..=4).all(|n| cluster.machine(n).installs() == 1));
+}
+
+/// A LAN with four machines to install, one to adopt, and a running clean Debian. Also returns the mirror of k3s.
+fn start_site() -> (Cluster, Child) {
+    let kubernetes = Mode::Full(KUBERNETES).requirements().unwrap().unwrap();
+    let mut cluster = Cluster::temporary();
+    add_machines(&mut cluster, Some(&kubernetes));
+    for (name, n) in [("host", HOST), ("gpu", ADOPTED)] {
+        let declared =
+            Declared { mac: vec![mac(n).to_string()], ..Declared::new(&format!("mini-pc-{n}"), name, "") };
+        cluster.add_container(&declared, Disk::Kept).unwrap();
+    }
+    cluster.containers[5].kubernetes = Some(kubernetes);
+    let host = cluster.machine(HOST);
+    boot_clean_debian(&cluster, host);
+    let mirror = serve_k3s_release(&host.netns, &cluster.dir.join("releases"), KUBERNETES);
+    (cluster, mirror)
 }
 
 /// Runs a command line on a terminal, in root's home directory.
