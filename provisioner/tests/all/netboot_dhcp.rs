@@ -144,16 +144,15 @@ fn other_clients_get_no_answer_for_thirty_seconds() {
     let _laptop = laptop.start("dhclient", &["-d", "-sf", "/bin/true", "-lf", &lease, "-pf", &pid, "eth0"]);
     let _gadget = gadget.start("udhcpc", &["-f", "-i", "eth0", "-s", "/bin/true"]);
     let class = ["-V", "PXEClient:Arch:00007:UNDI:003016", "-x", "0x5d:0007"];
-    let _stranger =
-        stranger.start("udhcpc", &[&["-f", "-i", "eth0", "-s", "/bin/true"][..], &class].concat());
-    let _keeper = keeper.start("udhcpc", &[&["-f", "-i", "eth0", "-s", "/bin/true"][..], &class].concat());
-    servers.wait_for(|event| {
-        event.mac == Some(stranger.mac())
-            && event.what == BootEventKind::Ignored { why: IgnoreReason::Undeclared }
-    });
-    servers.wait_for(|event| {
-        event.mac == Some(keeper.mac()) && event.what == BootEventKind::Ignored { why: IgnoreReason::Keeps }
-    });
+    // One after the other, because `wait_for` discards the events that come before the wanted one.
+    let _clients =
+        [(&stranger, IgnoreReason::Undeclared), (&keeper, IgnoreReason::Keeps)].map(|(host, why)| {
+            let client =
+                host.start("udhcpc", &[&["-f", "-i", "eth0", "-s", "/bin/true"][..], &class].concat());
+            let ignored = BootEventKind::Ignored { why };
+            servers.wait_for(|event| event.mac == Some(host.mac()) && event.what == ignored);
+            client
+        });
     assert!(tcpdump.wait().is_ok());
 
     let read = |filter: &str| {
