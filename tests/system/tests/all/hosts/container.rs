@@ -107,6 +107,8 @@ fn boot_with_image(cluster: &Cluster, host: &Container) {
     host.trust(muster);
     host.power_on();
     cluster.wait("containerd runs", || succeeds(host, "ctr version"));
+    // The start of SSH mounts an imitated list of controllers, which runc refuses.
+    host.run("systemctl start ssh; umount /sys/fs/cgroup/cgroup.controllers");
     // Otherwise `muster up` would propose the name servers of the host that has built this system.
     host.run(&format!("rm -f /etc/resolv.conf; echo nameserver {PROVISIONER} >/etc/resolv.conf"));
     host.run(&format!("ctr image import /image.tar; mkdir -m 700 {VOLUME}"));
