@@ -13,6 +13,7 @@ out=$cache/arm64-host/$key
 lock arm64-host
 if [ -d "$out" ]; then finished "$out"; exit 0; fi
 
+[ "$(uname -m)" = aarch64 ] || "$repo/scripts/setup.sh" foreign
 can_run aarch64
 say "building $out (some minutes)"
 new=$out.partial root=$out.partial/root debs=$out.partial/debs initrd=$out.partial/early

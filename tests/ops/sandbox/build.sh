@@ -14,6 +14,7 @@ archive=$cache/sandbox-image/$arch-$key.tar
 lock "sandbox-image-$arch"
 if [ -e "$archive" ]; then finished "$archive"; exit 0; fi
 "$repo/scripts/setup.sh" images ops
+[ "$(uname -m)" = "$arch" ] || "$repo/scripts/setup.sh" foreign
 can_run "$arch"
 
 work=$(mktemp -d "${TMPDIR:-/tmp}/muster-image.XXXXXX")
