@@ -22,7 +22,7 @@ mkdir -p "$k3s_assets" "$kata_assets" "$kata_data"
 one_program() { # FOLDER
     cat "$repo/images/lab/k3s-head.sh"
     # The stand-in restores snapshots with etcdutl.
-    tar -c -C "$1" k3s etcd -C "${etcd%/*}" etcdutl
+    tar -c -C "$1" k3s standin-version etcd -C "${etcd%/*}" etcdutl
 }
 
 assets=()
