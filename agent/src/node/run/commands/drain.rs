@@ -1,6 +1,7 @@
 //! Runs `kubectl drain`, and meanwhile reads from the API what it waits for.
 
 use super::blockers::{self, Blockers};
+use super::controllers;
 use crate::node::k3s::files::K3S;
 use crate::node::k3s::program::call;
 use crate::node::probe::{Prober, parse};
@@ -26,13 +27,16 @@ pub(super) async fn run(
     waits_for: &watch::Sender<Option<String>>,
 ) -> anyhow::Result<String> {
     let (k3s, prober) = (root.path(K3S), Prober::new(root.clone())?);
-    let timeout = format!("--timeout={DRAIN_S}s");
+    let began = Instant::now();
+    controllers::wait_for_leader(&prober).await;
+    // The provisioner relies on the total time. To kubectl, 0 means no limit.
+    let left_s = DRAIN_S.saturating_sub(began.elapsed().as_secs()).max(1);
+    let timeout = format!("--timeout={left_s}s");
     let mut arguments =
         vec!["kubectl", "drain", node.as_str(), "--ignore-daemonsets", "--delete-emptydir-data", &timeout];
     arguments.extend(force.then_some("--force"));
-    let began = Instant::now();
     let failure = tokio::select! {
-        drained = call(&k3s, &arguments, None, DRAIN_S + 10) => match drained {
+        drained = call(&k3s, &arguments, None, left_s + 10) => match drained {
             Ok(said) => return Ok(said),
             Err(failure) => failure,
         },

@@ -4,6 +4,8 @@
 mod addon;
 /// Names the pods and budgets that hold up a drain.
 mod blockers;
+/// Waits until Kubernetes' controller manager has a leader.
+mod controllers;
 /// Evicts the pods of a node.
 mod drain;
 /// Executes a command.
