@@ -99,6 +99,7 @@ codes! {
     Registries = "registries", Warning;
     OsSlot = "os-slot", Warning;
     VipUnavailable = "vip-unavailable", Warning;
+    SystemDiskFull = "system-disk-full", Warning;
     DataDiskFull = "data-disk-full", Warning;
     GpuHealth = "gpu-health", Warning;
     DiskHealth = "disk-health", Warning;
