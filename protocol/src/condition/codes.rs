@@ -30,6 +30,7 @@ codes! {
     VipUnheld = "vip-unheld", Warning;
     VipConflict = "vip-conflict", Warning;
     EraseUnfinished = "erase-unfinished", Warning;
+    RetiredMachine = "retired-machine", Warning;
     OsUpdateFailed = "os-update-failed", Warning;
     ImageMismatch = "image-mismatch", Warning;
     UnappliedEdits = "unapplied-edits", Warning;
@@ -63,6 +64,7 @@ codes! {
     Unseen = "unseen", Blocking;
     Starting = "starting", Progress;
     AgentTooNew = "agent-too-new", Warning;
+    Cloned = "cloned", Warning;
 
     // A node: causes.
     AddressConflict = "address-conflict", Warning;
