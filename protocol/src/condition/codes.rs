@@ -25,6 +25,7 @@ codes! {
     // The cluster.
     Frozen = "frozen", Blocking;
     MissingServers = "missing-servers", Blocking;
+    ClusterStopped = "cluster-stopped", Blocking;
     QuorumUnknown = "quorum-unknown", Blocking;
     RedundancyLost = "redundancy-lost", Warning;
     VipUnheld = "vip-unheld", Warning;
@@ -63,6 +64,7 @@ codes! {
     Silent = "silent", Blocking;
     Unseen = "unseen", Blocking;
     Starting = "starting", Progress;
+    ReportOverdue = "report-overdue", Info;
     AgentTooNew = "agent-too-new", Warning;
     Cloned = "cloned", Warning;
 
