@@ -72,3 +72,15 @@ fn the_trials_of_settings_are_read() {
     let trials = SettingsTrials { proven, wanted, trials: [Some(trial), None, None], unfinished_starts: 1 };
     growing("0.3.0/settings-trials", 1, &trials);
 }
+
+#[test]
+fn the_trials_boots_and_kata_files_that_de19932f_recorded_are_read() {
+    fn load<T: muster_protocol::wire::Wire>(file: &str) -> T {
+        let node = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/samples/de19932f/nodes/mini-pc-1");
+        muster_protocol::wire::decode(&std::fs::read(format!("{node}/var/lib/muster/{file}")).unwrap())
+            .unwrap()
+    }
+    assert!(load::<SettingsTrials>("settings-trials").proven.fast_failover);
+    assert_eq!(load::<Boots>("boots").unclean, [1_798_514_684]);
+    assert_eq!(load::<Contents>("kata/4.1.0/.muster-contents").files.len(), 3);
+}

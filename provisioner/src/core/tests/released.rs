@@ -20,7 +20,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 /// Each release's commit, and how many machines its cluster has.
-const RELEASES: [(&str, usize); 3] = [("e636d78", 4), ("1d96fe6c", 7), ("d9ec3ee4", 6)];
+const RELEASES: [(&str, usize); 4] = [("e636d78", 4), ("1d96fe6c", 7), ("d9ec3ee4", 6), ("de19932f", 4)];
 const NOW: Now = Now { mono_ms: 1_000, unix_ms: 2_000_000_000_000, clock: true };
 
 /// A copy of one release's samples.
@@ -123,4 +123,20 @@ fn the_status_that_1d96fe6c_left_with_an_operator_is_read() {
 fn the_status_that_d9ec3ee4_left_with_an_operator_is_read() {
     let text = include_str!("../../../../tests/samples/d9ec3ee4/muster/xdg/muster/home/status.json");
     assert_eq!(serde_json::from_str::<ClusterStatus>(text).unwrap().machines.len(), 6);
+}
+
+#[test]
+fn the_status_that_de19932f_left_with_an_operator_is_read() {
+    let text = include_str!("../../../../tests/samples/de19932f/muster/xdg/muster/home/status.json");
+    assert_eq!(serde_json::from_str::<ClusterStatus>(text).unwrap().machines.len(), 4);
+}
+
+/// The core only queues messages, so nothing is sent to the sample's webhook.
+#[test]
+fn the_cluster_of_de19932f_keeps_its_alerts_virtual_ip_and_timers() {
+    let samples = Samples::of("de19932f");
+    let core = samples.open(&samples.state());
+    assert!(core.notifier().settings().unwrap().webhook.is_some());
+    assert_eq!(core.status(NOW).unwrap().cluster.vip.as_deref(), Some("10.77.0.10"));
+    assert!(core.cx.config.k3s.fast_failover);
 }
