@@ -18,6 +18,8 @@ use super::status::ClusterStatus;
 use hyper::Method;
 
 pub const STATUS: Route<(), ClusterStatus> = Route::new(Method::GET, "/v1/status");
+/// The milliseconds since the service started.
+pub const UPTIME: Route<(), u64> = Route::new(Method::GET, "/v1/uptime");
 pub const PLAN: Route<(), Vec<PlanPart>> = Route::new(Method::GET, "/v1/plan");
 pub const SEEN: Route<(), Vec<UndeclaredPart>> = Route::new(Method::GET, "/v1/seen");
 pub const BOOTS: Route<(), Vec<BootLine>> = Route::new(Method::GET, "/v1/boots");

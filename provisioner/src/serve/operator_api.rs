@@ -22,6 +22,7 @@ pub(super) static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(endpoints);
 fn endpoints() -> Vec<Endpoint> {
     vec![
         handle(routes::STATUS, |call, ()| Ok(call.core.status(call.now)?)),
+        handle(routes::UPTIME, |call, ()| Ok(call.now.mono_ms)),
         handle(routes::PLAN, |call, ()| Ok(plan(&call.core.sources(), call.now)?)),
         handle(routes::SEEN, |call, ()| {
             Ok(call
