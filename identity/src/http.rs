@@ -12,16 +12,20 @@ use hyper::Method;
 use rustls::ClientConfig;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// The maximum length of a body that [`Client`] accepts.
 const MAX_ANSWER: usize = 4 << 20;
+/// A connection that was unused for longer is replaced. The provisioner closes it after a minute, and a peer that has
+/// lost its power does not say so.
+const MAX_IDLE: Duration = Duration::from_secs(30);
 
 /// A TLS client for one peer. It sends one request at a time, and reconnects if necessary.
 pub struct Client {
     to: SocketAddr,
     config: Arc<ClientConfig>,
-    open: Option<Connection>,
+    /// With the time of its last use. Unlike `Instant`, that includes the time for which a laptop was suspended.
+    open: Option<(Connection, SystemTime)>,
 }
 
 impl Client {
@@ -33,9 +37,16 @@ impl Client {
         self.to
     }
 
+    /// Whether the next request can use the connection of the last one.
+    pub fn is_connected(&self) -> bool {
+        self.open.as_ref().is_some_and(|(connection, used)| {
+            connection.is_idle() && used.elapsed().is_ok_and(|idle| idle < MAX_IDLE)
+        })
+    }
+
     /// Connects and checks the peer's identity, without sending a request.
     pub async fn open(&mut self, limit: Duration) -> Result<(), RequestError> {
-        self.open = Some(with_timeout(self.to, limit, self.connect()).await?);
+        self.open = Some((with_timeout(self.to, limit, self.connect()).await?, SystemTime::now()));
         Ok(())
     }
 
@@ -73,7 +84,7 @@ impl Client {
             }
             let response = connection.send(method, path, &headers, body).await?.collect(MAX_ANSWER).await?;
             // Only after success: the rest of a failed answer must not be read as the next one.
-            self.open = Some(connection);
+            self.open = Some((connection, SystemTime::now()));
             Ok(response)
         })
         .await
@@ -81,7 +92,8 @@ impl Client {
 
     /// The connection of the last request, unless the peer has closed it.
     async fn kept(&mut self) -> Option<Connection> {
-        let mut kept = self.open.take()?;
+        let is_usable = self.is_connected();
+        let (mut kept, _) = self.open.take().filter(|_| is_usable)?;
         kept.ready().await.is_ok().then_some(kept)
     }
 
@@ -166,6 +178,18 @@ mod tests {
         drop(client);
         let peer = server.await.unwrap().unwrap();
         assert_eq!((peer.role, peer.key), (PeerRole::Agent, Some(node.public())));
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_was_unused_for_long_is_not_trusted() {
+        let (at, _server) = serve_one(Identity::provisioner(CLUSTER, &online(1)).unwrap()).await;
+        let identity = Identity::agent(CLUSTER, &SecretKey::from_seed([5; 32])).unwrap();
+        let mut client =
+            Client::new(at, client_config(&identity, &trust(1), Expect::Provisioner(0)).unwrap());
+        client.get("/", Duration::from_secs(60)).await.unwrap();
+        assert!(client.is_connected());
+        client.open.as_mut().unwrap().1 -= MAX_IDLE;
+        assert!(client.kept().await.is_none());
     }
 
     #[tokio::test]

@@ -10,6 +10,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -29,23 +30,32 @@ pub struct Connection {
     to: SocketAddr,
     sender: http1::SendRequest<Full<Bytes>>,
     driver: JoinHandle<()>,
+    /// A second handle of the driver's socket.
+    socket: std::net::TcpStream,
 }
 
 impl Connection {
     pub async fn plain(to: SocketAddr) -> Result<Self, RequestError> {
         let mut options = http1::Builder::new();
         options.max_header_size(MAX_PLAIN_HEAD).max_buf_size(PLAIN_BUFFER);
-        Self::start(to, connect(to).await?, &options).await
+        let (stream, socket) = connect(to).await?;
+        Self::start(to, stream, socket, &options).await
     }
 
     pub async fn tls(to: SocketAddr, config: Arc<ClientConfig>) -> Result<Self, RequestError> {
         let name = ServerName::IpAddress(to.ip().into());
-        let stream = TlsConnector::from(config).connect(name, connect(to).await?).await;
+        let (stream, socket) = connect(to).await?;
+        let stream = TlsConnector::from(config).connect(name, stream).await;
         let stream = stream.map_err(|source| RequestError::Handshake { to, source })?;
-        Self::start(to, stream, &http1::Builder::new()).await
+        Self::start(to, stream, socket, &http1::Builder::new()).await
     }
 
-    async fn start<S>(to: SocketAddr, stream: S, options: &http1::Builder) -> Result<Self, RequestError>
+    async fn start<S>(
+        to: SocketAddr,
+        stream: S,
+        socket: std::net::TcpStream,
+        options: &http1::Builder,
+    ) -> Result<Self, RequestError>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -55,7 +65,7 @@ impl Connection {
             // The waiting request gets the error.
             let _error = driver.await;
         });
-        Ok(Self { to, sender, driver })
+        Ok(Self { to, sender, driver, socket })
     }
 
     /// Waits until the connection can take a request. Call it before you reuse a connection.
@@ -65,6 +75,13 @@ impl Connection {
 
     pub fn is_closed(&self) -> bool {
         self.sender.is_closed()
+    }
+
+    /// Whether the peer has neither sent nor closed anything since its last answer. This asks the kernel, because the
+    /// driver notices nothing while its runtime is not running.
+    pub(super) fn is_idle(&self) -> bool {
+        !self.is_closed()
+            && self.socket.peek(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
     /// Sends a request and waits for the head of its response. `headers` must include `host`.
@@ -93,11 +110,13 @@ impl Drop for Connection {
     }
 }
 
-async fn connect(to: SocketAddr) -> Result<TcpStream, RequestError> {
-    let stream = TcpStream::connect(to).await.map_err(|source| RequestError::Connect { to, source })?;
+async fn connect(to: SocketAddr) -> Result<(TcpStream, std::net::TcpStream), RequestError> {
+    let failed = |source| RequestError::Connect { to, source };
+    let stream = TcpStream::connect(to).await.map_err(failed)?;
     // Nagle's algorithm would delay small requests by up to 40 ms.
-    stream.set_nodelay(true).map_err(|source| RequestError::Connect { to, source })?;
-    Ok(stream)
+    stream.set_nodelay(true).map_err(failed)?;
+    let socket = stream.as_fd().try_clone_to_owned().map_err(failed)?;
+    Ok((stream, socket.into()))
 }
 
 /// A response whose body has not been read yet. Its [`Connection`] must live until it has.
