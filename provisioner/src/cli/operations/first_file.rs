@@ -92,7 +92,6 @@ pub(crate) fn find_or_write(common: &Common, args: &FirstFileArgs, accept: bool)
         other => other?,
     }
     // Before the questions, so that nobody answers them in vain.
-    let partial = path.with_extension("new");
     let unwritable =
         || format!("cannot write `{}`\nhint: run this as root, or use --config FILE", path.display());
     let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
@@ -100,15 +99,28 @@ pub(crate) fn find_or_write(common: &Common, args: &FirstFileArgs, accept: bool)
     nix::unistd::access(directory, nix::unistd::AccessFlags::W_OK).with_context(unwritable)?;
 
     let text = choose(args, accept)?.checked()?;
-    let write = || {
-        let mut file = std::fs::File::create(&partial)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&partial, &path)
-    };
-    write().with_context(unwritable)?;
+    if let Some(beside) = write_new_file(&path, &text).with_context(unwritable)? {
+        return Err(Code::Failed.because(format!(
+            "`{}` was created while the questions were open, so your answers are in `{}`\n\
+             hint: run this command again to use the first file, or replace it with the second one before that",
+            path.display(),
+            beside.display()
+        )));
+    }
     print::note(&format!("Wrote {}.", path.display()));
     Ok(path)
+}
+
+/// If `path` exists, the text stays in the returned file beside it.
+fn write_new_file(path: &Path, text: &str) -> std::io::Result<Option<PathBuf>> {
+    let beside = path.with_extension("new");
+    let mut file = std::fs::File::create(&beside)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    if path.symlink_metadata().is_ok() {
+        return Ok(Some(beside));
+    }
+    std::fs::rename(&beside, path).map(|()| None)
 }
 
 /// Reports the options that an existing `cluster.toml` contradicts. They are an error only if `is_interactive`.
