@@ -9,6 +9,7 @@ mod cli_commands;
 mod cli_help;
 mod cli_image;
 mod cli_power;
+mod cli_prompts;
 mod cli_restore;
 mod cli_serve;
 mod cli_status;

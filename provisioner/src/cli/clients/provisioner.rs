@@ -1,5 +1,8 @@
 //! Sends an operator's requests to the provisioner: JSON over TLS, which trusts only
 //! the cluster's online key.
+//!
+//! Once the operator has answered a question, a command waits for a provisioner that is away. Only a GET is ever sent
+//! again after a lost reply.
 
 use super::credential::Credential;
 use super::new_runtime;
@@ -11,6 +14,7 @@ use crate::cli::clock;
 use crate::cli::options::Common;
 use crate::cli::terminal::exit::{Code, Failure, Unreachable};
 use crate::cli::terminal::print;
+use crate::cli::terminal::prompt_time::time_at_prompts;
 use crate::status::machine_conditions::add_missing_conditions;
 use anyhow::Context;
 use hyper::Method;
@@ -24,6 +28,10 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a command that holds the operator's answers waits for the provisioner.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// By this time after its start, the provisioner has heard every running machine.
+const WARM_UP: Duration = Duration::from_secs(15);
 
 pub(crate) struct Client {
     runtime: tokio::runtime::Runtime,
@@ -32,6 +40,11 @@ pub(crate) struct Client {
     server: String,
     /// Older online keys are refused.
     delegation: u32,
+    last_reply: Option<Instant>,
+    /// How long a provisioner that has restarted must run before it can judge this command's requests.
+    pub(crate) warm_up: Duration,
+    /// False for work that has its own time limit.
+    pub(crate) waits_for_return: bool,
 }
 
 impl Client {
@@ -44,7 +57,16 @@ impl Client {
         let delegation = credential.roster().map_or(0, |roster| roster.version.delegation);
         let config = client_config(&identity, &credential.trust, Expect::Provisioner(delegation))?;
         let runtime = new_runtime()?;
-        Ok(Self { runtime, http: Http::new(at, config), credential, server, delegation })
+        Ok(Self {
+            runtime,
+            http: Http::new(at, config),
+            credential,
+            server,
+            delegation,
+            last_reply: None,
+            warm_up: WARM_UP,
+            waits_for_return: true,
+        })
     }
 
     /// False once a newer online key is known: this client would still trust the old one.
@@ -66,7 +88,7 @@ impl Client {
         route: Route<Q, R>,
         request: &Q,
     ) -> Result<R, Failure> {
-        self.call_within(route, request, REQUEST_TIMEOUT)
+        self.when_present(&route.method, |client| client.exchange(&route, request, REQUEST_TIMEOUT))
     }
 
     /// Calls a route that takes no request.
@@ -81,6 +103,15 @@ impl Client {
         request: &Q,
         limit: Duration,
     ) -> Result<R, Failure> {
+        self.exchange(&route, request, limit)
+    }
+
+    fn exchange<Q: Serialize, R: DeserializeOwned>(
+        &mut self,
+        route: &Route<Q, R>,
+        request: &Q,
+        limit: Duration,
+    ) -> Result<R, Failure> {
         let body = if route.method == Method::POST { serde_json::to_vec(request)? } else { Vec::new() };
         let send = || self.request(route.method.clone(), &route.path, body.clone(), limit);
         let reply = understand(send_until_final(send, clock::pause)?)?;
@@ -89,7 +120,9 @@ impl Client {
     }
 
     pub(crate) fn download(&mut self, route: Route<(), Download>) -> Result<Vec<u8>, Failure> {
-        let response = self.request(route.method, &route.path, Vec::new(), REQUEST_TIMEOUT)?;
+        let response = self.when_present(&route.method, |client| {
+            client.request(route.method.clone(), &route.path, Vec::new(), REQUEST_TIMEOUT)
+        })?;
         if response.status == 200 { Ok(response.body) } else { understand(response) }
     }
 
@@ -105,6 +138,54 @@ impl Client {
         Ok(machine)
     }
 
+    /// Calls `send`. If the command has answers to lose, it first waits for a provisioner that is away.
+    fn when_present<T>(
+        &mut self,
+        method: &Method,
+        mut send: impl FnMut(&mut Self) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let is_patient = self.waits_for_return && !time_at_prompts().is_zero();
+        let Some(last_reply) = self.last_reply.filter(|_| is_patient) else { return send(self) };
+        let deadline = Instant::now() + RETURN_TIMEOUT;
+        let mut notice = Some("Waiting for the provisioner, which does not answer. Your answers are kept.");
+        loop {
+            let result = match self.reconnect(last_reply) {
+                Ok(()) if method != Method::GET => return send(self),
+                connected => connected.and_then(|()| send(self)),
+            };
+            if !result.as_ref().is_err_and(Failure::is_transient) || Instant::now() > deadline {
+                return result;
+            }
+            notice.take().into_iter().for_each(print::note);
+            clock::pause();
+        }
+    }
+
+    /// Replaces a closed connection. A provisioner that has just restarted would take every machine for absent.
+    fn reconnect(&mut self, last_reply: Instant) -> Result<(), Failure> {
+        if self.http.is_connected() {
+            return Ok(());
+        }
+        let mut has_explained = false;
+        loop {
+            let uptime = match self.exchange(&routes::UPTIME, &(), REQUEST_TIMEOUT) {
+                // An older provisioner lacks the route.
+                Err(failure) if failure.code == Code::NotFound => return Ok(()),
+                reply => Duration::from_millis(reply?),
+            };
+            if uptime >= self.warm_up.min(last_reply.elapsed()) {
+                return Ok(());
+            }
+            if !std::mem::replace(&mut has_explained, true) {
+                let seconds = (self.warm_up - uptime).as_secs() + 1;
+                print::note(&format!(
+                    "The provisioner has restarted. Waiting {seconds} s for the machines to report."
+                ));
+            }
+            clock::pause();
+        }
+    }
+
     fn request(
         &mut self,
         method: Method,
@@ -112,8 +193,11 @@ impl Client {
         body: Vec<u8>,
         limit: Duration,
     ) -> Result<Response, Failure> {
-        let asked = self.http.request(method, path, "application/json", body, limit);
-        self.runtime.block_on(asked).map_err(|error| unanswered(&self.server, error))
+        let asked = self.http.request(method.clone(), path, "application/json", body, limit);
+        let response =
+            self.runtime.block_on(asked).map_err(|error| unanswered(&self.server, &method, error))?;
+        self.last_reply = Some(Instant::now());
+        Ok(response)
     }
 
     /// Saves the address and the roster, for the case that this provisioner does not answer one day.
@@ -168,7 +252,7 @@ fn send_until_final(
     }
 }
 
-fn unanswered(server: &str, error: RequestError) -> Failure {
+fn unanswered(server: &str, method: &Method, error: RequestError) -> Failure {
     let code = match &error {
         RequestError::TimedOut { .. } => Code::TimedOut,
         RequestError::NotThePeer { .. } => Code::Denied,
@@ -178,7 +262,16 @@ fn unanswered(server: &str, error: RequestError) -> Failure {
         | RequestError::Answer { .. } => Code::Failed,
     };
     let hint = "hint: is `muster serve` running there? --server ADDRESS:PORT selects another one";
-    let what = Unreachable(format!("the provisioner at {server} does not answer\n{hint}"));
+    let may_have_arrived = matches!(
+        error,
+        RequestError::Broken { .. } | RequestError::Answer { .. } | RequestError::TimedOut { .. }
+    );
+    let doubt = if may_have_arrived && method != Method::GET {
+        "\nhint: the request may have arrived, so check muster status before you repeat the command"
+    } else {
+        ""
+    };
+    let what = Unreachable(format!("the provisioner at {server} does not answer\n{hint}{doubt}"));
     Failure::new(code, anyhow::Error::new(error).context(what))
 }
 
@@ -246,7 +339,7 @@ mod tests {
     #[test]
     fn only_a_request_without_an_answer_is_transient() {
         let to = SocketAddr::from(([10, 77, 0, 1], 7480));
-        let is_transient = |error| unanswered("provisioner", error).is_transient();
+        let is_transient = |error| unanswered("provisioner", &Method::GET, error).is_transient();
         assert!(is_transient(RequestError::Connect {
             to,
             source: std::io::ErrorKind::ConnectionRefused.into()

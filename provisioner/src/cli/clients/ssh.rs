@@ -4,6 +4,7 @@
 //! The machine's login shell may be any, and may print a greeting.
 
 use super::sudo::find_sudo_user;
+use crate::cli::terminal::prompt_time::wait_for_operator;
 use anyhow::{Context, bail, ensure};
 use muster_protocol::text::AsText;
 use nix::unistd::{Uid, User};
@@ -125,8 +126,9 @@ impl Remote {
 
     /// Runs a script with `shell`, which is `sh` or `sudo sh`. Both can ask the person here.
     pub(crate) fn talk(&self, shell: &str, script: &str) -> anyhow::Result<()> {
-        let terminal = if std::io::stdin().is_terminal() { "-t" } else { "-T" };
-        let done = self.command(&[terminal]).arg(line(shell, script)).status().context("running ssh")?;
+        let run =
+            |terminal| self.command(&[terminal]).arg(line(shell, script)).status().context("running ssh");
+        let done = if std::io::stdin().is_terminal() { wait_for_operator(|| run("-t"))? } else { run("-T")? };
         ensure!(
             done.success(),
             "{} was not adopted\nhint: the reason is above; run the same command to retry",

@@ -7,6 +7,7 @@ use crate::api::spelling::counted;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::options::{Common, Output, PlanOptions};
 use crate::cli::terminal::confirm::confirm;
+use crate::cli::terminal::consent::{Terms, confirm_current};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
 use crate::config;
@@ -15,56 +16,66 @@ use muster_protocol::hint::Hinted;
 use muster_protocol::ids::NodeName;
 
 pub(crate) fn apply_file(common: &Common, args: &PlanOptions) -> Result<(), Failure> {
-    let config = config::load(&config::find(common.config.as_deref())?)?;
+    let path = config::find(common.config.as_deref())?;
+    // A mistake in the file is reported even without a key for the cluster.
+    config::load(&path)?;
     let mut client = Client::new(common)?;
-    let incomplete = describe_missing_servers(&config);
-    let ask = Apply { text: config.text, dry_run: true, force: args.force, base: None };
-    let mut plan = client.call(routes::APPLY, &ask)?;
-    let is_resumed = args.force && plan.edits.is_empty();
-    let nodes =
-        drained(&mut client, |name| is_resumed || plan.edits.iter().any(|edit| upgrades(edit, name)))?;
-    let facts = PodFacts::gather(&mut client, &nodes)?;
-    plan.empty_dirs = facts.evicted();
-    // The provisioner has refused new ones.
-    for unusable in &config.unusable {
-        print::note(&format!("warning: {unusable}"));
-    }
-    if let Some(warning) = incomplete {
-        print::note(&format!("warning: {}", warning.two_lines()));
-    }
-    match args.output {
-        Output::Json => print::json(&plan)?,
-        Output::Table if plan.edits.is_empty() => print::note("nothing changes"),
-        Output::Table => print::out(&table(&plan.edits))?,
-    }
-    show_harm(&mut client, &plan, &facts)?;
     // With --force, an upgrade that waits for such pods continues.
-    if args.plan || plan.edits.is_empty() && !args.force {
-        return Ok(());
+    let has_work = |plan: &ApplyPlan| !args.plan && (args.force || !plan.edits.is_empty());
+    let gather = || plan_file(&mut client, config::load(&path)?, args.force);
+    let (request, plan) = confirm_current(gather, |(_, plan), terms| {
+        match args.output {
+            Output::Json => print::json(plan)?,
+            Output::Table if plan.edits.is_empty() => print::note("nothing changes"),
+            Output::Table => print_edits(&plan.edits)?,
+        }
+        terms.print();
+        confirm(args.yes || !has_work(plan))
+    })?;
+    if has_work(&plan) {
+        client.call(routes::APPLY, &Apply { dry_run: false, base: Some(plan.base), ..request })?;
+        print::note("applied. muster status --watch shows the progress");
     }
-    confirm(args.yes)?;
-    client.call(routes::APPLY, &Apply { dry_run: false, base: Some(plan.base), ..ask })?;
-    print::note("applied. muster status --watch shows the progress");
     Ok(())
 }
 
-/// Shows the edits that another command is about to apply, and what they do to running pods.
-pub(super) fn show_edits(client: &mut Client, plan: &ApplyPlan) -> Result<(), Failure> {
-    if !plan.edits.is_empty() {
-        print::out(&table(&plan.edits))?;
+fn plan_file(
+    client: &mut Client,
+    config: Config,
+    force: bool,
+) -> Result<((Apply, ApplyPlan), Terms), Failure> {
+    let mut terms = Terms::default();
+    terms.pin(&config.text);
+    // The provisioner refuses new ones.
+    for unusable in &config.unusable {
+        terms.explain(&format!("warning: {unusable}"));
     }
-    let nodes = drained(client, |name| plan.edits.iter().any(|edit| upgrades(edit, name)))?;
+    if let Some(warning) = describe_missing_servers(&config) {
+        terms.explain(&format!("warning: {}", warning.two_lines()));
+    }
+    let request = Apply { text: config.text, dry_run: true, force, base: None };
+    let mut plan = client.call(routes::APPLY, &request)?;
+    let is_resumed = force && plan.edits.is_empty();
+    terms.append(describe_harm(client, &mut plan, is_resumed)?);
+    Ok(((request, plan), terms))
+}
+
+/// Says what the edits do to running pods, and fills in the plan's `empty_dirs`.
+pub(super) fn describe_harm(
+    client: &mut Client,
+    plan: &mut ApplyPlan,
+    drains_all: bool,
+) -> Result<Terms, Failure> {
+    let nodes = drained(client, |name| drains_all || plan.edits.iter().any(|edit| upgrades(edit, name)))?;
     let facts = PodFacts::gather(client, &nodes)?;
-    show_harm(client, plan, &facts)
-}
-
-fn show_harm(client: &mut Client, plan: &ApplyPlan, drained: &PodFacts) -> Result<(), Failure> {
-    print::notes(&drained.describe_drain());
+    plan.empty_dirs = facts.evicted();
+    let mut terms = facts.terms_of_drain();
+    terms.pin((plan.base, &plan.edits));
     for warning in &plan.warnings {
-        print::note(&format!("warning: {}", print::clean(warning)));
+        terms.state(&format!("warning: {}", print::clean(warning)));
     }
-    print::notes(&deleted_by_taints(client, &plan.edits)?);
-    Ok(())
+    terms.append(deleted_by_taints(client, &plan.edits)?);
+    Ok(terms)
 }
 
 fn upgrades(edit: &Edit, node: &NodeName) -> bool {
@@ -72,20 +83,21 @@ fn upgrades(edit: &Edit, node: &NodeName) -> bool {
 }
 
 /// Names the pods that new `NoExecute` taints delete.
-fn deleted_by_taints(client: &mut Client, edits: &[Edit]) -> Result<String, Failure> {
+fn deleted_by_taints(client: &mut Client, edits: &[Edit]) -> Result<Terms, Failure> {
     let taints: Vec<(&NodeName, &str)> = edits.iter().filter_map(Edit::evicting_taint).collect();
     let nodes = members(client, |node| taints.iter().any(|(name, _)| *name == node))?;
     let facts = PodFacts::gather(client, &nodes)?;
-    Ok(taints.iter().map(|(name, taint)| facts.describe_taint(name, taint)).collect())
+    let text: String = taints.iter().map(|(name, taint)| facts.describe_taint(name, taint)).collect();
+    Ok(facts.terms_of_eviction(&text))
 }
 
-fn table(edits: &[Edit]) -> String {
+pub(super) fn print_edits(edits: &[Edit]) -> std::io::Result<()> {
     let or = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let row = |edit: &Edit| {
         let machine = edit.machine.as_ref().map_or_else(String::new, ToString::to_string);
         [or(&machine), edit.key.clone(), or(&edit.from), or(&edit.to), edit.when_words().into()]
     };
-    print::table(&["MACHINE", "WHAT", "FROM", "TO", "WHEN"], edits.iter().map(row))
+    print::out(&print::table(&["MACHINE", "WHAT", "FROM", "TO", "WHEN"], edits.iter().map(row)))
 }
 
 pub(crate) fn describe_missing_servers(config: &Config) -> Option<Hinted> {

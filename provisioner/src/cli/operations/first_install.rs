@@ -1,19 +1,43 @@
-//! Asks which disk a declared machine is installed on, and whether to erase it.
+//! Asks for a declared machine's key, which disk it is installed on, and whether to erase that.
+//!
+//! An answer that no longer fits the machine is dropped. The callers poll, so they ask again.
 
+use crate::api::admission::Approve;
 use crate::api::install::{Install, PlanPart};
 use crate::api::reinstall::InspectedDisk;
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::clock::pause;
 use crate::cli::operations::erase_question::ask_to_erase;
-use crate::cli::terminal::ask::question;
+use crate::cli::terminal::ask::{confirm_fingerprint, question};
+use crate::cli::terminal::consent::HAS_CHANGED;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::{hardware, print};
 use muster_protocol::ids::NodeName;
+use muster_protocol::order::PlanId;
 use std::time::{Duration, Instant};
 
 /// How long a machine that was just added may take to ask under its name. It normally asks every five seconds.
 const FIRST_HELLO_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// For a key that asks for a declared name. Returns false if the operator declines.
+pub(crate) fn admit_key(
+    client: &mut Client,
+    name: &NodeName,
+    key: &str,
+    in_scripts: &str,
+) -> Result<bool, Failure> {
+    if !confirm_fingerprint(name, key, in_scripts)? {
+        return Ok(false);
+    }
+    let machine = client.machine(name)?;
+    if !machine.is_admitted && machine.pending.iter().any(|pending| pending.key == key) {
+        client.call(routes::APPROVE.at(name), &Approve { key: key.parse()?, replace: false })?;
+    } else {
+        print::note(HAS_CHANGED);
+    }
+    Ok(true)
+}
 
 /// For a declared machine that waits for its first install. Returns false if the operator declines.
 pub(crate) fn order_install(client: &mut Client, machine: &PlanPart) -> Result<bool, Failure> {
@@ -55,8 +79,18 @@ pub(crate) fn order_install(client: &mut Client, machine: &PlanPart) -> Result<b
     {
         return Ok(false);
     }
-    client.call(routes::INSTALL.at(&name), &Install { plan: Some(disk.plan) })?;
+    let current = client.get(routes::PLAN)?.into_iter().find(|it| it.name == machine.name);
+    if current.is_some_and(|it| needs_order_for(&it, disk.plan)) {
+        client.call(routes::INSTALL.at(&name), &Install { plan: Some(disk.plan) })?;
+    } else {
+        print::note(HAS_CHANGED);
+    }
     Ok(true)
+}
+
+/// Whether the machine waits for an order, and has this disk with these contents.
+pub(super) fn needs_order_for(machine: &PlanPart, plan: PlanId) -> bool {
+    machine.needs_order && machine.disks.iter().any(|disk| disk.plan_id == Some(plan.to_string()))
 }
 
 /// Waits until a machine that was just added has reported its disks under its name. No install can be ordered before.

@@ -3,18 +3,18 @@
 
 use super::add_machine::DISCOVERY_RISK;
 use super::apply_file::apply_file;
-use super::first_install::order_install;
+use super::discovery_window::DISCOVERY_WINDOW;
+use super::first_install::{admit_key, order_install};
+use super::machine_table::add_own_machines;
 use super::machine_table::review::review_table;
-use super::machine_table::{DISCOVERY_WINDOW, add_own_machines};
 use super::progress::{self, AWAY, status_unless_away};
-use crate::api::admission::Approve;
 use crate::api::apply::{Compare, When};
 use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart, MachineState};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::clock::pause;
 use crate::cli::options::{Common, Output, PlanOptions};
-use crate::cli::terminal::ask::{confirm_fingerprint, has_terminal, question};
+use crate::cli::terminal::ask::{has_terminal, question};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::hardware::describe_discovered;
 use crate::cli::terminal::interrupt::explain_on_interrupt;
@@ -103,7 +103,7 @@ fn add_discovered_servers(client: &mut Client, file: &Path, config: Config) -> R
             None => {}
         }
     };
-    accepted.apply(client)?;
+    accepted.apply(file, client)?;
     if client.get(routes::STATUS)?.discovery.until_unix_ms.is_some() {
         client.call(routes::CLOSE_DISCOVERY, &())?;
         print::note("The discovery window is closed.");
@@ -188,10 +188,9 @@ fn ask_open_questions(client: &mut Client, server: &MachinePart) -> Result<(), F
         server.pending.iter().max_by_key(|pending| pending.last_unix_ms).map(|pending| &pending.key);
     if let Some(key) = newest_key.filter(|_| !server.is_admitted && !server.is_removed()) {
         let in_scripts = format!("muster node approve {name} {key}");
-        if !confirm_fingerprint(&name, key, &in_scripts)? {
+        if !admit_key(client, &name, key, &in_scripts)? {
             return Err(declined());
         }
-        client.call(routes::APPROVE.at(&name), &Approve { key: key.parse()?, replace: false })?;
     } else if server.state == MachineState::Reported(State::Waiting)
         && let Some(plan) =
             client.get(routes::PLAN)?.iter().find(|it| it.name == server.name && it.needs_order)

@@ -6,13 +6,13 @@ pub(crate) mod review;
 pub(crate) mod text;
 
 use super::declare::plan_only;
-use super::first_install::wait_for_disks;
-use crate::api::admission::{Approve, OpenWindow};
+use super::discovery_window::is_same_machine;
+use super::first_install::{needs_order_for, wait_for_disks};
+use crate::api::admission::Approve;
 use crate::api::apply::Apply;
 use crate::api::install::Install;
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
-use crate::cli::clock::now_unix_ms;
 use crate::cli::terminal::ask::question;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
@@ -23,9 +23,6 @@ use crate::machines::proposal::table::{MachineTable, Purpose, Source};
 use muster_protocol::keys::Fingerprint;
 use std::path::Path;
 
-pub(crate) const DISCOVERY_WINDOW: OpenWindow = OpenWindow { minutes: 30 };
-/// One answer about the table needs less time than this.
-const EXTEND_BELOW_MS: u64 = 15 * 60_000;
 /// The settings that a table can change besides adding machines.
 const TABLE_SETTINGS: [&str; 5] =
     ["cluster.topology", "k3s.registration", "k3s.move_vip", "k3s.fast_failover", "image.nvidia"];
@@ -33,20 +30,14 @@ const TABLE_SETTINGS: [&str; 5] =
 /// A table that the provisioner has checked, and of which the operator has confirmed each disk with data.
 pub(crate) struct AcceptedTable {
     pub(crate) plan: TablePlan,
-    draft: Draft,
-    request: Apply,
 }
 
 impl AcceptedTable {
-    /// Bases the edit on the file as it is now, after a replacement has changed it.
-    pub(crate) fn redraft(&mut self, file: &Path, client: &mut Client) -> Result<(), Failure> {
-        (self.draft, self.request) = draft_table(file, client, &self.plan)?;
-        Ok(())
-    }
-
     /// Declares all rows, then admits and installs the machines that netboot. The caller adopts the others.
-    pub(crate) fn apply(self, client: &mut Client) -> Result<TablePlan, Failure> {
-        let Self { plan, draft, request } = self;
+    pub(crate) fn apply(self, file: &Path, client: &mut Client) -> Result<TablePlan, Failure> {
+        let Self { plan } = self;
+        // A build or a replacement may have come between the table and this step.
+        let (draft, request) = draft_table(file, client, &plan)?;
         draft.save()?;
         client.call(routes::APPLY, &request)?;
         for row in &plan.rows {
@@ -86,7 +77,7 @@ fn order_install(client: &mut Client, row: &PlannedRow) -> Result<(), Failure> {
     let system = row.disk_to_install().filter(|it| !it.is_empty() || !it.disk.id.has_number());
     let Some(confirmed) = system.and_then(|it| plan_of(&it.disk)) else { return Ok(()) };
     let Some(machine) = wait_for_disks(client, &row.name)? else { return Ok(()) };
-    if machine.needs_order && machine.disks.iter().any(|disk| disk.plan_id == Some(confirmed.to_string())) {
+    if needs_order_for(&machine, confirmed) {
         client.call(routes::INSTALL.at(&row.name), &Install { plan: Some(confirmed) })?;
     }
     Ok(())
@@ -112,8 +103,10 @@ pub(crate) fn add_own_machines(
             || question(&format!("Does one of your machines show {}?", found.key), "").explicit_yes_or_no()?
         {
             // A machine that has restarted since it got its row has a new key.
-            table.rows.retain(|row| row.hardware.macs != found.macs);
-            table.add_row(found.into());
+            match table.rows.iter_mut().find(|row| is_same_machine(&row.hardware.macs, found)) {
+                Some(row) => row.update_hardware(found.into()),
+                None => table.add_row(found.into()),
+            }
         } else {
             dismiss_machine(client, &found.key)?;
         }
@@ -126,14 +119,5 @@ fn dismiss_machine(client: &mut Client, key: &Fingerprint) -> Result<(), Failure
         client.call(routes::DISMISS.at(key), &())?;
     }
     print::note(&format!("Skipped {key}. It reboots into its own OS, unchanged."));
-    Ok(())
-}
-
-/// Keeps an open discovery window from closing while the operator answers.
-pub(crate) fn extend_window(client: &mut Client) -> Result<(), Failure> {
-    let until = client.get(routes::STATUS)?.discovery.until_unix_ms;
-    if until.is_some_and(|until| until < now_unix_ms() + EXTEND_BELOW_MS) {
-        client.call(routes::OPEN_DISCOVERY, &DISCOVERY_WINDOW)?;
-    }
     Ok(())
 }

@@ -9,6 +9,7 @@ pub(crate) mod artifacts;
 pub(crate) mod backup_file;
 pub(crate) mod cluster_keys;
 pub(crate) mod declare;
+pub(crate) mod discovery_window;
 pub(crate) mod downloads;
 pub(crate) mod erase_question;
 pub(crate) mod first_file;

@@ -9,6 +9,7 @@ use crate::api::routes;
 use crate::api::status::{MachinePart, MachineState};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::terminal::confirm::confirm;
+use crate::cli::terminal::consent::{Terms, confirm_current};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
 use muster_protocol::ids::NodeName;
@@ -26,11 +27,27 @@ pub(crate) fn confirm_and_order(
     ask: ActOnNode,
     yes: bool,
 ) -> Result<NodePlan, Failure> {
-    let plan = client.call(routes::ACT.at(name), &ask)?;
-    print::note(&describe_plan(name, ask.action, &plan));
-    print::notes(&describe_pod_data(client, name, ask.action, &plan)?);
-    confirm(yes)?;
+    let gather = || {
+        let plan = client.call(routes::ACT.at(name), &ask)?;
+        let mut terms = pin_install(client, name)?;
+        terms.state(&describe_plan(name, ask.action, &plan));
+        terms.append(describe_pod_data(client, name, ask.action, &plan)?);
+        Ok(((), terms))
+    };
+    confirm_current(gather, |(), terms| {
+        terms.print();
+        confirm(yes)
+    })?;
     client.call(routes::ACT.at(name), &ActOnNode { dry_run: false, ..ask })
+}
+
+/// Ties an answer to the node's present install and OS. After a colleague's reinstall, the plan would read the same.
+pub(super) fn pin_install(client: &mut Client, name: &NodeName) -> Result<Terms, Failure> {
+    let machine = client.machine(name)?;
+    let mut terms = Terms::default();
+    terms.pin((machine.key.filter(|_| machine.is_admitted), machine.order.map(|order| order.number)));
+    machine.system.iter().for_each(|system| terms.pin(system.id));
+    Ok(terms)
 }
 
 const NOT_ERASED: &str =
@@ -65,19 +82,19 @@ pub(crate) fn describe_pod_data(
     name: &NodeName,
     action: NodeAction,
     plan: &NodePlan,
-) -> Result<String, Failure> {
+) -> Result<Terms, Failure> {
     let mut gather = || PodFacts::gather(client, std::slice::from_ref(name));
     Ok(match action {
-        NodeAction::Reinstall => gather()?.describe_loss(Loss::Erased),
-        NodeAction::Remove if plan.keeps_system => gather()?.describe_loss(Loss::Returned),
-        NodeAction::Remove => gather()?.describe_loss(Loss::Removed),
-        NodeAction::Drain | NodeAction::Rollback => gather()?.describe_drain(),
+        NodeAction::Reinstall => gather()?.terms_of_loss(Loss::Erased),
+        NodeAction::Remove if plan.keeps_system => gather()?.terms_of_loss(Loss::Returned),
+        NodeAction::Remove => gather()?.terms_of_loss(Loss::Removed),
+        NodeAction::Drain | NodeAction::Rollback => gather()?.terms_of_drain(),
         NodeAction::Uncordon
         | NodeAction::Reboot
         | NodeAction::Cancel
         | NodeAction::CutPower
         | NodeAction::EndVolumeUsers { .. }
-        | NodeAction::ShutDown => String::new(),
+        | NodeAction::ShutDown => Terms::default(),
     })
 }
 

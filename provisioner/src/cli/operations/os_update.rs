@@ -4,13 +4,14 @@ use super::old_agents;
 use super::pod_data::{PodFacts, drained};
 use super::progress::{self, AWAY, status_unless_away};
 use crate::api::change::ChangeKind;
-use crate::api::os_update::{ApplySystem, NodeSystemPlan, READY_WITHIN_S, SystemStep};
+use crate::api::os_update::{ApplySystem, NodeSystemPlan, READY_WITHIN_S, SystemPlan, SystemStep};
 use crate::api::recipe::Recipe;
 use crate::api::routes;
 use crate::api::status::ClusterStatus;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::options::{Common, Output, PlanOptions, duration};
 use crate::cli::terminal::confirm::confirm;
+use crate::cli::terminal::consent::{Terms, confirm_current};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
 use crate::cluster::reasons::Refusal;
@@ -18,6 +19,7 @@ use crate::config::{self, ConfigError};
 use anyhow::anyhow;
 use clap::Args;
 use muster_protocol::condition::ConditionCode;
+use muster_protocol::ids::NodeName;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
 
@@ -65,26 +67,86 @@ pub(crate) fn update_os(
         images: None,
         recipe: recipe_of_file(common),
     };
-    let mut plan = client.call(routes::APPLY_SYSTEM, &ask)?;
+    let gather = || plan_update(&mut client, &ask, args.ssh);
+    let update = confirm_current(gather, |update, terms| confirm_update(update, terms, options, args))?;
+    if options.plan {
+        return Ok(());
+    }
+    let plan = &update.plan;
+    for node in plan.nodes.iter().filter(|node| update.new_agents.contains(&node.name)) {
+        old_agents::replace(&mut client, args.parts.as_deref(), node)?;
+    }
+    // If nothing changes, this only ends the warning about an earlier rollout.
+    let images = Some(plan.nodes.iter().map(|node| node.image).collect());
+    let plan = client.call(routes::APPLY_SYSTEM, &ApplySystem { dry_run: false, images, ..ask.clone() })?;
+    if update.changes_nothing() {
+        return Ok(());
+    }
+    let limit_s = args.timeout.unwrap_or_else(|| default_limit_s(plan.nodes.len(), args.ready_within));
+    follow_rollout(&mut client, args.wait, limit_s, CONTINUES)?;
+    let after = if args.wait { client.call(routes::APPLY_SYSTEM, &ask)?.nodes } else { Vec::new() };
+    check_complete(&plan.nodes, &after)
+}
+
+struct PlannedUpdate {
+    plan: SystemPlan,
+    /// The nodes that first get a new agent over SSH.
+    new_agents: Vec<NodeName>,
+}
+
+impl PlannedUpdate {
+    fn restarted_nodes(&self) -> impl Iterator<Item = &NodeName> {
+        self.plan
+            .nodes
+            .iter()
+            .filter(|node| node.step.restarts())
+            .map(|node| &node.name)
+            .chain(&self.new_agents)
+    }
+
+    fn changes_nothing(&self) -> bool {
+        self.plan.nodes.iter().all(|node| node.step == SystemStep::Current)
+    }
+}
+
+fn plan_update(
+    client: &mut Client,
+    ask: &ApplySystem,
+    uses_ssh: bool,
+) -> Result<(PlannedUpdate, Terms), Failure> {
+    let plan = client.call(routes::APPLY_SYSTEM, ask)?;
     let at_risk = old_agents::at_risk(&plan.nodes, &client.get(routes::STATUS)?);
-    let gets_agent = |node: &NodeSystemPlan| {
-        args.ssh && (node.step == SystemStep::OldAgent || at_risk.contains(&node.name))
+    let gets_agent = |node: &&NodeSystemPlan| {
+        uses_ssh && (node.step == SystemStep::OldAgent || at_risk.contains(&node.name))
     };
-    let restarts = |node: &NodeSystemPlan| node.step.restarts() || gets_agent(node);
-    let nodes = drained(&mut client, |name| plan.nodes.iter().any(|it| it.name == *name && restarts(it)))?;
-    let facts = PodFacts::gather(&mut client, &nodes)?;
-    plan.empty_dirs = facts.evicted();
+    let new_agents = plan.nodes.iter().filter(gets_agent).map(|node| node.name.clone()).collect();
+    let mut update = PlannedUpdate { plan, new_agents };
+    let nodes = drained(client, |name| update.restarted_nodes().any(|it| it == name))?;
+    let facts = PodFacts::gather(client, &nodes)?;
+    update.plan.empty_dirs = facts.evicted();
+    let mut terms = facts.terms_of_drain();
+    terms.pin(&update.plan.nodes);
+    old_agents::note(&at_risk, uses_ssh).iter().for_each(|note| terms.state(note));
+    for failed in &update.plan.failed {
+        terms.state(&format!("warning: {}", print::clean(&failed.describe())));
+    }
+    Ok((update, terms))
+}
+
+/// Shows the plan, and asks if it restarts a node.
+fn confirm_update(
+    update: &PlannedUpdate,
+    terms: &Terms,
+    options: &PlanOptions,
+    args: &OsUpdateOptions,
+) -> Result<(), Failure> {
+    let plan = &update.plan;
     match options.output {
-        Output::Json => print::json(&plan)?,
+        Output::Json => print::json(plan)?,
         Output::Table => print::out(&table(&plan.nodes, args.ssh))?,
     }
-    print::notes(&facts.describe_drain());
-    old_agents::note(&at_risk, args.ssh).iter().for_each(|note| print::note(note));
-    for failed in &plan.failed {
-        print::note(&format!("warning: {}", print::clean(&failed.describe())));
-    }
-    let are_current = plan.nodes.iter().all(|node| node.step == SystemStep::Current);
-    if are_current {
+    terms.print();
+    if update.changes_nothing() {
         print::note(
             "nothing changes (hint: muster image build --fresh builds an OS image from current Debian packages)",
         );
@@ -96,27 +158,11 @@ pub(crate) fn update_os(
         }
         print::note(&format!("warning: {refusal}"));
     }
-    if options.plan {
-        return Ok(());
+    match update.restarted_nodes().next() {
+        Some(_) => confirm(options.yes || options.plan),
+        None if options.plan || update.changes_nothing() => Ok(()),
+        None => Err(anyhow!("no node can be updated; the table shows why").into()),
     }
-    if plan.nodes.iter().any(restarts) {
-        confirm(options.yes)?;
-    } else if !are_current {
-        return Err(anyhow!("no node can be updated; the table shows why").into());
-    }
-    for node in plan.nodes.iter().filter(|node| gets_agent(node)) {
-        old_agents::replace(&mut client, args.parts.as_deref(), node)?;
-    }
-    // If nothing changes, this only ends the warning about an earlier rollout.
-    let images = Some(plan.nodes.iter().map(|node| node.image).collect());
-    let plan = client.call(routes::APPLY_SYSTEM, &ApplySystem { dry_run: false, images, ..ask.clone() })?;
-    if are_current {
-        return Ok(());
-    }
-    let limit_s = args.timeout.unwrap_or_else(|| default_limit_s(plan.nodes.len(), args.ready_within));
-    follow_rollout(&mut client, args.wait, limit_s, CONTINUES)?;
-    let after = if args.wait { client.call(routes::APPLY_SYSTEM, &ask)?.nodes } else { Vec::new() };
-    check_complete(&plan.nodes, &after)
 }
 
 /// An operator's host needs no `cluster.toml`, and a mistake in it must not hold up a security update.

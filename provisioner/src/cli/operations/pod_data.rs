@@ -16,6 +16,7 @@ use crate::cli::clients::kubernetes::{Access, Api};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::clients::{lan, new_runtime};
 use crate::cli::clock::now_unix_ms;
+use crate::cli::terminal::consent::Terms;
 use crate::cli::terminal::exit::Failure;
 use anyhow::Context;
 use hyper::Method;
@@ -24,7 +25,7 @@ use muster_identity::http::Client as Http;
 use muster_protocol::capability::Capability;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::lan::PORT;
-use muster_protocol::pod_data::{MAX_PLACES, MEASURE_S, PodData, PodDataQuery, ROUTE};
+use muster_protocol::pod_data::{DataKind, MAX_PLACES, MEASURE_S, PodData, PodDataQuery, ROUTE};
 use muster_protocol::roster::Member;
 use muster_protocol::wire;
 use objects::Objects;
@@ -78,6 +79,35 @@ impl PodFacts {
         }
         facts.nodes.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(facts)
+    }
+
+    /// A new volume needs a new answer, but one that has only grown does not.
+    pub(crate) fn terms_of_loss(&self, loss: Loss) -> Terms {
+        let mut terms = self.terms_of_eviction(&self.describe_loss(loss));
+        for node in &self.nodes {
+            let places = node.data.iter().flat_map(|data| &data.places);
+            for place in places.filter(|place| place.kind != DataKind::EmptyDir) {
+                terms.pin((&node.name, &place.path, loss.fate_of(place)));
+            }
+        }
+        terms
+    }
+
+    /// Pods come and go all the time. So the answer covers any `emptyDir` data, once the operator was warned of some.
+    pub(crate) fn terms_of_eviction(&self, description: &str) -> Terms {
+        let mut terms = Terms::default();
+        terms.explain(description);
+        if !self.evicted().is_empty() {
+            terms.pin("emptyDir data is lost");
+        }
+        for node in self.nodes.iter().filter(|node| node.data.is_err()) {
+            terms.pin((&node.name, "its pod data is unknown"));
+        }
+        terms
+    }
+
+    pub(crate) fn terms_of_drain(&self) -> Terms {
+        self.terms_of_eviction(&self.describe_drain())
     }
 }
 

@@ -2,11 +2,12 @@
 
 use crate::api::routes;
 use crate::api::status::ClusterStatus;
-use crate::cli::clients::provisioner::Client;
+use crate::cli::clients::provisioner::{Client, REQUEST_TIMEOUT};
 use crate::cli::clock::pause;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
 use crate::cli::terminal::print;
+use crate::cli::terminal::prompt_time::time_at_prompts;
 use crate::status::machine_conditions::add_missing_conditions;
 use std::ops::ControlFlow;
 use std::time::Instant;
@@ -19,6 +20,8 @@ pub(crate) fn wait(
     mut look: impl FnMut() -> Result<ControlFlow<String, String>, Failure>,
 ) -> Result<(), Failure> {
     let (began, _interrupt) = (Instant::now(), explain_on_interrupt(continues.into()));
+    let asked_before = time_at_prompts();
+    let waited = || began.elapsed().saturating_sub(time_at_prompts() - asked_before);
     let mut shown = String::new();
     loop {
         match look()? {
@@ -26,7 +29,7 @@ pub(crate) fn wait(
                 print::note(&last);
                 return Ok(());
             }
-            ControlFlow::Continue(_) if began.elapsed().as_secs() >= timeout_s => {
+            ControlFlow::Continue(_) if waited().as_secs() >= timeout_s => {
                 let late = format!("not done after {timeout_s} s (--timeout); {continues}");
                 return Err(Code::TimedOut.because(late));
             }
@@ -44,7 +47,7 @@ pub(crate) const AWAY: &str = "the provisioner does not answer (hint: is `muster
 
 /// `None` while the provisioner does not answer. One that restarts continues its changes.
 pub(crate) fn status_unless_away(client: &mut Client) -> Result<Option<ClusterStatus>, Failure> {
-    match client.get(routes::STATUS) {
+    match client.call_within(routes::STATUS, &(), REQUEST_TIMEOUT) {
         Err(failure) if failure.is_transient() => Ok(None),
         Err(failure) => Err(failure),
         Ok(mut status) => {

@@ -54,7 +54,7 @@ pub(super) fn plan_removal(client: &mut Client, name: &NodeName, target: &str) -
         "The old {} leaves the cluster first, and this host joins under its name.",
         plan.role
     ));
-    print::notes(&describe_pod_data(client, name, NodeAction::Remove, &plan)?);
+    describe_pod_data(client, name, NodeAction::Remove, &plan)?.print();
     Ok(())
 }
 

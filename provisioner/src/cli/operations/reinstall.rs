@@ -5,8 +5,9 @@
 /// Asks which disk to install on, and whether to erase it.
 mod disk_questions;
 
-use super::apply_file::show_edits;
-use super::node_change::describe_pod_data;
+use super::apply_file::{describe_harm, print_edits};
+use super::discovery_window::recall_machines;
+use super::node_change::{describe_pod_data, pin_install};
 use crate::api::apply::{Compare, Edit};
 use crate::api::node::NodeAction;
 use crate::api::reinstall::{DueReinstall, Reinstall, ReinstallPlan, TargetDisk};
@@ -14,11 +15,13 @@ use crate::api::routes;
 use crate::api::status::ClusterStatus;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::options::Common;
+use crate::cli::terminal::consent::{HAS_CHANGED, Terms, confirm_current};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
+use crate::cli::terminal::prompt_time::time_at_prompts;
 use crate::config;
 use crate::config::edit::{Draft, set_hardware};
-use muster_protocol::ids::NodeName;
+use muster_protocol::ids::{Mac, NodeName};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::order::PlanId;
 
@@ -38,51 +41,98 @@ impl ReinstallOptions {
     }
 }
 
-/// A reinstall whose plan the operator has seen.
+/// A reinstall that the operator has confirmed.
 pub(crate) struct PreparedReinstall {
-    pub(crate) plan: ReinstallPlan,
+    plan: ReinstallPlan,
     request: Reinstall,
     /// The operator's file with the new hardware.
     draft: Option<Draft>,
 }
 
-/// Asks about the disk, and prints what will happen and what will be lost. The caller asks for the confirmation.
+/// Asks about the disk, and prints what will happen and what will be lost. `confirm` then asks the last question.
 pub(crate) fn prepare_reinstall(
     common: &Common,
     client: &mut Client,
     options: &ReinstallOptions,
+    confirm: impl Fn() -> Result<(), Failure>,
 ) -> Result<PreparedReinstall, Failure> {
     let mut request = Reinstall {
         key: options.key,
         disk: options.disk.clone(),
         wipe: options.wipe,
-        text: read_valid_file(common),
-        base: None,
         force: options.force,
         dry_run: true,
+        ..Reinstall::default()
     };
-    let mut plan = loop {
-        let plan = client.call(routes::REINSTALL.at(&options.name), &request)?;
-        if !disk_questions::answer_next(&plan, &mut request, options.yes)? {
-            break plan;
+    let discovered = client.get(routes::DISCOVERED)?.into_iter().find(|found| Some(found.key) == options.key);
+    let macs = discovered.filter(|_| !options.yes).map(|found| found.macs);
+    let gather = || {
+        request.text = read_valid_file(common);
+        let plan = choose_disk(client, options, macs.as_deref(), &mut request)?;
+        describe_terms(common, client, plan, request.clone())
+    };
+    confirm_current(gather, |PreparedReinstall { plan, .. }, terms| {
+        terms.print();
+        if let Some(config) = plan.config.as_ref().filter(|config| !config.edits.is_empty()) {
+            print::note("These changes of cluster.toml are applied with it:");
+            print_edits(&config.edits)?;
         }
-    };
+        if plan.is_repeated { Ok(()) } else { confirm() }
+    })
+}
+
+/// Adds the operator's answers to `request`, and asks again for those that no longer fit. `macs` are those of a
+/// discovered machine that takes over, which leaves when its window closes.
+fn choose_disk(
+    client: &mut Client,
+    options: &ReinstallOptions,
+    macs: Option<&[Mac]>,
+    request: &mut Reinstall,
+) -> Result<ReinstallPlan, Failure> {
+    let mut may_start_over = true;
+    loop {
+        let refusal = match client.call(routes::REINSTALL.at(&options.name), request) {
+            Ok(plan) if disk_questions::answer_next(&plan, request, options.yes)? => continue,
+            Err(refusal) if !refusal.is_transient() && !time_at_prompts().is_zero() => refusal,
+            result => return result,
+        };
+        if let Some(macs) = macs
+            && client.get(routes::DISCOVERED)?.iter().all(|found| Some(found.key) != request.key)
+        {
+            request.key =
+                Some(recall_machines(client, &[(&options.name, macs)])?.pop().ok_or(refusal)?.1.key);
+            continue;
+        }
+        let unanswered = Reinstall { disk: options.disk.clone(), wipe: options.wipe, ..request.clone() };
+        let has_answers = (&request.disk, request.wipe) != (&unanswered.disk, unanswered.wipe);
+        if !has_answers || !std::mem::take(&mut may_start_over) {
+            return Err(refusal);
+        }
+        print::note(HAS_CHANGED);
+        *request = unanswered;
+    }
+}
+
+fn describe_terms(
+    common: &Common,
+    client: &mut Client,
+    mut plan: ReinstallPlan,
+    mut request: Reinstall,
+) -> Result<(PreparedReinstall, Terms), Failure> {
     let draft = (!plan.hardware.is_empty()).then(|| draft_hardware(common, client, &plan)).transpose()?;
     request.base = plan.config.as_ref().map(|config| config.base);
+    let mut terms = pin_install(client, &plan.name)?;
     if plan.is_repeated {
-        print::note(&format!("{} is already being installed", plan.name));
-        return Ok(PreparedReinstall { plan, request, draft });
+        terms.state(&format!("{} is already being installed", plan.name));
+    } else {
+        terms.state(&describe_reinstall(&plan));
+        terms.append(describe_pod_data(client, &plan.name, NodeAction::Reinstall, &plan.node)?);
     }
-    print::notes(&describe_reinstall(&plan));
-    print::notes(&describe_pod_data(client, &plan.name, NodeAction::Reinstall, &plan.node)?);
     if let Some(config) = &mut plan.config {
         config.edits.retain(|edit| edit.key != Edit::IDENTITY || edit.machine.as_ref() != Some(&plan.name));
-        if !config.edits.is_empty() {
-            print::note("These changes of cluster.toml are applied with it:");
-        }
-        show_edits(client, config)?;
+        terms.append(describe_harm(client, config, false)?);
     }
-    Ok(PreparedReinstall { plan, request, draft })
+    Ok((PreparedReinstall { plan, request, draft }, terms))
 }
 
 impl PreparedReinstall {

@@ -6,8 +6,9 @@ use super::progress::{self, AWAY};
 use crate::api::erase::{EraseNode, ErasePlan, EraseState, EraseTarget};
 use crate::api::node::{ActOnNode, NodeAction};
 use crate::api::routes;
-use crate::cli::clients::provisioner::Client;
+use crate::cli::clients::provisioner::{Client, REQUEST_TIMEOUT};
 use crate::cli::terminal::ask::question;
+use crate::cli::terminal::consent::{Terms, confirm_current};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
 use crate::machines::error::EraseRefusal;
@@ -65,9 +66,25 @@ pub(crate) fn remove_and_erase(
     name: &NodeName,
     options: &RemoveOptions,
 ) -> Result<(), Failure> {
-    let plan = plan_erase(client, name, options.force)?;
-    if !plan.state.as_ref().is_some_and(|state| state.is_open() || state.is_done()) {
-        confirm_erase(client, &plan, options.yes)?;
+    let needs_order =
+        |plan: &ErasePlan| !plan.state.as_ref().is_some_and(|state| state.is_open() || state.is_done());
+    let gather = || {
+        let plan = plan_erase(client, name, options.force)?;
+        let mut terms = Terms::default();
+        if needs_order(&plan) {
+            terms.pin((plan.target.key, plan.target.install));
+            terms.state(&describe_erase(&plan));
+            if let Some(removal) = &plan.removal {
+                terms.append(describe_pod_data(client, &plan.target.node, NodeAction::Remove, removal)?);
+            }
+        }
+        Ok((plan, terms))
+    };
+    let plan = confirm_current(gather, |plan, terms| {
+        terms.print();
+        confirm_erase(plan, options.yes || !needs_order(plan))
+    })?;
+    if needs_order(&plan) {
         let ask = EraseNode { confirmed: Some(plan.target.clone()), force: options.force };
         client.call(routes::ERASE.at(name), &ask)?;
     }
@@ -89,12 +106,8 @@ fn plan_erase(client: &mut Client, name: &NodeName, force: bool) -> Result<Erase
     client.call(routes::ERASE.at(name), &EraseNode { confirmed: None, force })
 }
 
-fn confirm_erase(client: &mut Client, plan: &ErasePlan, yes: bool) -> Result<(), Failure> {
+fn confirm_erase(plan: &ErasePlan, yes: bool) -> Result<(), Failure> {
     let EraseTarget { node, disk, .. } = &plan.target;
-    print::note(&describe_erase(plan));
-    if let Some(removal) = &plan.removal {
-        print::notes(&describe_pod_data(client, node, NodeAction::Remove, removal)?);
-    }
     let found = ["the node's OS, its keys and cluster secrets, and the data of its pods".into()];
     if yes || ask_to_erase(node, &disk.name, &disk.to_string(), &found, "--yes confirms without a prompt")? {
         return Ok(());
@@ -123,7 +136,7 @@ fn describe_erase(ErasePlan { target, removal, .. }: &ErasePlan) -> String {
 }
 
 fn query_progress(client: &mut Client, target: &EraseTarget) -> Result<ControlFlow<String, String>, Failure> {
-    let mut erasures = client.get(routes::ERASURES)?.into_iter();
+    let mut erasures = client.call_within(routes::ERASURES, &(), REQUEST_TIMEOUT)?.into_iter();
     let state = erasures.find(|row| row.target.install == target.install).map(|row| row.state);
     if state == Some(EraseState::Ordered) {
         let mut machines = client.get(routes::STATUS)?.machines.into_iter();

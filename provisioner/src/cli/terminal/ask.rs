@@ -2,13 +2,16 @@
 
 use super::exit::{Code, Failure};
 use super::print;
+use super::prompt_time::wait_for_operator;
 use dialoguer::Input;
 use muster_protocol::ids::NodeName;
+use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::{Signal, raise};
 use nix::sys::termios::SpecialCharacterIndices::{VEOL, VINTR};
 use nix::sys::termios::{FlushArg, LocalFlags, SetArg, tcflush, tcgetattr, tcsetattr};
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
 use zeroize::Zeroizing;
 
 pub(crate) fn has_terminal() -> bool {
@@ -87,7 +90,7 @@ impl Question<'_> {
         }
         discard_input()?;
         let input = Input::<String>::new().with_prompt(print::clean(prompt)).allow_empty(true);
-        Ok(input.interact_text()?.trim().into())
+        Ok(wait_for_operator(|| input.interact_text())?.trim().into())
     }
 }
 
@@ -102,7 +105,8 @@ pub(crate) fn read_hidden_line(prompt: &str) -> anyhow::Result<Zeroizing<Vec<u8>
     tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &hidden)?;
     let mut buffer = Zeroizing::new([0; 4096]);
     let prompted = write!(io::stderr(), "{prompt}: ");
-    let length = prompted.and_then(|()| Ok(nix::unistd::read(io::stdin(), &mut *buffer)?));
+    let length =
+        prompted.and_then(|()| Ok(wait_for_operator(|| nix::unistd::read(io::stdin(), &mut *buffer))?));
     tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &shown)?;
     writeln!(io::stderr())?;
     let line = &buffer[..length?];
@@ -111,6 +115,18 @@ pub(crate) fn read_hidden_line(prompt: &str) -> anyhow::Result<Zeroizing<Vec<u8>
     }
     anyhow::ensure!(line.ends_with(b"\n"), "the question was not answered");
     Ok(Zeroizing::new(line.to_vec()))
+}
+
+/// Waits for up to a second. The terminal passes on only whole lines.
+pub(crate) fn poll_line() -> io::Result<Option<String>> {
+    let (stdin, mut line) = (io::stdin(), [0; 4096]);
+    if wait_for_operator(|| poll(&mut [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)], 1000_u16))? == 0 {
+        return Ok(None);
+    }
+    match nix::unistd::read(&stdin, &mut line)? {
+        0 => Err(io::Error::other("the terminal was closed")),
+        length => Ok(Some(String::from_utf8_lossy(&line[..length]).trim().into())),
+    }
 }
 
 /// Keys that were pressed before a question appeared must not answer it.

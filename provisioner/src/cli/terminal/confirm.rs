@@ -3,6 +3,7 @@
 use super::exit::{Code, Failure};
 use super::print;
 use clap::Args;
+use std::io::IsTerminal;
 
 /// Asks yes or no, unless `--yes` was given.
 pub(crate) fn confirm(yes: bool) -> Result<(), Failure> {
@@ -22,6 +23,12 @@ pub(crate) struct Confirm {
     /// The cluster's name, to confirm the command
     #[arg(long, value_name = "CLUSTER")]
     confirm: Option<String>,
+}
+
+impl Confirm {
+    pub(crate) fn will_ask(&self) -> bool {
+        self.confirm.is_none() && std::io::stdin().is_terminal()
+    }
 }
 
 /// Checks the cluster's name, which is given by option or typed.

@@ -1,6 +1,7 @@
 //! Prints texts and tables for the operator. Control characters from machines are replaced, and no meaning
 //! depends on colour alone.
 
+use super::prompt_time::wait_for_operator;
 use crate::api::history::EventRow;
 pub(crate) use crate::api::spelling::date;
 use serde::Serialize;
@@ -56,7 +57,7 @@ pub(crate) fn answer(question: &str) -> io::Result<String> {
         let mut stderr = io::stderr();
         write!(stderr, "{question}")?;
         stderr.flush()?;
-        io::stdin().read_line(&mut typed)?;
+        wait_for_operator(|| io::stdin().read_line(&mut typed))?;
     }
     Ok(typed.trim().into())
 }

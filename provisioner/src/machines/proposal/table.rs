@@ -76,6 +76,16 @@ pub struct Row {
     pub kata: Option<bool>,
 }
 
+impl Row {
+    /// Keeps the choices for a machine that has restarted. The chosen disk may have another name now.
+    pub fn update_hardware(&mut self, hardware: Hardware) {
+        let chosen = self.hardware.disks.iter().find(|disk| Some(&disk.name) == self.disk.as_ref());
+        let same = chosen.and_then(|chosen| hardware.disks.iter().find(|disk| disk.id == chosen.id));
+        self.disk = same.map(|disk| disk.name.clone());
+        self.hardware = hardware;
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Purpose {
     Server,

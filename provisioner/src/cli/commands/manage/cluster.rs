@@ -12,6 +12,7 @@ use crate::cli::operations::grow_cluster::grow_cluster;
 use crate::cli::operations::read_status::Watcher;
 use crate::cli::options::{Common, Output, duration};
 use crate::cli::terminal::confirm::{Confirm, confirm_by_name};
+use crate::cli::terminal::consent::{Terms, confirm_current};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
 use clap::{Args, Subcommand};
@@ -112,7 +113,27 @@ fn repair<Q: Serialize>(
     request: &Q,
 ) -> Result<(), Failure> {
     let mut client = Client::new(common)?;
-    confirm_by_name(&client.credential().trust.cluster_name, confirm)?;
+    if route.path == routes::ABANDON.path {
+        client.warm_up = restore::SILENCE;
+    }
+    let name = client.credential().trust.cluster_name.clone();
+    let gather = || {
+        let mut terms = Terms::default();
+        if !confirm.will_ask() {
+            return Ok(((), terms));
+        }
+        let cluster = client.get(routes::STATUS)?.cluster;
+        terms.pin((&cluster.state, cluster.frozen.is_some()));
+        cluster
+            .lock
+            .iter()
+            .for_each(|holder| terms.state(&format!("{} holds the lock", print::clean(holder))));
+        Ok(((), terms))
+    };
+    confirm_current(gather, |(), terms| {
+        terms.print();
+        confirm_by_name(&name, confirm)
+    })?;
     client.call(route, request)
 }
 

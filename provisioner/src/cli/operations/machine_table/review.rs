@@ -1,9 +1,10 @@
 //! Shows the table of new machines until the operator accepts it, and asks all that remains. It changes no machine.
 
 use super::text::format_table;
-use super::{AcceptedTable, draft_table, extend_window};
+use super::{AcceptedTable, draft_table};
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
+use crate::cli::operations::discovery_window::{extend_window, recall_machines};
 use crate::cli::operations::erase_question::ask_to_erase;
 use crate::cli::terminal::ask::question;
 use crate::cli::terminal::exit::{Code, Failure};
@@ -12,13 +13,16 @@ use crate::doctor;
 use crate::machines::proposal::candidate_addresses;
 use crate::machines::proposal::changes::CHANGE_HELP;
 use crate::machines::proposal::plan::{PlannedRow, TablePlan};
-use crate::machines::proposal::table::{MachineTable, Purpose, Source};
+use crate::machines::proposal::table::{MachineTable, Purpose, Row, Source};
 use muster_protocol::inventory::DiskId;
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 /// How many addresses are probed with ARP, all at once.
 const ARP_PROBES: usize = 32;
+/// After a longer question, the addresses are checked again.
+const ADDRESS_CHECK_LASTS: Duration = Duration::from_secs(60);
 
 enum Answer {
     Accept,
@@ -64,18 +68,27 @@ fn confirm_plan(
     plan: TablePlan,
     confirmed: &mut Vec<(Source, DiskId)>,
 ) -> Result<Option<AcceptedTable>, Failure> {
+    if recall_absent_rows(client, table)? {
+        return Ok(None);
+    }
     check_addresses(table, &plan)?;
-    let (draft, request) = draft_table(file, client, &plan)?;
+    draft_table(file, client, &plan)?;
+    let checked = Instant::now();
     for (row, planned) in table.rows.iter_mut().zip(&plan.rows) {
         if !confirm_disk(planned, confirmed)? {
             row.purpose = Some(Purpose::Skip);
             return Ok(None);
         }
     }
-    if remove_absent_rows(client, table)? {
+    if checked.elapsed() > ADDRESS_CHECK_LASTS {
+        check_addresses(table, &plan)?;
+    }
+    // The file may have been edited during a question.
+    draft_table(file, client, &plan)?;
+    if recall_absent_rows(client, table)? {
         return Ok(None);
     }
-    Ok(Some(AcceptedTable { plan, draft, request }))
+    Ok(Some(AcceptedTable { plan }))
 }
 
 /// Asks once for each disk with data, however often the table is shown again.
@@ -161,16 +174,27 @@ fn check_addresses(table: &MachineTable, plan: &TablePlan) -> Result<(), Failure
     Err(Code::Failed.because(conflicts + "hint: choose another address, or correct the DHCP range"))
 }
 
-/// Returns whether a machine has stopped waiting since it was listed.
-pub(crate) fn remove_absent_rows(client: &mut Client, table: &mut MachineTable) -> Result<bool, Failure> {
+/// Returns whether a machine has stopped waiting since it was listed. It keeps its row if it boots again.
+pub(crate) fn recall_absent_rows(client: &mut Client, table: &mut MachineTable) -> Result<bool, Failure> {
     let waiting = client.get(routes::DISCOVERED)?;
-    let before = table.rows.len();
-    table.rows.retain(|row| match row.hardware.source {
-        Source::Netboot(key) if waiting.iter().all(|found| found.key != key) => {
-            print::note(&format!("{key} is no longer waiting. To list it again, type more."));
-            false
+    let is_absent = |row: &Row| match row.hardware.source {
+        Source::Netboot(key) => {
+            row.purpose != Some(Purpose::Skip) && waiting.iter().all(|found| found.key != key)
         }
-        Source::Netboot(_) | Source::Ssh(_) => true,
+        Source::Ssh(_) => false,
+    };
+    let absent = table.rows.iter().filter(|row| is_absent(row));
+    let absent = Vec::from_iter(absent.map(|row| (&row.name, &row.hardware.macs[..])));
+    if absent.is_empty() {
+        return Ok(false);
+    }
+    let returned = recall_machines(client, &absent)?;
+    table.rows.retain_mut(|row| match returned.iter().find(|(name, _)| *name == row.name) {
+        Some((_, found)) => {
+            row.update_hardware(found.into());
+            true
+        }
+        None => !is_absent(row),
     });
-    Ok(table.rows.len() < before)
+    Ok(true)
 }

@@ -187,3 +187,16 @@ fn the_guess_of_an_older_agent_is_no_promise() {
     let text = facts.describe_loss(Loss::Erased);
     assert!(text.contains("shop/photos-claim, shop/lvm-claim will be orphaned if"), "{text}");
 }
+
+#[test]
+fn an_answer_covers_a_volume_that_has_grown_but_no_new_or_unknown_one() {
+    let is_covered = |change: fn(&mut Result<PodData, String>)| {
+        let mut later = facts();
+        change(&mut later.nodes[0].data);
+        facts().terms_of_loss(Loss::Erased).covers(&later.terms_of_loss(Loss::Erased))
+    };
+    assert!(is_covered(|data| data.as_mut().unwrap().places[0].bytes *= 2));
+    assert!(!is_covered(|data| data.as_mut().unwrap().places[0].path.push('2')));
+    assert!(!is_covered(|data| data.as_mut().unwrap().places[1].after_reinstall = Some(Fate::Lost)));
+    assert!(!is_covered(|data| *data = Err("it does not answer".into())));
+}

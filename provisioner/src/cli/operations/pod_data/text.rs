@@ -27,7 +27,7 @@ const AFTERWARDS: &str = "A StatefulSet then creates a new claim. Create other c
 
 impl Loss {
     /// An older agent does not say, and nothing that it reports proves that data is kept.
-    fn fate_of(self, place: &DataPlace) -> Fate {
+    pub(super) fn fate_of(self, place: &DataPlace) -> Fate {
         let guess = |is_lost: bool| if is_lost { Fate::Lost } else { Fate::Unknown };
         let is_k3s = place.kind == DataKind::EmptyDir || Path::new(&place.path).starts_with(K3S_DATA);
         match self {

@@ -13,6 +13,7 @@ use crate::cli::operations::power::wake;
 use crate::cli::operations::read_status::Watcher;
 use crate::cli::options::{Common, duration};
 use crate::cli::terminal::confirm::confirm;
+use crate::cli::terminal::consent::{Terms, confirm_current};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
 use crate::cli::terminal::print;
@@ -50,17 +51,24 @@ pub(crate) struct StartArgs {
 }
 
 pub(crate) fn stop(common: &Common, args: &StopArgs) -> Result<(), Failure> {
-    let mut client = Client::new(common)?;
-    let status = client.get(routes::STATUS)?;
-    // `cluster start` may have to do without the provisioner.
-    client.credential().remember_status(&status);
+    let client = Client::new(common)?;
     let plug = plug(client.credential());
     let mut lan = RealLan { client, plug, began: Instant::now() };
-    let plan = stop::Plan::new(&mut lan, status.machines, &args.also, args.force)?;
-    print::note(&plan.describe());
-    if plan.stops_any() {
-        confirm(args.yes)?;
-    }
+    let gather = || {
+        let status = lan.client.get(routes::STATUS)?;
+        // `cluster start` may have to do without the provisioner.
+        lan.client.credential().remember_status(&status);
+        let plan = stop::Plan::new(&mut lan, status.machines, &args.also, args.force)?;
+        let mut terms = Terms::default();
+        terms.state(&plan.describe());
+        Ok((plan, terms))
+    };
+    let plan = confirm_current(gather, |plan, terms| {
+        terms.print();
+        confirm(args.yes || !plan.stops_any())
+    })?;
+    // A UPS may run out.
+    lan.client.waits_for_return = false;
     let _interrupt = explain_on_interrupt(
         "shutdowns that have begun continue, and cannot be cancelled; the other machines stay on, and \
          start their pods that use volumes again within 15 minutes\n\

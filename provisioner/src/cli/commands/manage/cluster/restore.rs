@@ -18,9 +18,10 @@ use crate::cli::operations::pod_data::PodFacts;
 use crate::cli::operations::snapshots::{fetch_newest, find_on_lan, keep_signed, local_copies};
 use crate::cli::options::{Common, Output};
 use crate::cli::terminal::confirm::{Confirm, confirm_by_name};
+use crate::cli::terminal::consent::{Terms, confirm_current};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
-use crate::cluster::versions;
+use crate::cluster::{life, versions};
 use crate::recovery::snapshot::{self, FoundSnapshot, Place};
 use crate::recovery::snapshot_copies::{Copies, Fetched};
 use crate::recovery::snapshot_watch::{NodeCopy, fault};
@@ -30,12 +31,16 @@ use anyhow::Context;
 use clap::Args;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{NodeName, Role};
-use muster_protocol::keys::Fingerprint;
+use muster_protocol::keys::{Fingerprint, SecretKey};
 use muster_protocol::roster::Roster;
 use muster_protocol::snapshot::Snapshot;
 use muster_protocol::status::SnapshotCopy;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
+use std::time::Duration;
+
+/// How long a provisioner must have listened before it believes that the servers are lost.
+pub(super) const SILENCE: Duration = Duration::from_millis(life::SILENCE_MS);
 
 #[derive(Debug, Args)]
 pub(crate) struct ClusterRestoreArgs {
@@ -73,11 +78,42 @@ pub(crate) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
             state.path().display()
         )));
     }
+    client.warm_up = SILENCE;
+    let copies = local_copies(&state, trust.cluster);
+    let gather = || plan_restore(&mut client, &copies, &recovery, args);
+    let PlannedRestore { order, fetched, .. } = confirm_current(gather, |plan, terms| {
+        terms.print();
+        if plan.may_repeat_ids {
+            first_server::confirm_old_servers_are_off(&plan.order.first, args.old_servers_off)?;
+        }
+        confirm_by_name(&trust.cluster_name, &args.confirm)
+    })?;
+    client.call(routes::RESTORE, &order)?;
+    copies
+        .save(&fetched)
+        .context("the restore is ordered, but its snapshot cannot be saved\nhint: repeat this command")?;
+    note_newer(&copies, &fetched);
+    print::note("next: power on the servers; `muster status --watch` shows the progress");
+    Ok(())
+}
+
+struct PlannedRestore {
+    order: RestoreOrder,
+    fetched: Fetched,
+    may_repeat_ids: bool,
+}
+
+/// Fetches the newest snapshot, and makes sure that no server answers. It prints what it finds.
+fn plan_restore(
+    client: &mut Client,
+    copies: &Copies,
+    recovery: &SecretKey,
+    args: &ClusterRestoreArgs,
+) -> Result<(PlannedRestore, Terms), Failure> {
     let roster = client.roster()?;
     let servers = || roster.nodes.iter().filter(|node| node.role == Role::Server);
-    let copies = local_copies(&state, trust.cluster);
     let ids = client.get(routes::ETCD_IDS)?;
-    let snapshots = all_snapshots(&copies, &roster, args)?;
+    let snapshots = all_snapshots(copies, &roster, args)?;
     let named = servers().filter(|node| args.first.as_ref().is_none_or(|first| node.name == *first));
     let first = named.min_by_key(|node| (first_server::is_used(&node.name, &ids, &snapshots), &node.name));
     let Some(first) = first else {
@@ -87,33 +123,34 @@ pub(crate) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
     let signers: Vec<_> = servers().map(|node| node.key.fingerprint()).chain(args.signed_by).collect();
     let found = match &args.from {
         Some(file) => {
-            let found = FoundSnapshot::in_file(file, trust.cluster);
+            let found = FoundSnapshot::in_file(file, copies.cluster);
             keep_signed(
                 vec![found.with_context(|| format!("`{}` cannot be used", file.display()))?],
                 &signers,
             )
         }
         None => {
-            let found = find_on_lan(&copies, &addresses(&roster, &args.node), &signers)?;
+            let found = find_on_lan(copies, &addresses(&roster, &args.node), &signers)?;
             if let Some(warning) = without_a_copy(&roster, &found) {
                 print::note(&warning);
             }
             found
         }
     };
-    let Some(fetched) = fetch_newest(&copies, found) else {
+    let Some(fetched) = fetch_newest(copies, found) else {
         return Err(Code::NotFound.because("there is no snapshot that can be used, and nothing was changed\nhint: power on a node; --node ADDRESS queries one node; --from FILE reads /var/lib/muster/snapshot from a node's disk"));
     };
     is_the_newest(&fetched, args)?;
-    note_newer(&copies, &fetched);
-    let from = snapshot::for_server(&fetched.path, trust.cluster, &recovery, &first.key);
+    note_newer(copies, &fetched);
+    let from = snapshot::for_server(&fetched.path, copies.cluster, recovery, &first.key);
     let from = from.context("the snapshot cannot be opened")?;
     let status = client.get(routes::STATUS)?;
     servers::check(status.machines)?;
+    let mut terms = Terms::default();
     if let Some(warning) = other_k3s(&fetched.found.snapshot.k3s, &status.cluster.k3s) {
-        print::note(&warning);
+        terms.state(&warning);
     }
-    print::note(&format!(
+    terms.state(&format!(
         "the cluster will be restored from this snapshot, and everything written since will be lost:
   1. servers with an empty disk are installed; those with old data move it aside
   2. {} (key {}) starts from the snapshot
@@ -122,19 +159,11 @@ pub(crate) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
         first.key.fingerprint()
     ));
     let nodes = Vec::from_iter(roster.nodes.iter().map(|node| node.name.clone()));
-    print::notes(&PodFacts::gather(&mut client, &nodes)?.describe_restore());
-    if first_server::may_repeat_ids(&first.name, &ids, &snapshots) {
-        first_server::confirm_old_servers_are_off(&first.name, args.old_servers_off)?;
-    }
-    confirm_by_name(&client.credential().trust.cluster_name, &args.confirm)?;
+    terms.explain(&PodFacts::gather(client, &nodes)?.describe_restore());
+    let may_repeat_ids = first_server::may_repeat_ids(&first.name, &ids, &snapshots);
+    terms.pin((fetched.found.snapshot.digest, ids.last_restore, may_repeat_ids));
     let order = RestoreOrder { first: first.name.clone(), k3s: fetched.found.snapshot.k3s.clone(), from };
-    client.call(routes::RESTORE, &order)?;
-    copies
-        .save(&fetched)
-        .context("the restore is ordered, but its snapshot cannot be saved\nhint: repeat this command")?;
-    note_newer(&copies, &fetched);
-    print::note("next: power on the servers; `muster status --watch` shows the progress");
-    Ok(())
+    Ok((PlannedRestore { order, fetched, may_repeat_ids }, terms))
 }
 
 /// Describes every snapshot within reach, whoever has signed it: the roster may lack a former server, and a forged one can

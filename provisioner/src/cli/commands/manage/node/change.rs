@@ -49,7 +49,7 @@ pub(crate) fn drain(common: &Common, args: &DrainArgs) -> Result<(), Failure> {
     if args.plan {
         print::note(&describe_plan(&args.name, NodeAction::Drain, &plan));
     }
-    print::notes(&describe_pod_data(&mut client, &args.name, NodeAction::Drain, &plan)?);
+    describe_pod_data(&mut client, &args.name, NodeAction::Drain, &plan)?.print();
     if args.plan {
         return Ok(());
     }

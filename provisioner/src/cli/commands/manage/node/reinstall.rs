@@ -35,9 +35,7 @@ pub(crate) fn run(common: &Common, args: &ReinstallArgs) -> Result<(), Failure> 
     let action = NodeAction::Reinstall;
     let (name, new_name) = if can_plan_reinstalls(&mut client)? {
         let options = ReinstallOptions { name: name.clone(), key, disk: disk.clone(), wipe, force, yes };
-        let prepared = prepare_reinstall(common, &mut client, &options)?;
-        confirm(yes || prepared.plan.is_repeated)?;
-        let plan = prepared.start(&mut client)?;
+        let plan = prepare_reinstall(common, &mut client, &options, || confirm(yes))?.start(&mut client)?;
         (plan.name, plan.new_name)
     } else if disk.is_some() || wipe.is_some() {
         return Err(Code::Usage.because(

@@ -1,16 +1,16 @@
 //! Opens a discovery window, lists the machines that netboot, and adds those that the operator picks.
 
 use super::boot_problems::BootProblems;
-use super::service::retry;
 use super::{Up, heading};
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::operations::add_machine::DISCOVERY_RISK;
 use crate::cli::operations::declare;
-use crate::cli::operations::machine_table::review::{remove_absent_rows, review_table};
-use crate::cli::operations::machine_table::{DISCOVERY_WINDOW, add_own_machines, extend_window};
+use crate::cli::operations::discovery_window::{DISCOVERY_WINDOW, extend_window, offer_another_window};
+use crate::cli::operations::machine_table::add_own_machines;
+use crate::cli::operations::machine_table::review::{recall_absent_rows, review_table};
 use crate::cli::operations::reinstall::replaceable_nodes;
-use crate::cli::terminal::ask::{discard_input, has_terminal, question};
+use crate::cli::terminal::ask::{discard_input, has_terminal, poll_line, question};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::hardware::describe_discovered;
 use crate::cli::terminal::interrupt::explain_on_interrupt;
@@ -20,9 +20,6 @@ use crate::config::edit::{self, Draft, Place};
 use crate::doctor;
 use crate::machines::proposal::table::MachineTable;
 use muster_protocol::keys::Fingerprint;
-use nix::poll::{PollFd, PollFlags, poll};
-use std::io;
-use std::os::fd::AsFd;
 use std::time::Instant;
 
 const IN_SCRIPTS: &str =
@@ -122,10 +119,10 @@ impl Up<'_> {
             heading("Choosing names, roles, addresses and disks");
             table.dead_nodes = replaceable_nodes(&client.get(routes::STATUS)?);
             self.offer_nvidia_driver(&mut table)?;
-            while let Some(mut accepted) = review_table(&self.file, client, &mut table)? {
+            while let Some(accepted) = review_table(&self.file, client, &mut table)? {
                 if accepted.plan.nvidia.is_some()
                     && (!self.provide_nvidia_driver(client, &mut table)
-                        || remove_absent_rows(client, &mut table)?)
+                        || recall_absent_rows(client, &mut table)?)
                 {
                     continue;
                 }
@@ -135,9 +132,8 @@ impl Up<'_> {
                     if replacement.is_none() {
                         continue;
                     }
-                    accepted.redraft(&self.file, client)?;
                 }
-                let plan = accepted.apply(client)?;
+                let plan = accepted.apply(&self.file, client)?;
                 self.adopt_rows(client, &plan, connections);
                 replacement.iter().try_for_each(|started| self.wait_for_reinstall(client, started))?;
                 return Ok(shown);
@@ -167,13 +163,19 @@ Press Enter when all of them are listed.",
     let mut problems = BootProblems::default();
     let began = Instant::now();
     loop {
-        let typed = read_line()?;
-        let status = retry(|| client.get(routes::STATUS))?;
+        let typed = poll_line()?;
+        let status = client.get(routes::STATUS)?;
         if uses_window && status.discovery.until_unix_ms.is_none() {
-            return Err(Code::TimedOut
-                .because("the discovery window has closed\nhint: `muster up` opens another one"));
+            if !offer_another_window(client)? {
+                return Ok(shown);
+            }
+            problems.note_retry();
+            print::note(
+                "Let the machines boot from the network again.\nPress Enter when all of them are listed.",
+            );
+            continue;
         }
-        for found in retry(|| client.get(routes::DISCOVERED))? {
+        for found in client.get(routes::DISCOVERED)? {
             if !shown.contains(&found.key) {
                 print::notes(&describe_discovered(&found));
                 shown.push(found.key);
@@ -191,17 +193,5 @@ Press Enter when all of them are listed.",
             }
             Some(_) => return Ok(shown),
         }
-    }
-}
-
-/// Waits for up to a second. The terminal passes on only whole lines.
-fn read_line() -> io::Result<Option<String>> {
-    let (stdin, mut line) = (io::stdin(), [0; 4096]);
-    if poll(&mut [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)], 1000_u16)? == 0 {
-        return Ok(None);
-    }
-    match nix::unistd::read(&stdin, &mut line)? {
-        0 => Err(io::Error::other("the terminal was closed")),
-        length => Ok(Some(String::from_utf8_lossy(&line[..length]).trim().into())),
     }
 }

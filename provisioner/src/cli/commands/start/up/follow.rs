@@ -3,14 +3,13 @@
 use super::access::has_only_api;
 use super::boot_problems::{SILENCE_HINT, SILENCE_HINT_DELAY, describe_boot_failure};
 use super::{Up, heading};
-use crate::api::admission::{Approve, OpenWindow};
+use crate::api::admission::OpenWindow;
 use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart, MachineState};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::clock::pause;
-use crate::cli::operations::first_install::order_install;
+use crate::cli::operations::first_install::{admit_key, order_install};
 use crate::cli::operations::progress::{AWAY, status_unless_away};
-use crate::cli::terminal::ask::confirm_fingerprint;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
 use crate::cli::terminal::print;
@@ -163,9 +162,7 @@ impl Up<'_> {
             let hint = format!(
                 "muster node approve {name} {key}; or --admit, which admits every declared machine unchecked"
             );
-            if confirm_fingerprint(&name, key, &hint)? {
-                client.call(routes::APPROVE.at(&name), &Approve { key: key.parse()?, replace: false })?;
-            } else {
+            if !admit_key(client, &name, key, &hint)? {
                 print::note(&format!(
                     "Not admitted. If it is right after all: muster node approve {name} {key}"
                 ));

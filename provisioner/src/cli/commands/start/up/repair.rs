@@ -10,7 +10,7 @@ use crate::cli::operations::node_change::follow_renaming_change;
 use crate::cli::operations::reinstall::{ReinstallOptions, find_due_reinstalls, prepare_reinstall};
 use crate::cli::operations::remove_node::remove_deleted_node;
 use crate::cli::terminal::ask::{confirm_fingerprint, has_terminal, question};
-use crate::cli::terminal::exit::Failure;
+use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
@@ -70,16 +70,17 @@ impl Up<'_> {
         key: Option<Fingerprint>,
     ) -> Result<Option<ReinstallPlan>, Failure> {
         let options = ReinstallOptions { key, ..ReinstallOptions::new(name.clone()) };
-        let prepared = match prepare_reinstall(&self.common, client, &options) {
-            Ok(prepared) => prepared,
+        let confirm = || match question(&format!("Reinstall {name}?"), "").explicit_yes_or_no()? {
+            true => Ok(()),
+            false => Err(Failure { code: Code::Usage, error: None }),
+        };
+        match prepare_reinstall(&self.common, client, &options, confirm) {
+            Ok(prepared) => prepared.start(client).map(Some),
             Err(refusal) => {
                 refusal.say();
-                return Ok(None);
+                Ok(None)
             }
-        };
-        let is_confirmed =
-            prepared.plan.is_repeated || question(&format!("Reinstall {name}?"), "").explicit_yes_or_no()?;
-        is_confirmed.then(|| prepared.start(client)).transpose()
+        }
     }
 
     pub(super) fn wait_for_reinstall(
