@@ -39,7 +39,7 @@ impl Keepalived {
         Self(root.read(CONFIG).ok().flatten().and_then(|bytes| String::from_utf8(bytes).ok()))
     }
 
-    /// Starts, restarts or stops it as the manifest says. An error says why this server cannot take the address.
+    /// Starts, reloads or stops it as the manifest says. An error says why this server cannot take the address.
     pub(crate) async fn follow(
         &mut self,
         root: &Root,
@@ -62,7 +62,11 @@ impl Keepalived {
         let wanted = config(manifest, vip, &own.context("no network interface has this server's address")?);
         if self.0.as_ref() != Some(&wanted) {
             root.write(CONFIG, wanted.as_bytes(), 0o644)?;
-            units::restart(UNIT).await?;
+            // All servers get a new server list at once, and a restart gives up the address.
+            match self.0.as_ref().is_some_and(|running| can_reload(running, &wanted)) {
+                true => units::reload(root, UNIT).await?,
+                false => units::restart(UNIT).await?,
+            }
             self.0 = Some(wanted);
         }
         ensure!(
@@ -72,6 +76,13 @@ impl Keepalived {
         );
         Ok(())
     }
+}
+
+/// A reload keeps keepalived's state and the result of its check. Neither holds for another address or interface.
+fn can_reload(running: &str, wanted: &str) -> bool {
+    let mut binding =
+        wanted.lines().filter(|line| line.contains(" vip-check ") || line.contains(" interface "));
+    binding.all(|line| running.lines().any(|old| old == line))
 }
 
 /// Offers the address to the other servers, and waits until it is gone. A stopping keepalived tells them to take over, and
@@ -153,7 +164,7 @@ vrrp_instance api {{
 mod tests {
     use super::*;
     use crate::node::k3s::gate::config::{Datastore, TokenFiles, server};
-    use crate::testing::{Cluster, scratch};
+    use crate::testing::{Cluster, scratch, write_program};
     use muster_protocol::manifest::Registration;
 
     const VIP: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 10);
@@ -170,6 +181,24 @@ mod tests {
             let refused = check(&root, VIP).await.unwrap_err().to_string();
             assert!(refused.contains(why), "{refused}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_new_server_list_reloads_keepalived_but_a_new_port_or_address_does_not() {
+        let (root, mut manifest) = (scratch(), Cluster::new().manifest(1));
+        write_program(&root, KEEPALIVED, b"");
+        write_program(&root, "/bin/systemctl", b"#!/bin/sh\necho \"$1\" >>\"$0.log\"\n");
+        let port = port_with(Ipv4Addr::LOCALHOST).unwrap();
+        manifest.network.address = Some(port.address);
+        manifest.k3s.registration = Registration::Vip(VIP);
+        manifest.k3s.move_vip = true;
+        let running = config(&manifest, VIP, &port);
+        manifest.k3s.servers.pop();
+        assert!(can_reload(&running, &config(&manifest, VIP, &port)));
+        assert!(!can_reload(&running, &config(&manifest, Cluster::address(9), &port)));
+        assert!(!can_reload(&running, &config(&manifest, VIP, &OwnPort { name: "eth1".into(), ..port })));
+        Keepalived(Some(running)).follow(&root, &manifest, false).await.unwrap();
+        assert_eq!(root.read("/bin/systemctl.log").unwrap().unwrap(), b"reload-or-restart\n");
     }
 
     #[test]

@@ -64,6 +64,11 @@ pub(crate) async fn restart(unit: &str) -> anyhow::Result<()> {
     systemctl(&["restart", "--no-block", unit]).await.map(drop)
 }
 
+/// Reloads a unit. It starts one that is down, and restarts one that cannot reload, as in an older OS.
+pub(crate) async fn reload(root: &Root, unit: &str) -> anyhow::Result<()> {
+    run(&own_systemctl(root), &["reload-or-restart", "--no-block", unit], SYSTEMCTL_TIMEOUT).await.map(drop)
+}
+
 /// Stops a unit and waits until it is down. k3s leaves its pods running.
 pub(crate) async fn stop(unit: &str) -> anyhow::Result<()> {
     run(Path::new("systemctl"), &["stop", unit], STOP_TIMEOUT).await.map(drop)
