@@ -289,6 +289,9 @@ pub struct BootRecord {
     pub mac: Option<Mac>,
     pub address: Option<Cidr>,
     pub gateway: Option<Ipv4Addr>,
+    /// The ports that may have the declared address in this boot, best first. Empty with DHCP.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub address_ports: Vec<Mac>,
     #[serde(default)]
     pub dns: Vec<Ipv4Addr>,
     /// The provisioner's TLS API, if it answered.

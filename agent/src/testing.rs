@@ -165,6 +165,20 @@ pub(crate) fn node(cluster: &Cluster, n: u8) -> Scratch {
     root
 }
 
+/// Adds the NIC `ethN` to sysfs, or changes its link.
+pub(crate) fn write_nic(root: &Root, n: u8, has_link: bool) -> Mac {
+    let mac = Mac([2, 0, 0, 0, 0, n]);
+    let write =
+        |name, text: &str| root.publish(&format!("/sys/class/net/eth{n}/{name}"), text.as_bytes()).unwrap();
+    write("type", "1");
+    write("device/uevent", "");
+    write("mtu", "1500");
+    write("ifindex", &n.to_string());
+    write("address", &mac.to_string());
+    write("carrier", if has_link { "1" } else { "0" });
+    mac
+}
+
 /// The status of a server that is joining.
 pub(crate) fn a_status(n: u8) -> Status {
     let manifest = Cluster::new().manifest(n);

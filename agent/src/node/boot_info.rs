@@ -40,6 +40,7 @@ pub(crate) fn unknown_boot(inventory: &Inventory) -> BootRecord {
         mac: None,
         address: None,
         gateway: None,
+        address_ports: Vec::new(),
         dns: Vec::new(),
         provisioner: None,
         http_port: DEFAULT_HTTP_PORT,

@@ -2,6 +2,8 @@
 
 /// Writes the files, and undoes the previous ones.
 pub(crate) mod apply;
+/// Moves the declared address to another port.
+pub(crate) mod boot_port;
 /// Finds files that have no effect.
 pub(crate) mod inspect;
 /// Lists the interfaces with their files.

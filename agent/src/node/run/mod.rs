@@ -43,6 +43,8 @@ mod host_files;
 mod lease;
 /// Applies network files, and pings the peers during their trial.
 mod network_watch;
+/// Keeps a declared address on a port that has a link.
+mod port_watch;
 /// Installs everything that k3s needs before its first start.
 mod prepare;
 /// Checks that a new proxy accepts connections.

@@ -8,8 +8,9 @@ use crate::node::run::node_state::NodeState;
 use crate::settings_trial::lan::{LanCheck, LanFault, LanPeer, Reach};
 use crate::state::Root;
 use muster_protocol::ids::Role;
+use muster_protocol::manifest::Manifest;
 use muster_protocol::networkd::NetworkFiles;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 /// How long systemd-networkd gets after a change. An earlier answer could still be due to the previous files.
 const SETTLE_MS: u64 = 5_000;
@@ -133,6 +134,23 @@ impl NetworkWatch {
             (None, None) => Vec::new(),
         }
     }
+}
+
+/// Below another root, nothing is sent, so no test pings the network of its host.
+pub(super) async fn any_answers_ping(root: &Root, hosts: &[Ipv4Addr]) -> bool {
+    let peers: Vec<_> =
+        hosts.iter().map(|&address| LanPeer { address, tcp_port: None, is_server: false }).collect();
+    root.is_system() && ping_or_assume_silence(&peers).await.iter().any(|reach| *reach != Reach::Silent)
+}
+
+pub(super) fn list_other_servers(manifest: &Manifest) -> Vec<Ipv4Addr> {
+    manifest
+        .k3s
+        .servers
+        .iter()
+        .filter(|(name, _)| *name != manifest.node)
+        .map(|(_, address)| *address)
+        .collect()
 }
 
 async fn ping_or_assume_silence(peers: &[LanPeer]) -> Vec<Reach> {

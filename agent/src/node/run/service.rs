@@ -17,6 +17,7 @@ use crate::node::run::kernel_args::check_kernel_args;
 use crate::node::run::node_state::NodeState;
 use crate::node::run::observe::Observer;
 use crate::node::run::os_update_watch::OsUpdateWatch;
+use crate::node::run::port_watch::PortWatch;
 use crate::node::run::problems::Topic;
 use crate::node::run::screen::{Consoles, Page};
 use crate::node::run::settings::AppliedSettings;
@@ -56,6 +57,7 @@ pub struct ServiceOptions {
 struct Service {
     node: NodeState,
     observer: Observer,
+    port_watch: PortWatch,
     clocks: Samples,
     settings: AppliedSettings,
     settings_watch: SettingsWatch,
@@ -155,6 +157,7 @@ impl Service {
         let systems = Systems::read(root, &machine.boot, machine.arch, local.trust.cluster);
         Ok(Self {
             observer,
+            port_watch: PortWatch::default(),
             clocks: Samples::default(),
             settings: AppliedSettings::default(),
             settings_watch: SettingsWatch::start(&node),
@@ -199,6 +202,7 @@ impl Service {
     /// Updates `node.seen`. Returns the uptime after the slow probes, which is the time of this round's decisions.
     async fn observe(&mut self) -> u64 {
         let node = &mut self.node;
+        self.port_watch.follow(node, uptime_ms()).await;
         self.observer.follow_address(node).await;
         self.observer.follow_data_disks(node);
         self.observer.observe_k3s(node).await;

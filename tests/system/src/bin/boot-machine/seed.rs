@@ -85,6 +85,7 @@ pub(crate) fn hand_over(root: &Path) -> Result<()> {
         mac: Some(mac(n)),
         address: Some(Cidr { address: address(n), prefix: 24 }),
         gateway: Some(PROVISIONER),
+        address_ports: Vec::new(),
         dns: Vec::new(),
         provisioner: Some(API),
         http_port: 80,
