@@ -126,7 +126,12 @@ impl GateError {
 pub async fn run_once(root: &Root) -> anyhow::Result<()> {
     let local = LocalState::read(root).context("reading this node's files")?;
     let boot = root.boot(&root.path(BOOT)).context("reading the boot record")?;
-    let address = boot.and_then(|boot| boot.address).map(|cidr| cidr.address);
+    // The owner of an adopted machine sets its declared address, possibly after k3s has started.
+    let is_declared = local.manifest.get().network.address.is_some();
+    let address = boot
+        .filter(|boot| !(boot.adopted && is_declared))
+        .and_then(|boot| boot.address)
+        .map(|cidr| cidr.address);
     Ok(pass(root, local, address, unix_ms() / 1000).await?)
 }
 
@@ -231,7 +236,8 @@ fn worker(root: &Root, local: &LocalState, address: Option<Ipv4Addr>) -> Result<
     no_drop_in(root)?;
     let manifest = local.manifest.get();
     let token = local.tokens(root).open(Secret::AgentToken)?;
-    let address = manifest.network.address.map(|cidr| cidr.address).or(address);
+    // The manifest may have an address that the node gets only at its next boot.
+    let address = address.or(manifest.network.address.map(|cidr| cidr.address));
     let yaml = config::worker(&config::usable(manifest, root), address, &TokenFiles::below(root));
     // A worker's fence says after which restore its k3s has started.
     if !local.saved.started || restore::is_old(&local.saved, local.restored) {

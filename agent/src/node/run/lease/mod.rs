@@ -16,6 +16,7 @@ use crate::node::run::problems::{Problems, Topic};
 use crate::program::Program;
 use crate::state::{BootRecord, Root, StateError};
 use choose::{Assigned, Lease, Situation, choose, with_address};
+use muster_protocol::ids::Role;
 use muster_protocol::manifest::Manifest;
 use std::time::Duration;
 
@@ -45,9 +46,7 @@ impl LeaseWatch {
         problems: &mut Problems,
         now_ms: u64,
     ) {
-        // Without both, Muster's PID 1 has not booted this machine.
-        let is_ours = boot.slot.is_some() || boot.mac.is_some();
-        if manifest.network.address.is_some() || !is_ours {
+        if !uses_lease(boot, manifest) {
             *self = Self::default();
             return problems.update(Topic::Lease, None);
         }
@@ -105,6 +104,14 @@ impl LeaseWatch {
     }
 }
 
+/// Whether Muster has configured DHCP in this boot. A worker's new `address` takes effect only at the next one.
+pub(super) fn uses_lease(boot: &BootRecord, manifest: &Manifest) -> bool {
+    // Without both, Muster's PID 1 has not booted this machine.
+    let is_ours = !boot.adopted && (boot.slot.is_some() || boot.mac.is_some());
+    let is_pending = |declared| manifest.role == Role::Worker && boot.address != Some(declared);
+    is_ours && boot.address_ports.is_empty() && manifest.network.address.is_none_or(is_pending)
+}
+
 /// The kernel knows which addresses a port has. A lease file may be older or newer than that.
 fn with_lease(root: &Root, port: OwnPort) -> Assigned {
     let index = nix::net::if_::if_nametoindex(port.name.as_str()).ok();
@@ -158,6 +165,15 @@ mod tests {
         fn address_for_the_gate(&self) -> String {
             self.root.boot(&self.root.path(BOOT)).unwrap().unwrap().address.unwrap().to_string()
         }
+    }
+
+    #[test]
+    fn a_worker_follows_its_lease_until_it_boots_with_its_new_address() {
+        let mut worker = Worker::new();
+        worker.manifest.network.address = "10.99.0.44/24".parse().ok();
+        assert!(uses_lease(&worker.boot, &worker.manifest));
+        worker.boot.address_ports = vec![MAC];
+        assert!(!uses_lease(&worker.boot, &worker.manifest));
     }
 
     #[test]
