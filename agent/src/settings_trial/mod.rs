@@ -5,6 +5,8 @@
 
 /// Decides whether new network files have cost a node its LAN.
 pub(crate) mod lan;
+/// Tells a wrong setting from an outage, after it was reverted.
+mod outage;
 
 use lan::LanFault;
 use muster_protocol::ids::{InstanceId, Number, Role};
@@ -17,6 +19,8 @@ use serde::{Deserialize, Serialize};
 const RECOVERY_TIMEOUT_MS: u64 = 180_000;
 /// How long new network files may cut a node off. A new MTU can restart the link, and spanning tree then blocks it for 30 s.
 const LAN_TIMEOUT_MS: u64 = 60_000;
+/// How long a trial waits for servers, a proxy or a DHCP server that may only be late.
+const LATE_START_MS: u64 = 720_000;
 /// A node that did not work before keeps new settings if it is still running after this time.
 pub(crate) const SURVIVAL_MS: u64 = 60_000;
 
@@ -39,7 +43,7 @@ impl Wire for SettingsTrials {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsTrial {
-    /// The manifest that brought the settings, and the boot in which it arrived.
+    /// The manifest that brought the settings, and the boot in which it arrived or the node last went back or forth.
     pub manifest: Number,
     pub boot: InstanceId,
     /// The changed settings, for messages.
@@ -48,6 +52,25 @@ pub struct SettingsTrial {
     pub was_connected: bool,
     /// What happened to the node, if the trial has failed.
     pub failure: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage: Option<Outage>,
+    /// How often the previous settings have failed too.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub outages: u8,
+}
+
+fn is_zero(count: &u8) -> bool {
+    *count == 0
+}
+
+/// Whether something other than the settings on trial has cut the node off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Outage {
+    /// They are reverted, and the node has reached nobody yet.
+    Possible,
+    /// The previous settings have failed too, so the new ones get another trial.
+    Confirmed,
 }
 
 /// What the service knows about the node in one round.
@@ -69,6 +92,17 @@ pub(crate) struct TrialFacts {
     pub(crate) lan: Option<Result<(), LanFault>>,
     /// The proxy on trial has not accepted a connection.
     pub(crate) is_proxy_unreachable: bool,
+    pub(crate) contact: LanContact,
+}
+
+/// What a node that does not work sees of its LAN.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct LanContact {
+    /// It has NICs, and none has a link.
+    pub(crate) is_unplugged: bool,
+    /// Whether another server answers pings. `None` if there is none, or if nobody has asked.
+    pub(crate) reaches_server: Option<bool>,
+    pub(crate) reaches_gateway: bool,
 }
 
 /// What a node cannot reach with the settings on trial.
@@ -89,6 +123,22 @@ pub(crate) struct TrialClock {
     manifest: Number,
     began_ms: u64,
     last_fault_ms: u64,
+    /// The timeout counts from here.
+    last_excuse_ms: u64,
+}
+
+impl TrialClock {
+    /// Keeps the clock if it is this trial's.
+    fn resume<'a>(clock: &'a mut Option<Self>, trial: &SettingsTrial, now_ms: u64) -> &'a mut Self {
+        let manifest = trial.manifest;
+        clock.take_if(|clock| clock.manifest != manifest);
+        clock.get_or_insert(Self {
+            manifest,
+            began_ms: now_ms,
+            last_fault_ms: now_ms,
+            last_excuse_ms: now_ms,
+        })
+    }
 }
 
 impl SettingsTrials {
@@ -126,6 +176,8 @@ impl SettingsTrials {
                     was_working: facts.is_working || replaced.is_some_and(|old| old.was_working),
                     was_connected: facts.is_connected,
                     failure: None,
+                    outage: None,
+                    outages: 0,
                 });
             }
             if trial.is_none() {
@@ -148,21 +200,24 @@ impl SettingsTrials {
         }
     }
 
-    /// Advances the trial of this group to the current round. Returns whether its settings must be reverted now.
+    /// Advances the trial of this group to the current round. Returns whether the node must switch settings now: to the
+    /// previous ones, or after an outage to the new address.
     pub(crate) fn evaluate(
         &mut self,
         group: SettingsGroup,
-        clock: &mut Option<TrialClock>,
+        kept_clock: &mut Option<TrialClock>,
         facts: &TrialFacts,
     ) -> bool {
-        let Some(trial) = self.trial(group).filter(|_| self.is_running(group, facts)) else { return false };
+        let Some(trial) = self.trial(group).filter(|_| self.is_running(group, facts)) else {
+            return self.follow_outage(group, kept_clock, facts);
+        };
+        // Only a module or a network file can take a link down.
+        if facts.contact.is_unplugged && group != SettingsGroup::Host {
+            *kept_clock = None;
+            return false;
+        }
         let now_ms = facts.now_ms;
-        clock.take_if(|clock| clock.manifest != trial.manifest);
-        let clock = clock.get_or_insert(TrialClock {
-            manifest: trial.manifest,
-            began_ms: now_ms,
-            last_fault_ms: now_ms,
-        });
+        let clock = TrialClock::resume(kept_clock, trial, now_ms);
         let cut_off = self.find_cut_off(group, trial, facts);
         let is_cut_off = cut_off.is_some();
         let timeout_ms =
@@ -174,6 +229,9 @@ impl SettingsTrials {
             false => clock.last_fault_ms.max(facts.k3s_active_since_ms.unwrap_or(0)),
         };
         let elapsed_ms = now_ms.saturating_sub(clock.began_ms);
+        if elapsed_ms < LATE_START_MS && self.may_await_late_host(group, trial, facts) {
+            clock.last_excuse_ms = now_ms;
+        }
         let is_no_worse = !is_cut_off && (!trial.was_working || group == SettingsGroup::Address);
         // Reverting restarts k3s. The quorum may need this voter, which works without its proxy.
         let awaits_permission = matches!(cut_off, Some(CutOff::Proxy))
@@ -184,11 +242,46 @@ impl SettingsTrials {
         if now_ms.saturating_sub(clock.last_fault_ms) >= STEADY_MS || is_no_worse && elapsed_ms >= SURVIVAL_MS
         {
             self.confirm(group);
-        } else if clock.last_fault_ms.saturating_sub(clock.began_ms) >= timeout_ms && !awaits_permission {
+        } else if clock.last_fault_ms.saturating_sub(clock.last_excuse_ms) >= timeout_ms && !awaits_permission
+        {
             let what = cut_off.map_or("was not ready".into(), |cut_off| cut_off.to_string());
+            if matches!(cut_off, Some(CutOff::Provisioner | CutOff::Lan(LanFault::Lost(_)))) {
+                self.suspect_outage(group, facts);
+            }
+            *kept_clock = None;
             return self.fail(group, facts.role, &what);
         }
         false
+    }
+
+    /// Whether [`TrialFacts::contact`] matters in this round. Pings to silent hosts take a second.
+    pub(crate) fn needs_lan_contact(&self, facts: &TrialFacts) -> bool {
+        let is_judged =
+            |group| self.is_running(group, facts) || self.trial(group).is_some_and(|it| it.outage.is_some());
+        !facts.is_working && (is_judged(SettingsGroup::K3s) || is_judged(SettingsGroup::Address))
+    }
+
+    /// Whether the node lacks a host that may still be starting after a power cut.
+    fn may_await_late_host(&self, group: SettingsGroup, trial: &SettingsTrial, facts: &TrialFacts) -> bool {
+        match group {
+            SettingsGroup::Host => false,
+            SettingsGroup::K3s => {
+                facts.contact.reaches_server == Some(false)
+                    || facts.is_proxy_unreachable && facts.boot != trial.boot
+            }
+            SettingsGroup::Address => self.wanted.address.is_none(),
+        }
+    }
+
+    /// Whether the address, gateway and NIC of this boot work. A gateway proves only itself: it may also answer in a
+    /// subnet or on a NIC that does not lead to the cluster.
+    fn is_in_contact(&self, facts: &TrialFacts) -> bool {
+        let tries_only_gateway =
+            self.wanted.address == self.proven.address && self.wanted.macs == self.proven.macs;
+        facts.is_connected
+            || facts.is_working
+            || facts.contact.reaches_server == Some(true)
+            || facts.contact.reaches_gateway && tries_only_gateway
     }
 
     fn find_cut_off(
@@ -204,9 +297,7 @@ impl SettingsTrials {
                 (trial.was_connected && !facts.is_connected).then_some(CutOff::Provisioner)
             }
             (SettingsGroup::K3s, _) => facts.is_proxy_unreachable.then_some(CutOff::Proxy),
-            (SettingsGroup::Address, _) => {
-                (!facts.is_connected && !facts.is_working).then_some(CutOff::Provisioner)
-            }
+            (SettingsGroup::Address, _) => (!self.is_in_contact(facts)).then_some(CutOff::Provisioner),
         }
     }
 
@@ -281,7 +372,10 @@ impl SettingsTrials {
     /// An address concerns only this node, so its trial holds up no rollout.
     pub(crate) fn verdict(&self) -> TrialVerdict {
         let groups = [SettingsGroup::Host, SettingsGroup::K3s];
-        if groups.iter().any(|group| self.is_open(*group)) {
+        if groups
+            .iter()
+            .any(|group| self.is_open(*group) || self.trial(*group).is_some_and(SettingsTrial::awaits_retry))
+        {
             TrialVerdict::Trying
         } else if groups.iter().any(|group| self.has_failed(*group)) {
             TrialVerdict::Failed

@@ -9,7 +9,7 @@ use formats::growing;
 use muster_agent::node::k3s::gate::record::GateState;
 use muster_agent::node::kata::unpack::{self, Contents, Unpacked};
 use muster_agent::node::report::health::restarts::Boots;
-use muster_agent::settings_trial::{SettingsTrial, SettingsTrials};
+use muster_agent::settings_trial::{Outage, SettingsTrial, SettingsTrials};
 use muster_agent::state::Numbers;
 use muster_agent::update::trial_log::TrialLog;
 use muster_protocol::etcd::GateRecord;
@@ -68,9 +68,16 @@ fn the_trials_of_settings_are_read() {
         was_working: true,
         was_connected: true,
         failure: Some("it crashed".into()),
+        outage: None,
+        outages: 0,
     };
-    let trials = SettingsTrials { proven, wanted, trials: [Some(trial), None, None], unfinished_starts: 1 };
+    let trials =
+        SettingsTrials { proven, wanted, trials: [Some(trial.clone()), None, None], unfinished_starts: 1 };
     growing("0.3.0/settings-trials", 1, &trials);
+    let after = |outage| Some(SettingsTrial { outage: Some(outage), outages: 1, ..trial.clone() });
+    let trials =
+        SettingsTrials { trials: [after(Outage::Confirmed), None, after(Outage::Possible)], ..trials };
+    growing("0.4.0/settings-trials-outage", 1, &trials);
 }
 
 #[test]

@@ -1,10 +1,12 @@
 //! Keeps the right network files in effect, and pings the peers before and during a trial of new ones.
 
 use crate::clock::uptime_ms;
+use crate::detect::nics;
 use crate::node::networkd::apply::AppliedNetwork;
 use crate::node::networkd::inspect::{find_ineffective, read_complaints};
 use crate::node::networkd::ping::ping_peers;
 use crate::node::run::node_state::NodeState;
+use crate::settings_trial::LanContact;
 use crate::settings_trial::lan::{LanCheck, LanFault, LanPeer, Reach};
 use crate::state::Root;
 use muster_protocol::ids::Role;
@@ -133,6 +135,21 @@ impl NetworkWatch {
             }
             (None, None) => Vec::new(),
         }
+    }
+}
+
+pub(super) async fn probe_lan_contact(node: &NodeState) -> LanContact {
+    let nics = nics::read(node.root.as_path());
+    let servers = list_other_servers(node.local.manifest.get());
+    let (reaches_server, reaches_gateway) = tokio::join!(
+        any_answers_ping(&node.root, &servers),
+        any_answers_ping(&node.root, node.machine.boot.gateway.as_slice())
+    );
+    LanContact {
+        // An adopted machine may use Wi-Fi.
+        is_unplugged: !node.machine.boot.adopted && !nics.is_empty() && nics.iter().all(|nic| !nic.carrier),
+        reaches_server: (!servers.is_empty()).then_some(reaches_server),
+        reaches_gateway,
     }
 }
 

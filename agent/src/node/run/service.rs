@@ -254,6 +254,7 @@ impl Service {
             .await;
         let mut warnings = status.derive_warnings();
         warnings.extend(self.lost_kernel_args.clone());
+        warnings.extend(self.settings_watch.describe_next_boot(&self.node));
         status.conditions.get_or_insert_default().extend(warnings);
         status
     }

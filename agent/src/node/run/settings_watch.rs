@@ -6,12 +6,13 @@ use crate::node::k3s::gate::local::{LocalState, ask_gate};
 use crate::node::k3s::units;
 use crate::node::run::actions::restart_k3s;
 use crate::node::run::host_files;
-use crate::node::run::network_watch::NetworkWatch;
+use crate::node::run::network_watch::{NetworkWatch, probe_lan_contact};
 use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
 use crate::node::run::proxy_check::ProxyCheck;
-use crate::settings_trial::{SURVIVAL_MS, SettingsTrials, TrialClock, TrialFacts};
+use crate::settings_trial::{LanContact, SURVIVAL_MS, SettingsTrials, TrialClock, TrialFacts};
 use crate::state::{Root, SETTINGS_TRIALS};
+use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::ids::Number;
 use muster_protocol::settings::SettingsSeen;
 use muster_protocol::staged::{SettingsGroup, StagedSettings};
@@ -133,7 +134,10 @@ impl SettingsWatch {
         seen: &mut SettingsSeen,
     ) {
         self.was_working = is_working;
-        let facts = self.gather_facts(node, is_connected, now_ms);
+        let mut facts = self.gather_facts(node, is_connected, now_ms);
+        if self.trials.needs_lan_contact(&facts) {
+            facts.contact = probe_lan_contact(node).await;
+        }
         let is_recorded = self.is_recorded();
         let mut must_restart_k3s = false;
         for (group, clock) in SettingsGroup::ALL.into_iter().zip(&mut self.clocks) {
@@ -178,10 +182,20 @@ impl SettingsWatch {
         // A single server also works without its LAN.
         self.reboot_at_ms.take_if(|_| is_connected || is_working && !self.network.is_isolated());
         if is_saved && self.reboot_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
-            tracing::warn!("rebooting to return to the previous settings");
+            tracing::warn!("rebooting to switch settings, because this node is cut off");
             node.memory.problems.check(Topic::Systemd, units::reboot(&node.root).await);
         }
         self.describe(node, seen);
+    }
+
+    /// Names the settings whose trial waits for the next boot. That may be months away, and follow a power cut.
+    pub(super) fn describe_next_boot(&self, node: &NodeState) -> Option<Condition> {
+        let trial = self.trials.trial(SettingsGroup::Address)?;
+        (trial.failure.is_none() && trial.boot == node.machine.boot.boot).then(|| {
+            ConditionCode::RebootRequired
+                .because(format!("it tries a change of {} at its next boot", trial.names))
+                .with_hint(format!("muster node reboot {}", node.local.manifest.get().node))
+        })
     }
 
     /// A clean stop is no failure: an open trial begins again with the next start.
@@ -196,19 +210,22 @@ impl SettingsWatch {
     }
 
     fn can_restart_k3s(&self, node: &NodeState) -> bool {
-        // k3s would start with an address that the node gets only at its next boot.
-        let awaits_address = self.trials.is_open(SettingsGroup::Address)
-            && self.trials.wanted.address != self.trials.proven.address;
         self.may_restart_k3s
-            && !awaits_address
             && !node.seen.is_in_command
             && !node.seen.unit.is_down()
             && ask_gate(&node.root, &node.local).is_ok()
     }
 
     fn describe(&self, node: &NodeState, seen: &mut SettingsSeen) {
-        let failures = self.trials.trials.iter().flatten().filter_map(|trial| trial.failure.as_ref());
-        seen.failures.extend(failures.map(|failure| format!("{failure} {FIX_HINT}")));
+        for trial in self.trials.trials.iter().flatten() {
+            seen.failures.extend(trial.failure.as_ref().map(|failure| match trial.awaits_retry() {
+                true => format!(
+                    "an outage interrupted a change of {}; it retries when the cluster is healthy",
+                    trial.names
+                ),
+                false => format!("{failure} {FIX_HINT}"),
+            }));
+        }
         if self.skips_kernel_settings {
             seen.failures.push(format!(
                 "it crashed or lost power {MAX_UNFINISHED_STARTS} times in a row while starting, so it runs without \
@@ -243,6 +260,7 @@ impl SettingsWatch {
             k3s_active_since_ms: node.seen.unit.since_ms,
             lan: self.network.evaluate_lan(self.trials.was_working(SettingsGroup::Host)),
             is_proxy_unreachable: self.proxy.is_unreachable,
+            contact: LanContact::default(),
         }
     }
 
@@ -256,7 +274,7 @@ impl SettingsWatch {
         let reread = root.save(SETTINGS_TRIALS, &self.trials).and_then(|()| LocalState::read(root));
         let Some(new) = memory.problems.check(Topic::Settings, reread) else { return false };
         if new.manifest != local.manifest {
-            tracing::warn!("reverting the settings that this node did not survive");
+            tracing::warn!("switching between the new settings and the previous ones");
             local.manifest = new.manifest;
             memory.problems.check(Topic::Hosts, host_files::write(root, local.manifest.get(), &machine.boot));
         }
