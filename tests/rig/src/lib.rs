@@ -12,6 +12,10 @@ pub mod config;
 /// Finds and moves the virtual IP.
 pub mod vip;
 
+/// Answers questions on a terminal.
+pub mod dialogue;
+/// Machines and programs for `muster up`.
+pub mod first_install;
 /// The network.
 pub mod lan;
 /// The operator's SSH key and shell.

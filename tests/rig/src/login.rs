@@ -14,8 +14,15 @@ const OPTIONS: &str = "User root\nBatchMode yes\nConnectTimeout 60\nServerAliveI
                        StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\n";
 
 impl Provisioner {
-    /// Generates the operator's key, authorizes it in `cluster`, and puts an `ssh` that uses it on the operator's path.
+    /// Authorizes the key of [`Self::create_login`] in `cluster`.
     pub fn allow_login(&self, cluster: &mut Config) -> Result<()> {
+        self.create_login()?;
+        cluster.set("ssh", "authorized_keys", vec![self.public_key()?]);
+        Ok(())
+    }
+
+    /// Generates the operator's key, and puts an `ssh` that uses it on the operator's path.
+    pub fn create_login(&self) -> Result<()> {
         let (key, config) = (self.dir.join("login"), self.dir.join("ssh_config"));
         said(
             Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-C", "lab", "-f"]).arg(&key),
@@ -24,9 +31,7 @@ impl Provisioner {
         write_script(
             &self.programs().join("ssh"),
             &format!("exec /usr/bin/ssh -F {} \"$@\"", quoted(&config)),
-        )?;
-        cluster.set("ssh", "authorized_keys", vec![self.public_key()?]);
-        Ok(())
+        )
     }
 
     pub fn public_key(&self) -> Result<String> {

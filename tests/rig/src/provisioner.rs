@@ -13,6 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use muster_protocol::signed::Trust;
 use muster_protocol::wire;
 use netns::Netns;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use std::ffi::OsStr;
@@ -343,6 +344,24 @@ impl<H: Host> Provisioner<H> {
         self.kill();
         ["state", "xdg"].iter().for_each(|dir| fs::remove_dir_all(self.dir.join(dir)).unwrap());
         fs::remove_file(self.config_file()).unwrap();
+    }
+}
+
+impl Provisioner {
+    /// Ends the service that `muster up` has started in the background, if it runs.
+    pub fn end_background_service(&self, signal: Signal) {
+        let is_service = |pid: &i32| {
+            fs::read(format!("/proc/{pid}/cmdline"))
+                .is_ok_and(|line| line.windows(7).any(|word| word == b"\0serve\0"))
+        };
+        for pid in self.netns.pids().unwrap().into_iter().filter(is_service) {
+            kill(Pid::from_raw(pid), signal).unwrap();
+            // Its last thread releases the store.
+            let has_ended = || {
+                !is_service(&pid) && fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count) <= 1
+            };
+            or_panic(wait_until("the service has ended", START, || Ok(has_ended())));
+        }
     }
 }
 

@@ -2,6 +2,8 @@
 
 /// Requests to the API servers.
 pub mod api;
+/// Measures the API's pauses at the virtual IP.
+pub mod api_pause;
 /// Pods that test the size of Kata's guests.
 pub mod kata;
 /// The operator's kubectl.

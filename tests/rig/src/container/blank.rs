@@ -16,6 +16,8 @@ pub const KEEPS_ENTRIES: &str = "firmware-keeps-entries";
 pub const DISK: &str = "dev/nvme0n1";
 /// A second disk, if [`Container::add_data_disk`] has put it in.
 pub const DATA_DISK: &str = "dev/sda";
+/// If a machine has these as plain files, so does its installed system.
+pub const KVM_DEVICES: [&str; 2] = ["dev/kvm", "dev/vhost-vsock"];
 const EFIVARS: &str = "sys/firmware/efi/efivars";
 /// Where the agent keeps its key until the disk is installed.
 const KEY: &str = "MusterNodeKey-5b0f6a2e-9a53-4c1f-8e21-6d7573746572";

@@ -33,7 +33,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::unistd::chroot;
-use rig::container::blank::{DATA_DISK, DISK};
+use rig::container::blank::{DATA_DISK, DISK, KVM_DEVICES};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
@@ -181,8 +181,9 @@ fn boot_installed(root: &Path, agent: &Path, nspawn: &Path, system: &Path) -> an
         if root.join(DATA_DISK).exists() {
             container.arg(format!("--bind={}:/{DATA_DISK}", root.join(DATA_DEVICE).display()));
         }
+        let kvm = KVM_DEVICES.into_iter().filter(|device| root.join(device).is_file());
         // With `sys/block`, it does not see the host's disks.
-        for path in [DISK, "sys/block", "sys/firmware"] {
+        for path in [DISK, "sys/block", "sys/firmware"].into_iter().chain(kvm) {
             container.arg(format!("--bind={}:/{path}", root.join(path).display()));
         }
         let error = container.exec();

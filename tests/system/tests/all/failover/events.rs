@@ -1,7 +1,7 @@
 //! The events of the benchmark. Each begins with a healthy cluster, and undoes its fault.
 
-use super::api_client::ApiClient;
 use super::site::{Site, WORKER, next_server};
+use rig::clients::api_pause::ApiClient;
 use rig::clients::web::{Calls, Client};
 use rig::cluster::Mode;
 use rig::config::name;
@@ -89,7 +89,7 @@ fn call_service(site: &Site, through: u8) -> Client {
 fn observe(site: &Site, n: u8, event: impl FnOnce()) -> Measurement {
     let before = site.list_ready_transitions();
     let service = call_service(site, next_server(n));
-    let api = ApiClient::start(site);
+    let api = ApiClient::start(site.cluster.lan.provisioner(), &site.api);
     event();
     let api_pause = api.end();
     let transitions = (1..).zip(before.into_iter().zip(site.list_ready_transitions()));
@@ -131,7 +131,7 @@ fn restart_server(site: &Site, n: u8, command: &str) -> Measurement {
 /// The Service is called through the worker until its turn comes, and then through a server.
 fn roll_out(site: &Site, command: &[&str], is_done: impl Fn(&Machine) -> bool) -> Measurement {
     let cluster = &site.cluster;
-    let api = ApiClient::start(site);
+    let api = ApiClient::start(site.cluster.lan.provisioner(), &site.api);
     let through_worker = call_service(site, WORKER);
     cluster.provisioner.must(command);
     for server in super::site::SERVERS {

@@ -1,8 +1,6 @@
 //! How long failures and planned changes interrupt the API and a Service, with real etcd, keepalived and Kubernetes under
 //! the k3s stand-in. docs/bench.md has the method and the results.
 
-/// Writes through the virtual IP, and measures the longest pause.
-mod api_client;
 /// Runs all events with both sets of timers, and prints the table.
 mod benchmark;
 /// Power cuts, pulled cables and planned changes.

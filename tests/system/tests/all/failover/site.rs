@@ -37,7 +37,7 @@ impl Site {
         config.set("k3s", "fast_failover", is_fast);
         let cluster = Cluster::start(Mode::Full(KUBERNETES), config);
         cluster.apply(web::MANIFEST);
-        cluster.apply(&super::api_client::format_objects());
+        cluster.apply(&rig::clients::api_pause::format_objects());
         let etcd_login = Root::new(cluster.dir.join("etcd-login"));
         for file in ["server-ca.crt", "client.crt", "client.key"] {
             let path = format!("/var/lib/rancher/k3s/server/tls/etcd/{file}");

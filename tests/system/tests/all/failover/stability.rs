@@ -74,7 +74,7 @@ fn switching_the_timers_keeps_the_quorum_and_one_holder_and_a_new_server_gets_th
 
 fn switch_timers(site: &Site, is_fast: bool) {
     let cluster = &site.cluster;
-    let api = super::api_client::ApiClient::start(site);
+    let api = rig::clients::api_pause::ApiClient::start(site.cluster.lan.provisioner(), &site.api);
     cluster.provisioner.edit(|config| config.set("k3s", "fast_failover", is_fast));
     cluster.provisioner.must(&["apply", "--yes"]);
     let began = Instant::now();

@@ -1,10 +1,11 @@
 //! Writes to the API through the virtual IP ten times a second. No write waits for an earlier one, so the longest time
 //! between two acknowledgements is the API's pause, and not the client's timeout.
 
-use super::site::Site;
-use rig::locked;
-use rig::vip::VIP;
-use rig::wait::{Repeating, clock_ms, wait};
+use super::api::Api;
+use crate::locked;
+use crate::vip::VIP;
+use crate::wait::{Repeating, clock_ms, wait};
+use netns::Netns;
 use serde_json::json;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -18,22 +19,22 @@ const FINAL_WRITES: usize = 50;
 const OBJECTS: u128 = WRITE_TIMEOUT.as_millis() / WRITE_INTERVAL.as_millis();
 
 /// The objects that the client writes to, for `kubectl apply`.
-pub(super) fn format_objects() -> String {
+pub fn format_objects() -> String {
     let objects = (0..OBJECTS).map(
         |n| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("writes-{n}")}}),
     );
     json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(objects)}).to_string()
 }
 
-pub(super) struct ApiClient {
+pub struct ApiClient {
     acknowledged: Arc<Mutex<Vec<Instant>>>,
     _writing: Repeating<u128>,
 }
 
 impl ApiClient {
-    pub(super) fn start(site: &Site) -> Self {
+    pub fn start(host: &Netns, api: &Api) -> Self {
         let acknowledged: Arc<Mutex<Vec<Instant>>> = Arc::default();
-        let api = site.api.clone();
+        let api = api.clone();
         let times = acknowledged.clone();
         let write = move |object: u128| {
             let path = format!("/api/v1/namespaces/default/configmaps/writes-{object}");
@@ -48,17 +49,22 @@ impl ApiClient {
             let write = write.clone();
             std::thread::spawn(move || write(object));
         };
-        let _writing = Repeating::start(site.cluster.lan.provisioner(), WRITE_INTERVAL, 0, start_write);
+        let _writing = Repeating::start(host, WRITE_INTERVAL, 0, start_write);
         wait("the API accepts writes", || !locked(&acknowledged).is_empty());
         Self { acknowledged, _writing }
     }
 
-    /// Waits until the API works, and returns its longest pause.
-    pub(super) fn end(self) -> Duration {
+    /// Waits until the API works, and returns its longest pause and when that began.
+    pub fn measure(self) -> (Duration, Instant) {
         let enough = locked(&self.acknowledged).len() + FINAL_WRITES;
         wait("the API accepts writes again", || locked(&self.acknowledged).len() >= enough);
         let times = locked(&self.acknowledged);
-        let (pause, began) = times.windows(2).map(|pair| (pair[1] - pair[0], pair[0])).max().unwrap();
+        times.windows(2).map(|pair| (pair[1] - pair[0], pair[0])).max().unwrap()
+    }
+
+    /// The same for a test, which logs when it began.
+    pub fn end(self) -> Duration {
+        let (pause, began) = self.measure();
         // The journals of the machines tell what happened then.
         println!(
             "the pause of {pause:.2?} began at {} (Unix ms)",
