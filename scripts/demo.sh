@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make demo`: the machines of examples/cluster.toml become a cluster, in containers on this host.
+# `make demo`: `muster up` turns seven machines into a cluster, in containers on this host.
 #
 #   demo.sh          builds what is missing, then runs to its end
 #   demo.sh --hold   keeps the cluster running until Ctrl-C

@@ -21,7 +21,7 @@ declare -A titles=(
     [ops]="alerts, sandbox images, Ansible roles and these scripts, with the real tools"
     [slow]="simulations, the browser, and scenarios with whole clusters"
     [firmware]="a machine with real firmware in QEMU joins a cluster of containers, through power cuts"
-    [demo]="seven container machines, from power-on to running pods; a server loses its disk"
+    [demo]="seven container machines, through muster up to running pods; a server loses its disk"
 )
 # What a whole tier needs. Rust tests state their own needs.
 declare -A tier_needs=([deny]=apt [bare]=apt [ops]=machines [firmware]=firmware [demo]=machines)

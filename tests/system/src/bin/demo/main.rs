@@ -1,6 +1,8 @@
-//! `make demo`: the seven machines of `examples/cluster.toml` become a cluster on this host, in minutes. Then a server
-//! loses its disk under a web application, and the provisioner is switched off.
+//! `make demo`: `muster up` turns seven machines into a cluster on this host, in minutes. Then the server with the
+//! virtual IP dies under a web application and is replaced, and the provisioner is switched off.
 
+/// Runs `muster up`, and checks what its defaults give.
+mod install;
 /// What happens, and what it prints.
 mod scenario;
 /// Prints the machines' states.

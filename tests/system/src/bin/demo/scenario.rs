@@ -1,20 +1,26 @@
 //! What happens in the demo. Each line on the screen is for someone who sees Muster for the first time.
 
 use crate::screen::Screen;
-use crate::shell;
+use crate::{install, shell};
+use nix::sys::signal::SIGTERM;
+use rig::clients::api::Api;
+use rig::clients::api_pause::{self, ApiClient};
 use rig::clients::web::{self, Client};
 use rig::cluster::{Cluster, Mode};
-use rig::config::Config;
-use rig::container::Container;
+use rig::first_install::{ADOPTED, add_seven_machines};
 use rig::lan::address;
 use rig::programs::{self, KUBERNETES};
-use rig::status::{Machine, Status};
+use rig::status::Status;
+use rig::vip::VIP;
+use rig::wait::wait;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 const BEGIN: &str = "\
-This demo provisions the seven machines of examples/cluster.toml on a virtual LAN on this host.
-The machines are containers, so they have no firmware or kernel of their own, and the DGX Sparks
-have no arm64 CPU or GPU. Kata Containers is only a set of placeholder files.
+This demo provisions seven machines on a virtual LAN on this host: four mini PCs, one of them with
+Windows on its disk, and three hosts that keep their own OS. They are containers, so they have no
+firmware or kernel of their own. node-1 and node-2 take the place of two DGX Sparks. Kata Containers,
+KVM and the RTX host's GPU are only placeholder files.
 k3s is replaced by a stand-in";
 const FULL: &str = "that runs real etcd, Kubernetes and pods.";
 const LIGHT: &str = "that runs real etcd but no pods.";
@@ -24,8 +30,8 @@ Next steps:
   make lab                   boot the machines in QEMU with real UEFI firmware (the first build takes half an hour)
   make install               install Muster on this host for your own machines; see \"First steps\" in README.md";
 
-/// It loses its disk.
-const UNLUCKY: &str = "mini-pc-3";
+/// The client reaches the application through this worker.
+const ENTRANCE: Ipv4Addr = address(ADOPTED[0]);
 /// The application has stopped answering if no request succeeds for this long.
 const OUTAGE: Duration = Duration::from_secs(10);
 
@@ -34,30 +40,21 @@ pub(crate) fn run(hold: bool) -> Option<()> {
     let has_pods = programs::kubernetes().is_some();
     println!("{BEGIN} {}\n", if has_pods { FULL } else { LIGHT });
     let mode = if has_pods { Mode::Full(KUBERNETES) } else { Mode::Light };
-    mode.requirements().inspect_err(|error| eprintln!("demo: {error:#}")).ok()?;
-    let cluster = Cluster::build(mode, Config::example(|_| true));
-    cluster.kept().for_each(Container::disable_firewall);
-    println!("The keys and images are ready (muster init, muster image build). Starting the provisioner:");
-    println!("$ muster serve");
-    cluster.provisioner.serve();
-    muster(&cluster, &["admission", "open", "--for", "30m"]);
-
-    println!(
-        "\nPowering on all machines. The mini PCs have empty disks, so Muster installs them automatically."
-    );
-    let mut screen = Screen::new();
-    cluster.power_on();
-    create_cluster(&cluster, &mut screen);
+    let kubernetes = mode.requirements().inspect_err(|error| eprintln!("demo: {error:#}")).ok()?;
+    let mut cluster = Cluster::temporary();
+    add_seven_machines(&mut cluster, kubernetes.as_ref());
+    install::run_muster_up(&cluster, has_pods);
+    muster(&cluster, &["status"]);
     let client = has_pods.then(|| start_application(&cluster));
-    replace_server(&cluster, &mut screen);
+    replace_server(&cluster, has_pods);
     if let Some(client) = client {
         report(&cluster, client);
     }
 
     println!("\nStopping the provisioner. The nodes still report their status directly:");
-    cluster.provisioner.stop();
+    cluster.provisioner.end_background_service(SIGTERM);
     muster(&cluster, &["status"]);
-    println!("\nThe demo finished in {:.0} s.", screen.seconds());
+    println!("\nThe demo finished in {} s.", cluster.elapsed().as_secs());
     if hold {
         cluster.provisioner.serve();
         shell::hold(&cluster);
@@ -66,53 +63,55 @@ pub(crate) fn run(hold: bool) -> Option<()> {
     Some(())
 }
 
-fn create_cluster(cluster: &Cluster, screen: &mut Screen) {
-    screen
-        .until(cluster, "the first server is ready", |status| status.machines.iter().any(Machine::is_ready));
-    println!("\nThe DGX Sparks and the RTX host keep their own OS. Muster adopts them over SSH:");
-    std::thread::scope(|scope| {
-        for machine in cluster.kept() {
-            println!("$ muster adopt {} --ssh admin@{} --yes", machine.name, address(machine.n));
-            scope.spawn(|| cluster.adopt(machine));
-        }
-        screen
-            .until(cluster, "all machines are ready", |status| status.machines.iter().all(Machine::is_ready));
-        let count = cluster.containers.len();
-        println!("All {count} machines are ready, {:.0} s after power-on.\n", screen.seconds());
-    });
-    muster(cluster, &["status"]);
-}
-
 fn start_application(cluster: &Cluster) -> Client {
-    println!("\n$ muster kubeconfig");
-    rig::or_panic(cluster.provisioner.kubeconfig(&[]));
-    kubectl(cluster, &["get", "nodes"]);
+    install::assert_roles(cluster);
     println!("\nDeploying a web application with six replicas and a disruption budget:");
     println!("$ kubectl apply -f tests/rig/src/clients/web.yaml");
     print!("{}", cluster.apply(web::MANIFEST));
-    println!("\nWhile it starts, Muster checks pods, DNS, the pod network and Services on every node:");
-    muster(cluster, &["verify"]);
     wait_for_replicas(cluster);
     println!("From now on, a client sends it ten requests per second.");
-    Client::start(cluster.lan.provisioner(), &[address(1)])
+    Client::start(cluster.lan.provisioner(), &[ENTRANCE])
 }
 
-fn replace_server(cluster: &Cluster, screen: &mut Screen) {
+fn replace_server(cluster: &Cluster, has_pods: bool) {
+    let mut screen = Screen::new(&cluster.provisioner.status());
     screen.until(cluster, "the last join has ended", Status::is_settled);
+    let writer = has_pods.then(|| {
+        cluster.apply(&api_pause::format_objects());
+        ApiClient::start(cluster.lan.provisioner(), &rig::or_panic(Api::new(&cluster.provisioner)))
+    });
+    let unlucky = cluster.machine(find_vip_holder(cluster));
+    let name = unlucky.name.as_str();
     println!(
-        "\nCutting the power to {UNLUCKY} and replacing its disk. Two of three servers keep the cluster running."
+        "\nCutting the power to {name}, which holds the API's virtual IP {VIP}, and replacing its disk."
     );
-    let unlucky = cluster.container(UNLUCKY);
+    // Otherwise, its programs would still run when its address has gone.
+    unlucky.freeze();
     unlucky.power_off();
     unlucky.empty_disk();
     unlucky.power_on();
+    println!("The virtual IP has moved to {}.", cluster.machine(find_vip_holder(cluster)).name);
+    if let Some(writer) = writer {
+        let pause = writer.measure().0.as_secs_f64();
+        println!("The Kubernetes API paused for {pause:.1} s, measured with ten writes per second.");
+        kubectl(cluster, &["get", "nodes", "-L", "katacontainers.io/kata-runtime"]);
+    }
     screen.until(cluster, "the empty disk was noticed", |status| {
-        let state = status.machine(UNLUCKY).and_then(|machine| machine.state.as_deref());
+        let state = status.machine(name).and_then(|machine| machine.state.as_deref());
         !matches!(state, Some("ready" | "degraded" | "installed" | "joining"))
     });
-    println!("It is still an etcd member, so Muster reinstalls it only when you ask:");
-    muster(cluster, &["node", "reinstall", UNLUCKY, "--yes"]);
+    println!("\n{name} is still an etcd member, so Muster reinstalls it only when you ask:");
+    muster(cluster, &["node", "reinstall", name, "--yes"]);
     screen.until(cluster, "the server has rejoined", Status::is_settled);
+}
+
+fn find_vip_holder(cluster: &Cluster) -> u8 {
+    let mut holders = Vec::new();
+    wait("one server has the virtual IP", || {
+        holders = cluster.vip_holders();
+        holders.len() == 1
+    });
+    holders[0]
 }
 
 fn report(cluster: &Cluster, client: Client) {
@@ -130,8 +129,8 @@ fn report(cluster: &Cluster, client: Client) {
 }
 
 fn wait_for_replicas(cluster: &Cluster) {
-    let replicas = web::wait_for_replicas(cluster.lan.provisioner(), address(1));
-    println!("\nAll replicas respond at http://{}:{}:", address(1), web::NODE_PORT);
+    let replicas = web::wait_for_replicas(cluster.lan.provisioner(), ENTRANCE);
+    println!("\nAll replicas respond at http://{ENTRANCE}:{}:", web::NODE_PORT);
     replicas.iter().for_each(|replica| println!("  hello from {replica}"));
 }
 

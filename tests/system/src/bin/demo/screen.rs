@@ -12,13 +12,10 @@ pub(crate) struct Screen {
 }
 
 impl Screen {
-    pub(crate) fn new() -> Self {
-        Self { began: Instant::now(), shown: BTreeMap::new() }
-    }
-
-    /// The time since power-on.
-    pub(crate) fn seconds(&self) -> f64 {
-        self.began.elapsed().as_secs_f64()
+    /// Prints only what changes from now on, with the seconds since now.
+    pub(crate) fn new(status: &Status) -> Self {
+        let states = status.machines.iter().map(|it| (it.name.clone(), it.state.clone().unwrap_or_default()));
+        Self { began: Instant::now(), shown: states.collect() }
     }
 
     pub(crate) fn until(&mut self, cluster: &Cluster, what: &str, is_so: impl Fn(&Status) -> bool) {
@@ -27,6 +24,10 @@ impl Screen {
                 assert!(!machine.went_off(), "{} powered off unexpectedly", machine.name);
             }
             let status = cluster.provisioner.status();
+            // If the provisioner is slow, the nodes answer, and they know nothing about changes.
+            if status.source != "provisioner" {
+                return false;
+            }
             self.show(&status);
             is_so(&status)
         });
@@ -44,7 +45,7 @@ impl Screen {
             };
             let before = self.shown.insert(machine.name.clone(), doing.clone());
             if before.is_none_or(|before| before != doing) && doing != "unseen" {
-                println!("{:>5.0} s  {:12} {doing}", self.seconds(), machine.name);
+                println!("{:>5.0} s  {:12} {doing}", self.began.elapsed().as_secs_f64(), machine.name);
             }
         }
     }

@@ -3,18 +3,17 @@
 use netns::{Netns, stop};
 use rig::clients::kubectl;
 use rig::cluster::Cluster;
+use rig::first_install::ADOPTED;
 use rig::lan::address;
 use rig::login::{quoted, write_script};
-use rig::{or_panic, programs};
+use rig::or_panic;
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
 pub(crate) fn hold(cluster: &Cluster) {
-    // `muster adopt` finds the agent beside `muster`.
-    let (muster, wrapper) = (cluster.dir.join("muster"), cluster.dir.join("muster.sh"));
-    programs::strip("muster", &muster);
-    programs::strip("muster-agent", &cluster.dir.join(format!("muster-agent-{}", programs::arch())));
+    let muster = cluster.dir.join("dist/muster");
+    let wrapper = cluster.dir.join("muster.sh");
     let port = forward_loopback(cluster.lan.provisioner());
     let with_port = format!("case \"$*\" in ui*--port*) ;; ui*) set -- \"$@\" --port {port} ;; esac");
     or_panic(write_script(&wrapper, &format!("{with_port}\nexec {} \"$@\"", quoted(&muster))));
@@ -26,8 +25,9 @@ pub(crate) fn hold(cluster: &Cluster) {
     ));
     let enter = or_panic(cluster.provisioner.write_entrance(std::iter::empty()));
 
-    let adopted = cluster.kept().last().expect("the example has adopted machines");
-    let (name, address) = (&adopted.name, address(adopted.n));
+    // `muster up` gives this name to the first host of no known class.
+    let name = "node-1";
+    let address = address(ADOPTED[0]);
     println!(
         "\nThe cluster keeps running until Ctrl-C. For a shell in its LAN, run this as root in another terminal:\n"
     );
