@@ -1,6 +1,7 @@
 //! Checks the cluster from inside, with pods on every node.
 
 mod cleanup;
+mod delays;
 mod evaluate;
 mod limits;
 mod plan;
@@ -15,10 +16,10 @@ use crate::cli::options::{Common, Output};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
 use crate::store::founding::random;
-use evaluate::{CHECKS, Check, CheckResult, Outcome, fail_without_kvm, overall};
+use evaluate::{CHECKS, Check, CheckResult, Outcome, fail_without_kvm, has_only_stand_ins, overall};
 use limits::Limits;
 use muster_protocol::text::AsText;
-use plan::StandIns;
+use plan::{AgentFacts, Agents};
 use pods::{PREFIX, Run};
 use run::{RunError, Verifier};
 use serde::Serialize;
@@ -37,6 +38,20 @@ struct Verified<'a> {
 }
 
 pub(crate) fn verify_cluster(common: &Common, timeout_s: u64, output: Output) -> Result<(), Failure> {
+    require_pass(&run_and_print_checks(common, timeout_s, output)?)
+}
+
+/// As [`verify_cluster`], but a cluster whose nodes all declare that they run no pods is no failure.
+pub(crate) fn verify_after_install(common: &Common, timeout_s: u64) -> Result<(), Failure> {
+    let findings = run_and_print_checks(common, timeout_s, Output::Table)?;
+    if has_only_stand_ins(&findings) { Ok(()) } else { require_pass(&findings) }
+}
+
+fn run_and_print_checks(
+    common: &Common,
+    timeout_s: u64,
+    output: Output,
+) -> Result<Vec<CheckResult>, Failure> {
     let access = Access::ask(common)?;
     let api = Api::new(&access)?;
     let run = Run {
@@ -52,12 +67,12 @@ pub(crate) fn verify_cluster(common: &Common, timeout_s: u64, output: Output) ->
         heartbeat: Duration::from_secs(5),
     };
     let machines = machines(common);
-    let stand_ins: StandIns =
-        machines.iter().map(|machine| (machine.name.clone(), machine.stand_ins.clone())).collect();
+    let agents: Agents =
+        machines.iter().map(|machine| (machine.name.clone(), AgentFacts::of(machine))).collect();
     print::note("starting a few small pods on every node");
     let runtime = new_runtime()?;
     let mut verifier = Verifier::new(api, run, limits);
-    let findings = runtime.block_on(verifier.verify(&stand_ins, stopped));
+    let findings = runtime.block_on(verifier.verify(&agents, stopped));
     for namespace in verifier.left {
         print::note(&format!(
             "the namespace `{namespace}` may still be there; the next `muster verify` deletes it"
@@ -76,14 +91,18 @@ pub(crate) fn verify_cluster(common: &Common, timeout_s: u64, output: Output) ->
         Output::Json => print::json(&report)?,
         Output::Table => print::out(&text(&findings))?,
     }
-    match result {
+    Ok(findings)
+}
+
+fn require_pass(findings: &[CheckResult]) -> Result<(), Failure> {
+    match overall(findings) {
         Outcome::Passed => Ok(()),
         Outcome::Failed => Err(Code::Failed.because("a check failed")),
         Outcome::Skipped => Err(Code::Failed.because("no check could run")),
     }
 }
 
-/// What the agents report. It only explains why a check cannot run, so the checks also run if nobody answers.
+/// What the agents report. If nobody answers, the checks cover what Kubernetes shows.
 fn machines(common: &Common) -> Vec<MachinePart> {
     Watcher::default().look(common).map(|status| status.machines).unwrap_or_default()
 }
@@ -163,7 +182,7 @@ mod tests {
 
     fn findings() -> Vec<CheckResult> {
         let finding = |node: &str, check, result, detail: &str| CheckResult {
-            lacks_kata_label: false,
+            skip: None,
             node: node.into(),
             check,
             result,

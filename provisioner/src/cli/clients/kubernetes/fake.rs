@@ -25,6 +25,9 @@ pub(crate) struct Objects {
     pub(crate) kubelet: Option<fn(&Value) -> Value>,
     pub(crate) namespaces: BTreeMap<String, Value>,
     pub(crate) pods: Vec<Value>,
+    pub(crate) events: Vec<Value>,
+    /// Whether Kata has no RuntimeClass yet.
+    pub(crate) lacks_runtime_class: bool,
     /// The methods of all requests.
     pub(crate) asked: Vec<hyper::Method>,
     /// So many requests are first answered with status 503.
@@ -123,6 +126,7 @@ impl Objects {
         Ok(match (method, path) {
             ("GET", ["readyz"]) => "ok".into(),
             ("GET", ["api", "v1", "nodes"]) => json!({"items": self.nodes}),
+            ("GET", [.., "runtimeclasses"]) if self.lacks_runtime_class => json!({"items": []}),
             ("GET", [.., "runtimeclasses"]) => {
                 json!({"items": [{"metadata": {"name": "kata"}, "handler": "kata-qemu"}]})
             }
@@ -142,7 +146,8 @@ impl Objects {
         let namespace = self.namespaces.get_mut(name).ok_or(404_u16)?;
         match (method, rest) {
             ("GET", []) => body = namespace.clone(),
-            ("GET", ["serviceaccounts", "default"] | ["events"]) => {}
+            ("GET", ["serviceaccounts", "default"]) => {}
+            ("GET", ["events"]) => body = json!({"items": self.events}),
             ("GET", ["pods"]) => body = json!({"items": self.pods}),
             ("PATCH", []) => touch(namespace),
             ("DELETE", []) if self.metrics_are_off => hold(namespace),

@@ -27,8 +27,8 @@ mod service;
 use crate::cli::operations::alerts::read_webhook_file;
 use crate::cli::operations::cluster_keys::InitArgs;
 use crate::cli::operations::first_file;
-use crate::cli::operations::verification::verify_cluster;
-use crate::cli::options::{Common, Output, duration};
+use crate::cli::operations::verification::verify_after_install;
+use crate::cli::options::{Common, duration};
 use crate::cli::terminal::ask::has_terminal;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
@@ -113,7 +113,7 @@ pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
         Ok(())
     } else {
         heading("Checking the cluster with pods (muster verify)");
-        verify_cluster(&up.common, VERIFY_TIMEOUT_S, Output::Table)
+        verify_after_install(&up.common, VERIFY_TIMEOUT_S)
     };
     let alerts = up.install_alerts(&mut client).map_err(|failure| {
         // The error is shown now, because the cluster is usable and the closing lines follow.

@@ -1,6 +1,6 @@
 //! Decides from the states of the pods which checks have passed. Pure.
 
-use super::plan::{GPU, Node, Skip, is_ready, items, name, text};
+use super::plan::{GPU, GpuState, Node, Skip, is_ready, items, name, text};
 use super::pods::KERNEL_CODE;
 use crate::api::spelling::counted;
 use Check::{Dns, Gpu, Kata, Network, Pod, Service};
@@ -42,15 +42,15 @@ pub(super) struct CheckResult {
     pub(super) result: Outcome,
     /// Why it failed or could not run, or what it found.
     pub(super) detail: String,
-    /// This is the check of Kata, and it was skipped because the Node is not labelled for it.
+    /// Why the plan had no pod for this check.
     #[serde(skip)]
-    pub(super) lacks_kata_label: bool,
+    pub(super) skip: Option<Skip>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Progress {
     Waiting(String),
-    /// The image is not on the node, and the pod may not pull it.
+    /// The image is not on the node, and the pod may not pull it. k3s may still be importing it.
     NoImage,
     Runs(IpAddr),
     Ended {
@@ -133,6 +133,17 @@ pub(super) fn no_dns(list: &Value) -> Option<String> {
     })
 }
 
+/// What the device plugin's pod does on each node. `list` has these pods.
+pub(super) fn describe_plugins(list: &Value) -> BTreeMap<String, String> {
+    let describe = |pod: &Value| match progress(pod) {
+        Progress::Waiting(why) => format!("waits with {why}"),
+        Progress::NoImage => "has no image".into(),
+        Progress::Runs(_) => "runs".into(),
+        Ended { code, message } => format!("exited with code {code}: {message}"),
+    };
+    items(list).iter().map(|pod| (text(&pod["spec"]["nodeName"]), describe(pod))).collect()
+}
+
 /// What a run has seen of its pods.
 #[derive(Default)]
 pub(super) struct Seen {
@@ -141,6 +152,8 @@ pub(super) struct Seen {
     pub(super) pods: Pods,
     pub(super) warnings: BTreeMap<String, String>,
     pub(super) no_dns: Option<String>,
+    /// See [`describe_plugins`].
+    pub(super) plugins: BTreeMap<String, String>,
 }
 
 impl Seen {
@@ -153,10 +166,26 @@ impl Seen {
         nodes.iter().filter_map(runs).collect()
     }
 
+    /// Why a node does not offer the GPU that it should.
+    pub(super) fn explain_missing_gpu(&self, node: &Node) -> Option<String> {
+        match node.gpu {
+            GpuState::AwaitsLabel => {
+                Some("the node has a GPU, but the provisioner has not labelled it".into())
+            }
+            GpuState::AwaitsPlugin => {
+                let plugin = self.plugins.get(&node.name).map_or("has no pod there", String::as_str);
+                Some(format!("the node offers no GPU; the device plugin {plugin}"))
+            }
+            GpuState::NotExpected | GpuState::Offered | GpuState::StandIn(_) => None,
+        }
+    }
+
     /// Why a pod has no result.
     fn why(&self, pods: &Pods, name: &str) -> (Outcome, String) {
         match pods.get(name) {
-            Some(Progress::NoImage) => (Skipped, "the node has no busybox image".into()),
+            Some(Progress::NoImage) => {
+                (Failed, "the node has no busybox image; k3s's airgap images contain one".into())
+            }
             Some(Ended { code: -1, message }) => (Failed, format!("the pod failed: {message}")),
             Some(Ended { code, message }) => (Failed, format!("the pod exited with code {code}: {message}")),
             Some(Progress::Runs(_)) => (Failed, "the pod did not finish in time".into()),
@@ -169,6 +198,9 @@ impl Seen {
     }
 }
 
+const ADDON_HINT: &str = "the provisioner must run, and finishes other changes first; see muster status";
+const PLUGIN_HINT: &str = "kubectl describe pods -n kube-system -l app.kubernetes.io/name=nvidia-device-plugin, or kubectl logs with the same options";
+
 /// Every check, and the kind of pod that answers it.
 pub(super) const CHECKS: [(Check, &str); 6] =
     [(Pod, "web"), (Dns, "ask"), (Network, "ask"), (Service, "ask"), (Kata, "kata"), (Gpu, "gpu")];
@@ -177,11 +209,11 @@ pub(super) fn judge(nodes: &[Node], seen: &Seen) -> Vec<CheckResult> {
     let webs: Vec<&Node> = seen.webs(nodes).into_iter().map(|(node, _)| node).collect();
     let mut findings = Vec::new();
     for node in nodes {
-        let has_gpu = (node.has_gpu || node.lacks_gpu) && node.image.is_ok();
+        let has_gpu = node.gpu != GpuState::NotExpected && node.image.is_ok();
         for (check, app) in CHECKS.into_iter().filter(|(check, _)| *check != Gpu || has_gpu) {
             let (result, detail) = verdict(check, node, &node.pod(app), &webs, seen);
-            let lacks_kata_label = check == Kata && node.image.is_ok() && node.kata == Err(Skip::NoKata);
-            findings.push(CheckResult { node: node.name.clone(), check, result, detail, lacks_kata_label });
+            let skip = node.image.clone().err().or_else(|| node.kata.clone().err().filter(|_| check == Kata));
+            findings.push(CheckResult { node: node.name.clone(), check, result, detail, skip });
         }
     }
     findings
@@ -190,9 +222,19 @@ pub(super) fn judge(nodes: &[Node], seen: &Seen) -> Vec<CheckResult> {
 /// The rules of all checks. The first one that fits decides.
 fn verdict(check: Check, node: &Node, name: &str, webs: &[&Node], seen: &Seen) -> (Outcome, String) {
     let image = match (&node.image, &node.kata, check) {
+        (Ok(_), Err(why @ Skip::KataPending), Kata) => {
+            return (Failed, format!("{why} (hint: {ADDON_HINT})"));
+        }
         (Err(why), _, _) | (_, Err(why), Kata) => return (Skipped, why.to_string()),
         (Ok(image), _, _) => image,
     };
+    if let (Gpu, GpuState::StandIn(words)) = (check, &node.gpu) {
+        return (Skipped, format!("a stand-in is offered, which no pod can open ({words})"));
+    }
+    if let (Gpu, Some(why)) = (check, seen.explain_missing_gpu(node)) {
+        let hint = if seen.plugins.contains_key(&node.name) { PLUGIN_HINT } else { ADDON_HINT };
+        return (Failed, format!("{why} (hint: {hint})"));
+    }
     let pod = seen.pods.get(name);
     let (code, said) = match pod {
         Some(Ended { code, message }) => (Some(*code), message.as_str()),
@@ -212,17 +254,15 @@ fn verdict(check: Check, node: &Node, name: &str, webs: &[&Node], seen: &Seen) -
         Dns | Service if says(check.word()) => (Passed, String::new()),
         Dns => (Failed, no_dns.into()),
         Service => (Failed, "the pod cannot reach a Service's address".into()),
-        Network if missed.is_empty() => (Passed, format!("reached pods on {}", counted(webs.len() - 1, "other node"))),
+        Network if missed.is_empty() => {
+            (Passed, format!("reached pods on {}", counted(webs.len() - 1, "other node")))
+        }
         Network => (Failed, format!("cannot reach pods on {}", missed.join(", "))),
 
         Kata if code != Some(KERNEL_CODE) || said.is_empty() => seen.why(&seen.pods, name),
         Kata if said == node.kernel => (Failed, format!("the pod runs on the host's kernel {said}")),
         Kata => (Passed, format!("kernel {said}, the host has {}", node.kernel)),
 
-        Gpu if node.lacks_gpu => (
-            Failed,
-            "the node has the GPU label, but offers no GPU (hint: kubectl logs -n kube-system -l app.kubernetes.io/name=nvidia-device-plugin)".into(),
-        ),
         Gpu if pod.is_some_and(Progress::waits_for_gpu) => {
             (Skipped, "other pods use all GPUs of the node".into())
         }
@@ -234,10 +274,16 @@ fn verdict(check: Check, node: &Node, name: &str, webs: &[&Node], seen: &Seen) -
 /// A sandbox node without KVM has no label, so the cluster shows it as one without Kata. Its agent's evidence tells.
 pub(super) fn fail_without_kvm(findings: &mut [CheckResult], node: &str, kata: Option<&KataSeen>) {
     let Some(missing) = kata.and_then(|kata| kata.missing_device(KataRequire::Kvm)) else { return };
-    for finding in findings.iter_mut().filter(|finding| finding.node == node && finding.lacks_kata_label) {
+    let lacks_kata = |finding: &CheckResult| matches!(finding.skip, Some(Skip::NoKata | Skip::NoClass));
+    for finding in findings.iter_mut().filter(|finding| finding.node == node && lacks_kata(finding)) {
         finding.result = Failed;
         finding.detail = missing.to_string();
     }
+}
+
+/// Whether every node declares that it runs no pods.
+pub(super) fn has_only_stand_ins(findings: &[CheckResult]) -> bool {
+    !findings.is_empty() && findings.iter().all(|finding| matches!(finding.skip, Some(Skip::K3sStandIn(_))))
 }
 
 /// Passed if at least one check has passed and none has failed.
@@ -264,7 +310,7 @@ mod tests {
         let web = (0..3).map(|number| (format!("web-{number}"), runs(number))).collect();
         let pods = Pods::from([("ask-0".into(), ask), ("kata-0".into(), kata)]);
         let warnings = BTreeMap::from([("kata-0".into(), "FailedCreatePodSandBox: no /dev/kvm".into())]);
-        let findings = judge(&[0, 1, 2].map(node), &Seen { web, pods, warnings, no_dns: None });
+        let findings = judge(&[0, 1, 2].map(node), &Seen { web, pods, warnings, ..Seen::default() });
         let mine = findings.into_iter().filter(|finding| finding.node == "a");
         mine.map(|finding| (finding.check, (finding.result, finding.detail))).collect()
     }
@@ -296,7 +342,7 @@ mod tests {
         let judged = |pod: Progress| {
             let pods = Pods::from([("gpu-0".into(), pod)]);
             let seen = Seen { pods, ..Seen::default() };
-            let findings = judge(&[Node { has_gpu: true, ..node(0) }], &seen);
+            let findings = judge(&[Node { gpu: GpuState::Offered, ..node(0) }], &seen);
             findings.into_iter().find(|finding| finding.check == Gpu).unwrap().result
         };
         let busy = "Unschedulable: 0/2 nodes are available: 1 Insufficient nvidia.com/gpu.";
@@ -308,7 +354,7 @@ mod tests {
 
     #[test]
     fn a_node_that_should_offer_a_gpu_or_kata_and_does_not_fails() {
-        let node = Node { lacks_gpu: true, kata: Err(Skip::NoKata), ..node(0) };
+        let node = Node { gpu: GpuState::AwaitsPlugin, kata: Err(Skip::NoKata), ..node(0) };
         let mut findings = judge(&[node], &Seen::default());
         assert!(findings[5].result == Failed && findings[5].detail.contains("offers no GPU"), "{findings:?}");
         for (node, kvm, result) in [("a", true, Skipped), ("b", false, Skipped), ("a", false, Failed)] {
@@ -362,13 +408,8 @@ mod tests {
 
     #[test]
     fn nothing_checked_is_not_passed() {
-        let finding = |result| CheckResult {
-            node: "a".into(),
-            check: Pod,
-            result,
-            detail: String::new(),
-            lacks_kata_label: false,
-        };
+        let finding =
+            |result| CheckResult { node: "a".into(), check: Pod, result, detail: String::new(), skip: None };
         let all = |results: &[Outcome]| overall(&results.iter().copied().map(finding).collect::<Vec<_>>());
         assert_eq!(all(&[]), Skipped);
         assert_eq!(all(&[Skipped, Passed]), Passed);

@@ -3,7 +3,7 @@
 //! On each node, one pod serves a web page, and another one then asks for DNS names, the Service and the pages of all
 //! other nodes. It writes what works into its termination message, so nothing has to be executed in a running pod.
 
-use super::plan::{GPU, Node};
+use super::plan::{GPU, GpuState, Node};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 
@@ -110,7 +110,7 @@ impl Run {
             pod["spec"]["containers"][0]["resources"]["limits"] = json!({"cpu": "1"});
             pods.push(pod);
         }
-        if node.has_gpu {
+        if node.gpu == GpuState::Offered {
             let mut pod = self.pod("gpu", node, OPEN, &json!([]));
             pod["spec"]["runtimeClassName"] = "nvidia".into();
             pod["spec"]["containers"][0]["resources"]["limits"] = json!({GPU: "1"});
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn the_shell_gets_each_script_as_it_is_written() {
         let run = Run { namespace: "n".into(), token: "t".into(), seconds: 30 };
-        let node = Node { has_gpu: true, ..node(0) };
+        let node = Node { gpu: GpuState::Offered, ..node(0) };
         let pods = run.first_pods(&node).into_iter().chain([run.ask(&node, "10.43.0.7", &[])]);
         let as_the_kubelet_expands =
             |pod: Value| pod["spec"]["containers"][0]["command"][2].as_str().unwrap().replace("$$", "$");
