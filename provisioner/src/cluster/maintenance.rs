@@ -5,6 +5,7 @@
 //! applied when its content has changed, or when its object is gone.
 
 use super::evidence::ClusterView;
+use super::labels::taint_key;
 use super::record::{Cluster, LabelsAndTaints, Record};
 use muster_protocol::etcd::{NodeSeen, ServerReport};
 use muster_protocol::grant::Action;
@@ -96,8 +97,11 @@ pub fn next(
             old_taints: old.map(|old| old.taints.clone()).unwrap_or_default(),
         })
     });
+    // Kubernetes spreads pods only over the Nodes that exist, and moves none later.
+    let can_spread_dns = nodes.iter().filter(|node| can_run_dns(node)).count() > 1;
     let lacking = addons
         .iter()
+        .filter(|addon| **addon != DNS_REPLICAS || can_spread_dns)
         .filter(|addon| record.applied.get(addon.name) != Some(&addon.digest()) || is_gone(addon, report));
     let applies = lacking.map(|addon| Action::Apply { name: addon.name.into(), yaml: addon.yaml.into() });
     let due = labels.chain(applies).find(|action| !recently(&subject(server, action)))?;
@@ -173,6 +177,16 @@ fn differs(seen: &NodeSeen, wanted: &LabelsAndTaints) -> bool {
         || wanted.taints.iter().any(|taint| !seen.taints.contains(taint))
 }
 
+/// Whether the scheduler may put k3s's CoreDNS on this Node. The tolerations are those of k3s's manifests/coredns.yaml.
+fn can_run_dns(node: &NodeSeen) -> bool {
+    let is_tolerated = |taint: &String| match taint_key(taint) {
+        "CriticalAddonsOnly" => true,
+        "node-role.kubernetes.io/control-plane" => !taint.ends_with(":NoExecute"),
+        _ => taint.ends_with(":PreferNoSchedule"),
+    };
+    node.ready && node.cordoned != Some(true) && node.taints.iter().all(is_tolerated)
+}
+
 /// Somebody deleted it. Where a server could not ask, nothing is known.
 fn is_gone(addon: &Addon, report: &ServerReport) -> bool {
     let (Some(own), Some(classes)) = (addon.class, &report.runtime_classes) else { return false };
@@ -218,13 +232,13 @@ mod tests {
 
     /// What is due when the only server, ready or not, sees this Node, and has not asked for RuntimeClasses.
     fn due(ready: bool, node: NodeSeen, addons: &[Addon], recently: bool, record: &Record) -> Option<Action> {
-        with_classes(None, ready, node, addons, recently, record)
+        with_classes(None, ready, vec![node], addons, recently, record)
     }
 
     fn with_classes(
         classes: Option<&[&str]>,
         ready: bool,
-        node: NodeSeen,
+        nodes: Vec<NodeSeen>,
         addons: &[Addon],
         recently: bool,
         record: &Record,
@@ -242,7 +256,7 @@ mod tests {
         let report = ServerReport {
             unit: "active".into(),
             own: Some(own),
-            nodes: vec![node],
+            nodes,
             runtime_classes: classes.map(|names| names.iter().map(|name| (*name).into()).collect()),
             ..ServerReport::blank()
         };
@@ -344,7 +358,7 @@ mod tests {
         record.applied.insert(RUNTIME_CLASS.name.into(), RUNTIME_CLASS.digest());
         let due = |classes: Option<&[&str]>, recently| {
             let node = seen(RIGHT.0, RIGHT.1);
-            let action = with_classes(classes, true, node, &[RUNTIME_CLASS], recently, &record);
+            let action = with_classes(classes, true, vec![node], &[RUNTIME_CLASS], recently, &record);
             action.map(|action| subject(&name("s1"), &action))
         };
         let apply = Some("apply/runtimeclass-kata".to_owned());
@@ -354,6 +368,26 @@ mod tests {
         assert_eq!(due(None, false), None, "not known is not gone");
         assert_eq!(due(Some(&[]), true), None, "what the server said may be older than the last try");
         assert!(RUNTIME_CLASS.yaml.contains(&format!("\n  name: {class}\n")));
+    }
+
+    #[test]
+    fn the_second_dns_server_waits_for_a_second_node_that_can_run_it() {
+        let second = || NodeSeen::blank(name("s2"));
+        let tainted = |taint: &str| Some(NodeSeen { taints: vec![taint.into()], ..second() });
+        for (other, is_due) in [
+            (None, false),
+            (Some(NodeSeen { ready: false, ..second() }), false),
+            (Some(NodeSeen { cordoned: Some(true), ..second() }), false),
+            (tainted("nvidia.com/gpu=present:NoSchedule"), false),
+            (tainted("slow:PreferNoSchedule"), true),
+            (tainted("CriticalAddonsOnly=true:NoExecute"), true),
+            (tainted("node-role.kubernetes.io/control-plane:NoSchedule"), true),
+            (Some(second()), true),
+        ] {
+            let nodes = [NodeSeen::blank(name("s1"))].into_iter().chain(other.clone()).collect();
+            let action = with_classes(None, true, nodes, &[DNS_REPLICAS], false, &up());
+            assert_eq!(action.is_some(), is_due, "{other:?}");
+        }
     }
 
     #[test]
