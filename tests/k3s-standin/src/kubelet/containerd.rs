@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 /// The newest config version that containerd 2.3 reads.
 const NEWEST: i64 = 4;
 const RUNTIME_PLUGIN: &str = "io.containerd.cri.v1.runtime";
+/// A machine with this file pretends to have a GPU.
+pub const NVIDIA_RUNTIME: &str = "/usr/bin/nvidia-container-runtime";
 
 /// Writes config.toml, reads the drop-ins, and returns the names of the runtime handlers.
 pub fn prepare(paths: &Paths) -> Result<Vec<String>> {
@@ -22,6 +24,15 @@ pub fn prepare(paths: &Paths) -> Result<Vec<String>> {
         handlers.extend(drop_in(&std::fs::read_to_string(&file).with_context(failed)?).with_context(failed)?);
     }
     Ok(handlers.into_iter().collect())
+}
+
+/// Adds NVIDIA's runtime to the config.toml of [`prepare`], as k3s does if it finds the program.
+pub fn add_nvidia_runtime(paths: &Paths) -> Result<()> {
+    let file = paths.containerd().join("config.toml");
+    let text = std::fs::read_to_string(&file).context("reading config.toml")?;
+    let table = format!("plugins.'{RUNTIME_PLUGIN}'.containerd.runtimes.'nvidia'.options");
+    let text = format!("{text}\n[{table}]\n  BinaryName = \"{NVIDIA_RUNTIME}\"\n");
+    write(&file, 0o600, text.as_bytes()).context("writing config.toml")
 }
 
 /// The runtime handlers that a drop-in adds.

@@ -52,6 +52,10 @@ impl Kubelet {
             log::error(&format!("containerd: {e:#}"));
             End::Shutdown(texts::CONTAINERD_EXITED.to_owned())
         })?;
+        let is_real = programs::bundle().is_some();
+        if is_real && paths.rooted(containerd::NVIDIA_RUNTIME).exists() {
+            containerd::add_nvidia_runtime(paths)?;
+        }
         if let Some(label) = node::refused_label(settings) {
             return Err(End::Shutdown(format!(
                 "kubelet exited: failed to validate kubelet flags: unknown 'kubernetes.io' or 'k8s.io' labels specified with --node-labels: [{label}]"
@@ -66,7 +70,7 @@ impl Kubelet {
             handlers,
             faults: Faults::of(&paths.data),
             voter,
-            is_real: programs::bundle().is_some(),
+            is_real,
         })
     }
 

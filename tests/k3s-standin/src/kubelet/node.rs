@@ -81,6 +81,7 @@ pub fn registration(
                 "k3s.io/hostname": machine.hostname,
                 "k3s.io/internal-ip": who.ip,
                 "stand-in": "k3s-standin: no kubelet, no containerd, no pods",
+                "stand-in.muster.dev/pod": "k3s-standin has no kubelet in its light mode",
             },
             "finalizers": FINALIZERS,
             "labels": labels,
@@ -129,10 +130,14 @@ pub fn server_patch(member: &str, ip: &str) -> Value {
     }})
 }
 
-/// What k3s's controllers add to a Node that the real kubelet has registered.
+/// What k3s's controllers add to a Node that the real kubelet has registered. It also declares which checks of
+/// `muster verify` cannot work here.
 pub fn adoption_patch() -> Value {
-    let note = "k3s-standin: upstream Kubernetes and containerd, but not k3s";
-    json!({"metadata": {"finalizers": FINALIZERS, "annotations": {"stand-in": note}}})
+    json!({"metadata": {"finalizers": FINALIZERS, "annotations": {
+        "stand-in": "k3s-standin: upstream Kubernetes and containerd, but not k3s",
+        "stand-in.muster.dev/kata": "k3s-standin has no Kata runtime",
+        "stand-in.muster.dev/gpu": "k3s-standin has no NVIDIA runtime",
+    }}})
 }
 
 pub fn voter_condition(now: &str) -> Value {

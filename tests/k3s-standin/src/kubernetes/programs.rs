@@ -1,19 +1,20 @@
 //! Finds, starts and watches the programs of Kubernetes. If one ends, the stand-in ends, as k3s does.
 
+use crate::base::http::Client;
 use crate::base::paths::{Paths, write};
 use crate::base::settings::Settings;
 use crate::base::{child, log, unpack, version};
+use crate::kubelet::containerd::NVIDIA_RUNTIME;
 use crate::kubernetes::host::Host;
+use crate::kubernetes::images::ImageImport;
 use crate::kubernetes::options::{API_PORT, HTTP2_PORT, Options, Program, SOCKET};
-use crate::kubernetes::routes;
+use crate::kubernetes::{gpu, routes};
 use crate::server::state::End;
 use anyhow::{Context, ensure};
 use std::cell::RefCell;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
-use tokio::process::Command;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinSet;
 
@@ -120,28 +121,17 @@ impl Kubernetes {
         Ok(())
     }
 
-    /// Starts containerd, and gives it the images.
+    /// Starts containerd, and gives it the first images.
     pub async fn start_runtime(&self) -> anyhow::Result<()> {
         self.start(Program::Containerd)?;
         // It cannot be asked otherwise. If it ends instead, so does this process.
         while tokio::net::UnixStream::connect(SOCKET).await.is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        let imported = self.options.paths.agent().join("containerd/standin-imported");
-        if imported.exists() {
-            return Ok(());
+        match ImageImport::pending(&self.options) {
+            Some(import) => import.begin().await,
+            None => Ok(()),
         }
-        for image in std::fs::read_dir(self.options.bundle.join("images")).context("listing the images")? {
-            let mut ctr = Command::new(self.options.bundle.join("bin/ctr"));
-            ctr.args(["--address", SOCKET, "--timeout", "10m", "--connect-timeout", "10m", "-n", "k8s.io"]);
-            ctr.args(["images", "import", "--snapshotter", self.options.snapshotter()]).arg(image?.path());
-            let status =
-                ctr.stdout(Stdio::null()).kill_on_drop(true).status().await.context("running ctr")?;
-            ensure!(status.success(), "importing an image: ctr ended with {status}");
-        }
-        // The note must not reach the disk before the images.
-        nix::unistd::syncfs(std::fs::File::open(self.options.paths.agent())?)?;
-        Ok(write(&imported, 0o600, b"")?)
     }
 
     /// Starts the kubelet, kube-proxy and the pod network, after [`Self::start_runtime`].
@@ -149,8 +139,26 @@ impl Kubernetes {
         self.start(Program::Kubelet)?;
         self.start(Program::Proxy)?;
         let routes = routes::follow(&self.options.paths, &self.options.node)?;
-        self.running.borrow_mut().spawn_local(routes);
+        let mut running = self.running.borrow_mut();
+        running.spawn_local(routes);
+        if let Some(import) = ImageImport::pending(&self.options) {
+            let api = self.kubelet_client()?;
+            let ends = self.ends.clone();
+            running.spawn_local(async move {
+                if let Err(e) = import.finish(&api).await {
+                    let _ = ends.send(End::Shutdown(format!("importing the images: {e:#}")));
+                }
+            });
+        }
+        if self.options.paths.rooted(NVIDIA_RUNTIME).exists() {
+            running.spawn_local(gpu::run_device_plugin(self.kubelet_client()?, self.options.node.clone()));
+        }
         Ok(())
+    }
+
+    fn kubelet_client(&self) -> anyhow::Result<Client> {
+        let agent = self.options.paths.agent();
+        Client::of_files("127.0.0.1", API_PORT, &agent.join("server-ca.crt"), &agent.join("client-kubelet"))
     }
 
     /// Kills all programs. Pods keep running, as with k3s.

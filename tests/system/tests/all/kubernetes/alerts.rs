@@ -72,8 +72,7 @@ fn one_answer_installs_alerts_that_can_be_changed_and_removed() {
     let cluster = build_cluster(1);
     add_route_to_pods(&cluster, "10.42.0.0/16", 1);
     let chat = MockWebhook::on_host(cluster.lan.provisioner(), PROVISIONER);
-    let terminal =
-        Terminal::start(cluster.provisioner.muster(&["up", "--no-verify", "--no-doctor"])).unwrap();
+    let terminal = Terminal::start(cluster.provisioner.muster(&["up", "--no-doctor"])).unwrap();
     for (question, answer) in [
         ("Keep them", ""),
         ("Open a discovery window", ""),
@@ -88,7 +87,7 @@ fn one_answer_installs_alerts_that_can_be_changed_and_removed() {
     println!("{}", terminal.lines().join("\n"));
     assert!(!terminal.raw().contains(TOKEN));
     cluster.power_on();
-    run_muster(&cluster, "up --no-verify --no-doctor");
+    run_muster(&cluster, "up --no-doctor");
     assert_eq!(chat.bodies().len(), 2, "the answer has survived the kill");
 
     cluster.run_pod(

@@ -15,6 +15,8 @@ mod drains;
 mod image_pulls;
 /// What sandbox nodes write and mount, and where Kata pods are scheduled.
 mod kata;
+/// `muster up` waits for images and GPUs. It has clusters of its own.
+mod late_arrivals;
 /// An application with data lives through an upgrade, OS updates and the replacement of a server.
 mod lifecycle;
 /// Clusters of earlier releases are upgraded.
@@ -90,6 +92,8 @@ fn addons_are_applied(cluster: &Cluster) {
     cluster.wait("two DNS servers run", || {
         cluster.get(&["deployment", "coredns", "-n", "kube-system"])["status"]["readyReplicas"] == 2
     });
+    let pods = cluster.get(&["pods", "-n", "kube-system", "-l", "k8s-app=kube-dns"]);
+    assert_ne!(pods["items"][0]["spec"]["nodeName"], pods["items"][1]["spec"]["nodeName"], "{pods:#}");
 }
 
 /// The pod cannot start here, because its image cannot be pulled.

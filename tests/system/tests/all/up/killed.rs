@@ -21,9 +21,8 @@ fn killed_at_each_step_it_creates_one_cluster_and_installs_nothing_twice() {
     cluster.machine(4).put("sys/class/dmi/id/product_name", MODEL.as_bytes());
     let muster = &cluster.provisioner;
     let _mirror = install_on_provisioner(&cluster, K3S);
-    // The light mode has no pods, and the machines have no /dev/kvm.
-    let up =
-        |options: &[&str]| muster_command(&cluster, &[&["up", "--no-verify", "--no-kata"], options].concat());
+    // The machines have no /dev/kvm.
+    let up = |options: &[&str]| muster_command(&cluster, &[&["up", "--no-kata"], options].concat());
     let scripted = |options: &[&str]| muster.finish("muster up", up(options), LIMIT).unwrap();
     let refused = scripted(&[]);
     assert!(refused.code == Some(2) && refused.stderr.contains("hint: --yes"), "{refused:?}");

@@ -123,7 +123,7 @@ fn cut_power(cluster: &Cluster, n: u8, node: &str) {
 
 /// The operator powers on `machines` when asked to. Returns the screen.
 fn run_up(cluster: &Cluster, machines: &[u8], answers: Answers<'_>) -> String {
-    let args = ["up", "--no-verify", "--no-doctor", "--no-kata"];
+    let args = ["up", "--no-doctor", "--no-kata"];
     println!("$ muster {}", args.join(" "));
     let terminal = Terminal::start(muster_command(cluster, &args)).unwrap();
     assert_eq!(operate_with(cluster, &terminal, machines, answers, |_| false), Some(0));

@@ -13,7 +13,7 @@ fn the_kubeconfig_is_written_before_a_node_is_ready() {
     let mut config = Config::new(1, 0);
     config.set("k3s", "extra", toml::toml! { flannel-backend = "none" });
     let cluster = Cluster::new(Mode::Full(KUBERNETES), config);
-    let terminal = Terminal::start(muster_command(&cluster, &["up", "--no-verify", "--no-doctor"])).unwrap();
+    let terminal = Terminal::start(muster_command(&cluster, &["up", "--no-doctor"])).unwrap();
     for question in ["Open a discovery window", "SSH login", "webhook URL"] {
         cluster.wait(question, || terminal.raw().contains(question));
         terminal.enter("");

@@ -37,7 +37,7 @@ fn an_empty_rtx_host_gets_the_driver_and_a_failed_build_changes_nothing() {
     fs::create_dir_all(&scripts).unwrap();
     fs::write(scripts.join("fresh-images.sh"), BUILD_SCRIPT).unwrap();
 
-    let mut command = muster_command(&cluster, &["up", "--no-verify", "--no-doctor", "--no-kata"]);
+    let mut command = muster_command(&cluster, &["up", "--no-doctor", "--no-kata"]);
     command.env("IMAGE", node_image().unwrap());
     let terminal = Terminal::start(command).unwrap();
     let mut has_failed = false;

@@ -27,12 +27,11 @@ fn only_the_chosen_disk_is_installed_and_reinstalled() {
 
     let muster = &cluster.provisioner;
     let _mirror = install_on_provisioner(&cluster, K3S);
-    let terminal =
-        Terminal::start(muster_command(&cluster, &["up", "--no-verify", "--no-doctor", "--no-kata"]))
-            .unwrap();
+    let terminal = Terminal::start(muster_command(&cluster, &["up", "--no-doctor", "--no-kata"])).unwrap();
     // The server has no `sdz`, so the question is repeated.
     let answers = ["3 disk sdz", "3 disk /dev/nvme0n1", "4 disk nvme0n1"].map(|change| (TABLE, change));
     assert_eq!(operate(&cluster, &terminal, &answers, |_| false), Some(0));
+    assert!(terminal.raw().contains("not checked: a stand-in runs no pods"));
     assert!(terminal.raw().contains(&format!("of {} has data", name(3))));
     assert!(Config::read(&muster.config_file()).unwrap().machine(&name(3)).get("disk").is_some());
     assert_eq!(server.path("dev/sda").metadata().unwrap().blocks(), 0, "the empty disk was written to");

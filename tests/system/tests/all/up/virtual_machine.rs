@@ -32,8 +32,7 @@ fn a_vm_without_a_disk_serial_becomes_ready_once_its_firmware_is_fixed() {
     let _mirror = serve_k3s_release(&host.netns, &cluster.dir.join("releases"), KUBERNETES);
     let mut guest = Guest::new(&cluster.lan, &cluster.dir, vm_spec()).unwrap();
 
-    // In a guest, the stand-in runs no pods.
-    let terminal = type_command(host, "muster up --no-verify");
+    let terminal = type_command(host, "muster up");
     let mut operator =
         Operator { cluster: &cluster, terminal, answers: STAND_IN_ANSWERS.into(), read: 0, answered: 0 };
     operator.answer_until(POWER_ON);
