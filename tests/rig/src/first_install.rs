@@ -21,8 +21,8 @@ pub const WINDOWS: u8 = 2;
 pub const ADOPTED: [u8; 3] = [5, 6, RTX_HOST];
 const RTX_HOST: u8 = 7;
 
-/// These mounts exist only in the container.
-const ADD_GPU: &str = "for d in /sys/bus /sys/module /proc/driver; do mount -t tmpfs tmpfs $d; done
+/// Makes a running host pretend to have a GPU. These mounts exist only in the container.
+pub const ADD_GPU: &str = "for d in /sys/bus /sys/module /proc/driver; do mount -t tmpfs tmpfs $d; done
     mkdir -p /sys/bus/pci/devices/0000:01:00.0 /sys/module/nvidia /proc/driver/nvidia/gpus/0000:01:00.0
     cd /sys/bus/pci/devices/0000:01:00.0; echo 0x10de >vendor; echo 0x2684 >device; echo 0x030000 >class
     touch /proc/driver/nvidia/gpus/0000:01:00.0/information /usr/bin/nvidia-container-runtime";

@@ -2,15 +2,11 @@
 
 use rig::cluster::{Cluster, Mode};
 use rig::config::Config;
+use rig::first_install::ADD_GPU;
 use rig::programs::KUBERNETES;
 use rig::wait::LIMIT;
 
 const GPU_HOST: &str = "mini-pc-4";
-/// These mounts exist only in the container.
-const ADD_GPU: &str = "for d in /sys/bus /sys/module /proc/driver; do mount -t tmpfs tmpfs $d; done
-    mkdir -p /sys/bus/pci/devices/0000:01:00.0 /sys/module/nvidia /proc/driver/nvidia/gpus/0000:01:00.0
-    cd /sys/bus/pci/devices/0000:01:00.0; echo 0x10de >vendor; echo 0x2684 >device; echo 0x030000 >class
-    touch /proc/driver/nvidia/gpus/0000:01:00.0/information /usr/bin/nvidia-container-runtime";
 
 #[test]
 #[ignore = "soak: part of `make soak`"]
@@ -35,6 +31,9 @@ fn up_waits_for_a_gpu_and_names_its_stand_in() {
     cluster.wait_for_ssh(host);
     host.run(ADD_GPU);
     cluster.wait_for("mini-pc-1", "the server is ready", rig::status::Machine::is_ready);
+    cluster.provisioner.kubeconfig(&[]).unwrap();
+    // Otherwise the GPU would arrive during the wait for this image.
+    cluster.wait("the server lists busybox", || cluster.get(&["nodes"]).to_string().contains("busybox"));
     cluster.adopt(host);
 
     let table = run_up(&cluster);
