@@ -37,6 +37,8 @@ pub const REINSTALL: ItemRoute<Reinstall, ReinstallPlan> =
 pub const DUE_REINSTALLS: Route<Compare, Vec<DueReinstall>> = Route::new(Method::POST, "/v1/due-reinstalls");
 pub const COMMAND: ItemRoute<(), CommandPart> = ItemRoute::new(Method::GET, "/v1/commands/*");
 pub const ERASE: ItemRoute<EraseNode, ErasePlan> = ItemRoute::new(Method::POST, "/v1/nodes/*/erase");
+pub const ERASE_RETIRED: ItemRoute<EraseNode, ErasePlan> =
+    ItemRoute::new(Method::POST, "/v1/retired/*/erase");
 pub const ERASURES: Route<(), Vec<ErasureRow>> = Route::new(Method::GET, "/v1/erasures");
 
 pub const COMPARE: Route<Compare, Difference> = Route::new(Method::POST, "/v1/compare");

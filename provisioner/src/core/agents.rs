@@ -73,6 +73,9 @@ impl Core {
                 let numbers = (&hello.seen, marker.map(|marker| marker.order));
                 step.alarms.compare_numbers(cx, step.tx, now, name, server, numbers)?;
             }
+            if let Some(answer) = step.answer_retired(requester, hello, &who)? {
+                return Ok(answer);
+            }
             if let Some(install) = installed.filter(|_| hello.supports(Capability::Erase)) {
                 let key = requester.fingerprint();
                 let is_invited = step.discovery.invites(step.tx, now, hello)?;
@@ -116,6 +119,9 @@ impl Core {
     }
 
     pub fn claim(&mut self, now: Now, from: &Requester, claim: &Claim) -> Result<ClaimAnswer, CoreError> {
+        if let Some(clones) = self.observed.clones.find(now, from.fingerprint()) {
+            return Ok(ClaimAnswer::Refused { reason: clones.to_condition().to_string() });
+        }
         self.write(now, |step| match step.frozen()? {
             Some(why) => Ok(ClaimAnswer::Refused { reason: why.to_string() }),
             None => Ok(orders::claim(step.cx, step.tx, now, step.cluster, from, claim)?),
@@ -124,6 +130,7 @@ impl Core {
 
     /// Takes progress from the boot image. If the key is not admitted, the progress is only shown.
     pub fn report(&mut self, now: Now, from: &Requester, report: &Report) -> Result<ReportReply, CoreError> {
+        self.watch_for_clone(now, from, &report.status)?;
         let Self { cx, observed, .. } = self;
         cx.store.write(|tx| {
             if let Some(name) = observed.name(tx, from)? {
@@ -162,10 +169,14 @@ impl Core {
         from: &Requester,
         request: &SyncRequest,
     ) -> Result<SyncReply, CoreError> {
+        self.watch_for_clone(now, from, &request.status)?;
         let Some(name) = name_of(&self.cx.store.view()?, &from.key)? else {
-            self.write(now, |step| unadmitted_sync(step, from, request))?;
-            // It is only told when to ask again, and to restart if it is to be erased.
-            let commands = Vec::from_iter(self.reboot_for_erase(now, from, request)?);
+            let retire = self.write(now, |step| {
+                unadmitted_sync(step, from, request)?;
+                step.reboot_retired(from, request)
+            })?;
+            // It is only told when to ask again, and to restart if it is retired or to be erased.
+            let commands = Vec::from_iter(self.reboot_for_erase(now, from, request)?.or(retire));
             return Ok(SyncReply { next_ms: WAIT_MS, commands, ..SyncReply::default() });
         };
         self.backups.note_copy(&name, request.backup);
@@ -193,7 +204,10 @@ impl Core {
             http_port: Some(SavedHttpPort::read(tx)?.number),
             ..SyncReply::default()
         };
-        let ForNode { grant, commands } = self.cluster.answer(&cx.moment(tx, now)?, name);
+        let ForNode { grant, mut commands } = self.cluster.answer(&cx.moment(tx, now)?, name);
+        if self.is_cloned(now, key) {
+            commands.retain(|(_, row)| row.action != Action::Reboot { reinstall: true });
+        }
         let sign = |(fence, CommandRow { node, action, expires_at }): (Number, CommandRow)| {
             cx.sign(&Command { fence, node, key, action, expires_at })
         };
@@ -277,6 +291,12 @@ fn admitted_hello(
     if machine.os == Os::Keep {
         // Muster installed it before `os` was changed to "keep".
         return Ok(Answer::Boot);
+    }
+    if let Some(clones) = step.observed.clones.find(now, key) {
+        return Ok(Answer::Wait(Wait {
+            code: wait::TWO_MACHINES,
+            reason: clones.to_condition().to_string(),
+        }));
     }
     if reinstall::is_automatic(&cx.config, step.tx, machine, hello)? {
         step.handle(Event::LostDisk(name))?;

@@ -10,6 +10,8 @@ mod agents;
 mod alerts;
 /// Applies a new `cluster.toml`.
 pub mod apply;
+/// Withholds orders from cloned nodes.
+mod clones;
 /// The discovery window.
 mod discovery;
 /// Erases removed nodes.
@@ -22,6 +24,8 @@ pub mod node_action;
 pub mod operator;
 /// Plans and starts reinstalls.
 mod reinstall;
+/// Holds back and erases machines that were replaced.
+mod retired;
 /// Brings a new system to the nodes.
 pub mod systems;
 /// Saves all that a request changes, and only then lets the cluster's new state count.

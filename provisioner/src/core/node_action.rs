@@ -81,6 +81,7 @@ impl Core {
         self.cluster.may(&self.cx.moment(&view, now)?, &request)?;
         let plan = self.node_plan(&view, machine, ask)?;
         if ask.action == NodeAction::Reinstall {
+            self.check_not_cloned(now, name)?;
             can_install(&self.cx.config, &view, machine, ask.key)?;
             self.check_identity(now, &view, &self.cx.config, name)?;
         }

@@ -46,6 +46,7 @@ impl Core {
         let name = &identity.as_ref().map_or(name, |change| &change.from.name).clone();
         let machine = declared(&self.cx.config, name)?;
         self.not_frozen(now)?;
+        self.check_not_cloned(now, name)?;
         let admitted = machine_row(&view, name)?.key();
         let new_key = ask.key.filter(|key| admitted != Some(*key));
         let action =

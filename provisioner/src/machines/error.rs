@@ -48,6 +48,10 @@ pub enum MachineError {
         "the agent of `{0}` is too old to install itself under another name\nhint: muster image build, then muster apply --system"
     )]
     CannotRename(NodeName),
+    #[error(
+        "two machines run as `{0}`, so the order could reach the wrong one\nhint: turn the clone off, and wait a minute; muster node show {0} has both addresses"
+    )]
+    Cloned(NodeName),
     #[error("{0}")]
     Unfit(AdmissionRefusal),
     #[error(transparent)]
@@ -128,4 +132,12 @@ pub enum EraseRefusal {
         "the removal of `{0}` has begun without --force\nhint: muster node cancel {0}, then muster node remove {0} --erase --force"
     )]
     BegunWithoutForce(NodeName),
+    #[error(
+        "no retired machine with key {0} waits in its boot image\nhint: power it on, and wait until muster status shows this key"
+    )]
+    NotRetired(Fingerprint),
+    #[error("the install of {0} is not on exactly one disk\nhint: unplug its other disks, and restart it")]
+    RetiredDiskUnknown(Fingerprint),
+    #[error("the disk of {0} has changed since the question\nhint: muster node erase {0} asks again")]
+    RetiredChanged(Fingerprint),
 }

@@ -5,10 +5,47 @@
 use super::admission::{Admission, AdmissionRefusal};
 use super::known::machine_row;
 use crate::cluster::record::Record;
-use crate::store::rows::{ORDERS, number_key};
+use crate::config::checked::Config;
+use crate::store::rows::{KEYS, ORDERS, number_key};
 use crate::store::{Read, StoreError};
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::keys::Fingerprint;
+use muster_protocol::order::Order;
+
+/// An install whose key is no longer admitted, and whose name or address belongs to another machine.
+pub struct Retirement {
+    pub order: Order,
+    pub successor: NodeName,
+    /// The successor is installed, so the old machine has left etcd and Kubernetes.
+    pub is_complete: bool,
+}
+
+pub fn find_retirement(
+    config: &Config,
+    view: &impl Read,
+    key: Fingerprint,
+    install: Number,
+) -> Result<Option<Retirement>, StoreError> {
+    let is_admitted = view.get(KEYS, &key.to_string())?.is_some();
+    let order = view.get(ORDERS, &number_key(install))?.map(|row| row.order);
+    let Some(order) = order.filter(|order| order.key == key && !is_admitted) else { return Ok(None) };
+    let own = machine_row(view, &order.node)?;
+    let last_address = own.address.filter(|_| own.is_removed());
+    for machine in &config.machines {
+        let row = machine_row(view, &machine.name)?;
+        let took_name = machine.name == order.node;
+        let was_renamed = own.admitted.is_none() && row.former_name(Some(install)) == Some(&order.node);
+        let took_address = machine.address.is_some_and(|cidr| Some(cidr.address) == last_address);
+        if row.admitted.is_some() && (took_name || was_renamed || took_address) {
+            return Ok(Some(Retirement {
+                order,
+                successor: machine.name.clone(),
+                is_complete: row.installed,
+            }));
+        }
+    }
+    Ok(None)
+}
 
 /// Whether the machine is to wait in its boot image instead of starting `install`. `is_invited` says that a discovery
 /// window is open for it.

@@ -67,6 +67,9 @@ fn endpoints() -> Vec<Endpoint> {
             let plan = call.core.erase_node(call.now, call.operator(), &name, &ask);
             plan.map_err(|error| call.core.mark_temporary(call.now, &name, error))
         }),
+        handle_item(routes::ERASE_RETIRED, |call, key, ask| {
+            call.core.erase_retired(call.now, call.operator(), key, &ask)
+        }),
         handle(routes::ERASURES, |call, ()| Ok(list_erasures(&call.core.context().store.view()?)?)),
         handle(routes::COMPARE, |call, ask| call.core.compare(call.now, call.operator(), ask.text)),
         handle(routes::APPLY, |call, ask| call.core.apply(call.now, call.operator(), &ask)),

@@ -135,6 +135,7 @@ impl Sources<'_> {
         };
         status.cluster.conditions = derive_cluster_conditions(&status);
         status.cluster.conditions.extend(check_erasures(&view)?);
+        status.cluster.conditions.extend(self.observed.retired.to_conditions(&view, now)?);
         Ok(status)
     }
 

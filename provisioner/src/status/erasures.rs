@@ -18,7 +18,7 @@ pub(super) fn check_erasures(view: &impl Read) -> Result<Vec<Condition>, StoreEr
         let next = match admitted {
             // By that name, the command would erase its successor.
             Some(_) if state.is_open() => "power that machine on".into(),
-            Some(_) => "erase that disk on another host".into(),
+            Some(_) => format!("power that machine on, and muster node erase {} tries again", target.key),
             None if state.is_open() => {
                 format!("power it on, and muster node remove {name} --erase waits for it")
             }

@@ -6,6 +6,8 @@ mod activity;
 mod boot_failure;
 /// Keeps the last packets of all boots for `muster support-bundle`.
 pub mod boot_log;
+/// Notices two machines with one key.
+pub mod clones;
 /// The conditions of the cluster as a whole.
 pub mod cluster_conditions;
 /// Finds the state of each machine for `muster status`.
@@ -24,6 +26,8 @@ pub mod observed;
 pub mod plan;
 /// Finds the nodes that wait for a reinstall.
 pub mod reinstalls;
+/// Replaced machines that are switched on again.
+pub mod retired;
 /// Collects the nodes' copies of etcd's snapshot.
 pub mod snapshots;
 /// When each stage of each boot began.

@@ -1,7 +1,9 @@
 //! What the provisioner has seen of the machines since it started: their boots, hellos and reports.
 
 use super::boot_log::BootLog;
+use super::clones::Clones;
 use super::live::{LiveStatus, SILENT_MS};
+use super::retired::RetiredMachines;
 use super::timeline::{self, Traces};
 use crate::api::discovery::DiscoveredMachine;
 use crate::api::history::{BootLine, UnknownMachines};
@@ -29,6 +31,8 @@ const SHOWN_BIOS_MACS: usize = 16;
 
 #[derive(Default)]
 pub struct Observed {
+    pub clones: Clones,
+    pub retired: RetiredMachines,
     live: BTreeMap<NodeName, LiveStatus>,
     /// Which machine an unadmitted key said it is; for its reports.
     named: BTreeMap<Fingerprint, NodeName>,
@@ -119,6 +123,11 @@ impl Observed {
         let all = self.claimants.get(name).into_iter().flatten();
         all.filter(move |(_, heard_ms)| now.mono_ms.saturating_sub(*heard_ms) <= SILENT_MS)
             .map(|(found, _)| found)
+    }
+
+    /// Those of them that a hint may offer as the replacement.
+    pub fn new_claimants(&self, name: &NodeName, now: Now) -> impl Iterator<Item = &DiscoveredMachine> {
+        self.claimants(name, now).filter(|found| !self.retired.contains(found.key))
     }
 
     /// What DHCP, TFTP or HTTP saw.

@@ -37,7 +37,7 @@ pub fn find_due_reinstalls(
         let told = live.and_then(|live| live.hello.as_ref()?.wait.as_ref());
         // Right after the provisioner's start, a running node may not have reported yet.
         let is_silent = live.is_none() && now.mono_ms > SILENT_MS;
-        let claimant = observed.claimants(name, now).next().filter(|_| is_silent);
+        let claimant = observed.new_claimants(name, now).next().filter(|_| is_silent);
         let identity = file.held_identity(name).filter(|_| {
             cluster
                 .with_view(&moment, |view| may_change_identity(&file, cluster.record(), view, name))

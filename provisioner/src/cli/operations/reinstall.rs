@@ -240,7 +240,8 @@ fn describe_reinstall(plan: &ReinstallPlan) -> String {
     lines.extend(plan.node.data_disks.iter().map(|disk| format!("The data disk {disk} is not erased.")));
     if plan.hardware.macs.is_some() {
         lines.push(
-            "The old machine's disk still holds cluster secrets: erase it before it boots again.".into(),
+            "The old machine's disk still holds cluster secrets: muster node erase removes them later."
+                .into(),
         );
     }
     lines.iter().map(|line| print::clean(line) + "\n").collect()

@@ -19,7 +19,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 /// How long `muster up` waits for a removal.
 const DEFAULT_TIMEOUT_S: u64 = 3600;
 
-const THOROUGHNESS: &str = "\
+pub(crate) const THOROUGHNESS: &str = "\
 The whole disk is set to zeros once, and samples are read back. This is no
 certified secure erase: a drive may keep old data in spare or unmapped blocks.
 Data disks and all other disks are not touched.";

@@ -63,6 +63,8 @@ mod removed;
 mod replace;
 /// The cluster is restored from a snapshot.
 mod restore;
+/// Replaced machines and clones are switched on.
+mod returning;
 /// When the roster is built.
 mod roster;
 /// The owner's sysctls, modules and files.

@@ -99,9 +99,10 @@ impl Sources<'_> {
     /// Names the command that replaces the node, once a machine waits that could take its place.
     fn hint_for_dead_node(&self, now: Now, machine: &MachineConfig) -> String {
         let name = &machine.name;
-        let mut candidates: Vec<_> = self.observed.claimants(name, now).collect();
+        let mut candidates: Vec<_> = self.observed.new_claimants(name, now).collect();
         if candidates.is_empty() {
             candidates = self.discovery.waiting(&self.cx.config);
+            candidates.retain(|found| !self.observed.retired.contains(found.key));
         }
         let key = match (machine.os, &*candidates) {
             (Os::Keep, _) | (_, []) => return hint_for_silence(name.as_str(), machine.os == Os::Keep),
@@ -156,7 +157,13 @@ impl Sources<'_> {
     ) -> Result<Conditions, StoreError> {
         let name = &machine.name;
         let mut found = Conditions::default();
-        let claims = |pending: &&PendingKey| now.unix_ms.saturating_sub(pending.last_unix_ms) < CLAIMS_MS;
+        found.extend(
+            row.key().and_then(|key| self.observed.clones.find(now, key)).map(|it| it.to_condition()),
+        );
+        let claims = |pending: &&PendingKey| {
+            now.unix_ms.saturating_sub(pending.last_unix_ms) < CLAIMS_MS
+                && !self.observed.retired.contains(pending.key.fingerprint())
+        };
         if let Some(other) = row.pending.iter().filter(|_| row.admitted.is_some()).find(claims) {
             let key = other.key.fingerprint();
             let message = format!("another machine claims this name with key {key}");

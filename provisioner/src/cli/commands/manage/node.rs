@@ -3,6 +3,7 @@
 mod add;
 mod change;
 mod cordon;
+mod erase;
 mod logs;
 mod power;
 mod reinstall;
@@ -83,6 +84,8 @@ pub(crate) enum NodeCommand {
     Reinstall(reinstall::ReinstallArgs),
     /// Remove a node from the cluster permanently
     Remove(remove::RemoveArgs),
+    /// Erase a machine that another one has replaced; for a node, use `muster node remove --erase`
+    Erase(erase::EraseArgs),
     /// Cancel a drain, reinstall, removal, erase, upgrade or rollout; k3s restarts if it was stopped
     Cancel(cordon::CancelArgs),
     /// Cordon a node and evict its pods
@@ -136,6 +139,7 @@ pub(crate) fn run(common: &Common, command: &NodeCommand) -> Result<(), Failure>
         }
         NodeCommand::Reinstall(args) => reinstall::run(common, args),
         NodeCommand::Remove(args) => remove::run(common, args),
+        NodeCommand::Erase(args) => erase::run(common, args),
         NodeCommand::Cancel(args) => cordon::cancel(common, args),
         NodeCommand::Drain(args) => change::drain(common, args),
         NodeCommand::Uncordon { name, timeout } => {

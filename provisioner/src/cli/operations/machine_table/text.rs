@@ -14,7 +14,10 @@ pub(crate) fn format_table(table: &MachineTable, plan: &TablePlan) -> String {
     let text = print::table(&["#", "NAME", "ROLE", "ADDRESS", "DISK", "KATA", "MACHINE"], cells);
     let mut notes = describe_cluster(table, plan);
     notes.extend(numbered().flat_map(|(number, row)| describe_row(number, row, plan)));
-    let spare = numbered().find(|(_, row)| row.disk_to_install().is_some());
+    // A machine with an install of this cluster was removed or replaced.
+    let spare = numbered().find(|(_, row)| {
+        row.disk_to_install().is_some() && row.hardware.disks.iter().all(|disk| disk.marker_order.is_none())
+    });
     if let Some((number, _)) = spare.filter(|_| plan.replacement().is_none()) {
         notes.extend(table.dead_nodes.iter().map(|node| {
             format!(
