@@ -45,6 +45,18 @@ pub struct Difference {
     pub edits: Vec<Edit>,
     /// Why `muster apply` would refuse the file. It may have several lines.
     pub refusal: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub older: Option<OlderFile>,
+}
+
+/// A file goes back to a version that was applied before the one in force.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OlderFile {
+    /// When the configuration in force was applied.
+    pub applied_unix_ms: u64,
+    /// It also has changes of its own.
+    pub is_edited: bool,
 }
 
 /// The operator's `cluster.toml` is not the one in force.

@@ -41,6 +41,7 @@ pub const ERASE_RETIRED: ItemRoute<EraseNode, ErasePlan> =
     ItemRoute::new(Method::POST, "/v1/retired/*/erase");
 pub const ERASURES: Route<(), Vec<ErasureRow>> = Route::new(Method::GET, "/v1/erasures");
 
+pub const APPLIED_CONFIG: Route<(), String> = Route::new(Method::GET, "/v1/config");
 pub const COMPARE: Route<Compare, Difference> = Route::new(Method::POST, "/v1/compare");
 pub const APPLY: Route<Apply, ApplyPlan> = Route::new(Method::POST, "/v1/apply");
 pub const APPLY_SYSTEM: Route<ApplySystem, SystemPlan> = Route::new(Method::POST, "/v1/apply-system");

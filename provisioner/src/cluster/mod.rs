@@ -2,6 +2,8 @@
 
 /// What a new `cluster.toml` changes.
 pub mod edits;
+/// Recognises an older `cluster.toml`.
+pub mod file_history;
 /// The options of k3s that a cluster keeps for good.
 mod final_options;
 /// Whether one server may become three.

@@ -191,6 +191,20 @@ pub fn set_hardware(text: &str, name: &NodeName, edits: &HardwareEdits) -> Resul
     changed.try_fold(text.to_owned(), |text, (key, value)| set(&text, Place::Machine(name), key, value))
 }
 
+/// Gives `text` the values of `[provisioner]` that `own` has.
+pub fn keep_provisioner(text: &str, own: &str) -> Result<String, EditError> {
+    let own = parse(own)?;
+    let section = own.get("provisioner").and_then(Item::as_table_like);
+    let mut values =
+        section.into_iter().flat_map(TableLike::iter).filter_map(|(key, item)| Some((key, item.as_value()?)));
+    values.try_fold(text.to_owned(), |text, (key, value)| {
+        let is_same = |old: &Item| old.as_str() == value.as_str() && old.as_integer() == value.as_integer();
+        let has_value =
+            parse(&text)?.get("provisioner").and_then(|section| section.get(key)).is_some_and(is_same);
+        if has_value { Ok(text) } else { set(&text, Place::Table("provisioner"), key, value.clone()) }
+    })
+}
+
 /// Whether the text has an entry with this name.
 pub fn declares(text: &str, name: &NodeName) -> bool {
     parse(text).is_ok_and(|document| find_machine(&document, name).is_some())

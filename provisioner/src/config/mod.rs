@@ -64,7 +64,7 @@ pub enum ConfigError {
     #[error("cannot read `{}`", path.display())]
     Unreadable { path: PathBuf, source: std::io::Error },
     #[error(
-        "no cluster.toml in this directory or in /etc/muster\nhint: `muster up` and `muster init` create one; or specify it with --config FILE or MUSTER_CONFIG"
+        "no cluster.toml in this directory or in /etc/muster\nhint: `muster up` and `muster init` create one, and `muster config show` prints an existing cluster's; or specify it with --config FILE or MUSTER_CONFIG"
     )]
     NotFound,
     #[error("{0}")]

@@ -7,6 +7,7 @@ use crate::api::apply::{Apply, ApplyPlan, Difference, When};
 use crate::api::spelling::counted;
 use crate::cluster::controller::Event;
 use crate::cluster::edits;
+use crate::cluster::file_history::{recognise_older, remember_applied};
 use crate::cluster::growth::{GROWTH_WARNING, check_growth, is_growth};
 use crate::cluster::identities::{check_identity_changes, describe_pending};
 use crate::cluster::phases::UpgradePhase;
@@ -80,7 +81,9 @@ pub fn in_force(
     let provisioner = file.provisioner.clone();
     let file = Config { provisioner: config.provisioner.clone(), ..file }
         .hold_identities(config.held_identities.clone());
-    if !edits::edits(&config, &file).is_empty() {
+    if recognise_older(&store.view()?, &file.text)?.is_some() {
+        tracing::warn!("cluster.toml is older than the applied one (hint: muster config pull)");
+    } else if !edits::edits(&config, &file).is_empty() {
         tracing::warn!("cluster.toml has unapplied changes (hint: muster apply --plan)");
     }
     Ok(Config { provisioner, ..config })
@@ -110,19 +113,22 @@ pub(super) struct PlannedConfig {
 impl Core {
     /// Unlike a dry run, this refuses nothing if the file has no changes, not even while the provisioner is frozen.
     pub fn compare(&mut self, now: Now, by: OperatorId, text: String) -> Result<Difference, OperatorError> {
+        let older = recognise_older(&self.cx.store.view()?, &text)?;
         let old = &self.cx.config;
         let edits = match config::parse("cluster.toml", &text)
             .and_then(|new| new.usable("cluster.toml", &old.unusable))
         {
             Ok(new) => edits::edits(old, &self.hold_installed_identities(new)?),
-            Err(faults) => return Ok(Difference { edits: Vec::new(), refusal: Some(faults.to_string()) }),
+            Err(faults) => {
+                return Ok(Difference { edits: Vec::new(), refusal: Some(faults.to_string()), older });
+            }
         };
         if edits.iter().all(|edit| edit.when == When::Serve) {
-            return Ok(Difference { edits, refusal: None });
+            return Ok(Difference { edits, refusal: None, older });
         }
         match self.apply(now, by, &Apply { text, dry_run: true, force: false, base: None }) {
             Err(error @ OperatorError::Store(_)) => Err(error),
-            planned => Ok(Difference { edits, refusal: planned.err().map(|error| error.to_string()) }),
+            planned => Ok(Difference { edits, refusal: planned.err().map(|error| error.to_string()), older }),
         }
     }
 
@@ -232,6 +238,7 @@ pub(super) fn save_config(
 ) -> Result<(), StoreError> {
     let PlannedConfig { new, plan, dropped, force } = planned;
     let unix_ms = step.now.unix_ms;
+    remember_applied(step.tx)?;
     step.tx.put(
         APPLIED,
         "config",

@@ -71,6 +71,7 @@ fn endpoints() -> Vec<Endpoint> {
             call.core.erase_retired(call.now, call.operator(), key, &ask)
         }),
         handle(routes::ERASURES, |call, ()| Ok(list_erasures(&call.core.context().store.view()?)?)),
+        handle(routes::APPLIED_CONFIG, |call, ()| Ok(call.core.context().config.text.clone())),
         handle(routes::COMPARE, |call, ask| call.core.compare(call.now, call.operator(), ask.text)),
         handle(routes::APPLY, |call, ask| call.core.apply(call.now, call.operator(), &ask)),
         handle(routes::APPLY_SYSTEM, |call, ask| call.core.apply_system(call.now, call.operator(), &ask)),

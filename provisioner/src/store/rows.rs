@@ -53,6 +53,9 @@ pub const OPERATORS: Table<Vec<Operator>> = Table::new("operators");
 pub const TRACES: Table<BootTrace> = Table::new("traces");
 /// Key: `config`.
 pub const APPLIED: Table<AppliedRow> = Table::new("applied");
+/// The texts of `cluster.toml` that were applied before that one, newest first.
+pub const EARLIER_CONFIGS: Table<Vec<String>> = Table::new("applied");
+pub const EARLIER_CONFIGS_KEY: &str = "earlier-configs";
 /// Key: `failed-updates`. It shares a table, because an older muster refuses a backup with a table that it does not know.
 pub const FAILED_UPDATES: Table<Vec<FailedUpdate>> = Table::new("applied");
 /// Key: [`data_disk_agent_key`]. The boot images whose agent mounts data disks. A row outlives its artifact, because a node

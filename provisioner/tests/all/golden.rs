@@ -176,6 +176,7 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
     growing("0.1.0/row-command-changes", 1, &changes);
     let applied = AppliedRow { text: "[cluster]\n".into(), at_unix_ms: 5, by: Some(print) };
     growing("0.1.0/row-applied", 1, &applied);
+    growing("0.4.0/row-earlier-configs", 1, &vec![applied.text]);
     growing("0.1.0/row-box", 1, &SealedSecretRow { from: print, at_unix_ms: 3 });
     let artifact = ArtifactRow {
         kind: ArtifactKind::NodeImage,

@@ -8,6 +8,7 @@ mod cli_check;
 mod cli_commands;
 mod cli_help;
 mod cli_image;
+mod cli_older_file;
 mod cli_power;
 mod cli_prompts;
 mod cli_restore;

@@ -16,7 +16,7 @@ use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
 use clap::{CommandFactory, Parser, Subcommand};
 use inspect::{inventory, status, ui};
-use manage::{adopt, alerts, apply, cluster, node, registry};
+use manage::{adopt, alerts, applied_config, apply, cluster, node, registry};
 use recover::{backup, key, restore};
 use setup::{admission, check, discovery, doctor, fetch, image, init, serve};
 use start::{kubeconfig, up, verify};
@@ -45,6 +45,9 @@ enum Command {
     Serve,
     /// Apply changes to cluster.toml, or roll out an OS update
     Apply(apply::ApplyArgs),
+    /// Print the applied cluster.toml, or update your copy of it
+    #[command(subcommand)]
+    Config(applied_config::ConfigCommand),
     /// Show the state of every machine
     Status(status::StatusArgs),
     /// Show the cluster's status in your browser
@@ -104,6 +107,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Doctor(args) => doctor::run(&common, &args),
         Command::Serve => serve::run(&common),
         Command::Apply(args) => apply::run(&common, &args),
+        Command::Config(args) => applied_config::run(&common, &args),
         Command::Status(args) => status::run(&common, &args),
         Command::Ui(args) => ui::run(&common, &args),
         Command::SupportBundle(args) => support_bundle::run(&common, &args),

@@ -5,6 +5,7 @@ pub(crate) mod options;
 
 use super::declare::declare;
 use super::first_install::wait_for_disks;
+use super::older_file::offer_update;
 use super::reinstall::refuse_taken_name;
 use crate::api::admission::Approve;
 use crate::api::discovery::DiscoveredMachine;
@@ -29,6 +30,7 @@ pub(crate) fn add_machine(
     key: Fingerprint,
     options: &EntryOptions,
 ) -> Result<(), Failure> {
+    offer_update(common, false)?;
     let mut config = config::load(&config::find(common.config.as_deref())?)?;
     let client = &mut Client::new(common)?;
     // The list comes first, because a machine moves from there to the status.

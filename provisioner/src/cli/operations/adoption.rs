@@ -58,7 +58,7 @@ pub(crate) struct AdoptArgs {
     pub(crate) timeout: u64,
     /// Do not ask
     #[arg(short, long)]
-    yes: bool,
+    pub(crate) yes: bool,
 }
 
 /// The agent needs some seconds to find the provisioner.

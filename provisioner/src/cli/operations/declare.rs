@@ -1,5 +1,6 @@
 //! Adds one machine to `cluster.toml` and applies it, but no other edit of the file.
 
+use super::older_file::query_older;
 use crate::api::apply::{Apply, Edit, When};
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
@@ -71,9 +72,17 @@ fn request(
     expected: impl Fn(&Edit) -> bool,
 ) -> Result<Option<Apply>, Failure> {
     let ask = Apply { text, dry_run: true, force: false, base: None };
-    let plan = client.call(routes::APPLY, &ask)?;
+    let plan = client.call(routes::APPLY, &ask);
     // `muster serve` reads [provisioner] from its own file, whatever is applied.
-    let is_expected = plan.edits.iter().all(|edit| expected(edit) || edit.when == When::Serve);
+    let is_expected = plan
+        .as_ref()
+        .is_ok_and(|plan| plan.edits.iter().all(|edit| expected(edit) || edit.when == When::Serve));
+    // The other hints would lead to applying it.
+    if !is_expected && query_older(client, ask.text.clone()).is_some() {
+        return Err(Code::Failed.because(
+"cluster.toml is older than the applied one\nhint: muster config pull, then run this command again"));
+    }
+    let plan = plan?;
     Ok(is_expected.then_some(Apply { dry_run: false, base: Some(plan.base), ..ask }))
 }
 

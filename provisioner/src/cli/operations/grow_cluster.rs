@@ -7,6 +7,7 @@ use super::discovery_window::DISCOVERY_WINDOW;
 use super::first_install::{admit_key, order_install};
 use super::machine_table::add_own_machines;
 use super::machine_table::review::review_table;
+use super::older_file::offer_update;
 use super::progress::{self, AWAY, status_unless_away};
 use crate::api::apply::{Compare, When};
 use crate::api::routes;
@@ -43,6 +44,7 @@ pub(crate) fn grow_cluster(common: &Common, timeout_s: u64) -> Result<(), Failur
         return Err(Code::Failed.because("the cluster is not created yet\nhint: muster up"));
     }
     if status.runs_with_one_server() {
+        offer_update(common, false)?;
         let file = config::find(common.config.as_deref())?;
         let config = config::load(&file)?;
         match config.servers().count() {

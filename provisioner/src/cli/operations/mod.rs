@@ -22,6 +22,7 @@ pub(crate) mod kubeconfig;
 pub(crate) mod machine_table;
 pub(crate) mod node_change;
 pub(crate) mod old_agents;
+pub(crate) mod older_file;
 pub(crate) mod os_update;
 pub(crate) mod pod_data;
 pub(crate) mod power;

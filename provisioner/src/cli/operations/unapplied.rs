@@ -3,11 +3,13 @@
 //! It never fails a command. It says nothing if there is no file of this cluster, or if the provisioner does not answer or is
 //! too old for the question.
 
+use super::older_file::describe_older;
 use crate::api::apply::{Compare, Difference, Edit, Unapplied, When};
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::options::Common;
 use crate::cluster::edits::edits;
+use crate::cluster::file_history::recognise_older;
 use crate::config;
 use crate::config::checked::Config;
 use crate::store::rows::APPLIED;
@@ -55,10 +57,16 @@ pub(crate) fn of_stopped(path: &Path, config: &Config, store: &Store) -> Option<
     let applied =
         config::parse("cluster.toml", &row.text).ok().filter(|applied| applied.name == config.name)?;
     let edits = edits(&Config { provisioner: config.provisioner.clone(), ..applied }, config);
-    describe(path, &Difference { edits, refusal: None }, "start the provisioner, then muster apply")
+    let older = recognise_older(&store.view().ok()?, &config.text).ok()?;
+    describe(path, &Difference { edits, refusal: None, older }, "start the provisioner, then muster apply")
 }
 
-fn describe(path: &Path, Difference { edits, refusal }: &Difference, hint: &str) -> Option<Unapplied> {
+fn describe(path: &Path, Difference { edits, refusal, older }: &Difference, hint: &str) -> Option<Unapplied> {
+    let changes = Some(edits.len()).filter(|count| *count > 0);
+    // This comes before a refusal, whose hint would remove the nodes that were added since.
+    if let Some(older) = older {
+        return Some(Unapplied { changes, warning: describe_older(path, *older).one_line() });
+    }
     let path = path.display();
     let what = match edits.len() {
         1 => format!("{path} has 1 change that is not applied"),
@@ -79,7 +87,7 @@ fn describe(path: &Path, Difference { edits, refusal }: &Difference, hint: &str)
         }
         None => format!("{what} (hint: {hint})"),
     };
-    Some(Unapplied { changes: Some(edits.len()).filter(|count| *count > 0), warning })
+    Some(Unapplied { changes, warning })
 }
 
 /// As far as it can be read from an invalid file.

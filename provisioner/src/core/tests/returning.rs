@@ -6,6 +6,7 @@ use super::sim::{Sim, TOML, World};
 use crate::api::erase::EraseNode;
 use crate::api::node::NodeAction;
 use crate::api::reinstall::Reinstall;
+use crate::store::rows::{APPLIED, AppliedRow};
 use muster_protocol::capability::Capabilities;
 use muster_protocol::condition::ConditionCode;
 use muster_protocol::grant::{Action, Command};
@@ -245,4 +246,23 @@ fn an_earlier_reinstall_or_erase_waits_until_the_clone_is_off() {
         let answer = servers.world.hello(&worker);
         assert!(matches!(answer, Answer::Install(_) | Answer::Erase(_)), "{answer:?}");
     }
+}
+
+#[test]
+fn a_file_that_lacks_a_later_node_is_older_until_that_node_is_removed() {
+    let (mut servers, _) = running_worker();
+    let without = TOML.rsplit_once("[[machine]]").unwrap().0;
+    let world = &mut servers.world;
+    let first = AppliedRow { text: without.into(), at_unix_ms: 1, by: None };
+    world.core.cx.store.write(|tx| tx.put(APPLIED, "config", &first)).unwrap();
+    world.apply(TOML, false).unwrap();
+    let is_older = |world: &mut World, text: &str| {
+        world.core.compare(world.now, world.person(), text.into()).unwrap().older.is_some()
+    };
+    assert!(is_older(world, &format!("# a new comment\n{without}")));
+    assert!(!is_older(world, &format!("{TOML}labels = {{ a = 'b', c = 'd' }}")), "these are new edits");
+    servers.order("w", &ask(NodeAction::Remove)).unwrap();
+    servers.loses("w");
+    servers.drops_the_worker();
+    assert!(!is_older(&mut servers.world, without));
 }

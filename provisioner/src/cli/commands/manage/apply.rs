@@ -1,8 +1,9 @@
 //! `muster apply`: applies a changed cluster.toml, or rolls out an OS update.
 
 use crate::cli::operations::apply_file::apply_file;
+use crate::cli::operations::older_file::offer_update;
 use crate::cli::operations::os_update::{OsUpdateOptions, update_os};
-use crate::cli::options::{Common, PlanOptions};
+use crate::cli::options::{Common, Output, PlanOptions};
 use crate::cli::terminal::exit::Failure;
 use clap::Args;
 
@@ -15,5 +16,6 @@ pub(crate) struct ApplyArgs {
 }
 
 pub(crate) fn run(common: &Common, ApplyArgs { options, system }: &ApplyArgs) -> Result<(), Failure> {
+    offer_update(common, options.yes || options.plan || options.output == Output::Json)?;
     if system.system { update_os(common, options, system) } else { apply_file(common, options) }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod adopt;
 pub(crate) mod alerts;
+pub(crate) mod applied_config;
 pub(crate) mod apply;
 pub(crate) mod cluster;
 pub(crate) mod node;

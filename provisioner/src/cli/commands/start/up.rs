@@ -27,6 +27,7 @@ mod service;
 use crate::cli::operations::alerts::read_webhook_file;
 use crate::cli::operations::cluster_keys::InitArgs;
 use crate::cli::operations::first_file;
+use crate::cli::operations::older_file::offer_update_on_provisioner;
 use crate::cli::operations::verification::verify_after_install;
 use crate::cli::options::{Common, duration};
 use crate::cli::terminal::ask::has_terminal;
@@ -95,6 +96,7 @@ pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     let up = Up { common, args, file, state };
     up.yield_to_own_dhcp_server()?;
     up.generate_keys()?;
+    offer_update_on_provisioner(&up.common, args.yes)?;
     up.add_declared_nvidia_driver()?;
     up.add_missing_artifacts()?;
     up.check_host()?;

@@ -4,6 +4,7 @@ use super::change::ChangeArgs;
 use crate::api::node::{ActOnNode, NodeAction};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::operations::node_change::{confirm_and_order, follow_renaming_change};
+use crate::cli::operations::older_file::offer_update;
 use crate::cli::operations::reinstall::{ReinstallOptions, can_plan_reinstalls, prepare_reinstall};
 use crate::cli::options::Common;
 use crate::cli::terminal::confirm::confirm;
@@ -31,6 +32,7 @@ pub(crate) struct ReinstallArgs {
 pub(crate) fn run(common: &Common, args: &ReinstallArgs) -> Result<(), Failure> {
     let ReinstallArgs { change: ChangeArgs { ref name, wait, timeout, force, yes }, key, ref disk, wipe } =
         *args;
+    offer_update(common, yes)?;
     let mut client = Client::new(common)?;
     let action = NodeAction::Reinstall;
     let (name, new_name) = if can_plan_reinstalls(&mut client)? {
