@@ -144,6 +144,15 @@ impl Status {
         if let Some(why) = self.systems.as_ref().and_then(|systems| systems.keeps_boot_image.as_ref()) {
             found.add(ConditionCode::KernelPinned.because(format!("it cannot get a new kernel: {why}")));
         }
+        let space = self.data_free.zip(self.data_total);
+        let free_percent = space.and_then(|(free, total)| free.saturating_mul(100).checked_div(total));
+        if let Some(percent) = free_percent.filter(|percent| *percent < 10) {
+            let condition =
+                ConditionCode::SystemDiskFull.because(format!("/var has {percent} % of its space left"));
+            found.add(
+                condition.with_hint("delete volumes or files there; by default, k3s evicts pods below 5 %"),
+            );
+        }
         found
     }
 }

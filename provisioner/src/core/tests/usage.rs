@@ -2,6 +2,7 @@
 
 use super::sim::World;
 use crate::api::usage::UsagePart;
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::health::CpuLoad;
 
 #[test]
@@ -22,4 +23,14 @@ fn usage_is_not_stored_and_is_unknown_for_a_silent_node() {
     assert_eq!((usage(&world).load, usage(&world).disk_free_bytes), (Some(1.5), Some(6)));
     world.pass(600_000);
     assert_eq!(usage(&world), UsagePart::default());
+}
+
+#[test]
+fn a_nearly_full_system_disk_is_a_warning() {
+    let mut status = World::ready().installed(1).request("s1", 1).status;
+    for (free, total, warns) in [(9, Some(100), true), (10, Some(100), false), (0, None, false)] {
+        status.data_free = Some(free);
+        status.data_total = total;
+        assert_eq!(status.derive_warnings().has(ConditionCode::SystemDiskFull), warns, "{free} of {total:?}");
+    }
 }
