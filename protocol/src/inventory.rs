@@ -75,6 +75,9 @@ pub struct Disk {
     /// The order in its marker, if it has one of this cluster. Only the boot image reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub marker_order: Option<Number>,
+    /// The partitions that this order did not create, such as "added partition 5 (8192 MiB)". They are the owner's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "first::<256, _, _>")]
+    pub changed_partitions: Vec<String>,
 }
 
 impl Disk {
@@ -213,6 +216,7 @@ mod tests {
             rotational: false,
             logical_block_bytes: 512,
             marker_order: None,
+            changed_partitions: Vec::new(),
             contents: None,
         };
         assert_eq!(disk.to_string(), "sda (unknown model, S-1, 32.0 GiB)");

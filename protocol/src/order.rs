@@ -22,6 +22,7 @@ pub struct Order {
     /// What may be erased.
     pub wipe: Wipe,
     /// The install that this one replaces: a disk with this machine's marker of that order may be erased, too.
+    /// If its partitions have changed since, `wipe` must have [`PlanId::of_partitions`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<Number>,
     /// The node's name in that marker, if this install renames it.
@@ -67,6 +68,12 @@ impl PlanId {
         let mut short = [0; 8];
         short.copy_from_slice(&Digest::of(&bytes).0[..8]);
         Self(short)
+    }
+
+    /// Names an install together with the disk's `changed_partitions`. It stays valid while the node writes to its disk.
+    pub fn of_partitions(disk: &DiskId, install: Number, changed: &[alloc::string::String]) -> Self {
+        let evidence = alloc::format!("muster partitions 1\0{install}\0{}", changed.join("\0"));
+        Self::of(disk, &Digest::of(evidence.as_bytes()))
     }
 }
 

@@ -8,7 +8,7 @@ use crate::inventory::DiskId;
 use crate::keys::Fingerprint;
 use crate::signed::{Kind, Statement};
 use crate::wire::{Growing, Wire};
-use alloc::string::String;
+use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// Says that an install is no longer a node. For one boot, the machine treats it as any other data. It permits no write.
@@ -37,6 +37,9 @@ pub struct EraseOrder {
     pub key: Fingerprint,
     pub install: Number,
     pub disk: DiskId,
+    /// Those of the disk's `changed_partitions` that the operator has agreed to lose.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub confirmed_partitions: Vec<String>,
     /// Unix seconds until which it may be accepted.
     pub expires_at: u64,
 }

@@ -127,7 +127,13 @@ fn what_a_removed_node_is_told_and_reports_stays_readable() {
     use muster_protocol::removal::{EraseOrder, EraseProgress, EraseReply, EraseReport, RemovalNotice};
     let Order { key, number: install, disk, expires_at, .. } = order();
     growing("0.3.0/removal-notice", 1, &RemovalNotice { key, install, expires_at });
-    growing("0.3.0/erase-order", 1, &EraseOrder { key, install, disk, expires_at });
+    let erase = EraseOrder { key, install, disk, confirmed_partitions: Vec::new(), expires_at };
+    growing("0.3.0/erase-order", 1, &erase);
+    let confirmed_partitions = vec!["added partition 5 (8192 MiB)".to_owned()];
+    let mut hello = hello();
+    hello.inventory.disks[0].changed_partitions.clone_from(&confirmed_partitions);
+    growing("0.4.0/hello-changed-partitions", 1, &hello);
+    growing("0.4.0/erase-order-partitions", 1, &EraseOrder { confirmed_partitions, ..erase });
     growing(
         "0.3.0/erase-report",
         1,

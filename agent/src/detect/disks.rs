@@ -58,6 +58,7 @@ fn disk(root: &Path, name: String, folder: &Path) -> Disk {
         logical_block_bytes: block.and_then(|bytes| u32::try_from(bytes).ok()).unwrap_or(512),
         contents: None,
         marker_order: None,
+        changed_partitions: Vec::new(),
         name,
     }
 }

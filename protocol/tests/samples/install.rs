@@ -33,6 +33,7 @@ pub(crate) fn inventory() -> Inventory {
             rotational: false,
             logical_block_bytes: 512,
             marker_order: None,
+            changed_partitions: Vec::new(),
             contents: Some(Contents {
                 empty: false,
                 evidence: Digest([7; 32]),

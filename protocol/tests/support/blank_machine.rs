@@ -19,6 +19,7 @@ pub(crate) fn blank_machine(seed: u8, mac: Mac) -> Hello {
         rotational: false,
         logical_block_bytes: 512,
         marker_order: None,
+        changed_partitions: Vec::new(),
         contents: Some(Contents {
             empty: true,
             evidence: Digest([seed ^ 0x80; 32]),

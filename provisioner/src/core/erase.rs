@@ -8,7 +8,7 @@ use crate::cluster::controller::Request;
 use crate::context::{Now, OperatorId, Requester};
 use crate::machines::disks::not_data;
 use crate::machines::erasure::{
-    erasure_of_removed, find_erase_target, is_leaving, list_erasures, save_erase_state,
+    erasure_of_removed, find_erase_target, is_leaving, list_erasures, refresh_erase_target, save_erase_state,
 };
 use crate::machines::error::{EraseRefusal, MachineError};
 use crate::machines::known::machine_row;
@@ -141,10 +141,19 @@ impl Core {
         from: &Requester,
         hello: &Hello,
     ) -> Result<Option<Signed<EraseOrder>>, StoreError> {
+        if let Some(row) = erasure_of_removed(&self.cx.store.view()?, from.fingerprint())? {
+            self.cx.store.write(|tx| refresh_erase_target(tx, now, row, &hello.inventory.disks))?;
+        }
         let install = hello.marker.map(|marker| marker.order);
         let row = self.find_due_erasure(now, from, hello.supports(Capability::Erase), install)?;
         Ok(row.map(|ErasureRow { target: EraseTarget { key, install, disk, .. }, .. }| {
-            self.cx.sign(&EraseOrder { key, install, disk: disk.id, expires_at: now.unix() + VALID_S })
+            self.cx.sign(&EraseOrder {
+                key,
+                install,
+                disk: disk.id,
+                confirmed_partitions: disk.changed_partitions,
+                expires_at: now.unix() + VALID_S,
+            })
         }))
     }
 

@@ -363,6 +363,7 @@ pub fn describe(config: &Config, requester: &Requester, hello: &Hello) -> Discov
                 .collect(),
             ..*contents
         }),
+        changed_partitions: disk.changed_partitions.iter().take(PARTS).map(cut).collect(),
         ..*disk
     };
     let model: Vec<String> = inventory.dmi.vendor.iter().chain(&inventory.dmi.product).map(cut).collect();

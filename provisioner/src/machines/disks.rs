@@ -100,6 +100,12 @@ pub fn plan_of(disk: &Disk) -> Option<PlanId> {
     disk.contents.as_ref().map(|contents| PlanId::of(&disk.id, &contents.evidence))
 }
 
+/// What an operator confirms to reinstall a disk whose partitions have changed since its install. `None` if they have not.
+pub fn plan_of_partitions(disk: &Disk) -> Option<PlanId> {
+    let install = disk.marker_order.filter(|_| !disk.changed_partitions.is_empty())?;
+    Some(PlanId::of_partitions(&disk.id, install, &disk.changed_partitions))
+}
+
 /// The present ID of the disk that was `ordered` when `order` installed it. Since then, it may have grown, moved to
 /// another port or been given a serial number, and another disk may have its old ID.
 pub fn locate_install<'a>(
@@ -256,6 +262,7 @@ mod tests {
             rotational: false,
             logical_block_bytes: 512,
             marker_order: None,
+            changed_partitions: Vec::new(),
             contents: Some(Contents {
                 empty: true,
                 evidence: Digest::of(name.as_bytes()),

@@ -3,7 +3,7 @@
 //! An order is saved when the removal begins, but only a key that is no longer admitted gets it. It is dropped when the
 //! removal is cancelled, or the key is admitted again.
 
-use super::disks::{locate_install, not_data};
+use super::disks::{NoDisk, locate_install, not_data};
 use super::error::{EraseRefusal, MachineError, declared};
 use super::known::{machine_row, update};
 use crate::api::erase::{EraseState, EraseTarget, ErasureRow};
@@ -13,8 +13,8 @@ use crate::config::checked::{Config, Os};
 use crate::context::Now;
 use crate::store::rows::{ERASURE_PREFIX, ERASURES, KEYS, ORDERS, OrderState, erasure_key};
 use crate::store::{Read, StoreError, Tx, events};
-use muster_protocol::ids::NodeName;
-use muster_protocol::inventory::Disk;
+use muster_protocol::ids::{NodeName, Number};
+use muster_protocol::inventory::{Disk, DiskId};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::order::Order;
 use muster_protocol::removal::EraseProgress;
@@ -48,12 +48,45 @@ pub fn find_erase_target(
     if let Some(other) = admitted_as.or(later.map(|later| later.node.clone())).filter(|other| other != name) {
         return Err(EraseRefusal::Reused { name: name.clone(), other }.into());
     }
-    let disks = row.inventory.map(|inventory| inventory.disks).unwrap_or_default();
-    let id = locate_install(order.number, &order.disk, &disks).map_err(EraseRefusal::Disk)?;
-    not_data(&config.data_disks(), id).map_err(EraseRefusal::Disk)?;
-    let disk = disks.iter().find(|disk| disk.id == *id).ok_or_else(no_install)?;
-    let disk = Disk { contents: None, marker_order: None, ..disk.clone() };
+    // A removed machine updates only its erasure, not its inventory.
+    let disk = match erasure_of_removed(view, order.key)?.filter(|it| it.target.install == order.number) {
+        Some(earlier) => earlier.target.disk,
+        None => {
+            let disks = row.inventory.map(|inventory| inventory.disks).unwrap_or_default();
+            find_disk(order.number, &order.disk, &disks)
+                .map_err(EraseRefusal::Disk)?
+                .ok_or_else(no_install)?
+        }
+    };
+    not_data(&config.data_disks(), &disk.id).map_err(EraseRefusal::Disk)?;
     Ok(EraseTarget { node: name.clone(), key: order.key, install: order.number, disk })
+}
+
+/// The disk with this install, without the fields that change during an erase.
+fn find_disk(install: Number, known: &DiskId, disks: &[Disk]) -> Result<Option<Disk>, NoDisk> {
+    let id = locate_install(install, known, disks)?;
+    let disk = disks.iter().find(|disk| disk.id == *id);
+    Ok(disk.map(|disk| Disk { contents: None, marker_order: None, ..disk.clone() }))
+}
+
+/// Updates a removed machine's erasure from the disks in its hello, because the disk may have grown or moved. A partition
+/// that the operator has not seen ends the order, and is part of the next question.
+pub fn refresh_erase_target(
+    tx: &mut Tx,
+    now: Now,
+    mut row: ErasureRow,
+    disks: &[Disk],
+) -> Result<(), StoreError> {
+    let known = &row.target.disk;
+    let found = find_disk(row.target.install, &known.id, disks).ok().flatten();
+    let Some(disk) = found.filter(|disk| disk != known && !row.state.is_done()) else { return Ok(()) };
+    let unseen = disk.changed_partitions.iter().find(|it| !known.changed_partitions.contains(it));
+    let reason = unseen.map(|it| format!("its disk was left as it is, because it has the {it:.100}"));
+    row.target.disk = disk;
+    tx.put(ERASURES, &erasure_key(row.target.key), &row)?;
+    reason.map_or(Ok(()), |reason| {
+        save_erase_state(tx, now, row, EraseState::Reported(EraseProgress::Failed { reason }))
+    })
 }
 
 pub fn list_erasures(view: &impl Read) -> Result<Vec<ErasureRow>, StoreError> {

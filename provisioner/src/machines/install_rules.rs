@@ -6,7 +6,7 @@
 
 use super::disks::{self, NoDisk};
 use super::images::Missing;
-use super::target_disk::explain_missing_disk;
+use super::target_disk::{UnconfirmedPartitions, explain_missing_disk};
 use crate::cluster::reasons;
 use crate::config::checked::{Install, MachineConfig};
 use crate::store::rows::{OrderRow, OrderState};
@@ -44,7 +44,8 @@ pub struct Replacement {
     pub fence: Number,
     /// The disk that the marker's order was for.
     pub disk: Option<DiskId>,
-    /// The disk that the operator has confirmed instead. The one with the marker is then left alone.
+    /// The disk that the operator has confirmed instead. The one with the marker is then left alone. Or the plan ID
+    /// of that one's changed partitions.
     pub confirmed_disk: Option<PlanId>,
     /// `muster cluster restore` has ordered it, not `muster node reinstall`.
     pub is_restore: bool,
@@ -64,6 +65,7 @@ pub enum NextStep {
     Reinstall {
         disk: DiskId,
         replaces: Number,
+        wipe: Wipe,
     },
     Wait(Wait),
 }
@@ -82,7 +84,16 @@ impl Situation<'_> {
     /// What to do with the confirmed disk, or else with the one that holds the install to be replaced.
     fn reinstall(&self) -> Option<NextStep> {
         let replacement = self.replacement?;
-        if let Some(plan) = replacement.confirmed_disk {
+        let confirmed = replacement.confirmed_disk;
+        let is_own = |plan: &PlanId| {
+            let mut own = self
+                .inventory
+                .disks
+                .iter()
+                .filter(|disk| disk.marker_order == self.marker.map(|it| it.order));
+            own.any(|disk| disks::plan_of_partitions(disk) == Some(*plan))
+        };
+        if let Some(plan) = confirmed.filter(|plan| !is_own(plan)) {
             let is_done = self.installed().is_some_and(|order| order > replacement.fence);
             let disk =
                 disks::by_plan(plan, self.data_disks, &self.inventory.disks).ok().filter(|_| !is_done)?;
@@ -96,10 +107,12 @@ impl Situation<'_> {
             Ok(disk) => disk,
             Err(why) => return Some(stop(wait::NO_DISK, why.to_string())),
         };
-        if !self.inventory.disks.iter().any(|seen| seen.id == *disk) {
-            return None;
+        let seen = self.inventory.disks.iter().find(|seen| seen.id == *disk)?;
+        if let Some(why) = UnconfirmedPartitions::find(&self.machine.name, seen, confirmed) {
+            return Some(stop(wait::NO_DISK, why.to_string()));
         }
-        Some(self.once_allowed(NextStep::Reinstall { disk: disk.clone(), replaces: marker.order }))
+        let wipe = confirmed.map_or(Wipe::OnlyEmpty, Wipe::Plan);
+        Some(self.once_allowed(NextStep::Reinstall { disk: disk.clone(), replaces: marker.order, wipe }))
     }
 
     /// The agent asks again for some minutes. After a restart of the provisioner, the servers must report first.

@@ -30,6 +30,7 @@ fn disk(serial: &str, empty: bool) -> Disk {
         rotational: false,
         logical_block_bytes: 512,
         marker_order: None,
+        changed_partitions: Vec::new(),
         contents: Some(Contents {
             empty,
             evidence: Digest::of(serial.as_bytes()),
@@ -310,7 +311,7 @@ fn a_replaced_machine_is_installed_once_on_its_old_disk() {
     let id = disk("s", false).id;
     world.replacement =
         Some(Replacement { fence: number(6), disk: Some(id.clone()), ..Replacement::default() });
-    assert_eq!(world.next(), NextStep::Reinstall { disk: id, replaces: number(4) });
+    assert_eq!(world.next(), NextStep::Reinstall { disk: id, replaces: number(4), wipe: Wipe::OnlyEmpty });
     world.member = Err(still_listed());
     assert_eq!(world.code(), wait::MEMBER_STILL_LISTED, "etcd still counts on it");
     world.member = Ok(());
@@ -341,7 +342,10 @@ fn an_order_ends_with_the_replacement_that_it_was_for() {
         assert_eq!(world.next(), NextStep::Boot, "it was cancelled, and the machine has run since");
         world.replacement =
             Some(Replacement { fence: number(8), disk: Some(id.clone()), ..Replacement::default() });
-        assert_eq!(world.next(), NextStep::Reinstall { disk: id.clone(), replaces: number(4) });
+        assert_eq!(
+            world.next(),
+            NextStep::Reinstall { disk: id.clone(), replaces: number(4), wipe: Wipe::OnlyEmpty }
+        );
     }
 }
 

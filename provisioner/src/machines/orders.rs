@@ -102,7 +102,7 @@ impl<'a> InstallCase<'a> {
                 return Ok(tx.decoded(&order_key(number))?.map_or(damaged, Answer::Install));
             }
             NextStep::Issue { disk, wipe } => (disk, wipe, None, self.order.as_ref().and_then(|row| row.by)),
-            NextStep::Reinstall { disk, replaces } => (disk, Wipe::OnlyEmpty, Some(replaces), None),
+            NextStep::Reinstall { disk, replaces, wipe } => (disk, wipe, Some(replaces), None),
         };
         Ok(match &self.image {
             Ok(image) => Answer::Install(self.issue(tx, image, disk, wipe, replaces, by)?.signed),

@@ -7,13 +7,13 @@ use super::images::image_for_key;
 use super::install_rules::InstallRefused;
 use super::known::machine_row;
 use super::orders::{installed_disk, newest_order};
-use super::target_disk::{MachineDisks, WrongDisk, find_named};
+use super::target_disk::{MachineDisks, UnconfirmedPartitions, WrongDisk, find_named};
 use crate::api::discovery::DiscoveredMachine;
 use crate::api::reinstall::{HardwareEdits, Reinstall, TargetDisk};
 use crate::cluster::record::Change;
 use crate::config::checked::{Config, MachineConfig, Os, Replace};
 use crate::context::Context;
-use crate::store::rows::OrderState;
+use crate::store::rows::{MachineRow, OrderState};
 use crate::store::{Read, StoreError};
 use muster_protocol::class::fits;
 use muster_protocol::hello::Hello;
@@ -114,12 +114,35 @@ pub fn plan_disk(
             ask.disk.is_none() && !is_new_machine && marker.is_none_or(|it| it.order < change.fence)
         })
         .and_then(|change| change.confirmed_disk)
-        .filter(|plan| disks::by_plan(*plan, data_disks, all).is_ok());
+        .filter(|plan| {
+            disks::by_plan(*plan, data_disks, all).is_ok()
+                || all.iter().any(|disk| disks::plan_of_partitions(disk) == Some(*plan))
+        });
     let disks =
         MachineDisks { all, installed: installed.as_ref(), rule: &machine.disk, data_disks, is_new_machine };
     let target = disks.choose_target(ask.disk.as_deref(), ask.wipe.or(confirmed))?;
+    // Unlike a machine that waits for another disk, this node would leave the cluster only to boot its old OS again.
+    if let TargetDisk::Chosen { disk: chosen, is_confirmed: false } = &target
+        && !ask.dry_run
+        && let Some(why) = all
+            .iter()
+            .filter_map(|disk| UnconfirmedPartitions::find(&machine.name, disk, None))
+            .find(|why| why.plan == chosen.plan)
+    {
+        return Err(WrongDisk::Partitions(why).into());
+    }
     let rule = if let TargetDisk::Chosen { disk, .. } = &target { disks.rule_for(disk.plan) } else { None };
     Ok((target, rule))
+}
+
+/// The partitions that hold up this reinstall. The machine reports them when it restarts for its install.
+pub fn find_blocking_partitions(row: &MachineRow, change: &Change) -> Option<UnconfirmedPartitions> {
+    let has_no_order = change.waits_for_install() && row.order.is_none_or(|order| order < change.fence);
+    let install = row.marker.filter(|_| has_no_order)?.order;
+    let all = &row.inventory.as_ref()?.disks;
+    let has_other_target = change.confirmed_disk.is_some_and(|plan| disks::by_plan(plan, &[], all).is_ok());
+    let disk = all.iter().find(|disk| disk.marker_order == Some(install) && !has_other_target)?;
+    UnconfirmedPartitions::find(&change.node, disk, change.confirmed_disk)
 }
 
 /// A command that is repeated during the install changes nothing, so it must not name another disk.

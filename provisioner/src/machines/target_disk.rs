@@ -36,6 +36,8 @@ pub enum WrongDisk {
     NotReported,
     #[error("{}\nhint: the same command without --disk and --wipe shows the usable disks", without_hint(.0))]
     Unusable(NoDisk),
+    #[error(transparent)]
+    Partitions(UnconfirmedPartitions),
 }
 
 impl MachineDisks<'_> {
@@ -43,6 +45,14 @@ impl MachineDisks<'_> {
     pub fn choose_target(&self, typed: Option<&str>, wipe: Option<PlanId>) -> Result<TargetDisk, WrongDisk> {
         let named = typed.map(|typed| find_named(self.all, typed)).transpose()?;
         let installed = self.all.iter().find(|disk| Some(&disk.id) == self.installed);
+        if let Some(disk) = installed.filter(|disk| named.is_none_or(|named| named == *disk))
+            && let Some(plan) = disks::plan_of_partitions(disk)
+            && wipe.is_none_or(|wipe| wipe == plan)
+        {
+            let data = Some([&["the node's install".to_owned()], &*disk.changed_partitions].concat());
+            let disk = InspectedDisk { name: disk.name.clone(), description: disk.to_string(), data, plan };
+            return Ok(TargetDisk::Chosen { disk, is_confirmed: wipe.is_some() });
+        }
         let disk = match (wipe, named.or(installed)) {
             (Some(plan), _) => {
                 let disk = disks::by_plan(plan, self.data_disks, self.all).map_err(WrongDisk::Unusable)?;
@@ -113,6 +123,30 @@ pub fn explain_missing_disk(name: &NodeName, why: &NoDisk, data_disks: &[DataDis
     }
     let disk = propose_disk(&candidates).map(|disk| format!(" --disk {}", disk.name)).unwrap_or_default();
     format!("{} (hint: muster node reinstall {name}{disk})", without_hint(why))
+}
+
+/// Why a reinstall spares the disk with the node's install.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "a reinstall would delete the {partitions} on {disk} (hint: save its data, then muster node reinstall {name} --wipe {plan})"
+)]
+pub struct UnconfirmedPartitions {
+    name: NodeName,
+    disk: String,
+    partitions: String,
+    pub plan: PlanId,
+}
+
+impl UnconfirmedPartitions {
+    pub fn find(name: &NodeName, disk: &Disk, confirmed: Option<PlanId>) -> Option<Self> {
+        let plan = disks::plan_of_partitions(disk).filter(|plan| Some(*plan) != confirmed)?;
+        Some(Self {
+            name: name.clone(),
+            disk: disk.name.clone(),
+            partitions: disk.changed_partitions.join(", "),
+            plan,
+        })
+    }
 }
 
 /// The only empty disk.

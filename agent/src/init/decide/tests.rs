@@ -234,7 +234,10 @@ fn an_erase_order_or_removal_notice_stops_only_the_install_that_it_names() {
     let marker = marker(MarkerState::Installed, 5);
     let decide = |key, n, expires_at, root| {
         let install = Cluster::number(n);
-        let erase = Answer::Erase(sign(&EraseOrder { key, install, disk: order(n).disk, expires_at }, root));
+        let erase = Answer::Erase(sign(
+            &EraseOrder { key, install, disk: order(n).disk, confirmed_partitions: Vec::new(), expires_at },
+            root,
+        ));
         let removed = Answer::Removed(sign(&RemovalNotice { key, install, expires_at }, root));
         [erase, removed].map(|answer| next(&facts(&trust, Some(&marker)), Some(&answer)))
     };

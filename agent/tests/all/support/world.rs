@@ -159,6 +159,7 @@ pub fn candidate(name: &str, id: DiskId) -> Candidate {
         rotational: false,
         logical_block_bytes: 512,
         marker_order: None,
+        changed_partitions: Vec::new(),
         contents: None,
     };
     Candidate { disk, in_use: vec![] }

@@ -34,6 +34,7 @@ fn disk_named(name: &str, bus: Bus, empty: bool) -> Disk {
         rotational: false,
         logical_block_bytes: 512,
         marker_order: None,
+        changed_partitions: Vec::new(),
         contents: Some(Contents { empty, evidence: Digest([0; 32]), found: Vec::new(), busy: false }),
     }
 }

@@ -186,6 +186,7 @@ mod tests {
                 evidence: Digest([1; 32]),
             }),
             marker_order: None,
+            changed_partitions: Vec::new(),
         }
     }
 
