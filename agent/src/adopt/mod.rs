@@ -10,6 +10,8 @@ pub mod apply;
 pub mod changes;
 /// Looks at the machine.
 pub mod facts;
+/// Finds ports that Traefik would take.
+mod ingress;
 /// The first contact with the provisioner.
 mod join;
 /// Decides whether the machine can be adopted.
@@ -25,7 +27,8 @@ use crate::node::run::service;
 use crate::state::{BOOT, MANIFEST, Root, TRUST};
 use anyhow::{Context, bail};
 use facts::{MachineFacts, Membership};
-use muster_protocol::beacon::DEFAULT_HTTP_PORT;
+use ingress::{Ingress, find_port_conflicts};
+use muster_protocol::beacon::{DEFAULT_HTTP_PORT, PORT};
 use muster_protocol::signed::Trust;
 use muster_protocol::wire;
 use std::io::BufRead;
@@ -54,14 +57,14 @@ pub struct AdoptOptions {
 pub fn adopt(options: &AdoptOptions) -> anyhow::Result<()> {
     let AdoptOptions { root, provisioner, .. } = options;
     let trust = trust(root, options.trust.as_deref())?;
-    let mut facts = look(root, &trust)?;
+    let mut facts = look(root, &trust, *provisioner)?;
     if matches!(&facts.membership, Membership::Adopted { journal, .. } if journal.leaving) {
         eprintln!("An earlier attempt to leave the cluster was interrupted. It has to finish first.");
         if options.only_plan {
             return Ok(());
         }
         leave::by_hand(root)?;
-        facts = look(root, &trust)?;
+        facts = look(root, &trust, *provisioner)?;
     }
     let plan = changes::plan(&facts, &trust, *provisioner, |path| root.exists(path));
     eprintln!("{}", changes::describe(&plan, &facts, &trust, &options.networks));
@@ -86,9 +89,17 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<()> {
 }
 
 /// Fails if the machine cannot be adopted.
-fn look(root: &Root, trust: &Trust) -> anyhow::Result<MachineFacts> {
+fn look(root: &Root, trust: &Trust, provisioner: Option<SocketAddr>) -> anyhow::Result<MachineFacts> {
     let facts = facts::look(root)?;
-    let refusals: Vec<String> = preflight::refusals(&facts, trust).iter().map(ToString::to_string).collect();
+    let mut refusals: Vec<String> =
+        preflight::refusals(&facts, trust).iter().map(ToString::to_string).collect();
+    let ingress = Ingress::parse(&std::env::var("MUSTER_INGRESS").unwrap_or_default());
+    for conflict in find_port_conflicts(&facts, ingress, provisioner.map_or(PORT, |at| at.port())) {
+        match conflict.is_refusal {
+            true => refusals.push(conflict.message),
+            false => eprintln!("warning: {}", conflict.message),
+        }
+    }
     if !refusals.is_empty() {
         bail!("this machine cannot be adopted; nothing was changed:\n{}", refusals.join("\n"));
     }

@@ -103,7 +103,7 @@ fn a_unit_that_the_owner_has_changed_is_neither_overwritten_nor_deleted() {
         adopt(&root);
         assert!(root.read(unit).unwrap() == own, "{unit} was overwritten");
         let is_refused = || {
-            look(&root, &trust)
+            look(&root, &trust, None)
                 .is_err_and(|why| why.to_string().contains(&format!("{unit} has been modified")))
         };
         assert!(!is_refused(), "its agent can still be updated");
