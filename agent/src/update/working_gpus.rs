@@ -7,13 +7,33 @@ use muster_protocol::gpu::GpuSeen;
 /// The number, in decimal. Without the file, it is 0.
 const FILE: &str = "/var/lib/muster/working-gpus";
 
-/// Call this outside of trial boots.
-pub(crate) fn save(root: &Root, seen: Option<&GpuSeen>) -> Result<(), StateError> {
-    let count = count_working(seen);
-    if count == load(root) {
-        return Ok(());
+/// A GPU counts as broken after this time, in which `nvidia-smi` runs several times.
+const LASTING_FAULT_MS: u64 = 300_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct WorkingGpus {
+    /// The uptime since which fewer GPUs work than the file says.
+    fewer_since_ms: Option<u64>,
+}
+
+impl WorkingGpus {
+    /// Call this outside of trial boots.
+    pub(crate) fn save(
+        &mut self,
+        root: &Root,
+        seen: Option<&GpuSeen>,
+        now_ms: u64,
+    ) -> Result<(), StateError> {
+        let count = count_working(seen);
+        let saved = load(root);
+        self.fewer_since_ms = (count < saved).then(|| self.fewer_since_ms.unwrap_or(now_ms));
+        let is_brief =
+            self.fewer_since_ms.is_some_and(|since| now_ms.saturating_sub(since) < LASTING_FAULT_MS);
+        if count == saved || is_brief {
+            return Ok(());
+        }
+        root.write(FILE, count.to_string().as_bytes(), 0o600)
     }
-    root.write(FILE, count.to_string().as_bytes(), 0o600)
 }
 
 /// Whether fewer GPUs work in a trial boot than before it.
@@ -61,10 +81,15 @@ mod tests {
         ] {
             let root = scratch();
             assert!(!has_lost_one(&root, broken.as_ref()), "an older agent has saved nothing");
-            save(&root, Some(&working)).unwrap();
+            let mut gpus = WorkingGpus::default();
+            gpus.save(&root, Some(&working), 0).unwrap();
             assert!(has_lost_one(&root, broken.as_ref()), "{broken:?}");
             assert!(!has_lost_one(&root, Some(&working)));
-            save(&root, broken.as_ref()).unwrap();
+            for (seen, now_ms) in [(broken.as_ref(), 1), (Some(&working), 2), (broken.as_ref(), 400_000)] {
+                gpus.save(&root, seen, now_ms).unwrap();
+                assert!(has_lost_one(&root, broken.as_ref()), "a brief fault keeps the rollback: {broken:?}");
+            }
+            gpus.save(&root, broken.as_ref(), 400_000 + LASTING_FAULT_MS).unwrap();
             assert!(!has_lost_one(&root, broken.as_ref()), "{broken:?}");
         }
     }

@@ -32,6 +32,7 @@ pub(super) struct OsUpdateWatch {
     task: Task<anyhow::Result<()>>,
     is_settled: bool,
     steady: Steady,
+    gpus: working_gpus::WorkingGpus,
     is_going_back: bool,
 }
 
@@ -65,7 +66,7 @@ impl OsUpdateWatch {
             let look = observe_trial(node, prober, provisioner_answers, status).await;
             return self.watch_trial(node, systems, &trial, look, status).await;
         }
-        let gpus_saved = working_gpus::save(&node.root, node.seen.gpu.as_ref());
+        let gpus_saved = self.gpus.save(&node.root, node.seen.gpu.as_ref(), uptime_ms());
         node.memory.problems.check(Topic::Trial, node.seen.data_disks.save(&node.root).and(gpus_saved));
         if status.systems.is_some() && Heartbeat::load(&node.root).is_some() {
             guard::release(&node.root);
