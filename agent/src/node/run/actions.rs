@@ -50,6 +50,8 @@ pub(super) async fn carry_out(
                 begins(&node.root, "joined");
             }
             if problems.check(Topic::Systemd, units::start(unit).await).is_some() {
+                // A reply that arrives before the next round must not set the clock back.
+                node.seen.unit.active = "activating".into();
                 timeline.started_k3s_ms.get_or_insert(now_ms);
                 timeline.save(&node.root);
             }

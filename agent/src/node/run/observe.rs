@@ -25,6 +25,7 @@ use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
 use crate::node::run::sandbox;
+use crate::node::run::time_sync::steady::{ClockReading, SteadyClock};
 use crate::state::Root;
 use anyhow::Context;
 use muster_protocol::ids::Role;
@@ -41,6 +42,7 @@ pub(super) struct Observer {
     gpus: Gpus,
     health: HealthWatch,
     usage: UsageWatch,
+    steady_clock: SteadyClock,
 }
 
 impl Observer {
@@ -54,6 +56,7 @@ impl Observer {
             gpus: Gpus::new(&node.shared.inventory.pci),
             health: HealthWatch::default(),
             usage: UsageWatch::start(&node.root),
+            steady_clock: SteadyClock::load(&node.root),
         })
     }
 
@@ -95,7 +98,15 @@ impl Observer {
     pub(super) fn observe_health(&mut self, node: &mut NodeState, now_ms: u64) {
         let manifest = node.local.manifest.get();
         node.seen.certificates_end = certificates::end(&node.root, manifest.role);
-        let is_turn = |end| certificates::is_turn(end, manifest, unix_ms() / 1000);
+        let now = ClockReading {
+            unix_s: unix_ms() / 1000,
+            uptime_s: now_ms / 1000,
+            is_confirmed: node.seen.clock_is_right,
+            k3s_runs: !node.seen.unit.is_down(),
+        };
+        let steady_s = self.steady_clock.advance(&node.root, now);
+        node.seen.certificates_left_s = node.seen.certificates_end.map(|end| end.saturating_sub(steady_s));
+        let is_turn = |end| certificates::is_turn(end, manifest, now.unix_s);
         node.seen.may_renew =
             node.seen.certificates_end.is_some_and(is_turn) && ask_gate(&node.root, &node.local).is_ok();
         let mut storage = Storage::new(&manifest.k3s, node.machine.boot.adopted);

@@ -24,6 +24,7 @@ words!(
         Logins = "logins",
         Manifest = "manifest",
         Member = "member",
+        Ntp = "ntp",
         Numbers = "numbers",
         Provisioner = "provisioner",
         Record = "record",
@@ -68,7 +69,7 @@ impl Topic {
         use Visibility::{Always, LogOnly, UnlessReady};
         match self {
             Self::Address | Self::Lease => Always(Code::Address),
-            Self::Clock => Always(Code::Clock),
+            Self::Clock | Self::Ntp => Always(Code::Clock),
             Self::Files => Always(Code::Download),
             Self::Hosts => Always(Code::HostFiles),
             Self::Kata | Self::KataDeploy | Self::Shm => Always(Code::KataProblem),

@@ -32,6 +32,10 @@ use std::time::Duration;
 const CLOCK_MS: u64 = 15_000;
 /// Even if restarts renew no certificates, there is only one a day.
 const DAY_MS: u64 = 86_400_000;
+/// Certificates with less time left are renewed even if nobody confirms the clock. The status warns ten days later.
+const RENEW_WITHOUT_CLOCK_S: u64 = 70 * 86_400;
+/// In their last week, a short pause of the API is better than their expiry.
+const RENEW_WITHOUT_QUORUM_S: u64 = 7 * 86_400;
 /// The pause between rounds while the node is changing.
 const WORKING: Duration = Duration::from_secs(1);
 /// Servers report more often,
@@ -71,6 +75,8 @@ pub(super) struct Seen {
     pub(super) gate: Option<Result<(), Refused>>,
     /// When k3s's certificates end, as Unix time.
     pub(super) certificates_end: Option<u64>,
+    /// How long they still last by the steady clock, which ignores jumps.
+    pub(super) certificates_left_s: Option<u64>,
     /// A restart of k3s would renew them, the gate allows it, and it is this node's turn.
     pub(super) may_renew: bool,
     /// A command stopped k3s, and the gate refuses to start it.
@@ -113,6 +119,13 @@ pub(super) struct Seen {
     pub(super) runtime_classes: Option<Vec<String>>,
     /// This node's Node object, read through the load balancer or received from the provisioner.
     pub(super) node_elsewhere: Option<NodeSeen>,
+}
+
+impl Seen {
+    /// Whether k3s runs, or a command may start it at any moment.
+    pub(super) fn k3s_may_run(&self) -> bool {
+        !self.unit.is_down() || self.is_in_command
+    }
 }
 
 /// What is remembered between rounds.
@@ -182,7 +195,7 @@ pub(super) fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms:
         actions.push(Action::RemoveGrant);
     }
 
-    if is_active && seen.may_renew && seen.clock_is_right && can_restart_safely(local, seen, now_ms) {
+    if is_active && should_renew(local, seen, now_ms) {
         actions.push(Action::RestartK3s("to renew its certificates"));
     }
     if memory.address_restarts.is_due(needs_new_node_ip(local, seen), now_ms) {
@@ -222,8 +235,17 @@ fn needs_new_node_ip(local: &LocalState, seen: &Seen) -> bool {
     seen.has_outdated_node_ip && is_worker && runs && !seen.is_held && !seen.is_in_command
 }
 
-/// k3s has run for a day, and etcd has a quorum without this server. Only an operator may stop the API of a single server.
-fn can_restart_safely(local: &LocalState, seen: &Seen, now_ms: u64) -> bool {
+/// Whether k3s restarts for its certificates. The less time they have left, the fewer conditions apply.
+fn should_renew(local: &LocalState, seen: &Seen, now_ms: u64) -> bool {
+    let ends_within = |limit_s| seen.certificates_left_s.is_some_and(|left_s| left_s < limit_s);
+    seen.may_renew
+        && seen.unit.since_ms.is_some_and(|since| now_ms.saturating_sub(since) > DAY_MS)
+        && (seen.clock_is_right || ends_within(RENEW_WITHOUT_CLOCK_S))
+        && (can_restart_safely(local, seen) || ends_within(RENEW_WITHOUT_QUORUM_S))
+}
+
+/// Whether etcd has a quorum without this node.
+fn can_restart_safely(local: &LocalState, seen: &Seen) -> bool {
     let is_there = |own: &OwnMember, other: &EtcdMember| {
         !other.learner && (other.id == own.member_id || own.connected.contains(&other.id))
     };
@@ -231,11 +253,10 @@ fn can_restart_safely(local: &LocalState, seen: &Seen, now_ms: u64) -> bool {
         let members = own.members.as_deref().unwrap_or_default();
         own.ready && members.len() > 2 && members.iter().all(|other| is_there(own, other))
     };
-    seen.unit.since_ms.is_some_and(|since| now_ms.saturating_sub(since) > DAY_MS)
-        && match local.manifest.get().role {
-            Role::Server => seen.own.as_ref().is_some_and(all_are_there),
-            Role::Worker => true,
-        }
+    match local.manifest.get().role {
+        Role::Server => seen.own.as_ref().is_some_and(all_are_there),
+        Role::Worker => true,
+    }
 }
 
 /// Decides whether this server became an etcd member, or was removed.

@@ -211,6 +211,9 @@ impl Service {
         node.seen.is_installing = self.installer.task.is_busy();
         node.seen.is_in_command = self.commands.task.is_busy();
         self.observer.follow_kata(node).await;
+        let problem =
+            self.clocks.follow_ntp(&node.root, node.seen.k3s_may_run(), node.machine.boot.adopted).await;
+        node.memory.problems.update(Topic::Ntp, problem);
         node.seen.clock_is_right = self.clocks.are_right();
         let now_ms = uptime_ms();
         node.memory.problems.check(Topic::ClockFile, self.clocks.save(&node.root, now_ms));
@@ -296,7 +299,7 @@ impl Service {
         let problems = &mut node.memory.problems;
         let Some((request, reply, clock)) = problems.check(Topic::Provisioner, ended) else { return false };
         if let Some(sample) = clock {
-            let (runs, adopted) = (!node.seen.unit.is_down(), node.machine.boot.adopted);
+            let (runs, adopted) = (node.seen.k3s_may_run(), node.machine.boot.adopted);
             problems.check(Topic::Clock, self.clocks.compare(sample, runs, adopted));
         }
         if was_unreachable || self.uplink.artifacts() != former_artifacts {

@@ -3,9 +3,15 @@
 //! Without NTP, a clock can start up to a second wrong and then drifts. The clocks of etcd's members should
 //! differ by less than a second.
 
-use crate::clock::unix_ms;
+/// Steps the clock to NTP's time.
+mod chrony;
+/// The time without jumps.
+pub(super) mod steady;
+
+use crate::clock::{unix_ms, uptime_ms};
 use crate::state::{LAST_RIGHT, Root, StateError};
 use anyhow::{Context, bail};
+use chrony::{Chrony, NtpState};
 use muster_identity::clock::is_synchronised;
 use std::collections::VecDeque;
 
@@ -18,6 +24,8 @@ const FRESH_MS: u64 = 120_000;
 const WORTH_MS: i64 = 250;
 /// The maximum step back while k3s runs. This little does not disturb its certificates and leases.
 const BACK_MS: i64 = 5000;
+/// A clock that moves further than this against the uptime was set.
+const JUMP_MS: u64 = 2000;
 
 /// A measurement. The error is at most half the round trip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,14 +50,47 @@ impl Sample {
 #[derive(Debug, Default)]
 pub(super) struct Samples {
     newest: VecDeque<Sample>,
-    /// The clock agreed with the provisioner's at least once in this boot.
+    /// The clock agreed with the provisioner's or was set by NTP, and has not jumped since.
     agreed: bool,
+    /// The clock minus the uptime, when they were last read.
+    boot_unix_ms: u64,
+    chrony: Chrony,
     /// How far the provisioner's clock was ahead of ours. `None` if that is unknown.
     pub offset_ms: Option<i64>,
     write_at_ms: u64,
 }
 
 impl Samples {
+    /// Notices jumps, and lets NTP step the clock. Call this in every round. Returns a problem for the operator.
+    pub(super) async fn follow_ntp(&mut self, root: &Root, k3s_runs: bool, adopted: bool) -> Option<String> {
+        let has_stepped = !adopted && self.chrony.step_if_due(root, k3s_runs, uptime_ms()).await;
+        self.forget_after_jump();
+        self.agreed |= has_stepped;
+        match self.chrony.state {
+            NtpState::Slewing { offset_s } if offset_s < -BACK_MS / 1000 => {
+                self.agreed = false;
+                Some(format!(
+                    "the clock is {} s ahead, and NTP only slows it while k3s is running (hint: wait, or reboot this node)",
+                    offset_s.unsigned_abs()
+                ))
+            }
+            NtpState::NoSource
+            | NtpState::NothingToCorrect
+            | NtpState::Stepped
+            | NtpState::Slewing { .. } => None,
+        }
+    }
+
+    /// Earlier measurements say nothing about a clock that was set since.
+    fn forget_after_jump(&mut self) {
+        let boot_unix_ms = unix_ms().saturating_sub(uptime_ms());
+        if std::mem::replace(&mut self.boot_unix_ms, boot_unix_ms).abs_diff(boot_unix_ms) > JUMP_MS {
+            self.newest.clear();
+            self.offset_ms = None;
+            self.agreed = false;
+        }
+    }
+
     /// Notes on the disk now and then that the clock is right.
     pub(super) fn save(&mut self, root: &Root, now_ms: u64) -> Result<(), StateError> {
         if !self.are_right() || now_ms < self.write_at_ms {
@@ -67,6 +108,13 @@ impl Samples {
     /// Adds a measurement and corrects the clock if necessary. An error is shown to the operator. The clock of an
     /// adopted machine is not ours to set.
     pub(super) fn compare(&mut self, sample: Sample, k3s_runs: bool, adopted: bool) -> anyhow::Result<()> {
+        self.forget_after_jump();
+        // The kernel calls such a clock unsynchronised, although NTP works. Two corrections would add up.
+        if matches!(self.chrony.state, NtpState::Stepped | NtpState::Slewing { .. }) {
+            self.newest = VecDeque::from([sample]);
+            self.offset_ms = Some(sample.offset_ms);
+            return Ok(());
+        }
         self.note(sample);
         let Some(best) = self.best(sample.at_ms) else { return Ok(()) };
         self.offset_ms = Some(best.offset_ms);
@@ -192,6 +240,26 @@ mod tests {
         let mut samples = Samples::default();
         let told = samples.compare(sample(90_000, 20), false, true);
         assert!(is_synchronised() || told.unwrap_err().to_string().contains("90000 ms behind"));
+    }
+
+    #[tokio::test]
+    async fn a_clock_that_has_jumped_is_no_longer_confirmed() {
+        let mut samples = Samples::default();
+        samples.compare(sample(0, 20), true, true).unwrap();
+        for (jump_ms, is_known) in [(0, true), (60_000, false)] {
+            samples.boot_unix_ms += jump_ms;
+            samples.follow_ntp(&scratch(), true, true).await;
+            assert_eq!([samples.agreed, samples.best(1000).is_some()], [is_known; 2]);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_clock_that_ntp_slows_is_reported_and_left_to_ntp() {
+        let mut samples = Samples::default();
+        samples.chrony.state = NtpState::Slewing { offset_s: -90 };
+        assert!(samples.follow_ntp(&scratch(), true, true).await.unwrap().contains("90 s ahead"));
+        samples.compare(sample(-90_000, 20), true, true).unwrap();
+        assert!(!samples.agreed);
     }
 
     #[test]
