@@ -1,6 +1,6 @@
 //! Writes and reads the GPT (UEFI 2.10 §5.3).
 
-use super::device::{Disk, read};
+use super::device::{CHUNK, Disk, read};
 use super::plan::{ENTRIES_BYTES, Guid, Partition, Plan};
 use std::io;
 use std::ops::Range;
@@ -47,7 +47,7 @@ pub(super) fn area(block_bytes: u32) -> usize {
     2 * block_bytes as usize + ENTRIES_BYTES as usize
 }
 
-/// Whether somebody has changed the partitions of this plan. Tools keep the disk's GUID when they do that.
+/// Whether somebody has moved or resized the partitions of this plan. Tools keep the disk's GUID when they do that.
 /// Damaged entries are not a change, and the last partition may have grown. `head` has the first bytes of the disk.
 pub(super) fn is_repartitioned(head: &[u8], plan: &Plan) -> bool {
     let block = plan.block_bytes as usize;
@@ -59,6 +59,52 @@ pub(super) fn is_repartitioned(head: &[u8], plan: &Plan) -> bool {
         found
             .is_some_and(|found| found.start != part.bytes.start || (found.end != part.bytes.end && !is_last))
     })
+}
+
+/// A partition in the table of an install that the install did not create.
+pub(crate) struct ChangedPartition {
+    pub(crate) start: u64,
+    /// An operator's confirmation refers to these words, so they depend only on the table.
+    pub(crate) description: String,
+}
+
+/// The partitions that were added to this plan's table, or have replaced one of its own. A resized one keeps its GUID.
+pub(crate) fn find_changed_partitions(disk: &mut dyn Disk, plan: &Plan) -> io::Result<Vec<ChangedPartition>> {
+    let block = u64::from(plan.block_bytes);
+    let entries = match read_valid_entries(disk, plan, block)? {
+        Some(primary) => primary,
+        None => read_valid_entries(disk, plan, plan.size - block)?.unwrap_or_default(),
+    };
+    let mut changed = Vec::new();
+    for (entry, number) in entries.chunks_exact(128).zip(1..) {
+        if entry[..16] == [0; 16] || plan.parts().iter().any(|own| entry[16..32] == own.guid.0) {
+            continue;
+        }
+        let start = little_endian(&entry[32..40]).saturating_mul(block);
+        let end = little_endian(&entry[40..48]).saturating_add(1).saturating_mul(block);
+        let how = if number > plan.data.number { "added" } else { "replaced" };
+        let description = format!("{how} partition {number} ({} MiB)", end.saturating_sub(start) >> 20);
+        changed.push(ChangedPartition { start, description });
+    }
+    Ok(changed)
+}
+
+/// The entries of the header at this offset, if it has the plan's disk GUID and their checksum.
+fn read_valid_entries(disk: &mut dyn Disk, plan: &Plan, header_at: u64) -> io::Result<Option<Vec<u8>>> {
+    let block = u64::from(plan.block_bytes);
+    let header = read(disk, header_at, plan.block_bytes as usize)?;
+    let at = little_endian(&header[72..80]).saturating_mul(block);
+    let length = (little_endian(&header[80..84]) * 128).min(CHUNK);
+    if disk_guid(&header) != Some(plan.disk) || at.saturating_add(length) > plan.size {
+        return Ok(None);
+    }
+    let mut entries = read(disk, at, length.next_multiple_of(block) as usize)?;
+    entries.truncate(length as usize);
+    Ok((crc32(&entries).to_le_bytes() == header[88..92]).then_some(entries))
+}
+
+fn little_endian(bytes: &[u8]) -> u64 {
+    bytes.iter().rfold(0, |number, byte| (number << 8) | u64::from(*byte))
 }
 
 /// Offsets and bytes of everything to write, in this order.

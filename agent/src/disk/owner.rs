@@ -7,6 +7,7 @@
 use super::device::{Disk, read};
 use super::plan::{Plan, Sizes, plan};
 use super::{gpt, signatures};
+use muster_protocol::ids::{ClusterId, Number};
 use muster_protocol::marker::{Marker, MarkerState};
 use std::io;
 
@@ -21,6 +22,20 @@ pub fn is_taken(disk: &mut dyn Disk, marker: &Marker, sizes: &Sizes) -> io::Resu
         return Ok(false);
     }
     is_other(disk, &plan)
+}
+
+/// Describes the partitions that the owner has created since this install. The disk still boots, but only an order that
+/// names them may delete them.
+pub(crate) fn list_changed_partitions(
+    disk: &mut dyn Disk,
+    cluster: ClusterId,
+    install: Number,
+    sizes: &Sizes,
+) -> io::Result<Vec<String>> {
+    let Ok(plan) = plan(disk.size(), disk.block_bytes(), sizes, cluster, install) else {
+        return Ok(Vec::new());
+    };
+    Ok(gpt::find_changed_partitions(disk, &plan)?.into_iter().map(|it| it.description).collect())
 }
 
 /// Whether the disk has a partition table or file system that is not from this plan.

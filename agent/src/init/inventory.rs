@@ -5,6 +5,7 @@ use super::own_disk::markers;
 use crate::detect;
 use crate::disk::blockdev::BlockDevice;
 use crate::disk::busy::in_use;
+use crate::disk::owner::list_changed_partitions;
 use crate::disk::plan::Sizes;
 use crate::disk::survey::survey;
 use muster_protocol::ids::ClusterId;
@@ -23,6 +24,7 @@ pub(super) fn refresh(machine: &mut Machine, root: &Path) -> bool {
         let known = before.disks.iter().find(|known| known.name == disk.name && known.id == disk.id);
         disk.contents = known.and_then(|known| known.contents.clone());
         disk.marker_order = known.and_then(|known| known.marker_order);
+        disk.changed_partitions = known.map(|known| known.changed_partitions.clone()).unwrap_or_default();
     }
     let names = |inventory: &Inventory| -> Vec<_> {
         inventory.disks.iter().map(|disk| (disk.name.clone(), disk.id.clone())).collect()
@@ -36,11 +38,22 @@ pub(super) fn refresh(machine: &mut Machine, root: &Path) -> bool {
     changed
 }
 
-/// Records in the inventory which disks have a marker of this cluster.
+/// Records in the inventory which disks have a marker of this cluster, and which of their partitions have changed.
 pub(super) fn note_markers(machine: &mut Machine, root: &Path) {
     if let (Some(trust), Some(inventory)) = (&machine.trust, &mut machine.inventory) {
         markers(root).annotate(trust.cluster, &mut inventory.disks);
+        for disk in &mut inventory.disks {
+            // An install or erase reads the table again before it writes, and stops at an error.
+            disk.changed_partitions = read_changed_partitions(root, disk, trust.cluster).unwrap_or_default();
+        }
     }
+}
+
+fn read_changed_partitions(root: &Path, disk: &Disk, cluster: ClusterId) -> Option<Vec<String>> {
+    let install = disk.marker_order?;
+    let mut device =
+        BlockDevice::read_only(&root.join("dev").join(&disk.name), disk.logical_block_bytes).ok()?;
+    list_changed_partitions(&mut device, cluster, install, &Sizes::STANDARD).ok()
 }
 
 /// Reads what is on each fixed disk that was not read yet. It skips the disk that this machine boots from:

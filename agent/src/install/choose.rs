@@ -41,6 +41,8 @@ pub enum DiskRefusal {
          hint: reconnect the node's disk, or erase this one with muster node install {node} --wipe {plan}"
     )]
     Swapped { disk: String, node: String, plan: PlanId },
+    #[error("a reinstall would delete the {partitions}\nhint: muster node reinstall {node} --wipe {plan}")]
+    Partitions { partitions: String, node: String, plan: PlanId },
     #[error("{disk} belongs to another cluster: {found}\nhint: muster node install {node} --wipe {plan}")]
     OtherCluster { disk: String, found: String, node: String, plan: PlanId },
     #[error("{disk} is not empty: {found}\nhint: muster node install {node} --wipe {plan}")]
@@ -103,6 +105,15 @@ fn describe(id: &DiskId) -> String {
     words.extend(id.path.iter().map(|path| format!("bus path {path}")));
     words.push(format!("{} bytes", id.size_bytes));
     words.join(", ")
+}
+
+/// Refuses to replace an install whose partitions have `changed`, unless the order confirms exactly these.
+pub fn check_partitions(order: &Order, install: Number, changed: &[String]) -> Result<(), DiskRefusal> {
+    let plan = PlanId::of_partitions(&order.disk, install, changed);
+    if changed.is_empty() || order.wipe == Wipe::Plan(plan) {
+        return Ok(());
+    }
+    Err(DiskRefusal::Partitions { partitions: changed.join(", "), node: order.node.to_string(), plan })
 }
 
 /// How an install begins.

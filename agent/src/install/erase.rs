@@ -7,7 +7,7 @@
 use super::choose::{Candidate, DiskRefusal, choose, not_data};
 use crate::disk::device::{CHUNK, Disk, read, zero};
 use crate::disk::marker::{read_marker, write_both};
-use crate::disk::owner::is_taken;
+use crate::disk::owner::{is_taken, list_changed_partitions};
 use crate::disk::plan::{Plan, Sizes, Unfit, plan};
 use crate::disk::survey::{is_zero, survey};
 use muster_protocol::data_disk::DataDisk;
@@ -33,6 +33,8 @@ pub struct EraseJob<'a> {
 pub enum EraseError {
     #[error("the disk no longer holds this node's install, so it was left as it is; it has: {found}")]
     OtherContents { found: String },
+    #[error("the disk was left as it is, because it has the {partition}")]
+    Unconfirmed { partition: String },
     #[error("the disk still has data after it was overwritten, and may be faulty: {found}")]
     NotEmpty { found: String },
     #[error(transparent)]
@@ -66,6 +68,12 @@ impl EraseJob<'_> {
                 .map_or(Ok(()), |found| Err(EraseError::OtherContents { found }));
         };
         let plan = plan(disk.size(), disk.block_bytes(), &self.sizes, marker.cluster, marker.order)?;
+        let changed = list_changed_partitions(disk, marker.cluster, marker.order, &self.sizes)?;
+        if let Some(partition) =
+            changed.into_iter().find(|it| !self.order.get().confirmed_partitions.contains(it))
+        {
+            return Err(EraseError::Unconfirmed { partition });
+        }
         // Every release refuses to boot a disk in this state.
         write_both(disk, &Marker { state: MarkerState::Installing, ..marker })?;
         let mut zeroed_bytes = 0;

@@ -236,6 +236,11 @@ fn choose(job: &Job<'_>, claimed: &ClaimedOrder, env: &mut dyn Env) -> Result<Ta
             choose::permit(order, &again.disk, cluster, &contents, marker).map_err(Cause::Refused)?
         }
     };
+    if let (Begin::Fresh { .. }, Some(install)) = (begin, order.replaces) {
+        let changed = owner::list_changed_partitions(disk.as_mut(), cluster, install, &job.sizes)
+            .map_err(Cause::Disk)?;
+        choose::check_partitions(order, install, &changed).map_err(Cause::Refused)?;
+    }
     let (index, uki_name) = image(job, env, &plan)?;
     Ok(Target { disk, plan, begin, marker, index, uki_name })
 }

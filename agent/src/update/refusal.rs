@@ -19,6 +19,10 @@ pub enum Refusal {
         "{NOT_OURS}: another OS has taken it over since install order {order}\nhint: muster node reinstall NAME"
     )]
     Taken { order: Number },
+    #[error(
+        "an OS update could overwrite the {description}\nhint: save its data, then muster node reinstall NAME"
+    )]
+    Partition { description: String },
     #[error("the marker does not list the running OS: node image {} in slot {slot_id}", shorten(.image))]
     UnknownRunning { slot_id: SlotId, image: Digest },
     #[error(

@@ -8,8 +8,8 @@ use super::refusal::{NO_VARIABLES, Refusal};
 use super::slots::{Running, make_default};
 use crate::disk::device::Disk;
 use crate::disk::marker::{read_marker, write_both};
-use crate::disk::owner;
 use crate::disk::plan::{Plan, Sizes, plan};
+use crate::disk::{gpt, owner};
 use crate::efi::bootentry::{self, Variables};
 use crate::image::index::{fetch_index, new_slot};
 use crate::image::verify::check_none_wrong;
@@ -92,6 +92,10 @@ impl<'a> SystemDisk<'a> {
             || running.find_inactive(&self.marker).is_some_and(is_there)
         {
             return Ok(());
+        }
+        let mut changed = gpt::find_changed_partitions(self.disk, &self.plan)?.into_iter();
+        if let Some(partition) = changed.find(|it| it.start < self.plan.data.bytes.start) {
+            bail!(Refusal::Partition { description: partition.description });
         }
         let index = fetch_index(source, &to.image, self.facts.arch, &self.facts.sizes)?;
         let (build, uki) = self.fetch_boot_image(to.uki, uki_bytes, source)?;

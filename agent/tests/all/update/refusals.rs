@@ -131,3 +131,14 @@ fn a_firmware_that_cannot_be_written_leaves_the_system_written() {
         assert_eq!((machine.restart(), machine.other()), (old.id, Some((new.id, OtherState::Written))));
     }
 }
+
+#[test]
+fn an_added_partition_in_the_place_of_the_inactive_slot_is_left_alone() {
+    let mut catalog = Catalog::new(512);
+    let new = catalog.add(1, 1, KERNEL);
+    let mut machine = catalog.install(512);
+    let mut changed = catalog.world.plan(512);
+    changed.slots[SlotId::B].guid.0[0] ^= 1;
+    machine.lab.disk.put_table(&changed);
+    refuses(&mut machine, "replaced partition 3", |machine| machine.write(&new));
+}
