@@ -1,22 +1,25 @@
 #!/usr/bin/env bash
 # The nightly workflow: checks security advisories, and runs the released k3s and Kata Containers in the lab (docs/testing.md).
 #
-#   nightly.sh [--stand-in] [--only NAME,..] [advisories|cluster]...      both parts when none is named
+#   nightly.sh [--stand-in] [--no-kata] [--only NAME,..] [advisories|cluster]...      both parts when none is named
 #
 #   --stand-in       needs neither GitHub nor KVM: `muster fetch` downloads stand-ins from a local server
-#   --only NAME,..   machines of examples/cluster.toml, with at least one worker [default: three servers and a worker]
+#   --no-kata        leaves Kata out, and so needs no nested KVM
+#   --only NAME,..   machines of examples/cluster.toml, with at least one worker
+#                    [default: three servers and a worker; one of each if this host has no room for four]
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
 
-usage="nightly.sh [--stand-in] [--only NAME,..] [advisories|cluster]..."
-stand_in='' machines=mini-pc-1,mini-pc-2,mini-pc-3,mini-pc-4 parts=() notes=()
+usage="nightly.sh [--stand-in] [--no-kata] [--only NAME,..] [advisories|cluster]..."
+stand_in='' kata=yes is_chosen='' machines=mini-pc-1,mini-pc-2,mini-pc-3,mini-pc-4 parts=() notes=()
 while [ $# -gt 0 ]; do
     case $1 in
     --stand-in) stand_in=yes ;;
+    --no-kata) kata='' ;;
     --only)
         [ -n "${2:-}" ] || die "--only needs the names of machines" "$usage"
-        machines=$2
+        machines=$2 is_chosen=yes
         shift
         ;;
     advisories | cluster) parts+=("$1") ;;
@@ -44,22 +47,38 @@ advisories() {
     PATH=$build_cache/test-tools/bin:$PATH cargo deny --locked check advisories
 }
 
-# Kata starts a virtual machine inside each of the lab's virtual machines.
-need_nested_kvm() {
-    local hint="use a host with nested KVM, or --stand-in"
-    [ -w /dev/kvm ] || die "cannot use /dev/kvm" "$hint"
-    grep -qsx '[Y1]' /sys/module/kvm_{intel,amd}/parameters/nested || die "nested KVM is off" "$hint"
+need_kvm() {
+    [ -w /dev/kvm ] || die "cannot use /dev/kvm" "use a host with KVM, or --stand-in"
+    # Kata starts a virtual machine inside each of the lab's virtual machines.
+    [ -z "$kata" ] || grep -qsx '[Y1]' /sys/module/kvm_{intel,amd}/parameters/nested ||
+        die "nested KVM is off" "use a host with nested KVM, or --no-kata"
     export MUSTER_LAB_ACCEL=kvm
 }
 
-# A hosted runner may have only 8 GB of memory and 14 GB of disk. The build takes 10 GiB, and each guest stores Kata and k3s.
-need_room() {
-    local guests memory disk hint="use a larger runner (the variable KVM_RUNNER), or fewer machines with --only"
+# Prints what this host lacks for the machines. The build takes 10 GiB of disk, and each guest stores k3s and perhaps Kata.
+describe_shortage() {
+    local guests memory disk guest_disk=3
+    [ -z "$kata" ] || guest_disk=5
     guests=$(tr , '\n' <<<"$machines" | wc -l)
     memory=$(awk '/^MemAvailable:/ { print int($2 / 1048576) }' /proc/meminfo)
     disk=$(df --output=avail --block-size=1G . | tail -n 1 | xargs)
-    [ "$memory" -ge $((3 * guests)) ] || die "$guests guests need $((3 * guests)) GiB of memory, and $memory GiB are available" "$hint"
-    [ "$disk" -ge $((10 + 5 * guests)) ] || die "$guests guests need about $((10 + 5 * guests)) GiB of disk, and $disk GiB are free" "$hint"
+    if [ "$memory" -lt $((3 * guests)) ]; then
+        echo "$guests guests need $((3 * guests)) GiB of memory, and $memory GiB are available"
+    elif [ "$disk" -lt $((10 + guest_disk * guests)) ]; then
+        echo "$guests guests need about $((10 + guest_disk * guests)) GiB of disk, and $disk GiB are free"
+    fi
+}
+
+# The hosted runner of a private repository has only 8 GB of memory.
+fit_machines() {
+    local shortage
+    shortage=$(describe_shortage)
+    if [ -n "$shortage" ] && [ -z "$is_chosen" ]; then
+        notes+=("left out: two of the three servers, because $shortage")
+        machines=mini-pc-1,mini-pc-4
+        shortage=$(describe_shortage)
+    fi
+    [ -z "$shortage" ] || die "$shortage" "use a larger runner (the variable KVM_RUNNER), or fewer machines with --only"
 }
 
 # Prints the example's cluster.toml with Kata's digest, so that `muster fetch` need not ask GitHub's API anonymously.
@@ -85,33 +104,37 @@ serve_stand_ins() {
 }
 
 cluster() {
-    local options=(--only "$machines" --fetch --restore)
+    local options=(--fetch --up-defaults --restore)
+    if [ -z "$kata" ]; then
+        options+=(--no-kata)
+        notes+=("left out: Kata Containers")
+    fi
     if [ -n "$stand_in" ]; then
         options+=(--stand-in)
         notes+=("not real: k3s and Kata Containers are stand-ins from a local server (docs/testing.md)")
-        notes+=("left out: pods, the Kata pods, nested KVM, and [kata] require = \"kvm\"")
+        notes+=("left out: pods, the Kata pods, the time of k3s's restart, nested KVM, and [kata] require = \"kvm\"")
     else
-        need_room
-        need_nested_kvm
-        if [ -n "${GITHUB_TOKEN:-}" ]; then
+        fit_machines
+        need_kvm
+        if [ -n "$kata" ] && [ -n "${GITHUB_TOKEN:-}" ]; then
             mkdir -p target
             pin_kata >target/nightly.toml
             options+=(--config target/nightly.toml)
-            unset GITHUB_TOKEN
         fi
+        unset GITHUB_TOKEN
         # The worker also needs room for Kata's guests. One has only a CPU limit, one fills 55 % of the node's memory.
-        options+=(--memory 3072)
+        [ -z "$kata" ] || options+=(--memory 3072)
     fi
     notes+=("simulated: the hardware and the LAN, which are QEMU and network namespaces")
     case ,$machines, in
     *,mini-pc-3,*) options+=(--swap-disk mini-pc-3) ;;
-    *) notes+=("skipped: replacing a server, which needs mini-pc-1, mini-pc-2 and mini-pc-3") ;;
+    *) notes+=("skipped: replacing a server and moving the virtual IP, which need mini-pc-1, mini-pc-2 and mini-pc-3") ;;
     esac
     export MUSTER_LAB_ARCHITECTURES=x86_64
     ready_lab
     scripts/kubectl.sh >/dev/null
     if [ -n "$stand_in" ]; then serve_stand_ins; fi
-    "$lab" cluster "${options[@]}"
+    "$lab" cluster --only "$machines" "${options[@]}"
 }
 
 for part in "${parts[@]}"; do

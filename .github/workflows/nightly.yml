@@ -38,19 +38,35 @@ jobs:
       - run: scripts/fresh-images.sh --nvidia 595 x86_64
 
   cluster:
+    name: cluster (${{ matrix.name }})
+    strategy:
+      # On a hosted runner, Kata is a third level of virtualization. The small job tests k3s even if that fails.
+      fail-fast: false
+      matrix:
+        include:
+          - name: small
+            options: --no-kata --only mini-pc-1,mini-pc-4
+          - name: kata
+            options: ""
     # The variable names a runner with nested KVM, in case GitHub's own cannot run Kata inside the lab's machines.
     runs-on: ${{ vars.KVM_RUNNER || 'ubuntu-24.04' }}
     timeout-minutes: 300
     # The scripts need Debian. The lab needs `--privileged` for /dev/kvm, network namespaces and mounts.
     container:
       image: docker.io/library/rust:1.95.0-trixie
-      options: --privileged --init --volume /dev:/dev
+      options: >-
+        --privileged --init --volume /dev:/dev
+        --volume /usr/local/lib/android:/unused/android --volume /usr/share/dotnet:/unused/dotnet
     steps:
+      # GitHub promises only 14 GB of free disk. Its runners are discarded after the job.
+      - name: Delete the runner's SDKs for Android and .NET
+        if: runner.environment == 'github-hosted'
+        run: find /unused -mindepth 2 -delete
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
-      - run: scripts/nightly.sh cluster
+      - run: scripts/nightly.sh ${{ matrix.options }} cluster
         env:
           # Only for reading Kata's digest. Runners share addresses, and so GitHub's limit for anonymous requests.
           GITHUB_TOKEN: ${{ github.token }}
@@ -59,7 +75,7 @@ jobs:
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         if: always()
         with:
-          name: lab
+          name: lab-${{ matrix.name }}
           path: |
             target/parts.log
             target/lab-cluster/*.console

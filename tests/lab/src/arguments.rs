@@ -78,6 +78,12 @@ pub struct ClusterRun {
     /// MUSTER_RELEASES has stand-ins, so expect no pods and no KVM
     #[arg(long, requires = "fetch")]
     pub stand_in: bool,
+    /// Leave Kata out, so the machines need no nested KVM
+    #[arg(long, requires = "fetch")]
+    pub no_kata: bool,
+    /// Use what `muster up` proposes for three servers: a virtual IP, `fast_failover` and all of k3s's add-ons
+    #[arg(long)]
+    pub up_defaults: bool,
     /// CPUs per machine [default: 1; with a real k3s 2]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub cpus: Option<u32>,

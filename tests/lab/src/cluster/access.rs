@@ -2,8 +2,9 @@
 
 use super::Run;
 use crate::say;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use rig::provisioner::Output;
+use rig::vip::VIP;
 use rig::wait::poll;
 use rig::{programs, status};
 use std::path::PathBuf;
@@ -39,6 +40,9 @@ impl Run<'_> {
         if servers < 3 || !complaints.is_empty() {
             return Ok(complaints);
         }
+        if self.asked.up_defaults {
+            return self.cut_power_of_vip_holder();
+        }
         let Some(server) = self.current_server()? else {
             return Ok(vec!["the kubeconfig points to none of the servers".into()]);
         };
@@ -51,6 +55,22 @@ impl Run<'_> {
         Ok(complaints)
     }
 
+    /// The kubeconfig must name the virtual IP, and keep working unchanged.
+    fn cut_power_of_vip_holder(&mut self) -> Result<Vec<String>> {
+        let url = self.current_url()?;
+        ensure!(url.contains(&format!("//{VIP}:")), "the kubeconfig points to {url}, not to the virtual IP");
+        let mut holders = Vec::new();
+        for server in self.named_by_role("server") {
+            if self.run_on(&server, "ip address")?.contains(&format!("inet {VIP}/")) {
+                holders.push(server);
+            }
+        }
+        let [holder] = &holders[..] else { bail!("the virtual IP is on {holders:?}, not on one server") };
+        self.site.guest(holder)?.power_cut(0x6b75_6265)?;
+        say(&format!("powered off {holder}, which had the virtual IP"));
+        poll(SETTLE, || self.find_unlisted_nodes(), Vec::is_empty)
+    }
+
     /// Asks until the API answers, because etcd may just be choosing a leader.
     fn all_nodes_by_kubectl(&self) -> Result<Vec<String>> {
         poll(SETTLE, || self.nodes_by_kubectl(), Vec::is_empty)
@@ -61,6 +81,10 @@ impl Run<'_> {
         if code != Some(0) {
             return Ok(vec![format!("`muster kubeconfig` exited with {code:?}: {}", stderr.trim())]);
         }
+        self.find_unlisted_nodes()
+    }
+
+    fn find_unlisted_nodes(&self) -> Result<Vec<String>> {
         let nodes = self.kubectl(&["get", "nodes", "-o", "name"])?;
         let missing = self.site.declared.iter().filter(|machine| {
             let node = format!("node/{}", machine.name);
@@ -69,10 +93,13 @@ impl Run<'_> {
         Ok(missing.map(|machine| format!("`kubectl get nodes` does not list {}", machine.name)).collect())
     }
 
+    fn current_url(&self) -> Result<String> {
+        self.kubectl(&["config", "view", "--minify", "-o", "jsonpath={.clusters[0].cluster.server}"])
+    }
+
     /// The server in the kubeconfig's current context.
     fn current_server(&self) -> Result<Option<String>> {
-        let url =
-            self.kubectl(&["config", "view", "--minify", "-o", "jsonpath={.clusters[0].cluster.server}"])?;
+        let url = self.current_url()?;
         let asked = |machine: &&status::Machine| {
             machine.host().is_some_and(|host| url.contains(&format!("//{host}:")))
         };

@@ -10,6 +10,7 @@ mod fetched;
 mod given_k3s;
 mod hardware;
 mod hold;
+mod k3s_restart;
 mod kata;
 mod prepare;
 mod reinstall;
@@ -26,6 +27,7 @@ use given_k3s::GivenK3s;
 use netns::stop;
 use prepare::Prepared;
 use rig::wait::clock_ms;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const FOLDER: &str = "target/lab-cluster";
@@ -44,7 +46,15 @@ pub fn run(asked: &ClusterRun) -> Result<bool> {
     }
     site.admit()?;
     specs.into_iter().try_for_each(|spec| site.add_guest(spec))?;
-    let mut run = Run { asked, site, real_k3s, left_out: vec![], reinstalled: vec![], lan_ms: vec![] };
+    let mut run = Run {
+        asked,
+        site,
+        real_k3s,
+        left_out: vec![],
+        reinstalled: vec![],
+        lan_ms: vec![],
+        k3s_restart_s: BTreeMap::new(),
+    };
     let outcome = run.until_ready().and_then(|()| run.afterwards(cycled.as_deref(), newer.as_ref()));
     if stop::requested() {
         outcome?;
@@ -69,6 +79,8 @@ struct Run<'a> {
     reinstalled: Vec<String>,
     /// How long each question to the agents took.
     lan_ms: Vec<f64>,
+    /// How long each node whose k3s was restarted sent no heartbeat.
+    k3s_restart_s: BTreeMap<String, f64>,
 }
 
 impl Run<'_> {
@@ -110,6 +122,9 @@ impl Run<'_> {
         complaints.extend(unless_stopped(self.microcode())?);
         complaints.extend(unless_stopped(self.time_servers())?);
         complaints.extend(unless_stopped(self.verify_pods())?);
+        if self.real_k3s && self.asked.up_defaults {
+            complaints.extend(unless_stopped(self.time_k3s_restarts())?);
+        }
         if let Some(name) = cycled {
             complaints.extend(unless_stopped(self.power_cycle(name))?);
         }

@@ -7,8 +7,9 @@ use crate::site::parts;
 use crate::site::setup::{Setup, allow_slow_machines};
 use crate::{fleet, say};
 use anyhow::{Result, bail, ensure};
-use rig::config::Declared;
+use rig::config::{Config, Declared};
 use rig::guest::{First, Spec, emulated};
+use rig::vip::VIP;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
@@ -82,7 +83,12 @@ impl Prepared {
                 false => parts::all(bin, arch, &setup.config, folder)?,
             });
         }
-        if is_released {
+        if asked.up_defaults {
+            use_defaults_of_up(&mut setup.config);
+        }
+        if asked.no_kata {
+            remove_sandboxes(&mut setup);
+        } else if is_released {
             setup.config.set("kata", "require", "kvm");
         }
         if let Some(version) = given.and_then(|given| given.version) {
@@ -92,6 +98,22 @@ impl Prepared {
             allow_slow_machines(&mut setup.config)?;
         }
         Ok(Self { setup, specs, cycled, real_k3s: real, newer })
+    }
+}
+
+/// The keys of `[k3s]` in which the first `cluster.toml` of `muster up` differs from the example.
+fn use_defaults_of_up(config: &mut Config) {
+    config.set("k3s", "registration", format!("vip:{VIP}"));
+    config.set("k3s", "move_vip", true);
+    config.set("k3s", "fast_failover", true);
+    config.set("k3s", "extra", toml::toml! { flannel-backend = "vxlan" });
+}
+
+/// Without a sandbox node, nobody downloads or installs Kata.
+fn remove_sandboxes(setup: &mut Setup) {
+    for machine in &mut setup.declared {
+        machine.sandbox = Some(false);
+        setup.config.machine(&machine.name).insert("sandbox".into(), false.into());
     }
 }
 

@@ -78,6 +78,7 @@ impl Run<'_> {
             "digests": { "capture": capture, "consoles": consoles },
             "canary": canary,
             "lan_status_ms": self.lan_ms,
+            "k3s_restart_s": self.k3s_restart_s,
             "left_out": self.left_out,
         }))
     }

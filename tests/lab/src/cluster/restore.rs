@@ -58,12 +58,12 @@ impl Run<'_> {
         Ok(complaints)
     }
 
-    fn named_by_role(&self, role: &str) -> Vec<String> {
+    pub(super) fn named_by_role(&self, role: &str) -> Vec<String> {
         let machines = self.site.declared.iter().filter(|machine| machine.role == role);
         machines.map(|machine| machine.name.clone()).collect()
     }
 
-    fn run_on(&self, name: &str, command: &str) -> Result<String> {
+    pub(super) fn run_on(&self, name: &str, command: &str) -> Result<String> {
         self.site.provisioner.ssh(self.host(name)?, command)
     }
 
