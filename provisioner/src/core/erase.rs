@@ -36,6 +36,7 @@ impl Core {
         ask: &EraseNode,
     ) -> Result<ErasePlan, OperatorError> {
         self.not_frozen(now)?;
+        self.check_not_cloned(now, name)?;
         let view = self.cx.store.view()?;
         let target = find_erase_target(&self.cx.config, &view, name)?;
         if ask.confirmed.as_ref().is_some_and(|confirmed| *confirmed != target) {
@@ -167,7 +168,10 @@ impl Core {
     ) -> Result<Option<ErasureRow>, StoreError> {
         let view = self.cx.store.view()?;
         let Some(row) = erasure_of_removed(&view, from.fingerprint())? else { return Ok(None) };
-        if !row.state.is_open() || self.alarms.frozen(&view, now)?.is_some() {
+        if !row.state.is_open()
+            || self.is_cloned(now, row.target.key)
+            || self.alarms.frozen(&view, now)?.is_some()
+        {
             return Ok(None);
         }
         let end = if !can_erase {

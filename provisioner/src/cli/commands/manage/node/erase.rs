@@ -37,8 +37,9 @@ pub(super) fn run(common: &Common, args: &EraseArgs) -> Result<(), Failure> {
         Ok((plan, terms))
     };
     // An erase that is under way is followed without a question.
-    let plan =
-        confirm_current(gather, |plan, _| confirm_target(&plan.target, args.yes || plan.state.is_some()))?;
+    let plan = confirm_current(gather, |plan, _| {
+        if plan.state.is_some() { Ok(()) } else { confirm_target(&plan.target, args.yes) }
+    })?;
     if plan.state.is_none() {
         client
             .call(routes::ERASE_RETIRED.at(key), &EraseNode { confirmed: Some(plan.target), force: false })?;
@@ -62,8 +63,15 @@ fn confirm_target(EraseTarget { node, key, disk, .. }: &EraseTarget, yes: bool) 
          Its successor is not affected.\n{THOROUGHNESS}"
     ));
     let description = format!("{disk} in the retired machine");
-    let found = ["its old OS, its keys and cluster secrets, and the data of its pods".into()];
-    if yes || ask_to_erase(node, &disk.name, &description, &found, "--yes confirms without a prompt")? {
+    let mut found = vec!["its old OS, its keys and cluster secrets, and the data of its pods".to_owned()];
+    found.extend_from_slice(&disk.changed_partitions);
+    let is_own = disk.changed_partitions.is_empty();
+    let in_scripts = if is_own {
+        "--yes confirms without a prompt"
+    } else {
+        "run it on a terminal; --yes erases only what Muster has installed"
+    };
+    if yes && is_own || ask_to_erase(node, &disk.name, &description, &found, in_scripts)? {
         return Ok(());
     }
     Err(Code::Usage.because("not confirmed, so nothing was changed"))
