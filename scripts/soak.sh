@@ -49,6 +49,8 @@ say "a sysctl kills one machine, which returns without it"
 scripts/faults.sh --only fatal-sysctl --folder target/fatal-sysctl
 say "a machine gets jumbo frames, a VLAN and a USB data disk, and undoes files that cut it off"
 scripts/faults.sh --only node-network --folder target/node-network
+say "a server with two ports loses power, and its switch returns five minutes late"
+scripts/faults.sh --only late-switch --folder target/late-switch
 say "upgrading a cluster that commit e636d78 installed"
 scripts/faults.sh --only first-release --folder target/first-release
 say "installing a machine from a USB stick"

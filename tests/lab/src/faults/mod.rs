@@ -18,6 +18,7 @@ mod fatal_sysctl;
 mod first_release;
 mod hung_system;
 mod joins;
+mod late_switch;
 mod new_system;
 mod node_network;
 mod nvidia;
@@ -79,6 +80,7 @@ words!(
         Nvidia = "nvidia",
         FatalSysctl = "fatal-sysctl",
         NodeNetwork = "node-network",
+        LateSwitch = "late-switch",
         UsbStick = "usb-stick",
         SharedHost = "shared-host",
         FirstRelease = "first-release",
@@ -117,7 +119,12 @@ impl FaultTest {
             Self::NodeNetwork => node_network::add_hardware(&mut spec),
             Self::UsbStick => spec.direct = Some(Direct::Stick(usb_stick::file(site))),
             // They boot several times, which is fastest with virtio.
-            Self::NewSystem | Self::CustomImage | Self::FirstRelease | Self::FatalSysctl | Self::Nvidia => {}
+            Self::NewSystem
+            | Self::CustomImage
+            | Self::FirstRelease
+            | Self::FatalSysctl
+            | Self::Nvidia
+            | Self::LateSwitch => {}
             Self::OrdinaryPc => spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]),
             Self::RealPod => {
                 spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]);
@@ -143,6 +150,7 @@ impl FaultTest {
             Self::Bystander => bystander::run_test(site),
             Self::FatalSysctl => fatal_sysctl::run_test(site),
             Self::NodeNetwork => node_network::run_test(site),
+            Self::LateSwitch => late_switch::run_test(site, seed),
             Self::Secrets => secrets::run_test(site),
             Self::SharedHost => shared_host::run_test(site),
             Self::UsbStick => usb_stick::run_test(site),
@@ -213,6 +221,7 @@ fn setup(asked: &Faults) -> Result<Setup> {
     }
     let mut setup = match asked.only[..] {
         [FaultTest::OddHardware] => odd_hardware::setup(&asked.inputs)?,
+        [FaultTest::LateSwitch] => late_switch::setup(&asked.inputs)?,
         [FaultTest::Bystander] => bystander::setup(Setup::of(&asked.inputs, &MACHINES[..1])?),
         [FaultTest::OrdinaryPc | FaultTest::NodeNetwork] => {
             Setup::of(&asked.inputs, &[MACHINES[0], MACHINES[3]])?

@@ -246,6 +246,12 @@ impl Guest {
         self.cable(true)
     }
 
+    /// Puts cables into these NICs, and takes them out of the others.
+    pub fn move_cables(&mut self, nics: &[usize]) -> Result<()> {
+        self.spec.nics.iter_mut().enumerate().for_each(|(n, nic)| nic.has_cable = nics.contains(&n));
+        self.cable(self.plugged)
+    }
+
     /// How many bytes have reached its NICs.
     pub fn received(&self) -> Result<u64> {
         self.ports.iter().map(Port::received).sum()
