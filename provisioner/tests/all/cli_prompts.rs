@@ -4,14 +4,18 @@
 
 use crate::support::api::{ONE, Served, cluster_toml};
 use crate::support::home::Home;
+use muster::serve::shared::Shared;
 use rig::terminal::Terminal;
 use rig::wait::{LIMIT, wait};
 use std::net::SocketAddr;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 const QUESTION: &str = "Continue? [y/N]";
+/// Once a file with this label is applied, the relay loses every reply.
+const LOSES_REPLIES: &str = "void";
 
 struct Prompt {
     terminal: Terminal,
@@ -24,16 +28,16 @@ struct Prompt {
 
 impl Prompt {
     /// Runs `muster apply` for a new label, up to its question.
-    fn open() -> Self {
+    fn open(room: &str) -> Self {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let served = runtime.block_on(Served::with(ONE));
         let home = Home::of_operator(&served);
-        write_file(&home, "cluster.toml", "attic");
+        write_file(&home, "cluster.toml", room);
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let server = listener.local_addr().unwrap().to_string();
         let is_reachable = watch::Sender::new(true);
-        runtime.spawn(relay(listener, served.at, is_reachable.clone()));
+        runtime.spawn(relay(listener, served.at, served.shared.clone(), is_reachable.clone()));
         let terminal = Terminal::start(home.local.muster(&["apply", "--server", &server])).unwrap();
         let prompt = Self { terminal, home, served, is_reachable, _runtime: runtime };
         prompt.expect(QUESTION, 1);
@@ -67,24 +71,44 @@ fn write_file(home: &Home, name: &str, room: &str) {
     std::fs::write(home.path(name), text).unwrap();
 }
 
-async fn relay(listener: TcpListener, to: SocketAddr, is_reachable: watch::Sender<bool>) {
-    while let Ok((mut client, _)) = listener.accept().await {
+async fn relay(listener: TcpListener, to: SocketAddr, service: Shared, is_reachable: watch::Sender<bool>) {
+    while let Ok((client, _)) = listener.accept().await {
         let mut is_reachable = is_reachable.subscribe();
+        let service = service.clone();
         tokio::spawn(async move {
-            let mut server = TcpStream::connect(to).await.unwrap();
+            let (mut requests, mut to_client) = client.into_split();
+            let (mut replies, mut to_server) = TcpStream::connect(to).await.unwrap().into_split();
+            let pass_replies = async move {
+                let mut bytes = [0; 4096];
+                while let Ok(length @ 1..) = replies.read(&mut bytes).await
+                    && !service
+                        .ask(|core, _| core.context().config.text.contains(LOSES_REPLIES))
+                        .await
+                        .unwrap()
+                    && to_client.write_all(&bytes[..length]).await.is_ok()
+                {}
+            };
             tokio::select! {
                 biased;
                 _ = is_reachable.wait_for(|it| !it) => {}
-                _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}
+                _ = tokio::io::copy(&mut requests, &mut to_server) => {}
+                () = pass_replies => {}
             }
-            drop(client);
         });
     }
 }
 
 #[test]
+fn a_change_whose_reply_is_lost_is_not_sent_again() {
+    let prompt = Prompt::open(LOSES_REPLIES);
+    prompt.terminal.enter("y");
+    prompt.expect("the request may have arrived", 1);
+    prompt.assert_ends_with(1, "cluster.toml");
+}
+
+#[test]
 fn a_connection_that_closes_at_a_prompt_is_replaced() {
-    let prompt = Prompt::open();
+    let prompt = Prompt::open("attic");
     prompt.disconnect();
     prompt.is_reachable.send_replace(true);
     prompt.terminal.enter("y");
@@ -93,7 +117,7 @@ fn a_connection_that_closes_at_a_prompt_is_replaced() {
 
 #[test]
 fn an_answer_waits_for_a_provisioner_that_is_away() {
-    let prompt = Prompt::open();
+    let prompt = Prompt::open("attic");
     prompt.disconnect();
     prompt.terminal.enter("y");
     prompt.expect("Your answers are kept", 1);
@@ -103,7 +127,7 @@ fn an_answer_waits_for_a_provisioner_that_is_away() {
 
 #[test]
 fn the_question_is_repeated_after_a_colleague_has_applied_a_file() {
-    let prompt = Prompt::open();
+    let prompt = Prompt::open("attic");
     write_file(&prompt.home, "other.toml", "cellar");
     prompt.apply_directly("other.toml", "--yes");
     prompt.terminal.enter("y");
@@ -115,10 +139,19 @@ fn the_question_is_repeated_after_a_colleague_has_applied_a_file() {
 
 #[test]
 fn a_file_that_is_edited_at_the_prompt_is_shown_before_it_is_applied() {
-    let prompt = Prompt::open();
+    let prompt = Prompt::open("attic");
     write_file(&prompt.home, "cluster.toml", "cellar");
     prompt.terminal.enter("y");
     prompt.expect(QUESTION, 2);
     prompt.terminal.enter("y");
     prompt.assert_ends_with(0, "cluster.toml");
+}
+
+#[test]
+fn a_file_from_a_pipe_is_read_only_once() {
+    let prompt = Prompt::open("attic");
+    let script =
+        format!("cat cluster.toml | muster apply --yes --config /dev/stdin --server {}", prompt.served.at);
+    netns::must(prompt.home.local.command("sh").args(["-ec", &script]));
+    assert!(prompt.apply_directly("cluster.toml", "--plan").contains("nothing changes"));
 }

@@ -17,12 +17,13 @@ use muster_protocol::ids::NodeName;
 
 pub(crate) fn apply_file(common: &Common, args: &PlanOptions) -> Result<(), Failure> {
     let path = config::find(common.config.as_deref())?;
-    // A mistake in the file is reported even without a key for the cluster.
-    config::load(&path)?;
+    let first = config::load(&path)?;
     let mut client = Client::new(common)?;
     // With --force, an upgrade that waits for such pods continues.
     let has_work = |plan: &ApplyPlan| !args.plan && (args.force || !plan.edits.is_empty());
-    let gather = || plan_file(&mut client, config::load(&path)?, args.force);
+    // A pipe can be read only once.
+    let reread = || if path.is_file() { config::load(&path) } else { Ok(first.clone()) };
+    let gather = || plan_file(&mut client, reread()?, args.force);
     let (request, plan) = confirm_current(gather, |(_, plan), terms| {
         match args.output {
             Output::Json => print::json(plan)?,

@@ -366,3 +366,17 @@ fn ask_final_choices(settings: &mut Settings) -> Result<(), Failure> {
         ask("Let nodes share container images with each other?", settings.shares_images)?;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_has_appeared_during_the_questions_is_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cluster.toml");
+        assert_eq!(write_new_file(&path, "first").unwrap(), None);
+        let beside = write_new_file(&path, "second").unwrap().unwrap();
+        assert_eq!([path, beside].map(|file| std::fs::read_to_string(file).unwrap()), ["first", "second"]);
+    }
+}
