@@ -62,12 +62,7 @@ fn killed_at_each_step_it_creates_one_cluster_and_installs_nothing_twice() {
         assert!(!terminal.raw().contains("\x1b]0;"), "{:?}", terminal.raw());
         let screen = terminal.lines().join("\n");
         if screen.contains("==> Waiting") && !screens.contains("==> Waiting") {
-            let serve = muster.netns.pids().unwrap().into_iter().find(|pid| {
-                fs::read(format!("/proc/{pid}/cmdline"))
-                    .is_ok_and(|line| line.windows(7).any(|word| word == b"\0serve\0"))
-            });
-            nix::sys::signal::kill(nix::unistd::Pid::from_raw(serve.unwrap()), nix::sys::signal::SIGKILL)
-                .unwrap();
+            muster.end_background_service(nix::sys::signal::SIGKILL);
         }
         assert!(!(screens.contains("Added ") && screen.contains("Type \"erase")), "the answer was lost");
         screens.push_str(&screen);
