@@ -22,6 +22,20 @@ pub(super) struct OpenIncidents {
     subjects: BTreeSet<Subject>,
     /// Whether lost redundancy or quorum was posted.
     etcd: bool,
+    /// The subjects that release 0.3.0 does not know. It would not start with them in `subjects`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    warnings: BTreeSet<Subject>,
+}
+
+impl OpenIncidents {
+    fn contains(&self, subject: &Subject) -> bool {
+        self.subjects.contains(subject) || self.warnings.contains(subject)
+    }
+
+    fn update(&mut self, begun: &BTreeSet<Subject>, ended: &BTreeSet<Subject>) {
+        let open = self.subjects.iter().chain(&self.warnings).chain(begun).filter(|it| !ended.contains(it));
+        (self.warnings, self.subjects) = open.cloned().partition(|it| matches!(it, Subject::Warning { .. }));
+    }
 }
 
 /// Measures how long each finding has lasted.
@@ -47,8 +61,7 @@ impl IncidentTimers {
             PLANNED_DOWNTIME_MS - FAILURE_DELAY_MS,
         ));
         let ended = self.recovered.select_batch(now_ms, RECOVERY_DELAY_MS, JOIN_DELAY_MS);
-        open.subjects.extend(begun.iter().cloned());
-        open.subjects.retain(|subject| !ended.contains(subject));
+        open.update(&begun, &ended);
 
         let is_server = |subject: &Subject| matches!(subject, Subject::Server(_));
         let mut lines = Vec::new();
@@ -57,10 +70,10 @@ impl IncidentTimers {
                 open.etcd = true;
                 // The hint of a single server is in its own line.
                 let has_one_cause = begun.iter().filter(|subject| is_server(subject)).count() == 1;
-                lines.push(format!(
-                    "PROBLEM: {}",
-                    if has_one_cause { condition.message.clone() } else { condition.to_string() }
-                ));
+                let mut condition = condition.clone();
+                condition.hint.take_if(|_| has_one_cause);
+                condition.message.extend(name_unhealthy_servers(survey, &begun));
+                lines.push(format!("PROBLEM: {condition}"));
             }
             None if open.etcd && !open.subjects.iter().any(is_server) => {
                 open.etcd = false;
@@ -80,14 +93,14 @@ impl IncidentTimers {
     fn update(&mut self, now_ms: u64, survey: &Survey, open: &OpenIncidents) {
         let select_unposted = |is_wanted: fn(&Finding) -> bool| {
             let wanted = survey.findings.iter().filter(move |(_, finding)| is_wanted(finding));
-            wanted.map(|(subject, _)| subject).filter(|subject| !open.subjects.contains(subject))
+            wanted.map(|(subject, _)| subject).filter(|subject| !open.contains(subject))
         };
         self.failed.run_only(now_ms, select_unposted(|it| matches!(it, Finding::Failed(_))));
         self.down
             .run_only(now_ms, select_unposted(|it| matches!(it, Finding::Failed(_) | Finding::Changing(_))));
         let is_over =
             |subject: &&Subject| survey.findings.get(subject).is_none_or(|it| *it == Finding::Healthy);
-        self.recovered.run_only(now_ms, open.subjects.iter().filter(is_over));
+        self.recovered.run_only(now_ms, open.subjects.union(&open.warnings).filter(is_over));
     }
 }
 
@@ -109,9 +122,27 @@ impl Stopwatches {
     }
 }
 
+/// `None` if each of them has a line of its own in this message.
+fn name_unhealthy_servers(survey: &Survey, begun: &BTreeSet<Subject>) -> Option<String> {
+    let mut names = Vec::new();
+    let mut lacks_line = false;
+    for (subject, finding) in &survey.findings {
+        if let Subject::Server(name) = subject
+            && *finding != Finding::Healthy
+        {
+            names.push(name.as_str());
+            lacks_line |= !begun.contains(subject);
+        }
+    }
+    lacks_line.then(|| format!("; not healthy: {}", names.join(", ")))
+}
+
 fn describe_failure(subject: &Subject, cause: &Condition) -> String {
     match subject {
-        Subject::Server(node) | Subject::Worker(node) | Subject::Settings(node) => {
+        Subject::Server(node)
+        | Subject::Worker(node)
+        | Subject::Settings(node)
+        | Subject::Warning { node, .. } => {
             format!("PROBLEM: {node}: {cause}")
         }
         Subject::OsUpdate => format!("PROBLEM: {cause}"),
@@ -125,6 +156,7 @@ fn describe_end(subject: &Subject, survey: &Survey) -> String {
             false => format!("RESOLVED: {node} was removed from the cluster"),
         },
         Subject::Settings(node) => format!("RESOLVED: {node} no longer has failed settings"),
+        Subject::Warning { node, code } => format!("RESOLVED: {node} no longer has the condition {code}"),
         Subject::OsUpdate => "RESOLVED: the OS update is no longer stopped by a rollback".into(),
     }
 }

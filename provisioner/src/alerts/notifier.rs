@@ -255,6 +255,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_open_warnings_of_0_4_0_stay_readable() {
+        let sample =
+            r#"{"subjects":[],"etcd":false,"warnings":[{"warning":{"node":"a","code":"os-outdated"}}]}"#;
+        let open: OpenIncidents = serde_json::from_str(sample).unwrap();
+        assert_eq!(serde_json::to_string(&open).unwrap(), sample);
+    }
+
+    #[test]
     fn the_first_format_of_the_row_stays_readable() {
         let sample = r#"{"enabled":true,"install_pending":false,
             "open":{"subjects":[{"server":"a"},{"worker":"b"},"os-update",{"settings":"b"}],"etcd":true},

@@ -9,6 +9,14 @@ use muster_protocol::status::State;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// What will stop a node that still runs, or endangers it. Each is an incident of its own.
+const POSTED_WARNINGS: [ConditionCode; 4] = [
+    ConditionCode::CertificatesExpire,
+    ConditionCode::Cloned,
+    ConditionCode::OsOutdated,
+    ConditionCode::SystemDiskFull,
+];
+
 /// What an incident is about.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -18,6 +26,11 @@ pub(super) enum Subject {
     OsUpdate,
     /// The new settings of this node.
     Settings(String),
+    /// One of [`POSTED_WARNINGS`]. The code is text, because a newer release may have saved it.
+    Warning {
+        node: String,
+        code: String,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,13 +99,23 @@ pub(super) fn survey_cluster(
         let subject = if is_server { Subject::Server } else { Subject::Worker };
         findings.insert(subject(node.name.clone()), finding);
         findings.insert(Subject::Settings(node.name.clone()), settings);
+        for code in POSTED_WARNINGS {
+            let finding = match node.conditions.find(code) {
+                Some(condition) if !node.is_silent() => Finding::Failed(condition.clone()),
+                // A planned change hides some conditions.
+                None if is_running && !is_planned(node) => Finding::Healthy,
+                Some(_) | None => Finding::Suspended,
+            };
+            findings.insert(Subject::Warning { node: node.name.clone(), code: code.to_string() }, finding);
+        }
     }
     let rollback =
         status.cluster.rollout.stopped.as_ref().map(|why| ConditionCode::OsUpdateFailed.because(why));
     findings.insert(Subject::OsUpdate, rollback.map_or(Finding::Healthy, Finding::Failed));
     let conditions = &status.cluster.conditions;
-    let etcd =
-        conditions.find(ConditionCode::QuorumUnknown).or(conditions.find(ConditionCode::RedundancyLost));
+    let etcd = [ConditionCode::ClusterStopped, ConditionCode::QuorumUnknown, ConditionCode::RedundancyLost]
+        .into_iter()
+        .find_map(|code| conditions.find(code));
     Survey { findings, etcd: etcd.cloned() }
 }
 

@@ -22,6 +22,8 @@ struct Site {
     boot: u8,
     trial: Option<Trial<'static>>,
     rollback: Option<String>,
+    /// A condition of the last node.
+    condition: Option<Condition>,
 }
 
 impl Site {
@@ -38,6 +40,7 @@ impl Site {
         status.cluster.conditions = derive_cluster_conditions(&status);
         // This condition alone is never posted.
         status.machines[0].conditions.add(ConditionCode::SettingsFailed.because("a sysctl"));
+        status.machines.last_mut().unwrap().conditions.extend(self.condition.clone());
         let mut messages = Vec::new();
         for _ in 0..seconds / 5 {
             self.now_ms += 5_000;
@@ -216,4 +219,35 @@ fn a_rollback_is_posted_with_its_hint_and_its_end() {
     assert_eq!(site.expect_one(3600, ALL_READY), "PROBLEM: s1 rolled back (hint: read its log)");
     site.rollback = None;
     assert!(site.expect_one(3600, ALL_READY).starts_with("RESOLVED"));
+}
+
+#[test]
+fn a_server_that_fails_while_another_returns_is_named() {
+    let mut site = Site::new();
+    site.expect_one(65, "silent ready ready ready");
+    site.pass_quietly(115, ALL_READY);
+    let message = site.expect_one(10, "ready degraded ready ready");
+    assert!(message.contains("not healthy: s2") && message.ends_with("RESOLVED: s1 is back"), "{message}");
+}
+
+#[test]
+fn what_will_stop_a_running_node_is_posted_once_and_so_is_its_end() {
+    use ConditionCode::*;
+    for code in [CertificatesExpire, OsOutdated, Cloned, SystemDiskFull] {
+        let mut site = Site::new();
+        let condition = Some(code.because("soon").with_hint("act"));
+        site.condition.clone_from(&condition);
+        assert_eq!(site.expect_one(3600, "ready ready ready degraded"), "PROBLEM: w: soon (hint: act)");
+        let saved = serde_json::to_value(&site.open).unwrap();
+        assert_eq!(saved["subjects"], serde_json::json!([]), "release 0.3.0 refuses an unknown subject");
+        site.restart_provisioner();
+        site.pass_quietly(600, "ready ready ready silent*");
+        site.condition = condition;
+        site.pass_quietly(3600, ALL_READY);
+        site.condition = None;
+        assert_eq!(
+            site.expect_one(3600, ALL_READY),
+            format!("RESOLVED: w no longer has the condition {code}")
+        );
+    }
 }
