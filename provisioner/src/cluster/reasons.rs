@@ -206,6 +206,8 @@ reasons! {
         OnlyServer(node: NodeName) => "it is the only server: the cluster would be lost with it"
             => "add two more servers first, with muster cluster grow; if its disk is dead, muster cluster init --abandon {node} creates a new, empty cluster";
         OthersUnhealthy(why: Wait) => "{why}" => "repair the other servers first; muster cluster status shows etcd's members";
+        OneOfTwoVoters(node: NodeName) => "`{node}` is one of etcd's last two voters, and the other has no quorum without it"
+            => "add a third server first, as muster status explains; to retire the cluster, run muster cluster stop, and erase both disks with another tool";
         OtherRestarts(other: NodeName) => "`{other}` is restarting, and only one server can be down at a time"
             => "wait until muster status shows it as ready";
         NoApi => "{}", Wait::NoApi;

@@ -40,6 +40,8 @@ pub fn is_temporary(refusal: &Refusal, view: &ClusterView<'_>, node: &NodeName) 
             | Wait::KnowsNoLeader(server)
             | Wait::KnowsNoCluster(server),
         ) => may_report(server),
+        // A third server is about to join.
+        Refusal::OneOfTwoVoters(_) => others >= 2,
         Refusal::NoApi => {
             !view.quorum.is_lost(view.now_ms) && view.declared.iter().any(|server| may_report(&server.name))
         }

@@ -23,7 +23,14 @@ pub fn may_begin(record: &Record, view: &ClusterView<'_>, server: &DeclaredServe
     if view.declared.len() < 2 {
         return Err(Refusal::OnlyServer(server.name.clone()));
     }
-    others.and_then(|others| others.are_enough()).map_err(Refusal::OthersUnhealthy)
+    let others = others.map_err(Refusal::OthersUnhealthy)?;
+    let votes = others.lists(server).is_some_and(|member| !member.learner);
+    match others.are_enough() {
+        Err(Wait::TooFewVoters(healthy, 2, _)) if votes && healthy.len() == 1 => {
+            Err(Refusal::OneOfTwoVoters(server.name.clone()))
+        }
+        enough => enough.map_err(Refusal::OthersUnhealthy),
+    }
 }
 
 /// Whether this server has no vote that a restart could cost: it reports that its etcd does not run, and no other server
