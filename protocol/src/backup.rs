@@ -5,7 +5,7 @@ use crate::keys::SecretKey;
 use crate::sealed::{SealError, SealedBox, Secret};
 use crate::signed::{Kind, OnlineKey, Recipient, Signed, SignedBy, Statement, Trust, VerifyError};
 use crate::wire::{Frozen, Wire};
-use alloc::vec::Vec;
+use alloc::{string::String, vec::Vec};
 use rand_core::CryptoRng;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -93,6 +93,11 @@ impl Backup {
     pub fn check(&self, trust: &Trust, delegation: u32) -> Result<Number, VerifyError> {
         let recipient = Recipient { delegation, ..Recipient::default() };
         Ok(self.sealed.verify(SignedBy::Online(trust), &recipient)?.get().number)
+    }
+
+    /// For a host without any key of that cluster. It is unverified, so it guards only against mistakes.
+    pub fn claimed_cluster_name(&self) -> Option<String> {
+        self.trust.claimed_cluster_name()
     }
 
     pub fn open(&self, recovery: &SecretKey) -> Result<OpenedBackup, BackupError> {

@@ -335,6 +335,13 @@ impl<T: Statement> Signed<T> {
     }
 }
 
+impl Signed<Trust> {
+    /// The name of the cluster, unverified. Anybody can claim any name.
+    pub(crate) fn claimed_cluster_name(&self) -> Option<String> {
+        Some(wire::decode::<Trust>(&self.envelope.body).ok()?.cluster_name)
+    }
+}
+
 /// The bytes to sign. Kind and cluster come first, so that a signature is valid for one kind in one cluster.
 fn message<T: Statement>(cluster: ClusterId, body: &[u8]) -> Vec<u8> {
     let mut message = Vec::with_capacity(32 + body.len());

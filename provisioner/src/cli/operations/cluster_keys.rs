@@ -1,7 +1,7 @@
 //! Generates the keys, the store and the first operator of a new cluster.
 
 use super::first_file::FirstFileArgs;
-use crate::cli::clients::{credential, lan};
+use crate::cli::clients::{credential, lan, new_runtime};
 use crate::cli::clock::now_unix_ms;
 use crate::cli::terminal::ask::question;
 use crate::cli::terminal::exit::{Code, Failure};
@@ -16,6 +16,7 @@ use crate::store::{Read, Store};
 use anyhow::Context;
 use clap::Args;
 use clap::builder::BoolishValueParser;
+use muster_protocol::ids::Mac;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::roster::Operator;
 use muster_protocol::signed::Trust;
@@ -24,7 +25,7 @@ use std::path::Path;
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
-    /// Generate keys even if nodes of an existing cluster run on this LAN
+    /// Generate keys even if cluster.toml may describe a cluster that runs on this LAN
     #[arg(long, env = "MUSTER_NEW_CLUSTER", value_parser = BoolishValueParser::new())]
     new_cluster: bool,
     #[command(flatten)]
@@ -99,6 +100,14 @@ fn check_for_running_nodes(config: &Config) -> Result<(), Failure> {
             "the declared machine at {address} is a node of an existing cluster, so no keys were generated\nhint: {hint}"
         )));
     }
+    if let Some(other) = new_runtime()?.block_on(name_unrelated_cluster(config, nodes.keys().copied())) {
+        print::note(&format!(
+            "warning: the cluster `{}` also runs on this LAN, and the new keys cannot manage it \
+             (hint: if its provisioner is lost, see `muster restore` in docs/disaster-recovery.md)",
+            print::clean(&other)
+        ));
+        return Ok(());
+    }
     print::note(&format!(
         "A node of an existing cluster answers at {first}. New keys cannot manage that cluster."
     ));
@@ -106,4 +115,28 @@ fn check_for_running_nodes(config: &Config) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Code::Failed.because(format!("a cluster runs on this LAN, so no keys were generated\nhint: {hint}")))
+}
+
+/// The name of a running cluster, if every node is known to belong to another cluster than this file describes.
+async fn name_unrelated_cluster(config: &Config, nodes: impl Iterator<Item = IpAddr>) -> Option<String> {
+    let mut other = None;
+    for node in nodes {
+        let name = find::fetch_cluster_name(node).await?;
+        // A worker need not have a declared address. The download has put its MAC address into the ARP cache.
+        let arp_cache = std::fs::read_to_string("/proc/net/arp").ok()?;
+        if name == config.name.as_str() || find_macs(&arp_cache, node).any(|mac| config.declares(&mac)) {
+            return None;
+        }
+        other = Some(name);
+    }
+    other
+}
+
+/// The columns are address, hardware type, flags and MAC address.
+fn find_macs(arp_cache: &str, address: IpAddr) -> impl Iterator<Item = Mac> {
+    arp_cache.lines().filter_map(move |line| {
+        let mut columns = line.split_whitespace();
+        let is_wanted = columns.next()?.parse() == Ok(address);
+        columns.nth(2).filter(|_| is_wanted)?.parse().ok()
+    })
 }

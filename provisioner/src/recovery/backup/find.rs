@@ -132,6 +132,12 @@ pub async fn newest(claims: &BTreeMap<IpAddr, Claim>, recovery: &SecretKey) -> D
     }
 }
 
+/// The name of this node's cluster, as its copy of the backup claims it.
+pub async fn fetch_cluster_name(from: IpAddr) -> Option<String> {
+    let bytes = get(from, "/backup", None, MAX_BYTES).await.ok()?;
+    wire::decode::<Backup>(&bytes).ok()?.claimed_cluster_name()
+}
+
 pub fn open(bytes: &[u8], recovery: &SecretKey) -> Result<OpenedBackup, UnusableCopy> {
     Ok(wire::decode::<Backup>(bytes)?.open(recovery)?)
 }
