@@ -32,7 +32,9 @@ impl Core {
         let view = self.cx.store.view()?;
         let mut machines: Vec<&MachineConfig> = self.cx.config.machines.iter().collect();
         machines.sort_by_key(|machine| machine.role != Role::Server);
-        let failed = failed_updates::current(&view, self.cluster.record())?;
+        let failed = failed_updates::current(&view, self.cluster.record(), |node| {
+            self.observed.reports_trial(node, now)
+        })?;
         let (mut plan, mut queue) =
             (SystemPlan { nodes: Vec::new(), empty_dirs: Vec::new(), failed }, Vec::new());
         for machine in machines {

@@ -125,10 +125,15 @@ fn insert(list: &mut Vec<FailedUpdate>, new: &FailedUpdate) -> bool {
 }
 
 /// The failures of the images that were registered last. Older ones are only in the events. A trial that is under way is
-/// left out.
-pub fn current(view: &impl Read, record: &Record) -> Result<Vec<FailedUpdatePart>, StoreError> {
+/// left out, also one that only the node still reports, because its update was cancelled.
+pub fn current(
+    view: &impl Read,
+    record: &Record,
+    reports_trial: impl Fn(&NodeName) -> bool,
+) -> Result<Vec<FailedUpdatePart>, StoreError> {
     let is_running = |node: &NodeName| {
-        record.change_of(node).is_some_and(|change| matches!(change.work, Work::System { .. }))
+        reports_trial(node)
+            || record.change_of(node).is_some_and(|change| matches!(change.work, Work::System { .. }))
     };
     let mut parts = Vec::new();
     for failed in all(view)?.into_iter().filter(|failed| failed.rolled_back || !is_running(&failed.node)) {

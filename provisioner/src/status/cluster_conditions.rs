@@ -18,6 +18,7 @@ pub fn derive_cluster_conditions(status: &ClusterStatus) -> Conditions {
         found.extend(check_redundancy(status));
         found.extend(check_vip(status));
     }
+    found.extend(status.machines.iter().filter_map(check_os_trial));
     found.extend(check_windows(status));
     found.extend(check_unknown_machines(&status.unknown_machines));
     found
@@ -110,6 +111,14 @@ fn check_vip(status: &ClusterStatus) -> Option<Condition> {
             Some(ConditionCode::VipConflict.because(message).with_hint(hint))
         }
     }
+}
+
+/// A node finishes its trial even if the update is cancelled. Otherwise, its activity shows the trial.
+fn check_os_trial(node: &MachinePart) -> Option<Condition> {
+    let system =
+        node.system.as_ref().filter(|it| it.on_trial && is_reporting(node) && node.change.is_none())?;
+    let message = format!("the OS image {} is on trial on {}", system.version, node.name);
+    Some(ConditionCode::OsUpdatePending.because(message))
 }
 
 /// What only the provisioner knows: its configuration, backups and rollouts.

@@ -95,7 +95,7 @@ impl Sources<'_> {
         }
         let window = self.window.current(&view, now)?;
         let copies = snapshots::copies(config, record, self.observed, now.mono_ms);
-        let failed = failed_updates::current(&view, record)?;
+        let failed = failed_updates::current(&view, record, |node| self.observed.reports_trial(node, now))?;
         let behind = recipes::warnings(&view, config)?;
         let mut status = ClusterStatus {
             api_version: API_VERSION.into(),

@@ -69,6 +69,12 @@ impl Observed {
         live.status.as_ref().filter(|status| status.is_of_a_node() && !live.has_rebooted && !live.newer_agent)
     }
 
+    /// Whether the node runs a new OS that it has not confirmed yet.
+    pub fn reports_trial(&self, name: &NodeName, now: Now) -> bool {
+        let systems = self.recent_status(name, now, SILENT_MS).and_then(|status| status.systems.as_ref());
+        systems.is_some_and(|systems| systems.on_trial)
+    }
+
     /// The last network boot from any MAC address by which the machine is declared or was seen.
     pub fn trace(&self, machine: &MachineConfig, row: &MachineRow) -> Option<&BootTrace> {
         let seen = row.inventory.iter().flat_map(|inventory| inventory.nics.iter().map(|nic| nic.mac));

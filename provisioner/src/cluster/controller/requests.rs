@@ -210,9 +210,17 @@ impl Controller {
         Ok(unsaved.compared_with(self))
     }
 
-    /// A server whose Kubernetes API works.
+    /// A server whose Kubernetes API works. One that changes or restarts is the last choice, because its newest report may
+    /// be from just before its API stopped.
     fn helper(&self, moment: &Moment<'_>) -> Result<NodeName, Refusal> {
-        let helper = self.with_view(moment, |view| reachable::helper(view, None).map(|(by, _)| by.clone()));
+        let rebooted =
+            self.rebooted.as_ref().filter(|(_, until)| moment.now_ms < *until).map(|(node, _)| node);
+        let unsteady = self.record.change.as_ref().map(|change| &change.node).or(rebooted);
+        let helper = self.with_view(moment, |view| {
+            reachable::helper(view, unsteady)
+                .or_else(|| reachable::helper(view, None))
+                .map(|(by, _)| by.clone())
+        });
         helper.ok_or(Refusal::NoApi)
     }
 }

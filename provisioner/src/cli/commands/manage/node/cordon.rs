@@ -1,6 +1,6 @@
 //! Orders a drain, an uncordon or a cancellation, and shows its progress until a server has done it.
 
-use crate::api::change::ChangeKind;
+use crate::api::change::{ChangeKind, Phase};
 use crate::api::node::{ActOnNode, CommandPart, CommandState, NodeAction};
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
@@ -45,9 +45,14 @@ pub(super) fn cancel(common: &Common, CancelArgs { name, timeout }: &CancelArgs)
     let change = client.machine(name).ok().and_then(|machine| machine.change);
     let ask = ActOnNode { action: NodeAction::Cancel, key: None, force: false, dry_run: false };
     let plan = client.call(routes::ACT.at(name), &ask)?;
-    let again = match change.is_some_and(|change| change.kind == ChangeKind::Upgrade) {
-        true => "; its upgrade restarts when all servers are healthy",
-        false => "",
+    let again = match change {
+        Some(it) if it.kind == ChangeKind::Upgrade => "; its upgrade restarts when all servers are healthy",
+        Some(it)
+            if it.kind == ChangeKind::System && (it.phase == Phase::Switch || it.phase == Phase::Ready) =>
+        {
+            "; if it has begun to restart, it finishes the trial of the new OS"
+        }
+        Some(_) | None => "",
     };
     let continues =
         format!("{name} is still being cancelled\nhint: muster status --watch shows the progress");
@@ -59,7 +64,15 @@ pub(super) fn cancel(common: &Common, CancelArgs { name, timeout }: &CancelArgs)
             }
         }
         let Some(uncordon) = &plan.command else { return Ok(Break(format!("{name}: cancelled{again}"))) };
-        let flow = judge(name, "uncordon", look(&mut client, uncordon)?)?;
+        let part = look(&mut client, uncordon)?;
+        if part.state == CommandState::Failed {
+            // kubectl logs each of its attempts before it gives the cause.
+            let cause = print::clean(part.text.lines().last().unwrap_or_default());
+            return Err(Code::Failed.because(format!(
+                "{name} is cancelled, but still cordoned: {cause}\nhint: the provisioner keeps trying; muster status shows the cordon"
+            )));
+        }
+        let flow = judge(name, "uncordon", part)?;
         Ok(flow.map_break(|_| format!("{name}: cancelled and uncordoned{again}")))
     })
 }
