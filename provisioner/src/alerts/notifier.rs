@@ -21,7 +21,7 @@ use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::ids::{InstanceId, NodeName};
 use muster_protocol::status::State;
 use serde::{Deserialize, Serialize};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
 use std::path::PathBuf;
 
@@ -104,7 +104,7 @@ impl Notifier {
         } else {
             regular::remove(&path).map_err(|source| KeyError::Unwritable { path, source })?;
             self.timers = IncidentTimers::default();
-            AlertsRow { enabled: Some(false), ..AlertsRow::default() }
+            AlertsRow { enabled: Some(false), stops: self.row.stops.clone(), ..AlertsRow::default() }
         };
         self.save(store, row)?;
         if webhook != self.webhook {
@@ -125,7 +125,6 @@ impl Notifier {
     ) -> Result<(), StoreError> {
         use NodeAction::*;
         let kind = match action {
-            _ if self.webhook.is_none() => return Ok(()),
             Reboot | CutPower | EndVolumeUsers { .. } => StopKind::Restart,
             ShutDown => StopKind::Shutdown,
             // These either stop nothing, or are changes that the status shows.
@@ -136,18 +135,26 @@ impl Notifier {
         self.save(store, row)
     }
 
+    /// The nodes that were told to power off. The status shows them, so orders are tracked without a webhook, too.
+    pub fn list_shutdowns(&self) -> BTreeSet<&str> {
+        self.row.stops.list_shutdowns()
+    }
+
+    pub fn expire_stops(&mut self, store: &Store, now: Now, observed: &Observed) -> Result<(), StoreError> {
+        let mut row = self.row.clone();
+        row.stops.expire(now.mono_ms, |node| {
+            let report = observed.recent_status(&node.parse().ok()?, now, SILENT_MS)?;
+            Some(RunningBoot { id: report.boot, is_ready: report.state == State::Ready })
+        });
+        self.save(store, row)
+    }
+
     pub fn is_survey_due(&self, now: Now) -> bool {
         self.webhook.is_some() && now.mono_ms >= self.next_survey_ms
     }
 
     /// Queues the message that this status calls for, if any.
-    pub fn survey(
-        &mut self,
-        cx: &Context,
-        now: Now,
-        status: &ClusterStatus,
-        observed: &Observed,
-    ) -> Result<(), StoreError> {
+    pub fn survey(&mut self, cx: &Context, now: Now, status: &ClusterStatus) -> Result<(), StoreError> {
         self.next_survey_ms = now.mono_ms + SURVEY_INTERVAL_MS;
         // The cluster is being created or restored.
         if !status.cluster.is_up() {
@@ -155,10 +162,6 @@ impl Notifier {
             return Ok(());
         }
         let mut row = self.row.clone();
-        row.stops.expire(now.mono_ms, |node| {
-            let report = observed.recent_status(&node.parse().ok()?, now, SILENT_MS)?;
-            Some(RunningBoot { id: report.boot, is_ready: report.state == State::Ready })
-        });
         let trial = cx.store.view()?.get(SETTINGS_TRIAL, TRIAL_KEY)?;
         let trial = trial.as_ref().map(|row| Trial { node: row.node.as_str(), has_failed: row.has_failed });
         let survey = survey_cluster(status, &row.stops, trial);

@@ -4,7 +4,7 @@
 
 use muster_protocol::ids::InstanceId;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a planned change may keep a node down.
 pub(super) const PLANNED_DOWNTIME_MS: u64 = 15 * 60_000;
@@ -46,6 +46,14 @@ impl OrderedStops {
 
     pub(super) fn kind_of(&self, node: &str) -> Option<StopKind> {
         self.0.get(node).map(|stop| stop.kind)
+    }
+
+    pub(super) fn list_shutdowns(&self) -> BTreeSet<&str> {
+        self.0
+            .iter()
+            .filter(|(_, stop)| stop.kind == StopKind::Shutdown)
+            .map(|(node, _)| node.as_str())
+            .collect()
     }
 
     /// Forgets the orders of nodes that are back, are overdue, or have never gone down.

@@ -53,10 +53,11 @@ impl Core {
     }
 
     pub(super) fn queue_due_alerts(&mut self, now: Now) -> Result<(), StoreError> {
+        self.notifier.expire_stops(&self.cx.store, now, &self.observed)?;
         if !self.notifier.is_survey_due(now) {
             return Ok(());
         }
         let status = self.sources().status(now)?;
-        self.notifier.survey(&self.cx, now, &status, &self.observed)
+        self.notifier.survey(&self.cx, now, &status)
     }
 }

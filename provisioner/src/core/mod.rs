@@ -111,7 +111,8 @@ impl Core {
     /// All parts, for questions that change nothing.
     pub fn sources(&self) -> Sources<'_> {
         let Self { cx, cluster, window, discovery, observed, alarms, backups, snapshots, .. } = self;
-        Sources { cx, cluster, window, discovery, observed, alarms, backups, snapshots }
+        let shutdowns = self.notifier.list_shutdowns();
+        Sources { cx, cluster, window, discovery, observed, alarms, backups, snapshots, shutdowns }
     }
 
     /// Whether this key was admitted, or is an operator's.

@@ -8,7 +8,7 @@ use crate::boot::seen;
 use crate::cluster::reasons::Wait;
 use crate::config::checked::Topology;
 use muster_protocol::capability::Capability;
-use muster_protocol::condition::{Condition, ConditionCode, Conditions};
+use muster_protocol::condition::{Condition, ConditionCode, Conditions, Severity};
 use muster_protocol::ids::Role;
 use muster_protocol::status::State;
 
@@ -22,6 +22,18 @@ pub fn derive_cluster_conditions(status: &ClusterStatus) -> Conditions {
     found.extend(check_windows(status));
     found.extend(check_unknown_machines(&status.unknown_machines));
     found
+}
+
+/// The cluster's state and conditions in a few words, for a heading.
+pub fn summarize_health(cluster: &ClusterPart) -> String {
+    let has = |severity| cluster.conditions.iter().any(|condition| condition.severity == severity);
+    match cluster.state.as_str() {
+        "none" => "not created yet".into(),
+        _ if cluster.conditions.has(ConditionCode::ClusterStopped) => "stopped".into(),
+        _ if has(Severity::Blocking) => "needs attention".into(),
+        state if has(Severity::Warning) => format!("{state}, with warnings"),
+        state => state.into(),
+    }
 }
 
 /// The servers that report the API's virtual IP.

@@ -4,6 +4,7 @@
 //! others. docs/commands.md explains all states.
 
 mod checks;
+mod outdated_reports;
 
 use super::cluster_conditions::derive_cluster_conditions;
 use super::erasures::check_erasures;
@@ -43,6 +44,7 @@ use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::inventory::Inventory;
 use muster_protocol::status::{State, Status};
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::iter::successors;
 
 /// Everything that the status is read from.
@@ -55,6 +57,8 @@ pub struct Sources<'a> {
     pub alarms: &'a Alarms,
     pub backups: &'a Backups,
     pub snapshots: &'a SnapshotWatch,
+    /// The nodes that `muster cluster stop` has told to power off.
+    pub shutdowns: BTreeSet<&'a str>,
 }
 
 impl Sources<'_> {
@@ -69,6 +73,7 @@ impl Sources<'_> {
             let row = machine_row(&view, &machine.name)?;
             let mut part = self.machine_part(now, machine, &row);
             let mut observed = self.check_presence(now, machine, &row, &table, &mut part);
+            self.correct_outdated_report(now, &machine.name, &mut part, &mut observed);
             observed.extend(self.check_membership(&view, now, machine, &row, &part)?);
             observed.extend(self.check_identity(&view, now, &machine.name, &row)?);
             observed.extend(self.check_agent(machine, &part));
@@ -134,6 +139,7 @@ impl Sources<'_> {
             machines,
         };
         status.cluster.conditions = derive_cluster_conditions(&status);
+        self.explain_stopped_cluster(&mut status);
         status.cluster.conditions.extend(check_erasures(&view)?);
         status.cluster.conditions.extend(self.observed.retired.to_conditions(&view, now)?);
         Ok(status)

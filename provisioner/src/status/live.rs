@@ -20,6 +20,8 @@ pub struct LiveStatus {
     /// When the kernel of the status's boot started, by our clock; the earliest estimate is the best one, because
     /// every delay on the way makes it later.
     pub kernel_unix_ms: u64,
+    /// When it began to report the API's virtual IP, on the monotonic clock.
+    pub vip_since_ms: Option<u64>,
     /// It is on its way from the boot image to its installed system.
     pub restarts: bool,
     /// Its agent's last message needs a newer muster.
@@ -46,6 +48,7 @@ impl LiveStatus {
             status: None,
             has_rebooted: false,
             kernel_unix_ms: 0,
+            vip_since_ms: None,
             restarts: false,
             newer_agent: false,
         }
@@ -101,6 +104,7 @@ impl LiveStatus {
         self.kernel_unix_ms = known.map_or(kernel, |known| known.min(kernel));
         self.restarts &= !status.is_of_a_node();
         self.has_rebooted = false;
+        self.vip_since_ms = status.evidence.holds_vip.then(|| self.vip_since_ms.unwrap_or(now.mono_ms));
         self.status = Some(status.clone());
         true
     }

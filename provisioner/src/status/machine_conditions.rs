@@ -120,7 +120,7 @@ fn select_sentences(conditions: impl Iterator<Item = Condition>, list: SentenceL
 fn choose_list(condition: &Condition) -> Option<SentenceList> {
     use ConditionCode::*;
     match condition.known_code() {
-        Cordoned | KernelPinned | OsOutdated | RebootRequired | Unseen => None,
+        Cordoned | KernelPinned | OsOutdated | RebootRequired | ReportOverdue | Unseen => None,
         SettingsPending => Some(SentenceList::Warnings),
         Address | AddressConflict | AgentTooNew | Clock | Download | KataProblem | NameClaimed | OsSlot
         | Other | Registries | StateFiles | UpdateRefused | VipUnavailable => Some(SentenceList::Reasons),

@@ -4,25 +4,38 @@ use super::cluster::Servers;
 use super::replace::ask;
 use super::sim::World;
 use crate::api::node::ActOnNode;
-use crate::api::node::NodeAction::{CutPower, Reboot, Reinstall, ShutDown};
+use crate::api::node::NodeAction::{Cancel, CutPower, Reboot, Reinstall, Remove, ShutDown, Uncordon};
 use crate::cluster::controller::Request;
+use crate::cluster::phases::{UpgradePhase, Work};
+use crate::cluster::record::Change;
+use crate::status::cluster_conditions::find_vip_holders;
+use crate::store::Read;
+use crate::store::rows::COMMANDS;
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::etcd::{EtcdMember, GateRecord};
 use muster_protocol::grant::Action;
+use muster_protocol::ids::{InstanceId, Number};
+use muster_protocol::manifest::Versions;
+use muster_protocol::status::{State, Status};
 
 /// All three servers report that they are healthy voters.
 fn all_are_well(servers: &mut Servers) {
+    report_healthy_voters(servers, 3);
+}
+
+fn report_healthy_voters(servers: &mut Servers, count: u8) {
     let member = |n: u8| EtcdMember {
         id: n.into(),
         name: Some(format!("s{n}-1a2b3c4d")),
         peer: Some([10, 77, 0, 10 + n].into()),
         learner: false,
     };
-    for n in 1..=3 {
+    for n in 1..=count {
         let (mut report, me) = (servers.first_report(), member(n));
         let own = report.own.as_mut().unwrap();
         own.member_id = me.id;
-        own.members = Ok((1..=3).map(member).collect());
-        own.connected = (1..=3).filter(|id| *id != me.id).collect();
+        own.members = Ok((1..=count).map(member).collect());
+        own.connected = (1..=u64::from(count)).filter(|id| *id != me.id).collect();
         let (identity, name, address) = (own.identity.unwrap(), me.name.unwrap(), me.peer.unwrap());
         report.record = GateRecord::Member { identity, name, address };
         servers.says(n.into(), report, Vec::new());
@@ -118,4 +131,89 @@ fn a_frozen_provisioner_gives_a_forced_shutdown_and_no_other_command() {
     servers.world.pass(200_000);
     freeze(&mut servers.world);
     assert!(servers.worker(&worker, 2, false).is_empty(), "it has expired");
+}
+
+fn report_ready(servers: &mut Servers, n: usize, edit: impl FnOnce(&mut Status)) {
+    let sim = &servers.sims[n - 1];
+    let mut request = sim.request(&format!("s{n}"), servers.world.now.mono_ms);
+    request.status.state = State::Ready.into();
+    edit(&mut request.status);
+    servers.world.sync(sim, &request);
+}
+
+#[test]
+fn the_virtual_ip_has_two_holders_only_if_the_first_reports_it_after_the_takeover() {
+    let mut servers = Servers::new();
+    let mut holders_after = |n| {
+        report_ready(&mut servers, n, |status| status.evidence.holds_vip = true);
+        find_vip_holders(&servers.world.status()).join(" ")
+    };
+    assert_eq!([1, 2, 2, 1, 2].map(&mut holders_after), ["s1", "s2", "s2", "s1 s2", "s1 s2"]);
+}
+
+#[test]
+fn a_ready_server_whose_report_is_overdue_is_marked() {
+    let mut servers = Servers::new();
+    report_ready(&mut servers, 1, |_| {});
+    let is_marked = [9_000, 2_000, 20_000].map(|pause_ms| {
+        servers.world.pass(pause_ms);
+        servers.world.part("s1").conditions.has(ConditionCode::ReportOverdue)
+    });
+    assert_eq!(is_marked, [false, true, false]);
+}
+
+#[test]
+fn a_stopped_cluster_says_so_until_a_node_starts() {
+    let is_stopped = |world: &World| world.status().cluster.conditions.has(ConditionCode::ClusterStopped);
+    let mut servers = Servers::new();
+    all_are_well(&mut servers);
+    for n in 1..=3 {
+        report_ready(&mut servers, n, |_| {});
+        servers.order(&format!("s{n}"), &ActOnNode { force: true, ..ask(ShutDown) }).unwrap();
+    }
+    assert!(!is_stopped(&servers.world), "they still report");
+    // `muster cluster stop` returns after this time.
+    servers.world.tick_after(15_000);
+    assert!(is_stopped(&servers.world) && servers.world.part("s1").is_silent());
+    servers.world = servers.world.restart();
+    servers.world.tick_after(86_400_000);
+    assert!(is_stopped(&servers.world));
+    assert!(!servers.world.status().cluster.conditions.has(ConditionCode::QuorumUnknown));
+    assert_eq!(servers.hint_of("s1", ConditionCode::Silent), "muster cluster start");
+
+    report_ready(&mut servers, 1, |status| status.boot = InstanceId([0xb0; 8]));
+    servers.world.tick_after(5_000);
+    servers.world.tick_after(60_000);
+    assert!(!is_stopped(&servers.world), "this is an outage");
+}
+
+#[test]
+fn a_server_that_restarts_is_not_asked_to_uncordon() {
+    for action in [Cancel, Uncordon] {
+        let mut servers = Servers::new();
+        all_are_well(&mut servers);
+        if action == Cancel {
+            let to = Versions { k3s: "v1.37.0+k3s1".into(), kata: None };
+            let work = Work::Upgrade { phase: UpgradePhase::Switch, to };
+            let record = servers.world.core.cluster.record_mut();
+            record.change = Some(Change::new("s1".parse().unwrap(), Number::default(), work));
+        } else {
+            servers.order("s1", &ask(Reboot)).unwrap();
+        }
+        servers.order("s1", &ask(action)).unwrap();
+        let commands = servers.world.view().all(COMMANDS, "").unwrap();
+        let (_, row) =
+            commands.iter().find(|(_, row)| matches!(row.action, Action::Uncordon { .. })).unwrap();
+        assert_eq!(row.node.as_str(), "s2", "{action:?}");
+    }
+}
+
+#[test]
+fn the_last_two_servers_are_not_called_unhealthy() {
+    let mut servers = Servers::new();
+    report_healthy_voters(&mut servers, 2);
+    for action in [Remove, Reboot] {
+        let told = servers.order("s2", &ask(action)).unwrap_err().to_string();
+        assert!(told.contains("add a third server") && !told.contains("repair"), "{told}");
+    }
 }

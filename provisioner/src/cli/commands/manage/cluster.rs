@@ -6,7 +6,7 @@ mod restore;
 use crate::api::recovery::NodeRequest;
 use crate::api::route::Route;
 use crate::api::routes;
-use crate::api::status::EtcdMemberPart;
+use crate::api::status::{ClusterStatus, EtcdMemberPart};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::operations::grow_cluster::grow_cluster;
 use crate::cli::operations::read_status::Watcher;
@@ -14,15 +14,17 @@ use crate::cli::options::{Common, Output, duration};
 use crate::cli::terminal::confirm::{Confirm, confirm_by_name};
 use crate::cli::terminal::consent::{Terms, confirm_current};
 use crate::cli::terminal::exit::{Code, Failure};
-use crate::cli::terminal::print;
+use crate::cli::terminal::{print, wrap};
+use crate::status::cluster_conditions::{is_healthy_voter, summarize_health};
 use clap::{Args, Subcommand};
+use muster_protocol::condition::{ConditionCode, Severity};
 use muster_protocol::ids::NodeName;
 use restore::ClusterRestoreArgs;
 use serde::Serialize;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Show the etcd members, the change in progress and recent events
+    /// Show the etcd members and their health, the change in progress and recent events
     Status {
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,
@@ -144,9 +146,19 @@ fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
         let value = serde_json::json!({ "cluster": status.cluster, "etcd": status.etcd, "events": events });
         return Ok(print::json(&value)?);
     }
+    Ok(print::out(&(format_status(&status) + &print::events(&events)))?)
+}
+
+fn format_status(status: &ClusterStatus) -> String {
     let cluster = &status.cluster;
-    let state = if cluster.state == "none" { "not created yet" } else { cluster.state.as_str() };
+    let state = summarize_health(cluster);
     let mut text = format!("cluster {} ({}): {state}\n", cluster.name, cluster.topology);
+    let problems =
+        cluster.conditions.iter().filter(|it| matches!(it.severity, Severity::Blocking | Severity::Warning));
+    // A freeze has its own line below.
+    text.extend(
+        problems.filter(|it| it.code != ConditionCode::Frozen).map(|it| wrap::message(&it.to_string())),
+    );
     text.push_str(&match &cluster.lock {
         Some(holder) => format!("lock: {}\n", print::clean(holder)),
         None => "lock: free\n".into(),
@@ -159,11 +171,59 @@ fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
     }
     let member = |part: &EtcdMemberPart| {
         let voter = if status.etcd.leader.as_ref() == Some(&part.name) { "leader" } else { "voter" };
-        [part.name.clone(), part.id.clone(), if part.learner { "learner" } else { voter }.into()]
+        [
+            part.name.clone(),
+            part.id.clone(),
+            if part.learner { "learner" } else { voter }.into(),
+            describe_health(status, part),
+        ]
     };
     if !status.etcd.members.is_empty() {
-        text.push_str(&print::table(&["MEMBER", "ID", ""], status.etcd.members.iter().map(member)));
+        text.push_str(&print::table(
+            &["MEMBER", "ID", "ROLE", "HEALTH"],
+            status.etcd.members.iter().map(member),
+        ));
     }
-    text.push_str(&print::events(&events));
-    Ok(print::out(&text)?)
+    text
+}
+
+fn describe_health(status: &ClusterStatus, member: &EtcdMemberPart) -> String {
+    // k3s names a member after its node, with a random suffix.
+    let node = member.name.rsplit_once('-').map(|(node, _)| node);
+    match status.machines.iter().find(|machine| Some(machine.name.as_str()) == node) {
+        None => "unknown".into(),
+        Some(server) if server.conditions.has(ConditionCode::ReportOverdue) => "unknown".into(),
+        Some(server) if is_healthy_voter(server) => "healthy".into(),
+        Some(server) => server.shown_state().to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::status::MachinePart;
+
+    #[test]
+    fn a_dead_server_shows_in_the_heading_and_in_its_row() {
+        let mut status = ClusterStatus::default();
+        status.cluster.state = "up".into();
+        status.cluster.conditions.add(ConditionCode::RedundancyLost.because("2 of 3 servers are healthy"));
+        for (name, state) in [("pc", "ready"), ("pc-2", "silent")] {
+            status.machines.push(MachinePart {
+                name: name.into(),
+                state: state.into(),
+                ..MachinePart::default()
+            });
+            status.etcd.members.push(EtcdMemberPart {
+                name: format!("{name}-1a2b3c4d"),
+                id: "7".into(),
+                learner: false,
+            });
+        }
+        let text = Vec::from_iter(format_status(&status).split_whitespace()).join(" ");
+        assert!(text.contains("up, with warnings 2 of 3 servers are healthy"), "{text}");
+        assert!(text.ends_with("pc-1a2b3c4d 7 voter healthy pc-2-1a2b3c4d 7 voter silent"), "{text}");
+        status.cluster.conditions.add(ConditionCode::ClusterStopped.because("off"));
+        assert!(format_status(&status).contains("): stopped\n"));
+    }
 }

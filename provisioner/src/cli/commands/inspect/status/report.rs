@@ -6,7 +6,7 @@ mod tests;
 use crate::api::activity::Activity;
 use crate::api::status::{ClusterStatus, EtcdMemberPart, MachinePart, MachineState, StatusSource};
 use crate::cli::terminal::{print, wrap};
-use crate::status::cluster_conditions::find_vip_holders;
+use crate::status::cluster_conditions::{find_vip_holders, summarize_health};
 use muster_protocol::condition::{Condition, Severity};
 use muster_protocol::status::State;
 
@@ -50,13 +50,7 @@ fn format_heading(status: &ClusterStatus) -> String {
     if status.source == StatusSource::Lan {
         return format!("cluster {}, asked on the LAN, without the provisioner", cluster.name);
     }
-    let has = |severity| cluster.conditions.iter().any(|condition| condition.severity == severity);
-    let state = match cluster.state.as_str() {
-        "none" => "not created yet".into(),
-        _ if has(Severity::Blocking) => "needs attention".into(),
-        state if has(Severity::Warning) => format!("{state}, with warnings"),
-        state => state.into(),
-    };
+    let state = summarize_health(cluster);
     let lock = cluster.lock.as_ref().map(|holder| format!(", a change is in progress on {holder}"));
     format!("cluster {} ({}): {state}{}", cluster.name, cluster.topology, lock.unwrap_or_default())
 }
