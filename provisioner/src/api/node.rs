@@ -1,5 +1,6 @@
 //! Actions on a running node, such as reinstall or drain, and the results of the commands that they cause.
 
+use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::status::LocalVolume;
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,12 @@ pub struct ActOnNode {
     /// Only report what would happen.
     #[serde(default)]
     pub dry_run: bool,
+}
+
+/// The nodes whose unclean restarts are to be dismissed, or were. A request without any means all.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct DismissRestarts {
+    pub nodes: Vec<NodeName>,
 }
 
 /// What happens to a node, or would.

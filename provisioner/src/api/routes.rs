@@ -8,7 +8,7 @@ use super::discovery::DiscoveredMachine;
 use super::erase::{EraseNode, ErasePlan, ErasureRow};
 use super::history::{BootLine, EventRow, Explanation, UndeclaredPart};
 use super::install::{Install, Installed, PlanPart};
-use super::node::{ActOnNode, CommandPart, NodePlan};
+use super::node::{ActOnNode, CommandPart, DismissRestarts, NodePlan};
 use super::os_update::{ApplySystem, SystemPlan};
 use super::recovery::{EtcdIds, NodeRequest, RestoreOrder};
 use super::registry::{RegistryPart, SetLogin};
@@ -35,6 +35,8 @@ pub const ACT: ItemRoute<ActOnNode, NodePlan> = ItemRoute::new(Method::POST, "/v
 pub const REINSTALL: ItemRoute<Reinstall, ReinstallPlan> =
     ItemRoute::new(Method::POST, "/v1/nodes/*/reinstall");
 pub const DUE_REINSTALLS: Route<Compare, Vec<DueReinstall>> = Route::new(Method::POST, "/v1/due-reinstalls");
+pub const DISMISS_RESTARTS: Route<DismissRestarts, DismissRestarts> =
+    Route::new(Method::POST, "/v1/dismiss-restarts");
 pub const COMMAND: ItemRoute<(), CommandPart> = ItemRoute::new(Method::GET, "/v1/commands/*");
 pub const ERASE: ItemRoute<EraseNode, ErasePlan> = ItemRoute::new(Method::POST, "/v1/nodes/*/erase");
 pub const ERASE_RETIRED: ItemRoute<EraseNode, ErasePlan> =

@@ -45,6 +45,7 @@ use crate::recovery::backup::schedule::Backups;
 use crate::recovery::freeze::Alarms;
 use crate::recovery::snapshot_watch::SnapshotWatch;
 use crate::status::describe::Sources;
+use crate::status::dismissed_restarts::expire_dismissals;
 use crate::status::observed::Observed;
 use crate::status::snapshots::copies;
 use crate::store::artifacts::ServedFile;
@@ -138,6 +139,7 @@ impl Core {
             }
             step.window.expire(step.tx, now)?;
             step.discovery.tick(step.tx, now)?;
+            expire_dismissals(step.cx, step.tx, step.observed)?;
             Ok(step.handle(Event::Tick(&step.facts()?))?)
         })
     }

@@ -3,12 +3,14 @@
 use super::endpoint::{Call, Endpoint, handle, handle_download, handle_item};
 use crate::api::history::UndeclaredPart;
 use crate::api::install::{Install, Installed};
+use crate::api::node::DismissRestarts;
 use crate::api::routes;
 use crate::boot::seen::UndeclaredMachine;
 use crate::cluster::controller::Request;
 use crate::core::operator::OperatorError;
 use crate::machines::erasure::list_erasures;
 use crate::machines::{images, keys, manifest::roster, registries};
+use crate::status::dismissed_restarts::dismiss_restarts;
 use crate::status::{explain::explain, plan::plan, reinstalls::find_due_reinstalls};
 use crate::store::{Read, events, rows::ARTIFACTS};
 use muster_protocol::ids::{Mac, NodeName};
@@ -61,6 +63,12 @@ fn endpoints() -> Vec<Endpoint> {
         }),
         handle(routes::DUE_REINSTALLS, |call, ask| {
             Ok(find_due_reinstalls(&call.core.sources(), call.now, &ask.text)?)
+        }),
+        handle(routes::DISMISS_RESTARTS, |call, ask| {
+            let sources = call.core.sources();
+            let nodes =
+                dismiss_restarts(sources.cx, sources.observed, call.now, call.operator(), &ask.nodes)?;
+            Ok(DismissRestarts { nodes })
         }),
         handle_item(routes::COMMAND, |call, number, ()| Ok(call.core.command(number))),
         handle_item(routes::ERASE, |call, name, ask| {

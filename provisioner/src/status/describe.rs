@@ -7,6 +7,7 @@ mod checks;
 mod outdated_reports;
 
 use super::cluster_conditions::derive_cluster_conditions;
+use super::dismissed_restarts::apply_dismissal;
 use super::erasures::check_erasures;
 use super::live::{LiveStatus, SILENT_MS};
 use super::machine_conditions::{describe_install_wait, merge_conditions};
@@ -86,6 +87,7 @@ impl Sources<'_> {
                 part.activity = Some(activity);
                 observed.extend(condition);
             }
+            apply_dismissal(&view, now, &machine.name, &mut part)?;
             merge_conditions(&mut part, observed);
             // Scripts find the phase of a planned change among the reasons.
             let phase = part.change.as_ref().filter(|_| part.activity.is_some()).map(ChangePart::reason);

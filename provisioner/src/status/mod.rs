@@ -12,6 +12,8 @@ pub mod clones;
 pub mod cluster_conditions;
 /// Finds the state of each machine for `muster status`.
 pub mod describe;
+/// Hides the unclean restarts that an operator has dismissed.
+pub mod dismissed_restarts;
 /// Warns of erases that are not done.
 mod erasures;
 /// Finds out why a machine did not boot.

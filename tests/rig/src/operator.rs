@@ -20,9 +20,15 @@ use std::time::{Duration, Instant};
 
 /// The exit code of a command that has worked and found something, such as `muster node explain`.
 const FINDINGS: i32 = 6;
-/// These only show more of the status, which the operator watches anyway. Hints name them whenever a step is slow.
-const DISPLAYS: [&str; 5] =
-    ["muster status", "muster cluster status", "muster node show", "muster node explain", "muster node logs"];
+/// These only show more or less of the status, which the operator watches anyway. Hints name them whenever a step is slow.
+const DISPLAYS: [&str; 6] = [
+    "muster status",
+    "muster cluster status",
+    "muster node show",
+    "muster node explain",
+    "muster node logs",
+    "muster node dismiss-restarts",
+];
 /// Hints that differ each time, for example in a plan ID, are a circle after this many commands.
 const MAX_COMMANDS: usize = 12;
 /// A question that comes this often in a row does not accept its answer.

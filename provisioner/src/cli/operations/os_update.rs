@@ -18,7 +18,7 @@ use crate::cluster::reasons::Refusal;
 use crate::config::{self, ConfigError};
 use anyhow::anyhow;
 use clap::Args;
-use muster_protocol::condition::ConditionCode;
+use muster_protocol::condition::{ConditionCode, Severity};
 use muster_protocol::ids::NodeName;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
@@ -274,7 +274,12 @@ fn describe_rollout(status: &ClusterStatus) -> Option<String> {
         let next = status.cluster.rollout.left.first()?;
         let machine = status.machines.iter().find(|machine| machine.name == *next);
         let why = machine.and_then(|machine| {
-            machine.conditions.find(ConditionCode::ClusterWaits).or(machine.conditions.most_relevant())
+            // A warning holds up nothing.
+            let obstacle = machine
+                .conditions
+                .iter()
+                .find(|it| matches!(it.severity, Severity::Blocking | Severity::Progress));
+            machine.conditions.find(ConditionCode::ClusterWaits).or(obstacle)
         });
         Some(format!("{next} is next{}", why.map_or_else(String::new, |why| format!(": {why}"))))
     })
@@ -294,6 +299,17 @@ mod tests {
             image: muster_protocol::ids::Digest([1; 32]),
             step,
         }
+    }
+
+    #[test]
+    fn a_warning_is_not_given_as_the_reason_why_a_rollout_waits() {
+        let mut status = ClusterStatus::default();
+        status.cluster.rollout.left = vec!["a".into()];
+        status.machines.push(crate::api::status::MachinePart { name: "a".into(), ..Default::default() });
+        status.machines[0].conditions.add(ConditionCode::UncleanRestarts.because("2 unclean restarts"));
+        assert_eq!(describe_rollout(&status).unwrap(), "a is next");
+        status.machines[0].conditions.add(ConditionCode::Silent.because("not seen"));
+        assert_eq!(describe_rollout(&status).unwrap(), "a is next: not seen");
     }
 
     #[test]

@@ -9,6 +9,7 @@ use crate::cluster::controller::Request;
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::record::Change;
 use crate::status::cluster_conditions::find_vip_holders;
+use crate::status::dismissed_restarts::dismiss_restarts;
 use crate::store::Read;
 use crate::store::rows::COMMANDS;
 use muster_protocol::condition::ConditionCode;
@@ -216,4 +217,34 @@ fn the_last_two_servers_are_not_called_unhealthy() {
         let told = servers.order("s2", &ask(action)).unwrap_err().to_string();
         assert!(told.contains("add a third server") && !told.contains("repair"), "{told}");
     }
+}
+
+#[test]
+fn dismissed_restarts_stay_hidden_until_the_next_one() {
+    let warns = |servers: &mut Servers, count| {
+        report_ready(servers, 1, |status| status.evidence.health.unclean_restarts = Some(count));
+        servers.world.tick_after(1_000);
+        servers.world.part("s1").conditions.has(ConditionCode::UncleanRestarts)
+    };
+    let dismiss = |world: &World, name: Option<&str>| {
+        let names = Vec::from_iter(name.map(|name| name.parse().unwrap()));
+        let dismissed =
+            dismiss_restarts(&world.core.cx, &world.core.observed, world.now, world.person(), &names);
+        dismissed.ok().map(|nodes| nodes.len())
+    };
+    let mut servers = Servers::new();
+    assert!(warns(&mut servers, 2));
+    assert!(servers.hint_of("s1", ConditionCode::UncleanRestarts).contains("muster node dismiss-restarts"));
+    assert_eq!(
+        [Some("typo"), Some("s2"), None].map(|name| dismiss(&servers.world, name)),
+        [None, Some(0), Some(1)]
+    );
+    servers.world = servers.world.restart();
+    // An old restart leaves the week, a new one follows, and the other old one leaves.
+    assert_eq!([2, 1, 2, 1].map(|count| warns(&mut servers, count)), [false, false, true, true]);
+
+    dismiss(&servers.world, Some("s1"));
+    assert!(!warns(&mut servers, 1));
+    servers.world.pass(7 * 86_400_000);
+    assert!(warns(&mut servers, 1), "after a week, this must be a new one");
 }

@@ -14,7 +14,7 @@ mod show;
 use crate::api::admission::{AcceptDisk, Approve};
 use crate::api::history::UndeclaredPart;
 use crate::api::install::Install;
-use crate::api::node::NodeAction;
+use crate::api::node::{DismissRestarts, NodeAction};
 use crate::api::routes;
 use crate::api::status::MachinePart;
 use crate::cli::clients::credential::Credential;
@@ -106,6 +106,12 @@ pub(crate) enum NodeCommand {
     },
     /// Roll a node back to the OS that it ran before `muster apply --system`
     Rollback(ChangeArgs),
+    /// Hide the warning about unclean restarts until the next one, for example after a power cut
+    DismissRestarts {
+        /// Only on these nodes [default: all]
+        #[arg(value_name = "NAME")]
+        names: Vec<NodeName>,
+    },
     /// Power a machine on with Wake-on-LAN
     Wake { name: NodeName },
     /// Control a machine's power with your own command, for example through a smart plug
@@ -147,10 +153,28 @@ pub(crate) fn run(common: &Common, command: &NodeCommand) -> Result<(), Failure>
         }
         NodeCommand::Reboot { name, yes } => change::reboot(common, name, *yes),
         NodeCommand::Rollback(args) => rollback::run(common, args),
+        NodeCommand::DismissRestarts { names } => dismiss_restarts(&mut client()?, names),
         NodeCommand::Wake { name } => power::wake(common, name),
         NodeCommand::Power(args) => power::switch(common, args),
         NodeCommand::Install { name, wipe } => install(&mut client()?, name, *wipe),
     }
+}
+
+fn dismiss_restarts(client: &mut Client, names: &[NodeName]) -> Result<(), Failure> {
+    // After this check, "not found" can only mean the route itself.
+    names.iter().try_for_each(|name| client.machine(name).map(drop))?;
+    let dismissed = match client.call(routes::DISMISS_RESTARTS, &DismissRestarts { nodes: names.to_vec() }) {
+        Err(failure) if failure.code == Code::NotFound => Err(Code::Failed.because(
+            "the provisioner is too old to dismiss restarts\nhint: update muster there, and restart it",
+        )),
+        answer => answer,
+    }?;
+    let names = Vec::from_iter(dismissed.nodes.iter().map(NodeName::as_str));
+    print::note(&match names.is_empty() {
+        true => "no unclean restarts are reported".into(),
+        false => format!("dismissed the unclean restarts of {}", names.join(", ")),
+    });
+    Ok(())
 }
 
 fn install(client: &mut Client, name: &NodeName, wipe: Option<PlanId>) -> Result<(), Failure> {
