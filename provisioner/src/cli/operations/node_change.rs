@@ -6,13 +6,13 @@ use super::progress::{self, AWAY, status_unless_away};
 use crate::api::change::{ChangeKind, ChangePart, Phase};
 use crate::api::node::{ActOnNode, NodeAction, NodePlan};
 use crate::api::routes;
-use crate::api::status::{MachinePart, MachineState};
+use crate::api::status::{ClusterStatus, MachinePart, MachineState};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::terminal::confirm::confirm;
 use crate::cli::terminal::consent::{Terms, confirm_current};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
-use muster_protocol::ids::NodeName;
+use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::status::State;
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::{Duration, Instant};
@@ -31,6 +31,9 @@ pub(crate) fn confirm_and_order(
         let plan = client.call(routes::ACT.at(name), &ask)?;
         let mut terms = pin_install(client, name)?;
         terms.state(&describe_plan(name, ask.action, &plan));
+        if ask.action == NodeAction::Remove {
+            warn_of_lost_redundancy(&client.get(routes::STATUS)?, name).iter().for_each(|it| terms.state(it));
+        }
         terms.append(describe_pod_data(client, name, ask.action, &plan)?);
         Ok(((), terms))
     };
@@ -48,6 +51,20 @@ pub(super) fn pin_install(client: &mut Client, name: &NodeName) -> Result<Terms,
     terms.pin((machine.key.filter(|_| machine.is_admitted), machine.order.map(|order| order.number)));
     machine.system.iter().for_each(|system| terms.pin(system.id));
     Ok(terms)
+}
+
+/// The warning for the removal of a server that leaves two.
+pub(super) fn warn_of_lost_redundancy(status: &ClusterStatus, name: &NodeName) -> Option<String> {
+    let servers = status.machines.iter().filter(|it| it.has_role(Role::Server) && it.is_admitted);
+    let (leaving, staying): (Vec<_>, Vec<_>) =
+        servers.map(|it| it.name.as_str()).partition(|it| *it == name.as_str());
+    (!leaving.is_empty() && staying.len() == 2).then(|| {
+        format!(
+            "warning: only the servers {} remain, so the cluster stops if either fails. \
+             Until a third one joins, Muster cannot reboot, update, remove or erase them.",
+            staying.join(" and ")
+        )
+    })
 }
 
 const NOT_ERASED: &str =
@@ -195,6 +212,23 @@ fn end(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_removal_that_leaves_two_servers_warns_of_lost_redundancy() {
+        let warns = |admitted: usize, name: &str| {
+            let server = |n| MachinePart {
+                name: format!("s{n}"),
+                role: Some(Role::Server.into()),
+                is_admitted: n <= admitted,
+                ..MachinePart::default()
+            };
+            let status =
+                ClusterStatus { machines: (1..=5).map(server).collect(), ..ClusterStatus::default() };
+            warn_of_lost_redundancy(&status, &name.parse().unwrap())
+        };
+        assert!(warns(3, "s2").unwrap().contains("s1 and s3 remain, so the cluster stops if either fails"));
+        assert_eq!([warns(4, "s2"), warns(2, "worker")], [None, None]);
+    }
 
     #[test]
     fn a_change_that_somebody_has_ended_is_not_waited_for() {

@@ -1,7 +1,7 @@
 //! Removes a node from the cluster, and erases its system disk on request. All questions come before the first change.
 
 use super::erase_question::ask_to_erase;
-use super::node_change::{confirm_and_order, describe_pod_data, follow_change};
+use super::node_change::{confirm_and_order, describe_pod_data, follow_change, warn_of_lost_redundancy};
 use super::progress::{self, AWAY};
 use crate::api::erase::{EraseNode, ErasePlan, EraseState, EraseTarget};
 use crate::api::node::{ActOnNode, NodeAction};
@@ -75,6 +75,9 @@ pub(crate) fn remove_and_erase(
             terms.pin((plan.target.key, plan.target.install));
             terms.state(&describe_erase(&plan));
             if let Some(removal) = &plan.removal {
+                warn_of_lost_redundancy(&client.get(routes::STATUS)?, name)
+                    .iter()
+                    .for_each(|it| terms.state(it));
                 terms.append(describe_pod_data(client, &plan.target.node, NodeAction::Remove, removal)?);
             }
         }
