@@ -1,6 +1,8 @@
 //! Grows a running cluster from one server to three. Each step starts from what the provisioner and `cluster.toml` say,
 //! so a second run continues an interrupted one.
 
+mod fast_failover;
+
 use super::add_machine::DISCOVERY_RISK;
 use super::apply_file::apply_file;
 use super::discovery_window::DISCOVERY_WINDOW;
@@ -57,6 +59,7 @@ pub(crate) fn grow_cluster(common: &Common, timeout_s: u64) -> Result<(), Failur
         }
     }
     wait_until_servers_vote(client, timeout_s)?;
+    fast_failover::offer_fast_failover(common, client)?;
     if status.cluster.vip.is_none() {
         print::note(
             "note: without a virtual IP or a load balancer, kubectl still depends on one server. \

@@ -153,15 +153,11 @@ impl SystemDisk {
 
 impl MachineTable {
     pub fn new(config: Config, own_addresses: Vec<Cidr>) -> Self {
-        let has_key = |key: &str| {
-            toml_edit::Document::parse(config.text.as_str())
-                .is_ok_and(|file| file.get("k3s").is_some_and(|k3s| k3s.get(key).is_some()))
-        };
         let is_new = config.servers().next().is_none();
-        let may_choose_timers = is_new && !has_key("fast_failover") && config.k3s.supports_fast_failover();
+        let may_choose_timers = is_new && are_timers_undecided(&config);
         Self {
             failover: if may_choose_timers { Failover::Proposed } else { Failover::AsInFile },
-            virtual_ip: if is_new && !has_key("registration") {
+            virtual_ip: if is_new && !has_k3s_key(&config, "registration") {
                 VirtualIp::Proposed
             } else {
                 VirtualIp::AsInFile
@@ -237,4 +233,14 @@ impl MachineTable {
         };
         Ok(SystemDisk { disk: disk.clone(), rule })
     }
+}
+
+/// Whether the cluster could have `fast_failover`, and its file says nothing about it.
+pub fn are_timers_undecided(config: &Config) -> bool {
+    !has_k3s_key(config, "fast_failover") && config.k3s.supports_fast_failover()
+}
+
+fn has_k3s_key(config: &Config, key: &str) -> bool {
+    toml_edit::Document::parse(config.text.as_str())
+        .is_ok_and(|file| file.get("k3s").is_some_and(|k3s| k3s.get(key).is_some()))
 }

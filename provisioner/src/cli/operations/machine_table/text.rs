@@ -5,7 +5,7 @@ use crate::config::checked::{Os, Topology};
 use crate::config::default_os;
 use crate::machines::proposal::kata::NoKata;
 use crate::machines::proposal::plan::{PlannedRow, TablePlan};
-use crate::machines::proposal::table::{MachineTable, NvidiaDriver, Purpose, Source};
+use crate::machines::proposal::table::{MachineTable, NvidiaDriver, Purpose, Source, are_timers_undecided};
 use muster_protocol::manifest::Registration;
 
 pub(crate) fn format_table(table: &MachineTable, plan: &TablePlan) -> String {
@@ -72,10 +72,17 @@ fn describe_cluster(table: &MachineTable, plan: &TablePlan) -> Vec<String> {
                 "With one server, the cluster stops when that machine fails. Three survive that.".into(),
             );
         }
-        Some(Topology::Ha) if table.config.missing_servers() == 0 => notes.push(format!(
-            "The cluster grows to {} servers: a snapshot, then one join at a time.",
-            plan.servers
-        )),
+        Some(Topology::Ha) if table.config.missing_servers() == 0 => {
+            notes.push(format!(
+                "The cluster grows to {} servers: a snapshot, then one join at a time.",
+                plan.servers
+            ));
+            if are_timers_undecided(&table.config) {
+                notes.push(
+                    "Once they vote, muster cluster grow offers a faster failover for NVMe disks.".into(),
+                );
+            }
+        }
         Some(Topology::Ha) | None => {}
     }
     let lacks_virtual_ip = plan.virtual_ip.is_none() && table.config.k3s.registration == Registration::Hosts;

@@ -25,6 +25,7 @@ fn run(site: &mut Site) {
         .answering("DHCP range", "100-199")
         .answering("Accept the table", &format!("1 address {}", address(2)))
         .answering("Accept the table", &format!("2 address {}", address(3)))
+        .answering("short failover timers", "n")
         .interrupting_at("mini-pc-3: ")
         .when_told("Power on the new machines", || drop(netboot_until_listed(cluster, 3)));
 
@@ -45,6 +46,7 @@ fn run(site: &mut Site) {
     muster.serve();
     assert_eq!(operator.follow_hints_until_ready("mini-pc-3"), [GROW]);
 
+    assert!(operator.transcript().contains("Applied fast_failover = false"));
     operator.run("muster cluster status");
     assert_joins_were_serial(&muster.events()[earlier_events..]);
     assert_eq!(site.list_members().len(), 3);
