@@ -16,6 +16,7 @@ use muster::cluster::record::{
 };
 use muster::config::identity::{IdentityChange, NodeIdentity};
 use muster::recovery::backup::Content;
+use muster::status::dismissed_restarts::DismissedRestarts;
 use muster::store::rows::*;
 use muster::store::saved::SavedRow;
 use muster_protocol::class::Class;
@@ -233,6 +234,7 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
     };
     growing("0.3.0/row-held-settings", 1, &trial.previous);
     growing("0.3.0/row-settings-trial", 1, &trial);
+    growing("0.4.0/row-dismissed-restarts", 1, &DismissedRestarts { count: 2, until_unix: 3 });
 }
 
 #[test]
