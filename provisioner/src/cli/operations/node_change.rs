@@ -60,7 +60,7 @@ pub(super) fn warn_of_lost_redundancy(status: &ClusterStatus, name: &NodeName) -
         servers.map(|it| it.name.as_str()).partition(|it| *it == name.as_str());
     (!leaving.is_empty() && staying.len() == 2).then(|| {
         format!(
-            "warning: only the servers {} remain, so the cluster stops if either fails. \
+            "warning: only the servers {} remain, so the cluster stops if either fails.\n\
              Until a third one joins, Muster cannot reboot, update, remove or erase them.",
             staying.join(" and ")
         )
