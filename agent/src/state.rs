@@ -310,6 +310,9 @@ pub struct BootRecord {
     /// Another machine that used this node's declared address.
     #[serde(default)]
     pub clash: Option<Mac>,
+    /// That machine is a newer node, so this one uses DHCP.
+    #[serde(default)]
+    pub has_left_address: bool,
     /// The machine keeps its own system, and its node service wrote this record.
     #[serde(default)]
     pub adopted: bool,

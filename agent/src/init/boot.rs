@@ -7,7 +7,7 @@ use super::machine::Machine;
 use super::own_disk::{DATA_ROOT, OwnDisk};
 use super::ports::is_port_certain;
 use super::timeline::timed;
-use super::{decide, end, handover, skeleton, trial};
+use super::{contested_address, decide, end, handover, skeleton, trial};
 use crate::clock::uptime_ms;
 use crate::disk::plan::SLOT_NUMBERS;
 use anyhow::Context;
@@ -125,6 +125,7 @@ fn hand_over(machine: &mut Machine, slot: SlotId, is_trial: bool) -> anyhow::Res
     machine_id(&home.join("machine-id"))?;
     machine.repair_boot_entry();
     timed("port", || {
+        contested_address::settle(machine)?;
         wait_for_port(machine);
         Ok(())
     })?;

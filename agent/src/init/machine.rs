@@ -68,6 +68,8 @@ pub(super) struct Machine {
     pub failure: Option<String>,
     pub attempts: Attempts,
     pub standing: Standing,
+    /// It boots without its declared address, because a newer node uses that.
+    pub has_left_address: bool,
     /// Runs while the machine is a stranger.
     pub stuck_timer: Option<StuckTimer>,
     sequence: u64,
@@ -102,6 +104,7 @@ impl Machine {
             failure: None,
             attempts: Attempts::default(),
             standing: Standing::Unknown,
+            has_left_address: false,
             stuck_timer: None,
             sequence: 0,
             state: State::Netbooted,

@@ -45,6 +45,8 @@ mod stranger;
 mod attempts;
 /// Switches into the installed system.
 mod boot;
+/// Takes or leaves a declared address that another machine uses.
+mod contested_address;
 /// Erases a removed node.
 mod erase;
 /// Files for systemd and the node service.

@@ -160,7 +160,7 @@ async fn follow(
         return Ok(());
     }
     active.since = Instant::now();
-    active.mode = mode;
+    let was_static = std::mem::replace(&mut active.mode, mode) == AddressMode::Static;
     if let Some(client) = active.client.take() {
         client.abort();
     }
@@ -172,6 +172,10 @@ async fn follow(
             }
         }
         AddressMode::Dhcp => {
+            // A removed node gives up its declared address at once, and not only when a lease arrives.
+            if was_static && active.port.address.take().is_some() {
+                links.clear(interface, None).await?;
+            }
             let (mac, events) = (nic.mac, events.clone());
             let jitter = jitter ^ u32::from_le_bytes([mac.0[2], mac.0[3], mac.0[4], mac.0[5]]);
             active.client = Some(tokio::spawn(async move {
@@ -192,7 +196,7 @@ async fn follow(
             };
             if let Some(other) = active.port.clash {
                 if setup.after_probe(true) == Setup::Dhcp {
-                    tracing::error!("{}", arp::left_to(address.cidr.address, other));
+                    tracing::warn!(%other, "the declared address is in use; asking DHCP");
                     return Ok(());
                 }
                 tracing::error!("{}", arp::clash(address.cidr.address, other));

@@ -70,7 +70,7 @@ pub(super) enum Setup {
     Dhcp,
     /// The declared address in the manifest of an installed node.
     Declared(manifest::Network),
-    /// The same, unless another machine uses it. The disk is from another machine, where its node may still run.
+    /// The same, unless another machine uses it. That may be its successor, or the machine that the disk is from.
     IfFree(manifest::Network),
 }
 
@@ -83,6 +83,14 @@ impl Setup {
             }
             Some(manifest) => Self::Declared(manifest.network.clone()),
             None => Self::Dhcp,
+        }
+    }
+
+    /// The same for a node that may have been replaced.
+    pub(super) fn giving_way(self) -> Self {
+        match self {
+            Self::Declared(network) => Self::IfFree(network),
+            Self::Links | Self::Dhcp | Self::IfFree(_) => self,
         }
     }
 

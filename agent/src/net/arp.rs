@@ -1,7 +1,7 @@
 //! Asks by ARP whether another machine already uses an address, before this one does (RFC 5227 §2.1).
 //!
-//! A node takes its address whatever the answer is: somebody on the LAN could forge it, and a node without its address is
-//! of no use. Only a machine with another machine's disk gives way.
+//! This answer alone keeps no node from its address: somebody on the LAN could forge it, and a node without its address is
+//! of no use. Only a machine with another machine's disk gives way to it.
 
 use super::packet::PacketSocket;
 use muster_protocol::ids::Mac;
@@ -46,6 +46,14 @@ pub fn left_to(address: Ipv4Addr, other: Mac) -> String {
     format!(
         "it uses DHCP because its disk came from another machine and {other} has its address {address} \
          (hint: if this machine replaces that one, power that one off and restart this one)"
+    )
+}
+
+/// The same for a node that has probably been replaced.
+pub fn left_to_successor(address: Ipv4Addr, other: Mac) -> String {
+    format!(
+        "it uses DHCP because a newer node, {other}, has its address {address} \
+         (hint: if this machine was replaced, turn it off; otherwise restart it while the provisioner runs)"
     )
 }
 

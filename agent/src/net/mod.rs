@@ -14,3 +14,5 @@ pub mod link;
 mod packet;
 /// Which port leads to an address.
 pub(crate) mod route;
+/// Whether a newer node uses this node's address.
+pub(crate) mod successor;

@@ -50,6 +50,7 @@ pub(crate) fn unknown_boot(inventory: &Inventory) -> BootRecord {
         kernel_release: crate::detect::kernel_release(),
         firmware_key: None,
         clash: None,
+        has_left_address: false,
         adopted: false,
     }
 }

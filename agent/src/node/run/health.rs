@@ -71,7 +71,13 @@ pub(super) fn status(
     if let (Some(address), Some(other)) = (address, machine.boot.clash) {
         let boot = &machine.boot;
         let gave_way = boot.firmware_key.is_some() && boot.address != manifest.network.address;
-        let text = if gave_way { arp::left_to(address, other) } else { arp::clash(address, other) };
+        let text = if boot.has_left_address {
+            arp::left_to_successor(address, other)
+        } else if gave_way {
+            arp::left_to(address, other)
+        } else {
+            arp::clash(address, other)
+        };
         conditions.add(ConditionCode::AddressConflict.because(text));
     }
     let fit = fits(manifest.class, manifest.detected.unwrap_or(machine.boot.detected)).ok();

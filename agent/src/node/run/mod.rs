@@ -41,6 +41,8 @@ mod file_installer;
 mod host_files;
 /// Follows the DHCP lease.
 mod lease;
+/// Takes back an address that was left to another node.
+mod left_address;
 /// Applies network files, and pings the peers during their trial.
 mod network_watch;
 /// Keeps a declared address on a port that has a link.

@@ -81,6 +81,7 @@ pub async fn run(options: ServiceOptions) -> anyhow::Result<()> {
     let (tell_lan, lan) = watch::channel(BTreeMap::new());
     let _lan_task = Task::start(lan::serve(service.node.shared.clone(), tell_lan));
     let mut snapshot_task = snapshot::start(service.node.shared.clone(), &service.node.local).await;
+    let _address_task = super::left_address::start_watch(&service.node);
     let mut stop = signal(SignalKind::terminate()).context("installing the SIGTERM handler")?;
     let mut told_ready = false;
     let mut next = Instant::now();

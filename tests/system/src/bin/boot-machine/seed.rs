@@ -95,6 +95,7 @@ pub(crate) fn hand_over(root: &Path) -> Result<()> {
         kernel_release: "none".into(),
         firmware_key: None,
         clash: None,
+        has_left_address: false,
         adopted: false,
     };
     ["run/muster", "run/systemd/network"].iter().try_for_each(|dir| fs::create_dir_all(root.join(dir)))?;

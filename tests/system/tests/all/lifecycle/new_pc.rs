@@ -1,7 +1,8 @@
-//! A new PC with Windows replaces a dead server.
+//! A new PC with Windows replaces a dead server. Then the old one is switched on again, and erased.
 
 use super::{Needs, Row, Site};
 use crate::up::put_windows;
+use rig::container::Container;
 use std::fs;
 
 pub(super) const ROW: Row =
@@ -16,7 +17,8 @@ fn run(site: &mut Site) {
     let muster = &site.cluster.provisioner;
     let pc = site.cluster.machine(NEW_PC);
     put_windows(pc);
-    site.machine_of(DEAD).power_off();
+    let old = site.machine_of(DEAD);
+    old.power_off();
     site.cluster.wait_for(DEAD, "it is silent", |it| it.state.as_deref() == Some("silent"));
 
     let mut operator =
@@ -46,4 +48,30 @@ fn run(site: &mut Site) {
     assert_eq!(site.machine_of(DEAD).n, NEW_PC, "cluster.toml has its MAC address");
     assert_eq!(pc.installs(), 1);
     muster.must(&["discovery", "close"]);
+    switch_old_pc_on(site, old, pc);
+}
+
+fn switch_old_pc_on(site: &Site, old: &Container, successor: &Container) {
+    let cluster = &site.cluster;
+    let muster = &cluster.provisioner;
+    let key = old.key().unwrap().public().fingerprint();
+    let address = format!(" {}/", muster.status().machine(DEAD).unwrap().host().unwrap());
+    let times_taken = || old.count("agent.log", "declared address set");
+    let before = (times_taken(), successor.starts());
+    cluster.wait("the successor has the backup", || {
+        successor.run("ls /var/lib/muster").lines().any(|it| it == "backup")
+    });
+
+    muster.kill();
+    old.power_on();
+    cluster.wait("the old PC runs its system without the provisioner", || old.says("a newer node"));
+    let addresses = old.run("ip -4 -o address");
+    assert!(addresses.contains("inet") && !addresses.contains(&address), "{addresses}");
+
+    muster.serve();
+    let commands = site.operator().follow_hints_until(DEAD, || old.key().is_none());
+    assert_eq!(commands, [format!("muster node erase {key}")]);
+    cluster.wait("the old PC has powered off", || old.went_off() || !old.is_on());
+    old.power_off();
+    assert_eq!((times_taken(), successor.starts()), before);
 }
