@@ -20,7 +20,6 @@ pub(crate) fn run_muster_up(cluster: &Cluster, has_pods: bool) {
     // The stand-in has real Kubernetes only in this version.
     let k3s = if has_pods { KUBERNETES } else { K3S };
     let _mirror = install_on_provisioner(cluster, k3s);
-    add_real_agent(&cluster.dir.join("dist"));
     or_panic(create_ssh_key(cluster));
 
     println!("The demo presses Enter wherever a question has a default.\n\n$ muster up --k3s {k3s}");
@@ -41,6 +40,10 @@ pub(crate) fn run_muster_up(cluster: &Cluster, has_pods: bool) {
                 println!("{line}");
                 printed += 1;
                 prompts += usize::from(line == POWER_ON);
+                // Only adoption runs this file. In the boot image, a debug build would take a minute to compress.
+                if line == POWER_ON {
+                    add_real_agent(&cluster.dir.join("dist"));
+                }
                 if line.starts_with("==> Writing the kubeconfig") {
                     until_ready = accepted.map(|accepted| accepted.elapsed());
                 }
