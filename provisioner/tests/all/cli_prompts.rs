@@ -133,6 +133,7 @@ fn the_question_is_repeated_after_a_colleague_has_applied_a_file() {
     prompt.terminal.enter("y");
     prompt.expect(QUESTION, 2);
     prompt.expect("cellar", 1);
+    prompt.expect("Another cluster.toml was applied", 1);
     prompt.terminal.enter("n");
     prompt.assert_ends_with(2, "other.toml");
 }

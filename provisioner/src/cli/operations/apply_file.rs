@@ -46,7 +46,7 @@ fn plan_file(
     force: bool,
 ) -> Result<((Apply, ApplyPlan), Terms), Failure> {
     let mut terms = Terms::default();
-    terms.pin(&config.text);
+    terms.pin_with_note(&config.text, "The file was edited.");
     // The provisioner refuses new ones.
     for unusable in &config.unusable {
         terms.explain(&format!("warning: {unusable}"));
@@ -71,7 +71,8 @@ pub(super) fn describe_harm(
     let facts = PodFacts::gather(client, &nodes)?;
     plan.empty_dirs = facts.evicted();
     let mut terms = facts.terms_of_drain();
-    terms.pin((plan.base, &plan.edits));
+    terms.pin_with_note(plan.base, "Another cluster.toml was applied.");
+    terms.pin(&plan.edits);
     for warning in &plan.warnings {
         terms.state(&format!("warning: {}", print::clean(warning)));
     }

@@ -48,8 +48,12 @@ pub(crate) fn confirm_and_order(
 pub(super) fn pin_install(client: &mut Client, name: &NodeName) -> Result<Terms, Failure> {
     let machine = client.machine(name)?;
     let mut terms = Terms::default();
-    terms.pin((machine.key.filter(|_| machine.is_admitted), machine.order.map(|order| order.number)));
-    machine.system.iter().for_each(|system| terms.pin(system.id));
+    let install = (machine.key.filter(|_| machine.is_admitted), machine.order.map(|order| order.number));
+    terms.pin_with_note(install, "The node was reinstalled or replaced meanwhile.");
+    machine
+        .system
+        .iter()
+        .for_each(|system| terms.pin_with_note(system.id, "The node has reported another OS."));
     Ok(terms)
 }
 

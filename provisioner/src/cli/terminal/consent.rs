@@ -3,7 +3,7 @@
 use super::exit::Failure;
 use super::print;
 use super::prompt_time::time_at_prompts;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 pub(crate) const HAS_CHANGED: &str =
@@ -13,7 +13,8 @@ pub(crate) const HAS_CHANGED: &str =
 #[derive(Debug, Default)]
 pub(crate) struct Terms {
     text: String,
-    facts: BTreeSet<String>,
+    /// Each with what to say if it is new. That is empty if the plan shows it.
+    facts: BTreeMap<String, &'static str>,
 }
 
 impl Terms {
@@ -30,7 +31,12 @@ impl Terms {
 
     /// Adds a fact that is not printed.
     pub(crate) fn pin(&mut self, fact: impl Debug) {
-        self.facts.insert(format!("{fact:?}"));
+        self.pin_with_note(fact, "");
+    }
+
+    /// The same for a fact whose change the operator could not see in the plan.
+    pub(crate) fn pin_with_note(&mut self, fact: impl Debug, if_new: &'static str) {
+        self.facts.insert(format!("{fact:?}"), if_new);
     }
 
     pub(crate) fn append(&mut self, other: Self) {
@@ -44,7 +50,11 @@ impl Terms {
 
     /// A warning or a loss that has gone needs no new answer.
     pub(crate) fn covers(&self, current: &Self) -> bool {
-        current.facts.is_subset(&self.facts)
+        self.list_news(current).next().is_none()
+    }
+
+    fn list_news(&self, current: &Self) -> impl Iterator<Item = &'static str> {
+        current.facts.iter().filter(|(fact, _)| !self.facts.contains_key(*fact)).map(|(_, note)| *note)
     }
 }
 
@@ -69,6 +79,7 @@ pub(crate) fn confirm_current<P>(
             return Ok(plan);
         }
         print::note(HAS_CHANGED);
+        confirmed.list_news(&terms).for_each(print::notes);
     }
 }
 

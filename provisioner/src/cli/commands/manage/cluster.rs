@@ -125,7 +125,7 @@ fn repair<Q: Serialize>(
             return Ok(((), terms));
         }
         let cluster = client.get(routes::STATUS)?.cluster;
-        terms.pin((&cluster.state, cluster.frozen.is_some()));
+        terms.pin_with_note((&cluster.state, cluster.frozen.is_some()), "See muster cluster status.");
         cluster
             .lock
             .iter()

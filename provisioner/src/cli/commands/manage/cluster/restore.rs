@@ -161,7 +161,9 @@ fn plan_restore(
     let nodes = Vec::from_iter(roster.nodes.iter().map(|node| node.name.clone()));
     terms.explain(&PodFacts::gather(client, &nodes)?.describe_restore());
     let may_repeat_ids = first_server::may_repeat_ids(&first.name, &ids, &snapshots);
-    terms.pin((fetched.found.snapshot.digest, ids.last_restore, may_repeat_ids));
+    terms.pin_with_note(fetched.found.snapshot.digest, "The snapshot is another one now.");
+    terms.pin_with_note(ids.last_restore, "Another restore was ordered meanwhile.");
+    terms.pin(may_repeat_ids);
     let order = RestoreOrder { first: first.name.clone(), k3s: fetched.found.snapshot.k3s.clone(), from };
     Ok((PlannedRestore { order, fetched, may_repeat_ids }, terms))
 }
