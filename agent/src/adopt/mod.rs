@@ -66,12 +66,25 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<()> {
         leave::by_hand(root)?;
         facts = look(root, &trust, *provisioner)?;
     }
-    let plan = changes::plan(&facts, &trust, *provisioner, |path| root.exists(path));
-    eprintln!("{}", changes::describe(&plan, &facts, &trust, &options.networks));
-    if options.only_plan {
-        return Ok(());
-    }
-    confirm(options.yes)?;
+    let mut confirmed = None;
+    let plan = loop {
+        let plan = changes::plan(&facts, &trust, *provisioner, |path| root.exists(path));
+        let description = changes::describe(&plan, &facts, &trust, &options.networks);
+        match confirmed.replace(description.clone()) {
+            Some(before) if before == description => break plan,
+            Some(_) => eprintln!("The machine has changed while the question was open.\n{description}"),
+            None => eprintln!("{description}"),
+        }
+        if options.only_plan {
+            return Ok(());
+        }
+        if options.yes {
+            break plan;
+        }
+        confirm(false)?;
+        // Leaving deletes what the plan calls new, so it must not include a file that has appeared meanwhile.
+        facts = look(root, &trust, *provisioner)?;
+    };
     let changed = apply::make_files(root, &plan, Path::new("/proc/self/exe"))?;
     systemctl_blocking(root, &["daemon-reload"])?;
     systemctl_blocking(root, &[if changed { "restart" } else { "start" }, SERVICE])?;
