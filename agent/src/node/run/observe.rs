@@ -20,7 +20,7 @@ use crate::node::report::health::HealthWatch;
 use crate::node::report::nvidia_smi::Gpus;
 use crate::node::report::usage::UsageWatch;
 use crate::node::report::volumes::{Storage, Volumes};
-use crate::node::run::lease::{LeaseWatch, node_ip};
+use crate::node::run::lease::{LeaseWatch, node_ip, uses_lease};
 use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
@@ -68,7 +68,8 @@ impl Observer {
             true => problems.update(Topic::Address, boot_record::refresh(root, boot, manifest)),
             false => self.lease.follow(root, boot, manifest, problems, uptime_ms()).await,
         }
-        let declared = manifest.network.address.map(|cidr| cidr.address);
+        let declared =
+            manifest.network.address.filter(|_| !uses_lease(boot, manifest)).map(|cidr| cidr.address);
         let found = boot.address.map(|cidr| cidr.address).filter(|_| !self.lease.is_lost());
         node.seen.address = declared.or(found);
         node.seen.has_outdated_node_ip =
