@@ -101,7 +101,7 @@ fn progress(pod: &Value) -> Progress {
     }
     let conditions = status["conditions"].as_array().into_iter().flatten();
     let unmet = conditions.filter(|one| one["status"] == "False").map(sentence).find(|text| !text.is_empty());
-    Progress::Waiting(unmet.unwrap_or_else(|| "it is not scheduled yet".into()))
+    Progress::Waiting(unmet.unwrap_or_else(|| "Pending".into()))
 }
 
 /// `Reason: message`, or only one of them.
