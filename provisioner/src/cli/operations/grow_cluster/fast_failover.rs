@@ -3,8 +3,9 @@
 //! New timers restart k3s, which would stop the API of a single server. So they are not part of the table of new
 //! machines, but follow when all servers vote.
 
-use crate::api::install::PlanPart;
+use crate::api::install::{DiskPart, PlanPart};
 use crate::api::routes;
+use crate::api::status::MachinePart;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::operations::declare::plan_only;
 use crate::cli::options::Common;
@@ -24,9 +25,9 @@ pub(super) fn offer_fast_failover(common: &Common, client: &mut Client) -> Resul
     // Following a growth needs no file.
     let Ok(file) = config::find(common.config.as_deref()) else { return Ok(()) };
     let Ok(config) = config::load(&file) else { return Ok(()) };
-    let has_old_agent =
-        client.get(routes::STATUS)?.machines.iter().any(|it| it.agent_lacks(Capability::FastFailover));
-    if has_old_agent || !suits_fast_failover(&config, &client.get(routes::PLAN)?) {
+    let machines = client.get(routes::STATUS)?.machines;
+    let has_old_agent = machines.iter().any(|it| it.agent_lacks(Capability::FastFailover));
+    if has_old_agent || !suits_fast_failover(&config, &machines, &client.get(routes::PLAN)?) {
         return Ok(());
     }
     print::note(
@@ -49,35 +50,60 @@ pub(super) fn offer_fast_failover(common: &Common, client: &mut Client) -> Resul
 }
 
 /// The rule of `muster up`: the file has not chosen, and the system disk of every server is NVMe.
-fn suits_fast_failover(config: &Config, plans: &[PlanPart]) -> bool {
-    let has_nvme =
-        |plan: &PlanPart| plan.disks.iter().any(|disk| disk.chosen && disk.name.starts_with("nvme"));
+fn suits_fast_failover(config: &Config, machines: &[MachinePart], plans: &[PlanPart]) -> bool {
     are_timers_undecided(config)
-        && config
-            .servers()
-            .all(|server| plans.iter().any(|plan| plan.name == server.name.as_str() && has_nvme(plan)))
+        && config.servers().map(|server| server.name.as_str()).all(|name| {
+            let order = machines.iter().find(|it| it.name == name).and_then(|it| it.order.as_ref());
+            plans
+                .iter()
+                .any(|plan| plan.name == name && runs_on_nvme(&plan.disks, order.map(|it| it.disk.as_str())))
+        })
+}
+
+/// `ordered` names the disk of the node's install. Without it, as on an adopted machine, any fixed disk may hold the OS.
+fn runs_on_nvme(disks: &[DiskPart], ordered: Option<&str>) -> bool {
+    let may_hold_os = |disk: &&DiskPart| match ordered {
+        Some(_) => [&disk.serial, &disk.wwn, &disk.path].iter().any(|id| id.as_deref() == ordered),
+        None => !disk.removable && disk.data_disk.is_none(),
+    };
+    let candidates: Vec<&DiskPart> = disks.iter().filter(may_hold_os).collect();
+    !candidates.is_empty() && candidates.iter().all(|disk| disk.name.starts_with("nvme"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::install::DiskPart;
+    use crate::api::status::OrderPart;
     use crate::machines::proposal::tests::config_with;
 
     #[test]
     fn a_grown_cluster_is_offered_short_timers_if_all_system_disks_are_nvme() {
-        for (first_disk, settings, is_offered) in
-            [("nvme0n1", "", true), ("sda", "", false), ("nvme0n1", "k3s.fast_failover = false", false)]
-        {
-            let plans = [(1, first_disk), (2, "nvme0n1"), (3, "nvme0n1")].map(|(n, system)| {
-                let disks = ["sda", "nvme0n1"].map(|name| DiskPart {
-                    name: name.into(),
-                    chosen: name == system,
-                    ..DiskPart::default()
-                });
-                PlanPart { name: format!("mini-pc-{n}"), disks: disks.into(), ..PlanPart::default() }
+        let disks = [("sda", "SLOW"), ("nvme0n1", "FAST")].map(|(name, serial)| DiskPart {
+            name: name.into(),
+            serial: Some(serial.into()),
+            ..DiskPart::default()
+        });
+        let plans = [1, 2, 3].map(|n| PlanPart {
+            name: format!("mini-pc-{n}"),
+            disks: disks.to_vec(),
+            ..PlanPart::default()
+        });
+        for (first, settings, is_offered) in [
+            (Some("FAST"), "", true),
+            (Some("SLOW"), "", false),
+            (None, "", false),
+            (Some("FAST"), "k3s.fast_failover = false", false),
+        ] {
+            let machines = [(1, first), (2, Some("FAST")), (3, Some("FAST"))].map(|(n, disk)| MachinePart {
+                name: format!("mini-pc-{n}"),
+                order: disk.map(|disk| OrderPart {
+                    number: "1.0.1".into(),
+                    state: "done".into(),
+                    disk: disk.into(),
+                }),
+                ..MachinePart::default()
             });
-            assert_eq!(suits_fast_failover(&config_with("ha", 3, settings), &plans), is_offered);
+            assert_eq!(suits_fast_failover(&config_with("ha", 3, settings), &machines, &plans), is_offered);
         }
     }
 }
