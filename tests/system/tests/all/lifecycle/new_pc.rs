@@ -47,7 +47,7 @@ fn run(site: &mut Site) {
     assert_eq!(operator.run(&format!("{command} --wait")).code, Some(0), "the same command continues");
     assert_eq!(site.machine_of(DEAD).n, NEW_PC, "cluster.toml has its MAC address");
     assert_eq!(pc.installs(), 1);
-    muster.must(&["discovery", "close"]);
+    assert!(!muster.status_text().contains("discovery window open"));
     switch_old_pc_on(site, old, pc);
 }
 
