@@ -22,7 +22,9 @@ use crate::config::identity::IdentityChange;
 use crate::context::{Now, OperatorId};
 use crate::machines::error::{MachineError, declared};
 use crate::machines::known::{machine_row, update};
-use crate::machines::reinstall::{can_install, check_replacement, check_same_disk, plan_disk};
+use crate::machines::reinstall::{
+    can_install, check_replacement, check_same_disk, find_blocking_partitions, plan_disk,
+};
 use crate::machines::{keys, orders, pinned};
 use crate::store::{StoreError, View};
 use muster_protocol::capability::Capability;
@@ -47,7 +49,8 @@ impl Core {
         let machine = declared(&self.cx.config, name)?;
         self.not_frozen(now)?;
         self.check_not_cloned(now, name)?;
-        let admitted = machine_row(&view, name)?.key();
+        let row = machine_row(&view, name)?;
+        let admitted = row.key();
         let new_key = ask.key.filter(|key| admitted != Some(*key));
         let action =
             ActOnNode { action: NodeAction::Reinstall, key: ask.key, force: ask.force, dry_run: true };
@@ -65,14 +68,20 @@ impl Core {
         // Without these options or the former name, a second command asks for a second install.
         let is_same_command =
             renamed.is_some() || ask.key.is_some() || ask.disk.is_some() || ask.wipe.is_some();
-        if is_same_command && new_key.is_none() && identity.is_none() && self.is_installing(now, name) {
+        let change = self.cluster.record().change_of(name);
+        let is_blocked = change.is_some_and(|change| find_blocking_partitions(&row, change).is_some());
+        if is_same_command
+            && new_key.is_none()
+            && identity.is_none()
+            && !is_blocked
+            && self.is_installing(now, name)
+        {
             check_same_disk(&view, name, ask)?;
             return Ok(ReinstallPlan { is_repeated: true, ..plan });
         }
 
         let installed = orders::newest_install(&view, name)?;
         let request = Request::Replace { node: name, force: ask.force, installed };
-        let change = self.cluster.record().change_of(name);
         let is_leaving =
             change.is_some_and(|it| matches!(it.work, Work::Replace { .. }) && !it.waits_for_install());
         if !is_leaving {

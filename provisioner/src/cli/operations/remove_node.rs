@@ -7,7 +7,7 @@ use crate::api::erase::{EraseNode, ErasePlan, EraseState, EraseTarget};
 use crate::api::node::{ActOnNode, NodeAction};
 use crate::api::routes;
 use crate::cli::clients::provisioner::{Client, REQUEST_TIMEOUT};
-use crate::cli::terminal::ask::question;
+use crate::cli::terminal::ask::{has_terminal, question};
 use crate::cli::terminal::consent::{Terms, confirm_current};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
@@ -111,12 +111,27 @@ fn plan_erase(client: &mut Client, name: &NodeName, force: bool) -> Result<Erase
 
 fn confirm_erase(plan: &ErasePlan, yes: bool) -> Result<(), Failure> {
     let EraseTarget { node, disk, .. } = &plan.target;
-    let found = ["the node's OS, its keys and cluster secrets, and the data of its pods".into()];
+    let mut found = vec!["the node's OS, its keys and cluster secrets, and the data of its pods".into()];
+    found.extend(disk.changed_partitions.iter().cloned());
+    if yes || !has_terminal() {
+        refuse_partitions_unasked(node, &disk.changed_partitions)?;
+    }
     if yes || ask_to_erase(node, &disk.name, &disk.to_string(), &found, "--yes confirms without a prompt")? {
         return Ok(());
     }
     let hint = plan.removal.as_ref().map(|_| format!("\nhint: muster node remove {node} keeps the disk"));
     Err(Code::Usage.because(format!("not confirmed, so nothing was changed{}", hint.unwrap_or_default())))
+}
+
+/// `--yes` covers only what Muster has put on the disk.
+fn refuse_partitions_unasked(node: &NodeName, changed: &[String]) -> Result<(), Failure> {
+    if changed.is_empty() {
+        return Ok(());
+    }
+    Err(Code::Usage.because(format!(
+        "the erase would delete the {}; nothing was changed\nhint: save its data, then run muster node remove {node} --erase in a terminal, without --yes",
+        print::clean(&changed.join(", "))
+    )))
 }
 
 fn describe_erase(ErasePlan { target, removal, .. }: &ErasePlan) -> String {

@@ -265,3 +265,56 @@ fn no_replacement_is_offered_before_the_node_had_time_to_report() {
     assert_eq!(servers.world.wait_code(&Sim::new(9, 4)), wait::OTHER_KEY);
     assert!(servers.due_reinstalls("").is_empty());
 }
+
+fn add_partition(worker: &mut Sim, number: u8) {
+    let disk = &mut worker.inventory.disks[0];
+    disk.contents = None;
+    disk.marker_order = worker.marker.map(|marker| marker.order);
+    disk.changed_partitions.push(format!("added partition {number} (8 MiB)"));
+}
+
+fn hinted_wipe(text: &str) -> Reinstall {
+    let (_, plan) = text.split_once("--wipe ").unwrap();
+    Reinstall { wipe: Some(plan[..16].parse().unwrap()), ..Reinstall::default() }
+}
+
+#[test]
+fn an_added_partition_is_confirmed_before_the_node_leaves() {
+    let (mut servers, mut worker) = Servers::with_worker();
+    add_partition(&mut worker, 5);
+    assert_eq!(servers.world.hello(&worker), Answer::Boot);
+    servers.loses("w");
+    let shown = servers.plan_disk(&Reinstall::default());
+    let TargetDisk::Chosen { disk, is_confirmed: false } = shown else { panic!("{shown:?}") };
+    assert!(disk.data.unwrap().concat().contains("partition 5"));
+    let refused = servers.reinstall("w", &Reinstall::default()).unwrap_err();
+    assert_eq!(servers.world.core.cluster.record().workers, []);
+
+    servers.reinstall("w", &hinted_wipe(&refused)).unwrap();
+    // A repeated command keeps the confirmation.
+    servers.reinstall("w", &Reinstall::default()).unwrap();
+    servers.drops_the_worker();
+    let order = servers.world.order(&worker);
+    assert_eq!((order.wipe, order.replaces), (Wipe::Plan(disk.plan), worker.marker.map(|it| it.order)));
+    worker.inventory.disks[0].changed_partitions.clear();
+    worker.install(&servers.world.trust, order.number);
+    assert_eq!(servers.world.hello(&worker), Answer::Boot);
+}
+
+#[test]
+fn a_partition_that_was_added_since_the_question_stops_the_reinstall_until_it_is_confirmed() {
+    let (mut servers, mut worker) = Servers::with_worker();
+    servers.loses("w");
+    servers.reinstall("w", &Reinstall::default()).unwrap();
+    servers.drops_the_worker();
+    for number in [5, 6] {
+        add_partition(&mut worker, number);
+        assert!(matches!(servers.world.hello(&worker), Answer::Boot));
+        servers.worker(&worker, number.into(), true);
+        servers.world.tick_after(100);
+        let shown = servers.world.part("w").conditions.most_relevant().unwrap().to_string();
+        assert!(shown.contains(&format!("partition {number}")), "{shown}");
+        assert!(!servers.reinstall("w", &hinted_wipe(&shown)).unwrap().is_repeated);
+    }
+    assert!(matches!(servers.world.order(&worker).wipe, Wipe::Plan(_)));
+}

@@ -11,6 +11,7 @@ use crate::context::Now;
 use crate::machines::admission::take_over;
 use crate::machines::keys::is_server;
 use crate::machines::orders::may_write_disk;
+use crate::machines::reinstall::find_blocking_partitions;
 use crate::machines::settings;
 use crate::status::activity::explains_membership;
 use crate::status::live::{LiveStatus, SILENT_MS};
@@ -179,6 +180,9 @@ impl Sources<'_> {
             let hint = format!("muster node approve {name} {}", admitted.key.fingerprint());
             found.add(ConditionCode::NotAdmitted.because(message).with_hint(hint));
         }
+        let partitions =
+            self.cluster.record().change_of(name).and_then(|it| find_blocking_partitions(row, it));
+        found.extend(partitions.map(|why| ConditionCode::DiskNotEmpty.because(why.to_string())));
         // Why k3s does not start is of interest once the installed system runs. Other changes are shown as activities.
         let runs = matches!(
             part.state,
