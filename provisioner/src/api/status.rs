@@ -121,6 +121,12 @@ pub struct ClusterPart {
     pub vip: Option<String>,
     /// The networks of pods and Services.
     pub networks: Vec<String>,
+    /// Whether Traefik and ServiceLB are both enabled. Only the provisioner knows it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub has_ingress: Option<bool>,
+    /// The provisioner's port for downloads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub http_port: Option<u16>,
     /// Registries of container images that want a login.
     pub registries: Vec<RegistryPart>,
     /// Only the provisioner knows it.

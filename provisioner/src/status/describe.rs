@@ -37,6 +37,7 @@ use crate::machines::{failed_updates, recipes};
 use crate::recovery::backup::schedule::Backups;
 use crate::recovery::freeze::Alarms;
 use crate::recovery::snapshot_watch::SnapshotWatch;
+use crate::store::http_port::SavedHttpPort;
 use crate::store::rows::{MachineRow, OrderState, PendingKey, TIMELINES};
 use crate::store::{Read, StoreError};
 use muster_protocol::class::{classify, fits};
@@ -120,6 +121,8 @@ impl Sources<'_> {
                 k3s: config.k3s.version.clone(),
                 vip: config.k3s.moved_vip().map(|vip| vip.to_string()),
                 networks: networks_of_k3s(&config.k3s.extra).map(|(_, written)| written.into()).collect(),
+                has_ingress: Some(!config.disables("traefik") && !config.disables("servicelb")),
+                http_port: Some(SavedHttpPort::read(&view)?.number),
                 registries: registry_logins(self.cx, &view)?,
                 backup: Some(self.backups.report(&view, now)?),
                 snapshot: self.snapshots.report(&copies, now.unix(), now.mono_ms),

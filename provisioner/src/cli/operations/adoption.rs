@@ -4,6 +4,8 @@
 //! Every step can be repeated, so the same command continues after an interruption. A newer
 //! muster sends a newer agent.
 
+/// Decides whether Traefik takes ports of the machine.
+mod ingress;
 /// Declares a machine that is not in cluster.toml.
 mod undeclared;
 
@@ -136,7 +138,16 @@ pub(crate) fn install_agent(
     let trust = wire::encode(&client.credential().trust);
     let networks = networks(&status.cluster.networks);
     let options = [provisioner(client.at(), host.operator), networks, args.yes.then(|| "--yes".into())];
-    run_agent(&ssh, host.is_root, &agent, &trust, &options.into_iter().flatten().collect::<Vec<_>>())?;
+    let taints = declared.map(|machine| &*machine.taints).or(new.as_ref().map(Undeclared::taints));
+    let ingress = ingress::describe_ingress(&status, name.as_str(), taints.unwrap_or_default());
+    run_agent(
+        &ssh,
+        host.is_root,
+        &agent,
+        &trust,
+        &ingress,
+        &options.into_iter().flatten().collect::<Vec<_>>(),
+    )?;
 
     let _interrupt = explain_on_interrupt(format!(
         "the agent keeps running on {name}\nhint: the same command continues; after that, muster node remove {name} undoes it"
@@ -162,6 +173,7 @@ fn run_agent(
     is_root: bool,
     agent: &[u8],
     trust: &[u8],
+    ingress: &str,
     options: &[String],
 ) -> anyhow::Result<()> {
     // A user can write to /tmp, but programs may be forbidden there. They must be allowed in /var/lib, where the agent
@@ -176,8 +188,10 @@ fn run_agent(
                 format!("cat >{path} && test $(wc -c <{path}) = {length} || {{ rm -r {sent}; exit 1; }}");
             ssh.send(&script, bytes)?;
         }
-        let adopt =
-            format!("MUSTER_ADMITS=1 {run}/muster-agent adopt --trust {run}/trust {}", options.join(" "));
+        let adopt = format!(
+            "MUSTER_ADMITS=1 MUSTER_INGRESS={ingress} {run}/muster-agent adopt --trust {run}/trust {}",
+            options.join(" ")
+        );
         ssh.talk(
             if is_root { "sh" } else { "sudo sh" },
             &format!(
@@ -397,7 +411,7 @@ mod tests {
             for (is_root, code) in [(true, 0), (false, 3)] {
                 let agent =
                     format!("#!/bin/sh\necho $@ $(cat ${{0%/*}}/trust) >/var/lib/said; exit {code}\n");
-                let done = run_agent(&ssh, is_root, agent.as_bytes(), b"trusted", &["--yes".into()]);
+                let done = run_agent(&ssh, is_root, agent.as_bytes(), b"trusted", "off", &["--yes".into()]);
                 assert_eq!(done.is_ok(), code == 0, "{shell}: {done:?}");
                 let said = std::fs::read_to_string(path("lib/said")).unwrap();
                 assert!(

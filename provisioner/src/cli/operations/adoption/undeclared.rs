@@ -62,6 +62,11 @@ impl Undeclared {
         Ok(Self { machine, arch, config: draft.config })
     }
 
+    /// Those that its class has by default.
+    pub(super) fn taints(&self) -> &[String] {
+        self.config.machine(&self.machine.name).map_or(&[], |machine| &machine.taints)
+    }
+
     pub(super) fn declare(&self, common: &Common, client: &mut Client) -> Result<(), Failure> {
         declare(common, client, &self.machine)?;
         print::note(&format!("{} is added to cluster.toml, and applied", self.machine.name));
