@@ -72,7 +72,7 @@ pub(crate) fn remove_and_erase(
         let plan = plan_erase(client, name, options.force)?;
         let mut terms = Terms::default();
         if needs_order(&plan) {
-            terms.pin((plan.target.key, plan.target.install));
+            terms.pin_with_note(&plan.target, "The node has another install, disk or partition now.");
             terms.state(&describe_erase(&plan));
             if let Some(removal) = &plan.removal {
                 warn_of_lost_redundancy(&client.get(routes::STATUS)?, name)
@@ -85,7 +85,7 @@ pub(crate) fn remove_and_erase(
     };
     let plan = confirm_current(gather, |plan, terms| {
         terms.print();
-        confirm_erase(plan, options.yes || !needs_order(plan))
+        if needs_order(plan) { confirm_erase(plan, options.yes) } else { Ok(()) }
     })?;
     if needs_order(&plan) {
         let ask = EraseNode { confirmed: Some(plan.target.clone()), force: options.force };
@@ -197,6 +197,14 @@ fn evaluate_state(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_added_partition_is_not_erased_unasked() {
+        let node = "w".parse().unwrap();
+        assert!(refuse_partitions_unasked(&node, &[]).is_ok());
+        let refusal = refuse_partitions_unasked(&node, &["added partition 5".into()]).unwrap_err();
+        assert!(refusal.into_error().to_string().contains("would delete the added partition 5"));
+    }
 
     #[test]
     fn only_the_last_report_of_the_machine_is_a_success() {
