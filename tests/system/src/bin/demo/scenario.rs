@@ -118,8 +118,8 @@ fn report(cluster: &Cluster, client: Client) {
     wait_for_replicas(cluster);
     let calls = client.end();
     println!(
-        "\nThe client sent {} requests without retries. {} failed in the {:.0} s during which Kubernetes still routed to the\n\
-         lost replica. The longest gap between responses was {:.1} s.",
+        "\nThe client sent {} requests without retries. {} failed, with {:.0} s between the first and the last.\n\
+         The longest gap between responses was {:.1} s.",
         calls.sent,
         calls.failed,
         calls.failing.as_secs_f64(),
