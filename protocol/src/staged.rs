@@ -7,14 +7,14 @@ use crate::ids::{Cidr, Mac, Role, words};
 use crate::image_pulls::ImagePulls;
 use crate::k3s::options::{argument_name, is_for_workers};
 use crate::k3s::plain;
-use crate::manifest::{Manifest, Registration};
+use crate::manifest::{K3s, Manifest, Network, Registration};
 use crate::networkd::NetworkFiles;
-use crate::settings::pairs;
+use crate::settings::{Settings, pairs};
 use crate::signed::Verified;
 use crate::status::Evidence;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
-use alloc::{format, vec, vec::Vec};
+use alloc::{vec, vec::Vec};
 use core::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,58 @@ pub enum SettingsGroup {
 
 impl SettingsGroup {
     pub const ALL: [Self; 3] = [Self::Host, Self::K3s, Self::Address];
+    /// The groups that go to one node at a time.
+    const ROLLED_OUT: [Self; 2] = [Self::Host, Self::K3s];
+}
+
+/// One kind of value in [`StagedSettings`]. Some have named entries, such as each sysctl.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Setting {
+    Sysctls,
+    Modules,
+    Dns,
+    NetworkFiles,
+    K3sOptions,
+    K3sFiles,
+    Registration,
+    Proxy,
+    NoProxy,
+    Ca,
+    FastFailover,
+    Address,
+    Gateway,
+    Macs,
+}
+
+impl Setting {
+    pub fn group(self) -> SettingsGroup {
+        self.describe().0
+    }
+
+    /// What messages call one entry. `entry` is empty for a setting with a single value.
+    fn label(self, entry: &str) -> String {
+        [self.describe().1, entry].concat()
+    }
+
+    fn describe(self) -> (SettingsGroup, &'static str) {
+        use SettingsGroup::{Address, Host, K3s};
+        match self {
+            Self::Sysctls => (Host, "the sysctl "),
+            Self::Modules => (Host, "the module "),
+            Self::Dns => (Host, "`dns`"),
+            Self::NetworkFiles => (Host, "the network file "),
+            Self::K3sOptions => (K3s, "the k3s option "),
+            Self::K3sFiles => (K3s, "the k3s file "),
+            Self::Registration => (K3s, "`registration`"),
+            Self::Proxy => (K3s, "`proxy`"),
+            Self::NoProxy => (K3s, "`no_proxy`"),
+            Self::Ca => (K3s, "`ca`"),
+            Self::FastFailover => (K3s, "`fast_failover`"),
+            Self::Address => (Address, "`address`"),
+            Self::Gateway => (Address, "`gateway`"),
+            Self::Macs => (Address, "`mac`"),
+        }
+    }
 }
 
 words!(
@@ -65,9 +117,70 @@ pub struct StagedSettings {
     pub image_pulls: ImagePulls,
 }
 
+// These functions list every field, so a new one does not compile until each of them handles it.
 impl StagedSettings {
+    /// A field that is ignored here reaches all nodes at once, and is never reverted.
     pub fn of(manifest: &Manifest) -> Self {
-        let Manifest { settings, network, k3s, .. } = manifest.clone();
+        let Manifest {
+            settings,
+            network,
+            k3s,
+            number: _,
+            node: _,
+            key: _,
+            class: _,
+            role: _,
+            cluster_name: _,
+            kata: _,
+            labels: _,
+            taints: _,
+            authorized_keys: _,
+            detected: _,
+            registries: _,
+            moved_to: _,
+            data_disks: _,
+            expires_at: _,
+        } = manifest;
+        let Settings {
+            sysctls,
+            modules,
+            files,
+            k3s: dependent_options,
+            network_files,
+            image_pulls,
+            ntp_names: _,
+        } = settings.clone();
+        let Network { macs, address, gateway, dns, ntp: _ } = network.clone();
+        let K3s {
+            shared: shared_options,
+            registration,
+            fast_failover,
+            version: _,
+            files: _,
+            servers: _,
+            move_vip: _,
+            stand_in: _,
+            any_version: _,
+        } = k3s.clone();
+        Self {
+            sysctls,
+            modules,
+            dns,
+            shared_options,
+            dependent_options,
+            files,
+            registration,
+            fast_failover,
+            address,
+            gateway,
+            macs,
+            network_files,
+            image_pulls,
+        }
+    }
+
+    fn write_to(self, manifest: &mut Manifest) {
+        let Manifest { settings, network, k3s, .. } = manifest;
         Self {
             sysctls: settings.sysctls,
             modules: settings.modules,
@@ -82,57 +195,76 @@ impl StagedSettings {
             macs: network.macs,
             network_files: settings.network_files,
             image_pulls: settings.image_pulls,
-        }
-    }
-
-    fn write_to(self, manifest: &mut Manifest) {
-        manifest.settings.sysctls = self.sysctls;
-        manifest.settings.modules = self.modules;
-        manifest.network.dns = self.dns;
-        manifest.k3s.shared = self.shared_options;
-        manifest.settings.k3s = self.dependent_options;
-        manifest.settings.files = self.files;
-        manifest.k3s.registration = self.registration;
-        manifest.k3s.fast_failover = self.fast_failover;
-        manifest.network.address = self.address;
-        manifest.network.gateway = self.gateway;
-        manifest.network.macs = self.macs;
-        manifest.settings.network_files = self.network_files;
-        manifest.settings.image_pulls = self.image_pulls;
+        } = self;
     }
 
     pub fn copy_group(&mut self, group: SettingsGroup, from: &Self) {
-        let from = from.clone();
-        match group {
-            SettingsGroup::Host => {
-                self.sysctls = from.sysctls;
-                self.modules = from.modules;
-                self.dns = from.dns;
-                self.network_files = from.network_files;
-            }
-            SettingsGroup::K3s => {
-                self.shared_options = from.shared_options;
-                self.dependent_options = from.dependent_options;
-                self.files = from.files;
-                self.image_pulls = from.image_pulls;
-                self.registration = from.registration;
-                self.fast_failover = from.fast_failover;
-            }
-            SettingsGroup::Address => {
-                self.address = from.address;
-                self.gateway = from.gateway;
-                self.macs = from.macs;
-            }
-        }
+        self.copy_entries(from, &Selection(&|setting, _| setting.group() == group));
     }
 
     /// Names the settings of this group that differ from `old`, and that matter to a node with this role.
     pub fn changes(&self, old: &Self, group: SettingsGroup, role: Role) -> Vec<String> {
-        let old = old.entries(group, role);
-        let new = self.entries(group, role);
+        self.differences(old, &[group], role)
+    }
+
+    /// Whether these settings contain the whole change from `before` to `after`, as far as it matters to this role.
+    /// False if none of it does. The address group does not count.
+    pub fn has_change(&self, before: &Self, after: &Self, role: Role) -> bool {
+        let changed = after.differences(before, &SettingsGroup::ROLLED_OUT, role);
+        let edited_since = self.differences(after, &SettingsGroup::ROLLED_OUT, role);
+        !changed.is_empty() && !changed.iter().any(|label| edited_since.contains(label))
+    }
+
+    /// Undoes the change from `before` to `after` in each entry that still has the value of `after`. The address group
+    /// stays.
+    pub fn undo_change(&mut self, before: &Self, after: &Self) {
+        // Every entry matters to a server.
+        let mut undone = after.differences(before, &SettingsGroup::ROLLED_OUT, Role::Server);
+        let edited_since = self.differences(after, &SettingsGroup::ROLLED_OUT, Role::Server);
+        undone.retain(|label| !edited_since.contains(label));
+        self.copy_entries(before, &Selection(&|setting, entry| undone.contains(&setting.label(entry))));
+    }
+
+    fn differences(&self, old: &Self, groups: &[SettingsGroup], role: Role) -> Vec<String> {
+        let old = old.entries(groups, role);
+        let new = self.entries(groups, role);
         let changed = new.iter().filter(|(name, value)| old.get(*name) != Some(value));
         let removed = old.keys().filter(|name| !new.contains_key(*name));
         changed.map(|(name, _)| name).chain(removed).cloned().collect()
+    }
+
+    #[deny(unused_variables)]
+    fn copy_entries(&mut self, from: &Self, selection: &Selection<'_>) {
+        let Self {
+            sysctls,
+            modules,
+            dns,
+            shared_options,
+            dependent_options,
+            files,
+            registration,
+            fast_failover,
+            address,
+            gateway,
+            macs,
+            network_files,
+            image_pulls: ImagePulls { proxy, no_proxy, ca },
+        } = self;
+        selection.copy_map(Setting::Sysctls, sysctls, &from.sysctls);
+        selection.copy_list(Setting::Modules, modules, &from.modules, |name| name);
+        selection.copy_value(Setting::Dns, dns, &from.dns);
+        selection.copy_map(Setting::NetworkFiles, network_files, &from.network_files);
+        selection.copy_list(Setting::K3sOptions, shared_options, &from.shared_options, |(key, _)| key);
+        selection.copy_list(Setting::K3sOptions, dependent_options, &from.dependent_options, |(key, _)| key);
+        selection.copy_map(Setting::K3sFiles, files, &from.files);
+        selection.copy_value(Setting::Registration, registration, &from.registration);
+        selection.copy_value(Setting::Proxy, proxy, &from.image_pulls.proxy);
+        selection.copy_value(Setting::NoProxy, no_proxy, &from.image_pulls.no_proxy);
+        selection.copy_value(Setting::Ca, ca, &from.image_pulls.ca);
+        selection.copy_value(Setting::FastFailover, fast_failover, &from.fast_failover);
+        selection.copy_value(Setting::Address, address, &from.address);
+        selection.copy_value(Setting::Gateway, gateway, &from.gateway);
+        selection.copy_value(Setting::Macs, macs, &from.macs);
     }
 
     /// Whether an option differs that decides how a server stores the cluster's data. The old value may not be able to
@@ -159,56 +291,89 @@ impl StagedSettings {
         found
     }
 
-    /// The value of each setting, by its name in messages.
-    fn entries(&self, group: SettingsGroup, role: Role) -> BTreeMap<String, String> {
+    /// The value of each entry, by its label.
+    #[deny(unused_variables)]
+    fn entries(&self, groups: &[SettingsGroup], role: Role) -> BTreeMap<String, String> {
+        let Self {
+            sysctls,
+            modules,
+            dns,
+            shared_options,
+            dependent_options,
+            files,
+            registration,
+            fast_failover,
+            address,
+            gateway,
+            macs,
+            network_files,
+            image_pulls: ImagePulls { proxy, no_proxy, ca },
+        } = self;
         let mut entries = BTreeMap::new();
-        let mut add = |name: String, values: &[String]| drop(entries.insert(name, values.join("\n")));
-        match group {
-            SettingsGroup::Host => {
-                for (name, value) in &self.sysctls {
-                    add(format!("the sysctl {name}"), core::slice::from_ref(value));
-                }
-                for name in &self.modules {
-                    add(format!("the module {name}"), &[]);
-                }
-                add("`dns`".into(), &texts(&self.dns));
-                for (name, text) in &self.network_files {
-                    add(format!("the network file {name}"), core::slice::from_ref(text));
-                }
+        let mut add = |setting: Setting, entry: &str, values: &[String]| {
+            if groups.contains(&setting.group()) {
+                entries.insert(setting.label(entry), values.join("\n"));
             }
-            SettingsGroup::K3s => {
-                for (key, values) in
-                    self.options().filter(|(key, _)| role == Role::Server || is_for_workers(key))
-                {
-                    add(format!("the k3s option {key}"), values);
-                }
-                for (name, text) in &self.files {
-                    add(format!("the k3s file {name}"), core::slice::from_ref(text));
-                }
-                let registration = match &self.registration {
-                    Registration::Hosts => vec![],
-                    Registration::Dns(name) => vec![name.clone()],
-                    Registration::Vip(address) => vec![address.to_string()],
-                };
-                add("`registration`".into(), &registration);
-                let ImagePulls { proxy, no_proxy, ca } = &self.image_pulls;
-                add("`proxy`".into(), proxy.as_slice());
-                add("`no_proxy`".into(), no_proxy);
-                add("`ca`".into(), ca.as_slice());
-                if self.fast_failover {
-                    add("`fast_failover`".into(), &[]);
-                }
-            }
-            SettingsGroup::Address => {
-                add("`address`".into(), &texts(self.address.as_slice()));
-                // With DHCP, a node uses the lease's gateway, and whichever NIC has a link.
-                if self.address.is_some() {
-                    add("`gateway`".into(), &texts(self.gateway.as_slice()));
-                    add("`mac`".into(), &texts(&self.macs));
-                }
+        };
+        for (setting, map) in
+            [(Setting::Sysctls, sysctls), (Setting::NetworkFiles, network_files), (Setting::K3sFiles, files)]
+        {
+            for (name, value) in map {
+                add(setting, name, core::slice::from_ref(value));
             }
         }
+        for name in modules {
+            add(Setting::Modules, name, &[]);
+        }
+        add(Setting::Dns, "", &texts(dns));
+        for (key, values) in shared_options.iter().chain(dependent_options) {
+            if role == Role::Server || is_for_workers(key) {
+                add(Setting::K3sOptions, key, values);
+            }
+        }
+        let registration = match registration {
+            Registration::Hosts => vec![],
+            Registration::Dns(name) => vec![name.clone()],
+            Registration::Vip(address) => vec![address.to_string()],
+        };
+        add(Setting::Registration, "", &registration);
+        add(Setting::Proxy, "", proxy.as_slice());
+        add(Setting::NoProxy, "", no_proxy);
+        add(Setting::Ca, "", ca.as_slice());
+        if *fast_failover {
+            add(Setting::FastFailover, "", &[]);
+        }
+        add(Setting::Address, "", &texts(address.as_slice()));
+        // With DHCP, a node uses the lease's gateway, and whichever NIC has a link.
+        if address.is_some() {
+            add(Setting::Gateway, "", &texts(gateway.as_slice()));
+            add(Setting::Macs, "", &texts(macs));
+        }
         entries
+    }
+}
+
+/// Says which entries to copy. A selected entry that the source lacks is removed.
+struct Selection<'a>(&'a dyn Fn(Setting, &str) -> bool);
+
+impl Selection<'_> {
+    fn copy_value<T: Clone>(&self, setting: Setting, to: &mut T, from: &T) {
+        if self.0(setting, "") {
+            *to = from.clone();
+        }
+    }
+
+    fn copy_map(&self, setting: Setting, to: &mut BTreeMap<String, String>, from: &BTreeMap<String, String>) {
+        to.retain(|name, _| !self.0(setting, name));
+        to.extend(from.clone().into_iter().filter(|(name, _)| self.0(setting, name)));
+    }
+
+    /// A copied entry keeps its position, because modules are loaded in order.
+    fn copy_list<T: Clone>(&self, setting: Setting, to: &mut Vec<T>, from: &[T], name: fn(&T) -> &String) {
+        to.retain(|entry| !self.0(setting, name(entry)));
+        for (index, entry) in from.iter().enumerate().filter(|(_, entry)| self.0(setting, name(entry))) {
+            to.insert(index.min(to.len()), entry.clone());
+        }
     }
 }
 
@@ -230,3 +395,6 @@ pub fn is_working(evidence: &Evidence) -> bool {
         && (serves || evidence.balancer == Some(true))
         && evidence.node.as_ref().is_some_and(|node| node.ready)
 }
+
+#[cfg(test)]
+mod tests;
