@@ -78,7 +78,7 @@ pub mod networkd;
 pub mod order;
 /// What pods keep on a node's disks.
 pub mod pod_data;
-/// How long etcd has had no quorum.
+/// How long etcd has had no quorum, and whether it can spare a node.
 pub mod quorum;
 /// Decides whether a node is ready.
 pub mod ready;

@@ -3,6 +3,9 @@
 //!
 //! An agent follows what its own server sees, and the provisioner what all servers report.
 
+/// Decides whether a node may stop.
+pub mod stop;
+
 use crate::etcd::{GateRecord, OtherMember, OwnMember};
 
 /// After so long without a quorum, servers may be lost for good.

@@ -19,6 +19,9 @@ use crate::wire::{Growing, Wire};
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
+/// How long after its report an agent may act on [`SyncReply::may_restart_k3s`]. The next reply replaces it sooner.
+pub const RESTART_PERMIT_MS: u64 = 15_000;
+
 /// Maximum length of an agent's request body, in bytes; longer ones are answered with 413.
 pub const MAX_BODY: usize = 1 << 20;
 
