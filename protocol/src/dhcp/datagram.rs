@@ -71,7 +71,6 @@ fn checksum(parts: &[&[u8]]) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
 
     #[test]
     fn checksums_are_right() {
@@ -91,10 +90,16 @@ mod tests {
         assert_eq!(payload(&bytes, SERVER_PORT), None);
     }
 
-    proptest! {
-        #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
-            let _any = payload(&bytes, CLIENT_PORT);
+    #[test]
+    fn a_cut_datagram_is_refused_and_no_changed_byte_makes_it_panic() {
+        let whole = datagram(Ipv4Addr::LOCALHOST, Ipv4Addr::BROADCAST, b"hello");
+        for at in 0..whole.len() {
+            assert_eq!(payload(&whole[..at], SERVER_PORT), None, "cut at {at}");
+            let mut changed = whole.clone();
+            for byte in 0..=u8::MAX {
+                changed[at] = byte;
+                let _any = payload(&changed, SERVER_PORT);
+            }
         }
     }
 }

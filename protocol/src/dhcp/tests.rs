@@ -168,11 +168,6 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..700)) {
-        let _ = Packet::decode(&bytes);
-    }
-
-    #[test]
     fn no_change_to_a_packet_makes_it_panic(
         packet in any_packet(),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..20),
