@@ -1,6 +1,7 @@
 //! The NVIDIA GPUs of a node, and what containers need in order to use them.
 
 use crate::health::GpuReadings;
+use crate::hint::Hinted;
 use crate::ids::Role;
 use crate::wire::first;
 use alloc::{format, string::String, vec::Vec};
@@ -41,39 +42,42 @@ pub struct Gpu {
 
 impl GpuSeen {
     /// Why containers on this node cannot use the GPUs, and what to do.
-    pub fn fault(&self, role: Role) -> Option<String> {
+    pub fn fault(&self, role: Role) -> Option<Hinted> {
         Some(match (&self.driver, &self.driver_fault) {
             (_, Some(_)) => return self.driver_warning(),
-            (None, None) => {
-                "the GPU has no driver (hint: install the NVIDIA driver in its own OS; Muster's OS gets it on x86-64 from `nvidia` in [image] of cluster.toml)".into()
-            }
+            (None, None) => Hinted::new(
+                "the GPU has no driver",
+                "install the NVIDIA driver in its own OS; Muster's OS gets it on x86-64 from `nvidia` in [image] of cluster.toml",
+            ),
             (Some(_), None) if !self.toolkit => {
-                "the GPU works, but containers cannot use it (hint: install nvidia-container-toolkit)".into()
+                Hinted::new("the GPU works, but containers cannot use it", "install nvidia-container-toolkit")
             }
             (Some(_), None) if self.handler == Some(false) => {
                 let unit = match role {
                     Role::Server => "k3s",
                     Role::Worker => "k3s-agent",
                 };
-                format!(
-                    "nvidia-container-toolkit was installed after k3s started (hint: run systemctl restart {unit} to use it)"
+                Hinted::new(
+                    "nvidia-container-toolkit was installed after k3s started",
+                    format!("run systemctl restart {unit} to use it"),
                 )
             }
             (Some(_), None) => return None,
         })
     }
 
-    pub(crate) fn driver_warning(&self) -> Option<String> {
-        Some(format!("the GPU driver is not working: {}", self.driver_fault.as_ref()?))
+    pub(crate) fn driver_warning(&self) -> Option<Hinted> {
+        Some(Hinted::of_line(&format!("the GPU driver is not working: {}", self.driver_fault.as_ref()?)))
     }
 
     /// One for each GPU that is slow, or has an error that `driver_fault` does not cover.
-    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = Hinted> {
         self.gpus.iter().filter_map(|Gpu { slot, readings, fault, .. }| match fault {
             Some(_) if self.driver_fault.is_some() => None,
-            Some(why) => {
-                Some(format!("GPU {slot} has an error: {why} (hint: see dmesg | grep NVRM on the node)"))
-            }
+            Some(why) => Some(Hinted::new(
+                format!("GPU {slot} has an error: {why}"),
+                "see dmesg | grep NVRM on the node",
+            )),
             None if self.gpus.len() > 1 => readings.as_ref()?.warning(&format!("GPU {slot}")),
             None => readings.as_ref()?.warning("GPU"),
         })

@@ -1,6 +1,7 @@
 //! What a node's hardware says about itself, and the warnings that follow from it. None of this decides whether a node is
 //! ready.
 
+use crate::hint::Hinted;
 use crate::ids::words;
 use crate::wire::first;
 use alloc::{format, string::String, vec::Vec};
@@ -132,38 +133,43 @@ impl GpuReadings {
         (crawls && !has(OWNERS_CLOCKS)).then_some(if is_limited { Slow::PowerLimit } else { Slow::Held })
     }
 
-    pub(crate) fn warning(&self, gpu: &str) -> Option<String> {
+    pub(crate) fn warning(&self, gpu: &str) -> Option<Hinted> {
         let known = |value: Option<u32>| value.map_or_else(|| "?".into(), |value| format!("{value}"));
         let clock = format!("{} of {} MHz", known(self.clock_mhz), known(self.max_clock_mhz));
         let (celsius, watts) = (known(self.celsius), known(self.watts));
         Some(match self.slow()? {
-            Slow::Heat => {
-                format!("{gpu} thermal throttling: {celsius} °C, {clock} (hint: check its fans and airflow)")
-            }
-            Slow::PowerSupply => format!(
-                "{gpu} hardware throttling: {watts} W, {clock} (hint: check its power supply and cables)"
+            Slow::Heat => Hinted::new(
+                format!("{gpu} thermal throttling: {celsius} °C, {clock}"),
+                "check its fans and airflow",
             ),
-            Slow::PowerLimit => format!(
-                "{gpu} capped at {} W by its power limit: {clock} (hint: nvidia-smi -q -d POWER on the node shows the default)",
-                known(self.limit_watts)
+            Slow::PowerSupply => Hinted::new(
+                format!("{gpu} hardware throttling: {watts} W, {clock}"),
+                "check its power supply and cables",
             ),
-            Slow::Held => format!(
-                "{gpu} stuck at {watts} W: busy, but at {clock} (hint: shut the machine down and unplug it for a minute; a reboot does not help)"
+            Slow::PowerLimit => Hinted::new(
+                format!("{gpu} capped at {} W by its power limit: {clock}", known(self.limit_watts)),
+                "nvidia-smi -q -d POWER on the node shows the default",
+            ),
+            Slow::Held => Hinted::new(
+                format!("{gpu} stuck at {watts} W: busy, but at {clock}"),
+                "shut the machine down and unplug it for a minute; a reboot does not help",
             ),
         })
     }
 }
 
 impl UnreadDisk {
-    pub(crate) fn warning(&self) -> String {
+    pub(crate) fn warning(&self) -> Hinted {
         let Self { name, why, is_failing } = self;
         match is_failing {
-            true => format!(
-                "disk {name} is failing: {why} (hint: see dmesg on the node; check its connection, or replace it)"
+            true => Hinted::new(
+                format!("disk {name} is failing: {why}"),
+                "see dmesg on the node; check its connection, or replace it",
             ),
-            false => {
-                format!("the health of disk {name} is unknown: {why} (hint: install the nvme-cli package)")
-            }
+            false => Hinted::new(
+                format!("the health of disk {name} is unknown: {why}"),
+                "install the nvme-cli package",
+            ),
         }
     }
 }
@@ -175,7 +181,7 @@ impl DiskHealth {
     }
 
     /// Only the worst.
-    pub(crate) fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<Hinted> {
         const NOW: &str = "back up its data and replace it now";
         let has = |bit: u8| self.critical_warning & bit != 0;
         let (what, hint) = if has(READ_ONLY) {
@@ -195,6 +201,6 @@ impl DiskHealth {
         } else {
             return None;
         };
-        Some(format!("disk {} {what} (hint: {hint})", self.name))
+        Some(Hinted::new(format!("disk {} {what}", self.name), hint))
     }
 }

@@ -16,6 +16,10 @@ pub struct Hinted {
 }
 
 impl Hinted {
+    pub fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { message: message.into(), hint: Some(hint.into()) }
+    }
+
     /// The message and the hint of this error, without its causes.
     pub fn of_error(error: &dyn Error) -> Self {
         let text = error.to_string();

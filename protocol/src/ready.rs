@@ -2,11 +2,11 @@
 
 use crate::class::Class;
 use crate::condition::{Condition, ConditionCode, Conditions};
+use crate::hint::Hinted;
 use crate::ids::Role;
 use crate::manifest::{Kata, Manifest};
 use crate::status::{Evidence, State};
 use alloc::format;
-use alloc::string::String;
 
 /// The state of a node with these conditions. One that was ready before, and is not now, is `Degraded`.
 pub fn decide_state(conditions: &Conditions, was_ready: bool) -> State {
@@ -83,12 +83,12 @@ pub fn check_readiness(manifest: &Manifest, evidence: &Evidence) -> Conditions {
             }
         }
     }
-    failed.extend(gpu_fault(manifest, evidence).map(|why| ConditionCode::GpuUnusable.because(why)));
+    failed.extend(gpu_fault(manifest, evidence).map(|why| ConditionCode::GpuUnusable.hinted(why)));
     failed
 }
 
 /// Why a GPU host cannot use its GPU. `None` if it has no GPU, like virtual machines that replace GPU hosts.
-fn gpu_fault(manifest: &Manifest, evidence: &Evidence) -> Option<String> {
+fn gpu_fault(manifest: &Manifest, evidence: &Evidence) -> Option<Hinted> {
     match manifest.class {
         Class::RtxHost | Class::DgxSpark => evidence.gpu.as_ref()?.fault(manifest.role),
         Class::MiniPc | Class::Generic => None,

@@ -6,6 +6,7 @@ use crate::condition::{Condition, ConditionCode, Conditions};
 use crate::etcd::NodeSeen;
 use crate::gpu::GpuSeen;
 use crate::health::{CpuLoad, DiskHealth, Health, UnreadDisk};
+use crate::hint::Hinted;
 use crate::ids::{Arch, Digest, InstanceId, NodeName, Number, Role, Word, words};
 use crate::keys::Fingerprint;
 use crate::manifest::{KVM, KataRequire, VSOCK};
@@ -134,7 +135,7 @@ impl Status {
     pub fn derive_warnings(&self) -> Conditions {
         let mut found = self.evidence.warnings();
         let driver = self.evidence.gpu.as_ref().and_then(GpuSeen::driver_warning);
-        found.extend(driver.map(|text| ConditionCode::GpuHealth.because(text)));
+        found.extend(driver.map(|why| ConditionCode::GpuHealth.hinted(why)));
         let failures = self.evidence.settings.iter().flat_map(|seen| &seen.failures);
         found.extend(failures.map(|text| ConditionCode::SettingsFailed.because(text)));
         if let Some(node) = self.node.as_ref().filter(|_| self.needs_restart) {
@@ -236,14 +237,15 @@ impl Evidence {
         let unread = self.health.unread_disks.iter().map(UnreadDisk::warning);
         let restarts = self.health.unclean_restarts.filter(|count| *count > 0).map(|count| {
             let s = if count == 1 { "" } else { "s" };
-            format!(
-                "{count} unclean restart{s} this week (hint: unless it lost power, it hung or crashed; see journalctl -b -1 on the node)"
+            Hinted::new(
+                format!("{count} unclean restart{s} this week"),
+                "unless it lost power, it hung or crashed; see journalctl -b -1 on the node",
             )
         });
         let disks = self.health.disks.iter().filter_map(DiskHealth::warning);
-        let mut found: Conditions = gpus.map(|text| ConditionCode::GpuHealth.because(text)).collect();
-        found.extend(unread.chain(disks).map(|text| ConditionCode::DiskHealth.because(text)));
-        found.extend(restarts.map(|text| ConditionCode::UncleanRestarts.because(text)));
+        let mut found: Conditions = gpus.map(|why| ConditionCode::GpuHealth.hinted(why)).collect();
+        found.extend(unread.chain(disks).map(|why| ConditionCode::DiskHealth.hinted(why)));
+        found.extend(restarts.map(|why| ConditionCode::UncleanRestarts.hinted(why)));
         found
     }
 }

@@ -36,10 +36,14 @@ pub struct Condition {
 }
 
 impl ConditionCode {
-    /// A condition with this code. `text` is the message, and may end with "(hint: ...)", as the one-line form of every
-    /// error does.
+    /// A condition with this code. `text` is the message. If it has arrived as text, from an error or another program,
+    /// it may end with "(hint: ...)".
     pub fn because(self, text: impl AsRef<str>) -> Condition {
-        let Hinted { message, hint } = Hinted::of_line(text.as_ref());
+        self.hinted(Hinted::of_line(text.as_ref()))
+    }
+
+    /// A condition with this code, message and hint.
+    pub fn hinted(self, Hinted { message, hint }: Hinted) -> Condition {
         Condition { code: self.into(), severity: self.severity(), message, hint }
     }
 }
