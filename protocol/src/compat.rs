@@ -18,6 +18,13 @@ pub const PROGRAM_MARKS: [(Capability, &str); 2] = [
 /// part of the wire format.
 pub const UNKNOWN_ADDON: &str = "is not built into this agent";
 
+impl Status {
+    /// Whether the agent that sent this is known to have a capability.
+    pub fn supports(&self, capability: Capability) -> bool {
+        capabilities_of_status(self).contains(capability)
+    }
+}
+
 /// The capabilities of the agent that sent this status.
 pub fn capabilities_of_status(status: &Status) -> Capabilities {
     status.capabilities.clone().unwrap_or_else(|| {

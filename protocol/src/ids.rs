@@ -1,9 +1,41 @@
 //! Names, numbers and digests. Each is checked once, when it is parsed.
 
-use crate::hex::{self, hex_id};
+use crate::hex;
 use alloc::{string::String, vec::Vec};
 use core::{fmt, net::Ipv4Addr, str::FromStr};
 use serde::{Deserialize, Serialize};
+
+/// A byte array of fixed length: hexadecimal text in JSON and TOML, raw bytes in postcard.
+macro_rules! hex_id {
+    ($(#[$doc:meta])* $name:ident, $len:literal) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub struct $name(pub [u8; $len]);
+
+        impl core::fmt::Display for $name {
+            fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+                self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+            }
+        }
+
+        impl core::fmt::Debug for $name {
+            fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+                write!(f, concat!(stringify!($name), "({})"), self)
+            }
+        }
+
+        impl core::str::FromStr for $name {
+            type Err = $crate::ids::BadId;
+            fn from_str(text: &str) -> Result<Self, $crate::ids::BadId> {
+                let bytes = $crate::hex::read(text).and_then(|bytes| bytes.try_into().ok());
+                bytes.map(Self).ok_or_else(|| $crate::ids::BadId::Hex { text: text.into(), bytes: $len })
+            }
+        }
+
+        $crate::hex::text_or_bytes!($name, $len);
+    };
+}
+pub(crate) use hex_id;
 
 /// Why a text is not a valid ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

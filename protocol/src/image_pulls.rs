@@ -1,6 +1,6 @@
 //! The proxy and the private CAs with which containerd pulls images.
 
-use crate::settings::is_host_name;
+use crate::names::is_host_name;
 use alloc::{string::String, vec::Vec};
 use core::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,8 @@
 //! Keys. One seed gives a node's signing key and its encryption key; the fingerprint covers both.
 
-use crate::hex::{self, hex_id, text_or_bytes};
+use crate::hex::{self, text_or_bytes};
 use crate::ids::BadId;
+use crate::ids::hex_id;
 use alloc::string::String;
 use core::{fmt, str::FromStr};
 use ed25519_dalek::{Signer, SigningKey};

@@ -11,6 +11,8 @@ extern crate alloc;
 mod hex;
 /// Names, numbers and digests.
 pub mod ids;
+/// The rules for names of files, modules and hosts.
+pub mod names;
 /// Large numbers and bytes as text in JSON.
 pub mod text;
 /// The encoding of everything that is written to a disk or sent.

@@ -2,7 +2,7 @@
 //!
 //! Muster passes the files through, and does not model networks. See systemd.syntax(7).
 
-use crate::settings::is_plain_name;
+use crate::names::is_plain_name;
 use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
 

@@ -1,6 +1,7 @@
 //! Permission for one key to install one disk, once.
 
 use crate::class::Class;
+use crate::ids::hex_id;
 use crate::ids::{Digest, NodeName, Number};
 use crate::inventory::DiskId;
 use crate::keys::Fingerprint;
@@ -49,7 +50,7 @@ pub enum Wipe {
     Plan(PlanId),
 }
 
-crate::hex::hex_id!(
+hex_id!(
     /// A hash of the disk's identity and content. Any change on the disk makes it invalid.
     PlanId,
     8

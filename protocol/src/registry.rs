@@ -1,7 +1,7 @@
 //! Registries of container images: their mirrors, and logins that are encrypted for each node.
 
-use crate::hex::hex_id;
 use crate::ids::ClusterId;
+use crate::ids::hex_id;
 use crate::keys::{PublicKey, SecretKey};
 use crate::sealed::{SealError, SealedBox, Secret};
 use crate::signed::{Recipient, Signed, SignedBy};

@@ -1,11 +1,11 @@
 //! What the owner has set for a node beyond its role: sysctls, kernel modules, time servers by name, files and a proxy.
 //!
-//! An older agent ignores all of it, and `muster status` says so. `muster check` and the agent use the same rules for
-//! names, so that a value never becomes a path, an option or a second line.
+//! An older agent ignores all of it, and `muster status` says so.
 
 use crate::ids::Word;
 use crate::image_pulls::ImagePulls;
 use crate::k3s::plain;
+use crate::names::is_plain_name;
 use crate::networkd::NetworkFiles;
 use crate::wire::first;
 use alloc::collections::BTreeMap;
@@ -78,21 +78,6 @@ pub fn sysctl_path(name: &str) -> Option<String> {
         .then(|| format!("/proc/sys/{}", parts.join("/")))
 }
 
-/// A name of a file or a kernel module that cannot be taken for a path or an option.
-pub fn is_plain_name(name: &str) -> bool {
-    name.len() <= 64
-        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_.".contains(&c))
-}
-
-/// A host name (RFC 1123 §2.1). A mistyped address is none.
-pub fn is_host_name(name: &str) -> bool {
-    let mut labels = name.strip_suffix('.').unwrap_or(name).rsplit('.');
-    name.len() <= 253
-        && labels.clone().all(is_plain_name)
-        && labels.next().is_some_and(|last| last.starts_with(|c: char| c.is_ascii_alphabetic()))
-}
-
 /// The options among these that write to a directory which older node images have read-only, each with that directory.
 pub fn linked_directories(extra: &[(String, Vec<String>)]) -> Vec<(&str, &'static str)> {
     let mut found = Vec::new();
@@ -117,6 +102,7 @@ pub fn is_below(path: &str, directory: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::names::is_host_name;
 
     #[test]
     fn a_name_never_becomes_a_path_an_option_or_a_second_line() {

@@ -1,6 +1,6 @@
 //! The status of a node. Its agent makes it, the provisioner collects it, and `muster status` shows it.
 
-use crate::capability::{Capabilities, Capability};
+use crate::capability::Capabilities;
 use crate::class::{Class, Fit};
 use crate::condition::{Condition, ConditionCode, Conditions};
 use crate::etcd::NodeSeen;
@@ -107,11 +107,6 @@ impl Wire for Status {
 }
 
 impl Status {
-    /// Whether the agent that sent this is known to have a capability.
-    pub fn supports(&self, capability: Capability) -> bool {
-        crate::compat::capabilities_of_status(self).contains(capability)
-    }
-
     /// It comes from the service of a node, not from the boot image.
     pub fn is_of_a_node(&self) -> bool {
         self.image.is_some() || self.adopted

@@ -7,7 +7,7 @@ use super::wire;
 use muster_protocol::ids::{Cidr, Role};
 use muster_protocol::k3s::networks::{self, PODS, Range, SERVICES};
 use muster_protocol::k3s::plain;
-use muster_protocol::settings::is_host_name;
+use muster_protocol::names::is_host_name;
 use std::net::{IpAddr, Ipv4Addr};
 use toml::Spanned;
 

@@ -2,7 +2,8 @@
 
 use super::checked::NodeConfig;
 use super::reader::Reader;
-use muster_protocol::settings::{FILES, is_plain_name, sysctl_path};
+use muster_protocol::names::is_plain_name;
+use muster_protocol::settings::{FILES, sysctl_path};
 use std::collections::BTreeMap;
 use toml::{Spanned, Value};
 

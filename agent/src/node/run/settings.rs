@@ -8,7 +8,8 @@ use crate::program::Program;
 use crate::state::Root;
 use anyhow::{Context, ensure};
 use muster_protocol::manifest::Manifest;
-use muster_protocol::settings::{SettingsSeen, is_plain_name, linked_directories};
+use muster_protocol::names::is_plain_name;
+use muster_protocol::settings::{SettingsSeen, linked_directories};
 use std::time::{Duration, Instant};
 
 /// For all modules together, because the round waits for them.

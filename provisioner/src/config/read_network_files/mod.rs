@@ -7,8 +7,8 @@ use super::checked::{MachineConfig, Os};
 use super::reader::Reader;
 use super::wire;
 use muster_protocol::ids::Mac;
+use muster_protocol::names::is_plain_name;
 use muster_protocol::networkd::{Assignments, BOOT_PORT_FILE, NetworkFileKind, NetworkFiles};
-use muster_protocol::settings::is_plain_name;
 use std::collections::BTreeMap;
 use toml::Spanned;
 

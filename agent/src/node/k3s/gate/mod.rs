@@ -52,6 +52,7 @@ use crate::node::probe::client::TlsSetupError;
 use crate::state::{BOOT, CONTAINERD_CHANGED, Root, StateError};
 use anyhow::Context;
 use local::LocalState;
+use muster_protocol::names::is_plain_name;
 
 use archive::archive;
 use config::{AGENT_TOKEN, CONFIG, Datastore, TOKEN, TokenFiles, fall_back};
@@ -60,7 +61,7 @@ use dropin::no_drop_in;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::ids::{Digest, NodeName, Role};
 use muster_protocol::sealed::Secret;
-use muster_protocol::settings::{FILES, is_plain_name};
+use muster_protocol::settings::FILES;
 use muster_protocol::signed::VerifyError;
 use record::GateState;
 use refusal::GateRefusal;
