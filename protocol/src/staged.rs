@@ -18,8 +18,11 @@ use alloc::{vec, vec::Vec};
 use core::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
-/// How long a node must keep working with new settings before the next node gets them.
-pub const STEADY_MS: u64 = 30_000;
+/// How long a node must keep working with new settings if nobody sees its kubelet's heartbeats. By default, Kubernetes
+/// calls a silent Node Ready for 50 s, checks every 5 s, and the agent reads the result up to 5 s later.
+pub const STEADY_MS: u64 = 65_000;
+/// The same, once a heartbeat later than the change was seen.
+pub const STEADY_WITH_HEARTBEAT_MS: u64 = 30_000;
 
 /// Settings that take effect together, and are reverted together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,7 @@ mod outage;
 use lan::LanFault;
 use muster_protocol::ids::{InstanceId, Number, Role};
 use muster_protocol::networkd::NetworkFiles;
-use muster_protocol::staged::{STEADY_MS, SettingsGroup, StagedSettings, TrialVerdict};
+use muster_protocol::staged::{STEADY_WITH_HEARTBEAT_MS, SettingsGroup, StagedSettings, TrialVerdict};
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 
@@ -239,7 +239,8 @@ impl SettingsTrials {
             && facts.is_working
             && facts.is_connected
             && !facts.may_restart_k3s;
-        if now_ms.saturating_sub(clock.last_fault_ms) >= STEADY_MS || is_no_worse && elapsed_ms >= SURVIVAL_MS
+        if now_ms.saturating_sub(clock.last_fault_ms) >= STEADY_WITH_HEARTBEAT_MS
+            || is_no_worse && elapsed_ms >= SURVIVAL_MS
         {
             self.confirm(group);
         } else if clock.last_fault_ms.saturating_sub(clock.last_excuse_ms) >= timeout_ms && !awaits_permission

@@ -188,10 +188,10 @@ fn a_correction_reaches_a_cluster_in_which_no_k3s_starts() {
 }
 
 #[test]
-fn an_older_agent_must_keep_working_for_half_a_minute() {
+fn an_older_agent_must_keep_working_until_kubernetes_would_notice_a_silent_kubelet() {
     let mut nodes = Nodes::new();
     nodes.apply(SYSCTL);
-    nodes.report(7, None);
+    nodes.report(14, None);
     assert_eq!(nodes.reached(), ["w"]);
     nodes.report(2, None);
     assert_eq!(nodes.reached(), ["s1", "w"]);
