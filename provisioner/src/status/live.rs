@@ -4,6 +4,7 @@ use crate::context::{Now, Requester};
 use muster_protocol::hello::{Hello, Wait};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::status::Status;
+use std::cmp::Ordering;
 
 /// A machine that says nothing for this long is silent, whatever it said last.
 pub const SILENT_MS: u64 = 30_000;
@@ -15,6 +16,8 @@ pub struct LiveStatus {
     pub heard_unix_ms: u64,
     pub hello: Option<HelloSeen>,
     pub status: Option<Status>,
+    /// The sequence number of the last report, if that was older than `status`.
+    discarded_sequence: Option<u64>,
     /// A hello of the boot image came after the status of its installed system, so that system no longer runs.
     pub has_rebooted: bool,
     /// When the kernel of the status's boot started, by our clock; the earliest estimate is the best one, because
@@ -46,6 +49,7 @@ impl LiveStatus {
             heard_unix_ms: now.unix_ms,
             hello: None,
             status: None,
+            discarded_sequence: None,
             has_rebooted: false,
             kernel_unix_ms: 0,
             vip_since_ms: None,
@@ -89,18 +93,23 @@ impl LiveStatus {
         }
     }
 
-    /// A status is taken when it is newer than the last of its boot. Tells whether it was.
+    /// Returns whether the status is taken. One that is older than the last of its boot was delayed, and proves nothing.
+    /// If the next one continues from there, the machine was restored from a snapshot with its memory.
     pub fn note_status(&mut self, requester: &Requester, now: Now, status: &Status) -> bool {
-        let before = self.status.as_ref().map(|last| (last.boot, last.sequence));
         let same_key = self.key == requester.fingerprint();
+        let last = self.status.as_ref().filter(|last| same_key && last.boot == status.boot);
+        let order = last.map(|last| status.sequence.cmp(&last.sequence));
+        let continues = self.discarded_sequence.take().is_some_and(|discarded| discarded < status.sequence);
+        if order == Some(Ordering::Less) && !continues {
+            self.discarded_sequence = Some(status.sequence);
+            return false;
+        }
         self.heard(requester, now);
-        if same_key
-            && before.is_some_and(|(boot, sequence)| boot == status.boot && sequence >= status.sequence)
-        {
+        if order == Some(Ordering::Equal) {
             return false;
         }
         let kernel = now.unix_ms.saturating_sub(status.uptime_ms);
-        let known = before.is_some_and(|(boot, _)| boot == status.boot).then_some(self.kernel_unix_ms);
+        let known = (order == Some(Ordering::Greater)).then_some(self.kernel_unix_ms);
         self.kernel_unix_ms = known.map_or(kernel, |known| known.min(kernel));
         self.restarts &= !status.is_of_a_node();
         self.has_rebooted = false;

@@ -259,3 +259,26 @@ fn a_correction_that_arrives_with_an_upgrade_ends_the_failed_trial() {
     nodes.report(3, Some(Passed));
     assert!(!nodes.world.part("w").conditions.has(ConditionCode::SettingsFailed));
 }
+
+#[test]
+fn a_restored_vm_is_judged_by_its_new_reports() {
+    // The first case is the control. In the second, the snapshot has its memory: the same boot, and an earlier uptime.
+    for (case, uptime_ms) in [("not restored", 1_000_000), ("restored", 0)] {
+        let mut nodes = Nodes::new();
+        nodes.apply(OPTION);
+        nodes.report(3, Some(Trying));
+        nodes.report(1, Some(Passed));
+        nodes.report(3, Some(Trying));
+        assert_eq!(nodes.restarting, ["s1"]);
+        // For a minute, s3 reports that its k3s and etcd are down.
+        nodes.silent = vec!["s3"];
+        for _ in 0..12 {
+            let s3 = Sim::new(3, 3);
+            let request = s3.request("s3", uptime_ms + nodes.world.now.mono_ms);
+            assert!(request.status.evidence.etcd.is_none());
+            nodes.world.sync(&s3, &request);
+            nodes.report(1, Some(Trying));
+        }
+        assert_eq!(nodes.restarting, NOBODY, "{case}: who may restart k3s while s3 is down");
+    }
+}
