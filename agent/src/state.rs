@@ -40,6 +40,8 @@ pub const TIME_SERVERS: &str = "/run/muster/chrony/muster.sources";
 pub const BOOT: &str = "/run/muster/boot";
 /// An empty file: containerd's configuration has changed since k3s started. The k3s gate removes it.
 pub(crate) const CONTAINERD_CHANGED: &str = "/run/muster/containerd-changed";
+/// An empty file: k3s still runs with settings that were reverted. The k3s gate removes it.
+pub(crate) const K3S_REVERT_DUE: &str = "/run/muster/k3s-revert-due";
 /// The node's status as JSON, for `muster-agent status`.
 pub const STATUS: &str = "/run/muster/status";
 /// An empty file. Its time stamp is the last time that was surely right. PID 1 starts with it if the machine's own clock is

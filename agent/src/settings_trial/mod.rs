@@ -3,15 +3,18 @@
 //! The node service saves [`SettingsTrials`] before a setting takes effect. So after a crash, it knows what it was
 //! trying. The signed manifest stays as it is: `Root::manifest` replaces the failed settings for all its readers.
 
+/// Follows the kubelet's heartbeats.
+pub(crate) mod heartbeat;
 /// Decides whether new network files have cost a node its LAN.
 pub(crate) mod lan;
 /// Tells a wrong setting from an outage, after it was reverted.
 mod outage;
 
+use heartbeat::KubeletHeartbeat;
 use lan::LanFault;
 use muster_protocol::ids::{InstanceId, Number, Role};
 use muster_protocol::networkd::NetworkFiles;
-use muster_protocol::staged::{STEADY_WITH_HEARTBEAT_MS, SettingsGroup, StagedSettings, TrialVerdict};
+use muster_protocol::staged::{SettingsGroup, StagedSettings, TrialVerdict};
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +22,8 @@ use serde::{Deserialize, Serialize};
 const RECOVERY_TIMEOUT_MS: u64 = 180_000;
 /// How long new network files may cut a node off. A new MTU can restart the link, and spanning tree then blocks it for 30 s.
 const LAN_TIMEOUT_MS: u64 = 60_000;
+/// How long a node must stay in contact with a new address. Its kubelet does not matter for that.
+const STEADY_CONTACT_MS: u64 = 30_000;
 /// How long a trial waits for servers, a proxy or a DHCP server that may only be late.
 const LATE_START_MS: u64 = 720_000;
 /// A node that did not work before keeps new settings if it is still running after this time.
@@ -83,8 +88,11 @@ pub(crate) struct TrialFacts {
     pub(crate) is_working: bool,
     /// The provisioner answers.
     pub(crate) is_connected: bool,
-    /// The provisioner allows it, because the other servers are healthy.
+    /// The provisioner has just permitted it.
     pub(crate) may_restart_k3s: bool,
+    /// As far as this node can see, etcd does not need it.
+    pub(crate) can_be_spared: bool,
+    pub(crate) heartbeat: KubeletHeartbeat,
     /// The manifest with which k3s was last started.
     pub(crate) k3s_manifest: Option<Number>,
     pub(crate) k3s_active_since_ms: Option<u64>,
@@ -208,6 +216,13 @@ impl SettingsTrials {
         kept_clock: &mut Option<TrialClock>,
         facts: &TrialFacts,
     ) -> bool {
+        // A trial may wait for days, and the node may recover meanwhile.
+        if facts.is_working
+            && self.is_pending(group, facts)
+            && let Some(trial) = &mut self.trials[group as usize]
+        {
+            trial.was_working = true;
+        }
         let Some(trial) = self.trial(group).filter(|_| self.is_running(group, facts)) else {
             return self.follow_outage(group, kept_clock, facts);
         };
@@ -233,18 +248,15 @@ impl SettingsTrials {
             clock.last_excuse_ms = now_ms;
         }
         let is_no_worse = !is_cut_off && (!trial.was_working || group == SettingsGroup::Address);
-        // Reverting restarts k3s. The quorum may need this voter, which works without its proxy.
-        let awaits_permission = matches!(cut_off, Some(CutOff::Proxy))
-            && facts.role == Role::Server
-            && facts.is_working
-            && facts.is_connected
-            && !facts.may_restart_k3s;
-        if now_ms.saturating_sub(clock.last_fault_ms) >= STEADY_WITH_HEARTBEAT_MS
-            || is_no_worse && elapsed_ms >= SURVIVAL_MS
-        {
+        let is_steady = match group {
+            SettingsGroup::Host | SettingsGroup::K3s => {
+                facts.heartbeat.proves_steady(clock.last_fault_ms, now_ms)
+            }
+            SettingsGroup::Address => now_ms.saturating_sub(clock.last_fault_ms) >= STEADY_CONTACT_MS,
+        };
+        if is_steady || is_no_worse && elapsed_ms >= SURVIVAL_MS {
             self.confirm(group);
-        } else if clock.last_fault_ms.saturating_sub(clock.last_excuse_ms) >= timeout_ms && !awaits_permission
-        {
+        } else if clock.last_fault_ms.saturating_sub(clock.last_excuse_ms) >= timeout_ms {
             let what = cut_off.map_or("was not ready".into(), |cut_off| cut_off.to_string());
             if matches!(cut_off, Some(CutOff::Provisioner | CutOff::Lan(LanFault::Lost(_)))) {
                 self.suspect_outage(group, facts);
@@ -253,6 +265,12 @@ impl SettingsTrials {
             return self.fail(group, facts.role, &what);
         }
         false
+    }
+
+    /// Keeps these settings of k3s without a trial.
+    pub(crate) fn accept_k3s_settings(&mut self, settings: &StagedSettings) {
+        self.wanted.copy_group(SettingsGroup::K3s, settings);
+        self.confirm(SettingsGroup::K3s);
     }
 
     /// Whether [`TrialFacts::contact`] matters in this round. Pings to silent hosts take a second.

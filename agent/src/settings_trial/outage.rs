@@ -54,8 +54,9 @@ impl SettingsTrials {
                 }
             }
             Outage::Confirmed if !needs_boot => {
-                let can_be_spared = facts.role == Role::Worker || facts.may_restart_k3s;
-                if has_contact && (!trial.was_working || facts.is_working && can_be_spared) {
+                let has_turn = facts.role == Role::Worker || facts.may_restart_k3s;
+                if has_contact && facts.can_be_spared && (!trial.was_working || facts.is_working && has_turn)
+                {
                     trial.outage = None;
                     trial.failure = None;
                     *clock = None;

@@ -1,8 +1,10 @@
 //! Decides whether a trial boot is confirmed or rolled back. Pure.
 
 use super::guard::Heartbeat;
-use muster_protocol::etcd::{EtcdMember, OtherMember};
+use muster_protocol::etcd::OtherMember;
+use muster_protocol::ids::Role;
 use muster_protocol::manifest::Manifest;
+use muster_protocol::quorum::stop::{QuorumView, StopPurpose, may_stop};
 use muster_protocol::ready::check_readiness;
 use muster_protocol::status::Evidence;
 use serde_json::Value;
@@ -37,7 +39,7 @@ pub struct Look {
     /// How often k3s has restarted in this boot.
     pub restarts: u32,
     pub others: Others,
-    /// This is a server, and its etcd does not answer.
+    /// This is a server, its etcd does not answer, and the quorum does not rest on it.
     pub is_etcd_down: bool,
     pub provisioner_answers: bool,
 }
@@ -85,14 +87,9 @@ pub(crate) fn is_ready(manifest: &Manifest, evidence: &Evidence, node: &[u8], bo
 
 /// What a server sees of the other servers. Only a member with a quorum answers with a list.
 pub fn judge_other_servers(outside: &[OtherMember]) -> Others {
-    let is_voter = |list: &[EtcdMember], other: &OtherMember| {
-        list.iter().any(|member| !member.learner && member.peer == Some(other.address))
-    };
-    let has_quorum = |list: &Vec<EtcdMember>| {
-        let working = outside.iter().filter(|other| other.members.is_ok() && is_voter(list, other));
-        working.count() > list.iter().filter(|member| !member.learner).count() / 2
-    };
-    if outside.iter().any(|other| other.ca.is_some() && other.members.as_ref().is_ok_and(has_quorum)) {
+    let view = QuorumView { outside: outside.into(), ..QuorumView::unknown(Role::Server) };
+    let serves = |other: &OtherMember| other.ca.is_some() && other.members.is_ok();
+    if may_stop(&view, StopPurpose::Change).is_ok() && outside.iter().any(serves) {
         Others::Work
     } else if outside.iter().any(|other| other.peer_port || other.ca.is_some()) {
         Others::Struggle

@@ -59,7 +59,12 @@ pub(crate) async fn start(unit: &str) -> anyhow::Result<()> {
     systemctl(&["start", "--no-block", unit]).await.map(drop)
 }
 
-/// Restarts a unit, so that k3s passes the gate again.
+/// Restarts k3s, so that it passes the gate again.
+pub(crate) async fn restart_k3s(root: &Root, unit: &str) -> anyhow::Result<()> {
+    run(&own_systemctl(root), &["restart", "--no-block", unit], SYSTEMCTL_TIMEOUT).await.map(drop)
+}
+
+/// Restarts a unit other than k3s.
 pub(crate) async fn restart(unit: &str) -> anyhow::Result<()> {
     systemctl(&["restart", "--no-block", unit]).await.map(drop)
 }

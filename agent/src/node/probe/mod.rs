@@ -209,6 +209,14 @@ impl Prober {
         Ask::get(at(server, API), &path).tls(client.as_ref().unwrap_or(&self.any_certificate)).await
     }
 
+    /// The Lease that this node's kubelet renews with each heartbeat.
+    pub async fn kubelet_lease(&self, manifest: &Manifest) -> Option<Vec<u8>> {
+        let (port, files) = if manifest.role == Role::Server { (API, ADMIN) } else { (BALANCER, KUBELET) };
+        let path =
+            format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{}", manifest.node);
+        ok(Ask::get(loopback(port), &path).tls(&self.client(files)?).await)
+    }
+
     /// Reads from this server's API as an admin. `None` if that fails.
     pub async fn read(&self, path: &str) -> Option<Vec<u8>> {
         let ask = Ask { limit: 5 * client::LIMIT, ..Ask::get(loopback(API), path) };

@@ -7,7 +7,11 @@ use crate::node::run::file_installer::FileInstaller;
 use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
 use crate::node::run::round::{Action, Memory};
+use muster_protocol::quorum::stop::Clearance;
 use std::net::SocketAddr;
+
+/// What ends the wait of a restart that the quorum forbids.
+pub(super) const QUORUM_HINT: &str = "start or repair the other servers";
 
 pub(super) async fn carry_out(
     action: Action,
@@ -33,8 +37,8 @@ pub(super) async fn carry_out(
         }
         Action::SaveTimeline => timeline.save(&node.root),
         Action::Install => installer.start(node, artifacts),
-        Action::RestartK3s(why) => {
-            restart_k3s(node, why).await;
+        Action::RestartK3s(clearance, why) => {
+            restart_k3s(node, clearance, why).await;
         }
         Action::Retire => {
             if problems.check(Topic::Record, restore::retire(&node.root, node.local.restored).await).is_some()
@@ -64,10 +68,10 @@ pub(super) async fn carry_out(
 }
 
 /// Returns whether systemd has accepted the restart.
-pub(super) async fn restart_k3s(node: &mut NodeState, why: &str) -> bool {
+pub(super) async fn restart_k3s(node: &mut NodeState, clearance: Clearance, why: &str) -> bool {
     let unit = unit(node.local.manifest.get().role);
-    tracing::info!(unit, "restarting k3s {why}");
-    let restarted = node.memory.problems.check(Topic::Systemd, units::restart(unit).await);
+    tracing::info!(unit, ?clearance, "restarting k3s {why}");
+    let restarted = node.memory.problems.check(Topic::Systemd, units::restart_k3s(&node.root, unit).await);
     node.seen.unit.process = None;
     restarted.is_some()
 }

@@ -5,6 +5,7 @@ use crate::net::successor::is_newer_node_at;
 use crate::node::k3s::units;
 use crate::node::run::node_state::NodeState;
 use crate::tasks::Task;
+use muster_protocol::quorum::stop::{StopPurpose, may_stop};
 use std::time::Duration;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -16,10 +17,12 @@ pub(super) fn start_watch(node: &NodeState) -> Task<()> {
     let Some(cidr) = declared.filter(|_| node.machine.boot.has_left_address) else { return Task::default() };
     let root = node.root.clone();
     let own = root.numbers().map(|numbers| numbers.seen()).unwrap_or_default();
+    let quorum = node.quorum.subscribe();
     Task::start(async move {
         loop {
             wait_until_gone(CHECK_INTERVAL, || is_newer_node_at(cidr.address, own)).await;
-            tracing::warn!("rebooting to take the declared address back");
+            let Ok(clearance) = may_stop(&quorum.borrow(), StopPurpose::Change) else { continue };
+            tracing::warn!(?clearance, "rebooting to take the declared address back");
             if let Err(error) = units::reboot(&root).await {
                 tracing::warn!("{error:#}");
             }

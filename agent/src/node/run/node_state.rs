@@ -12,9 +12,11 @@ use crate::node::run::round::{Memory, Seen};
 use crate::node::run::{health, host_files, sandbox};
 use crate::state::Root;
 use anyhow::Context;
+use muster_protocol::quorum::stop::{Clearance, QuorumView, StopPurpose, StopRefusal, may_stop};
 use muster_protocol::status::{State, Status};
 use std::path::Path;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// What this node has on its disk, what was observed, and what is remembered between rounds.
 pub(super) struct NodeState {
@@ -24,6 +26,8 @@ pub(super) struct NodeState {
     pub(super) shared: Arc<SharedStatus>,
     pub(super) seen: Seen,
     pub(super) memory: Memory,
+    /// The last round's view of etcd, for the tasks beside the loop.
+    pub(super) quorum: watch::Sender<QuorumView>,
 }
 
 impl NodeState {
@@ -52,7 +56,13 @@ impl NodeState {
         tracing::info!(node = %local.manifest.get().node, role = %local.manifest.get().role, "starting the node service");
         let memory =
             Memory { started_ms, timeline: BootStages::load(&root, &machine.boot), ..Memory::default() };
-        Ok(Self { root, local, machine, shared, seen: Seen::default(), memory })
+        let quorum = watch::Sender::new(QuorumView::unknown(local.manifest.get().role));
+        Ok(Self { root, local, machine, shared, seen: Seen::default(), memory, quorum })
+    }
+
+    /// Whether this node may stop k3s or reboot now, for a trial, a revert or a repair.
+    pub(super) fn may_stop_for_change(&self) -> Result<Clearance, StopRefusal> {
+        may_stop(&self.seen.quorum_view(&self.local), StopPurpose::Change)
     }
 
     /// Repeats a write that has failed. Until it succeeds, a revoked SSH key may still work.

@@ -190,6 +190,7 @@ impl Seen {
         self.nodes = own.nodes.unwrap_or(std::mem::take(&mut self.nodes));
         self.runtime_classes = own.runtime_classes.or(self.runtime_classes.take());
         (self.own, self.outside) = (own.member, outside);
+        self.follow_vote(now_ms);
     }
 }
 

@@ -101,6 +101,7 @@ impl OsUpdateWatch {
             }
             Verdict::Confirm | Verdict::Wait => {}
             Verdict::RollBack => {
+                let Ok(clearance) = node.may_stop_for_change() else { return };
                 self.is_going_back = true;
                 let (limit, why) = (trial.ready_within_s, status.reasons.join("; "));
                 let line = format!("the OS update is not ready after {limit} s; rolling back");
@@ -111,7 +112,7 @@ impl OsUpdateWatch {
                     "" => "its Node was not Ready",
                     reasons => reasons,
                 };
-                tracing::error!(why = cause, "{line}");
+                tracing::error!(why = cause, ?clearance, "{line}");
                 trial_log::record_rollback(&node.root, trial, format!("not ready after {limit} s: {cause}"));
                 console::say(node.root.as_path(), &line);
                 node.memory.problems.check(Topic::Trial, units::reboot(&node.root).await);
@@ -159,7 +160,9 @@ async fn observe_trial(
                 .is_some_and(|object| is_ready(manifest, &status.evidence, &object.body, boot_id.trim())),
         restarts: node.seen.unit.restarts,
         others,
-        is_etcd_down: manifest.role == Role::Server && node.seen.own.is_none(),
+        is_etcd_down: manifest.role == Role::Server
+            && node.seen.own.is_none()
+            && node.may_stop_for_change().is_ok(),
         provisioner_answers,
     }
 }
@@ -169,7 +172,7 @@ mod tests {
     use super::*;
     use crate::node::run::prepare::Meter;
     use crate::state::{BOOT, Root};
-    use crate::testing::{Cluster, a_boot, a_marker, node};
+    use crate::testing::{Cluster, Scratch, a_boot, a_marker, node};
     use muster_protocol::marker::TrialState;
     use muster_protocol::slot::SlotId;
     use serde_json::json;
@@ -213,9 +216,9 @@ mod tests {
         assert_eq!(systems.keeps_boot_image.as_deref(), Some("its EFI variables cannot be written"));
     }
 
-    #[tokio::test]
-    async fn the_old_system_reports_that_a_trial_was_interrupted() {
-        let (root, mut marker) = (node(&Cluster::new(), 4), a_marker());
+    /// A node in its trial boot, with its boot record.
+    async fn on_trial(n: u8) -> (Scratch, serde_json::Value, NodeState, Systems) {
+        let (root, mut marker) = (node(&Cluster::new(), n), a_marker());
         let (slot, mut boot) = (marker.default_slot().unwrap().clone(), json!(a_boot()));
         let (image, trial_boot) = (slot.image, Some(a_boot().boot));
         marker.trial = Some(Trial {
@@ -230,9 +233,35 @@ mod tests {
         root.publish("/disk", &disk).unwrap();
         boot["slot"] = json!({ "disk": root.path("/disk"), "index": 1, "image": image });
         root.publish(BOOT, boot.to_string().as_bytes()).unwrap();
-        let mut node = NodeState::start(root.clone(), &root.path(BOOT)).await.unwrap();
+        let node = NodeState::start(root.clone(), &root.path(BOOT)).await.unwrap();
         let systems =
             Systems::read(&root, &node.machine.boot, node.machine.arch, node.local.trust.cluster).unwrap();
+        (root, boot, node, systems)
+    }
+
+    #[tokio::test]
+    async fn one_failed_probe_rolls_back_no_server() {
+        let (root, _, mut node, systems) = on_trial(1).await;
+        Heartbeat { used_ms: 600_000, ..Heartbeat::first(600) }.save(&root).unwrap();
+        let look = Look {
+            is_ready: false,
+            restarts: 0,
+            others: Others::Struggle,
+            is_etcd_down: true,
+            provisioner_answers: true,
+        };
+        let (trial, status) = (systems.trial().unwrap(), node.build_status(&Meter::default()));
+        let mut watch = OsUpdateWatch::default();
+        for (now_ms, rolls_back) in [(0, false), (30_000, true)] {
+            node.seen.follow_vote(now_ms);
+            watch.watch_trial(&mut node, systems.clone(), &trial, look, &status).await;
+            assert_eq!(watch.is_going_back, rolls_back);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_old_system_reports_that_a_trial_was_interrupted() {
+        let (root, mut boot, mut node, systems) = on_trial(4).await;
         let look = Look {
             is_ready: false,
             restarts: 0,

@@ -18,12 +18,13 @@ use crate::node::run::prepare::{PrepareError, Prepared};
 use crate::node::run::problems::{Problems, Topic};
 use crate::node::run::retries::Retries;
 use muster_protocol::etcd::{
-    DataFacts, EtcdMember, GateRecord, NodeSeen, OtherMember, OwnMember, RunningDrain, SnapshotTaken,
+    DataFacts, GateRecord, NodeSeen, OtherMember, OwnMember, RunningDrain, SnapshotTaken,
 };
 use muster_protocol::gpu::GpuSeen;
 use muster_protocol::health::Health;
 use muster_protocol::ids::Role;
 use muster_protocol::quorum::QuorumWatch;
+use muster_protocol::quorum::stop::{Clearance, K3sProcess, QuorumView, StopPurpose, VoteWatch, may_stop};
 use muster_protocol::status::{KataSeen, State, Status};
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -55,7 +56,7 @@ pub(super) enum Action {
     SaveTimeline,
     /// Install the files of Kata and k3s in the background.
     Install,
-    RestartK3s(&'static str),
+    RestartK3s(Clearance, &'static str),
     /// Stop k3s and move its data aside, because the cluster was restored from a snapshot since.
     Retire,
     /// Remove a grant that k3s did not need, so that its next start does not use it.
@@ -110,6 +111,7 @@ pub(super) struct Seen {
     pub(super) before: Option<(GateRecord, DataFacts)>,
     pub(super) own: Option<OwnMember>,
     pub(super) outside: Vec<OtherMember>,
+    pub(super) vote: VoteWatch,
     pub(super) newest_snapshot: Option<SnapshotTaken>,
     /// Whether the worker's load balancer reaches a server.
     pub(super) balancer: Option<bool>,
@@ -122,6 +124,25 @@ pub(super) struct Seen {
 }
 
 impl Seen {
+    /// Call this after the probes of each round.
+    pub(super) fn follow_vote(&mut self, now_ms: u64) {
+        let k3s = match self.unit.active.as_str() {
+            _ if self.unit.is_down() || self.unit.will_restart => K3sProcess::Stopped,
+            "activating" => K3sProcess::Starting,
+            _ => K3sProcess::Running,
+        };
+        self.vote = self.vote.after(now_ms, k3s, self.own.as_ref(), &self.outside);
+    }
+
+    pub(super) fn quorum_view(&self, local: &LocalState) -> QuorumView {
+        QuorumView {
+            role: local.manifest.get().role,
+            own: self.own.clone(),
+            outside: self.outside.clone(),
+            vote: self.vote,
+        }
+    }
+
     /// Whether k3s runs, or a command may start it at any moment.
     pub(super) fn k3s_may_run(&self) -> bool {
         !self.unit.is_down() || self.is_in_command
@@ -160,6 +181,8 @@ pub(super) struct Memory {
 /// Decides the actions of one round, in the order in which they are carried out.
 pub(super) fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms: u64) -> Vec<Action> {
     let mut actions = Vec::new();
+    let restart =
+        |purpose, why| may_stop(&seen.quorum_view(local), purpose).map(|it| Action::RestartK3s(it, why));
     if is_old(&local.saved, local.restored) {
         if seen.disk.is_some() {
             memory.wants_grant = false;
@@ -167,7 +190,7 @@ pub(super) fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms:
         }
         // The kubelet remembers what the snapshot does not have, and it registers its Node only when it starts.
         if seen.unit.active == "active" && seen.balancer == Some(true) && !seen.is_held {
-            return vec![Action::RestartK3s("because the cluster was restored")];
+            return Vec::from_iter(restart(StopPurpose::Rejoin, "because the cluster was restored"));
         }
     }
     if let Some(disk) = &seen.disk {
@@ -190,16 +213,16 @@ pub(super) fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms:
         is_installed && ((is_stopped && gate_wants_grant) || (memory.is_removed && !seen.has_grant));
     memory.wants_grant &= !seen.is_held;
     if seen.has_grant && memory.is_removed && !is_stopped {
-        actions.push(Action::RestartK3s("to rejoin the cluster"));
+        actions.extend(restart(StopPurpose::Rejoin, "to rejoin the cluster"));
     } else if seen.has_grant && is_active {
         actions.push(Action::RemoveGrant);
     }
 
-    if is_active && should_renew(local, seen, now_ms) {
-        actions.push(Action::RestartK3s("to renew its certificates"));
+    if is_active && let Some(purpose) = find_due_renewal(seen, now_ms) {
+        actions.extend(restart(purpose, "to renew its certificates"));
     }
     if memory.address_restarts.is_due(needs_new_node_ip(local, seen), now_ms) {
-        actions.push(Action::RestartK3s("because the node's address has changed"));
+        actions.extend(restart(StopPurpose::Change, "because the node's address has changed"));
     }
     if is_active {
         memory.problems.update(Topic::Gate, None);
@@ -235,28 +258,16 @@ fn needs_new_node_ip(local: &LocalState, seen: &Seen) -> bool {
     seen.has_outdated_node_ip && is_worker && runs && !seen.is_held && !seen.is_in_command
 }
 
-/// Whether k3s restarts for its certificates. The less time they have left, the fewer conditions apply.
-fn should_renew(local: &LocalState, seen: &Seen, now_ms: u64) -> bool {
+/// How urgently k3s should restart for its certificates now. The less time they have left, the fewer conditions apply.
+fn find_due_renewal(seen: &Seen, now_ms: u64) -> Option<StopPurpose> {
     let ends_within = |limit_s| seen.certificates_left_s.is_some_and(|left_s| left_s < limit_s);
-    seen.may_renew
+    let is_due = seen.may_renew
         && seen.unit.since_ms.is_some_and(|since| now_ms.saturating_sub(since) > DAY_MS)
-        && (seen.clock_is_right || ends_within(RENEW_WITHOUT_CLOCK_S))
-        && (can_restart_safely(local, seen) || ends_within(RENEW_WITHOUT_QUORUM_S))
-}
-
-/// Whether etcd has a quorum without this node.
-fn can_restart_safely(local: &LocalState, seen: &Seen) -> bool {
-    let is_there = |own: &OwnMember, other: &EtcdMember| {
-        !other.learner && (other.id == own.member_id || own.connected.contains(&other.id))
-    };
-    let all_are_there = |own: &OwnMember| {
-        let members = own.members.as_deref().unwrap_or_default();
-        own.ready && members.len() > 2 && members.iter().all(|other| is_there(own, other))
-    };
-    match local.manifest.get().role {
-        Role::Server => seen.own.as_ref().is_some_and(all_are_there),
-        Role::Worker => true,
-    }
+        && (seen.clock_is_right || ends_within(RENEW_WITHOUT_CLOCK_S));
+    is_due.then(|| match ends_within(RENEW_WITHOUT_QUORUM_S) {
+        true => StopPurpose::ExpiringCertificates,
+        false => StopPurpose::Routine,
+    })
 }
 
 /// Decides whether this server became an etcd member, or was removed.

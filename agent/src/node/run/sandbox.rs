@@ -13,8 +13,8 @@ use crate::node::run::settings;
 use crate::state::{CONTAINERD_CHANGED, Root};
 use anyhow::Context;
 use muster_protocol::hint::in_one_line;
-use muster_protocol::ids::Role;
 use muster_protocol::manifest::Manifest;
+use muster_protocol::quorum::stop::{QuorumView, StopPurpose, may_stop};
 use std::time::Duration;
 
 const DAMAGED: &str = "Kata's files were modified; Muster restores them unless kata-deploy is on this node \
@@ -47,11 +47,11 @@ pub(super) async fn upgrade_annotations(
     let unit = unit(manifest.role);
     if has_changed
         && is_adopted
-        && manifest.role == Role::Worker
+        && may_stop(&QuorumView::unknown(manifest.role), StopPurpose::Routine).is_ok()
         && units::state(unit).await?.active == "active"
     {
         tracing::info!(unit, "restarting k3s to limit the annotations of Kata pods");
-        units::restart(unit).await?;
+        units::restart_k3s(root, unit).await?;
     }
     Ok(())
 }

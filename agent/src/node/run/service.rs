@@ -206,9 +206,10 @@ impl Service {
         self.port_watch.follow(node, uptime_ms()).await;
         self.observer.follow_address(node).await;
         self.observer.follow_data_disks(node);
+        self.settings_watch.follow_heartbeat(node, &self.observer.prober).await;
         self.observer.observe_k3s(node).await;
         node.seen.drains = self.commands.poll_drains().await;
-        self.commands.set_own_member(node.seen.own.clone());
+        node.quorum.send_replace(node.seen.quorum_view(&node.local));
         node.seen.is_installing = self.installer.task.is_busy();
         node.seen.is_in_command = self.commands.task.is_busy();
         self.observer.follow_kata(node).await;
@@ -259,6 +260,7 @@ impl Service {
         let mut warnings = status.derive_warnings();
         warnings.extend(self.lost_kernel_args.clone());
         warnings.extend(self.settings_watch.describe_next_boot(&self.node));
+        warnings.extend(self.port_watch.describe_wait(&self.node));
         status.conditions.get_or_insert_default().extend(warnings);
         status
     }
@@ -296,7 +298,8 @@ impl Service {
         let ended = self.uplink.ended(exchange, &node.local.trust, uptime_ms());
         // Frequent reports end when the provisioner that asked for them stops answering.
         node.memory.pause = None;
-        self.settings_watch.may_restart_k3s = ended.as_ref().is_ok_and(|(_, reply, _)| reply.may_restart_k3s);
+        let permitted = ended.as_ref().ok().filter(|(_, reply, _)| reply.may_restart_k3s);
+        self.settings_watch.permitted_at_ms = permitted.map(|(request, ..)| request.status.uptime_ms);
         let problems = &mut node.memory.problems;
         let Some((request, reply, clock)) = problems.check(Topic::Provisioner, ended) else { return false };
         if let Some(sample) = clock {

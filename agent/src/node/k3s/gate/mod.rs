@@ -49,7 +49,7 @@ use crate::node::k3s::token_store::{K3S_AGENT_TOKEN, K3S_TOKEN, TokenError, Toke
 use crate::node::k3s::{hold, unpacked};
 use crate::node::probe::Prober;
 use crate::node::probe::client::TlsSetupError;
-use crate::state::{BOOT, CONTAINERD_CHANGED, Root, StateError};
+use crate::state::{BOOT, CONTAINERD_CHANGED, K3S_REVERT_DUE, Root, StateError};
 use anyhow::Context;
 use local::LocalState;
 use muster_protocol::names::is_plain_name;
@@ -125,6 +125,8 @@ impl GateError {
 
 /// `muster-agent k3s-gate`.
 pub async fn run_once(root: &Root) -> anyhow::Result<()> {
+    // Before the settings are read, so that a revert in between still gets its restart.
+    root.remove(K3S_REVERT_DUE)?;
     let local = LocalState::read(root).context("reading this node's files")?;
     let boot = root.boot(&root.path(BOOT)).context("reading the boot record")?;
     // The owner of an adopted machine sets its declared address, possibly after k3s has started.
@@ -321,4 +323,4 @@ fn k3s_copy(root: &Root, path: &str) -> Option<(Token, bool)> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

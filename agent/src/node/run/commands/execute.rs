@@ -4,14 +4,16 @@ use crate::node::k3s::files::K3S;
 use crate::node::k3s::program::call;
 use crate::node::k3s::snapshot_room::check_room;
 use crate::node::k3s::{hold, units};
+use crate::node::run::commands::clearance::{QUORUM_TIMEOUT, find_immediate_stop, wait_for_clearance};
 use crate::node::run::commands::{addon, drain, os_update, removal, shutdown, upgrade, withdraw};
 use crate::state::{BootedSlot, Root};
 use crate::update::systems::Systems;
 use anyhow::{Context, Error, bail, ensure};
 use muster_protocol::compat::UNKNOWN_ADDON;
-use muster_protocol::etcd::{NodeSeen, OwnMember};
+use muster_protocol::etcd::NodeSeen;
 use muster_protocol::grant::Action;
 use muster_protocol::ids::ClusterId;
+use muster_protocol::quorum::stop::QuorumView;
 use std::net::SocketAddr;
 use std::path::Path;
 use tokio::sync::watch;
@@ -34,8 +36,8 @@ pub(super) struct CommandContext {
     pub cluster: ClusterId,
     /// The slot that this machine booted from.
     pub slot: Option<BootedSlot>,
-    /// This server's member of etcd, as it is now.
-    pub own: watch::Receiver<Option<OwnMember>>,
+    /// What this node sees of etcd now.
+    pub quorum: watch::Receiver<QuorumView>,
     /// `None` if Muster has not installed this machine.
     pub systems: Option<Systems>,
     /// The provisioner's port for downloads.
@@ -50,8 +52,11 @@ pub(super) async fn run(
     action: &Action,
     nodes: &[NodeSeen],
 ) -> anyhow::Result<String> {
-    let CommandContext { root, unit, cluster, slot, own, systems, artifacts, waits_for } = context;
+    let CommandContext { root, unit, cluster, slot, quorum, systems, artifacts, waits_for } = context;
     let k3s = &root.path(K3S);
+    if let Some(purpose) = find_immediate_stop(action) {
+        wait_for_clearance(quorum.clone(), purpose, QUORUM_TIMEOUT).await?;
+    }
     match action {
         Action::Unknown => bail!("this command needs a newer agent"),
         Action::Drain { node, force } => drain::run(root, node, *force, waits_for).await,
@@ -75,12 +80,12 @@ pub(super) async fn run(
             }
             removal::reboot(root, *cluster, slot.clone(), *reinstall).await
         }
-        Action::SwitchVersions { to } => upgrade::run(root, unit, own.clone(), to, upgrade::PATIENCE).await,
+        Action::SwitchVersions { to } => upgrade::run(root, unit, quorum.clone(), to, QUORUM_TIMEOUT).await,
         Action::WriteSystem { to, uki_bytes } => {
             os_update::write(systems.as_ref(), *artifacts, *to, *uki_bytes).await
         }
         Action::SwitchSystem { to, ready_within_s } => {
-            os_update::switch(root, systems.as_ref(), own.clone(), *to, *ready_within_s).await
+            os_update::switch(root, systems.as_ref(), quorum.clone(), *to, *ready_within_s).await
         }
         Action::EndVolumeUsers { local } => shutdown::end_volume_users(root, *local, units::stop(unit)).await,
         Action::ShutDown => shutdown::run(root, units::stop(unit)).await,
@@ -183,16 +188,17 @@ mod tests {
     use crate::node::run::commands::log::result;
     use crate::testing::{Cluster, scratch, write_program};
     use muster_protocol::grant::CommandResult;
+    use muster_protocol::ids::Role;
 
     /// The outcome as the provisioner gets it.
     async fn run(root: &Root, action: &Action, nodes: &[NodeSeen]) -> CommandResult {
-        let (cluster, own) = (ClusterId([9; 16]), watch::channel(None).1);
+        let cluster = ClusterId([9; 16]);
         let context = CommandContext {
             root: root.clone(),
             unit: "k3s.service",
             cluster,
             slot: None,
-            own,
+            quorum: watch::channel(QuorumView::unknown(Role::Server)).1,
             systems: None,
             artifacts: None,
             waits_for: watch::Sender::default(),

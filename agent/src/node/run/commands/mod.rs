@@ -4,6 +4,8 @@
 mod addon;
 /// Names the pods and budgets that hold up a drain.
 mod blockers;
+/// Checks the quorum before a command stops k3s.
+mod clearance;
 /// Waits until Kubernetes' controller manager has a leader.
 mod controllers;
 /// Evicts the pods of a node.
@@ -37,7 +39,7 @@ use crate::update::systems::Systems;
 use execute::CommandContext;
 use leaving::Leaving;
 use log::CommandLog;
-use muster_protocol::etcd::{OwnMember, RunningDrain};
+use muster_protocol::etcd::RunningDrain;
 use muster_protocol::grant::{Action, Command, CommandResult};
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::signed::{Signed, Trust};
@@ -62,8 +64,6 @@ pub(super) struct CommandRunner {
     pub(super) task: Task<Outcome>,
     drains: Vec<Drain>,
     log: CommandLog,
-    /// The newest state of this server's etcd, for commands that take long.
-    own: watch::Sender<Option<OwnMember>>,
     /// The running command changes the versions of k3s and Kata.
     is_switching: bool,
     leaving: Option<Leaving>,
@@ -110,7 +110,7 @@ impl CommandRunner {
             unit: unit(node.local.manifest.get().role),
             cluster: node.local.trust.cluster,
             slot: node.machine.boot.slot.clone(),
-            own: self.own.subscribe(),
+            quorum: node.quorum.subscribe(),
             systems: self.systems.clone(),
             artifacts,
             waits_for: watch::Sender::default(),
@@ -186,11 +186,6 @@ impl CommandRunner {
         if let Some(leaving) = &mut self.leaving {
             leaving.is_reported |= reported.iter().any(|result| result.fence == leaving.fence);
         }
-    }
-
-    /// Tells the running command the newest state of this server's etcd member.
-    pub(super) fn set_own_member(&self, own: Option<OwnMember>) {
-        self.own.send_replace(own);
     }
 
     /// Whether a command has begun and has no result yet.

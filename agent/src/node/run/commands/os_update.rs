@@ -1,13 +1,13 @@
 //! The commands of an OS update: write it to the inactive slot, and reboot into it.
 
 use crate::node::k3s::units;
-use crate::node::run::commands::upgrade;
+use crate::node::run::commands::clearance::{QUORUM_TIMEOUT, wait_for_clearance};
 use crate::state::Root;
 use crate::update::steps::Switch;
 use crate::update::systems::Systems;
 use crate::update::trial_log;
-use anyhow::{Context, ensure};
-use muster_protocol::etcd::OwnMember;
+use anyhow::{Context, anyhow};
+use muster_protocol::quorum::stop::{QuorumView, StopPurpose};
 use muster_protocol::system::SystemId;
 use std::net::SocketAddr;
 use tokio::sync::watch;
@@ -28,7 +28,7 @@ pub(super) async fn write(
 pub(super) async fn switch(
     root: &Root,
     systems: Option<&Systems>,
-    own: watch::Receiver<Option<OwnMember>>,
+    quorum: watch::Receiver<QuorumView>,
     to: SystemId,
     ready_within_s: u32,
 ) -> anyhow::Result<String> {
@@ -37,10 +37,9 @@ pub(super) async fn switch(
     if how == Switch::Nothing {
         return Ok("already running this OS version".into());
     }
-    ensure!(
-        upgrade::wait_for_quorum(own, upgrade::PATIENCE).await,
-        "not rebooting now, because etcd would have no quorum without this server"
-    );
+    wait_for_clearance(quorum, StopPurpose::Change, QUORUM_TIMEOUT)
+        .await
+        .map_err(|why| anyhow!("not rebooting now, because {why}"))?;
     systems.with(move |disk| disk.switch(how, ready_within_s)).await?;
     units::reboot(root).await?;
     Ok("rebooting".into())

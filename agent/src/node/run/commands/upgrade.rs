@@ -4,17 +4,15 @@ use crate::node::artifacts::versions::Version;
 use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::{files, units, unpacked};
 use crate::node::kata;
+use crate::node::run::commands::clearance::wait_for_clearance;
 use crate::node::run::prepare::PrepareError;
 use crate::state::Root;
 use crate::tasks::blocking;
-use anyhow::{Context, Error, bail, ensure};
-use muster_protocol::etcd::OwnMember;
+use anyhow::{Context, Error, anyhow, ensure};
 use muster_protocol::manifest::Versions;
+use muster_protocol::quorum::stop::{QuorumView, StopPurpose};
 use std::time::Duration;
 use tokio::sync::watch;
-
-/// Another server may be down for a moment, for example because it restarts, too.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Verifies all files, and makes the new versions current. k3s's next start uses them; the old ones stay on the disk.
 fn switch(root: &Root, to: &Versions) -> anyhow::Result<()> {
@@ -43,35 +41,20 @@ fn switch(root: &Root, to: &Versions) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether etcd has a quorum while this member restarts. Also true for a single server, whose downtime was
-/// accepted, and for an unhealthy one, which the new version may repair.
-fn can_restart(own: &OwnMember) -> bool {
-    let members = own.members.as_deref().unwrap_or_default();
-    let voters: Vec<u64> = members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
-    let others = voters.iter().filter(|id| own.connected.contains(id)).count();
-    own.learner || !own.healthy || voters == [own.member_id] || others > voters.len() / 2
-}
-
-/// Whether etcd has a quorum without this server, at the latest after `patience`. Always true on a worker.
-pub(super) async fn wait_for_quorum(mut own: watch::Receiver<Option<OwnMember>>, patience: Duration) -> bool {
-    let can_restart = own.wait_for(|own| own.as_ref().is_none_or(can_restart));
-    matches!(tokio::time::timeout(patience, can_restart).await, Ok(Ok(_)))
-}
-
 pub(super) async fn run(
     root: &Root,
     unit: &str,
-    own: watch::Receiver<Option<OwnMember>>,
+    quorum: watch::Receiver<QuorumView>,
     to: &Versions,
     patience: Duration,
 ) -> anyhow::Result<String> {
-    let (root, wanted) = (root.clone(), to.clone());
-    blocking(move || switch(&root, &wanted)).await?;
+    let (own_root, wanted) = (root.clone(), to.clone());
+    blocking(move || switch(&own_root, &wanted)).await?;
     // Verifying takes minutes, and much can happen to the other servers in that time.
-    if !wait_for_quorum(own, patience).await {
-        bail!("not restarting k3s now, because etcd would have no quorum without this server");
-    }
-    units::restart(unit).await.map_err(Error::msg)?;
+    wait_for_clearance(quorum, StopPurpose::Change, patience)
+        .await
+        .map_err(|why| anyhow!("not restarting k3s now, because {why}"))?;
+    units::restart_k3s(root, unit).await.map_err(Error::msg)?;
     Ok(format!("starting k3s {}", to.k3s))
 }
 
@@ -82,6 +65,7 @@ mod tests {
     use crate::node::artifacts::download::tests::MemoryArtifacts;
     use crate::state::MANIFEST;
     use crate::testing::{Cluster, a_voter, node};
+    use muster_protocol::etcd::OwnMember;
     use muster_protocol::ids::Digest;
     use muster_protocol::manifest::Manifest;
 
@@ -94,22 +78,13 @@ mod tests {
         let mut artifacts = MemoryArtifacts::new(vec![b"k3s binary".to_vec()]);
         let mut source = Fetcher { source: &mut artifacts, progress: &mut |_, _| {} };
         files::place(&root, &manifest.k3s, Some(&mut source), true).unwrap();
-        let own = |voters: usize, connected: &[u64]| OwnMember {
-            connected: connected.to_vec(),
-            ..a_voter(1, &[1, 2, 3, 4, 5][..voters])
-        };
-        let now = watch::channel(Some(own(3, &[2]))).1;
-        let refused =
-            run(&root, "no-such.service", now, &manifest.versions(), Duration::ZERO).await.unwrap_err();
-        assert!(refused.to_string().contains("no quorum without this server"), "{refused}");
-        for (voters, connected, may) in [
-            (3, &[2, 3][..], true),
-            (3, &[], false),
-            (1, &[], true),
-            (5, &[2, 3, 4], true),
-            (5, &[2, 3], false),
-        ] {
-            assert_eq!(can_restart(&own(voters, connected)), may, "{voters} {connected:?}");
+        let needed = OwnMember { connected: vec![2], ..a_voter(1, &[1, 2, 3]) };
+        // The last two have missed one probe.
+        for own in [Some(needed.clone()), Some(OwnMember { healthy: false, ..needed }), None] {
+            let now = watch::channel(QuorumView { own, ..QuorumView::unknown(manifest.role) }).1;
+            let refused =
+                run(&root, "no-such.service", now, &manifest.versions(), Duration::ZERO).await.unwrap_err();
+            assert!(refused.to_string().starts_with("not restarting k3s now, because etcd"), "{refused}");
         }
     }
 
