@@ -91,29 +91,6 @@ impl Edit {
         let evicts = self.key == "taints" && self.to.ends_with(":NoExecute");
         self.machine.as_ref().filter(|_| evicts).map(|name| (name, self.to.as_str()))
     }
-
-    pub fn restarts_k3s_on(&self, node: &NodeName) -> bool {
-        self.restarts_k3s() && self.machine.as_ref().is_none_or(|machine| machine == node)
-    }
-
-    fn restarts_k3s(&self) -> bool {
-        self.key.starts_with("image_pulls.")
-            || ["k3s.extra", "k3s.files", "k3s.registration", "k3s.fast_failover", "free_memory"]
-                .contains(&self.key.as_str())
-    }
-
-    pub fn when_words(&self) -> &'static str {
-        // `When` is a released enumeration, so it gets no values for these.
-        match self.key.trim_start_matches("node.") {
-            Self::IDENTITY => "with muster node reinstall",
-            key if key.starts_with("image.") => "after muster image build and muster apply --system",
-            _ if self.restarts_k3s() => "one node at a time, with a restart of k3s",
-            "sysctls" | "modules" | "network_files" | "network.dns" if self.when == When::Now => {
-                "one node at a time, workers first"
-            }
-            _ => self.when.words(),
-        }
-    }
 }
 
 /// When the machines follow.

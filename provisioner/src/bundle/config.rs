@@ -1,60 +1,33 @@
 //! Removes secrets from `cluster.toml`: only the values of harmless keys stay, and no comments.
 
 use super::redact::GONE;
+use crate::config::keys::{KEYS, Secrecy, find_key};
 use toml::{Table, Value};
-
-/// Sections and their harmless keys. All other keys lose their values.
-const HARMLESS: &[(&str, &[&str])] = &[
-    ("cluster", &["name", "topology"]),
-    ("provisioner", &["interface", "dhcp", "user", "api_port", "http_port", "clock"]),
-    ("network", &["gateway", "dns", "ntp"]),
-    ("node", &["sysctls", "modules"]),
-    ("k3s", &["version", "registration", "move_vip", "fast_failover"]),
-    ("kata", &["version", "require"]),
-    ("hardware", &["class", "vendor", "product"]),
-    (
-        "machine",
-        &[
-            "name",
-            "class",
-            "role",
-            "mac",
-            "serial",
-            "address",
-            "disk",
-            "install",
-            "os",
-            "sandbox",
-            "taints",
-            "quirks",
-            "data_disks",
-        ],
-    ),
-];
 
 /// `None` if the text is not valid TOML.
 pub fn without_secrets(text: &str) -> Option<String> {
     let mut file: Table = text.parse().ok()?;
     for (section, value) in &mut file {
-        let harmless = HARMLESS.iter().find(|(name, _)| name == section).map_or(&[][..], |(_, keys)| *keys);
-        clean(harmless, value);
+        clean(section, value);
     }
     toml::to_string(&file).ok()
 }
 
-fn clean(harmless: &[&str], value: &mut Value) {
+fn clean(section: &str, value: &mut Value) {
     match value {
         Value::Array(items) if items.iter().all(Value::is_table) => {
-            items.iter_mut().for_each(|item| clean(harmless, item));
+            items.iter_mut().for_each(|item| clean(section, item));
         }
         Value::Table(table) => {
-            for (key, value) in table.iter_mut().filter(|(key, _)| !harmless.contains(&key.as_str())) {
-                match value {
-                    // It helps to know which options are set, but their values may be passwords.
-                    Value::Table(inner) if key == "extra" => {
-                        inner.iter_mut().for_each(|(_, value)| *value = GONE.into());
+            for (name, value) in table {
+                let inner = format!("{section}.{name}");
+                match (find_key(section, name).map(|key| key.secrecy), value) {
+                    (Some(Secrecy::Public), _) => {}
+                    (Some(Secrecy::SecretValues), Value::Table(entries)) => {
+                        entries.iter_mut().for_each(|(_, value)| *value = GONE.into());
                     }
-                    other => *other = GONE.into(),
+                    (None, value) if KEYS.iter().any(|key| key.section == inner) => clean(&inner, value),
+                    (_, value) => *value = GONE.into(),
                 }
             }
         }
@@ -81,10 +54,16 @@ mod tests {
             [[machine]]
             name = "one"
             labels = { a = "hidden-7" }
+            data_disks = [{ mount = "/srv/a", passphrase = "hidden-8" }]
+            [image]
+            kernel = "backports"
+            kernel_args = ["hidden-9"]
+            [registries."docker.io"]
+            username = "hidden-10"
         "#;
         let clean = without_secrets(text).unwrap();
         assert!(!clean.contains("hidden"), "{clean}");
-        for kept in ["\"home\"", "\"v1\"", "datastore-endpoint", "later", "\"one\""] {
+        for kept in ["\"home\"", "\"v1\"", "datastore-endpoint", "later", "/srv/a", "backports", "\"one\""] {
             assert!(clean.contains(kept), "{kept}: {clean}");
         }
         assert_eq!(without_secrets("password = hidden"), None);

@@ -14,6 +14,8 @@ pub mod faults;
 pub mod held_identities;
 /// The name, role and address that a node keeps until it is reinstalled.
 pub mod identity;
+/// How each key rolls out, what it needs, and whether it is secret.
+pub mod keys;
 /// What the options of k3s need of a node.
 mod needs;
 /// Checks the sections of the file.

@@ -3,15 +3,15 @@
 use super::kubelet_memory::keep_free;
 use crate::cluster::record::Record;
 use crate::config::checked::{Config, MachineConfig, Os};
+use crate::config::keys::DeclaredNode;
 use crate::config::read_node::KUBELET_SYSCTLS;
 use crate::store::rows::{HELD_SETTINGS, MachineRow};
 use crate::store::{Read, StoreError};
-use muster_protocol::capability::Capability;
 use muster_protocol::ids::NodeName;
 use muster_protocol::k3s::options::{argument_name, is_on};
 use muster_protocol::k3s::plain;
 use muster_protocol::networkd::NetworkFiles;
-use muster_protocol::settings::{FILES, Settings, linked_directories};
+use muster_protocol::settings::{FILES, Settings};
 use muster_protocol::staged::{SettingsGroup, StagedSettings};
 use muster_protocol::status::Status;
 
@@ -129,43 +129,12 @@ pub fn ignored(config: &Config, machine: &MachineConfig, status: &Status) -> Opt
     if !status.is_of_a_node() {
         return None;
     }
-    let mut names = Vec::new();
-    if !status.supports(Capability::NodeSettings) {
-        names = name_node_settings(config, machine, status);
-    }
-    if config.k3s.fast_failover && !status.supports(Capability::FastFailover) {
-        names.push("`fast_failover`".into());
-    }
-    if !status.supports(Capability::NetworkFiles)
-        && !status.adopted
-        && !merge_network_files(config, machine).is_empty()
-    {
-        names.push("`network_files`".into());
-    }
-    if !status.supports(Capability::ImagePulls) && !config.image_pulls.is_empty() {
-        names.push("[image_pulls]".into());
-    }
+    let settings = Settings { k3s: withhold(&mut config.k3s.extra.clone()), ..settings(config, machine) };
+    let names =
+        DeclaredNode { config, settings, is_adopted: status.adopted }.name_ignored(|it| status.supports(it));
     let hint = match status.adopted {
         true => format!("muster adopt {} --ssh USER@HOST", machine.name),
         false => "muster image build, then muster apply --system".into(),
     };
     (!names.is_empty()).then(|| format!("its agent is too old to apply {} (hint: {hint})", names.join(", ")))
-}
-
-/// The settings of this machine that need [`Capability::NodeSettings`].
-fn name_node_settings(config: &Config, machine: &MachineConfig, status: &Status) -> Vec<String> {
-    let Settings { sysctls, modules, ntp_names, files, .. } = settings(config, machine);
-    let lacking = [
-        (!sysctls.is_empty(), "`sysctls`"),
-        (!modules.is_empty(), "`modules`"),
-        (!ntp_names.is_empty(), "names in `ntp`"),
-        (!files.is_empty(), "[k3s.files]"),
-    ];
-    let mut names: Vec<String> = lacking.iter().filter(|it| it.0).map(|it| it.1.to_owned()).collect();
-    let withheld = withhold(&mut config.k3s.extra.clone());
-    // An old agent comes with an old node image.
-    let linked = linked_directories(&config.k3s.extra).into_iter().filter(|_| !status.adopted);
-    let options = withheld.iter().map(|(key, _)| plain(key)).chain(linked.map(|(key, _)| key));
-    names.extend(options.map(|key| format!("`{key}`")));
-    names
 }
