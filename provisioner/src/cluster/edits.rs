@@ -18,6 +18,14 @@ use muster_protocol::manifest::{Registration, Versions};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+const STILL_A_NODE: &str = "is still a node of the cluster";
+
+/// Whether a file is refused only because nodes that it lacks are still in the cluster. This reads the text, because
+/// that is all that a provisioner of any release sends.
+pub fn awaits_only_removals(refusal: &str) -> bool {
+    refusal.lines().all(|line| line.ends_with(STILL_A_NODE) || line.starts_with("hint: "))
+}
+
 /// Why the new configuration cannot be applied. `installed` has the versions that each installed machine runs.
 pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versions>) -> Vec<String> {
     let mut found = Vec::new();
@@ -36,7 +44,7 @@ pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versi
             }
         };
         match new.machine(name) {
-            None => found.push(format!("`{name}` is still a node of the cluster\n{way_out}")),
+            None => found.push(format!("`{name}` {STILL_A_NODE}\n{way_out}")),
             Some(is) if is.role != was.role => found.push(format!(
                 "`{name}` is installed as a {} and cannot become a {} in place\n{way_out}",
                 was.role, is.role

@@ -5,6 +5,7 @@ use super::sim::{TOML, World};
 use crate::api::apply::{Apply, ApplyPlan, Edit, When};
 use crate::api::artifacts::ArtifactKind;
 use crate::cluster::change::upgrade::Outdated;
+use crate::cluster::edits::awaits_only_removals;
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::record::Change;
 use crate::config::{self, ConfigError};
@@ -271,6 +272,21 @@ fn what_would_harm_a_running_cluster_is_refused_with_a_way_out() {
         assert_eq!(world.core.cx.store.revision(), revision);
     }
     assert_eq!(world.core.cx.config, config::parse("cluster.toml", TOML).unwrap());
+}
+
+#[test]
+fn a_removal_is_offered_only_if_the_file_is_acceptable_afterwards() {
+    let mut world = super::cluster::Servers::with_worker().0.world;
+    let without = |name: &str| {
+        let kept = TOML.split("[[machine]]").filter(|entry| !entry.contains(&format!("name = \"{name}\"")));
+        kept.collect::<Vec<_>>().join("[[machine]]")
+    };
+    for (text, is_offered) in
+        [(without("w"), true), (without("s3"), false), (without("w").replace("v1.36.3", "v1.38.0"), false)]
+    {
+        let refusal = world.core.compare(world.now, world.person(), text).unwrap().refusal.unwrap();
+        assert_eq!(awaits_only_removals(&refusal), is_offered, "{refusal}");
+    }
 }
 
 #[test]

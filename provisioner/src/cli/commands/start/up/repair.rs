@@ -12,6 +12,7 @@ use crate::cli::operations::remove_node::remove_deleted_node;
 use crate::cli::terminal::ask::{confirm_fingerprint, has_terminal, question};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
+use crate::cluster::edits::awaits_only_removals;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
 
@@ -19,7 +20,10 @@ impl Up<'_> {
     /// For nodes whose entries were deleted. The provisioner refuses the file while they are in the cluster.
     fn offer_removals(&self, client: &mut Client) -> Result<(), Failure> {
         let difference = client.call(routes::COMPARE, &Compare { text: self.config()?.text })?;
-        if difference.refusal.is_none() || client.get(routes::STATUS)?.cluster.missing_servers > 0 {
+        // A removal cannot be undone, so the file must be acceptable afterwards.
+        if !difference.refusal.as_deref().is_some_and(awaits_only_removals)
+            || client.get(routes::STATUS)?.cluster.missing_servers > 0
+        {
             return Ok(());
         }
         let deleted = difference.edits.iter().filter(|edit| edit.key == "machine" && edit.to.is_empty());
