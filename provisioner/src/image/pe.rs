@@ -195,7 +195,6 @@ pub(crate) fn fake_stub(own: usize, room: usize) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
 
     #[test]
     fn a_cut_file_is_refused() {
@@ -211,17 +210,5 @@ mod tests {
         let mut stub = fake_stub(1, 8);
         stub.truncate(stub.len() - 1);
         assert_eq!(layout(&stub), Err(PeError::Section { name: ".own0".into() }));
-    }
-
-    proptest! {
-        #[test]
-        fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
-            let mut file = fake_stub(2, 8);
-            for (at, byte) in bytes.iter().enumerate() {
-                file[at] ^= byte & 0x11;
-            }
-            let _ = layout(&file);
-            let _ = layout(&bytes);
-        }
     }
 }

@@ -1,6 +1,7 @@
 //! Replaces a running server while something fails: the provisioner, its network or its power.
 //!
-//! `make soak` tries each fault in each phase. Phases that pass in a moment may be over when the fault comes.
+//! `make soak` tries each fault in each phase. Phases that pass in a moment may be over when the fault comes, but the
+//! replacement must still be running.
 
 use super::Watched;
 use muster::cluster::phases::Work;
@@ -54,7 +55,7 @@ fn a_fault(cluster: &Watched, fault: Fault, phase: &str) {
     let mut is_injected = false;
     cluster.wait(&format!("it is replaced after {fault:?} in {phase:?}"), || {
         let now = cluster.change(N);
-        if !is_injected && now.as_ref().is_none_or(|(kind, now)| is_reached(phase, kind, now)) {
+        if !is_injected && now.as_ref().is_some_and(|(kind, now)| is_reached(phase, kind, now)) {
             cluster.note(&format!("{fault:?} in {phase:?}: {now:?}"));
             inject(cluster, fault);
             is_injected = true;
@@ -62,8 +63,9 @@ fn a_fault(cluster: &Watched, fault: Fault, phase: &str) {
         if cluster.machine(N).went_off() {
             cluster.machine(N).restart(&cluster.provisioner);
         }
-        is_injected && cluster.machine(N).order() != before && is_whole(cluster)
+        cluster.machine(N).order() != before && is_whole(cluster)
     });
+    assert!(is_injected, "the replacement ended before {fault:?} could come in {phase:?}");
 }
 
 fn is_reached(wanted: &str, kind: &str, now: &str) -> bool {
