@@ -9,6 +9,8 @@ pub mod api;
 pub mod config;
 /// What all parts read: the store, the configuration and the keys.
 pub mod context;
+/// Replaces a file in one step.
+pub mod durable;
 /// This host's links, addresses and routes.
 pub mod host_network;
 /// The database, the keys and the files that machines download.

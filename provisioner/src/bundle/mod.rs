@@ -11,28 +11,22 @@ pub mod config;
 /// Removes what looks like a secret from texts.
 pub mod redact;
 
-use crate::store::keys::write_private;
+use crate::durable::{self, NewFile, PRIVATE};
 use anyhow::Context;
 use serde::Serialize;
 use serde_json::Value;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Checks that an archive can be written there, before minutes are spent on recording.
 pub fn test_place(path: &Path) -> anyhow::Result<()> {
     let hint = "cannot write there\nhint: choose another path with `--output FILE`";
     anyhow::ensure!(!path.is_dir(), "`{}` is a directory\nhint: name a file in it", path.display());
-    let partial = partial(path);
-    write_private(&partial, b"").context(hint)?;
-    std::fs::remove_file(&partial).context(hint)
-}
-
-/// The path of the unfinished archive. Removes what a killed run has left there.
-fn partial(path: &Path) -> PathBuf {
-    let partial = path.with_extension("partial");
-    let _of_a_killed_run = std::fs::remove_file(&partial);
-    partial
+    NewFile::beside(path, b"", PRIVATE)
+        .map(drop)
+        .with_context(|| format!("`{}`", path.display()))
+        .context(hint)
 }
 
 /// The files of one bundle, and a list of what is missing.
@@ -86,9 +80,8 @@ impl Bundle {
             let missing = self.missing.concat();
             self.text("missing.txt", &missing);
         }
-        let partial = partial(path);
-        write_private(&partial, &self.archive()?)?;
-        std::fs::rename(&partial, path).with_context(|| format!("cannot write `{}`", path.display()))
+        durable::replace(path, &self.archive()?, PRIVATE)
+            .with_context(|| format!("cannot write `{}`", path.display()))
     }
 
     fn archive(&self) -> io::Result<Vec<u8>> {

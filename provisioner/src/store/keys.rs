@@ -6,6 +6,7 @@
 use super::error::{RESTORE_HINT, denied};
 use super::state_dir::{StateDir, has_held_cluster};
 use crate::config::text;
+use crate::durable;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::signed::{Delegation, OnlineKey, Recipient, Signed, SignedBy, Trust, VerifyError};
 use muster_protocol::wire::{self, Undecodable, Wire};
@@ -85,12 +86,7 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), KeyError> {
 /// Replaces such a file. After an interruption, the older one is still there.
 pub fn replace_private(path: &Path, bytes: &[u8]) -> Result<(), KeyError> {
     let unwritable = |source| KeyError::Unwritable { path: path.to_path_buf(), source };
-    let aside = path.with_extension("new");
-    super::regular::remove(&aside).map_err(unwritable)?;
-    write_private(&aside, bytes)?;
-    let folder = path.parent().unwrap_or(Path::new("."));
-    let renamed = std::fs::rename(&aside, path).and_then(|()| std::fs::File::open(folder)?.sync_all());
-    renamed.map_err(unwritable)
+    durable::replace(path, bytes, durable::PRIVATE).map_err(unwritable)
 }
 
 pub fn write_key(path: &Path, key: &SecretKey) -> Result<(), KeyError> {

@@ -16,6 +16,7 @@ use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
 use crate::config::checked::Clock;
 use crate::config::{self, ConfigError};
+use crate::durable;
 use crate::serve::ports::find_http_port;
 use crate::store::founding::{FoundingError, is_free};
 use crate::store::state_dir::StateDir;
@@ -25,7 +26,6 @@ use host::Interface;
 use muster_protocol::beacon::{DEFAULT_HTTP_PORT, PORT};
 use settings::{KATA, Settings, networks_beside};
 use ssh_keys::{find_keys, read_keys};
-use std::io::Write;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
@@ -114,13 +114,11 @@ pub(crate) fn find_or_write(common: &Common, args: &FirstFileArgs, accept: bool)
 /// If `path` exists, the text stays in the returned file beside it.
 fn write_new_file(path: &Path, text: &str) -> std::io::Result<Option<PathBuf>> {
     let beside = path.with_extension("new");
-    let mut file = std::fs::File::create(&beside)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
+    durable::replace(&beside, text.as_bytes(), durable::ORDINARY)?;
     if path.symlink_metadata().is_ok() {
         return Ok(Some(beside));
     }
-    std::fs::rename(&beside, path).map(|()| None)
+    durable::rename(&beside, path).map(|()| None)
 }
 
 /// Reports the options that an existing `cluster.toml` contradicts. They are an error only if `is_interactive`.

@@ -9,7 +9,7 @@ use crate::cli::options::Common;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
 use crate::config::text;
-use crate::store::keys::{KeyError, write_private};
+use crate::durable::{NewFile, PRIVATE};
 use anyhow::Context;
 pub(crate) use merge::merge;
 use merge::{ListEntry, current_context};
@@ -189,21 +189,18 @@ fn replace(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
         credential::make_folder(folder)?;
     }
     let lock = path.with_added_extension("lock");
-    match write_private(&lock, bytes) {
-        Err(KeyError::Unwritable { source, .. }) if source.kind() == ErrorKind::AlreadyExists => {
+    match NewFile::create(&lock, bytes, PRIVATE) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             anyhow::bail!(
                 "`{}` exists: another program is changing the file\nhint: if none is, remove it",
                 lock.display()
             );
         }
         written => {
-            let replaced = written.map_err(anyhow::Error::from).and_then(|()| {
+            let replaced = written.map_err(anyhow::Error::from).and_then(|new| {
                 sudo::inherit_owner(&lock)?;
-                Ok(std::fs::rename(&lock, &path)?)
+                Ok(new.replace(&path)?)
             });
-            if replaced.is_err() {
-                let _removed = std::fs::remove_file(&lock);
-            }
             replaced.with_context(|| format!("cannot write `{}`", path.display()))
         }
     }

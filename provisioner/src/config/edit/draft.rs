@@ -3,9 +3,10 @@
 use super::EditError;
 use crate::config::checked::Config;
 use crate::config::{ConfigError, parse, text};
+use crate::durable::{NewFile, PRIVATE};
 use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 /// A valid change that is not saved yet.
@@ -57,32 +58,23 @@ impl Draft {
         if is_locked || is_changed()? {
             return Err(EditError::Changed(self.path.clone()));
         }
-        let name = target.file_name().unwrap_or_default().to_string_lossy();
-        let temporary = target.with_file_name(format!(".{name}.muster-new"));
-        let replaced = write_like(&old, &temporary, &self.new).map_err(failed).and_then(|()| {
-            // Editors take no lock, and the flush may have taken seconds.
-            match is_changed()? {
-                true => Err(EditError::Changed(self.path.clone())),
-                false => fs::rename(&temporary, &target).map_err(failed),
-            }
-        });
-        if replaced.is_err() {
-            let _gone = fs::remove_file(&temporary);
+        let new = write_like(&old, &target, &self.new).map_err(failed)?;
+        // Editors take no lock, and the flush may have taken seconds.
+        if is_changed()? {
+            return Err(EditError::Changed(self.path.clone()));
         }
-        replaced?;
-        File::open(target.with_file_name(".")).and_then(|directory| directory.sync_all()).map_err(failed)
+        new.replace(&target).map_err(failed)
     }
 }
 
-/// Writes a new file with the owner and mode of `model`.
-fn write_like(model: &File, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let _leftover = fs::remove_file(path);
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(bytes)?;
+/// Writes a new file beside `target`, with the owner and mode of `model`.
+fn write_like(model: &File, target: &Path, bytes: &[u8]) -> io::Result<NewFile> {
+    let new = NewFile::beside(target, bytes, PRIVATE)?;
     let model = model.metadata()?;
-    fchown(&file, Some(model.uid()), Some(model.gid()))?;
-    file.set_permissions(model.permissions())?;
-    file.sync_all()
+    fchown(&new.file, Some(model.uid()), Some(model.gid()))?;
+    new.file.set_permissions(model.permissions())?;
+    new.file.sync_all()?;
+    Ok(new)
 }
 
 /// A byte order.

@@ -12,6 +12,7 @@ use crate::cli::operations::image_build::{BuildArgs, build_images};
 use crate::cli::options::{Common, Output};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
+use crate::durable;
 use crate::image::{base, compose};
 use crate::store::keys::read_trust;
 use anyhow::Context;
@@ -58,7 +59,6 @@ pub(crate) fn run(common: &Common, command: &ImageCommand) -> Result<(), Failure
     }
 }
 
-/// Writes a temporary file and renames it, so that nobody uses half an image.
 fn compose_file(netboot: &Path, agent: &Path, trust: Option<&Path>, output: &Path) -> anyhow::Result<()> {
     let base = base::read(netboot)?;
     let agent = std::fs::read(agent).with_context(|| format!("cannot read `{}`", agent.display()))?;
@@ -67,9 +67,8 @@ fn compose_file(netboot: &Path, agent: &Path, trust: Option<&Path>, output: &Pat
     let version = env!("CARGO_PKG_VERSION");
     let own = compose::ClusterParts { agent: &agent, trust: &trust, version, command_line: None };
     let uki = compose::boot_image(&base, &own)?;
-    let partial = output.with_extension("partial");
-    let written = std::fs::write(&partial, &uki).and_then(|()| std::fs::rename(&partial, output));
-    written.with_context(|| format!("cannot write `{}`", output.display()))
+    durable::replace(output, &uki, durable::ORDINARY)
+        .with_context(|| format!("cannot write `{}`", output.display()))
 }
 
 fn list(common: &Common, output: Output) -> Result<(), Failure> {

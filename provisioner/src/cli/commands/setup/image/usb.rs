@@ -5,12 +5,12 @@ use crate::cli::operations::artifacts::list_registered;
 use crate::cli::options::Common;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
+use crate::durable;
 use crate::image::usb::stick;
 use crate::store::artifacts::{self, Register, latest};
 use crate::store::state_dir::StateDir;
 use anyhow::{Context, ensure};
 use muster_protocol::ids::{Arch, Digest};
-use std::io::Write;
 use std::path::Path;
 
 const COPY: &str = "bs=4M conv=fsync";
@@ -63,13 +63,8 @@ fn read(folder: &Path, digest: &Digest) -> anyhow::Result<Vec<u8>> {
 
 /// The whole file or nothing.
 fn write(file: &Path, bytes: &[u8]) -> anyhow::Result<()> {
-    let (partial, cannot) = (file.with_added_extension(format!("{}.partial", std::process::id())), || {
-        format!("cannot write `{}`", file.display())
-    });
-    let mut new = std::fs::File::create_new(&partial).with_context(cannot)?;
-    let written =
-        new.write_all(bytes).and_then(|()| new.sync_all()).and_then(|()| std::fs::rename(&partial, file));
-    written.inspect_err(|_| drop(std::fs::remove_file(&partial))).with_context(cannot)
+    durable::replace(file, bytes, durable::ORDINARY)
+        .with_context(|| format!("cannot write `{}`", file.display()))
 }
 
 #[cfg(test)]
