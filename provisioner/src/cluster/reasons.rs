@@ -112,6 +112,7 @@ reasons! {
         MayStillRun(node: NodeName) => "{node} is not reporting, but may still be running" => "power it off, or wait until it reports";
         NoAgreedLeader => "the servers disagree about etcd's leader";
         Election => "waiting for etcd to elect a new leader";
+        LeaderStillConnected => "waiting up to a minute for etcd's leader to disconnect from it";
         RemovalSettles => "waiting for etcd to settle after the removal";
         Silent(node: NodeName) => "{node} is not reporting";
         Restarts => "restarting";

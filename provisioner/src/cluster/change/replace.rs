@@ -16,6 +16,8 @@ use muster_protocol::ids::NodeName;
 
 /// k3s forgot a removal when another server restarted within seconds of it (k3s-io/k3s#12908).
 const SETTLE_S: u64 = 10;
+/// How long after a server's last report its removal waits for etcd's leader to disconnect. An idle etcd takes minutes.
+const DISCONNECT_TIMEOUT_MS: u64 = 60_000;
 
 /// Its k3s was stopped, and then the others lost their quorum. With its vote they may have one again, so it starts, and the
 /// change starts over.
@@ -61,7 +63,7 @@ pub fn next(
         (Some(LeavePhase::Drain), _) => drain(change, life, helper),
         (Some(LeavePhase::Leader), _) => leader(view, server, &others),
         (Some(LeavePhase::Stop), _) => quorum().and_then(|()| stop(&change.node, life)),
-        (Some(LeavePhase::Member), _) => member(server, &others),
+        (Some(LeavePhase::Member), _) => member(view, server, &others),
         (Some(LeavePhase::Node), _) => stay_stopped(&change.node, life).and_then(|()| {
             delete_node(change, helper)?;
             let settled = view.now_unix >= record.changed_at.saturating_add(SETTLE_S);
@@ -176,12 +178,25 @@ fn stay_stopped(node: &NodeName, life: Life) -> Result<(), Next> {
 }
 
 /// Over when every list agrees that it is gone.
-fn member(server: &DeclaredServer, others: &Others) -> Result<(), Next> {
+fn member(view: &ClusterView<'_>, server: &DeclaredServer, others: &Others) -> Result<(), Next> {
     let Some(member) = others.lists(server) else { return Ok(()) };
     check_quorum(server, others)?;
+    if may_block_leader(view, &server.name, member.id, others) {
+        return Err(Next::Wait(Wait::LeaderStillConnected));
+    }
     let Some(by) = others.well.first() else { return Err(Next::Wait(Wait::NoApi)) };
     let remove = Action::RemoveMember { id: member.id, name: member.name.clone(), peer: member.peer };
     Err(Next::Command(by.name.clone(), remove))
+}
+
+/// etcd's leader writes to a dead peer until the socket's buffer is full, and the last write blocks for 10 s. A removal
+/// waits for that write with the lock that all of raft's messages need (`RemovePeer` in rafthttp), so the API stops.
+fn may_block_leader(view: &ClusterView<'_>, node: &NodeName, id: u64, others: &Others) -> bool {
+    let last_report_ms = view.reports.get(node).map_or(0, |latest| latest.at_ms);
+    let mut members = others.well.iter().filter_map(|other| view.fresh(&other.name)?.report.own.as_ref());
+    view.fresh(node).is_none()
+        && view.now_ms.saturating_sub(last_report_ms) < DISCONNECT_TIMEOUT_MS
+        && members.any(|own| own.leader == Some(own.member_id) && own.connected.contains(&id))
 }
 
 fn delete_node(change: &Change, helper: Helper<'_>) -> Result<(), Next> {

@@ -102,6 +102,21 @@ fn a_dead_server_is_removed_without_its_help() {
     assert_eq!(cut.does(), (leaves(Drain), vec![]));
 }
 
+#[test]
+fn a_dead_member_stays_until_the_leader_has_lost_it_but_only_for_a_minute() {
+    for (silent_ms, connected, is_removed) in
+        [(20_000, vec![2, 3], false), (20_000, vec![2], true), (60_000, vec![2, 3], true)]
+    {
+        let mut scene = Scene::replacing(leaves(Member));
+        scene.third_is_dead();
+        scene.latest(3).at_ms = NOW_MS - silent_ms;
+        scene.own(1).connected = connected;
+        // A follower sends so little that it notices only after minutes.
+        scene.own(2).connected = vec![1, 3];
+        assert_eq!(matches!(scene.does().1[..], [Action::RemoveMember { .. }]), is_removed, "{silent_ms}");
+    }
+}
+
 /// Two of three are needed. If the second fails, the third must stay or start again.
 #[test]
 fn a_server_that_the_others_need_is_not_stopped_and_a_stopped_one_starts_again() {
