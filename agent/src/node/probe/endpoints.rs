@@ -1,8 +1,8 @@
-//! Finds the pods of a node that Services use, and marks them as not ready. It needs only the rights of that node's
-//! kube-proxy and kubelet, so it also works on a worker.
+//! Finds the pods of a node that Services use, and marks them as not ready. For its own pods, a node needs only the
+//! rights of its kube-proxy and kubelet, so that also works on a worker.
 
 use super::client::{Ask, LIMIT};
-use super::{API, KUBELET, Prober, TlsFiles, at, ok};
+use super::{ADMIN, API, KUBELET, Prober, TlsFiles, at, ok};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -12,6 +12,8 @@ const KUBE_PROXY: TlsFiles =
 const ENDPOINT_SLICES: &str = "/apis/discovery.k8s.io/v1/endpointslices";
 const NOT_READY: &str =
     r#"{"status":{"conditions":[{"type":"Ready","status":"False","reason":"NodeReboot"}]}}"#;
+const NODE_DELETED: &str =
+    r#"{"status":{"conditions":[{"type":"Ready","status":"False","reason":"NodeDeleted"}]}}"#;
 
 impl Prober {
     /// The API paths of the pods on `node` that get requests of a Service. `None` if this server does not list them.
@@ -22,11 +24,22 @@ impl Prober {
 
     /// Returns whether it worked. A running kubelet would reverse it.
     pub async fn mark_not_ready(&self, server: Ipv4Addr, pod_path: &str) -> bool {
-        let Some(kubelet) = self.client(KUBELET) else { return false };
+        self.patch_status(KUBELET, server, pod_path, NOT_READY).await
+    }
+
+    /// Marks the pods of another node, as far as the API allows. Only a server has the rights.
+    pub async fn withdraw_pods_of(&self, node: &str) {
+        for pod in self.list_serving_pods(Ipv4Addr::LOCALHOST, node).await.unwrap_or_default() {
+            self.patch_status(ADMIN, Ipv4Addr::LOCALHOST, &pod, NODE_DELETED).await;
+        }
+    }
+
+    async fn patch_status(&self, identity: TlsFiles, server: Ipv4Addr, pod_path: &str, patch: &str) -> bool {
+        let Some(client) = self.client(identity) else { return false };
         let path = format!("{pod_path}/status");
         let ask =
-            Ask { json: Some(NOT_READY), is_patch: true, changes: true, ..Ask::get(at(server, API), &path) };
-        ok(ask.tls(&kubelet).await).is_some()
+            Ask { json: Some(patch), is_patch: true, changes: true, ..Ask::get(at(server, API), &path) };
+        ok(ask.tls(&client).await).is_some()
     }
 }
 

@@ -61,7 +61,7 @@ pub(super) async fn run(
         Action::Unknown => bail!("this command needs a newer agent"),
         Action::Drain { node, force } => drain::run(root, node, *force, waits_for).await,
         Action::Uncordon { node } => call(k3s, &["kubectl", "uncordon", node.as_str()], None, 30).await,
-        Action::DeleteNode { node } => removal::delete_node(k3s, node).await,
+        Action::DeleteNode { node } => removal::delete_node(root, node).await,
         Action::MoveLeader { to } => removal::move_leader(root, *to).await,
         Action::RemoveMember { id, name, peer } => {
             removal::remove_member(root, *id, name.as_deref(), *peer).await

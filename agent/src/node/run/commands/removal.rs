@@ -4,6 +4,7 @@
 
 use crate::node::adopted::journal::is_adopted;
 use crate::node::adopted::leave;
+use crate::node::k3s::files::K3S;
 use crate::node::k3s::program::call;
 use crate::node::k3s::{hold, pods, units};
 use crate::node::probe::{Prober, parse};
@@ -14,15 +15,22 @@ use anyhow::{Error, bail, ensure};
 use muster_protocol::etcd::EtcdMember;
 use muster_protocol::ids::{ClusterId, NodeName};
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::time::Duration;
 
 /// k3s removes a member of etcd before it lets go of the Node. It waits up to 45 s for a lease.
 const DELETE_S: u64 = 120;
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn delete_node(k3s: &Path, node: &NodeName) -> anyhow::Result<String> {
+/// A deleted Node never becomes NotReady, so its pods would stay in their Services until Kubernetes collects them, about a
+/// minute later. They are only marked here: deleting one that still runs could start a second copy.
+pub(super) async fn delete_node(root: &Root, node: &NodeName) -> anyhow::Result<String> {
+    let prober = Prober::new(root.clone())?;
+    if tokio::time::timeout(WITHDRAW_TIMEOUT, prober.withdraw_pods_of(node.as_str())).await.is_err() {
+        tracing::warn!("cannot take all pods of {node} out of their Services in time");
+    }
     let timeout = format!("--timeout={DELETE_S}s");
     let arguments = ["kubectl", "delete", "node", node.as_str(), "--ignore-not-found", &timeout];
-    call(k3s, &arguments, None, DELETE_S + 10).await
+    call(&root.path(K3S), &arguments, None, DELETE_S + 10).await
 }
 
 pub(super) async fn move_leader(root: &Root, to: u64) -> anyhow::Result<String> {

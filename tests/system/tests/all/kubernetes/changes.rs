@@ -74,13 +74,20 @@ pub(super) fn a_removed_node_leaves_no_pod_behind(cluster: &Cluster) {
          nodeSelector: {{kubernetes.io/hostname: {GPU_HOST}}}\n      \
          containers: [{{name: stays, image: 'muster.test/busybox:1', command: [sleep, inf]}}]\n"
     ));
-    cluster.wait("the DaemonSet runs", || cluster.get(&["daemonset", "stays"])["status"]["numberReady"] == 1);
+    cluster.kubectl(&["create", "service", "clusterip", "stays", "--tcp=80"]);
+    cluster.wait("a Service uses the DaemonSet's pod", || {
+        let slices = cluster.get(&["endpointslices", "-l", "kubernetes.io/service-name=stays"]);
+        slices["items"][0]["endpoints"][0]["conditions"]["ready"] == true
+    });
     assert!(shims() > 0);
 
     cluster.provisioner.must(&["node", "remove", GPU_HOST, "--wait", "--yes"]);
     let nodes = cluster.kubectl(&["get", "nodes", "-o", "name"]);
     assert!(nodes.contains(WORKER) && !nodes.contains(GPU_HOST), "{nodes}");
     assert_eq!(shims(), 0);
+    let readiness = "-o=jsonpath={.items[*].status.conditions[?(@.type=='Ready')].status}";
+    let ready = cluster.kubectl(&["get", "pods", "-l", "app=stays", readiness]);
+    assert!(!ready.contains("True"), "the Service still uses a pod of the deleted Node");
     assert!(!machine.path("var/lib/kubelet").exists());
     assert!(machine.netns.ip(&["link", "show", "cni0"]).is_err(), "the pods' bridge is gone");
     let shown = cluster.provisioner.json(&["node", "show", GPU_HOST, "-o", "json"]);
