@@ -2,6 +2,7 @@
 //! `pkg/cloudprovider/servicelb.go`.
 
 use crate::api::status::ClusterStatus;
+use crate::cluster::labels::taint_key;
 
 /// Once any node has this label, ServiceLB runs only where it is `true`.
 const ENABLE_LABEL: &str = "svccontroller.k3s.cattle.io/enablelb";
@@ -10,10 +11,8 @@ const TOLERATED_KEYS: [&str; 3] =
 
 /// The value of `MUSTER_INGRESS`: `off`, or else the provisioner's HTTP port. It is empty for an older provisioner.
 pub(super) fn describe_ingress(status: &ClusterStatus, name: &str, taints: &[String]) -> String {
-    let repels = |taint: &String| {
-        let key = taint.split(['=', ':']).next().unwrap_or_default();
-        !taint.ends_with(":PreferNoSchedule") && !TOLERATED_KEYS.contains(&key)
-    };
+    let repels =
+        |taint: &String| !taint.ends_with(":PreferNoSchedule") && !TOLERATED_KEYS.contains(&taint_key(taint));
     let mut labels =
         status.machines.iter().filter_map(|it| Some((&it.name, it.labels.get(ENABLE_LABEL)?))).peekable();
     let is_selected = labels.peek().is_none() || labels.any(|(node, value)| node == name && value == "true");
