@@ -11,6 +11,8 @@ use std::time::Duration;
 use tokio::process::Command;
 
 const PERIOD: Duration = Duration::from_secs(3);
+/// Flannel watches the Nodes, so it has the route to a reinstalled node before the first pod there is ready.
+const PERIOD_WHILE_NODE_IS_GONE: Duration = Duration::from_millis(500);
 
 /// A range of pod addresses, and the address of its node.
 type Route = (String, String);
@@ -27,6 +29,7 @@ pub fn follow(paths: &Paths, own: &str) -> anyhow::Result<impl Future<Output = (
     let own = own.to_owned();
     Ok(async move {
         let mut made = BTreeSet::new();
+        let mut most_routes = 0;
         loop {
             if let Ok(reply) = api.get("/api/v1/nodes?resourceVersion=0", Duration::from_secs(10)).await
                 && reply.status == 200
@@ -43,7 +46,9 @@ pub fn follow(paths: &Paths, own: &str) -> anyhow::Result<impl Future<Output = (
                     }
                 }
             }
-            tokio::time::sleep(PERIOD).await;
+            most_routes = most_routes.max(made.len());
+            let period = if made.len() < most_routes { PERIOD_WHILE_NODE_IS_GONE } else { PERIOD };
+            tokio::time::sleep(period).await;
         }
     })
 }
