@@ -24,6 +24,9 @@ KVM and the RTX host's GPU are only placeholder files.
 k3s is replaced by a stand-in";
 const FULL: &str = "that runs real etcd, Kubernetes and pods.";
 const LIGHT: &str = "that runs real etcd but no pods.";
+const FAILOVER: &str = "\
+Kubernetes sends a dead node its share of the requests for 20 s. That becomes about 40 s if the node
+also ran Kubernetes' controllers, as the first server usually does. See \"Failover\" in docs/cluster.md.";
 const END: &str = "
 Next steps:
   scripts/demo.sh --hold     keep the cluster running, with a shell for `muster ui` and `kubectl`
@@ -76,10 +79,12 @@ fn start_application(cluster: &Cluster) -> Client {
 fn replace_server(cluster: &Cluster, has_pods: bool) {
     let mut screen = Screen::new(&cluster.provisioner.status());
     screen.until(cluster, "the last join has ended", Status::is_settled);
-    let writer = has_pods.then(|| {
+    let api = has_pods.then(|| {
         cluster.apply(&api_pause::format_objects());
-        ApiClient::start(cluster.lan.provisioner(), &rig::or_panic(Api::new(&cluster.provisioner)))
+        rig::or_panic(Api::new(&cluster.provisioner))
     });
+    let start_writer = || api.as_ref().map(|api| ApiClient::start(cluster.lan.provisioner(), api));
+    let writer = start_writer();
     let unlucky = cluster.machine(find_vip_holder(cluster));
     let name = unlucky.name.as_str();
     println!(
@@ -96,6 +101,7 @@ fn replace_server(cluster: &Cluster, has_pods: bool) {
         println!("The Kubernetes API paused for {pause:.1} s, measured with ten writes per second.");
         kubectl(cluster, &["get", "nodes", "-L", "katacontainers.io/kata-runtime"]);
     }
+    let writer = start_writer();
     screen.until(cluster, "the empty disk was noticed", |status| {
         let state = status.machine(name).and_then(|machine| machine.state.as_deref());
         !matches!(state, Some("ready" | "degraded" | "installed" | "joining"))
@@ -103,6 +109,10 @@ fn replace_server(cluster: &Cluster, has_pods: bool) {
     println!("\n{name} is still an etcd member, so Muster reinstalls it only when you ask:");
     muster(cluster, &["node", "reinstall", name, "--yes"]);
     screen.until(cluster, "the server has rejoined", Status::is_settled);
+    if let Some(writer) = writer {
+        let pause = writer.measure().0.as_secs_f64();
+        println!("During the replacement, the API's longest pause was {pause:.1} s.");
+    }
 }
 
 fn find_vip_holder(cluster: &Cluster) -> u8 {
@@ -119,7 +129,7 @@ fn report(cluster: &Cluster, client: Client) {
     let calls = client.end();
     println!(
         "\nThe client sent {} requests without retries. {} failed, with {:.0} s between the first and the last.\n\
-         The longest gap between responses was {:.1} s.",
+         The longest gap between responses was {:.1} s.\n{FAILOVER}",
         calls.sent,
         calls.failed,
         calls.failing.as_secs_f64(),
