@@ -25,7 +25,7 @@ pub(super) fn settle(machine: &mut Machine) -> anyhow::Result<()> {
     if let Some((cidr, other)) = contested.filter(|_| machine.standing != Standing::Declared) {
         wait_for_any_port(machine, &|port| port.address.is_some());
         if background.run(successor::is_newer_node_at(cidr.address, machine.numbers.seen())) {
-            tracing::error!("{}", arp::left_to_successor(cidr.address, other));
+            tracing::error!("{}", arp::left_to_successor(cidr.address, other).one_line());
             machine.has_left_address = true;
             return Ok(());
         }

@@ -4,6 +4,7 @@
 //! of no use. Only a machine with another machine's disk gives way to it.
 
 use super::packet::PacketSocket;
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::Mac;
 use std::io;
 use std::net::Ipv4Addr;
@@ -42,18 +43,20 @@ pub fn clash(address: Ipv4Addr, other: Mac) -> String {
 }
 
 /// The same for a machine that has not taken the address.
-pub fn left_to(address: Ipv4Addr, other: Mac) -> String {
-    format!(
-        "it uses DHCP because its disk came from another machine and {other} has its address {address} \
-         (hint: if this machine replaces that one, power that one off and restart this one)"
+pub fn left_to(address: Ipv4Addr, other: Mac) -> Hinted {
+    Hinted::new(
+        format!(
+            "it uses DHCP because its disk came from another machine and {other} has its address {address}"
+        ),
+        "if this machine replaces that one, power that one off and restart this one",
     )
 }
 
 /// The same for a node that has probably been replaced.
-pub fn left_to_successor(address: Ipv4Addr, other: Mac) -> String {
-    format!(
-        "it uses DHCP because a newer node, {other}, has its address {address} \
-         (hint: if this machine was replaced, turn it off; otherwise restart it while the provisioner runs)"
+pub fn left_to_successor(address: Ipv4Addr, other: Mac) -> Hinted {
+    Hinted::new(
+        format!("it uses DHCP because a newer node, {other}, has its address {address}"),
+        "if this machine was replaced, turn it off; otherwise restart it while the provisioner runs",
     )
 }
 

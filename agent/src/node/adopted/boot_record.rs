@@ -6,6 +6,7 @@ use crate::node::boot_info::unknown_boot;
 use crate::state::{BOOT, BootRecord, Root, StateError, boot_id};
 use muster_protocol::capability::Capabilities;
 use muster_protocol::hello::{Hello, HighestSeen};
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{Cidr, Mac};
 use muster_protocol::inventory::Inventory;
 use muster_protocol::manifest::Manifest;
@@ -45,7 +46,7 @@ pub(crate) fn hello(inventory: &Inventory, seen: HighestSeen, mac: Option<Mac>) 
 }
 
 /// Looks for this machine's address again, because it may come late or change. Returns what is wrong with it.
-pub(crate) fn refresh(root: &Root, boot: &mut BootRecord, manifest: &Manifest) -> Option<String> {
+pub(crate) fn refresh(root: &Root, boot: &mut BootRecord, manifest: &Manifest) -> Option<Hinted> {
     let declared = manifest.network.address.map(|cidr| cidr.address);
     let others = manifest.k3s.servers.iter().filter(|(name, _)| *name != manifest.node);
     let targets: Vec<Ipv4Addr> = others.map(|(_, address)| *address).chain(boot.provisioner_ipv4()).collect();
@@ -58,9 +59,10 @@ pub(crate) fn refresh(root: &Root, boot: &mut BootRecord, manifest: &Manifest) -
     // Only the gate needs it. It starts k3s without an address if there is none.
     let _lost = save(root, boot);
     match (declared, found) {
-        (_, None) => Some("this machine has no route to the cluster".into()),
-        (Some(declared), Some(found)) if declared != found => Some(format!(
-            "cluster.toml gives this machine {declared}, but it has {found} (hint: assign {declared} to it, or fix `address` and run muster apply)"
+        (_, None) => Some(Hinted { message: "this machine has no route to the cluster".into(), hint: None }),
+        (Some(declared), Some(found)) if declared != found => Some(Hinted::new(
+            format!("cluster.toml gives this machine {declared}, but it has {found}"),
+            format!("assign {declared} to it, or fix `address` and run muster apply"),
         )),
         (Some(_) | None, Some(_)) => None,
     }

@@ -5,6 +5,7 @@
 use crate::clock::date;
 use crate::node::k3s::units::unit;
 use crate::state::Root;
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::Role;
 use muster_protocol::manifest::Manifest;
 use rustls::pki_types::CertificateDer;
@@ -71,17 +72,18 @@ pub(crate) fn is_turn(end: u64, manifest: &Manifest, now_s: u64) -> bool {
 }
 
 /// Why this node needs a restart soon.
-pub(crate) fn problem(end: u64, manifest: &Manifest, now_s: u64) -> Option<String> {
+pub(crate) fn problem(end: u64, manifest: &Manifest, now_s: u64) -> Option<Hinted> {
     let date = date(end);
     match end.checked_sub(now_s) {
         Some(left) if left > WARN_S => None,
-        Some(_) => {
-            Some(format!("k3s's certificates expire on {date} (hint: muster node reboot {})", manifest.node))
-        }
+        Some(_) => Some(Hinted::new(
+            format!("k3s's certificates expire on {date}"),
+            format!("muster node reboot {}", manifest.node),
+        )),
         // The provisioner refuses to restart a server while the others do not answer.
-        None => Some(format!(
-            "k3s's certificates expired on {date} (hint: run `systemctl restart {}` on this node)",
-            unit(manifest.role)
+        None => Some(Hinted::new(
+            format!("k3s's certificates expired on {date}"),
+            format!("run `systemctl restart {}` on this node", unit(manifest.role)),
         )),
     }
 }
@@ -143,7 +145,9 @@ mod tests {
     fn the_first_certificate_that_ends_is_told_sixty_days_before() {
         let root = scratch();
         let (server, worker) = (Cluster::new().manifest(1), Cluster::new().manifest(4));
-        let problem = |root, manifest: &Manifest, now_s| problem(end(root, manifest.role)?, manifest, now_s);
+        let problem = |root, manifest: &Manifest, now_s| {
+            problem(end(root, manifest.role)?, manifest, now_s).map(Hinted::one_line)
+        };
         assert_eq!(problem(&root, &server, 0), None, "k3s has not started yet");
         // 2026-12-20.
         let end = 20_807 * DAY;

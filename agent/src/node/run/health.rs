@@ -9,6 +9,7 @@ use crate::node::run::round::{Memory, Seen};
 use muster_protocol::capability::Capabilities;
 use muster_protocol::class::fits;
 use muster_protocol::condition::ConditionCode;
+use muster_protocol::hint::Hinted;
 use muster_protocol::manifest::{KataRequire, Manifest};
 use muster_protocol::ready::{check_readiness, decide_state};
 use muster_protocol::status::{EtcdSeen, Evidence, K3sSeen, KataSeen, State, Status};
@@ -63,7 +64,7 @@ pub(super) fn status(
     let evidence = evidence(local, seen, memory, now_ms);
     let mut conditions = check_readiness(manifest, &evidence);
     let expiry = seen.certificates_end.and_then(|end| certificates::problem(end, manifest, unix_ms() / 1000));
-    conditions.extend(expiry.map(|text| ConditionCode::CertificatesExpire.because(text)));
+    conditions.extend(expiry.map(|why| ConditionCode::CertificatesExpire.hinted(why)));
     conditions.extend(seen.data_disks.conditions());
     let state = decide_state(&conditions, memory.was_ready);
     conditions.extend(memory.problems.to_conditions(state == State::Ready, local.saved.started));
@@ -71,14 +72,14 @@ pub(super) fn status(
     if let (Some(address), Some(other)) = (address, machine.boot.clash) {
         let boot = &machine.boot;
         let gave_way = boot.firmware_key.is_some() && boot.address != manifest.network.address;
-        let text = if boot.has_left_address {
+        let why = if boot.has_left_address {
             arp::left_to_successor(address, other)
         } else if gave_way {
             arp::left_to(address, other)
         } else {
-            arp::clash(address, other)
+            Hinted { message: arp::clash(address, other), hint: None }
         };
-        conditions.add(ConditionCode::AddressConflict.because(text));
+        conditions.add(ConditionCode::AddressConflict.hinted(why));
     }
     let fit = fits(manifest.class, manifest.detected.unwrap_or(machine.boot.detected)).ok();
     Status {

@@ -65,7 +65,7 @@ impl Observer {
         let (root, boot, manifest) = (&node.root, &mut node.machine.boot, node.local.manifest.get());
         let problems = &mut node.memory.problems;
         match boot.adopted {
-            true => problems.update(Topic::Address, boot_record::refresh(root, boot, manifest)),
+            true => problems.update_hinted(Topic::Address, boot_record::refresh(root, boot, manifest)),
             false => self.lease.follow(root, boot, manifest, problems, uptime_ms()).await,
         }
         let declared =

@@ -1,7 +1,7 @@
 //! The errors of the node service's parts, and which of them become conditions.
 
 use muster_protocol::condition::{ConditionCode, Conditions};
-use muster_protocol::hint::in_one_line;
+use muster_protocol::hint::{Hinted, in_one_line};
 use muster_protocol::words;
 use std::collections::BTreeMap;
 
@@ -96,18 +96,23 @@ impl Topic {
     }
 }
 
-/// Current problems by topic, each in one line.
+/// Current problems by topic.
 #[derive(Debug, Default)]
-pub(super) struct Problems(BTreeMap<Topic, String>);
+pub(super) struct Problems(BTreeMap<Topic, Hinted>);
 
 impl Problems {
     /// Logs a new problem once and keeps it. `None` removes it.
-    pub(super) fn update(&mut self, about: Topic, problem: Option<String>) {
-        let Some(text) = problem else { return drop(self.0.remove(&about)) };
-        if self.0.get(&about) != Some(&text) {
-            tracing::warn!("{about}: {text}");
-            self.0.insert(about, text);
+    pub(super) fn update_hinted(&mut self, about: Topic, problem: Option<Hinted>) {
+        let Some(problem) = problem else { return drop(self.0.remove(&about)) };
+        if self.0.get(&about) != Some(&problem) {
+            tracing::warn!("{about}: {}", problem.clone().one_line());
+            self.0.insert(about, problem);
         }
+    }
+
+    /// The same for a plain message, or the one-line form of an error.
+    pub(super) fn update(&mut self, about: Topic, problem: Option<String>) {
+        self.update_hinted(about, problem.as_deref().map(Hinted::of_line));
     }
 
     pub(super) fn error(&mut self, about: Topic, error: &(dyn std::error::Error + 'static)) {
@@ -125,19 +130,19 @@ impl Problems {
         result.ok()
     }
 
-    pub(super) fn get(&self, about: Topic) -> Option<&String> {
+    pub(super) fn get(&self, about: Topic) -> Option<&Hinted> {
         self.0.get(&about)
     }
 
     /// The problems that the status shows. On a ready node, none of them is blocking.
     pub(super) fn to_conditions(&self, is_ready: bool, has_started_k3s: bool) -> Conditions {
-        let to_condition = |(about, text): (&Topic, &String)| match about.visibility(has_started_k3s) {
+        let to_condition = |(about, problem): (&Topic, &Hinted)| match about.visibility(has_started_k3s) {
             Visibility::Always(code) => {
-                let mut condition = code.because(text);
+                let mut condition = code.hinted(problem.clone());
                 condition.hint = condition.hint.or(about.default_hint().map(Into::into));
                 Some(condition)
             }
-            Visibility::UnlessReady(code) => (!is_ready).then(|| code.because(text)),
+            Visibility::UnlessReady(code) => (!is_ready).then(|| code.hinted(problem.clone())),
             Visibility::LogOnly => None,
         };
         self.0.iter().filter_map(to_condition).collect()

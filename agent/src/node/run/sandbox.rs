@@ -12,13 +12,10 @@ use crate::node::run::round::{Memory, Seen};
 use crate::node::run::settings;
 use crate::state::{CONTAINERD_CHANGED, Root};
 use anyhow::Context;
-use muster_protocol::hint::in_one_line;
+use muster_protocol::hint::{Hinted, in_one_line};
 use muster_protocol::manifest::Manifest;
 use muster_protocol::quorum::stop::{QuorumView, StopPurpose, may_stop};
 use std::time::Duration;
-
-const DAMAGED: &str = "Kata's files were modified; Muster restores them unless kata-deploy is on this node \
-                       (hint: put your settings under [kata] in cluster.toml)";
 
 /// For each of Kata's four modules. systemd gives the service 90 s to start.
 pub(super) const MODPROBE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -69,7 +66,9 @@ pub(super) async fn maintain(
     let file = wanted.and_then(|_| kata_deploy_file(root));
     // A cluster without Muster's Kata may use kata-deploy.
     let object = traces.object.clone().filter(|_| wanted.is_some() || traces.has_muster_class);
-    memory.problems.update(Topic::KataDeploy, file.clone().or(object).as_deref().map(kata_deploy_warning));
+    memory
+        .problems
+        .update_hinted(Topic::KataDeploy, file.clone().or(object).as_deref().map(kata_deploy_warning));
     let Some(wanted) = wanted else {
         [Topic::Kata, Topic::Shm].into_iter().for_each(|topic| memory.problems.update(topic, None));
         return;
@@ -91,25 +90,31 @@ pub(super) async fn maintain(
         memory.install_again();
     }
     let problem = match (watch.is_damaged, &watch.missing) {
-        (true, _) => Some(DAMAGED.into()),
-        (false, Some(path)) => Some(format!(
-            "Kata pods cannot start without {path} (hint: set a new [kata] version, then run muster fetch and muster apply)"
+        (true, _) => Some(Hinted::new(
+            "Kata's files were modified; Muster restores them unless kata-deploy is on this node",
+            "put your settings under [kata] in cluster.toml",
         )),
-        (false, None) => kata::write_settings(root, wanted).err().map(|error| in_one_line(&error, None)),
+        (false, Some(path)) => Some(Hinted::new(
+            format!("Kata pods cannot start without {path}"),
+            "set a new [kata] version, then run muster fetch and muster apply",
+        )),
+        (false, None) => {
+            kata::write_settings(root, wanted).err().map(|error| Hinted::of_line(&in_one_line(&error, None)))
+        }
     };
     let outdated = (seen.unit.active == "active" && root.exists(CONTAINERD_CHANGED)).then(|| {
-        format!(
-            "the new list of annotations that Kata pods may set takes effect when k3s next starts (hint: muster node reboot {})",
-            local.manifest.get().node
+        Hinted::new(
+            "the new list of annotations that Kata pods may set takes effect when k3s next starts",
+            format!("muster node reboot {}", local.manifest.get().node),
         )
     });
-    memory.problems.update(Topic::Kata, problem.or(outdated));
+    memory.problems.update_hinted(Topic::Kata, problem.or(outdated));
 }
 
-fn kata_deploy_warning(trace: &str) -> String {
-    format!(
-        "kata-deploy is installed ({trace}): it overwrites Muster's Kata and restarts k3s \
-         (hint: uninstall it, for example with helm uninstall kata-deploy -n kube-system)"
+fn kata_deploy_warning(trace: &str) -> Hinted {
+    Hinted::new(
+        format!("kata-deploy is installed ({trace}): it overwrites Muster's Kata and restarts k3s"),
+        "uninstall it, for example with helm uninstall kata-deploy -n kube-system",
     )
 }
 

@@ -215,7 +215,7 @@ impl Service {
         self.observer.follow_kata(node).await;
         let problem =
             self.clocks.follow_ntp(&node.root, node.seen.k3s_may_run(), node.machine.boot.adopted).await;
-        node.memory.problems.update(Topic::Ntp, problem);
+        node.memory.problems.update_hinted(Topic::Ntp, problem);
         node.seen.clock_is_right = self.clocks.are_right();
         let now_ms = uptime_ms();
         node.memory.problems.check(Topic::ClockFile, self.clocks.save(&node.root, now_ms));

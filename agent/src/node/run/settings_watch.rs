@@ -297,7 +297,7 @@ impl SettingsWatch {
                 node.local.manifest.get().node
             ));
         }
-        seen.failures.extend(node.memory.problems.get(Topic::Settings).cloned());
+        seen.failures.extend(node.memory.problems.get(Topic::Settings).cloned().map(Hinted::one_line));
         let manifest = node.local.manifest.get();
         if node.seen.unit.since_ms.is_some() && lacks_environment(&node.root, manifest) {
             seen.failures.push(format!(

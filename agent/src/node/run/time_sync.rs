@@ -13,6 +13,7 @@ use crate::state::{LAST_RIGHT, Root, StateError};
 use anyhow::{Context, bail};
 use chrony::{Chrony, NtpState};
 use muster_identity::clock::is_synchronised;
+use muster_protocol::hint::Hinted;
 use std::collections::VecDeque;
 
 const WRITE_EVERY_MS: u64 = 3_600_000;
@@ -62,17 +63,17 @@ pub(super) struct Samples {
 
 impl Samples {
     /// Notices jumps, and lets NTP step the clock. Call this in every round. Returns a problem for the operator.
-    pub(super) async fn follow_ntp(&mut self, root: &Root, k3s_runs: bool, adopted: bool) -> Option<String> {
+    pub(super) async fn follow_ntp(&mut self, root: &Root, k3s_runs: bool, adopted: bool) -> Option<Hinted> {
         let has_stepped = !adopted && self.chrony.step_if_due(root, k3s_runs, uptime_ms()).await;
         self.forget_after_jump();
         self.agreed |= has_stepped;
         match self.chrony.state {
             NtpState::Slewing { offset_s } if offset_s < -BACK_MS / 1000 => {
                 self.agreed = false;
-                Some(format!(
-                    "the clock is {} s ahead, and NTP only slows it while k3s is running (hint: wait, or reboot this node)",
-                    offset_s.unsigned_abs()
-                ))
+                let ahead_s = offset_s.unsigned_abs();
+                let message =
+                    format!("the clock is {ahead_s} s ahead, and NTP only slows it while k3s is running");
+                Some(Hinted::new(message, "wait, or reboot this node"))
             }
             NtpState::NoSource
             | NtpState::NothingToCorrect
@@ -257,7 +258,7 @@ mod tests {
     async fn a_clock_that_ntp_slows_is_reported_and_left_to_ntp() {
         let mut samples = Samples::default();
         samples.chrony.state = NtpState::Slewing { offset_s: -90 };
-        assert!(samples.follow_ntp(&scratch(), true, true).await.unwrap().contains("90 s ahead"));
+        assert!(samples.follow_ntp(&scratch(), true, true).await.unwrap().message.contains("90 s ahead"));
         samples.compare(sample(-90_000, 20), true, true).unwrap();
         assert!(!samples.agreed);
     }

@@ -7,6 +7,7 @@ use crate::node::k3s::units::{self, unit};
 use crate::state::{HOME, Root, StateError};
 use anyhow::Context;
 use muster_protocol::etcd::GateRecord;
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{Digest, Number, Role};
 use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust};
 use muster_protocol::snapshot::{FromSnapshot, Restored};
@@ -96,10 +97,10 @@ fn check(signed: &Signed<Restored>, trust: &Trust, delegation: u32) -> Option<(N
 }
 
 /// Why the last attempt to start from a snapshot failed.
-pub(crate) fn failure(root: &Root) -> Option<String> {
+pub(crate) fn failure(root: &Root) -> Option<Hinted> {
     let why = String::from_utf8(root.read(RESTORING).ok()??).ok().filter(|why| !why.is_empty())?;
     let hint = "k3s will retry; to use another server or snapshot, run muster cluster restore with --first or --from";
-    Some(format!("cannot start from the snapshot: {why} (hint: {hint})"))
+    Some(Hinted::new(format!("cannot start from the snapshot: {why}"), hint))
 }
 
 #[cfg(test)]

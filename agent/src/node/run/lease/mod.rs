@@ -16,6 +16,7 @@ use crate::node::run::problems::{Problems, Topic};
 use crate::program::Program;
 use crate::state::{BootRecord, Root, StateError};
 use choose::{Assigned, Lease, Situation, choose, with_address};
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::Role;
 use muster_protocol::manifest::Manifest;
 use std::time::Duration;
@@ -24,8 +25,8 @@ use std::time::Duration;
 const LEASES: &str = "/run/systemd/netif/leases";
 /// An address may be missing for so long, for example while systemd-networkd takes the port over from PID 1.
 const MOMENT_MS: u64 = 10_000;
-const NO_LEASE: &str = "this node has no DHCP lease on the cluster's network \
-    (hint: check its cable and the DHCP server, or give it an `address` in cluster.toml)";
+const NO_LEASE: &str = "this node has no DHCP lease on the cluster's network";
+const NO_LEASE_HINT: &str = "check its cable and the DHCP server, or give it an `address` in cluster.toml";
 
 /// What is remembered about the lease between rounds.
 #[derive(Debug, Default)]
@@ -57,7 +58,8 @@ impl LeaseWatch {
             is_in_use || lease.is_some() || nics::lowest(root.as_path(), &port.name).contains(&port.name)
         });
         match self.update(root, boot, manifest, &all, now_ms) {
-            Ok(()) => problems.update(Topic::Lease, self.is_lost.then(|| NO_LEASE.into())),
+            Ok(()) => problems
+                .update_hinted(Topic::Lease, self.is_lost.then(|| Hinted::new(NO_LEASE, NO_LEASE_HINT))),
             Err(error) => problems.error(Topic::Lease, &error),
         }
         if std::mem::take(&mut self.has_new_time_servers) && root.is_system() {

@@ -44,7 +44,7 @@ async fn an_empty_server_starts_from_the_snapshot_of_its_grant_and_begins_again_
 
     put_k3s(&root, 1);
     assert!(matches!(pass(&root).await, Err(GateError::Restore(_))));
-    assert!(failure(&root).unwrap().contains("it says why"));
+    assert!(failure(&root).unwrap().message.contains("it says why"));
     assert!(read_datastore(&root).data.is_empty() && !root.exists(PLAIN));
     let grant = root.read(GRANT).unwrap().unwrap();
     root.remove(GRANT).unwrap();
