@@ -23,20 +23,35 @@ macro_rules! reasons {
             $($(#[$note])* $variant $(($($kind),+))?,)+
         }
 
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                let text = match self {
+        impl $name {
+            fn describe(&self) -> Hinted {
+                match self {
                     $(Self::$variant $(($($field),+))? => Hinted {
                         message: format!($message $(, $argument)*),
                         hint: None $(.or(Some(format!($hint $(, $hint_argument)*))))?,
                     },)+
-                };
-                f.write_str(&text.$form())
+                }
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(&self.describe().$form())
             }
         }
 
         impl std::error::Error for $name {}
     };
+}
+
+impl Wait {
+    pub fn to_hinted(&self) -> Hinted {
+        match self.describe() {
+            // It may quote an agent's text, which brings its own hint.
+            Hinted { message, hint: None } => Hinted::of_line(&message),
+            hinted => hinted,
+        }
+    }
 }
 
 reasons! {

@@ -7,6 +7,7 @@ use crate::config::keys::DeclaredNode;
 use crate::config::read_node::KUBELET_SYSCTLS;
 use crate::store::rows::{HELD_SETTINGS, MachineRow};
 use crate::store::{Read, StoreError};
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::NodeName;
 use muster_protocol::k3s::options::{argument_name, is_on};
 use muster_protocol::k3s::plain;
@@ -125,7 +126,7 @@ pub fn withhold(shared: &mut Options) -> Options {
 }
 
 /// A warning for `muster status` if this node's agent is too old for something in `cluster.toml`.
-pub fn ignored(config: &Config, machine: &MachineConfig, status: &Status) -> Option<String> {
+pub fn ignored(config: &Config, machine: &MachineConfig, status: &Status) -> Option<Hinted> {
     if !status.is_of_a_node() {
         return None;
     }
@@ -136,5 +137,6 @@ pub fn ignored(config: &Config, machine: &MachineConfig, status: &Status) -> Opt
         true => format!("muster adopt {} --ssh USER@HOST", machine.name),
         false => "muster image build, then muster apply --system".into(),
     };
-    (!names.is_empty()).then(|| format!("its agent is too old to apply {} (hint: {hint})", names.join(", ")))
+    (!names.is_empty())
+        .then(|| Hinted::new(format!("its agent is too old to apply {}", names.join(", ")), hint))
 }

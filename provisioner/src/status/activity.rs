@@ -7,6 +7,7 @@ use crate::cluster::phases::Work;
 use crate::cluster::reasons::Wait;
 use crate::config::checked::{MachineConfig, Os};
 use muster_protocol::condition::{Condition, ConditionCode};
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::Role;
 use muster_protocol::status::State;
 use std::iter::successors;
@@ -44,7 +45,7 @@ pub(super) fn of_change(
         reasons: Vec::new(),
     };
     let obstacle = wait.filter(|wait| !is_routine(wait, phase));
-    Some((activity, obstacle.map(|wait| ConditionCode::ChangeWaits.because(wait.to_string()))))
+    Some((activity, obstacle.map(|wait| ConditionCode::ChangeWaits.hinted(wait.to_hinted()))))
 }
 
 /// It only repeats the step, or the step itself causes it.
@@ -79,11 +80,12 @@ pub(super) fn of_removed(
         Role::Server => "replace it with another server in",
         Role::Worker => "delete it from",
     };
-    let why = format!(
-        "it is not in the cluster (hint: {edit} cluster.toml, then muster apply; to add it again, {again})"
+    let why = Hinted::new(
+        "it is not in the cluster",
+        format!("{edit} cluster.toml, then muster apply; to add it again, {again}"),
     );
     let activity = Activity { name: Activity::REMOVED.into(), ..Activity::default() };
-    Some((activity, Some(ConditionCode::Removed.because(why))))
+    Some((activity, Some(ConditionCode::Removed.hinted(why))))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use crate::cluster::reasons::Wait;
 use crate::config::checked::Topology;
 use muster_protocol::capability::Capability;
 use muster_protocol::condition::{Condition, ConditionCode, Conditions, Severity};
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::Role;
 use muster_protocol::status::State;
 
@@ -138,7 +139,7 @@ fn check_provisioner(cluster: &ClusterPart) -> Conditions {
     use ConditionCode::*;
     let mut found = Conditions::default();
     if cluster.missing_servers > 0 {
-        found.add(MissingServers.because(Wait::MissingServers(cluster.missing_servers).to_string()));
+        found.add(MissingServers.hinted(Wait::MissingServers(cluster.missing_servers).to_hinted()));
     }
     if let Some(why) = &cluster.frozen {
         found.add(Frozen.because(format!("frozen, installs and joins are blocked: {why}")));
@@ -194,7 +195,7 @@ fn check_unknown_machines(
         macs.extend((count > macs.len()).then(|| "...".into()));
         let macs = macs.join(", ");
         (count > 0).then(|| {
-            format!("{at_least}{count} unknown {machines} asked {request}: {macs} (hint: {})", hint(them))
+            Hinted::new(format!("{at_least}{count} unknown {machines} asked {request}: {macs}"), hint(them))
         })
     };
     let other_macs = macs.iter().filter(|mac| !bios_macs.contains(mac)).cloned().collect();
@@ -204,8 +205,8 @@ fn check_unknown_machines(
     let bios = line(*bios_count, bios_macs.clone(), "for a BIOS boot", |them| {
         format!("Muster needs UEFI; set {them} to UEFI in the firmware, or to OVMF in the hypervisor")
     });
-    let others = others.map(|text| ConditionCode::UnknownMachines.because(text));
-    others.into_iter().chain(bios.map(|text| ConditionCode::UnknownBootFailed.because(text))).collect()
+    let others = others.map(|why| ConditionCode::UnknownMachines.hinted(why));
+    others.into_iter().chain(bios.map(|why| ConditionCode::UnknownBootFailed.hinted(why))).collect()
 }
 
 #[cfg(test)]

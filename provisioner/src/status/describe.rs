@@ -42,6 +42,7 @@ use crate::store::rows::{MachineRow, OrderState, PendingKey, TIMELINES};
 use crate::store::{Read, StoreError};
 use muster_protocol::class::{classify, fits};
 use muster_protocol::condition::{Condition, Conditions};
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::inventory::Inventory;
 use muster_protocol::status::{State, Status};
@@ -253,8 +254,8 @@ impl Sources<'_> {
 }
 
 /// What is to be done with a machine that keeps its system.
-pub fn not_adopted(name: &NodeName) -> String {
-    format!("it keeps its own OS and is not adopted yet (hint: muster adopt {name} --ssh USER@HOST)")
+pub fn not_adopted(name: &NodeName) -> Hinted {
+    Hinted::new("it keeps its own OS and is not adopted yet", format!("muster adopt {name} --ssh USER@HOST"))
 }
 
 fn describe_model(inventory: &Inventory) -> Option<String> {

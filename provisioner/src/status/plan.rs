@@ -45,7 +45,7 @@ fn next_step(
         return said("keeps its own system".into());
     }
     if machine.os == Os::Keep && row.pending.is_empty() {
-        return said(not_adopted(&machine.name));
+        return said(not_adopted(&machine.name).one_line());
     }
     let (Some(key), Some(inventory)) = (row.key(), row.inventory.as_ref()) else {
         return said(match row.pending.last() {

@@ -37,8 +37,7 @@ pub(crate) fn check_host(common: &Common, config: &Config) -> Report {
     let state = StateDir::new(&common.state);
     let mut checks = examine(config, &state, || is_served(common));
     if config.missing_servers() > 0 {
-        let Hinted { message, hint } =
-            Hinted::of_line(&Wait::MissingServers(config.missing_servers()).to_string());
+        let Hinted { message, hint } = Wait::MissingServers(config.missing_servers()).to_hinted();
         checks.push(Finding::warning("servers", message, hint.unwrap_or_default()));
     }
     if state.trust().exists() {

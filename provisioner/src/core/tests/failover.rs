@@ -28,7 +28,7 @@ fn an_agent_or_a_k3s_that_would_ignore_them_is_named() {
     for (capabilities, is_named) in [(None, true), (Some(Capabilities::current()), false)] {
         status.capabilities = capabilities;
         assert_eq!(
-            ignored(&config, machine, &status).is_some_and(|it| it.contains("`fast_failover`")),
+            ignored(&config, machine, &status).is_some_and(|it| it.message.contains("`fast_failover`")),
             is_named
         );
     }

@@ -79,7 +79,7 @@ impl Sources<'_> {
         }
         if machine.os == Os::Keep && row.admitted.is_none() && row.pending.is_empty() {
             part.conditions = Conditions::default();
-            found.add(ConditionCode::NotAdopted.because(not_adopted(&machine.name)));
+            found.add(ConditionCode::NotAdopted.hinted(not_adopted(&machine.name)));
         } else if let Some(message) = silence {
             // A change and a failed boot have their own next steps.
             let needs_hint = part.change.is_none() && found.is_empty();
@@ -191,11 +191,11 @@ impl Sources<'_> {
         let work = self.cluster.record().change_of(name).map(|change| &change.work);
         if runs && matches!(work, None | Some(Work::Init { .. } | Work::Join { .. })) {
             let wait = self.cluster.waiting().get(name);
-            found.extend(wait.map(|wait| ConditionCode::ClusterWaits.because(wait.to_string())));
+            found.extend(wait.map(|wait| ConditionCode::ClusterWaits.hinted(wait.to_hinted())));
         }
         if self.cluster.quorum().is_lost(now.mono_ms) && self.has_member(now, name) {
             let advice = lost_quorum(self.cluster.servers(), now.mono_ms);
-            found.add(ConditionCode::QuorumLost.because(advice.to_string()));
+            found.add(ConditionCode::QuorumLost.hinted(advice.to_hinted()));
         }
         Ok(found)
     }
@@ -209,7 +209,7 @@ impl Sources<'_> {
         }
         let ignored =
             self.observed.status(&machine.name).and_then(|it| settings::ignored(config, machine, it));
-        found.extend(ignored.map(|text| ConditionCode::AgentTooOld.because(text)));
+        found.extend(ignored.map(|why| ConditionCode::AgentTooOld.hinted(why)));
         let has_settings = config.kata_of(machine).is_some_and(|kata| !kata.settings.is_empty());
         if has_settings && part.evidence.kata.is_some() && part.agent_lacks(Capability::KataSettings) {
             let condition =

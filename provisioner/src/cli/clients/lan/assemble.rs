@@ -52,7 +52,7 @@ pub(super) fn assemble(
             observed.add(condition.with_hint("check its power and cable"));
         }
         if quorum_is_lost && part.evidence.no_quorum_ms.is_some() {
-            observed.add(ConditionCode::QuorumLost.because(Wait::QuorumLost.to_string()));
+            observed.add(ConditionCode::QuorumLost.hinted(Wait::QuorumLost.to_hinted()));
         }
         part.role = Some(member.role.into());
         part.key = Some(member.key.fingerprint().to_string());
