@@ -15,6 +15,8 @@ pub const NODE_PORT: u16 = 30080;
 const REPLICAS: usize = 6;
 const PERIOD: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// A burst of failures ends after this long without one. A dead replica would have got 16 requests meanwhile.
+const BURST_GAP: Duration = Duration::from_secs(10);
 
 /// Asks through this node, from the caller's network. Returns which pod answered.
 fn ask(node: Ipv4Addr) -> Option<String> {
@@ -81,6 +83,8 @@ pub struct Calls {
     pub failed: usize,
     /// From the first request that failed to the last.
     pub failing: Duration,
+    /// The number of failures in their largest burst, and its duration.
+    pub largest_burst: (usize, Duration),
     /// The longest time in which no request was answered.
     pub longest_gap: Duration,
 }
@@ -94,10 +98,12 @@ impl Calls {
         let failed = times(false);
         let end = requests.last().map(|request| request.0);
         let answers: Vec<Duration> = [Duration::ZERO].into_iter().chain(times(true)).chain(end).collect();
+        let bursts = failed.chunk_by(|earlier, later| *later - *earlier < BURST_GAP);
         Self {
             sent: requests.len(),
             failed: failed.len(),
             failing: failed.last().zip(failed.first()).map_or(Duration::ZERO, |(last, first)| *last - *first),
+            largest_burst: bursts.map(|it| (it.len(), it[it.len() - 1] - it[0])).max().unwrap_or_default(),
             longest_gap: answers.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default(),
         }
     }
@@ -112,6 +118,15 @@ mod tests {
         let seconds = Duration::from_secs;
         let requests = [(9, false), (1, true), (2, false), (3, true), (4, false)];
         let calls = Calls::of(requests.map(|(at, answered)| (seconds(at), answered)).to_vec());
-        assert_eq!(calls, Calls { sent: 5, failed: 3, failing: seconds(7), longest_gap: seconds(6) });
+        assert_eq!(
+            (calls.sent, calls.failed, calls.failing, calls.longest_gap),
+            (5, 3, seconds(7), seconds(6))
+        );
+    }
+
+    #[test]
+    fn stray_failures_do_not_prolong_a_burst() {
+        let calls = Calls::of([1, 20, 25, 31, 90].map(|at| (Duration::from_secs(at), false)).to_vec());
+        assert_eq!(calls.largest_burst, (3, Duration::from_secs(11)));
     }
 }

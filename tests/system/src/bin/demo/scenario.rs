@@ -127,12 +127,13 @@ fn find_vip_holder(cluster: &Cluster) -> u8 {
 fn report(cluster: &Cluster, client: Client) {
     wait_for_replicas(cluster);
     let calls = client.end();
+    let (in_burst, burst) = calls.largest_burst;
     println!(
-        "\nThe client sent {} requests without retries. {} failed, with {:.0} s between the first and the last.\n\
+        "\nThe client sent {} requests without retries. {in_burst} failed within {:.0} s, and {} at other times.\n\
          The longest gap between responses was {:.1} s.\n{FAILOVER}",
         calls.sent,
-        calls.failed,
-        calls.failing.as_secs_f64(),
+        burst.as_secs_f64(),
+        calls.failed - in_burst,
         calls.longest_gap.as_secs_f64()
     );
     assert!(calls.longest_gap < OUTAGE, "the application stopped responding");
