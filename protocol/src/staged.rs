@@ -210,24 +210,6 @@ impl StagedSettings {
         self.differences(old, &[group], role)
     }
 
-    /// Whether these settings contain the whole change from `before` to `after`, as far as it matters to this role.
-    /// False if none of it does. The address group does not count.
-    pub fn has_change(&self, before: &Self, after: &Self, role: Role) -> bool {
-        let changed = after.differences(before, &SettingsGroup::ROLLED_OUT, role);
-        let edited_since = self.differences(after, &SettingsGroup::ROLLED_OUT, role);
-        !changed.is_empty() && !changed.iter().any(|label| edited_since.contains(label))
-    }
-
-    /// Undoes the change from `before` to `after` in each entry that still has the value of `after`. The address group
-    /// stays.
-    pub fn undo_change(&mut self, before: &Self, after: &Self) {
-        // Every entry matters to a server.
-        let mut undone = after.differences(before, &SettingsGroup::ROLLED_OUT, Role::Server);
-        let edited_since = self.differences(after, &SettingsGroup::ROLLED_OUT, Role::Server);
-        undone.retain(|label| !edited_since.contains(label));
-        self.copy_entries(before, &Selection(&|setting, entry| undone.contains(&setting.label(entry))));
-    }
-
     fn differences(&self, old: &Self, groups: &[SettingsGroup], role: Role) -> Vec<String> {
         let old = old.entries(groups, role);
         let new = self.entries(groups, role);
@@ -353,6 +335,56 @@ impl StagedSettings {
             add(Setting::Macs, "", &texts(macs));
         }
         entries
+    }
+}
+
+/// What a node with this role was given in one trial. The address group does not count.
+#[derive(Debug, Clone, Copy)]
+pub struct SettingsChange<'a> {
+    pub before: &'a StagedSettings,
+    pub after: &'a StagedSettings,
+    pub role: Role,
+}
+
+impl SettingsChange<'_> {
+    /// Names the entries in which a node would get a part of this change, if it went from `running` to `next`. A new
+    /// install runs nothing yet.
+    pub fn find_in(&self, next: &StagedSettings, running: Option<&StagedSettings>) -> Vec<String> {
+        let mut found = Vec::new();
+        for group in SettingsGroup::ROLLED_OUT {
+            let all = [self.before, self.after, running.unwrap_or(self.before), next];
+            let all = all.map(|settings| settings.entries(&[group], Role::Server));
+            // What was removed in this group may have been that machine's own.
+            let counts_removals = running.is_some() || group != SettingsGroup::Host;
+            found.extend(self.after.changes(self.before, group, self.role).into_iter().filter(|label| {
+                let [before, after, from, to] = all.each_ref().map(|entries| split_values(label, entries));
+                let moves =
+                    |old: &[&str], new: &[&str], value: &&str| new.contains(value) && !old.contains(value);
+                match after.iter().any(|value| !before.contains(value)) {
+                    true => after.iter().any(|it| moves(&before, &after, it) && moves(&from, &to, it)),
+                    false => {
+                        counts_removals
+                            && before.iter().any(|it| moves(&after, &before, it) && moves(&to, &from, it))
+                    }
+                }
+            }));
+        }
+        found
+    }
+
+    /// Leaves those entries of `next` as they are in `running`, or as they were before this change.
+    pub fn withhold(&self, next: &mut StagedSettings, running: Option<&StagedSettings>) {
+        let labels = self.find_in(next, running);
+        let selection = Selection(&|setting, entry| labels.contains(&setting.label(entry)));
+        next.copy_entries(running.unwrap_or(self.before), &selection);
+    }
+}
+
+/// The arguments of a k3s option count one by one, because other arguments can be added, or differ between machines.
+fn split_values<'a>(label: &str, entries: &'a BTreeMap<String, String>) -> Vec<&'a str> {
+    match entries.get(label) {
+        Some(values) if label.starts_with(Setting::K3sOptions.describe().1) => values.lines().collect(),
+        value => value.map(String::as_str).into_iter().collect(),
     }
 }
 

@@ -40,6 +40,8 @@ codes! {
     BackupFailed = "backup-failed", Warning;
     WebhookFailing = "webhook-failing", Warning;
     RegistryPassword = "registry-password", Warning;
+    RolloutPaused = "rollout-paused", Warning;
+    PermitHeld = "permit-held", Info;
     OsUpdatePending = "os-update-pending", Progress;
     DiscoveryOpen = "discovery-open", Info;
     AdmissionOpen = "admission-open", Info;

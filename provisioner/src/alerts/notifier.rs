@@ -11,11 +11,10 @@ use crate::api::alerts::{AlertSettings, TestOutcome, Webhook};
 use crate::api::node::NodeAction;
 use crate::api::status::ClusterStatus;
 use crate::context::{Context, Now};
-use crate::machines::settings_rollout::TRIAL_KEY;
+use crate::machines::settings_trials::list_trials;
 use crate::status::live::SILENT_MS;
 use crate::status::observed::Observed;
 use crate::store::keys::{KeyError, replace_private};
-use crate::store::rows::SETTINGS_TRIAL;
 use crate::store::{Read, Store, StoreError, Table, regular};
 use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::ids::{InstanceId, NodeName};
@@ -162,8 +161,9 @@ impl Notifier {
             return Ok(());
         }
         let mut row = self.row.clone();
-        let trial = cx.store.view()?.get(SETTINGS_TRIAL, TRIAL_KEY)?;
-        let trial = trial.as_ref().map(|row| Trial { node: row.node.as_str(), has_failed: row.has_failed });
+        let trials = list_trials(&cx.store.view()?)?;
+        // Any further one is the repair of a server, which has its own alert.
+        let trial = trials.first().map(|row| Trial { node: row.node.as_str(), has_failed: row.has_failed });
         let survey = survey_cluster(status, &row.stops, trial);
         let lines = self.timers.handle(now.mono_ms, &survey, &mut row.open);
         if !lines.is_empty() {

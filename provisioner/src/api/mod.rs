@@ -42,6 +42,8 @@ pub mod recovery;
 pub mod registry;
 /// Reinstalls, also on other hardware.
 pub mod reinstall;
+/// `muster rollout`, and the permits to stop.
+pub mod rollout;
 /// Suggestions for mistyped words, and plurals.
 pub mod spelling;
 /// The data that `muster status` shows.

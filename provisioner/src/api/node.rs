@@ -53,6 +53,7 @@ pub struct DismissRestarts {
 #[serde(default)]
 pub struct NodePlan {
     pub role: String,
+    /// After a cancel: what it could not undo, and what becomes of the rollout.
     pub steps: Vec<String>,
     /// The machine keeps its own system: only what Muster and k3s have put on it is lost.
     pub keeps_system: bool,

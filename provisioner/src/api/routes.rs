@@ -13,6 +13,7 @@ use super::os_update::{ApplySystem, SystemPlan};
 use super::recovery::{EtcdIds, NodeRequest, RestoreOrder};
 use super::registry::{RegistryPart, SetLogin};
 use super::reinstall::{DueReinstall, Reinstall, ReinstallPlan};
+use super::rollout::RolloutAction;
 use super::route::{Download, ItemRoute, Route};
 use super::status::ClusterStatus;
 use hyper::Method;
@@ -46,6 +47,7 @@ pub const ERASURES: Route<(), Vec<ErasureRow>> = Route::new(Method::GET, "/v1/er
 pub const APPLIED_CONFIG: Route<(), String> = Route::new(Method::GET, "/v1/config");
 pub const COMPARE: Route<Compare, Difference> = Route::new(Method::POST, "/v1/compare");
 pub const APPLY: Route<Apply, ApplyPlan> = Route::new(Method::POST, "/v1/apply");
+pub const ROLLOUT: Route<RolloutAction, ()> = Route::new(Method::POST, "/v1/rollout");
 pub const APPLY_SYSTEM: Route<ApplySystem, SystemPlan> = Route::new(Method::POST, "/v1/apply-system");
 pub const OPEN_WINDOW: Route<OpenWindow, WindowRow> = Route::new(Method::POST, "/v1/admission");
 pub const CLOSE_WINDOW: Route<(), ()> = Route::new(Method::DELETE, "/v1/admission");

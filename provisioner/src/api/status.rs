@@ -9,6 +9,7 @@ use super::history::{StageRow, UnknownMachines};
 use super::os_update::{RolloutPart, SystemPart};
 use super::recovery::{BackupPart, SnapshotPart};
 use super::registry::RegistryPart;
+use super::rollout::PermitsPart;
 use super::usage::UsagePart;
 use muster_protocol::capability::{Capabilities, Capability};
 use muster_protocol::class::Fit;
@@ -112,6 +113,8 @@ pub struct ClusterPart {
     pub missing_servers: usize,
     /// Who makes or joins the cluster now.
     pub lock: Option<String>,
+    #[serde(skip_serializing_if = "PermitsPart::is_empty")]
+    pub permits: PermitsPart,
     /// Why nothing is handed out.
     pub frozen: Option<String>,
     /// Values of `cluster.toml` that the nodes cannot use.

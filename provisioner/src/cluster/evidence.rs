@@ -2,10 +2,11 @@
 //!
 //! What a server says about itself counts if it is at most [`FRESH_MS`] old.
 
+use super::permit::PermitTimers;
 use super::reasons::{Refusal, Wait};
 use crate::store::rows::Commands;
 use muster_protocol::etcd::{ClusterIdentity, EtcdMember, OwnMember, ServerReport};
-use muster_protocol::ids::{NodeName, Number};
+use muster_protocol::ids::{InstanceId, NodeName, Number};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::manifest::Versions;
 use muster_protocol::quorum::QuorumWatch;
@@ -35,6 +36,7 @@ pub struct LastReport {
     /// On the provisioner's monotonic clock.
     pub at_ms: u64,
     pub key: Fingerprint,
+    pub boot: InstanceId,
     pub report: ServerReport,
     /// Its gate refused for want of a grant.
     pub wants_grant: bool,
@@ -70,6 +72,8 @@ pub struct ClusterView<'a> {
     pub declared: &'a [DeclaredServer],
     /// How many more the topology needs.
     pub missing_servers: usize,
+    /// A worker that becomes a server with its reinstall.
+    pub promoted: Option<&'a NodeName>,
     /// Since this process started.
     pub reports: &'a Reports,
     pub quorum: QuorumWatch,
@@ -77,6 +81,7 @@ pub struct ClusterView<'a> {
     pub newest: Number,
     /// Commands that were given and not answered yet.
     pub pending: &'a Commands,
+    pub timers: &'a PermitTimers,
 }
 
 impl<'a> ClusterView<'a> {
@@ -171,6 +176,8 @@ pub struct Others {
     pub members: Vec<EtcdMember>,
     /// Voters that are healthy, connected to each other, and serve.
     pub well: Vec<DeclaredServer>,
+    /// Those, and the voters whose etcd is healthy although their API server is not ready.
+    pub voting: Vec<DeclaredServer>,
     /// The leader, if all of those name the same.
     pub leader: Option<u64>,
 }
@@ -178,16 +185,6 @@ pub struct Others {
 impl Others {
     pub fn lists(&self, server: &DeclaredServer) -> Option<&EtcdMember> {
         self.members.iter().find(|member| is_same(member, server))
-    }
-
-    /// Whether they have a quorum although the other server counts as failed.
-    pub fn are_enough(&self) -> Result<(), Wait> {
-        let voters = self.members.iter().filter(|member| !member.learner).count();
-        let (well, needed) = (self.well.len(), voters / 2 + 1);
-        if well >= needed {
-            return Ok(());
-        }
-        Err(Wait::TooFewVoters(self.well.iter().map(|server| server.name.clone()).collect(), voters, needed))
     }
 }
 
@@ -200,19 +197,24 @@ pub fn others(
     other_cluster(view, identity)?;
     let members = lists(view, Some(without))?;
     let mut found: Vec<(&DeclaredServer, Option<u64>)> = Vec::new();
+    let mut voting = Vec::new();
     for server in view.declared.iter().filter(|server| server.name != without.name) {
         let Some(member) = members.iter().find(|member| is_same(member, server)) else { continue };
         let Ok(own) = own_member(view, server) else { continue };
         let is_voter = !member.learner && !own.learner && own.member_id == member.id;
-        if is_voter && own.healthy && own.ready && own.identity == Some(identity) {
-            found.push((server, own.leader));
+        if is_voter && own.healthy && own.identity == Some(identity) {
+            voting.push(server.clone());
+            found.extend(own.ready.then_some((server, own.leader)));
         }
     }
     let well: Vec<DeclaredServer> = found.iter().map(|(server, _)| (*server).clone()).collect();
     connected(view, &members, &well)?;
+    if connected(view, &members, &voting).is_err() {
+        voting.clone_from(&well);
+    }
     let first = found.first().and_then(|(_, leader)| *leader);
     let leader = first.filter(|_| found.iter().all(|(_, leader)| *leader == first));
-    Ok(Others { members, well, leader })
+    Ok(Others { members, well, voting, leader })
 }
 
 /// The one list that every fresh server with an answer gives; none or two is an error.

@@ -2,7 +2,8 @@
 //!
 //! A successor joins before a server is demoted, so etcd never has fewer members than before.
 
-use super::evidence::{ClusterView, agreed, others};
+use super::disruption::may_promote;
+use super::evidence::{ClusterView, others};
 use super::phases::Work;
 use super::reasons::Refusal;
 use super::record::{Change, Cluster, Record};
@@ -78,11 +79,8 @@ pub fn may_change_identity(
         return Err(Refusal::LostServerIdentity(name.clone()));
     }
     if change.is_promotion() {
-        if let Some(lock) = &record.change {
-            return Err(Refusal::Locked(lock.node.clone(), lock.work.clone()));
-        }
         // Otherwise the worker would be erased, and could not join.
-        agreed(view, identity, None).map_err(Refusal::OthersUnhealthy)?;
+        may_promote(record, view, name)?;
     }
     let Some(server) = view.server(name.as_str()).filter(|_| change.is_demotion()) else { return Ok(()) };
     let voters = others(view, identity, server).map_err(Refusal::OthersUnhealthy)?.well;

@@ -263,6 +263,7 @@ mod tests {
         let latest = LastReport {
             at_ms: 1000,
             key: Fingerprint([0; 10]),
+            boot: muster_protocol::ids::InstanceId([0; 8]),
             report,
             wants_grant: false,
             held: false,
@@ -282,6 +283,8 @@ mod tests {
             quorum: QuorumWatch::default(),
             newest: Number::default(),
             pending: &BTreeMap::new(),
+            promoted: None,
+            timers: &Default::default(),
         };
         let (server, action) = next(record, &view, &[gpu()], &[name("gpu")], addons, &|_| recently)?;
         assert_eq!(server, name("s1"));

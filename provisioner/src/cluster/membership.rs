@@ -4,12 +4,13 @@
 //! first and acts afterwards. A grant is given again as long as the record says so; the gate on the node
 //! refuses old ones. docs/cluster.md explains the procedure.
 
-use super::change::reachable::WORKER_FRESH_MS;
 use super::change::{Next, Step, init, join, replace, upgrade};
 use super::decision::{Decision, Numbers};
 use super::evidence::{ClusterView, LastReport, Reports, old_store};
 use super::maintenance::subject;
+use super::permit::Disruption;
 use super::phases::{JoinPhase, LeavePhase, Work};
+use super::reachable::WORKER_FRESH_MS;
 use super::reasons::Wait;
 use super::record::{Change, Cluster, Record};
 use super::repair::recovered;
@@ -178,7 +179,7 @@ fn follow(
     let Some(mut change) = next.change.clone() else { return };
     for server in view.declared.iter().filter(|server| server.name != change.node) {
         if view.fresh(&server.name).is_some_and(|latest| latest.wants_grant) {
-            decision.wait(&server.name, Wait::Locked(change.node.clone(), change.work.clone()));
+            decision.wait(&server.name, Wait::Busy(change.node.clone(), Disruption::of(&change.work)));
         }
     }
     let Some(server) = view.server(change.node.as_str()) else {

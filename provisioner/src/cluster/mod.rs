@@ -18,6 +18,8 @@ pub mod controller;
 
 /// How a node joins, or is replaced, removed or upgraded. One file for each kind of change.
 pub mod change;
+/// Decides whether a node may stop.
+pub mod disruption;
 /// Combines the servers' reports into one view of etcd.
 pub mod evidence;
 /// Finds labels and taints that are no longer declared.
@@ -31,8 +33,12 @@ pub mod membership;
 pub mod decision;
 /// Decides whether the cluster may still be alive.
 pub mod life;
+/// The kinds of disruptions, and what is remembered about them.
+pub mod permit;
 /// The kinds of changes, and the phases of each.
 pub mod phases;
+/// Whether a node can be reached, and which server's Kubernetes API works.
+pub mod reachable;
 /// Why a node waits or a request is refused, with the texts and hints.
 pub mod reasons;
 /// What is saved about the cluster and its changes.

@@ -1,5 +1,6 @@
 //! Why a node waits, and why a request is refused. Decisions return these values; `Display` turns them into text.
 
+use super::permit::Disruption;
 use super::phases::Work;
 use crate::api::spelling::counted;
 use crate::config::checked::Topology;
@@ -64,7 +65,10 @@ reasons! {
         Command(work: Work) => "{}", work.doing();
         CommandFailed(error: AgentError) => "{}", Hinted::of_error(error).one_line().replace('\n', "; ");
         Drain(progress: String) => "{progress}";
-        Locked(holder: NodeName, work: Work) => "{holder} is {}", activity(work);
+        Busy(holder: NodeName, reason: Disruption) => "{holder} is {}", reason.activity();
+        Paused => "the rollout is paused" => "muster rollout resume";
+        Skipped => "it was skipped" => "muster rollout resume";
+        NoCluster => "there is no cluster yet";
         HolderNotDeclared => "it holds the lock but is no longer declared" => "muster cluster unlock";
 
         // etcd's member list.
@@ -82,6 +86,8 @@ reasons! {
         LeaderNotListed => "etcd's leader is not in the member list";
         TooFewVoters(healthy: Vec<NodeName>, voters: usize, needed: usize)
             => "without it, {} of {voters} etcd voters would be healthy ({}), and {needed} are needed", healthy.len(), list(healthy);
+        LastTwoVoters(node: NodeName) => "{node} is one of etcd's last two voters, and the other has no quorum without it"
+            => "add a third server";
 
         // One server.
         StaleReport(node: NodeName) => "{node} has not reported for 5 s";
@@ -112,8 +118,10 @@ reasons! {
         NeverReported(node: NodeName, uptime_ms: u64) => "{node} has not reported since the provisioner started"
             => "{}", no_report_hint(node, *uptime_ms);
         ThirdServerMissing(node: NodeName)
-            => "{node} has not reported since the provisioner started, and two servers are less reliable than one"
+            => "{node} has not reported lately, and two servers are less reliable than one"
             => "muster node explain {node}";
+        ThirdServerIsWorker(node: NodeName) => "{node} is still a worker, and two servers are less reliable than one"
+            => "muster node reinstall {node}";
         Snapshot => "taking a snapshot before etcd's members change";
         OldMemberListed(node: NodeName, _id: u64) => "etcd still lists an old member of {node}";
         DiskHasSqlite => "its disk holds a SQLite cluster: back it up and remove server/db manually";
@@ -162,7 +170,6 @@ reasons! {
         // New system.
         System(version: String, why: Box<Self>) => "its OS update to {version} is on hold: {why}";
         OldAgent => "its agent is too old for OS updates" => "muster apply --system --ssh";
-        OtherOnTrial(other: NodeName) => "{other} is still on trial with an OS update";
         OnTrial => "the OS update is on trial, and rolls back automatically unless the node becomes ready";
         BrokenTrial(node: NodeName) => "etcd has no quorum, and does not start with the OS update on {node}"
             => "muster node reboot {node} rolls it back now";
@@ -217,17 +224,18 @@ reasons! {
         Locked(holder: NodeName, work: Work)
             => "`{holder}` is busy ({}), and only one server can change at a time", work.doing()
             => "wait for it with muster status --watch, or cancel it with {}", way_out(holder, work);
-        TriesSettings(server: NodeName) => "`{server}` is trying new settings, and only one server can change at a time"
+        Busy(holder: NodeName, reason: Disruption)
+            => "`{holder}` is {}, and only one server can be down at a time", reason.activity()
             => "wait for it with muster status --watch";
         OnlyServer(node: NodeName) => "it is the only server: the cluster would be lost with it"
             => "add two more servers first, with muster cluster grow; if its disk is dead, muster cluster init --abandon {node} creates a new, empty cluster";
         OthersUnhealthy(why: Wait) => "{why}" => "repair the other servers first; muster cluster status shows etcd's members";
         OneOfTwoVoters(node: NodeName) => "`{node}` is one of etcd's last two voters, and the other has no quorum without it"
             => "add a third server first, as muster status explains; to retire the cluster, run muster cluster stop, and erase both disks with another tool";
-        OtherRestarts(other: NodeName) => "`{other}` is restarting, and only one server can be down at a time"
-            => "wait until muster status shows it as ready";
+        NodeStillRuns(node: NodeName) => "`{node}` is still running, so no other machine can take its place"
+            => "muster node drain {node}, power it off, and try again";
         NoApi => "{}", Wait::NoApi;
-        NothingToCancel(node: NodeName) => "`{node}` is not being drained, replaced, removed or upgraded"
+        NothingToCancel(node: NodeName) => "`{node}` is not being drained, replaced, removed or upgraded, and waits for no rollout"
             => "muster node uncordon {node} undoes a finished drain; muster cluster unlock cancels a server's join";
         Uninstalls(node: NodeName) => "`{node}` has left the cluster, and its agent is uninstalling itself"
             => "muster adopt {node} --ssh USER@HOST adds it again afterwards";
@@ -287,6 +295,13 @@ reasons! {
         HasNewerData(node: NodeName) => "`{node}` is running and has a database that is newer than any snapshot"
             => "muster-agent recover on {node} recovers from it; if it is damaged, power {node} off and try again in two minutes";
 
+        // `muster rollout`.
+        NothingToPause => "no rollout is under way" => "muster status shows what the nodes are doing";
+        NothingToResume => "no rollout is paused" => "muster status shows what the nodes are waiting for";
+        NothingToRetry => "no setting has failed" => "muster apply --system retries an OS update";
+        KeepsDatastoreOption(node: NodeName) => "`{node}` still runs with the failed datastore option, so there is nothing to retry"
+            => "fix cluster.toml, then run muster apply";
+
         // `muster apply`.
         TooFewServers(topology: Topology, declared: usize)
             => "topology `{topology}` needs {}, not {declared}: the cluster exists or is being created",
@@ -308,6 +323,54 @@ reasons! {
     }
 }
 
+/// Why a disruption may not begin. A rollout shows it as a [`Wait`], and an operator gets it as a [`Refusal`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Obstacle {
+    OwnChange(NodeName, Work),
+    /// Another server's change.
+    Lock(NodeName, Work),
+    Permit(NodeName, Disruption),
+    Paused,
+    NoCluster(NodeName),
+    OnlyServer(NodeName),
+    Cluster(Wait),
+}
+
+impl From<Wait> for Obstacle {
+    fn from(why: Wait) -> Self {
+        Self::Cluster(why)
+    }
+}
+
+impl From<Obstacle> for Wait {
+    fn from(obstacle: Obstacle) -> Self {
+        match obstacle {
+            Obstacle::OwnChange(node, work) | Obstacle::Lock(node, work) => {
+                Self::Busy(node, Disruption::of(&work))
+            }
+            Obstacle::Permit(node, reason) => Self::Busy(node, reason),
+            Obstacle::Paused => Self::Paused,
+            Obstacle::NoCluster(_) => Self::NoCluster,
+            Obstacle::OnlyServer(node) => Self::OnlyServer(node),
+            Obstacle::Cluster(why) => why,
+        }
+    }
+}
+
+impl From<Obstacle> for Refusal {
+    fn from(obstacle: Obstacle) -> Self {
+        match obstacle {
+            Obstacle::OwnChange(node, work) => Self::Changing(node, work),
+            Obstacle::Lock(node, work) => Self::Locked(node, work),
+            Obstacle::Permit(node, reason) => Self::Busy(node, reason),
+            Obstacle::NoCluster(node) => Self::NoCluster(node),
+            Obstacle::OnlyServer(node) => Self::OnlyServer(node),
+            Obstacle::Cluster(Wait::LastTwoVoters(node)) => Self::OneOfTwoVoters(node),
+            Obstacle::Cluster(_) | Obstacle::Paused => Self::OthersUnhealthy(obstacle.into()),
+        }
+    }
+}
+
 /// Soon after the provisioner's start, a missing report is no reason to go on without the server.
 fn no_report_hint(node: &NodeName, uptime_ms: u64) -> String {
     match uptime_ms < muster_protocol::quorum::LOST_MS {
@@ -323,16 +386,6 @@ fn way_out(node: &NodeName, work: &Work) -> String {
         Work::Replace { .. } | Work::Remove { .. } | Work::Upgrade { .. } | Work::System { .. } => {
             format!("muster node cancel {node}")
         }
-    }
-}
-
-fn activity(work: &Work) -> &'static str {
-    match work {
-        Work::Init { .. } | Work::Join { .. } => "joining",
-        Work::Replace { .. } => "being replaced",
-        Work::Remove { .. } => "being removed",
-        Work::Upgrade { .. } => "being upgraded",
-        Work::System { .. } => "updating its OS",
     }
 }
 

@@ -1,6 +1,7 @@
 //! What is saved about the cluster and its changes. It is saved before any grant or command is given.
 
 use super::evidence::LastReport;
+use super::permit::{OrderedStop, Pauses};
 use super::phases::{NewSystem, UpgradePhase, Work};
 use crate::api::recovery::RestoreOrder;
 use muster_protocol::agent_error::AgentError;
@@ -44,6 +45,10 @@ pub struct Record {
     /// The Nodes that Muster has cordoned. `None` during a change: an older release wrote this record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cordons: Option<BTreeMap<NodeName, Cordon>>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stops: BTreeMap<NodeName, OrderedStop>,
+    #[serde(default, skip_serializing_if = "Pauses::is_empty")]
+    pub pauses: Pauses,
 }
 
 /// Why Muster has cordoned a Node.
@@ -113,11 +118,15 @@ pub struct LabelsAndTaints {
 
 impl Wire for Record {
     type Form = Growing;
-    const LEVEL: u8 = 5;
+    const LEVEL: u8 = 6;
     /// A muster that cannot replace or upgrade a node must not touch a cluster where that has begun. One that knows nothing of
     /// recoveries would start k3s with the old data, and one that knows nothing of restores would make an empty cluster.
     fn level(&self) -> u8 {
         let is_new = |change: &Change| !matches!(change.work, Work::Init { .. } | Work::Join { .. });
+        // An older muster would resume the rollout.
+        if !self.pauses.rollouts.is_empty() {
+            return 6;
+        }
         // An older muster could not read the change, and would drop the queue.
         if !self.rollout.queue.is_empty()
             || self.changes().any(|change| matches!(change.work, Work::System { .. }))

@@ -103,13 +103,3 @@ fn other_quorum(view: &ClusterView<'_>, name: &NodeName) -> Option<String> {
     });
     own.map(|(server, _)| server.name.to_string()).into_iter().chain(seen).next()
 }
-
-/// `muster cluster unlock`: an operator says that the holder will not go on. The caller forgets the holder's last report,
-/// so that the next join waits until it has reported again what is on its disk: its grant may still be there.
-pub fn unlock(record: &Record) -> Result<Record, Refusal> {
-    match (&record.change, &record.cluster) {
-        (None, _) => Err(Refusal::NotLocked),
-        (Some(change), Cluster::Initialising { .. }) => Err(Refusal::IsTheFirst(change.node.clone())),
-        (Some(_), Cluster::None | Cluster::Up { .. }) => Ok(Record { change: None, ..record.clone() }),
-    }
-}

@@ -3,9 +3,10 @@
 //! The record goes back to "no cluster". Servers with an empty disk are installed, the first one makes the cluster as in an
 //! init but from the snapshot, and the others join. Servers with old data move it aside when they hear of the restore.
 
-use super::change::{init, reachable};
+use super::change::init;
 use super::decision::{Decision, Numbers};
 use super::evidence::{ClusterView, LastReport, SILENT_MS, agreed, check_is_server};
+use super::reachable;
 use super::reasons::{Refusal, Wait};
 use super::record::{Cluster, Record, Restore};
 use crate::api::recovery::{EtcdIds, RestoreOrder};

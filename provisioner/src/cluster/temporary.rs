@@ -1,6 +1,7 @@
 //! Decides whether a refusal may end within seconds, so that the operator's command waits instead of failing.
 
 use super::evidence::{ClusterView, SILENT_MS};
+use super::permit::Disruption;
 use super::reasons::{Refusal, Wait};
 use muster_protocol::ids::NodeName;
 
@@ -8,7 +9,9 @@ use muster_protocol::ids::NodeName;
 pub fn longest_wait_s(refusal: &Refusal) -> u16 {
     match refusal {
         // Up to four other servers try them, for about a minute each.
-        Refusal::TriesSettings(_) => 300,
+        Refusal::Busy(_, Disruption::Settings) => 300,
+        // It may have been switched off a moment ago.
+        Refusal::NodeStillRuns(_) => 20,
         // Each round of an etcd election takes up to ten seconds.
         _ => 60,
     }
@@ -46,7 +49,10 @@ pub fn is_temporary(refusal: &Refusal, view: &ClusterView<'_>, node: &NodeName) 
             !view.quorum.is_lost(view.now_ms) && view.declared.iter().any(|server| may_report(&server.name))
         }
         Refusal::NotHealthy(server) => may_report(server),
-        Refusal::TriesSettings(server) => may_report(server),
+        // These holders are about to be away for minutes.
+        Refusal::Busy(_, Disruption::Reboot | Disruption::PowerCut | Disruption::Shutdown) => false,
+        Refusal::Busy(holder, _) => may_report(holder),
+        Refusal::NodeStillRuns(_) => true,
         _ => false,
     }
 }

@@ -191,6 +191,29 @@ pub fn set_hardware(text: &str, name: &NodeName, edits: &HardwareEdits) -> Resul
     changed.try_fold(text.to_owned(), |text, (key, value)| set(&text, Place::Machine(name), key, value))
 }
 
+/// Gives a machine's entry the hardware that it has in the text `earlier`.
+pub fn restore_hardware(text: &str, earlier: &str, name: &NodeName) -> Result<String, EditError> {
+    let undeclared = || EditError::NotDeclared(name.clone());
+    let document = parse(earlier)?;
+    let entry = find_machine(&document, name).ok_or_else(undeclared)?;
+    ["mac", "serial", "disk"].into_iter().try_fold(text.to_owned(), |text, key| {
+        let current = parse(&text)?;
+        let table = find_machine(&current, name).and_then(Item::as_table_like).ok_or_else(undeclared)?;
+        let spans = table.get_key_value(key).and_then(|(key, value)| key.span().zip(value.span()));
+        Ok(match (spans, entry.get(key).and_then(Item::span)) {
+            (Some((_, value)), Some(old)) => splice(&text, value, &earlier[old]),
+            // `set` has added it, after a line break or a comma.
+            (Some((key, value)), None) => {
+                let before = text[..key.start].trim_end_matches([' ', '\t']);
+                let before =
+                    ["\r\n", "\n", ","].iter().find_map(|end| before.strip_suffix(end)).unwrap_or(before);
+                splice(&text, before.len()..value.end, "")
+            }
+            (None, _) => text.clone(),
+        })
+    })
+}
+
 /// Gives `text` the values of `[provisioner]` that `own` has.
 pub fn keep_provisioner(text: &str, own: &str) -> Result<String, EditError> {
     let own = parse(own)?;

@@ -9,6 +9,7 @@ use crate::context::{Now, Requester};
 use crate::machines::admission::{Admission, AdmissionRefusal};
 use crate::machines::discovery::{describe, dismissal};
 use crate::machines::former_nodes::should_set_install_aside;
+use crate::machines::held_settings::hold_for_install;
 use crate::machines::keys::{self, is_server};
 use crate::machines::known::{machine_row, name_of, note_hardware, note_seen};
 use crate::machines::manifest::{NoManifest, VALID_S, adopt, manifest};
@@ -234,10 +235,7 @@ impl Core {
             self.cluster.record().restore.as_ref().map(|last| cx.sign(&Restored { fence: last.fence }));
         reply.backup = self.backups.offered();
         reply.backup_is_current = Some(self.backups.report(tx, now)?.warning.is_none());
-        let recent_status = &|name: &NodeName| self.observed.recent_status(name, now, REPORT_LIFETIME_MS);
-        let rollout = SettingsRollout { cx, record: self.cluster.record(), now, recent_status };
-        rollout.advance(tx, name)?;
-        reply.may_restart_k3s = rollout.may_restart_k3s(tx, name)?;
+        reply.may_restart_k3s = self.cluster.may_restart_k3s(&cx.moment(tx, now)?, name);
         let manifest = manifest(cx, tx, now, self.cluster.record(), name, seen.manifest)?;
         reply.manifest = manifest.ok().and_then(|manifest| manifest.newer_than(seen.manifest));
         reply.roster = self.roster.newer_than(cx, tx, seen.roster)?;
@@ -285,6 +283,10 @@ fn admitted_hello(
         let reason = NoManifest::NotDeclared(name.clone()).to_string();
         return Ok(Answer::Wait(Wait { code: wait::NOT_DECLARED, reason }));
     };
+    let row = machine_row(step.tx, name)?;
+    if !row.installed && (row.versions.is_none() || hello.adopted) {
+        hold_for_install(step.tx, &cx.config, machine)?;
+    }
     if hello.adopted {
         return adopt(step.tx, &cx.config, step.cluster.record(), machine, hello.inventory.arch);
     }
@@ -359,6 +361,7 @@ fn admitted_sync(
         Arc::new(LastReport {
             at_ms: now.mono_ms,
             key: requester.fingerprint(),
+            boot: request.status.boot,
             report,
             wants_grant: request.wants_grant && !is_former,
             held: request.held,
@@ -371,6 +374,10 @@ fn admitted_sync(
     let results = &request.results;
     let reaches_server = request.status.evidence.balancer == Some(true);
     step.handle(Event::Report { node: name, results, latest, facts: facts.as_ref(), reaches_server })?;
+    if !is_former && step.frozen()?.is_none() {
+        let recent_status = &|name: &NodeName| step.observed.recent_status(name, now, REPORT_LIFETIME_MS);
+        SettingsRollout { cx, cluster: step.cluster, now, recent_status }.advance(step.tx, name)?;
+    }
     Ok(server)
 }
 

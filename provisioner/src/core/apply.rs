@@ -13,16 +13,20 @@ use crate::cluster::identities::{check_identity_changes, describe_pending};
 use crate::cluster::phases::UpgradePhase;
 use crate::cluster::reasons::Refusal;
 use crate::cluster::record::{Cluster, Record};
-use crate::cluster::versions::etcd_warnings;
+use crate::cluster::versions::{etcd_warnings, runs, wanted};
 use crate::config::checked::{Config, Os};
 use crate::config::held_identities::find_identity_changes;
 use crate::config::{self, ConfigError};
 use crate::context::{Now, OperatorId};
+use crate::machines::held_settings::{describe_failures, hold_current};
 use crate::machines::images::{Missing, missing_files};
 use crate::machines::known::machine_row;
-use crate::machines::{data_disks, ineffective, keys, pinned, recipes, registries, settings_rollout};
+use crate::machines::settings_rollout::FAILURE_HINT;
+use crate::machines::{data_disks, ineffective, keys, pinned, recipes, registries};
 use crate::store::rows::{APPLIED, AppliedRow, HELD_IDENTITIES, HELD_IDENTITIES_KEY};
 use crate::store::{Read, Store, StoreError, events};
+use muster_protocol::grant::Action;
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{Digest, NodeName};
 
 #[derive(Debug, thiserror::Error)]
@@ -137,7 +141,6 @@ impl Core {
         let planned = self.plan_config(now, ask, None)?;
         if !ask.dry_run {
             self.write(now, |step| save_config(step, by, &planned))?;
-            self.use_config(planned.new);
         }
         Ok(planned.plan)
     }
@@ -178,6 +181,13 @@ impl Core {
         warnings.extend(recipes::warnings(&view, &new)?);
         warnings.extend(data_disks::warnings(old, &new));
         warnings.extend(ineffective::new_warnings(old, &new));
+        let hinted = |message, hint: &str| Hinted { message, hint: Some(hint.into()) }.one_line();
+        for failure in describe_failures(&view, &new)?.into_iter().flatten() {
+            warnings.push(hinted(format!("{failure}, so no other node gets it"), FAILURE_HINT));
+        }
+        for paused in &self.cluster.record().pauses.rollouts {
+            warnings.push(hinted(format!("the rollout stays paused: {paused}"), "muster rollout resume"));
+        }
         if has_begun && only.is_some_and(|only| edits.iter().any(|edit| edit.restarts_k3s_on(only))) {
             warnings.push("the Kubernetes API is unavailable while the only server restarts k3s".into());
         }
@@ -188,6 +198,12 @@ impl Core {
         for change in self.cluster.record().changes() {
             let to = change.upgrade_from(UpgradePhase::Switch);
             installed.extend(to.map(|to| (change.node.clone(), to.clone())));
+        }
+        // A cancel may have come too late.
+        for (node, stop) in &self.cluster.record().stops {
+            if let Some((_, Action::SwitchVersions { to })) = &stop.command {
+                installed.insert(node.clone(), to.clone());
+            }
         }
         // `muster node remove` needs a cluster. While servers are missing, no k3s has run, and a machine can simply go.
         let is_dropped =
@@ -223,12 +239,6 @@ impl Core {
         }
         Ok(new.hold_identities(held))
     }
-
-    /// Call this once [`save_config`] is committed.
-    pub(super) fn use_config(&mut self, new: Config) {
-        // That section is read from the file when `muster serve` starts.
-        self.cx.config = Config { provisioner: self.cx.config.provisioner.clone(), ..new };
-    }
 }
 
 pub(super) fn save_config(
@@ -247,7 +257,7 @@ pub(super) fn save_config(
     step.tx.put(HELD_IDENTITIES, HELD_IDENTITIES_KEY, &new.held_identities)?;
     registries::forget_old(step.tx, new)?;
     pinned::pin_all(step.tx, &step.cx.config)?;
-    settings_rollout::hold_current(step.tx, &step.cx.config, new, step.cluster.record())?;
+    hold_current(step.tx, &step.cx.config, new, step.cluster.record())?;
     for name in dropped {
         keys::forget(step.tx, name)?;
         // Its last report must not count if the name is declared again.
@@ -256,5 +266,15 @@ pub(super) fn save_config(
     pinned::force(step.tx, *force)?;
     let what = format!("applied a new cluster.toml: {}", counted(plan.edits.len(), "change"));
     events::note(step.tx, unix_ms, events::CLUSTER, what, Some(by.key))?;
+    for (name, has) in pinned::installed(step.tx, &step.cx.config)? {
+        let is_early = step.cluster.record().change_of(&name).is_some_and(|change| {
+            change.upgrade_from(UpgradePhase::Check).is_some()
+                && change.upgrade_from(UpgradePhase::Switch).is_none()
+        });
+        if is_early && new.machine(&name).is_some_and(|machine| runs(&has, &wanted(new, machine))) {
+            step.handle(Event::UpgradeUndone(&name))?;
+        }
+    }
+    *step.new_config = Some(new.clone());
     step.handle(Event::Configured { new, force: *force })
 }

@@ -14,6 +14,8 @@ pub mod apply;
 mod clones;
 /// The discovery window.
 mod discovery;
+/// Withdraws what an operation has left in the store.
+mod ending;
 /// Erases removed nodes.
 mod erase;
 /// Gives a node its new name, role or address.
@@ -26,6 +28,8 @@ pub mod operator;
 mod reinstall;
 /// Holds back and erases machines that were replaced.
 mod retired;
+/// Pauses, resumes and retries rollouts.
+mod rollouts;
 /// Brings a new system to the nodes.
 pub mod systems;
 /// Saves all that a request changes, and only then lets the cluster's new state count.
@@ -40,6 +44,7 @@ use crate::machines::boot_table;
 use crate::machines::discovery::Discovery;
 use crate::machines::known::{name_of, operators};
 use crate::machines::manifest::RosterCache;
+use crate::machines::settings_trials::list_trials;
 use crate::machines::window::Window;
 use crate::recovery::backup::schedule::Backups;
 use crate::recovery::freeze::Alarms;
@@ -91,10 +96,12 @@ impl Core {
         }
         let commands = view.all(COMMANDS, "")?.into_iter();
         let commands = commands.filter_map(|(key, row)| Some((key.parse().ok()?, row))).collect();
+        let mut cluster = Controller::new(view.decoded("membership")?.unwrap_or_default(), commands);
+        cluster.set_trials(&list_trials(&view)?);
         Ok(Self {
             notifier: Notifier::load(&view, cx.state_dir().webhook())?,
             cx,
-            cluster: Controller::new(view.decoded("membership")?.unwrap_or_default(), commands),
+            cluster,
             roster: RosterCache::default(),
             window: Window::admission(),
             discovery: Discovery::load(&view)?,

@@ -1,9 +1,9 @@
 //! Replaces, removes, drains and restarts nodes when an operator orders it. The cluster's controller decides about it.
 
 use super::Core;
-use super::operator::{OperatorError, admit_key};
+use super::operator::{OperatorError, admit_key, remember_hardware};
 use crate::api::node::{ActOnNode, CommandPart, CommandState, NodeAction, NodePlan};
-use crate::cluster::controller::Request;
+use crate::cluster::controller::{CancelNote, Request};
 use crate::cluster::phases::Work;
 use crate::cluster::reasons::Refusal;
 use crate::config::checked::MachineConfig;
@@ -12,7 +12,6 @@ use crate::machines::error::{MachineError, declared};
 use crate::machines::known::{ignores_data_disks, machine_row};
 use crate::machines::orders::{self, newest_order};
 use crate::machines::reinstall::{can_install, lost_disk};
-use crate::machines::settings_rollout::{REPORT_LIFETIME_MS, node_on_trial};
 use crate::status::live::SILENT_MS;
 use crate::store::View;
 use crate::store::rows::OrderState;
@@ -49,7 +48,7 @@ impl Core {
             return Err(MachineError::NotInCluster(name.clone()).into());
         }
         let force = ask.force;
-        let back;
+        let (back, rollouts);
         let request = match ask.action {
             NodeAction::Reinstall => {
                 Request::Replace { node: name, force, installed: orders::newest_install(&view, name)? }
@@ -70,19 +69,18 @@ impl Core {
             NodeAction::EndVolumeUsers { local } => {
                 Request::ShutDown { node: name, force, step: &Action::EndVolumeUsers { local } }
             }
-            NodeAction::Cancel => Request::Cancel(name),
+            NodeAction::Cancel => {
+                let due = self.sources().list_due(&view)?.into_iter().filter(|(node, _)| node == name);
+                rollouts = due.map(|(_, rollout)| rollout).collect::<Vec<_>>();
+                Request::Cancel { node: name, rollouts: &rollouts }
+            }
         };
-        if matches!(
-            ask.action,
-            NodeAction::Reinstall | NodeAction::Remove | NodeAction::Reboot | NodeAction::CutPower
-        ) {
-            self.check_no_other_server_is_on_trial(&view, now, name)?;
-        }
         self.cluster.may(&self.cx.moment(&view, now)?, &request)?;
-        let plan = self.node_plan(&view, machine, ask)?;
+        let mut plan = self.node_plan(&view, machine, ask)?;
         if ask.action == NodeAction::Reinstall {
             self.check_not_cloned(now, name)?;
             can_install(&self.cx.config, &view, machine, ask.key)?;
+            self.check_old_machine_is_off(now, name, ask.key)?;
             self.check_identity(now, &view, &self.cx.config, name)?;
         }
         if ask.dry_run {
@@ -92,36 +90,24 @@ impl Core {
         self.notifier.note_action(&self.cx.store, now, name, ask.action, boot)?;
         let drain = self.cluster.drain_of(name).filter(|_| ask.action == NodeAction::Cancel);
         let cancelled_drain = drain.map(|(fence, _)| fence.to_string());
-        // An install that has begun continues, because the disk's data is lost already.
-        let cancels_order = ask.action == NodeAction::Cancel
-            && self.cluster.waits_for_install(name)
-            && newest_order(&view, name)?.is_some_and(|row| row.state == OrderState::Open);
+        let fence = self.cluster.record().change_of(name).map(|change| change.fence);
+        let installs = newest_order(&view, name)?.is_some_and(|row| {
+            Some(row.order.number) > fence
+                && matches!(row.state, OrderState::Held { .. } | OrderState::Done { .. })
+        });
         self.write(now, |step| {
-            if cancels_order {
-                orders::withdraw_order_for_new_disk(step.cx, step.tx, name)?;
-            }
             if let Some(key) = ask.key.filter(|_| ask.action == NodeAction::Reinstall) {
+                remember_hardware(step, name)?;
                 admit_key(step, by, name, key)?;
             }
-            let command = step.save(Some(by.key), step.cluster.request(&step.moment()?, &request)?)?;
+            let unsaved = step.cluster.request(&step.moment()?, &request)?;
+            plan.steps.extend(unsaved.notes().iter().map(|note| match note {
+                CancelNote::HasLeft if installs => CancelNote::Installs.to_string(),
+                note => note.to_string(),
+            }));
+            let command = step.save(Some(by.key), unsaved)?;
             Ok(NodePlan { command: command.map(|fence| fence.to_string()), cancelled_drain, ..plan })
         })
-    }
-
-    /// A server that tries new settings looks healthy, but may restart k3s or fail at any moment. So no other voter may stop.
-    pub(super) fn check_no_other_server_is_on_trial(
-        &self,
-        view: &View,
-        now: Now,
-        name: &NodeName,
-    ) -> Result<(), OperatorError> {
-        let is_server = |node: &NodeName| self.cx.config.servers().any(|server| server.name == *node);
-        let status = self.observed.recent_status(name, now, REPORT_LIFETIME_MS);
-        let runs_etcd = status.is_some_and(|status| status.evidence.etcd.is_some());
-        match node_on_trial(view)?.filter(|other| runs_etcd && other != name && is_server(other)) {
-            Some(other) => Err(Refusal::TriesSettings(other).into()),
-            None => Ok(()),
-        }
     }
 
     /// Whether Kubernetes or etcd has it. After a restore from an old backup, they may have nodes that are not admitted.

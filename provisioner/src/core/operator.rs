@@ -19,8 +19,9 @@ use crate::machines::orders::{InstallCase, InstallTarget};
 use crate::recovery::backup::BackupError;
 use crate::recovery::backup::report::failure_text;
 use crate::recovery::freeze::{Frozen, thaw};
-use crate::store::StoreError;
 use crate::store::keys::KeyError;
+use crate::store::rows::{FORMER_HARDWARE, FormerHardware, former_hardware_key};
+use crate::store::{Read, StoreError};
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::order::{PlanId, Wipe};
@@ -153,6 +154,16 @@ impl Core {
     pub(super) fn not_frozen(&self, now: Now) -> Result<(), OperatorError> {
         self.alarms.frozen(&self.cx.store.view()?, now)?.map_or(Ok(()), |why| Err(OperatorError::Frozen(why)))
     }
+}
+
+/// Call this before a reinstall gives the node another machine or disk, so that a cancel can undo that.
+pub(super) fn remember_hardware(step: &mut Transaction<'_>, name: &NodeName) -> Result<(), StoreError> {
+    let key = former_hardware_key(name);
+    if step.cluster.waits_for_install(name) || step.tx.get(FORMER_HARDWARE, &key)?.is_some() {
+        return Ok(());
+    }
+    let former = FormerHardware { row: machine_row(step.tx, name)?, config: step.cx.config.text.clone() };
+    step.tx.put(FORMER_HARDWARE, &key, &former)
 }
 
 /// Admits a key in place of the one before, and forgets what the old one has reported.

@@ -4,16 +4,17 @@
 
 use super::Core;
 use super::apply::{PlannedConfig, save_config};
-use super::operator::{OperatorError, admit_key};
+use super::operator::{OperatorError, admit_key, remember_hardware};
 use super::transaction::Transaction;
 use crate::api::apply::Apply;
 use crate::api::discovery::DiscoveredMachine;
 use crate::api::node::{ActOnNode, NodeAction};
 use crate::api::reinstall::{HardwareEdits, Reinstall, ReinstallPlan, TargetDisk};
-use crate::cluster::change::reachable::WORKER_FRESH_MS;
 use crate::cluster::controller::{Event, Request};
 use crate::cluster::identities::may_change_identity;
 use crate::cluster::phases::{ReplacePhase, Work};
+use crate::cluster::reachable::WORKER_FRESH_MS;
+use crate::cluster::reasons::Refusal;
 use crate::config;
 use crate::config::checked::{Config, MachineConfig};
 use crate::config::edit::set_hardware;
@@ -85,14 +86,14 @@ impl Core {
         let is_leaving =
             change.is_some_and(|it| matches!(it.work, Work::Replace { .. }) && !it.waits_for_install());
         if !is_leaving {
-            self.check_no_other_server_is_on_trial(&view, now, name)?;
             self.cluster.may(&self.cx.moment(&view, now)?, &request)?;
         }
-        let replacement = self.find_replacement(now, machine, new_key)?;
+        let replacement = self.find_replacement(now, machine, new_key);
         match &replacement {
             Some(found) => plan.hardware = check_replacement(&self.cx.config, &view, machine, found)?,
             None => can_install(&self.cx.config, &view, machine, ask.key)?,
         }
+        self.check_old_machine_is_off(now, name, new_key)?;
         plan.new_machine =
             replacement.as_ref().map(|found| format!("the machine {} ({})", found.key, found.model));
         (plan.disk, plan.hardware.disk) =
@@ -109,6 +110,9 @@ impl Core {
             TargetDisk::Unknown | TargetDisk::Installed { .. } | TargetDisk::Undecided { .. } => None,
         };
         self.write(now, |step| {
+            if new_key.is_some() || !plan.hardware.is_empty() {
+                remember_hardware(step, name)?;
+            }
             config.iter().try_for_each(|config| save_config(step, by, config))?;
             replacement.iter().try_for_each(|found| note_replacement(step, name, found))?;
             ask.key.iter().try_for_each(|key| admit_key(step, by, name, *key))?;
@@ -126,7 +130,6 @@ impl Core {
                 force: ask.force,
             })?)
         })?;
-        config.into_iter().for_each(|config| self.use_config(config.new));
         Ok(plan)
     }
 
@@ -178,18 +181,26 @@ impl Core {
         now: Now,
         machine: &MachineConfig,
         key: Option<Fingerprint>,
-    ) -> Result<Option<DiscoveredMachine>, MachineError> {
-        let name = &machine.name;
-        if let Some(found) = self.observed.claimants(name, now).find(|found| Some(found.key) == key) {
-            return Ok(Some(found.clone()));
+    ) -> Option<DiscoveredMachine> {
+        let claimant = self.observed.claimants(&machine.name, now).find(|found| Some(found.key) == key);
+        claimant.or_else(|| Some(self.discovery.find(key?)?.1)).cloned()
+    }
+
+    /// A machine whose key is dropped for this one can no longer be drained or stopped.
+    pub(super) fn check_old_machine_is_off(
+        &self,
+        now: Now,
+        name: &NodeName,
+        key: Option<Fingerprint>,
+    ) -> Result<(), OperatorError> {
+        let admitted = machine_row(&self.cx.store.view()?, name)?.key();
+        let is_dropped = admitted.zip(key).is_some_and(|(old, new)| old != new);
+        match self.observed.recent_status(name, now, WORKER_FRESH_MS) {
+            Some(status) if is_dropped && status.is_of_a_node() => {
+                Err(Refusal::NodeStillRuns(name.clone()).into())
+            }
+            Some(_) | None => Ok(()),
         }
-        let Some((_, found)) = key.and_then(|key| self.discovery.find(key)) else { return Ok(None) };
-        // Its key would be dropped, and then nobody could drain or stop it.
-        let is_admitted = machine_row(&self.cx.store.view()?, name)?.admitted.is_some();
-        if is_admitted && self.observed.recent_status(name, now, WORKER_FRESH_MS).is_some() {
-            return Err(MachineError::StillRuns(name.clone()));
-        }
-        Ok(Some(found.clone()))
     }
 
     /// New hardware is written into the applied text, so that other edits of the operator's file neither block a

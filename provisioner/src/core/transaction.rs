@@ -3,15 +3,15 @@
 use super::{Core, CoreError};
 use crate::cluster::controller::{Controller, Event, Facts, Moment, ToSave, Unsaved};
 use crate::cluster::{labels, maintenance};
-use crate::config::checked::MachineConfig;
+use crate::config::checked::{Config, MachineConfig};
 use crate::context::{Context, Now};
 use crate::machines::discovery::Discovery;
-use crate::machines::erasure::drop_cancelled_erasures;
+use crate::machines::held_settings::{hold_upgraded, list_behind};
 use crate::machines::known::update;
+use crate::machines::settings_trials::list_trials;
 use crate::machines::window::Window;
-use crate::machines::{keys, pinned, settings_rollout};
+use crate::machines::{keys, pinned};
 use crate::recovery::freeze::{Alarms, Frozen};
-use crate::status::live::SILENT_MS;
 use crate::status::observed::Observed;
 use crate::store::rows::{COMMANDS, COUNTERS, SEALED_SECRETS, number_key};
 use crate::store::{Read, StoreError, Tx, events};
@@ -30,6 +30,8 @@ pub(super) struct Transaction<'a> {
     pub(super) discovery: &'a mut Discovery,
     pub(super) observed: &'a mut Observed,
     pub(super) alarms: &'a mut Alarms,
+    /// Comes into force once the transaction is saved.
+    pub(super) new_config: &'a mut Option<Config>,
 }
 
 impl Core {
@@ -41,10 +43,28 @@ impl Core {
     ) -> Result<R, E> {
         let Self { cx, cluster, window, discovery, observed, alarms, .. } = self;
         let mut next = cluster.clone();
+        let new_config = &mut None;
         let result = cx.store.write(|tx| {
-            act(&mut Transaction { cx, now, tx, cluster: &mut next, window, discovery, observed, alarms })
+            let cluster = &mut next;
+            let result = act(&mut Transaction {
+                cx,
+                now,
+                tx,
+                cluster,
+                window,
+                discovery,
+                observed,
+                alarms,
+                new_config,
+            })?;
+            next.set_trials(&list_trials(tx)?);
+            Ok::<_, E>(result)
         })?;
         *cluster = next;
+        if let Some(new) = new_config.take() {
+            // That section is read from the file when `muster serve` starts.
+            cx.config = Config { provisioner: cx.config.provisioner.clone(), ..new };
+        }
         Ok(result)
     }
 }
@@ -85,12 +105,10 @@ impl<'a> Transaction<'a> {
             }
         }
         for (node, versions) in versions {
+            hold_upgraded(tx, &self.cx.config, self.cluster.record(), node)?;
             update(tx, node, |row| row.versions = Some(versions.clone()))?;
         }
         removed.iter().try_for_each(|node| keys::forget(tx, node))?;
-        if let Some(record) = record {
-            drop_cancelled_erasures(tx, record)?;
-        }
         if *forget_secrets {
             tx.delete_all(SEALED_SECRETS, "")?;
         }
@@ -98,6 +116,7 @@ impl<'a> Transaction<'a> {
             let about = about.as_ref().map_or(events::CLUSTER, NodeName::as_str);
             events::note(tx, now.unix_ms, about, what, by)?;
         }
+        record.iter().try_for_each(|record| self.tidy_ended_changes(record))?;
         Ok(unsaved.saved(self.cluster))
     }
 
@@ -133,8 +152,7 @@ impl<'a> Transaction<'a> {
         Ok(Facts {
             frozen: self.frozen()?.map(|why| why.to_string()),
             nonce,
-            is_trying_settings: settings_rollout::node_on_trial(self.tx)?
-                .is_some_and(|node| self.observed.recent_status(&node, self.now, SILENT_MS).is_some()),
+            has_pending_settings: !list_behind(self.tx, config)?.is_empty(),
             versions: pinned::installed(self.tx, config)?,
             force: pinned::is_forced(self.tx)?,
             labels: labels::of_nodes(config, has_kata, has_gpu),

@@ -33,10 +33,6 @@ pub enum MachineError {
     #[error("the hardware of `{0}` is not known yet\nhint: it must boot from the network once")]
     NoInventory(NodeName),
     #[error(
-        "`{0}` is still running, so no other machine can take its place\nhint: muster node drain {0}, then power it off and run this command again"
-    )]
-    StillRuns(NodeName),
-    #[error(
         "`{0}` is being installed on another disk\nhint: wait until muster status shows it as ready, and run this command again"
     )]
     InstallsOnOtherDisk(NodeName),

@@ -6,14 +6,14 @@ use super::known::{machine_row, name_of, update};
 use super::orders;
 use super::settings::held_key;
 use crate::api::admission::WindowRow;
-use crate::cluster::change::reachable;
 use crate::cluster::controller::{Controller, Moment};
+use crate::cluster::reachable;
 use crate::cluster::record::{Cluster, Record};
 use crate::config::checked::{Config, Os};
 use crate::context::{Context, Now, OperatorId, Requester};
 use crate::store::rows::{
-    AdmissionMethod, AdmittedKey, ERASURES, HELD_SETTINGS, KEYS, KeyRow, MACHINES, ORDERS, OrderState,
-    PendingKey, WINDOW, erasure_key, number_key,
+    AdmissionMethod, AdmittedKey, ERASURES, HELD_SETTINGS, KEYS, KeyRow, MACHINES, MachineRow, ORDERS,
+    OrderState, PendingKey, WINDOW, erasure_key, number_key,
 };
 use crate::store::{Read, StoreError, Tx, events};
 use muster_protocol::class::{Class, classify};
@@ -163,6 +163,20 @@ fn admit(
     tx.delete(ERASURES, &erasure_key(key.fingerprint()))?;
     tx.put(KEYS, &key.fingerprint().to_string(), &KeyRow { name: name.clone(), key })?;
     tx.put(MACHINES, name.as_str(), &row)
+}
+
+/// Puts back the row of a machine whose key was replaced, unless that key has another use by now. Returns whether it did.
+pub fn readmit(tx: &mut Tx, name: &NodeName, former: MachineRow) -> Result<bool, StoreError> {
+    let Some(AdmittedKey { key, .. }) = former.admitted else { return Ok(false) };
+    let print = key.fingerprint().to_string();
+    if tx.get(KEYS, &print)?.is_some() {
+        return Ok(false);
+    }
+    if let Some(new) = machine_row(tx, name)?.key() {
+        tx.delete(KEYS, &new.to_string())?;
+    }
+    tx.put(KEYS, &print, &KeyRow { name: name.clone(), key })?;
+    tx.put(MACHINES, name.as_str(), &former).map(|()| true)
 }
 
 /// Checks that this key may take the place of an installed machine's key. `replace` is `--replace-key`.

@@ -3,11 +3,12 @@
 //! A number always stands for the same bytes. So the bytes that were sent are kept, and other content gets a
 //! new number.
 
+use super::held_settings::current_settings;
 use super::images::{Missing, files};
 use super::known::{machine_row, operators, update};
 use super::pinned;
 use super::registries::registries;
-use super::settings::{current_settings, ntp_names};
+use super::settings::ntp_names;
 use crate::api::artifacts::ArtifactFile;
 use crate::cluster::record::Record;
 use crate::config::checked::{Config, MachineConfig};

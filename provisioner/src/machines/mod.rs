@@ -46,6 +46,8 @@ pub mod reinstall;
 /// Finds the disk that a reinstall will write.
 pub mod target_disk;
 
+/// The settings that a node keeps until it is its turn.
+pub mod held_settings;
 /// Makes the kubelet keep memory free.
 pub mod kubelet_memory;
 /// Makes the manifest of each node, and the roster.
@@ -60,3 +62,5 @@ pub mod secrets;
 pub mod settings;
 /// Gives settings that can stop a node to one node at a time.
 pub mod settings_rollout;
+/// The trials of settings, and the values that have failed.
+pub mod settings_trials;

@@ -2,12 +2,13 @@
 
 use super::disks::{NoDisk, locate_install, not_data, plan_of};
 use super::error::MachineError;
+use super::held_settings::hold_for_install;
 use super::images::{Image, Missing, image_for_key};
 use super::install_rules::{self, ClaimOutcome, InstallRefused, NextStep, Replacement, Situation};
 use super::known::{ignores_data_disks, machine_row, name_of, update};
 use super::manifest::{NoManifest, Numbered, VALID_S, class_by_rule, manifest, roster};
 use super::pinned;
-use crate::cluster::change::permission::{has_left, may_install};
+use crate::cluster::change::disk_write::{has_left, may_install};
 use crate::cluster::controller::{Controller, Moment};
 use crate::cluster::reasons;
 use crate::config::checked::MachineConfig;
@@ -215,6 +216,7 @@ pub fn claim(
             let state = OrderState::Held { key, disk: claim.disk.clone(), at_unix_ms: now.unix_ms };
             tx.put(ORDERS, &number_key(number), &OrderRow { state, ..row })?;
             events::note(tx, now.unix_ms, name.as_str(), format!("install started (order {number})"), None)?;
+            hold_for_install(tx, &cx.config, machine)?;
             pinned::pin_install(tx, &cx.config, machine)?;
         }
         (Ok(ClaimOutcome::Take | ClaimOutcome::Again), _) => {}
@@ -268,6 +270,17 @@ pub fn supersede_unless_begun_on(
     }
     let by = tx.next_number(cx.online.number)?;
     supersede(tx, name, by)
+}
+
+/// Ends this machine's order unless its install has begun, because then the disk's data is lost already.
+pub fn withdraw_unclaimed(cx: &Context, tx: &mut Tx, name: &NodeName) -> Result<(), StoreError> {
+    let Some(row) = newest_order(tx, name)?.filter(|row| row.state == OrderState::Open) else {
+        return Ok(());
+    };
+    let by = tx.next_number(cx.online.number)?;
+    supersede(tx, name, by)?;
+    // The install that it was to replace counts again.
+    update(tx, name, |machine| machine.order = row.order.replaces.or(machine.order))
 }
 
 /// Ends an order for a disk that does not hold the node's install, when the operator no longer wants that disk. Unlike an

@@ -1,7 +1,6 @@
 //! Collects the owner's settings for one node, and names those that an older agent ignores.
 
 use super::kubelet_memory::keep_free;
-use crate::cluster::record::Record;
 use crate::config::checked::{Config, MachineConfig, Os};
 use crate::config::keys::DeclaredNode;
 use crate::config::read_node::KUBELET_SYSCTLS;
@@ -53,22 +52,17 @@ pub(super) fn declared_settings(
     }
 }
 
-/// What this machine's manifest says. During a rollout, it holds its earlier settings.
-pub(super) fn current_settings(
+/// The same, but during a rollout with the earlier settings that it holds.
+pub(super) fn kept_settings(
     view: &impl Read,
     config: &Config,
-    record: &Record,
     machine: &MachineConfig,
     row: &MachineRow,
 ) -> Result<StagedSettings, StoreError> {
     let mut settings = declared_settings(config, machine, row);
     if let Some(held) = view.get(HELD_SETTINGS, &held_key(&machine.name))? {
         settings.copy_group(SettingsGroup::Host, &held);
-        // An upgrade restarts k3s on one node at a time, and the new version may need the new options.
-        let upgrade = record.upgrade_of(&machine.name).zip(row.versions.as_ref());
-        if upgrade.is_none_or(|(to, has)| to.k3s == has.k3s) {
-            settings.copy_group(SettingsGroup::K3s, &held);
-        }
+        settings.copy_group(SettingsGroup::K3s, &held);
     }
     Ok(settings)
 }

@@ -121,6 +121,7 @@ fn endpoints() -> Vec<Endpoint> {
         handle(routes::SET_ALERTS, |call, ask| call.core.configure_alerts(call.now, call.operator(), ask)),
         handle(routes::TEST_WEBHOOK, |call, webhook| Ok(call.core.start_alert_test(call.now, webhook))),
         handle_item(routes::WEBHOOK_TEST, |call, id, ()| Ok(call.core.notifier().test_outcome(id))),
+        handle(routes::ROLLOUT, |call, action| call.core.act_on_rollout(call.now, call.operator(), action)),
         handle(routes::WITHOUT, |call, ask| repair(call, &Request::Without(&ask.name))),
         handle(routes::ABANDON, |call, ask| repair(call, &Request::Abandon(&ask.name))),
         handle(routes::RECOVERED, |call, ask| {

@@ -5,6 +5,7 @@
 
 mod checks;
 mod outdated_reports;
+mod permits;
 
 use super::cluster_conditions::derive_cluster_conditions;
 use super::dismissed_restarts::apply_dismissal;
@@ -70,7 +71,8 @@ impl Sources<'_> {
         let view = self.cx.store.view()?;
         let table = boot_table(self.cx, record)?;
         let recent_status = &|name: &NodeName| self.observed.recent_status(name, now, REPORT_LIFETIME_MS);
-        let mut new_settings = SettingsRollout { cx: self.cx, record, now, recent_status }.describe(&view)?;
+        let mut new_settings =
+            SettingsRollout { cx: self.cx, cluster: self.cluster, now, recent_status }.describe(&view)?;
         let mut machines = Vec::new();
         for machine in &config.machines {
             let row = machine_row(&view, &machine.name)?;
@@ -117,6 +119,7 @@ impl Sources<'_> {
                 conditions: Conditions::default(),
                 missing_servers: config.missing_servers(),
                 lock: record.change.as_ref().map(|change| change.node.to_string()),
+                permits: self.permits_part(&view, now)?,
                 frozen: self.alarms.frozen(&view, now)?.map(|why| why.to_string()),
                 unusable: config.unusable.iter().map(ToString::to_string).collect(),
                 k3s: config.k3s.version.clone(),
@@ -145,6 +148,7 @@ impl Sources<'_> {
             machines,
         };
         status.cluster.conditions = derive_cluster_conditions(&status);
+        status.cluster.conditions.extend(permits::describe_permits(&status.cluster.permits));
         self.explain_stopped_cluster(&mut status);
         status.cluster.conditions.extend(check_erasures(&view)?);
         status.cluster.conditions.extend(self.observed.retired.to_conditions(&view, now)?);

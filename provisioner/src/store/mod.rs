@@ -17,6 +17,8 @@ pub mod founding;
 pub mod http_port;
 /// The provisioner's and the operator's keys on disk.
 pub mod keys;
+/// Rows in memory, for the simulation.
+pub mod memory;
 /// Writes a file under a temporary name, then renames it.
 pub mod partial;
 /// Opens files that an unprivileged user may have replaced.
@@ -29,6 +31,7 @@ pub mod saved;
 pub mod state_dir;
 
 pub use error::StoreError;
+use memory::MemoryRows;
 use muster_protocol::ids::Number;
 use muster_protocol::wire::{self, Form, Growing, Undecodable, Wire};
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};
@@ -40,6 +43,7 @@ use std::marker::PhantomData;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 /// The level of every row. A store with a higher one is refused as a whole, because using
 /// half of it would be worse.
@@ -56,18 +60,18 @@ impl<T> Table<T> {
     pub(crate) const fn new(name: &'static str) -> Self {
         Self { name, row: PhantomData }
     }
-
-    fn definition(&self) -> TableDefinition<'static, &'static str, &'static [u8]> {
-        TableDefinition::new(self.name)
-    }
 }
 
 /// Signed or encrypted bytes as they were sent: orders, manifests, rosters, sealed secrets.
 pub const SIGNED: Table<Vec<u8>> = Table::new("signed");
 
+enum Backend<F, M> {
+    File(Box<F>),
+    Memory(M),
+}
+
 pub struct Store {
-    db: redb::Database,
-    path: PathBuf,
+    db: Backend<redb::Database, Mutex<MemoryRows>>,
     revision: AtomicU64,
 }
 
@@ -78,6 +82,21 @@ impl Store {
         let file = std::fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
         file.map_err(|source| StoreError::File { path: path.to_path_buf(), source })?;
         Self::start(path, |builder| builder.create(path))
+    }
+
+    /// For one thread.
+    pub fn in_memory(rows: MemoryRows) -> Self {
+        Self { db: Backend::Memory(Mutex::new(rows)), revision: AtomicU64::new(0) }
+    }
+
+    /// A copy of all rows.
+    pub fn to_memory(&self) -> Result<MemoryRows, StoreError> {
+        let view = self.view()?;
+        let mut copy = MemoryRows::default();
+        for table in rows::TABLES {
+            view.range(table, "")?.iter().for_each(|(key, bytes)| copy.set(table, key, Some(bytes)));
+        }
+        Ok(copy)
     }
 
     /// Returns an error if there is no store.
@@ -112,16 +131,21 @@ impl Store {
             }
             other => other.into(),
         })?;
-        let store = Self { db, path: path.to_path_buf(), revision: AtomicU64::new(0) };
-        store.write_owner()?;
-        store.prepare()?;
+        Self::write_owner(path)?;
+        let tx = db.begin_write()?;
+        for name in rows::TABLES {
+            tx.open_table(definition(name))?;
+        }
+        tx.commit()?;
+        let store = Self { db: Backend::File(Box::new(db)), revision: AtomicU64::new(0) };
+        store.check_levels(path)?;
         Ok(store)
     }
 
     /// Writes down who uses the store, for the error message of a second process. The
     /// lock is on the store itself.
-    fn write_owner(&self) -> Result<(), StoreError> {
-        let path = owner_path(&self.path);
+    fn write_owner(store: &Path) -> Result<(), StoreError> {
+        let path = owner_path(store);
         let args: Vec<String> = std::env::args().take(2).collect();
         let text = format!("{}\n{}\n", std::process::id(), args.join(" "));
         // Always a new file: root must not write through a link that the service's own user put there.
@@ -130,17 +154,12 @@ impl Store {
             .map_err(|source| StoreError::File { path, source })
     }
 
-    fn prepare(&self) -> Result<(), StoreError> {
-        let tx = self.db.begin_write()?;
-        for name in rows::TABLES {
-            tx.open_table(TableDefinition::<&str, &[u8]>::new(name))?;
-        }
-        tx.commit()?;
+    fn check_levels(&self, path: &Path) -> Result<(), StoreError> {
         let view = self.view()?;
         for name in rows::TABLES.iter().filter(|name| **name != SIGNED.name) {
             for (_, row) in view.range(name, "")? {
                 if let Err(source @ Undecodable::TooNew { .. }) = wire::body(&row, LEVEL) {
-                    return Err(StoreError::Newer { path: self.path.clone(), source });
+                    return Err(StoreError::Newer { path: path.into(), source });
                 }
             }
         }
@@ -149,15 +168,21 @@ impl Store {
 
     /// One transaction. All of it is on disk when this returns `Ok`, and nothing of it otherwise.
     pub fn write<R, E: From<StoreError>>(&self, act: impl FnOnce(&mut Tx) -> Result<R, E>) -> Result<R, E> {
-        let inner = self.db.begin_write().map_err(StoreError::from)?;
+        let inner = self.begin(redb::Database::begin_write)?;
         let mut tx = Tx { inner, changed: false, timestamped: false, events_to_log: Vec::new() };
         let result = act(&mut tx)?;
-        // Most hellos change nothing. Then nothing needs to be written to the disk.
-        if tx.changed || tx.timestamped {
-            self.revision.fetch_add(tx.changed.into(), Ordering::Relaxed);
-            tx.inner.commit().map_err(StoreError::from)?;
-        } else {
-            tx.inner.abort().map_err(StoreError::from)?;
+        self.revision.fetch_add(tx.changed.into(), Ordering::Relaxed);
+        match tx.inner {
+            Backend::File(inner) if tx.changed || tx.timestamped => {
+                inner.commit().map_err(StoreError::from)?
+            }
+            // Most hellos change nothing. Then nothing needs to be written to the disk.
+            Backend::File(inner) => inner.abort().map_err(StoreError::from)?,
+            Backend::Memory(rows) => {
+                if let Backend::Memory(saved) = &self.db {
+                    *saved.lock().unwrap_or_else(PoisonError::into_inner) = rows;
+                }
+            }
         }
         for (machine, what) in tx.events_to_log {
             tracing::info!(machine = machine.as_str(), "{what}");
@@ -172,8 +197,24 @@ impl Store {
 
     /// A snapshot of the store, for reading.
     pub fn view(&self) -> Result<View, StoreError> {
-        Ok(View { inner: self.db.begin_read()? })
+        Ok(View { inner: self.begin(redb::Database::begin_read)? })
     }
+
+    fn begin<T>(
+        &self,
+        on_file: fn(&redb::Database) -> Result<T, redb::TransactionError>,
+    ) -> Result<Backend<T, MemoryRows>, StoreError> {
+        Ok(match &self.db {
+            Backend::File(db) => Backend::File(Box::new(on_file(db)?)),
+            Backend::Memory(rows) => {
+                Backend::Memory(rows.lock().unwrap_or_else(PoisonError::into_inner).clone())
+            }
+        })
+    }
+}
+
+fn definition(table: &str) -> TableDefinition<'_, &'static str, &'static [u8]> {
+    TableDefinition::new(table)
 }
 
 fn owner_path(store: &Path) -> PathBuf {
@@ -252,21 +293,27 @@ fn read_range(
 }
 
 pub struct View {
-    inner: redb::ReadTransaction,
+    inner: Backend<redb::ReadTransaction, MemoryRows>,
 }
 
 impl Read for View {
     fn bytes(&self, table: &'static str, key: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        read_bytes(&self.inner.open_table(TableDefinition::<&str, &[u8]>::new(table))?, key)
+        match &self.inner {
+            Backend::File(inner) => read_bytes(&inner.open_table(definition(table))?, key),
+            Backend::Memory(rows) => Ok(rows.get(table, key)),
+        }
     }
 
     fn range(&self, table: &'static str, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-        read_range(&self.inner.open_table(TableDefinition::<&str, &[u8]>::new(table))?, prefix)
+        match &self.inner {
+            Backend::File(inner) => read_range(&inner.open_table(definition(table))?, prefix),
+            Backend::Memory(rows) => Ok(rows.range(table, prefix)),
+        }
     }
 }
 
 pub struct Tx {
-    inner: redb::WriteTransaction,
+    inner: Backend<redb::WriteTransaction, MemoryRows>,
     changed: bool,
     timestamped: bool,
     /// The machine and the text of each new event. They are logged only once they are saved.
@@ -275,11 +322,17 @@ pub struct Tx {
 
 impl Read for Tx {
     fn bytes(&self, table: &'static str, key: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        read_bytes(&self.inner.open_table(TableDefinition::<&str, &[u8]>::new(table))?, key)
+        match &self.inner {
+            Backend::File(inner) => read_bytes(&inner.open_table(definition(table))?, key),
+            Backend::Memory(rows) => Ok(rows.get(table, key)),
+        }
     }
 
     fn range(&self, table: &'static str, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-        read_range(&self.inner.open_table(TableDefinition::<&str, &[u8]>::new(table))?, prefix)
+        match &self.inner {
+            Backend::File(inner) => read_range(&inner.open_table(definition(table))?, prefix),
+            Backend::Memory(rows) => Ok(rows.range(table, prefix)),
+        }
     }
 }
 
@@ -298,19 +351,27 @@ impl Tx {
     ) -> Result<(), StoreError> {
         let bytes = Growing::write(LEVEL, value);
         self.timestamped = true;
-        self.inner.open_table(table.definition())?.insert(key, bytes.as_slice())?;
-        Ok(())
+        self.set(table.name, key, Some(&bytes))
     }
 
     pub fn put_signed(&mut self, key: &str, bytes: &[u8]) -> Result<(), StoreError> {
         self.changed = true;
-        self.inner.open_table(SIGNED.definition())?.insert(key, bytes)?;
-        Ok(())
+        self.set(SIGNED.name, key, Some(bytes))
     }
 
     pub fn delete<T>(&mut self, table: Table<T>, key: &str) -> Result<(), StoreError> {
         self.changed = true;
-        self.inner.open_table(table.definition())?.remove(key)?;
+        self.set(table.name, key, None)
+    }
+
+    fn set(&mut self, table: &'static str, key: &str, bytes: Option<&[u8]>) -> Result<(), StoreError> {
+        match (&mut self.inner, bytes) {
+            (Backend::File(inner), Some(bytes)) => {
+                drop(inner.open_table(definition(table))?.insert(key, bytes)?)
+            }
+            (Backend::File(inner), None) => drop(inner.open_table(definition(table))?.remove(key)?),
+            (Backend::Memory(rows), _) => rows.set(table, key, bytes),
+        }
         Ok(())
     }
 

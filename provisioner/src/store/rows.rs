@@ -9,14 +9,14 @@ use crate::config::identity::IdentityChange;
 use muster_protocol::class::Class;
 use muster_protocol::grant::Action;
 use muster_protocol::hello::MarkerSummary;
-use muster_protocol::ids::{ClusterId, Digest, InstanceId, Mac, NodeName, Number};
+use muster_protocol::ids::{ClusterId, Digest, InstanceId, Mac, NodeName, Number, Role};
 use muster_protocol::inventory::{DiskId, Inventory};
 use muster_protocol::keys::{Fingerprint, PublicKey};
 use muster_protocol::manifest::Versions;
 use muster_protocol::order::Order;
 use muster_protocol::registry::{LoginId, SealedLogin};
 use muster_protocol::roster::Operator;
-use muster_protocol::staged::StagedSettings;
+use muster_protocol::staged::{SettingsChange, StagedSettings};
 use muster_protocol::system::SystemId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -66,8 +66,12 @@ pub const HELD_SETTINGS: Table<StagedSettings> = Table::new("applied");
 /// The nodes that keep their name, role or address until they are reinstalled.
 pub const HELD_IDENTITIES: Table<Vec<IdentityChange>> = Table::new("applied");
 pub const HELD_IDENTITIES_KEY: &str = "held-identities";
-/// Key: `settings-trial`.
+/// Key: `settings-trial`; for further ones, with `/` and the node's name.
 pub const SETTINGS_TRIAL: Table<SettingsTrialRow> = Table::new("applied");
+pub const FAILED_SETTINGS: Table<Vec<TriedSettings>> = Table::new("applied");
+pub const FAILED_SETTINGS_KEY: &str = "failed-settings";
+/// Key: [`former_hardware_key`].
+pub const FORMER_HARDWARE: Table<FormerHardware> = Table::new("applied");
 /// Key: [`erasure_key`].
 pub const ERASURES: Table<ErasureRow> = Table::new("applied");
 pub const ERASURE_PREFIX: &str = "erasure/";
@@ -107,6 +111,10 @@ pub fn number_key(number: Number) -> String {
 
 pub fn erasure_key(key: Fingerprint) -> String {
     format!("{ERASURE_PREFIX}{key}")
+}
+
+pub fn former_hardware_key(node: &NodeName) -> String {
+    format!("former-hardware/{node}")
 }
 
 pub fn data_disk_agent_key(uki: &Digest) -> String {
@@ -291,7 +299,30 @@ pub struct FailedUpdate {
     pub key: Option<Fingerprint>,
 }
 
-/// The one node that has new settings, and has not confirmed them.
+/// What a reinstall with new hardware has overwritten. A cancel puts it back, until the node has left the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerHardware {
+    pub row: MachineRow,
+    /// The text of `cluster.toml`.
+    pub config: String,
+}
+
+/// The settings that a node had before a trial, and in it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TriedSettings {
+    pub node: NodeName,
+    pub role: Role,
+    pub previous: StagedSettings,
+    pub tried: StagedSettings,
+}
+
+impl TriedSettings {
+    pub fn change(&self) -> SettingsChange<'_> {
+        SettingsChange { before: &self.previous, after: &self.tried, role: self.role }
+    }
+}
+
+/// A node that has new settings, and has not confirmed them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsTrialRow {
     pub node: NodeName,
@@ -394,8 +425,7 @@ mod tests {
         // As `put` writes it, but with a higher level.
         let newer = store.write(|tx| {
             tx.changed = true;
-            tx.inner.open_table(WINDOW.definition())?.insert("window", b"\x02{}".as_slice())?;
-            Ok::<_, StoreError>(())
+            tx.set(WINDOW.name, "window", Some(b"\x02{}"))
         });
         newer.unwrap();
         drop(store);

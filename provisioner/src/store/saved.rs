@@ -2,7 +2,6 @@
 
 use super::rows::TABLES;
 use super::{Read, SIGNED, StoreError, Tx, View};
-use redb::TableDefinition;
 use serde::{Deserialize, Serialize};
 
 /// Tables that only describe the past, or are made again.
@@ -41,8 +40,7 @@ pub fn insert(tx: &mut Tx, rows: &[SavedRow]) -> Result<Result<(), UnknownTable>
             return Ok(Err(UnknownTable(row.table.clone())));
         };
         tx.changed = true;
-        let mut table = tx.inner.open_table(TableDefinition::<&str, &[u8]>::new(table))?;
-        table.insert(row.key.as_str(), row.value.as_slice())?;
+        tx.set(table, &row.key, Some(&row.value))?;
     }
     Ok(Ok(()))
 }

@@ -76,7 +76,7 @@ pub fn note_installer(record: &mut Record, node: &NodeName) {
     }
 }
 
-/// Whether a command is part of this node's change.
+/// Whether a command names this node as part of its change.
 pub fn is_about(action: &Action, to: &NodeName, name: &NodeName) -> bool {
     match action {
         Action::Drain { node, .. } | Action::DeleteNode { node } => node == name,
@@ -87,9 +87,8 @@ pub fn is_about(action: &Action, to: &NodeName, name: &NodeName) -> bool {
         | Action::SwitchSystem { .. }
         | Action::Leave
         | Action::MoveLeader { .. } => to == name,
-        // Only the server that holds the lock is removed.
-        Action::RemoveMember { .. } => true,
-        Action::Snapshot { .. }
+        Action::RemoveMember { .. }
+        | Action::Snapshot { .. }
         | Action::Apply { .. }
         | Action::Label { .. }
         | Action::Uncordon { .. }

@@ -2,9 +2,11 @@
 
 use super::{Next, Step};
 use crate::cluster::decision::{Decision, Numbers};
+use crate::cluster::disruption::may_begin;
 use crate::cluster::evidence::{
     Agreed, ClusterView, DeclaredServer, LastReport, SILENT_MS, agreed, clocks, is_same,
 };
+use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{JoinPhase, Work};
 use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Record};
@@ -39,8 +41,11 @@ pub fn begin(
     }
     // The store may be an old copy. Only the nodes can tell, by reporting a higher fence than the store knows.
     // So no join begins before every server has reported once.
-    if let Some(why) = wait_for_unreported(next, identity, view) {
-        return decision.wait(&joiner.name, why);
+    let mut names = view.declared.iter().map(|server| &server.name);
+    let unheard = names.find(|name| !view.reports.contains_key(*name) && !next.without.contains(*name));
+    if let Some(unheard) = unheard {
+        let why = wait_for_third(next, identity, view, joiner);
+        return decision.wait(&joiner.name, why.unwrap_or(Wait::NeverReported(unheard.clone(), view.now_ms)));
     }
     match may_lock(next, identity, view, joiner) {
         Ok(()) => {
@@ -83,6 +88,11 @@ pub fn may_lock(
     view: &ClusterView<'_>,
     joiner: &DeclaredServer,
 ) -> Result<(), JoinBlocked> {
+    if let Some(why) = wait_for_third(record, identity, view, joiner) {
+        return Err(JoinBlocked::Because(why));
+    }
+    may_begin(record, view, &joiner.name, Disruption::Join)
+        .map_err(|why| JoinBlocked::Because(why.into()))?;
     let agreed = agreed(view, identity, None).map_err(JoinBlocked::Because)?;
     if let Some(member) = agreed.lists(joiner) {
         return Err(JoinBlocked::Because(Wait::OldMemberListed(joiner.name.clone(), member.id)));
@@ -231,18 +241,31 @@ fn unlisted(latest: &LastReport, server: &DeclaredServer) -> bool {
     })
 }
 
-/// Why a join waits, if a server has not reported since the provisioner started.
-pub(super) fn wait_for_unreported(
+/// A second voter joins only while a third server is there to follow it, unless a disaster has left the first alone.
+fn wait_for_third(
     record: &Record,
     identity: ClusterIdentity,
     view: &ClusterView<'_>,
+    joiner: &DeclaredServer,
 ) -> Option<Wait> {
-    let mut names = view.declared.iter().map(|server| &server.name);
-    let silent =
-        names.find(|name| !view.reports.contains_key(*name) && !record.without.contains(*name))?.clone();
-    // A single server is not advised to go on without the third one, unless a disaster has left it alone.
-    let is_growing = record.lost.is_empty()
-        && record.restore.is_none()
-        && agreed(view, identity, None).is_ok_and(|agreed| agreed.voters.len() == 1);
-    Some(if is_growing { Wait::ThirdServerMissing(silent) } else { Wait::NeverReported(silent, view.now_ms) })
+    let is_recovering =
+        !record.lost.is_empty() || record.restore.as_ref().is_some_and(|it| !it.awaited.is_empty());
+    let agreed = agreed(view, identity, None).ok().filter(|it| it.voters.len() == 1 && !is_recovering)?;
+    let candidates = || view.declared.iter().filter(|it| *it != joiner && !agreed.voters.contains(it));
+    let is_there = |server: &DeclaredServer| {
+        let latest = view.reports.get(&server.name);
+        latest.is_some_and(|latest| !latest.held && view.now_ms.saturating_sub(latest.at_ms) <= SILENT_MS)
+    };
+    if candidates().any(is_there) {
+        return None;
+    }
+    let missing = candidates().find(|server| !record.without.contains(&server.name));
+    let missing = missing.map(|server| Wait::ThirdServerMissing(server.name.clone()));
+    missing.or_else(|| {
+        let worker = view.promoted?.clone();
+        Some(match record.change_of(&worker) {
+            Some(change) => Wait::Busy(worker, Disruption::of(&change.work)),
+            None => Wait::ThirdServerIsWorker(worker),
+        })
+    })
 }

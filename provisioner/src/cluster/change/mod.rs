@@ -6,15 +6,13 @@
 
 /// Answers to commands move a change on.
 pub mod answers;
+/// Whether the cluster can do without what is on a node's disk.
+pub mod disk_write;
 /// The first server makes the cluster.
 pub mod init;
 /// A further server joins.
 pub mod join;
-/// May a server leave, be down for a while, or be installed?
-pub mod permission;
-/// Whether a node can be reached, and which server's Kubernetes API works.
-pub mod reachable;
-/// Whether a server may restart, and whether a node is ready again.
+/// Whether a node is ready again.
 mod readiness;
 /// A node leaves, and another disk or machine takes its place.
 pub mod replace;

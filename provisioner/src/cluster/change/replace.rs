@@ -4,10 +4,12 @@
 //! says so, so each can be repeated after a crash. A machine that was adopted ends its removal with [`RemovePhase::Uninstall`].
 
 use super::join::{self, JoinBlocked};
-use super::reachable::{Helper, Life, helper, is_ready, life, worker_life};
 use super::{Next, Step, advance};
+use crate::cluster::disruption::may_stop;
 use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, Others, is_same, others};
+use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{LeavePhase, RemovePhase, ReplacePhase, Work};
+use crate::cluster::reachable::{Helper, Life, helper, is_ready, life, worker_life};
 use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Record};
 use muster_protocol::etcd::ClusterIdentity;
@@ -56,14 +58,14 @@ pub fn next(
         return Step { work: change.work.clone().back_to(LeavePhase::Stop), next: Next::Continue };
     }
     let (helper, life) = (helper(view, Some(&change.node)), life(view, server, &others));
-    let quorum = || check_quorum(server, &others);
+    let quorum = || check_quorum(change, record, view);
     let to_do = match (change.work.leaves(), &change.work) {
         (Some(LeavePhase::Check), _) => quorum(),
         (Some(LeavePhase::Snapshot), _) => snapshot(record, view, &others),
         (Some(LeavePhase::Drain), _) => drain(change, life, helper),
         (Some(LeavePhase::Leader), _) => leader(view, server, &others),
         (Some(LeavePhase::Stop), _) => quorum().and_then(|()| stop(&change.node, life)),
-        (Some(LeavePhase::Member), _) => member(view, server, &others),
+        (Some(LeavePhase::Member), _) => quorum().and_then(|()| member(view, server, &others)),
         (Some(LeavePhase::Node), _) => stay_stopped(&change.node, life).and_then(|()| {
             delete_node(change, helper)?;
             let settled = view.now_unix >= record.changed_at.saturating_add(SETTLE_S);
@@ -79,10 +81,9 @@ pub fn next(
 
 /// A second server that was still joining at the request may have got its vote since. Waiting does not help then, because
 /// this change keeps the third server from joining.
-fn check_quorum(server: &DeclaredServer, others: &Others) -> Result<(), Next> {
-    let has_vote = others.lists(server).is_some_and(|member| !member.learner);
-    others.are_enough().map_err(|why| match why {
-        Wait::TooFewVoters(_, 2, _) if has_vote => Next::Wait(Wait::SecondVoter(server.name.clone())),
+fn check_quorum(change: &Change, record: &Record, view: &ClusterView<'_>) -> Result<(), Next> {
+    may_stop(record, view, &change.node, Disruption::of(&change.work)).map_err(|why| match why {
+        Wait::LastTwoVoters(node) => Next::Wait(Wait::SecondVoter(node)),
         why => Next::Wait(why),
     })
 }
@@ -180,7 +181,6 @@ fn stay_stopped(node: &NodeName, life: Life) -> Result<(), Next> {
 /// Over when every list agrees that it is gone.
 fn member(view: &ClusterView<'_>, server: &DeclaredServer, others: &Others) -> Result<(), Next> {
     let Some(member) = others.lists(server) else { return Ok(()) };
-    check_quorum(server, others)?;
     if may_block_leader(view, &server.name, member.id, others) {
         return Err(Next::Wait(Wait::LeaderStillConnected));
     }
@@ -273,10 +273,6 @@ fn install_server(
     }
     // Its old system may have come back for a moment, and made it again.
     delete_node(change, helper(view, Some(&change.node)))?;
-    // A promoted worker would be the second voter.
-    if let Some(why @ Wait::ThirdServerMissing(_)) = join::wait_for_unreported(record, identity, view) {
-        return Err(Next::Wait(why));
-    }
     Err(match join::may_lock(record, identity, view, server) {
         Ok(()) => Next::Join,
         Err(JoinBlocked::NeedsSnapshot(leader)) => Next::Command(leader, join::snapshot(record)),

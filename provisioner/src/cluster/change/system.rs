@@ -3,15 +3,16 @@
 //! The node itself decides whether it keeps the new system or goes back. So its reports end the phases, not the results of
 //! commands, which a restart may lose. One node after the other changes, servers first. One that goes back stops the rollout.
 
-use super::reachable::{Helper, Life, worker_life};
-use super::readiness::{is_back, may_begin, may_stop};
+use super::readiness::is_back;
 use super::{Next, Step};
 use crate::cluster::decision::{Decision, Numbers};
+use crate::cluster::disruption::may_begin;
 use crate::cluster::evidence::{ClusterView, LastReport, Reports, old_store};
+use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{NewSystem, UpgradePhase, Work};
+use crate::cluster::reachable::{Helper, Life, worker_life};
 use crate::cluster::reasons::{NotBack, Wait};
 use crate::cluster::record::{Change, Cluster, FellBack, Queued, Record};
-use muster_protocol::etcd::ClusterIdentity;
 use muster_protocol::grant::Action;
 use muster_protocol::ids::NodeName;
 use muster_protocol::system::{OtherState, SystemsSeen};
@@ -59,15 +60,19 @@ pub fn begin(
     numbers: &mut Numbers,
     decision: &mut Decision,
 ) {
-    let Cluster::Up { identity } = record.cluster else { return };
-    if old_store(view).is_some() || record.changes().any(|change| change.work.upgrade_phase().is_some()) {
+    if !matches!(record.cluster, Cluster::Up { .. }) || old_store(view).is_some() {
         return;
     }
-    let queue = &record.rollout.queue;
+    // A new system goes to one node at a time. A rollback may be what another node's update waits for.
+    let works = || record.changes().map(|change| &change.work);
+    let is_updating = works().any(|work| work.upgrade_phase().is_some());
+    let is_rolling_back = works().any(|work| Disruption::of(work) == Disruption::OsRollback);
+    let mut queue = record.rollout.queue.clone();
+    queue.retain(|next| !is_updating || next.to.is_rollback() && !is_rolling_back);
     let is_server = |next: &&Queued| view.server(next.node.as_str()).is_some();
     if let Some(next) = queue.iter().find(is_server) {
         if record.change.is_none() {
-            match may_server_begin(identity, view, next) {
+            match may_node_begin(record, view, next, view.fresh(&next.node)) {
                 Ok(()) => record.change = Some(start(next, numbers, decision)),
                 Err(why) => waits(next, why, decision),
             }
@@ -80,8 +85,8 @@ pub fn begin(
         if !matches!(worker_life(view, &next.node, latest), Life::Runs { .. }) {
             continue;
         }
-        if systems_of(view, workers, &next.node).is_none() {
-            waits(next, Wait::OldAgent, decision);
+        if let Err(why) = may_node_begin(record, view, next, latest) {
+            waits(next, why, decision);
             continue;
         }
         let change = start(next, numbers, decision);
@@ -94,21 +99,15 @@ fn waits(next: &Queued, why: Wait, decision: &mut Decision) {
     decision.waiting.entry(next.node.clone()).or_insert(Wait::System(next.to.version.clone(), Box::new(why)));
 }
 
-fn may_server_begin(identity: ClusterIdentity, view: &ClusterView<'_>, next: &Queued) -> Result<(), Wait> {
-    let latest = view.fresh(&next.node).ok_or_else(|| Wait::StaleReport(next.node.clone()))?;
+fn may_node_begin(
+    record: &Record,
+    view: &ClusterView<'_>,
+    next: &Queued,
+    latest: Option<&LastReport>,
+) -> Result<(), Wait> {
+    let latest = latest.ok_or_else(|| Wait::StaleReport(next.node.clone()))?;
     latest.systems.as_ref().ok_or(Wait::OldAgent)?;
-    // Its change was ended by hand, and it may still restart by itself.
-    let mut others = view.reports.iter().filter(|(name, _)| **name != next.node);
-    if let Some((other, _)) =
-        others.find(|(_, latest)| latest.systems.as_ref().is_some_and(|has| has.on_trial))
-    {
-        return Err(Wait::OtherOnTrial(other.clone()));
-    }
-    match view.server(next.node.as_str()) {
-        // It may go back because it is not well.
-        Some(server) if next.to.is_rollback() => may_stop(identity, view, server),
-        Some(_) | None => may_begin(identity, view, &next.node),
-    }
+    Ok(may_begin(record, view, &next.node, Disruption::of(&Work::system(next.to.clone())))?)
 }
 
 fn start(next: &Queued, numbers: &mut Numbers, decision: &mut Decision) -> Change {

@@ -4,13 +4,15 @@
 //! One server at a time goes through all of [`UpgradePhase`]. Workers follow when all servers are done, and skip the phases about
 //! etcd. A node that does not come back stops everything after it, until it is ready.
 
-use super::reachable::{Helper, Life, helper, worker_life};
-use super::readiness::{check, is_back, is_only, may_begin, may_stop};
+use super::readiness::is_back;
 use super::replace::{drain, leader};
 use super::{Next, Step, advance, join, system};
 use crate::cluster::decision::{Decision, Numbers};
+use crate::cluster::disruption::{is_repair, may_begin, may_stop};
 use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, Reports, agreed, old_store, others};
+use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{UpgradePhase, Work};
+use crate::cluster::reachable::{Helper, Life, helper, worker_life};
 use crate::cluster::reasons::{Wait, releases};
 use crate::cluster::record::{Change, Cluster, Record};
 use muster_protocol::etcd::ClusterIdentity;
@@ -40,21 +42,17 @@ pub fn begin(
     numbers: &mut Numbers,
     decision: &mut Decision,
 ) {
-    let Cluster::Up { identity } = record.cluster else { return };
-    if old_store(view).is_some() {
+    if !matches!(record.cluster, Cluster::Up { .. }) || old_store(view).is_some() {
         return;
     }
     let is_upgrade = |change: &Change| change.work.upgrade_phase().is_some();
-    let server = outdated.iter().find(|node| node.role == Role::Server);
-    if let Some(next) = server {
-        if record.change.is_none() {
-            match may_begin(identity, view, &next.node) {
-                Ok(()) => record.change = Some(start(next, numbers, decision)),
-                Err(why) => {
-                    let why = Wait::Upgrade(next.to.k3s.clone(), Box::new(why));
-                    decision.waiting.entry(next.node.clone()).or_insert(why);
-                }
-            }
+    let needs_repair = |next: &Outdated| is_repair(record, view, &next.node, Disruption::Upgrade);
+    let servers = outdated.iter().filter(|node| node.role == Role::Server);
+    if let Some(next) = servers.min_by_key(|next| !needs_repair(next)) {
+        if record.change.is_none() && is_permitted(record, view, next, decision) {
+            // The first phases need every server to be healthy.
+            let phase = if needs_repair(next) { UpgradePhase::Fetch } else { UpgradePhase::Check };
+            record.change = Some(start(next, phase, numbers, decision));
         }
         return;
     }
@@ -66,15 +64,27 @@ pub fn begin(
     let runs = |next: &&Outdated| {
         matches!(worker_life(view, &next.node, workers.get(&next.node).map(Arc::as_ref)), Life::Runs { .. })
     };
-    for next in outdated.iter().filter(runs).take(workers_at_once.max(1)) {
-        let change = start(next, numbers, decision);
-        record.workers.push(change);
+    let permitted = outdated.iter().filter(runs).filter(|next| is_permitted(record, view, next, decision));
+    for next in permitted.take(workers_at_once.max(1)).collect::<Vec<_>>() {
+        record.workers.push(start(next, UpgradePhase::Check, numbers, decision));
     }
 }
 
-fn start(next: &Outdated, numbers: &mut Numbers, decision: &mut Decision) -> Change {
+/// Notes why the node waits, if it does.
+fn is_permitted(record: &Record, view: &ClusterView<'_>, next: &Outdated, decision: &mut Decision) -> bool {
+    let why = match may_begin(record, view, &next.node, Disruption::Upgrade) {
+        _ if record.pauses.skipped.contains(&next.node) => Wait::Skipped,
+        Ok(()) => return true,
+        Err(obstacle) => obstacle.into(),
+    };
+    decision.waiting.entry(next.node.clone()).or_insert(Wait::Upgrade(next.to.k3s.clone(), Box::new(why)));
+    false
+}
+
+fn start(next: &Outdated, phase: UpgradePhase, numbers: &mut Numbers, decision: &mut Decision) -> Change {
     decision.events.push(format!("{} is being upgraded to {}", next.node, releases(&next.to)));
-    let change = Change::new(next.node.clone(), numbers.number(), Work::upgrade(next.to.clone()));
+    let change =
+        Change::new(next.node.clone(), numbers.number(), Work::Upgrade { phase, to: next.to.clone() });
     Change { force: next.force, ..change }
 }
 
@@ -101,8 +111,9 @@ pub fn next(
         return step;
     }
     let on_node = || on_node(change, phase, latest, helper);
-    let to_do = match (phase, is_only(view)) {
-        (UpgradePhase::Check, _) => check(identity, view, server).map_err(Next::Wait),
+    let may_stop = || may_stop(record, view, &server.name, Disruption::of(&change.work)).map_err(Next::Wait);
+    let to_do = match (phase, view.declared.len() == 1) {
+        (UpgradePhase::Check, _) => may_stop(),
         (UpgradePhase::Snapshot, _) => snapshot(record, identity, view),
         // Its pods have nowhere else to go, and nobody else can lead.
         (UpgradePhase::Drain | UpgradePhase::Leader | UpgradePhase::Uncordon, true) => Ok(()),
@@ -110,9 +121,7 @@ pub fn next(
             Ok(others) => leader(view, server, &others),
             Err(why) => Err(Next::Wait(why)),
         },
-        (UpgradePhase::Switch, _) => {
-            may_stop(identity, view, server).map_err(Next::Wait).and_then(|()| on_node())
-        }
+        (UpgradePhase::Switch, _) => may_stop().and_then(|()| on_node()),
         (UpgradePhase::Settle, _) => agreed(view, identity, None).map(drop).map_err(Next::Wait),
         (_, _) => on_node(),
     };

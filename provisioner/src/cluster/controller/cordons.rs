@@ -1,10 +1,11 @@
 //! Remembers which Nodes Muster has cordoned, so that it uncordons all of these and no others.
 
 use super::{Controller, Moment};
-use crate::cluster::change::{answers, reachable};
+use crate::cluster::change::answers;
 use crate::cluster::evidence::{ClusterView, FRESH_MS};
 use crate::cluster::maintenance::subject;
 use crate::cluster::phases::{LeavePhase, UpgradePhase};
+use crate::cluster::reachable;
 use crate::cluster::record::{Change, Cordon, Record};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::NodeName;

@@ -1,17 +1,20 @@
 //! What happens to the cluster, and what follows from it.
 
 use super::{Controller, Moment, Unsaved, cordons};
+use crate::cluster::change::upgrade::Outdated;
 use crate::cluster::change::{answers, system, upgrade};
 use crate::cluster::decision::{Decision, Numbers};
+use crate::cluster::disruption::{holders, is_repair};
 use crate::cluster::evidence::LastReport;
 use crate::cluster::growth::is_growth;
 use crate::cluster::identities::lock_for_promoted;
 use crate::cluster::labels;
 use crate::cluster::maintenance::{self, Addon};
 use crate::cluster::membership::{decide, decide_workers};
+use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::reasons::Wait;
-use crate::cluster::record::{Change, Cluster, LabelsAndTaints, Record};
+use crate::cluster::record::{Change, Cluster, LabelsAndTaints, Queued, Record};
 use crate::cluster::versions;
 use crate::config::checked::{Config, Os};
 use crate::config::identity::IdentityChange;
@@ -57,6 +60,8 @@ pub enum Event<'a> {
     NewIdentity { change: &'a IdentityChange, fence: Number },
     /// A new configuration comes into force. Upgrades with `force` evict also pods that no controller starts again.
     Configured { new: &'a Config, force: bool },
+    /// The new configuration has the versions that this node runs, and it has not begun to switch to others.
+    UpgradeUndone(&'a NodeName),
     /// A second has passed: it is decided what comes next.
     Tick(&'a Facts),
 }
@@ -64,8 +69,8 @@ pub enum Event<'a> {
 /// What a decision needs to know besides the reports.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
-    /// A node may fail at any moment, so no upgrade or OS update begins.
-    pub is_trying_settings: bool,
+    /// New settings have yet to reach a node.
+    pub has_pending_settings: bool,
     /// Why nothing may be changed.
     pub frozen: Option<String>,
     /// Random bytes for the case that a cluster begins.
@@ -106,7 +111,7 @@ impl Controller {
                     let may_have_data = installed.is_some() || adopted || server.os == Os::Keep;
                     unsaved.next.life.note_server(moment.now_ms, node, may_have_data);
                 }
-                unsaved.boots(node, installed, adopted);
+                unsaved.boots(moment, node, installed, adopted);
             }
             Event::LostDisk(node) => {
                 let is_up = matches!(self.record.cluster, Cluster::Up { .. });
@@ -137,9 +142,10 @@ impl Controller {
                 let all = |config| labels::of_nodes(config, |_| true, |_| true);
                 labels::note_dropped(record, &all(moment.config), &all(new));
             }
+            Event::UpgradeUndone(node) => drop(unsaved.end_change(moment, node)),
             Event::Tick(facts) => unsaved.decide(moment, facts),
         }
-        unsaved.compared_with(self)
+        unsaved.compared_with(self, moment)
     }
 }
 
@@ -147,6 +153,11 @@ impl Unsaved {
     /// The result of another node's command is ignored, and so is that of one that is over.
     fn answered(&mut self, moment: &Moment<'_>, node: &NodeName, result: &CommandResult) {
         let CommandResult { fence, outcome } = result;
+        let switched = holders::note_result(&mut self.next.record, &mut self.next.timers, node, result);
+        // A cancel came too late.
+        if let Some(to) = switched.filter(|_| self.next.record.change_of(node).is_none()) {
+            self.to_save.versions.push((node.clone(), to));
+        }
         let known = self.next.commands.get(fence).filter(|row| row.node == *node);
         let Some(action) = known.map(|row| row.action.clone()) else { return };
         self.next.commands.remove(fence);
@@ -189,6 +200,7 @@ impl Unsaved {
                 let report = &latest.report;
                 next.quorum =
                     next.quorum.after(moment.now_ms, &report.record, report.own.as_ref(), &report.outside);
+                holders::note_server_report(&mut next.timers, node, &latest);
                 next.servers.insert(node.clone(), latest);
             }
             Some(Role::Worker) => drop(next.workers.insert(node.clone(), latest)),
@@ -196,20 +208,20 @@ impl Unsaved {
         }
     }
 
-    fn boots(&mut self, node: &NodeName, installed: Option<Number>, adopted: bool) {
+    fn boots(&mut self, moment: &Moment<'_>, node: &NodeName, installed: Option<Number>, adopted: bool) {
         if !adopted {
             // Its installed system is gone, and so is what that was told to do.
             self.end_commands(|row| row.node == *node);
             self.next.workers.remove(node);
         }
         // A slow disk may have looked lost at the last boot. If it is back, the automatic replacement ends.
-        let has_its_disk = |change: &mut Change| {
+        let has_its_disk = |change: &Change| {
             matches!(change.work, Work::Replace { by_itself: true, .. })
                 && change.node == *node
                 && installed.is_some_and(|installed| installed < change.fence)
         };
-        if self.next.record.workers.extract_if(.., has_its_disk).count() > 0 {
-            self.end_change_of(node);
+        if self.next.record.workers.iter().any(has_its_disk) {
+            self.end_change(moment, node);
             self.note(Some(node), format!("{node} has its old disk again, so it will not be replaced"));
         }
         let change = self.next.record.change_of(node);
@@ -247,6 +259,7 @@ impl Unsaved {
         self.next.stopping.retain(|_, drain| moment.now_ms < drain.until_ms);
         self.expire(moment);
         lock_for_promoted(&mut self.next.record, moment.config);
+        self.yield_lock_to_rollback(moment);
         let state = std::mem::take(&mut self.next);
         let view = state.view(moment, &servers);
         let mut numbers = Numbers { newest: self.to_save.newest, nonce: facts.nonce };
@@ -255,28 +268,25 @@ impl Unsaved {
         decide_workers(&mut record, &view, &state.workers, &mut decision);
         let (switched, outdated) =
             versions::outdated(moment.config, &state.record, &facts.versions, facts.force);
-        self.to_save.versions = switched;
+        self.to_save.versions.extend(switched);
+        end_finished_stops(&mut record, &state.record);
         for (node, has) in &facts.versions {
             if let Some(why) = versions::gap(&has.k3s, &moment.config.k3s.version) {
                 decision.waiting.entry(node.clone()).or_insert(why);
             }
         }
         let at_once = moment.config.k3s.workers_at_once;
-        if !facts.is_trying_settings {
-            upgrade::begin(
-                &mut record,
-                &view,
-                &state.workers,
-                &outdated,
-                at_once,
-                &mut numbers,
-                &mut decision,
-            );
-        }
         system::tidy(&mut record, &view, &state.workers, |node| moment.config.machine(node).is_some());
-        if !facts.is_trying_settings {
+        lift_spent_pauses(&mut record, &outdated, facts);
+        // An upgrade may be waiting for the rollback of a server.
+        let rolls_back = |next: &Queued| next.to.is_rollback() && view.server(next.node.as_str()).is_some();
+        if record.rollout.queue.iter().any(rolls_back) {
             system::begin(&mut record, &view, &state.workers, &mut numbers, &mut decision);
         }
+        upgrade::begin(&mut record, &view, &state.workers, &outdated, at_once, &mut numbers, &mut decision);
+        system::begin(&mut record, &view, &state.workers, &mut numbers, &mut decision);
+        let stops = &record.stops;
+        record.pauses.unproven.take_if(|node| !stops.contains_key(node) && holders::is_working(&view, node));
         self.to_save.newest = numbers.newest;
 
         let Decision { record: _, grants, mut commands, mut waiting, events } = decision;
@@ -315,6 +325,21 @@ impl Unsaved {
         events.into_iter().for_each(|what| self.note(None, what));
     }
 
+    fn yield_lock_to_rollback(&mut self, moment: &Moment<'_>) {
+        let (state, kind) = (&self.next, Disruption::OsRollback);
+        let is_due = |next: &&Queued| {
+            next.to.is_rollback()
+                && state.record.change.as_ref().is_some_and(|lock| Disruption::of(&lock.work) != kind)
+                && state.with_view(moment, |view| {
+                    view.fresh(&next.node).is_some() && is_repair(&state.record, view, &next.node, kind)
+                })
+                && state.may_begin(moment, &next.node, kind).is_ok()
+        };
+        if let Some(node) = state.record.rollout.queue.iter().find(is_due).map(|next| next.node.clone()) {
+            self.yield_lock_to(moment, &node);
+        }
+    }
+
     /// Servers that are silent may have died in the middle of a command.
     fn expire(&mut self, moment: &Moment<'_>) {
         let silent = self.next.servers.iter();
@@ -329,6 +354,33 @@ impl Unsaved {
             self.note(Some(&row.node), format!("command {fence} ({word}) timed out"));
         }
     }
+}
+
+/// A change that has come to its end has seen its node stop.
+fn end_finished_stops(record: &mut Record, before: &Record) {
+    for change in before.changes() {
+        let kind = Disruption::of(&change.work);
+        if record.change_of(&change.node).is_none_or(|now| Disruption::of(&now.work) != kind) {
+            record.stops.retain(|node, stop| {
+                *node != change.node || stop.reason != kind && kind != Disruption::Removal
+            });
+        }
+    }
+}
+
+/// A pause ends with its rollout, so that it does not hold up the next one.
+fn lift_spent_pauses(record: &mut Record, outdated: &[Outdated], facts: &Facts) {
+    // A node that is going through a change may need the upgrade afterwards.
+    let may_upgrade = !outdated.is_empty() || record.changes().next().is_some();
+    let Record { pauses, rollout, .. } = record;
+    for (kind, has_work) in [
+        (Disruption::Upgrade, may_upgrade),
+        (Disruption::OsUpdate, !rollout.queue.is_empty()),
+        (Disruption::Settings, facts.has_pending_settings),
+    ] {
+        pauses.rollouts.retain(|paused| *paused != kind || has_work);
+    }
+    pauses.skipped.retain(|node| outdated.iter().any(|next| next.node == *node));
 }
 
 /// Upgrades that have begun go on to the new versions. So a release that does not start can be followed by a better one.

@@ -8,19 +8,23 @@
 mod cordons;
 /// What running drains wait for, and how they are cancelled.
 mod drains;
+/// Ends an operation before it is done.
+mod ending;
 /// What happens: reports, restarts, a new configuration, and time that passes.
 mod events;
+/// Keeps the permits up to date.
+mod permits;
 /// What an operator asks for.
 mod requests;
 
+pub use ending::CancelNote;
 pub use events::{Event, Facts};
 pub use requests::Request;
 
-use super::change::answers::is_about;
-use super::change::permission;
 use super::evidence::{ClusterView, DeclaredServer, LastReport, Reports};
 use super::life::SignsOfLife;
 use super::maintenance;
+use super::permit::{Disruption, PermitTimers};
 use super::reasons::Wait;
 use super::record::Record;
 use crate::config::checked::Config;
@@ -54,8 +58,7 @@ pub struct Controller {
     tried: BTreeMap<String, u64>,
     /// The results of the last commands, for whoever gave them.
     outcomes: BTreeMap<Number, Result<String, AgentError>>,
-    /// The server that was restarted last, and until when no other one is.
-    rebooted: Option<(NodeName, u64)>,
+    timers: PermitTimers,
     /// Drains that were cancelled, until their servers have stopped evicting.
     stopping: BTreeMap<Number, drains::Stopping>,
 }
@@ -106,11 +109,16 @@ pub struct Unsaved {
     to_save: ToSave,
     /// The command that an operator gave.
     command: Option<Number>,
+    notes: Vec<CancelNote>,
 }
 
 impl Unsaved {
     pub fn to_save(&self) -> &ToSave {
         &self.to_save
+    }
+
+    pub fn notes(&self) -> &[CancelNote] {
+        &self.notes
     }
 
     /// Call this when all of [`to_save`](Self::to_save) is on disk. Returns the number of the command that an operator gave.
@@ -123,11 +131,12 @@ impl Unsaved {
         let to_save = ToSave { newest: moment.newest, ..ToSave::default() };
         let mut next = controller.clone();
         cordons::open(&mut next.record, moment);
-        Self { next, to_save, command: None }
+        Self { next, to_save, command: None, notes: Vec::new() }
     }
 
     /// To be called last.
-    fn compared_with(mut self, before: &Controller) -> Self {
+    fn compared_with(mut self, before: &Controller, moment: &Moment<'_>) -> Self {
+        self.next.follow_permits(moment);
         cordons::close(&mut self.next.record);
         self.to_save.record = (self.next.record != before.record).then(|| self.next.record.clone());
         self
@@ -159,11 +168,6 @@ impl Unsaved {
         let over: Vec<_> = self.next.commands.extract_if(.., |_, row| is_over(row)).collect();
         self.to_save.commands.extend(over.iter().map(|(fence, _)| (*fence, None)));
         over
-    }
-
-    /// The commands of this node's change are not given any more.
-    fn end_change_of(&mut self, node: &NodeName) {
-        self.end_commands(|row| is_about(&row.action, &row.node, node));
     }
 }
 
@@ -223,7 +227,7 @@ impl Controller {
         look(&self.view(moment, &moment.servers()))
     }
 
-    fn view<'a>(&'a self, moment: &Moment<'_>, declared: &'a [DeclaredServer]) -> ClusterView<'a> {
+    fn view<'a>(&'a self, moment: &Moment<'a>, declared: &'a [DeclaredServer]) -> ClusterView<'a> {
         ClusterView {
             now_ms: moment.now_ms,
             now_unix: moment.now_unix,
@@ -233,30 +237,29 @@ impl Controller {
             quorum: self.quorum,
             newest: moment.newest,
             pending: &self.commands,
+            promoted: moment
+                .config
+                .held_identities
+                .iter()
+                .find(|it| it.is_promotion())
+                .map(|it| &it.from.name),
+            timers: &self.timers,
         }
-    }
-
-    fn has_no_vote(&self, moment: &Moment<'_>, node: &NodeName) -> bool {
-        self.with_view(moment, |view| permission::has_no_vote(view, node))
     }
 
     /// What this node gets with the answer to its report.
     pub fn answer(&self, moment: &Moment<'_>, node: &NodeName) -> ForNode {
         let grant = self.grants.iter().find(|(to, _, _)| to == node);
-        // The evidence may have changed since a command was given. So it is asked again whether the others need the server that
-        // would be down.
-        let loses = |row: &CommandRow| match &row.action {
-            Action::Reboot { reinstall: false } if self.has_no_vote(moment, &row.node) => None,
-            Action::StopK3s | Action::Reboot { .. } | Action::SwitchVersions { .. } => Some(row.node.clone()),
-            Action::SwitchSystem { .. } => Some(row.node.clone()),
-            Action::RemoveMember { .. } => self.record.change.as_ref().map(|change| change.node.clone()),
-            _ => None,
+        // The evidence may have changed since a command was given, so its permit is checked again.
+        let is_permitted = |row: &CommandRow| {
+            let work = self.record.change_of(node).map(|change| &change.work);
+            let stop = match (&row.action, &self.record.change) {
+                (Action::RemoveMember { .. }, Some(lock)) => Some((&lock.node, Disruption::of(&lock.work))),
+                (action, _) => Disruption::of_command(action, work).map(|kind| (node, kind)),
+            };
+            stop.is_none_or(|(stopped, kind)| self.may_stop(moment, stopped, kind).is_ok())
         };
-        let is_needed = |server: &NodeName| {
-            self.with_view(moment, |view| permission::is_needed(&self.record, view, server))
-        };
-        let commands = self.commands.iter().filter(|(_, row)| row.node == *node);
-        let commands = commands.filter(|(_, row)| !loses(row).is_some_and(|server| is_needed(&server)));
+        let commands = self.commands.iter().filter(|(_, row)| row.node == *node && is_permitted(row));
         ForNode {
             grant: grant.map(|(_, fence, start)| (*fence, start.clone())),
             commands: commands.map(|(fence, row)| (*fence, row.clone())).collect(),

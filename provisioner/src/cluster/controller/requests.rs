@@ -2,18 +2,16 @@
 
 use super::{Controller, Moment, Unsaved, cordons};
 use crate::api::recovery::RestoreOrder;
-use crate::cluster::change::{permission, reachable};
-use crate::cluster::evidence::DeclaredServer;
+use crate::cluster::disruption::holders;
 use crate::cluster::maintenance;
-use crate::cluster::phases::{RemovePhase, ReplacePhase, UpgradePhase, Work};
+use crate::cluster::permit::Disruption;
+use crate::cluster::phases::{ReplacePhase, Work};
+use crate::cluster::reachable;
 use crate::cluster::reasons::Refusal;
 use crate::cluster::record::{Change, Cluster, Queued, Record, Rollout};
 use crate::cluster::{repair, restore, versions};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number, Role};
-
-/// Another server is not restarted before this one has had the time to go down.
-const REBOOT_MS: u64 = 60_000;
 
 /// With `force`, pods that no controller starts again are evicted, too.
 #[derive(Debug, Clone, Copy)]
@@ -35,8 +33,14 @@ pub enum Request<'a> {
     Rollout(&'a [Queued]),
     /// The node goes back to its previous system. No further node gets a new one.
     Rollback(&'a Queued),
-    /// End a drain, replacement, removal or upgrade, or the rollout of a system.
-    Cancel(&'a NodeName),
+    /// End what the node is going through. If that is nothing, pause the `rollouts` that have yet to reach it.
+    Cancel {
+        node: &'a NodeName,
+        rollouts: &'a [Disruption],
+    },
+    /// These rollouts reach no further node.
+    Pause(&'a [Disruption]),
+    Resume,
     Drain {
         node: &'a NodeName,
         force: bool,
@@ -67,43 +71,48 @@ pub enum Request<'a> {
 impl Controller {
     /// Whether it may be asked for now.
     pub fn may(&self, moment: &Moment<'_>, request: &Request<'_>) -> Result<(), Refusal> {
-        let (name, leaves, is_about_etcd) = match request {
-            Request::Replace { node, .. } if self.waits_for_install(node) => return Ok(()),
-            Request::Replace { node, .. } | Request::Remove { node, .. } => (*node, true, true),
-            // A single server is down for a while, and the operator was asked.
-            Request::Reboot(node) => {
-                (*node, false, moment.servers().len() > 1 && !self.has_no_vote(moment, node))
+        let (node, kind) = match *request {
+            Request::Replace { node, .. } | Request::CutPower(node) if self.waits_for_install(node) => {
+                return Ok(());
             }
-            Request::CutPower(node) if !self.may_vote(moment, node) => return Ok(()),
-            Request::CutPower(node) => return self.may(moment, &Request::Reboot(node)),
+            Request::Replace { node, .. } => (node, Some(Disruption::Reinstall)),
+            Request::Remove { node, .. } => (node, Some(Disruption::Removal)),
+            Request::Reboot(node) => (node, Some(Disruption::Reboot)),
+            // A worker may hang in the middle of a change.
+            Request::CutPower(node) if moment.config.servers().all(|server| server.name != *node) => {
+                return Ok(());
+            }
+            Request::CutPower(node) => return Ok(self.may_begin(moment, node, Disruption::PowerCut)?),
             Request::ShutDown { force: true, .. } => return Ok(()),
-            Request::ShutDown { .. } => {
-                // A machine that is to be installed may be away for days.
-                let mut busy = self.record.changes().filter(|change| !change.waits_for_install());
-                return busy.try_for_each(|change| self.is_free(&change.node, false));
+            Request::ShutDown { node, .. } => {
+                return Ok(self.may_begin(moment, node, Disruption::Shutdown)?);
             }
-            Request::Drain { node, .. } | Request::Uncordon(node) => (*node, false, false),
+            Request::Drain { node, .. } | Request::Uncordon(node) => (node, None),
             Request::Rollout(_) => return self.may_roll_out(),
-            // It waits for its turn, and for the quorum.
-            Request::Rollback(back) => (&back.node, false, false),
+            // It asks for its permit when it is its turn.
+            Request::Rollback(back) => (&back.node, None),
             Request::Recovered(_) | Request::Restore(_) if moment.config.missing_servers() > 0 => {
                 return Err(Refusal::Incomplete(moment.config.missing_servers()));
             }
+            Request::Pause([]) => return Err(Refusal::NothingToPause),
+            Request::Resume
+                if self.record.pauses.rollouts.is_empty() && self.record.pauses.skipped.is_empty() =>
+            {
+                return Err(Refusal::NothingToResume);
+            }
+            Request::Pause(_) | Request::Resume => return Ok(()),
             // Their own functions decide.
-            Request::Cancel(_) | Request::Without(_) | Request::Abandon(_) => return Ok(()),
+            Request::Cancel { .. } | Request::Without(_) | Request::Abandon(_) => return Ok(()),
             Request::Recovered(_) | Request::Restore(_) | Request::Unlock => return Ok(()),
         };
-        // A restart is how an operator ends a trial.
-        if !(matches!(request, Request::Reboot(_))
-            && self.record.change_of(name).is_some_and(Change::is_trial))
-        {
-            self.is_free(name, leaves)?;
+        match (kind, self.record.change_of(node)) {
+            (Some(kind), _) => self.may_begin(moment, node, kind)?,
+            (None, Some(change)) => return Err(Refusal::Changing(node.clone(), change.work.clone())),
+            (None, None) => {}
         }
-        let server = moment.servers().into_iter().find(|server| server.name == *name);
-        match server.filter(|_| is_about_etcd) {
-            Some(server) => self.may_begin(moment, &server),
-            None if matches!(self.record.cluster, Cluster::Up { .. }) => Ok(()),
-            None => Err(Refusal::NoCluster(name.clone())),
+        match self.record.cluster {
+            Cluster::Up { .. } => Ok(()),
+            Cluster::None | Cluster::Initialising { .. } => Err(Refusal::NoCluster(node.clone())),
         }
     }
 
@@ -114,32 +123,10 @@ impl Controller {
         back.map_or(Ok(()), |change| Err(Refusal::Changing(change.node.clone(), change.work.clone())))
     }
 
-    /// Whether it can be a member of etcd.
-    fn may_vote(&self, moment: &Moment<'_>, node: &NodeName) -> bool {
-        let is_server = moment.config.servers().any(|server| server.name == *node);
-        is_server && self.record.cluster != Cluster::None && !self.waits_for_install(node)
-    }
-
-    fn may_begin(&self, moment: &Moment<'_>, server: &DeclaredServer) -> Result<(), Refusal> {
-        let mut record = self.record.clone();
-        end_upgrade(&mut record, &server.name);
-        self.with_view(moment, |view| permission::may_begin(&record, view, server))
-    }
-
     /// Its replacement may be ordered again, for example after an install that failed.
     pub fn waits_for_install(&self, node: &NodeName) -> bool {
         let change = self.record.change_of(node);
         change.is_some_and(Change::waits_for_install)
-    }
-
-    /// It goes through no change, or through one that this ends.
-    fn is_free(&self, node: &NodeName, leaves: bool) -> Result<(), Refusal> {
-        let Some(change) = self.record.change_of(node) else { return Ok(()) };
-        // A node that does not come back from an upgrade may be reinstalled, and so may a server that fails to join.
-        if leaves && (change.work.upgrade_phase().is_some() || permission::is_own_join(change, node)) {
-            return Ok(());
-        }
-        Err(Refusal::Changing(node.clone(), change.work.clone()))
     }
 
     pub fn request(&self, moment: &Moment<'_>, request: &Request<'_>) -> Result<Unsaved, Refusal> {
@@ -157,24 +144,33 @@ impl Controller {
                 let change = Change { force, ..unsaved.change(node, Work::remove(adopted)) };
                 unsaved.begin(moment, change);
             }
-            Request::Rollout(queue) => unsaved.roll_out(queue.to_vec()),
+            Request::Rollout(queue) => {
+                unsaved.next.record.pauses.rollouts.remove(&Disruption::OsUpdate);
+                unsaved.roll_out(queue.to_vec());
+            }
             Request::Rollback(back) => {
                 let others = self.record.rollout.queue.iter();
                 let others = others.filter(|next| next.to.is_rollback() && next.node != back.node);
                 unsaved.roll_out(others.chain([back]).cloned().collect());
             }
-            Request::Cancel(node) => unsaved.cancel(self, moment, node)?,
+            Request::Cancel { node, rollouts } => unsaved.cancel(self, moment, node, rollouts)?,
+            Request::Pause(rollouts) => unsaved.pause(rollouts),
+            Request::Resume => {
+                unsaved.next.record.pauses.rollouts.clear();
+                unsaved.next.record.pauses.skipped.clear();
+                unsaved.note(None, "the rollout was resumed");
+            }
             Request::Drain { node, force } => {
                 cordons::drain_by_hand(&mut unsaved.next, moment, node);
                 let action = Action::Drain { node: node.clone(), force };
                 unsaved.command_by_hand(moment, node, self.helper(moment)?, action);
             }
             Request::Uncordon(node) => unsaved.uncordon(self, moment, node)?,
-            Request::Reboot(node) => unsaved.reboot(moment, node)?,
+            Request::Reboot(node) => {
+                unsaved.command_by_hand(moment, node, node.clone(), Action::Reboot { reinstall: false });
+            }
             Request::CutPower(node) => {
-                if self.may_vote(moment, node) {
-                    unsaved.goes_down(moment, node)?;
-                }
+                holders::note_power_cut(&mut unsaved.next.record, &mut unsaved.next.timers, node);
                 unsaved.note(Some(node), format!("cutting the power of {node}"));
             }
             Request::ShutDown { node, step, .. } => unsaved.shut_down(moment, node, step),
@@ -197,27 +193,26 @@ impl Controller {
             }
             Request::Recovered(node) => {
                 let record = self.with_view(moment, |view| repair::recovered(&self.record, view, node))?;
-                unsaved.release(Some(node));
+                if let Some(holder) = self.record.change.as_ref().map(|lock| &lock.node) {
+                    unsaved.end_change(moment, holder);
+                    // Its disk may still hold a grant, so it must report again before a server joins.
+                    unsaved.next.servers.retain(|name, _| name != holder || name == node);
+                }
                 unsaved.by_hand(record, format!("{node} was recovered as the only server"));
             }
             Request::Restore(order) => unsaved.restore(self, moment, order)?,
-            Request::Unlock => {
-                let record = repair::unlock(&self.record)?;
-                unsaved.release(None);
-                unsaved.by_hand(record, "the lock was released manually".into());
-            }
+            Request::Unlock => unsaved.unlock(self, moment)?,
         }
-        Ok(unsaved.compared_with(self))
+        Ok(unsaved.compared_with(self, moment))
     }
 
     /// A server whose Kubernetes API works. One that changes or restarts is the last choice, because its newest report may
     /// be from just before its API stopped.
     fn helper(&self, moment: &Moment<'_>) -> Result<NodeName, Refusal> {
-        let rebooted =
-            self.rebooted.as_ref().filter(|(_, until)| moment.now_ms < *until).map(|(node, _)| node);
-        let unsteady = self.record.change.as_ref().map(|change| &change.node).or(rebooted);
+        let mut holders = self.permits(moment).into_iter().map(|permit| permit.node);
+        let unsteady = holders.find(|node| self.servers.contains_key(node));
         let helper = self.with_view(moment, |view| {
-            reachable::helper(view, unsteady)
+            reachable::helper(view, unsteady.as_ref())
                 .or_else(|| reachable::helper(view, None))
                 .map(|(by, _)| by.clone())
         });
@@ -236,16 +231,21 @@ impl Unsaved {
         let what = format!("{node} will be {verb}");
         self.note(None, what.clone());
         self.note(Some(node), what);
-        self.cancel_drain(moment, node);
+        // If the node was getting a system, that may be what broke it. So no further node gets it.
+        if self.end_change(moment, node).is_some_and(|ended| matches!(ended.work, Work::System { .. })) {
+            self.next.record.rollout.queue.clear();
+        }
         // A drain that failed a moment ago may have lacked `force`.
         self.next
             .tried
             .remove(&maintenance::subject(node, &Action::Drain { node: node.clone(), force: false }));
-        let record = &mut self.next.record;
-        end_upgrade(record, node);
         match moment.config.machine(node).map(|machine| machine.role) {
-            Some(Role::Server) => record.change = Some(change),
-            Some(Role::Worker) | None => record.workers.push(change),
+            Some(Role::Server) => {
+                self.yield_lock_to(moment, node);
+                self.next.record.pauses.unproven.take_if(|unproven| unproven == node);
+                self.next.record.change = Some(change);
+            }
+            Some(Role::Worker) | None => self.next.record.workers.push(change),
         }
         self.next.grants.clear();
     }
@@ -271,16 +271,6 @@ impl Unsaved {
         self.next.record = record;
         self.next.grants.clear();
         self.next.waiting.clear();
-    }
-
-    /// Ends the commands of the lock's holder, and forgets its last report. Its disk may still hold a grant, so no other
-    /// server joins until it has reported again, or an operator has excepted it with `--without`.
-    fn release(&mut self, except: Option<&NodeName>) {
-        let Some(node) = self.next.record.change.as_ref().map(|change| change.node.clone()) else { return };
-        self.end_change_of(&node);
-        if except != Some(&node) {
-            self.next.servers.remove(&node);
-        }
     }
 
     fn restore(
@@ -316,62 +306,15 @@ impl Unsaved {
         self.by_hand(record, format!("{node} will be reinstalled"));
     }
 
-    /// k3s that was stopped starts again, and a server that had left asks to join. An upgrade starts over when all servers are
-    /// well. It does no harm if the node has switched its files already.
-    fn cancel(&mut self, before: &Controller, moment: &Moment<'_>, node: &NodeName) -> Result<(), Refusal> {
-        let change = before.record.change_of(node);
-        let change = change.filter(|change| !matches!(change.work, Work::Init { .. } | Work::Join { .. }));
-        let is_queued = before.record.rollout.queue.iter().any(|next| next.node == *node);
-        if change.map_or(is_queued, |change| matches!(change.work, Work::System { .. })) {
-            self.next.record.rollout.queue.clear();
-            self.note(None, "the OS update was cancelled");
-        }
-        self.cancel_drain(moment, node);
-        // If no server answers, a later decision uncordons it.
-        if cordons::give_back(&mut self.next.record, node) {
-            let _later = self.uncordon(before, moment, node);
-        }
-        let Some(change) = change else {
-            let is_over = is_queued || before.drain_of(node).is_some();
-            return if is_over { Ok(()) } else { Err(Refusal::NothingToCancel(node.clone())) };
-        };
-        if matches!(change.work, Work::Remove { phase: RemovePhase::Uninstall, .. }) {
-            return Err(Refusal::Uninstalls(node.clone()));
-        }
-        // It keeps the versions with which its k3s has started.
-        self.to_save
-            .versions
-            .extend(change.upgrade_from(UpgradePhase::Ready).map(|to| (node.clone(), to.clone())));
-        self.end_change_of(node);
-        let mut record = self.next.record.clone();
-        record.change.take_if(|change| change.node == *node);
-        record.workers.retain(|change| change.node != *node);
-        self.by_hand(record, format!("the operation on {node} was cancelled"));
-        Ok(())
-    }
-
     /// The server that drains the node does it, so that the drain has ended before.
-    fn uncordon(&mut self, before: &Controller, moment: &Moment<'_>, node: &NodeName) -> Result<(), Refusal> {
+    pub(super) fn uncordon(
+        &mut self,
+        before: &Controller,
+        moment: &Moment<'_>,
+        node: &NodeName,
+    ) -> Result<(), Refusal> {
         let by = before.drain_of(node).map_or_else(|| before.helper(moment), |(_, by)| Ok(by.clone()))?;
         self.command_by_hand(moment, node, by, Action::Uncordon { node: node.clone() });
-        Ok(())
-    }
-
-    /// Reports do not show at once that a server is down, so the next one must wait.
-    fn goes_down(&mut self, moment: &Moment<'_>, node: &NodeName) -> Result<(), Refusal> {
-        if moment.config.servers().any(|server| server.name == *node) {
-            let other = self.next.rebooted.as_ref();
-            if let Some((other, _)) = other.filter(|(other, until)| other != node && moment.now_ms < *until) {
-                return Err(Refusal::OtherRestarts(other.clone()));
-            }
-            self.next.rebooted = Some((node.clone(), moment.now_ms + REBOOT_MS));
-        }
-        Ok(())
-    }
-
-    fn reboot(&mut self, moment: &Moment<'_>, node: &NodeName) -> Result<(), Refusal> {
-        self.goes_down(moment, node)?;
-        self.command_by_hand(moment, node, node.clone(), Action::Reboot { reinstall: false });
         Ok(())
     }
 
@@ -390,14 +333,4 @@ impl Unsaved {
         self.command = Some(fence);
         self.note(Some(about), format!("command {fence} ({word}) for {about}"));
     }
-}
-
-/// If the node was getting a system, that may be what broke it. So no further node gets it.
-fn end_upgrade(record: &mut Record, node: &NodeName) {
-    if record.change_of(node).is_some_and(|change| matches!(change.work, Work::System { .. })) {
-        record.rollout.queue.clear();
-    }
-    let is_meant = |change: &Change| change.node == *node && change.work.upgrade_phase().is_some();
-    record.change.take_if(|change| is_meant(change));
-    record.workers.retain(|change| !is_meant(change));
 }

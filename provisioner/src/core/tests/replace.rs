@@ -270,6 +270,8 @@ fn a_server_that_dies_during_the_upgrade_of_another_one_is_replaced_as_the_hint_
     let work = Work::Upgrade { phase: UpgradePhase::Ready, to: to.clone() };
     let upgrade = Change::new(s2.clone(), Number::default(), work);
     // s2 is no member here, so the next decision would end the upgrade.
+    // s3 has only just fallen silent. Later, its reinstall would not wait for the upgrade.
+    servers.world.pass(6_000);
     servers.first_is_well();
     servers.world.core.cluster.record_mut().change = Some(upgrade);
 

@@ -6,6 +6,7 @@ use crate::api::artifacts::ArtifactKind;
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::record::Change;
 use muster_protocol::condition::ConditionCode;
+use muster_protocol::etcd::{EtcdMember, OtherMember, ServerReport};
 use muster_protocol::ids::Number;
 use muster_protocol::manifest::{Manifest, Registration, Versions};
 use muster_protocol::settings::SettingsSeen;
@@ -20,6 +21,8 @@ const OPTION: &str = "[k3s.extra]\nkubelet-arg = [\"v=2\"]\n";
 /// Four running nodes.
 struct Nodes {
     world: World,
+    /// What a healthy server reports.
+    healthy: ServerReport,
     silent: Vec<&'static str>,
     without_k3s: Vec<&'static str>,
     /// Those that the last replies allowed to restart k3s.
@@ -28,8 +31,9 @@ struct Nodes {
 
 impl Nodes {
     fn new() -> Self {
-        let world = Servers::with_worker().0.world;
-        let mut nodes = Self { world, silent: vec![], without_k3s: vec![], restarting: vec![] };
+        let servers = Servers::with_worker().0;
+        let (healthy, world) = (servers.first_report(), servers.world);
+        let mut nodes = Self { world, healthy, silent: vec![], without_k3s: vec![], restarting: vec![] };
         nodes.report(4, Some(Passed));
         nodes
     }
@@ -42,6 +46,29 @@ impl Nodes {
         self.world.manifest(&name.parse().unwrap()).unwrap()
     }
 
+    fn server_report(&self, n: u8) -> ServerReport {
+        let runs = |name: &&str| !self.silent.contains(name) && !self.without_k3s.contains(name);
+        let is_up = |n: &u8| runs(&NAMES[usize::from(n - 1)]);
+        if !is_up(&n) {
+            return ServerReport { unit: "failed".into(), own: None, nodes: vec![], ..self.healthy.clone() };
+        }
+        let address = |n: u8| [10, 77, 0, 10 + n].into();
+        let name = |n: u8| Some(format!("s{n}-1a2b3c4d"));
+        let member =
+            |n: u8| EtcdMember { id: n.into(), name: name(n), peer: Some(address(n)), learner: false };
+        let probe =
+            |n| OtherMember { address: address(n), peer_port: is_up(&n), ca: None, members: Err("".into()) };
+        let others = (1..=3).filter(|other| *other != n);
+        let mut report = self.healthy.clone();
+        report.nodes = NAMES.into_iter().filter(runs).map(ready_node).collect();
+        report.outside = others.clone().map(probe).collect();
+        let own = report.own.as_mut().unwrap();
+        own.member_id = n.into();
+        own.members = Ok((1..=3).map(member).collect());
+        own.connected = others.filter(is_up).map(Into::into).collect();
+        report
+    }
+
     /// Each node reports this verdict about its newest manifest, every five seconds. `None` is an older agent.
     fn report(&mut self, rounds: usize, verdict: Option<TrialVerdict>) {
         for _ in 0..rounds {
@@ -51,6 +78,7 @@ impl Nodes {
                 let machine = Sim::new(n, n);
                 let mut request = machine.request(name, 1_000_000 + self.world.now.mono_ms);
                 request.status.manifest = Some(self.manifest(name).number);
+                request.server = (name != "w").then(|| self.server_report(n));
                 let evidence = &mut request.status.evidence;
                 evidence.settings = Some(SettingsSeen { trial: verdict.map(Into::into), failures: vec![] });
                 if !self.without_k3s.contains(&name) {
@@ -165,7 +193,7 @@ fn while_a_server_is_down_only_that_server_gets_new_settings() {
     nodes.apply(OPTION);
     nodes.report(9, Some(Passed));
     assert_eq!(nodes.reached(), ["w"]);
-    nodes.assert_warning("s1", "new settings wait until s3 is ready");
+    nodes.assert_warning("s1", "new settings are on hold: s3 has not reported");
     nodes.without_k3s = std::mem::take(&mut nodes.silent);
     nodes.report(9, Some(Passed));
     assert_eq!(nodes.reached(), ["s3", "w"]);
@@ -229,7 +257,7 @@ fn no_running_server_is_stopped_during_the_trial_of_another_one() {
     };
     assert!(waits_for_trial(&mut nodes.world, "s2") && !waits_for_trial(&mut nodes.world, "s1"));
     nodes.silent.push("s2");
-    nodes.report(2, Some(Trying));
+    nodes.report(4, Some(Trying));
     assert!(!waits_for_trial(&mut nodes.world, "s2"), "a dead server can be replaced");
 }
 
@@ -274,11 +302,13 @@ fn a_restored_vm_is_judged_by_its_new_reports() {
         nodes.silent = vec!["s3"];
         for _ in 0..12 {
             let s3 = Sim::new(3, 3);
-            let request = s3.request("s3", uptime_ms + nodes.world.now.mono_ms);
+            let mut request = s3.request("s3", uptime_ms + nodes.world.now.mono_ms);
+            request.server = Some(nodes.server_report(3));
             assert!(request.status.evidence.etcd.is_none());
             nodes.world.sync(&s3, &request);
             nodes.report(1, Some(Trying));
         }
         assert_eq!(nodes.restarting, NOBODY, "{case}: who may restart k3s while s3 is down");
+        assert_eq!(nodes.world.part("s3").evidence.etcd, None, "{case}");
     }
 }

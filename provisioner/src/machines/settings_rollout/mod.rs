@@ -1,72 +1,39 @@
 //! Gives settings that can stop a node to one node at a time.
 //!
-//! `muster apply` makes each node hold its current settings, and its manifest keeps them. When it is a node's turn, it
-//! holds the new ones instead, and has the only trial. A trial that fails stays until `cluster.toml` changes, so no other
-//! node gets those settings.
+//! `muster apply` makes each node hold its current settings. When it is a node's turn, and the controller permits it, the
+//! node holds the new ones instead, and has a trial. Only a broken server gets a trial beside another one.
 
+/// What `muster status` says about the rollout.
+mod describe;
 /// Decides which node is next, and when its trial is over.
 mod turn;
 
+pub use describe::FAILURE_HINT;
+
+use super::held_settings::{current_settings, forget_withdrawn_failures, hold};
 use super::known::machine_row;
 use super::manifest::manifest;
-use super::settings::{HELD_PREFIX, current_settings, declared_settings, held_key};
-use crate::cluster::record::{Cluster, Record};
+use super::settings::{declared_settings, held_key, kept_settings};
+use super::settings_trials::{delete_trial, edit_failures, list_failures, list_trials, save_trial, tried_in};
+use crate::cluster::controller::Controller;
+use crate::cluster::permit::Disruption;
+use crate::cluster::reasons::Refusal;
 use crate::cluster::versions::may_follow;
-use crate::config::checked::{Config, MachineConfig};
+use crate::config::checked::MachineConfig;
 use crate::context::{Context, Now};
-use crate::store::rows::{COMMANDS, HELD_SETTINGS, SETTINGS_TRIAL, SettingsTrialRow};
+use crate::store::rows::{HELD_SETTINGS, SettingsTrialRow};
 use crate::store::{Read, StoreError, Tx, events};
-use muster_protocol::condition::{Condition, ConditionCode};
-use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::staged::{SettingsGroup, StagedSettings, is_working};
 use muster_protocol::status::Status;
-use std::collections::BTreeMap;
-use turn::{RolloutNode, RolloutWait, check_safety, check_turn, follow_trial};
+use turn::{RolloutNode, check_turn, follow_trial};
 
 /// How long a report counts. Workers report every five seconds.
 pub const REPORT_LIFETIME_MS: u64 = 8_000;
 
-pub const TRIAL_KEY: &str = "settings-trial";
-
-/// Call this before `new` replaces the configuration, so that it does not reach all nodes at once.
-pub fn hold_current(tx: &mut Tx, old: &Config, new: &Config, record: &Record) -> Result<(), StoreError> {
-    // Without a cluster, there is nothing to keep running. Each agent still protects its own node.
-    if !matches!(record.cluster, Cluster::Up { .. }) && record.restore.is_none() {
-        return Ok(());
-    }
-    for machine in &new.machines {
-        let row = machine_row(tx, &machine.name)?;
-        let Some(before) = old.machine(&machine.name).filter(|_| row.installed) else { continue };
-        let mut current = current_settings(tx, old, record, before, &row)?;
-        let declared = declared_settings(new, machine, &row);
-        current.copy_group(SettingsGroup::Address, &declared);
-        hold_unless_declared(tx, &machine.name, &current, &declared)?;
-    }
-    Ok(())
-}
-
-/// A node that has the declared settings needs no row.
-fn hold_unless_declared(
-    tx: &mut Tx,
-    name: &NodeName,
-    settings: &StagedSettings,
-    declared: &StagedSettings,
-) -> Result<(), StoreError> {
-    match settings == declared {
-        true => tx.delete(HELD_SETTINGS, &held_key(name)),
-        false => tx.put(HELD_SETTINGS, &held_key(name), settings),
-    }
-}
-
-/// The node that is trying new settings, and may restart k3s or fail at any moment.
-pub fn node_on_trial(view: &impl Read) -> Result<Option<NodeName>, StoreError> {
-    Ok(view.get(SETTINGS_TRIAL, TRIAL_KEY)?.filter(|trial| !trial.has_failed).map(|trial| trial.node))
-}
-
 pub struct SettingsRollout<'a> {
     pub cx: &'a Context,
-    pub record: &'a Record,
+    pub cluster: &'a Controller,
     pub now: Now,
     /// A node's report, if it is younger than [`REPORT_LIFETIME_MS`].
     pub recent_status: &'a dyn Fn(&NodeName) -> Option<&'a Status>,
@@ -81,190 +48,162 @@ struct SettingsStep {
 impl<'a> SettingsRollout<'a> {
     /// Call this with each report. A trial begins only here, so that the reply brings the settings while it is safe.
     pub fn advance(&self, tx: &mut Tx, name: &NodeName) -> Result<(), StoreError> {
-        let Some((machine, status)) = self.cx.config.machine(name).zip((self.recent_status)(name)) else {
+        let config = &self.cx.config;
+        let Some((machine, status)) = config.machine(name).zip((self.recent_status)(name)) else {
             return Ok(());
         };
-        let trial = self.update_trial(tx, name, status)?;
-        let Some(held) = tx.get(HELD_SETTINGS, &held_key(name))? else { return Ok(()) };
+        for trial in list_trials(tx)? {
+            let report = (trial.node == *name).then_some(status);
+            self.update_trial(tx, &trial, report)?;
+        }
+        if tx.get(HELD_SETTINGS, &held_key(name))?.is_none() {
+            return Ok(());
+        }
+        let trial = list_trials(tx)?.into_iter().find(|trial| trial.node == *name);
         let SettingsStep { current, next } = self.next_step(tx, machine)?;
-        // An upgrade has brought new options.
-        if held != current {
-            self.hold(tx, machine, &current)?;
-            if let Some(failed) = trial.clone().filter(|trial| trial.node == *name && trial.has_failed) {
-                return self.repeat_trial(tx, failed);
+        let kept = kept_settings(tx, config, machine, &machine_row(tx, name)?)?;
+        if let Some(trial) = &trial {
+            // An upgrade brings options that may correct those that have failed.
+            if trial.has_failed && current != kept {
+                return self.await_new_verdict(tx, trial.clone());
+            }
+            // An agent tries failed values again only if it has seen the earlier ones in between.
+            if status.manifest < Some(trial.manifest) && current == trial.previous {
+                return Ok(());
             }
         }
-        // After a restart of the provisioner, a worker that should go first may not have reported yet.
-        let is_too_early = self.now.mono_ms < 2 * REPORT_LIFETIME_MS;
-        if current == next || is_too_early || trial.as_ref().is_some_and(|trial| trial.node != *name) {
+        if current == next || self.is_starting() {
             return Ok(());
         }
         let nodes = self.installed_nodes(tx)?;
-        let check = if trial.is_some() { check_safety } else { check_turn };
-        if !nodes.iter().any(|node| node.name == name && check(node, &nodes).is_ok()) {
-            return Ok(());
-        }
-        self.hold(tx, machine, &next)?;
-        let Ok(manifest) = manifest(self.cx, tx, self.now, self.record, name, Number::default())? else {
-            return self.hold(tx, machine, &current);
-        };
-        let was_working =
-            is_working(&status.evidence) || trial.as_ref().is_some_and(|trial| trial.was_working);
-        let trial = SettingsTrialRow {
-            node: name.clone(),
-            manifest: manifest.number,
-            previous: trial.map_or(current, |trial| trial.previous),
-            was_working,
-            steady_since: None,
-            has_failed: false,
-        };
-        tx.put(SETTINGS_TRIAL, TRIAL_KEY, &trial)?;
-        events::note(tx, self.now.unix_ms, name.as_str(), "trying new settings", None)
-    }
-
-    /// Awaits a new verdict, because the options that have failed may be corrected now.
-    fn repeat_trial(&self, tx: &mut Tx, trial: SettingsTrialRow) -> Result<(), StoreError> {
-        let Ok(manifest) = manifest(self.cx, tx, self.now, self.record, &trial.node, Number::default())?
+        let Some(node) = nodes.iter().find(|node| node.name == name && check_turn(node, &nodes).is_ok())
         else {
             return Ok(());
         };
-        tx.put(
-            SETTINGS_TRIAL,
-            TRIAL_KEY,
-            &SettingsTrialRow { manifest: manifest.number, has_failed: false, ..trial },
-        )
+        hold(tx, config, machine, next)?;
+        let Some(manifest) = self.number_manifest(tx, name)? else { return hold(tx, config, machine, kept) };
+        // One failed probe does not excuse a node from working afterwards.
+        let works = is_working(&status.evidence) || !node.is_broken;
+        let was_working = works || trial.as_ref().is_some_and(|trial| trial.was_working);
+        let previous = trial.map_or(current, |trial| trial.previous);
+        let node = name.clone();
+        save_trial(
+            tx,
+            &SettingsTrialRow {
+                node,
+                manifest,
+                previous,
+                was_working,
+                steady_since: None,
+                has_failed: false,
+            },
+        )?;
+        events::note(tx, self.now.unix_ms, name.as_str(), "trying new settings", None)
     }
 
-    /// Whether this node may restart k3s for its trial. Another server may have failed since the trial began.
-    pub fn may_restart_k3s(&self, view: &impl Read, name: &NodeName) -> Result<bool, StoreError> {
-        if node_on_trial(view)?.as_ref() != Some(name) {
-            return Ok(false);
+    /// Forgets that values have failed. Their node returns to its earlier ones, and the rollout then starts over.
+    pub fn retry<E: From<StoreError> + From<Refusal>>(&self, tx: &mut Tx) -> Result<(), E> {
+        let config = &self.cx.config;
+        let failed: Vec<_> = list_trials(tx)?.into_iter().filter(|trial| trial.has_failed).collect();
+        if failed.is_empty() && list_failures(tx)?.is_empty() {
+            return Err(Refusal::NothingToRetry.into());
         }
-        let nodes = self.installed_nodes(view)?;
-        Ok(nodes.iter().any(|node| node.name == name && check_safety(node, &nodes).is_ok()))
-    }
-
-    /// A line for `muster status` for each node that has not confirmed the declared settings.
-    pub fn describe(&self, view: &impl Read) -> Result<BTreeMap<NodeName, Condition>, StoreError> {
-        let mut lines = BTreeMap::new();
-        let trial = view.get(SETTINGS_TRIAL, TRIAL_KEY)?;
-        if trial.is_none() && view.all(HELD_SETTINGS, HELD_PREFIX)?.is_empty() {
-            return Ok(lines);
-        }
-        let nodes = self.installed_nodes(view)?;
-        for node in &nodes {
-            let wait = match &trial {
-                Some(trial) if trial.node == *node.name => {
-                    lines.insert(node.name.clone(), self.describe_trial(view, trial, node)?);
-                    continue;
-                }
-                _ if view.get(HELD_SETTINGS, &held_key(node.name))?.is_none() => continue,
-                Some(trial) => format!("they work on {}", trial.node),
-                None => check_turn(node, &nodes)
-                    .err()
-                    .as_ref()
-                    .map_or_else(|| "its turn".into(), RolloutWait::to_string),
+        for trial in failed {
+            let Some((machine, change)) = config.machine(&trial.node).zip(tried_in(tx, config, &trial)?)
+            else {
+                continue;
             };
-            lines.insert(
-                node.name.clone(),
-                ConditionCode::SettingsPending.because(format!("new settings wait until {wait}")),
-            );
-        }
-        Ok(lines)
-    }
-
-    fn describe_trial(
-        &self,
-        view: &impl Read,
-        trial: &SettingsTrialRow,
-        node: &RolloutNode<'_>,
-    ) -> Result<Condition, StoreError> {
-        let mut changes = Vec::new();
-        if let Some(machine) = self.cx.config.machine(node.name) {
-            let tried = self.next_step(view, machine)?.current;
-            for group in [SettingsGroup::Host, SettingsGroup::K3s] {
-                changes.extend(tried.changes(&trial.previous, group, node.role));
+            if machine.role == Role::Server && change.tried.changes_datastore(&trial.previous) {
+                return Err(Refusal::KeepsDatastoreOption(trial.node).into());
             }
+            hold(tx, config, machine, trial.previous.clone())?;
+            self.await_new_verdict(tx, trial)?;
         }
-        let what = match changes.is_empty() {
-            true => "its settings".into(),
-            false => format!("a change of {}", changes.join(", ")),
-        };
-        Ok(match (trial.has_failed, node.status) {
-            (true, _) => ConditionCode::SettingsFailed.because(format!(
-                "the rollout of {what} has stopped here (hint: fix cluster.toml, then run muster apply)"
-            )),
-            (false, Some(_)) => ConditionCode::SettingsPending.because(format!("trying {what}")),
-            (false, None) => ConditionCode::SettingsFailed.because(format!(
-                "it fell silent while trying {what} (hint: if it does not return in a few minutes, power-cycle it)"
-            )),
-        })
+        Ok(edit_failures(tx, Vec::clear)?)
     }
 
-    /// Applies the report of `name` to the trial. Returns the trial unless it is over.
+    /// After a restart of the provisioner, a node may only seem to be silent.
+    fn is_starting(&self) -> bool {
+        self.now.mono_ms < 2 * REPORT_LIFETIME_MS
+    }
+
+    /// `None` if no manifest can be made for this node.
+    fn number_manifest(&self, tx: &mut Tx, name: &NodeName) -> Result<Option<Number>, StoreError> {
+        let made = manifest(self.cx, tx, self.now, self.cluster.record(), name, Number::default())?;
+        Ok(made.ok().map(|manifest| manifest.number))
+    }
+
+    fn await_new_verdict(&self, tx: &mut Tx, trial: SettingsTrialRow) -> Result<(), StoreError> {
+        match self.number_manifest(tx, &trial.node)?.filter(|manifest| *manifest != trial.manifest) {
+            Some(manifest) => save_trial(tx, &SettingsTrialRow { manifest, has_failed: false, ..trial }),
+            None => Ok(()),
+        }
+    }
+
+    /// Ends or fails a trial. `report` has just come from its node.
     fn update_trial(
         &self,
         tx: &mut Tx,
-        name: &NodeName,
-        status: &Status,
-    ) -> Result<Option<SettingsTrialRow>, StoreError> {
-        let Some(saved) = tx.get(SETTINGS_TRIAL, TRIAL_KEY)? else { return Ok(None) };
+        saved: &SettingsTrialRow,
+        report: Option<&Status>,
+    ) -> Result<(), StoreError> {
+        let (config, name) = (&self.cx.config, &saved.node);
+        let is_admitted = machine_row(tx, name)?.admitted.is_some();
+        let Some(machine) = config.machine(name).filter(|_| is_admitted) else {
+            return delete_trial(tx, name);
+        };
         let mut trial = saved.clone();
-        let has_passed = trial.node == *name && follow_trial(&mut trial, status);
+        let has_passed = report.is_some_and(|status| follow_trial(&mut trial, status));
+        let is_silent = (self.recent_status)(name).is_none() && !self.is_starting();
+        let change = self.cluster.record().change_of(name);
+        // The operator has given up on a node that these settings may have stopped.
+        trial.has_failed |= is_silent && change.is_some_and(|change| change.work.leaves().is_some());
         if has_passed || trial.has_failed != saved.has_failed {
             let what = if has_passed { "its new settings work" } else { "its new settings have failed" };
             events::note(tx, self.now.unix_ms, name.as_str(), what, None)?;
         }
-        if has_passed || self.abandon_if_undone(tx, &trial)? {
-            tx.delete(SETTINGS_TRIAL, TRIAL_KEY)?;
-            return Ok(None);
+        if has_passed || is_silent {
+            let SettingsStep { current, next } = self.next_step(tx, machine)?;
+            // A node that stays silent holds up nothing once the operator has undone the edit.
+            let is_undone = [SettingsGroup::Host, SettingsGroup::K3s]
+                .into_iter()
+                .all(|group| next.changes(&trial.previous, group, machine.role).is_empty());
+            if has_passed {
+                // The values that failed together with a wrong one have now worked without it.
+                edit_failures(tx, |all| {
+                    all.retain(|it| it.change().find_in(&current, Some(&trial.previous)).is_empty())
+                })?;
+            } else if is_undone {
+                hold(tx, config, machine, next)?;
+            }
+            if has_passed || is_undone {
+                delete_trial(tx, name)?;
+                return forget_withdrawn_failures(tx, config);
+            }
         }
-        if trial != saved {
-            tx.put(SETTINGS_TRIAL, TRIAL_KEY, &trial)?;
+        if trial.has_failed
+            && let Some(failure) = tried_in(tx, config, &trial)?
+        {
+            edit_failures(tx, |all| all.extend((!all.contains(&failure)).then_some(failure)))?;
         }
-        Ok(Some(trial))
-    }
-
-    /// A node that stays silent holds up nothing once the operator has undone the edit, or has removed the node.
-    fn abandon_if_undone(&self, tx: &mut Tx, trial: &SettingsTrialRow) -> Result<bool, StoreError> {
-        let Some(machine) = self.cx.config.machine(&trial.node) else { return Ok(true) };
-        if machine_row(tx, &trial.node)?.admitted.is_none() {
-            return Ok(true);
-        }
-        if (self.recent_status)(&trial.node).is_some() {
-            return Ok(false);
-        }
-        let next = self.next_step(tx, machine)?.next;
-        let is_undone = [SettingsGroup::Host, SettingsGroup::K3s]
-            .into_iter()
-            .all(|group| next.changes(&trial.previous, group, machine.role).is_empty());
-        if is_undone {
-            self.hold(tx, machine, &next)?;
-        }
-        Ok(is_undone)
-    }
-
-    fn hold(
-        &self,
-        tx: &mut Tx,
-        machine: &MachineConfig,
-        settings: &StagedSettings,
-    ) -> Result<(), StoreError> {
-        let declared = declared_settings(&self.cx.config, machine, &machine_row(tx, &machine.name)?);
-        hold_unless_declared(tx, &machine.name, settings, &declared)
+        if trial == *saved { Ok(()) } else { save_trial(tx, &trial) }
     }
 
     fn next_step(&self, view: &impl Read, machine: &MachineConfig) -> Result<SettingsStep, StoreError> {
-        let config = &self.cx.config;
-        let row = machine_row(view, &machine.name)?;
-        let current = current_settings(view, config, self.record, machine, &row)?;
+        let (config, name) = (&self.cx.config, &machine.name);
+        let row = machine_row(view, name)?;
+        let current = current_settings(view, config, self.cluster.record(), machine, &row)?;
         let mut next = declared_settings(config, machine, &row);
+        for failure in list_failures(view)? {
+            failure.change().withhold(&mut next, Some(&current));
+        }
         // New options may need the new version, so they arrive with the upgrade. Only a repair cannot wait for that.
         let version = &config.k3s.version;
         let awaits_upgrade =
             row.versions.is_some_and(|has| has.k3s != *version && may_follow(&has.k3s, version).is_ok());
         if awaits_upgrade
-            && (self.recent_status)(&machine.name).is_none_or(|status| is_working(&status.evidence))
+            && !self.cluster.is_broken(&self.cx.moment(view, self.now)?, name)
+            && list_trials(view)?.iter().all(|trial| trial.node != *name || trial.has_failed)
         {
             next.copy_group(SettingsGroup::K3s, &current);
         }
@@ -279,26 +218,36 @@ impl<'a> SettingsRollout<'a> {
     }
 
     fn installed_nodes(&self, view: &impl Read) -> Result<Vec<RolloutNode<'a>>, StoreError> {
-        let mut stops = view.all(COMMANDS, "")?;
-        stops.retain(|(_, row)| {
-            matches!(row.action, Action::Reboot { .. } | Action::ShutDown | Action::EndVolumeUsers { .. })
-        });
+        let (moment, trials) = (self.cx.moment(view, self.now)?, list_trials(view)?);
         let mut nodes = Vec::new();
         for machine in &self.cx.config.machines {
             let name = &machine.name;
-            let change = self.record.change_of(name);
-            if !machine_row(view, name)?.installed && change.is_none() {
+            let trial = trials.iter().find(|trial| trial.node == *name).cloned();
+            if !machine_row(view, name)?.installed && trial.is_none() {
                 continue;
             }
             let SettingsStep { current, next } = self.next_step(view, machine)?;
+            let change = self.cluster.record().change_of(name);
+            let is_leaving = change.is_some_and(|it| it.work.leaves().is_some() || it.waits_for_install());
+            let permit = match &trial {
+                Some(trial) if !trial.has_failed => {
+                    self.cluster.may_stop(&moment, name, Disruption::Settings)
+                }
+                Some(_) | None => {
+                    self.cluster.may_begin(&moment, name, Disruption::Settings).map_err(Into::into)
+                }
+            };
+            let status = (self.recent_status)(name);
+            // A node whose k3s was stopped for good can try nothing.
+            let is_stopped = is_leaving && !self.cluster.is_reinstalled(name);
             nodes.push(RolloutNode {
                 name,
                 role: machine.role,
-                status: (self.recent_status)(name),
+                status: status.filter(|_| !is_stopped),
                 is_behind: current != next,
-                // A machine that is to be installed may be away for days.
-                is_changing: change.is_some_and(|change| !change.waits_for_install())
-                    || stops.iter().any(|(_, row)| row.node == *name),
+                is_broken: self.cluster.is_broken(&moment, name),
+                permit,
+                trial,
             });
         }
         Ok(nodes)

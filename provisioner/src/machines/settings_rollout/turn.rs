@@ -1,5 +1,6 @@
-//! Decides which node may try new settings, and when its trial is over. Pure.
+//! Decides in which order nodes try new settings, and when a trial is over. Pure.
 
+use crate::cluster::reasons::Wait;
 use crate::store::rows::SettingsTrialRow;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::staged::{STEADY_MS, TrialVerdict, is_working};
@@ -9,30 +10,6 @@ use muster_protocol::status::Status;
 /// keep it from working.
 const STARTUP_MS: u64 = 120_000;
 
-/// What the cluster would lose with a node, from least to most.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum NodeHealth {
-    Silent,
-    /// A server without etcd, or a worker that does not work.
-    Down,
-    /// A server whose etcd runs, but has no vote or no leader.
-    Member,
-    Voter,
-    Working,
-}
-
-impl NodeHealth {
-    pub(super) fn of(status: Option<&Status>) -> Self {
-        let Some(status) = status else { return Self::Silent };
-        match &status.evidence.etcd {
-            _ if is_working(&status.evidence) => Self::Working,
-            Some(etcd) if etcd.voter && etcd.leader.is_some() => Self::Voter,
-            Some(_) => Self::Member,
-            None => Self::Down,
-        }
-    }
-}
-
 /// An installed node.
 pub(super) struct RolloutNode<'a> {
     pub(super) name: &'a NodeName,
@@ -41,13 +18,22 @@ pub(super) struct RolloutNode<'a> {
     pub(super) status: Option<&'a Status>,
     /// New settings are waiting for it.
     pub(super) is_behind: bool,
-    /// It is joining, leaving, restarting or being upgraded.
-    pub(super) is_changing: bool,
+    pub(super) is_broken: bool,
+    /// What the controller says about a trial on this node.
+    pub(super) permit: Result<(), Wait>,
+    pub(super) trial: Option<SettingsTrialRow>,
 }
 
 impl RolloutNode<'_> {
-    fn health(&self) -> NodeHealth {
-        NodeHealth::of(self.status)
+    /// Working workers go first, because their trials prove most and risk least. Broken servers follow, because the other
+    /// nodes depend on their repair.
+    fn rank(&self) -> u8 {
+        match (self.role, self.is_broken) {
+            (Role::Worker, false) => 0,
+            (Role::Server, true) => 1,
+            (Role::Worker, true) => 2,
+            (Role::Server, false) => 3,
+        }
     }
 
     fn is_starting(&self) -> bool {
@@ -60,51 +46,40 @@ impl RolloutNode<'_> {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RolloutWait {
-    #[error("it is running")]
+    #[error("new settings wait until it is running")]
     NotRunning,
-    #[error("{0} has finished its current change")]
-    Change(NodeName),
-    #[error("{0} is ready")]
-    ServerDown(NodeName),
-    #[error("{0} has tried them")]
+    #[error("new settings wait until they work on {0}")]
+    Trial(NodeName),
+    #[error("new settings wait until {0} has tried them")]
     Behind(NodeName),
+    #[error("new settings are on hold: {0}")]
+    NoPermit(Wait),
 }
 
-/// Whether the cluster can afford to lose this node now.
-pub(super) fn check_safety(node: &RolloutNode<'_>, all: &[RolloutNode<'_>]) -> Result<(), RolloutWait> {
-    let health = node.health();
-    if health == NodeHealth::Silent || node.is_starting() {
+/// Whether this node is next, or may change the settings of its own trial.
+pub(super) fn check_turn(node: &RolloutNode<'_>, all: &[RolloutNode<'_>]) -> Result<(), RolloutWait> {
+    // The nodes that are ahead may be waiting for this server, so it lets only those go first that make progress.
+    let is_repair = node.role == Role::Server && node.is_broken;
+    let others = || all.iter().filter(|other| other.name != node.name && node.trial.is_none());
+    let can_try = |other: &RolloutNode<'_>| other.status.is_some() && other.permit.is_ok();
+    let is_ahead = |other: &&RolloutNode<'_>| {
+        other.trial.as_ref().is_some_and(|trial| {
+            !is_repair || can_try(other) && !trial.has_failed && !(trial.was_working && other.is_broken)
+        })
+    };
+    if let Some(other) = others().find(is_ahead) {
+        return Err(RolloutWait::Trial(other.name.clone()));
+    }
+    if node.status.is_none() || node.is_starting() {
         return Err(RolloutWait::NotRunning);
     }
-    // Nothing is lost with it, and the new settings may be its repair.
-    if health == NodeHealth::Down {
-        return Ok(());
-    }
-    let is_stuck = node.is_changing && health < NodeHealth::Working;
-    let conflicts =
-        |other: &RolloutNode<'_>| other.name == node.name || [node.role, other.role] == [Role::Server; 2];
-    if let Some(changing) = all.iter().find(|other| other.is_changing && conflicts(other) && !is_stuck) {
-        return Err(RolloutWait::Change(changing.name.clone()));
-    }
-    let mut servers = all.iter().filter(|other| other.role == Role::Server && other.name != node.name);
-    match servers.find(|other| node.role == Role::Server && other.health() < health.max(NodeHealth::Voter)) {
-        Some(down) => Err(RolloutWait::ServerDown(down.name.clone())),
-        None => Ok(()),
-    }
-}
-
-/// Whether this node is next. Working workers go first, because their trials prove most and risk least. Servers that
-/// do not work follow, because the other nodes depend on their repair.
-pub(super) fn check_turn(node: &RolloutNode<'_>, all: &[RolloutNode<'_>]) -> Result<(), RolloutWait> {
-    check_safety(node, all)?;
-    let rank = |node: &RolloutNode<'_>| match (node.role, node.health() == NodeHealth::Working) {
-        (Role::Worker, true) => 0,
-        (Role::Server, false) => 1,
-        (Role::Worker, false) => 2,
-        (Role::Server, true) => 3,
+    node.permit.clone().map_err(RolloutWait::NoPermit)?;
+    let is_stalled = all.iter().any(|other| other.trial.is_some());
+    let is_next = |other: &&RolloutNode<'_>| match is_repair {
+        true => can_try(other) && !is_stalled,
+        false => can_try(other) || other.is_starting() || other.rank() == 0 && other.status.is_some(),
     };
-    let mut earlier = all.iter().filter(|other| other.is_behind && rank(other) < rank(node));
-    match earlier.find(|other| other.is_starting() || rank(other) == 0 || check_safety(other, all).is_ok()) {
+    match others().filter(|other| other.is_behind && other.rank() < node.rank()).find(is_next) {
         Some(other) => Err(RolloutWait::Behind(other.name.clone())),
         None => Ok(()),
     }

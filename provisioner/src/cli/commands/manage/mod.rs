@@ -7,3 +7,4 @@ pub(crate) mod apply;
 pub(crate) mod cluster;
 pub(crate) mod node;
 pub(crate) mod registry;
+pub(crate) mod rollout;

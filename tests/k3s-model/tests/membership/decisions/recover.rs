@@ -3,8 +3,10 @@
 use super::scene::{
     IDENTITY, NEWEST, NOW_MS, NOW_UNIX, OTHER, Scene, address, blank, member, name, outside, voter,
 };
-use muster::cluster::change::permission::may_install;
+use muster::cluster::change::disk_write::may_install;
+use muster::cluster::disruption::may_stop;
 use muster::cluster::evidence::ClusterView;
+use muster::cluster::permit::Disruption;
 use muster::cluster::phases::Work;
 use muster::cluster::reasons::{Refusal, Wait};
 use muster::cluster::record::{Change, Cluster, Record};
@@ -96,7 +98,7 @@ fn an_old_majority_comes_back(mut scene: Scene) {
     assert_eq!(decision.waiting[&name(2)], Wait::HasOldData(name(2)));
     for n in 2..=3 {
         scene.with_servers(3, |record, view| {
-            let is_needed = muster::cluster::change::permission::is_needed(record, view, &name(n));
+            let is_needed = may_stop(record, view, &name(n), Disruption::Reinstall).is_err();
             assert!(!is_needed, "the command is handed out");
         });
     }

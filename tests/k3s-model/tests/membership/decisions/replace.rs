@@ -4,9 +4,10 @@ use super::scene::{
     CHANGED_AT, FENCE, NEWEST, NOW_MS, NOW_UNIX, Scene, address, member, name, node_seen, outside,
 };
 use crate::simulation::provisioner::config;
-use muster::cluster::change::permission::{is_needed, may_begin};
 use muster::cluster::controller::{Controller, Event, Moment};
+use muster::cluster::disruption::{self, may_stop};
 use muster::cluster::evidence::{ClusterView, DeclaredServer};
+use muster::cluster::permit::Disruption;
 use muster::cluster::phases::LeavePhase::{self, Check, Drain, Leader, Member, Node, Snapshot, Stop};
 use muster::cluster::phases::{ReplacePhase, Work};
 use muster::cluster::reasons::{Refusal, Wait};
@@ -125,7 +126,9 @@ fn a_server_that_the_others_need_is_not_stopped_and_a_stopped_one_starts_again()
         scene.own(2).healthy = false;
         assert_eq!(scene.does(), (leaves(phase), vec![]));
         assert_eq!(scene.decide().waiting[&name(3)], Wait::TooFewVoters(vec![name(1)], 3, 2));
-        assert!(scene.view(|record, view, server| is_needed(record, view, &server.name)));
+        assert!(scene.view(|record, view, server| {
+            may_stop(record, view, &server.name, Disruption::Reinstall).is_err()
+        }));
     }
     for phase in [Stop, Member] {
         let mut scene = Scene::replacing(leaves(phase));
@@ -192,7 +195,7 @@ fn a_server_that_was_lost_before_a_recovery_stays_stopped_when_the_recovered_one
     scene.record.lost = vec![name(3)];
     scene.own(1).healthy = false;
     scene.latest(2).at_ms = NOW_MS - 60_000;
-    assert_eq!(scene.does(), (leaves(Stop), vec![]));
+    assert_eq!(scene.does().1, []);
 }
 
 #[test]
@@ -218,11 +221,17 @@ fn a_dead_server_that_saw_another_cluster_is_removed() {
 
 #[test]
 fn a_refused_replacement_says_what_is_in_the_way() {
+    fn may_begin(record: &Record, view: &ClusterView<'_>, server: &DeclaredServer) -> Result<(), Refusal> {
+        Ok(disruption::may_begin(record, view, &server.name, Disruption::Reinstall)?)
+    }
     let refused = |scene: &Scene| scene.view(may_begin).unwrap_err();
     for work in [leaves(Drain), Work::upgrade(Versions { k3s: String::new(), kata: None }), Work::JOIN] {
-        assert_eq!(refused(&Scene::replacing(work.clone())), Refusal::Locked(name(3), work));
+        let mut scene = Scene::replacing(work.clone());
+        scene.record.change.as_mut().unwrap().node = name(2);
+        assert_eq!(refused(&scene), Refusal::Locked(name(2), work));
     }
     let mut failed = Scene::replacing(Work::JOIN);
+    assert_eq!(refused(&failed), Refusal::Changing(name(3), Work::JOIN));
     failed.third_is_dead();
     assert_eq!(failed.view(may_begin), Ok(()), "a server whose disk dies while it joins can be replaced");
     let mut scene = Scene::replacing(Work::JOIN);

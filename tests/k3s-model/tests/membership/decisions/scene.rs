@@ -10,7 +10,7 @@ use muster_protocol::etcd::{
     ClusterIdentity, DataFacts, EtcdMember, GateRecord, NodeSeen, OtherMember, OwnMember, ServerReport,
     SnapshotTaken,
 };
-use muster_protocol::ids::{Digest, NodeName, Number};
+use muster_protocol::ids::{Digest, InstanceId, NodeName, Number};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::quorum::QuorumWatch;
 use std::collections::BTreeMap;
@@ -130,6 +130,8 @@ impl Scene {
             quorum: QuorumWatch::default(),
             newest: NEWEST,
             pending: &BTreeMap::new(),
+            promoted: None,
+            timers: &Default::default(),
         })
     }
 
@@ -212,6 +214,7 @@ pub(crate) fn latest(n: u8, report: ServerReport) -> LastReport {
     LastReport {
         at_ms: NOW_MS,
         key: Fingerprint([n; 10]),
+        boot: InstanceId([0; 8]),
         report,
         wants_grant: n == 3,
         held: false,

@@ -5,6 +5,7 @@ use crate::simulation::system::new_system;
 use muster::cluster::change::system::{begin, tidy};
 use muster::cluster::decision::Decision;
 use muster::cluster::evidence::Reports;
+use muster::cluster::permit::Disruption;
 use muster::cluster::phases::{NewSystem, UpgradePhase, Work};
 use muster::cluster::reasons::Wait;
 use muster::cluster::record::{Change, Queued, Rollout};
@@ -58,7 +59,7 @@ fn a_server_gets_a_system_only_while_all_others_are_well_and_keep_theirs() {
         (
             "a trial that a person has left alone",
             |scene| scene.latest(1).systems.as_mut().unwrap().on_trial = true,
-            Wait::OtherOnTrial(name(1)),
+            Wait::Busy(name(1), Disruption::OsUpdate),
         ),
     ];
     for (what, change, why) in obstacles {

@@ -15,6 +15,61 @@ use muster_protocol::ids::Number;
 const BOOT_MS: u64 = 5_000;
 const INSTALL_MS: u64 = 15_000;
 
+impl Node {
+    /// What a command does to k3s and to this node. The caller restarts the machine.
+    pub(crate) fn carry_out(
+        &mut self,
+        world: &mut World,
+        action: &Action,
+        now: u64,
+    ) -> Result<(), AgentError> {
+        let machine = self.machine;
+        let refused = |why: ActionRefused| AgentError(format!("{why:?}"));
+        let is_ready = world.is_ready(machine);
+        match action {
+            Action::Snapshot { .. } if is_ready => self.snapshot = Some(now / 1000),
+            Action::Drain { .. } if is_ready => {}
+            Action::Snapshot { .. } | Action::Drain { .. } => return Err("k3s does not answer".into()),
+            Action::DeleteNode { node } => match world.delete_node(machine, node.as_str(), now) {
+                Ok(_) | Err(ActionRefused::NoSuchNode) => {}
+                Err(why) => return Err(refused(why)),
+            },
+            Action::MoveLeader { to } => {
+                world.transfer_leadership(machine, MemberId(*to), now).map_err(refused)?;
+            }
+            Action::RemoveMember { id, name, .. } => {
+                let list = world.member_list_as_seen_by(machine).map_err(|why| why.text().to_owned())?;
+                if list.iter().any(|member| member.id.0 == *id && member.name == *name) {
+                    world.remove_member(machine, MemberId(*id), now).map_err(refused)?;
+                }
+            }
+            Action::StopK3s => {
+                self.held = true;
+                self.kill(world, now);
+            }
+            Action::StartK3s => self.held = false,
+            Action::SwitchVersions { to: wanted } => {
+                if self.prepared != *wanted {
+                    return Err("its files are not there".into());
+                }
+                self.version.clone_from(wanted);
+                self.kill(world, now);
+            }
+            Action::WriteSystem { to: system, .. } => self.systems.write(*system)?,
+            Action::SwitchSystem { .. }
+            | Action::Reboot { .. }
+            | Action::Apply { .. }
+            | Action::Label { .. }
+            | Action::Uncordon { .. }
+            | Action::Leave
+            | Action::ShutDown
+            | Action::EndVolumeUsers { .. }
+            | Action::Unknown => {}
+        }
+        Ok(())
+    }
+}
+
 impl History {
     /// The agent of this node receives the answer to its report. It carries out one command after the other, each once.
     pub(super) fn receive_commands(&mut self, to: usize, reported: u64, sent: Vec<(Number, CommandRow)>) {
@@ -42,65 +97,26 @@ impl History {
     }
 
     fn carry_out(&mut self, to: usize, action: &Action) -> Result<(), AgentError> {
-        let (machine, now) = (self.nodes[to].machine, self.now);
-        let refused = |why: ActionRefused| AgentError(format!("{why:?}"));
-        let is_ready = self.world.is_ready(machine);
+        self.nodes[to].carry_out(&mut self.world, action, self.now)?;
         match action {
-            Action::Snapshot { .. } if is_ready => self.nodes[to].snapshot = Some(now / 1000),
-            Action::Drain { .. } if is_ready => {}
-            Action::Snapshot { .. } | Action::Drain { .. } => return Err("k3s does not answer".into()),
-            Action::DeleteNode { node } => match self.world.delete_node(machine, node.as_str(), now) {
-                Ok(_) | Err(ActionRefused::NoSuchNode) => {
-                    let left = self.nodes.iter_mut().find(|left| left.server.name == *node);
-                    left.into_iter().for_each(|left| left.has_left = true);
-                }
-                Err(why) => return Err(refused(why)),
-            },
-            Action::MoveLeader { to } => {
-                self.world.transfer_leadership(machine, MemberId(*to), now).map_err(refused)?;
+            Action::DeleteNode { node } => {
+                self.nodes
+                    .iter_mut()
+                    .filter(|left| left.server.name == *node)
+                    .for_each(|left| left.has_left = true);
             }
-            Action::RemoveMember { id, name, .. } => {
-                let list = self.world.member_list_as_seen_by(machine).map_err(|why| why.text().to_owned())?;
-                if list.iter().any(|member| member.id.0 == *id && member.name == *name) {
-                    self.world.remove_member(machine, MemberId(*id), now).map_err(refused)?;
-                }
-            }
-            Action::StopK3s => {
-                self.nodes[to].held = true;
-                self.nodes[to].kill(&mut self.world, now);
-            }
-            Action::StartK3s => self.nodes[to].held = false,
-            Action::SwitchVersions { to: wanted } => {
-                let node = &mut self.nodes[to];
-                if node.prepared != *wanted {
-                    return Err("its files are not there".into());
-                }
-                node.version.clone_from(wanted);
-                node.kill(&mut self.world, now);
-            }
-            Action::WriteSystem { to: system, .. } => self.nodes[to].systems.write(*system)?,
             Action::SwitchSystem { to: system, .. } => self.switch_system(to, *system)?,
             Action::Reboot { .. } => self.restart(to),
-            Action::Apply { .. }
-            | Action::Label { .. }
-            | Action::Uncordon { .. }
-            | Action::Leave
-            | Action::ShutDown
-            | Action::EndVolumeUsers { .. }
-            | Action::Unknown => {}
+            _ => {}
         }
         Ok(())
     }
 
     /// The machine restarts into its boot image.
     pub(super) fn restart(&mut self, at: usize) {
-        self.nodes[at].kill(&mut self.world, self.now);
+        self.nodes[at].go_down(&mut self.world, self.now);
         self.disconnect(at);
-        let node = &mut self.nodes[at];
-        (node.powered, node.grant, node.wants_grant) = (false, None, false);
-        node.results.clear();
-        node.systems.stop();
-        node.boots_at = Some(self.now + BOOT_MS);
+        self.nodes[at].boots_at = Some(self.now + BOOT_MS);
     }
 
     /// The boot image asks the provisioner whether to install, and otherwise boots the disk.

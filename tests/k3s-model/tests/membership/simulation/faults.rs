@@ -105,12 +105,8 @@ impl History {
         match fault {
             Fault::KillK3s(at) => self.nodes[at].kill(&mut self.world, now),
             Fault::Reboot(at) | Fault::PowerOff(at) => {
-                self.nodes[at].kill(&mut self.world, now);
+                self.nodes[at].go_down(&mut self.world, now);
                 self.disconnect(at);
-                self.nodes[at].results.clear();
-                self.nodes[at].systems.stop();
-                self.nodes[at].grant = None;
-                self.nodes[at].wants_grant = false;
                 self.nodes[at].powered = matches!(fault, Fault::Reboot(_));
                 self.nodes[at].start_at = now + 10_000;
             }
@@ -194,7 +190,7 @@ impl History {
         let mut waits = self.provisioner.controller.waiting().values();
         if let Some(Wait::SecondVoter(node)) = waits.find(|why| matches!(why, Wait::SecondVoter(_))).cloned()
         {
-            self.provisioner.request(self.now, &Request::Cancel(&node));
+            self.provisioner.request(self.now, &Request::Cancel { node: &node, rollouts: &[] });
         }
     }
 

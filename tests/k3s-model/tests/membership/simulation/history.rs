@@ -231,6 +231,7 @@ impl History {
         let latest = Box::new(LastReport {
             at_ms: self.now,
             key: Fingerprint([0; 10]),
+            boot: node.boot_id(),
             report,
             wants_grant: node.wants_grant && !node.held,
             held: node.held && !node.is_running(&self.world),

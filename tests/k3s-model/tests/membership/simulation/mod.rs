@@ -21,6 +21,6 @@ pub(crate) mod phases;
 /// The provisioner, with its store.
 pub(crate) mod provisioner;
 /// Random numbers from a seed.
-mod random;
+pub(crate) mod random;
 /// The two systems of a node.
 pub(crate) mod system;

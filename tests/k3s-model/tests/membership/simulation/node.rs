@@ -13,7 +13,7 @@ use muster_protocol::etcd::{
     SnapshotTaken,
 };
 use muster_protocol::grant::{CommandResult, Grant};
-use muster_protocol::ids::{Digest, Number};
+use muster_protocol::ids::{Digest, InstanceId, Number};
 use muster_protocol::manifest::Versions;
 use std::net::Ipv4Addr;
 
@@ -67,6 +67,8 @@ pub(crate) struct Node {
     /// It is in a tmpfs, so a reboot deletes it.
     pub(crate) grant: Option<Grant>,
     pub(crate) powered: bool,
+    /// When the machine last went down.
+    pub(crate) stopped_at: u64,
     pub(crate) wants_grant: bool,
     /// When the service manager starts k3s again.
     pub(crate) start_at: u64,
@@ -96,6 +98,7 @@ impl Node {
             systems: Systems::default(),
             grant: None,
             powered: true,
+            stopped_at: 0,
             wants_grant: false,
             start_at: 0,
             next_report: 0,
@@ -140,12 +143,16 @@ impl Node {
         }
     }
 
+    pub(crate) fn boot_id(&self) -> InstanceId {
+        InstanceId((self.stopped_at ^ (self.installation.n << 48)).to_le_bytes())
+    }
+
     fn me(&self) -> ServerFacts<'_> {
         let installation = self.installation;
         ServerFacts { name: &self.server.name, address: self.server.address, installation }
     }
 
-    fn disk(&self, world: &World) -> DatastoreFiles {
+    pub(crate) fn disk(&self, world: &World) -> DatastoreFiles {
         let facts = world.disk(self.machine);
         DatastoreFiles {
             data: DataFacts { wal: facts.wal_dir, tombstone: facts.tombstone, state_db: facts.state_db },
@@ -209,6 +216,15 @@ impl Node {
     pub(crate) fn kill(&mut self, world: &mut World, now: u64) {
         self.agent_runs = false;
         world.kill(self.machine, now);
+    }
+
+    /// The machine loses its power, or reboots.
+    pub(crate) fn go_down(&mut self, world: &mut World, now: u64) {
+        self.kill(world, now);
+        (self.powered, self.grant, self.wants_grant) = (false, None, false);
+        self.results.clear();
+        self.systems.stop();
+        self.stopped_at = now;
     }
 
     /// A kubelet that becomes ready writes its version on its Node.
@@ -303,7 +319,7 @@ impl Node {
         })
     }
 
-    fn nodes(&self, world: &World, now: u64) -> Vec<NodeSeen> {
+    pub(crate) fn nodes(&self, world: &World, now: u64) -> Vec<NodeSeen> {
         let grace = world.numbers.node_grace;
         let seen = world.nodes(self.machine).into_iter().flatten().filter_map(|(name, node)| {
             Some(NodeSeen { ready: now <= node.heartbeat + grace, ..NodeSeen::blank(name.parse().ok()?) })

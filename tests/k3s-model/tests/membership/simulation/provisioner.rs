@@ -2,7 +2,7 @@
 //! store.
 
 use super::node::Node;
-use muster::cluster::change::permission::may_install;
+use muster::cluster::change::disk_write::may_install;
 use muster::cluster::controller::{Controller, Event, Facts, ForNode, Moment, Request, ToSave};
 use muster::cluster::evidence::{LastReport, old_store};
 use muster::cluster::maintenance::DNS_REPLICAS;

@@ -2,7 +2,8 @@
 
 use super::history::History;
 use super::invariants::Violation;
-use k3s_model::world::Server as Machine;
+use super::node::Node;
+use k3s_model::world::{Server as Machine, World};
 use muster::cluster::controller::Request;
 use muster::cluster::phases::NewSystem;
 use muster::cluster::record::Queued;
@@ -30,6 +31,32 @@ pub(crate) fn new_system(n: u8) -> NewSystem {
 }
 
 impl Systems {
+    /// It has had system 0 before, so that it can roll back.
+    pub(crate) fn installed(image: Digest) -> Self {
+        Self { running: image.0[0], other: Some((0, OtherState::Previous)), trial: None }
+    }
+
+    /// The system that the disk's marker names.
+    pub(crate) fn confirmed(&self) -> SystemId {
+        new_system(self.other.filter(|_| self.trial.is_some()).map_or(self.running, |(n, _)| n)).id
+    }
+
+    pub(crate) fn can_switch_to(&self, to: SystemId) -> bool {
+        self.trial.is_none()
+            && self.seen().state_of_other(to).is_some_and(|state| state != OtherState::Failed)
+    }
+
+    pub(crate) fn begin_trial(&mut self, now: u64) {
+        self.swap(OtherState::Previous);
+        self.trial =
+            Some((Steady::default(), Heartbeat { at_ms: now, ready_within_s: READY_WITHIN_S, used_ms: 0 }));
+    }
+
+    /// The time of a trial begins with its boot.
+    pub(crate) fn start(&mut self, now: u64) {
+        self.trial.iter_mut().for_each(|(_, heartbeat)| heartbeat.at_ms = now);
+    }
+
     pub(crate) fn is_bad(&self) -> bool {
         self.running % 2 == 1
     }
@@ -70,11 +97,7 @@ impl History {
     pub(super) fn order_system(&mut self, is_bad: bool) {
         let n = (self.trials.len() + 2 - self.trials.len() % 2) as u8 + u8::from(is_bad);
         self.trials.resize(usize::from(n) + 1, 0);
-        let queued = |node: &super::node::Node| Queued {
-            node: node.server.name.clone(),
-            to: new_system(n),
-            force: false,
-        };
+        let queued = |node: &Node| Queued { node: node.server.name.clone(), to: new_system(n), force: false };
         let queue: Vec<Queued> = self.nodes.iter().map(queued).collect();
         self.provisioner.request(self.now, &Request::Rollout(&queue));
     }
@@ -95,21 +118,18 @@ impl History {
         if seen.running.id == to {
             return Ok(());
         }
-        if seen.on_trial || seen.state_of_other(to).is_none_or(|state| state == OtherState::Failed) {
+        if !self.nodes[at].systems.can_switch_to(to) {
             return Err("that system is not there".into());
         }
         self.restart(at);
         let systems = &mut self.nodes[at].systems;
-        systems.swap(OtherState::Previous);
-        let heartbeat = Heartbeat { at_ms: self.now, ready_within_s: READY_WITHIN_S, used_ms: 0 };
-        systems.trial = Some((Steady::default(), heartbeat));
+        systems.begin_trial(self.now);
         if systems.is_bad() {
             self.trials[usize::from(systems.running)] += 1;
         }
         Ok(())
     }
 
-    /// The agent's own rule confirms a trial or rolls it back.
     pub(super) fn judge_trial(
         &mut self,
         at: usize,
@@ -118,32 +138,42 @@ impl History {
         if let Some(system) = self.trials.iter().position(|trials| *trials > 1) {
             return Err(Violation::BadSystemSpread { system });
         }
-        let (node, world) = (&self.nodes[at], &self.world);
-        let Some((mut steady, mut heartbeat)) = node.systems.trial.clone() else { return Ok(()) };
-        if !node.powered {
-            // The trial's time begins with its boot.
-            self.nodes[at].systems.trial = Some((steady, Heartbeat { at_ms: self.now, ..heartbeat }));
-            return Ok(());
-        }
-        let serves =
-            |(server, _): &(Machine, _)| world.reaches(node.machine, *server) && world.is_ready(*server);
-        let others = match node.is_worker {
-            true if servers.iter().any(serves) => Others::Work,
-            true => Others::Silent,
-            false => judge_other_servers(&node.outside(world, servers)),
-        };
-        let look = Look {
-            is_ready: node.agent_runs || world.is_ready(node.machine),
-            restarts: 0,
-            others,
-            is_etcd_down: !node.is_worker && world.health(node.machine).is_none(),
-            provisioner_answers: self.provisioner.alive && self.reaches_provisioner[at],
-        };
-        match steady.next(&mut heartbeat, look, self.now) {
-            Verdict::Wait => self.nodes[at].systems.trial = Some((steady, heartbeat)),
-            Verdict::Confirm => self.nodes[at].systems.trial = None,
-            Verdict::RollBack => self.restart(at),
+        let provisioner_answers = self.provisioner.alive && self.reaches_provisioner[at];
+        if !self.nodes[at].powered {
+            self.nodes[at].systems.start(self.now);
+        } else if self.nodes[at].judge_trial(&self.world, servers, provisioner_answers, self.now) {
+            self.restart(at);
         }
         Ok(())
+    }
+}
+
+impl Node {
+    /// The agent's own rule confirms a trial. Returns whether it rolls back instead.
+    pub(crate) fn judge_trial(
+        &mut self,
+        world: &World,
+        servers: &[(Machine, Ipv4Addr)],
+        provisioner_answers: bool,
+        now: u64,
+    ) -> bool {
+        let Some((mut steady, mut heartbeat)) = self.systems.trial.clone() else { return false };
+        let serves =
+            |(server, _): &(Machine, _)| world.reaches(self.machine, *server) && world.is_ready(*server);
+        let others = match self.is_worker {
+            true if servers.iter().any(serves) => Others::Work,
+            true => Others::Silent,
+            false => judge_other_servers(&self.outside(world, servers)),
+        };
+        let look = Look {
+            is_ready: self.agent_runs || world.is_ready(self.machine),
+            restarts: 0,
+            others,
+            is_etcd_down: !self.is_worker && world.health(self.machine).is_none(),
+            provisioner_answers,
+        };
+        let verdict = steady.next(&mut heartbeat, look, now);
+        self.systems.trial = (!matches!(verdict, Verdict::Confirm)).then_some((steady, heartbeat));
+        matches!(verdict, Verdict::RollBack)
     }
 }

@@ -1,6 +1,5 @@
 //! Orders a drain, an uncordon or a cancellation, and shows its progress until a server has done it.
 
-use crate::api::change::{ChangeKind, Phase};
 use crate::api::node::{ActOnNode, CommandPart, CommandState, NodeAction};
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
@@ -42,18 +41,11 @@ pub(super) fn command(
 
 pub(super) fn cancel(common: &Common, CancelArgs { name, timeout }: &CancelArgs) -> Result<(), Failure> {
     let mut client = Client::new(common)?;
-    let change = client.machine(name).ok().and_then(|machine| machine.change);
     let ask = ActOnNode { action: NodeAction::Cancel, key: None, force: false, dry_run: false };
     let plan = client.call(routes::ACT.at(name), &ask)?;
-    let again = match change {
-        Some(it) if it.kind == ChangeKind::Upgrade => "; its upgrade restarts when all servers are healthy",
-        Some(it)
-            if it.kind == ChangeKind::System && (it.phase == Phase::Switch || it.phase == Phase::Ready) =>
-        {
-            "; if it has begun to restart, it finishes the trial of the new OS"
-        }
-        Some(_) | None => "",
-    };
+    for note in &plan.steps {
+        print::note(&Hinted::of_line(&format!("{name}: {}", print::clean(note))).two_lines());
+    }
     let continues =
         format!("{name} is still being cancelled\nhint: muster status --watch shows the progress");
     progress::wait(*timeout, &continues, || {
@@ -63,7 +55,7 @@ pub(super) fn cancel(common: &Common, CancelArgs { name, timeout }: &CancelArgs)
                 return judge(name, "end of the drain", part);
             }
         }
-        let Some(uncordon) = &plan.command else { return Ok(Break(format!("{name}: cancelled{again}"))) };
+        let Some(uncordon) = &plan.command else { return Ok(Break(format!("{name}: cancelled"))) };
         let part = look(&mut client, uncordon)?;
         if part.state == CommandState::Failed {
             // kubectl logs each of its attempts before it gives the cause.
@@ -73,7 +65,7 @@ pub(super) fn cancel(common: &Common, CancelArgs { name, timeout }: &CancelArgs)
             )));
         }
         let flow = judge(name, "uncordon", part)?;
-        Ok(flow.map_break(|_| format!("{name}: cancelled and uncordoned{again}")))
+        Ok(flow.map_break(|_| format!("{name}: cancelled and uncordoned")))
     })
 }
 

@@ -59,7 +59,11 @@ impl Up<'_> {
                 None => true,
             };
             if is_trusted && let Some(started) = self.offer_reinstall(client, name, *key)? {
-                self.wait_for_reinstall(client, &started)?;
+                // A second server joins only once a third is installed, so that reinstall must be offered first.
+                let is_growing = client.get(routes::STATUS)?.etcd.members.len() == 1;
+                if !is_growing || find_due_reinstalls(&self.common, client)?.is_empty() {
+                    self.wait_for_reinstall(client, &started)?;
+                }
             }
             offered.push(due);
         }

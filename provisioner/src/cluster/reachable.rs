@@ -1,6 +1,6 @@
 //! Finds out from the reports whether a node can be reached, and which server's Kubernetes API works.
 
-use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, Others, SILENT_MS};
+use super::evidence::{ClusterView, DeclaredServer, LastReport, Others, SILENT_MS};
 use muster_protocol::etcd::NodeSeen;
 use muster_protocol::ids::{NodeName, Number};
 

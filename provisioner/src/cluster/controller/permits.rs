@@ -1,0 +1,68 @@
+//! Keeps the permits up to date, and passes the questions of other parts on to `disruption`.
+
+use super::{Controller, Moment};
+use crate::cluster::disruption::holders::{self, Permit};
+use crate::cluster::disruption::{is_broken, may_begin, may_stop};
+use crate::cluster::permit::{Disruption, TrialTimer};
+use crate::cluster::reasons::{Obstacle, Wait};
+use crate::store::rows::SettingsTrialRow;
+use muster_protocol::ids::NodeName;
+use std::sync::Arc;
+
+impl Controller {
+    pub fn may_begin(&self, moment: &Moment<'_>, node: &NodeName, kind: Disruption) -> Result<(), Obstacle> {
+        self.with_view(moment, |view| may_begin(&self.record, view, node, kind))
+    }
+
+    pub fn may_stop(&self, moment: &Moment<'_>, node: &NodeName, kind: Disruption) -> Result<(), Wait> {
+        self.with_view(moment, |view| may_stop(&self.record, view, node, kind))
+    }
+
+    pub fn is_broken(&self, moment: &Moment<'_>, node: &NodeName) -> bool {
+        self.with_view(moment, |view| is_broken(&self.record, view, node))
+    }
+
+    /// Whether the node reports from an install that its current change has made.
+    pub fn is_reinstalled(&self, node: &NodeName) -> bool {
+        let latest = self.servers.get(node).or_else(|| self.workers.get(node));
+        latest
+            .zip(self.record.change_of(node))
+            .is_some_and(|(latest, change)| latest.installation > change.fence)
+    }
+
+    pub fn permits(&self, moment: &Moment<'_>) -> Vec<Permit> {
+        self.with_view(moment, |view| holders::permits(&self.record, view))
+    }
+
+    /// Trials of settings have their own rows. Call this whenever those may have changed.
+    pub fn set_trials(&mut self, rows: &[SettingsTrialRow]) {
+        let timer = |row: &SettingsTrialRow| {
+            let kept = self.timers.trials.get(&row.node).filter(|timer| timer.has_failed == row.has_failed);
+            (
+                row.node.clone(),
+                kept.copied().unwrap_or(TrialTimer { has_failed: row.has_failed, idle_since: None }),
+            )
+        };
+        self.timers.trials = rows.iter().map(timer).collect();
+    }
+
+    /// Whether this node may restart k3s for its trial. Another server may have failed since that began.
+    pub fn may_restart_k3s(&self, moment: &Moment<'_>, node: &NodeName) -> bool {
+        self.timers.trials.get(node).is_some_and(|trial| !trial.has_failed && trial.idle_since.is_none())
+            && self.may_stop(moment, node, Disruption::Settings).is_ok()
+    }
+
+    /// Call this after every event and request.
+    pub(super) fn follow_permits(&mut self, moment: &Moment<'_>) {
+        let Self { record, timers, commands, servers, workers, .. } = self;
+        let last_report = |node: &NodeName| servers.get(node).or_else(|| workers.get(node)).map(Arc::as_ref);
+        holders::follow_stops(record, timers, commands, moment.now_ms, last_report);
+        record.stops.retain(|node, _| moment.config.machine(node).is_some());
+        // One after the other, so that two waiting trials do not both count on the other's server.
+        for (node, mut trial) in self.timers.trials.clone() {
+            let is_idle = trial.has_failed || self.may_stop(moment, &node, Disruption::Settings).is_err();
+            trial.idle_since = is_idle.then(|| trial.idle_since.unwrap_or(moment.now_ms));
+            self.timers.trials.insert(node, trial);
+        }
+    }
+}

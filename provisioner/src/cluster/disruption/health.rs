@@ -1,0 +1,65 @@
+//! Whether a node is broken, or lost. One failed probe or late report proves neither.
+
+use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, others};
+use crate::cluster::reachable::{Life, helper, is_ready, life};
+use crate::cluster::record::{Cluster, Record};
+use muster_protocol::ids::NodeName;
+use muster_protocol::quorum::stop::BROKEN_AFTER_MS;
+
+/// A holder that has not worked for this long is treated like any other failed server.
+const OVERDUE_MS: u64 = 60_000;
+
+/// Whether this server's report shows a healthy voter with its API server, and no fault of its Node.
+pub(super) fn works(name: &NodeName, latest: &LastReport) -> bool {
+    let report = &latest.report;
+    report.own.as_ref().is_some_and(|own| own.healthy && own.ready && !own.learner)
+        && !report.nodes.iter().any(|node| node.name == *name && !node.ready)
+}
+
+pub fn is_broken(record: &Record, view: &ClusterView<'_>, node: &NodeName) -> bool {
+    match view.server(node.as_str()) {
+        Some(server) => {
+            failing_ms(view, node) > BROKEN_AFTER_MS
+                || has_no_vote(view, server)
+                || is_off(record, view, server)
+        }
+        None => match helper(view, None) {
+            Some((_, nodes)) => !is_ready(nodes, node),
+            None => view.declared.iter().all(|server| is_broken(record, view, &server.name)),
+        },
+    }
+}
+
+pub(super) fn is_overdue(view: &ClusterView<'_>, server: &NodeName) -> bool {
+    failing_ms(view, server) > OVERDUE_MS
+}
+
+fn failing_ms(view: &ClusterView<'_>, server: &NodeName) -> u64 {
+    let latest = view.reports.get(server).filter(|latest| works(server, latest)).map(|latest| latest.at_ms);
+    view.now_ms.saturating_sub(latest.or(view.timers.worked_at.get(server).copied()).unwrap_or(0))
+}
+
+/// Whether its API server is ready.
+pub(super) fn serves(view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
+    view.fresh(&server.name).and_then(|latest| latest.report.own.as_ref()).is_some_and(|own| own.ready)
+}
+
+/// The server reports that its etcd does not answer, no other server reaches that etcd, and a second source agrees.
+pub(super) fn has_no_vote(view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
+    let Some(latest) = view.fresh(&server.name).filter(|latest| latest.report.own.is_none()) else {
+        return false;
+    };
+    let reports = view.declared.iter().filter_map(|other| view.fresh(&other.name));
+    let mut probes =
+        reports.flat_map(|it| &it.report.outside).filter(|it| it.address == server.address).peekable();
+    let hangs = probes.peek().is_some() && failing_ms(view, &server.name) > BROKEN_AFTER_MS;
+    (latest.is_etcd_down() || hangs) && !probes.any(|probe| probe.peer_port)
+}
+
+/// The server is silent, and healthy servers find its ports closed. Without such witnesses, it may only be cut off.
+pub(super) fn is_off(record: &Record, view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
+    let Cluster::Up { identity } = record.cluster else { return false };
+    view.fresh(&server.name).is_none()
+        && others(view, identity, server)
+            .is_ok_and(|it| !it.well.is_empty() && life(view, server, &it) == Life::Off)
+}

@@ -1,0 +1,133 @@
+//! Which settings a node holds in place of the declared ones: its earlier ones, until it is its turn.
+
+use super::known::machine_row;
+use super::settings::{HELD_PREFIX, declared_settings, held_key, kept_settings};
+use super::settings_trials::{delete_trial, edit_failures, list_failures, list_trials, list_unproven};
+use crate::cluster::record::{Cluster, Record};
+use crate::config::checked::{Config, MachineConfig};
+use crate::store::rows::{HELD_SETTINGS, MachineRow};
+use crate::store::{Read, StoreError, Tx};
+use muster_protocol::ids::NodeName;
+use muster_protocol::staged::{SettingsGroup, StagedSettings};
+
+/// What this machine's manifest says.
+pub(super) fn current_settings(
+    view: &impl Read,
+    config: &Config,
+    record: &Record,
+    machine: &MachineConfig,
+    row: &MachineRow,
+) -> Result<StagedSettings, StoreError> {
+    let mut settings = kept_settings(view, config, machine, row)?;
+    // An upgrade restarts k3s on one node at a time, and the new version may need the new options.
+    let upgrade = record.upgrade_of(&machine.name).zip(row.versions.as_ref());
+    if upgrade.is_some_and(|(to, has)| to.k3s != has.k3s) {
+        let mut declared = declared_settings(config, machine, row);
+        for unproven in list_unproven(view, config)? {
+            // A node whose own trial has failed runs with its previous values.
+            let running = if unproven.node == machine.name { &unproven.previous } else { &settings };
+            unproven.change().withhold(&mut declared, Some(running));
+        }
+        settings.copy_group(SettingsGroup::K3s, &declared);
+    }
+    Ok(settings)
+}
+
+/// A node that has the declared settings needs no row.
+pub(super) fn hold(
+    tx: &mut Tx,
+    config: &Config,
+    machine: &MachineConfig,
+    mut settings: StagedSettings,
+) -> Result<(), StoreError> {
+    let declared = declared_settings(config, machine, &machine_row(tx, &machine.name)?);
+    settings.copy_group(SettingsGroup::Address, &declared);
+    let key = held_key(&machine.name);
+    match Some(settings).filter(|settings| *settings != declared) {
+        held if held == tx.get(HELD_SETTINGS, &key)? => Ok(()),
+        Some(held) => tx.put(HELD_SETTINGS, &key, &held),
+        None => tx.delete(HELD_SETTINGS, &key),
+    }
+}
+
+/// Call this before `new` replaces the configuration, so that it does not reach all nodes at once.
+pub fn hold_current(tx: &mut Tx, old: &Config, new: &Config, record: &Record) -> Result<(), StoreError> {
+    // Without a cluster, there is nothing to keep running. Each agent still protects its own node.
+    if !matches!(record.cluster, Cluster::Up { .. }) && record.restore.is_none() {
+        return Ok(());
+    }
+    for machine in &new.machines {
+        let row = machine_row(tx, &machine.name)?;
+        // One that is being installed has its manifest already.
+        let Some(before) = old.machine(&machine.name).filter(|_| row.installed || row.versions.is_some())
+        else {
+            continue;
+        };
+        hold(tx, new, machine, kept_settings(tx, old, before, &row)?)?;
+    }
+    forget_withdrawn_failures(tx, new)
+}
+
+/// Call this before the versions are saved that this node has switched to. It keeps the options that came with them.
+pub fn hold_upgraded(
+    tx: &mut Tx,
+    config: &Config,
+    record: &Record,
+    node: &NodeName,
+) -> Result<(), StoreError> {
+    let Some(machine) = config.machine(node) else { return Ok(()) };
+    let settings = current_settings(tx, config, record, machine, &machine_row(tx, node)?)?;
+    hold(tx, config, machine, settings)
+}
+
+/// Call this before a new install or adoption gets its manifest. It has no earlier settings to revert to.
+pub fn hold_for_install(tx: &mut Tx, config: &Config, machine: &MachineConfig) -> Result<(), StoreError> {
+    let row = machine_row(tx, &machine.name)?;
+    let mut settings = match row.versions {
+        Some(_) => kept_settings(tx, config, machine, &row)?,
+        None => declared_settings(config, machine, &row),
+    };
+    for unproven in list_unproven(tx, config)? {
+        unproven.change().withhold(&mut settings, None);
+    }
+    delete_trial(tx, &machine.name)?;
+    hold(tx, config, machine, settings)
+}
+
+/// The admitted nodes that have not confirmed the declared settings.
+pub fn list_behind(view: &impl Read, config: &Config) -> Result<Vec<NodeName>, StoreError> {
+    let (held, trials) = (view.all(HELD_SETTINGS, HELD_PREFIX)?, list_trials(view)?);
+    let is_behind = |name: &&NodeName| {
+        held.iter().any(|(key, _)| *key == held_key(name)) || trials.iter().any(|trial| trial.node == **name)
+    };
+    Ok(config.machines.iter().map(|machine| &machine.name).filter(is_behind).cloned().collect())
+}
+
+/// Names the failed values that `config` still declares, with the node on which they failed.
+pub fn describe_failures(view: &impl Read, config: &Config) -> Result<Vec<Option<String>>, StoreError> {
+    let mut lines = Vec::new();
+    for failure in list_failures(view)? {
+        let mut names = Vec::new();
+        for machine in &config.machines {
+            let row = machine_row(view, &machine.name)?;
+            let (declared, kept) =
+                (declared_settings(config, machine, &row), kept_settings(view, config, machine, &row)?);
+            for running in [None, Some(&kept)] {
+                names.extend(failure.change().find_in(&declared, running));
+            }
+        }
+        names.sort();
+        names.dedup();
+        lines.push(
+            (!names.is_empty())
+                .then(|| format!("a change of {} has failed on {}", names.join(", "), failure.node)),
+        );
+    }
+    Ok(lines)
+}
+
+/// A value that has left `cluster.toml` gets a new trial if it returns.
+pub(super) fn forget_withdrawn_failures(tx: &mut Tx, config: &Config) -> Result<(), StoreError> {
+    let mut lines = describe_failures(tx, config)?.into_iter();
+    edit_failures(tx, |failures| failures.retain(|_| lines.next().flatten().is_some()))
+}

@@ -1,0 +1,76 @@
+//! Saves the trials of new settings, and remembers the values that have failed, whatever becomes of their node.
+
+use super::known::machine_row;
+use super::settings::kept_settings;
+use crate::config::checked::Config;
+use crate::store::rows::{
+    FAILED_SETTINGS, FAILED_SETTINGS_KEY, SETTINGS_TRIAL, SettingsTrialRow, TriedSettings,
+};
+use crate::store::{Read, StoreError, Tx};
+use muster_protocol::ids::NodeName;
+
+/// The key of the first trial. That of a repair beside it continues with the node's name.
+const TRIAL_KEY: &str = "settings-trial";
+
+pub fn list_trials(view: &impl Read) -> Result<Vec<SettingsTrialRow>, StoreError> {
+    Ok(view.all(SETTINGS_TRIAL, TRIAL_KEY)?.into_iter().map(|(_, trial)| trial).collect())
+}
+
+pub(super) fn save_trial(tx: &mut Tx, trial: &SettingsTrialRow) -> Result<(), StoreError> {
+    delete_trial(tx, &trial.node)?;
+    match tx.get(SETTINGS_TRIAL, TRIAL_KEY)? {
+        None => tx.put(SETTINGS_TRIAL, TRIAL_KEY, trial),
+        Some(_) => tx.put(SETTINGS_TRIAL, &format!("{TRIAL_KEY}/{}", trial.node), trial),
+    }
+}
+
+pub(super) fn delete_trial(tx: &mut Tx, node: &NodeName) -> Result<(), StoreError> {
+    let rows = tx.all(SETTINGS_TRIAL, TRIAL_KEY)?;
+    rows.iter()
+        .filter(|(_, trial)| trial.node == *node)
+        .try_for_each(|(key, _)| tx.delete(SETTINGS_TRIAL, key))
+}
+
+pub(super) fn list_failures(view: &impl Read) -> Result<Vec<TriedSettings>, StoreError> {
+    Ok(view.get(FAILED_SETTINGS, FAILED_SETTINGS_KEY)?.unwrap_or_default())
+}
+
+/// Writes only if the list changes.
+pub(super) fn edit_failures(
+    tx: &mut Tx,
+    edit: impl FnOnce(&mut Vec<TriedSettings>),
+) -> Result<(), StoreError> {
+    let saved = list_failures(tx)?;
+    let mut failures = saved.clone();
+    edit(&mut failures);
+    match failures {
+        _ if failures == saved => Ok(()),
+        _ if failures.is_empty() => tx.delete(FAILED_SETTINGS, FAILED_SETTINGS_KEY),
+        _ => tx.put(FAILED_SETTINGS, FAILED_SETTINGS_KEY, &failures),
+    }
+}
+
+/// What this trial is about. `None` if its node is no longer declared.
+pub(super) fn tried_in(
+    view: &impl Read,
+    config: &Config,
+    trial: &SettingsTrialRow,
+) -> Result<Option<TriedSettings>, StoreError> {
+    let Some(machine) = config.machine(&trial.node) else { return Ok(None) };
+    let tried = kept_settings(view, config, machine, &machine_row(view, &trial.node)?)?;
+    Ok(Some(TriedSettings {
+        node: trial.node.clone(),
+        role: machine.role,
+        previous: trial.previous.clone(),
+        tried,
+    }))
+}
+
+/// The values that have failed or are on trial. No node gets them in a way that it could not revert.
+pub(super) fn list_unproven(view: &impl Read, config: &Config) -> Result<Vec<TriedSettings>, StoreError> {
+    let mut unproven = list_failures(view)?;
+    for trial in list_trials(view)? {
+        unproven.extend(tried_in(view, config, &trial)?);
+    }
+    Ok(unproven)
+}
