@@ -6,14 +6,14 @@ use muster_protocol::ids::Digest;
 use muster_protocol::staged::{STEADY_MS, STEADY_WITH_HEARTBEAT_MS};
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct KubeletHeartbeat {
+pub struct KubeletHeartbeat {
     /// The Lease as it was last read, and when that request began.
     last_read: Option<(Digest, u64)>,
     renewed_after_ms: u64,
 }
 
 impl KubeletHeartbeat {
-    pub(crate) fn note_lease(&mut self, lease: &[u8], asked_ms: u64) {
+    pub fn note_lease(&mut self, lease: &[u8], asked_ms: u64) {
         let digest = Digest::of(lease);
         if let Some((_, before_ms)) =
             self.last_read.replace((digest, asked_ms)).filter(|(old, _)| *old != digest)

@@ -20,7 +20,7 @@ pub(crate) enum Reach {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum LanFault {
+pub enum LanFault {
     #[error("could not reach {0}")]
     Lost(Ipv4Addr),
     #[error("lost packets of {bytes} bytes to {peer} (check the switch's MTU)")]

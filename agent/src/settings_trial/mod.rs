@@ -4,9 +4,9 @@
 //! trying. The signed manifest stays as it is: `Root::manifest` replaces the failed settings for all its readers.
 
 /// Follows the kubelet's heartbeats.
-pub(crate) mod heartbeat;
+pub mod heartbeat;
 /// Decides whether new network files have cost a node its LAN.
-pub(crate) mod lan;
+pub mod lan;
 /// Tells a wrong setting from an outage, after it was reverted.
 mod outage;
 
@@ -80,37 +80,37 @@ pub enum Outage {
 
 /// What the service knows about the node in one round.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct TrialFacts {
-    pub(crate) now_ms: u64,
-    pub(crate) role: Role,
-    pub(crate) boot: InstanceId,
-    pub(crate) manifest: Number,
-    pub(crate) is_working: bool,
+pub struct TrialFacts {
+    pub now_ms: u64,
+    pub role: Role,
+    pub boot: InstanceId,
+    pub manifest: Number,
+    pub is_working: bool,
     /// The provisioner answers.
-    pub(crate) is_connected: bool,
+    pub is_connected: bool,
     /// The provisioner has just permitted it.
-    pub(crate) may_restart_k3s: bool,
+    pub may_restart_k3s: bool,
     /// As far as this node can see, etcd does not need it.
-    pub(crate) can_be_spared: bool,
-    pub(crate) heartbeat: KubeletHeartbeat,
+    pub can_be_spared: bool,
+    pub heartbeat: KubeletHeartbeat,
     /// The manifest with which k3s was last started.
-    pub(crate) k3s_manifest: Option<Number>,
-    pub(crate) k3s_active_since_ms: Option<u64>,
+    pub k3s_manifest: Option<Number>,
+    pub k3s_active_since_ms: Option<u64>,
     /// What pings say about the network files on trial. `None` if there are none, or if no peer can tell.
-    pub(crate) lan: Option<Result<(), LanFault>>,
+    pub lan: Option<Result<(), LanFault>>,
     /// The proxy on trial has not accepted a connection.
-    pub(crate) is_proxy_unreachable: bool,
-    pub(crate) contact: LanContact,
+    pub is_proxy_unreachable: bool,
+    pub contact: LanContact,
 }
 
 /// What a node that does not work sees of its LAN.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct LanContact {
+pub struct LanContact {
     /// It has NICs, and none has a link.
-    pub(crate) is_unplugged: bool,
+    pub is_unplugged: bool,
     /// Whether another server answers pings. `None` if there is none, or if nobody has asked.
-    pub(crate) reaches_server: Option<bool>,
-    pub(crate) reaches_gateway: bool,
+    pub reaches_server: Option<bool>,
+    pub reaches_gateway: bool,
 }
 
 /// What a node cannot reach with the settings on trial.
@@ -127,7 +127,7 @@ enum CutOff {
 
 /// The times of one trial since the service started.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct TrialClock {
+pub struct TrialClock {
     manifest: Number,
     began_ms: u64,
     last_fault_ms: u64,
@@ -150,12 +150,12 @@ impl TrialClock {
 }
 
 impl SettingsTrials {
-    pub(crate) fn new(proven: StagedSettings) -> Self {
+    pub fn new(proven: StagedSettings) -> Self {
         Self { wanted: proven.clone(), proven, trials: [None, None, None], unfinished_starts: 0 }
     }
 
     /// The settings of a manifest, with the proven ones in place of those that have failed.
-    pub(crate) fn usable(&self, mut settings: StagedSettings, role: Role) -> StagedSettings {
+    pub fn usable(&self, mut settings: StagedSettings, role: Role) -> StagedSettings {
         for group in SettingsGroup::ALL {
             if self.has_failed(group) && settings.changes(&self.wanted, group, role).is_empty() {
                 settings.copy_group(group, &self.proven);
@@ -165,7 +165,7 @@ impl SettingsTrials {
     }
 
     /// Begins a trial for each group that a new manifest changes.
-    pub(crate) fn receive(&mut self, wanted: StagedSettings, facts: &TrialFacts) {
+    pub fn receive(&mut self, wanted: StagedSettings, facts: &TrialFacts) {
         for group in SettingsGroup::ALL {
             let edits = wanted.changes(&self.wanted, group, facts.role);
             let unproven = wanted.changes(&self.proven, group, facts.role);
@@ -196,13 +196,13 @@ impl SettingsTrials {
     }
 
     /// Ends the trial of this group, and keeps its settings.
-    pub(crate) fn confirm(&mut self, group: SettingsGroup) {
+    pub fn confirm(&mut self, group: SettingsGroup) {
         self.proven.copy_group(group, &self.wanted);
         self.trials[group as usize] = None;
     }
 
     /// Call this when the service starts. It fails the trial that the last run of the service did not survive.
-    pub(crate) fn note_start(&mut self, role: Role) {
+    pub fn note_start(&mut self, role: Role) {
         if self.unfinished_starts > 0 && self.is_open(SettingsGroup::Host) {
             self.fail(SettingsGroup::Host, role, "crashed or lost power");
         }
@@ -210,7 +210,7 @@ impl SettingsTrials {
 
     /// Advances the trial of this group to the current round. Returns whether the node must switch settings now: to the
     /// previous ones, or after an outage to the new address.
-    pub(crate) fn evaluate(
+    pub fn evaluate(
         &mut self,
         group: SettingsGroup,
         kept_clock: &mut Option<TrialClock>,
@@ -268,7 +268,7 @@ impl SettingsTrials {
     }
 
     /// Keeps these settings of k3s without a trial.
-    pub(crate) fn accept_k3s_settings(&mut self, settings: &StagedSettings) {
+    pub fn accept_k3s_settings(&mut self, settings: &StagedSettings) {
         self.wanted.copy_group(SettingsGroup::K3s, settings);
         self.confirm(SettingsGroup::K3s);
     }
@@ -366,7 +366,7 @@ impl SettingsTrials {
         self.trials[group as usize].as_ref()
     }
 
-    pub(crate) fn is_open(&self, group: SettingsGroup) -> bool {
+    pub fn is_open(&self, group: SettingsGroup) -> bool {
         self.trial(group).is_some_and(|trial| trial.failure.is_none())
     }
 
@@ -375,7 +375,7 @@ impl SettingsTrials {
     }
 
     /// Whether this group's trial waits for a restart of k3s or of the machine.
-    pub(crate) fn is_pending(&self, group: SettingsGroup, facts: &TrialFacts) -> bool {
+    pub fn is_pending(&self, group: SettingsGroup, facts: &TrialFacts) -> bool {
         self.is_open(group)
             && self.trial(group).is_some_and(|trial| match group {
                 SettingsGroup::Host => false,
@@ -389,7 +389,7 @@ impl SettingsTrials {
     }
 
     /// An address concerns only this node, so its trial holds up no rollout.
-    pub(crate) fn verdict(&self) -> TrialVerdict {
+    pub fn verdict(&self) -> TrialVerdict {
         let groups = [SettingsGroup::Host, SettingsGroup::K3s];
         if groups
             .iter()

@@ -10,7 +10,7 @@ mod health;
 /// Warns of lost kernel arguments.
 mod kernel_args;
 /// Decides whether this server has become an etcd member.
-mod member;
+pub mod member;
 /// The state that the parts of the service share.
 mod node_state;
 /// Observes the address, k3s, etcd, the gate and the hardware.

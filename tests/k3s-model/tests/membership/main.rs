@@ -8,5 +8,9 @@ mod decisions;
 mod disaster_recovery;
 /// Thousands of simulation runs.
 mod histories;
+/// Operations that meet each other, with the real provisioner.
+mod operations;
 /// Simulates one history.
 mod simulation;
+/// Simulates machines around the real provisioner.
+mod site;

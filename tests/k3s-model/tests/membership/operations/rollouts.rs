@@ -1,0 +1,163 @@
+//! Pauses, retries, and repairs during a rollout.
+
+use crate::site::steps::Step;
+use crate::site::{Shape, Site};
+use muster::api::change::Phase;
+use muster::api::node::NodeAction::{Cancel, CutPower, Reinstall, Remove};
+use muster::api::rollout::RolloutAction::{Pause, Resume, Retry};
+use muster::cluster::permit::Disruption::{OsUpdate, Settings, Upgrade};
+
+fn install(servers: usize, workers: usize) -> Site {
+    Site::install(Shape { servers, voters: servers, workers })
+}
+
+fn count_upgraded(site: &Site) -> usize {
+    site.machines
+        .iter()
+        .filter_map(|it| it.agent())
+        .filter(|it| !it.node.shown.starts_with("v1.36.0"))
+        .count()
+}
+
+fn upgrade_until(site: &mut Site, place: usize, phase: Phase) {
+    site.disrupt(Upgrade, 0).unwrap();
+    let name = site.shape.name(place);
+    assert!(site.run_until(300, |it| {
+        it.service.record().change_of(&name).is_some_and(|it| it.work.phase() == phase)
+    }));
+}
+
+#[track_caller]
+fn assert_says(site: &Site, words: &str) {
+    assert!(site.describe().contains(words), "{}", site.describe());
+}
+
+/// k3s no longer starts there without the argument `cure=1`.
+fn break_k3s(site: &mut Site, place: usize) {
+    site.machines[place].agent_mut().unwrap().needs_argument = Some("cure=1".into());
+    site.take(Step::KillK3s(place)).unwrap();
+}
+
+fn works(site: &Site, place: usize) -> bool {
+    site.machines[place].agent().is_some_and(|agent| agent.works(site.now))
+}
+
+#[test]
+fn a_cancelled_upgrade_stays_paused_through_an_edit_and_a_restart() {
+    let mut site = install(3, 0);
+    upgrade_until(&mut site, 1, Phase::Drain);
+    assert_says(&site, "the permit is held by s1 (upgrade); waiting: s2 (upgrade)");
+    site.act(1, Cancel).unwrap();
+    site.apply(|file| file.patch += 1).unwrap();
+    site.service.restart(site.now);
+    site.run_for(60);
+    assert_eq!((count_upgraded(&site), &site.witness.stopped), (1, &vec![0]));
+    assert_says(&site, "the rollout is paused: upgrade (hint: muster rollout resume)");
+    site.act_on_rollout(Resume).unwrap();
+    site.must_reach("the end", |site| count_upgraded(site) == 3);
+}
+
+#[test]
+fn every_rollout_can_be_paused_and_resumed() {
+    let cluster = install(1, 1);
+    for kind in [Upgrade, OsUpdate, Settings] {
+        let mut site = cluster.fork();
+        assert!(
+            [Pause, Resume, Retry].iter().all(|it| site.act_on_rollout(*it).unwrap_err().contains("hint: "))
+        );
+        site.disrupt(kind, 0).unwrap();
+        site.must_reach("the first node", |site| !site.witness.stopped.is_empty());
+        site.act_on_rollout(Pause).unwrap();
+        site.run_for(120);
+        assert!(site.witness.stopped.len() == 1 && site.is_quiet(), "{kind}: {}", site.describe());
+        site.act_on_rollout(Resume).unwrap();
+        site.must_reach("the second node", |site| site.witness.stopped.len() == 2);
+    }
+}
+
+#[test]
+fn an_upgrade_continues_after_a_dead_server_is_replaced_with_or_without_a_cancel() {
+    let cluster = install(3, 0);
+    for cancels in [true, false] {
+        let mut site = cluster.fork();
+        upgrade_until(&mut site, 0, Phase::Check);
+        site.switch_off(2);
+        site.run_for(30);
+        if cancels {
+            assert!(site.act(0, Cancel).unwrap().concat().contains("continues once s2"));
+        }
+        site.replace_machine(2).unwrap();
+        site.must_reach("the end", |site| count_upgraded(site) == 3 && site.is_quiet());
+    }
+}
+
+#[test]
+fn a_stuck_worker_is_skipped() {
+    let mut site = install(1, 2);
+    upgrade_until(&mut site, 1, Phase::Switch);
+    break_k3s(&mut site, 1);
+    site.run_for(60);
+    assert!(site.act(1, Cancel).unwrap().concat().contains("continues with the other workers"));
+    site.must_reach("the next worker", |site| site.witness.stopped.contains(&2));
+}
+
+#[test]
+fn an_upgrade_that_is_undone_before_its_switch_drains_and_stops_nothing() {
+    let mut site = install(3, 0);
+    upgrade_until(&mut site, 0, Phase::Fetch);
+    site.apply(|file| file.patch = 0).unwrap();
+    assert!(!site.run_until(40, |site| !site.cordoned.is_empty() || !site.witness.stopped.is_empty()));
+}
+
+#[test]
+fn a_broken_server_gets_its_setting_while_a_rollout_waits_for_it() {
+    let cluster = install(3, 0);
+    for kind in [Upgrade, Settings] {
+        let mut site = cluster.fork();
+        site.disrupt(kind, 0).unwrap();
+        site.must_reach("a holder", |site| site.is_disrupted(0) || site.service.record().change.is_some());
+        break_k3s(&mut site, 2);
+        site.run_for(10);
+        site.apply(|file| file.arguments.push("cure=1".into())).unwrap();
+        site.must_reach(&format!("the repair beside {kind}"), |site| works(site, 2));
+    }
+}
+
+#[test]
+fn a_silent_holder_can_be_restarted_replaced_or_removed() {
+    let cluster = install(3, 0);
+    for kind in [Upgrade, OsUpdate, Settings, muster::cluster::permit::Disruption::Reboot] {
+        let mut site = cluster.fork();
+        site.disrupt(kind, 0).unwrap();
+        site.must_reach("a holder", |site| !site.witness.stopped.is_empty());
+        let holder = site.witness.stopped[0];
+        site.switch_off(holder);
+        site.run_for(40);
+        for repair in [CutPower, Reinstall, Remove] {
+            assert!(site.fork().act((holder + 1) % 3, repair).is_err(), "{kind}, {repair:?}");
+            site.fork().act(holder, repair).unwrap_or_else(|refusal| panic!("{kind}, {repair:?}: {refusal}"));
+        }
+    }
+}
+
+#[test]
+fn a_failed_value_reaches_no_new_machine_until_the_operator_retries_it() {
+    let mut site = install(1, 2);
+    site.take(Step::AddModule { is_fatal: true }).unwrap();
+    site.run_for(60);
+    let [failed] = site.witness.stopped[..] else { panic!("{}", site.describe()) };
+    site.act_on_rollout(Retry).unwrap();
+    site.run_for(200);
+    assert_eq!(site.witness.stopped.len(), 2, "{}", site.describe());
+    for place in [failed, 3 - failed] {
+        site.switch_off(place);
+        site.run_for(60);
+        site.replace_machine(place).unwrap();
+        site.must_reach("the new PC", |site| works(site, place) && site.is_quiet());
+    }
+    site.run_for(30);
+    assert_eq!(site.witness.stopped.len(), 2, "{}", site.describe());
+    assert_says(&site, "it keeps its earlier settings, because a change of the module fatal_");
+    site.act_on_rollout(Retry).unwrap();
+    site.must_reach("another trial", |site| site.witness.stopped.len() == 3);
+}
