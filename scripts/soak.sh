@@ -3,7 +3,7 @@
 # cuts of the installer, the fuzz targets, all fault tests in QEMU, the sandbox image of the other architecture, lintian,
 # and the README's first steps. docs/testing.md describes them.
 #
-#   MUSTER_HISTORIES (default 500,000) and MUSTER_CUTS (default 50,000) set the numbers.
+#   MUSTER_HISTORIES (default 500,000), MUSTER_RUNS (default 5,000) and MUSTER_CUTS (default 50,000) set the numbers.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
@@ -18,6 +18,9 @@ export MUSTER_HISTORIES=${MUSTER_HISTORIES:-500000} MUSTER_CUTS=${MUSTER_CUTS:-5
 fast=(--config 'profile.dev.package.muster.opt-level=2' --config 'profile.dev.package.muster-agent.opt-level=2')
 say "$MUSTER_HISTORIES simulation runs of init, join and replace"
 cargo test --locked "${fast[@]}" --package k3s-model --test membership -- --include-ignored histories
+say "random requests and faults around the real provisioner, with new seeds"
+MUSTER_RUNS=${MUSTER_RUNS:-5000} MUSTER_FIRST_SEED=${MUSTER_FIRST_SEED:-$(date +%s)} \
+    cargo test --locked "${fast[@]}" --package k3s-model --test membership -- --include-ignored operations::
 say "mutation tests: the simulation must detect each bug injected into the controller"
 tests/k3s-model/mutants.sh
 say "$MUSTER_CUTS installs with random power cuts"
@@ -32,7 +35,7 @@ for commit in 1d96fe6c d9ec3ee4; do images/lab/old-release.sh "$commit" >/dev/nu
 scripts/compile.sh tests
 cargo test --locked --package system-tests --test all -- --include-ignored --nocapture --test-threads 1 \
     a_replacement_goes_on_after_any_fault a_reinstall_is_accepted_at_the_first_try switching_the_timers \
-    os_update:: cluster::one_by_one cluster::vip cluster::power disaster_recovery:: kubernetes:: following_the_hints \
+    os_update:: cluster::at_once cluster::one_by_one cluster::vip cluster::power disaster_recovery:: kubernetes:: following_the_hints \
     up::defaults up::slow_operator up::later_runs up::own_cni up::scripted up::rtx_host gpu_update:: network_files::
 say "ten demos in a row"
 for run in {1..10}; do logged "$repo/target/demo-$run.log" scripts/demo.sh; done

@@ -3,6 +3,8 @@
 //!
 //! After power-on, the tests do not help the machines unless they say so.
 
+/// Three disruptions are requested at once.
+mod at_once;
 /// An old copy of the store is put back while a server joins.
 mod copies;
 /// Asks etcd all the time, and changes its member list.
