@@ -106,6 +106,7 @@ impl Core {
                 note => note.to_string(),
             }));
             let command = step.save(Some(by.key), unsaved)?;
+            plan.steps.extend(step.new_config.is_some().then(|| CancelNote::HasOldHardware.to_string()));
             Ok(NodePlan { command: command.map(|fence| fence.to_string()), cancelled_drain, ..plan })
         })
     }

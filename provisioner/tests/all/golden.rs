@@ -3,6 +3,9 @@
 #[path = "../../../protocol/tests/support/golden.rs"]
 mod files;
 
+use muster::cluster::permit::{Disruption, OrderedStop, Pauses};
+use muster::store::rows::{FormerHardware, TriedSettings};
+use muster_protocol::grant::Action;
 use crate::samples::*;
 use files::growing;
 use muster::api::admission::WindowRow;
@@ -93,6 +96,13 @@ fn the_record_of_the_cluster_is_read_with_and_without_new_fields() {
     let stopped = Some(FellBack { node: node(), version: to.version.clone() });
     let rollout = Rollout { queue: vec![Queued { node: node(), to, force: false }], stopped };
     growing("0.1.0/membership-rollout", 5, &Record { rollout, ..record(up(), Some(of(back))) });
+
+    let command = Some((number(21), Action::Reboot { reinstall: false }));
+    let stop = OrderedStop { reason: Disruption::Reboot, boot: Some(InstanceId([4; 8])), command, within_s: 300 };
+    let rollouts = [Disruption::Upgrade, Disruption::OsUpdate, Disruption::Settings].into();
+    let pauses = Pauses { rollouts, skipped: [node()].into(), unproven: Some(node()) };
+    let paused = Record { stops: [(node(), stop)].into(), pauses, ..record(up(), None) };
+    growing("0.4.0/membership-paused", paused.level(), &paused);
 }
 
 #[test]
@@ -234,6 +244,11 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
     };
     growing("0.3.0/row-held-settings", 1, &trial.previous);
     growing("0.3.0/row-settings-trial", 1, &trial);
+    let tried = StagedSettings { modules: vec!["nbd".into()], ..trial.previous.clone() };
+    let failed = TriedSettings { node: trial.node, role: manifest().role, previous: trial.previous, tried };
+    growing("0.4.0/row-failed-settings", 1, &vec![failed]);
+    let former = FormerHardware { row: MachineRow::default(), config: "[cluster]\n".into() };
+    growing("0.4.0/row-former-hardware", 1, &former);
     growing("0.4.0/row-dismissed-restarts", 1, &DismissedRestarts { count: 2, until_unix: 3 });
 }
 

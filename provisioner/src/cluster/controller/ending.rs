@@ -37,6 +37,8 @@ pub enum CancelNote {
     HasLeft,
     #[error("the install has begun and the disk's data is lost, so the install continues")]
     Installs,
+    #[error("it has its previous machine and disk again (hint: muster config pull updates your cluster.toml)")]
+    HasOldHardware,
 }
 
 impl Unsaved {

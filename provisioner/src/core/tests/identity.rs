@@ -156,6 +156,41 @@ fn a_promoted_worker_waits_for_the_third_server() {
 }
 
 #[test]
+fn the_first_of_two_promoted_workers_waits_for_the_second() {
+    let mut servers = Servers::only_first();
+    servers.world.apply(&demoted(&single(&[1, 3, 4])), false).unwrap();
+    let [mut second, mut first] = [3, 4].map(|n| servers.world.installed(n));
+    servers.nodes = vec!["s1", "w"];
+    while servers.does().is_some() {}
+    let text = file(&[1, 3, 4]).replace("role = \"worker\"", "role = \"server\"\naddress = \"10.77.0.14/24\"");
+    servers.reinstall("w", &with_file(&text)).unwrap();
+    servers.worker_leaves(&first);
+    let install = |servers: &mut Servers, machine: &mut Sim| {
+        let order = servers.world.order(machine);
+        machine.install(&servers.world.trust, order.number);
+        servers.world.hello(machine);
+    };
+    install(&mut servers, &mut first);
+    let may_join = |servers: &mut Servers| {
+        (0..10).any(|_| {
+            servers.snapshot = Some(servers.world.pass(1_000).unix());
+            servers.first_is_well();
+            servers.world.grant(&first, "w", servers.world.now.mono_ms).is_some()
+        })
+    };
+    assert!(!may_join(&mut servers));
+
+    let hint = servers.hint_of("w", ConditionCode::ChangeWaits);
+    servers.follow_hint(&hint).unwrap();
+    servers.loses("s3");
+    servers.drops_the_worker();
+    install(&mut servers, &mut second);
+    assert!(!may_join(&mut servers), "s3 has not reported yet");
+    assert_eq!(servers.world.grant(&second, "s3", 1), None);
+    assert!(may_join(&mut servers));
+}
+
+#[test]
 fn a_promotion_outlasts_one_failed_probe() {
     let (mut servers, _worker) = Servers::with_worker();
     let mut report = servers.first_report();

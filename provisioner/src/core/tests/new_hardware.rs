@@ -174,6 +174,24 @@ fn data_is_kept_if_it_was_not_confirmed_or_has_changed_or_the_reinstall_was_canc
 }
 
 #[test]
+fn a_cancel_restores_the_entry_as_it_was_written() {
+    for text in [TOML.into(), TOML.replace('\n', "\r\n"), format!("{TOML}disk = 'serial:DEAD' # the old one")] {
+        let (mut servers, _dead) = Servers::with_worker();
+        servers.world.apply(&text, false).unwrap();
+        servers.loses("w");
+        let (mut pc, confirmed) = discover_windows_pc(&mut servers);
+        pc.inventory.disks.push(disk("sdb", None));
+        servers.world.hello(&pc);
+        servers.reinstall("w", &confirmed).unwrap();
+        assert!(servers.world.core.cx.config.text.contains("serial:SDA"));
+        let notes = servers.order("w", &ask(NodeAction::Cancel)).unwrap().steps;
+        assert!(notes.concat().contains("muster config pull"), "{notes:?}");
+        servers.restart_provisioner();
+        assert_eq!(servers.world.core.cx.config.text, text);
+    }
+}
+
+#[test]
 fn a_new_pc_replaces_neither_a_running_node_nor_a_server_that_the_quorum_needs() {
     let (mut servers, worker) = Servers::with_worker();
     servers.worker(&worker, 1, false);
