@@ -28,6 +28,19 @@ FAULTS = [
      "Self::Stop | Self::Member => Some(Self::Node)", "Self::Stop | Self::Member => (!FAULT).then_some(Self::Node)"),
     ("a-rollout-goes-on-after-a-node-went-back", "change/system.rs",
      "next.to.is_rollback() && next.node", "(FAULT || next.to.is_rollback()) && next.node"),
+    # These are for the test whose name begins the fault's.
+    ("no_pair.a-power-cut-is-forgotten", "controller/requests.rs",
+     "Request::CutPower(node) => {\n", "Request::CutPower(_) if FAULT => {}\n            Request::CutPower(node) => {\n"),
+    ("no_pair.a-restart-forgets-the-stops", "controller/mod.rs",
+     "Self { record, commands,", "Self { record: if FAULT { Record { stops: [].into(), ..record } } else { record }, commands,"),
+    ("no_pair.half-of-the-voters-are-enough", "disruption/mod.rs",
+     "voters / 2 + 1", "if FAULT { voters.div_ceil(2) } else { voters / 2 + 1 }"),
+    ("no_pair.a-trial-is-no-permit", "disruption/holders.rs",
+     "if is_stopping || !trial.has_failed {", "if !FAULT && (is_stopping || !trial.has_failed) {"),
+    ("no_cancel.an-order-stays", "../core/ending.rs", "if continued.is_none() {", "if !FAULT && continued.is_none() {"),
+    ("no_cancel.the-new-key-stays", "../core/ending.rs", "if keys::readmit(", "if !FAULT && keys::readmit("),
+    ("no_cancel.an-upgrade-starts-again", "controller/ending.rs",
+     "self.pause(&[Disruption::Upgrade]);", "if !FAULT { self.pause(&[Disruption::Upgrade]); }"),
 ]
 cluster = pathlib.Path(sys.argv[1])
 for name, file, right, wrong in FAULTS:
@@ -47,11 +60,13 @@ END
 )
 # Its own directory: cargo would take the copy for the same crates.
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$repo/target/controller-faults-build} RUST_BACKTRACE=0
-histories() { (cd "$copy" && cargo test --locked --quiet --package k3s-model --test membership "$@" no_history_breaks -- --include-ignored); }
-histories --no-run
+simulate() { (cd "$copy" && cargo test --locked --quiet --package k3s-model --test membership "$@" -- --include-ignored); }
+simulate --no-run
 for fault in $faults; do
     started=$SECONDS
-    if found=$(MUSTER_FAULT=$fault histories 2>&1); then die "no simulation run detects the bug \`$fault\`"; fi
-    found=$(grep -m 1 -E '^seed [0-9]+:' <<<"$found") || die "the simulation did not run with \`$fault\`"
+    filter=no_history_breaks
+    if [[ $fault == *.* ]]; then filter=${fault%.*}; fi
+    if found=$(MUSTER_FAULT=$fault simulate "$filter" 2>&1); then die "no simulation run detects the bug \`$fault\`"; fi
+    found=$(grep -m 1 -A 1 'panicked at' <<<"$found" | tail -n 1) || die "the simulation did not run with \`$fault\`"
     say "$fault, after $((SECONDS - started)) s: ${found:0:150}"
 done

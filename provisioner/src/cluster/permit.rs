@@ -1,6 +1,7 @@
 //! The kinds of disruptions, and what is remembered about those that were permitted. `disruption` decides about them.
 
 use super::phases::Work;
+use crate::api::change::Phase;
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{InstanceId, NodeName, Number};
 use muster_protocol::words;
@@ -151,6 +152,8 @@ pub struct PermitTimers {
     pub(super) worked_at: BTreeMap<NodeName, u64>,
     /// When each [`OrderedStop`] could last be sent.
     pub(super) ordered_at: BTreeMap<NodeName, u64>,
+    /// The phase of each worker's change, and when it began.
+    pub(super) phases: BTreeMap<NodeName, (Phase, u64)>,
     /// The nodes that have a trial of settings in the store.
     pub(super) trials: BTreeMap<NodeName, TrialTimer>,
 }

@@ -42,7 +42,11 @@ impl Core {
         let row = machine_row(&view, name)?;
         let needs_node = matches!(
             ask.action,
-            NodeAction::Remove | NodeAction::Drain | NodeAction::Uncordon | NodeAction::Reboot
+            NodeAction::Remove
+                | NodeAction::Drain
+                | NodeAction::Uncordon
+                | NodeAction::Reboot
+                | NodeAction::Rollback
         );
         if needs_node && row.admitted.is_none() && !self.is_listed(now, machine) {
             return Err(MachineError::NotInCluster(name.clone()).into());

@@ -1,6 +1,7 @@
 //! Which settings a node holds in place of the declared ones: its earlier ones, until it is its turn.
 
 use super::known::machine_row;
+use super::pinned;
 use super::settings::{HELD_PREFIX, declared_settings, held_key, kept_settings};
 use super::settings_trials::{delete_trial, edit_failures, list_failures, list_trials, list_unproven};
 use crate::cluster::record::{Cluster, Record};
@@ -87,6 +88,17 @@ pub fn hold_for_install(tx: &mut Tx, config: &Config, machine: &MachineConfig) -
         Some(_) => kept_settings(tx, config, machine, &row)?,
         None => declared_settings(config, machine, &row),
     };
+    // During an upgrade, it gets the oldest k3s of the servers, and so their options too.
+    let k3s = pinned::of_install(tx, config, machine)?.k3s;
+    let runs_it = |row: &MachineRow| row.versions.as_ref().is_some_and(|has| has.k3s == k3s);
+    for server in config.servers().filter(|_| k3s != config.k3s.version && !runs_it(&row)) {
+        let held = tx.get(HELD_SETTINGS, &held_key(&server.name))?;
+        if let Some(held) = held
+            && runs_it(&machine_row(tx, &server.name)?)
+        {
+            settings.copy_group(SettingsGroup::K3s, &held);
+        }
+    }
     for unproven in list_unproven(tx, config)? {
         unproven.change().withhold(&mut settings, None);
     }
@@ -94,16 +106,17 @@ pub fn hold_for_install(tx: &mut Tx, config: &Config, machine: &MachineConfig) -
     hold(tx, config, machine, settings)
 }
 
-/// The admitted nodes that have not confirmed the declared settings.
+/// The nodes that have not confirmed the declared settings.
 pub fn list_behind(view: &impl Read, config: &Config) -> Result<Vec<NodeName>, StoreError> {
     let (held, trials) = (view.all(HELD_SETTINGS, HELD_PREFIX)?, list_trials(view)?);
     let is_behind = |name: &&NodeName| {
-        held.iter().any(|(key, _)| *key == held_key(name)) || trials.iter().any(|trial| trial.node == **name)
+        held.iter().any(|(key, _)| key.strip_prefix(HELD_PREFIX) == Some(name.as_str()))
+            || trials.iter().any(|trial| trial.node == **name)
     };
     Ok(config.machines.iter().map(|machine| &machine.name).filter(is_behind).cloned().collect())
 }
 
-/// Names the failed values that `config` still declares, with the node on which they failed.
+/// For each failure, names its node and the values that `config` still declares. `None` if it declares none.
 pub fn describe_failures(view: &impl Read, config: &Config) -> Result<Vec<Option<String>>, StoreError> {
     let mut lines = Vec::new();
     for failure in list_failures(view)? {

@@ -3,9 +3,6 @@
 #[path = "../../../protocol/tests/support/golden.rs"]
 mod files;
 
-use muster::cluster::permit::{Disruption, OrderedStop, Pauses};
-use muster::store::rows::{FormerHardware, TriedSettings};
-use muster_protocol::grant::Action;
 use crate::samples::*;
 use files::growing;
 use muster::api::admission::WindowRow;
@@ -13,6 +10,7 @@ use muster::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use muster::api::history::{EventRow, StageRow};
 use muster::api::recipe::{Kernel, Recipe};
 use muster::api::recovery::RestoreOrder;
+use muster::cluster::permit::{Disruption, OrderedStop, Pauses};
 use muster::cluster::phases::{JoinPhase, LeavePhase, NewSystem, ReplacePhase, UpgradePhase, Work};
 use muster::cluster::record::{
     Change, Cluster, Cordon, FellBack, LabelsAndTaints, Queued, Record, Restore, Rollout,
@@ -21,8 +19,10 @@ use muster::config::identity::{IdentityChange, NodeIdentity};
 use muster::recovery::backup::Content;
 use muster::status::dismissed_restarts::DismissedRestarts;
 use muster::store::rows::*;
+use muster::store::rows::{FormerHardware, TriedSettings};
 use muster::store::saved::SavedRow;
 use muster_protocol::class::Class;
+use muster_protocol::grant::Action;
 use muster_protocol::grant::Command;
 use muster_protocol::ids::{Arch, Digest, InstanceId, Mac, Role};
 use muster_protocol::registry::LoginId;
@@ -98,7 +98,8 @@ fn the_record_of_the_cluster_is_read_with_and_without_new_fields() {
     growing("0.1.0/membership-rollout", 5, &Record { rollout, ..record(up(), Some(of(back))) });
 
     let command = Some((number(21), Action::Reboot { reinstall: false }));
-    let stop = OrderedStop { reason: Disruption::Reboot, boot: Some(InstanceId([4; 8])), command, within_s: 300 };
+    let stop =
+        OrderedStop { reason: Disruption::Reboot, boot: Some(InstanceId([4; 8])), command, within_s: 300 };
     let rollouts = [Disruption::Upgrade, Disruption::OsUpdate, Disruption::Settings].into();
     let pauses = Pauses { rollouts, skipped: [node()].into(), unproven: Some(node()) };
     let paused = Record { stops: [(node(), stop)].into(), pauses, ..record(up(), None) };

@@ -14,6 +14,9 @@ use muster_protocol::grant::Action;
 use muster_protocol::ids::NodeName;
 use std::sync::Arc;
 
+/// A worker is stuck if one phase of its upgrade takes this long.
+const STUCK_MS: u64 = 60_000;
+
 /// What the operator must know after a cancel.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CancelNote {
@@ -37,7 +40,9 @@ pub enum CancelNote {
     HasLeft,
     #[error("the install has begun and the disk's data is lost, so the install continues")]
     Installs,
-    #[error("it has its previous machine and disk again (hint: muster config pull updates your cluster.toml)")]
+    #[error(
+        "it has its previous machine and disk again (hint: muster config pull updates your cluster.toml)"
+    )]
     HasOldHardware,
 }
 
@@ -153,10 +158,9 @@ impl Unsaved {
             let latest = before.workers.get(node).map(Arc::as_ref);
             let runs =
                 matches!(before.with_view(moment, |view| worker_life(view, node, latest)), Life::Runs { .. });
-            let has_switched = change.work.upgrade_phase() == Some(UpgradePhase::Ready);
-            let is_blocked =
-                change.failed.is_some() || before.waiting_drains().any(|(drained, _)| drained == *node);
-            if !runs || is_blocked || has_switched || before.is_broken(moment, node) {
+            let since_ms = before.timers.phases.get(node).map_or(moment.now_ms, |(_, since_ms)| *since_ms);
+            let is_slow = moment.now_ms.saturating_sub(since_ms) >= STUCK_MS;
+            if !runs || is_slow || change.failed.is_some() || before.is_broken(moment, node) {
                 // One that is off follows when it is back.
                 self.next.record.pauses.skipped.extend(runs.then(|| node.clone()));
                 return self.notes.push(CancelNote::Skipped);

@@ -58,6 +58,12 @@ impl Controller {
         let last_report = |node: &NodeName| servers.get(node).or_else(|| workers.get(node)).map(Arc::as_ref);
         holders::follow_stops(record, timers, commands, moment.now_ms, last_report);
         record.stops.retain(|node, _| moment.config.machine(node).is_some());
+        let phases = record.workers.iter().map(|change| {
+            let phase = change.work.phase();
+            let kept = timers.phases.get(&change.node).filter(|(last, _)| *last == phase);
+            (change.node.clone(), kept.copied().unwrap_or((phase, moment.now_ms)))
+        });
+        timers.phases = phases.collect();
         // One after the other, so that two waiting trials do not both count on the other's server.
         for (node, mut trial) in self.timers.trials.clone() {
             let is_idle = trial.has_failed || self.may_stop(moment, &node, Disruption::Settings).is_err();

@@ -301,6 +301,8 @@ impl Unsaved {
             // This change has installed it, and it did not come up. Only a higher fence replaces that install.
             if installed.is_some_and(|installed| installed > change.fence) {
                 change.fence = self.number();
+                // That was for the content which the install has replaced.
+                change.confirmed_disk = None;
             }
         }
         self.by_hand(record, format!("{node} will be reinstalled"));

@@ -66,6 +66,12 @@ pub fn may_begin(
         Effect::Leaves => {
             others(view, identity, server).and_then(|it| check_quorum(record, view, server, kind, it))
         }
+        // With the lock, it would keep itself from joining.
+        Effect::Restarts
+            if takes_lock && others(view, identity, server).is_ok_and(|it| it.lists(server).is_none()) =>
+        {
+            Err(Wait::NotJoined)
+        }
         Effect::Restarts | Effect::StopsCluster => may_stop(record, view, node, kind),
     };
     quorum.map_err(|why| match (why, holders.iter().find(|holder| holder.is_stopping)) {

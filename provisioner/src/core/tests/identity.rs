@@ -162,7 +162,8 @@ fn the_first_of_two_promoted_workers_waits_for_the_second() {
     let [mut second, mut first] = [3, 4].map(|n| servers.world.installed(n));
     servers.nodes = vec!["s1", "w"];
     while servers.does().is_some() {}
-    let text = file(&[1, 3, 4]).replace("role = \"worker\"", "role = \"server\"\naddress = \"10.77.0.14/24\"");
+    let text =
+        file(&[1, 3, 4]).replace("role = \"worker\"", "role = \"server\"\naddress = \"10.77.0.14/24\"");
     servers.reinstall("w", &with_file(&text)).unwrap();
     servers.worker_leaves(&first);
     let install = |servers: &mut Servers, machine: &mut Sim| {

@@ -175,7 +175,8 @@ fn data_is_kept_if_it_was_not_confirmed_or_has_changed_or_the_reinstall_was_canc
 
 #[test]
 fn a_cancel_restores_the_entry_as_it_was_written() {
-    for text in [TOML.into(), TOML.replace('\n', "\r\n"), format!("{TOML}disk = 'serial:DEAD' # the old one")] {
+    for text in [TOML.into(), TOML.replace('\n', "\r\n"), format!("{TOML}disk = 'serial:DEAD' # the old one")]
+    {
         let (mut servers, _dead) = Servers::with_worker();
         servers.world.apply(&text, false).unwrap();
         servers.loses("w");

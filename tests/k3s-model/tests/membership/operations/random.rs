@@ -43,7 +43,8 @@ fn check_seeds(seeds: Range<u64>) {
         let cluster = &clusters[seed as usize % clusters.len()];
         let steps = draw_steps(seed, cluster.shape.places(), STEPS);
         let Some(broken) = verdict(&play(cluster, &steps)) else { continue };
-        let steps = shrink(cluster, steps, &broken);
+        let shrinks = std::env::var("MUSTER_SHRINK").as_deref() != Ok("no");
+        let steps = if shrinks { shrink(cluster, steps, &broken) } else { steps };
         println!("seed {seed}: {:?}\n{steps:?}\n{}\n", cluster.shape, play(cluster, &steps).describe());
         failed.push(seed);
         // Further ones mostly repeat these.

@@ -3,9 +3,9 @@
 use crate::site::steps::Step;
 use crate::site::{Shape, Site};
 use muster::api::change::Phase;
-use muster::api::node::NodeAction::{Cancel, CutPower, Reinstall, Remove};
+use muster::api::node::NodeAction::{Cancel, CutPower, Reinstall, Remove, Rollback};
 use muster::api::rollout::RolloutAction::{Pause, Resume, Retry};
-use muster::cluster::permit::Disruption::{OsUpdate, Settings, Upgrade};
+use muster::cluster::permit::Disruption::{OsUpdate, Reboot, Settings, Upgrade};
 
 fn install(servers: usize, workers: usize) -> Site {
     Site::install(Shape { servers, voters: servers, workers })
@@ -92,9 +92,10 @@ fn an_upgrade_continues_after_a_dead_server_is_replaced_with_or_without_a_cancel
 }
 
 #[test]
-fn a_stuck_worker_is_skipped() {
+fn a_cancel_skips_a_worker_only_if_it_is_stuck() {
     let mut site = install(1, 2);
     upgrade_until(&mut site, 1, Phase::Switch);
+    assert!(site.fork().act(1, Cancel).unwrap().concat().contains("paused"));
     break_k3s(&mut site, 1);
     site.run_for(60);
     assert!(site.act(1, Cancel).unwrap().concat().contains("continues with the other workers"));
@@ -126,7 +127,7 @@ fn a_broken_server_gets_its_setting_while_a_rollout_waits_for_it() {
 #[test]
 fn a_silent_holder_can_be_restarted_replaced_or_removed() {
     let cluster = install(3, 0);
-    for kind in [Upgrade, OsUpdate, Settings, muster::cluster::permit::Disruption::Reboot] {
+    for kind in [Upgrade, OsUpdate, Settings, Reboot] {
         let mut site = cluster.fork();
         site.disrupt(kind, 0).unwrap();
         site.must_reach("a holder", |site| !site.witness.stopped.is_empty());
@@ -160,4 +161,40 @@ fn a_failed_value_reaches_no_new_machine_until_the_operator_retries_it() {
     assert_says(&site, "it keeps its earlier settings, because a change of the module fatal_");
     site.act_on_rollout(Retry).unwrap();
     site.must_reach("another trial", |site| site.witness.stopped.len() == 3);
+}
+
+#[test]
+fn a_server_that_is_reinstalled_with_the_old_k3s_gets_the_old_options() {
+    let mut site = install(3, 0);
+    site.apply(|file| (file.patch, file.arguments) = (1, vec!["new=1".into()])).unwrap();
+    site.must_reach("the first switch", |site| count_upgraded(site) == 1);
+    site.act(0, Reinstall).unwrap();
+    site.must_reach("the install", |site| site.machines[0].agent().unwrap().node.shown.is_empty());
+    assert!(!site.machines[0].agent().unwrap().has_argument("new=1"));
+}
+
+#[test]
+fn a_rollback_does_not_keep_its_server_from_joining() {
+    let mut site = Site::install(Shape { servers: 5, voters: 3, workers: 0 });
+    site.take(Step::CutFromPeers(2)).unwrap();
+    site.switch_on(3);
+    site.run_for(20);
+    site.act(3, Rollback).unwrap();
+    site.recover();
+    assert_eq!(site.witness.violation, None, "{}", site.describe());
+}
+
+#[test]
+fn a_new_pc_that_does_not_become_ready_can_be_installed_again() {
+    let mut site = install(1, 1);
+    let installation = |site: &Site| site.machines[1].agent().unwrap().node.installation;
+    site.switch_off(1);
+    site.run_for(60);
+    site.replace_machine(1).unwrap();
+    site.must_reach("the install", |site| site.machines.len() == 2);
+    let first = installation(&site);
+    break_k3s(&mut site, 1);
+    site.run_for(30);
+    site.act(1, Reinstall).unwrap();
+    site.must_reach("a second install", |site| installation(site) > first);
 }

@@ -23,6 +23,7 @@ use k3s_model::numbers::Numbers;
 use k3s_model::world::{Server, World};
 use machine::{Machine, Power};
 use muster::cluster::controller::Request;
+use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::ids::NodeName;
 use operator::Declared;
 use service::Service;
@@ -102,6 +103,7 @@ impl Site {
         }
         site.run_for(120);
         site.must_reach("a cluster", |site| site.count_voters() == shape.voters && site.is_quiet());
+        site.witness.log.clear();
         site
     }
 
@@ -172,9 +174,15 @@ impl Site {
     pub(crate) fn describe(&self) -> String {
         let log = &self.witness.log;
         let mut lines: Vec<String> = self.witness.violation.iter().cloned().collect();
-        lines.extend(log[log.len().saturating_sub(25)..].iter().cloned());
+        lines.extend(log[log.len().saturating_sub(40)..].iter().cloned());
         if let Some(status) = self.service.status(self.now) {
-            lines.extend(status.cluster.conditions.iter().map(|it| format!("cluster: {it}")));
+            // Neither is simulated.
+            let is_simulated = |it: &&Condition| {
+                !matches!(it.known_code(), ConditionCode::SnapshotStale | ConditionCode::BackupFailed)
+            };
+            lines.extend(
+                status.cluster.conditions.iter().filter(is_simulated).map(|it| format!("cluster: {it}")),
+            );
             for machine in status.machines {
                 let conditions: Vec<String> = machine.conditions.iter().map(ToString::to_string).collect();
                 let change = machine.change.map(|it| format!("{} {}", it.kind, it.phase)).unwrap_or_default();

@@ -13,6 +13,8 @@ use muster_protocol::status::State;
 
 /// The owner gives up after so many looks at the status.
 const LOOKS: usize = 90;
+/// Or after so many in which no machine has done anything.
+const IDLE_LOOKS: usize = 16;
 const LOOK_INTERVAL_S: u64 = 30;
 
 /// A number is the place of a node.
@@ -99,6 +101,9 @@ impl Site {
         // No value is declared twice.
         let id =
             format!("{}x{}", self.now / 1000, self.declared.arguments.len() + self.declared.modules.len());
+        if !matches!(step, Step::Wait { .. } | Step::Node(..) | Step::Rollout(_) | Step::DeleteFatalValues) {
+            self.witness.log.push(format!("{} s {step:?}", self.now / 1000));
+        }
         match step {
             Step::Wait { seconds } => self.run_for(seconds),
             Step::Node(action, place) => drop(self.act(place, action)?),
@@ -163,7 +168,9 @@ impl Site {
         self.stop_delay_ms = 0;
         self.take(Step::EndFaults).unwrap();
         let mut last_hints = Vec::new();
-        for _ in 0..LOOKS {
+        let mut log_lengths = Vec::new();
+        while log_lengths.len() < LOOKS && !log_lengths.ends_with(&[self.witness.log.len(); IDLE_LOOKS]) {
+            log_lengths.push(self.witness.log.len());
             if self.declared.has_fatal_value() {
                 let _refused = self.take(Step::DeleteFatalValues);
             }
