@@ -8,6 +8,7 @@ use crate::cluster::record::{Change, Record};
 use crate::config;
 use crate::config::edit::restore_hardware;
 use crate::machines::erasure::drop_cancelled_erasures;
+use crate::machines::held_settings::hold_during_switch;
 use crate::machines::{keys, orders};
 use crate::store::rows::{APPLIED, AppliedRow, FORMER_HARDWARE, FormerHardware, former_hardware_key};
 use crate::store::{Read, StoreError, events};
@@ -17,6 +18,7 @@ impl Transaction<'_> {
     /// Call this when `new` is about to replace the controller's record.
     pub(super) fn tidy_ended_changes(&mut self, new: &Record) -> Result<(), StoreError> {
         drop_cancelled_erasures(self.tx, new)?;
+        hold_during_switch(self.tx, &self.cx.config, self.cluster.record(), new)?;
         let is_reinstall = |change: &&Change| matches!(change.work, Work::Replace { .. });
         let reinstalls = self.cluster.record().changes().filter(is_reinstall);
         for node in reinstalls.map(|change| change.node.clone()).collect::<Vec<_>>() {

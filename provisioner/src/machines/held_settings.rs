@@ -4,6 +4,7 @@ use super::known::machine_row;
 use super::pinned;
 use super::settings::{HELD_PREFIX, declared_settings, held_key, kept_settings};
 use super::settings_trials::{delete_trial, edit_failures, list_failures, list_trials, list_unproven};
+use crate::cluster::phases::UpgradePhase;
 use crate::cluster::record::{Cluster, Record};
 use crate::config::checked::{Config, MachineConfig};
 use crate::store::rows::{HELD_SETTINGS, MachineRow};
@@ -29,9 +30,38 @@ pub(super) fn current_settings(
             let running = if unproven.node == machine.name { &unproven.previous } else { &settings };
             unproven.change().withhold(&mut declared, Some(running));
         }
-        settings.copy_group(SettingsGroup::K3s, &declared);
+        let fixed = view.get(HELD_SETTINGS, &switch_key(&machine.name))?;
+        settings.copy_group(SettingsGroup::K3s, &fixed.unwrap_or(declared));
     }
     Ok(settings)
+}
+
+fn switch_key(node: &NodeName) -> String {
+    format!("switch-settings/{node}")
+}
+
+/// Fixes an upgrade's options from its switch on, because k3s may have restarted before a later edit arrives. That edit
+/// gets a trial instead. Call this when `new` replaces the record.
+pub fn hold_during_switch(
+    tx: &mut Tx,
+    config: &Config,
+    old: &Record,
+    new: &Record,
+) -> Result<(), StoreError> {
+    for change in old.changes() {
+        let switches = |record: &Record| {
+            record.change_of(&change.node).is_some_and(|it| it.upgrade_from(UpgradePhase::Switch).is_some())
+        };
+        match (switches(old), switches(new), config.machine(&change.node)) {
+            (false, true, Some(machine)) => {
+                let settings = current_settings(tx, config, new, machine, &machine_row(tx, &machine.name)?)?;
+                tx.put(HELD_SETTINGS, &switch_key(&change.node), &settings)?;
+            }
+            (true, false, _) => tx.delete(HELD_SETTINGS, &switch_key(&change.node))?,
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// A node that has the declared settings needs no row.

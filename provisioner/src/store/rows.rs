@@ -62,6 +62,7 @@ pub const FAILED_UPDATES: Table<Vec<FailedUpdate>> = Table::new("applied");
 /// can still roll back to that.
 pub const DATA_DISK_AGENTS: Table<bool> = Table::new("applied");
 /// Key: `held-settings/` and the node's name. What a node keeps in place of the declared settings, until it is its turn.
+/// Under `switch-settings/`: those with which its upgrade restarts k3s.
 pub const HELD_SETTINGS: Table<StagedSettings> = Table::new("applied");
 /// The nodes that keep their name, role or address until they are reinstalled.
 pub const HELD_IDENTITIES: Table<Vec<IdentityChange>> = Table::new("applied");

@@ -33,7 +33,8 @@ use upgrade::UpgradeSettings;
 /// be harmless on a running node, and fatal during its boot.
 const MAX_UNFINISHED_STARTS: u32 = 3;
 
-const FIX_HINT: &str = "(hint: fix cluster.toml, then run muster apply)";
+const FIX_HINT: &str =
+    "(hint: fix cluster.toml, then run muster apply; a value that you apply again later gets a new trial)";
 
 pub(super) struct SettingsWatch {
     trials: SettingsTrials,

@@ -198,3 +198,13 @@ fn a_new_pc_that_does_not_become_ready_can_be_installed_again() {
     site.act(1, Reinstall).unwrap();
     site.must_reach("a second install", |site| installation(site) > first);
 }
+
+#[test]
+fn an_option_that_is_applied_just_after_a_switch_gets_its_own_restart() {
+    let mut site = install(1, 0);
+    site.disrupt(Upgrade, 0).unwrap();
+    site.must_reach("the switch", |site| site.is_disrupted(0));
+    site.run_for(1);
+    site.disrupt(Settings, 0).unwrap();
+    site.must_reach("its trial", |site| site.witness.stopped.len() == 2 && site.is_quiet());
+}

@@ -12,6 +12,7 @@ use muster_agent::node::run::member::is_removed;
 use muster_agent::settings_trial::heartbeat::KubeletHeartbeat;
 use muster_agent::settings_trial::{LanContact, SettingsTrials, TrialClock, TrialFacts};
 use muster_protocol::capability::Capabilities;
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::etcd::{GateRecord, NodeSeen, ServerReport};
 use muster_protocol::grant::{Command, CommandResult};
 use muster_protocol::hello::HighestSeen;
@@ -121,6 +122,11 @@ impl Agent {
             trials.accept_k3s_settings(&StagedSettings::of(&self.manifest));
         }
         if self.memory.must_revert { TrialVerdict::Trying } else { trials.verdict() }
+    }
+
+    pub(super) fn has_failed_first_trial(&self) -> bool {
+        let first = self.trials.trials[SettingsGroup::Host as usize].as_ref();
+        self.trials.proven.modules.is_empty() && first.is_some_and(|trial| trial.failure.is_some())
     }
 
     /// Those of the manifest, without the ones that have failed here.
@@ -298,7 +304,14 @@ impl Site {
             memory.worked_at = Some(now);
             memory.heartbeat.note_lease(&(now / 10_000).to_le_bytes(), now);
         }
-        let conditions = check_readiness(manifest, &evidence);
+        let mut conditions = check_readiness(manifest, &evidence);
+        if agent.reported == TrialVerdict::Failed {
+            conditions.add(
+                ConditionCode::SettingsFailed
+                    .because("it has reverted a change")
+                    .with_hint("fix cluster.toml"),
+            );
+        }
         let state = decide_state(&conditions, memory.worked_at.is_some());
         let status = Status {
             node: Some(manifest.node.clone()),

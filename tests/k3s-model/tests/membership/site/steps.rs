@@ -1,7 +1,7 @@
 //! Random faults and requests, and an owner who follows the hints of `muster status` once they are over.
 
 use super::Site;
-use super::agent::{FATAL_ARGUMENT, FATAL_MODULE};
+use super::agent::{Agent, FATAL_ARGUMENT, FATAL_MODULE};
 use super::machine::Power;
 use crate::simulation::random::Random;
 use k3s_model::world::Server;
@@ -215,6 +215,12 @@ impl Site {
             }
             (_, ["power", "it", "off", ..] | ["turn", "it", "off", ..]) => self.switch_off(place),
             (_, ["muster", "rollout", "resume"]) => self.act_on_rollout(RolloutAction::Resume)?,
+            // A power cut can fail the modules of a new install, and no retry covers those.
+            (ConditionCode::SettingsFailed, _)
+                if self.machines[place].agent().is_some_and(Agent::has_failed_first_trial) =>
+            {
+                self.apply(|file| file.modules.clear())?;
+            }
             (ConditionCode::SettingsFailed, _) => self.act_on_rollout(RolloutAction::Retry)?,
             _ => {
                 // The first action on a node that the hint names.
