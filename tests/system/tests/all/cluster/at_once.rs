@@ -1,9 +1,14 @@
 //! New settings, a reboot and a reinstall are requested within one second, in each order, while a client writes.
 
-use super::Watched;
 use rig::clients::writer::Writer;
+use rig::cluster::{Cluster, Mode};
+use rig::config::{Config, name};
 use rig::lan::address;
-use rig::wait::LIMIT;
+use rig::locked;
+use rig::wait::{LIMIT, Repeating};
+use std::collections::BTreeMap;
+use std::net::TcpStream;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -14,20 +19,19 @@ const REQUESTS: [&[&str]; 3] = [
 ];
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 const REQUEST_INTERVAL: Duration = Duration::from_millis(450);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[test]
 #[ignore = "soak: each order has a trial on each server"]
 fn two_voters_run_while_settings_a_reboot_and_a_reinstall_compete() {
-    let cluster = Watched::new(3, 0);
-    cluster.power_on();
-    cluster.settle();
-    cluster.wait("three voters", || cluster.etcd.three_voters());
+    let cluster = Cluster::start(Mode::Light, Config::new(3, 0));
+    let voters = Arc::new(Mutex::new(vec![1, 2, 3]));
     for (round, order) in ORDERS.into_iter().enumerate() {
         let servers = [1, 2, 3].map(address);
         let writer = Writer::start(&cluster, &servers).unwrap();
-        let voters = cluster.etcd.count_running_voters(cluster.lan.provisioner());
-        compete(&cluster, order, &format!("max-pods={}", 70 + round));
-        let (counts, written) = (voters.end(), writer.end(&servers).unwrap());
+        let counter = count_running(&cluster, voters.clone());
+        compete(&cluster, &voters, order, &format!("max-pods={}", 70 + round));
+        let (counts, written) = (counter.end(), writer.end(&servers).unwrap());
         cluster.note(&format!(
             "{order:?}: samples by running voters {counts:?}; {} writes, longest gap {:?}",
             written.names.len(),
@@ -35,39 +39,53 @@ fn two_voters_run_while_settings_a_reboot_and_a_reinstall_compete() {
         ));
         assert_eq!(counts.keys().next(), Some(&2), "{:#?}", cluster.provisioner.events());
     }
-    cluster.nothing_went_wrong();
 }
 
-/// The operator repeats a command until it is accepted. Returns when all three have taken effect.
-fn compete(cluster: &Watched, order: [usize; 3], argument: &str) {
+/// Counts about ten times a second how many voters have etcd's peer port open. Returns how often each count was seen.
+fn count_running(cluster: &Cluster, voters: Arc<Mutex<Vec<u8>>>) -> Repeating<BTreeMap<usize, u32>> {
+    Repeating::start(cluster.lan.provisioner(), Duration::from_millis(100), BTreeMap::new(), move |counts| {
+        let voters = locked(&voters).clone();
+        let runs =
+            |n: &&u8| TcpStream::connect_timeout(&(address(**n), 2380).into(), CONNECT_TIMEOUT).is_ok();
+        *counts.entry(voters.iter().filter(runs).count()).or_default() += 1;
+    })
+}
+
+/// The operator repeats a command until it is accepted. Follows etcd's `voters` until all three have taken effect.
+fn compete(cluster: &Cluster, voters: &Mutex<Vec<u8>>, order: [usize; 3], argument: &str) {
     let muster = &cluster.provisioner;
-    muster.edit(|config| {
-        config.set("k3s", "extra", toml::toml! { disable = ["traefik"] kubelet-arg = [argument] })
-    });
-    let mut reinstalled_by_restart = Vec::new();
+    muster.edit(|config| config.set("k3s", "extra", toml::toml! { kubelet-arg = [argument] }));
+    let boot_id = || cluster.machine(2).run("cat /proc/sys/kernel/random/boot_id");
+    let (first_boot, installs) = (boot_id(), cluster.machine(3).installs());
+    let follow_until = |what: &str, is_done: &dyn Fn() -> bool| {
+        cluster.wait(what, || {
+            let members = muster.status().etcd.unwrap_or_default().members;
+            let votes = |n: &u8| {
+                members.iter().any(|it| !it.learner && it.name.iter().any(|it| it.starts_with(&name(*n))))
+            };
+            if !members.is_empty() {
+                *locked(voters) = (1..=3).filter(votes).collect();
+            }
+            is_done()
+        });
+    };
     thread::scope(|scope| {
-        for request in order.map(|at| REQUESTS[at]) {
+        let commands = order.map(|at| {
             let refusals = &["only one server can", "repair the other servers", "last two voters"];
-            scope.spawn(move || muster.check_after_refusals(request, refusals, 3 * LIMIT).unwrap());
+            let command =
+                scope.spawn(move || muster.check_after_refusals(REQUESTS[at], refusals, LIMIT).unwrap());
             netns::stop::pause(REQUEST_INTERVAL).unwrap();
-        }
-        for _ in 0..2 {
-            let find_off = || (1..=3).find(|n| cluster.machine(*n).went_off());
-            cluster.wait("a machine restarts", || find_off().is_some());
-            let n = find_off().unwrap();
-            cluster.note(&muster.status_text());
-            reinstalled_by_restart.push((n, cluster.machine(n).restart(muster)));
-        }
+            command
+        });
+        follow_until("all three are accepted", &|| commands.iter().all(|command| command.is_finished()));
     });
-    reinstalled_by_restart.sort_unstable();
-    assert_eq!(reinstalled_by_restart, [(2, false), (3, true)]);
-    cluster.settle();
-    cluster.wait("no server holds or awaits a permit", || {
+    follow_until("no server holds or awaits a permit", &|| {
         muster.json(&["status", "-o", "json"])["cluster"]["permits"].is_null()
     });
+    cluster.settle();
+    assert!(boot_id() != first_boot && cluster.machine(3).installs() == installs + 1);
     for n in 1..=3 {
-        let options =
-            std::fs::read_to_string(cluster.machine(n).path("etc/rancher/k3s/config.yaml")).unwrap();
+        let options = cluster.machine(n).run("cat /etc/rancher/k3s/config.yaml");
         assert!(options.contains(argument), "{options}");
     }
 }

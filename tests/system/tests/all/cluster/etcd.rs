@@ -5,14 +5,13 @@ use crate::block_on;
 use muster_agent::clock::uptime_ms;
 use muster_agent::node::probe::Prober;
 use muster_protocol::etcd::{ClusterIdentity, EtcdMember, OwnMember};
-use netns::Netns;
 use rig::config::name;
 use rig::container::Container;
 use rig::lan::address;
 use rig::locked;
 use rig::wait::{Repeating, wait};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -23,8 +22,6 @@ const PAUSE: Duration = Duration::from_millis(700);
 struct Seen {
     /// The last answer of each server's etcd. An entry is removed while etcd does not answer.
     own: BTreeMap<u8, OwnMember>,
-    /// The voters in the last list that any server gave.
-    voters: Vec<Ipv4Addr>,
     /// All clusters to which any server has ever belonged.
     identities: BTreeSet<String>,
     /// Member lists with more than one change at the same time.
@@ -48,16 +45,6 @@ impl Etcd {
             })
         };
         Self { _watchers: servers.map(watch).collect(), seen }
-    }
-
-    /// Counts ten times a second how many voters have their peer port open. Returns how often each count was seen.
-    pub(super) fn count_running_voters(&self, from: &Netns) -> Repeating<BTreeMap<usize, u32>> {
-        let seen = self.seen.clone();
-        Repeating::start(from, Duration::from_millis(100), BTreeMap::new(), move |counts| {
-            let voters = locked(&seen).voters.clone();
-            let runs = |voter: &&Ipv4Addr| TcpStream::connect_timeout(&(**voter, 2380).into(), PAUSE).is_ok();
-            *counts.entry(voters.iter().filter(runs).count()).or_default() += 1;
-        })
     }
 
     /// What etcd on this server reports about itself.
@@ -154,9 +141,6 @@ impl Seen {
             && members.iter().filter(|member| is_changing(member)).count() > 1
         {
             self.doubled.insert(format!("{members:?}"));
-        }
-        if let Ok(members) = &own.members {
-            self.voters = members.iter().filter(|it| !is_changing(it)).filter_map(|it| it.peer).collect();
         }
         self.own.insert(n, own);
     }
