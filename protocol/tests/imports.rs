@@ -1,4 +1,5 @@
 //! The files of this crate form no cycle.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[path = "../../tests/import_rules.rs"]
 #[expect(dead_code, reason = "this crate has no table of layers")]

@@ -102,7 +102,7 @@ fn the_record_of_the_cluster_is_read_with_and_without_new_fields() {
         OrderedStop { reason: Disruption::Reboot, boot: Some(InstanceId([4; 8])), command, within_s: 300 };
     let rollouts = [Disruption::Upgrade, Disruption::OsUpdate, Disruption::Settings].into();
     let pauses = Pauses { rollouts, skipped: [node()].into(), unproven: Some(node()) };
-    let paused = Record { stops: [(node(), stop)].into(), pauses, ..record(up(), None) };
+    let paused = Record { stops: [("data".parse().unwrap(), stop)].into(), pauses, ..record(up(), None) };
     growing("0.4.0/membership-paused", paused.level(), &paused);
 }
 

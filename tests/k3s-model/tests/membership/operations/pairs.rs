@@ -59,10 +59,20 @@ fn check_pairs(servers: usize, voters: usize, dead: usize, is_wanted: impl Fn([D
 #[test]
 #[ignore = "slow"]
 fn no_pair_of_disruptions_costs_the_quorum_or_stops_two_servers() {
-    for (servers, voters) in [(1, 1), (3, 2), (3, 3), (5, 5)] {
+    for (servers, voters) in [(1, 1), (3, 2), (3, 3)] {
         [0, 1].into_iter().for_each(|dead| check_pairs(servers, voters, dead, |_| true));
     }
-    // In these, a server can still join.
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_pair_does_so_with_five_voters() {
+    [0, 1].into_iter().for_each(|dead| check_pairs(5, 5, dead, |_| true));
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_pair_does_so_while_a_server_can_join() {
     for (servers, voters, dead) in [(3, 1, 0), (5, 3, 0), (5, 3, 1)] {
         check_pairs(servers, voters, dead, |pair| pair.contains(&Disruption::Join));
     }
