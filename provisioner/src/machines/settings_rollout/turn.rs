@@ -39,6 +39,8 @@ impl RolloutNode<'_> {
     fn is_starting(&self) -> bool {
         self.status.is_some_and(|status| {
             status.systems.as_ref().is_some_and(|systems| systems.on_trial)
+                // The servers have not seen yet that it is ready, so it would be taken for one that needs a repair.
+                || self.role == Role::Worker && self.is_broken && is_working(&status.evidence)
                 || status.uptime_ms < STARTUP_MS && !is_working(&status.evidence)
         })
     }

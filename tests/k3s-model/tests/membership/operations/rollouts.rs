@@ -208,3 +208,25 @@ fn an_option_that_is_applied_just_after_a_switch_gets_its_own_restart() {
     site.disrupt(Settings, 0).unwrap();
     site.must_reach("its trial", |site| site.witness.stopped.len() == 2 && site.is_quiet());
 }
+
+#[test]
+fn a_server_that_a_cancelled_upgrade_has_broken_gets_the_next_version() {
+    let mut site = install(3, 0);
+    upgrade_until(&mut site, 0, Phase::Ready);
+    break_k3s(&mut site, 0);
+    site.run_for(60);
+    site.act(0, Cancel).unwrap();
+    site.disrupt(Upgrade, 0).unwrap();
+    site.act_on_rollout(Resume).unwrap();
+    site.must_reach("its second switch", |site| site.witness.stopped == [0, 0]);
+}
+
+#[test]
+fn an_upgrade_that_waits_for_a_broken_server_makes_way_for_its_rollback() {
+    let mut site = install(3, 0);
+    upgrade_until(&mut site, 0, Phase::Check);
+    break_k3s(&mut site, 2);
+    site.run_for(60);
+    site.act(2, Rollback).unwrap();
+    site.must_reach("the rollback", |site| site.witness.stopped == [2]);
+}

@@ -55,8 +55,15 @@ fn an_upgrade_goes_from_node_to_node_and_stops_if_one_does_not_become_ready() {
         "nobody follows"
     );
 
+    cluster.provisioner.must(&["rollout", "pause"]);
     hold::release(&root(cluster.machine(2))).unwrap();
-    cluster.wait("it goes on by itself", || (1..=4).all(|n| version(&cluster, n).as_deref() == Some(NEW)));
+    cluster.wait("the second server finishes by itself, and the third waits", || {
+        cluster.change(2).is_none() && cluster.reasons(3).contains("muster rollout resume")
+    });
+    assert!(cluster.provisioner.refused(&["rollout", "retry"]).contains("no setting has failed"));
+    cluster.note(&cluster.provisioner.status_text());
+    cluster.provisioner.must(&["rollout", "resume"]);
+    cluster.wait("it goes on", || (1..=4).all(|n| version(&cluster, n).as_deref() == Some(NEW)));
     cluster.wait("all are ready, and nothing is under way", || {
         (1..=4).all(|n| cluster.machine(n).is_ready() && cluster.change(n).is_none())
     });
