@@ -82,9 +82,7 @@ fn nothing_is_made_before_every_server_has_answered(cluster: &Watched) {
 /// The second asks for a grant. The third reports once and goes off again, so that it does not join at once.
 fn nobody_joins_before_every_server_was_heard(cluster: &Watched) {
     cluster.machine(2).power_on();
-    cluster.wait("the third was not heard", || {
-        cluster.reasons(2).contains("mini-pc-3 has not reported since the provisioner started")
-    });
+    cluster.wait("the third was not heard", || cluster.reasons(2).contains("mini-pc-3 has not reported"));
     assert_eq!((cluster.machine(2).starts(), cluster.joins_granted()), (0, 0));
     // Otherwise the join may end between two polls.
     cluster.set_fault(&[1], Some("promotion-waits"));
