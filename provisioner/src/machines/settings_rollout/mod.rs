@@ -108,6 +108,15 @@ impl<'a> SettingsRollout<'a> {
         if failed.is_empty() && list_failures(tx)?.is_empty() {
             return Err(Refusal::NothingToRetry.into());
         }
+        // An agent sees the earlier options of its upgrade only with the switch.
+        for failure in list_failures(tx)? {
+            let record = self.cluster.record();
+            if let Some(change) =
+                record.change_of(&failure.node).filter(|it| record.upgrade_of(&it.node).is_some())
+            {
+                return Err(Refusal::Changing(failure.node, change.work.clone()).into());
+            }
+        }
         for trial in failed {
             let Some((machine, change)) = config.machine(&trial.node).zip(tried_in(tx, config, &trial)?)
             else {

@@ -69,3 +69,9 @@ fn a_seed_always_gives_the_same_run() {
     let [first, second] = [(); 2].map(|()| play(&cluster, &draw_steps(1, 2, 6)));
     assert_eq!((first.now, first.describe()), (second.now, second.describe()));
 }
+
+#[test]
+fn a_retry_during_the_upgrade_of_the_failed_node_is_not_lost() {
+    let site = play(&Site::install(Shape { servers: 1, voters: 1, workers: 2 }), &draw_steps(178, 3, STEPS));
+    assert_eq!(verdict(&site), None, "{}", site.describe());
+}
