@@ -2,23 +2,24 @@
 
 use super::Passed;
 use super::disk::is_data_clean;
-use super::machine::{AGENT, passed};
+use super::machine::{AGENT, LONG, passed};
 use crate::site::Site;
 use anyhow::{Context, Result, ensure};
 use rig::wait::{clock_ms, poll};
 use serde_json::json;
 use std::time::Duration;
 
-/// systemd gives a service 90 s to end.
-const SHUTDOWN: Duration = Duration::from_secs(180);
+/// systemd gives a service 90 s to end, and ends several in turn. The emulated processor may share a busy host.
+const SHUTDOWN: Duration = Duration::from_secs(450);
 
 pub(super) fn run_test(site: &mut Site) -> Result<Passed> {
     site.be_installed()?;
     let address =
         site.see("its address", AGENT, |_, seen| seen.address.is_some())?.address.unwrap_or_default();
     // Like any PC, it ignores the button while systemd starts. This question does not start logind.
+    // `hung-system` ends when systemd begins, so this waits for a whole boot.
     let listens = || site.check_running().map(|()| site.provisioner.ssh(&address, LISTENS));
-    poll(SHUTDOWN, listens, Result::is_ok)?.context("nothing listens to the power button")?;
+    poll(LONG, listens, Result::is_ok)?.context("nothing listens to the power button")?;
     ensure!(
         !is_data_clean(site.disk()?)?,
         "a mounted file system looks clean, so the check below is useless"
