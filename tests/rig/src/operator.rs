@@ -227,18 +227,24 @@ impl<'a, H: Host> Operator<'a, H> {
     fn choose_advice(&self, hints: &[Hint]) -> Advice {
         let mut advice = Advice::Wait;
         for hint in hints {
-            let mut commands = hint.commands(&self.placeholders, &self.preferred_words, |words| {
-                // The parser refuses a surplus word before it gets to `--help`.
-                let help = self.provisioner.muster(words).arg("--help").output();
-                help.is_ok_and(|help| help.status.success())
-            });
-            commands.retain(|command| !DISPLAYS.iter().any(|display| command.starts_with(display)));
+            let mut commands = self.read_commands(&hint.0);
             if commands.iter().any(|command| !self.followed.contains(command)) {
                 return Advice::Run(commands);
             }
             advice = commands.pop().map_or(advice, Advice::Repeat);
         }
         advice
+    }
+
+    /// The commands that it would type for this hint, without those that only display something.
+    pub fn read_commands(&self, hint: &str) -> Vec<String> {
+        let mut commands = Hint(hint.into()).commands(&self.placeholders, &self.preferred_words, |words| {
+            // The parser refuses a surplus word before it gets to `--help`.
+            let help = self.provisioner.muster(words).arg("--help").output();
+            help.is_ok_and(|help| help.status.success())
+        });
+        commands.retain(|command| !DISPLAYS.iter().any(|display| command.starts_with(display)));
+        commands
     }
 
     /// Starts a command whose questions the caller answers.

@@ -43,7 +43,8 @@ impl Api {
     pub fn get(&self, server: Ipv4Addr, path: &str, limit: Duration) -> Option<Value> {
         let request = self.0.get(format!("https://{server}:6443{path}"));
         let mut response = request.config().timeout_global(Some(limit)).build().call().ok()?;
-        serde_json::from_slice(&response.body_mut().read_to_vec().ok()?).ok()
+        // The list of a long run's writes exceeds the default limit.
+        serde_json::from_slice(&response.body_mut().with_config().limit(1 << 30).read_to_vec().ok()?).ok()
     }
 
     /// Whether the server has applied the merge patch, and said so in time.

@@ -42,7 +42,16 @@ impl Writer {
     pub fn start(cluster: &Cluster, servers: &[Ipv4Addr]) -> Result<Self> {
         // Emulated servers are slow.
         let (pause_ms, limit_s) = if cluster.guests.is_empty() { (100, 1) } else { (2000, 5) };
-        let (pause, limit) = (Duration::from_millis(pause_ms), Duration::from_secs(limit_s));
+        Self::start_paced(cluster, servers, Duration::from_millis(pause_ms), Duration::from_secs(limit_s))
+    }
+
+    /// The same with this pause between two writes, and this time limit for each.
+    pub fn start_paced(
+        cluster: &Cluster,
+        servers: &[Ipv4Addr],
+        pause: Duration,
+        limit: Duration,
+    ) -> Result<Self> {
         let (api, host) = (Api::new(&cluster.provisioner)?, cluster.lan.provisioner().clone());
         let (client, mut servers, mut last) = (api.clone(), servers.to_vec(), None::<Instant>);
         let (acknowledge, acknowledged) = channel();

@@ -2,21 +2,14 @@
 
 use super::Container;
 use muster_protocol::status::{State, Status};
-use netns::must;
+use netns::{Netns, must};
 use std::fs;
 use std::process::Command;
 
 impl Container {
     /// A command on the running machine.
     pub fn inside(&self, program: &str) -> Command {
-        // A container in the machine's network has a PID 1 too, in a deeper namespace.
-        let with_depth = |pid: i32| {
-            let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-            let line = status.lines().find(|line| line.starts_with("NSpid:") && line.ends_with("\t1"))?;
-            Some((line.matches('\t').count(), pid))
-        };
-        let (_, init) =
-            self.netns.pids().unwrap().into_iter().filter_map(with_depth).min().unwrap_or_default();
+        let init = find_init(&self.netns).unwrap_or_default();
         let mut command = self.command("nsenter");
         command
             .arg(format!("--target={init}"))
@@ -72,4 +65,15 @@ impl Container {
     pub fn said(&self, what: &str) -> usize {
         self.count("k3s.log", what)
     }
+}
+
+/// The host's process ID of the systemd that runs in a machine's network.
+pub fn find_init(netns: &Netns) -> Option<i32> {
+    // A container in the machine's network has a PID 1 too, in a deeper namespace.
+    let with_depth = |pid: i32| {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        let line = status.lines().find(|line| line.starts_with("NSpid:") && line.ends_with("\t1"))?;
+        Some((line.matches('\t').count(), pid))
+    };
+    netns.pids().ok()?.into_iter().filter_map(with_depth).min().map(|(_, pid)| pid)
 }

@@ -10,6 +10,8 @@ mod kept;
 /// A machine that is installed into a directory.
 pub mod seeded;
 
+pub use inside::find_init;
+
 use crate::child::last_lines;
 use crate::config::Declared;
 use crate::lan::Lan;

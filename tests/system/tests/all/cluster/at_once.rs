@@ -1,13 +1,12 @@
 //! New settings, a reboot and a reinstall are requested within one second, in each order, while a client writes.
 
+use super::etcd::count_running;
 use rig::clients::writer::Writer;
 use rig::cluster::{Cluster, Mode};
 use rig::config::{Config, name};
 use rig::lan::address;
 use rig::locked;
-use rig::wait::{LIMIT, Repeating};
-use std::collections::BTreeMap;
-use std::net::TcpStream;
+use rig::wait::LIMIT;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -19,7 +18,6 @@ const REQUESTS: [&[&str]; 3] = [
 ];
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 const REQUEST_INTERVAL: Duration = Duration::from_millis(450);
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[test]
 #[ignore = "soak: each order has a trial on each server"]
@@ -29,7 +27,7 @@ fn two_voters_run_while_settings_a_reboot_and_a_reinstall_compete() {
     for (round, order) in ORDERS.into_iter().enumerate() {
         let servers = [1, 2, 3].map(address);
         let writer = Writer::start(&cluster, &servers).unwrap();
-        let counter = count_running(&cluster, voters.clone());
+        let counter = count_running(&cluster, voters.clone(), Duration::from_millis(100));
         compete(&cluster, &voters, order, &format!("max-pods={}", 70 + round));
         let (counts, written) = (counter.end(), writer.end(&servers).unwrap());
         cluster.note(&format!(
@@ -39,16 +37,6 @@ fn two_voters_run_while_settings_a_reboot_and_a_reinstall_compete() {
         ));
         assert_eq!(counts.keys().next(), Some(&2), "{:#?}", cluster.provisioner.events());
     }
-}
-
-/// Counts about ten times a second how many voters have etcd's peer port open. Returns how often each count was seen.
-fn count_running(cluster: &Cluster, voters: Arc<Mutex<Vec<u8>>>) -> Repeating<BTreeMap<usize, u32>> {
-    Repeating::start(cluster.lan.provisioner(), Duration::from_millis(100), BTreeMap::new(), move |counts| {
-        let voters = locked(&voters).clone();
-        let runs =
-            |n: &&u8| TcpStream::connect_timeout(&(address(**n), 2380).into(), CONNECT_TIMEOUT).is_ok();
-        *counts.entry(voters.iter().filter(runs).count()).or_default() += 1;
-    })
 }
 
 /// The operator repeats a command until it is accepted. Follows etcd's `voters` until all three have taken effect.

@@ -4,19 +4,24 @@ use super::root;
 use crate::block_on;
 use muster_agent::clock::uptime_ms;
 use muster_agent::node::probe::Prober;
+use muster_agent::state::Root;
 use muster_protocol::etcd::{ClusterIdentity, EtcdMember, OwnMember};
+use rig::cluster::Cluster;
 use rig::config::name;
-use rig::container::Container;
+use rig::container::{Container, Disk, find_init};
 use rig::lan::address;
 use rig::locked;
 use rig::wait::{Repeating, wait};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The time between two checks of one server. Each costs a few TLS handshakes.
 const PAUSE: Duration = Duration::from_millis(700);
+/// The same for installed machines, which share the host with real Kubernetes.
+const INSTALLED_PAUSE: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 struct Seen {
@@ -39,8 +44,18 @@ impl Etcd {
         let watch = |server: &Container| {
             let (seen, n) = (seen.clone(), server.n);
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            Repeating::start(&server.netns, PAUSE, Prober::new(root(server)).unwrap(), move |prober| {
+            let netns = server.netns.clone();
+            let is_installed = server.disk == Disk::Blank;
+            let pause = if is_installed { INSTALLED_PAUSE } else { PAUSE };
+            Repeating::start(&server.netns, pause, Prober::new(root(server)).unwrap(), move |prober| {
                 let own = runtime.block_on(prober.own(uptime_ms())).member;
+                // The certificates on a disk are visible only in the mount namespace of the current boot.
+                if is_installed
+                    && own.is_none()
+                    && let Some(init) = find_init(&netns)
+                {
+                    *prober = Prober::new(Root::new(format!("/proc/{init}/root"))).unwrap();
+                }
                 locked(&seen).note(n, own);
             })
         };
@@ -144,6 +159,20 @@ impl Seen {
         }
         self.own.insert(n, own);
     }
+}
+
+/// Counts after each pause how many voters have etcd's peer port open. Returns how often each count was seen.
+pub(super) fn count_running(
+    cluster: &Cluster,
+    voters: Arc<Mutex<Vec<u8>>>,
+    pause: Duration,
+) -> Repeating<BTreeMap<usize, u32>> {
+    Repeating::start(cluster.lan.provisioner(), pause, BTreeMap::new(), move |counts| {
+        let voters = locked(&voters).clone();
+        let runs =
+            |n: &&u8| TcpStream::connect_timeout(&(address(**n), 2380).into(), CONNECT_TIMEOUT).is_ok();
+        *counts.entry(voters.iter().filter(runs).count()).or_default() += 1;
+    })
 }
 
 /// Whether it was added and is not a started voter yet.

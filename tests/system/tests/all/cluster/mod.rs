@@ -21,6 +21,8 @@ mod one_by_one;
 mod power;
 /// Asks all nodes on the LAN.
 mod question;
+/// A random operator and random faults, with real Kubernetes.
+mod random;
 /// Most servers are lost.
 mod recover;
 /// Images from a private registry.

@@ -11,7 +11,9 @@ use std::process::Command;
 
 const SERVER: &str = "mini-pc-1";
 const WORKER: &str = "mini-pc-4";
-const MOUNT: &str = "/var/mnt/data";
+pub(crate) const MOUNT: &str = "/var/mnt/data";
+/// A pod with a volume on the worker's data disk.
+pub(crate) const KEEPER: &str = include_str!("data_disk.yaml");
 
 #[test]
 #[ignore = "soak: part of `make soak`"]
@@ -28,7 +30,7 @@ fn a_volume_on_a_data_disk_outlives_the_system_disk() {
     cluster.settle();
     assert_eq!(worker.run("ls /sys/block"), "nvme0n1\nsda\n", "it sees no disk of the host");
     muster.kubeconfig(&[]).unwrap();
-    cluster.apply(include_str!("data_disk.yaml"));
+    cluster.apply(KEEPER);
     pod_prints(
         &cluster,
         "the pod writes",
@@ -105,12 +107,12 @@ fn the_data_disk_is_not_offered(cluster: &Cluster) {
     worker.power_off();
 }
 
-fn declare(config: &mut Config, machine: &str, serial: &str) {
+pub(crate) fn declare(config: &mut Config, machine: &str, serial: &str) {
     let disk = BTreeMap::from([("serial", serial), ("mount", MOUNT)]);
     config.machine(machine).insert("data_disks".into(), vec![disk].into());
 }
 
-fn pod_prints(cluster: &Cluster, what: &str, script: &str, expected: &str) {
+pub(crate) fn pod_prints(cluster: &Cluster, what: &str, script: &str, expected: &str) {
     cluster.wait(what, || {
         let output =
             cluster.kubectl_command(&["exec", "deployment/keeper", "--", "sh", "-c", script]).output();

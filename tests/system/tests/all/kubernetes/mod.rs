@@ -8,7 +8,7 @@ mod changes;
 /// Requests that must get the same answers in the light mode.
 pub(crate) mod contract;
 /// A volume on a data disk. It has a cluster of its own.
-mod data_disk;
+pub(crate) mod data_disk;
 /// Drains that wait or are cancelled, cordons, and the order in which pods end. It has a cluster of its own.
 mod drains;
 /// A proxy and a private CA.
