@@ -7,6 +7,7 @@ resources:
   - namespace.yaml
   - vmalert.yaml
   - alertmanager.yaml
+  - network-policy.yaml
   - dashboard.yaml
 configMapGenerator:
   - name: victoria-metrics

@@ -1,5 +1,5 @@
 # Who hears of which alert. The addresses come from the Secret `alerting-webhooks`, one key per file below.
-# A key that is missing only switches off its own messages; Alertmanager's log then names the file.
+# Delete the `slack_configs` or `discord_configs` that you do not use: while one fails, messages repeat resolved alerts.
 route:
   receiver: chat
   group_by: [alertname]
@@ -38,17 +38,17 @@ receivers:
     slack_configs:
       - api_url_file: /etc/webhooks/slack
         send_resolved: true
-        title: &title '{{ if eq .Status "firing" }}{{ .CommonLabels.severity }}{{ else }}resolved{{ end }}: {{ .CommonLabels.alertname }}'
+        title: &title '{{ if eq .Status "firing" }}{{ .CommonLabels.severity | reReplaceAll `[^\w-]` " " }}{{ else }}resolved{{ end }}: {{ .CommonLabels.alertname | reReplaceAll `[^\w-]` " " }}'
         title_link: ''
         fallback: *title
-        # A summary contains labels, which machines and pods choose. They must not mention or link anything.
+        # Machines and pods choose labels, and whoever reaches Alertmanager all fields. None may mention or link anything.
         text: &text |-
-          {{ define "summary" }}{{ .Annotations.summary | reReplaceAll `[<>@\[\]\\]|:/+|[^ -~]` " " | reReplaceAll `\.(\pL)` "[.]$1" }}{{ end -}}
-          {{ range .Alerts.Firing }}{{ template "summary" . }}
-          {{ end }}{{ range .Alerts.Resolved }}Resolved: {{ template "summary" . }}
+          {{ define "clean" }}{{ . | reReplaceAll `[<>@\[\]\\]|:/+|[^ -~]` " " | reReplaceAll `\.(\pL)` "[.]$1" }}{{ end -}}
+          {{ range .Alerts.Firing }}{{ template "clean" .Annotations.summary }}
+          {{ end }}{{ range .Alerts.Resolved }}Resolved: {{ template "clean" .Annotations.summary }}
           {{ end }}{{ if eq .Status "firing" }}
-          {{ .CommonAnnotations.description }}
-          What to do: {{ .CommonAnnotations.runbook }}{{ end }}
+          {{ template "clean" .CommonAnnotations.description }}
+          What to do: {{ template "clean" .CommonAnnotations.runbook }}{{ end }}
     discord_configs:
       - webhook_url_file: /etc/webhooks/discord
         title: *title

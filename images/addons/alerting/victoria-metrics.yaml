@@ -52,6 +52,8 @@ spec:
             # The rules look back seven days.
             - -retentionPeriod=8d
             - -promscrape.config=/scrape/scrape.yaml
+            # A server's kubelet includes the API server's metrics, which grow with each CRD. The default is 16 MiB.
+            - -promscrape.maxScrapeSize=128MiB
             # OpenSandbox pushes its metrics, and the rules need them under these names.
             - -opentelemetry.usePrometheusNaming
           ports:

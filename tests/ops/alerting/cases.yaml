@@ -17,6 +17,7 @@ sources:
       kubelet_volume_stats_used_bytes: [namespace, persistentvolumeclaim]
       kubelet_volume_stats_capacity_bytes: [namespace, persistentvolumeclaim]
       kubelet_running_pods: []
+      kubelet/up: [] # the prefix tells it from the agent's `up`
   - from: vllm-project/vllm 00870a0746, vllm/v1/metrics/loggers.py
     scraped: {job: vllm, instance: "10.42.5.7:8000"}
     metrics:
@@ -301,6 +302,20 @@ cases:
     fires: 1m
     labels: {}
     summary: Alerting works
+
+  - alert: KubeletScrapeFailing
+    series:
+      - kubelet/up 1x4 0x30 1x9
+      - kube_node_status_condition{condition="Ready",node="mini-pc-1",status="true"} 1x45
+    silent: [4m, 15m]
+    fires: 25m
+    summary: The kubelet of node mini-pc-1 cannot be scraped
+    resolved: 40m
+  - alert: KubeletScrapeFailing # the node is off
+    series:
+      - kubelet/up 0x30
+      - kube_node_status_condition{condition="Ready",node="mini-pc-1",status="true"} 0x30
+    silent: [25m]
 
   - alert: MetricMissing # kube-state-metrics is not scraped for a while
     series:

@@ -25,12 +25,12 @@ def cases():
 
 def parse(series, metrics):
     """`name{labels} values` -> (name, all labels, values). Labels that the source does not have are an error."""
-    name, written, values = re.fullmatch(r"([\w:]+)(?:{(.*?)})? (.+)", series).groups()
+    name, written, values = re.fullmatch(r"([\w:/]+)(?:{(.*?)})? (.+)", series).groups()
     labels = dict(re.findall(r'(\w+)="(.*?)"', written or ""))
     expected, scraped = metrics[name]
     if sorted(labels) != sorted(expected):
         raise ValueError(f"{name} has the labels {expected}, not {list(labels)}")
-    return name, labels | scraped, values
+    return name.rpartition("/")[2], labels | scraped, values
 
 
 def test_file(tool):

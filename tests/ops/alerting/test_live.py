@@ -172,12 +172,16 @@ class Live(unittest.TestCase):
         self.assertEqual(self.next_message(SLACK)["attachments"][0]["title"], "warning: Test")
         self.until(lambda: f"open {self.folder}/discord: no such file" in self.log(), "Alertmanager's log names the missing address")
 
-    def test_a_label_cannot_mention_or_link_anything(self):
+    def test_no_field_can_mention_or_link_anything(self):
         self.start_alertmanager(slack=SLACK, discord=DISCORD)
-        alerts = [{"labels": {"alertname": "Test"}, "annotations": {"summary": "<!channel> @here [a](https://b.test) 1.5"}}]
+        field = "<!channel> @here [a](https://b.test) 1.5"
+        annotations = dict.fromkeys(["summary", "description", "runbook"], field)
+        alerts = [{"labels": {"alertname": field, "severity": field}, "annotations": annotations}]
         request = urllib.request.Request(f"{self.alerts}/api/v2/alerts", json.dumps(alerts).encode(), {"Content-Type": "application/json"})
         urllib.request.urlopen(request).close()
-        for text in self.next_message(SLACK)["attachments"][0]["text"], self.next_message(DISCORD)["embeds"][0]["description"]:
+        [slack], [discord] = self.next_message(SLACK)["attachments"], self.next_message(DISCORD)["embeds"]
+        self.assertNotRegex(json.dumps([slack, discord]), r"[<@]|b\.test")
+        for text in slack["text"], discord["description"]:
             self.assertEqual(text.splitlines()[0].split(), ["!channel", "here", "a", "(https", "b[.]test)", "1.5"])
 
     def assert_both(self, title, text, slack_color, discord_color):

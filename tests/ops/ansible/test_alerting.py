@@ -13,8 +13,9 @@ from tools import REPO, changes, cores, http_server, with_every_core
 KINDS = {
     "v1": {"Namespace": "namespaces", "ConfigMap": "configmaps", "Secret": "secrets", "Service": "services"},
     "apps/v1": {"Deployment": "deployments"},
+    "networking.k8s.io/v1": {"NetworkPolicy": "networkpolicies"},
 }
-PATHS = {"v1": "/api/v1", "apps/v1": "/apis/apps/v1"}
+PATHS = {version: f"/apis/{version}" for version in KINDS} | {"v1": "/api/v1"}
 SECRET = "/api/v1/namespaces/alerting/secrets/alerting-webhooks"
 
 
@@ -65,8 +66,9 @@ class ApiServer:
         if path == "/api":
             return {"kind": "APIVersions", "versions": ["v1"]}
         if path == "/apis":
-            version = {"groupVersion": "apps/v1", "version": "v1"}
-            return {"kind": "APIGroupList", "groups": [{"name": "apps", "versions": [version], "preferredVersion": version}]}
+            versions = {name.removesuffix("/v1"): {"groupVersion": name, "version": "v1"} for name in KINDS if name != "v1"}
+            groups = [{"name": name, "versions": [version], "preferredVersion": version} for name, version in versions.items()]
+            return {"kind": "APIGroupList", "groups": groups}
         if path == "/openapi/v2":
             return OPENAPI_V2
         if path == "/openapi/v3":

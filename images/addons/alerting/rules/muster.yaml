@@ -22,7 +22,7 @@ groups:
         annotations:
           summary: The Muster agent of node {{ $labels.node }} is not exporting metrics
           description: The other alerts about this node cannot fire.
-          runbook: Run `curl http://NODE:7482/metrics` from another node. If there is no response, run `systemctl status muster-agent` on the node.
+          runbook: Run `curl NODE:7482/metrics` from another node. If there is no response, run `systemctl status muster-agent` on the node.
 
       - alert: EtcdMemberMissing
         expr: |

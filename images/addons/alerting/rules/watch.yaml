@@ -26,4 +26,14 @@ groups:
         annotations:
           summary: The metric {{ $labels.metric }} is missing
           description: Alerts that depend on this metric cannot fire, or fire spuriously.
-          runbook: docs/alerting.md lists the scrape job for each metric.
+          runbook: The page "Alerts and metrics" of Muster's manual lists the scrape jobs.
+
+      # MetricMissing is content with any one kubelet.
+      - alert: KubeletScrapeFailing
+        expr: up{job="kubelet"} == 0 and on (node) kube_node_status_condition{condition="Ready",status="true"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The kubelet of node {{ $labels.node }} cannot be scraped
+          description: The node is Ready, but PVCAlmostFull cannot see its volumes.
+          runbook: Read the error on the page /targets of VictoriaMetrics. If the response is too large, raise its maxScrapeSize.

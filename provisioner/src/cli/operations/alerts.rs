@@ -124,6 +124,7 @@ impl ClusterAlerts {
 
     /// Waits for the pods, and sends a test message through Alertmanager.
     pub(crate) fn test(&mut self, webhook: &Webhook, timeout_s: u64) -> Result<(), Failure> {
+        self.call(install::update_network_policy)?;
         progress::wait(timeout_s, PODS_CONTINUE, || {
             let deployments = self.call(install::list_deployments)?;
             let waiting = deployments.iter().filter(|deployment| !install::is_rolled_out(deployment));

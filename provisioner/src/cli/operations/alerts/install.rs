@@ -2,13 +2,15 @@
 
 use super::objects::{
     AlertingObject, COLLECTIONS, CONFIG_MAPS, DEPLOYMENTS, OWN_METRICS_URL, OWNER, OWNER_LABEL,
-    build_namespace, build_objects, is_ours, name_of, note_config_versions,
+    build_namespace, build_network_policy, build_objects, is_ours, name_of, note_config_versions,
 };
 use crate::api::alerts::Webhook;
 use crate::cli::clients::kubernetes::{Api, ApiError};
 use anyhow::{Result, ensure};
 use hyper::Method;
 use serde_json::Value;
+
+const SERVERS: &str = "/api/v1/nodes?labelSelector=node-role.kubernetes.io%2Fcontrol-plane";
 
 /// Returns whether the objects include VictoriaMetrics.
 pub(super) async fn apply_objects(
@@ -20,6 +22,7 @@ pub(super) async fn apply_objects(
         allow_missing(api.get(&format!("{CONFIG_MAPS}/victoria-metrics")).await)?.unwrap_or_default();
     let metrics_url = metrics_url.or(last_run["data"]["url"].as_str()).unwrap_or(OWN_METRICS_URL);
     let mut objects = build_objects(webhook, metrics_url);
+    objects.extend(build_network_policy(&api.get(SERVERS).await?));
     refuse_foreign_objects(api, &objects).await?;
     api.create("/api/v1/namespaces", &build_namespace()).await?;
     let mut applied = Vec::new();
@@ -31,6 +34,16 @@ pub(super) async fn apply_objects(
     }
     delete_objects_except(api, &objects).await?;
     Ok(metrics_url == OWN_METRICS_URL)
+}
+
+/// Admits the servers that were added or replaced since the policy was applied.
+pub(super) async fn update_network_policy(api: &mut Api) -> Result<()> {
+    if let Some(AlertingObject { path, body }) = build_network_policy(&api.get(SERVERS).await?)
+        && allow_missing(api.get(&path).await)?.is_some_and(|existing| is_ours(&existing))
+    {
+        api.apply(&path, OWNER, &body).await?;
+    }
+    Ok(())
 }
 
 async fn refuse_foreign_objects(api: &mut Api, objects: &[AlertingObject]) -> Result<()> {

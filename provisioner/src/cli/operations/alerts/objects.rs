@@ -1,7 +1,8 @@
 //! Builds the Kubernetes objects from the files of `images/addons/alerting`, as its kustomization does. Pure.
 
-use crate::api::alerts::Webhook;
+use crate::api::alerts::{ChatService, Webhook};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use muster_protocol::ids::Cidr;
 use serde_json::{Value, json};
 use yaml_rust2::{Yaml, YamlLoader};
 
@@ -19,14 +20,16 @@ pub(super) const OWNER: &str = "muster-alerts";
 
 pub(super) const CONFIG_MAPS: &str = "/api/v1/namespaces/alerting/configmaps";
 pub(super) const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/alerting/deployments";
+const NETWORK_POLICIES: &str = "/apis/networking.k8s.io/v1/namespaces/alerting/networkpolicies";
 /// The API path of each kind, in the order of creation.
-pub(super) const COLLECTIONS: [(&str, &str); 7] = [
+pub(super) const COLLECTIONS: [(&str, &str); 8] = [
     ("ConfigMap", CONFIG_MAPS),
     ("Secret", "/api/v1/namespaces/alerting/secrets"),
     ("ServiceAccount", "/api/v1/namespaces/alerting/serviceaccounts"),
     ("ClusterRole", "/apis/rbac.authorization.k8s.io/v1/clusterroles"),
     ("ClusterRoleBinding", "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings"),
     ("Service", "/api/v1/namespaces/alerting/services"),
+    ("NetworkPolicy", NETWORK_POLICIES),
     ("Deployment", DEPLOYMENTS),
 ];
 
@@ -35,7 +38,7 @@ pub(super) struct AlertingObject {
     pub(super) body: Value,
 }
 
-/// All objects but the namespace. [`OWN_METRICS_URL`] adds VictoriaMetrics and kube-state-metrics.
+/// All objects but the namespace and the NetworkPolicy. [`OWN_METRICS_URL`] adds VictoriaMetrics and kube-state-metrics.
 pub(super) fn build_objects(webhook: &Webhook, metrics_url: &str) -> Vec<AlertingObject> {
     let rules = json!({
         "adr-005.yaml": addon_file!("rules/adr-005.yaml"),
@@ -48,7 +51,11 @@ pub(super) fn build_objects(webhook: &Webhook, metrics_url: &str) -> Vec<Alertin
     let mut bodies = vec![
         build_data_object("ConfigMap", "victoria-metrics", &json!({"url": metrics_url})),
         build_data_object("ConfigMap", "rules", &rules),
-        build_data_object("ConfigMap", "notify", &json!({"notify.yaml": addon_file!("notify.yaml")})),
+        build_data_object(
+            "ConfigMap",
+            "notify",
+            &json!({"notify.yaml": build_notify_config(webhook.service())}),
+        ),
         build_data_object("Secret", "alerting-webhooks", &secret),
     ];
     let mut files =
@@ -67,6 +74,27 @@ pub(super) fn build_objects(webhook: &Webhook, metrics_url: &str) -> Vec<Alertin
     }
     debug_assert!(bodies.is_empty(), "COLLECTIONS lacks a kind");
     objects
+}
+
+/// Keeps other pods from Alertmanager, but admits the API servers, whose proxy carries the test message. They connect from
+/// the node's address or from the first two of its pod range. `None` without flannel, where that source is unknown.
+pub(super) fn build_network_policy(servers: &Value) -> Option<AlertingObject> {
+    let mut sources = Vec::new();
+    for node in servers["items"].as_array()? {
+        let address = node["metadata"]["annotations"]["flannel.alpha.coreos.com/public-ip"].as_str();
+        let pods = node["spec"]["podCIDR"].as_str().and_then(|range| range.parse::<Cidr>().ok());
+        if let Some((address, pods)) = address.zip(pods) {
+            let networks = [format!("{address}/32"), format!("{}/31", pods.address)];
+            sources.extend(networks.map(|cidr| json!({"ipBlock": {"cidr": cidr}})));
+        }
+    }
+    if sources.is_empty() {
+        return None;
+    }
+    let mut body = parse_documents(addon_file!("network-policy.yaml")).remove(0);
+    body["spec"]["ingress"][0]["from"].as_array_mut()?.extend(sources);
+    body["metadata"]["labels"][OWNER_LABEL] = OWNER.into();
+    Some(AlertingObject { path: format!("{NETWORK_POLICIES}/{}", name_of(&body)), body })
 }
 
 pub(super) fn build_namespace() -> Value {
@@ -103,6 +131,20 @@ pub(super) fn is_ours(object: &Value) -> bool {
 
 fn build_data_object(kind: &str, name: &str, data: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "data": data})
+}
+
+/// A service without a URL would fail each flush, after which Alertmanager repeats the resolved alerts.
+fn build_notify_config(service: ChatService) -> String {
+    let unused = match service {
+        ChatService::Slack => "discord_configs",
+        ChatService::Discord => "slack_configs",
+    };
+    let mut config = parse_documents(addon_file!("notify.yaml")).remove(0);
+    for receiver in config["receivers"].as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut)
+    {
+        receiver.remove(unused);
+    }
+    format!("{config:#}")
 }
 
 fn build_scrape_config() -> String {
@@ -177,5 +219,33 @@ mod tests {
             noted.collect::<Vec<_>>(),
             ["victoria-metrics,rules", "notify,alerting-webhooks", "scrape", ""]
         );
+    }
+
+    #[test]
+    fn alertmanager_gets_only_the_chosen_service() {
+        let bodies = build_bodies(OWN_METRICS_URL);
+        let notify = &bodies.iter().find(|body| name_of(body) == "notify").unwrap()["data"]["notify.yaml"];
+        let notify = notify.as_str().unwrap();
+        assert_eq!(["slack_configs", "discord_configs"].map(|key| notify.matches(key).count()), [2, 0]);
+    }
+
+    #[test]
+    fn discord_keeps_the_texts_that_it_shares_with_slack() {
+        let config: Value = serde_json::from_str(&build_notify_config(ChatService::Discord)).unwrap();
+        assert!(
+            config["receivers"][3]["discord_configs"][0]["message"].as_str().unwrap().contains("What to do")
+        );
+    }
+
+    #[test]
+    fn only_its_namespace_and_the_api_servers_reach_alertmanager() {
+        let mut servers = json!({"items": [{"spec": {"podCIDR": "10.42.3.0/24"}}]});
+        assert!(build_network_policy(&servers).is_none());
+        servers["items"][0]["metadata"]["annotations"]["flannel.alpha.coreos.com/public-ip"] =
+            "10.0.0.11".into();
+        let policy = build_network_policy(&servers).unwrap().body;
+        let from = json!([{"podSelector": {}}, {"ipBlock": {"cidr": "10.0.0.11/32"}}, {"ipBlock": {"cidr": "10.42.3.0/31"}}]);
+        assert_eq!(policy["spec"]["ingress"], json!([{"from": from}]));
+        assert!(is_ours(&policy));
     }
 }

@@ -49,7 +49,7 @@ pub(super) async fn send_test_alert(api: &mut Api, service: ChatService) -> Resu
     }
     bail!(
         "Alertmanager's test message did not reach {service}\n\
-         hint: pods need DNS and internet access; read `kubectl -n alerting logs deploy/alertmanager`"
+         hint: pods need DNS and internet access, and after HTTP 429 the service needs a few minutes; read `kubectl -n alerting logs deploy/alertmanager`"
     )
 }
 
