@@ -41,7 +41,7 @@ pub struct Webhook {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WebhookError {
     #[error(
-        "this is not the URL of a Slack or Discord webhook\nhint: it begins with https://hooks.slack.com/services/ or https://discord.com/api/webhooks/"
+        "this is not the URL of a Slack or Discord webhook\nhint: write https://hooks.slack.com/services/TEAM/BOT/TOKEN or https://discord.com/api/webhooks/ID/TOKEN; for Mattermost and Rocket.Chat, https://HOST/hooks/TOKEN"
     )]
     Unknown,
     #[error("the webhook's URL would cross the internet unencrypted\nhint: write https://")]
@@ -60,6 +60,13 @@ impl Webhook {
         let segments: Vec<&str> = uri.path().split('/').filter(|segment| !segment.is_empty()).collect();
         let service = match *segments {
             ["services", _, _, _] => ChatService::Slack,
+            // Mattermost and Rocket.Chat take Slack's messages.
+            [.., "hooks", _] | [.., "hooks", _, _] => ChatService::Slack,
+            // These suffixes select other formats, in which mentions cannot be switched off.
+            ["api", .., "webhooks", _, _, suffix @ ("slack" | "github")] => {
+                let path = uri.path().trim_end_matches('/').trim_end_matches(suffix).trim_end_matches('/');
+                return Self::parse(&Zeroizing::new(url.replacen(uri.path(), path, 1)));
+            }
             ["api", "webhooks", _, _] | ["api", _, "webhooks", _, _] => ChatService::Discord,
             _ => return Err(WebhookError::Unknown),
         };
@@ -135,11 +142,22 @@ mod tests {
             ("https://hooks.slack.com/services/hunter2", Err(WebhookError::Unknown)),
             ("https://discord.com/channels/1/hunter2", Err(WebhookError::Unknown)),
             ("/services/T/B/hunter2", Err(WebhookError::Unknown)),
+            ("https://discord.com/api/webhooks/1/hunter2/slack", Ok(ChatService::Discord)),
+            ("https://mattermost.test/hooks/hunter2", Ok(ChatService::Slack)),
+            ("https://example.test/rocket/hooks/1/hunter2", Ok(ChatService::Slack)),
             ("", Err(WebhookError::Unknown)),
         ] {
             let parsed = Webhook::parse(url);
             assert!(!format!("{parsed:?}").contains("hunter2"));
             assert_eq!(parsed.map(|webhook| webhook.service()), expected, "{url}");
+        }
+    }
+
+    #[test]
+    fn discord_gets_its_own_format_whatever_suffix_was_pasted() {
+        for (end, kept) in [("/slack", ""), ("/github/", ""), ("/slack?thread_id=2", "?thread_id=2")] {
+            let url = "https://discord.com/api/v10/webhooks/1/slack-token";
+            assert_eq!(Webhook::parse(&format!("{url}{end}")).unwrap().expose_url(), format!("{url}{kept}"));
         }
     }
 }

@@ -58,6 +58,23 @@ pub fn why_taken(config: &Config, own: &[Cidr], cidr: Cidr) -> Option<String> {
     }
 }
 
+/// Reads a range. An end that is only one number gets the other three from the address before it, or from `near`.
+pub fn parse_dhcp_range(near: Ipv4Addr, typed: &str) -> anyhow::Result<(Ipv4Addr, Ipv4Addr)> {
+    let parse_end = |text: &str, near: Ipv4Addr| {
+        let [a, b, c, _] = near.octets();
+        let text = text.trim().trim_start_matches('.');
+        text.parse().ok().or_else(|| Some(Ipv4Addr::new(a, b, c, text.parse().ok()?)))
+    };
+    let ends = typed.split_once(['-', '–', '~', ',']).or(typed.split_once("to")).and_then(|(first, last)| {
+        let first = parse_end(first, near)?;
+        Some((first, parse_end(last, first)?))
+    });
+    let [a, b, c, _] = near.octets();
+    ends.filter(|(first, last)| first <= last).with_context(|| {
+        format!("Type the first and the last address, such as {a}.{b}.{c}.100-{a}.{b}.{c}.199 or 100-199.")
+    })
+}
+
 /// Reads an address. Without a prefix length, it takes that of this host's address in the same network.
 pub fn parse_address(own: &[Cidr], typed: &str) -> anyhow::Result<Cidr> {
     let Ok(address) = typed.parse::<Ipv4Addr>() else {

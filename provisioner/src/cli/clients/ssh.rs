@@ -54,7 +54,7 @@ impl Remote {
             .mode(0o700)
             .create(&folder)
             .with_context(|| format!("creating {}", folder.display()))?;
-        Ok(Self { program, target: target.into(), port, folder, id, user: None })
+        Ok(Self { program, target: normalise_login(target), port, folder, id, user: None })
     }
 
     pub(crate) fn target(&self) -> &str {
@@ -109,7 +109,7 @@ impl Remote {
         match (done.status.code(), parts.next(), parts.next(), parts.next()) {
             (Some(0), _, Some(printed), Some(_)) => Ok(printed.trim_start_matches('\n').into()),
             (Some(255), _, None, _) => bail!(
-                "cannot reach {} over SSH\nhint: `ssh {}` must work from this host (muster adopt has --port)",
+                "cannot reach {} over SSH\nhint: `ssh {}` must work from this host; for another port, write USER@HOST:PORT",
                 self.target,
                 self.target
             ),
@@ -138,6 +138,24 @@ impl Remote {
     }
 }
 
+/// Turns `USER@HOST:PORT` and a pasted `ssh -p PORT USER@HOST` into a destination of `ssh`.
+fn normalise_login(typed: &str) -> String {
+    let login = typed.strip_prefix("ssh ").unwrap_or(typed).trim();
+    let parts = match login.split_whitespace().collect::<Vec<_>>()[..] {
+        ["-p", port, host] | [host, "-p", port] => Some((host, port)),
+        [option, host] | [host, option] if option.starts_with("-p") => Some((host, &option[2..])),
+        // Other colons belong to a URL or an IPv6 address.
+        [_] if !login.contains("://") => {
+            login.rsplit_once(':').filter(|(host, _)| !host.contains(':') || host.ends_with(']'))
+        }
+        _ => None,
+    };
+    match parts {
+        Some((host, port)) if port.parse::<u16>().is_ok() => format!("ssh://{host}:{port}"),
+        _ => login.into(),
+    }
+}
+
 /// Whether root has SSH keys or settings of its own.
 fn has_root_ssh_setup() -> bool {
     let Ok(Some(root)) = User::from_uid(Uid::from_raw(0)) else { return false };
@@ -159,5 +177,24 @@ impl Drop for Remote {
         // There is no connection to close if the first call failed.
         let _none = end.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
         let _gone = fs::remove_dir_all(&self.folder);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usual_spellings_of_a_port_become_the_one_that_ssh_knows() {
+        let target = |typed| Remote::with("true".into(), typed, None).unwrap().target().to_owned();
+        for typed in ["me@pc:2222", "me@pc -p 2222", "ssh -p2222 me@pc", "-p 2222 me@pc", "ssh://me@pc:2222"]
+        {
+            assert_eq!(target(typed), "ssh://me@pc:2222");
+        }
+        assert_eq!(target("ssh me@pc"), "me@pc");
+        assert_eq!(target("me@[fd00::1]:22"), "ssh://me@[fd00::1]:22");
+        for unchanged in ["spark", "ssh", "me@fd00::1", "me@pc:port"] {
+            assert_eq!(target(unchanged), unchanged);
+        }
     }
 }

@@ -17,6 +17,7 @@ use crate::cli::terminal::print;
 use crate::config::checked::Clock;
 use crate::config::{self, ConfigError};
 use crate::durable;
+use crate::machines::proposal::parse_dhcp_range;
 use crate::serve::ports::find_http_port;
 use crate::store::founding::{FoundingError, is_free};
 use crate::store::state_dir::StateDir;
@@ -55,7 +56,7 @@ pub(crate) struct FirstFileArgs {
     /// A free address that the servers share as the API's virtual IP [default: proposed in the table of `muster up`]
     #[arg(long, value_name = "ADDRESS")]
     vip: Option<Ipv4Addr>,
-    /// The addresses that your DHCP server hands out, such as 192.168.1.100-192.168.1.199
+    /// The addresses that your DHCP server hands out, such as 192.168.1.100-192.168.1.199 or 100-199
     #[arg(long, value_name = "FIRST-LAST")]
     dhcp_range: Option<String>,
     /// Encrypt traffic between pods on different nodes; final
@@ -137,7 +138,6 @@ fn settings_of_options(args: &FirstFileArgs, is_interactive: bool) -> Settings {
     let settings = Settings {
         name: args.name.clone().unwrap_or(default.name),
         clock: if args.local_clock { Clock::Local } else { Clock::Ntp },
-        dhcp_range: args.dhcp_range.clone(),
         virtual_ip: args.vip,
         k3s: args.k3s.clone().unwrap_or(default.k3s),
         kata: args.kata.clone(),
@@ -171,6 +171,9 @@ fn choose(args: &FirstFileArgs, accept: bool) -> Result<Settings, Failure> {
     };
     check_on_lan(args.vip, interface).map_err(|error| Failure::new(Code::Usage, error))?;
     use_interface(&mut settings, interface);
+    if let Some(typed) = args.dhcp_range.as_deref().filter(|typed| *typed != "none") {
+        settings.dhcp_range = Some(expand_dhcp_range(typed, interface)?);
+    }
     if accept {
         print::note(&summary(&settings, &interfaces));
         return Ok(settings);
@@ -210,6 +213,18 @@ fn named<'a>(interfaces: &'a [Interface], name: &str) -> anyhow::Result<&'a Inte
     found.with_context(|| {
         format!("`{name}` is not an interface with a link and an address\nhint: use {}", list(interfaces))
     })
+}
+
+fn expand_dhcp_range(typed: &str, interface: &Interface) -> Result<String, Failure> {
+    let Interface { name, address: lan, .. } = interface;
+    let (first, last) = parse_dhcp_range(lan.address, typed)
+        .map_err(|hint| Code::Failed.because(format!("`{typed}` is not an address range\nhint: {hint}")))?;
+    if !lan.contains(first) || !lan.contains(last) {
+        print::note(&format!(
+            "warning: {first}-{last} is not within the network of {name}, {lan}\nhint: correct `dhcp_pool` in cluster.toml"
+        ));
+    }
+    Ok(format!("{first}-{last}"))
 }
 
 fn check_on_lan(address: Option<Ipv4Addr>, interface: &Interface) -> anyhow::Result<()> {

@@ -15,7 +15,7 @@ pub(crate) fn confirm(yes: bool) -> Result<(), Failure> {
 
 /// Asks a question whose default is no.
 pub(crate) fn ask_yes_or_no(question: &str) -> Result<bool, Failure> {
-    Ok(matches!(&*print::answer(&format!("{question} [y/N] "))?, "y" | "Y" | "yes"))
+    Ok(matches!(&*print::answer(&format!("{question} [y/N] "))?.to_lowercase(), "y" | "yes"))
 }
 
 #[derive(Debug, Args)]

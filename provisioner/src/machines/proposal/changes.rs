@@ -1,16 +1,15 @@
 //! Reads what the operator types to change the table, such as `2 name nas`.
 
 use super::table::{Failover, MachineTable, Purpose, Source, VirtualIp};
-use super::{parse_address, why_taken};
+use super::{parse_address, parse_dhcp_range, why_taken};
 use anyhow::{Context, Result, bail, ensure};
 use muster_protocol::class::Class;
 use muster_protocol::ids::{Cidr, NodeName};
-use std::net::Ipv4Addr;
 
 pub const CHANGE_HELP: &str = "\
 To change a row, type its number and one of: server, worker, adopt, skip,
 name NAME, address ADDRESS|auto, disk DISK, kata yes|no. For example: 1 name nas
-Other changes: vip ADDRESS|none, dhcp FIRST-LAST, more (find more machines)";
+Other changes: vip ADDRESS|none, dhcp FIRST-LAST|none, more (find more machines)";
 
 impl MachineTable {
     /// A refused change leaves the table as it was.
@@ -29,20 +28,14 @@ impl MachineTable {
         }
     }
 
-    /// Each end is an address, or the last number of one near this host's.
+    /// With `none`, the router is trusted to keep the machines' addresses free.
     pub fn set_dhcp_range(&mut self, typed: &str) -> Result<()> {
+        if typed.eq_ignore_ascii_case("none") {
+            self.config.network.dhcp_pool = None;
+            return Ok(());
+        }
         let lan = self.own_addresses.first().context("This host has no address on the machines' LAN.")?;
-        let [a, b, c, _] = lan.address.octets();
-        let parse_end = |text: &str| {
-            let text = text.trim().trim_start_matches('.');
-            text.parse().ok().or_else(|| Some(Ipv4Addr::new(a, b, c, text.parse().ok()?)))
-        };
-        let ends = typed.split_once('-').and_then(|(first, last)| parse_end(first).zip(parse_end(last)));
-        let (first, last) = ends.filter(|(first, last)| first <= last).with_context(|| {
-            format!(
-                "Type the first and the last address, such as {a}.{b}.{c}.100-{a}.{b}.{c}.199 or 100-199."
-            )
-        })?;
+        let (first, last) = parse_dhcp_range(lan.address, typed)?;
         ensure!(
             self.own_addresses.iter().any(|own| own.contains(first) && own.contains(last)),
             "{first}-{last} is not in this host's network, {lan}."
@@ -147,7 +140,14 @@ impl MachineTable {
     fn parse_free_address(&self, typed: &str) -> Result<Cidr> {
         let cidr = parse_address(&self.own_addresses, typed)?;
         if let Some(why) = why_taken(&self.config, &self.own_addresses, cidr) {
-            bail!("{} {why}.", cidr.address);
+            let pool = self
+                .config
+                .network
+                .dhcp_pool
+                .filter(|(first, last)| (*first..=*last).contains(&cidr.address));
+            let hint =
+                pool.map_or("", |_| " If your router reserves it for this purpose, first type: dhcp none");
+            bail!("{} {why}.{hint}", cidr.address);
         }
         ensure!(!self.has_address(cidr.address), "You have already assigned {}.", cidr.address);
         Ok(cidr)

@@ -48,7 +48,7 @@ pub enum Obstacle {
     #[error("A cluster has 1, 3 or 5 servers, not {0}. Change a role, or type `more` to find more machines.")]
     ServerCount(usize),
     #[error(
-        "Too few addresses outside the DHCP range are free. Shrink the range in your router, then type: dhcp FIRST-LAST"
+        "Too few addresses outside the DHCP range are free. Shrink the range in your router, then type: dhcp FIRST-LAST\nOr reserve addresses there, type `dhcp none`, and give each server its address."
     )]
     NoFreeAddress,
     #[error("{address} {why}. Choose another address.")]

@@ -257,3 +257,24 @@ fn of_two_disks_with_data_the_former_system_disk_is_proposed() {
     table.rows[0].hardware.disks = vec![disk_named("nvme0n1", Bus::Nvme, false), former];
     assert_eq!(table.system_disk(&table.rows[0]).unwrap().disk.name, "sda");
 }
+
+#[test]
+fn a_reserved_address_in_the_dhcp_range_is_accepted_by_following_the_hint() {
+    let mut table = table_of(config_with("single", 0, ""), &[Class::MiniPc]);
+    table.change("dhcp 2-254").unwrap();
+    assert!(table.change("1 address 10.0.0.20").unwrap_err().to_string().contains("dhcp none"));
+    table.change("dhcp none").unwrap();
+    table.change("1 address 10.0.0.20").unwrap();
+}
+
+#[test]
+fn a_dhcp_range_may_be_written_as_routers_show_it() {
+    let mut table = table_of(config_with("single", 0, ""), &[]);
+    for typed in ["10.0.0.50 to 10.0.0.99", "10.0.0.50 ~ 99", "50–99", "10.0.0.50,10.0.0.99"] {
+        table.change(&format!("dhcp {typed}")).unwrap();
+        assert_eq!(
+            table.config.network.dhcp_pool.take(),
+            Some(([10, 0, 0, 50].into(), [10, 0, 0, 99].into()))
+        );
+    }
+}

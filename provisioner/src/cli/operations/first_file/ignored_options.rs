@@ -6,6 +6,7 @@ use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
 use crate::config;
 use crate::config::checked::{Clock, Config};
+use crate::machines::proposal::parse_dhcp_range;
 use muster_protocol::k3s::options::is_on;
 use std::path::Path;
 
@@ -45,7 +46,10 @@ fn find_ignored(
     let encrypts = config.flannel_backend() == Some("wireguard-native");
     let has_keys = keys.is_some_and(|keys| keys.iter().all(|key| config.authorized_keys.contains(key)));
     let kata = config.kata.as_ref().map_or("", |kata| &kata.version);
-    let pool = config.network.dhcp_pool.map(|(first, last)| format!("{first}-{last}")).unwrap_or_default();
+    let is_other_pool = |typed: &str| match config.network.dhcp_pool {
+        Some(pool) => parse_dhcp_range(pool.0, typed).ok() != Some(pool),
+        None => typed != "none",
+    };
     let all = [
         ("--name", "[cluster] name", differs(&args.name, config.name.as_str())),
         ("--interface", "[provisioner] interface", differs(&args.interface, &config.provisioner.interface)),
@@ -54,7 +58,7 @@ fn find_ignored(
         ("--kata", "[kata] version", differs(&args.kata, kata)),
         ("--no-kata", "[kata]", args.no_kata && config.kata.is_some()),
         ("--vip", "[k3s] registration, move_vip", args.vip.is_some() && args.vip != config.k3s.moved_vip()),
-        ("--dhcp-range", "[network] dhcp_pool", differs(&args.dhcp_range, &pool)),
+        ("--dhcp-range", "[network] dhcp_pool", args.dhcp_range.as_deref().is_some_and(is_other_pool)),
         ("--encrypt", "[k3s.extra] flannel-backend", args.encrypt && !encrypts),
         ("--no-servicelb", "[k3s.extra] disable", args.no_servicelb && !config.disables("servicelb")),
         (
@@ -85,15 +89,18 @@ mod tests {
             k3s: Some("v1.36.3+k3s1".into()),
             kata: Some("4.1.0".into()),
             vip: Some([10, 0, 0, 10].into()),
-            dhcp_range: Some("10.0.0.100-10.0.0.199".into()),
+            dhcp_range: Some("100-199".into()),
             encrypt: true,
             no_servicelb: true,
             share_images: true,
             local_clock: true,
             ..FirstFileArgs::default()
         };
-        let file_of =
-            |args| config::parse("t", &settings_of_options(args, false).checked().unwrap()).unwrap();
+        let file_of = |args: &FirstFileArgs| {
+            let mut settings = settings_of_options(args, false);
+            settings.dhcp_range = args.dhcp_range.as_ref().map(|_| "10.0.0.100-10.0.0.199".into());
+            config::parse("t", &settings.checked().unwrap()).unwrap()
+        };
         assert_eq!(find_ignored(&args, None, &file_of(&args)), []);
         assert_eq!(find_ignored(&args, None, &file_of(&FirstFileArgs::default())).len(), 9);
     }

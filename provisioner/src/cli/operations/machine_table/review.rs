@@ -41,7 +41,9 @@ pub(crate) fn review_table(
     loop {
         extend_window(client)?;
         if table.plan().adds_servers() && probed_range != Some(table.config.network.dhcp_pool) {
-            ask_dhcp_range(table)?;
+            if probed_range.is_none() {
+                ask_dhcp_range(table)?;
+            }
             probe_free_addresses(table);
             probed_range = Some(table.config.network.dhcp_pool);
         }
@@ -113,12 +115,9 @@ fn ask_dhcp_range(table: &mut MachineTable) -> Result<(), Failure> {
     }
     print::note(
         "Servers need fixed addresses that your router does not hand out. Its DHCP or LAN\n\
-         settings show its range. Type none if it serves only reserved addresses.",
+         settings show its range. Type none if you reserve the addresses there.",
     );
-    question("DHCP range, such as 100-199", "").value("", |typed| match typed {
-        "none" => Ok(()),
-        range => table.set_dhcp_range(range),
-    })
+    question("DHCP range, such as 100-199", "").value("", |typed| table.set_dhcp_range(typed))
 }
 
 fn probe_free_addresses(table: &mut MachineTable) {
@@ -136,7 +135,7 @@ fn probe_free_addresses(table: &mut MachineTable) {
 }
 
 fn ask_for_change(table: &mut MachineTable, plan: &TablePlan) -> Result<Answer, Failure> {
-    question("Accept the table, or type a change", "").value("accept", |typed| match typed {
+    question("Accept the table, or type a change", "").value("accept", |typed| match &*typed.to_lowercase() {
         "accept" | "y" | "yes" => match plan.obstacles.first() {
             Some(obstacle) => anyhow::bail!("{obstacle}"),
             None => Ok(Answer::Accept),

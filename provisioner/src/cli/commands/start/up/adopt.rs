@@ -97,6 +97,7 @@ impl Up<'_> {
 }
 
 fn ask_login(machine: &str) -> Result<Option<String>, Failure> {
-    question(&format!("SSH login (USER@HOST) of {machine}"), "")
-        .value("none", |typed| Ok((typed != "none").then(|| typed.to_owned())))
+    question(&format!("SSH login (USER@HOST) of {machine}"), "").value("none", |typed| {
+        Ok((!matches!(&*typed.to_lowercase(), "none" | "no" | "n")).then(|| typed.to_owned()))
+    })
 }
