@@ -1,8 +1,18 @@
-//! Finds the word that a typo was meant to be, and writes plurals.
+//! Finds the word that a typo was meant to be, writes plurals, and shortens long values.
 
 /// Such as `1 machine` or `2 machines`.
 pub fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Leaves out the middle of a text that has more than `max_chars` characters.
+pub fn shorten(text: &str, max_chars: usize) -> String {
+    let length = text.chars().count();
+    if length <= max_chars {
+        return text.into();
+    }
+    let half = max_chars / 2;
+    text.chars().take(half).chain("...".chars()).chain(text.chars().skip(length - half)).collect()
 }
 
 /// The known word that was probably meant.

@@ -2,9 +2,14 @@
 //! and what to write instead.
 
 use super::text::invisible;
-use crate::api::spelling::nearest;
+use crate::api::spelling::{counted, nearest, shorten};
 use std::fmt;
 use std::ops::Range;
+
+const MAX_SHOWN_FAULTS: usize = 20;
+pub(super) const MAX_MESSAGE_CHARS: usize = 400;
+/// How much of a line is shown on each side of the place where a mistake begins.
+const CONTEXT_CHARS: usize = 160;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
@@ -25,11 +30,14 @@ impl std::error::Error for Faults {}
 
 impl fmt::Display for Faults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, fault) in self.faults.iter().enumerate() {
+        for (at, fault) in self.faults.iter().take(MAX_SHOWN_FAULTS).enumerate() {
             if at > 0 {
                 f.write_str("\n\n")?;
             }
             show(f, &self.file, &self.text, fault)?;
+        }
+        if self.faults.len() > MAX_SHOWN_FAULTS {
+            write!(f, "\n\nand {}", counted(self.faults.len() - MAX_SHOWN_FAULTS, "more mistake"))?;
         }
         Ok(())
     }
@@ -39,11 +47,14 @@ fn show(f: &mut fmt::Formatter<'_>, file: &str, text: &str, fault: &Fault) -> fm
     let place = Place::of(text, &fault.span);
     let number = place.line.to_string();
     let margin = " ".repeat(number.len());
-    writeln!(f, "{}", fault.what)?;
+    writeln!(f, "{}", shorten(&fault.what, MAX_MESSAGE_CHARS))?;
     writeln!(f, "{margin}--> {file}:{number}:{}", place.column)?;
     writeln!(f, "{margin} |")?;
-    writeln!(f, "{number} | {}", hide_secret(place.content))?;
-    write!(f, "{margin} | {}{}", " ".repeat(place.column - 1), "^".repeat(place.width))?;
+    let indent = (place.column - 1).min(CONTEXT_CHARS);
+    let line = hide_secret(place.content);
+    let excerpt: String = line.chars().skip(place.column - 1 - indent).take(indent + CONTEXT_CHARS).collect();
+    writeln!(f, "{number} | {excerpt}")?;
+    write!(f, "{margin} | {}{}", " ".repeat(indent), "^".repeat(place.width.min(CONTEXT_CHARS)))?;
     if !fault.hint.is_empty() {
         write!(f, "\nhint: {}", fault.hint)?;
     }

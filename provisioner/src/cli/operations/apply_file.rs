@@ -4,6 +4,7 @@ use super::pod_data::{PodFacts, drained, members};
 use crate::api::apply::{Apply, ApplyPlan, Edit, When};
 use crate::api::routes;
 use crate::api::spelling::counted;
+use crate::api::spelling::shorten;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::options::{Common, Output, PlanOptions};
 use crate::cli::terminal::confirm::confirm;
@@ -94,7 +95,9 @@ fn deleted_by_taints(client: &mut Client, edits: &[Edit]) -> Result<Terms, Failu
 }
 
 pub(super) fn print_edits(edits: &[Edit]) -> std::io::Result<()> {
-    let or = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
+    /// The JSON has the whole value.
+    const MAX_VALUE_CHARS: usize = 240;
+    let or = |text: &str| if text.is_empty() { "-".to_owned() } else { shorten(text, MAX_VALUE_CHARS) };
     let row = |edit: &Edit| {
         let machine = edit.machine.as_ref().map_or_else(String::new, ToString::to_string);
         [or(&machine), edit.key.clone(), or(&edit.from), or(&edit.to), edit.when_words().into()]

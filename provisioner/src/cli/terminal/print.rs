@@ -68,13 +68,16 @@ pub(crate) fn json<T: Serialize>(value: &T) -> anyhow::Result<()> {
     Ok(out(&text)?)
 }
 
+/// A wider cell moves only the rest of its own row.
+const MAX_COLUMN_WIDTH: usize = 250;
+
 /// Prints columns as wide as their widest cell. The last one is not padded.
 pub(crate) fn table(head: &[&str], rows: impl IntoIterator<Item = impl AsRef<[String]>>) -> String {
     let rows: Vec<Vec<String>> =
         rows.into_iter().map(|row| row.as_ref().iter().map(|cell| clean(cell)).collect()).collect();
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
-        cells.chain(head.get(column).map(|head| head.len())).max().unwrap_or(0)
+        cells.chain(head.get(column).map(|head| head.len())).max().unwrap_or(0).min(MAX_COLUMN_WIDTH)
     };
     let widths: Vec<usize> = (0..head.len()).map(width).collect();
     let line = |cells: &mut dyn Iterator<Item = &str>| {
@@ -176,5 +179,11 @@ mod tests {
         assert_eq!(date(0), "1970-01-01 00:00:00");
         assert_eq!(date(1_795_505_271_000), "2026-11-24 07:27:51");
         assert_eq!(date(951_782_400_000), "2000-02-29 00:00:00");
+    }
+
+    #[test]
+    fn a_huge_cell_is_printed_and_does_not_widen_the_other_rows() {
+        let text = table(&["A", "B"], [["x".repeat(70_000), "y".into()]]);
+        assert!(text.ends_with("x  y\n") && text.len() < 71_000);
     }
 }
