@@ -106,6 +106,11 @@ impl SignedSnapshot {
     }
 }
 
+/// Whether a file begins like an unencrypted etcd snapshot: with a page header and the magic number of bbolt.
+pub fn is_etcd_database(start: &[u8]) -> bool {
+    start.get(16..20) == Some(&0xed0c_daed_u32.to_le_bytes()[..])
+}
+
 /// All that is needed to start k3s from the snapshot. k3s encrypts its CA's keys in etcd with the server token.
 #[derive(Serialize, Deserialize)]
 pub struct SnapshotKeys {

@@ -9,7 +9,9 @@ use anyhow::{Context, ensure};
 use muster_protocol::ids::{ClusterId, Digest};
 use muster_protocol::keys::{Fingerprint, PublicKey, SecretKey};
 use muster_protocol::lan::Packet;
-use muster_protocol::snapshot::{CHUNK, FromSnapshot, SignedSnapshot, Snapshot, SnapshotKeys, read_box};
+use muster_protocol::snapshot::{
+    CHUNK, FromSnapshot, SignedSnapshot, Snapshot, SnapshotKeys, is_etcd_database, read_box,
+};
 use sha2::{Digest as _, Sha256};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -57,7 +59,13 @@ impl FoundSnapshot {
     pub fn in_file(path: &Path, cluster: ClusterId) -> anyhow::Result<Self> {
         let file = open(path)?;
         let signed = SignedSnapshot::read(file.metadata()?.len(), |into, at| file.read_exact_at(into, at))?;
-        let signed = signed.context("it is not a node's copy of a snapshot")?;
+        let mut start = [0; 20];
+        ensure!(
+            signed.is_some() || file.read_exact_at(&mut start, 0).is_err() || !is_etcd_database(&start),
+            "it is one of k3s's own snapshots, which lack the tokens; only `muster-agent recover --snapshot` on a server takes those"
+        );
+        // The signature is at the end.
+        let signed = signed.context("it is incomplete, or not a node's copy of a snapshot")?;
         let snapshot = signed.verify(cluster).context("it is not a snapshot of this cluster")?;
         Ok(Self { signed, snapshot, place: Place::File(path.into()) })
     }
@@ -194,5 +202,21 @@ pub(crate) mod tests {
             (NOW - 60).to_string()
         );
         assert_eq!(from.digest, Digest::of(&std::fs::read(to).unwrap()));
+    }
+
+    #[test]
+    fn a_file_that_is_no_complete_copy_is_described() {
+        let folder = tempfile::tempdir().unwrap();
+        write(folder.path(), NOW, 0);
+        let path = folder.path().join(NOW.to_string());
+        let whole = std::fs::read(&path).unwrap();
+        let of_k3s = [&[0; 16][..], &[0xed, 0xda, 0x0c, 0xed], &[0; 99]].concat();
+        for (bytes, words) in
+            [(&whole[..900], "incomplete"), (&[][..], "incomplete"), (&of_k3s[..], "k3s's own")]
+        {
+            std::fs::write(&path, bytes).unwrap();
+            let told = FoundSnapshot::in_file(&path, CLUSTER).unwrap_err().to_string();
+            assert!(told.contains(words), "{told}");
+        }
     }
 }

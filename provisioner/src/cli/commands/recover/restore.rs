@@ -121,7 +121,14 @@ next:
 
 fn read(file: &Path, recovery: &SecretKey) -> anyhow::Result<OpenedBackup> {
     let bytes = std::fs::read(file).with_context(|| format!("cannot read `{}`", file.display()))?;
-    find::open(&bytes, recovery).with_context(|| format!("`{}` cannot be used", file.display()))
+    let opened = find::open(&bytes, recovery);
+    let hint = match opened {
+        Err(find::UnusableCopy::Undecodable(_)) => {
+            "\nhint: the file may be incomplete, or an etcd snapshot; name a file from `muster backup`, or omit --from to ask the nodes"
+        }
+        _ => "",
+    };
+    opened.with_context(|| format!("`{}` cannot be used{hint}", file.display()))
 }
 
 /// The newest backup on the LAN, and the highest numbers that the nodes have seen.

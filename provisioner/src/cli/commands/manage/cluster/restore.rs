@@ -124,10 +124,11 @@ fn plan_restore(
     let found = match &args.from {
         Some(file) => {
             let found = FoundSnapshot::in_file(file, copies.cluster);
-            keep_signed(
-                vec![found.with_context(|| format!("`{}` cannot be used", file.display()))?],
-                &signers,
-            )
+            let hint = "hint: copy /var/lib/muster/snapshot from a node again, or omit --from to ask the running nodes";
+            let found = found.map_err(|why| {
+                Code::Failed.because(format!("`{}` cannot be used: {why:#}\n{hint}", file.display()))
+            })?;
+            keep_signed(vec![found], &signers)
         }
         None => {
             let found = find_on_lan(copies, &addresses(&roster, &args.node), &signers)?;
