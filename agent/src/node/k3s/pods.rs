@@ -1,5 +1,8 @@
 //! Ends the processes of k3s's pods. k3s leaves them behind when it stops.
 
+/// Ends the containers in Kata's guests.
+pub(crate) mod kata;
+
 use super::unmount::resolve;
 use crate::state::Root;
 use nix::sys::signal::{Signal, kill};
@@ -30,6 +33,11 @@ struct Process {
 pub(crate) fn left(root: &Root) -> BTreeSet<i32> {
     let folders: Vec<PathBuf> = PROGRAMS.iter().map(|folder| resolve(&root.path(folder))).collect();
     to_kill(&processes(), &folders)
+}
+
+/// Kata's shims, and the guests that they have started.
+pub(crate) fn kata_processes(root: &Root) -> Vec<Pid> {
+    to_kill(&processes(), &[resolve(&root.path(PROGRAMS[2]))]).into_iter().map(Pid::from_raw).collect()
 }
 
 /// The programs of all processes outside containers.

@@ -3,6 +3,7 @@
 //! It reads the kubelet's directories and not the API, which is unavailable while the cluster stops.
 
 use super::pods;
+use super::pods::kata::KataContainer;
 use crate::state::Root;
 use nix::unistd::Pid;
 use std::collections::BTreeMap;
@@ -45,6 +46,10 @@ impl VolumeUsers {
             pod_of(&String::from_utf8_lossy(&mounts)).is_some_and(|uid| self.0.contains_key(uid))
         };
         pods::containers(root).into_iter().filter(is_user).collect()
+    }
+
+    pub(crate) fn kata_containers(&self, root: &Root) -> Vec<KataContainer> {
+        KataContainer::find_all(root).into_iter().filter(|it| self.0.contains_key(&it.pod_uid)).collect()
     }
 
     /// Where the volumes are mounted. This does not touch them, because one without a server would block.

@@ -2,6 +2,7 @@
 //!
 //! Nothing is drained: the pods stay on their nodes, keep their `emptyDir` volumes, and start again with k3s.
 
+use crate::node::k3s::pods::kata::{KataContainer, terminate_during};
 use crate::node::k3s::volume_users::VolumeUsers;
 use crate::node::k3s::{hold, pods, units};
 use crate::program::Program;
@@ -28,7 +29,11 @@ pub(super) async fn run(
         end_in_order(root, true).await?;
         let own = root.clone();
         blocking(move || {
-            pods::terminate(|| pods::containers(&own), GRACE);
+            terminate_during(&KataContainer::find_all(&own), GRACE, || {
+                pods::terminate(|| pods::containers(&own), GRACE);
+            });
+            // Kata's shim ignores SIGTERM, so systemd would wait for it.
+            pods::send(pods::kata_processes(&own), Signal::SIGKILL);
             Ok(())
         })
         .await?;
@@ -61,7 +66,9 @@ async fn end_in_order(root: &Root, local: bool) -> anyhow::Result<()> {
         let (own, users) = (root.clone(), VolumeUsers::find(root, local));
         let mounts = users.mounts();
         blocking(move || {
-            pods::terminate(|| users.containers(&own), GRACE);
+            terminate_during(&users.kata_containers(&own), GRACE, || {
+                pods::terminate(|| users.containers(&own), GRACE);
+            });
             pods::send(users.containers(&own), Signal::SIGKILL);
             Ok(())
         })
@@ -151,5 +158,74 @@ mod tests {
         hold::hold(&root).unwrap();
         assert!(run(&root, async { Ok(()) }).await.is_err());
         assert!(hold::is_held(&root));
+    }
+
+    /// Plays the shim of a Kata pod with a volume of this plugin. It logs the end of its container after a SIGTERM.
+    fn start_kata_pod(root: &Root, plugin: &'static str) {
+        use std::io::{Read, Write};
+        let socket = root.path(&format!("/{plugin}.sock"));
+        let listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        let put = |path: String, text: String| {
+            root.write(
+                &format!("/run/k3s/containerd/io.containerd.runtime.v2.task/k8s.io/{path}"),
+                text.as_bytes(),
+                0o600,
+            )
+            .unwrap();
+        };
+        put(
+            format!("sandbox-{plugin}/shim-binary-path"),
+            "/opt/kata/runtime-rs/bin/containerd-shim-kata-v2".into(),
+        );
+        put(
+            format!("sandbox-{plugin}/bootstrap.json"),
+            format!(r#"{{"version":2,"address":"unix://{}","protocol":"ttrpc"}}"#, socket.display()),
+        );
+        for kind in ["sandbox", "container"] {
+            let spec = serde_json::json!({"annotations": {
+                "io.kubernetes.cri.container-type": kind,
+                "io.kubernetes.cri.sandbox-id": format!("sandbox-{plugin}"),
+                "io.kubernetes.cri.sandbox-uid": plugin,
+            }});
+            put(format!("{kind}-{plugin}/config.json"), spec.to_string());
+        }
+        root.write(
+            &format!("/var/lib/kubelet/pods/{plugin}/volumes/kubernetes.io~{plugin}/a/mount"),
+            b"",
+            0o600,
+        )
+        .unwrap();
+        let mut log = std::fs::File::options().create(true).append(true).open(root.path("/log")).unwrap();
+        std::thread::spawn(move || {
+            let mut has_sigterm = false;
+            for mut stream in listener.incoming().flatten() {
+                let mut request = [0; 512];
+                let length = stream.read(&mut request).unwrap();
+                let request = String::from_utf8_lossy(&request[..length]);
+                has_sigterm |=
+                    request.contains("Kill") && request.ends_with(&format!("container-{plugin}\x18\x0f"));
+                if has_sigterm && request.contains("Wait") {
+                    return writeln!(log, "kata {plugin}").unwrap();
+                }
+                stream.write_all(&[0, 0, 0, 0, 0, 0, 0, 1, 2, 0]).unwrap();
+            }
+        });
+    }
+
+    #[tokio::test]
+    async fn a_kata_pod_ends_before_the_pod_that_may_serve_its_volume() {
+        let root = scratch();
+        let log = root.path("/log").display().to_string();
+        write_program(&root, "/bin/systemctl", format!("#!/bin/sh\necho $1 >>{log}\n").as_bytes());
+        write_program(&root, SHIM, &std::fs::read("/bin/sh").unwrap());
+        let mut storage = start_pod(&root, "local-volume", "0");
+        start_kata_pod(&root, "csi");
+        start_kata_pod(&root, "projected");
+        run(&root, async { Ok(()) }).await.unwrap();
+        storage.wait().unwrap();
+        assert_eq!(
+            std::fs::read_to_string(&log).unwrap(),
+            "kata csi\nlocal-volume\nkata projected\npoweroff\n"
+        );
     }
 }
