@@ -61,6 +61,7 @@ fn run_and_print_checks(
     };
     let limits = Limits {
         checks: Duration::from_secs(timeout_s),
+        kata_start: Duration::from_secs((timeout_s / 5).max(60)),
         cleanup: Duration::from_secs(120),
         late: Duration::from_secs(10),
         poll: Duration::from_millis(500),

@@ -151,6 +151,8 @@ pub(super) struct Seen {
     pub(super) web: Pods,
     pub(super) pods: Pods,
     pub(super) warnings: BTreeMap<String, String>,
+    /// The Kata pods that have used up their time to start.
+    pub(super) hanging: Vec<String>,
     pub(super) no_dns: Option<String>,
     /// See [`describe_plugins`].
     pub(super) plugins: BTreeMap<String, String>,
@@ -199,6 +201,7 @@ impl Seen {
 }
 
 const ADDON_HINT: &str = "the provisioner must run, and finishes other changes first; see muster status";
+const KATA_HINT: &str = "likely causes are a setting in [kata] that QEMU rejects, such as a typo in `cpu_features` or `machine_accelerators`, too little free memory, or slow nested virtualisation; see \"A Kata pod does not start\" in docs/workloads.md";
 const PLUGIN_HINT: &str = "kubectl describe pods -n kube-system -l app.kubernetes.io/name=nvidia-device-plugin, or kubectl logs with the same options";
 
 /// Every check, and the kind of pod that answers it.
@@ -259,6 +262,9 @@ fn verdict(check: Check, node: &Node, name: &str, webs: &[&Node], seen: &Seen) -
         }
         Network => (Failed, format!("cannot reach pods on {}", missed.join(", "))),
 
+        Kata if matches!(pod, Some(Progress::Waiting(_))) && webs.contains(&node) => {
+            (Failed, format!("{} (hint: {KATA_HINT})", seen.why(&seen.pods, name).1))
+        }
         Kata if code != Some(KERNEL_CODE) || said.is_empty() => seen.why(&seen.pods, name),
         Kata if said == node.kernel => (Failed, format!("the pod runs on the host's kernel {said}")),
         Kata => (Passed, format!("kernel {said}, the host has {}", node.kernel)),
@@ -334,7 +340,7 @@ mod tests {
     fn a_sandbox_that_cannot_start_is_explained_by_its_event() {
         let kata = &first(ended(0, "end"), Progress::Waiting("ContainerCreating".into()))[&Kata];
         assert_eq!(kata.0, Failed);
-        assert!(kata.1.ends_with("FailedCreatePodSandBox: no /dev/kvm"), "{kata:?}");
+        assert!(kata.1.contains("FailedCreatePodSandBox: no /dev/kvm (hint: "), "{kata:?}");
     }
 
     #[test]

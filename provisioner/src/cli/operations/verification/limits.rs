@@ -7,6 +7,8 @@ use std::time::Duration;
 pub(super) struct Limits {
     /// For all checks together.
     pub(super) checks: Duration,
+    /// For a Kata pod to start on a node that runs other pods. If QEMU does not start, Kata hangs without an error.
+    pub(super) kata_start: Duration,
     /// Then for removing the namespace.
     pub(super) cleanup: Duration,
     /// For a namespace to appear if its request was interrupted.

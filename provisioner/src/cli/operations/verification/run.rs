@@ -13,7 +13,7 @@ use crate::cli::clock::now_unix_ms;
 use crate::cli::terminal::print;
 use hyper::Method;
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -45,6 +45,8 @@ pub(super) struct Verifier {
     last_heartbeat: Instant,
     /// The names of the pods that [`Self::advance`] has created.
     created: BTreeSet<String>,
+    /// Since when each Kata pod has waited, although its node starts other pods.
+    kata_waits_since: BTreeMap<String, Instant>,
     delays: Delays,
     /// `None` before the namespace is asked for. Then how long it may still take to appear.
     appears_within: Option<Duration>,
@@ -62,6 +64,7 @@ impl Verifier {
             path,
             last_heartbeat: Instant::now(),
             created: BTreeSet::new(),
+            kata_waits_since: BTreeMap::new(),
             delays: Delays::default(),
             appears_within: None,
             left: vec![],
@@ -193,6 +196,15 @@ impl Verifier {
             }
         }
         seen.pods = pods(&self.api.get(&path).await?);
+        seen.hanging.clear();
+        for pod in usable(nodes).filter(|node| has_started(node, &seen.pods)).map(|node| node.pod("kata")) {
+            if matches!(seen.pods.get(&pod), Some(Progress::Waiting(_)))
+                && self.kata_waits_since.entry(pod.clone()).or_insert_with(Instant::now).elapsed()
+                    >= self.limits.kata_start
+            {
+                seen.hanging.push(pod);
+            }
+        }
         // The rest only explains, so it does not matter if it is missing.
         let events = format!("{}/events?fieldSelector=type%3DWarning", self.path);
         seen.warnings = warnings(&self.api.get(&events).await.unwrap_or_default());
@@ -234,6 +246,7 @@ fn has_all_results(node: &Node, seen: &Seen) -> bool {
     let has_ended = |app: &str| {
         let pod = seen.pods.get(&node.pod(app));
         pod.is_some_and(|pod| matches!(pod, Progress::Ended { .. }) || pod.waits_for_gpu())
+            || seen.hanging.contains(&node.pod(app))
     };
     let has_web = matches!(seen.web.get(&node.pod("web")), Some(Progress::Runs(_)));
     let pods = [("ask", has_web), ("kata", node.kata.is_ok()), ("gpu", node.gpu == GpuState::Offered)];

@@ -59,7 +59,7 @@ fn cluster(kubelet: fn(&Value) -> Value, checks: u64) -> (Fake, Verifier) {
     let api = Api::new(&fake.serve("127.0.0.1")).unwrap();
     let run = Run { namespace: "muster-verify-new".into(), token: "t".into(), seconds: 60 };
     let [checks, cleanup, late, poll, heartbeat] = [checks, 60_000, 60_000, 5, 10].map(Duration::from_millis);
-    (fake, Verifier::new(api, run, Limits { checks, cleanup, late, poll, heartbeat }))
+    (fake, Verifier::new(api, run, Limits { checks, kata_start: checks, cleanup, late, poll, heartbeat }))
 }
 
 /// The results of each node, in the order of the checks. Nothing may be left behind.
@@ -260,4 +260,18 @@ async fn a_cluster_that_is_busy_for_a_moment_is_asked_again() {
     let (fake, mut verifier) = cluster(healthy, 100);
     fake.get().busy = usize::MAX;
     assert!(matches!(verifier.verify(&Agents::new(), pending).await, Err(RunError::Api(_))));
+}
+
+#[tokio::test]
+async fn a_kata_pod_that_hangs_fails_early_with_the_likely_causes() {
+    let kata_hangs = |pod: &Value| match name(pod).starts_with("kata") {
+        true => json!({"containerStatuses": [{"state": {"waiting": {"reason": "ContainerCreating"}}}]}),
+        false => healthy(pod),
+    };
+    let (_fake, mut verifier) = cluster(kata_hangs, 600_000);
+    verifier.limits.kata_start = Duration::from_millis(50);
+    let findings =
+        timeout(Duration::from_secs(60), verifier.verify(&Agents::new(), pending)).await.unwrap().unwrap();
+    let failed = Vec::from_iter(findings.iter().filter(|finding| finding.result == Failed));
+    assert!(failed.len() == 1 && failed[0].detail.contains("`cpu_features`"), "{failed:?}");
 }
