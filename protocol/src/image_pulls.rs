@@ -2,7 +2,7 @@
 
 use crate::names::is_host_name;
 use alloc::{string::String, vec::Vec};
-use core::net::Ipv4Addr;
+use core::net::{Ipv4Addr, Ipv6Addr, SocketAddrV6};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +41,8 @@ pub fn is_proxy_exception(entry: &str) -> bool {
     let (host, port) = entry.split_once(':').unwrap_or((entry, "1"));
     let domain = host.strip_prefix("*.").or(host.strip_prefix('.'));
     crate::k3s::networks::parse(entry).is_some()
+        || entry.parse::<Ipv6Addr>().is_ok()
+        || entry.parse::<SocketAddrV6>().is_ok()
         || domain.map_or(is_host(host), is_host_name) && port.parse::<u16>().is_ok()
 }
 

@@ -11,6 +11,7 @@ use crate::config::checked::{
 };
 use crate::config::identity::IdentityChange;
 use crate::config::read_extra::setting;
+use crate::config::read_network::find_node_prefix;
 use muster_protocol::class::DmiRule;
 use muster_protocol::ids::{Digest, NodeName, Role};
 use muster_protocol::image_pulls::ImagePulls;
@@ -49,7 +50,7 @@ pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versi
                 "`{name}` is installed as a {} and cannot become a {} in place\n{way_out}",
                 was.role, is.role
             )),
-            Some(is) if is.role == Role::Server && is.address != was.address => {
+            Some(is) if is.role == Role::Server && is.ip() != was.ip() => {
                 found.push(format!("etcd identifies `{name}` by its address, which cannot change\n{way_out}"))
             }
             Some(_) => {}
@@ -82,7 +83,12 @@ pub fn refusals(old: &Config, new: &Config, installed: &BTreeMap<NodeName, Versi
 }
 
 /// What the operator must know before these edits are applied. `installed` is as for [`refusals`].
-pub fn warnings(edits: &[Edit], installed: &BTreeMap<NodeName, Versions>) -> Vec<String> {
+pub fn warnings(
+    old: &Config,
+    new: &Config,
+    edits: &[Edit],
+    installed: &BTreeMap<NodeName, Versions>,
+) -> Vec<String> {
     let warning = |edit: &Edit| {
         let (name, taint) = edit.evicting_taint().filter(|(name, _)| installed.contains_key(*name))?;
         Some(format!(
@@ -91,7 +97,15 @@ pub fn warnings(edits: &[Edit], installed: &BTreeMap<NodeName, Versions>) -> Vec
              first, and muster node uncordon {name} afterwards)"
         ))
     };
-    edits.iter().filter_map(warning).collect()
+    let mut found: Vec<String> = edits.iter().filter_map(warning).collect();
+    let prefix = find_node_prefix(&new.k3s.extra);
+    if !installed.is_empty() && prefix != find_node_prefix(&old.k3s.extra) {
+        found.push(format!("`node-cidr-mask-size` gives a /{prefix} only to new nodes; existing nodes keep their pod ranges (hint: reinstall each node that needs the new size)"));
+    }
+    if !installed.is_empty() && new.kata.is_some() && edits.iter().any(|edit| edit.key == "kata.settings") {
+        found.push("Kata's settings reach all nodes at once, and with a wrong one, new Kata pods hang without an error (hint: run muster verify afterwards)".into());
+    }
+    found
 }
 
 /// Every difference. A new key of the configuration does not compile before it has its place here.
@@ -113,6 +127,7 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
         machines,
         held_identities,
         unusable,
+        warnings: _,
     } = new;
     let mut found = Found { machine: None, edits: Vec::new() };
     found.value("cluster.name", &old.name, name, When::Now);

@@ -1,7 +1,7 @@
 //! The options of k3s that a cluster keeps for good. A server cannot join if it has other values than the running ones
 //! (k3s: `CriticalControlArgs`). docs/configuration.md lists them under "Choices that are final".
 
-use crate::config::checked::Config;
+use crate::config::checked::{Config, Topology};
 use muster_protocol::k3s::plain;
 
 /// Each with k3s's default.
@@ -35,7 +35,9 @@ pub(super) fn refusals(old: &Config, new: &Config) -> Vec<String> {
             changed.push((*key, undo));
         }
     }
-    if old.disables(SERVICE_LB) != new.disables(SERVICE_LB) {
+    // k3s compares it only when a server joins.
+    let has_peers = [old, new].iter().any(|config| config.topology == Topology::Ha);
+    if has_peers && old.disables(SERVICE_LB) != new.disables(SERVICE_LB) {
         let undo = if old.disables(SERVICE_LB) { "add `servicelb` again" } else { "remove `servicelb`" };
         changed.push(("disable = servicelb", undo.into()));
     }
@@ -64,6 +66,7 @@ mod tests {
     fn with(extra: &[(&str, &str)]) -> Config {
         let mut config =
             crate::config::parse("t", include_str!("../../tests/fixtures/config/sound.toml")).unwrap();
+        config.topology = Topology::Ha;
         config.k3s.extra =
             extra.iter().map(|(key, value)| (key.to_string(), vec![value.to_string()])).collect();
         config
@@ -102,5 +105,13 @@ mod tests {
             let said = refused.split_once("\nhint: ").and_then(|(_, hint)| hint.split(';').next());
             assert_eq!(said, hint, "{old:?} to {new:?}");
         }
+    }
+
+    #[test]
+    fn the_only_server_may_switch_service_lb() {
+        let single = |config: Config| Config { topology: Topology::Single, ..config };
+        let without = with(&[("disable", SERVICE_LB)]);
+        assert_eq!(refusals(&single(with(&[])), &single(without.clone())), [""; 0]);
+        assert_eq!(refusals(&single(with(&[])), &without).len(), 1, "not while others join");
     }
 }

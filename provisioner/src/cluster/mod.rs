@@ -10,6 +10,8 @@ mod final_options;
 pub mod growth;
 /// When a node may get another name, role or address.
 pub mod identities;
+/// Moves the servers to another subnet.
+pub mod subnet_move;
 /// Which version of k3s may follow which.
 pub mod versions;
 

@@ -40,6 +40,8 @@ pub struct Config {
     /// The nodes for which `machines` differs from `text`. Only the configuration in force has any.
     pub held_identities: Vec<IdentityChange>,
     pub unusable: Vec<Unusable>,
+    /// About values that are accepted. Each is one line with a hint.
+    pub warnings: Vec<String>,
 }
 
 /// A value that the nodes cannot use, but that earlier releases accepted. Where it was applied, it is only a warning.
@@ -144,6 +146,13 @@ impl Config {
             .copied()
             .filter(|arch| can_have(arch) || self.awaited_arch() == Some(*arch))
             .collect()
+    }
+}
+
+impl MachineConfig {
+    /// Its fixed address without the prefix length, which is all that etcd knows.
+    pub fn ip(&self) -> Option<Ipv4Addr> {
+        self.address.map(|cidr| cidr.address)
     }
 }
 

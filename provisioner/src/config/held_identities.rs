@@ -17,8 +17,8 @@ pub fn find_identity_changes(old: &Config, new: &Config) -> Vec<IdentityChange> 
         let Some(entry) = new.machine(&was.name).or_else(|| new.machines.iter().find(is_renamed)) else {
             continue;
         };
-        // A worker takes a new address when it boots.
-        let moves_etcd = was.role == Role::Server && entry.address != was.address;
+        // A worker takes a new address when it boots, and any node a new prefix length.
+        let moves_etcd = was.role == Role::Server && entry.ip() != was.ip();
         if entry.name != was.name || entry.role != was.role || moves_etcd {
             changes.push(IdentityChange { from: NodeIdentity::of(was), to: NodeIdentity::of(entry) });
         }

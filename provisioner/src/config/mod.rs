@@ -14,6 +14,8 @@ pub mod faults;
 pub mod held_identities;
 /// The name, role and address that a node keeps until it is reinstalled.
 pub mod identity;
+/// The names that the interfaces of an installed node can have.
+mod interface_names;
 /// How each key rolls out, what it needs, and whether it is secret.
 pub mod keys;
 /// What the options of k3s need of a node.
@@ -36,6 +38,8 @@ mod read_machine;
 mod read_needs;
 /// Checks addresses and networks.
 pub mod read_network;
+/// Checks the network files of each node against each other and the rest of the cluster.
+mod read_network_context;
 /// Checks the files for systemd-networkd.
 mod read_network_files;
 /// Checks sysctls, kernel modules and files.

@@ -3,7 +3,8 @@
 
 use super::checked::{Clock, Config, Dhcp, K3sConfig, KataConfig, ProvisionerConfig, Topology};
 use super::faults::{Fault, did_you_mean};
-use super::read_image_pulls::read_image_pulls;
+use super::read_image_pulls::{check_proxy_host, read_image_pulls};
+use super::read_network_context::Surroundings;
 use super::read_network_files::read_network_files;
 use super::reader::Reader;
 use super::wire;
@@ -18,7 +19,7 @@ use std::net::Ipv4Addr;
 use toml::Spanned;
 
 pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>> {
-    let reader = &mut Reader { text, faults: Vec::new(), unusable: Vec::new() };
+    let reader = &mut Reader { text, faults: Vec::new(), unusable: Vec::new(), warnings: Vec::new() };
     let name = reader.parse::<NodeName>(
         &file.cluster.name,
         "the cluster name must be a DNS label, because it becomes part of host names",
@@ -38,12 +39,18 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
     node.network_files = read_network_files(reader, file, &mut machines);
     let extra = k3s.as_ref().map_or(&[][..], |k3s| &k3s.extra);
     read_network::addresses(reader, file, extra);
+    read_network::check_dhcp_pool(reader, &network, &machines);
+    let vip = k3s.as_ref().and_then(|k3s| k3s.registration.vip());
+    let surroundings =
+        Surroundings { shared: &node.network_files, machines: &machines, network: &network, vip, extra };
+    surroundings.check_files(reader, file);
+    check_proxy_host(reader, &file.image_pulls, &machines);
     let servers = machines.iter().filter(|machine| machine.role == Role::Server).count();
     let missing_servers = topology.map_or(0, |topology| topology.fewest_servers().saturating_sub(servers));
     read_network::check_pod_ranges(reader, file, extra, machines.len() + missing_servers);
     read_network::resolvable(reader, file, &network, &machines);
     if let Some(k3s) = &k3s {
-        read_needs::check(reader, &file.k3s, k3s, &machines);
+        read_needs::check(reader, &file.k3s, k3s, &machines, &node.network_files);
         if let Some(key) =
             file.k3s.fast_failover.as_ref().filter(|_| k3s.fast_failover && !k3s.supports_fast_failover())
         {
@@ -97,6 +104,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
                 machines,
                 held_identities: Vec::new(),
                 unusable: std::mem::take(&mut reader.unusable),
+                warnings: std::mem::take(&mut reader.warnings),
             })
         }
         _ => {

@@ -36,11 +36,37 @@ pub(super) fn extra(
                 _ => reader.leave_out(value, ("k3s.extra", &shown), what, &hint),
             }
         }
+        if plain(key) == "disable" {
+            check_components(reader, value, &values);
+        }
         if can_start {
             extra.push((key.clone(), values));
         }
     }
     extra
+}
+
+/// What `disable` can name (k3s: `DisableItems` in pkg/cli/cmds/stage.go, and the undocumented `ccm`).
+const COMPONENTS: [&str; 7] =
+    ["coredns", "servicelb", "traefik", "local-storage", "metrics-server", "runtimes", "ccm"];
+
+/// k3s ignores an unknown name, which may also be that of the owner's own manifest. So only a misspelt `servicelb` is
+/// refused: it cannot be corrected after the install.
+fn check_components(reader: &mut Reader<'_>, at: &Spanned<toml::Value>, values: &[String]) {
+    let names = values.iter().flat_map(|value| value.split(',')).map(str::trim);
+    for name in names.filter(|name| !name.is_empty() && !COMPONENTS.contains(name)) {
+        let what = format!("k3s has no component `{name}` to disable");
+        if nearest(name, &COMPONENTS) == Some("servicelb")
+            || ["servicelb", "svclb", "klipper"].iter().any(|word| name.contains(word))
+        {
+            let hint = "did you mean `servicelb`? With several servers, that choice is final";
+            reader.cannot_work(at, ("k3s.extra", &setting("disable", &[name.into()])), what, hint);
+        } else if options::kind(&format!("disable-{name}")).is_some() {
+            reader.warn(&what, &format!("write disable-{name} = true"));
+        } else {
+            reader.warn(&what, &did_you_mean(name, &COMPONENTS));
+        }
+    }
 }
 
 /// As `muster apply` shows it.

@@ -1,15 +1,24 @@
 //! Checks `[image_pulls]`.
 
+use super::checked::{MachineConfig, Os};
+use super::read_network::no_host;
 use super::reader::Reader;
 use super::wire;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use muster_protocol::ids::Digest;
 use muster_protocol::image_pulls::{ImagePulls, is_proxy_exception, parse_proxy};
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use std::net::Ipv4Addr;
 use toml::Spanned;
 
 /// Every manifest carries the certificates.
 const MAX_CA_BYTES: usize = 32 << 10;
+/// The list becomes one variable in k3s's environment, and Linux starts no program with one of 128 KiB.
+const MAX_NO_PROXY_BYTES: usize = 16 << 10;
+const PEM_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+const PEM_END: &str = "-----END CERTIFICATE-----";
 
 pub(super) fn read_image_pulls(reader: &mut Reader<'_>, written: &wire::ImagePulls) -> ImagePulls {
     let wire::ImagePulls { proxy, no_proxy, ca } = written;
@@ -33,6 +42,14 @@ pub(super) fn read_image_pulls(reader: &mut Reader<'_>, written: &wire::ImagePul
             "write one in each string: [\"registry.lan\", \".example.com\", \"192.168.0.0/16\"]",
         );
     }
+    if no_proxy.iter().map(|entry| entry.get_ref().len() + 1).sum::<usize>() > MAX_NO_PROXY_BYTES {
+        reader.cannot_work(
+            &no_proxy[0],
+            ("image_pulls.no_proxy", &format!("{} entries", no_proxy.len())),
+            format!("`no_proxy` exceeds {} KiB", MAX_NO_PROXY_BYTES >> 10),
+            "write networks and domains instead of single hosts, such as \"10.1.0.0/19\"",
+        );
+    }
     ImagePulls {
         proxy: proxy.as_ref().map(|url| url.get_ref().clone()),
         no_proxy: no_proxy.iter().map(|entry| entry.get_ref().clone()).collect(),
@@ -40,12 +57,31 @@ pub(super) fn read_image_pulls(reader: &mut Reader<'_>, written: &wire::ImagePul
     }
 }
 
+/// Only an adopted machine can run a proxy of its own.
+pub(super) fn check_proxy_host(
+    reader: &mut Reader<'_>,
+    written: &wire::ImagePulls,
+    machines: &[MachineConfig],
+) {
+    let Some(url) = &written.proxy else { return };
+    let Some((host, _)) = parse_proxy(url.get_ref()) else { return };
+    let address =
+        if host.eq_ignore_ascii_case("localhost") { Some(Ipv4Addr::LOCALHOST) } else { host.parse().ok() };
+    if let Some(why) = address.and_then(|address| no_host(address, &[]))
+        && machines.iter().any(|machine| machine.os == Os::Muster)
+    {
+        let hint = "write the LAN address of the proxy's host, and let the proxy listen there";
+        reader.cannot_work(url, ("image_pulls.proxy", url.get_ref()), why, hint);
+    }
+}
+
 /// containerd silently skips a certificate that is damaged or indented. So this refuses the first and fixes the second.
 fn read_certificates(reader: &mut Reader<'_>, written: &Spanned<String>) -> String {
     let lines = written.get_ref().lines().map(str::trim).filter(|line| !line.is_empty());
     let text: String = lines.flat_map(|line| [line, "\n"]).collect();
-    let certificates = CertificateDer::pem_slice_iter(text.as_bytes()).map_while(Result::ok);
-    let (valid, _) = RootCertStore::empty().add_parsable_certificates(certificates);
+    let certificates: Vec<_> =
+        CertificateDer::pem_slice_iter(text.as_bytes()).map_while(Result::ok).collect();
+    let (valid, _) = RootCertStore::empty().add_parsable_certificates(certificates.clone());
     if text.contains("PRIVATE KEY") {
         let what = "`ca` contains a private key, and anyone on the LAN can read it";
         reader.fault(written, what, "keep only the certificates");
@@ -56,7 +92,31 @@ fn read_certificates(reader: &mut Reader<'_>, written: &Spanned<String>) -> Stri
         let hint = "paste the output of `openssl x509 -in FILE` between two lines of \"\"\"";
         reader.fault(written, "`ca` must consist of complete PEM certificates", hint);
     }
-    text
+    for (number, der) in (1..).zip(&certificates).filter(|(_, der)| has_negative_serial(der)) {
+        reader.cannot_work(
+            written,
+            ("image_pulls.ca", &format!("SHA-256 {:.12}", Digest::of(der).to_string())),
+            format!("certificate {number} in `ca` has a negative serial number, so containerd skips it"),
+            "have that CA issued again with a positive one; `openssl x509 -noout -serial` shows it",
+        );
+    }
+    // Go wants nothing else on the lines of the markers. A text that it can read stays, because a change restarts k3s.
+    let markers = text.lines().filter(|line| [PEM_BEGIN, PEM_END].contains(line)).count();
+    if markers == 2 * valid { text } else { certificates.iter().map(|der| encode_pem(der)).collect() }
+}
+
+fn encode_pem(der: &[u8]) -> String {
+    let lines: String = der.chunks(48).map(|chunk| BASE64_STANDARD.encode(chunk) + "\n").collect();
+    format!("{PEM_BEGIN}\n{lines}{PEM_END}\n")
+}
+
+/// The serial number follows the headers of two sequences and an optional version (RFC 5280, 4.1).
+fn has_negative_serial(der: &[u8]) -> bool {
+    fn skip_header(der: &[u8]) -> Option<&[u8]> {
+        der.get(2 + usize::from(der.get(1)?.saturating_sub(0x80))..)
+    }
+    let fields = skip_header(der).and_then(skip_header);
+    matches!(fields, Some([0xa0, 3, 2, 1, _, 2, _, 0x80..=0xff, ..] | [2, _, 0x80..=0xff, ..]))
 }
 
 #[cfg(test)]
@@ -101,6 +161,50 @@ mod tests {
         ] {
             let message = read(keys).unwrap_err();
             assert!(message.contains(expected) && !message.contains("hunter2"), "{message}");
+        }
+    }
+
+    #[test]
+    fn a_certificate_that_go_would_skip_is_written_anew_and_others_stay_as_they_were_applied() {
+        let pem = certificate();
+        let ca = |text: &str| read(&format!("ca = \"\"\"{text}\"\"\"")).unwrap().ca.unwrap();
+        for end in ["%", "root@nas:~#"] {
+            assert_eq!(ca(&format!("{}{end}", pem.trim_end())), pem);
+        }
+        let commented = format!("subject=CN=ca.lan\n{pem}");
+        assert_eq!(ca(&commented), commented);
+    }
+
+    #[test]
+    fn a_negative_serial_number_is_named() {
+        let mut der = CertificateDer::from_pem_slice(certificate().as_bytes()).unwrap().to_vec();
+        let version = der.windows(5).position(|bytes| bytes == [0xa0, 3, 2, 1, 2]).unwrap();
+        der[version + 7] = 0x90;
+        let text = format!(
+            "{}\n[image_pulls]\nca = \"\"\"{}-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\"\"\"",
+            include_str!("../../tests/fixtures/config/sound.toml"),
+            certificate(),
+            BASE64_STANDARD.encode(der)
+        );
+        let told =
+            crate::config::parse("t", &text).unwrap().usable("t", &[]).map(drop).unwrap_err().to_string();
+        assert!(told.starts_with("certificate 2 in `ca` has a negative serial number"), "{told}");
+    }
+
+    #[test]
+    fn the_usual_exceptions_are_accepted() {
+        read("no_proxy = ['localhost', '127.0.0.1', '::1', 'fd00::5', '[fd00::5]:5000']").unwrap();
+    }
+
+    #[test]
+    fn many_or_long_mistakes_give_a_short_message() {
+        for (keys, words) in [
+            (format!("no_proxy = {:?}", vec!["10.*"; 254]), "and 234 more mistakes"),
+            (format!("proxy = '{}'", "ü".repeat(70_000)), "is not a valid proxy URL"),
+            (format!("no_proxy = [{}'a b']", "'a.lan', ".repeat(2000)), "'a b']"),
+        ] {
+            let told = read(&keys).unwrap_err();
+            assert!(told.len() < 15_000 && told.contains(words), "{} bytes: {told:.300}", told.len());
         }
     }
 }

@@ -59,7 +59,7 @@ const KEYS: &[(&str, Kind, &str)] = &[
 pub(super) fn settings(reader: &mut Reader<'_>, written: &wire::Kata) -> Vec<(String, String)> {
     let agent = written.agent.iter().map(|(name, keys)| (format!("agent.{name}"), keys));
     let hypervisor = written.hypervisor.iter().map(|(name, keys)| (format!("hypervisor.{name}"), keys));
-    let mut settings = Vec::new();
+    let mut settings: Vec<(String, String)> = Vec::new();
     for (table, keys) in agent.chain(hypervisor).chain([("runtime".into(), &written.runtime)]) {
         for (key, value) in keys {
             match check(&table, key, value.get_ref()) {
@@ -68,7 +68,39 @@ pub(super) fn settings(reader: &mut Reader<'_>, written: &wire::Kata) -> Vec<(St
             }
         }
     }
+    let timeouts = ["agent.kata.dial_timeout_ms", "agent.kata.reconnect_timeout_ms"];
+    let [dial_ms, reconnect_ms] =
+        timeouts.map(|wanted| settings.iter().find(|(key, _)| key == wanted)?.1.parse::<u32>().ok());
+    let timeouts_conflict = dial_ms.unwrap_or(DEFAULT_DIAL_MS) > reconnect_ms.unwrap_or(DEFAULT_RECONNECT_MS);
+    settings.retain(|(key, value)| {
+        let fault = match timeouts_conflict && timeouts.contains(&key.as_str()) {
+            true => Some((
+                "Kata starts no pod if `dial_timeout_ms` exceeds `reconnect_timeout_ms`",
+                "remove both, or set both; `reconnect_timeout_ms` is the time that a guest has to boot",
+            )),
+            false => explain_harm(key).filter(|_| !matches!(value.as_str(), "false" | "0")),
+        };
+        fault.inspect(|(why, hint)| reader.warn(&format!("no node gets `kata.{key}`: {why}"), hint)).is_none()
+    });
     settings
+}
+
+/// Kata's own values. Agents up to 0.3.0 keep both.
+const DEFAULT_DIAL_MS: u32 = 10;
+const DEFAULT_RECONNECT_MS: u32 = 3000;
+
+/// Why switching this key on is harmful or useless with Kata 4.1.0's Rust shim, and a hint.
+fn explain_harm(key: &str) -> Option<(&'static str, &'static str)> {
+    const REMOVE: &str = "remove the key";
+    Some(match key.strip_prefix("hypervisor.qemu.")? {
+        "enable_virtio_mem" => ("Kata supports it only on s390x, and would start no pod", REMOVE),
+        "default_maxmemory" => {
+            ("it caps nothing, and pods of that size would hang", "remove the key, and use a LimitRange")
+        }
+        "enable_hugepages" => ("Kata keeps a guest's memory in /dev/shm anyway", REMOVE),
+        "rx_rate_limiter_max_rate" | "tx_rate_limiter_max_rate" => ("Kata ignores it with QEMU", REMOVE),
+        _ => return None,
+    })
 }
 
 /// The error has what is wrong, and a hint.

@@ -5,6 +5,7 @@
 //! before still reaches k3s.
 
 use super::checked::{K3sConfig, MachineConfig, Os};
+use super::interface_names::{InterfaceNames, explain_unknown_name, merge_files};
 use super::needs::{Need, need};
 use super::read_extra::setting;
 use super::reader::Reader;
@@ -12,6 +13,7 @@ use super::wire;
 use muster_protocol::ids::Role;
 use muster_protocol::k3s::options::{self, Kind, argument_name};
 use muster_protocol::k3s::plain;
+use muster_protocol::networkd::NetworkFiles;
 use muster_protocol::settings::{FILES, is_below};
 use std::net::IpAddr;
 
@@ -50,7 +52,13 @@ const GENERATED: &[&str] = &[
 const REMOVE: &str = "remove it from `extra`";
 const DROP_IN: &str = "remove it from `extra`; a single node can have it in /etc/rancher/k3s/config.yaml.d";
 
-pub(super) fn check(reader: &mut Reader<'_>, written: &wire::K3s, k3s: &K3sConfig, all: &[MachineConfig]) {
+pub(super) fn check(
+    reader: &mut Reader<'_>,
+    written: &wire::K3s,
+    k3s: &K3sConfig,
+    all: &[MachineConfig],
+    shared_files: &NetworkFiles,
+) {
     for (key, values) in &k3s.extra {
         let Some(at) = written.extra.get(key) else { continue };
         // k3s passes the storage path on to a provisioner that serves all nodes.
@@ -60,7 +68,7 @@ pub(super) fn check(reader: &mut Reader<'_>, written: &wire::K3s, k3s: &K3sConfi
             let Some((need, value)) = need(plain(key), whole).filter(|(_, value)| !value.is_empty()) else {
                 continue;
             };
-            let Some((why, hint)) = unmet(need, value, &nodes, k3s) else { continue };
+            let Some((why, hint)) = unmet(need, value, &nodes, k3s, shared_files) else { continue };
             let name = match options::kind(key) {
                 Some(Kind::Arguments) => format!("`{}` in `{key}`", argument_name(whole)),
                 _ => format!("`{key}`"),
@@ -73,13 +81,22 @@ pub(super) fn check(reader: &mut Reader<'_>, written: &wire::K3s, k3s: &K3sConfi
 }
 
 /// Why these nodes do not meet the need, and a hint.
-fn unmet(need: Need, value: &str, nodes: &[&MachineConfig], k3s: &K3sConfig) -> Option<(String, String)> {
+fn unmet(
+    need: Need,
+    value: &str,
+    nodes: &[&MachineConfig],
+    k3s: &K3sConfig,
+    shared_files: &NetworkFiles,
+) -> Option<(String, String)> {
     let has_image = nodes.iter().any(|machine| machine.os == Os::Muster);
     let is_shared = nodes.len() > 1;
     let own = nodes.first().and_then(|machine| machine.address).filter(|_| !is_shared);
     let is_foreign = |address: IpAddr| {
         let is_local = address.is_unspecified() || need == Need::Listener && address.is_loopback();
         !is_local && own.is_none_or(|own| own.address != address)
+    };
+    let lacks_interface = |machine: &&MachineConfig| {
+        machine.os == Os::Muster && !InterfaceNames::of(&merge_files(shared_files, machine)).may_have(value)
     };
     let (why, hint): (String, &str) = match need {
         Need::File | Need::SecretFile => return missing_file(need, value, has_image, k3s),
@@ -90,14 +107,10 @@ fn unmet(need: Need, value: &str, nodes: &[&MachineConfig], k3s: &K3sConfig) -> 
             format!("`{value}` is read-only on the nodes, or lost on reboot"),
             "write a path below /var, /mnt or /srv",
         ),
-        Need::Interface
-            if has_image && value.strip_prefix("eth").is_none_or(|n| n.parse::<u8>().is_err()) =>
-        {
-            (
-                format!("the node image names its interfaces eth0, eth1 and so on, never `{value}`"),
-                "remove it from `extra`; each node uses the interface that has its address",
-            )
-        }
+        Need::Interface if nodes.iter().any(lacks_interface) => (
+            explain_unknown_name(value),
+            "remove it from `extra`; each node uses the interface that has its address",
+        ),
         Need::Listener | Need::OwnAddress if addresses(value).any(is_foreign) => (
             format!("`{value}` is not the LAN address of every node that gets it"),
             "remove it from `extra`, or write 0.0.0.0 as the address",

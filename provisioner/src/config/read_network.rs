@@ -68,7 +68,19 @@ fn pool(reader: &mut Reader<'_>, text: &Spanned<String>) -> Option<(Ipv4Addr, Ip
     pool
 }
 
-type Extra = [(String, Vec<String>)];
+/// A range of another network protects no address.
+pub(super) fn check_dhcp_pool(reader: &mut Reader<'_>, network: &NetworkConfig, machines: &[MachineConfig]) {
+    let Some((first, last)) = network.dhcp_pool else { return };
+    let lans = || machines.iter().filter_map(|machine| machine.address);
+    if let Some(lan) = lans().next()
+        && !lans().any(|lan| lan.contains(first) && lan.contains(last))
+    {
+        let what = format!("`dhcp_pool` is {first}-{last}, which is not within the network of {lan}");
+        reader.warn(&what, "copy the range from your router's DHCP settings");
+    }
+}
+
+pub(super) type Extra = [(String, Vec<String>)];
 
 /// An address or a network in the file.
 struct WrittenRange<'a> {
@@ -149,7 +161,7 @@ fn others(file: &wire::File) -> impl Iterator<Item = (&'static str, &Spanned<Str
 }
 
 /// Why no other machine can be reached at this address.
-fn no_host(address: Ipv4Addr, lans: &[Range]) -> Option<String> {
+pub(super) fn no_host(address: Ipv4Addr, lans: &[Range]) -> Option<String> {
     let why = if address.is_loopback() {
         "is a loopback address: each machine would query itself"
     } else if address.is_link_local() {
@@ -234,12 +246,11 @@ fn k3s_networks(reader: &mut Reader<'_>, file: &wire::File, extra: &Extra) {
     }
 }
 
-/// Kubernetes gives each node one range of the pod network. A node that gets none runs no pods (k3s#5556).
-pub(super) fn check_pod_ranges(reader: &mut Reader<'_>, file: &wire::File, extra: &Extra, nodes: usize) {
-    const CONTROLLER_OPTIONS: [&str; 2] = ["kube-controller-manager-arg", "kube-controller-arg"];
-    const DEFAULT_NODE_PREFIX: u8 = 24;
-    let find = |key: &str| file.k3s.extra.iter().find(|(written, _)| plain(written) == key);
-    let Some((_, text)) = [PODS.0].into_iter().chain(CONTROLLER_OPTIONS).find_map(find) else { return };
+const CONTROLLER_OPTIONS: [&str; 2] = ["kube-controller-manager-arg", "kube-controller-arg"];
+const DEFAULT_NODE_PREFIX: u8 = 24;
+
+/// The prefix length of the range of pod addresses that a new node gets.
+pub fn find_node_prefix(extra: &Extra) -> u8 {
     let mut node_prefix = DEFAULT_NODE_PREFIX;
     for argument in CONTROLLER_OPTIONS.into_iter().flat_map(|key| values(extra, key)) {
         if let Some(("node-cidr-mask-size" | "node-cidr-mask-size-ipv4", size)) =
@@ -248,6 +259,14 @@ pub(super) fn check_pod_ranges(reader: &mut Reader<'_>, file: &wire::File, extra
             node_prefix = size.parse().unwrap_or(node_prefix);
         }
     }
+    node_prefix
+}
+
+/// Kubernetes gives each node one range of the pod network. A node that gets none runs no pods (k3s#5556).
+pub(super) fn check_pod_ranges(reader: &mut Reader<'_>, file: &wire::File, extra: &Extra, nodes: usize) {
+    let find = |key: &str| file.k3s.extra.iter().find(|(written, _)| plain(written) == key);
+    let Some((_, text)) = [PODS.0].into_iter().chain(CONTROLLER_OPTIONS).find_map(find) else { return };
+    let node_prefix = find_node_prefix(extra);
     for (_, network) in ranges(extra, PODS) {
         let Some((_, prefix)) = networks::parse(network) else { continue };
         let capacity = node_prefix.checked_sub(prefix).map_or(0, |bits| 2_usize.saturating_pow(bits.into()));

@@ -1,11 +1,14 @@
 //! Reads single values of `cluster.toml`, and collects the mistakes in them.
 
 use super::checked::Unusable;
-use super::faults::{Fault, did_you_mean};
+use super::faults::{Fault, MAX_MESSAGE_CHARS, did_you_mean};
+use crate::api::spelling::shorten;
 use std::fmt::Display;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 use toml::Spanned;
+
+const MAX_WARNINGS: usize = 100;
 
 /// Collects the mistakes. A value with a mistake becomes `None`.
 pub(super) struct Reader<'a> {
@@ -13,6 +16,7 @@ pub(super) struct Reader<'a> {
     pub(super) text: &'a str,
     pub(super) faults: Vec<Fault>,
     pub(super) unusable: Vec<Unusable>,
+    pub(super) warnings: Vec<String>,
 }
 
 impl Reader<'_> {
@@ -42,6 +46,14 @@ impl Reader<'_> {
     ) {
         let fault = Fault { span: at.span(), what, hint: hint.into() };
         self.unusable.push(Unusable { key: key.into(), value: value.into(), is_left_out: true, fault });
+    }
+
+    /// For a value that is probably a mistake, but may be meant, or that is harmless without its effect.
+    pub(super) fn warn(&mut self, what: &str, hint: &str) {
+        let line = format!("{} (hint: {hint})", shorten(what, MAX_MESSAGE_CHARS));
+        if self.warnings.len() < MAX_WARNINGS && !self.warnings.contains(&line) {
+            self.warnings.push(line);
+        }
     }
 
     pub(super) fn parse<T: FromStr>(&mut self, text: &Spanned<String>, hint: &str) -> Option<T>

@@ -6,7 +6,6 @@ use super::transaction::Transaction;
 use crate::api::apply::{Apply, ApplyPlan, Difference, When};
 use crate::api::spelling::counted;
 use crate::cluster::controller::Event;
-use crate::cluster::edits;
 use crate::cluster::file_history::{recognise_older, remember_applied};
 use crate::cluster::growth::{GROWTH_WARNING, check_growth, is_growth};
 use crate::cluster::identities::{check_identity_changes, describe_pending};
@@ -14,6 +13,7 @@ use crate::cluster::phases::UpgradePhase;
 use crate::cluster::reasons::Refusal;
 use crate::cluster::record::{Cluster, Record};
 use crate::cluster::versions::{etcd_warnings, runs, wanted};
+use crate::cluster::{edits, subnet_move};
 use crate::config::checked::{Config, Os};
 use crate::config::held_identities::find_identity_changes;
 use crate::config::{self, ConfigError};
@@ -156,7 +156,19 @@ impl Core {
         let view = self.cx.store.view()?;
         let new = config::parse("cluster.toml", &ask.text)?.usable("cluster.toml", &old.unusable)?;
         self.not_frozen(now)?;
+        let left_subnet = subnet_move::find_left_subnet(old, &new);
+        let mut warnings = subnet_move::list_warnings(old, &new, self.cluster.record());
         let new = self.hold_installed_identities(new)?;
+        // A reinstall may move one of several servers, because a router can connect both subnets.
+        let is_reinstall = reinstalled.is_some() && old.servers().count() > 1;
+        let is_applied = !old.held_identities.is_empty() && old.held_identities == new.held_identities;
+        if let Some(left) = left_subnet
+            && matches!(self.cluster.record().cluster, Cluster::Up { .. })
+            && !is_reinstall
+            && !is_applied
+        {
+            return Err(OperatorError::Edits(vec![subnet_move::describe_refusal(left)]));
+        }
         check_identity_changes(old, &new, self.cluster.record(), reinstalled)?;
         check_growth(old, &new, self.cluster.record())?;
         let has_begun = self.cluster.has_begun();
@@ -171,7 +183,7 @@ impl Core {
         let drained = installed.keys().filter(|name| upgrades && Some(*name) != only);
         let drained = drained.filter_map(|name| self.observed.status(name));
         let empty_dirs = drained.flat_map(|status| status.empty_dirs.clone()).collect();
-        let mut warnings = edits::warnings(&edits, &installed);
+        warnings.extend(edits::warnings(old, &new, &edits, &installed));
         let waiting = new.held_identities.iter().filter(|held| {
             reinstalled != Some(&held.from.name) && self.cluster.record().change_of(&held.from.name).is_none()
         });
@@ -209,7 +221,8 @@ impl Core {
         let is_dropped =
             |name: &NodeName| !has_begun && old.missing_servers() > 0 && new.machine(name).is_none();
         let dropped = installed.extract_if(.., |name, _| is_dropped(name)).map(|(name, _)| name).collect();
-        let mut refusals = edits::refusals(old, &new, &installed);
+        let moved = subnet_move::with_free_addresses(old, &new, self.cluster.record());
+        let mut refusals = edits::refusals(&moved, &new, &installed);
         refusals.extend(missing_files(&view, &new)?.iter().map(Missing::with_hint));
         refusals.extend(data_disks::refusals(&view, self.cluster.record(), old, &new)?);
         if !refusals.is_empty() {

@@ -49,14 +49,26 @@ pub(super) fn judge(lan: &Lan, fixed: &[FixedAddress]) -> Finding {
         );
     };
     let elsewhere = |machine: &&FixedAddress| {
-        let same = |own: &Cidr| own.contains(machine.address.address) && own.prefix == machine.address.prefix;
+        let same =
+            |own: &Cidr| own.contains(machine.address.address) && machine.address.contains(own.address);
         !machine.is_external && !link.addresses.iter().any(same)
     };
     if let Some(far) = fixed.iter().find(elsewhere) {
         return Finding::problem(
             CHECK,
             format!("{interface} has {own}, but {} has {} in another network", far.name, far.address),
-            "correct `address` in cluster.toml, or the address of this host",
+            "if the router is new, give it the old subnet, or see \"A new router\" in docs/disaster-recovery.md; otherwise correct `address` in cluster.toml, or the address of this host",
+        );
+    }
+    let has_other_prefix = |machine: &&FixedAddress| {
+        let same = |own: &Cidr| own.contains(machine.address.address) && own.prefix == machine.address.prefix;
+        !machine.is_external && !link.addresses.iter().any(same)
+    };
+    if let Some(other) = fixed.iter().find(has_other_prefix) {
+        return Finding::warning(
+            CHECK,
+            format!("{interface} has {own}, but {} has another prefix length: {}", other.name, other.address),
+            "write the router's prefix length in each `address`, and run muster apply; a node takes it at its next boot",
         );
     }
     let others: Vec<String> =
@@ -85,7 +97,6 @@ mod tests {
             (link(true, false, "10.0.0.1/24"), "10.0.0.9/24", "has no link"),
             (link(true, true, ""), "10.0.0.9/24", "has no IPv4 address"),
             (link(true, true, "10.0.0.1/24"), "10.0.1.9/24", "another network"),
-            (link(true, true, "10.0.0.1/24"), "10.0.0.9/16", "another network"),
         ] {
             let finding = judge(&link, &declared(address));
             assert!(finding.result == Level::Problem && finding.what.contains(words), "{finding:?}");
@@ -98,5 +109,13 @@ mod tests {
         let finding = judge(&lan("eth1", ""), &[]);
         assert_eq!(finding.what, "there is no interface `eth0`; this host has eth1");
         assert_eq!(judge(&link(true, true, "10.0.0.1/24"), &declared("10.0.0.9/24")).result, Level::Ok);
+    }
+
+    #[test]
+    fn a_new_prefix_is_a_warning_and_a_new_subnet_names_the_router() {
+        let wider = judge(&link(true, true, "10.0.0.1/23"), &declared("10.0.0.9/24"));
+        assert!(wider.result == Level::Warning && wider.what.contains("prefix"), "{wider:?}");
+        let moved = judge(&link(true, true, "192.168.50.2/24"), &declared("10.0.0.9/24"));
+        assert!(moved.next.unwrap().starts_with("if the router is new, give it the old subnet"));
     }
 }

@@ -164,7 +164,7 @@ fn judge_dhcp(lan: &Lan, offers: &[Offer], fixed: &[FixedAddress]) -> Finding {
                 CHECK,
                 format!("{server} hands out {leased}, but {interface} has {own} in another network"),
                 format!(
-                    "give {interface} an address in the network of {leased}, or correct `interface` in cluster.toml"
+                    "if the router is new, give it the old subnet; otherwise give {interface} an address in the network of {leased}, or correct `interface` in cluster.toml"
                 ),
             ),
             Some((own, leased)) if !own.contains(leased) => Finding::warning(

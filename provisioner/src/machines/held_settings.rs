@@ -6,6 +6,7 @@ use super::settings::{HELD_PREFIX, declared_settings, held_key, kept_settings};
 use super::settings_trials::{delete_trial, edit_failures, list_failures, list_trials, list_unproven};
 use crate::cluster::phases::UpgradePhase;
 use crate::cluster::record::{Cluster, Record};
+use crate::cluster::subnet_move::may_move_servers;
 use crate::config::checked::{Config, MachineConfig};
 use crate::store::rows::{HELD_SETTINGS, MachineRow};
 use crate::store::{Read, StoreError, Tx};
@@ -94,7 +95,14 @@ pub fn hold_current(tx: &mut Tx, old: &Config, new: &Config, record: &Record) ->
         else {
             continue;
         };
-        hold(tx, new, machine, kept_settings(tx, old, before, &row)?)?;
+        let mut settings = kept_settings(tx, old, before, &row)?;
+        // The old ones may be in a subnet that is gone, and no rollout begins before the nodes work.
+        if may_move_servers(record) {
+            let declared = declared_settings(new, machine, &row);
+            settings.dns = declared.dns;
+            settings.registration = declared.registration;
+        }
+        hold(tx, new, machine, settings)?;
     }
     forget_withdrawn_failures(tx, new)
 }

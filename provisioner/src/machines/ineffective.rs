@@ -4,9 +4,9 @@ use super::kubelet_memory::keep_free;
 use crate::api::recipe::Recipe;
 use crate::config::checked::{Config, DiskRule, Os, Replace};
 
-/// One line for each, with a hint.
+/// One line for each, with a hint, after the warnings from reading the file.
 pub fn warnings(config: &Config) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut found = config.warnings.clone();
     let mut warn = |setting: &str, why: &str, hint: &str| {
         found.push(format!("{setting} has no effect: {why} (hint: {hint})"));
     };

@@ -69,9 +69,22 @@ fn read_table(
         if let Err(FileMistake { what, hint }) = check_file(name, &text, boot_ports) {
             reader.fault(written, format!("the network file `{name}`: {what}"), hint);
         }
+        check_name_key(reader, name, written, &text);
         files.insert(name.clone(), text);
     }
     files
+}
+
+/// systemd ignores a key that belongs to the other kind of file, so the file matches more than it seems to.
+fn check_name_key(reader: &mut Reader<'_>, name: &str, written: &Spanned<String>, text: &str) {
+    let (wrong, right) =
+        if name.ends_with(".link") { ("Name", "OriginalName") } else { ("OriginalName", "Name") };
+    if Assignments::parse(text).is_ok_and(|file| file.last_value("Match", wrong).is_some()) {
+        let what = format!(
+            "the network file `{name}` cannot match by `{wrong}`, so it may apply to the pods' interfaces"
+        );
+        reader.cannot_work(written, ("network_files", name), what, format!("write `{right}` in its [Match]"));
+    }
 }
 
 fn check_file(name: &str, text: &str, boot_ports: &[Mac]) -> Result<(), FileMistake> {
@@ -213,7 +226,7 @@ fn find_boot_port(file: &Assignments, boot_ports: &[Mac]) -> Option<Mac> {
     boot_ports.iter().copied().find(|mac| matched.contains(&digits(&mac.to_string())))
 }
 
-fn match_words<'a>(file: &'a Assignments, keys: &[&str]) -> Vec<&'a str> {
+pub(super) fn match_words<'a>(file: &'a Assignments, keys: &[&str]) -> Vec<&'a str> {
     let assignments = file.0.iter().filter(|it| it.section == "Match" && keys.contains(&it.key.as_str()));
     assignments.flat_map(|it| it.value.split_whitespace()).collect()
 }
