@@ -35,6 +35,8 @@ mod lifecycle;
 mod logs;
 /// Nodes try network files, and undo those that cut them off.
 mod network_files;
+/// A cluster moves to another subnet.
+mod new_router;
 /// OS updates and rollbacks.
 mod os_update;
 /// The Debian package.

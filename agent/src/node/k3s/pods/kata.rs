@@ -98,7 +98,7 @@ fn encode_request(method: &str, id: &str, signal: Option<Signal>) -> Option<Vec<
 mod tests {
     use super::*;
 
-    /// containerd's own shim for runc ends the container `pod` when it gets these bytes.
+    /// containerd's own shim for runc accepts this frame, with the ID of one of its containers.
     #[test]
     fn a_request_has_the_bytes_that_a_real_shim_accepts() {
         let accepted = b"\0\0\0\x28\0\0\0\x01\x01\0\x0a\x17containerd.task.v2.Task\x12\x04Kill\x1a\x07\x0a\x03pod\x18\x0f";
