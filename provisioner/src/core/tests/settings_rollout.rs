@@ -11,7 +11,7 @@ use muster_protocol::ids::Number;
 use muster_protocol::manifest::{Manifest, Registration, Versions};
 use muster_protocol::settings::SettingsSeen;
 use muster_protocol::staged::TrialVerdict::{self, Failed, Passed, Trying};
-use muster_protocol::status::{EtcdSeen, K3sSeen};
+use muster_protocol::status::{EtcdSeen, K3sSeen, Stage};
 
 const NAMES: [&str; 4] = ["s1", "s2", "s3", "w"];
 const NOBODY: [&str; 0] = [];
@@ -27,13 +27,22 @@ struct Nodes {
     without_k3s: Vec<&'static str>,
     /// Those that the last replies allowed to restart k3s.
     restarting: Vec<&'static str>,
+    /// The end of each node's last boot stage.
+    last_stage_ms: u64,
 }
 
 impl Nodes {
     fn new() -> Self {
         let servers = Servers::with_worker().0;
         let (healthy, world) = (servers.first_report(), servers.world);
-        let mut nodes = Self { world, healthy, silent: vec![], without_k3s: vec![], restarting: vec![] };
+        let mut nodes = Self {
+            world,
+            healthy,
+            silent: vec![],
+            without_k3s: vec![],
+            restarting: vec![],
+            last_stage_ms: 0,
+        };
         nodes.report(4, Some(Passed));
         nodes
     }
@@ -79,6 +88,8 @@ impl Nodes {
                 let mut request = machine.request(name, 1_000_000 + self.world.now.mono_ms);
                 request.status.manifest = Some(self.manifest(name).number);
                 request.server = (name != "w").then(|| self.server_report(n));
+                request.status.stages =
+                    vec![Stage { step: "node".into(), started_ms: 0, ms: self.last_stage_ms, bytes: None }];
                 let evidence = &mut request.status.evidence;
                 evidence.settings = Some(SettingsSeen { trial: verdict.map(Into::into), failures: vec![] });
                 if !self.without_k3s.contains(&name) {
@@ -213,6 +224,18 @@ fn a_correction_reaches_a_cluster_in_which_no_k3s_starts() {
     nodes.apply(OPTION);
     nodes.report(9, Some(Passed));
     assert_eq!(nodes.reached(), NAMES);
+}
+
+#[test]
+fn a_node_that_is_slow_to_start_k3s_is_not_taken_for_a_broken_one() {
+    let mut nodes = Nodes::new();
+    nodes.without_k3s = vec!["w"];
+    nodes.last_stage_ms = 1_000_000 + nodes.world.now.mono_ms;
+    nodes.apply(OPTION);
+    nodes.report(40, Some(Passed));
+    assert_eq!(nodes.reached(), [""; 0], "it would keep a fatal option without a trial");
+    nodes.report(100, Some(Passed));
+    assert_eq!(nodes.reached(), NAMES, "it may need the option after all");
 }
 
 #[test]

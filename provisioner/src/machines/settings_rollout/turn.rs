@@ -6,9 +6,11 @@ use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::staged::{STEADY_MS, TrialVerdict, is_working};
 use muster_protocol::status::Status;
 
-/// How long after its boot a node that does not work yet counts as starting. A trial could not tell whether the settings
-/// keep it from working.
+/// How long after the last stage of its boot a node that does not work yet counts as starting. A trial could not tell whether
+/// the settings keep it from working.
 const STARTUP_MS: u64 = 120_000;
+/// The same while it has not started k3s, for example during a download, or until it may join.
+const PREPARATION_MS: u64 = 600_000;
 
 /// An installed node.
 pub(super) struct RolloutNode<'a> {
@@ -41,9 +43,20 @@ impl RolloutNode<'_> {
             status.systems.as_ref().is_some_and(|systems| systems.on_trial)
                 // The servers have not seen yet that it is ready, so it would be taken for one that needs a repair.
                 || self.role == Role::Worker && self.is_broken && is_working(&status.evidence)
-                || status.uptime_ms < STARTUP_MS && !is_working(&status.evidence)
+                || status.uptime_ms < find_startup_end_ms(status) && !is_working(&status.evidence)
         })
     }
+}
+
+/// The uptime from which a node that does not work is taken for one that needs a repair.
+fn find_startup_end_ms(status: &Status) -> u64 {
+    let stages = status.stages.iter().filter(|stage| stage.step != "ready");
+    let Some(last_ms) = stages.map(|stage| stage.started_ms.saturating_add(stage.ms)).max() else {
+        return STARTUP_MS;
+    };
+    let is_preparing = status.evidence.k3s.as_ref().is_none_or(|k3s| k3s.unit == "inactive")
+        && status.stages.iter().all(|stage| stage.step != "joined");
+    last_ms.saturating_add(if is_preparing { PREPARATION_MS } else { STARTUP_MS })
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
