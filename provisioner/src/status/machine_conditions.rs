@@ -6,6 +6,9 @@ use muster_protocol::condition::{Condition, ConditionCode, Conditions, Severity}
 use muster_protocol::hello::{self, wait};
 use muster_protocol::status::State;
 
+/// k3s may exit once or twice during a planned change, for example while etcd elects a leader.
+const CRASH_LOOP_RESTARTS: u32 = 3;
+
 /// Sets the machine's conditions, and the sentences that scripts read.
 ///
 /// Before the call, `machine.conditions` are those that its agent reported. `observed` were found from outside.
@@ -23,6 +26,7 @@ pub fn merge_conditions(machine: &mut MachinePart, mut observed: Conditions) {
     // A planned change causes its symptoms, and those of a silent machine are outdated.
     if machine.is_silent() || (machine.activity.is_some() && !needs_operator) {
         reported.retain(|condition| condition.severity == Severity::Warning);
+        reported.extend(find_crash_loop(machine));
     }
     observed.extend(reported);
     if machine.is_removed() {
@@ -33,6 +37,16 @@ pub fn merge_conditions(machine: &mut MachinePart, mut observed: Conditions) {
         activity.reasons = select_sentences(observed.iter().cloned(), SentenceList::Reasons);
     }
     machine.conditions = observed;
+}
+
+/// No planned change explains this, and the change would wait for ever.
+fn find_crash_loop(machine: &MachinePart) -> Option<Condition> {
+    let k3s = machine.evidence.k3s.as_ref().filter(|_| matches!(machine.state, MachineState::Reported(_)))?;
+    (k3s.restarts >= CRASH_LOOP_RESTARTS && k3s.unit == "activating").then(|| {
+        ConditionCode::K3sDown
+            .because("k3s keeps failing")
+            .with_hint(format!("muster node logs {} --unit k3s", machine.name))
+    })
 }
 
 /// Wraps the sentences of a provisioner that sends no conditions.
@@ -135,6 +149,7 @@ mod tests {
     use super::*;
     use crate::api::activity::Activity;
     use crate::api::os_update::SystemPart;
+    use muster_protocol::status::K3sSeen;
 
     fn merged(state: &str, activity: Option<&str>) -> MachinePart {
         let mut machine = MachinePart {
@@ -159,6 +174,27 @@ mod tests {
             let machine = merged(state, activity);
             assert_eq!(machine.conditions.to_lines().join(" "), shown, "{state} {activity:?}");
             assert_eq!([machine.reasons, machine.warnings], [["stopped"], ["worn"]]);
+        }
+    }
+
+    #[test]
+    fn a_planned_change_does_not_hide_a_k3s_that_keeps_failing() {
+        for (state, unit, restarts, is_shown) in [
+            ("joining", "activating", 5, true),
+            ("joining", "activating", 1, false),
+            ("degraded", "inactive", 5, false),
+            ("silent", "activating", 5, false),
+        ] {
+            let mut machine = merged(state, Some("reinstalling"));
+            machine.evidence.k3s =
+                Some(K3sSeen { version: String::new(), unit: unit.into(), restarts, started_ms: None });
+            merge_conditions(&mut machine, Conditions::default());
+            let hint = machine.conditions.find(K3sDown).and_then(|it| it.hint.as_ref());
+            assert_eq!(
+                hint.is_some_and(|it| it.contains("--unit k3s")),
+                is_shown,
+                "{state} {unit} {restarts}"
+            );
         }
     }
 
