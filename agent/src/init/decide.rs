@@ -19,7 +19,7 @@ use muster_protocol::slot::SlotId;
 
 /// What this machine knows about itself.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct BootFacts<'a> {
+pub struct BootFacts<'a> {
     pub trust: &'a Trust,
     pub key: Fingerprint,
     pub detected: Class,
@@ -41,7 +41,7 @@ pub(super) struct BootFacts<'a> {
 
 /// What to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Next {
+pub enum Next {
     /// Switch into the first of these slots that can be mounted.
     Boot {
         slots: Vec<SlotId>,
@@ -76,7 +76,7 @@ pub(super) enum NoOrder {
 }
 
 /// `answer` is `None` if nobody answered in time.
-pub(super) fn next(facts: &BootFacts<'_>, answer: Option<&Answer>) -> Next {
+pub fn next(facts: &BootFacts<'_>, answer: Option<&Answer>) -> Next {
     let refused = match answer {
         Some(Answer::Install(signed)) => match accept(facts, signed) {
             Ok(order) => return Next::Install(Box::new(order)),

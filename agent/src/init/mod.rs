@@ -37,7 +37,7 @@ mod ports;
 /// Finds the provisioner and asks it what to do.
 mod ask;
 /// Decides what to do after an answer, or without one (pure).
-mod decide;
+pub mod decide;
 /// Protects a machine that is not known to be declared.
 mod stranger;
 

@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 #[derive(Debug, Clone)]
-pub(crate) struct MachineInfo {
+pub struct MachineInfo {
     pub boot: BootRecord,
     pub arch: Arch,
 }
@@ -29,7 +29,7 @@ impl BootRecord {
 }
 
 /// The boot record of a machine that our PID 1 did not boot: one with a system of its own, or in tests.
-pub(crate) fn unknown_boot(inventory: &Inventory) -> BootRecord {
+pub fn unknown_boot(inventory: &Inventory) -> BootRecord {
     let mut boot = [0; 8];
     // If this fails, two boots have the same ID. That does little harm.
     let _random = getrandom::fill(&mut boot);

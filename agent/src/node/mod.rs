@@ -28,6 +28,6 @@ pub mod vip;
 /// Downloads, and the directories of versions.
 pub mod artifacts;
 /// What is known about this boot.
-pub(crate) mod boot_info;
+pub mod boot_info;
 /// systemd's notification protocol.
 pub(crate) mod notify;

@@ -326,12 +326,12 @@ impl SettingsTrials {
         others.changes(&self.proven, SettingsGroup::Host, role).is_empty()
     }
 
-    pub(crate) fn network_files_on_trial(&self) -> Option<&NetworkFiles> {
+    pub fn network_files_on_trial(&self) -> Option<&NetworkFiles> {
         let files = &self.wanted.network_files;
         (self.is_open(SettingsGroup::Host) && *files != self.proven.network_files).then_some(files)
     }
 
-    pub(crate) fn proxy_on_trial(&self) -> Option<&String> {
+    pub fn proxy_on_trial(&self) -> Option<&String> {
         let proxy = &self.wanted.image_pulls.proxy;
         proxy.as_ref().filter(|_| self.is_open(SettingsGroup::K3s) && *proxy != self.proven.image_pulls.proxy)
     }

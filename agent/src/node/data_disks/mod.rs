@@ -51,7 +51,7 @@ struct Attempt {
     retry_at_ms: u64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct DataDisksSeen {
     /// Mount points that work.
     pub(crate) working: Vec<String>,

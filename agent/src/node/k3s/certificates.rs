@@ -60,7 +60,7 @@ fn renewed_before(version: &str) -> u64 {
 }
 
 /// Whether this node may restart its k3s now, to renew them.
-pub(crate) fn is_turn(end: u64, manifest: &Manifest, now_s: u64) -> bool {
+pub fn is_turn(end: u64, manifest: &Manifest, now_s: u64) -> bool {
     let servers = &manifest.k3s.servers;
     let group = || manifest.node.as_str().bytes().map(usize::from).sum::<usize>() % WORKER_GROUPS;
     let server = servers.iter().position(|(name, _)| *name == manifest.node);

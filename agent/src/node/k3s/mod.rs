@@ -1,13 +1,13 @@
 //! k3s on this node: its files, tokens and unit, and the gate through which it starts.
 
 /// When k3s's certificates end.
-pub(crate) mod certificates;
+pub mod certificates;
 /// Decides whether k3s may start, and how.
 pub mod gate;
 /// Keeps k3s stopped while the node is being replaced.
 pub mod hold;
 /// Starts and watches k3s's systemd unit.
-pub(crate) mod units;
+pub mod units;
 
 /// Sets the owner's sysctls.
 pub(crate) mod sysctls;

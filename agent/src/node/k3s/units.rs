@@ -24,7 +24,7 @@ pub(crate) fn unit(role: Role) -> &'static str {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct UnitState {
+pub struct UnitState {
     /// systemd's ActiveState. k3s is `active` only after it has reported READY=1. Empty if unknown.
     pub active: String,
     /// It failed, and systemd will restart it.
@@ -38,7 +38,7 @@ pub(crate) struct UnitState {
 
 impl UnitState {
     /// Neither running nor starting. False if the state is unknown.
-    pub(crate) fn is_down(&self) -> bool {
+    pub fn is_down(&self) -> bool {
         matches!(self.active.as_str(), "inactive" | "failed")
     }
 

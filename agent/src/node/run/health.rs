@@ -1,6 +1,5 @@
-//! Builds the node's status. Pure, except that it reads the clock.
+//! Builds the node's status. Pure.
 
-use crate::clock::unix_ms;
 use crate::net::arp;
 use crate::node::boot_info::MachineInfo;
 use crate::node::k3s::certificates;
@@ -44,7 +43,7 @@ fn evidence(local: &LocalState, seen: &Seen, memory: &Memory, now_ms: u64) -> Ev
         }),
         node: here.or(seen.node_elsewhere.as_ref()).cloned(),
         no_quorum_ms: memory.quorum.missing_ms(now_ms),
-        holds_vip: crate::node::vip::is_held(manifest),
+        holds_vip: false,
         balancer: seen.balancer,
         settings: None,
         gpu: seen.gpu.clone(),
@@ -53,17 +52,18 @@ fn evidence(local: &LocalState, seen: &Seen, memory: &Memory, now_ms: u64) -> Ev
     }
 }
 
-pub(super) fn status(
+pub fn status(
     machine: &MachineInfo,
     local: &LocalState,
     seen: &Seen,
     memory: &mut Memory,
     now_ms: u64,
+    unix_s: u64,
 ) -> Status {
     let manifest = local.manifest.get();
     let evidence = evidence(local, seen, memory, now_ms);
     let mut conditions = check_readiness(manifest, &evidence);
-    let expiry = seen.certificates_end.and_then(|end| certificates::problem(end, manifest, unix_ms() / 1000));
+    let expiry = seen.certificates_end.and_then(|end| certificates::problem(end, manifest, unix_s));
     conditions.extend(expiry.map(|why| ConditionCode::CertificatesExpire.hinted(why)));
     conditions.extend(seen.data_disks.conditions());
     let state = decide_state(&conditions, memory.was_ready);
@@ -145,6 +145,7 @@ fn which_part(part: &str, words: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock::unix_ms;
     use crate::node::k3s::units::UnitState;
     use crate::node::run::problems::Topic;
     use crate::state::BootRecord;
@@ -177,7 +178,7 @@ mod tests {
         let mut local = LocalState::read(&root).unwrap();
         local.saved.started = started;
         let machine = MachineInfo { boot: a_boot(), arch: Arch::X86_64 };
-        status(&machine, &local, seen, &mut memory, 5)
+        status(&machine, &local, seen, &mut memory, 5, unix_ms() / 1000)
     }
 
     #[test]
@@ -241,7 +242,7 @@ mod tests {
         let reason = |firmware_key| {
             let boot = BootRecord { clash: Some(Mac([2, 0, 0, 0, 0, 9])), firmware_key, ..a_boot() };
             let machine = MachineInfo { boot, arch: Arch::X86_64 };
-            status(&machine, &local, &Seen::default(), &mut memory(&[]), 5).reasons.remove(0)
+            status(&machine, &local, &Seen::default(), &mut memory(&[]), 5, 0).reasons.remove(0)
         };
         let (kept, left) = (reason(None), reason(Some(local.key.public().fingerprint())));
         assert!(kept.contains("10.99.0.11 was already used by 02:00:00:00:00:09"), "{kept}");

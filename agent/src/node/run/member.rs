@@ -52,7 +52,12 @@ pub(super) fn next(saved: &GateState, seen: MemberFacts<'_>) -> Result<Option<Ga
 /// Whether the other servers removed this member although its datastore still exists. etcd then stays
 /// unhealthy for ever, and the server must join again with a new grant.
 /// Lists that are `Ok` were confirmed by a quorum.
-pub fn is_removed(saved: &GateState, disk: &DatastoreFiles, outside: &[OtherMember], me: Ipv4Addr) -> bool {
+pub(super) fn is_removed(
+    saved: &GateState,
+    disk: &DatastoreFiles,
+    outside: &[OtherMember],
+    me: Ipv4Addr,
+) -> bool {
     let joined = match saved.record {
         GateRecord::Joining { .. } | GateRecord::Member { .. } => disk.data.wal,
         GateRecord::Fresh | GateRecord::Initialising { .. } => false,

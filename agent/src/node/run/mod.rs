@@ -6,11 +6,11 @@ pub mod service;
 /// Carries out what a round decides.
 mod actions;
 /// Builds the node's status.
-mod health;
+pub mod health;
 /// Warns of lost kernel arguments.
 mod kernel_args;
 /// Decides whether this server has become an etcd member.
-pub mod member;
+mod member;
 /// The state that the parts of the service share.
 mod node_state;
 /// Observes the address, k3s, etcd, the gate and the hardware.
@@ -18,7 +18,7 @@ mod observe;
 /// The node's current problems.
 mod problems;
 /// Decides what the node does next.
-mod round;
+pub mod round;
 /// Keeps a sandbox node fit for Kata pods.
 mod sandbox;
 /// Shows the status on the screen and the serial ports.
@@ -55,12 +55,14 @@ mod proxy_check;
 mod retries;
 /// Applies the owner's kernel modules and sysctls.
 mod settings;
-/// Tries new settings, and reverts those that fail.
+/// Connects the trials of settings to the disk, systemd and the network.
 mod settings_watch;
 /// Marks the booted slot as good.
 mod slot;
+/// Decides what the trials of settings need in each round.
+pub mod trial_runner;
 
 /// Runs the commands of the provisioner.
-mod commands;
+pub mod commands;
 /// Confirms an OS update, or rolls it back.
 mod os_update_watch;

@@ -1,6 +1,6 @@
 //! The state that the parts of the node service share.
 
-use crate::clock::uptime_ms;
+use crate::clock::{unix_ms, uptime_ms};
 use crate::detect;
 use crate::node::boot_info::MachineInfo;
 use crate::node::k3s::gate::local::LocalState;
@@ -12,7 +12,7 @@ use crate::node::run::round::{Memory, Seen};
 use crate::node::run::{health, host_files, sandbox};
 use crate::state::Root;
 use anyhow::Context;
-use muster_protocol::quorum::stop::{Clearance, QuorumView, StopPurpose, StopRefusal, may_stop};
+use muster_protocol::quorum::stop::QuorumView;
 use muster_protocol::status::{State, Status};
 use std::path::Path;
 use std::sync::Arc;
@@ -60,11 +60,6 @@ impl NodeState {
         Ok(Self { root, local, machine, shared, seen: Seen::default(), memory, quorum })
     }
 
-    /// Whether this node may stop k3s or reboot now, for a trial, a revert or a repair.
-    pub(super) fn may_stop_for_change(&self) -> Result<Clearance, StopRefusal> {
-        may_stop(&self.seen.quorum_view(&self.local), StopPurpose::Change)
-    }
-
     /// Repeats a write that has failed. Until it succeeds, a revoked SSH key may still work.
     pub(super) fn retry_host_files(&mut self) {
         if self.memory.problems.get(Topic::Hosts).is_some() {
@@ -77,7 +72,9 @@ impl NodeState {
     pub(super) fn build_status(&mut self, meter: &Meter) -> Status {
         let (memory, now_ms) = (&mut self.memory, uptime_ms());
         memory.has_kata_files |= meter.has_kata();
-        let mut status = health::status(&self.machine, &self.local, &self.seen, memory, now_ms);
+        let mut status =
+            health::status(&self.machine, &self.local, &self.seen, memory, now_ms, unix_ms() / 1000);
+        status.evidence.holds_vip = crate::node::vip::is_held(self.local.manifest.get());
         status.step = meter.read();
         status.evidence.snapshot = Some(self.shared.snapshot_copy());
         if status.state == State::Ready && !memory.was_ready {

@@ -101,7 +101,7 @@ impl OsUpdateWatch {
             }
             Verdict::Confirm | Verdict::Wait => {}
             Verdict::RollBack => {
-                let Ok(clearance) = node.may_stop_for_change() else { return };
+                let Ok(clearance) = node.seen.may_stop_for_change(&node.local) else { return };
                 self.is_going_back = true;
                 let (limit, why) = (trial.ready_within_s, status.reasons.join("; "));
                 let line = format!("the OS update is not ready after {limit} s; rolling back");
@@ -162,7 +162,7 @@ async fn observe_trial(
         others,
         is_etcd_down: manifest.role == Role::Server
             && node.seen.own.is_none()
-            && node.may_stop_for_change().is_ok(),
+            && node.seen.may_stop_for_change(&node.local).is_ok(),
         provisioner_answers,
     }
 }

@@ -97,7 +97,7 @@ impl Topic {
 }
 
 /// Current problems by topic.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Problems(BTreeMap<Topic, Hinted>);
 
 impl Problems {

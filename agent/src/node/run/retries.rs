@@ -10,7 +10,7 @@ const FIRST: Duration = Duration::from_secs(5);
 const LONGEST: Duration = Duration::from_secs(60);
 
 /// The number of failures in a row, and the cause that was last shown.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Retries {
     failures: u32,
     shown: Option<(&'static str, String)>,

@@ -24,7 +24,9 @@ use muster_protocol::gpu::GpuSeen;
 use muster_protocol::health::Health;
 use muster_protocol::ids::Role;
 use muster_protocol::quorum::QuorumWatch;
-use muster_protocol::quorum::stop::{Clearance, K3sProcess, QuorumView, StopPurpose, VoteWatch, may_stop};
+use muster_protocol::quorum::stop::{
+    Clearance, K3sProcess, QuorumView, StopPurpose, StopRefusal, VoteWatch, may_stop,
+};
 use muster_protocol::status::{KataSeen, State, Status};
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -47,7 +49,7 @@ const SERVER: Duration = Duration::from_secs(3);
 const SERVER_REPORT_INTERVAL: Duration = Duration::from_secs(4);
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Action {
+pub enum Action {
     /// Save the gate's record, because this server became a member or its peers changed.
     SaveRecord(GateState),
     /// Add the CA's hash to the tokens, after k3s has made the CA on the first server.
@@ -69,63 +71,63 @@ pub(super) enum Action {
 }
 
 /// What was observed. Lists that cannot be read in every round are kept from earlier ones.
-#[derive(Debug, Default)]
-pub(super) struct Seen {
-    pub(super) unit: UnitState,
+#[derive(Debug, Clone, Default)]
+pub struct Seen {
+    pub unit: UnitState,
     /// Whether the gate would let k3s start. `None` while k3s runs.
-    pub(super) gate: Option<Result<(), Refused>>,
+    pub gate: Option<Result<(), Refused>>,
     /// When k3s's certificates end, as Unix time.
-    pub(super) certificates_end: Option<u64>,
+    pub certificates_end: Option<u64>,
     /// How long they still last by the steady clock, which ignores jumps.
-    pub(super) certificates_left_s: Option<u64>,
+    pub certificates_left_s: Option<u64>,
     /// A restart of k3s would renew them, the gate allows it, and it is this node's turn.
-    pub(super) may_renew: bool,
+    pub may_renew: bool,
     /// A command stopped k3s, and the gate refuses to start it.
-    pub(super) is_held: bool,
+    pub is_held: bool,
     pub(super) disk_use: DiskUse,
     pub(super) data_disks: DataDisksSeen,
     pub(super) gpu: Option<GpuSeen>,
     pub(super) health: Health,
     pub(super) usage: Usage,
     /// There is a grant for the gate.
-    pub(super) has_grant: bool,
-    pub(super) has_k3s: bool,
+    pub has_grant: bool,
+    pub has_k3s: bool,
     /// The version that the unit starts. During an upgrade, the manifest names another one.
-    pub(super) installed_k3s: Option<String>,
+    pub installed_k3s: Option<String>,
     /// Kata's state, if it is installed.
     pub(super) kata: Option<KataSeen>,
     /// Kata's files have changed since they were installed.
     pub(super) is_kata_damaged: bool,
     pub(super) is_installing: bool,
     /// NTP or the provisioner confirmed the clock.
-    pub(super) clock_is_right: bool,
-    pub(super) address: Option<Ipv4Addr>,
+    pub clock_is_right: bool,
+    pub address: Option<Ipv4Addr>,
     /// This node has no declared address, and k3s was started with another one than it has now.
     pub(super) has_outdated_node_ip: bool,
     /// A command of the provisioner is running. It may stop k3s.
-    pub(super) is_in_command: bool,
+    pub is_in_command: bool,
     pub(super) drains: Vec<RunningDrain>,
     /// The server's datastore. `None` on workers, and if the gate's record cannot be read.
-    pub(super) disk: Option<DatastoreFiles>,
+    pub disk: Option<DatastoreFiles>,
     /// Read before any member list (see `record::record_and_data`).
-    pub(super) before: Option<(GateRecord, DataFacts)>,
-    pub(super) own: Option<OwnMember>,
-    pub(super) outside: Vec<OtherMember>,
+    pub before: Option<(GateRecord, DataFacts)>,
+    pub own: Option<OwnMember>,
+    pub outside: Vec<OtherMember>,
     pub(super) vote: VoteWatch,
-    pub(super) newest_snapshot: Option<SnapshotTaken>,
+    pub newest_snapshot: Option<SnapshotTaken>,
     /// Whether the worker's load balancer reaches a server.
-    pub(super) balancer: Option<bool>,
+    pub balancer: Option<bool>,
     /// The Nodes in Kubernetes.
-    pub(super) nodes: Vec<NodeSeen>,
+    pub nodes: Vec<NodeSeen>,
     /// The RuntimeClasses in Kubernetes, if known.
     pub(super) runtime_classes: Option<Vec<String>>,
     /// This node's Node object, read through the load balancer or received from the provisioner.
-    pub(super) node_elsewhere: Option<NodeSeen>,
+    pub node_elsewhere: Option<NodeSeen>,
 }
 
 impl Seen {
     /// Call this after the probes of each round.
-    pub(super) fn follow_vote(&mut self, now_ms: u64) {
+    pub fn follow_vote(&mut self, now_ms: u64) {
         let k3s = match self.unit.active.as_str() {
             _ if self.unit.is_down() || self.unit.will_restart => K3sProcess::Stopped,
             "activating" => K3sProcess::Starting,
@@ -143,6 +145,11 @@ impl Seen {
         }
     }
 
+    /// Whether this node may stop k3s or reboot now, for a trial, a revert or a repair.
+    pub fn may_stop_for_change(&self, local: &LocalState) -> Result<Clearance, StopRefusal> {
+        may_stop(&self.quorum_view(local), StopPurpose::Change)
+    }
+
     /// Whether k3s runs, or a command may start it at any moment.
     pub(super) fn k3s_may_run(&self) -> bool {
         !self.unit.is_down() || self.is_in_command
@@ -150,36 +157,36 @@ impl Seen {
 }
 
 /// What is remembered between rounds.
-#[derive(Debug, Default)]
-pub(super) struct Memory {
+#[derive(Debug, Clone, Default)]
+pub struct Memory {
     /// The uptime when the service started.
     pub(super) started_ms: u64,
     pub(super) timeline: BootStages,
     pub(super) problems: Problems,
     /// The answer of `k3s --version`.
-    pub(super) k3s_version: Option<String>,
+    pub k3s_version: Option<String>,
     /// The files of the current manifest are installed.
-    pub(super) has_files: bool,
+    pub has_files: bool,
     /// All files of Kata were verified once.
     pub(super) has_kata_files: bool,
     pub(super) install_at_ms: u64,
     pub(super) retries: Retries,
     pub(super) address_restarts: Restarts,
-    pub(super) tokens_complete: bool,
-    pub(super) wants_grant: bool,
+    pub tokens_complete: bool,
+    pub wants_grant: bool,
     /// Other members no longer list this server, but its datastore still belongs to a member.
-    pub(super) is_removed: bool,
+    pub is_removed: bool,
     pub(super) quorum: QuorumWatch,
     /// The gate's record in the last report that the provisioner answered.
-    pub(super) acknowledged: Option<GateRecord>,
+    pub acknowledged: Option<GateRecord>,
     /// The pause between reports that the provisioner asked for.
-    pub(super) pause: Option<Duration>,
-    pub(super) was_ready: bool,
+    pub pause: Option<Duration>,
+    pub was_ready: bool,
     pub(super) sequence: u64,
 }
 
 /// Decides the actions of one round, in the order in which they are carried out.
-pub(super) fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms: u64) -> Vec<Action> {
+pub fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms: u64) -> Vec<Action> {
     let mut actions = Vec::new();
     let restart =
         |purpose, why| may_stop(&seen.quorum_view(local), purpose).map(|it| Action::RestartK3s(it, why));
@@ -329,7 +336,7 @@ impl Memory {
     }
 
     /// Installs the files of a new manifest.
-    pub(super) fn install_again(&mut self) {
+    pub fn install_again(&mut self) {
         self.has_files = false;
         self.k3s_version = None;
         self.retry_now();
@@ -343,7 +350,7 @@ impl Memory {
 
     /// The pause until the next round, which `took` so long. It is short while the node is changing, unless the machine
     /// is so slow that the rounds themselves would keep it busy.
-    pub(super) fn pause(&self, role: Role, status: &Status, is_busy: bool, took: Duration) -> Duration {
+    pub fn pause(&self, role: Role, status: &Status, is_busy: bool, took: Duration) -> Duration {
         let longest = match role {
             Role::Server => SERVER_REPORT_INTERVAL.saturating_sub(took).clamp(WORKING, SERVER),
             Role::Worker => WORKER,

@@ -194,7 +194,7 @@ impl Service {
         if self.commands.is_leaving() {
             return;
         }
-        if self.settings_watch.prepare(&mut self.node, is_connected, uptime_ms()) {
+        if self.settings_watch.runner.prepare(&mut self.node, is_connected, uptime_ms()) {
             self.settings.follow(&self.node.root, self.node.local.manifest.get()).await;
         }
         self.settings_watch.follow_network(&self.node, self.uplink.artifacts()).await;
@@ -259,7 +259,7 @@ impl Service {
             .await;
         let mut warnings = status.derive_warnings();
         warnings.extend(self.lost_kernel_args.clone());
-        warnings.extend(self.settings_watch.describe_next_boot(&self.node));
+        warnings.extend(self.settings_watch.runner.describe_next_boot(&self.node));
         warnings.extend(self.port_watch.describe_wait(&self.node));
         status.conditions.get_or_insert_default().extend(warnings);
         status
@@ -299,7 +299,7 @@ impl Service {
         // Frequent reports end when the provisioner that asked for them stops answering.
         node.memory.pause = None;
         let permitted = ended.as_ref().ok().filter(|(_, reply, _)| reply.may_restart_k3s);
-        self.settings_watch.permitted_at_ms = permitted.map(|(request, ..)| request.status.uptime_ms);
+        self.settings_watch.runner.permitted_at_ms = permitted.map(|(request, ..)| request.status.uptime_ms);
         let problems = &mut node.memory.problems;
         let Some((request, reply, clock)) = problems.check(Topic::Provisioner, ended) else { return false };
         if let Some(sample) = clock {

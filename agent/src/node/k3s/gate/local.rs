@@ -21,7 +21,8 @@ use muster_protocol::snapshot::FromSnapshot;
 use std::net::Ipv4Addr;
 
 /// Everything the gate reads from disk, verified.
-pub(crate) struct LocalState {
+#[derive(Clone)]
+pub struct LocalState {
     pub trust: Trust,
     pub key: SecretKey,
     pub manifest: Verified<Manifest>,
@@ -33,7 +34,7 @@ pub(crate) struct LocalState {
     /// The order by which this disk was installed, from the marker.
     pub installation: Number,
     /// The key in the firmware, if it is another one than this disk's.
-    firmware_key: Option<Fingerprint>,
+    pub firmware_key: Option<Fingerprint>,
 }
 
 impl LocalState {
@@ -53,7 +54,7 @@ impl LocalState {
     }
 
     /// A disk in another machine would make a second node with this name, unless an operator has accepted the move.
-    pub(crate) fn is_in_its_machine(&self) -> Result<(), GateRefusal> {
+    pub fn is_in_its_machine(&self) -> Result<(), GateRefusal> {
         let manifest = self.manifest.get();
         match self.firmware_key.filter(|machine| manifest.moved_to != Some(*machine)) {
             Some(machine) => Err(GateRefusal::OtherMachine { node: manifest.node.clone(), machine }),
@@ -135,10 +136,10 @@ impl LocalState {
 
 /// Why the gate would not let k3s start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Refused {
-    pub(crate) why: String,
+pub struct Refused {
+    pub why: String,
     /// A grant from the provisioner would help.
-    pub(crate) wants_grant: bool,
+    pub wants_grant: bool,
 }
 
 /// Checks in advance whether the gate would let k3s start, so that the unit does not fail.

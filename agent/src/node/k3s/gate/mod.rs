@@ -21,7 +21,7 @@ pub(crate) mod from_snapshot;
 /// containerd's proxy and private CAs.
 mod image_pulls;
 /// Reads everything that the gate needs from the disk.
-pub(crate) mod local;
+pub mod local;
 /// The gate's own record, and the facts about k3s's datastore.
 pub mod record;
 /// Makes this server the only one, after the others are lost.

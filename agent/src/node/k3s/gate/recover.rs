@@ -66,7 +66,7 @@ impl Wire for Recovery {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-enum NotRecoverable {
+pub enum NotRecoverable {
     #[error("this is a worker, which has no etcd database\nhint: run this command on a server")]
     Worker,
     #[error("this server has no etcd database\nhint: run this command on a server that still has its disk")]
@@ -86,7 +86,7 @@ enum NotRecoverable {
 }
 
 /// Whether this server may become the only member.
-fn may_recover(
+pub fn may_recover(
     node: &NodeName,
     disk: &DatastoreFiles,
     saved: &GateState,
@@ -119,7 +119,7 @@ fn may_repeat_ids(address: Ipv4Addr, cluster_id: Option<u64>, restored: Number) 
 
 /// The gate's record for a member whose new name and cluster are not known yet. The node service completes it when etcd
 /// is healthy.
-fn after_reset(saved: &GateState) -> GateState {
+pub fn after_reset(saved: &GateState) -> GateState {
     let record = GateRecord::Joining { fence: saved.fence };
     GateState { record, expected: None, peers: Vec::new(), ..saved.clone() }
 }

@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_TEXT: usize = 2048;
 
 /// The running commands, and the results that are still reported.
-#[derive(Debug, Default)]
-pub(super) struct CommandLog {
+#[derive(Debug, Clone, Default)]
+pub struct CommandLog {
     running: Option<Number>,
     /// Drains take minutes, so they run beside all other commands.
     drains: BTreeSet<Number>,
@@ -68,11 +68,23 @@ impl CommandLog {
         sent: &[Signed<Command>],
         now: Option<u64>,
     ) -> Result<Option<Command>, StateError> {
-        let numbers = root.numbers()?;
+        let Some(command) = self.choose(&root.numbers()?, local, sent, now) else { return Ok(None) };
+        self.begin(root, &command)?;
+        Ok(Some(command.into_inner()))
+    }
+
+    /// The decision of [`Self::next`].
+    pub fn choose(
+        &mut self,
+        numbers: &Numbers,
+        local: &LocalState,
+        sent: &[Signed<Command>],
+        now: Option<u64>,
+    ) -> Option<Verified<Command>> {
         let me = (&local.manifest.get().node, local.key.public().fingerprint());
         let mut new = Vec::new();
         for signed in sent {
-            match self.check(signed, &local.trust, &numbers, me, now) {
+            match self.check(signed, &local.trust, numbers, me, now) {
                 CommandCheck::Run(command) => new.push(command),
                 CommandCheck::Known => {}
                 CommandCheck::Unknown(fence) => {
@@ -83,11 +95,7 @@ impl CommandLog {
             }
         }
         let oldest = new.into_iter().min_by_key(|command| command.get().fence);
-        let Some(command) = oldest.filter(|command| is_drain(command) || self.running.is_none()) else {
-            return Ok(None);
-        };
-        self.begin(root, &command)?;
-        Ok(Some(command.into_inner()))
+        oldest.filter(|command| is_drain(command) || self.running.is_none())
     }
 
     /// Saves that this command starts now.
@@ -95,29 +103,33 @@ impl CommandLog {
         let numbers = root.numbers()?;
         let delegation = numbers.delegation.max(command.delegation());
         root.save(SEEN, &Numbers { command: command.accepted(), delegation, ..numbers })?;
+        self.note_running(command);
+        Ok(())
+    }
+
+    pub fn note_running(&mut self, command: &Verified<Command>) {
         match is_drain(command) {
             true => drop(self.drains.insert(command.get().fence)),
             false => self.running = Some(command.get().fence),
         }
-        Ok(())
     }
 
-    pub(super) fn finished(&mut self, fence: Number, outcome: anyhow::Result<String>) {
+    pub fn finished(&mut self, fence: Number, outcome: anyhow::Result<String>) {
         self.running = self.running.filter(|running| *running != fence);
         self.drains.remove(&fence);
         self.results.insert(fence, result(fence, outcome));
     }
 
-    pub(super) fn is_busy(&self) -> bool {
+    pub fn is_busy(&self) -> bool {
         self.running.is_some() || !self.drains.is_empty()
     }
 
-    pub(super) fn results(&self) -> Vec<CommandResult> {
+    pub fn results(&self) -> Vec<CommandResult> {
         self.results.values().cloned().collect()
     }
 
     /// Forgets reported results of commands that the provisioner no longer sends.
-    pub(super) fn forget_reported(&mut self, reported: &[CommandResult], still_sent: &[Number]) {
+    pub fn forget_reported(&mut self, reported: &[CommandResult], still_sent: &[Number]) {
         for result in reported {
             if !still_sent.contains(&result.fence) {
                 self.results.remove(&result.fence);
@@ -131,7 +143,7 @@ fn is_drain(command: &Verified<Command>) -> bool {
 }
 
 /// The fences of the valid commands among these.
-pub(super) fn fences(sent: &[Signed<Command>], trust: &Trust) -> Vec<Number> {
+pub fn fences(sent: &[Signed<Command>], trust: &Trust) -> Vec<Number> {
     let verified =
         sent.iter().flat_map(|signed| signed.verify(SignedBy::Online(trust), &Recipient::default()));
     verified.map(|command| command.get().fence).collect()

@@ -15,7 +15,7 @@ mod execute;
 /// How far an adopted machine has come in leaving the cluster.
 mod leaving;
 /// Accepts each signed command once.
-mod log;
+pub mod log;
 /// Writes an OS update, and reboots into it.
 mod os_update;
 /// Takes a node out of the cluster.

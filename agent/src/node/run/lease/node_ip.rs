@@ -22,7 +22,7 @@ pub(in crate::node::run) fn is_outdated(root: &Root, address: Ipv4Addr, is_adopt
 }
 
 /// Spaces the restarts. Pure.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(in crate::node::run) struct Restarts {
     wanted_since_ms: Option<u64>,
     not_before_ms: u64,

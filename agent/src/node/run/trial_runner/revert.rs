@@ -1,10 +1,8 @@
 //! Restarts k3s after its settings were reverted, as soon as the cluster can spare this node.
 
-use crate::node::run::actions::{QUORUM_HINT, restart_k3s};
-use crate::node::run::node_state::NodeState;
-use crate::node::run::problems::Topic;
+use super::host::TrialHost;
+use crate::node::run::actions::QUORUM_HINT;
 use crate::settings_trial::TrialFacts;
-use crate::state::{K3S_REVERT_DUE, Root};
 use muster_protocol::hint::Hinted;
 use muster_protocol::quorum::stop::Clearance;
 
@@ -12,9 +10,9 @@ use muster_protocol::quorum::stop::Clearance;
 /// server. But it may also know nothing of this trial, and then no permit ever comes.
 const PERMIT_TIMEOUT_MS: u64 = 300_000;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct K3sRevert {
-    /// A restart is due, and [`K3S_REVERT_DUE`] does not say so yet.
+    /// A restart is due, and [`TrialHost::is_revert_due`] does not say so yet.
     is_unwritten: bool,
     unpermitted_since_ms: Option<u64>,
 }
@@ -25,27 +23,27 @@ impl K3sRevert {
     }
 
     /// Call this when systemd has accepted a restart of k3s.
-    pub(super) fn end(&mut self, node: &mut NodeState) {
+    pub(super) fn end(&mut self, node: &mut impl TrialHost) {
         self.is_unwritten = false;
-        node.memory.problems.check(Topic::Systemd, node.root.remove(K3S_REVERT_DUE));
+        node.set_revert_due(false);
     }
 
-    pub(super) fn is_due(&self, root: &Root) -> bool {
-        self.is_unwritten || root.exists(K3S_REVERT_DUE)
+    pub(super) fn is_due(&self, node: &impl TrialHost) -> bool {
+        self.is_unwritten || node.is_revert_due()
     }
 
     /// Call this in every round in which the trials are saved. Returns why k3s still has the failed settings.
-    pub(super) async fn follow(&mut self, node: &mut NodeState, facts: &TrialFacts) -> Option<Hinted> {
+    pub(super) async fn follow(&mut self, node: &mut impl TrialHost, facts: &TrialFacts) -> Option<Hinted> {
         let since_ms = self.unpermitted_since_ms.take().unwrap_or(facts.now_ms);
-        self.is_unwritten = self.is_unwritten && node.root.publish(K3S_REVERT_DUE, b"").is_err();
-        if !self.is_due(&node.root) || node.seen.is_held {
+        self.is_unwritten = self.is_unwritten && !node.set_revert_due(true);
+        if !self.is_due(node) || node.seen().is_held {
             return None;
         }
         let waits = |why: &str, hint: Option<&str>| {
             let message = format!("k3s has not restarted with its previous settings yet, because {why}");
             Some(Hinted { message, hint: hint.map(Into::into) })
         };
-        let clearance = match node.may_stop_for_change() {
+        let clearance = match node.seen().may_stop_for_change(node.local()) {
             Ok(clearance) => clearance,
             Err(why) => return waits(&why.to_string(), Some(QUORUM_HINT)),
         };
@@ -55,7 +53,7 @@ impl K3sRevert {
                 return waits("another server may be about to stop", None);
             }
         }
-        if !restart_k3s(node, clearance, "with its previous settings").await {
+        if !node.restart_k3s(clearance, "with its previous settings").await {
             return waits("systemctl has failed", Some("see journalctl -u muster-agent on the node"));
         }
         self.end(node);

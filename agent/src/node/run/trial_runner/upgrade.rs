@@ -3,14 +3,12 @@
 //! The new version may require them, and it is never reverted. So they count as proven after the switch. Before it, a
 //! cancelled upgrade takes them back without a trace.
 
-use crate::node::artifacts::versions::Version;
-use crate::node::k3s::files;
-use crate::node::k3s::gate::config::started_with;
-use crate::node::run::node_state::NodeState;
+use super::host::TrialHost;
 use muster_protocol::ids::Number;
 use muster_protocol::manifest::Manifest;
 use muster_protocol::staged::{SettingsGroup, StagedSettings};
 
+#[derive(Clone)]
 pub(super) struct UpgradeSettings {
     manifest: Number,
     version: String,
@@ -19,11 +17,11 @@ pub(super) struct UpgradeSettings {
 
 impl UpgradeSettings {
     /// `None` unless this manifest changes both k3s's version and its `known` settings.
-    pub(super) fn find(node: &NodeState, manifest: &Manifest, known: &StagedSettings) -> Option<Self> {
+    pub(super) fn find(node: &impl TrialHost, manifest: &Manifest, known: &StagedSettings) -> Option<Self> {
         let settings = StagedSettings::of(manifest);
         let version = manifest.k3s.version.clone();
         let has_edits = !settings.changes(known, SettingsGroup::K3s, manifest.role).is_empty();
-        (has_edits && find_installed_version(node)? != version).then_some(Self {
+        (has_edits && node.read_k3s_version()? != version).then_some(Self {
             manifest: manifest.number,
             version,
             settings,
@@ -31,13 +29,8 @@ impl UpgradeSettings {
     }
 
     /// Whether the node has switched, or its old k3s has happened to restart with these settings.
-    pub(super) fn are_in_effect(&self, node: &NodeState) -> bool {
-        find_installed_version(node).as_ref() == Some(&self.version)
-            || started_with(&node.root) >= Some(self.manifest)
+    pub(super) fn are_in_effect(&self, node: &impl TrialHost) -> bool {
+        node.read_k3s_version().as_ref() == Some(&self.version)
+            || node.read_k3s_manifest() >= Some(self.manifest)
     }
-}
-
-/// The first round has not observed it yet.
-fn find_installed_version(node: &NodeState) -> Option<String> {
-    node.seen.installed_k3s.clone().or_else(|| Version::current(&node.root.path(files::BASE)))
 }
