@@ -25,6 +25,9 @@ macro_rules! reasons {
         }
 
         impl $name {
+            /// Each variant's name, and the format strings of its message and hint. The simulation counts by them.
+            pub const TEMPLATES: &[(&str, &str)] = &[$((stringify!($variant), concat!($message $(, "{}", $hint)?)),)+];
+
             fn describe(&self) -> Hinted {
                 match self {
                     $(Self::$variant $(($($field),+))? => Hinted {

@@ -9,10 +9,10 @@ use muster_protocol::hint::Hinted;
 use serde::Serialize;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Answer {
-    pub(super) status: u16,
+pub struct Answer {
+    pub status: u16,
     pub(super) content_type: &'static str,
-    pub(super) body: Vec<u8>,
+    pub body: Vec<u8>,
 }
 
 pub(super) const OCTETS: &str = "application/octet-stream";

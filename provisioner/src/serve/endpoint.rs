@@ -13,13 +13,13 @@ use std::borrow::Cow;
 use std::str::FromStr;
 
 /// One request of an operator.
-pub(super) struct Call<'a> {
-    pub(super) core: &'a mut Core,
-    pub(super) now: Now,
-    pub(super) requester: &'a Requester,
+pub struct Call<'a> {
+    pub core: &'a mut Core,
+    pub now: Now,
+    pub requester: &'a Requester,
     /// The part of the path that `*` stands for.
-    pub(super) segment: Option<&'a str>,
-    pub(super) body: &'a [u8],
+    pub segment: Option<&'a str>,
+    pub body: &'a [u8],
 }
 
 impl Call<'_> {
@@ -40,17 +40,17 @@ impl Call<'_> {
 }
 
 /// A route with its handler. Its types were checked when it was created.
-pub(super) struct Endpoint {
-    pub(super) method: Method,
+pub struct Endpoint {
+    pub method: Method,
     /// The path, with `*` for one segment.
-    pub(super) pattern: Cow<'static, str>,
+    pub pattern: Cow<'static, str>,
     handler: Box<Handler>,
 }
 
 type Handler = dyn Fn(&mut Call<'_>) -> Result<Answer, Answer> + Send + Sync;
 
 impl Endpoint {
-    pub(super) fn respond(&self, mut call: Call<'_>) -> Answer {
+    pub fn respond(&self, mut call: Call<'_>) -> Answer {
         (self.handler)(&mut call).unwrap_or_else(|refusal| refusal)
     }
 }

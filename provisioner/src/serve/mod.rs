@@ -6,7 +6,7 @@ mod agent_api;
 /// Sends alerts to the webhook.
 mod alert_delivery;
 /// An answer of the API.
-mod answer;
+pub mod answer;
 /// The TLS API on port 7480: who may connect, and who may ask what.
 pub mod api;
 /// Sends the beacon, and looks for a second provisioner.
@@ -20,7 +20,7 @@ mod connection_slots;
 /// ProxyDHCP on 67 and 4011.
 pub mod dhcp;
 /// Connects a route to the function that answers it.
-mod endpoint;
+pub mod endpoint;
 /// Passes what the boot servers saw to the core.
 pub mod events;
 /// Drops the capabilities that are not needed.
@@ -32,7 +32,7 @@ mod neighbours;
 /// Tells systemd when the service is ready.
 pub mod notify;
 /// The requests of operators.
-mod operator_api;
+pub mod operator_api;
 /// Finds free ports, and the programs that hold the others.
 pub mod ports;
 /// Gives up root's rights once the ports are open.

@@ -19,7 +19,7 @@ use muster_protocol::wire;
 use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
-pub(super) static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(endpoints);
+pub static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(endpoints);
 
 fn endpoints() -> Vec<Endpoint> {
     vec![

@@ -31,7 +31,7 @@ pub mod saved;
 pub mod state_dir;
 
 pub use error::StoreError;
-use memory::MemoryRows;
+use memory::{MemoryRows, Row};
 use muster_protocol::ids::Number;
 use muster_protocol::wire::{self, Form, Growing, Undecodable, Wire};
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};
@@ -240,16 +240,26 @@ pub trait Read {
     fn bytes(&self, table: &'static str, key: &str) -> Result<Option<Vec<u8>>, StoreError>;
     fn range(&self, table: &'static str, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError>;
 
-    fn get<T: DeserializeOwned>(&self, table: Table<T>, key: &str) -> Result<Option<T>, StoreError> {
-        self.bytes(table.name, key)?.map(|bytes| row(table.name, key, &bytes)).transpose()
+    fn in_memory(&self) -> Option<&MemoryRows> {
+        None
+    }
+
+    fn get<T: Row>(&self, table: Table<T>, key: &str) -> Result<Option<T>, StoreError> {
+        let decode = |bytes: &[u8]| row(table.name, key, bytes);
+        match self.in_memory() {
+            Some(rows) => rows.get(table.name, key).map(|saved| saved.decode(decode)).transpose(),
+            None => self.bytes(table.name, key)?.as_deref().map(decode).transpose(),
+        }
     }
 
     /// Rows whose key begins with `prefix`, in key order.
-    fn all<T: DeserializeOwned>(
-        &self,
-        table: Table<T>,
-        prefix: &str,
-    ) -> Result<Vec<(String, T)>, StoreError> {
+    fn all<T: Row>(&self, table: Table<T>, prefix: &str) -> Result<Vec<(String, T)>, StoreError> {
+        if let Some(rows) = self.in_memory() {
+            let rows = rows.range(table.name, prefix);
+            return rows
+                .map(|(key, saved)| Ok((key.clone(), saved.decode(|bytes| row(table.name, key, bytes))?)))
+                .collect();
+        }
         let rows = self.range(table.name, prefix)?;
         rows.into_iter().map(|(key, bytes)| row(table.name, &key, &bytes).map(|row| (key, row))).collect()
     }
@@ -297,17 +307,23 @@ pub struct View {
 }
 
 impl Read for View {
+    fn in_memory(&self) -> Option<&MemoryRows> {
+        if let Backend::Memory(rows) = &self.inner { Some(rows) } else { None }
+    }
+
     fn bytes(&self, table: &'static str, key: &str) -> Result<Option<Vec<u8>>, StoreError> {
         match &self.inner {
             Backend::File(inner) => read_bytes(&inner.open_table(definition(table))?, key),
-            Backend::Memory(rows) => Ok(rows.get(table, key)),
+            Backend::Memory(rows) => Ok(rows.get(table, key).map(|row| row.bytes.clone())),
         }
     }
 
     fn range(&self, table: &'static str, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
         match &self.inner {
             Backend::File(inner) => read_range(&inner.open_table(definition(table))?, prefix),
-            Backend::Memory(rows) => Ok(rows.range(table, prefix)),
+            Backend::Memory(rows) => {
+                Ok(rows.range(table, prefix).map(|(key, row)| (key.clone(), row.bytes.clone())).collect())
+            }
         }
     }
 }
@@ -321,17 +337,23 @@ pub struct Tx {
 }
 
 impl Read for Tx {
+    fn in_memory(&self) -> Option<&MemoryRows> {
+        if let Backend::Memory(rows) = &self.inner { Some(rows) } else { None }
+    }
+
     fn bytes(&self, table: &'static str, key: &str) -> Result<Option<Vec<u8>>, StoreError> {
         match &self.inner {
             Backend::File(inner) => read_bytes(&inner.open_table(definition(table))?, key),
-            Backend::Memory(rows) => Ok(rows.get(table, key)),
+            Backend::Memory(rows) => Ok(rows.get(table, key).map(|row| row.bytes.clone())),
         }
     }
 
     fn range(&self, table: &'static str, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
         match &self.inner {
             Backend::File(inner) => read_range(&inner.open_table(definition(table))?, prefix),
-            Backend::Memory(rows) => Ok(rows.range(table, prefix)),
+            Backend::Memory(rows) => {
+                Ok(rows.range(table, prefix).map(|(key, row)| (key.clone(), row.bytes.clone())).collect())
+            }
         }
     }
 }

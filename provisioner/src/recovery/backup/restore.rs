@@ -118,7 +118,7 @@ fn begin(unfinished: &Path, trust: &Trust) -> io::Result<()> {
 }
 
 /// Makes the store give only numbers above all old ones.
-fn renew(
+pub fn renew(
     tx: &mut Tx,
     operator: &Operator,
     delegation: u32,
