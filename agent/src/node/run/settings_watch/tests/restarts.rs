@@ -6,6 +6,7 @@ use crate::node::k3s::gate::{config, run_once};
 use crate::testing::a_voter;
 use muster_protocol::etcd::OwnMember;
 use muster_protocol::sealed::Secret;
+use muster_protocol::staged::StagedSettings;
 use muster_protocol::staged::TrialVerdict::{self, Failed, Passed, Trying};
 
 const NEW_K3S: &str = "v1.37.0+k3s1";
