@@ -27,6 +27,7 @@ usage: muster-agent COMMAND
   leave [--yes]         undo adopt: remove k3s and the agent
   recover               reset etcd to this server after a permanent quorum loss
       --snapshot FILE     restore this etcd snapshot instead of the local data
+      --own-data          return to the local data after a snapshot has failed
       --confirm CLUSTER   confirm with the cluster's name, for scripts
       --old-servers-off   confirm that no other server starts with its old disk
   status                print this node's latest status as JSON
@@ -75,6 +76,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, l
     let mut networks = vec![PODS.1.to_owned(), SERVICES.1.to_owned()];
     let (mut snapshot, mut confirm) = (None, None);
     let mut old_servers_off = false;
+    let mut own_data = false;
     while let Some(argument) = parser.next()? {
         match (command.as_deref(), argument) {
             (_, Short('h') | Long("help")) => return Ok(Command::Help),
@@ -90,7 +92,10 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, l
             }
             (Some("adopt"), Long("plan")) => only_plan = true,
             (Some("adopt" | "leave"), Long("yes")) => yes = true,
-            (Some("recover"), Long("snapshot")) => snapshot = Some(PathBuf::from(parser.value()?)),
+            (Some("recover"), Long("own-data")) if snapshot.is_none() => own_data = true,
+            (Some("recover"), Long("snapshot")) if !own_data => {
+                snapshot = Some(PathBuf::from(parser.value()?))
+            }
             (Some("recover"), Long("confirm")) => confirm = Some(parser.value()?.string()?),
             (Some("recover"), Long("old-servers-off")) => old_servers_off = true,
             (None, Value(word)) => command = Some(word.string()?),
@@ -108,6 +113,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, l
         Some("recover") => Ok(Command::Recover(recover::RecoverOptions {
             root: node_root(root),
             snapshot,
+            own_data,
             confirm,
             old_servers_off,
         })),
@@ -192,6 +198,7 @@ mod tests {
         let recover = recover::RecoverOptions {
             root: Root::new("/x"),
             snapshot: Some("/s".into()),
+            own_data: false,
             confirm: Some("home".into()),
             old_servers_off: true,
         };
@@ -199,7 +206,9 @@ mod tests {
         assert_eq!(parsed(line), Some(Command::Recover(recover)));
         let wrong =
             ["", "dance", "detect more", "--root /x detect", "version --root /x", "k3s-gate --boot /b"];
-        for line in wrong.into_iter().chain(["node --yes", "leave --plan"]) {
+        for line in
+            wrong.into_iter().chain(["node --yes", "leave --plan", "recover --own-data --snapshot /s"])
+        {
             assert!(parsed(line).is_none(), "{line}");
         }
     }

@@ -5,6 +5,8 @@
 //! A file marks the recovery from its first step to its last. While it is there, the gate refuses k3s, and the same
 //! command begins again from the copy of the database that it made first. So it may be killed at any point.
 
+/// Refuses a file that is no complete etcd snapshot.
+mod snapshot_check;
 /// Looks for a quorum before anything is changed.
 mod watch;
 
@@ -21,7 +23,7 @@ use crate::node::k3s::{hold, unpacked};
 use crate::node::probe::{Prober, others};
 use crate::state::Root;
 use crate::tasks::block_on;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use muster_identity::etcd_id::restored_cluster_id;
 use muster_protocol::etcd::{GateRecord, OtherMember, OwnMember};
 use muster_protocol::ids::{NodeName, Number, Role};
@@ -46,6 +48,8 @@ pub struct RecoverOptions {
     pub root: Root,
     /// Restore this snapshot instead of the data on the disk.
     pub snapshot: Option<PathBuf>,
+    /// Return to the data on the disk, although an unfinished recovery has named a snapshot.
+    pub own_data: bool,
     /// The cluster's name, as a confirmation.
     pub confirm: Option<String>,
     /// The operator confirms that no other server will start with its old disk.
@@ -158,7 +162,12 @@ pub fn recover_with(options: &RecoverOptions, patience: Patience) -> anyhow::Res
 /// What is to be done, if nothing is in the way.
 fn plan(options: &RecoverOptions, begun: Option<&Recovery>, fence: Number) -> anyhow::Result<Recovery> {
     let snapshot = match &options.snapshot {
-        Some(file) => Some(file.canonicalize().with_context(|| format!("cannot find {}", file.display()))?),
+        Some(file) => {
+            snapshot_check::check_snapshot(file).map_err(|why| anyhow!(
+"cannot restore {}: {why}\nhint: nothing was changed; name a file from {DB}/snapshots, or use --own-data", file.display()))?;
+            Some(file.canonicalize()?)
+        }
+        None if options.own_data => None,
         None => begun.and_then(|begun| begun.snapshot.clone()),
     };
     let copy = match begun {
@@ -361,7 +370,7 @@ async fn reset(root: &Root, recovery: &Recovery) -> anyhow::Result<()> {
     let done = command.inherit_output().run().await.context("running k3s server --cluster-reset")?.status;
     if !done.success() {
         bail!(
-            "`k3s server --cluster-reset` failed ({done}); see its output above\nhint: run this command again, or use --snapshot FILE to restore a snapshot from {}/snapshots",
+            "`k3s server --cluster-reset` failed ({done}); see its output above\nhint: run this command again, or use --snapshot FILE to restore a snapshot from {}/snapshots; --own-data returns to the data that this server had",
             root.path(DB).display()
         );
     }

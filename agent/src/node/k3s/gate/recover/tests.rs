@@ -42,8 +42,7 @@ fn a_recovery_that_the_first_release_began_goes_on_with_its_copy() {
     let root = sample("more");
     assert!(root.exists(RECOVERY));
     let begun: Recovery = root.load(RECOVERY).unwrap().unwrap();
-    let options =
-        RecoverOptions { root: (*scratch()).clone(), snapshot: None, confirm: None, old_servers_off: false };
+    let options = options_for(&scratch(), None);
     let plan = plan(&options, Some(&begun), Cluster::number(20)).unwrap();
     assert_eq!((&*plan.copy, plan.snapshot.is_some()), ("db-before-1.0.14", true));
 }
@@ -75,4 +74,45 @@ fn a_snapshot_may_repeat_the_ids_unless_they_are_known_to_differ() {
     assert!(may_repeat_ids(here, restored_on(2), Number::default()));
     assert!(may_repeat_ids(here, restored_on(1), Cluster::number(5)));
     assert!(may_repeat_ids(here, None, Number::default()));
+}
+
+fn options_for(root: &Root, snapshot: Option<PathBuf>) -> RecoverOptions {
+    RecoverOptions { root: root.clone(), snapshot, own_data: false, confirm: None, old_servers_off: false }
+}
+
+#[test]
+fn only_a_complete_etcd_snapshot_is_accepted() {
+    let root = scratch();
+    let database = [&[0; 16][..], &[0xed, 0xda, 0x0c, 0xed], &[0; 4076]].concat();
+    let whole = [&database[..], &muster_protocol::ids::Digest::of(&database).0].concat();
+    let mut flipped = whole.clone();
+    flipped[999] = 1;
+    let zip = [&b"PK\x03\x04"[..], &[0; 99], b"PK\x05\x06", &[0; 18]].concat();
+    let cases: [(&str, &[u8], &str); 8] = [
+        ("/whole", &whole, "accepted"),
+        ("/half", &whole[..2080], "incomplete or damaged"),
+        ("/flipped", &flipped, "incomplete or damaged"),
+        ("/db", &database, "incomplete or damaged"),
+        ("/empty", b"", "not an etcd snapshot"),
+        ("/encrypted", &[7; 999], "muster cluster restore"),
+        ("/whole.zip", &zip, "accepted"),
+        ("/half.zip", &zip[..80], "incomplete or damaged"),
+    ];
+    for (name, bytes, words) in cases {
+        root.write(name, bytes, 0o600).unwrap();
+        let planned = plan(&options_for(&root, Some(root.path(name))), None, Cluster::number(20));
+        let told = planned.map_or_else(|error| format!("{error:#}"), |_| "accepted".into());
+        assert!(told.contains(words), "{name}: {told}");
+    }
+    assert!(plan(&options_for(&root, Some(root.path("/"))), None, Cluster::number(20)).is_err());
+}
+
+#[test]
+fn after_a_snapshot_has_failed_the_copy_of_the_own_data_can_be_used() {
+    let begun = Recovery { copy: "db-before-1.0.5".into(), snapshot: Some("/of-another-cluster".into()) };
+    let options = RecoverOptions { own_data: true, ..options_for(&scratch(), None) };
+    assert_eq!(
+        plan(&options, Some(&begun), Cluster::number(20)).unwrap(),
+        Recovery { snapshot: None, ..begun }
+    );
 }
