@@ -11,6 +11,10 @@ use muster_protocol::manifest::Versions;
 use std::fmt;
 use std::net::Ipv4Addr;
 
+/// Ends a hint where a change of the LAN's subnet may have cut all servers off.
+const NEW_ROUTER_HINT: &str =
+    "; if the router is new, give it the old subnet, or see \"A new router\" in docs/disaster-recovery.md";
+
 /// Makes an error enum from rows `Variant(field: Type) => "message" => "hint";`. The hint is optional. Both are format
 /// strings that see the fields, and may have arguments. `as` names the method of [`Hinted`] that joins them.
 macro_rules! reasons {
@@ -78,7 +82,7 @@ reasons! {
         /// Most servers may be lost for good. One bad moment must never lead to this advice.
         QuorumLost => "etcd has had no quorum for five minutes"
             => "start the other servers; if they are permanently lost, run muster-agent recover on a surviving server";
-        NoReports => "no server has reported for 5 s" => "check that they are powered on and that the network is up";
+        NoReports => "no server has reported for 5 s" => "check that they are powered on and that the network is up{NEW_ROUTER_HINT}";
         NoMemberList => "etcd lists no members at the moment" => "wait a minute";
         NoLeader => "etcd has no leader at the moment" => "wait a minute, and power on any servers that are off";
         ListsDiffer(one: NodeName, other: NodeName) => "{one} and {other} disagree about etcd's members";
@@ -232,7 +236,8 @@ reasons! {
             => "wait for it with muster status --watch";
         OnlyServer(node: NodeName) => "it is the only server: the cluster would be lost with it"
             => "add two more servers first, with muster cluster grow; if its disk is dead, muster cluster init --abandon {node} creates a new, empty cluster";
-        OthersUnhealthy(why: Wait) => "{why}" => "repair the other servers first; muster cluster status shows etcd's members";
+        OthersUnhealthy(why: Wait) => "{why}" => "repair the other servers first; muster cluster status shows etcd's members{}",
+            if *why == Wait::NoReports { NEW_ROUTER_HINT } else { "" };
         OneOfTwoVoters(node: NodeName) => "`{node}` is one of etcd's last two voters, and the other has no quorum without it"
             => "add a third server first, as muster status explains; to retire the cluster, run muster cluster stop, and erase both disks with another tool";
         NodeStillRuns(node: NodeName) => "`{node}` is still running, so no other machine can take its place"

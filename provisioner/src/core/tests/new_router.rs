@@ -68,3 +68,11 @@ fn a_move_names_forgotten_addresses_and_repeated_etcd_ids() {
     assert!(told.contains("`dns` still has 10.77.0.1") && !told.contains("9.9.9.9"), "{told}");
     assert!(told.contains("etcd gets the same IDs"), "{told}");
 }
+
+#[test]
+fn a_refusal_because_no_server_reports_names_the_router_too() {
+    let mut world = Servers::new().world;
+    world.pass(600_000);
+    let told = world.request(&Request::Reboot(&"s1".parse().unwrap())).unwrap_err().to_string();
+    assert!(told.contains("if the router is new, give it the old subnet"), "{told}");
+}

@@ -123,6 +123,14 @@ impl LocalState {
         if root.exists(RECOVERY) {
             return Err(GateRefusal::Recovering.into());
         }
+        // A restore may move the servers. etcd cannot listen at the new address before the next boot.
+        if self.saved.record == GateRecord::Fresh
+            && let Some(boot) = root.boot(&root.path(BOOT))?
+            && let Some(booted) = boot.address.filter(|_| !boot.adopted && !boot.address_ports.is_empty())
+            && booted.address != self.address()?
+        {
+            return Err(GateRefusal::OldAddress(booted.address).into());
+        }
         let grant = self.grant(root);
         let believed = grant.as_ref().ok().and_then(Option::as_ref).map(Verified::get);
         match (decide(self.server_facts()?, &read_datastore(root), &self.saved, believed), grant) {

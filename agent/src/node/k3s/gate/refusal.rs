@@ -22,10 +22,14 @@ pub enum GateRefusal {
         "this disk belongs to {node}, but is now in another machine (key {machine})\nhint: to run {node} on this machine from now on: muster node accept-disk {node} {machine}; otherwise remove the disk"
     )]
     OtherMachine { node: NodeName, machine: Fingerprint },
-    #[error("`muster-agent recover` was started on this server and has not finished\nhint: run it again")]
+    #[error(
+        "`muster-agent recover` was started on this server and has not finished\nhint: run it again; with --own-data, it gives up a snapshot"
+    )]
     Recovering,
     #[error("its data predates the cluster's restore\nhint: wait; the agent will move it aside")]
     BeforeRestore,
+    #[error("it has booted with its old address\nhint: ssh root@{0} reboot")]
+    OldAddress(Ipv4Addr),
     #[error("downloading the snapshot")]
     NoSnapshot,
     #[error(
@@ -70,6 +74,7 @@ impl GateRefusal {
             Self::OtherMachine { .. }
             | Self::Recovering
             | Self::BeforeRestore
+            | Self::OldAddress(_)
             | Self::NoSnapshot
             | Self::Sqlite
             | Self::UnknownData { .. }
