@@ -38,6 +38,11 @@ impl ImageImport {
     }
 
     pub async fn begin(&self) -> Result<()> {
+        // All archives name their layer alike, so containerd would resume an interrupted one with another's bytes.
+        let unfinished = std::fs::read_dir(self.root.join("io.containerd.content.v1.content/ingest"));
+        for layer in unfinished.into_iter().flatten() {
+            std::fs::remove_dir_all(layer?.path()).context("deleting an unfinished layer")?;
+        }
         for archive in std::fs::read_dir(self.bundle.join("images")).context("listing the images")? {
             let archive = archive?.path();
             if !archive.ends_with(LATE_ARCHIVE) {
@@ -66,7 +71,10 @@ impl ImageImport {
     async fn import_archive(&self, archive: &Path) -> Result<()> {
         let mut ctr = Command::new(self.bundle.join("bin/ctr"));
         ctr.args(["--address", SOCKET, "--timeout", "10m", "--connect-timeout", "10m", "-n", "k8s.io"]);
-        run_to_success(ctr.args(["images", "import", "--snapshotter", self.snapshotter]).arg(archive)).await
+        run_to_success(
+            ctr.args(["images", "import", "--local", "--snapshotter", self.snapshotter]).arg(archive),
+        )
+        .await
     }
 }
 
