@@ -37,6 +37,9 @@ cargo test --locked --package system-tests --test all -- --include-ignored --noc
     a_replacement_goes_on_after_any_fault a_reinstall_is_accepted_at_the_first_try switching_the_timers \
     os_update:: cluster::at_once cluster::one_by_one cluster::vip cluster::power disaster_recovery:: kubernetes:: following_the_hints \
     up::defaults up::slow_operator up::later_runs up::own_cni up::scripted up::rtx_host gpu_update:: network_files:: new_router::
+say "with the etcd and containerd that k3s ships: changes of etcd's members, a Kata pod, and a random run with a new seed"
+MUSTER_ROWS=grow scripts/k3s-versions.sh cluster::joins a_server_is_replaced_running cluster::recover cluster::vip \
+    following_the_hints_grows kata_shim cluster::random
 say "ten demos in a row"
 for run in {1..10}; do logged "$repo/target/demo-$run.log" scripts/demo.sh; done
 say "all fault tests of the lab, and a cluster with a pulled cable that must fail"

@@ -84,3 +84,18 @@ jobs:
             target/lab-cluster/report.json
             target/lab-cluster/answers
           retention-days: 14
+
+  # A random operator and faults on container machines, with a new seed. The output has the seed and each step.
+  random:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      image: docker.io/library/rust:1.95.0-trixie
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD"
+      - run: apt-get update && apt-get install --yes --no-install-recommends golang-go
+      - run: scripts/k3s-versions.sh cluster::random

@@ -3,7 +3,7 @@
 use crate::child::Child;
 use crate::lan::listens;
 use crate::or_panic;
-use crate::programs::{built, etcd};
+use crate::programs::{built, etcd, kata_shim};
 use crate::provisioner::Provisioner;
 use muster_protocol::ids::Digest;
 use netns::{Netns, must};
@@ -17,6 +17,7 @@ use std::process::Command;
 /// For `MUSTER_RELEASES`.
 pub const MIRROR: &str = "http://127.0.0.1:8000";
 
+const KATA_SHIM: &str = "runtime-rs/bin/containerd-shim-kata-v2";
 const KATA_CONFIG: &str = "# stand-in\n[hypervisor.qemu]\npath = \"/opt/kata/bin/qemu-system\"\n";
 
 /// Registers the stand-in as this version of k3s, from `dir`. `remark` ends its label in `muster status`.
@@ -92,7 +93,7 @@ fn pack_kata(dir: &Path) -> PathBuf {
     let (tar, archive) = (dir.join("kata.tar"), dir.join("kata.tar.zst"));
     if !archive.exists() {
         for (path, text) in [
-            ("runtime-rs/bin/containerd-shim-kata-v2", "#!/bin/sh\necho stand-in\n"),
+            (KATA_SHIM, "#!/bin/sh\necho stand-in\n"),
             ("share/defaults/kata-containers/runtime-rs/configuration-qemu-runtime-rs.toml", KATA_CONFIG),
             ("bin/qemu-system", "stand-in\n"),
             ("bin/cloud-hypervisor", "stand-in for a file that nodes skip\n"),
@@ -100,6 +101,9 @@ fn pack_kata(dir: &Path) -> PathBuf {
             let path = dir.join("opt/kata").join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
+        }
+        if let Some(shim) = kata_shim() {
+            fs::copy(shim, dir.join("opt/kata").join(KATA_SHIM)).unwrap();
         }
         must(Command::new("tar").arg("-cf").arg(&tar).arg("opt").current_dir(dir));
         fs::write(&archive, compress_to_vec(&*fs::read(tar).unwrap(), CompressionLevel::Fastest)).unwrap();

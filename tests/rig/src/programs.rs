@@ -70,6 +70,11 @@ pub fn required_kubernetes() -> Result<PathBuf> {
     kubernetes().context("MUSTER_KUBERNETES is not set\nhint: scripts/pods.sh prints its value")
 }
 
+/// The stand-in for Kata's shim that runs pods. Only `scripts/k3s-versions.sh` provides it.
+pub fn kata_shim() -> Option<PathBuf> {
+    Some(kubernetes()?.join("bin/containerd-shim-kata-v2")).filter(|path| path.exists())
+}
+
 /// The node image of this architecture, as `images/node/build.sh` makes it.
 pub fn node_image() -> Result<PathBuf> {
     let newest_in = |kind| Some(builds(kind, arch(), "root.erofs").first()?.join("root.erofs"));

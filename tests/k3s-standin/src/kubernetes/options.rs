@@ -2,6 +2,7 @@
 
 use crate::base::paths::Paths;
 use crate::base::settings::Settings;
+use crate::kubernetes::containerd::render_config;
 use crate::kubernetes::host::Host;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -50,6 +51,7 @@ pub struct Options {
     pub api_port: u16,
     /// The directory of `scripts/kubernetes.sh`.
     pub bundle: PathBuf,
+    pub has_containerd_2: bool,
 }
 
 impl Options {
@@ -170,7 +172,7 @@ impl Options {
             ("kubelet.kubeconfig", client(agent.join("client-kubelet"))),
             ("kube-proxy.kubeconfig", client(agent.join("client-kube-proxy"))),
             ("kubelet.json", self.kubelet().to_string()),
-            ("containerd.toml", self.containerd()),
+            ("containerd.toml", render_config(self)),
             ("cni.template", self.pod_network().to_string()),
             // No pull leaves the machine: every registry is a closed port of its own loopback.
             ("registries/_default/hosts.toml", "server = \"http://127.0.0.1:1\"\n".into()),
@@ -211,47 +213,6 @@ impl Options {
         };
         crate::api::objects::merge(&mut config, &own);
         config
-    }
-
-    /// For containerd 1.7, which does not read the drop-ins of version 3 that k3s's containerd gets.
-    fn containerd(&self) -> String {
-        let (run, root) = (self.run(), self.paths.agent().join("containerd"));
-        let (run, root, bundle) = (run.display(), root.display(), self.bundle.display());
-        let (is_container, is_machine) = (self.host == Host::Container, self.host == Host::Machine);
-        // Without Flannel, a server is not ready until somebody writes a network into `conf_dir`.
-        let has_flannel =
-            self.settings.critical.get("flannel-backend").is_none_or(|backend| backend != "none");
-        let template = if has_flannel { format!("{run}/cni.template") } else { String::new() };
-        format!(
-            r#"version = 2
-root = "{root}"
-state = "/run/k3s/containerd"
-[grpc]
-address = "{SOCKET}"
-[plugins."io.containerd.internal.v1.opt"]
-path = "{root}"
-[plugins."io.containerd.grpc.v1.cri"]
-sandbox_image = "muster.test/pause:1"
-enable_unprivileged_ports = true
-disable_cgroup = {is_container}
-disable_apparmor = {is_container}
-restrict_oom_score_adj = {is_container}
-[plugins."io.containerd.grpc.v1.cri".cni]
-bin_dir = "{bundle}/cni"
-conf_dir = "{run}/cni"
-conf_template = "{template}"
-[plugins."io.containerd.grpc.v1.cri".registry]
-config_path = "{run}/registries"
-[plugins."io.containerd.grpc.v1.cri".containerd]
-snapshotter = "{snapshotter}"
-[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
-runtime_type = "io.containerd.runc.v2"
-[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
-SystemdCgroup = {is_machine}
-NoNewKeyring = {is_container}
-"#,
-            snapshotter = self.snapshotter()
-        )
     }
 
     /// A container machine's disk may itself be on overlayfs, which cannot hold another one.
@@ -300,6 +261,7 @@ mod tests {
             api_port: API_PORT,
             host,
             bundle: "/bundle".into(),
+            has_containerd_2: false,
         }
     }
 
@@ -315,7 +277,7 @@ mod tests {
         let options = options(Host::Machine, &[]);
         assert_eq!(options.kubelet()["cgroupDriver"], "systemd");
         assert!(options.kubelet()["cgroupsPerQOS"].is_null());
-        let containerd: toml::Table = toml::from_str(&options.containerd()).unwrap();
+        let containerd: toml::Table = toml::from_str(&render_config(&options)).unwrap();
         assert_eq!(
             containerd["plugins"]["io.containerd.grpc.v1.cri"]["disable_cgroup"].as_bool(),
             Some(false)

@@ -75,9 +75,13 @@ impl Kubernetes {
             settings: settings.clone(),
             node: node.to_owned(),
             ip: ip.to_owned(),
-            release: release.to_owned(),
+            // A link lets a newer k3s run an older Kubernetes, which refuses to report another version than its own.
+            release: programs
+                .read_link()
+                .map_or_else(|_| release.to_owned(), |real| real.display().to_string()),
             host: Host::detect(),
             api_port: if needs_http2() { HTTP2_PORT } else { API_PORT },
+            has_containerd_2: bundle.join("containerd-2").exists(),
             bundle,
         };
         for (name, text) in options.files() {

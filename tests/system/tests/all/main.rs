@@ -25,6 +25,8 @@ mod gpu_update;
 mod hosts;
 /// A machine is installed while its provisioner is killed.
 mod install;
+/// containerd 2 hands Kata's pods to a stand-in shim.
+mod kata_shim;
 /// What Muster does with real Kubernetes.
 mod kubernetes;
 /// A worker follows its DHCP lease.

@@ -29,7 +29,8 @@ fn drains_say_what_they_wait_for_and_can_be_cancelled() {
     a_cancelled_reinstall_evicts_nothing_afterwards(&cluster);
     the_advice_for_a_stuck_drain_works(&cluster);
     an_upgrade_keeps_the_cordon_of_the_operator(&cluster, || a_slow_pod_is_named(&cluster));
-    users_of_volumes_end_first_on_all_nodes(&cluster);
+    start_storage_and_its_user(&cluster, |_| {});
+    assert_user_ends_before_its_storage(&cluster);
     a_dead_node_does_not_hold_a_drain(&cluster);
 }
 
@@ -127,7 +128,7 @@ fn a_slow_pod_is_named(cluster: &Cluster) {
 }
 
 /// The user is on the server, which goes off last. As it ends, it saves what a pod on a worker serves.
-fn users_of_volumes_end_first_on_all_nodes(cluster: &Cluster) {
+pub(crate) fn start_storage_and_its_user(cluster: &Cluster, edit_user: impl FnOnce(&mut Value)) {
     let serves = "echo served >/data/file; trap 'exit 0' TERM; httpd -f -p 8080 -h /data & wait";
     cluster.run_pod("storage", WORKER, serves);
     let address = cluster.get(&["pod", "storage"])["status"]["podIP"].take();
@@ -142,14 +143,16 @@ fn users_of_volumes_end_first_on_all_nodes(cluster: &Cluster) {
     let volume = json!({"accessModes": modes, "capacity": size, "local": {"path": "/var/lib/volume"},
         "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_server]}]}}});
     let claim = json!({"accessModes": modes, "storageClassName": "", "resources": {"requests": size}});
-    for (kind, spec) in [("PersistentVolume", volume), ("PersistentVolumeClaim", claim), ("Pod", spec)] {
-        cluster.apply(
-            &json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "data"}, "spec": spec})
-                .to_string(),
-        );
+    let object = |kind: &str, spec: Value| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "data"}, "spec": spec});
+    let mut user = object("Pod", spec);
+    edit_user(&mut user);
+    for object in [object("PersistentVolume", volume), object("PersistentVolumeClaim", claim), user] {
+        cluster.apply(&object.to_string());
     }
     cluster.wait("the user runs", || cluster.get(&["pod", "data"])["status"]["phase"] == "Running");
+}
 
+pub(crate) fn assert_user_ends_before_its_storage(cluster: &Cluster) {
     cluster.provisioner.must(&["cluster", "stop", "--yes"]);
     cluster.wait("all are off", || cluster.containers.iter().all(Container::went_off));
     cluster.containers.iter().for_each(Container::power_off);

@@ -10,7 +10,7 @@ pub(crate) mod contract;
 /// A volume on a data disk. It has a cluster of its own.
 pub(crate) mod data_disk;
 /// Drains that wait or are cancelled, cordons, and the order in which pods end. It has a cluster of its own.
-mod drains;
+pub(crate) mod drains;
 /// A proxy and a private CA.
 mod image_pulls;
 /// What sandbox nodes write and mount, and where Kata pods are scheduled.
