@@ -137,28 +137,34 @@ impl Random {
 impl World {
     /// Machines with empty disks that all reach each other. Nothing runs.
     pub fn new(numbers: Numbers, seed: u64, machines: &[(&str, &str)]) -> Self {
-        let servers = machines
-            .iter()
-            .map(|(name, address)| Machine {
-                name: String::from(*name),
-                address: String::from(*address),
-                disk: Disk::default(),
-                process: Process::Down,
-                config: Config::default(),
-                island: 0,
-                island_since: 0,
-            })
-            .collect();
-        Self {
+        let mut world = Self {
             numbers,
             delete_node_misses: false,
             now: 0,
             random: Random(seed),
-            servers,
+            servers: Vec::new(),
             clusters: Vec::new(),
             snapshots: Vec::new(),
             events: Vec::new(),
+        };
+        for (name, address) in machines {
+            world.add_machine(name, address);
         }
+        world
+    }
+
+    /// It has an empty disk. It may have the address of one that is off.
+    pub fn add_machine(&mut self, name: &str, address: &str) -> Server {
+        self.servers.push(Machine {
+            name: name.into(),
+            address: address.into(),
+            disk: Disk::default(),
+            process: Process::Down,
+            config: Config::default(),
+            island: 0,
+            island_since: 0,
+        });
+        Server(self.servers.len() - 1)
     }
 
     pub fn now(&self) -> u64 {

@@ -92,13 +92,14 @@ impl World {
 
     fn bootstrap_source(&self, at: usize, server: &str) -> Option<(usize, usize)> {
         let host = url_host(server);
-        let via = (0..self.servers.len()).find(|i| self.servers[*i].address == host && *i != at)?;
+        let via = (0..self.servers.len())
+            .find(|i| self.servers[*i].address == host && *i != at && self.reaches_at(at, *i))?;
         let c = match &self.servers[via].process {
             Process::Etcd(run) => run.cluster,
             Process::Joining(joining) => joining.cluster,
             Process::Down | Process::Booting { .. } | Process::Lingering => return None,
         };
-        self.reaches_at(at, via).then_some((via, c))
+        Some((via, c))
     }
 
     fn join(&mut self, at: usize, mut joining: Joining) {

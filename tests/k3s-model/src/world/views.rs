@@ -144,6 +144,22 @@ impl World {
         self.is_ready(s).then(|| &self.clusters[run.cluster].etcd.nodes)
     }
 
+    /// How many clusters were made, reset or restored. No program could know this, nor the next two.
+    pub fn count_clusters(&self) -> usize {
+        self.clusters.len()
+    }
+
+    /// The members of the newest cluster, with or without a quorum.
+    pub fn newest_members(&self) -> impl Iterator<Item = &Member> {
+        self.clusters.last().into_iter().flat_map(|cluster| cluster.etcd.members())
+    }
+
+    /// The cluster whose data is on this disk, counted from 1, and its member unless that was removed.
+    pub fn membership(&self, s: Server) -> Option<(usize, Option<&Member>)> {
+        let wal = self.servers[s.0].disk.wal.as_ref()?;
+        Some((wal.cluster + 1, self.clusters[wal.cluster].etcd.member(wal.id)))
+    }
+
     /// The (CA, cluster ID) pairs of all running etcds. More than one means that there are two clusters.
     pub fn identities(&self) -> Vec<(CaHash, ClusterId)> {
         let mut pairs: Vec<_> = self

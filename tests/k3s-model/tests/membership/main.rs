@@ -4,13 +4,7 @@
 
 /// Single decisions on hand-made reports.
 mod decisions;
-/// Simulation runs of a restore from a snapshot.
-mod disaster_recovery;
-/// Thousands of simulation runs.
-mod histories;
 /// Operations that meet each other, with the real provisioner.
 mod operations;
-/// Simulates one history.
-mod simulation;
 /// Simulates machines around the real provisioner.
 mod site;

@@ -3,7 +3,6 @@
 use super::scene::{
     CHANGED_AT, FENCE, NEWEST, NOW_MS, NOW_UNIX, Scene, address, member, name, node_seen, outside,
 };
-use crate::simulation::provisioner::config;
 use muster::cluster::controller::{Controller, Event, Moment};
 use muster::cluster::disruption::{self, may_stop};
 use muster::cluster::evidence::{ClusterView, DeclaredServer};
@@ -148,7 +147,7 @@ fn a_server_that_the_others_need_is_not_stopped_and_a_stopped_one_starts_again()
 /// The second fails after the command was given.
 #[test]
 fn what_takes_a_server_away_is_held_back_while_the_others_need_it() {
-    let config = config(0);
+    let config = muster::config::parse("cluster.toml", include_str!("cluster.toml")).unwrap();
     let moment = Moment { now_ms: NOW_MS, now_unix: NOW_UNIX, config: &config, newest: FENCE };
     let stop = CommandRow { node: name(3), action: Action::StopK3s, expires_at: u64::MAX };
     let remove = Action::RemoveMember { id: 3, name: member(3).name, peer: Some(address(3)) };

@@ -1,7 +1,7 @@
 //! Tests the rollout of a system: which node is next, what the node's reports lead to, and what stops it.
 
 use super::scene::{FENCE, NUMBERS, Obstacle, Scene, name};
-use crate::simulation::system::new_system;
+use crate::site::node::systems::system_id;
 use muster::cluster::change::system::{begin, tidy};
 use muster::cluster::decision::Decision;
 use muster::cluster::evidence::Reports;
@@ -134,4 +134,8 @@ fn a_rollback_to_an_agent_that_knows_no_systems_ends_well() {
     assert_eq!(scene.goes_on().0, "uncordon");
     scene.rolls_on();
     assert_eq!(scene.record.rollout, Rollout::default());
+}
+
+fn new_system(n: u8) -> NewSystem {
+    NewSystem { id: system_id(n), version: n.to_string(), uki_bytes: Some(1), ready_within_s: 30 }
 }

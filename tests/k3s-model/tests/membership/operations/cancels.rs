@@ -1,5 +1,7 @@
 //! Cancels each operation in each phase that it goes through, and looks for what is left over.
 
+use crate::site::machine::Power;
+use crate::site::owner::requests::Request;
 use crate::site::{Shape, Site};
 use muster::api::node::NodeAction;
 use muster::cluster::permit::Disruption;
@@ -30,29 +32,32 @@ struct Moment {
 }
 
 fn look(site: &Site, place: usize) -> Moment {
-    let work = site.service.record().change_of(&site.shape.name(place)).map(|change| change.work.clone());
+    let work = site.service.record().change_of(&site.name(place)).map(|change| change.work.clone());
     Moment {
         work,
         is_disrupted: site.is_disrupted(place),
-        has_order: site.machines.iter().any(|it| it.order.is_some()),
+        has_order: site
+            .machines
+            .iter()
+            .any(|it| matches!(&it.power, Power::BootImage(image) if image.order.is_some())),
     }
 }
 
 fn start(cluster: &Site, operation: Operation, place: usize) -> Site {
     let mut site = cluster.fork();
-    site.stop_delay_ms = 4_000;
+    site.faults.stop_delay_ms = 4_000;
     let started = match operation {
         Operation::Plain(kind) => site.disrupt(kind, place),
         Operation::UpgradeWithOption => site.apply(|file| {
-            file.patch += 1;
-            file.arguments.push(OPTION.into());
+            file.raise_k3s();
+            file.add_argument(OPTION);
         }),
         Operation::NewPc => {
             site.switch_off(place);
             site.run_for(50);
-            site.replace_machine(place)
+            site.request(Request::NewPc(place))
         }
-        Operation::RemoveAndErase => site.remove_and_erase(place),
+        Operation::RemoveAndErase => site.request(Request::RemoveAndErase(place)),
         Operation::Drain => site.act(place, NodeAction::Drain).map(drop),
     };
     started.unwrap_or_else(|refusal| panic!("{operation:?}: {refusal}"));
@@ -81,11 +86,10 @@ fn check_cancel(cluster: &Site, operation: Operation, place: usize, moment: &Mom
     let case = format!("{operation:?} of node {place}, {moment:?}, unlock: {unlocks}");
     let mut site = start(cluster, operation, place);
     assert!(site.run_until(150, |site| look(site, place) == *moment), "{case}");
-    let install = |site: &Site| site.machines[place].agent().map(|agent| agent.node.installation);
-    let (was_written, stops) = (install(&site) != install(cluster), site.witness.stopped.len());
+    let (was_written, stops) = (site.nodes.len() > cluster.nodes.len(), site.witness.stopped.len());
     let has_left = matches!(&moment.work, Some(work @ Work::Replace { .. }) if work.leaves().is_none());
     if unlocks {
-        site.unlock().unwrap();
+        site.request(Request::Unlock).unwrap();
     } else {
         let notes = site
             .act(place, NodeAction::Cancel)
@@ -100,14 +104,14 @@ fn check_cancel(cluster: &Site, operation: Operation, place: usize, moment: &Mom
     // A node that has left belongs to its new PC, which keeps its data until the operator confirms again.
     let is_back = operation != Operation::NewPc || !has_left || was_written;
     if is_back {
-        site.switch_on(place);
+        site.switch_on(site.holder(place));
     }
     site.run_for(12);
     site.must_reach(&case, |site| {
-        let works = site.machines[place].agent().is_some_and(|agent| agent.works(site.now));
+        let works = site.works(place);
         site.is_quiet()
             && (!is_back || works && site.count_voters() == site.shape.servers)
-            && site.cordoned.is_empty()
+            && !site.has_cordons()
             && site.service.record().cordons.is_none()
             && site.service.store().all(COMMANDS, "").unwrap().is_empty()
     });
@@ -122,16 +126,15 @@ fn check_cancel(cluster: &Site, operation: Operation, place: usize, moment: &Mom
     assert!(store.all(ORDERS, "").unwrap().iter().all(|(_, row)| row.state != OrderState::Open), "{case}");
     assert!(store.all(ERASURES, ERASURE_PREFIX).unwrap().is_empty(), "{case}");
     assert!(store.all(FORMER_HARDWARE, "former-hardware/").unwrap().is_empty(), "{case}");
-    assert!(was_written || install(&site) == install(cluster), "{case}: its disk was written");
+    assert!(was_written || site.nodes.len() == cluster.nodes.len(), "{case}: its disk was written");
     if operation == Operation::NewPc && !has_left {
-        assert_eq!(site.service.applied_text(), cluster.service.applied_text(), "{case}");
+        assert_eq!(site.service.config().text, cluster.service.config().text, "{case}");
     }
-    for machine in site.machines.iter().filter(|_| is_back) {
-        let Some(agent) = machine.agent() else { continue };
-        let row = store.get(MACHINES, agent.manifest.node.as_str()).unwrap().unwrap();
-        assert_eq!(row.key(), Some(machine.requester.fingerprint()), "{case}");
-        assert_eq!(agent.manifest.versions(), agent.node.version, "{case}");
-        assert!(!agent.has_argument(OPTION) || agent.node.version.k3s.contains(".1+"), "{case}");
+    for agent in (0..site.places()).filter_map(|place| site.node(place)).filter(|_| is_back) {
+        let row = store.get(MACHINES, agent.manifest().node.as_str()).unwrap().unwrap();
+        assert_eq!(row.key(), Some(agent.key.fingerprint()), "{case}");
+        assert_eq!(agent.manifest().versions(), agent.version, "{case}");
+        assert!(!agent.has_argument(OPTION) || agent.version.k3s.contains(".1+"), "{case}");
     }
 }
 
@@ -145,7 +148,7 @@ fn no_cancel_or_unlock_in_any_phase_leaves_anything_over() {
     let operations: Vec<Operation> = plain.copied().map(Operation::Plain).chain(more).collect();
     let mut cases = 0;
     for (servers, workers) in [(3, 0), (1, 1)] {
-        let (cluster, place) = (Site::install(Shape { servers, voters: servers, workers }), workers);
+        let (cluster, place) = (Site::install(Shape::new(servers, workers)), workers);
         for &operation in &operations {
             for moment in list_moments(start(&cluster, operation, place), place) {
                 for unlocks in

@@ -12,11 +12,11 @@ fn list_disrupted(site: &Site) -> Vec<usize> {
 
 /// The first one's server was told to stop, and still reports that it is healthy. The second must leave the others alone.
 fn check_pairs(servers: usize, voters: usize, dead: usize, is_wanted: impl Fn([Disruption; 2]) -> bool) {
-    let mut cluster = Site::install(Shape { servers, voters, workers: 0 });
+    let mut cluster = Site::install(Shape { servers, voters, workers: 0, adopted: 0 });
     let alive = voters - dead;
     (alive..voters).for_each(|at| cluster.switch_off(at));
     cluster.run_for(70);
-    cluster.stop_delay_ms = 55_000;
+    cluster.faults.stop_delay_ms = 55_000;
     let mut begun = 0;
     for &first in Disruption::ALL {
         let begin = || {
@@ -38,7 +38,7 @@ fn check_pairs(servers: usize, voters: usize, dead: usize, is_wanted: impl Fn([D
             for restarts in [false, true] {
                 let mut site = if restarts { after_first.clone() } else { begin().0 };
                 if restarts {
-                    site.service.restart(site.now);
+                    site.service.restart();
                     site.run_for(4);
                 }
                 let may_overlap = second == Disruption::Shutdown;
@@ -82,7 +82,7 @@ fn no_pair_does_so_while_a_server_can_join() {
 #[test]
 #[ignore = "soak: part of `make soak`"]
 fn two_disruptions_that_are_asked_for_at_once_both_finish() {
-    let cluster = Site::install(Shape { servers: 3, voters: 3, workers: 0 });
+    let cluster = Site::install(Shape { servers: 3, voters: 3, workers: 0, adopted: 0 });
     let is_lasting =
         |it: &&Disruption| [Disruption::Join, Disruption::Removal, Disruption::Shutdown].contains(it);
     let kinds = || Disruption::ALL.iter().filter(|it| !is_lasting(it));

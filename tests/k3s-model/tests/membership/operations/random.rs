@@ -1,18 +1,27 @@
 //! Runs random requests and faults. A failure prints its seed, and the fewest steps that still cause it.
 
 use crate::site::steps::{Step, draw_steps};
-use crate::site::{Shape, Site};
+use crate::site::{Shape, Site, reach};
+use std::cell::OnceCell;
 use std::ops::Range;
+use std::time::Instant;
 
-/// Servers and workers. The seed chooses.
-const SHAPES: [(usize, usize); 4] = [(3, 1), (3, 0), (1, 2), (5, 1)];
+/// The seed chooses.
+const SHAPES: [Shape; 8] = [
+    Shape::new(3, 1),
+    Shape::new(3, 0),
+    Shape::new(1, 2),
+    Shape { voters: 0, ..Shape::new(3, 1) },
+    Shape { adopted: 1, ..Shape::new(3, 1) },
+    Shape::new(3, 0),
+    Shape { adopted: 1, ..Shape::new(1, 0) },
+    Shape::new(5, 1),
+];
 const STEPS: usize = 20;
 
-fn play(cluster: &Site, steps: &[Step]) -> Site {
+pub(super) fn play(cluster: &Site, steps: &[Step]) -> Site {
     let mut site = cluster.fork();
-    for step in steps {
-        let _refused = site.take(*step);
-    }
+    steps.iter().for_each(|step| site.take(*step));
     site.recover();
     site
 }
@@ -23,7 +32,7 @@ fn verdict(site: &Site) -> Option<String> {
 }
 
 fn shrink(cluster: &Site, mut steps: Vec<Step>, broken: &str) -> Vec<Step> {
-    for length in [8, 2, 1] {
+    for length in [10, 4, 2, 1] {
         for start in (0..steps.len()).step_by(length).rev() {
             let mut fewer = steps.clone();
             fewer.drain(start..steps.len().min(start + length));
@@ -35,43 +44,57 @@ fn shrink(cluster: &Site, mut steps: Vec<Step>, broken: &str) -> Vec<Step> {
     steps
 }
 
+fn read_number(name: &str, default: u64) -> u64 {
+    std::env::var(name)
+        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number")))
+}
+
 fn check_seeds(seeds: Range<u64>) {
-    let clusters =
-        SHAPES.map(|(servers, workers)| Site::install(Shape { servers, voters: servers, workers }));
-    let mut failed = Vec::new();
-    for seed in seeds {
-        let cluster = &clusters[seed as usize % clusters.len()];
+    let clusters = SHAPES.map(|_| OnceCell::new());
+    let (began, mut runs, mut requests, mut failed) = (Instant::now(), 0, 0, Vec::new());
+    for seed in seeds.take_while(|_| began.elapsed().as_secs() < read_number("MUSTER_SECONDS", u64::MAX)) {
+        let shape = seed as usize % SHAPES.len();
+        let cluster = clusters[shape].get_or_init(|| Site::install(SHAPES[shape]));
         let steps = draw_steps(seed, cluster.shape.places(), STEPS);
-        let Some(broken) = verdict(&play(cluster, &steps)) else { continue };
-        let shrinks = std::env::var("MUSTER_SHRINK").as_deref() != Ok("no");
-        let steps = if shrinks { shrink(cluster, steps, &broken) } else { steps };
-        println!("seed {seed}: {:?}\n{steps:?}\n{}\n", cluster.shape, play(cluster, &steps).describe());
+        runs += 1;
+        requests += steps.iter().filter(|step| matches!(step, Step::Ask(_))).count();
+        let run = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| play(cluster, &steps)));
+        let site = run.unwrap_or_else(|_| panic!("seed {seed} panics: {steps:?}"));
+        let Some(broken) = verdict(&site) else { continue };
+        println!("seed {seed} fails, in run {runs}: {:?}", cluster.shape);
+        if std::env::var("MUSTER_SHRINK").as_deref() == Ok("no") {
+            println!("{}\n", site.describe());
+        } else {
+            let steps = shrink(cluster, steps, &broken);
+            println!("{steps:?}\n{}\n", play(cluster, &steps).describe());
+        }
         failed.push(seed);
-        // Further ones mostly repeat these.
-        if failed.len() == 8 {
+        if failed.len() as u64 == read_number("MUSTER_FAILURES", 1) {
             break;
         }
     }
+    println!(
+        "{}\n{runs} runs of {STEPS} steps, with {requests} requests, in {:.0?}",
+        reach::summarise(),
+        began.elapsed()
+    );
     assert!(failed.is_empty(), "these seeds fail: {failed:?}");
+}
+
+#[test]
+fn the_first_seeds_break_no_invariant() {
+    check_seeds(0..4);
 }
 
 #[test]
 #[ignore = "slow"]
 fn random_requests_and_faults_break_no_invariant_and_the_hints_repair_them() {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first = number("MUSTER_FIRST_SEED", 0);
-    check_seeds(first..first + number("MUSTER_RUNS", 8));
+    let first = read_number("MUSTER_FIRST_SEED", 4);
+    check_seeds(first..first + read_number("MUSTER_RUNS", 60));
 }
 
 #[test]
 fn a_seed_always_gives_the_same_run() {
-    let cluster = Site::install(Shape { servers: 1, voters: 1, workers: 1 });
-    let [first, second] = [(); 2].map(|()| play(&cluster, &draw_steps(1, 2, 6)));
+    let [first, second] = [(); 2].map(|()| play(&Site::install(Shape::new(1, 1)), &draw_steps(1, 2, 6)));
     assert_eq!((first.now, first.describe()), (second.now, second.describe()));
-}
-
-#[test]
-fn a_retry_during_the_upgrade_of_the_failed_node_is_not_lost() {
-    let site = play(&Site::install(Shape { servers: 1, voters: 1, workers: 2 }), &draw_steps(178, 3, STEPS));
-    assert_eq!(verdict(&site), None, "{}", site.describe());
 }

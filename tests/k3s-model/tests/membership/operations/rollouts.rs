@@ -1,6 +1,8 @@
 //! Pauses, retries, and repairs during a rollout.
 
-use crate::site::steps::Step;
+use crate::site::faults::Fault;
+use crate::site::owner::edits::Harm;
+use crate::site::owner::requests::Request;
 use crate::site::{Shape, Site};
 use muster::api::change::Phase;
 use muster::api::node::NodeAction::{Cancel, CutPower, Reinstall, Remove, Rollback};
@@ -8,20 +10,16 @@ use muster::api::rollout::RolloutAction::{Pause, Resume, Retry};
 use muster::cluster::permit::Disruption::{OsUpdate, Reboot, Settings, Upgrade};
 
 fn install(servers: usize, workers: usize) -> Site {
-    Site::install(Shape { servers, voters: servers, workers })
+    Site::install(Shape::new(servers, workers))
 }
 
 fn count_upgraded(site: &Site) -> usize {
-    site.machines
-        .iter()
-        .filter_map(|it| it.agent())
-        .filter(|it| !it.node.shown.starts_with("v1.36.0"))
-        .count()
+    site.objects.values().filter(|it| !it.kubelet_version.starts_with("v1.36.0")).count()
 }
 
 fn upgrade_until(site: &mut Site, place: usize, phase: Phase) {
     site.disrupt(Upgrade, 0).unwrap();
-    let name = site.shape.name(place);
+    let name = site.name(place);
     assert!(site.run_until(300, |it| {
         it.service.record().change_of(&name).is_some_and(|it| it.work.phase() == phase)
     }));
@@ -34,12 +32,8 @@ fn assert_says(site: &Site, words: &str) {
 
 /// k3s no longer starts there without the argument `cure=1`.
 fn break_k3s(site: &mut Site, place: usize) {
-    site.machines[place].agent_mut().unwrap().needs_argument = Some("cure=1".into());
-    site.take(Step::KillK3s(place)).unwrap();
-}
-
-fn works(site: &Site, place: usize) -> bool {
-    site.machines[place].agent().is_some_and(|agent| agent.works(site.now))
+    site.node_mut(place).unwrap().needs_argument = Some("cure=1".into());
+    site.inject(Fault::KillK3s(place));
 }
 
 #[test]
@@ -48,12 +42,12 @@ fn a_cancelled_upgrade_stays_paused_through_an_edit_and_a_restart() {
     upgrade_until(&mut site, 1, Phase::Drain);
     assert_says(&site, "the permit is held by s1 (upgrade); waiting: s2 (upgrade)");
     site.act(1, Cancel).unwrap();
-    site.apply(|file| file.patch += 1).unwrap();
-    site.service.restart(site.now);
+    site.apply(|file| file.raise_k3s()).unwrap();
+    site.service.restart();
     site.run_for(60);
     assert_eq!((count_upgraded(&site), &site.witness.stopped), (1, &vec![0]));
     assert_says(&site, "the rollout is paused: upgrade (hint: muster rollout resume)");
-    site.act_on_rollout(Resume).unwrap();
+    site.request(Request::Rollout(Resume)).unwrap();
     site.must_reach("the end", |site| count_upgraded(site) == 3);
 }
 
@@ -63,14 +57,16 @@ fn every_rollout_can_be_paused_and_resumed() {
     for kind in [Upgrade, OsUpdate, Settings] {
         let mut site = cluster.fork();
         assert!(
-            [Pause, Resume, Retry].iter().all(|it| site.act_on_rollout(*it).unwrap_err().contains("hint: "))
+            [Pause, Resume, Retry]
+                .iter()
+                .all(|it| site.request(Request::Rollout(*it)).unwrap_err().contains("hint: "))
         );
         site.disrupt(kind, 0).unwrap();
         site.must_reach("the first node", |site| !site.witness.stopped.is_empty());
-        site.act_on_rollout(Pause).unwrap();
+        site.request(Request::Rollout(Pause)).unwrap();
         site.run_for(120);
         assert!(site.witness.stopped.len() == 1 && site.is_quiet(), "{kind}: {}", site.describe());
-        site.act_on_rollout(Resume).unwrap();
+        site.request(Request::Rollout(Resume)).unwrap();
         site.must_reach("the second node", |site| site.witness.stopped.len() == 2);
     }
 }
@@ -86,7 +82,7 @@ fn an_upgrade_continues_after_a_dead_server_is_replaced_with_or_without_a_cancel
         if cancels {
             assert!(site.act(0, Cancel).unwrap().concat().contains("continues once s2"));
         }
-        site.replace_machine(2).unwrap();
+        site.request(Request::NewPc(2)).unwrap();
         site.must_reach("the end", |site| count_upgraded(site) == 3 && site.is_quiet());
     }
 }
@@ -106,8 +102,8 @@ fn a_cancel_skips_a_worker_only_if_it_is_stuck() {
 fn an_upgrade_that_is_undone_before_its_switch_drains_and_stops_nothing() {
     let mut site = install(3, 0);
     upgrade_until(&mut site, 0, Phase::Fetch);
-    site.apply(|file| file.patch = 0).unwrap();
-    assert!(!site.run_until(40, |site| !site.cordoned.is_empty() || !site.witness.stopped.is_empty()));
+    site.apply(|file| file.set_patch(0)).unwrap();
+    assert!(!site.run_until(40, |site| site.has_cordons() || !site.witness.stopped.is_empty()));
 }
 
 #[test]
@@ -119,8 +115,8 @@ fn a_broken_server_gets_its_setting_while_a_rollout_waits_for_it() {
         site.must_reach("a holder", |site| site.is_disrupted(0) || site.service.record().change.is_some());
         break_k3s(&mut site, 2);
         site.run_for(10);
-        site.apply(|file| file.arguments.push("cure=1".into())).unwrap();
-        site.must_reach(&format!("the repair beside {kind}"), |site| works(site, 2));
+        site.apply(|file| file.add_argument("cure=1")).unwrap();
+        site.must_reach(&format!("the repair beside {kind}"), |site| site.works(2));
     }
 }
 
@@ -144,39 +140,43 @@ fn a_silent_holder_can_be_restarted_replaced_or_removed() {
 #[test]
 fn a_failed_value_reaches_no_new_machine_until_the_operator_retries_it() {
     let mut site = install(1, 2);
-    site.take(Step::AddModule { is_fatal: true }).unwrap();
+    site.request(Request::AddFatal(Harm::CrashesKernel)).unwrap();
     site.run_for(60);
     let [failed] = site.witness.stopped[..] else { panic!("{}", site.describe()) };
-    site.act_on_rollout(Retry).unwrap();
+    site.request(Request::Rollout(Retry)).unwrap();
     site.run_for(200);
     assert_eq!(site.witness.stopped.len(), 2, "{}", site.describe());
     for place in [failed, 3 - failed] {
         site.switch_off(place);
         site.run_for(60);
-        site.replace_machine(place).unwrap();
-        site.must_reach("the new PC", |site| works(site, place) && site.is_quiet());
+        site.request(Request::NewPc(place)).unwrap();
+        site.must_reach("the new PC", |site| site.works(place) && site.is_quiet());
     }
     site.run_for(30);
     assert_eq!(site.witness.stopped.len(), 2, "{}", site.describe());
     assert_says(&site, "it keeps its earlier settings, because a change of the module fatal_");
-    site.act_on_rollout(Retry).unwrap();
+    site.request(Request::Rollout(Retry)).unwrap();
     site.must_reach("another trial", |site| site.witness.stopped.len() == 3);
 }
 
 #[test]
 fn a_server_that_is_reinstalled_with_the_old_k3s_gets_the_old_options() {
     let mut site = install(3, 0);
-    site.apply(|file| (file.patch, file.arguments) = (1, vec!["new=1".into()])).unwrap();
+    site.apply(|file| {
+        file.raise_k3s();
+        file.add_argument("new=1");
+    })
+    .unwrap();
     site.must_reach("the first switch", |site| count_upgraded(site) == 1);
     site.act(0, Reinstall).unwrap();
-    site.must_reach("the install", |site| site.machines[0].agent().unwrap().node.shown.is_empty());
-    assert!(!site.machines[0].agent().unwrap().has_argument("new=1"));
+    site.must_reach("the install", |site| site.nodes.len() == 4);
+    assert!(!site.nodes[3].has_argument("new=1"));
 }
 
 #[test]
 fn a_rollback_does_not_keep_its_server_from_joining() {
-    let mut site = Site::install(Shape { servers: 5, voters: 3, workers: 0 });
-    site.take(Step::CutFromPeers(2)).unwrap();
+    let mut site = Site::install(Shape { servers: 5, voters: 3, workers: 0, adopted: 0 });
+    site.inject(Fault::CutFromPeers(2));
     site.switch_on(3);
     site.run_for(20);
     site.act(3, Rollback).unwrap();
@@ -187,11 +187,11 @@ fn a_rollback_does_not_keep_its_server_from_joining() {
 #[test]
 fn a_new_pc_that_does_not_become_ready_can_be_installed_again() {
     let mut site = install(1, 1);
-    let installation = |site: &Site| site.machines[1].agent().unwrap().node.installation;
+    let installation = |site: &Site| site.node(1).map(|node| node.local.installation);
     site.switch_off(1);
     site.run_for(60);
-    site.replace_machine(1).unwrap();
-    site.must_reach("the install", |site| site.machines.len() == 2);
+    site.request(Request::NewPc(1)).unwrap();
+    site.must_reach("the install", |site| site.node(1).is_some());
     let first = installation(&site);
     break_k3s(&mut site, 1);
     site.run_for(30);
@@ -217,7 +217,7 @@ fn a_server_that_a_cancelled_upgrade_has_broken_gets_the_next_version() {
     site.run_for(60);
     site.act(0, Cancel).unwrap();
     site.disrupt(Upgrade, 0).unwrap();
-    site.act_on_rollout(Resume).unwrap();
+    site.request(Request::Rollout(Resume)).unwrap();
     site.must_reach("its second switch", |site| site.witness.stopped == [0, 0]);
 }
 

@@ -1,144 +1,297 @@
-//! What must never happen. It is judged by the state of the machines and of etcd, not by the provisioner's rules.
+//! What must never happen. It is judged by the state of the machines and of etcd, not by Muster's rules.
 
-use super::agent::{FATAL_ARGUMENT, FATAL_MODULE, arguments};
-use super::machine::{Disk, Power};
-use super::{Site, address};
-use k3s_model::cluster::quorum;
+use muster::cluster::permit::Disruption;
+use super::Site;
+use super::calendar::DAY_S;
+use super::machine::{Contents, DATA_DISK};
+use super::node::uplink::LONGEST_DELAY_MS;
+use super::node::{Node, list_fatal_values};
+use k3s_model::cluster::{Member, quorum};
 use k3s_model::config::url_host;
-use k3s_model::world::{Event, Server};
-use muster_protocol::manifest::Manifest;
+use k3s_model::ids::MemberId;
+use k3s_model::world::Event;
+use muster::api::status::MachineState;
+use muster_protocol::ids::{Digest, NodeName, Number, Role};
+use muster_protocol::inventory::DiskId;
+use muster_protocol::manifest::{Manifest, Versions};
 use muster_protocol::staged::{StagedSettings, TrialVerdict};
+use muster_protocol::status::{State, Status};
+use muster_protocol::sync::SyncReply;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Nobody can know of a fault sooner: a report counts for five seconds.
 const EVIDENCE_MS: u64 = 7_000;
+/// docs/commands.md: a node is silent after 30 s. Its last report may be a round old, and late.
+const READY_MS: u64 = 30_000 + 6_000 + LONGEST_DELAY_MS;
+/// A server asks its peers about a restore in each round, and a provisioner stops it after a recovery.
+const SPLIT_MS: u64 = 15_000;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Witness {
     pub(crate) violation: Option<String>,
-    /// The places of the nodes that Muster has stopped, in this order.
+    /// The machines that Muster has stopped, in this order.
     pub(crate) stopped: Vec<usize>,
-    /// The fatal values whose failure a node has reported.
+    /// The fatal values and images whose failure the provisioner has heard of.
     pub(super) failed_values: BTreeSet<String>,
-    pub(super) log: Vec<String>,
-    clusters: usize,
-    /// The voters in the last list that a quorum has confirmed.
-    voters: Vec<usize>,
-    /// When each server's etcd last ran within reach of a quorum, unless Muster has stopped it since.
+    pub(super) failed_images: BTreeSet<Digest>,
+    pub(super) log: Vec<(u64, String)>,
+    /// How often the owner has ordered a recovery, a restore or a new start.
+    pub(super) ordered_clusters: usize,
+    pub(super) last_delay_at: Option<u64>,
+    /// When each node's etcd last ran within reach of a quorum, unless Muster has stopped it since.
     voted_at: BTreeMap<usize, u64>,
+    /// When each node last had a working kubelet.
+    alive_at: BTreeMap<usize, u64>,
+    split_since: Option<u64>,
 }
 
 impl Site {
-    /// Whether this machine is about to stop, on trial, or joining.
-    pub(crate) fn is_disrupted(&self, at: usize) -> bool {
-        let machine = &self.machines[at];
-        let Some(agent) = machine.agent().filter(|_| machine.power != Power::Off) else { return false };
-        let server = Server(machine.place);
-        self.is_about_to_stop(at)
-            || agent.node.systems.seen().on_trial
-            || agent.verdict() == TrialVerdict::Trying
-            || self.world.waiting_text(server).is_some()
-            || self.world.health(server).is_some_and(|health| health.is_learner)
+    /// Whether this entry's node is about to stop, on trial, or joining.
+    pub(crate) fn is_disrupted(&self, place: usize) -> bool {
+        self.node(place)
+            .is_some_and(|node| self.is_about_to_stop(node) || node.is_on_trial() || self.is_joining(node))
     }
 
-    fn is_about_to_stop(&self, at: usize) -> bool {
-        let machine = &self.machines[at];
-        machine.plug_cycles_at.is_some() || machine.agent().is_some_and(|agent| agent.memory.stop.is_some())
+    fn is_about_to_stop(&self, node: &Node) -> bool {
+        self.machines[node.at].plug_cycles_at.is_some() || node.run.stop.is_some()
+    }
+
+    fn is_joining(&self, node: &Node) -> bool {
+        self.world.waiting_text(node.slot).is_some()
+            || self.world.health(node.slot).is_some_and(|it| it.is_learner)
+    }
+
+    /// Its member in the newest cluster, if that is a voter.
+    pub(super) fn find_voter(&self, node: &Node) -> Option<&Member> {
+        let (cluster, member) = self.world.membership(node.slot)?;
+        member.filter(|member| {
+            cluster == self.world.count_clusters() && !member.learner && !self.is_given_up(node)
+        })
+    }
+
+    /// The owner has ordered a restore since this node joined.
+    fn is_given_up(&self, node: &Node) -> bool {
+        node.local.saved.fence < self.owner.last_restore
     }
 
     /// Whether its etcd runs, and reaches enough others that run.
-    fn votes(&self, place: usize) -> bool {
-        let voters = &self.witness.voters;
-        let is_near = |other: &&usize| {
-            self.world.health(Server(**other)).is_some() && self.world.reaches(Server(place), Server(**other))
+    fn votes(&self, node: &Node) -> bool {
+        let is_near = |other: &&Node| {
+            other.run.is_on
+                && self.world.reaches(node.slot, other.slot)
+                && self.find_voter(other).is_some()
+                && self.world.health(other.slot).is_some()
         };
-        voters.contains(&place)
-            && is_near(&&place)
-            && voters.iter().filter(is_near).count() >= quorum(voters.len())
+        is_near(&node) && self.nodes.iter().filter(is_near).count() >= quorum(self.count_voters())
     }
 
     /// Call this once a second.
     pub(super) fn watch(&mut self, events: &[Event]) {
-        self.witness.clusters += events.iter().filter(|event| **event == Event::ClusterMade).count();
-        if self.witness.clusters > 1 {
+        if self.world.count_clusters() > 1 + self.witness.ordered_clusters {
             self.violate("a second cluster was made".into());
         }
-        if let Some(list) =
-            self.world.servers().find_map(|server| self.world.member_list_as_seen_by(server).ok())
-        {
-            let is_voter = |place: &usize| {
-                list.iter().any(|it| !it.learner && url_host(&it.peer_url) == address(*place).to_string())
-            };
-            self.witness.voters = (0..self.shape.servers).filter(is_voter).collect();
+        for event in events {
+            if let Event::Promoted { member } = event {
+                self.log(format!("{} is a voter", member.name.as_deref().unwrap_or_default()));
+            }
         }
-        for place in 0..self.shape.servers {
-            if self.votes(place) && !self.is_about_to_stop(place) {
-                self.witness.voted_at.insert(place, self.now);
+        for (id, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.run.is_on) {
+            if self.votes(node) && !self.is_about_to_stop(node) {
+                self.witness.voted_at.insert(id, self.now);
+            }
+            if node.has_kubelet() {
+                self.witness.alive_at.insert(id, self.now);
+            }
+        }
+        self.check_joins();
+        self.check_split();
+        if self.now.is_multiple_of(20_000) {
+            self.check_status();
+        }
+    }
+
+    /// An operator who unlocks, or goes on without a server, vouches that it will not continue.
+    fn check_joins(&mut self) {
+        let is_counted = |node: &&Node| {
+            self.is_joining(node) && !self.is_given_up(node) && !self.owner.excepted.contains(node.name())
+        };
+        let joining: Vec<_> = self.nodes.iter().filter(is_counted).collect();
+        if let [one, other, ..] = *joining
+            && self.world.reaches(one.slot, other.slot)
+        {
+            self.violate(format!("two servers join at once: {} and {}", one.name(), other.name()));
+        }
+    }
+
+    /// Old servers that reach nobody who knows of a restore cannot help serving.
+    fn check_split(&mut self) {
+        let hears_of_restore = |node: &Node| {
+            self.nodes.iter().any(|peer| {
+                peer.run.is_on
+                    && self.world.reaches(node.slot, peer.slot)
+                    && peer.local.restored > node.local.saved.fence
+            })
+        };
+        let is_split = self
+            .nodes
+            .iter()
+            .any(|node| self.is_given_up(node) && self.world.is_ready(node.slot) && hears_of_restore(node));
+        self.witness.split_since = is_split.then(|| self.witness.split_since.unwrap_or(self.now));
+        if self.witness.split_since.is_some_and(|since| self.now > since + SPLIT_MS) {
+            self.violate("an old cluster serves after a restore".into());
+        }
+    }
+
+    fn check_status(&mut self) {
+        for machine in self.service.status().into_iter().flat_map(|status| status.machines) {
+            let mut lives = self
+                .witness
+                .alive_at
+                .iter()
+                .filter(|(id, _)| self.nodes[**id].name().as_str() == machine.name);
+            if machine.state == MachineState::Reported(State::Ready)
+                && !lives.any(|(_, at)| self.now - at <= READY_MS)
+            {
+                self.violate(format!("status calls a dead node ready: {}", machine.name));
             }
         }
     }
 
+    pub(super) fn find_lock(&self) -> Option<(Number, NodeName)> {
+        self.service.record().change.as_ref().map(|lock| (lock.fence, lock.node.clone()))
+    }
+
+    /// Call this after each step in which no operator has acted.
+    pub(super) fn check_lock(&mut self, before: Option<(Number, NodeName)>) {
+        let fence = self.service.record().change.as_ref().map(|lock| lock.fence);
+        if fence == before.as_ref().map(|(fence, _)| *fence) {
+            return;
+        }
+        let address = before.and_then(|(_, holder)| self.service.config().machine(&holder)?.address);
+        let is_half_joined =
+            |it: &Member| it.learner && url_host(&it.peer_url).parse().ok() == address.map(|it| it.address);
+        if fence.is_none() && self.world.newest_members().any(is_half_joined) {
+            self.violate("the lock is released during a join".into());
+        }
+        let heard = self.nodes.iter().filter(|node| node.run.is_on && !self.owner.has_put_store_back);
+        let grants = self.service.record().change.as_ref().is_some_and(|it| Disruption::of(&it.work) == Disruption::Join);
+ if grants && fence <= heard.filter_map(|node| Some(node.numbers.grant?.number)).max() {
+            self.violate("a lock repeats a number".into());
+        }
+    }
+
     /// Call this when Muster lets a node stop.
-    pub(super) fn check_stop(&mut self, place: usize, cause: &str) {
-        self.watch(&[]);
-        let Witness { voters, voted_at, .. } = &self.witness;
-        let stays =
-            |it: &&usize| **it != place && voted_at.get(it).is_some_and(|at| self.now - at <= EVIDENCE_MS);
-        let (staying, all) = (voters.iter().filter(stays).count(), voters.len());
-        if all > 1 && self.votes(place) && !self.is_about_to_stop(place) && staying < quorum(all) {
+    pub(super) fn check_stop(&mut self, id: usize, cause: &str) {
+        let node = &self.nodes[id];
+        let has_last_days =
+            node.certificates_end.is_some_and(|end| end < self.service.clock().unix() + 7 * DAY_S);
+        if !has_last_days && !self.is_about_to_stop(node) {
+            self.check_quorum_without(id, cause);
+        }
+        self.note_stop(id, cause);
+    }
+
+    pub(super) fn check_removal(&mut self, member: MemberId) {
+        if let Some(id) =
+            self.nodes.iter().position(|node| self.find_voter(node).is_some_and(|it| it.id == member))
+        {
+            self.check_quorum_without(id, "its removal");
+        }
+    }
+
+    fn check_quorum_without(&mut self, id: usize, cause: &str) {
+        // A report and a reply may both have been late.
+        let was_delayed = self.witness.last_delay_at.is_some_and(|at| self.now - at <= EVIDENCE_MS);
+        let unknown_ms = EVIDENCE_MS + if was_delayed { 2 * LONGEST_DELAY_MS } else { 0 };
+        let stays = |(other, at): &(&usize, &u64)| **other != id && self.now - **at <= unknown_ms;
+        let (staying, all) = (self.witness.voted_at.iter().filter(stays).count(), self.count_voters());
+        if all > 1 && self.votes(&self.nodes[id]) && staying < quorum(all) {
             self.violate(format!(
-                "the quorum is lost: server {place} stops for {cause}, and {staying} of {all} voters stay"
+                "the quorum is lost: {} stops ({cause}), and {staying} of {all} voters stay",
+                self.nodes[id].name()
             ));
         }
-        self.log(place, format!("stops: {cause}"));
-        self.witness.voted_at.remove(&place);
-        self.witness.stopped.push(place);
     }
 
     /// `muster cluster stop` gives up the quorum on purpose.
-    pub(super) fn note_shutdown(&mut self, place: usize) {
-        self.log(place, "shuts down");
-        self.witness.voted_at.remove(&place);
-        self.witness.stopped.push(place);
+    pub(super) fn note_stop(&mut self, id: usize, cause: &str) {
+        self.log(format!("{} stops: {cause}", self.nodes[id].name()));
+        self.witness.voted_at.remove(&id);
+        self.witness.stopped.push(self.nodes[id].at);
     }
 
     /// Call this when a disk is about to be written.
-    pub(super) fn check_erase(&mut self, at: usize) {
-        let machine = &mut self.machines[at];
-        let (place, is_confirmed) = (machine.place, std::mem::take(&mut machine.may_be_erased));
-        if !is_confirmed && !matches!(machine.disk, Disk::Empty) {
+    pub(super) fn check_write(&mut self, at: usize, target: &DiskId) {
+        let disk = self.machines[at].disk;
+// An install on which k3s has never run has no data.
+ let has_data = disk.contents == Contents::Foreign || self.installed_on(at).is_some_and(|id| self.nodes[id].certificates_end.is_some());
+        if target.serial.as_deref() == Some(DATA_DISK)
+            || has_data && !self.owner.confirmations.iter().any(|it| it.disk == disk)
+        {
             self.violate(format!("data is erased without a standing confirmation: machine {at}"));
-        } else if machine.agent().is_some() && self.witness.voters.contains(&place) {
+        } else if self.installed_on(at).is_some_and(|id| self.find_voter(&self.nodes[id]).is_some()) {
             self.violate(format!("a member's disk is erased: machine {at}"));
+        } else if self
+            .installed_on(at)
+            .is_some_and(|id| self.nodes[id].role() == Role::Worker && self.nodes[id].is_registered)
+        {
+            self.violate(format!("a worker is erased before its Node was deleted: machine {at}"));
         }
-        self.log(place, "its disk is written");
+        self.log(format!("the disk of machine {at} is written"));
     }
 
-    /// Call this when the provisioner has heard this node's verdict.
-    pub(super) fn note_verdict(&mut self, at: usize) {
-        let agent = self.machines[at].agent().unwrap();
-        if agent.reported == TrialVerdict::Failed {
-            let proven = fatal_values(&agent.trials.proven);
-            self.witness.failed_values.extend(&fatal_values(&agent.trials.wanted) - &proven);
+    /// Call this when the provisioner has heard this status.
+    pub(super) fn note_failures(&mut self, id: usize, status: &Status, reply: &SyncReply) {
+        let node = &self.nodes[id];
+        // Only an admitted node of a provisioner that is not frozen gets that field.
+        if reply.backup_is_current.is_none() || self.machines[node.at].is_clone {
+            return;
         }
+        let verdict = status.evidence.settings.as_ref().and_then(|seen| seen.trial.as_ref());
+        if verdict.is_some_and(|it| *it == TrialVerdict::Failed)
+            && reply.manifest.is_none()
+            && let Some(trials) = &node.trials
+        {
+            let running = list_fatal_values(&StagedSettings::of(node.manifest()));
+            self.witness.failed_values.extend(&list_fatal_values(&trials.wanted) - &running);
+        }
+        let other = status.systems.as_ref().and_then(|systems| systems.other.as_ref());
+        let failed = other
+            .filter(|it| it.failure.as_ref().is_some_and(|it| !it.interrupted))
+            .map(|it| it.system.id.image);
+        self.witness
+            .failed_images
+            .extend(failed.filter(|image| image.0[0] % 2 == 1 && !self.owner.retried_images.contains(image)));
     }
 
     /// Call this when a node gets a manifest.
-    pub(super) fn check_settings(&mut self, place: usize, new: &Manifest, old: Option<&Manifest>) {
-        let had = old.map(|old| fatal_values(&StagedSettings::of(old))).unwrap_or_default();
-        let gets = &fatal_values(&StagedSettings::of(new)) - &had;
-        if let Some(value) = gets.intersection(&self.witness.failed_values).next() {
-            self.violate(format!("a failed value spreads: {value} reaches node {place}"));
+    pub(super) fn check_settings(&mut self, new: &Manifest, old: Option<&Manifest>) {
+        let had = old.map(|old| list_fatal_values(&StagedSettings::of(old))).unwrap_or_default();
+        let has = list_fatal_values(&StagedSettings::of(new));
+        if let Some(value) = (&has - &had).intersection(&self.witness.failed_values).next() {
+            self.violate(format!("a failed value spreads: {value} reaches {}", new.node));
         }
-        self.log(place, format!("gets {} {:?} {:?}", new.k3s.version, new.k3s.shared, new.settings.modules));
+        let arguments: Vec<_> =
+            new.k3s.shared.iter().flat_map(|(_, values)| values).chain(&new.settings.modules).collect();
+        self.log(format!("{} gets {} {arguments:?}, {} fatal", new.node, new.k3s.version, has.len()));
+    }
+
+    /// Call this when a node is about to boot this image.
+    pub(super) fn check_image(&mut self, image: Digest) {
+        if self.witness.failed_images.contains(&image) {
+            self.violate(format!("a failed image spreads: {}", image.0[0]));
+        }
+    }
+
+    /// Call this when a node has switched versions.
+    pub(super) fn check_switch(&mut self, id: usize, before: &Versions) {
+        let (old, new) = (&before.k3s, &self.nodes[id].version.k3s);
+        if (new.len(), new) < (old.len(), old) {
+            self.violate(format!("k3s is downgraded: from {old} to {new}"));
+        }
     }
 
     pub(super) fn violate(&mut self, what: String) {
         self.witness.violation.get_or_insert(what);
     }
-}
-
-fn fatal_values(settings: &StagedSettings) -> BTreeSet<String> {
-    let all = arguments(settings).chain(&settings.modules);
-    all.filter(|it| it.starts_with(FATAL_ARGUMENT) || it.starts_with(FATAL_MODULE)).cloned().collect()
 }

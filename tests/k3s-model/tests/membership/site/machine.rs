@@ -1,195 +1,194 @@
-//! A machine with its disk, its power and its boot image.
+//! A PC with its disks, its power and its cable.
 
 #[path = "../../../../../protocol/tests/support/blank_machine.rs"]
 pub(super) mod blank_machine;
 
-use super::agent::Agent;
-use super::service::{TRUST, verified};
-use super::{Site, address};
-use k3s_model::world::Server;
-use muster::context::Requester;
+use super::Site;
+use super::boot_image::BootImage;
+use super::node::Node;
 use muster_protocol::capability::Capabilities;
-use muster_protocol::hello::{Answer, Hello, MarkerSummary};
-use muster_protocol::ids::{Digest, Mac};
+use muster_protocol::hello::Hello;
+use muster_protocol::ids::{Digest, Mac, Role};
 use muster_protocol::keys::SecretKey;
-use muster_protocol::order::{Order, Wipe};
-use muster_protocol::removal::{EraseProgress, EraseReport};
-use muster_protocol::sync::{Claim, ClaimAnswer};
+use muster_protocol::marker::Marker;
+use std::net::Ipv4Addr;
 
-const BOOT_MS: u64 = 5_000;
-const INSTALL_MS: u64 = 10_000;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Power {
-    Off,
-    /// The boot image takes its next step at this time.
-    Booting {
-        due: u64,
-    },
-    Running {
-        since: u64,
-    },
-}
+const FIRMWARE_MS: u64 = 5_000;
+pub(super) const DATA_DISK: &str = "DATA-DISK";
 
 #[derive(Clone)]
-pub(crate) enum Disk {
+pub(crate) enum Power {
+    Off,
+    /// It tries its disk and then the network at this time.
+    Firmware {
+        due: u64,
+    },
+    BootImage(Box<BootImage>),
+    Node(usize),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Contents {
     Empty,
     /// Somebody's data.
     Foreign,
-    Installed(Box<Agent>),
+    /// The install of this node has begun.
+    Partial(usize),
+    Node(usize),
+    /// The machine does not see the disk.
+    Dead,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Disk {
+    pub(super) serial: u16,
+    pub(super) contents: Contents,
 }
 
 #[derive(Clone)]
 pub(crate) struct Machine {
-    pub(super) seed: u8,
-    pub(crate) requester: Requester,
-    /// The node that it is, or is meant to become.
-    pub(crate) place: usize,
+    pub(super) firmware_key: SecretKey,
     pub(crate) power: Power,
-    pub(crate) disk: Disk,
-    /// The boot image has this order, and has not claimed it yet.
-    pub(crate) order: Option<Box<Order>>,
-    /// The owner has agreed that its disk is erased, and has not taken that back.
-    pub(super) may_be_erased: bool,
+    pub(super) disk: Disk,
+    /// Nothing may ever write to that one.
+    pub(super) has_data_disk: bool,
+    pub(super) is_dead: bool,
+    pub(super) is_clone: bool,
+    pub(super) is_cut_from_peers: bool,
     pub(super) is_cut_from_provisioner: bool,
+    /// How far its clock is ahead.
+    pub(super) clock_offset_s: i64,
     /// When the owner's plug switches it off and on.
     pub(super) plug_cycles_at: Option<u64>,
 }
 
-impl Machine {
-    pub(super) fn new(seed: u8, place: usize) -> Self {
-        Self {
-            seed,
-            requester: Requester {
-                key: SecretKey::from_seed([seed; 32]).public(),
-                address: address(place).into(),
-            },
-            place,
-            power: Power::Booting { due: 0 },
-            disk: Disk::Empty,
-            order: None,
-            may_be_erased: false,
-            is_cut_from_provisioner: false,
-            plug_cycles_at: None,
-        }
-    }
+pub(super) fn mac(at: usize) -> Mac {
+    Mac([2, 0, 0, 0, 0, at as u8])
+}
 
-    pub(crate) fn agent(&self) -> Option<&Agent> {
-        if let Disk::Installed(agent) = &self.disk { Some(agent) } else { None }
-    }
-
-    pub(crate) fn agent_mut(&mut self) -> Option<&mut Agent> {
-        if let Disk::Installed(agent) = &mut self.disk { Some(agent) } else { None }
-    }
-
-    pub(super) fn hello(&self) -> Hello {
-        let mut hello = blank_machine::blank_machine(self.seed, Mac([2, 0, 0, 0, 0, self.seed]));
-        hello.capabilities = Some(Capabilities::current());
-        let disk = &mut hello.inventory.disks[0];
-        match &self.disk {
-            Disk::Empty => {}
-            Disk::Foreign => {
-                let contents = disk.contents.as_mut().unwrap();
-                (contents.empty, contents.found, contents.evidence) =
-                    (false, vec!["NTFS".into()], Digest([9; 32]));
-            }
-            Disk::Installed(agent) => {
-                let (order, system) = (agent.node.installation, agent.node.systems.confirmed());
-                (disk.contents, disk.marker_order) = (None, Some(order));
-                let cluster = TRUST.cluster;
-                hello.marker = Some(MarkerSummary {
-                    cluster,
-                    order,
-                    installed: true,
-                    uki: system.uki,
-                    image: system.image,
-                });
-                hello.seen = agent.seen;
-            }
-        }
-        hello
-    }
+pub(super) fn lease(at: usize) -> Ipv4Addr {
+    Ipv4Addr::new(10, 77, 0, 200 + at as u8 % 50)
 }
 
 impl Site {
+    /// It is switched on.
+    pub(super) fn add_machine(&mut self, has_data: bool) -> usize {
+        let machine = Machine {
+            firmware_key: self.new_key(),
+            power: Power::Firmware { due: self.now },
+            disk: self.new_disk(if has_data { Contents::Foreign } else { Contents::Empty }),
+            has_data_disk: false,
+            is_dead: false,
+            is_clone: false,
+            is_cut_from_peers: false,
+            is_cut_from_provisioner: false,
+            clock_offset_s: 0,
+            plug_cycles_at: None,
+        };
+        self.machines.push(machine);
+        self.machines.len() - 1
+    }
+
+    pub(super) fn new_key(&mut self) -> SecretKey {
+        SecretKey::from_seed(Digest::of(&self.owner.next_number().to_le_bytes()).0)
+    }
+
+    pub(super) fn new_disk(&mut self, contents: Contents) -> Disk {
+        Disk { serial: self.owner.next_number(), contents }
+    }
+
     pub(crate) fn switch_off(&mut self, at: usize) {
-        let machine = &mut self.machines[at];
-        let was_running = matches!(machine.power, Power::Running { .. });
-        (machine.power, machine.order, machine.plug_cycles_at) = (Power::Off, None, None);
-        if let Some(agent) = machine.agent_mut().filter(|_| was_running) {
-            agent.go_down(&mut self.world, self.now);
+        self.machines[at].plug_cycles_at = None;
+        if let Power::Node(id) = std::mem::replace(&mut self.machines[at].power, Power::Off) {
+            self.nodes[id].go_down(&mut self.world);
         }
     }
 
     pub(crate) fn switch_on(&mut self, at: usize) {
-        if self.machines[at].power == Power::Off {
-            self.machines[at].power = Power::Booting { due: self.now + BOOT_MS };
+        if self.is_off(at) && !self.machines[at].is_dead {
+            self.machines[at].power = Power::Firmware { due: self.now + FIRMWARE_MS };
         }
     }
 
-    pub(crate) fn power_cycle(&mut self, at: usize) {
+    pub(super) fn is_off(&self, at: usize) -> bool {
+        matches!(self.machines[at].power, Power::Off)
+    }
+
+    pub(super) fn power_cycle(&mut self, at: usize) {
         self.switch_off(at);
         self.switch_on(at);
     }
 
-    pub(super) fn replace_disk(&mut self, at: usize) {
-        self.power_cycle(at);
-        if matches!(std::mem::replace(&mut self.machines[at].disk, Disk::Empty), Disk::Installed(_)) {
-            self.world.wipe(Server(self.machines[at].place), self.now);
-        }
+    pub(super) fn unix_s(&self, at: usize) -> u64 {
+        self.service.clock().unix().saturating_add_signed(self.machines[at].clock_offset_s)
     }
 
-    pub(super) fn run_boot_image(&mut self, at: usize) {
-        let machine = &mut self.machines[at];
-        machine.power = Power::Booting { due: self.now + BOOT_MS };
-        let (from, is_connected) = (machine.requester, !machine.is_cut_from_provisioner);
-        if let Some(order) = machine.order.take().filter(|_| is_connected) {
-            return self.claim(at, &order);
-        }
-        let hello = machine.hello();
-        let answer = is_connected
-            .then(|| self.service.call(self.now, |core, now| core.hello(now, &from, &hello).unwrap()));
-        match answer.flatten() {
-            Some(Answer::Install(order)) => machine.order = Some(Box::new(verified(&order))),
-            Some(Answer::Erase(order)) => {
-                self.check_erase(at);
-                self.replace_disk(at);
-                let report = EraseReport { install: verified(&order).install, progress: EraseProgress::Done };
-                self.service.call(self.now, |core, now| core.report_erase(now, &from, &report).unwrap());
-            }
-            Some(Answer::Removed(_)) => {}
-            Some(Answer::Boot | Answer::Wait(_)) | None => {
-                if let Some(agent) = machine.agent_mut() {
-                    agent.start(self.now);
-                    machine.power = Power::Running { since: self.now };
-                }
-            }
-        }
+    pub(super) fn reaches_provisioner(&self, at: usize) -> bool {
+        self.has_lan(at) && !self.machines[at].is_cut_from_provisioner && self.service.is_running
     }
 
-    fn claim(&mut self, at: usize, order: &Order) {
-        let Machine { requester, place, ref disk, .. } = self.machines[at];
-        // The installer's own guards.
-        let fits = match disk {
-            Disk::Empty => true,
-            Disk::Foreign => order.wipe != Wipe::OnlyEmpty,
-            Disk::Installed(agent) => order.replaces == Some(agent.node.installation),
+    pub(super) fn has_lan(&self, at: usize) -> bool {
+        let is_misconfigured =
+            matches!(self.machines[at].power, Power::Node(id) if self.nodes[id].run.has_fatal_network);
+        self.now >= self.faults.switch_starts_at && !is_misconfigured
+    }
+
+    /// A server that finds its successor at its address leaves that to it, so no peer reaches its k3s.
+    pub(super) fn connect_machines(&mut self) {
+        let running = || self.nodes.iter().filter(|node| node.run.is_on);
+        let is_connected = |node: &&Node| {
+            let gives_way = running().any(|new| new.slot.0 > node.slot.0 && new.address() == node.address());
+            self.has_lan(node.at)
+                && !self.machines[node.at].is_cut_from_peers
+                && !(gives_way && node.role() == Role::Server)
         };
-        let claim = Claim { order: order.number, disk: order.disk.clone() };
-        let answer = fits
-            .then(|| self.service.call(self.now, |core, now| core.claim(now, &requester, &claim).unwrap()));
-        let Some(ClaimAnswer::Held { manifest, .. }) = answer.flatten() else { return };
-        self.check_erase(at);
-        // The model has one disk for each place, so the owner scraps the machine that had it.
-        self.switch_off(place);
-        self.machines.swap(at, place);
-        if at != place {
-            self.machines.pop();
+        let (far, near) = running()
+            .filter(is_connected)
+            .map(|node| node.slot)
+            .partition::<Vec<_>, _>(|slot| self.faults.is_far(self.nodes[slot.0].at));
+        self.world.partition(&[&near, &far], self.now);
+    }
+
+    pub(super) fn run_firmware(&mut self, at: usize) {
+        self.machines[at].power = Power::Firmware { due: self.now + 2 * FIRMWARE_MS };
+        match self.installed_on(at) {
+            Some(id) if self.nodes[id].marker.is_none() => self.start_node(id),
+            None if !(self.reaches_provisioner(at) && self.service.offers_boot_image(mac(at), lease(at))) => {
+            }
+            Some(_) | None => self.start_boot_image(at),
         }
-        self.world.wipe(Server(place), self.now);
-        let manifest = verified(&manifest);
-        self.check_settings(place, &manifest, None);
-        self.machines[place].disk = Disk::Installed(Box::new(Agent::new(place, order, manifest)));
-        self.machines[place].power = Power::Booting { due: self.now + INSTALL_MS };
+    }
+
+    pub(super) fn marker_on(&self, at: usize) -> Option<&Marker> {
+        match self.machines[at].disk.contents {
+            Contents::Partial(id) | Contents::Node(id) => self.nodes[id].marker.as_ref(),
+            Contents::Empty | Contents::Foreign | Contents::Dead => None,
+        }
+    }
+
+    /// A hello that describes only the hardware, and what is on the disks.
+    pub(super) fn inspect(&self, at: usize) -> Hello {
+        let Machine { disk: Disk { serial, contents }, has_data_disk, .. } = self.machines[at];
+        let mut hello = blank_machine::blank_machine(0, mac(at));
+        hello.capabilities = Some(Capabilities::current());
+        hello.inventory.dmi.serial = Some(format!("PC-{at}"));
+        let blank = hello.inventory.disks.remove(0);
+        let mut add = |name: &str, serial: String, contents, marker: Option<&Marker>| {
+            let mut disk = blank.clone();
+            (disk.name, disk.id.serial, disk.marker_order) =
+                (name.into(), Some(serial), marker.map(|it| it.order));
+            if let Some(seen) = disk.contents.as_mut().filter(|_| contents != Contents::Empty) {
+                let found = format!("{contents:?}");
+                (seen.empty, seen.evidence, seen.found) = (false, Digest::of(found.as_bytes()), vec![found]);
+            }
+            hello.inventory.disks.push(disk);
+        };
+        if contents != Contents::Dead {
+            add("nvme0n1", format!("DISK-{serial}"), contents, self.marker_on(at));
+        }
+        if has_data_disk {
+            add("sda", DATA_DISK.into(), Contents::Foreign, None);
+        }
+        hello
     }
 }

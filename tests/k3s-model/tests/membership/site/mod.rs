@@ -1,108 +1,127 @@
-//! Simulates an owner's machines around the real provisioner.
-//!
-//! Real: `Core` with its store in memory, `cluster.toml` as text, the signed messages, and the agent's gate, trials of
-//! settings, verdict on OS updates and quorum rule. Imitated: the installer, the node service's loop, and k3s with etcd.
+//! Simulates an owner's machines around the real provisioner. docs/testing.md says what is real and what is imitated.
 
-/// The node service of one machine.
-mod agent;
-/// Carries out the provisioner's commands.
-mod commands;
+/// Adds the agent to a machine that keeps its own system.
+mod adoption;
+/// The boot image, with its installer.
+mod boot_image;
+/// Lets months pass.
+mod calendar;
+/// What goes wrong by itself.
+pub(crate) mod faults;
 /// What must never happen, judged by its effects.
 mod invariants;
-/// A machine with its disk and its boot image.
+/// A PC with its disks, power and cable.
 pub(crate) mod machine;
-/// What the owner can ask for.
-pub(crate) mod operator;
+/// An install, and its node service.
+pub(crate) mod node;
+/// What the owner does.
+pub(crate) mod owner;
+/// Random numbers from a seed.
+pub(crate) mod random;
+/// Counts what the runs have reached.
+pub(crate) mod reach;
 /// The provisioner's process.
 mod service;
-/// Random faults and requests, and an owner who then follows the hints.
+/// Draws the steps of a run.
 pub(crate) mod steps;
 
+use faults::Faults;
 use invariants::Witness;
 use k3s_model::numbers::Numbers;
-use k3s_model::world::{Server, World};
-use machine::{Machine, Power};
-use muster::cluster::controller::Request;
+use k3s_model::world::World;
+use machine::{Contents, Machine, Power};
+use muster::api::admission::OpenWindow;
+use muster::api::routes;
+use muster::config::checked::MachineConfig;
 use muster_protocol::condition::{Condition, ConditionCode};
+use muster_protocol::etcd::NodeSeen;
 use muster_protocol::ids::NodeName;
-use operator::Declared;
+use node::Node;
+use owner::Owner;
+use owner::file::File;
+use random::Random;
 use service::Service;
-use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Shape {
     pub(crate) servers: usize,
-    /// The other servers are installed and off.
+    /// The other servers are installed and off. With none, all disks are still empty.
     pub(crate) voters: usize,
     pub(crate) workers: usize,
+    /// Further workers, which keep their own system.
+    pub(crate) adopted: usize,
 }
 
+impl Shape {
+    pub(crate) const fn new(servers: usize, workers: usize) -> Self {
+        Self { servers, voters: servers, workers, adopted: 0 }
+    }
+
+    pub(crate) fn places(self) -> usize {
+        self.servers + self.workers + self.adopted
+    }
+}
+
+/// A `place` is the index of an entry in `cluster.toml`, `at` that of a machine, and `id` that of a node.
+///
 /// A copy has a provisioner that has just restarted.
 #[derive(Clone)]
 pub(crate) struct Site {
     pub(crate) shape: Shape,
     pub(crate) now: u64,
+    /// Its machines are the `nodes`, because k3s's data goes with an install.
     pub(crate) world: World,
-    /// Each declared node has a place, servers first. Spare machines follow.
+    /// At first, there is one for each place.
     pub(crate) machines: Vec<Machine>,
+    /// Every install and adoption that there ever was.
+    pub(crate) nodes: Vec<Node>,
+    /// What the model's Node objects lack.
+    pub(crate) objects: BTreeMap<NodeName, NodeSeen>,
     pub(crate) service: Service,
-    pub(crate) cordoned: BTreeSet<NodeName>,
-    /// How long machines keep running after they were told to stop.
-    pub(crate) stop_delay_ms: u64,
+    pub(crate) faults: Faults,
     pub(crate) witness: Witness,
-    declared: Declared,
+    owner: Owner,
+    random: Random,
     /// The machine whose turn is next within this second.
     turn: usize,
 }
 
-impl Shape {
-    pub(crate) fn places(self) -> usize {
-        self.servers + self.workers
-    }
-
-    pub(crate) fn name(self, place: usize) -> NodeName {
-        let letter = if place < self.servers { 's' } else { 'w' };
-        format!("{letter}{place}").parse().unwrap()
-    }
-
-    fn addresses(self) -> Vec<(Server, Ipv4Addr)> {
-        (0..self.servers).map(|place| (Server(place), address(place))).collect()
-    }
-}
-
-fn address(place: usize) -> Ipv4Addr {
-    Ipv4Addr::new(10, 77, 0, 10 + place as u8)
-}
-
 impl Site {
-    /// Installs the cluster from empty disks.
     pub(crate) fn install(shape: Shape) -> Self {
-        let places = || 0..shape.places();
-        let names: Vec<_> =
-            places().map(|at| (shape.name(at).to_string(), address(at).to_string())).collect();
-        let names: Vec<_> = names.iter().map(|(name, address)| (&**name, &**address)).collect();
         let mut site = Self {
             shape,
             now: 0,
-            world: World::new(Numbers::SCALED, 1, &names),
-            machines: places().map(|place| Machine::new(place as u8 + 1, place)).collect(),
-            service: Service::new(&Declared::first_file(shape)),
-            cordoned: BTreeSet::new(),
-            stop_delay_ms: 0,
+            world: World::new(Numbers { step: 500, ..Numbers::SCALED }, 1, &[]),
+            machines: Vec::new(),
+            nodes: Vec::new(),
+            objects: BTreeMap::new(),
+            service: Service::new(&File::first(shape).to_string()),
+            faults: Faults::default(),
             witness: Witness::default(),
-            declared: Declared::default(),
+            owner: Owner::default(),
+            random: Random::new(0),
             turn: 0,
         };
-        site.service.register_first_releases();
-        site.ask(|core, now, by| Ok(core.open_window(now, by, 1)?)).unwrap();
-        site.must_reach("the installs", |site| site.machines.iter().all(|it| it.agent().is_some()));
+        let installed = shape.servers + shape.workers;
+        for place in 0..shape.places() {
+            site.add_machine(place >= installed);
+        }
+        site.machines[0].has_data_disk = true;
+        site.ask(routes::OPEN_WINDOW, &OpenWindow { minutes: 1 }).unwrap();
+        if shape.voters == 0 {
+            return site;
+        }
+        site.must_reach("the installs", |site| (0..installed).all(|at| site.installed_on(at).is_some()));
         for place in shape.voters..shape.servers {
             site.switch_off(place);
-            site.ask(|core, now, by| core.request(now, by, &Request::Without(&shape.name(place)))).unwrap();
+            site.ask_about(routes::WITHOUT, place).unwrap();
         }
         site.run_for(120);
+        (installed..shape.places()).for_each(|place| site.adopt(place).unwrap());
+        site.run_for(90);
         site.must_reach("a cluster", |site| site.count_voters() == shape.voters && site.is_quiet());
+        site.save_backup();
         site.witness.log.clear();
         site
     }
@@ -118,19 +137,27 @@ impl Site {
     pub(crate) fn step(&mut self) {
         let at = self.turn;
         self.turn += 1;
-        match self.machines.get(at).map(|machine| machine.power) {
+        let lock = self.find_lock();
+        match self.machines.get(at).map(|machine| &machine.power) {
             Some(Power::Off) => {}
-            Some(Power::Booting { due }) if due <= self.now => self.run_boot_image(at),
-            Some(Power::Booting { .. }) => {}
-            Some(Power::Running { .. }) => self.run_agent(at),
+            Some(_) if self.machines[at].plug_cycles_at.is_some_and(|due| due <= self.now) => {
+                self.power_cycle(at)
+            }
+            Some(Power::Firmware { due }) if *due <= self.now => self.run_firmware(at),
+            Some(Power::BootImage(image)) if image.due <= self.now => self.run_boot_image(at),
+            Some(Power::Firmware { .. } | Power::BootImage(_)) => {}
+            Some(&Power::Node(id)) => self.run_node(id),
             None => {
                 self.turn = 0;
+                self.connect_machines();
                 self.now += 1_000;
+                self.service.now_ms = self.now;
                 let events = self.world.tick(self.now);
+                self.service.tick();
                 self.watch(&events);
-                self.service.tick(self.now);
             }
         }
+        self.check_lock(lock);
     }
 
     /// Returns whether `is_done` has become true within so many seconds.
@@ -156,10 +183,48 @@ impl Site {
         assert!(is_reached && self.witness.violation.is_none(), "{what}\n{}", self.describe());
     }
 
-    /// As a server with a quorum lists them.
+    pub(crate) fn places(&self) -> usize {
+        self.service.config().machines.len()
+    }
+
+    /// Any number means some entry.
+    fn entry(&self, place: usize) -> &MachineConfig {
+        &self.service.config().machines[place % self.places()]
+    }
+
+    pub(crate) fn name(&self, place: usize) -> NodeName {
+        self.entry(place).name.clone()
+    }
+
+    /// The machine whose MAC address this entry has.
+    pub(crate) fn holder(&self, place: usize) -> usize {
+        self.entry(place).macs[0].0[5].into()
+    }
+
+    fn installed_on(&self, at: usize) -> Option<usize> {
+        if let Contents::Node(id) = self.machines[at].disk.contents { Some(id) } else { None }
+    }
+
+    pub(crate) fn node(&self, place: usize) -> Option<&Node> {
+        self.installed_on(self.holder(place)).map(|id| &self.nodes[id])
+    }
+
+    pub(crate) fn node_mut(&mut self, place: usize) -> Option<&mut Node> {
+        self.installed_on(self.holder(place)).map(|id| &mut self.nodes[id])
+    }
+
+    pub(crate) fn works(&self, place: usize) -> bool {
+        self.node(place).is_some_and(|node| node.run.is_working)
+    }
+
     pub(crate) fn count_voters(&self) -> usize {
-        let lists = self.world.servers().filter_map(|server| self.world.member_list_as_seen_by(server).ok());
-        lists.map(|list| list.iter().filter(|member| !member.learner).count()).max().unwrap_or(0)
+        self.world.newest_members().filter(|member| !member.learner).count()
+    }
+
+    pub(crate) fn has_cordons(&self) -> bool {
+        (0..self.places()).any(|place| {
+            self.objects.get(&self.entry(place).name).is_some_and(|it| it.cordoned == Some(true))
+        })
     }
 
     /// No operation is under way.
@@ -167,15 +232,22 @@ impl Site {
         let record = self.service.record();
         record.changes().next().is_none()
             && record.stops.is_empty()
-            && (0..self.machines.len()).all(|at| !self.is_disrupted(at))
+            && (0..self.places()).all(|place| !self.is_disrupted(place))
     }
 
     /// The violation, what has happened, and what `muster status` says.
     pub(crate) fn describe(&self) -> String {
-        let log = &self.witness.log;
+        const LINES: usize = 80;
+        let mut log: Vec<&(u64, String)> = Vec::new();
+        // A loop would push its cause out.
+        for line in &self.witness.log {
+            log.extend((log.iter().rev().take(30).filter(|it| it.1 == line.1).count() < 2 - usize::from(line.1.contains("refused"))).then_some(line));
+        }
         let mut lines: Vec<String> = self.witness.violation.iter().cloned().collect();
-        lines.extend(log[log.len().saturating_sub(40)..].iter().cloned());
-        if let Some(status) = self.service.status(self.now) {
+        lines.extend(
+            log[log.len().saturating_sub(LINES)..].iter().map(|(ms, what)| format!("{} s {what}", ms / 1000)),
+        );
+        if let Some(status) = self.service.status() {
             // Neither is simulated.
             let is_simulated = |it: &&Condition| {
                 !matches!(it.known_code(), ConditionCode::SnapshotStale | ConditionCode::BackupFailed)
@@ -192,7 +264,7 @@ impl Site {
         lines.join("\n")
     }
 
-    fn log(&mut self, place: usize, what: impl std::fmt::Display) {
-        self.witness.log.push(format!("{} s {}: {what}", self.now / 1000, self.shape.name(place)));
+    fn log(&mut self, what: String) {
+        self.witness.log.push((self.now, what));
     }
 }

@@ -1,267 +1,148 @@
-//! Random faults and requests, and an owner who follows the hints of `muster status` once they are over.
+//! Draws the steps of a run. Each run uses only some kinds of steps, so that these meet each other often.
 
 use super::Site;
-use super::agent::{Agent, FATAL_ARGUMENT, FATAL_MODULE};
-use super::machine::Power;
-use crate::simulation::random::Random;
-use k3s_model::world::Server;
+use super::faults::Fault;
+use super::owner::edits::{EDITS, Harm};
+use super::owner::requests::Request;
+use super::random::Random;
 use muster::api::node::NodeAction;
 use muster::api::rollout::RolloutAction;
-use muster::api::status::{ClusterStatus, MachineState};
-use muster_protocol::condition::ConditionCode;
-use muster_protocol::status::State;
 
-/// The owner gives up after so many looks at the status.
-const LOOKS: usize = 90;
-/// Or after so many in which no machine has done anything.
-const IDLE_LOOKS: usize = 16;
-const LOOK_INTERVAL_S: u64 = 30;
-
-/// A number is the place of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    Wait { seconds: u64 },
-    Node(NodeAction, usize),
-    RemoveAndErase(usize),
-    NewPc(usize),
-    Unlock,
-    Rollout(RolloutAction),
-    Upgrade,
-    UpdateOs { is_bad: bool },
-    AddArgument { is_fatal: bool },
-    AddModule { is_fatal: bool },
-    DeleteFatalValues,
-    PowerOff(usize),
-    PowerCycle(usize),
-    Blackout,
-    KillK3s(usize),
-    FailProbe(usize),
-    LoseReply(usize),
-    CutFromPeers(usize),
-    CutFromProvisioner(usize),
-    SlowStops { seconds: u64 },
-    KillProvisioner,
-    RestartProvisioner,
-    EndFaults,
+    Wait(u64),
+    /// Until Muster has done so many further things, but at most two minutes. Then the next step hits a short phase.
+    AwaitProgress(u64),
+    PassDays(u64),
+    Ask(Request),
+    Suffer(Fault),
+}
+
+/// Every kind of step with its weight, in groups. A run has each group with the given chance, in percent.
+pub(crate) fn list_steps(random: &mut Random, at: usize) -> Vec<(u64, Vec<(u64, Step)>)> {
+    use Fault::*;
+    use Request::*;
+    let asks = |list: &[(u64, Request)]| list.iter().map(|(weight, it)| (*weight, Step::Ask(*it))).collect();
+    let faults =
+        |list: &[(u64, Fault)]| list.iter().map(|(weight, it)| (*weight, Step::Suffer(*it))).collect();
+    let (node, coin, other) = (|action| Node(action, at), random.once_in(2), random.below(7) as usize);
+    let edit = Edit { key: random.pick(EDITS).0, place: at, removes: random.once_in(5) };
+    vec![
+        (100, faults(&[(4, EndAll)])),
+        (80, asks(&[(5, node(NodeAction::Cancel)), (1, Unlock)])),
+        (50, asks(&[(4, Reinstall(at)), (1, node(NodeAction::Reinstall))])),
+        (30, asks(&[(2, node(NodeAction::Remove)), (1, RemoveAndErase(at)), (1, DeleteLastEntry)])),
+        (50, asks(&[(3, node(NodeAction::Reboot)), (2, node(NodeAction::CutPower))])),
+        (
+            15,
+            asks(&[
+                (2, node(NodeAction::Drain)),
+                (1, node(NodeAction::Uncordon)),
+                (1, StopCluster),
+                (1, DismissRestarts),
+                (1, Adopt(at)),
+            ]),
+        ),
+        (35, asks(&[(4, NewPc(at)), (1, DeclareNewPc(at)), (1, EraseRetired)])),
+        (
+            15,
+            asks(&[
+                (2, AddWorker { has_data: coin }),
+                (1, Install(at)),
+                (1, Approve(at)),
+                (1, AcceptDisk(at)),
+                (1, OpenWindows),
+                (1, CloseWindows),
+                (1, DismissPc),
+            ]),
+        ),
+        (
+            30,
+            asks(&[
+                (1, Rollout(RolloutAction::Pause)),
+                (2, Rollout(RolloutAction::Resume)),
+                (1, Rollout(RolloutAction::Retry)),
+            ]),
+        ),
+        (40, asks(&[(2, Upgrade), (2, UpgradeWithOption)])),
+        (35, asks(&[(3, UpdateOs { is_bad: coin }), (1, RetryOsUpdate), (2, node(NodeAction::Rollback))])),
+        (50, asks(&[(3, AddArgument), (1, AddModule)])),
+        (45, asks(&[(4, AddFatal(random.pick(Harm::ALL))), (1, DeleteFatalValues)])),
+        (30, asks(&[(5, edit), (2, NewGateway)])),
+        (25, asks(&[(2, Rename(at)), (1, NewAddress(at)), (1, SwapRoles(at, other)), (2, Grow)])),
+        (10, asks(&[(1, Without(at)), (1, Abandon(at)), (1, Recovered(at)), (1, Thaw), (1, RestoreCluster)])),
+        (12, asks(&[(3, SaveBackup), (2, RestoreProvisioner), (1, PutStoreBack)])),
+        (40, asks(&[(3, FollowHints)])),
+        (60, faults(&[(4, PowerOff(at)), (1, PowerOn(other)), (1, PowerCycle(at))])),
+        (30, faults(&[(2, Blackout { switch_s: random.pick(&[0, 30, 240, 600]), has_links: coin })])),
+        (45, faults(&[(1, KillK3s(at)), (1, HangKubelet(at)), (3, FailProbe(other))])),
+        (25, faults(&[(1, LoseReply(at)), (2, LossyNetwork)])),
+        (30, faults(&[(2, CutFromPeers(at)), (2, CutFromProvisioner(at)), (1, Split(random.any() as u8))])),
+        (40, faults(&[(3, SlowStops { seconds: random.below(45) })])),
+        (20, faults(&[(1, DeadDisk(at)), (1, DeadMachine(at))])),
+        (12, faults(&[(1, MoveDisk(at)), (1, CloneWorker(at)), (2, RewindVm { at, hangs: coin })])),
+        (
+            10,
+            faults(&[
+                (2, WrongClock { at, offset_s: random.pick(&[-86_400 * 400, -5, 20, 86_400 * 30]) }),
+                (1, ProvisionerLosesClock),
+            ]),
+        ),
+        (40, faults(&[(1, KillProvisioner), (1, CrashProvisioner), (2, RestartProvisioner)])),
+        (10, vec![(2, Step::PassDays(random.pick(&[1, 30, 200, 400])))]),
+    ]
 }
 
 /// So many requests and faults, with waits between them.
 pub(crate) fn draw_steps(seed: u64, places: usize, count: usize) -> Vec<Step> {
-    let mut random = Random::new(seed);
-    let mut place = 0;
-    let mut draw = |_| {
+    let random = &mut Random::new(seed);
+    let is_used: Vec<bool> =
+        list_steps(random, 0).iter().map(|(chance, _)| random.below(100) < *chance).collect();
+    let (mut steps, mut at) = (Vec::new(), 0);
+    for _ in 0..count {
         // Steps meet more often if they are about the same node.
-        place = if random.once_in(2) { place } else { random.below(places as u64) as usize };
-        let is_fatal = random.once_in(3);
-        let node = |action| Step::Node(action, place);
-        let menu = [
-            (3, node(NodeAction::Reinstall)),
-            (1, node(NodeAction::Remove)),
-            (3, node(NodeAction::Reboot)),
-            (2, node(NodeAction::CutPower)),
-            (1, node(NodeAction::Rollback)),
-            (5, node(NodeAction::Cancel)),
-            (1, Step::RemoveAndErase(place)),
-            (2, Step::NewPc(place)),
-            (1, Step::Unlock),
-            (1, Step::Rollout(RolloutAction::Pause)),
-            (2, Step::Rollout(RolloutAction::Resume)),
-            (1, Step::Rollout(RolloutAction::Retry)),
-            (2, Step::Upgrade),
-            (2, Step::UpdateOs { is_bad: is_fatal }),
-            (3, Step::AddArgument { is_fatal }),
-            (2, Step::AddModule { is_fatal }),
-            (1, Step::DeleteFatalValues),
-            (2, Step::PowerOff(place)),
-            (1, Step::PowerCycle(place)),
-            (1, Step::Blackout),
-            (1, Step::KillK3s(place)),
-            (2, Step::FailProbe(place)),
-            (1, Step::LoseReply(place)),
-            (1, Step::CutFromPeers(place)),
-            (1, Step::CutFromProvisioner(place)),
-            (2, Step::SlowStops { seconds: random.below(45) }),
-            (1, Step::KillProvisioner),
-            (2, Step::RestartProvisioner),
-            (5, Step::EndFaults),
-        ];
-        let weighted: Vec<Step> = menu.iter().flat_map(|(weight, step)| vec![*step; *weight]).collect();
-        let longest = [1, 8, 8, 40, 40, 200][random.below(6) as usize];
-        [
-            weighted[random.below(weighted.len() as u64) as usize],
-            Step::Wait { seconds: random.below(longest) },
-        ]
-    };
-    (0..count).flat_map(&mut draw).collect()
+        at = if random.once_in(2) { at } else { random.below(places as u64 + 1) as usize };
+        let used = list_steps(random, at).into_iter().zip(&is_used).filter(|(_, is_used)| **is_used);
+        let menu: Vec<Step> = used
+            .flat_map(|((_, group), _)| group)
+            .flat_map(|(weight, step)| (0..weight).map(move |_| step))
+            .collect();
+        let repeated = steps.iter().rev().nth(1).copied().filter(|_| random.once_in(15));
+        steps.push(repeated.unwrap_or_else(|| random.pick(&menu)));
+        let longest = random.pick(&[1, 8, 8, 40, 40, 220]);
+        steps.push(if random.once_in(4) {
+            Step::AwaitProgress(1 + random.below(10))
+        } else {
+            Step::Wait(random.below(longest))
+        });
+    }
+    steps
 }
 
 impl Site {
-    /// Returns the refusal, if the step is a request.
-    pub(crate) fn take(&mut self, step: Step) -> Result<(), String> {
-        // No value is declared twice.
-        let id =
-            format!("{}x{}", self.now / 1000, self.declared.arguments.len() + self.declared.modules.len());
-        if !matches!(step, Step::Wait { .. } | Step::Node(..) | Step::Rollout(_) | Step::DeleteFatalValues) {
-            self.witness.log.push(format!("{} s {step:?}", self.now / 1000));
-        }
+    pub(crate) fn take(&mut self, step: Step) {
         match step {
-            Step::Wait { seconds } => self.run_for(seconds),
-            Step::Node(action, place) => drop(self.act(place, action)?),
-            Step::RemoveAndErase(place) => self.remove_and_erase(place)?,
-            Step::NewPc(place) => self.replace_machine(place)?,
-            Step::Unlock => self.unlock()?,
-            Step::Rollout(action) => self.act_on_rollout(action)?,
-            Step::Upgrade => self.apply(|file| file.patch += 1)?,
-            Step::UpdateOs { is_bad } => self.update_os(is_bad)?,
-            Step::AddArgument { is_fatal } => {
-                self.apply(|file| {
-                    file.arguments.push(format!("{}{id}=1", if is_fatal { FATAL_ARGUMENT } else { "a" }))
-                })?;
-            }
-            Step::AddModule { is_fatal } => {
-                self.apply(|file| {
-                    file.modules.push(format!("{}{id}", if is_fatal { FATAL_MODULE } else { "m" }))
-                })?;
-            }
-            Step::DeleteFatalValues => self.apply(|file| {
-                file.arguments.retain(|it| !it.starts_with(FATAL_ARGUMENT));
-                file.modules.retain(|it| !it.starts_with(FATAL_MODULE));
-            })?,
-            Step::PowerOff(place) => self.switch_off(place),
-            Step::PowerCycle(place) => self.power_cycle(place),
-            Step::Blackout => {
-                (0..self.machines.len()).for_each(|at| self.power_cycle(at));
-                self.service.restart(self.now);
-            }
-            Step::KillK3s(place) | Step::FailProbe(place) | Step::LoseReply(place) => {
-                let Some(agent) = self.machines[place].agent_mut() else { return Ok(()) };
-                agent.memory.fails_probe |= step == Step::FailProbe(place);
-                agent.memory.loses_reply |= step == Step::LoseReply(place);
-                if step == Step::KillK3s(place) {
-                    agent.node.kill(&mut self.world, self.now);
-                }
-            }
-            Step::CutFromPeers(place) => {
-                let rest: Vec<Server> = self.world.servers().filter(|it| it.0 != place).collect();
-                self.world.partition(&[&rest], self.now);
-            }
-            Step::CutFromProvisioner(place) => self.machines[place].is_cut_from_provisioner = true,
-            Step::SlowStops { seconds } => self.stop_delay_ms = seconds * 1_000,
-            Step::KillProvisioner => self.service.is_running = false,
-            Step::RestartProvisioner => self.service.restart(self.now),
-            Step::EndFaults => {
-                self.world.heal(self.now);
-                if !self.service.is_running {
-                    self.service.restart(self.now);
-                }
-                for at in 0..self.machines.len() {
-                    self.machines[at].is_cut_from_provisioner = false;
-                    self.switch_on(at);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Ends the faults, corrects `cluster.toml`, and follows hints until every node is ready and up to date.
-    pub(crate) fn recover(&mut self) {
-        self.stop_delay_ms = 0;
-        self.take(Step::EndFaults).unwrap();
-        let mut last_hints = Vec::new();
-        let mut log_lengths = Vec::new();
-        while log_lengths.len() < LOOKS && !log_lengths.ends_with(&[self.witness.log.len(); IDLE_LOOKS]) {
-            log_lengths.push(self.witness.log.len());
-            if self.declared.has_fatal_value() {
-                let _refused = self.take(Step::DeleteFatalValues);
-            }
-            self.run_for(LOOK_INTERVAL_S);
-            let status = self.service.status(self.now).unwrap();
-            if self.witness.violation.is_some() || self.is_whole(&status) {
-                return;
-            }
-            let mut hints = Vec::new();
-            let lists = status.machines.iter().map(|it| &it.conditions).chain([&status.cluster.conditions]);
-            for (place, conditions) in lists.enumerate() {
-                hints.extend(
-                    conditions.iter().filter_map(|it| Some((place, it.known_code(), it.hint.clone()?))),
-                );
-            }
-            // The owner acts on what the status says twice in a row.
-            for (place, code, hint) in hints.iter().filter(|hint| last_hints.contains(*hint)) {
-                let _refused = self.follow(*place, *code, hint);
-            }
-            last_hints = hints;
-            self.replace_bad_images();
-        }
-        self.violate("the hints do not lead to a ready cluster: the owner gives up".into());
-    }
-
-    fn follow(&mut self, place: usize, code: ConditionCode, hint: &str) -> Result<(), String> {
-        let spare = self.machines.get(self.shape.places()).filter(|spare| spare.place == place);
-        let words: Vec<&str> = hint.split([' ', ',', ';']).collect();
-        match (code, &*words) {
-            // The owner keeps none of its data, and wants the node back.
-            (ConditionCode::Removed, _) => self.replace_disk(place),
-            (ConditionCode::NotAdmitted, _) => {
-                let (name, key) = (self.shape.name(place), self.machines[place].requester.fingerprint());
-                let key = spare
-                    .map(|it| it.requester.fingerprint())
-                    .filter(|it| hint.contains(&it.to_string()))
-                    .unwrap_or(key);
-                self.ask(|core, now, by| Ok(core.approve(now, by, &name, key, false)?))?;
-            }
-            (ConditionCode::DiskNotEmpty | ConditionCode::StillMember, _) if spare.is_some() => {
-                self.replace_machine(place)?
-            }
-            (_, ["power", "it", "off", ..] | ["turn", "it", "off", ..]) => self.switch_off(place),
-            (_, ["muster", "rollout", "resume"]) => self.act_on_rollout(RolloutAction::Resume)?,
-            // A power cut can fail the modules of a new install, and no retry covers those.
-            (ConditionCode::SettingsFailed, _)
-                if self.machines[place].agent().is_some_and(Agent::has_failed_first_trial) =>
-            {
-                self.apply(|file| file.modules.clear())?;
-            }
-            (ConditionCode::SettingsFailed, _) => self.act_on_rollout(RolloutAction::Retry)?,
-            _ => {
-                // The first action on a node that the hint names.
-                let command = words.windows(4).find_map(|words| {
-                    let ["muster", "node", action, name] = *words else { return None };
-                    let place =
-                        (0..self.shape.places()).find(|place| self.shape.name(*place).as_str() == name)?;
-                    Some((place, serde_json::from_value(action.into()).ok()?))
+            _ if self.witness.violation.is_some() => {}
+            Step::Wait(seconds) => self.run_for(seconds),
+            Step::AwaitProgress(mut left) => {
+                let look = |site: &Self| {
+                    (
+                        site.witness.log.len(),
+                        site.service.record().changes().map(|it| it.work.phase()).collect::<Vec<_>>(),
+                    )
+                };
+                let (mut last, began) = (look(self), self.now);
+                self.run_until(120, |site| {
+                    left -= u64::from(std::mem::replace(&mut last, look(site)) != last);
+                    left == 0 || site.turn == 0 && site.now > began + 6_000 && site.is_quiet()
                 });
-                command.map(|(place, action)| self.act(place, action)).transpose()?;
             }
-        }
-        Ok(())
-    }
-
-    /// An install has no trial, so it can get a bad image that no node has tried. The owner builds a good one then.
-    fn replace_bad_images(&mut self) {
-        for place in 0..self.shape.places() {
-            let systems = self.machines[place].agent().map(|agent| &agent.node.systems);
-            if systems.is_some_and(|it| it.is_bad() && !it.seen().on_trial) {
-                self.build_image(false);
-                let _refused = self.act(place, NodeAction::Reinstall);
+            Step::PassDays(days) => {
+                self.log(format!("{step:?}"));
+                self.pass_days(days);
             }
+            Step::Ask(request) => drop(self.request(request)),
+            Step::Suffer(fault) => self.inject(fault),
         }
-    }
-
-    fn is_whole(&self, status: &ClusterStatus) -> bool {
-        let is_current = |place: usize| {
-            let machine = &self.machines[place];
-            matches!(machine.power, Power::Running { .. })
-                && status.machines[place].state == MachineState::Reported(State::Ready)
-                && machine.agent().is_some_and(|agent| {
-                    agent.node.shown == self.declared.version()
-                        && agent.trials.proven.modules == self.declared.modules
-                        && self.declared.arguments.iter().all(|it| agent.has_argument(it))
-                })
-        };
-        self.is_quiet()
-            && self.cordoned.is_empty()
-            && self.service.record().rollout.queue.is_empty()
-            && self.count_voters() == self.shape.servers
-            && (0..self.shape.places()).all(is_current)
     }
 }

@@ -24,4 +24,8 @@ impl Random {
     pub(crate) fn once_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
+
+    pub(crate) fn pick<T: Copy>(&mut self, list: &[T]) -> T {
+        list[self.below(list.len() as u64) as usize]
+    }
 }

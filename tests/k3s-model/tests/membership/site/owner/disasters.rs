@@ -1,0 +1,99 @@
+//! Restores of the provisioner and of the cluster, and the recovery from a lost quorum.
+
+use crate::site::Site;
+use crate::site::node::Node;
+use k3s_model::cluster::quorum;
+use muster::api::recovery::RestoreOrder;
+use muster::api::routes;
+use muster_agent::node::k3s::gate::recover::{after_reset, may_recover};
+use muster_protocol::ids::{Digest, Role};
+use muster_protocol::snapshot::FromSnapshot;
+use muster_protocol::wire;
+
+impl Site {
+    pub(crate) fn save_backup(&mut self) {
+        self.owner.backup = Some(self.service.copy_rows());
+        self.owner.snapshot =
+            self.world.servers().find_map(|via| self.world.take_snapshot(via)).or(self.owner.snapshot);
+    }
+
+    /// The provisioner cannot know what has failed since its backup.
+    pub(super) fn restore_provisioner(&mut self, renumbers: bool) -> Result<(), String> {
+        let rows = self.owner.backup.clone().ok_or("there is no backup")?;
+        let generation = renumbers.then(|| 10 * u32::from(self.owner.next_number()));
+        self.owner.lost_file = Some(self.service.config().text.clone());
+        self.owner.has_put_store_back |= !renumbers;
+        self.service.restore(rows, generation);
+        self.witness.failed_values.clear();
+        self.witness.failed_images.clear();
+        self.apply_lost_file()
+    }
+
+    pub(super) fn apply_lost_file(&mut self) -> Result<(), String> {
+        let Some(text) = self.owner.lost_file.clone() else { return Ok(()) };
+        self.apply(|file| *file = super::file::File::parse(&text))?;
+        self.owner.lost_file = None;
+        Ok(())
+    }
+
+    /// The voters whose disks still exist.
+    pub(super) fn list_survivors(&self) -> Vec<&Node> {
+        let nodes = (0..self.machines.len()).filter_map(|at| self.installed_on(at)).map(|id| &self.nodes[id]);
+        nodes.filter(|node| self.find_voter(node).is_some()).collect()
+    }
+
+    pub(super) fn has_lost_majority(&self) -> bool {
+        self.list_survivors().len() < quorum(self.count_voters())
+    }
+
+    /// `muster-agent recover` on a surviving server, and the command that it names.
+    pub(super) fn recover_on_survivor(&mut self) -> Result<(), String> {
+        let survivors: Vec<usize> = self.list_survivors().iter().map(|node| node.slot.0).collect();
+        let id = *survivors.iter().find(|id| self.nodes[**id].run.is_on).ok_or("no server runs")?;
+        let (node, world) = (&mut self.nodes[id], &mut self.world);
+        let (name, seen) = (node.name().clone(), &node.run.seen);
+        may_recover(&name, &node.read_datastore(world), &node.local.saved, seen.own.as_ref(), &seen.outside)
+            .map_err(|why| why.to_string())?;
+        self.witness.ordered_clusters += 1;
+        node.kill_k3s(world);
+        world.cluster_reset(node.slot, self.now);
+        (node.local.saved, node.is_held) = (after_reset(&node.local.saved), false);
+        self.run_for(40);
+        self.ask_about(routes::RECOVERED, self.find_place(name.as_str()).ok_or("it is not declared")?)
+    }
+
+    /// The owner says that this server's disk is lost, and makes that true if the provisioner agrees.
+    pub(super) fn abandon(&mut self, place: usize) -> Result<(), String> {
+        self.ask_about(routes::ABANDON, place)?;
+        self.witness.ordered_clusters += 1;
+        self.objects.clear();
+        if self.node(place).is_some() {
+            self.inject(crate::site::faults::Fault::DeadDisk(self.holder(place)));
+        }
+        Ok(())
+    }
+
+    pub(super) fn restore_cluster(&mut self) -> Result<(), String> {
+        let snapshot = self.owner.snapshot.ok_or("there is no snapshot")?;
+        let has_data = |node: &&Node| node.run.is_on && node.role() == Role::Server;
+        let running: Vec<usize> = self.nodes.iter().filter(has_data).map(|node| node.at).collect();
+        running.iter().for_each(|at| self.switch_off(*at));
+        self.run_for(130);
+        let mut servers: Vec<usize> =
+            (0..self.places()).filter(|place| self.entry(*place).role == Role::Server).collect();
+        let turn = self.world.count_clusters() % servers.len();
+        servers.rotate_left(turn);
+        let place = *servers.iter().min_by_key(|place| self.machines[self.holder(**place)].is_dead).unwrap();
+        // The model needs only the snapshot's number, and an empty box for that server's key.
+        let keys = wire::decode(&[[1].as_slice(), &[0; 54]].concat()).unwrap();
+        let mut from = FromSnapshot { digest: Digest([0; 32]), bytes: snapshot as u64, keys };
+        from.keys.to = self.service.row(&self.name(place)).key().ok_or("it is not admitted")?;
+        let order =
+            RestoreOrder { first: self.name(place), k3s: self.service.config().k3s.version.clone(), from };
+        self.ask(routes::RESTORE, &order)?;
+        self.witness.ordered_clusters += 1;
+        self.owner.last_restore = self.service.record().restore.as_ref().unwrap().fence;
+        self.switch_on(self.holder(place));
+        Ok(())
+    }
+}

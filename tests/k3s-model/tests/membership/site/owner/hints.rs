@@ -1,0 +1,165 @@
+//! Does what a hint says. A hint offers choices, separated by `;`. The owner takes the first one whose condition is true,
+//! and knows for that which hardware is dead.
+
+use muster::api::rollout::RolloutAction;
+use super::requests::{Request, WINDOW};
+use crate::site::Site;
+use crate::site::node::FATAL;
+use muster::api::admission::Approve;
+use muster::api::node::NodeAction;
+use muster::api::routes;
+use muster::api::status::ClusterStatus;
+
+/// A hint, and the place of the node for which status shows it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Hint {
+    pub(super) place: Option<usize>,
+    pub(super) text: String,
+}
+
+/// `None`: this choice does not apply, or needs no action.
+type Followed = Option<Result<(), String>>;
+
+pub(super) fn list_hints(status: &ClusterStatus) -> Vec<Hint> {
+    let of_machines =
+        status.machines.iter().enumerate().map(|(place, machine)| (Some(place), &machine.conditions));
+    let lists = of_machines.chain([(None, &status.cluster.conditions)]);
+    lists
+        .flat_map(|(place, list)| {
+            list.iter().filter_map(move |it| Some(Hint { place, text: it.hint.clone()? }))
+        })
+        .collect()
+}
+
+impl Site {
+    /// An impatient owner, in the middle of the faults.
+    pub(super) fn follow_hints_once(&mut self) -> Result<(), String> {
+        list_hints(&self.service.status().ok_or("the provisioner is off")?)
+            .iter()
+            .for_each(|hint| self.follow(hint, 0));
+        Ok(())
+    }
+
+    /// If a command is refused, the owner follows that refusal's hint, up to `depth` times.
+    pub(super) fn follow(&mut self, hint: &Hint, depth: u32) {
+        for choice in hint.text.split(';').map(str::trim) {
+            let Some(outcome) = self.take_choice(hint.place, choice, depth) else { continue };
+            let about = hint.place.map_or("the cluster".into(), |place| self.name(place).to_string());
+            self.log_outcome(&format!("for {about}, the hint `{choice}`"), &outcome);
+            let Err(refusal) = outcome else { return };
+            if let Some((_, text)) = refusal.split_once("hint: ").filter(|_| depth > 0) {
+                self.follow(&Hint { place: hint.place, text: text.trim_end_matches(')').into() }, depth - 1);
+            }
+        }
+    }
+
+    fn take_choice(&mut self, place: Option<usize>, choice: &str, depth: u32) -> Followed {
+        let words: Vec<&str> = choice.split([' ', ',']).filter(|word| !word.is_empty()).collect();
+        let named = words.iter().find_map(|word| self.find_place(word)).or(place);
+        let says = |phrase: &str| choice.contains(phrase);
+        if says("fix cluster.toml") {
+            return self
+                .service
+                .config()
+                .text
+                .contains(FATAL)
+                .then(|| self.request(Request::DeleteFatalValues));
+        } else if says("muster-agent recover") && !says("recovered") {
+            return self.has_lost_majority().then(|| self.recover_on_survivor());
+        } else if says("to replace the machine") {
+            return named
+                .filter(|it| self.machines[self.holder(*it)].is_dead)
+                .map(|place| self.replace_machine(place));
+        } else if says("turn it off") {
+            (0..self.machines.len())
+                .filter(|at| self.is_retired(*at))
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|at| self.switch_off(at));
+        } else if says("power it off") && !says("or wait") {
+            let name = self.name(named?);
+            self.switch_off(self.nodes.iter().find(|node| node.run.is_on && *node.name() == name)?.at);
+        } else if says("power-cycle it") || says("systemctl restart") {
+            self.power_cycle(self.holder(named?));
+        } else if says("muster discovery open") {
+            self.power_cycle(self.holder(named?));
+            return Some(self.ask(routes::OPEN_DISCOVERY, &WINDOW).map(drop));
+        } else if (says("cancel it") || says("cancels it") || says("withdraws")) && depth < 2 {
+            // The owner waits first.
+            return None;
+        } else {
+            let commands = words.split(|word| *word == "muster").skip(1);
+            return commands.filter_map(|command| self.run_command(command, named)).reduce(Result::and);
+        }
+        Some(Ok(()))
+    }
+
+    fn run_command(&mut self, words: &[&str], place: Option<usize>) -> Followed {
+        let request = match words {
+            ["node", "reinstall", _, "--key", key, ..] => {
+                let (place, at) = (place?, self.holder(place?));
+                if !self.machines[at].is_dead {
+                    let key = key.parse().ok().filter(|key| *key == self.read_screen(at))?;
+                    self.check_need(place);
+                    return Some(self.reinstall(place, Some(key), None));
+                }
+                Request::NewPc(place)
+            }
+            ["node", "reinstall", ..] => {
+                self.check_need(place?);
+                Request::Reinstall(place?)
+            }
+            ["node", "approve", name, key, "--replace-key", ..] => {
+                return Some(self.ask_at(
+                    routes::APPROVE,
+                    name,
+                    &Approve { key: key.parse().ok()?, replace: true },
+                ));
+            }
+            ["node", "approve", ..] => Request::Approve(place?),
+            ["node", "install", ..] | ["plan", ..] => Request::Install(place?),
+            ["node", "accept-disk", ..] => Request::AcceptDisk(place?),
+            ["node", "remove", _, "--erase", ..] => Request::RemoveAndErase(place?),
+            ["node", action, ..] => {
+                Request::Node(serde_json::from_value::<NodeAction>((*action).into()).ok()?, place?)
+            }
+            ["adopt", ..] => Request::Adopt(place?),
+            ["rollout", "resume", ..] => Request::Rollout(RolloutAction::Resume),
+["rollout", "retry", ..] => Request::Rollout(RolloutAction::Retry),
+            ["image", "build", ..] if self.service.record().rollout.queue.is_empty() => {
+                self.build_image(false);
+                return Some(Ok(()));
+            }
+            ["apply", "--system", ..] if self.service.record().rollout.queue.is_empty() => {
+                match self.owner.last_image {
+                    Some(n) if n % 2 == 1 => Request::UpdateOs { is_bad: false },
+                    Some(_) | None => Request::RetryOsUpdate,
+                }
+            }
+            ["cluster", "unlock", ..] => Request::Unlock,
+            ["cluster", "thaw", ..] => Request::Thaw,
+            ["cluster", "recovered", ..] => Request::Recovered(place?),
+            ["cluster", "init", "--without", ..] if self.node(place?).is_none() => Request::Without(place?),
+            ["cluster", "init", "--abandon", ..] if self.list_survivors().is_empty() => {
+                Request::Abandon(place?)
+            }
+            ["cluster", "restore", ..] if self.list_survivors().is_empty() => Request::RestoreCluster,
+            _ => return None,
+        };
+        Some(self.send_request(request))
+    }
+
+    /// Call this before a hint's reinstall.
+    fn check_need(&mut self, place: usize) {
+        let entry = self.entry(place);
+        let is_as_declared = self.node(place).is_some_and(|node| {
+            *node.name() == entry.name && node.role() == entry.role && node.has_kubelet()
+        });
+        let is_planned = self.service.config().held_identity(&entry.name).is_some()
+            || self.service.record().change_of(&entry.name).is_some()
+            || self.service.row(&entry.name).former_install.is_some();
+        if self.works(place) && is_as_declared && !is_planned {
+            self.violate(format!("a hint erases a node needlessly: {}", entry.name));
+        }
+    }
+}

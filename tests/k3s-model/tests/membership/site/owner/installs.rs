@@ -1,0 +1,141 @@
+//! The commands that erase a disk. As at the command line, the owner sees a plan first, and confirms what it names.
+
+use crate::site::node::Node;
+use super::requests::WINDOW;
+use super::{Confirmation, ErasingCommand};
+use crate::site::Site;
+use crate::site::machine::{Contents, Power};
+use muster::api::erase::{EraseNode, ErasePlan};
+use muster::api::install::Install;
+use muster::api::reinstall::{Reinstall, TargetDisk};
+use muster::api::route::ItemRoute;
+use muster::api::routes;
+use muster::machines::disks::plan_of;
+use muster_protocol::keys::Fingerprint;
+use muster_protocol::order::PlanId;
+
+impl Site {
+    pub(super) fn read_screen(&self, at: usize) -> Fingerprint {
+        match &self.machines[at].power {
+            Power::Node(id) => self.nodes[*id].key.fingerprint(),
+            Power::BootImage(image) => image.requester.fingerprint(),
+            Power::Off | Power::Firmware { .. } => self.machines[at].firmware_key.public().fingerprint(),
+        }
+    }
+
+    fn confirm(&mut self, at: usize, place: usize, command: ErasingCommand) {
+        let mut disk = self.machines[at].disk;
+        if let Contents::Partial(id) = disk.contents {
+            disk.contents = Contents::Node(id);
+        }
+        self.owner.confirmations.push(Confirmation { disk, place: place % self.places(), command });
+    }
+
+    fn confirm_plan(&mut self, plan: Option<PlanId>, place: usize, command: ErasingCommand) {
+        let has_plan = |at: &usize| {
+            plan.is_some() && self.inspect(*at).inventory.disks.first().and_then(plan_of) == plan
+        };
+        (0..self.machines.len()).find(has_plan).into_iter().for_each(|at| self.confirm(at, place, command));
+    }
+
+    /// The owner gives up the install that this node has now. A clone has the same one.
+    pub(super) fn confirm_install_of(&mut self, place: usize) {
+        let key = self.service.row(&self.name(place)).key();
+        for at in 0..self.machines.len() {
+            if self.marker_on(at).is_some_and(|marker| Some(marker.key) == key) {
+                self.confirm(at, place, ErasingCommand::Reinstall);
+            }
+        }
+    }
+
+    pub(super) fn reinstall(
+        &mut self,
+        place: usize,
+        key: Option<Fingerprint>,
+        text: Option<String>,
+    ) -> Result<(), String> {
+        let (name, ask) = (self.name(place), Reinstall { key, text, dry_run: true, ..Reinstall::default() });
+        let wipe = match self.ask_at(routes::REINSTALL, &name, &ask)?.disk {
+            TargetDisk::Chosen { disk, .. } => Some(disk.plan),
+            TargetDisk::Undecided { candidates, .. } => candidates.first().map(|disk| disk.plan),
+            TargetDisk::Unknown | TargetDisk::Installed { .. } => None,
+        };
+        if !self.ask_at(routes::REINSTALL, &name, &Reinstall { wipe, dry_run: false, ..ask })?.is_repeated {
+            self.confirm_plan(wipe, place, ErasingCommand::Reinstall);
+            self.confirm_install_of(place);
+        }
+        Ok(())
+    }
+
+    pub(super) fn order_install(&mut self, place: usize) -> Result<(), String> {
+        let plans = self.ask(routes::PLAN, &())?;
+        let disk = plans[place % self.places()].disks.first().filter(|disk| disk.empty == Some(false));
+        let plan = disk.and_then(|disk| disk.plan_id.as_ref()?.parse().ok());
+        self.ask_at(routes::INSTALL, &self.name(place), &Install { plan })?;
+        self.confirm_plan(plan, place, ErasingCommand::Install);
+        Ok(())
+    }
+
+    pub(super) fn remove_and_erase(&mut self, place: usize) -> Result<(), String> {
+        self.order_erase(|| routes::ERASE, &self.name(place))
+    }
+
+    pub(super) fn erase_retired(&mut self) -> Result<(), String> {
+        let retired = (0..self.machines.len()).find(|at| self.is_retired(*at));
+        self.order_erase(|| routes::ERASE_RETIRED, &self.read_screen(retired.unwrap_or(0)))
+    }
+
+    pub(super) fn is_retired(&self, at: usize) -> bool {
+        self.installed_on(at).is_some() && (0..self.places()).all(|place| self.holder(place) != at)
+    }
+
+    fn order_erase(
+        &mut self,
+        route: fn() -> ItemRoute<EraseNode, ErasePlan>,
+        item: &impl ToString,
+    ) -> Result<(), String> {
+        let target = self.ask_at(route(), item, &EraseNode::default())?.target;
+        self.ask_at(route(), item, &EraseNode { confirmed: Some(target.clone()), force: false })?;
+        let place = self.find_place(target.node.as_str()).unwrap_or(0);
+        for at in 0..self.machines.len() {
+            if self.marker_on(at).is_some_and(|marker| marker.order == target.install) {
+                self.confirm(at, place, ErasingCommand::Erase);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a PC with somebody's data, and the place that it is for. There is one such PC at a time.
+    pub(super) fn take_spare(&mut self, place: usize) -> Result<(usize, usize), String> {
+        let is_unused = |(at, its): &(usize, usize)| {
+            self.machines[*at].disk.contents == Contents::Foreign && *its == place % self.places()
+        };
+        let spare = match self.owner.spare.filter(is_unused) {
+            _ if self.keeps_system(place) => return Err("it is adopted".into()),
+            Some(spare) => spare,
+            None => (self.add_machine(true), place % self.places()),
+        };
+        if let Some((old, its)) = self.owner.spare.replace(spare)
+            && old != spare.0
+            && self.holder(its) != old
+            && self.marker_on(old).is_none()
+        {
+            self.switch_off(old);
+            self.machines[old].is_dead = true;
+        }
+        Ok(spare)
+    }
+
+    pub(super) fn replace_machine(&mut self, place: usize) -> Result<(), String> {
+        let (at, place) = self.take_spare(place)?;
+        self.ask(routes::RETRY_DISCOVERY, &WINDOW)?;
+        self.switch_on(at);
+        self.run_for(if matches!(self.machines[at].power, Power::BootImage(_)) { 0 } else { 3 });
+let admitted = self.service.row(&self.name(place)).key();
+let is_heard = |node: &Node| Some(node.key.fingerprint()) == admitted && node.run.is_working && node.run.uplink.answered_at > Some(self.service.started_at) && node.run.uplink.is_answering;
+let is_running = self.nodes.iter().any(is_heard);
+self.reinstall(place, Some(self.read_screen(at)), None)?;
+if is_running && self.service.row(&self.name(place)).key() != admitted { self.violate(format!("a running node loses its key, and can no longer be stopped: {}", self.name(place))); }
+Ok(())
+    }
+}

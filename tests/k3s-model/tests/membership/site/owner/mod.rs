@@ -1,0 +1,100 @@
+//! What the owner does and remembers. Each request goes through the API's routes, and returns a refusal as text.
+
+/// Restores of the provisioner and of the cluster.
+mod disasters;
+/// A new value for each key of `cluster.toml`.
+pub(crate) mod edits;
+/// `cluster.toml` as text.
+pub(crate) mod file;
+/// Does what a hint says.
+mod hints;
+/// The commands that erase a disk.
+mod installs;
+/// Gets back to a ready cluster once the faults are over.
+mod repair;
+/// What the owner can ask for.
+pub(crate) mod requests;
+
+use super::Site;
+use super::machine::Disk;
+use muster::api::recovery::NodeRequest;
+use muster::api::route::{ItemRoute, Route};
+use muster::store::memory::MemoryRows;
+use muster_protocol::ids::{Digest, NodeName, Number};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
+
+#[derive(Clone, Default)]
+pub(super) struct Owner {
+    pub(super) confirmations: Vec<Confirmation>,
+    /// The servers of which the owner has said that they will not continue.
+    pub(super) excepted: BTreeSet<NodeName>,
+    pub(super) retried_images: BTreeSet<Digest>,
+    /// The newest snapshot of etcd. The owner always has a copy.
+    pub(super) snapshot: Option<usize>,
+    pub(super) last_restore: Number,
+    pub(super) has_put_store_back: bool,
+    backup: Option<MemoryRows>,
+    /// What was applied before the provisioner went back to that backup.
+    lost_file: Option<String>,
+    /// The last OS image that was built after the first.
+    last_image: Option<u8>,
+    /// A PC that waits to take this place.
+    spare: Option<(usize, usize)>,
+    numbers: u16,
+}
+
+/// The owner has agreed that this disk is erased with these contents, and has not taken that back.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Confirmation {
+    pub(super) disk: Disk,
+    place: usize,
+    command: ErasingCommand,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ErasingCommand {
+    Install,
+    Reinstall,
+    Erase,
+}
+
+impl Owner {
+    /// For names, keys and serial numbers.
+    pub(super) fn next_number(&mut self) -> u16 {
+        self.numbers += 1;
+        self.numbers
+    }
+}
+
+impl Site {
+    pub(super) fn ask<Q: Serialize, R: DeserializeOwned>(
+        &mut self,
+        route: Route<Q, R>,
+        request: &Q,
+    ) -> Result<R, String> {
+        let reply = self.service.request(
+            route.method.as_str(),
+            &route.path,
+            "",
+            &serde_json::to_vec(request).unwrap(),
+        )?;
+        Ok(serde_json::from_slice(&reply).unwrap())
+    }
+
+    pub(super) fn ask_at<Q: Serialize, R: DeserializeOwned>(
+        &mut self,
+        route: ItemRoute<Q, R>,
+        item: &impl ToString,
+        request: &Q,
+    ) -> Result<R, String> {
+        let body = serde_json::to_vec(request).unwrap();
+        let reply = self.service.request(route.method.as_str(), route.pattern, &item.to_string(), &body)?;
+        Ok(serde_json::from_slice(&reply).unwrap())
+    }
+
+    pub(super) fn ask_about(&mut self, route: Route<NodeRequest, ()>, place: usize) -> Result<(), String> {
+        self.ask(route, &NodeRequest { name: self.name(place) })
+    }
+}
