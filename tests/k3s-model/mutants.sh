@@ -1,72 +1,34 @@
 #!/usr/bin/env bash
-# Puts faults into a copy of the provisioner's controller of the cluster. The simulation must detect each.
+# Puts the faults of mutants.py into a copy of the provisioner and the agent. The simulation must detect each.
+#
+#   mutants.sh [PATTERN]    only the faults whose names match
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../../scripts/lib.sh"
 cd "$repo"
 
-copy=$repo/target/controller-faults
+copy=$repo/target/mutants
 rm -rf "$copy"
 mkdir -p "$copy"
 git ls-files -z | tar --null --files-from=- --create | tar --extract --directory="$copy"
-# One build has all faults, and the environment chooses one.
-faults=$(
-    python3 - "$copy/provisioner/src/cluster" <<'END'
-import pathlib
-import sys
-
-# Name, file, the right code, and the code with the fault.
-FAULTS = [
-    ("the-record-is-not-saved", "controller/mod.rs",
-     "(self.next.record != before.record)", "(!FAULT && self.next.record != before.record)"),
-    ("a-number-is-not-saved", "controller/events.rs",
-     "self.to_save.newest = numbers.newest;", "if !FAULT { self.to_save.newest = numbers.newest; }"),
-    ("new-versions-are-not-saved", "controller/events.rs",
-     "self.to_save.versions.extend(switched);", "if !FAULT { self.to_save.versions.extend(switched); }"),
-    ("a-server-is-replaced-while-another-one-changes", "controller/requests.rs",
-     "(Some(kind), _) => self.may_begin(", "(Some(_), _) if FAULT => {}\n            (Some(kind), _) => self.may_begin("),
-    ("a-worker-is-installed-before-it-has-left", "phases.rs",
-     "Self::Stop | Self::Member => Some(Self::Node)", "Self::Stop | Self::Member => (!FAULT).then_some(Self::Node)"),
-    ("a-rollout-goes-on-after-a-node-went-back", "change/system.rs",
-     "next.to.is_rollback() && next.node", "(FAULT || next.to.is_rollback()) && next.node"),
-    # These are for the test whose name begins the fault's.
-    ("no_pair.a-power-cut-is-forgotten", "controller/requests.rs",
-     "Request::CutPower(node) => {\n", "Request::CutPower(_) if FAULT => {}\n            Request::CutPower(node) => {\n"),
-    ("no_pair.a-restart-forgets-the-stops", "controller/mod.rs",
-     "Self { record, commands,", "Self { record: if FAULT { Record { stops: [].into(), ..record } } else { record }, commands,"),
-    ("no_pair.half-of-the-voters-are-enough", "disruption/mod.rs",
-     "voters / 2 + 1", "if FAULT { voters.div_ceil(2) } else { voters / 2 + 1 }"),
-    ("no_pair.a-trial-is-no-permit", "disruption/holders.rs",
-     "if is_stopping || !trial.has_failed {", "if !FAULT && (is_stopping || !trial.has_failed) {"),
-    ("no_cancel.an-order-stays", "../core/ending.rs", "if continued.is_none() {", "if !FAULT && continued.is_none() {"),
-    ("no_cancel.the-new-key-stays", "../core/ending.rs", "if keys::readmit(", "if !FAULT && keys::readmit("),
-    ("no_cancel.an-upgrade-starts-again", "controller/ending.rs",
-     "self.pause(&[Disruption::Upgrade]);", "if !FAULT { self.pause(&[Disruption::Upgrade]); }"),
-]
-cluster = pathlib.Path(sys.argv[1])
-for name, file, right, wrong in FAULTS:
-    text = (cluster / file).read_text()
-    if text.count(right) != 1:
-        sys.exit(f"{file} does not have this once: {right}\nhint: correct `{name}` in tests/k3s-model/mutants.sh")
-    (cluster / file).write_text(text.replace(right, wrong.replace("FAULT", f'crate::cluster::has_fault("{name}")')))
-    print(name)
-with (cluster / "mod.rs").open("a") as module:
-    module.write("""
-pub(crate) fn has_fault(name: &str) -> bool {
-    static CHOSEN: std::sync::LazyLock<Option<String>> = std::sync::LazyLock::new(|| std::env::var("MUSTER_FAULT").ok());
-    CHOSEN.as_deref() == Some(name)
-}
-""")
-END
-)
+cd "$copy"
+faults=$(tests/k3s-model/mutants.py | grep -e "${1:-}") || die "no fault to try" "tests/k3s-model/mutants.py lists them"
 # Its own directory: cargo would take the copy for the same crates.
-export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$repo/target/controller-faults-build} RUST_BACKTRACE=0
-simulate() { (cd "$copy" && cargo test --locked --quiet --package k3s-model --test membership "$@" -- --include-ignored); }
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$repo/target/mutants-build} RUST_BACKTRACE=0 MUSTER_SHRINK=no
+simulate() {
+    cargo --config tests/k3s-model/optimised.toml test --locked --quiet --package k3s-model --test membership "$@" -- --include-ignored
+}
 simulate --no-run
 for fault in $faults; do
-    started=$SECONDS
-    filter=no_history_breaks
-    if [[ $fault == *.* ]]; then filter=${fault%.*}; fi
-    if found=$(MUSTER_FAULT=$fault simulate "$filter" 2>&1); then die "no simulation run detects the bug \`$fault\`"; fi
-    found=$(grep -m 1 -A 1 'panicked at' <<<"$found" | tail -n 1) || die "the simulation did not run with \`$fault\`"
-    say "$fault, after $((SECONDS - started)) s: ${found:0:150}"
+    first=0
+    while true; do
+        if found=$(MUSTER_FAULT=$fault MUSTER_FIRST_SEED=$first MUSTER_RUNS=$((${MUSTER_RUNS:-5000} - first)) simulate "${fault%.*}" 2>&1); then
+            die "the simulation does not detect \`$fault\`"
+        fi
+        seed=$(sed -n 's/^seed \([0-9]*\) fails.*/\1/p' <<<"$found")
+        # A seed that also fails without the fault proves nothing.
+        if [ -z "$seed" ] || MUSTER_SEEDS=$seed simulate "${fault%.*}" >/dev/null 2>&1; then break; fi
+        first=$((seed + 1))
+    done
+    found=$(grep -m 1 -A 1 -E '^seed [0-9]+ fails|panicked at' <<<"$found" | tail -n 1) || die "the simulation did not run with \`$fault\`"
+    say "$fault${seed:+, in run $((seed + 1))}: ${found:0:150}"
 done

@@ -3,7 +3,6 @@
 use crate::site::steps::{Step, draw_steps};
 use crate::site::{Shape, Site, reach};
 use std::cell::OnceCell;
-use std::ops::Range;
 use std::time::Instant;
 
 /// The seed chooses.
@@ -49,7 +48,7 @@ fn read_number(name: &str, default: u64) -> u64 {
         .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number")))
 }
 
-fn check_seeds(seeds: Range<u64>) {
+fn check_seeds(seeds: impl Iterator<Item = u64>) {
     let clusters = SHAPES.map(|_| OnceCell::new());
     let (began, mut runs, mut requests, mut failed) = (Instant::now(), 0, 0, Vec::new());
     for seed in seeds.take_while(|_| began.elapsed().as_secs() < read_number("MUSTER_SECONDS", u64::MAX)) {
@@ -90,7 +89,10 @@ fn the_first_seeds_break_no_invariant() {
 #[ignore = "slow"]
 fn random_requests_and_faults_break_no_invariant_and_the_hints_repair_them() {
     let first = read_number("MUSTER_FIRST_SEED", 4);
-    check_seeds(first..first + read_number("MUSTER_RUNS", 60));
+    match std::env::var("MUSTER_SEEDS") {
+        Ok(list) => check_seeds(list.split_whitespace().map(|seed| seed.parse().unwrap())),
+        Err(_) => check_seeds(first..first + read_number("MUSTER_RUNS", 60)),
+    }
 }
 
 #[test]

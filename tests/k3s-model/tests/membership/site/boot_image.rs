@@ -114,7 +114,8 @@ impl Site {
             let (node, system) = (&self.nodes[id], self.nodes[id].systems.confirmed());
             (summary.image, summary.uki, hello.seen) = (system.image, system.uki, node.numbers.seen());
             hello.inventory.disks[0].contents = None;
-            hello.capabilities.take_if(|_| node.systems.has_old_agent());
+            // In a discovery window, the owner boots it from the network, and so with the newest agent.
+            hello.capabilities.take_if(|_| node.systems.has_old_agent() && !self.service.is_discovering());
             is_late = uptime_ms >= if marker.as_ref()?.reinstall_pending { 600_000 } else { 10_000 };
         }
         let answer = (self.reaches_provisioner(at) && !is_late).then(|| {

@@ -1,6 +1,5 @@
 //! What must never happen. It is judged by the state of the machines and of etcd, not by Muster's rules.
 
-use muster::cluster::permit::Disruption;
 use super::Site;
 use super::calendar::DAY_S;
 use super::machine::{Contents, DATA_DISK};
@@ -11,6 +10,7 @@ use k3s_model::config::url_host;
 use k3s_model::ids::MemberId;
 use k3s_model::world::Event;
 use muster::api::status::MachineState;
+use muster::cluster::permit::Disruption;
 use muster_protocol::ids::{Digest, NodeName, Number, Role};
 use muster_protocol::inventory::DiskId;
 use muster_protocol::manifest::{Manifest, Versions};
@@ -42,6 +42,8 @@ pub(crate) struct Witness {
     voted_at: BTreeMap<usize, u64>,
     /// When each node last had a working kubelet.
     alive_at: BTreeMap<usize, u64>,
+    /// When each server's agent last ran.
+    ran_at: BTreeMap<NodeName, u64>,
     split_since: Option<u64>,
 }
 
@@ -99,6 +101,9 @@ impl Site {
             if self.votes(node) && !self.is_about_to_stop(node) {
                 self.witness.voted_at.insert(id, self.now);
             }
+            if node.role() == Role::Server && self.count_voters() <= 1 {
+                self.witness.ran_at.insert(node.name().clone(), self.now);
+            }
             if node.has_kubelet() {
                 self.witness.alive_at.insert(id, self.now);
             }
@@ -144,11 +149,10 @@ impl Site {
 
     fn check_status(&mut self) {
         for machine in self.service.status().into_iter().flat_map(|status| status.machines) {
-            let mut lives = self
-                .witness
-                .alive_at
-                .iter()
-                .filter(|(id, _)| self.nodes[**id].name().as_str() == machine.name);
+            let mut lives = self.witness.alive_at.iter().filter(|(id, _)| {
+                self.nodes[**id].name().as_str() == machine.name
+                    || Some(self.nodes[**id].manifest().key.to_string()) == machine.key
+            });
             if machine.state == MachineState::Reported(State::Ready)
                 && !lives.any(|(_, at)| self.now - at <= READY_MS)
             {
@@ -174,8 +178,19 @@ impl Site {
             self.violate("the lock is released during a join".into());
         }
         let heard = self.nodes.iter().filter(|node| node.run.is_on && !self.owner.has_put_store_back);
-        let grants = self.service.record().change.as_ref().is_some_and(|it| Disruption::of(&it.work) == Disruption::Join);
- if grants && fence <= heard.filter_map(|node| Some(node.numbers.grant?.number)).max() {
+        let grants = self
+            .service
+            .record()
+            .change
+            .as_ref()
+            .is_some_and(|it| Disruption::of(&it.work) == Disruption::Join);
+        // Two voters are less reliable than one, and neither can leave.
+        let is_excused = !self.owner.excepted.is_empty() || self.witness.ordered_clusters > 0;
+        let lacks_third = self.witness.ran_at.values().filter(|at| self.now - **at <= READY_MS).count() < 3;
+        if grants && self.count_voters() == 1 && lacks_third && !is_excused {
+            return self.violate("a second server joins without a third".into());
+        }
+        if grants && fence <= heard.filter_map(|node| Some(node.numbers.grant?.number)).max() {
             self.violate("a lock repeats a number".into());
         }
     }
@@ -199,7 +214,7 @@ impl Site {
         }
     }
 
-    fn check_quorum_without(&mut self, id: usize, cause: &str) {
+    pub(super) fn check_quorum_without(&mut self, id: usize, cause: &str) {
         // A report and a reply may both have been late.
         let was_delayed = self.witness.last_delay_at.is_some_and(|at| self.now - at <= EVIDENCE_MS);
         let unknown_ms = EVIDENCE_MS + if was_delayed { 2 * LONGEST_DELAY_MS } else { 0 };
@@ -223,8 +238,9 @@ impl Site {
     /// Call this when a disk is about to be written.
     pub(super) fn check_write(&mut self, at: usize, target: &DiskId) {
         let disk = self.machines[at].disk;
-// An install on which k3s has never run has no data.
- let has_data = disk.contents == Contents::Foreign || self.installed_on(at).is_some_and(|id| self.nodes[id].certificates_end.is_some());
+        // An install on which k3s has never run has no data.
+        let has_data = disk.contents == Contents::Foreign
+            || self.installed_on(at).is_some_and(|id| self.nodes[id].certificates_end.is_some());
         if target.serial.as_deref() == Some(DATA_DISK)
             || has_data && !self.owner.confirmations.iter().any(|it| it.disk == disk)
         {

@@ -241,7 +241,11 @@ impl Site {
         let mut log: Vec<&(u64, String)> = Vec::new();
         // A loop would push its cause out.
         for line in &self.witness.log {
-            log.extend((log.iter().rev().take(30).filter(|it| it.1 == line.1).count() < 2 - usize::from(line.1.contains("refused"))).then_some(line));
+            log.extend(
+                (log.iter().rev().take(30).filter(|it| it.1 == line.1).count()
+                    < if line.1.contains("refused") { 1 } else { 3 })
+                .then_some(line),
+            );
         }
         let mut lines: Vec<String> = self.witness.violation.iter().cloned().collect();
         lines.extend(

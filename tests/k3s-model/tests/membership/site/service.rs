@@ -17,7 +17,7 @@ use muster::store::memory::MemoryRows;
 use muster::store::rows::{
     ARTIFACTS, DATA_DISK_AGENTS, HOME, MACHINES, MachineRow, StoreIdentity, data_disk_agent_key,
 };
-use muster::store::{Read, Store, View};
+use muster::store::{Read, Store, View, saved};
 use muster_protocol::ids::{Arch, ClusterId, Digest, Mac, NodeName};
 use muster_protocol::keys::SecretKey;
 use muster_protocol::roster::Operator;
@@ -55,7 +55,7 @@ pub(crate) struct Service {
     pub(super) now_ms: u64,
     /// How much time has passed only in the calendar.
     pub(super) skipped_ms: u64,
-pub(super) started_at: u64,
+    pub(super) started_at: u64,
 }
 
 impl Clone for Service {
@@ -88,8 +88,11 @@ impl Service {
     /// With a `generation`, this is `muster restore`. Without, somebody has put the store's file back. Either way, the owner
     /// builds and fetches the same files again.
     pub(super) fn restore(&mut self, rows: MemoryRows, generation: Option<u32>) {
-        let (store, images) = (Store::in_memory(rows), self.store().all(ARTIFACTS, "").unwrap());
+        let (mut store, images) = (Store::in_memory(rows), self.store().all(ARTIFACTS, "").unwrap());
         if let Some(generation) = generation {
+            let backup = saved::rows(&store.view().unwrap()).unwrap();
+            store = Store::in_memory(MemoryRows::default());
+            store.write(|tx| saved::insert(tx, &backup)).unwrap().unwrap();
             store
                 .write(|tx| renew(tx, &Operator { name: "owner".into(), key: OPERATOR.key }, 1, generation))
                 .unwrap();
@@ -135,6 +138,10 @@ impl Service {
             self.call(|core, now| core.tick(now).unwrap());
             self.core.sources().cluster.waiting().values().for_each(reach::count_wait);
         }
+    }
+
+    pub(super) fn is_discovering(&self) -> bool {
+        self.core.discovery_table(self.clock()).unwrap().is_some()
     }
 
     /// A machine that is answered downloads the image at once.

@@ -18,8 +18,8 @@ pub(crate) const LONGEST_DELAY_MS: u64 = 8_000;
 #[derive(Clone, Default)]
 pub(crate) struct Uplink {
     pub(crate) is_answering: bool,
-/// When the provisioner last had a report of it as an admitted node.
-pub(crate) answered_at: Option<u64>,
+    /// When the provisioner last had a report of it as an admitted node.
+    pub(crate) answered_at: Option<u64>,
     pub(super) clock_offset_ms: Option<i64>,
     pub(crate) loses_next_reply: bool,
     /// How far a restored snapshot of its memory has set the numbers of its reports back.
@@ -101,8 +101,11 @@ impl Site {
             .reaches_provisioner(node.at)
             .then(|| Requester { key: node.key, address: node.address().into() })?;
         let reply = self.service.call(|core, now| core.sync(now, &from, request).unwrap())?;
-self.nodes[id].run.uplink.answered_at = reply.backup_is_current.map(|_| self.now);
- self.note_failures(id, &request.status, &reply);
+        self.nodes[id].run.uplink.answered_at = reply.backup_is_current.map(|_| self.now);
+        if reply.may_restart_k3s {
+            self.check_quorum_without(id, "a permit to restart k3s");
+        }
+        self.note_failures(id, &request.status, &reply);
         // It has saved, and does not live to answer.
         self.service.is_running = !std::mem::take(&mut self.faults.crashes_provisioner);
         self.service.is_running.then_some(reply)

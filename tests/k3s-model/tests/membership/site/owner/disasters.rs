@@ -67,7 +67,7 @@ impl Site {
         self.ask_about(routes::ABANDON, place)?;
         self.witness.ordered_clusters += 1;
         self.objects.clear();
-        if self.node(place).is_some() {
+        if self.node(place).is_some_and(|node| node.local.saved.started) {
             self.inject(crate::site::faults::Fault::DeadDisk(self.holder(place)));
         }
         Ok(())

@@ -1,12 +1,13 @@
 //! Does what a hint says. A hint offers choices, separated by `;`. The owner takes the first one whose condition is true,
 //! and knows for that which hardware is dead.
 
-use muster::api::rollout::RolloutAction;
 use super::requests::{Request, WINDOW};
 use crate::site::Site;
+use crate::site::machine::mac;
 use crate::site::node::FATAL;
 use muster::api::admission::Approve;
 use muster::api::node::NodeAction;
+use muster::api::rollout::RolloutAction;
 use muster::api::routes;
 use muster::api::status::ClusterStatus;
 
@@ -76,10 +77,16 @@ impl Site {
                 .collect::<Vec<_>>()
                 .into_iter()
                 .for_each(|at| self.switch_off(at));
-        } else if says("power it off") && !says("or wait") {
-            let name = self.name(named?);
-            self.switch_off(self.nodes.iter().find(|node| node.run.is_on && *node.name() == name)?.at);
-        } else if says("power-cycle it") || says("systemctl restart") {
+        } else if says("power it off") {
+            let (name, holder) = (self.name(named?), self.holder(named?));
+            let mut running = self.nodes.iter().filter(|node| node.run.is_on && *node.name() == name);
+            self.switch_off(running.find(|node| node.at != holder || !says("or wait"))?.at);
+        } else if says("apply again later") {
+            return (depth > 0).then(|| self.withdraw_settings(place?)).flatten();
+        } else if says("for another machine") {
+            return self.admit_another_machine(named?);
+        } else if says("power-cycle it") || says("let it boot from the network") || says("systemctl restart")
+        {
             self.power_cycle(self.holder(named?));
         } else if says("muster discovery open") {
             self.power_cycle(self.holder(named?));
@@ -89,12 +96,48 @@ impl Site {
             return None;
         } else {
             let commands = words.split(|word| *word == "muster").skip(1);
-            return commands.filter_map(|command| self.run_command(command, named)).reduce(Result::and);
+            return commands
+                .filter_map(|command| self.run_command(command, named, depth))
+                .reduce(Result::and);
         }
         Some(Ok(()))
     }
 
-    fn run_command(&mut self, words: &[&str], place: Option<usize>) -> Followed {
+    /// The owner does without the values that can fail by an outage during their trial.
+    fn withdraw_settings(&mut self, place: usize) -> Followed {
+        let trials = &self.node(place)?.trials.as_ref()?.trials;
+        let own = ["sysctls", "modules", "network_files", "free_memory"]
+            .map(|key| format!("machine/{place}/{key}"));
+        let shared = [
+            "node",
+            "network/dns",
+            "k3s/extra",
+            "k3s/files",
+            "k3s/fast_failover",
+            "k3s/registration",
+            "image_pulls",
+        ];
+        let keys = own.iter().map(String::as_str).chain(shared);
+        trials[..2]
+            .iter()
+            .flatten()
+            .any(|it| it.failure.is_some())
+            .then(|| self.apply(|file| keys.for_each(|key| file.remove(key))))
+    }
+
+    fn admit_another_machine(&mut self, place: usize) -> Followed {
+        if self.machines[self.holder(place)].is_dead {
+            let (at, _) = self.take_spare(place).ok()?;
+            self.apply(|file| file.set_toml(&format!("machine/{place}/mac"), &format!("['{}']", mac(at))))
+                .ok()?;
+            self.run_for(15);
+        }
+        let (name, key) = (self.name(place), self.read_screen(self.holder(place)));
+        (self.service.row(&name).key() != Some(key))
+            .then(|| self.ask_at(routes::APPROVE, &name, &Approve { key, replace: true }))
+    }
+
+    fn run_command(&mut self, words: &[&str], place: Option<usize>, depth: u32) -> Followed {
         let request = match words {
             ["node", "reinstall", _, "--key", key, ..] => {
                 let (place, at) = (place?, self.holder(place?));
@@ -125,7 +168,7 @@ impl Site {
             }
             ["adopt", ..] => Request::Adopt(place?),
             ["rollout", "resume", ..] => Request::Rollout(RolloutAction::Resume),
-["rollout", "retry", ..] => Request::Rollout(RolloutAction::Retry),
+            ["rollout", "retry", ..] => Request::Rollout(RolloutAction::Retry),
             ["image", "build", ..] if self.service.record().rollout.queue.is_empty() => {
                 self.build_image(false);
                 return Some(Ok(()));
@@ -140,7 +183,9 @@ impl Site {
             ["cluster", "thaw", ..] => Request::Thaw,
             ["cluster", "recovered", ..] => Request::Recovered(place?),
             ["cluster", "init", "--without", ..] if self.node(place?).is_none() => Request::Without(place?),
-            ["cluster", "init", "--abandon", ..] if self.list_survivors().is_empty() => {
+            ["cluster", "init", "--abandon", ..]
+                if self.list_survivors().is_empty() && (self.owner.snapshot.is_none() || depth > 2) =>
+            {
                 Request::Abandon(place?)
             }
             ["cluster", "restore", ..] if self.list_survivors().is_empty() => Request::RestoreCluster,

@@ -1,10 +1,10 @@
 //! The commands that erase a disk. As at the command line, the owner sees a plan first, and confirms what it names.
 
-use crate::site::node::Node;
 use super::requests::WINDOW;
 use super::{Confirmation, ErasingCommand};
 use crate::site::Site;
 use crate::site::machine::{Contents, Power};
+use crate::site::node::Node;
 use muster::api::erase::{EraseNode, ErasePlan};
 use muster::api::install::Install;
 use muster::api::reinstall::{Reinstall, TargetDisk};
@@ -105,25 +105,21 @@ impl Site {
         Ok(())
     }
 
-    /// Returns a PC with somebody's data, and the place that it is for. There is one such PC at a time.
+    /// Returns a PC with somebody's data, and the place that it is for.
     pub(super) fn take_spare(&mut self, place: usize) -> Result<(usize, usize), String> {
-        let is_unused = |(at, its): &(usize, usize)| {
-            self.machines[*at].disk.contents == Contents::Foreign && *its == place % self.places()
-        };
-        let spare = match self.owner.spare.filter(is_unused) {
-            _ if self.keeps_system(place) => return Err("it is adopted".into()),
-            Some(spare) => spare,
-            None => (self.add_machine(true), place % self.places()),
-        };
-        if let Some((old, its)) = self.owner.spare.replace(spare)
-            && old != spare.0
-            && self.holder(its) != old
-            && self.marker_on(old).is_none()
-        {
-            self.switch_off(old);
-            self.machines[old].is_dead = true;
+        let place = place % self.places();
+        if self.keeps_system(place) {
+            return Err("it is adopted".into());
         }
-        Ok(spare)
+        let unused = self
+            .owner
+            .spares
+            .get(&place)
+            .copied()
+            .filter(|at| self.machines[*at].disk.contents == Contents::Foreign);
+        let at = unused.unwrap_or_else(|| self.add_machine(true));
+        self.owner.spares.insert(place, at);
+        Ok((at, place))
     }
 
     pub(super) fn replace_machine(&mut self, place: usize) -> Result<(), String> {
@@ -131,11 +127,21 @@ impl Site {
         self.ask(routes::RETRY_DISCOVERY, &WINDOW)?;
         self.switch_on(at);
         self.run_for(if matches!(self.machines[at].power, Power::BootImage(_)) { 0 } else { 3 });
-let admitted = self.service.row(&self.name(place)).key();
-let is_heard = |node: &Node| Some(node.key.fingerprint()) == admitted && node.run.is_working && node.run.uplink.answered_at > Some(self.service.started_at) && node.run.uplink.is_answering;
-let is_running = self.nodes.iter().any(is_heard);
-self.reinstall(place, Some(self.read_screen(at)), None)?;
-if is_running && self.service.row(&self.name(place)).key() != admitted { self.violate(format!("a running node loses its key, and can no longer be stopped: {}", self.name(place))); }
-Ok(())
+        let admitted = self.service.row(&self.name(place)).key();
+        let is_heard = |node: &Node| {
+            Some(node.key.fingerprint()) == admitted
+                && node.run.is_working
+                && node.run.uplink.answered_at > Some(self.service.started_at)
+                && node.run.uplink.is_answering
+        };
+        let is_running = self.nodes.iter().any(is_heard);
+        self.reinstall(place, Some(self.read_screen(at)), None)?;
+        if is_running && self.service.row(&self.name(place)).key() != admitted {
+            self.violate(format!(
+                "a running node loses its key, and can no longer be stopped: {}",
+                self.name(place)
+            ));
+        }
+        Ok(())
     }
 }

@@ -23,7 +23,7 @@ use muster::store::memory::MemoryRows;
 use muster_protocol::ids::{Digest, NodeName, Number};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Default)]
 pub(super) struct Owner {
@@ -40,8 +40,8 @@ pub(super) struct Owner {
     lost_file: Option<String>,
     /// The last OS image that was built after the first.
     last_image: Option<u8>,
-    /// A PC that waits to take this place.
-    spare: Option<(usize, usize)>,
+    /// The PC that waits to take each place.
+    spares: BTreeMap<usize, usize>,
     numbers: u16,
 }
 

@@ -72,13 +72,17 @@ impl Site {
             if self.machines[at].disk.contents == Contents::Dead && self.keeps_system(place) {
                 self.machines[at].is_dead = false;
                 self.reset_own_system(at);
-            } else if self.machines[at].is_dead && self.service.row(&name).admitted.is_none() {
+            } else if self.machines[at].is_dead
+                && (self.service.row(&name).admitted.is_none()
+                    || self.count_voters() > 0 && self.list_survivors().is_empty())
+            {
+                // There is no node to replace, so the owner repairs the machine.
                 self.machines[at].is_dead = false;
             } else if self.machines[at].disk.contents == Contents::Dead && !self.machines[at].is_dead {
                 self.machines[at].disk = self.new_disk(Contents::Empty);
                 self.power_cycle(at);
             }
-self.switch_on(at);
+            self.switch_on(at);
             // Without a cluster, Muster takes no commands for a node.
             match self.node(place).filter(|_| self.list_survivors().is_empty()) {
                 Some(node) if node.systems.is_bad() => self.inject(Fault::DeadDisk(at)),

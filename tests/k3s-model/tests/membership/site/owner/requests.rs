@@ -104,10 +104,12 @@ impl Site {
             Request::NewPc(place) => self.replace_machine(place),
             Request::DeclareNewPc(place) => {
                 let (at, place) = self.take_spare(place)?;
-let declare = |site: &mut Self, at| site.apply(|file| file.set_toml(&key(place, "mac"), &format!("['{}']", mac(at))));
-let old = self.holder(place);
-declare(self, at)?;
-self.replace_machine(place).inspect_err(|_| drop(declare(self, old)))
+                let declare = |site: &mut Self, at| {
+                    site.apply(|file| file.set_toml(&key(place, "mac"), &format!("['{}']", mac(at))))
+                };
+                let old = self.holder(place);
+                declare(self, at)?;
+                self.replace_machine(place).inspect_err(|_| drop(declare(self, old)))
             }
             Request::DismissPc => {
                 self.ask_at(routes::DISMISS, &self.read_screen(self.machines.len() - 1), &())
