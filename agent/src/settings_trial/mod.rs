@@ -288,19 +288,25 @@ impl SettingsTrials {
                 facts.contact.reaches_server == Some(false)
                     || facts.is_proxy_unreachable && facts.boot != trial.boot
             }
-            SettingsGroup::Address => self.wanted.address.is_none(),
+            // No gateway is needed to reach the servers, so a wrong one cannot explain their silence.
+            SettingsGroup::Address => {
+                self.wanted.address.is_none()
+                    || self.tries_only_gateway() && facts.contact.reaches_server == Some(false)
+            }
         }
     }
 
     /// Whether the address, gateway and NIC of this boot work. A gateway proves only itself: it may also answer in a
     /// subnet or on a NIC that does not lead to the cluster.
     fn is_in_contact(&self, facts: &TrialFacts) -> bool {
-        let tries_only_gateway =
-            self.wanted.address == self.proven.address && self.wanted.macs == self.proven.macs;
         facts.is_connected
             || facts.is_working
             || facts.contact.reaches_server == Some(true)
-            || facts.contact.reaches_gateway && tries_only_gateway
+            || facts.contact.reaches_gateway && self.tries_only_gateway()
+    }
+
+    fn tries_only_gateway(&self) -> bool {
+        self.wanted.address == self.proven.address && self.wanted.macs == self.proven.macs
     }
 
     fn find_cut_off(

@@ -152,7 +152,7 @@ pub struct PermitTimers {
     pub(super) worked_at: BTreeMap<NodeName, u64>,
     /// When each [`OrderedStop`] could last be sent.
     pub(super) ordered_at: BTreeMap<NodeName, u64>,
-    /// The phase of each worker's change, and when it began.
+    /// The phase of each node's change, and when it began.
     pub(super) phases: BTreeMap<NodeName, (Phase, u64)>,
     /// The nodes that have a trial of settings in the store.
     pub(super) trials: BTreeMap<NodeName, TrialTimer>,

@@ -225,7 +225,7 @@ reasons! {
     Refusal as two_lines {
         // `muster node`.
         NoCluster(node: NodeName) => "there is no cluster yet"
-            => "muster status shows what the machines are waiting for; muster node install {node} reinstalls this one";
+            => "muster status shows what the machines are waiting for; for another machine, apply its `mac`, then muster node approve {node} FINGERPRINT --replace-key; muster node install {node} installs a new disk";
         Changing(node: NodeName, work: Work) => "`{node}` is busy: {}", work.doing()
             => "muster status --watch shows the progress; {} cancels it", way_out(node, work);
         Locked(holder: NodeName, work: Work)
@@ -235,7 +235,7 @@ reasons! {
             => "`{holder}` is {}, and only one server can be down at a time", reason.activity()
             => "wait for it with muster status --watch";
         OnlyServer(node: NodeName) => "it is the only server: the cluster would be lost with it"
-            => "add two more servers first, with muster cluster grow; if its disk is dead, muster cluster init --abandon {node} creates a new, empty cluster";
+            => "add two more servers first, with muster cluster grow; if its disk is dead, muster cluster restore --recovery-key FILE restores a snapshot; muster cluster init --abandon {node} creates a new, empty cluster";
         OthersUnhealthy(why: Wait) => "{why}" => "repair the other servers first; muster cluster status shows etcd's members{}",
             if *why == Wait::NoReports { NEW_ROUTER_HINT } else { "" };
         OneOfTwoVoters(node: NodeName) => "`{node}` is one of etcd's last two voters, and the other has no quorum without it"

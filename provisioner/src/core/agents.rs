@@ -305,9 +305,9 @@ fn admitted_hello(
     }
     let target = InstallTarget { machine, key, inventory: &hello.inventory, marker: hello.marker.as_ref() };
     let answer = InstallCase::read(cx, step.tx, now, step.cluster, target)?.answer(step.tx)?;
-    // In a reinstall, this means that the target disk is missing. Another restart would end the same way.
+    // In a reinstall, this means that the target disk or an image is missing. Another restart would end the same way.
     let keeps_install = installed.is_some()
-        && matches!(answer, Answer::Boot | Answer::Wait(Wait { code: wait::NO_DISK, .. }));
+        && matches!(answer, Answer::Boot | Answer::Wait(Wait { code: wait::NO_DISK | wait::NO_IMAGE, .. }));
     if keeps_install || matches!(answer, Answer::Install(_)) {
         step.handle(Event::ReachedInstaller(name))?;
     }

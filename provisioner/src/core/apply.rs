@@ -22,6 +22,7 @@ use crate::machines::held_settings::{describe_failures, hold_current};
 use crate::machines::images::{Missing, missing_files};
 use crate::machines::known::machine_row;
 use crate::machines::settings_rollout::FAILURE_HINT;
+use crate::machines::upgrade_options::note_upgrade_options;
 use crate::machines::{data_disks, ineffective, keys, pinned, recipes, registries};
 use crate::store::rows::{APPLIED, AppliedRow, HELD_IDENTITIES, HELD_IDENTITIES_KEY};
 use crate::store::{Read, Store, StoreError, events};
@@ -109,7 +110,7 @@ fn digest(view: &impl Read) -> Result<Digest, StoreError> {
 pub(super) struct PlannedConfig {
     pub(super) new: Config,
     pub(super) plan: ApplyPlan,
-    /// Installed machines that are no longer declared, and never were in a cluster.
+    /// Machines that are no longer declared, and never were in a cluster.
     dropped: Vec<NodeName>,
     force: bool,
 }
@@ -220,7 +221,13 @@ impl Core {
         // `muster node remove` needs a cluster. While servers are missing, no k3s has run, and a machine can simply go.
         let is_dropped =
             |name: &NodeName| !has_begun && old.missing_servers() > 0 && new.machine(name).is_none();
-        let dropped = installed.extract_if(.., |name, _| is_dropped(name)).map(|(name, _)| name).collect();
+        let mut dropped: Vec<_> =
+            installed.extract_if(.., |name, _| is_dropped(name)).map(|(name, _)| name).collect();
+        // Its key must be free for its new name.
+        for name in old.machines.iter().map(|it| &it.name).filter(|name| new.machine(name).is_none()) {
+            let row = machine_row(&view, name)?;
+            dropped.extend((row.admitted.is_some() && !row.installed).then(|| name.clone()));
+        }
         let moved = subnet_move::with_free_addresses(old, &new, self.cluster.record());
         let mut refusals = edits::refusals(&moved, &new, &installed);
         refusals.extend(missing_files(&view, &new)?.iter().map(Missing::with_hint));
@@ -271,6 +278,7 @@ pub(super) fn save_config(
     registries::forget_old(step.tx, new)?;
     pinned::pin_all(step.tx, &step.cx.config)?;
     hold_current(step.tx, &step.cx.config, new, step.cluster.record())?;
+    note_upgrade_options(step.tx, &step.cx.config, new)?;
     for name in dropped {
         keys::forget(step.tx, name)?;
         // Its last report must not count if the name is declared again.

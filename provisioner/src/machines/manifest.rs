@@ -9,6 +9,7 @@ use super::known::{machine_row, operators, update};
 use super::pinned;
 use super::registries::registries;
 use super::settings::ntp_names;
+use super::upgrade_options::withhold_upgrade_options;
 use crate::api::artifacts::ArtifactFile;
 use crate::cluster::record::Record;
 use crate::config::checked::{Config, MachineConfig};
@@ -76,7 +77,8 @@ pub fn manifest(
     };
     let placed = |ArtifactFile { path, mode, digest, bytes }| PlacedFile { path, mode, digest, bytes };
     let servers = config.servers().filter_map(|server| Some((server.name.clone(), server.address?.address)));
-    let staged = current_settings(tx, config, record, machine, &row)?;
+    let mut staged = current_settings(tx, config, record, machine, &row)?;
+    withhold_upgrade_options(tx, &mut staged, &versions.k3s)?;
     let mut manifest = Manifest {
         number: Number::default(),
         node: machine.name.clone(),

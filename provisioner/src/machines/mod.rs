@@ -64,3 +64,5 @@ pub mod settings;
 pub mod settings_rollout;
 /// The trials of settings, and the values that have failed.
 pub mod settings_trials;
+/// Keeps the options that came with a new k3s from older ones.
+pub mod upgrade_options;

@@ -328,6 +328,11 @@ fn ordered_disk(
     marker: Option<&MarkerSummary>,
 ) -> Result<Option<DiskId>, StoreError> {
     let Some(marker) = marker else { return Ok(None) };
+    // A store from a backup lacks later orders. The installer checks that the marker has this node's name.
+    if view.get(ORDERS, &number_key(marker.order))?.is_none() {
+        let mut disks = machine_row(view, name)?.inventory.into_iter().flat_map(|inventory| inventory.disks);
+        return Ok(disks.find(|disk| disk.marker_order == Some(marker.order)).map(|disk| disk.id));
+    }
     Ok(own_order(view, name, marker.order)?.map(|order| order.disk))
 }
 

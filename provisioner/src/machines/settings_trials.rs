@@ -70,7 +70,16 @@ pub(super) fn tried_in(
 pub(super) fn list_unproven(view: &impl Read, config: &Config) -> Result<Vec<TriedSettings>, StoreError> {
     let mut unproven = list_failures(view)?;
     for trial in list_trials(view)? {
-        unproven.extend(tried_in(view, config, &trial)?);
+        let Some(mut change) = tried_in(view, config, &trial)? else { continue };
+        // What a repair removes may be what has broken its node, so no other node gets that instead.
+        let (previous, tried) = (&mut change.previous.shared_options, &change.tried.shared_options);
+        for (key, values) in
+            previous.iter_mut().filter(|(key, _)| !trial.was_working && key.ends_with("-arg"))
+        {
+            values.retain(|value| tried.iter().any(|(same, kept)| same == key && kept.contains(value)));
+        }
+        previous.retain(|(_, values)| trial.was_working || !values.is_empty());
+        unproven.push(change);
     }
     Ok(unproven)
 }

@@ -25,7 +25,7 @@ pub fn merge_conditions(machine: &mut MachinePart, mut observed: Conditions) {
     let needs_operator = matches!(machine.state, MachineState::Reported(State::Waiting | State::Failed));
     // A planned change causes its symptoms, and those of a silent machine are outdated.
     if machine.is_silent() || (machine.activity.is_some() && !needs_operator) {
-        reported.retain(|condition| condition.severity == Severity::Warning);
+        reported.retain(|it| it.severity == Severity::Warning || !machine.is_silent() && is_moved_disk(it));
         reported.extend(find_crash_loop(machine));
     }
     observed.extend(reported);
@@ -37,6 +37,11 @@ pub fn merge_conditions(machine: &mut MachinePart, mut observed: Conditions) {
         activity.reasons = select_sentences(observed.iter().cloned(), SentenceList::Reasons);
     }
     machine.conditions = observed;
+}
+
+/// Only the operator can end this refusal of the gate. It has no code of its own.
+fn is_moved_disk(condition: &Condition) -> bool {
+    condition.hint.as_ref().is_some_and(|hint| hint.contains("muster node accept-disk"))
 }
 
 /// No planned change explains this, and the change would wait for ever.

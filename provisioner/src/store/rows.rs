@@ -71,6 +71,8 @@ pub const HELD_IDENTITIES_KEY: &str = "held-identities";
 pub const SETTINGS_TRIAL: Table<SettingsTrialRow> = Table::new("applied");
 pub const FAILED_SETTINGS: Table<Vec<TriedSettings>> = Table::new("applied");
 pub const FAILED_SETTINGS_KEY: &str = "failed-settings";
+pub const UPGRADE_OPTIONS: Table<Vec<UpgradeOption>> = Table::new("applied");
+pub const UPGRADE_OPTIONS_KEY: &str = "upgrade-options";
 /// Key: [`former_hardware_key`].
 pub const FORMER_HARDWARE: Table<FormerHardware> = Table::new("applied");
 /// Key: [`erasure_key`].
@@ -306,6 +308,16 @@ pub struct FormerHardware {
     pub row: MachineRow,
     /// The text of `cluster.toml`.
     pub config: String,
+}
+
+/// A value in `[k3s] extra` that was applied together with this version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpgradeOption {
+    pub k3s: String,
+    pub key: String,
+    pub value: String,
+    /// The values that this edit has removed from the same option.
+    pub replaces: Vec<String>,
 }
 
 /// The settings that a node had before a trial, and in it.

@@ -248,6 +248,13 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
     let tried = StagedSettings { modules: vec!["nbd".into()], ..trial.previous.clone() };
     let failed = TriedSettings { node: trial.node, role: manifest().role, previous: trial.previous, tried };
     growing("0.4.0/row-failed-settings", 1, &vec![failed]);
+    let option = muster::store::rows::UpgradeOption {
+        k3s: "v1.36.1+k3s1".into(),
+        key: "kubelet-arg".into(),
+        value: "new=1".into(),
+        replaces: vec!["old=1".into()],
+    };
+    growing("0.4.0/row-upgrade-options", 1, &vec![option]);
     let former = FormerHardware { row: MachineRow::default(), config: "[cluster]\n".into() };
     growing("0.4.0/row-former-hardware", 1, &former);
     growing("0.4.0/row-dismissed-restarts", 1, &DismissedRestarts { count: 2, until_unix: 3 });

@@ -8,7 +8,7 @@ use super::readiness::is_back;
 use super::replace::{drain, leader};
 use super::{Next, Step, advance, join, system};
 use crate::cluster::decision::{Decision, Numbers};
-use crate::cluster::disruption::{is_repair, may_begin, may_stop};
+use crate::cluster::disruption::{is_only_member, is_repair, may_begin, may_stop};
 use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, Reports, agreed, old_store, others};
 use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{UpgradePhase, Work};
@@ -112,7 +112,7 @@ pub fn next(
     }
     let on_node = || on_node(change, phase, latest, helper);
     let may_stop = || may_stop(record, view, &server.name, Disruption::of(&change.work)).map_err(Next::Wait);
-    let to_do = match (phase, view.declared.len() == 1) {
+    let to_do = match (phase, view.declared.len() == 1 || is_only_member(view, server)) {
         (UpgradePhase::Check, _) => may_stop(),
         (UpgradePhase::Snapshot, _) => snapshot(record, identity, view),
         // Its pods have nowhere else to go, and nobody else can lead.

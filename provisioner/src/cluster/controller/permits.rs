@@ -58,7 +58,7 @@ impl Controller {
         let last_report = |node: &NodeName| servers.get(node).or_else(|| workers.get(node)).map(Arc::as_ref);
         holders::follow_stops(record, timers, commands, moment.now_ms, last_report);
         record.stops.retain(|node, _| moment.config.machine(node).is_some());
-        let phases = record.workers.iter().map(|change| {
+        let phases = record.changes().map(|change| {
             let phase = change.work.phase();
             let kept = timers.phases.get(&change.node).filter(|(last, _)| *last == phase);
             (change.node.clone(), kept.copied().unwrap_or((phase, moment.now_ms)))

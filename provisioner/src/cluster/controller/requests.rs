@@ -77,7 +77,7 @@ impl Controller {
             }
             Request::Replace { node, .. } => (node, Some(Disruption::Reinstall)),
             Request::Remove { node, .. } => (node, Some(Disruption::Removal)),
-            Request::Reboot(node) => (node, Some(Disruption::Reboot)),
+            Request::Reboot(node) => return Ok(self.may_begin(moment, node, Disruption::Reboot)?),
             // A worker may hang in the middle of a change.
             Request::CutPower(node) if moment.config.servers().all(|server| server.name != *node) => {
                 return Ok(());
@@ -189,6 +189,8 @@ impl Controller {
                         format!("the init on {node} was abandoned")
                     }
                 };
+                // Its last report is from the lost disk, and would get it the lock again.
+                unsaved.next.servers.remove(node);
                 unsaved.by_hand(record, what);
             }
             Request::Recovered(node) => {

@@ -8,6 +8,8 @@ use muster_protocol::quorum::stop::BROKEN_AFTER_MS;
 
 /// A holder that has not worked for this long is treated like any other failed server.
 const OVERDUE_MS: u64 = 60_000;
+/// No phase of a join takes this long, unless something is wrong.
+const STUCK_MS: u64 = 180_000;
 
 /// Whether this server's report shows a healthy voter with its API server, and no fault of its Node.
 pub(super) fn works(name: &NodeName, latest: &LastReport) -> bool {
@@ -32,6 +34,11 @@ pub fn is_broken(record: &Record, view: &ClusterView<'_>, node: &NodeName) -> bo
 
 pub(super) fn is_overdue(view: &ClusterView<'_>, server: &NodeName) -> bool {
     failing_ms(view, server) > OVERDUE_MS
+}
+
+/// Whether this node's change makes no progress.
+pub(super) fn is_stuck(view: &ClusterView<'_>, node: &NodeName) -> bool {
+    view.timers.phases.get(node).is_some_and(|(_, since_ms)| view.now_ms.saturating_sub(*since_ms) > STUCK_MS)
 }
 
 fn failing_ms(view: &ClusterView<'_>, server: &NodeName) -> u64 {

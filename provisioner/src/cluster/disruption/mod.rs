@@ -14,7 +14,7 @@ use super::evidence::{ClusterView, DeclaredServer, Others, agreed, others};
 use super::permit::{Disruption, Effect, Purpose, Traits};
 use super::reasons::{Obstacle, Wait};
 use super::record::{Change, Cluster, Record};
-use health::{has_no_vote, is_off, is_overdue};
+use health::{has_no_vote, is_off, is_overdue, is_stuck};
 use holders::{Permit, permits};
 use muster_protocol::etcd::ClusterIdentity;
 use muster_protocol::ids::NodeName;
@@ -40,8 +40,9 @@ pub fn may_begin(
     check_own(record, view, node, kind)?;
     let Some(server) = view.server(node.as_str()) else { return Ok(()) };
     let Cluster::Up { identity } = record.cluster else {
-        let has_no_etcd = !takes_lock && (record.cluster == Cluster::None || has_no_vote(view, server));
-        return if has_no_etcd { Ok(()) } else { Err(Obstacle::NoCluster(node.clone())) };
+        let is_harmless = !takes_lock
+            && (record.cluster == Cluster::None || has_no_vote(view, server) || is_stuck(view, node));
+        return if is_harmless { Ok(()) } else { Err(Obstacle::NoCluster(node.clone())) };
     };
     let holders = other_holders(record, view, node);
     if let Some(lock) = record.change.as_ref().filter(|lock| lock.node != *node) {
@@ -141,12 +142,12 @@ fn check_own(
             (Effect::Joins, _) => change.waits_for_install(),
             // These take the place of the change.
             (Effect::Leaves, Effect::Restarts) => true,
-            (Effect::Leaves, Effect::Joins) => is_off,
+            (Effect::Leaves, Effect::Joins) => is_off || is_stuck(view, node),
             (_, _) if takes_lock => false,
             (_, _) if purpose != Purpose::OneNode => is_repair,
             // A restart is how an operator ends the trial of an OS update.
             (_, Effect::Restarts) => is_repair || change.is_trial(),
-            (_, _) => is_off,
+            (_, _) => is_off || is_repair && is_stuck(view, node),
         };
         if !may_interrupt {
             return Err(own_change(change));
@@ -188,6 +189,11 @@ fn check_all_healthy(
     agreed(view, identity, None)?.lists(server).map(drop).ok_or(Wait::NotJoined)
 }
 
+pub fn is_only_member(view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
+    let own = view.fresh(&server.name).and_then(|latest| latest.report.own.as_ref());
+    own.is_some_and(|own| own.members.as_ref().is_ok_and(|members| members.len() == 1))
+}
+
 /// Why this server may stop whether or not the others have a quorum.
 fn find_exception(
     record: &Record,
@@ -201,6 +207,12 @@ fn find_exception(
     let is_single = match view.declared.len() {
         // The operator was told that the API is unavailable meanwhile.
         1 => members.is_none_or(|count| count == 1),
+        // A second server was declared during its change, and cannot join before that ends.
+        _ if is_only_member(view, server)
+            && record.change_of(&server.name).is_some_and(|it| it.work.upgrade_phase().is_some()) =>
+        {
+            effect == Effect::Restarts
+        }
         // The other servers may be unable to join until this one has the right settings.
         _ => members == Some(1) && purpose == Purpose::RolloutOrRepair && record.change.is_none(),
     };

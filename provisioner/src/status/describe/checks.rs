@@ -81,8 +81,10 @@ impl Sources<'_> {
             part.conditions = Conditions::default();
             found.add(ConditionCode::NotAdopted.hinted(not_adopted(&machine.name)));
         } else if let Some(message) = silence {
-            // A change and a failed boot have their own next steps.
-            let needs_hint = part.change.is_none() && found.is_empty();
+            // A failed boot has its own next step. A change explains only the silence of a restart.
+            let is_overdue =
+                now.mono_ms.saturating_sub(live.map_or(0, |live| live.heard_mono_ms)) >= STARTING_MS;
+            let needs_hint = (part.change.is_none() || is_overdue) && found.is_empty();
             let hint = needs_hint.then(|| match live {
                 None if now.mono_ms < SILENT_MS => {
                     "wait half a minute; the provisioner has just started".into()
