@@ -3,7 +3,7 @@
 # cuts of the installer, the fuzz targets, all fault tests in QEMU, the sandbox image of the other architecture, lintian,
 # and the README's first steps. docs/testing.md describes them.
 #
-#   MUSTER_HISTORIES (default 500,000), MUSTER_RUNS (default 5,000) and MUSTER_CUTS (default 50,000) set the numbers.
+#   MUSTER_RUNS (default 5,000) and MUSTER_CUTS (default 50,000) set the numbers.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
@@ -13,18 +13,13 @@ scripts/setup.sh
 scripts/setup.sh fuzz
 # The system tests and the lab run their long variants.
 export MUSTER_SOAK=1
-export MUSTER_HISTORIES=${MUSTER_HISTORIES:-500000} MUSTER_CUTS=${MUSTER_CUTS:-50000}
-# These tests compute for hours, so it saves time to compile them with optimisation.
-fast=(--config 'profile.dev.package.muster.opt-level=2' --config 'profile.dev.package.muster-agent.opt-level=2')
-say "$MUSTER_HISTORIES simulation runs of init, join and replace"
-cargo test --locked "${fast[@]}" --package k3s-model --test membership -- --include-ignored histories
-say "random requests and faults around the real provisioner, with new seeds"
-MUSTER_RUNS=${MUSTER_RUNS:-5000} MUSTER_FIRST_SEED=${MUSTER_FIRST_SEED:-$(date +%s)} \
-    cargo test --locked "${fast[@]}" --package k3s-model --test membership -- --include-ignored operations::
-say "mutation tests: the simulation must detect each bug injected into the controller"
+export MUSTER_CUTS=${MUSTER_CUTS:-50000}
+say "the simulation, with new seeds"
+scripts/simulate.sh
+say "the simulation must detect each fault that is put into the product"
 tests/k3s-model/mutants.sh
 say "$MUSTER_CUTS installs with random power cuts"
-cargo test --locked "${fast[@]}" --package muster-agent --test all -- --include-ignored install::powercut
+cargo test --locked --config 'profile.dev.package.muster-agent.opt-level=2' --package muster-agent --test all -- --include-ignored install::powercut
 say "fuzzing our own parsers, two minutes each"
 tests/fuzz/run.sh
 say "the system tests that have a long variant: replacements, OS updates, the API's address, power cuts, disaster recovery, verify"

@@ -99,3 +99,15 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - run: apt-get update && apt-get install --yes --no-install-recommends golang-go
       - run: scripts/k3s-versions.sh cluster::random
+
+  # A failure prints its seed and the fewest steps that cause it.
+  simulation:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      image: docker.io/library/rust:1.95.0-trixie
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: scripts/simulate.sh

@@ -2,7 +2,7 @@
 //!
 //! An older agent ignores all of it, and `muster status` says so.
 
-use crate::ids::Word;
+use crate::ids::{Number, Word};
 use crate::image_pulls::ImagePulls;
 use crate::k3s::plain;
 use crate::names::is_plain_name;
@@ -33,6 +33,9 @@ pub struct Settings {
     pub network_files: NetworkFiles,
     #[serde(skip_serializing_if = "ImagePulls::is_empty")]
     pub image_pulls: ImagePulls,
+    /// The operator retries the settings that have failed with a manifest below this number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_before: Option<Number>,
 }
 
 impl Settings {
@@ -67,6 +70,9 @@ pub struct SettingsSeen {
     /// A `TrialVerdict`. `None`: an agent that applies settings without a trial.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trial: Option<Word>,
+    /// The entries of its manifest that have failed, as `StagedSettings::changes` names them.
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "first::<256, _, _>")]
+    pub reverted: Vec<String>,
 }
 
 /// The file of a sysctl. As in sysctl.d(5), a slash stands for a dot in the name of an interface.

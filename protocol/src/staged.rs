@@ -152,6 +152,7 @@ impl StagedSettings {
             network_files,
             image_pulls,
             ntp_names: _,
+            retry_before: _,
         } = settings.clone();
         let Network { macs, address, gateway, dns, ntp: _ } = network.clone();
         let K3s {
@@ -203,6 +204,26 @@ impl StagedSettings {
 
     pub fn copy_group(&mut self, group: SettingsGroup, from: &Self) {
         self.copy_entries(from, &Selection(&|setting, _| setting.group() == group));
+    }
+
+    /// A copy without the entries that have these labels. The registration address and the address group stay.
+    #[must_use]
+    pub fn without(&self, is_dropped: impl Fn(&String) -> bool) -> Self {
+        let blank = Self {
+            sysctls: BTreeMap::new(),
+            modules: Vec::new(),
+            dns: Vec::new(),
+            shared_options: Vec::new(),
+            dependent_options: Vec::new(),
+            files: BTreeMap::new(),
+            fast_failover: false,
+            network_files: BTreeMap::new(),
+            image_pulls: ImagePulls::default(),
+            ..self.clone()
+        };
+        let mut rest = self.clone();
+        rest.copy_entries(&blank, &Selection(&|setting, entry| is_dropped(&setting.label(entry))));
+        rest
     }
 
     /// Names the settings of this group that differ from `old`, and that matter to a node with this role.

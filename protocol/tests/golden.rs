@@ -268,6 +268,14 @@ fn settings_are_read_with_and_without_new_fields() {
     manifest.settings.image_pulls.no_proxy.push(".lan".into());
     manifest.settings.image_pulls.ca = Some("PEM".into());
     growing("0.3.0/manifest-network", 1, &manifest);
+    manifest.settings.retry_before = Some(manifest.number);
+    growing("0.4.0/settings-retry", 1, &manifest.settings);
+    let reverted = vec!["the module nbd".into()];
+    growing(
+        "0.4.0/settings-reverted",
+        1,
+        &muster_protocol::settings::SettingsSeen { reverted, ..Default::default() },
+    );
     status.evidence.settings.get_or_insert_default().failures.push("cannot load nbd".into());
     growing("0.1.0/status-settings", 1, &status);
     let conditions = status.conditions();

@@ -29,7 +29,7 @@ FAULTS = [
     ("random_requests.a-trial-ignores-an-ordered-stop", RULE,
      "!is_off(record, view, server) &&", "!(FAULT && kind == Disruption::Settings) && @"),
     ("random_requests.an-upgrade-brings-a-failed-option", MACHINES + "held_settings.rs",
-     "unproven.change().withhold(&mut declared, Some(running));", "if !FAULT { @ }"),
+     "unproven.change().withhold(&mut declared, Some(&running));", "if !FAULT { @ }"),
     ("random_requests.an-order-outlives-its-reinstall", CORE + "ending.rs", "continued.is_none()", "!FAULT && @"),
     ("random_requests.a-running-node-loses-its-key", CORE + "reinstall.rs", "if is_dropped", "@ && !FAULT"),
     ("random_requests.an-old-k3s-gets-new-options", MACHINES + "upgrade_options.rs",

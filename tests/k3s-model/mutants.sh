@@ -15,7 +15,7 @@ faults=$(tests/k3s-model/mutants.py | grep -e "${1:-}") || die "no fault to try"
 # Its own directory: cargo would take the copy for the same crates.
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$repo/target/mutants-build} RUST_BACKTRACE=0 MUSTER_SHRINK=no
 simulate() {
-    cargo --config tests/k3s-model/optimised.toml test --locked --quiet --package k3s-model --test membership "$@" -- --include-ignored
+    cargo test --profile simulation --locked --quiet --package k3s-model --test membership "$@" -- --include-ignored
 }
 simulate --no-run
 for fault in $faults; do

@@ -195,6 +195,29 @@ impl SettingsTrials {
         self.wanted = wanted;
     }
 
+    /// Reopens the trials that have failed with a manifest below `before`.
+    pub fn retry(&mut self, before: Option<Number>, facts: &TrialFacts) {
+        for trial in self.trials.iter_mut().flatten() {
+            if Some(trial.manifest) < before && trial.failure.take().is_some() {
+                (trial.manifest, trial.boot) = (facts.manifest, facts.boot);
+                (trial.outage, trial.outages) = (None, 0);
+                trial.was_working |= facts.is_working;
+            }
+        }
+    }
+
+    /// Names the settings that have failed, and are not going to be retried.
+    pub fn list_reverted(&self, role: Role) -> Vec<String> {
+        let is_final = |group: &SettingsGroup| {
+            self.trial(*group).is_some_and(|it| it.failure.is_some() && !it.awaits_retry())
+        };
+        SettingsGroup::ALL
+            .into_iter()
+            .filter(is_final)
+            .flat_map(|group| self.wanted.changes(&self.proven, group, role))
+            .collect()
+    }
+
     /// Ends the trial of this group, and keeps its settings.
     pub fn confirm(&mut self, group: SettingsGroup) {
         self.proven.copy_group(group, &self.wanted);

@@ -252,6 +252,11 @@ fn no_list(view: &ClusterView<'_>) -> Wait {
     if fresh.peek().is_none() {
         return Wait::NoReports;
     }
+    if view.now_ms >= muster_protocol::quorum::LOST_MS
+        && view.reports.values().all(|it| it.wants_grant && it.report.data.is_empty())
+    {
+        return Wait::NoData;
+    }
     match fresh.any(|latest| latest.report.own.as_ref().is_some_and(|own| own.leader.is_some())) {
         true => Wait::NoMemberList,
         false => Wait::NoLeader,

@@ -11,12 +11,14 @@ use crate::config::checked::{Config, Topology};
 use crate::config::identity::IdentityChange;
 use muster_protocol::ids::{NodeName, Role};
 
-/// Checks the identities that `new` holds. `reinstalled` is the node whose reinstall applies the file.
+/// Checks the identities that `new` holds. `reinstalled` is the node whose reinstall applies the file. A change
+/// that `is_made` needs none.
 pub fn check_identity_changes(
     old: &Config,
     new: &Config,
     record: &Record,
     reinstalled: Option<&NodeName>,
+    is_made: impl Fn(&IdentityChange) -> bool,
 ) -> Result<(), Refusal> {
     for IdentityChange { from, .. } in &new.held_identities {
         let others = new.machines.iter().filter(|machine| machine.name != from.name);
@@ -28,7 +30,9 @@ pub fn check_identity_changes(
             return Err(Refusal::AddressHeld(from.name.clone(), address));
         }
     }
-    let added = || new.held_identities.iter().filter(|change| !old.held_identities.contains(change));
+    let added = || {
+        new.held_identities.iter().filter(|change| !old.held_identities.contains(change) && !is_made(change))
+    };
     for change in added() {
         let name = &change.from.name;
         if change.from.role == Role::Server && new.topology == Topology::Single {

@@ -20,7 +20,7 @@ pub fn find_identity_changes(old: &Config, new: &Config) -> Vec<IdentityChange> 
         // A worker takes a new address when it boots, and any node a new prefix length.
         let moves_etcd = was.role == Role::Server && entry.ip() != was.ip();
         if entry.name != was.name || entry.role != was.role || moves_etcd {
-            changes.push(IdentityChange { from: NodeIdentity::of(was), to: NodeIdentity::of(entry) });
+            changes.push(IdentityChange { from: was.identity(), to: entry.identity() });
         }
     }
     changes
@@ -56,7 +56,7 @@ impl Config {
 
     /// Returns whether a machine had the identity `old`.
     fn swap_identity(&mut self, old: &NodeIdentity, new: &NodeIdentity) -> bool {
-        let Some(machine) = self.machines.iter_mut().find(|it| NodeIdentity::of(it) == *old) else {
+        let Some(machine) = self.machines.iter_mut().find(|it| it.identity() == *old) else {
             return false;
         };
         machine.name = new.name.clone();
@@ -66,8 +66,8 @@ impl Config {
     }
 }
 
-impl NodeIdentity {
-    fn of(machine: &MachineConfig) -> Self {
-        Self { name: machine.name.clone(), role: machine.role, address: machine.address }
+impl MachineConfig {
+    pub fn identity(&self) -> NodeIdentity {
+        NodeIdentity { name: self.name.clone(), role: self.role, address: self.address }
     }
 }

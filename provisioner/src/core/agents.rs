@@ -3,6 +3,7 @@
 use super::transaction::Transaction;
 use super::{Core, CoreError};
 use crate::cluster::controller::{Event, ForNode};
+use crate::cluster::evidence::FRESH_MS;
 use crate::cluster::evidence::LastReport;
 use crate::config::checked::Os;
 use crate::context::{Now, Requester};
@@ -11,9 +12,11 @@ use crate::machines::discovery::{describe, dismissal};
 use crate::machines::former_nodes::should_set_install_aside;
 use crate::machines::held_settings::hold_for_install;
 use crate::machines::keys::{self, is_server};
+use crate::machines::known::update;
 use crate::machines::known::{machine_row, name_of, note_hardware, note_seen};
 use crate::machines::manifest::{NoManifest, VALID_S, adopt, manifest};
 use crate::machines::orders::{self, InstallCase, InstallTarget};
+use crate::machines::pinned;
 use crate::machines::registries::{keep_login, logins_for};
 use crate::machines::settings_rollout::{REPORT_LIFETIME_MS, SettingsRollout};
 use crate::machines::{failed_updates, reinstall, secrets};
@@ -42,7 +45,7 @@ const BUSY_MS: u32 = 1_000;
 
 impl Core {
     /// Answers the first message of a booting machine: boot, install or wait. A disk that was installed for this cluster
-    /// is never told to wait.
+    /// is told to wait only for its reinstall.
     pub fn hello(&mut self, now: Now, requester: &Requester, hello: &Hello) -> Result<Answer, CoreError> {
         // Downloads from this address are then stored under this MAC address, so it must not be an invented one.
         if self.cx.config.declares(&hello.mac) {
@@ -104,8 +107,13 @@ impl Core {
                     admitted_hello(step, requester, hello, name, installed)?
                 }
             };
+            // After a restart of the provisioner, the servers must report before a reinstall continues.
+            let is_early = |told: &Wait| {
+                told.code == wait::MEMBER_STILL_LISTED
+                    && step.cluster.recent_reports(now.mono_ms, FRESH_MS).all(|it| it.report.own.is_none())
+            };
             let (answer, wait) = match answer {
-                Answer::Wait(_) if installed.is_some() => (Answer::Boot, None),
+                Answer::Wait(told) if installed.is_some() && !is_early(&told) => (Answer::Boot, None),
                 Answer::Wait(wait) => (Answer::Wait(wait.clone()), Some(wait)),
                 Answer::Boot | Answer::Install(_) | Answer::Erase(_) | Answer::Removed(_) => (answer, None),
             };
@@ -171,6 +179,7 @@ impl Core {
         request: &SyncRequest,
     ) -> Result<SyncReply, CoreError> {
         self.watch_for_clone(now, from, &request.status)?;
+        self.follow_later_install(now, from, request)?;
         let Some(name) = name_of(&self.cx.store.view()?, &from.key)? else {
             let retire = self.write(now, |step| {
                 unadmitted_sync(step, from, request)?;
@@ -219,6 +228,10 @@ impl Core {
                     && row.expires_at >= now.unix_ms / 1000
             };
             reply.commands = commands.into_iter().filter(|(_, row)| is_due(row)).map(sign).collect();
+            return Ok(reply);
+        }
+        // Its manifest would have a name, role or address that it has left behind.
+        if self.observed.later_installs.identities.contains_key(name) {
             return Ok(reply);
         }
         // An install with the node's former identity must never run k3s again. It can only be sent back to the installer.
@@ -275,6 +288,7 @@ fn admitted_hello(
     if let Some(number) = installed {
         orders::close(step.tx, now, cx.trust.cluster, name, key, number)?;
     }
+    step.observed.later_installs.identities.remove(name);
     step.handle(Event::Boots { node: name, installed, adopted: hello.adopted })?;
     if let Some(why) = step.frozen()? {
         return Ok(Answer::Wait(Wait { code: wait::FROZEN, reason: why.to_string() }));
@@ -332,6 +346,12 @@ fn admitted_sync(
             (marker.uki, marker.image) = (kept.uki, kept.image);
         }
     })?;
+    if let Some((versions, machine)) =
+        pinned::take_former(tx, requester.fingerprint())?.zip(cx.config.machine(name))
+    {
+        hold_for_install(tx, &cx.config, machine)?;
+        update(tx, name, |row| row.versions = Some(versions))?;
+    }
     failed_updates::note(tx, now, name, &request.status)?;
     if let Some(number) = request.installed {
         orders::close(tx, now, cx.trust.cluster, name, requester.fingerprint(), number)?;
@@ -374,7 +394,7 @@ fn admitted_sync(
     let results = &request.results;
     let reaches_server = request.status.evidence.balancer == Some(true);
     step.handle(Event::Report { node: name, results, latest, facts: facts.as_ref(), reaches_server })?;
-    if !is_former && step.frozen()?.is_none() {
+    if !is_former && step.frozen()?.is_none() && !step.observed.later_installs.identities.contains_key(name) {
         let recent_status = &|name: &NodeName| step.observed.recent_status(name, now, REPORT_LIFETIME_MS);
         SettingsRollout { cx, cluster: step.cluster, now, recent_status }.advance(step.tx, name)?;
     }
@@ -395,6 +415,10 @@ fn unadmitted_sync(
         keys::note_pending(tx, now, requester, &name, (*mac, request.status.detected), why)?;
     }
     step.observed.note_name(requester.fingerprint(), &name);
+    // A machine that waits in the installer has the declared MAC address, so the status is about that one.
+    if step.observed.claimants(&name, now).any(|it| it.key != requester.fingerprint()) {
+        return Ok(());
+    }
     step.observed.note_status(&cx.config, tx, now, requester, &name, &request.status)
 }
 

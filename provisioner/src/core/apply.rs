@@ -170,7 +170,8 @@ impl Core {
         {
             return Err(OperatorError::Edits(vec![subnet_move::describe_refusal(left)]));
         }
-        check_identity_changes(old, &new, self.cluster.record(), reinstalled)?;
+        let is_made = |change: &_| self.observed.later_installs.has_made(change);
+        check_identity_changes(old, &new, self.cluster.record(), reinstalled, is_made)?;
         check_growth(old, &new, self.cluster.record())?;
         let has_begun = self.cluster.has_begun();
         if has_begun {
@@ -186,7 +187,9 @@ impl Core {
         let empty_dirs = drained.flat_map(|status| status.empty_dirs.clone()).collect();
         warnings.extend(edits::warnings(old, &new, &edits, &installed));
         let waiting = new.held_identities.iter().filter(|held| {
-            reinstalled != Some(&held.from.name) && self.cluster.record().change_of(&held.from.name).is_none()
+            !self.observed.later_installs.has_made(held)
+                && reinstalled != Some(&held.from.name)
+                && self.cluster.record().change_of(&held.from.name).is_none()
         });
         warnings.extend(waiting.map(describe_pending));
         warnings.extend(is_growth(old, &new, self.cluster.record()).then(|| GROWTH_WARNING.into()));
@@ -227,6 +230,12 @@ impl Core {
         for name in old.machines.iter().map(|it| &it.name).filter(|name| new.machine(name).is_none()) {
             let row = machine_row(&view, name)?;
             dropped.extend((row.admitted.is_some() && !row.installed).then(|| name.clone()));
+        }
+        // An install that has begun has its role and address already.
+        for name in new.machines.iter().map(|it| &it.name) {
+            if let Some(versions) = machine_row(&view, name)?.versions {
+                installed.entry(name.clone()).or_insert(versions);
+            }
         }
         let moved = subnet_move::with_free_addresses(old, &new, self.cluster.record());
         let mut refusals = edits::refusals(&moved, &new, &installed);
@@ -293,7 +302,7 @@ pub(super) fn save_config(
                 && change.upgrade_from(UpgradePhase::Switch).is_none()
         });
         if is_early && new.machine(&name).is_some_and(|machine| runs(&has, &wanted(new, machine))) {
-            step.handle(Event::UpgradeUndone(&name))?;
+            step.handle(Event::ChangeObsolete(&name))?;
         }
     }
     *step.new_config = Some(new.clone());

@@ -46,7 +46,8 @@ impl Transaction<'_> {
             self.observed.forget(node);
             events::note(self.tx, at_unix_ms, node.as_str(), "its previous key is admitted again", None)?;
         }
-        let text = restore_hardware(&applied.text, &former.config, node).ok();
+        let entry = applied.held_identity(node).map_or(node, |held| &held.to.name);
+        let text = restore_hardware(&applied.text, &former.config, entry).ok();
         let Some(restored) = text.and_then(|text| config::parse("cluster.toml", &text).ok()) else {
             let what =
                 "`mac`, `serial` and `disk` keep their new values, because its entry has changed since";

@@ -20,6 +20,8 @@ mod ending;
 mod erase;
 /// Gives a node its new name, role or address.
 mod identity;
+/// Recognises installs that are newer than a restored backup.
+mod later_installs;
 /// Replaces, removes, drains and restarts nodes.
 pub mod node_action;
 /// The other requests of operators.

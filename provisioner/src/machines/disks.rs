@@ -19,7 +19,7 @@ pub enum NoDisk {
     Several { disks: Vec<String>, hint: String },
     #[error("two disks have the same size ({}), so the choice is ambiguous (hint: {hint})", .disks.join(", "))]
     EqualSize { disks: Vec<String>, hint: String },
-    #[error("no disk has the serial or WWN `{number}`; found: {}", .disks.join("; "))]
+    #[error("no disk has the serial or WWN `{number}`; found: {} (hint: correct `disk` in cluster.toml, then muster apply)", .disks.join("; "))]
     NoSuchNumber { number: String, disks: Vec<String> },
     #[error(
         "no disk has the serial or WWN `{number}`, and {disk} has neither (hint: remove `disk` from cluster.toml; or, {SERIAL_HINT})"

@@ -16,7 +16,7 @@ use muster_protocol::order::Order;
 pub struct Retirement {
     pub order: Order,
     pub successor: NodeName,
-    /// The successor is installed, so the old machine has left etcd and Kubernetes.
+    /// A successor has got its install order, so the old machine has left etcd and Kubernetes.
     pub is_complete: bool,
 }
 
@@ -37,11 +37,10 @@ pub fn find_retirement(
         let was_renamed = own.admitted.is_none() && row.former_name(Some(install)) == Some(&order.node);
         let took_address = machine.address.is_some_and(|cidr| Some(cidr.address) == last_address);
         if row.admitted.is_some() && (took_name || was_renamed || took_address) {
-            return Ok(Some(Retirement {
-                order,
-                successor: machine.name.clone(),
-                is_complete: row.installed,
-            }));
+            let is_later = |it: &Order| it.node == machine.name && it.key != key && it.number > install;
+            let is_complete =
+                row.installed || view.all(ORDERS, "")?.iter().any(|(_, it)| is_later(&it.order));
+            return Ok(Some(Retirement { order, successor: machine.name.clone(), is_complete }));
         }
     }
     Ok(None)

@@ -3,7 +3,9 @@
 use super::known::machine_row;
 use super::pinned;
 use super::settings::{HELD_PREFIX, declared_settings, held_key, kept_settings};
-use super::settings_trials::{delete_trial, edit_failures, list_failures, list_trials, list_unproven};
+use super::settings_trials::{
+    delete_trial, edit_failures, list_failures, list_trials, list_unproven, pass_on_retry,
+};
 use crate::cluster::phases::UpgradePhase;
 use crate::cluster::record::{Cluster, Record};
 use crate::cluster::subnet_move::may_move_servers;
@@ -26,10 +28,16 @@ pub(super) fn current_settings(
     let upgrade = record.upgrade_of(&machine.name).zip(row.versions.as_ref());
     if upgrade.is_some_and(|(to, has)| to.k3s != has.k3s) {
         let mut declared = declared_settings(config, machine, row);
-        for unproven in list_unproven(view, config)? {
-            // A node whose own trial has failed runs with its previous values.
-            let running = if unproven.node == machine.name { &unproven.previous } else { &settings };
-            unproven.change().withhold(&mut declared, Some(running));
+        let unproven = list_unproven(view, config)?;
+        // A node whose own trial has failed runs with its previous values.
+        let mut running = settings.clone();
+        for own in unproven.iter().filter(|it| it.node == machine.name) {
+            own.change().withhold(&mut running, Some(&own.previous));
+        }
+        // No version needs these, and a node can be ready with wrong ones. So they get their own trial.
+        declared.image_pulls.clone_from(&running.image_pulls);
+        for unproven in unproven {
+            unproven.change().withhold(&mut declared, Some(&running));
         }
         let fixed = view.get(HELD_SETTINGS, &switch_key(&machine.name))?;
         settings.copy_group(SettingsGroup::K3s, &fixed.unwrap_or(declared));
@@ -85,7 +93,10 @@ pub(super) fn hold(
 /// Call this before `new` replaces the configuration, so that it does not reach all nodes at once.
 pub fn hold_current(tx: &mut Tx, old: &Config, new: &Config, record: &Record) -> Result<(), StoreError> {
     // Without a cluster, there is nothing to keep running. Each agent still protects its own node.
-    if !matches!(record.cluster, Cluster::Up { .. }) && record.restore.is_none() {
+    if !matches!(record.cluster, Cluster::Up { .. })
+        && record.restore.is_none()
+        && list_failures(tx)?.is_empty()
+    {
         return Ok(());
     }
     for machine in &new.machines {
@@ -141,6 +152,7 @@ pub fn hold_for_install(tx: &mut Tx, config: &Config, machine: &MachineConfig) -
         unproven.change().withhold(&mut settings, None);
     }
     delete_trial(tx, &machine.name)?;
+    pass_on_retry(tx, &machine.name)?;
     hold(tx, config, machine, settings)
 }
 
@@ -177,8 +189,16 @@ pub fn describe_failures(view: &impl Read, config: &Config) -> Result<Vec<Option
     Ok(lines)
 }
 
-/// A value that has left `cluster.toml` gets a new trial if it returns.
+/// A value that has left `cluster.toml` gets a new trial if it returns. A machine that holds it may still be installed.
 pub(super) fn forget_withdrawn_failures(tx: &mut Tx, config: &Config) -> Result<(), StoreError> {
     let mut lines = describe_failures(tx, config)?.into_iter();
-    edit_failures(tx, |failures| failures.retain(|_| lines.next().flatten().is_some()))
+    let mut held = tx.all(HELD_SETTINGS, HELD_PREFIX)?;
+    let trials = list_trials(tx)?;
+    held.retain(|(key, _)| trials.iter().all(|trial| *key != held_key(&trial.node)));
+    edit_failures(tx, |failures| {
+        failures.retain(|failure| {
+            lines.next().flatten().is_some()
+                || held.iter().any(|(_, it)| !failure.change().find_in(it, None).is_empty())
+        })
+    })
 }

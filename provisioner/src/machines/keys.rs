@@ -4,6 +4,7 @@ use super::admission::{Admission, Candidate, KnownMachines, OwnSystem, recognise
 use super::error::{MachineError, declared};
 use super::known::{machine_row, name_of, update};
 use super::orders;
+use super::pinned;
 use super::settings::held_key;
 use crate::api::admission::WindowRow;
 use crate::cluster::controller::{Controller, Moment};
@@ -273,6 +274,7 @@ pub fn forget(tx: &mut Tx, name: &NodeName) -> Result<(), StoreError> {
     let mut row = machine_row(tx, name)?;
     if let Some(known) = row.admitted.take() {
         tx.delete(KEYS, &known.key.fingerprint().to_string())?;
+        row.versions.iter().try_for_each(|has| pinned::save_former(tx, known.key.fingerprint(), has))?;
     }
     (row.order, row.installed, row.marker, row.versions) = (None, false, None, None);
     (row.adopted, row.moved_to) = (false, None);

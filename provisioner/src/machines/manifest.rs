@@ -9,11 +9,13 @@ use super::known::{machine_row, operators, update};
 use super::pinned;
 use super::registries::registries;
 use super::settings::ntp_names;
+use super::settings_trials::retry_key;
 use super::upgrade_options::withhold_upgrade_options;
 use crate::api::artifacts::ArtifactFile;
 use crate::cluster::record::Record;
 use crate::config::checked::{Config, MachineConfig};
 use crate::context::{Context, Now};
+use crate::store::rows::SETTINGS_RETRIES;
 use crate::store::rows::{CURRENT, CurrentRow, KEYS, KeyRow};
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::class::{Class, DmiRule, classify};
@@ -24,6 +26,7 @@ use muster_protocol::k3s::labels::kubelet_may_set;
 use muster_protocol::manifest::{K3s, Manifest, Network, PlacedFile};
 use muster_protocol::roster::{Member, Roster};
 use muster_protocol::settings::Settings;
+use muster_protocol::signed::{Recipient, SignedBy};
 use muster_protocol::signed::{Signed, Statement};
 use muster_protocol::wire;
 use std::cell::Cell;
@@ -114,6 +117,7 @@ pub fn manifest(
             k3s: staged.dependent_options,
             network_files: staged.network_files,
             image_pulls: staged.image_pulls,
+            retry_before: tx.get(SETTINGS_RETRIES, &retry_key(name))?,
         },
         // All labels are set through the API. Agents of the first release write what is here into k3s's configuration.
         labels: machine.labels.iter().filter(|(key, _)| kubelet_may_set(key)).cloned().collect(),
@@ -126,15 +130,33 @@ pub fn manifest(
         data_disks: if row.adopted { Vec::new() } else { machine.data_disks.clone() },
         expires_at: 0,
     };
-    let (row_key, content) = (format!("manifest/{name}"), Digest::of(&wire::encode(&manifest)));
+    let (row_key, content) = (manifest_key(name), Digest::of(&wire::encode(&manifest)));
     if let Some((saved, expires_at)) = saved(cx, tx, &row_key, content)?
-        && (saved.number == taken || expires_at > now.unix() + RENEW_S)
+        // After an old copy of the store was put back, the node may have a later manifest with other content.
+&& (taken <= saved.number || taken > cx.moment(tx, now)?.newest)
+&& (saved.number == taken || expires_at > now.unix() + RENEW_S)
     {
         return Ok(Ok(saved));
     }
     let (number, expires_at) = (tx.next_number(cx.online.number)?, now.unix() + VALID_S);
     (manifest.number, manifest.expires_at) = (number, expires_at);
     save(tx, &row_key, CurrentRow { number, content, expires_at }, cx.sign(&manifest)).map(Ok)
+}
+
+fn manifest_key(name: &NodeName) -> String {
+    format!("manifest/{name}")
+}
+
+/// The last manifest that was made for this node.
+pub(super) fn read_last_manifest(
+    cx: &Context,
+    tx: &Tx,
+    name: &NodeName,
+) -> Result<Option<Manifest>, StoreError> {
+    let signed: Option<Signed<Manifest>> = tx.decoded(&manifest_key(name))?;
+    Ok(signed.and_then(|it| {
+        Some(it.verify(SignedBy::Online(&cx.trust), &Recipient::default()).ok()?.into_inner())
+    }))
 }
 
 /// Remembers the roster's number, and at which revision of the store it was built. Building it reads all machines, so

@@ -218,8 +218,9 @@ pub fn claim(
             events::note(tx, now.unix_ms, name.as_str(), format!("install started (order {number})"), None)?;
             hold_for_install(tx, &cx.config, machine)?;
             pinned::pin_install(tx, &cx.config, machine)?;
+            pinned::take_former(tx, key)?;
         }
-        (Ok(ClaimOutcome::Take | ClaimOutcome::Again), _) => {}
+        (Ok(ClaimOutcome::Take | ClaimOutcome::Again), _) => hold_for_install(tx, &cx.config, machine)?,
     }
     match manifest(cx, tx, now, cluster.record(), &name, Number::default())? {
         Ok(manifest) => Ok(ClaimAnswer::Held { manifest: manifest.signed, roster: roster(cx, tx)?.signed }),

@@ -4,9 +4,11 @@ use super::known::{machine_row, update};
 use crate::cluster::record::Record;
 use crate::cluster::versions::{of_new_node, of_restore, wanted};
 use crate::config::checked::{Config, MachineConfig};
+use crate::store::rows::FORMER_VERSIONS;
 use crate::store::rows::{COUNTERS, MachineRow};
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::keys::Fingerprint;
 use muster_protocol::manifest::Versions;
 use std::collections::BTreeMap;
 
@@ -74,4 +76,21 @@ pub fn current(
         None if row.installed => Ok(wanted(config, machine)),
         None => of_install(view, config, machine),
     }
+}
+
+/// Call this when a node is removed. It may be added again without an install.
+pub(super) fn save_former(tx: &mut Tx, key: Fingerprint, versions: &Versions) -> Result<(), StoreError> {
+    tx.put(FORMER_VERSIONS, &former_key(key), versions)
+}
+
+/// Returns and forgets what this machine ran when it was removed.
+pub fn take_former(tx: &mut Tx, key: Fingerprint) -> Result<Option<Versions>, StoreError> {
+    let key = former_key(key);
+    tx.get(FORMER_VERSIONS, &key)?
+        .map(|versions| tx.delete(FORMER_VERSIONS, &key).map(|()| versions))
+        .transpose()
+}
+
+fn former_key(key: Fingerprint) -> String {
+    format!("former-versions/{key}")
 }

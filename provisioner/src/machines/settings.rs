@@ -95,6 +95,7 @@ fn settings(config: &Config, machine: &MachineConfig) -> Settings {
         k3s: Vec::new(),
         network_files: merge_network_files(config, machine),
         image_pulls: config.image_pulls.clone(),
+        retry_before: None,
     }
 }
 

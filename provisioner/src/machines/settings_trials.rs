@@ -3,6 +3,7 @@
 use super::known::machine_row;
 use super::settings::kept_settings;
 use crate::config::checked::Config;
+use crate::store::rows::SETTINGS_RETRIES;
 use crate::store::rows::{
     FAILED_SETTINGS, FAILED_SETTINGS_KEY, SETTINGS_TRIAL, SettingsTrialRow, TriedSettings,
 };
@@ -11,6 +12,7 @@ use muster_protocol::ids::NodeName;
 
 /// The key of the first trial. That of a repair beside it continues with the node's name.
 const TRIAL_KEY: &str = "settings-trial";
+pub(super) const LAST_RETRY_KEY: &str = "settings-retry";
 
 pub fn list_trials(view: &impl Read) -> Result<Vec<SettingsTrialRow>, StoreError> {
     Ok(view.all(SETTINGS_TRIAL, TRIAL_KEY)?.into_iter().map(|(_, trial)| trial).collect())
@@ -82,4 +84,14 @@ pub(super) fn list_unproven(view: &impl Read, config: &Config) -> Result<Vec<Tri
         unproven.push(change);
     }
     Ok(unproven)
+}
+
+pub(super) fn retry_key(node: &NodeName) -> String {
+    format!("settings-retry/{node}")
+}
+
+/// Puts the operator's last retry into this node's manifest. Call this only when the node may try settings.
+pub(super) fn pass_on_retry(tx: &mut Tx, node: &NodeName) -> Result<(), StoreError> {
+    tx.get(SETTINGS_RETRIES, LAST_RETRY_KEY)?
+        .map_or(Ok(()), |last| tx.put(SETTINGS_RETRIES, &retry_key(node), &last))
 }

@@ -208,7 +208,10 @@ impl Sources<'_> {
         let change = self.cluster.record().change_of(&machine.name);
         change
             .and_then(|change| activity::of_change(&change.work, machine.role == Role::Worker, wait))
-            .or_else(|| activity::of_removed(machine, &part.state).filter(|_| row.is_removed()))
+            .or_else(|| {
+                activity::of_removed(machine, &part.state)
+                    .filter(|_| row.is_removed() && !self.runs_later_install(&machine.name))
+            })
     }
 
     fn change_part(&self, machine: &MachineConfig) -> Option<ChangePart> {

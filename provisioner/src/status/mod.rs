@@ -18,6 +18,8 @@ pub mod dismissed_restarts;
 mod erasures;
 /// Finds out why a machine did not boot.
 pub mod explain;
+/// Installs that are newer than a restored backup.
+pub mod later_installs;
 /// The last status of each machine, in memory.
 pub mod live;
 /// Which conditions a machine shows.

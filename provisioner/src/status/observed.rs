@@ -2,6 +2,7 @@
 
 use super::boot_log::BootLog;
 use super::clones::Clones;
+use super::later_installs::LaterInstalls;
 use super::live::{LiveStatus, SILENT_MS};
 use super::retired::RetiredMachines;
 use super::timeline::{self, Traces};
@@ -32,6 +33,7 @@ const SHOWN_BIOS_MACS: usize = 16;
 #[derive(Default)]
 pub struct Observed {
     pub clones: Clones,
+    pub later_installs: LaterInstalls,
     pub retired: RetiredMachines,
     live: BTreeMap<NodeName, LiveStatus>,
     /// Which machine an unadmitted key said it is; for its reports.
@@ -204,5 +206,6 @@ impl Observed {
     pub fn forget(&mut self, name: &NodeName) {
         self.live.remove(name);
         self.claimants.remove(name);
+        self.later_installs.identities.remove(name);
     }
 }

@@ -71,6 +71,10 @@ pub const HELD_IDENTITIES_KEY: &str = "held-identities";
 pub const SETTINGS_TRIAL: Table<SettingsTrialRow> = Table::new("applied");
 pub const FAILED_SETTINGS: Table<Vec<TriedSettings>> = Table::new("applied");
 pub const FAILED_SETTINGS_KEY: &str = "failed-settings";
+/// Key: `settings-retry` for the operator's last retry, and `settings-retry/NAME` for the one in that node's manifest.
+pub const SETTINGS_RETRIES: Table<Number> = Table::new("applied");
+/// Key: `former-versions/` and the fingerprint of a removed node, which may return with its install.
+pub const FORMER_VERSIONS: Table<Versions> = Table::new("applied");
 pub const UPGRADE_OPTIONS: Table<Vec<UpgradeOption>> = Table::new("applied");
 pub const UPGRADE_OPTIONS_KEY: &str = "upgrade-options";
 /// Key: [`former_hardware_key`].

@@ -255,6 +255,8 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
         replaces: vec!["old=1".into()],
     };
     growing("0.4.0/row-upgrade-options", 1, &vec![option]);
+    growing("0.4.0/row-settings-retry", 1, &manifest().number);
+    growing("0.4.0/row-former-versions", 1, &manifest().versions());
     let former = FormerHardware { row: MachineRow::default(), config: "[cluster]\n".into() };
     growing("0.4.0/row-former-hardware", 1, &former);
     growing("0.4.0/row-dismissed-restarts", 1, &DismissedRestarts { count: 2, until_unix: 3 });

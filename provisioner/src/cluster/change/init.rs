@@ -13,6 +13,14 @@ use muster_protocol::snapshot::FromSnapshot;
 
 /// No cluster yet: every declared server must have answered that it holds no data, or an operator vouched for it.
 pub fn begin(next: &mut Record, view: &ClusterView<'_>, numbers: &mut Numbers, decision: &mut Decision) {
+    if let Some(identity) = find_running_cluster(view) {
+        decision.events.push(format!(
+            "the servers already run the cluster {}, so the store is from an older backup",
+            identity.cluster_id
+        ));
+        next.cluster = Cluster::Up { identity };
+        return;
+    }
     if view.missing_servers > 0 {
         let why = Wait::MissingServers(view.missing_servers);
         return view.declared.iter().for_each(|server| decision.wait(&server.name, why.clone()));
@@ -28,6 +36,17 @@ pub fn begin(next: &mut Record, view: &ClusterView<'_>, numbers: &mut Numbers, d
     let node = &first.name;
     decision.events.push(format!("no server holds cluster data: {node} is creating the cluster"));
     lock(next, node, installation, numbers);
+}
+
+/// The cluster that an earlier provisioner has made, if it has a quorum, and no server belongs to another one.
+fn find_running_cluster(view: &ClusterView<'_>) -> Option<ClusterIdentity> {
+    let mut members = view.reports.values().filter_map(|latest| match latest.report.record {
+        GateRecord::Member { identity, .. } => Some(identity),
+        GateRecord::Fresh | GateRecord::Initialising { .. } | GateRecord::Joining { .. } => None,
+    });
+    let identity = members.next().filter(|first| members.all(|other| other == *first))?;
+    let mut running = view.declared.iter().filter_map(|server| view.fresh(&server.name)?.report.own.as_ref());
+    running.any(|own| own.healthy && own.identity == Some(identity)).then_some(identity)
 }
 
 /// This server makes the cluster. The grant follows with the next decision, from the saved record.
@@ -82,7 +101,10 @@ pub fn next(
     if !may_start || latest.installation != installation {
         return Next::Wait(Wait::FirstDiskGone(node.clone()));
     }
-    match initialised(view, node, latest) {
+    // The store is from a backup of this moment, and other servers have joined since.
+    let has_grown =
+        latest.report.own.as_ref().is_some_and(|own| own.members.as_ref().is_ok_and(|all| all.len() > 1));
+    match initialised(view, node, latest).or_else(|| find_running_cluster(view).filter(|_| has_grown)) {
         // While k3s restores the snapshot, it runs for a moment, and the gate counts the disk as empty.
         Some(_) if from.is_some() && !latest.report.data.wal => Next::Continue,
         Some(identity) => Next::Made(identity),

@@ -2,6 +2,7 @@
 
 use super::{Next, Step};
 use crate::cluster::decision::{Decision, Numbers};
+use crate::cluster::disruption::is_stuck;
 use crate::cluster::disruption::may_begin;
 use crate::cluster::evidence::{
     Agreed, ClusterView, DeclaredServer, LastReport, SILENT_MS, agreed, clocks, is_same,
@@ -97,7 +98,14 @@ pub fn may_lock(
     if let Some(member) = agreed.lists(joiner) {
         return Err(JoinBlocked::Because(Wait::OldMemberListed(joiner.name.clone(), member.id)));
     }
-    joiner_may(identity, view, joiner, &agreed, None).map_err(JoinBlocked::Because)?;
+    joiner_may(identity, view, joiner, &agreed, None).map_err(|why| {
+        JoinBlocked::Because(match why {
+            Wait::DiskInOtherCluster if record.lost.contains(&joiner.name) => {
+                Wait::HasOldData(joiner.name.clone())
+            }
+            why => why,
+        })
+    })?;
     if has_snapshot(record, view, &agreed.voters) {
         Ok(())
     } else {
@@ -209,7 +217,9 @@ fn joined(identity: ClusterIdentity, view: &ClusterView<'_>, joiner: &DeclaredSe
     let Some(latest) = view.fresh(&joiner.name) else { return false };
     let ready = latest.report.own.as_ref().is_some_and(|own| own.ready);
     let node_ready = latest.report.nodes.iter().any(|node| node.name == joiner.name && node.ready);
-    ready && node_ready && seen.voters.iter().any(|voter| voter.name == joiner.name)
+    // The second voter can restart for a repair only after a third has joined.
+    let needs_third = seen.voters.len() == 2 && is_stuck(view, &joiner.name);
+    ready && (node_ready || needs_third) && seen.voters.iter().any(|voter| voter.name == joiner.name)
 }
 
 /// Whether a joiner that no voter lists was evicted, and so loses the lock: a disk with data cannot join again under

@@ -60,8 +60,8 @@ pub enum Event<'a> {
     NewIdentity { change: &'a IdentityChange, fence: Number },
     /// A new configuration comes into force. Upgrades with `force` evict also pods that no controller starts again.
     Configured { new: &'a Config, force: bool },
-    /// The new configuration has the versions that this node runs, and it has not begun to switch to others.
-    UpgradeUndone(&'a NodeName),
+    /// This node already has the versions or the identity that the configuration declares.
+    ChangeObsolete(&'a NodeName),
     /// A second has passed: it is decided what comes next.
     Tick(&'a Facts),
 }
@@ -142,7 +142,7 @@ impl Controller {
                 let all = |config| labels::of_nodes(config, |_| true, |_| true);
                 labels::note_dropped(record, &all(moment.config), &all(new));
             }
-            Event::UpgradeUndone(node) => drop(unsaved.end_change(moment, node)),
+            Event::ChangeObsolete(node) => drop(unsaved.end_change(moment, node)),
             Event::Tick(facts) => unsaved.decide(moment, facts),
         }
         unsaved.compared_with(self, moment)

@@ -37,7 +37,7 @@ pub(super) fn is_overdue(view: &ClusterView<'_>, server: &NodeName) -> bool {
 }
 
 /// Whether this node's change makes no progress.
-pub(super) fn is_stuck(view: &ClusterView<'_>, node: &NodeName) -> bool {
+pub fn is_stuck(view: &ClusterView<'_>, node: &NodeName) -> bool {
     view.timers.phases.get(node).is_some_and(|(_, since_ms)| view.now_ms.saturating_sub(*since_ms) > STUCK_MS)
 }
 

@@ -1,6 +1,7 @@
 //! Who holds a permit, and what ends it. Only a node's reports end a stop that it was told to make.
 
 use super::health::works;
+use crate::cluster::evidence::FRESH_MS;
 use crate::cluster::evidence::{ClusterView, LastReport};
 use crate::cluster::permit::{Disruption, OrderedStop, PermitTimers};
 use crate::cluster::record::Record;
@@ -73,7 +74,7 @@ pub fn note_power_cut(record: &mut Record, timers: &mut PermitTimers, node: &Nod
         command: None,
         within_s: 0,
     });
-    stop.reason = reason;
+    (stop.reason, stop.boot) = (reason, None);
     stop.within_s = stop.within_s.max(POWER_CUT_S);
     timers.ordered_at.remove(node);
 }
@@ -125,6 +126,10 @@ pub fn follow_stops<'a>(
         let fence = stop.command.as_ref().map(|(fence, _)| *fence);
         let is_pending = fence.is_some_and(|fence| pending.contains_key(&fence));
         let Some(latest) = last_report(node).filter(|_| !is_pending) else { return true };
+        // It may have booted since that report, and before the order.
+        if stop.boot.is_none() && latest.at_ms + FRESH_MS < ordered_at {
+            return true;
+        }
         let was_not_accepted = fence.is_some_and(|fence| latest.seen_fence < fence);
         let within_s = if was_not_accepted { shortest_wait_s(stop) } else { stop.within_s };
         *stop.boot.get_or_insert(latest.boot) == latest.boot && latest.at_ms < ordered_at + within_s * 1000

@@ -8,13 +8,13 @@ mod health;
 /// Who holds a permit, and what ends it.
 pub mod holders;
 
-pub use health::is_broken;
+pub use health::{is_broken, is_stuck};
 
 use super::evidence::{ClusterView, DeclaredServer, Others, agreed, others};
 use super::permit::{Disruption, Effect, Purpose, Traits};
 use super::reasons::{Obstacle, Wait};
 use super::record::{Change, Cluster, Record};
-use health::{has_no_vote, is_off, is_overdue, is_stuck};
+use health::{has_no_vote, is_off, is_overdue};
 use holders::{Permit, permits};
 use muster_protocol::etcd::ClusterIdentity;
 use muster_protocol::ids::NodeName;
@@ -98,9 +98,8 @@ pub fn may_stop(
     }
     let others = others(view, *identity, server)?;
     // One that is joining may be listed at any moment.
-    let is_joining = record.change_of(node).is_some_and(|it| Disruption::of(&it.work) == Disruption::Join);
     match others.lists(server) {
-        None if !is_joining => Ok(()),
+        None if !is_joining(record, node) => Ok(()),
         None | Some(_) => check_quorum(record, view, server, kind, others),
     }
 }
@@ -164,6 +163,10 @@ fn check_own(
         .map_or(Ok(()), |it| Err(Obstacle::Permit(it.node, it.reason)))
 }
 
+fn is_joining(record: &Record, node: &NodeName) -> bool {
+    record.change_of(node).is_some_and(|it| Disruption::of(&it.work) == Disruption::Join)
+}
+
 fn own_change(change: &Change) -> Obstacle {
     Obstacle::OwnChange(change.node.clone(), change.work.clone())
 }
@@ -222,7 +225,10 @@ fn find_exception(
         Some(Clearance::SingleServer)
     } else {
         // The phases of a change need the other servers anyway.
-        let is_lost = record.lost.contains(&server.name) || !takes_lock && has_no_vote(view, server);
+        let is_lost = record.lost.contains(&server.name)
+            || !takes_lock
+                && has_no_vote(view, server)
+                && (!is_joining(record, &server.name) || is_stuck(view, &server.name));
         is_lost.then_some(Clearance::LostAnyway)
     }
 }
@@ -237,6 +243,12 @@ fn check_quorum(
 ) -> Result<(), Wait> {
     let voters = others.members.iter().filter(|member| !member.learner).count();
     let has_vote = others.lists(server).is_some_and(|member| !member.learner);
+    // A server that is joining may get its vote before it restarts.
+    let gets_vote = !has_vote
+        && is_joining(record, &server.name)
+        && !is_stuck(view, &server.name)
+        && !is_off(record, view, server);
+    let voters = voters + usize::from(gets_vote);
     // Where no API server works, only etcd is left to protect.
     let counts_etcd =
         !kind.traits().takes_lock && is_broken(record, view, &server.name) && !health::serves(view, server);

@@ -91,7 +91,8 @@ impl Nodes {
                 request.status.stages =
                     vec![Stage { step: "node".into(), started_ms: 0, ms: self.last_stage_ms, bytes: None }];
                 let evidence = &mut request.status.evidence;
-                evidence.settings = Some(SettingsSeen { trial: verdict.map(Into::into), failures: vec![] });
+                evidence.settings =
+                    Some(SettingsSeen { trial: verdict.map(Into::into), ..SettingsSeen::default() });
                 if !self.without_k3s.contains(&name) {
                     evidence.k3s = Some(K3sSeen {
                         version: String::new(),

@@ -60,6 +60,14 @@ impl SettingsRollout<'_> {
             (true, _, _) => ConditionCode::SettingsFailed
                 .because(format!("the rollout of {what} has stopped here"))
                 .with_hint(FAILURE_HINT),
+            (false, Some(status), Ok(()))
+                if node.is_broken
+                    && status.evidence.settings.as_ref().is_none_or(|it| it.trial.is_none()) =>
+            {
+                ConditionCode::SettingsPending
+                    .because(format!("trying {what}, but its agent is too old to restart k3s"))
+                    .with_hint(format!("muster node reboot {}", node.name))
+            }
             (false, Some(_), Ok(())) => ConditionCode::SettingsPending.because(format!("trying {what}")),
             (false, Some(_), Err(why)) => ConditionCode::SettingsPending
                 .because(format!("trying {what}, but it may not restart k3s: {why}")),

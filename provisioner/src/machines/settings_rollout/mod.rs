@@ -5,6 +5,8 @@
 
 /// What `muster status` says about the rollout.
 mod describe;
+/// Retries failed settings.
+mod retry;
 /// Decides which node is next, and when its trial is over.
 mod turn;
 
@@ -14,10 +16,11 @@ use super::held_settings::{current_settings, forget_withdrawn_failures, hold};
 use super::known::machine_row;
 use super::manifest::manifest;
 use super::settings::{declared_settings, held_key, kept_settings};
-use super::settings_trials::{delete_trial, edit_failures, list_failures, list_trials, save_trial, tried_in};
+use super::settings_trials::{
+    delete_trial, edit_failures, list_failures, list_trials, pass_on_retry, save_trial, tried_in,
+};
 use crate::cluster::controller::Controller;
 use crate::cluster::permit::Disruption;
-use crate::cluster::reasons::Refusal;
 use crate::cluster::versions::may_follow;
 use crate::config::checked::MachineConfig;
 use crate::context::{Context, Now};
@@ -56,7 +59,9 @@ impl<'a> SettingsRollout<'a> {
             let report = (trial.node == *name).then_some(status);
             self.update_trial(tx, &trial, report)?;
         }
-        if tx.get(HELD_SETTINGS, &held_key(name))?.is_none() {
+        self.note_reverted(tx, machine, status)?;
+        let is_retry_due = self.is_retry_due(tx, name)?;
+        if tx.get(HELD_SETTINGS, &held_key(name))?.is_none() && !is_retry_due {
             return Ok(());
         }
         let trial = list_trials(tx)?.into_iter().find(|trial| trial.node == *name);
@@ -72,7 +77,7 @@ impl<'a> SettingsRollout<'a> {
                 return Ok(());
             }
         }
-        if current == next || self.is_starting() {
+        if current == next && !is_retry_due || self.is_starting() {
             return Ok(());
         }
         let nodes = self.installed_nodes(tx)?;
@@ -81,6 +86,7 @@ impl<'a> SettingsRollout<'a> {
             return Ok(());
         };
         hold(tx, config, machine, next)?;
+        pass_on_retry(tx, name)?;
         let Some(manifest) = self.number_manifest(tx, name)? else { return hold(tx, config, machine, kept) };
         // One failed probe does not excuse a node from working afterwards.
         let works = is_working(&status.evidence) || !node.is_broken;
@@ -99,36 +105,6 @@ impl<'a> SettingsRollout<'a> {
             },
         )?;
         events::note(tx, self.now.unix_ms, name.as_str(), "trying new settings", None)
-    }
-
-    /// Forgets that values have failed. Their node returns to its earlier ones, and the rollout then starts over.
-    pub fn retry<E: From<StoreError> + From<Refusal>>(&self, tx: &mut Tx) -> Result<(), E> {
-        let config = &self.cx.config;
-        let failed: Vec<_> = list_trials(tx)?.into_iter().filter(|trial| trial.has_failed).collect();
-        if failed.is_empty() && list_failures(tx)?.is_empty() {
-            return Err(Refusal::NothingToRetry.into());
-        }
-        // An agent sees the earlier options of its upgrade only with the switch.
-        for failure in list_failures(tx)? {
-            let record = self.cluster.record();
-            if let Some(change) =
-                record.change_of(&failure.node).filter(|it| record.upgrade_of(&it.node).is_some())
-            {
-                return Err(Refusal::Changing(failure.node, change.work.clone()).into());
-            }
-        }
-        for trial in failed {
-            let Some((machine, change)) = config.machine(&trial.node).zip(tried_in(tx, config, &trial)?)
-            else {
-                continue;
-            };
-            if machine.role == Role::Server && change.tried.changes_datastore(&trial.previous) {
-                return Err(Refusal::KeepsDatastoreOption(trial.node).into());
-            }
-            hold(tx, config, machine, trial.previous.clone())?;
-            self.await_new_verdict(tx, trial)?;
-        }
-        Ok(edit_failures(tx, Vec::clear)?)
     }
 
     /// After a restart of the provisioner, a node may only seem to be silent.
@@ -253,7 +229,7 @@ impl<'a> SettingsRollout<'a> {
                 name,
                 role: machine.role,
                 status: status.filter(|_| !is_stopped),
-                is_behind: current != next,
+                is_behind: current != next || self.is_retry_due(view, name)?,
                 is_broken: self.cluster.is_broken(&moment, name),
                 permit,
                 trial,

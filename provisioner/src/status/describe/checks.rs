@@ -127,6 +127,9 @@ impl Sources<'_> {
     ) -> Result<Option<Condition>, StoreError> {
         let config = &self.cx.config;
         let record = self.cluster.record();
+        if let Some(later) = self.observed.later_installs.describe_identity(name) {
+            return Ok(Some(later));
+        }
         let message = match config.held_identity(name) {
             _ if record.change_of(name).is_some() => return Ok(None),
             Some(change) => format!("cluster.toml gives it {}, which needs a reinstall", change.describe()),
@@ -170,8 +173,32 @@ impl Sources<'_> {
         if let Some(other) = row.pending.iter().filter(|_| row.admitted.is_some()).find(claims) {
             let key = other.key.fingerprint();
             let message = format!("another machine claims this name with key {key}");
-            let hint = format!("if it is the replacement, {}", take_over(machine, key));
+            let command = self
+                .observed
+                .later_installs
+                .find_approval(name, key)
+                .unwrap_or_else(|| take_over(machine, key));
+            let hint = format!("if it is the replacement, {command}");
             found.add(ConditionCode::NameClaimed.because(message).with_hint(hint));
+        }
+        let running = self.observed.recent_status(name, now, SILENT_MS);
+        if let Some(status) =
+            running.filter(|_| row.admitted.is_none() && (!row.is_removed() || self.runs_later_install(name)))
+        {
+            let hint = format!(
+                "if you added it after the provisioner's backup, muster node approve {name} {}",
+                status.key
+            );
+            found.add(
+                ConditionCode::NotAdmitted
+                    .because("it is running, but its key is not admitted")
+                    .with_hint(hint),
+            );
+        } else if running.is_some_and(|it| !it.adopted) && row.admitted.is_some() && row.inventory.is_none() {
+            let why = "it gets no manifest until its boot image has reported its hardware";
+            found.add(
+                ConditionCode::RebootRequired.because(why).with_hint(format!("muster node reboot {name}")),
+            );
         }
         if let Some(admitted) = row.admitted
             && machine.role == Role::Server
@@ -200,6 +227,12 @@ impl Sources<'_> {
             found.add(ConditionCode::QuorumLost.hinted(advice.to_hinted()));
         }
         Ok(found)
+    }
+
+    pub(super) fn runs_later_install(&self, name: &NodeName) -> bool {
+        self.observed
+            .status(name)
+            .is_some_and(|it| self.observed.later_installs.keys.get(name) == Some(&it.key))
     }
 
     /// Whether its agent is too new for this provisioner, or too old for `cluster.toml`.

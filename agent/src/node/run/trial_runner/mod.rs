@@ -26,7 +26,7 @@ use upgrade::UpgradeSettings;
 pub(super) const MAX_UNFINISHED_STARTS: u32 = 3;
 
 const FIX_HINT: &str =
-    "(hint: fix cluster.toml, then run muster apply; a value that you apply again later gets a new trial)";
+    "(hint: fix cluster.toml, then run muster apply; muster rollout retry tries the same values again)";
 
 /// What this round's probes say about the network files and the proxy that are on trial.
 #[derive(Debug, Clone, Copy, Default)]
@@ -115,6 +115,7 @@ impl TrialRunner {
                 wanted.copy_group(SettingsGroup::K3s, &self.trials.wanted);
             }
             self.trials.receive(wanted, &facts);
+            self.trials.retry(signed.settings.retry_before, &facts);
             self.received = Some(facts.manifest);
             if !node.local().saved.started && self.trials.is_pending(SettingsGroup::K3s, &facts) {
                 self.trials.confirm(SettingsGroup::K3s);
@@ -270,6 +271,7 @@ impl TrialRunner {
                 node.local().manifest.get().node
             ));
         }
+        seen.reverted = self.trials.list_reverted(node.local().manifest.get().role);
         seen.trial = Some(self.verdict(node).into());
     }
 

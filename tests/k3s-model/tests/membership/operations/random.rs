@@ -91,7 +91,7 @@ fn random_requests_and_faults_break_no_invariant_and_the_hints_repair_them() {
     let first = read_number("MUSTER_FIRST_SEED", 4);
     match std::env::var("MUSTER_SEEDS") {
         Ok(list) => check_seeds(list.split_whitespace().map(|seed| seed.parse().unwrap())),
-        Err(_) => check_seeds(first..first + read_number("MUSTER_RUNS", 60)),
+        Err(_) => check_seeds(first..first + read_number("MUSTER_RUNS", 28)),
     }
 }
 

@@ -41,7 +41,7 @@ pub(crate) struct Witness {
     /// When each node's etcd last ran within reach of a quorum, unless Muster has stopped it since.
     voted_at: BTreeMap<usize, u64>,
     /// When each node last had a working kubelet.
-    alive_at: BTreeMap<usize, u64>,
+    pub(super) alive_at: BTreeMap<usize, u64>,
     /// When each server's agent last ran.
     ran_at: BTreeMap<NodeName, u64>,
     split_since: Option<u64>,

@@ -115,7 +115,7 @@ impl Site {
         site.must_reach("the installs", |site| (0..installed).all(|at| site.installed_on(at).is_some()));
         for place in shape.voters..shape.servers {
             site.switch_off(place);
-            site.ask_about(routes::WITHOUT, place).unwrap();
+            site.request(owner::requests::Request::Without(place)).unwrap();
         }
         site.run_for(120);
         (installed..shape.places()).for_each(|place| site.adopt(place).unwrap());

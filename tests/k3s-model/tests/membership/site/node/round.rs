@@ -34,6 +34,7 @@ impl Site {
             self.check_stop(id, "a fatal kernel setting");
             return self.power_cycle(at);
         }
+        self.witness.alive_at.extend(self.nodes[id].has_kubelet().then_some((id, self.now)));
         self.observe(id);
         let Node { local, run, .. } = &mut self.nodes[id];
         for action in round::next(local, &run.seen, &mut run.memory, uptime_ms) {

@@ -26,6 +26,10 @@ impl Site {
         self.service.restore(rows, generation);
         self.witness.failed_values.clear();
         self.witness.failed_images.clear();
+        // The backup may hold an order to update.
+        self.owner
+            .retried_images
+            .extend(self.service.record().rollout.queue.iter().map(|next| next.to.id.image));
         self.apply_lost_file()
     }
 

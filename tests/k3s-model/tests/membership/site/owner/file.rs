@@ -1,5 +1,6 @@
 //! `cluster.toml` as text. A key is a path such as `k3s/extra/kubelet-arg` or `machine/2/name`.
 
+use super::requests::NEEDS_PATCH;
 use crate::site::machine::{DATA_DISK, mac};
 use crate::site::node::FATAL;
 use crate::site::{Shape, Site};
@@ -102,6 +103,12 @@ impl File {
     }
 
     pub(super) fn delete_fatal_values(&mut self) {
+        // The owner may have gone back to a version that does not know an option.
+        let patch = Some(self.patch());
+        let needs = |it: &Value| it.as_str()?.strip_prefix(NEEDS_PATCH)?.split('=').next()?.parse().ok();
+        if self.to_string().contains(NEEDS_PATCH) {
+            self.item(ARGUMENTS).as_array_mut().unwrap().retain(|it| needs(it) <= patch);
+        }
         delete_fatal_values(self.0.as_item_mut());
     }
 }

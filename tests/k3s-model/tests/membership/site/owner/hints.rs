@@ -10,6 +10,7 @@ use muster::api::node::NodeAction;
 use muster::api::rollout::RolloutAction;
 use muster::api::routes;
 use muster::api::status::ClusterStatus;
+use muster_protocol::ids::Role;
 
 /// A hint, and the place of the node for which status shows it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,8 +82,14 @@ impl Site {
             let (name, holder) = (self.name(named?), self.holder(named?));
             let mut running = self.nodes.iter().filter(|node| node.run.is_on && *node.name() == name);
             self.switch_off(running.find(|node| node.at != holder || !says("or wait"))?.at);
-        } else if says("apply again later") {
-            return (depth > 0).then(|| self.withdraw_settings(place?)).flatten();
+        } else if says("correct `disk`") {
+            let key = format!("machine/{}/disk", place?);
+            return Some(self.apply(|file| file.remove(&key)));
+        } else if says("add a [[machine]]") {
+            let at = self.add_machine(false);
+            return Some(self.apply(|file| file.add_entry(at, "server")));
+        } else if says("declare it so") {
+            return Some(self.declare_installs());
         } else if says("for another machine") {
             return self.admit_another_machine(named?);
         } else if says("power-cycle it") || says("let it boot from the network") || says("systemctl restart")
@@ -103,26 +110,21 @@ impl Site {
         Some(Ok(()))
     }
 
-    /// The owner does without the values that can fail by an outage during their trial.
-    fn withdraw_settings(&mut self, place: usize) -> Followed {
-        let trials = &self.node(place)?.trials.as_ref()?.trials;
-        let own = ["sysctls", "modules", "network_files", "free_memory"]
-            .map(|key| format!("machine/{place}/{key}"));
-        let shared = [
-            "node",
-            "network/dns",
-            "k3s/extra",
-            "k3s/files",
-            "k3s/fast_failover",
-            "k3s/registration",
-            "image_pulls",
-        ];
-        let keys = own.iter().map(String::as_str).chain(shared);
-        trials[..2]
-            .iter()
-            .flatten()
-            .any(|it| it.failure.is_some())
-            .then(|| self.apply(|file| keys.for_each(|key| file.remove(key))))
+    /// The owner's own file has the later installs, unless it has changed again.
+    fn declare_installs(&mut self) -> Result<(), String> {
+        if self.owner.lost_file.is_some() && self.apply_lost_file().is_ok() {
+            return Ok(());
+        }
+        let mut edited = self.pull();
+        for place in 0..self.places() {
+            let Some(node) = self.node(place) else { continue };
+            edited.set(&format!("machine/{place}/name"), node.name().as_str());
+            edited.set(&format!("machine/{place}/role"), node.role().word());
+            if node.role() == Role::Server {
+                edited.set(&format!("machine/{place}/address"), &format!("{}/24", node.address()));
+            }
+        }
+        self.apply(|file| *file = edited)
     }
 
     fn admit_another_machine(&mut self, place: usize) -> Followed {

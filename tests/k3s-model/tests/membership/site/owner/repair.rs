@@ -44,6 +44,7 @@ impl Site {
             if progress.ends_with(&[progress[progress.len() - 1]; IDLE_LOOKS]) {
                 break;
             }
+            let own = hints.clone();
             hints.extend(list_hints(&status));
             ages = hints
                 .into_iter()
@@ -51,7 +52,9 @@ impl Site {
                 .collect();
             // The owner acts on what status says twice in a row, tries again each minute, and slowly digs deeper.
             for (hint, age) in ages.iter().filter(|(_, age)| *age % 3 == 1) {
-                self.follow(hint, 3.min(age / 6));
+                if own.contains(hint) || list_hints(&self.service.status().unwrap()).contains(hint) {
+                    self.follow(hint, 3.min(age / 6));
+                }
             }
         }
         self.violate(format!("the hints do not lead to a ready cluster: {lack}"));
@@ -60,7 +63,9 @@ impl Site {
     /// Returns what the owner would do about a hung kubelet or a bad image, for which Muster can have no hint.
     fn repair_own_faults(&mut self) -> Vec<Hint> {
         let _refused = self.apply_lost_file();
-        if self.service.config().text.contains(FATAL) {
+        let mut file = self.pull();
+        file.delete_fatal_values();
+        if self.service.config().text.contains(FATAL) || file.list(ARGUMENTS) != self.pull().list(ARGUMENTS) {
             let _refused = self.request(Request::DeleteFatalValues);
         }
         if self.owner.last_image.is_some_and(|n| n % 2 == 1) {

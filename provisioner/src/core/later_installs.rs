@@ -1,0 +1,83 @@
+//! Recognises installs that are newer than the backup from which the provisioner was restored, so that nobody repeats them.
+//!
+//! A node's own word changes nothing here. Its name, role or address counts once `cluster.toml` declares the same.
+
+use super::Core;
+use crate::cluster::controller::Event;
+use crate::cluster::record::Cluster;
+use crate::config::identity::IdentityChange;
+use crate::context::{Now, Requester};
+use crate::machines::identity::rename_rows;
+use crate::machines::known::{machine_row, name_of};
+use crate::status::later_installs::LaterIdentity;
+use crate::store::rows::{HELD_IDENTITIES, HELD_IDENTITIES_KEY, ORDERS, number_key};
+use crate::store::{Read, StoreError, events};
+use muster_protocol::ids::Role;
+use muster_protocol::sync::SyncRequest;
+
+impl Core {
+    /// Call this before a report is answered.
+    pub(super) fn follow_later_install(
+        &mut self,
+        now: Now,
+        from: &Requester,
+        request: &SyncRequest,
+    ) -> Result<(), StoreError> {
+        let (view, status) = (self.cx.store.view()?, &request.status);
+        let (Some(install), Some(own_name), Some(role)) = (request.installed, &status.node, status.role)
+        else {
+            return Ok(());
+        };
+        let admitted = name_of(&view, &from.key)?;
+        let Some(machine) = self.cx.config.machine(admitted.as_ref().unwrap_or(own_name)) else {
+            return Ok(());
+        };
+        let name = machine.name.clone();
+        let is_later = || -> Result<bool, StoreError> {
+            let row = machine_row(&view, &name)?;
+            Ok(view.get(ORDERS, &number_key(install))?.is_none()
+                && row.order < Some(install)
+                && row.former_name(Some(install)).is_none())
+        };
+        let later = &mut self.observed.later_installs;
+        if admitted.is_none() {
+            later.keys.extend(is_later()?.then(|| (name.clone(), from.fingerprint())));
+            return Ok(());
+        }
+        // A restore may give the servers new addresses without an install.
+        let record = self.cluster.record();
+        let is_fixed = role == Role::Server
+            && matches!(record.cluster, Cluster::Up { .. })
+            && record.awaits(&name).is_none();
+        let identity =
+            LaterIdentity { name: own_name.clone(), role, address: status.address.filter(|_| is_fixed) };
+        later.identities.remove(&name);
+        later.keys.retain(|_, key| *key != status.key);
+        if identity.is(&machine.identity()) || !is_later()? {
+            return Ok(());
+        }
+        match self.cx.config.held_identity(&name).filter(|change| identity.is(&change.to)) {
+            Some(change) if self.alarms.frozen(&view, now)?.is_none() => {
+                return self.accept_identity(now, &change.clone());
+            }
+            Some(_) | None => later.identities.insert(name, identity),
+        };
+        Ok(())
+    }
+
+    fn accept_identity(&mut self, now: Now, change: &IdentityChange) -> Result<(), StoreError> {
+        let name = &change.from.name;
+        self.write(now, |step| step.handle(Event::ChangeObsolete(name)))?;
+        self.write(now, |step| {
+            let config = step.cx.config.clone().release_identity(change);
+            step.tx.put(HELD_IDENTITIES, HELD_IDENTITIES_KEY, &config.held_identities)?;
+            rename_rows(step.tx, name, &change.to.name)?;
+            let what = format!("{name} already has {}", change.describe());
+            events::note(step.tx, now.unix_ms, change.to.name.as_str(), what, None)?;
+            *step.new_config = Some(config);
+            step.handle(Event::NewIdentity { change, fence: step.moment()?.newest })
+        })?;
+        self.observed.forget(name);
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! Retries failed settings, and learns of those that have failed outside a rollout: on a new install, or before a restore.
+
+use super::SettingsRollout;
+use crate::cluster::reasons::Refusal;
+use crate::config::checked::MachineConfig;
+use crate::machines::held_settings::{current_settings, hold};
+use crate::machines::known::machine_row;
+use crate::machines::manifest::read_last_manifest;
+use crate::machines::settings::kept_settings;
+use crate::machines::settings_trials::{
+    LAST_RETRY_KEY, edit_failures, list_failures, list_trials, retry_key, tried_in,
+};
+use crate::store::rows::{SETTINGS_RETRIES, TriedSettings};
+use crate::store::{Read, StoreError, Tx};
+use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::staged::{StagedSettings, TrialVerdict};
+use muster_protocol::status::Status;
+
+impl SettingsRollout<'_> {
+    /// Forgets that values have failed. Their node returns to its earlier ones, and the rollout then starts over.
+    pub fn retry<E: From<StoreError> + From<Refusal>>(&self, tx: &mut Tx) -> Result<(), E> {
+        let config = &self.cx.config;
+        let has_failed_node = config.machines.iter().any(|it| self.reports_failure(&it.name));
+        let failed: Vec<_> = list_trials(tx)?.into_iter().filter(|trial| trial.has_failed).collect();
+        if !has_failed_node && failed.is_empty() && list_failures(tx)?.is_empty() {
+            return Err(Refusal::NothingToRetry.into());
+        }
+        // An agent sees the earlier options of its upgrade only with the switch.
+        for failure in list_failures(tx)? {
+            let record = self.cluster.record();
+            if let Some(change) =
+                record.change_of(&failure.node).filter(|it| record.upgrade_of(&it.node).is_some())
+            {
+                return Err(Refusal::Changing(failure.node, change.work.clone()).into());
+            }
+        }
+        for trial in failed {
+            let Some((machine, change)) = config.machine(&trial.node).zip(tried_in(tx, config, &trial)?)
+            else {
+                continue;
+            };
+            if machine.role == Role::Server && change.tried.changes_datastore(&trial.previous) {
+                return Err(Refusal::KeepsDatastoreOption(trial.node).into());
+            }
+            hold(tx, config, machine, trial.previous.clone())?;
+            self.await_new_verdict(tx, trial)?;
+        }
+        let number = tx.next_number(self.cx.online.number)?;
+        tx.put(SETTINGS_RETRIES, LAST_RETRY_KEY, &number)?;
+        Ok(edit_failures(tx, Vec::clear)?)
+    }
+
+    /// Whether this node still has a failure from before the operator's last retry.
+    pub(super) fn is_retry_due(&self, view: &impl Read, name: &NodeName) -> Result<bool, StoreError> {
+        Ok(self.reports_failure(name)
+            && view.get(SETTINGS_RETRIES, &retry_key(name))? < view.get(SETTINGS_RETRIES, LAST_RETRY_KEY)?)
+    }
+
+    fn reports_failure(&self, name: &NodeName) -> bool {
+        let seen = (self.recent_status)(name).and_then(|status| status.evidence.settings.as_ref());
+        seen.is_some_and(|seen| {
+            !seen.reverted.is_empty() || seen.trial.as_ref().is_some_and(|it| *it == TrialVerdict::Failed)
+        })
+    }
+
+    /// Remembers the values that this node has reverted, unless a trial has already shown that.
+    pub(super) fn note_reverted(
+        &self,
+        tx: &mut Tx,
+        machine: &MachineConfig,
+        status: &Status,
+    ) -> Result<(), StoreError> {
+        let (config, name, reverted) = (&self.cx.config, &machine.name, list_reverted(status));
+        if reverted.is_empty()
+            || self.is_retry_due(tx, name)?
+            || list_trials(tx)?.iter().any(|trial| trial.node == *name && !trial.has_failed)
+            || status.manifest < self.number_manifest(tx, name)?
+        {
+            return Ok(());
+        }
+        let tried = current_settings(tx, config, self.cluster.record(), machine, &machine_row(tx, name)?)?;
+        let known: Vec<_> =
+            list_failures(tx)?.iter().flat_map(|it| it.change().find_in(&tried, None)).collect();
+        let previous = tried.without(|label| reverted.contains(label) && !known.contains(label));
+        let failure = TriedSettings { node: name.clone(), role: machine.role, previous, tried };
+        if failure.change().find_in(&failure.tried, None).is_empty() {
+            return Ok(());
+        }
+        // Before there is a cluster, all nodes get an edit at once. One that was off has not got it yet.
+        for other in &config.machines {
+            let Some(has) = read_last_manifest(self.cx, tx, &other.name)? else { continue };
+            let mut kept = kept_settings(tx, config, other, &machine_row(tx, &other.name)?)?;
+            failure.change().withhold(&mut kept, Some(&StagedSettings::of(&has)));
+            hold(tx, config, other, kept)?;
+        }
+        edit_failures(tx, |all| all.push(failure))
+    }
+}
+
+fn list_reverted(status: &Status) -> &[String] {
+    status.evidence.settings.as_ref().map_or(&[], |seen| &seen.reverted)
+}

@@ -1,0 +1,57 @@
+//! The installs that the store lacks because it is from a backup, and what `muster status` says about them.
+
+use crate::config::identity::{IdentityChange, NodeIdentity};
+use muster_protocol::condition::{Condition, ConditionCode};
+use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::keys::Fingerprint;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+/// Both maps have only declared names.
+#[derive(Default)]
+pub struct LaterInstalls {
+    /// Admitted machines that run as another node than the store says.
+    pub identities: BTreeMap<NodeName, LaterIdentity>,
+    /// Keys that are not admitted, and run as this node.
+    pub keys: BTreeMap<NodeName, Fingerprint>,
+}
+
+pub struct LaterIdentity {
+    pub name: NodeName,
+    pub role: Role,
+    /// `None` if it can change without a reinstall.
+    pub address: Option<Ipv4Addr>,
+}
+
+impl LaterIdentity {
+    pub fn is(&self, declared: &NodeIdentity) -> bool {
+        self.name == declared.name
+            && self.role == declared.role
+            && self.address.is_none_or(|address| declared.address.is_some_and(|it| it.address == address))
+    }
+}
+
+impl LaterInstalls {
+    /// Whether the reinstall that this change needs has happened already.
+    pub fn has_made(&self, change: &IdentityChange) -> bool {
+        self.identities.get(&change.from.name).is_some_and(|identity| identity.is(&change.to))
+    }
+
+    pub fn describe_identity(&self, declared: &NodeName) -> Option<Condition> {
+        let LaterIdentity { name, role, address } = self.identities.get(declared)?;
+        let at = address.map(|address| format!(" at {address}")).unwrap_or_default();
+        let message = format!(
+            "{declared} reports that it was reinstalled as the {role} `{name}`{at}, after the provisioner's backup"
+        );
+        Some(
+            ConditionCode::ReinstallDue
+                .because(message)
+                .with_hint("if you did that, declare it so in cluster.toml and run muster apply"),
+        )
+    }
+
+    /// The command that admits this key without erasing its machine.
+    pub(super) fn find_approval(&self, name: &NodeName, key: Fingerprint) -> Option<String> {
+        (self.keys.get(name) == Some(&key)).then(|| format!("muster node approve {name} {key} --replace-key"))
+    }
+}

@@ -1,0 +1,11 @@
+#!/usr/bin/env bash
+# Runs all tests of the simulation, optimised and with new seeds. docs/testing.md lists the variables.
+#
+#   simulate.sh [FILTER]    only the tests whose names contain this
+# shellcheck source=scripts/lib.sh
+. "$(dirname "$0")/lib.sh"
+cd "$repo"
+
+export MUSTER_RUNS=${MUSTER_RUNS:-5000} MUSTER_FIRST_SEED=${MUSTER_FIRST_SEED:-$(date +%s)}
+say "the seeds are ${MUSTER_SEEDS:-from $MUSTER_FIRST_SEED}"
+cargo test --locked --profile simulation --package k3s-model --test membership -- --include-ignored --nocapture "$@"
