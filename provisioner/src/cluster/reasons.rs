@@ -167,6 +167,8 @@ reasons! {
             => "muster cluster restore --recovery-key FILE restores it from a snapshot; muster cluster init --abandon {node} creates a new, empty cluster";
         MembershipUnknown => "no server can confirm whether it is still a member of etcd"
             => "start the other servers; only if the disks of all servers are lost, muster cluster restore --recovery-key FILE";
+        OthersAreBlank(node: NodeName) => "no other server has the cluster's data, so it is lost with this disk"
+            => "muster cluster restore --recovery-key FILE restores it from a snapshot; muster cluster init --abandon {node} creates a new, empty cluster";
 
         // Upgrade.
         Upgrade(k3s: String, why: Box<Self>) => "its upgrade to k3s {k3s} is on hold: {why}";

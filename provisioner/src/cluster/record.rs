@@ -169,11 +169,8 @@ impl Record {
 
     /// Whether this server was lost, and runs or could start with the data from then. One that asks to join does neither.
     pub fn has_old_data(&self, name: &NodeName, latest: &LastReport) -> bool {
-        let is_member = match latest.report.record {
-            GateRecord::Member { .. } => true,
-            GateRecord::Joining { .. } => latest.report.data.wal,
-            GateRecord::Fresh | GateRecord::Initialising { .. } => false,
-        };
+        let is_member =
+            matches!(latest.report.record, GateRecord::Member { .. } | GateRecord::Joining { .. });
         self.lost.contains(name) && is_member && !latest.wants_grant
     }
 

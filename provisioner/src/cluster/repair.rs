@@ -1,5 +1,7 @@
 //! Repairs of the cluster that only an operator may order: the commands of `muster cluster`.
 
+use super::change::init::blank;
+use super::evidence::DeclaredServer;
 use super::evidence::{ClusterView, SILENT_MS, check_is_server};
 use super::reasons::Refusal;
 use super::record::{Cluster, Record};
@@ -24,11 +26,16 @@ pub fn without(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Resu
 }
 
 /// `muster cluster init --abandon NODE`: the disk of an init died. Every other server must have answered "no data". Or the disk
-/// of the only server died, and the cluster with it: then everything starts over.
+/// of the only server with data died, and the cluster with it: then everything starts over.
 pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, Refusal> {
     check_is_server(view, name)?;
+    let may_have_joined = |other: &DeclaredServer| {
+        other.name != *name && (view.fresh(&other.name).is_none() || blank(view, other).is_err())
+    };
     match &record.cluster {
-        Cluster::Up { .. } if view.declared.len() > 1 => return Err(Refusal::AlreadyUp(name.clone())),
+        Cluster::Up { .. } if view.declared.iter().any(may_have_joined) => {
+            return Err(Refusal::AlreadyUp(name.clone()));
+        }
         Cluster::Up { .. } => {
             // A server without a report may report in a moment, because the provisioner has just started.
             let last = view.reports.get(name);

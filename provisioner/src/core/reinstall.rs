@@ -91,7 +91,14 @@ impl Core {
         let replacement = self.find_replacement(now, machine, new_key);
         match &replacement {
             Some(found) => plan.hardware = check_replacement(&self.cx.config, &view, machine, found)?,
-            None => can_install(&self.cx.config, &view, machine, ask.key)?,
+            None => {
+                can_install(&self.cx.config, &view, machine, ask.key)?;
+                // It is off, and the entry has had another `mac` since it asked.
+                let asked = row.pending.iter().find(|it| Some(it.key.fingerprint()) == new_key);
+                let is_unknown = |mac: &_| !self.cx.config.declares(mac);
+                plan.hardware.macs =
+                    asked.map(|it| it.mac).filter(is_unknown).map(|mac| [&[mac], &*machine.macs].concat());
+            }
         }
         self.check_old_machine_is_off(now, name, new_key)?;
         plan.new_machine =

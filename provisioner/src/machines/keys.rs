@@ -168,7 +168,10 @@ fn admit(
 
 /// Puts back the row of a machine whose key was replaced, unless that key has another use by now. Returns whether it did.
 pub fn readmit(tx: &mut Tx, name: &NodeName, former: MachineRow) -> Result<bool, StoreError> {
-    let Some(AdmittedKey { key, .. }) = former.admitted else { return Ok(false) };
+    let Some(AdmittedKey { key, .. }) = former.admitted else {
+        forget(tx, name)?;
+        return tx.put(MACHINES, name.as_str(), &former).map(|()| false);
+    };
     let print = key.fingerprint().to_string();
     if tx.get(KEYS, &print)?.is_some() {
         return Ok(false);

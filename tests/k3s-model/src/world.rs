@@ -167,6 +167,11 @@ impl World {
         Server(self.servers.len() - 1)
     }
 
+    /// Call this only while its k3s is down.
+    pub fn set_address(&mut self, server: Server, address: &str) {
+        self.servers[server.0].address = address.into();
+    }
+
     pub fn now(&self) -> u64 {
         self.now
     }

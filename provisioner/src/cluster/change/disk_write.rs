@@ -1,5 +1,6 @@
 //! Whether a node's disk may be written: not while the node is a member of the cluster.
 
+use super::init::blank;
 use crate::cluster::evidence::{ClusterView, DeclaredServer, is_same};
 use crate::cluster::phases::Work;
 use crate::cluster::reasons::Wait;
@@ -33,6 +34,10 @@ pub fn may_install(record: &Record, view: &ClusterView<'_>, server: &DeclaredSer
             }
             if view.declared.len() == 1 {
                 return Err(Wait::OnlyServer(server.name.clone()));
+            }
+            let mut others = view.declared.iter().filter(|other| other.name != server.name);
+            if others.all(|other| view.fresh(&other.name).is_some() && blank(view, other).is_ok()) {
+                return Err(Wait::OthersAreBlank(server.name.clone()));
             }
             if asked == 0 {
                 return Err(Wait::MembershipUnknown);

@@ -32,6 +32,11 @@ pub fn is_broken(record: &Record, view: &ClusterView<'_>, node: &NodeName) -> bo
     }
 }
 
+/// Whether this server has failed only a moment ago. systemd may be restarting its k3s.
+pub(super) fn has_just_failed(view: &ClusterView<'_>, node: &NodeName) -> bool {
+    view.timers.worked_at.contains_key(node) && failing_ms(view, node) <= BROKEN_AFTER_MS
+}
+
 pub(super) fn is_overdue(view: &ClusterView<'_>, server: &NodeName) -> bool {
     failing_ms(view, server) > OVERDUE_MS
 }

@@ -41,7 +41,9 @@ pub fn may_begin(
     let Some(server) = view.server(node.as_str()) else { return Ok(()) };
     let Cluster::Up { identity } = record.cluster else {
         let is_harmless = !takes_lock
-            && (record.cluster == Cluster::None || has_no_vote(view, server) || is_stuck(view, node));
+            && (record.cluster == Cluster::None && view.reports.contains_key(node)
+                || has_no_vote(view, server)
+                || is_stuck(view, node));
         return if is_harmless { Ok(()) } else { Err(Obstacle::NoCluster(node.clone())) };
     };
     let holders = other_holders(record, view, node);
@@ -119,7 +121,8 @@ pub fn may_promote(record: &Record, view: &ClusterView<'_>, worker: &NodeName) -
 pub fn is_repair(record: &Record, view: &ClusterView<'_>, node: &NodeName, kind: Disruption) -> bool {
     let Traits { effect, purpose, .. } = kind.traits();
     let can_repair = match purpose {
-        Purpose::OneNode | Purpose::RolloutOrRepair => effect != Effect::Joins,
+        Purpose::OneNode => effect != Effect::Joins,
+        Purpose::RolloutOrRepair => !health::has_just_failed(view, node),
         Purpose::Rollout => kind == Disruption::Upgrade && record.pauses.unproven.as_ref() == Some(node),
     };
     can_repair && is_broken(record, view, node)

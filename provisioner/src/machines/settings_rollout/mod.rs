@@ -70,6 +70,7 @@ impl<'a> SettingsRollout<'a> {
         if let Some(trial) = &trial {
             // An upgrade brings options that may correct those that have failed.
             if trial.has_failed && current != kept {
+                hold(tx, config, machine, StagedSettings { image_pulls: current.image_pulls, ..kept })?;
                 return self.await_new_verdict(tx, trial.clone());
             }
             // An agent tries failed values again only if it has seen the earlier ones in between.

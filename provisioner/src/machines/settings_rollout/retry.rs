@@ -2,8 +2,9 @@
 
 use super::SettingsRollout;
 use crate::cluster::reasons::Refusal;
+use crate::cluster::record::Cluster;
 use crate::config::checked::MachineConfig;
-use crate::machines::held_settings::{current_settings, hold};
+use crate::machines::held_settings::{current_settings, describe_failures, forget_withdrawn_failures, hold};
 use crate::machines::known::machine_row;
 use crate::machines::manifest::read_last_manifest;
 use crate::machines::settings::kept_settings;
@@ -47,7 +48,10 @@ impl SettingsRollout<'_> {
         }
         let number = tx.next_number(self.cx.online.number)?;
         tx.put(SETTINGS_RETRIES, LAST_RETRY_KEY, &number)?;
-        Ok(edit_failures(tx, Vec::clear)?)
+        // A machine that is off may still hold a value that has left `cluster.toml`.
+        let mut lines = describe_failures(tx, config)?.into_iter();
+        edit_failures(tx, |all| all.retain(|_| lines.next().flatten().is_none()))?;
+        Ok(forget_withdrawn_failures(tx, config)?)
     }
 
     /// Whether this node still has a failure from before the operator's last retry.
@@ -87,10 +91,11 @@ impl SettingsRollout<'_> {
             return Ok(());
         }
         // Before there is a cluster, all nodes get an edit at once. One that was off has not got it yet.
-        for other in &config.machines {
+        let is_up = matches!(self.cluster.record().cluster, Cluster::Up { .. });
+        for other in config.machines.iter().filter(|it| it.name != *name) {
             let Some(has) = read_last_manifest(self.cx, tx, &other.name)? else { continue };
             let mut kept = kept_settings(tx, config, other, &machine_row(tx, &other.name)?)?;
-            failure.change().withhold(&mut kept, Some(&StagedSettings::of(&has)));
+            failure.change().withhold(&mut kept, is_up.then_some(&StagedSettings::of(&has)));
             hold(tx, config, other, kept)?;
         }
         edit_failures(tx, |all| all.push(failure))

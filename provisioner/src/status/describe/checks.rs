@@ -27,6 +27,7 @@ use muster_protocol::condition::{Condition, ConditionCode, Conditions};
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::staged::is_working;
 use muster_protocol::status::{State, Status};
 
 /// A key that asked within this time still claims its name; the time is saved once a minute.
@@ -130,6 +131,16 @@ impl Sources<'_> {
         if let Some(later) = self.observed.later_installs.describe_identity(name) {
             return Ok(Some(later));
         }
+        // It was off during its removal, and was then adopted under another name.
+        let adopted = self.observed.recent_status(name, now, SILENT_MS).filter(|it| it.adopted);
+        if let Some(former) = adopted.and_then(|it| it.node.as_ref()).filter(|former| *former != name) {
+            let hint = format!("run muster-agent leave on it, then muster adopt {name} --ssh USER@HOST");
+            return Ok(Some(
+                ConditionCode::ReinstallDue
+                    .because(format!("its agent still runs as {former}"))
+                    .with_hint(hint),
+            ));
+        }
         let message = match config.held_identity(name) {
             _ if record.change_of(name).is_some() => return Ok(None),
             Some(change) => format!("cluster.toml gives it {}, which needs a reinstall", change.describe()),
@@ -230,9 +241,9 @@ impl Sources<'_> {
     }
 
     pub(super) fn runs_later_install(&self, name: &NodeName) -> bool {
-        self.observed
-            .status(name)
-            .is_some_and(|it| self.observed.later_installs.keys.get(name) == Some(&it.key))
+        self.observed.status(name).is_some_and(|it| {
+            self.observed.later_installs.keys.get(name) == Some(&it.key) && is_working(&it.evidence)
+        })
     }
 
     /// Whether its agent is too new for this provisioner, or too old for `cluster.toml`.

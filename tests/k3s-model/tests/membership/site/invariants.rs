@@ -33,6 +33,8 @@ pub(crate) struct Witness {
     pub(crate) stopped: Vec<usize>,
     /// The fatal values and images whose failure the provisioner has heard of.
     pub(super) failed_values: BTreeSet<String>,
+    /// The retry that each node had at the owner's last one. Until it has the next, it reports an older failure.
+    pub(super) retries: Vec<Option<Number>>,
     pub(super) failed_images: BTreeSet<Digest>,
     pub(super) log: Vec<(u64, String)>,
     /// How often the owner has ordered a recovery, a restore or a new start.
@@ -266,6 +268,7 @@ impl Site {
         let verdict = status.evidence.settings.as_ref().and_then(|seen| seen.trial.as_ref());
         if verdict.is_some_and(|it| *it == TrialVerdict::Failed)
             && reply.manifest.is_none()
+            && self.witness.retries.get(id) != Some(&node.signed.get().settings.retry_before)
             && let Some(trials) = &node.trials
         {
             let running = list_fatal_values(&StagedSettings::of(node.manifest()));

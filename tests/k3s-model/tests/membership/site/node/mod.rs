@@ -224,6 +224,7 @@ impl Site {
             Some(machine.firmware_key.public()).filter(|key| *key != node.key).map(|key| key.fingerprint());
         node.info.boot.boot = InstanceId((self.now + id as u64).to_le_bytes());
         node.info.boot.address = node.manifest().network.address.filter(|_| !machine.is_clone);
+        self.world.set_address(node.slot, &node.address().to_string());
         let runner =
             (!node.systems.has_old_agent()).then(|| TrialRunner::start(&node.local, node.trials.clone(), 0));
         node.run = Run { is_on: true, runner, ..Run::default() };

@@ -77,6 +77,9 @@ impl Node {
             }
             Role::Server => {
                 let address = self.manifest().network.address.unwrap().address;
+                if address != self.address() && local.saved.record == GateState::default().record {
+                    return Err(refused(GateRefusal::OldAddress(self.address())));
+                }
                 let me = ServerFacts { name: self.name(), address, installation: local.installation };
                 decide(me, &self.read_datastore(world), &local.saved, self.run.grant.as_ref())
                     .map_err(refused)

@@ -7,6 +7,7 @@ use crate::site::{Shape, Site};
 use muster::api::apply::Apply;
 use muster::api::artifacts::ArtifactKind;
 use muster::api::routes;
+use muster_protocol::ids::{NodeName, Role};
 use std::fmt;
 use toml_edit::{DocumentMut, Item, Value};
 
@@ -67,6 +68,20 @@ impl File {
 
     pub(super) fn set(&mut self, key: &str, text: &str) {
         *self.item(key) = toml_edit::value(text);
+    }
+
+    pub(super) fn set_identity(
+        &mut self,
+        place: usize,
+        name: &NodeName,
+        role: Role,
+        address: Option<impl ToString>,
+    ) {
+        self.set(&format!("machine/{place}/name"), name.as_str());
+        self.set(&format!("machine/{place}/role"), role.word());
+        if let Some(address) = address {
+            self.set(&format!("machine/{place}/address"), &address.to_string());
+        }
     }
 
     pub(super) fn set_toml(&mut self, key: &str, toml: &str) {

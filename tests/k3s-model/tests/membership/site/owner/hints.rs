@@ -10,7 +10,6 @@ use muster::api::node::NodeAction;
 use muster::api::rollout::RolloutAction;
 use muster::api::routes;
 use muster::api::status::ClusterStatus;
-use muster_protocol::ids::Role;
 
 /// A hint, and the place of the node for which status shows it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,6 +87,21 @@ impl Site {
         } else if says("add a [[machine]]") {
             let at = self.add_machine(false);
             return Some(self.apply(|file| file.add_entry(at, "server")));
+        } else if says("muster-agent leave") {
+            self.reset_own_system(self.holder(named?));
+        } else if says("restore them in cluster.toml") {
+            let (held, config) =
+                (self.service.config().held_identities.clone(), self.service.config().clone());
+            return Some(self.apply(|file| {
+                for (place, entry) in config
+                    .machines
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, it)| held.iter().any(|held| held.from.name == it.name))
+                {
+                    file.set_identity(place, &entry.name, entry.role, entry.address);
+                }
+            }));
         } else if says("declare it so") {
             return Some(self.declare_installs());
         } else if says("for another machine") {
@@ -98,7 +112,9 @@ impl Site {
         } else if says("muster discovery open") {
             self.power_cycle(self.holder(named?));
             return Some(self.ask(routes::OPEN_DISCOVERY, &WINDOW).map(drop));
-        } else if (says("cancel it") || says("cancels it") || says("withdraws")) && depth < 2 {
+        } else if (says("cancel it") || says("cancels it") || says("withdraws"))
+            && (depth < 2 || self.is_change_young(named))
+        {
             // The owner waits first.
             return None;
         } else {
@@ -112,19 +128,23 @@ impl Site {
 
     /// The owner's own file has the later installs, unless it has changed again.
     fn declare_installs(&mut self) -> Result<(), String> {
-        if self.owner.lost_file.is_some() && self.apply_lost_file().is_ok() {
+        let own = self.owner.lost_file.is_some().then(|| self.apply_lost_file());
+        if own == Some(Ok(())) {
             return Ok(());
         }
         let mut edited = self.pull();
         for place in 0..self.places() {
             let Some(node) = self.node(place) else { continue };
-            edited.set(&format!("machine/{place}/name"), node.name().as_str());
-            edited.set(&format!("machine/{place}/role"), node.role().word());
-            if node.role() == Role::Server {
-                edited.set(&format!("machine/{place}/address"), &format!("{}/24", node.address()));
-            }
+            edited.set_identity(place, node.name(), node.role(), node.manifest().network.address);
         }
-        self.apply(|file| *file = edited)
+        self.apply(|file| *file = edited).or_else(|refusal| own.unwrap_or(Err(refusal)))
+    }
+
+    fn is_change_young(&self, place: Option<usize>) -> bool {
+        let record = self.service.record();
+        let change = place.and_then(|place| record.change_of(&self.name(place))).or(record.change.as_ref());
+        change
+            .is_some_and(|it| self.owner.changes_seen.get(&it.fence).is_none_or(|at| self.now < at + 240_000))
     }
 
     fn admit_another_machine(&mut self, place: usize) -> Followed {

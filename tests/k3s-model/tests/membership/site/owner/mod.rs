@@ -42,6 +42,8 @@ pub(super) struct Owner {
     last_image: Option<u8>,
     /// The PC that waits to take each place.
     spares: BTreeMap<usize, usize>,
+    /// When the owner first saw each change, once the faults were over.
+    changes_seen: BTreeMap<Number, u64>,
     numbers: u16,
 }
 

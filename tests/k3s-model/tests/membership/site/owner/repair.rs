@@ -44,6 +44,9 @@ impl Site {
             if progress.ends_with(&[progress[progress.len() - 1]; IDLE_LOOKS]) {
                 break;
             }
+            for change in self.service.record().changes() {
+                self.owner.changes_seen.entry(change.fence).or_insert(self.now);
+            }
             let own = hints.clone();
             hints.extend(list_hints(&status));
             ages = hints

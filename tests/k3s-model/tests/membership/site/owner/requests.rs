@@ -145,7 +145,11 @@ impl Site {
             Request::Unlock => self.unlock(),
             Request::Rollout(action) => {
                 self.ask(routes::ROLLOUT, &action)?;
-                self.witness.failed_values.retain(|_| action != RolloutAction::Retry);
+                if action == RolloutAction::Retry {
+                    self.witness.failed_values.clear();
+                    self.witness.retries =
+                        self.nodes.iter().map(|it| it.signed.get().settings.retry_before).collect();
+                }
                 Ok(())
             }
             Request::Upgrade => self.apply(File::raise_k3s),
