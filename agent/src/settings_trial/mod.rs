@@ -62,6 +62,9 @@ pub struct SettingsTrial {
     /// How often the previous settings have failed too.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub outages: u8,
+    /// Until this trial begins, the node runs with the unproven settings of an earlier one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows_unproven: bool,
 }
 
 fn is_zero(count: &u8) -> bool {
@@ -177,7 +180,9 @@ impl SettingsTrials {
             if !edits.is_empty() {
                 // The node may be down only because of the settings that these replace.
                 let replaced = trial.take();
-                *trial = (is_running || !unproven.is_empty()).then(|| SettingsTrial {
+                let follows_unproven = is_running
+                    || replaced.as_ref().is_some_and(|old| old.follows_unproven && old.failure.is_none());
+                *trial = (follows_unproven || !unproven.is_empty()).then(|| SettingsTrial {
                     manifest: facts.manifest,
                     boot: facts.boot,
                     names: if unproven.is_empty() { edits } else { unproven }.join(", "),
@@ -186,6 +191,7 @@ impl SettingsTrials {
                     failure: None,
                     outage: None,
                     outages: 0,
+                    follows_unproven,
                 });
             }
             if trial.is_none() {

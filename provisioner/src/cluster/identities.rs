@@ -52,7 +52,7 @@ pub fn check_identity_changes(
     let is_accepted =
         |change: &IdentityChange| change.is_demotion() && record.change_of(&change.from.name).is_none();
     match added().filter(|change| !is_accepted(change)).min_by_key(|change| !change.is_promotion()) {
-        Some(first) if reinstalled.is_none() => {
+        Some(first) if reinstalled.is_none() && !new.held_identities.iter().any(&is_made) => {
             Err(Refusal::NeedsReinstall(first.from.name.clone(), first.describe()))
         }
         Some(_) | None => Ok(()),
@@ -78,8 +78,9 @@ pub fn may_change_identity(
 ) -> Result<(), Refusal> {
     let Some(change) = config.held_identity(name) else { return Ok(()) };
     let Cluster::Up { identity } = record.cluster else { return Err(Refusal::NoCluster(name.clone())) };
-    // The record keeps such a server stopped by its name.
-    if record.lost.contains(name) || record.awaits(name).is_some() {
+    // The record keeps such a server stopped by its name. A demotion cannot be undone once its successor has joined.
+    let has_successor = change.is_demotion() && config.servers().count() > config.future_servers().count();
+    if (record.lost.contains(name) || record.awaits(name).is_some()) && !has_successor {
         return Err(Refusal::LostServerIdentity(name.clone()));
     }
     if change.is_promotion() {

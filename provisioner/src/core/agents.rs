@@ -20,6 +20,7 @@ use crate::machines::pinned;
 use crate::machines::registries::{keep_login, logins_for};
 use crate::machines::settings_rollout::{REPORT_LIFETIME_MS, SettingsRollout};
 use crate::machines::{failed_updates, reinstall, secrets};
+use crate::recovery::freeze::skip_used_numbers;
 use crate::status::live::SILENT_MS;
 use crate::status::observed::NEWER_AGENT;
 use crate::store::http_port::SavedHttpPort;
@@ -367,6 +368,9 @@ fn admitted_sync(
     }
     step.alarms.compare_numbers(cx, tx, now, name, server, (&request.seen, request.installed))?;
     let is_worker = cx.config.machine(name).is_some_and(|machine| machine.role == Role::Worker);
+    if is_worker && cx.config.servers().all(|it| step.cluster.servers().contains_key(&it.name)) {
+        skip_used_numbers(cx, tx, request.seen.newest())?;
+    }
     let report = match is_worker || is_former {
         true => {
             let k3s = request.status.evidence.k3s.as_ref();

@@ -244,6 +244,10 @@ impl Core {
         if !refusals.is_empty() {
             return Err(OperatorError::Edits(refusals));
         }
+        let is_deleted = |name: &NodeName| old.machine(name).is_some() && new.machine(name).is_none();
+        if let Some(change) = self.cluster.record().changes().find(|it| is_deleted(&it.node)) {
+            return Err(Refusal::Changing(change.node.clone(), change.work.clone()).into());
+        }
         Ok(PlannedConfig { new, plan, dropped, force: ask.force })
     }
 

@@ -9,6 +9,7 @@ use crate::config::identity::IdentityChange;
 use crate::context::{Now, Requester};
 use crate::machines::identity::rename_rows;
 use crate::machines::known::{machine_row, name_of};
+use crate::machines::manifest::read_last_manifest;
 use crate::status::later_installs::LaterIdentity;
 use crate::store::rows::{HELD_IDENTITIES, HELD_IDENTITIES_KEY, ORDERS, number_key};
 use crate::store::{Read, StoreError, events};
@@ -24,8 +25,7 @@ impl Core {
         request: &SyncRequest,
     ) -> Result<(), StoreError> {
         let (view, status) = (self.cx.store.view()?, &request.status);
-        let (Some(install), Some(own_name), Some(role)) = (request.installed, &status.node, status.role)
-        else {
+        let (Some(own_name), Some(role)) = (&status.node, status.role) else {
             return Ok(());
         };
         let admitted = name_of(&view, &from.key)?;
@@ -34,6 +34,12 @@ impl Core {
         };
         let name = machine.name.clone();
         let is_later = || -> Result<bool, StoreError> {
+            // An adoption has no order.
+            let Some(install) = request.installed else {
+                return Ok(admitted.is_none()
+                    && status.adopted
+                    && status.manifest > read_last_manifest(&self.cx, &view, &name)?.map(|it| it.number));
+            };
             let row = machine_row(&view, &name)?;
             Ok(view.get(ORDERS, &number_key(install))?.is_none()
                 && row.order < Some(install)

@@ -10,6 +10,7 @@ use crate::cluster::phases::UpgradePhase;
 use crate::cluster::record::{Cluster, Record};
 use crate::cluster::subnet_move::may_move_servers;
 use crate::config::checked::{Config, MachineConfig};
+use crate::store::rows::TriedSettings;
 use crate::store::rows::{HELD_SETTINGS, MachineRow};
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::ids::NodeName;
@@ -192,13 +193,16 @@ pub fn describe_failures(view: &impl Read, config: &Config) -> Result<Vec<Option
 /// A value that has left `cluster.toml` gets a new trial if it returns. A machine that holds it may still be installed.
 pub(super) fn forget_withdrawn_failures(tx: &mut Tx, config: &Config) -> Result<(), StoreError> {
     let mut lines = describe_failures(tx, config)?.into_iter();
-    let mut held = tx.all(HELD_SETTINGS, HELD_PREFIX)?;
-    let trials = list_trials(tx)?;
-    held.retain(|(key, _)| trials.iter().all(|trial| *key != held_key(&trial.node)));
+    let (held, trials) = (tx.all(HELD_SETTINGS, HELD_PREFIX)?, list_trials(tx)?);
+    let is_held = |failure: &TriedSettings| {
+        let own = trials
+            .iter()
+            .find(|trial| trial.node == failure.node && trial.has_failed)
+            .map(|trial| held_key(&trial.node));
+        held.iter()
+            .any(|(key, it)| Some(key) != own.as_ref() && !failure.change().find_in(it, None).is_empty())
+    };
     edit_failures(tx, |failures| {
-        failures.retain(|failure| {
-            lines.next().flatten().is_some()
-                || held.iter().any(|(_, it)| !failure.change().find_in(it, None).is_empty())
-        })
+        failures.retain(|failure| lines.next().flatten().is_some() || is_held(failure))
     })
 }

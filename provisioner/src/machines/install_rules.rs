@@ -139,9 +139,12 @@ impl Situation<'_> {
 }
 
 pub fn next(now: &Situation<'_>) -> NextStep {
-    // A disk may have become a data disk after its order was made, and then that order no longer counts.
-    let is_void =
-        |row: &&OrderRow| row.state.is_open() && disks::not_data(now.data_disks, &row.order.disk).is_err();
+    // An order no longer counts if its disk has become a data disk, or its machine has got another class.
+    let is_void = |row: &&OrderRow| {
+        row.state.is_open()
+            && (disks::not_data(now.data_disks, &row.order.disk).is_err()
+                || row.order.class != now.machine.class)
+    };
     let step = next_by_order(&Situation { order: now.order.filter(|row| !is_void(row)), ..*now });
     match &step {
         NextStep::Issue { disk, .. } | NextStep::Reinstall { disk, .. } => {

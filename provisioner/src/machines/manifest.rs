@@ -148,12 +148,12 @@ fn manifest_key(name: &NodeName) -> String {
 }
 
 /// The last manifest that was made for this node.
-pub(super) fn read_last_manifest(
+pub fn read_last_manifest(
     cx: &Context,
-    tx: &Tx,
+    view: &impl Read,
     name: &NodeName,
 ) -> Result<Option<Manifest>, StoreError> {
-    let signed: Option<Signed<Manifest>> = tx.decoded(&manifest_key(name))?;
+    let signed: Option<Signed<Manifest>> = view.decoded(&manifest_key(name))?;
     Ok(signed.and_then(|it| {
         Some(it.verify(SignedBy::Online(&cx.trust), &Recipient::default()).ok()?.into_inner())
     }))

@@ -15,6 +15,8 @@ use std::net::IpAddr;
 const NEWEST: &str = "hint: stop muster serve and put the newest copy of store.redb back; if there is none, muster cluster thaw";
 /// Another provisioner counts as alive this long after its last proof.
 const SECOND_MS: u64 = 10_000;
+/// A worker may lie, and must not use up the numbers.
+const MAX_SKIPPED: u64 = 100;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Frozen {
@@ -86,6 +88,16 @@ impl Alarms {
         let frozen = FrozenRow { at_unix_ms: now.unix_ms, heard, own, from: name.to_string(), thawed: false };
         tx.put(FROZEN, "frozen", &frozen)
     }
+}
+
+/// Skips the numbers that a worker has seen and this store lacks, because it would ignore a manifest with one of them. Call
+/// this only after every server has reported, since it hides an old copy from them.
+pub fn skip_used_numbers(cx: &Context, tx: &mut Tx, heard: Number) -> Result<(), StoreError> {
+    let own = highest(tx, cx.online.number)?;
+    if own < heard && heard <= (Number { n: own.n.saturating_add(MAX_SKIPPED), ..own }) {
+        tx.put(COUNTERS, "n", &heard.n)?;
+    }
+    Ok(())
 }
 
 /// An operator says that there is no newer copy: this store goes on with numbers above all that the node had seen.

@@ -9,6 +9,7 @@ use crate::config::checked::{MachineConfig, Os};
 use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::Role;
+use muster_protocol::keys::Fingerprint;
 use muster_protocol::status::State;
 use std::iter::successors;
 
@@ -68,11 +69,16 @@ pub(super) fn explains_membership(work: &Work, has_left: bool) -> bool {
 pub(super) fn of_removed(
     machine: &MachineConfig,
     state: &MachineState,
+    later_key: Option<&Fingerprint>,
 ) -> Option<(Activity, Option<Condition>)> {
     let again = match (machine.os, state) {
         (_, MachineState::Reported(State::Netbooted | State::Waiting | State::Failed)) => return None,
         (Os::Muster, MachineState::Starting) => return None,
-        (Os::Muster, _) => "muster discovery open, and boot it from the network".into(),
+        (Os::Muster, _) => match later_key {
+            // The boot image sets aside only an install that the store knows.
+            Some(key) => format!("muster node approve {} {key}", machine.name),
+            None => "muster discovery open, and boot it from the network".into(),
+        },
         (Os::Keep, _) => format!("muster adopt {} --ssh USER@HOST", machine.name),
     };
     // The number of servers must stay odd.

@@ -209,8 +209,12 @@ impl Sources<'_> {
         change
             .and_then(|change| activity::of_change(&change.work, machine.role == Role::Worker, wait))
             .or_else(|| {
-                activity::of_removed(machine, &part.state)
-                    .filter(|_| row.is_removed() && !self.runs_later_install(&machine.name))
+                activity::of_removed(
+                    machine,
+                    &part.state,
+                    self.observed.later_installs.keys.get(&machine.name),
+                )
+                .filter(|_| row.is_removed() && !self.runs_later_install(&machine.name))
             })
     }
 

@@ -243,6 +243,9 @@ impl Unsaved {
             change.fence = fence;
         }
         let demoted = record.change.take_if(|change| change.node == to.name && to.role == Role::Worker);
+        if demoted.is_some() {
+            record.is_back(&from.name);
+        }
         record.workers.extend(demoted);
     }
 

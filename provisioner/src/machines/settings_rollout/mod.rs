@@ -73,6 +73,15 @@ impl<'a> SettingsRollout<'a> {
                 hold(tx, config, machine, StagedSettings { image_pulls: current.image_pulls, ..kept })?;
                 return self.await_new_verdict(tx, trial.clone());
             }
+            // The reply with these settings was lost, and they act as soon as they arrive.
+            if status.manifest < Some(trial.manifest)
+                && self.cluster.may_stop(&self.cx.moment(tx, self.now)?, name, Disruption::Settings).is_err()
+            {
+                let mut harmless = kept;
+                harmless.copy_group(SettingsGroup::Host, &trial.previous);
+                hold(tx, config, machine, harmless)?;
+                return self.await_new_verdict(tx, trial.clone());
+            }
             // An agent tries failed values again only if it has seen the earlier ones in between.
             if status.manifest < Some(trial.manifest) && current == trial.previous {
                 return Ok(());
@@ -154,12 +163,15 @@ impl<'a> SettingsRollout<'a> {
             let is_undone = [SettingsGroup::Host, SettingsGroup::K3s]
                 .into_iter()
                 .all(|group| next.changes(&trial.previous, group, machine.role).is_empty());
-            if has_passed {
+            // An agent that runs no trials may have ignored them.
+            let has_verdict =
+                report.and_then(|it| it.evidence.settings.as_ref()).is_some_and(|it| it.trial.is_some());
+            if has_passed && has_verdict {
                 // The values that failed together with a wrong one have now worked without it.
                 edit_failures(tx, |all| {
                     all.retain(|it| it.change().find_in(&current, Some(&trial.previous)).is_empty())
                 })?;
-            } else if is_undone {
+            } else if is_undone && !has_passed {
                 hold(tx, config, machine, next)?;
             }
             if has_passed || is_undone {

@@ -21,7 +21,7 @@ impl Site {
     pub(super) fn restore_provisioner(&mut self, renumbers: bool) -> Result<(), String> {
         let rows = self.owner.backup.clone().ok_or("there is no backup")?;
         let generation = renumbers.then(|| 10 * u32::from(self.owner.next_number()));
-        self.owner.lost_file = Some(self.service.config().text.clone());
+        self.owner.lost_file.get_or_insert_with(|| self.service.config().text.clone());
         self.owner.has_put_store_back |= !renumbers;
         self.service.restore(rows, generation);
         self.witness.failed_values.clear();

@@ -102,6 +102,8 @@ impl Site {
                     file.set_identity(place, &entry.name, entry.role, entry.address);
                 }
             }));
+        } else if says("if it has a fresh OS") && self.node(named?).is_some() {
+            return None;
         } else if says("declare it so") {
             return Some(self.declare_installs());
         } else if says("for another machine") {

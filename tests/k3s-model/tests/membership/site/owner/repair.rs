@@ -82,6 +82,7 @@ impl Site {
                 self.reset_own_system(at);
             } else if self.machines[at].is_dead
                 && (self.service.row(&name).admitted.is_none()
+                    || self.service.row(&name).inventory.is_none()
                     || self.count_voters() > 0 && self.list_survivors().is_empty())
             {
                 // There is no node to replace, so the owner repairs the machine.
