@@ -70,6 +70,7 @@ fn the_trials_of_settings_are_read() {
         failure: Some("it crashed".into()),
         outage: None,
         outages: 0,
+        follows_unproven: false,
     };
     let trials =
         SettingsTrials { proven, wanted, trials: [Some(trial.clone()), None, None], unfinished_starts: 1 };
@@ -78,6 +79,7 @@ fn the_trials_of_settings_are_read() {
     let trials =
         SettingsTrials { trials: [after(Outage::Confirmed), None, after(Outage::Possible)], ..trials };
     growing("0.4.0/settings-trials-outage", 1, &trials);
+    growing("0.4.0/settings-trial-amended", 1, &SettingsTrial { follows_unproven: true, ..trial });
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //!
 //! A successor joins before a server is demoted, so etcd never has fewer members than before.
 
+use super::disruption::is_broken;
 use super::disruption::may_promote;
 use super::evidence::{ClusterView, others};
 use super::phases::Work;
@@ -97,6 +98,12 @@ pub fn may_change_identity(
         }
         Some(new) if view.server(new.name.as_str()).is_none() => {
             Err(Refusal::SuccessorNotApplied(name.clone(), new.name.clone()))
+        }
+        // Nobody can join while a member is dead.
+        Some(other)
+            if view.fresh(&other.name).is_some_and(|it| it.wants_grant) && is_broken(record, view, name) =>
+        {
+            Ok(())
         }
         Some(other) => Err(Refusal::SuccessorNotJoined(name.clone(), other.name.clone())),
     }

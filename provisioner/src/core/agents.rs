@@ -339,7 +339,8 @@ fn admitted_sync(
     let (cx, now, tx) = (step.cx, step.now, &mut *step.tx);
     step.observed.note_status(&cx.config, tx, now, requester, name, &request.status)?;
     note_seen(tx, now, requester, name, |row| {
-        row.installed |= request.installed.is_some();
+        row.installed |=
+            request.installed.is_some() || request.status.adopted && request.status.manifest.is_some();
         row.adopted = request.status.adopted;
         // Its next network boot gets this boot image, so one that is still on trial does not count.
         let kept = request.status.systems.as_ref().filter(|has| !has.on_trial).map(|has| has.running.id);

@@ -231,8 +231,14 @@ impl Core {
             let row = machine_row(&view, name)?;
             dropped.extend((row.admitted.is_some() && !row.installed).then(|| name.clone()));
         }
-        // An install that has begun has its role and address already.
-        for name in new.machines.iter().map(|it| &it.name) {
+        // An install that has begun has its name, role and address already.
+        let renamed = find_identity_changes(old, &new);
+        for name in new
+            .machines
+            .iter()
+            .map(|it| &it.name)
+            .chain(renamed.iter().map(|it| &it.from.name).filter(|name| !is_dropped(name)))
+        {
             if let Some(versions) = machine_row(&view, name)?.versions {
                 installed.entry(name.clone()).or_insert(versions);
             }

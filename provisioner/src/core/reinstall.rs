@@ -126,6 +126,10 @@ impl Core {
             if !is_leaving {
                 step.save(Some(by.key), step.cluster.request(&step.moment()?, &request)?)?;
             }
+            // An earlier order would install the old identity first.
+            if identity.is_some() {
+                orders::withdraw_unclaimed(step.cx, step.tx, name)?;
+            }
             if ask.disk.is_some() && matches!(plan.disk, TargetDisk::Installed { .. }) {
                 orders::withdraw_order_for_new_disk(step.cx, step.tx, name)?;
             }

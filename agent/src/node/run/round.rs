@@ -245,6 +245,8 @@ pub fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms: u64) -
         if gate.is_ok() && clock_is_checked && !is_cut_off && !seen.data_disks.is_awaited {
             actions.push(Action::StartK3s);
         }
+    } else if let Some(gate) = seen.gate.as_ref().filter(|_| seen.unit.will_restart && !gate_wants_grant) {
+        memory.problems.update(Topic::Gate, gate.as_ref().err().map(|refused| refused.why.clone()));
     }
 
     let is_voter = seen.own.as_ref().is_some_and(|own| !own.learner && own.ready);

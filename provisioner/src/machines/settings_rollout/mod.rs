@@ -60,26 +60,27 @@ impl<'a> SettingsRollout<'a> {
             self.update_trial(tx, &trial, report)?;
         }
         self.note_reverted(tx, machine, status)?;
+        let trial = list_trials(tx)?.into_iter().find(|trial| trial.node == *name);
+        // The reply with these settings was lost, and some act as soon as they arrive.
+        if let Some(trial) = trial.as_ref().filter(|trial| status.manifest < Some(trial.manifest))
+            && self.cluster.may_stop(&self.cx.moment(tx, self.now)?, name, Disruption::Settings).is_err()
+        {
+            let mut harmless = kept_settings(tx, config, machine, &machine_row(tx, name)?)?;
+            harmless.copy_group(SettingsGroup::Host, &trial.previous);
+            hold(tx, config, machine, harmless)?;
+            return self.await_new_verdict(tx, trial.clone());
+        }
         let is_retry_due = self.is_retry_due(tx, name)?;
         if tx.get(HELD_SETTINGS, &held_key(name))?.is_none() && !is_retry_due {
             return Ok(());
         }
-        let trial = list_trials(tx)?.into_iter().find(|trial| trial.node == *name);
+
         let SettingsStep { current, next } = self.next_step(tx, machine)?;
         let kept = kept_settings(tx, config, machine, &machine_row(tx, name)?)?;
         if let Some(trial) = &trial {
             // An upgrade brings options that may correct those that have failed.
             if trial.has_failed && current != kept {
                 hold(tx, config, machine, StagedSettings { image_pulls: current.image_pulls, ..kept })?;
-                return self.await_new_verdict(tx, trial.clone());
-            }
-            // The reply with these settings was lost, and they act as soon as they arrive.
-            if status.manifest < Some(trial.manifest)
-                && self.cluster.may_stop(&self.cx.moment(tx, self.now)?, name, Disruption::Settings).is_err()
-            {
-                let mut harmless = kept;
-                harmless.copy_group(SettingsGroup::Host, &trial.previous);
-                hold(tx, config, machine, harmless)?;
                 return self.await_new_verdict(tx, trial.clone());
             }
             // An agent tries failed values again only if it has seen the earlier ones in between.

@@ -142,7 +142,12 @@ impl Sources<'_> {
             ));
         }
         let message = match config.held_identity(name) {
-            _ if record.change_of(name).is_some() => return Ok(None),
+            held if record
+                .change_of(name)
+                .is_some_and(|it| held.is_some() || it.work.upgrade_phase().is_none()) =>
+            {
+                return Ok(None);
+            }
             Some(change) => format!("cluster.toml gives it {}, which needs a reinstall", change.describe()),
             None if row.former_name(row.marker.map(|marker| marker.order)).is_some() => {
                 "its install has its former name, role or address, so k3s stays stopped".into()

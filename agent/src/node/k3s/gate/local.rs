@@ -8,6 +8,7 @@ use super::{GRANT, GateError, restore};
 use crate::node::data_disks;
 use crate::node::k3s::hold;
 use crate::node::k3s::token_store::{Tokens, server_keys};
+use crate::settings_trial::SettingsTrials;
 use crate::state::{BOOT, KEY, MANIFEST, Root, StateError, TRUST};
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::grant::Grant;
@@ -18,6 +19,7 @@ use muster_protocol::manifest::Manifest;
 use muster_protocol::sealed::Secret;
 use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust, Verified};
 use muster_protocol::snapshot::FromSnapshot;
+use muster_protocol::staged::{SettingsGroup, StagedSettings};
 use std::net::Ipv4Addr;
 
 /// Everything the gate reads from disk, verified.
@@ -51,6 +53,16 @@ impl LocalState {
         let saved = GateState::load(root)?;
         let restored = restore::fence(root, &trust);
         Ok(Self { trust, key, manifest, servers, saved, restored, installation, firmware_key })
+    }
+
+    /// During an upgrade, k3s may restart before the switch. It then keeps its options, because it may refuse the new ones.
+    pub fn keep_options_until_switch(&mut self, installed_k3s: &str, trials: &SettingsTrials) {
+        let manifest = self.manifest.get();
+        if self.saved.started && manifest.k3s.version != installed_k3s {
+            let mut settings = StagedSettings::of(manifest);
+            settings.copy_group(SettingsGroup::K3s, &trials.usable(trials.wanted.clone(), manifest.role));
+            self.manifest.revert_to(settings);
+        }
     }
 
     /// A disk in another machine would make a second node with this name, unless an operator has accepted the move.

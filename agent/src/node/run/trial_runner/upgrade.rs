@@ -4,13 +4,11 @@
 //! cancelled upgrade takes them back without a trace.
 
 use super::host::TrialHost;
-use muster_protocol::ids::Number;
 use muster_protocol::manifest::Manifest;
 use muster_protocol::staged::{SettingsGroup, StagedSettings};
 
 #[derive(Clone)]
 pub(super) struct UpgradeSettings {
-    manifest: Number,
     version: String,
     pub(super) settings: StagedSettings,
 }
@@ -21,16 +19,11 @@ impl UpgradeSettings {
         let settings = StagedSettings::of(manifest);
         let version = manifest.k3s.version.clone();
         let has_edits = !settings.changes(known, SettingsGroup::K3s, manifest.role).is_empty();
-        (has_edits && node.read_k3s_version()? != version).then_some(Self {
-            manifest: manifest.number,
-            version,
-            settings,
-        })
+        (has_edits && node.read_k3s_version()? != version).then_some(Self { version, settings })
     }
 
-    /// Whether the node has switched, or its old k3s has happened to restart with these settings.
+    /// Whether the node has switched.
     pub(super) fn are_in_effect(&self, node: &impl TrialHost) -> bool {
         node.read_k3s_version().as_ref() == Some(&self.version)
-            || node.read_k3s_manifest() >= Some(self.manifest)
     }
 }

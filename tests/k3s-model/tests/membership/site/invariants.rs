@@ -11,6 +11,8 @@ use k3s_model::ids::MemberId;
 use k3s_model::world::Event;
 use muster::api::status::MachineState;
 use muster::cluster::permit::Disruption;
+use muster::store::Read;
+use muster::store::rows::CURRENT;
 use muster_protocol::ids::{Digest, NodeName, Number, Role};
 use muster_protocol::inventory::DiskId;
 use muster_protocol::manifest::{Manifest, Versions};
@@ -269,7 +271,9 @@ impl Site {
         if verdict.is_some_and(|it| *it == TrialVerdict::Failed)
             && reply.manifest.is_none()
             && self.witness.retries.get(id) != Some(&node.signed.get().settings.retry_before)
-            && let Some(trials) = &node.trials
+            // An old copy of the store does not know what a later manifest says.
+&& self.service.store().get(CURRENT, &format!("manifest/{}", node.name())).unwrap().map(|it| it.number) == status.manifest
+&& let Some(trials) = &node.trials
         {
             let running = list_fatal_values(&StagedSettings::of(node.manifest()));
             self.witness.failed_values.extend(&list_fatal_values(&trials.wanted) - &running);

@@ -150,12 +150,16 @@ impl Site {
         if let StartMode::Join { archive: true, .. } = mode {
             world.move_db_aside(node.slot, now);
         }
+        if let Some(trials) = node.trials.as_ref().filter(|_| !node.systems.has_old_agent()) {
+            node.local.keep_options_until_switch(&node.version.k3s, trials);
+        }
         node.run.k3s = (node.version.k3s.clone(), node.arguments().cloned().collect());
-        if node.systems.is_bad()
+        let fails = node.systems.is_bad()
             || node.has_option_of_newer_k3s()
             || node.arguments().any(|it| it.contains(FATAL) && !it.contains(FATAL_FOR_KUBELET))
-            || node.needs_argument.as_ref().is_some_and(|needed| !node.has_argument(needed))
-        {
+            || node.needs_argument.as_ref().is_some_and(|needed| !node.has_argument(needed));
+        node.read_manifest();
+        if fails {
             return;
         }
         node.run.unit = Unit::Starting;

@@ -1,13 +1,19 @@
-//! The shortest steps to faults that random runs have found. mutants.py puts each fault back, under its test's name.
+//! The shortest steps to faults that random runs have found. mutants.py puts those of this file back.
+
+mod changes;
+mod restores;
+mod settings;
 
 use super::random::play;
 use crate::site::faults::Fault::*;
 use crate::site::owner::edits::Harm;
 use crate::site::owner::requests::Request::*;
-use crate::site::steps::Step::{self, Ask, Suffer, Wait};
+use crate::site::steps::Step::{self, *};
 use crate::site::{Shape, Site};
-use muster::api::node::NodeAction::Cancel;
+use muster::api::node::NodeAction::{self, Cancel};
 
+const NEW_CLUSTER: Shape = Shape { voters: 0, ..Shape::new(3, 1) };
+const WITH_ADOPTED: Shape = Shape { adopted: 1, ..Shape::new(3, 1) };
 const NEW_SINGLE: Shape = Shape { voters: 0, ..Shape::new(1, 0) };
 
 #[track_caller]

@@ -1,0 +1,245 @@
+//! Faults of installs, reinstalls, removals and recoveries.
+
+use super::*;
+
+#[test]
+#[ignore = "slow"]
+fn a_removed_node_that_returns_with_its_install_is_upgraded() {
+    check(Shape::new(5, 1), &[Ask(Node(NodeAction::Remove, 0)), Ask(OpenWindows), Ask(UpgradeWithOption)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_role_cannot_change_in_the_middle_of_an_install() {
+    check(NEW_CLUSTER, &[AwaitProgress(9), Ask(SwapRoles(2, 3))]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_name_cannot_change_in_the_middle_of_an_install() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(7),
+            Ask(Rename(4)),
+            AwaitProgress(8),
+            AwaitProgress(6),
+            Suffer(Blackout { switch_s: 240, has_links: true }),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_order_follows_a_new_class() {
+    check(NEW_CLUSTER, &[Ask(Edit { key: "machine/*/class", place: 1, removes: false })]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_repeated_reinstall_deletes_the_node_of_the_new_install() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Ask(Node(NodeAction::Reboot, 3)),
+            AwaitProgress(2),
+            Ask(Node(NodeAction::CutPower, 3)),
+            Wait(182),
+            Ask(Reinstall(3)),
+            Wait(46),
+            Ask(Reinstall(3)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_promotion_during_a_reinstall_installs_only_once() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Wait(113),
+            Ask(Node(NodeAction::Reinstall, 1)),
+            Wait(26),
+            Ask(Grow),
+            Wait(3),
+            Ask(Node(NodeAction::Reboot, 0)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_power_cut_just_after_a_boot_keeps_its_permit() {
+    check(
+        Shape::new(3, 1),
+        &[
+            Suffer(PowerOff(2)),
+            Ask(Upgrade),
+            Suffer(EndAll),
+            Suffer(SlowStops { seconds: 36 }),
+            AwaitProgress(9),
+            Ask(Node(NodeAction::CutPower, 2)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_retired_server_does_not_block_the_replacement_of_its_successor() {
+    check(
+        Shape::new(3, 1),
+        &[
+            Suffer(PowerOff(0)),
+            Wait(15),
+            Ask(Rename(0)),
+            Ask(NewPc(0)),
+            Wait(5),
+            Suffer(DeadMachine(4)),
+            Suffer(Blackout { switch_s: 600, has_links: false }),
+            Ask(Node(Cancel, 4)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_removed_member_gets_a_hint_after_a_recovery() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Suffer(PowerOff(2)),
+            Wait(25),
+            Ask(Reinstall(2)),
+            Wait(12),
+            Suffer(DeadMachine(0)),
+            Ask(Node(Cancel, 2)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_half_joined_server_gets_a_hint_after_a_recovery() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Ask(Node(NodeAction::Reinstall, 2)),
+            Wait(4),
+            AwaitProgress(10),
+            Suffer(DeadMachine(1)),
+            Wait(2),
+            Ask(Unlock),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_cancelled_rename_gives_the_old_machine_its_entry_back() {
+    check(
+        Shape::new(3, 1),
+        &[
+            Suffer(PowerOff(0)),
+            Wait(6),
+            AwaitProgress(4),
+            Ask(Rename(4)),
+            Ask(NewPc(0)),
+            Wait(7),
+            Ask(Node(Cancel, 4)),
+            Wait(198),
+            AwaitProgress(7),
+            Ask(Node(NodeAction::Remove, 0)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_cancelled_replacement_of_a_removed_node_drops_the_new_key() {
+    check(
+        Shape::new(3, 0),
+        &[Ask(Node(NodeAction::Remove, 0)), Wait(39), Ask(NewPc(3)), Ask(Node(Cancel, 0))],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_replacement_that_is_off_gets_its_mac_declared() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(DeclareNewPc(0)),
+            Suffer(PowerOff(3)),
+            Ask(Node(NodeAction::Remove, 3)),
+            AwaitProgress(10),
+            Wait(38),
+            Ask(NewPc(0)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_reboot_before_the_install_blocks_no_join() {
+    check(
+        NEW_CLUSTER,
+        &[Ask(Node(NodeAction::Reboot, 0)), AwaitProgress(3), AwaitProgress(5), Suffer(DeadDisk(0))],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_agent_that_is_adopted_under_another_name_gets_a_hint() {
+    check(
+        Shape { adopted: 1, ..Shape::new(1, 0) },
+        &[
+            Ask(Node(NodeAction::Remove, 1)),
+            Wait(3),
+            Suffer(PowerOff(1)),
+            Wait(39),
+            Ask(UpgradeWithOption),
+            Wait(7),
+            Ask(Rename(1)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_entry_cannot_be_deleted_during_its_change() {
+    check(Shape::new(5, 1), &[Ask(AddWorker { has_data: false }), Ask(NewPc(6)), Ask(DeleteLastEntry)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_dead_server_is_demoted_before_its_successor_joins() {
+    check(NEW_CLUSTER, &[Wait(27), AwaitProgress(6), Ask(SwapRoles(1, 3)), Wait(17), Suffer(DeadMachine(1))]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_os_update_does_not_hide_that_a_reinstall_is_due() {
+    check(
+        Shape::new(3, 1),
+        &[
+            Suffer(Split(255)),
+            AwaitProgress(1),
+            Ask(NewPc(2)),
+            Wait(22),
+            Suffer(SlowStops { seconds: 4 }),
+            Wait(7),
+            Ask(NewPc(0)),
+            AwaitProgress(5),
+            Wait(3),
+            Ask(UpdateOs { is_bad: true }),
+            Wait(58),
+            Suffer(EndAll),
+            Wait(5),
+            Ask(Rename(3)),
+            Wait(26),
+            Ask(Node(Cancel, 3)),
+            Wait(31),
+        ],
+    );
+}

@@ -1,0 +1,171 @@
+//! Faults of rollouts and their trials.
+
+use super::*;
+
+#[test]
+#[ignore = "slow"]
+fn a_second_voter_with_a_fatal_option_lets_the_third_join() {
+    check(NEW_CLUSTER, &[Suffer(CutFromPeers(0)), Wait(195), Ask(AddFatal(Harm::StopsKubelet)), Wait(16)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_value_that_fails_before_there_is_a_cluster_reaches_no_install() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Suffer(PowerOff(0)),
+            AwaitProgress(9),
+            Ask(AddFatal(Harm::CrashesKernel)),
+            Wait(4),
+            AwaitProgress(10),
+            Suffer(PowerCycle(0)),
+            AwaitProgress(7),
+            Wait(5),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_retry_does_not_revive_a_withdrawn_value() {
+    check(NEW_CLUSTER, &[Ask(AddFatal(Harm::CutsNetwork)), Wait(90), Suffer(DeadMachine(2))]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_reinstall_does_not_keep_a_value_that_has_failed_elsewhere() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Suffer(HangKubelet(0)),
+            AwaitProgress(3),
+            Ask(AddFatal(Harm::StopsK3s)),
+            AwaitProgress(4),
+            AwaitProgress(3),
+            Wait(22),
+            Ask(AddFatal(Harm::CrashesKernel)),
+            Wait(5),
+            Ask(Reinstall(0)),
+            Wait(7),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_upgrade_brings_no_untried_proxy() {
+    check(
+        Shape::new(5, 1),
+        &[
+            Ask(AddFatal(Harm::BreaksProxy)),
+            AwaitProgress(8),
+            Wait(126),
+            Ask(UpgradeWithOption),
+            Ask(AddFatal(Harm::BreaksProxy)),
+            Wait(78),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_upgrade_does_not_bring_a_failed_proxy_back() {
+    check(
+        Shape::new(5, 1),
+        &[
+            Ask(AddFatal(Harm::BreaksProxy)),
+            Ask(AddModule),
+            Suffer(EndAll),
+            Ask(Upgrade),
+            Suffer(SlowStops { seconds: 23 }),
+            Wait(213),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_k3s_that_has_just_crashed_gets_no_untried_settings() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Suffer(PowerOff(1)),
+            Wait(3),
+            Suffer(LossyNetwork),
+            Wait(25),
+            Ask(RemoveAndErase(1)),
+            Wait(151),
+            Ask(AddFatal(Harm::CutsNetwork)),
+            Wait(2),
+            Ask(Node(NodeAction::Drain, 3)),
+            Wait(7),
+            Suffer(KillK3s(0)),
+            Wait(142),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn settings_from_a_lost_reply_do_not_arrive_after_another_server_has_failed() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(AddFatal(Harm::CrashesKernel)),
+            Suffer(CrashProvisioner),
+            Wait(74),
+            Suffer(PowerOff(2)),
+            AwaitProgress(2),
+            Suffer(RestartProvisioner),
+            Wait(3),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_agent_that_ignores_a_failed_value_does_not_prove_it() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(AddFatal(Harm::CutsNetwork)),
+            AwaitProgress(7),
+            Ask(Node(NodeAction::Rollback, 3)),
+            Wait(18),
+            Ask(AddModule),
+            Wait(103),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn k3s_restarts_when_an_amended_trial_is_withdrawn() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(AddFatal(Harm::StopsKubelet)),
+            AwaitProgress(8),
+            Ask(AddFatal(Harm::BreaksProxy)),
+            Suffer(MoveDisk(1)),
+            Wait(15),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_k3s_that_restarts_before_its_switch_keeps_its_options() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(Upgrade),
+            Wait(8),
+            Suffer(DeadMachine(2)),
+            Ask(UpgradeWithOption),
+            Wait(168),
+            Suffer(PowerOff(0)),
+        ],
+    );
+}
