@@ -3,7 +3,6 @@
 use super::transaction::Transaction;
 use super::{Core, CoreError};
 use crate::cluster::controller::{Event, ForNode};
-use crate::cluster::evidence::FRESH_MS;
 use crate::cluster::evidence::LastReport;
 use crate::config::checked::Os;
 use crate::context::{Now, Requester};
@@ -108,13 +107,11 @@ impl Core {
                     admitted_hello(step, requester, hello, name, installed)?
                 }
             };
-            // After a restart of the provisioner, the servers must report before a reinstall continues.
-            let is_early = |told: &Wait| {
-                told.code == wait::MEMBER_STILL_LISTED
-                    && step.cluster.recent_reports(now.mono_ms, FRESH_MS).all(|it| it.report.own.is_none())
-            };
+            // A reinstall continues once the servers have reported etcd's members again.
             let (answer, wait) = match answer {
-                Answer::Wait(told) if installed.is_some() && !is_early(&told) => (Answer::Boot, None),
+                Answer::Wait(told) if installed.is_some() && told.code != wait::MEMBER_STILL_LISTED => {
+                    (Answer::Boot, None)
+                }
                 Answer::Wait(wait) => (Answer::Wait(wait.clone()), Some(wait)),
                 Answer::Boot | Answer::Install(_) | Answer::Erase(_) | Answer::Removed(_) => (answer, None),
             };

@@ -248,7 +248,7 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
     let tried = StagedSettings { modules: vec!["nbd".into()], ..trial.previous.clone() };
     let failed = TriedSettings { node: trial.node, role: manifest().role, previous: trial.previous, tried };
     growing("0.4.0/row-failed-settings", 1, &vec![failed]);
-    let option = muster::store::rows::UpgradeOption {
+    let option = UpgradeOption {
         k3s: "v1.36.1+k3s1".into(),
         key: "kubelet-arg".into(),
         value: "new=1".into(),

@@ -102,8 +102,10 @@ pub fn next(
         return Next::Wait(Wait::FirstDiskGone(node.clone()));
     }
     // The store is from a backup of this moment, and other servers have joined since.
-    let has_grown =
-        latest.report.own.as_ref().is_some_and(|own| own.members.as_ref().is_ok_and(|all| all.len() > 1));
+    let has_grown = view
+        .reports
+        .iter()
+        .any(|(name, it)| name != node && matches!(it.report.record, GateRecord::Member { .. }));
     match initialised(view, node, latest).or_else(|| find_running_cluster(view).filter(|_| has_grown)) {
         // While k3s restores the snapshot, it runs for a moment, and the gate counts the disk as empty.
         Some(_) if from.is_some() && !latest.report.data.wal => Next::Continue,

@@ -40,8 +40,10 @@ pub fn may_begin(
     check_own(record, view, node, kind)?;
     let Some(server) = view.server(node.as_str()) else { return Ok(()) };
     let Cluster::Up { identity } = record.cluster else {
+        // A command for a machine that is not installed yet would block the joins later.
+        let would_wait = kind == Disruption::Reboot && !view.reports.contains_key(node);
         let is_harmless = !takes_lock
-            && (record.cluster == Cluster::None && view.reports.contains_key(node)
+            && (record.cluster == Cluster::None && !would_wait
                 || has_no_vote(view, server)
                 || is_stuck(view, node));
         return if is_harmless { Ok(()) } else { Err(Obstacle::NoCluster(node.clone())) };

@@ -14,7 +14,7 @@ use crate::machines::settings_trials::{
 use crate::store::rows::{SETTINGS_RETRIES, TriedSettings};
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::ids::{NodeName, Role};
-use muster_protocol::staged::{StagedSettings, TrialVerdict};
+use muster_protocol::staged::{SettingsGroup, StagedSettings, TrialVerdict, is_working};
 use muster_protocol::status::Status;
 
 impl SettingsRollout<'_> {
@@ -35,14 +35,25 @@ impl SettingsRollout<'_> {
                 return Err(Refusal::Changing(failure.node, change.work.clone()).into());
             }
         }
-        for trial in failed {
+        for mut trial in failed {
+            let status = (self.recent_status)(&trial.node);
             let Some((machine, change)) = config.machine(&trial.node).zip(tried_in(tx, config, &trial)?)
             else {
                 continue;
             };
             if machine.role == Role::Server && change.tried.changes_datastore(&trial.previous) {
+                // It has recovered with that option, so something else was the cause.
+                if status.is_some_and(|it| is_working(&it.evidence)) {
+                    continue;
+                }
                 return Err(Refusal::KeepsDatastoreOption(trial.node).into());
             }
+            // The earlier settings may have failed there too, and these would act at once.
+            let edits = change.tried.changes(&trial.previous, SettingsGroup::Host, machine.role);
+            let proven = trial.previous.without(|label| {
+                !edits.contains(label) && status.is_some_and(|it| list_reverted(it).contains(label))
+            });
+            trial.previous.copy_group(SettingsGroup::Host, &proven);
             hold(tx, config, machine, trial.previous.clone())?;
             self.await_new_verdict(tx, trial)?;
         }

@@ -169,3 +169,37 @@ fn a_k3s_that_restarts_before_its_switch_keeps_its_options() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_retry_does_not_return_to_values_that_have_failed_earlier() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Suffer(PowerOff(0)),
+            Ask(AddFatal(Harm::CutsNetwork)),
+            Wait(163),
+            Ask(AddFatal(Harm::CutsNetwork)),
+            Wait(101),
+            Suffer(Blackout { switch_s: 240, has_links: false }),
+            Wait(70),
+            Suffer(DeadDisk(4)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_datastore_option_can_be_retried_once_its_server_works() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(UpdateOs { is_bad: true }),
+            Wait(8),
+            AwaitProgress(10),
+            Suffer(HangKubelet(1)),
+            Ask(Edit { key: "k3s/extra/etcd-arg", place: 1, removes: false }),
+            Wait(201),
+        ],
+    );
+}
