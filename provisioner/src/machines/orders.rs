@@ -194,6 +194,12 @@ pub fn claim(
     let Some(name) = name_of(tx, &requester.key)? else { return refused(&"this key is not admitted") };
     let Some(machine) = cx.config.machine(&name) else { return refused(&NoManifest::NotDeclared(name)) };
     if let Err(why) = may_write_disk(cluster, &cx.moment(tx, now)?, &name) {
+        // An installed machine gives up a refused order. It gets a new one when the servers have reported again.
+        if why == reasons::Wait::MembershipUnknown
+            && newest_order(tx, &name)?.is_some_and(|row| row.order.replaces.is_some())
+        {
+            withdraw_unclaimed(cx, tx, &name)?;
+        }
         return refused(&why);
     }
     let (key, number) = (requester.fingerprint(), claim.order);
