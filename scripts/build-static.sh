@@ -51,6 +51,8 @@ for arch in "${architectures[@]}"; do
         read -r crate bin < <(crate_of "$program")
         options+=(--package "$crate" --bin "$bin")
     done
+    # For the CUDA check in the agent. An old glibc's programs also run with every newer one.
+    export MUSTER_GLIBC_CC="python-zig cc -target $arch-linux-gnu.2.28"
     started=$SECONDS
     if has_rustup_target "$target"; then
         say "$target: rustup's target, $(rustc --version)"

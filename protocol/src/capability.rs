@@ -50,6 +50,8 @@ capabilities! {
     ImagePulls = "image-pulls",
     /// Shortens the timers of etcd, keepalived and Kubernetes.
     FastFailover = "fast-failover",
+    /// Calls `cuInit` for `muster verify`.
+    CudaCheck = "cuda-check",
 }
 
 /// The capabilities of one agent. Reading drops those that only a newer release knows.

@@ -8,6 +8,13 @@ use alloc::{format, string::String, vec::Vec};
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
+/// The route on a node's TLS port that calls `cuInit`: `GET`, for operators only. The answer is one line of text.
+pub const CUDA_ROUTE: &str = "/cuda";
+/// The HTTP status if CUDA does not work. Any other error means that it was not checked.
+pub const CUDA_FAILED: u16 = 502;
+/// How long `cuInit` may take. The agent may first wait half as long for another check.
+pub const CUDA_TIMEOUT_S: u64 = 30;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuSeen {
     #[serde(deserialize_with = "first::<64, _, _>")]
@@ -47,7 +54,7 @@ impl GpuSeen {
             (_, Some(_)) => return self.driver_warning(),
             (None, None) => Hinted::new(
                 "the GPU has no driver",
-                "install the NVIDIA driver in its own OS; Muster's OS gets it on x86-64 from `nvidia` in [image] of cluster.toml",
+                "install the NVIDIA driver in its own OS; Muster's OS gets it from `nvidia` or `spark` in [image] of cluster.toml",
             ),
             (Some(_), None) if !self.toolkit => {
                 Hinted::new("the GPU works, but containers cannot use it", "install nvidia-container-toolkit")

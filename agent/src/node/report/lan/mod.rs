@@ -11,6 +11,8 @@
 pub(crate) mod answer;
 /// Ends the work on the copies of snapshot and backup.
 pub(crate) mod copy_lock;
+/// Calls `cuInit` on request.
+mod cuda;
 /// Serves metrics over plain HTTP.
 pub(crate) mod http;
 /// Reads the journal.

@@ -2,11 +2,11 @@
 //! operators in the roster and to the provisioner.
 //!
 //! `/kubeconfig` is for operators only. It has the credential of the cluster's admin, which the provisioner
-//! must not get. So are `/pod-data`, which reads the whole disk, and the logs: `/log` and `/journal/UNIT`.
+//! must not get. So are `/pod-data`, which reads the whole disk, `/cuda`, and the logs: `/log` and `/journal/UNIT`.
 
 use crate::node::report::lan::metrics::PROMETHEUS;
 use crate::node::report::lan::response::{WIRE, body, text};
-use crate::node::report::lan::{SharedStatus, journalctl, pod_data};
+use crate::node::report::lan::{SharedStatus, cuda, journalctl, pod_data};
 use crate::state::Root;
 use anyhow::Context;
 use http_body_util::Full;
@@ -16,6 +16,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use muster_identity::{Identity, IdentityError, Peer, PeerRole, peer_of, server_config};
+use muster_protocol::gpu::CUDA_ROUTE;
 use muster_protocol::pod_data::ROUTE;
 use muster_protocol::roster::Roster;
 use muster_protocol::signed::Signed;
@@ -120,6 +121,12 @@ async fn answer(shared: &SharedStatus, peer: Peer, request: Request<Incoming>) -
     }
     if path == "/kubeconfig" {
         return kubeconfig(&shared.root, peer);
+    }
+    if path == CUDA_ROUTE {
+        return match peer.role == PeerRole::Operator {
+            true => cuda::answer(&shared.root).await,
+            false => text(StatusCode::FORBIDDEN, "only operators may check CUDA\n"),
+        };
     }
     if path == "/log" || path.starts_with("/journal/") {
         return log(peer, request.uri()).await;
@@ -253,7 +260,7 @@ mod tests {
         let identity = Identity::provisioner(cluster.trust.cluster, &cluster.online).unwrap();
         let mut client = client(at, &identity);
         assert_eq!(get(&mut client, "/status").await.0, 200);
-        for path in ["/log", "/journal/agent", "/journal/kernel?lines=1"] {
+        for path in ["/log", "/journal/agent", "/journal/kernel?lines=1", CUDA_ROUTE] {
             assert_eq!(get(&mut client, path).await.0, 403);
         }
     }
