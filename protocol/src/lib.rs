@@ -104,3 +104,5 @@ pub mod status;
 pub mod sync;
 /// The two systems on a node's disk.
 pub mod system;
+/// The owner's Kubernetes YAML, and the cluster's record of what was applied.
+pub mod workloads;

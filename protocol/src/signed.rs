@@ -38,6 +38,7 @@ pub enum Kind {
     Restored = 18,
     RemovalNotice = 19,
     EraseOrder = 20,
+    WorkloadJob = 21,
 }
 
 /// A type that can be signed.

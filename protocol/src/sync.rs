@@ -16,6 +16,7 @@ use crate::signed::{Clock, Signed};
 use crate::snapshot::Restored;
 use crate::status::Status;
 use crate::wire::{Growing, Wire};
+use crate::workloads::{WorkloadDelivery, WorkloadReport};
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +54,9 @@ pub struct SyncRequest {
     /// The backup of the provisioner that this node has; number 0 if it has none. `None`: an agent that does not say it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Number>,
+    /// This server's job for `[[manifests]]`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workloads: Option<WorkloadReport>,
     /// Asks for a signed [`Clock`] with this nonce.
     #[serde(with = "crate::text")]
     pub clock_nonce: Option<[u8; 16]>,
@@ -78,6 +82,7 @@ impl SyncRequest {
             lacks_logins: false,
             logins: Vec::new(),
             backup: None,
+            workloads: None,
             clock_nonce: None,
         }
     }
@@ -113,6 +118,8 @@ pub struct SyncReply {
     /// The provisioner's port for artifacts, for nodes that hear no beacon or have booted before it changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http_port: Option<u16>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workloads: Option<WorkloadDelivery>,
     /// Milliseconds until the next sync.
     pub next_ms: u32,
 }

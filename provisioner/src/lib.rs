@@ -29,6 +29,8 @@ pub mod core;
 pub mod machines;
 /// Backups of the provisioner, and what stops an old copy of it or a second one.
 pub mod recovery;
+/// The owner's Kubernetes YAML.
+pub mod workloads;
 
 /// Posts dead nodes, lost quorum and rollbacks to Slack or Discord.
 pub mod alerts;

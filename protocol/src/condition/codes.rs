@@ -40,9 +40,13 @@ codes! {
     BackupFailed = "backup-failed", Warning;
     WebhookFailing = "webhook-failing", Warning;
     RegistryPassword = "registry-password", Warning;
+    ManifestsBlocked = "manifests-blocked", Warning;
+    ManifestsFailed = "manifests-failed", Warning;
+    ManifestsSuperseded = "manifests-superseded", Warning;
     RolloutPaused = "rollout-paused", Warning;
     PermitHeld = "permit-held", Info;
     OsUpdatePending = "os-update-pending", Progress;
+    ManifestsPending = "manifests-pending", Progress;
     DiscoveryOpen = "discovery-open", Info;
     AdmissionOpen = "admission-open", Info;
     MachinesDiscovered = "machines-discovered", Info;

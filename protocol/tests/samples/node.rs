@@ -305,6 +305,7 @@ pub(crate) fn sync_request() -> SyncRequest {
         lacks_logins: false,
         logins: Vec::new(),
         backup: None,
+        workloads: None,
         clock_nonce: Some([5; 16]),
     }
 }
@@ -312,6 +313,7 @@ pub(crate) fn sync_request() -> SyncRequest {
 pub(crate) fn sync_reply() -> SyncReply {
     SyncReply {
         may_restart_k3s: false,
+        workloads: None,
         http_port: None,
         manifest: Some(Signed::by_online(CLUSTER, &online(), &manifest())),
         roster: Some(Signed::by_online(CLUSTER, &online(), &roster())),

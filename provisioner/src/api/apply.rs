@@ -1,10 +1,11 @@
 //! `muster apply`: a new `cluster.toml`, and what it changes.
 
+use super::workloads::WorkloadUpload;
 use muster_protocol::ids::{Digest, NodeName};
 use muster_protocol::status::LocalVolume;
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Apply {
     /// The whole `cluster.toml`.
     pub text: String,
@@ -17,6 +18,8 @@ pub struct Apply {
     /// The plan that the operator agreed to was made for this configuration. Refused if another one is in force.
     #[serde(default)]
     pub base: Option<Digest>,
+    #[serde(default)]
+    pub manifests: WorkloadUpload,
 }
 
 /// What changes, or would.
@@ -85,6 +88,8 @@ pub struct Edit {
 impl Edit {
     /// The `key` of a name, role or address that only a reinstall gives to a node.
     pub const IDENTITY: &str = "identity";
+    /// The `key` of an entry of `[[manifests]]`, and of each of its files.
+    pub const MANIFESTS: &str = "manifests";
 
     /// The machine and its new taint, if that deletes pods.
     pub fn evicting_taint(&self) -> Option<(&NodeName, &str)> {

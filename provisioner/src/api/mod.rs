@@ -50,3 +50,5 @@ pub mod spelling;
 pub mod status;
 /// CPU load, memory and disk space of a machine.
 pub mod usage;
+/// The files of `[[manifests]]`.
+pub mod workloads;

@@ -16,6 +16,7 @@ use super::reinstall::{DueReinstall, Reinstall, ReinstallPlan};
 use super::rollout::RolloutAction;
 use super::route::{Download, ItemRoute, Route};
 use super::status::ClusterStatus;
+use super::workloads::{PackedText, WorkloadOverview};
 use hyper::Method;
 
 pub const STATUS: Route<(), ClusterStatus> = Route::new(Method::GET, "/v1/status");
@@ -45,6 +46,9 @@ pub const ERASE_RETIRED: ItemRoute<EraseNode, ErasePlan> =
 pub const ERASURES: Route<(), Vec<ErasureRow>> = Route::new(Method::GET, "/v1/erasures");
 
 pub const APPLIED_CONFIG: Route<(), String> = Route::new(Method::GET, "/v1/config");
+pub const MANIFESTS: Route<(), WorkloadOverview> = Route::new(Method::GET, "/v1/manifests");
+pub const MANIFEST_CONTENTS: ItemRoute<(), Option<PackedText>> =
+    ItemRoute::new(Method::GET, "/v1/manifests/*");
 pub const COMPARE: Route<Compare, Difference> = Route::new(Method::POST, "/v1/compare");
 pub const APPLY: Route<Apply, ApplyPlan> = Route::new(Method::POST, "/v1/apply");
 pub const ROLLOUT: Route<RolloutAction, ()> = Route::new(Method::POST, "/v1/rollout");

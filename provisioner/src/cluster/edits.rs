@@ -7,7 +7,7 @@ use crate::api::apply::{Edit, When};
 use crate::api::recipe::Recipe;
 use crate::config::checked::{
     Config, DiskRule, KataConfig, MachineConfig, NetworkConfig, NodeConfig, ProvisionerConfig,
-    RegistryConfig, Topology, Unusable,
+    RegistryConfig, Topology, Unusable, WorkloadSource,
 };
 use crate::config::identity::IdentityChange;
 use crate::config::read_extra::setting;
@@ -124,6 +124,7 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
         image_pulls,
         hardware,
         image,
+        workloads,
         machines,
         held_identities,
         unusable,
@@ -179,6 +180,7 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
         |rule: &DmiRule| format!("{}: {} {}", rule.class, rule.vendor, rule.product).trim_end().to_owned();
     found.list("hardware", &old.hardware, hardware, rule, When::Boot);
     of_image(&mut found, &old.image, image);
+    of_workloads(&mut found, &old.workloads, workloads);
 
     for machine in machines {
         found.machine = Some(machine.name.clone());
@@ -206,6 +208,18 @@ pub fn edits(old: &Config, new: &Config) -> Vec<Edit> {
     };
     found.value("order of servers", &order(old, new).join(", "), &order(new, old).join(", "), When::Now);
     found.edits
+}
+
+fn of_workloads(found: &mut Found, old: &[WorkloadSource], new: &[WorkloadSource]) {
+    let describe = |WorkloadSource { path, mode, namespace }: &WorkloadSource| match namespace {
+        Some(namespace) => format!("{path}: {mode}, in {namespace}"),
+        None => format!("{path}: {mode}"),
+    };
+    found.list(Edit::MANIFESTS, old, new, describe, When::Now);
+    let order = |of: &[WorkloadSource], other: &[WorkloadSource]| {
+        joined(&Vec::from_iter(of.iter().filter(|it| other.contains(it)).map(|it| &it.path)))
+    };
+    found.value("order of manifests", &order(old, new), &order(new, old), When::Now);
 }
 
 fn describe_files(files: &BTreeMap<String, String>) -> Vec<String> {

@@ -36,6 +36,7 @@ pub struct Config {
     pub image_pulls: ImagePulls,
     pub hardware: Vec<DmiRule>,
     pub image: Recipe,
+    pub workloads: Vec<WorkloadSource>,
     pub machines: Vec<MachineConfig>,
     /// The nodes for which `machines` differs from `text`. Only the configuration in force has any.
     pub held_identities: Vec<IdentityChange>,
@@ -276,6 +277,20 @@ pub struct KataConfig {
     /// Keys of Kata's configuration with their table, and their values as TOML.
     pub settings: Vec<(String, String)>,
 }
+
+/// An entry of `[[manifests]]`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WorkloadSource {
+    /// A file or directory, as seen from `cluster.toml`.
+    pub path: String,
+    pub mode: ApplyMode,
+    pub namespace: Option<String>,
+}
+
+words!(
+    /// Whether a file is applied again when it changes.
+    ApplyMode { OnChange = "on-change", Once = "once" }
+);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryConfig {

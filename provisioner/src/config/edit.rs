@@ -131,6 +131,11 @@ pub fn add_machine(text: &str, machine: &NewMachine) -> Result<String, EditError
     })
 }
 
+/// Adds an entry of `[[manifests]]` after all others.
+pub fn add_workload(text: &str, path: &str) -> String {
+    append(text, &lines(text, &format!("[[manifests]]\npath = {}\n", Value::from(path))))
+}
+
 /// Adds or replaces a value. A missing table is added.
 pub fn set(text: &str, place: Place<'_>, key: &str, value: Value) -> Result<String, EditError> {
     let document = parse(text)?;

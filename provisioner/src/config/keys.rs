@@ -74,7 +74,7 @@ macro_rules! keys {
 }
 
 keys! {
-    "": File [cluster, provisioner, node, network, k3s, kata, ssh, image, registries, image_pulls, hardware, machine] {}
+    "": File [cluster, provisioner, node, network, k3s, kata, ssh, image, registries, image_pulls, hardware, manifests, machine] {}
     "cluster": Cluster [] {
         name: AtOnce, Public, AnyAgent;
         topology: AtOnce, Public, AnyAgent;
@@ -138,6 +138,11 @@ keys! {
         class: AtOnce, Public, AnyAgent;
         vendor: AtOnce, Public, AnyAgent;
         product: AtOnce, Public, AnyAgent;
+    }
+    "manifests": Workload [] {
+        path: AtOnce, Public, CheckedOnUse(FastFailover);
+        apply: AtOnce, Public, CheckedOnUse(FastFailover);
+        namespace: AtOnce, Public, CheckedOnUse(FastFailover);
     }
     "machine": Machine [data_disks] {
         name: AtOnce, Public, CheckedOnUse(Rename);

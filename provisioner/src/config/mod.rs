@@ -48,6 +48,8 @@ pub mod read_node;
 mod read_registry;
 /// Checks the SSH keys.
 mod read_ssh;
+/// Checks the entries of `[[manifests]]`.
+mod read_workloads;
 /// Reads single values, and collects mistakes.
 mod reader;
 /// Finds unknown keys, wrong types and missing keys.

@@ -6,6 +6,7 @@ use super::faults::{Fault, did_you_mean};
 use super::read_image_pulls::{check_proxy_host, read_image_pulls};
 use super::read_network_context::Surroundings;
 use super::read_network_files::read_network_files;
+use super::read_workloads::read_workloads;
 use super::reader::Reader;
 use super::wire;
 use super::{
@@ -34,6 +35,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
     let registries = read_registry::registries(reader, &file.registries);
     let image_pulls = read_image_pulls(reader, &file.image_pulls);
     let hardware = file.hardware.iter().filter_map(|line| hardware(reader, line)).collect();
+    let workloads = read_workloads(reader, &file.manifests);
     let image = read_image::recipe(reader, file.image.as_ref());
     let mut machines = read_machine::machines(reader, &file.machine, &network, kata.is_some());
     node.network_files = read_network_files(reader, file, &mut machines);
@@ -101,6 +103,7 @@ pub(super) fn config(text: &str, file: &wire::File) -> Result<Config, Vec<Fault>
                 image_pulls,
                 hardware,
                 image,
+                workloads,
                 machines,
                 held_identities: Vec::new(),
                 unusable: std::mem::take(&mut reader.unusable),

@@ -25,6 +25,8 @@ pub struct File {
     #[serde(default)]
     pub hardware: Vec<Hardware>,
     #[serde(default)]
+    pub manifests: Vec<Workload>,
+    #[serde(default)]
     pub machine: Vec<Machine>,
 }
 
@@ -178,4 +180,12 @@ pub struct Machine {
     pub free_memory: Option<Text>,
     #[serde(default)]
     pub quirks: Vec<Text>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Workload {
+    pub path: Text,
+    pub apply: Option<Text>,
+    pub namespace: Option<Text>,
 }

@@ -189,7 +189,12 @@ impl Core {
         };
         self.backups.note_copy(&name, request.backup);
         let server = self.write(now, |step| admitted_sync(step, from, request, &name))?;
-        Ok(self.cx.store.write(|tx| self.reply(tx, now, from.fingerprint(), &name, request, server))?)
+        let mut reply =
+            self.cx.store.write(|tx| self.reply(tx, now, from.fingerprint(), &name, request, server))?;
+        if server {
+            reply.workloads = self.exchange_workloads(now, &name, from.fingerprint(), request)?;
+        }
+        Ok(reply)
     }
 
     fn reply(

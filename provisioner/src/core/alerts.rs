@@ -18,6 +18,7 @@ impl Core {
     pub fn status(&self, now: Now) -> Result<ClusterStatus, StoreError> {
         let mut status = self.sources().status(now)?;
         status.cluster.conditions.extend(self.notifier.check_delivery());
+        status.cluster.conditions.extend(self.check_workloads()?);
         Ok(status)
     }
 

@@ -3,6 +3,7 @@
 use super::Core;
 use super::operator::OperatorError;
 use super::transaction::Transaction;
+use super::workloads::PlannedWorkloads;
 use crate::api::apply::{Apply, ApplyPlan, Difference, When};
 use crate::api::spelling::counted;
 use crate::cluster::controller::Event;
@@ -26,6 +27,7 @@ use crate::machines::upgrade_options::note_upgrade_options;
 use crate::machines::{data_disks, ineffective, keys, pinned, recipes, registries};
 use crate::store::rows::{APPLIED, AppliedRow, HELD_IDENTITIES, HELD_IDENTITIES_KEY};
 use crate::store::{Read, Store, StoreError, events};
+use crate::workloads::stored::StoredWorkloads;
 use muster_protocol::grant::Action;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{Digest, NodeName};
@@ -102,7 +104,8 @@ fn has_all_servers(config: &Config) -> Result<(), Refusal> {
 }
 
 fn digest(view: &impl Read) -> Result<Digest, StoreError> {
-    let text = view.get(APPLIED, "config")?.map_or_else(String::new, |row| row.text);
+    let mut text = view.get(APPLIED, "config")?.map_or_else(String::new, |row| row.text);
+    text.extend(StoredWorkloads::read(view)?.files.iter().map(|file| file.digest.to_string()));
     Ok(Digest::of(text.as_bytes()))
 }
 
@@ -113,6 +116,7 @@ pub(super) struct PlannedConfig {
     /// Machines that are no longer declared, and never were in a cluster.
     dropped: Vec<NodeName>,
     force: bool,
+    workloads: Option<PlannedWorkloads>,
 }
 
 impl Core {
@@ -131,7 +135,7 @@ impl Core {
         if edits.iter().all(|edit| edit.when == When::Serve) {
             return Ok(Difference { edits, refusal: None, older });
         }
-        match self.apply(now, by, &Apply { text, dry_run: true, force: false, base: None }) {
+        match self.apply(now, by, &Apply { text, dry_run: true, ..Apply::default() }) {
             Err(error @ OperatorError::Store(_)) => Err(error),
             planned => Ok(Difference { edits, refusal: planned.err().map(|error| error.to_string()), older }),
         }
@@ -207,7 +211,7 @@ impl Core {
         if has_begun && only.is_some_and(|only| edits.iter().any(|edit| edit.restarts_k3s_on(only))) {
             warnings.push("the Kubernetes API is unavailable while the only server restarts k3s".into());
         }
-        let plan = ApplyPlan { edits, base: digest(&view)?, empty_dirs, warnings };
+        let mut plan = ApplyPlan { edits, base: digest(&view)?, empty_dirs, warnings };
         if ask.base.is_some_and(|base| base != plan.base) {
             return Err(OperatorError::OtherBase);
         }
@@ -254,7 +258,8 @@ impl Core {
         if let Some(change) = self.cluster.record().changes().find(|it| is_deleted(&it.node)) {
             return Err(Refusal::Changing(change.node.clone(), change.work.clone()).into());
         }
-        Ok(PlannedConfig { new, plan, dropped, force: ask.force })
+        let workloads = self.plan_workloads(now, &new, ask, &mut plan)?;
+        Ok(PlannedConfig { new, plan, dropped, force: ask.force, workloads })
     }
 
     /// Lets the nodes that a reinstall can change keep their identities. `edits::refusals` decides about the others.
@@ -285,7 +290,7 @@ pub(super) fn save_config(
     by: OperatorId,
     planned: &PlannedConfig,
 ) -> Result<(), StoreError> {
-    let PlannedConfig { new, plan, dropped, force } = planned;
+    let PlannedConfig { new, plan, dropped, force, workloads } = planned;
     let unix_ms = step.now.unix_ms;
     remember_applied(step.tx)?;
     step.tx.put(
@@ -294,6 +299,9 @@ pub(super) fn save_config(
         &AppliedRow { text: new.text.clone(), at_unix_ms: unix_ms, by: Some(by.key) },
     )?;
     step.tx.put(HELD_IDENTITIES, HELD_IDENTITIES_KEY, &new.held_identities)?;
+    if let Some(PlannedWorkloads { next, contents }) = workloads {
+        next.save(step.tx, contents)?;
+    }
     registries::forget_old(step.tx, new)?;
     pinned::pin_all(step.tx, &step.cx.config)?;
     hold_current(step.tx, &step.cx.config, new, step.cluster.record())?;

@@ -36,6 +36,8 @@ mod rollouts;
 pub mod systems;
 /// Saves all that a request changes, and only then lets the cluster's new state count.
 mod transaction;
+/// Brings the files of `[[manifests]]` to a server.
+mod workloads;
 
 use crate::alerts::notifier::Notifier;
 use crate::boot::event::BootEvent;
@@ -58,6 +60,7 @@ use crate::status::snapshots::copies;
 use crate::store::artifacts::ServedFile;
 use crate::store::rows::{COMMANDS, COUNTERS, HOME};
 use crate::store::{Read, StoreError};
+use crate::workloads::dispatch::Dispatcher;
 use muster_protocol::keys::PublicKey;
 use muster_protocol::signed::{Signed, Trust};
 use std::net::IpAddr;
@@ -85,6 +88,7 @@ pub struct Core {
     backups: Backups,
     snapshots: SnapshotWatch,
     notifier: Notifier,
+    workloads: Dispatcher,
 }
 
 /// How often the time is remembered.
@@ -111,6 +115,7 @@ impl Core {
             alarms: Alarms::default(),
             backups: Backups::default(),
             snapshots: SnapshotWatch::default(),
+            workloads: Dispatcher::default(),
         })
     }
 

@@ -234,8 +234,12 @@ impl Core {
         let force = text.is_none() && pinned::is_forced(view)?;
         let text = set_hardware(text.unwrap_or(&self.cx.config.text), &plan.new_name, &plan.hardware)
             .map_err(|error| OperatorError::Edits(vec![error.to_string()]))?;
-        self.plan_config(now, &Apply { text, dry_run: true, force, base: ask.base }, Some(&plan.name))
-            .map(Some)
+        self.plan_config(
+            now,
+            &Apply { text, dry_run: true, force, base: ask.base, ..Apply::default() },
+            Some(&plan.name),
+        )
+        .map(Some)
     }
 
     /// Checks that a reinstall can give this node the identity that `config` holds back, if there is one.

@@ -80,6 +80,8 @@ fn endpoints() -> Vec<Endpoint> {
         }),
         handle(routes::ERASURES, |call, ()| Ok(list_erasures(&call.core.context().store.view()?)?)),
         handle(routes::APPLIED_CONFIG, |call, ()| Ok(call.core.context().config.text.clone())),
+        handle(routes::MANIFESTS, |call, ()| Ok(call.core.describe_workloads()?)),
+        handle_item(routes::MANIFEST_CONTENTS, |call, digest, ()| Ok(call.core.read_workload(digest)?)),
         handle(routes::COMPARE, |call, ask| call.core.compare(call.now, call.operator(), ask.text)),
         handle(routes::APPLY, |call, ask| call.core.apply(call.now, call.operator(), &ask)),
         handle(routes::APPLY_SYSTEM, |call, ask| call.core.apply_system(call.now, call.operator(), &ask)),

@@ -34,6 +34,8 @@ mod snapshot;
 mod time_sync;
 /// Exchanges reports and replies with the provisioner.
 mod uplink;
+/// Applies the owner's Kubernetes YAML.
+mod workloads;
 
 /// Installs the files of k3s and Kata in the background.
 mod file_installer;

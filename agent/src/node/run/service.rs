@@ -25,6 +25,7 @@ use crate::node::run::settings_watch::SettingsWatch;
 use crate::node::run::snapshot::{self, GrantedSnapshot};
 use crate::node::run::time_sync::Samples;
 use crate::node::run::uplink::{Exchange, Uplink, listen_for_beacons};
+use crate::node::run::workloads::WorkloadRunner;
 use crate::node::run::{accept, actions, round};
 use crate::node::vip::Keepalived;
 use crate::state::{BOOT, Root, STATUS};
@@ -68,6 +69,7 @@ struct Service {
     os_update: OsUpdateWatch,
     uplink: Uplink,
     commands: CommandRunner,
+    workloads: WorkloadRunner,
     backup: BackupCopy,
 }
 
@@ -128,6 +130,10 @@ pub async fn run(options: ServiceOptions) -> anyhow::Result<()> {
                     next = Instant::now();
                 }
             }
+            done = service.workloads.task.join() => {
+                service.workloads.finish(done.unwrap_or_else(|panic| Err(panic.into())));
+                next = Instant::now();
+            }
             done = service.backup.download.join() => {
                 if let Ok(done) = done {
                     service.backup.ended(done, &service.node.root, &service.node.shared, uptime_ms());
@@ -136,6 +142,7 @@ pub async fn run(options: ServiceOptions) -> anyhow::Result<()> {
         }
         if service.commands.is_leaving() {
             snapshot_task.stop();
+            service.workloads.task.stop();
         }
         if service.commands.has_left() {
             leave::end_service(&service.node.root).await?;
@@ -169,6 +176,7 @@ impl Service {
             os_update: OsUpdateWatch::new(systems.clone()),
             uplink: Uplink::new(&node, options.provisioner),
             commands: CommandRunner::new(systems),
+            workloads: WorkloadRunner::default(),
             backup: BackupCopy::load(root, &local.trust, shared),
             node,
         })
@@ -288,7 +296,15 @@ impl Service {
 
     fn report(&mut self, status: Status) {
         let results = self.commands.results();
-        self.uplink.report(&mut self.node, status, results, self.backup.kept, self.clocks.offset_ms);
+        let workloads = self.workloads.report.clone();
+        self.uplink.report(
+            &mut self.node,
+            status,
+            results,
+            workloads,
+            self.backup.kept,
+            self.clocks.offset_ms,
+        );
     }
 
     /// Passes each part of the provisioner's reply to its owner. Returns whether the next round should start at once.
@@ -321,6 +337,7 @@ impl Service {
         let now = Some(unix_ms() / 1000).filter(|now| *now >= node.local.trust.build_epoch);
         let changed = accept::reply(node, &reply, now);
         self.commands.start_next(node, &mut self.installer, artifacts, &reply.commands, now);
+        self.workloads.handle_reply(node, request.workloads.as_ref(), reply.workloads);
         changed
     }
 }

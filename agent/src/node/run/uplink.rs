@@ -26,6 +26,7 @@ use muster_protocol::sealed::SealedBox;
 use muster_protocol::signed::{Signed, Trust};
 use muster_protocol::status::Status;
 use muster_protocol::sync::{SyncReply, SyncRequest};
+use muster_protocol::workloads::WorkloadReport;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -137,6 +138,7 @@ impl Uplink {
         node: &mut NodeState,
         status: Status,
         results: Vec<CommandResult>,
+        workloads: Option<WorkloadReport>,
         backup: Option<Number>,
         clock_offset_ms: Option<i64>,
     ) {
@@ -173,6 +175,7 @@ impl Uplink {
             held: node.seen.is_held && node.seen.unit.is_down() && pods::left(root).is_empty(),
             prepared: memory.has_files.then(|| local.manifest.get().versions()),
             results,
+            workloads,
             boxes: sealed_tokens,
             lacks_logins: registries.lacking().is_ok_and(|lacking| !lacking.is_empty()),
             logins,

@@ -1,6 +1,7 @@
 //! Shows what a changed cluster.toml changes, asks, and lets the provisioner do it.
 
 use super::pod_data::{PodFacts, drained, members};
+use super::workload_files::{check_workload_files, fetch_listings};
 use crate::api::apply::{Apply, ApplyPlan, Edit, When};
 use crate::api::routes;
 use crate::api::spelling::counted;
@@ -15,6 +16,11 @@ use crate::config;
 use crate::config::checked::Config;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::NodeName;
+use std::path::Path;
+use std::time::Duration;
+
+/// A small provisioner needs seconds for each large manifest.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn apply_file(common: &Common, args: &PlanOptions) -> Result<(), Failure> {
     let path = config::find(common.config.as_deref())?;
@@ -24,7 +30,7 @@ pub(crate) fn apply_file(common: &Common, args: &PlanOptions) -> Result<(), Fail
     let has_work = |plan: &ApplyPlan| !args.plan && (args.force || !plan.edits.is_empty());
     // A pipe can be read only once.
     let reread = || if path.is_file() { config::load(&path) } else { Ok(first.clone()) };
-    let gather = || plan_file(&mut client, reread()?, args.force);
+    let gather = || plan_file(&mut client, &path, reread()?, args.force);
     let (request, plan) = confirm_current(gather, |(_, plan), terms| {
         match args.output {
             Output::Json => print::json(plan)?,
@@ -35,7 +41,11 @@ pub(crate) fn apply_file(common: &Common, args: &PlanOptions) -> Result<(), Fail
         confirm(args.yes || !has_work(plan))
     })?;
     if has_work(&plan) {
-        client.call(routes::APPLY, &Apply { dry_run: false, base: Some(plan.base), ..request })?;
+        let request = Apply { dry_run: false, base: Some(plan.base), ..request };
+        match request.manifests.contents.is_empty() {
+            true => client.call(routes::APPLY, &request)?,
+            false => client.call_within(routes::APPLY, &request, UPLOAD_TIMEOUT)?,
+        };
         print::note("applied. muster status --watch shows the progress");
     }
     Ok(())
@@ -43,6 +53,7 @@ pub(crate) fn apply_file(common: &Common, args: &PlanOptions) -> Result<(), Fail
 
 fn plan_file(
     client: &mut Client,
+    path: &Path,
     config: Config,
     force: bool,
 ) -> Result<((Apply, ApplyPlan), Terms), Failure> {
@@ -55,7 +66,9 @@ fn plan_file(
     if let Some(warning) = describe_missing_servers(&config) {
         terms.explain(&format!("warning: {}", warning.two_lines()));
     }
-    let request = Apply { text: config.text, dry_run: true, force, base: None };
+    let (files, notes) = check_workload_files(path, &config, || fetch_listings(client))?;
+    notes.iter().for_each(|note| terms.explain(&format!("note: {note}")));
+    let request = Apply { text: config.text, dry_run: true, force, base: None, manifests: files.upload };
     let mut plan = client.call(routes::APPLY, &request)?;
     let is_resumed = force && plan.edits.is_empty();
     terms.append(describe_harm(client, &mut plan, is_resumed)?);

@@ -71,7 +71,7 @@ fn request(
     text: String,
     expected: impl Fn(&Edit) -> bool,
 ) -> Result<Option<Apply>, Failure> {
-    let ask = Apply { text, dry_run: true, force: false, base: None };
+    let ask = Apply { text, dry_run: true, ..Apply::default() };
     let plan = client.call(routes::APPLY, &ask);
     // `muster serve` reads [provisioner] from its own file, whatever is applied.
     let is_expected = plan

@@ -34,3 +34,4 @@ pub(crate) mod remove_node;
 pub(crate) mod snapshots;
 pub(crate) mod unapplied;
 pub(crate) mod verification;
+pub(crate) mod workload_files;

@@ -4,6 +4,7 @@
 //! too old for the question.
 
 use super::older_file::describe_older;
+use super::workload_files::list_unapplied_files;
 use crate::api::apply::{Compare, Difference, Edit, Unapplied, When};
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
@@ -46,8 +47,15 @@ pub(crate) fn of_config(path: &Path, config: &Config, client: &mut Client) -> Op
     if config.name.as_str() != client.credential().trust.cluster_name {
         return None;
     }
-    let difference =
+    let mut difference =
         client.call_within(routes::COMPARE, &Compare { text: config.text.clone() }, LIMIT).ok()?;
+    match list_unapplied_files(path, config, client) {
+        Ok(edits) => difference.edits.extend(edits),
+        Err(failure) if failure.is_transient() => {}
+        Err(failure) => {
+            difference.refusal = difference.refusal.or(Some(format!("{:#}", failure.into_error())))
+        }
+    }
     describe(path, &difference, "muster apply")
 }
 

@@ -24,7 +24,7 @@ type Told = BTreeMap<(String, String), String>;
 impl World {
     pub(super) fn apply(&mut self, text: &str, dry_run: bool) -> Result<ApplyPlan, OperatorError> {
         let (now, by) = (self.pass(100), self.person());
-        self.core.apply(now, by, &Apply { text: text.into(), dry_run, force: false, base: None })
+        self.core.apply(now, by, &Apply { text: text.into(), dry_run, ..Apply::default() })
     }
 
     pub(super) fn register(&mut self, kind: ArtifactKind, version: &str) {
@@ -319,7 +319,8 @@ fn a_plan_that_is_out_of_date_is_not_carried_out() {
     let base = Some(world.apply(&labelled("a"), true).unwrap().base);
     world.apply(&labelled("b"), false).unwrap();
     let (now, by) = (world.now, world.person());
-    let late = world.core.apply(now, by, &Apply { text: labelled("a"), dry_run: false, force: false, base });
+    let late =
+        world.core.apply(now, by, &Apply { text: labelled("a"), dry_run: false, base, ..Apply::default() });
     assert!(late.unwrap_err().to_string().contains("in the meantime"));
 }
 

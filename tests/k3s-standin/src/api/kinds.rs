@@ -3,7 +3,8 @@
 use serde_json::Value;
 
 /// Kinds without a namespace among the add-ons of Muster and of the full mode.
-const CLUSTER_SCOPED: &[&str] = &["RuntimeClass", "ClusterRole", "ClusterRoleBinding"];
+const CLUSTER_SCOPED: &[&str] =
+    &["RuntimeClass", "ClusterRole", "ClusterRoleBinding", "CustomResourceDefinition"];
 
 /// The parts of an object's path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +34,7 @@ impl Place {
         let (api_version, plural, namespaced) = match noun {
             "node" | "nodes" => ("v1", "nodes", false),
             "runtimeclass" => ("node.k8s.io/v1", "runtimeclasses", false),
+            "configmap" => ("v1", "configmaps", true),
             "secret" => ("v1", "secrets", true),
             _ => return None,
         };

@@ -10,6 +10,7 @@ pub struct Call {
     pub words: Vec<String>,
     pub output: Option<String>,
     pub file: Option<String>,
+    pub namespace: Option<String>,
     pub field_manager: String,
     pub overwrite: bool,
     pub server_side: bool,
@@ -56,6 +57,7 @@ pub fn parse(args: &[String]) -> Result<Call> {
         };
         match flag {
             "-o" => call.output = Some(value()?),
+            "--namespace" if call.verb == "get" => call.namespace = Some(value()?),
             "-f" => call.file = Some(value()?),
             "--field-manager" => call.field_manager = value()?,
             "--timeout" => call.timeout_s = value()?.strip_suffix('s').and_then(|n| n.parse().ok()),

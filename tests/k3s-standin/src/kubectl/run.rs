@@ -44,9 +44,13 @@ async fn try_run(args: &[String], paths: &Paths) -> Result<()> {
 }
 
 async fn get(api: &Api, call: &Call) -> Result<()> {
-    let place = place(call)?;
+    let mut place = place(call)?;
+    place.namespace = call.namespace.clone().or(place.namespace);
     let is_list = place.name.is_empty();
-    let mut object = api.get(&if is_list { place.collection() } else { place.path() }).await?.json();
+    let mut object = match api.get(&if is_list { place.collection() } else { place.path() }).await {
+        Err(e) if is_not_found(&e) && call.ignore_not_found => return Ok(()),
+        answer => answer?.json(),
+    };
     if is_list {
         (object["apiVersion"], object["kind"]) = ("v1".into(), "List".into());
     }

@@ -1,4 +1,4 @@
-//! Applies what k3s brings along and Muster relies on: CoreDNS and the RuntimeClass `nvidia`.
+//! Applies what k3s brings along and Muster relies on: CoreDNS, the RuntimeClass `nvidia`, and the CRD of HelmChartConfig.
 
 use crate::api::kinds::Place;
 use crate::base::http::Client;

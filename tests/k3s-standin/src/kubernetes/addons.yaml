@@ -64,3 +64,21 @@ spec:
   clusterIP: 10.43.0.10
   selector: {k8s-app: kube-dns}
   ports: [{name: dns, port: 53, protocol: UDP}, {name: dns-tcp, port: 53, protocol: TCP}]
+---
+# No Helm controller runs here, so such an object is only validated and stored.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: helmchartconfigs.helm.cattle.io}
+spec:
+  group: helm.cattle.io
+  names: {kind: HelmChartConfig, plural: helmchartconfigs}
+  scope: Namespaced
+  versions:
+    - name: v1
+      served: true
+      storage: true
+      schema:
+        openAPIV3Schema:
+          type: object
+          properties:
+            spec: {type: object, properties: {failurePolicy: {type: string}, valuesContent: {type: string}}}

@@ -6,6 +6,7 @@ use crate::cli::clients::credential::Credential;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::operations::apply_file::describe_missing_servers;
 use crate::cli::operations::unapplied;
+use crate::cli::operations::workload_files::{check_workload_files, fetch_listings};
 use crate::cli::options::{Common, Output};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
@@ -61,16 +62,25 @@ pub(crate) fn run(common: &Common, args: &CheckArgs) -> Result<(), Failure> {
     let common = &Common { cluster: Some(cluster), ..common.clone() };
     let applied = find_applied_unusable(common, &config);
     let config = config.usable(&path.display().to_string(), &applied).map_err(config::ConfigError::Faulty)?;
+    let stored =
+        || Ok(Client::new(common).and_then(|mut client| fetch_listings(&mut client)).unwrap_or_default());
+    let (files, absent) = check_workload_files(&path, &config, stored)?;
+    let mut findings = findings(common, &path, &config);
+    findings.extend(
+        absent
+            .iter()
+            .map(|note| FileFinding { level: "note", ..FileFinding::warning_of(Hinted::of_line(note)) }),
+    );
     let (machines, servers) = (config.machines.len(), config.servers().count());
     let adopted = config.machines.iter().filter(|machine| machine.os == Os::Keep).count();
     if args.output == Output::Json {
-        let findings = findings(common, &path, &config);
         return Ok(print::json(&json!({
             "file": path.display().to_string(),
             "cluster": config.name.as_str(),
             "machines": machines,
             "servers": servers,
             "adopted": adopted,
+            "manifests": files.objects,
             "findings": findings,
         }))?);
     }
@@ -81,7 +91,11 @@ pub(crate) fn run(common: &Common, args: &CheckArgs) -> Result<(), Failure> {
         counted(machines, "machine"),
         counted(servers, "server"),
     ))?;
-    for FileFinding { level, message, hint } in findings(common, &path, &config) {
+    if !files.upload.listings.is_empty() {
+        let objects = counted(files.objects.values().map(Vec::len).sum(), "object");
+        print::out(&format!("manifests: {} with {objects}\n", counted(files.objects.len(), "file")))?;
+    }
+    for FileFinding { level, message, hint } in findings {
         print::note(&format!("{level}: {}", Hinted { message, hint }.two_lines()));
     }
     Ok(())

@@ -23,6 +23,8 @@ mod prepare;
 mod repair;
 /// Starts the provisioner.
 mod service;
+/// Adds the Ingress, and waits for the manifests.
+mod workloads;
 
 use crate::cli::operations::alerts::read_webhook_file;
 use crate::cli::operations::cluster_keys::InitArgs;
@@ -94,6 +96,7 @@ pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     let (common, state) =
         (Common { config: Some(file.clone()), ..common.clone() }, StateDir::new(&common.state));
     let up = Up { common, args, file, state };
+    up.check_first_workloads()?;
     up.yield_to_own_dhcp_server()?;
     up.generate_keys()?;
     offer_update_on_provisioner(&up.common, args.yes)?;
@@ -105,12 +108,14 @@ pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     let mut offered = Vec::new();
     up.offer_repairs(&mut client, &mut offered)?;
     up.apply_edits(&mut client)?;
+    up.add_ingress(&mut client);
     up.discover(&mut client)?;
     // The operator may have powered on a node with a new disk only now.
     up.offer_repairs(&mut client, &mut offered)?;
     up.choose_webhook(&mut client, webhook.as_ref())?;
     let not_ready = up.follow(&mut client)?;
     up.write_kubeconfig(&mut client)?;
+    let manifests = up.wait_for_workloads(&mut client);
     let verified = if args.no_verify {
         Ok(())
     } else {
@@ -131,6 +136,7 @@ pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
         print::note("Muster runs without them. You need them if this host is lost or stolen.");
     }
     verified?;
+    manifests?;
     if !not_ready.is_empty() {
         return Err(follow::not_ready(Code::Findings, &not_ready));
     }

@@ -1,5 +1,6 @@
 //! Gives the operator access to the cluster: the kubeconfig, and the commands to try.
 
+use super::workloads::has_own_workloads;
 use super::{Up, heading};
 use crate::api::status::ClusterStatus;
 use crate::cli::clients::credential;
@@ -38,6 +39,11 @@ impl Up<'_> {
     pub(super) fn ask_to_install_cni(&self, client: &mut Client) {
         if let Err(failure) = self.write_kubeconfig(client) {
             failure.say();
+        }
+        if self.config().is_ok_and(|config| has_own_workloads(&config)) {
+            return print::note(
+                "Flannel is off, so the nodes wait for a CNI plugin from your manifests or from kubectl.",
+            );
         }
         let sudo = default_kubeconfig().map_or("", |file| prefix_to_read(&file));
         print::note(&format!(

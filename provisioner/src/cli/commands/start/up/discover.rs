@@ -134,6 +134,7 @@ impl Up<'_> {
                     }
                 }
                 let plan = accepted.apply(&self.file, client)?;
+                self.add_ingress(client);
                 self.adopt_rows(client, &plan, connections);
                 replacement.iter().try_for_each(|started| self.wait_for_reinstall(client, started))?;
                 return Ok(shown);

@@ -2,6 +2,7 @@
 
 use super::access::has_only_api;
 use super::boot_problems::{SILENCE_HINT, SILENCE_HINT_DELAY, describe_boot_failure};
+use super::workloads::find_workload_condition;
 use super::{Up, heading};
 use crate::api::admission::OpenWindow;
 use crate::api::routes;
@@ -14,6 +15,7 @@ use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
 use crate::cli::terminal::print;
 use muster_protocol::condition::ConditionCode;
+use muster_protocol::condition::Severity;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::status::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,6 +80,12 @@ impl Up<'_> {
                 pause();
                 continue;
             };
+            // The nodes may be waiting for their CNI plugin.
+            if let Some(problem) =
+                find_workload_condition(&status).filter(|it| it.severity == Severity::Warning)
+            {
+                show("", problem.to_string());
+            }
             let width = status.machines.iter().map(|machine| machine.name.len()).max().unwrap_or(0);
             let mut stuck = BTreeSet::new();
             for machine in status.machines.iter().filter(|machine| !machine.is_removed()) {

@@ -2,7 +2,7 @@
 
 use super::service::retry;
 use super::{Up, heading};
-use crate::api::apply::{Apply, When};
+use crate::api::apply::{Apply, Edit, When};
 use crate::api::routes;
 use crate::boot::dhcp_setting::DhcpSetting;
 use crate::cli::clients::credential;
@@ -12,6 +12,7 @@ use crate::cli::operations::apply_file::apply_file;
 use crate::cli::operations::archs::{Need, Reported};
 use crate::cli::operations::downloads::{MIRROR_VARIABLE, fetch_releases, select_releases};
 use crate::cli::operations::image_build::{self, BuildArgs, build_images};
+use crate::cli::operations::workload_files::list_unapplied_files;
 use crate::cli::operations::{artifacts, cluster_keys, host_checks};
 use crate::cli::options::{Output, PlanOptions};
 use crate::cli::terminal::ask::{discard_input, has_terminal, question};
@@ -165,10 +166,17 @@ docs/configuration.md lists all final choices."
         if is_single && config.topology == Topology::Ha && config.servers().count() == 1 && has_terminal() {
             return Ok(());
         }
-        let dry_run = Apply { text: config.text, dry_run: true, force: false, base: None };
-        let edits = client.call(routes::APPLY, &dry_run)?.edits;
+        let mut edits = list_unapplied_files(&self.file, &config, client)?;
+        let dry_run = Apply { text: config.text, dry_run: true, ..Apply::default() };
+        edits.extend(client.call(routes::APPLY, &dry_run)?.edits);
         if edits.iter().any(|edit| edit.when != When::Serve) {
-            if self.args.yes {
+            // The service has started with cluster.toml alone, so the manifests follow without a question.
+            let is_first_upload = edits.iter().all(|edit| edit.key == Edit::MANIFESTS)
+                && client.get(routes::MANIFESTS)?.is_new_cluster;
+            let yes = self.args.yes || is_first_upload;
+            if is_first_upload {
+                heading("Reading the manifests (muster apply)");
+            } else if yes {
                 heading("cluster.toml has changes (muster apply --yes)");
             } else if has_terminal() {
                 discard_input()?;
@@ -178,8 +186,7 @@ docs/configuration.md lists all final choices."
                     question("Apply the changes of cluster.toml?", "--yes, or muster apply").unanswered()
                 );
             }
-            let options =
-                PlanOptions { plan: false, force: false, yes: self.args.yes, output: Output::Table };
+            let options = PlanOptions { plan: false, force: false, yes, output: Output::Table };
             apply_file(&self.common, &options)?;
         }
         if edits.iter().any(|edit| edit.when == When::Serve) {

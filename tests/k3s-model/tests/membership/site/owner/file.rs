@@ -155,8 +155,7 @@ impl Site {
         edit(&mut file);
         self.service.register(ArtifactKind::K3s, &format!("v1.36.{}+k3s1", file.patch()), file.patch());
         let text = file.to_string();
-        match self.ask(routes::APPLY, &Apply { text: text.clone(), dry_run: false, force: false, base: None })
-        {
+        match self.ask(routes::APPLY, &Apply { text: text.clone(), dry_run: false, ..Apply::default() }) {
             Err(refusal) if refusal.contains("applies this file") => {
                 let place = self.find_place(refusal.split('`').nth(1).unwrap()).unwrap();
                 self.reinstall(place, None, Some(text))
