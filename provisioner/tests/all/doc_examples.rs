@@ -26,9 +26,14 @@ fn every_example_is_accepted_and_its_mac_addresses_get_a_warning() {
             let example = rest.split_once("```").unwrap().0.replace(SSH_KEY.0, SSH_KEY.1);
             let table: Table = example.parse().unwrap_or_else(|error| panic!("{name}: {error}"));
             let macs = mac_addresses(&table);
+            let manifests = table.get("manifests").and_then(Value::as_array).cloned().unwrap_or_default();
             let is_whole = table.contains_key("cluster") && table.contains_key("provisioner");
             let file = if is_whole { example.clone() } else { merged(&example, table) };
-            let (code, _, said) = Home::before_init(&file).run(&["check"]);
+            let home = Home::before_init(&file);
+            for entry in manifests {
+                std::fs::write(home.path(entry["path"].as_str().unwrap()), "# No objects.\n").unwrap();
+            }
+            let (code, _, said) = home.run(&["check"]);
             assert_eq!(code, 0, "{name}: {said}");
             count += 1;
             for mac in &macs {

@@ -92,6 +92,8 @@ fn files_are_applied_in_order_and_again_only_after_a_change_or_a_rewound_etcd() 
     assert_eq!(site.apply(config_text(), &[]).unwrap().edits, [], "a host without the files");
     assert_eq!(site.work(1), "#c");
     site.servers.world = site.servers.world.restart();
+    // The test's world restarts with its first cluster.toml.
+    site.apply(config_text(), &[]).unwrap();
     assert_eq!(site.work(1) + &site.conditions(), "");
     site.ledger = snapshot;
     assert_eq!(site.work(1), "#c");
