@@ -1,5 +1,5 @@
 # The commands of the README. Each is a script that checks the host, installs what it needs, and prints what it does.
-.PHONY: demo test test-all test-rest check lab bench soak install dist package clean clean-cache
+.PHONY: demo test test-all test-rest check lab bench soak install uninstall dist package clean clean-cache
 .NOTPARALLEL:
 
 demo:      ; @scripts/demo.sh
@@ -11,6 +11,7 @@ lab:       ; @scripts/lab.sh --reinstall rtx-host --swap-disk mini-pc-3
 bench:     ; @scripts/bench.sh
 soak:      ; @scripts/soak.sh
 install:   ; @PROVISIONERS="$(PROVISIONERS)" scripts/install-from-source.sh $(IMAGES)
+uninstall: ; @scripts/uninstall.sh
 # These two build `muster` for both architectures or those in PROVISIONERS, and images for both or those in IMAGES. It takes
 # long to make images for the other architecture.
 dist:      ; @PROVISIONERS="$(PROVISIONERS)" scripts/dist.sh $(IMAGES)

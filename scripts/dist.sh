@@ -7,7 +7,7 @@
 #   netboot-ARCH/  node-ARCH/             what `muster image build` makes boot images and node images from
 #   notices/                              the licences and sources of the third-party software in all of these
 #   recipes/  service/                    the scripts of `muster image build --fresh`; systemd's unit and its user
-#   install.sh  SHA256SUMS
+#   install.sh  uninstall.sh  SHA256SUMS
 #
 #   dist.sh [x86_64|aarch64]...           images only for these machines; for both when none is named
 #
@@ -60,7 +60,7 @@ for arch in $agents; do
 done
 say "finishing the images"
 joined images
-install -m 755 scripts/install.sh "$dist/"
+install -m 755 scripts/install.sh scripts/uninstall.sh "$dist/"
 install -D -m 644 -t "$dist/service" packages/muster/usr/lib/{systemd/system/muster.service,sysusers.d/muster.conf}
 copy_recipes "$dist/recipes"
 copy_manual "$dist/doc"

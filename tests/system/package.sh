@@ -24,6 +24,12 @@ printf '#!/bin/sh\necho old\n' >/dist/muster-x86_64
 (cd /dist && find . -type f -exec sha256sum {} + >/sums && mv /sums SHA256SUMS)
 says "a 32-bit system gets a hint" "needs a 64-bit system" "$(setarch i686 /dist/install.sh 2>&1)"
 is "and no files" "" "$(find /usr/local -name 'muster*')"
+before=$(usr_local)
+/dist/install.sh
+systemctl enable muster.service
+/usr/local/lib/muster/uninstall.sh
+is "an uninstall leaves no file" "$before" "$(usr_local && find /etc -name 'muster*')"
+is "and no user" "" "$(getent passwd muster)"
 is "the old one runs" old "$(/dist/install.sh)"
 says "it has added the user" "muster:x:" "$(getent passwd muster)"
 is "and a unit that systemd accepts" "" "$(systemd-analyze verify --man=no $unit 2>&1)"
@@ -152,4 +158,6 @@ is "it is used" "old old" "$(/dist/install.sh) $(hash -r && muster)"
 before=$(usr_local)
 dpkg --purge muster
 is "and outlasts the package" "$before" "$(usr_local)"
+says "an uninstall keeps the state's user" "user muster stays" "$(/dist/uninstall.sh 2>&1)"
+is "but no program" "" "$(find /usr/local -name 'muster*')"
 is "the cluster's files stay" "key mine" "$(cat /var/lib/muster-provisioner/key /etc/muster/cluster.toml | xargs)"

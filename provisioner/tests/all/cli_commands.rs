@@ -336,4 +336,10 @@ fn an_update_keeps_the_version_before_whose_installer_brings_it_back() {
         std::fs::write(prefix.join(format!("lib/muster/muster-{arch}")), "").unwrap();
     }
     assert_eq!(install(&two), "two\n", "a damaged one is installed again");
+
+    std::fs::write(prefix.join("bin/other"), "").unwrap();
+    for _ in 0..2 {
+        install(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/uninstall.sh")));
+    }
+    assert_eq!(["bin", "lib"].map(|name| prefix.join(name).read_dir().unwrap().count()), [1, 0]);
 }

@@ -33,7 +33,9 @@ fn the_packages_carry_their_licences_and_leave_the_administrators_files() {
         fs::create_dir(dist.join(part)).unwrap();
         fs::write(dist.join(part).join("manifest.json"), r#"{"packages": {"libc6": "2.41-12"}}"#).unwrap();
     }
-    fs::copy(Path::new(REPO).join("scripts/install.sh"), dist.join("install.sh")).unwrap();
+    for script in ["install.sh", "uninstall.sh"] {
+        fs::copy(Path::new(REPO).join("scripts").join(script), dist.join(script)).unwrap();
+    }
     let mut service = Command::new("install");
     service.current_dir(format!("{REPO}/packages/muster/usr/lib")).arg("-Dt").arg(dist.join("service"));
     must(service.args(["systemd/system/muster.service", "sysusers.d/muster.conf"]));
