@@ -20,6 +20,8 @@ pub mod first_install;
 pub mod lan;
 /// The operator's SSH key and shell.
 pub mod login;
+/// Searches files and disks for secrets.
+pub mod needles;
 /// An operator who only follows hints.
 pub mod operator;
 /// Runs `muster`, as the service and as its operator.

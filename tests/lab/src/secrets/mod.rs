@@ -12,12 +12,11 @@
 //! split between two packets.
 
 mod disk;
-mod needles;
 
 use anyhow::{Context, Result};
 use disk::Data;
-use needles::Needles;
 use rig::config::Declared;
+use rig::needles::Needles;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::ops::Range;

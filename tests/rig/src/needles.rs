@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 const SHORTEST: usize = 16;
 
 #[derive(Debug, Default)]
-pub(super) struct Needles(Vec<Needle>);
+pub struct Needles(Vec<Needle>);
 
 #[derive(Debug)]
 struct Needle {
@@ -22,16 +22,16 @@ struct Needle {
 }
 
 #[derive(Debug)]
-pub(super) struct Hit {
+pub struct Hit {
     /// The position of its first byte in the file.
-    pub(super) at: u64,
-    pub(super) secret: usize,
-    pub(super) written: &'static str,
+    pub at: u64,
+    pub secret: usize,
+    pub written: &'static str,
 }
 
 impl Needles {
     /// Adds the values of the secret with this number.
-    pub(super) fn add(&mut self, secret: usize, values: &[Vec<u8>]) -> Result<()> {
+    pub fn add(&mut self, secret: usize, values: &[Vec<u8>]) -> Result<()> {
         ensure!(values.iter().all(|value| value.len() >= SHORTEST), "too short to search for");
         for (written, bytes) in values.iter().flat_map(|value| writings(value)) {
             if self.0.iter().all(|known| known.bytes != bytes) {
@@ -42,7 +42,7 @@ impl Needles {
     }
 
     /// Returns the hits in a file, and how many bytes it has without its holes.
-    pub(super) fn search(&self, path: &Path) -> Result<(Vec<Hit>, u64)> {
+    pub fn search(&self, path: &Path) -> Result<(Vec<Hit>, u64)> {
         let file = File::open(path)?;
         let mut patterns = tempfile::NamedTempFile::new()?;
         patterns
