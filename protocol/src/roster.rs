@@ -1,6 +1,6 @@
 //! The signed list of nodes and operators. Agents accept operators, and encrypt for other nodes, only by this list.
 
-use crate::ids::{NodeName, Number, Role};
+use crate::ids::{NodeName, Number, Role, words};
 use crate::keys::PublicKey;
 use crate::signed::{Kind, Statement};
 use crate::wire::{Growing, Wire};
@@ -11,7 +11,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
     pub version: Number,
+    /// The administrators.
     pub operators: Vec<Operator>,
+    /// An older agent ignores this field, so it takes a reader for a stranger.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub readers: Vec<Operator>,
     pub nodes: Vec<Member>,
     /// The address of the Kubernetes API that the servers move between them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -31,6 +35,24 @@ pub struct Member {
     pub role: Role,
     /// As declared, or as last seen.
     pub address: Option<Ipv4Addr>,
+}
+
+words!(
+    /// What an operator may do.
+    Access {
+        Administrator = "administrator",
+        /// May only see the status.
+        Reader = "reader",
+    }
+);
+
+impl Roster {
+    pub fn find_access(&self, key: &PublicKey) -> Option<Access> {
+        let is_in = |list: &[Operator]| list.iter().any(|operator| operator.key == *key);
+        is_in(&self.operators)
+            .then_some(Access::Administrator)
+            .or(is_in(&self.readers).then_some(Access::Reader))
+    }
 }
 
 impl Wire for Roster {

@@ -65,6 +65,11 @@ fn growing_formats_are_read_with_and_without_new_fields() {
     growing("0.1.0/marker", 1, &marker());
     growing("0.1.0/image", 1, &image());
     growing("0.1.0/roster", 1, &roster());
+    growing(
+        "0.4.0/roster-readers",
+        1,
+        &muster_protocol::roster::Roster { readers: roster().operators, ..roster() },
+    );
     growing("0.1.0/grant", 1, &grants());
     growing("0.1.0/command", 1, &commands());
     growing("0.1.0/command-changes", 1, &commands_for_changes());

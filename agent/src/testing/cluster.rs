@@ -135,6 +135,7 @@ impl Cluster {
             version: Self::number(20),
             vip: None,
             operators: vec![Operator { name: "ann".into(), key: self.operator().public() }],
+            readers: vec![],
             nodes: (1..=5).map(node).collect(),
         }
     }

@@ -24,6 +24,7 @@ macro_rules! codes {
 codes! {
     // The cluster.
     Frozen = "frozen", Blocking;
+    Teardown = "teardown", Blocking;
     MissingServers = "missing-servers", Blocking;
     ClusterStopped = "cluster-stopped", Blocking;
     QuorumUnknown = "quorum-unknown", Blocking;

@@ -37,6 +37,8 @@ pub enum Clearance {
     /// etcd has no other voter to wait for.
     SingleServer,
     ClusterStop,
+    /// `muster cluster destroy`. An agent sees it as an order of the operator.
+    Teardown,
     /// Only the provisioner knows what the operator has overridden, so it checks the quorum for such an order.
     OperatorOverride,
     /// A short pause of the API is better than expired certificates.

@@ -177,6 +177,7 @@ pub(crate) fn roster() -> Roster {
         version: number(10),
         vip: None,
         operators: vec![Operator { name: "alex".into(), key: SecretKey::from_seed([6; 32]).public() }],
+        readers: vec![],
         nodes: vec![Member {
             name: name("mini-pc-1"),
             key: node_key().public(),

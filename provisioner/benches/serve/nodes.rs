@@ -48,8 +48,13 @@ fn write_files(home: &Home) {
     let member =
         |n| Member { name: name(n), key: key(n).public(), role: Role::Worker, address: Some(address(n)) };
     let operators = vec![Operator { name: "ann".into(), key: operator }];
-    let roster =
-        Roster { version: number(20), operators, nodes: (0..NODES).map(member).collect(), vip: None };
+    let roster = Roster {
+        version: number(20),
+        operators,
+        readers: vec![],
+        nodes: (0..NODES).map(member).collect(),
+        vip: None,
+    };
     let roster = wire::encode(&Signed::by_online(trust.cluster, &online, &roster));
     fs::write(home.path("xdg/muster/bench/roster"), &roster).unwrap();
     for n in 0..NODES {

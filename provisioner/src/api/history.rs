@@ -10,6 +10,9 @@ pub struct EventRow {
     /// The operator who caused it, if any.
     #[serde(default)]
     pub by: Option<Fingerprint>,
+    /// That operator's name at the time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operator: Option<String>,
 }
 
 /// A finished step of a boot, with its time.

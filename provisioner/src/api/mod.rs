@@ -30,6 +30,8 @@ pub mod history;
 pub mod install;
 /// Actions on a running node.
 pub mod node;
+/// Administrators and readers.
+pub mod operators;
 /// OS updates and their rollout.
 pub mod os_update;
 /// The reply to a request that was refused or has failed.
@@ -48,6 +50,8 @@ pub mod rollout;
 pub mod spelling;
 /// The data that `muster status` shows.
 pub mod status;
+/// The end of the whole cluster.
+pub mod teardown;
 /// CPU load, memory and disk space of a machine.
 pub mod usage;
 /// The files of `[[manifests]]`.

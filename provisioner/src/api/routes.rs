@@ -9,6 +9,7 @@ use super::erase::{EraseNode, ErasePlan, ErasureRow};
 use super::history::{BootLine, EventRow, Explanation, UndeclaredPart};
 use super::install::{Install, Installed, PlanPart};
 use super::node::{ActOnNode, CommandPart, DismissRestarts, NodePlan};
+use super::operators::{AddOperator, OperatorList, RemoveOperator};
 use super::os_update::{ApplySystem, SystemPlan};
 use super::recovery::{EtcdIds, NodeRequest, RestoreOrder};
 use super::registry::{RegistryPart, SetLogin};
@@ -16,6 +17,7 @@ use super::reinstall::{DueReinstall, Reinstall, ReinstallPlan};
 use super::rollout::RolloutAction;
 use super::route::{Download, ItemRoute, Route};
 use super::status::ClusterStatus;
+use super::teardown::{TeardownPlan, TeardownRequest};
 use super::workloads::{PackedText, WorkloadOverview};
 use hyper::Method;
 
@@ -78,6 +80,13 @@ pub const ETCD_IDS: Route<(), EtcdIds> = Route::new(Method::GET, "/v1/cluster/et
 pub const RESTORE: Route<RestoreOrder, ()> = Route::new(Method::POST, "/v1/cluster/restore");
 pub const UNLOCK: Route<(), ()> = Route::new(Method::POST, "/v1/cluster/unlock");
 pub const THAW: Route<(), ()> = Route::new(Method::POST, "/v1/cluster/thaw");
+pub const TEARDOWN: Route<(), TeardownPlan> = Route::new(Method::GET, "/v1/cluster/teardown");
+pub const TEAR_DOWN: Route<TeardownRequest, TeardownPlan> = Route::new(Method::POST, "/v1/cluster/teardown");
+
+pub const OPERATORS: Route<(), OperatorList> = Route::new(Method::GET, "/v1/operators");
+pub const ADD_OPERATOR: Route<AddOperator, ()> = Route::new(Method::POST, "/v1/operators");
+pub const REMOVE_OPERATOR: Route<RemoveOperator, OperatorList> =
+    Route::new(Method::POST, "/v1/operators/remove");
 
 /// A request of an agent. Its body and reply are defined in `muster_protocol`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -21,6 +21,7 @@ words!(
         PowerCut = "power-cut",
         Settings = "settings",
         Shutdown = "shutdown",
+        Teardown = "teardown",
     }
 );
 
@@ -69,6 +70,7 @@ impl Disruption {
             Self::PowerCut => (Restarts, OneNode, false, "being switched off"),
             Self::Settings => (Restarts, RolloutOrRepair, false, "trying new settings"),
             Self::Shutdown => (StopsCluster, OneNode, false, "shutting down"),
+            Self::Teardown => (StopsCluster, OneNode, false, "being destroyed"),
         };
         Traits { effect, purpose, takes_lock, activity }
     }

@@ -2,6 +2,7 @@
 
 use super::transaction::Transaction;
 use super::{Core, CoreError};
+use crate::api::teardown::IN_TEARDOWN;
 use crate::cluster::controller::{Event, ForNode};
 use crate::cluster::evidence::LastReport;
 use crate::config::checked::Os;
@@ -50,6 +51,9 @@ impl Core {
         // Downloads from this address are then stored under this MAC address, so it must not be an invented one.
         if self.cx.config.declares(&hello.mac) {
             self.observed.note_agent(now, requester, hello.mac);
+        }
+        if self.teardown_phase()?.is_some() {
+            return Ok(self.hello_in_teardown(now, requester, hello)?);
         }
         self.discovery.note_started(hello);
         if !hello.adopted {
@@ -126,6 +130,9 @@ impl Core {
     }
 
     pub fn claim(&mut self, now: Now, from: &Requester, claim: &Claim) -> Result<ClaimAnswer, CoreError> {
+        if self.teardown_phase()?.is_some() {
+            return Ok(ClaimAnswer::Refused { reason: IN_TEARDOWN.into() });
+        }
         if let Some(clones) = self.observed.clones.find(now, from.fingerprint()) {
             return Ok(ClaimAnswer::Refused { reason: clones.to_condition().to_string() });
         }
@@ -177,6 +184,9 @@ impl Core {
         request: &SyncRequest,
     ) -> Result<SyncReply, CoreError> {
         self.watch_for_clone(now, from, &request.status)?;
+        if self.teardown_phase()?.is_some() {
+            return Ok(self.sync_in_teardown(now, from, request)?);
+        }
         self.follow_later_install(now, from, request)?;
         let Some(name) = name_of(&self.cx.store.view()?, &from.key)? else {
             let retire = self.write(now, |step| {
@@ -188,6 +198,7 @@ impl Core {
             return Ok(SyncReply { next_ms: WAIT_MS, commands, ..SyncReply::default() });
         };
         self.backups.note_copy(&name, request.backup);
+        self.observed.rosters.insert(from.fingerprint(), request.seen.roster);
         let server = self.write(now, |step| admitted_sync(step, from, request, &name))?;
         let mut reply =
             self.cx.store.write(|tx| self.reply(tx, now, from.fingerprint(), &name, request, server))?;
@@ -233,6 +244,8 @@ impl Core {
             reply.commands = commands.into_iter().filter(|(_, row)| is_due(row)).map(sign).collect();
             return Ok(reply);
         }
+        // The removal of an operator must also reach the nodes that get no manifest.
+        reply.roster = self.roster.newer_than(cx, tx, seen.roster)?;
         // Its manifest would have a name, role or address that it has left behind.
         if self.observed.later_installs.identities.contains_key(name) {
             return Ok(reply);
@@ -254,7 +267,6 @@ impl Core {
         reply.may_restart_k3s = self.cluster.may_restart_k3s(&cx.moment(tx, now)?, name);
         let manifest = manifest(cx, tx, now, self.cluster.record(), name, seen.manifest)?;
         reply.manifest = manifest.ok().and_then(|manifest| manifest.newer_than(seen.manifest));
-        reply.roster = self.roster.newer_than(cx, tx, seen.roster)?;
         reply.grant = grant.map(|(fence, start)| cx.sign(&Grant { fence, node: name.clone(), key, start }));
         reply.commands = commands.into_iter().map(sign).collect();
         if request.lacks_logins {

@@ -19,6 +19,9 @@ impl Core {
         let mut status = self.sources().status(now)?;
         status.cluster.conditions.extend(self.notifier.check_delivery());
         status.cluster.conditions.extend(self.check_workloads()?);
+        if self.teardown_phase()?.is_some() {
+            self.sources().show_teardown(now, &mut status)?;
+        }
         Ok(status)
     }
 

@@ -13,6 +13,7 @@ use crate::machines::erasure::{
 use crate::machines::error::{EraseRefusal, MachineError};
 use crate::machines::known::machine_row;
 use crate::machines::manifest::VALID_S;
+use crate::status::teardown::RESTART_TIMEOUT_MS;
 use crate::store::rows::{ERASURES, erasure_key};
 use crate::store::{Read, StoreError, events};
 use muster_protocol::capability::Capability;
@@ -204,6 +205,7 @@ impl Core {
             let Some(row) = erasure_of_removed(tx, from.fingerprint())?.filter(is_expected) else {
                 return Ok(EraseReply { is_accepted: false });
             };
+            self.observed.teardown_deadlines.insert(row.target.key, now.mono_ms + RESTART_TIMEOUT_MS);
             save_erase_state(tx, now, row, state)?;
             Ok(EraseReply { is_accepted: true })
         })

@@ -26,6 +26,8 @@ mod later_installs;
 pub mod node_action;
 /// The other requests of operators.
 pub mod operator;
+/// Adds and removes operators.
+mod operators;
 /// Plans and starts reinstalls.
 mod reinstall;
 /// Holds back and erases machines that were replaced.
@@ -34,6 +36,10 @@ mod retired;
 mod rollouts;
 /// Brings a new system to the nodes.
 pub mod systems;
+/// Begins, cancels and finishes the teardown of the cluster.
+mod teardown;
+/// Answers machines during a teardown.
+mod teardown_replies;
 /// Saves all that a request changes, and only then lets the cluster's new state count.
 mod transaction;
 /// Brings the files of `[[manifests]]` to a server.
@@ -46,7 +52,7 @@ use crate::cluster::controller::{Controller, Event};
 use crate::context::{Context, Now};
 use crate::machines::boot_table;
 use crate::machines::discovery::Discovery;
-use crate::machines::known::{name_of, operators};
+use crate::machines::known::name_of;
 use crate::machines::manifest::RosterCache;
 use crate::machines::settings_trials::list_trials;
 use crate::machines::window::Window;
@@ -58,10 +64,12 @@ use crate::status::dismissed_restarts::expire_dismissals;
 use crate::status::observed::Observed;
 use crate::status::snapshots::copies;
 use crate::store::artifacts::ServedFile;
+use crate::store::operators::find_access;
 use crate::store::rows::{COMMANDS, COUNTERS, HOME};
 use crate::store::{Read, StoreError};
 use crate::workloads::dispatch::Dispatcher;
 use muster_protocol::keys::PublicKey;
+use muster_protocol::roster::Access;
 use muster_protocol::signed::{Signed, Trust};
 use std::net::IpAddr;
 
@@ -132,16 +140,19 @@ impl Core {
 
     /// Whether this key was admitted, or is an operator's.
     pub fn knows(&self, key: &PublicKey) -> Result<bool, CoreError> {
-        Ok(name_of(&self.cx.store.view()?, key)?.is_some() || self.is_operator(key)?)
+        Ok(name_of(&self.cx.store.view()?, key)?.is_some() || self.find_access(key)?.is_some())
     }
 
-    pub fn is_operator(&self, key: &PublicKey) -> Result<bool, CoreError> {
-        Ok(operators(&self.cx.store.view()?)?.iter().any(|operator| operator.key == *key))
+    pub fn find_access(&self, key: &PublicKey) -> Result<Option<Access>, CoreError> {
+        Ok(find_access(&self.cx.store.view()?, key)?)
     }
 
     /// Call this once a second.
     pub fn tick(&mut self, now: Now) -> Result<(), CoreError> {
         self.observed.save(&self.cx.store)?;
+        if self.teardown_phase()?.is_some() {
+            return Ok(());
+        }
         self.backups.tick(&self.cx, now, &self.alarms);
         let copies = copies(&self.cx.config, self.cluster.record(), &self.observed, now.mono_ms);
         self.snapshots.tick(&copies, now.unix(), now.mono_ms);

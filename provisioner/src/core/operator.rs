@@ -4,7 +4,9 @@
 use super::Core;
 use super::transaction::Transaction;
 use crate::api::admission::WindowRow;
+use crate::api::operators::BadOperatorName;
 use crate::api::recovery::EtcdIds;
+use crate::api::teardown::{IN_TEARDOWN, TEARDOWN_HINT};
 use crate::cluster::controller::{Event, Request};
 use crate::cluster::reasons::Refusal;
 use crate::cluster::restore;
@@ -53,6 +55,26 @@ pub enum OperatorError {
     Backup(BackupError),
     #[error("cannot save the webhook\nhint: check the free space and permissions of the state directory")]
     WebhookFile(#[from] KeyError),
+    #[error(transparent)]
+    OperatorName(#[from] BadOperatorName),
+    #[error(
+        "the operator `{0}` exists already\nhint: choose another name; for a new key, first run muster operator remove {0}"
+    )]
+    OperatorExists(String),
+    #[error("a cluster can have at most {0} operators\nhint: muster operator remove NAME")]
+    TooManyOperators(usize),
+    #[error("no operator has the key {0}\nhint: muster operator list")]
+    NoSuchOperator(Fingerprint),
+    #[error("`{0}` is the last administrator\nhint: first add another one with muster operator add NAME")]
+    LastAdministrator(String),
+    #[error("{IN_TEARDOWN}\nhint: {TEARDOWN_HINT}")]
+    InTeardown,
+    #[error("the cluster is not being destroyed")]
+    NoTeardown,
+    #[error("the machines have changed since they were listed\nhint: muster cluster destroy asks again")]
+    TeardownChanged,
+    #[error("the cluster is destroyed\nhint: muster up creates a new one")]
+    Destroyed,
     #[error(transparent)]
     Store(#[from] StoreError),
 }

@@ -1,9 +1,11 @@
 //! Who is answered at boot and with what, and which files are served under which names.
 
+use super::erasure::erasure_of_removed;
 use super::images::installable;
 use super::known::machine_row;
 use super::orders::newest_order;
 use crate::api::artifacts::{ArtifactFile, ArtifactKind};
+use crate::api::erase::EraseState;
 use crate::boot::dhcp_setting::current_boot_file;
 use crate::boot::table::{BootFile, BootTable, DeclaredMachine, PxeMode, System};
 use crate::cluster::phases::Work;
@@ -57,7 +59,10 @@ fn system(
     ukis: &[Digest],
 ) -> Result<System, StoreError> {
     let is_ours = |marker: &MarkerSummary| marker.installed && marker.cluster == cx.trust.cluster;
-    let Some(marker) = machine_row(view, name)?.marker.filter(is_ours) else {
+    let row = machine_row(view, name)?;
+    let erasure = row.key().map(|key| erasure_of_removed(view, key)).transpose()?.flatten();
+    let needs_newer_agent = erasure.is_some_and(|it| it.state == EraseState::AgentTooOld);
+    let Some(marker) = row.marker.filter(|marker| is_ours(marker) && !needs_newer_agent) else {
         return Ok(System::Muster { image: None });
     };
     let change = record.change_of(name);

@@ -12,6 +12,7 @@ use crate::cluster::record::Record;
 use crate::config::checked::{Config, Os};
 use crate::context::Now;
 use crate::store::rows::{ERASURE_PREFIX, ERASURES, KEYS, ORDERS, OrderState, erasure_key};
+use crate::store::teardown::TeardownRow;
 use crate::store::{Read, StoreError, Tx, events};
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::inventory::{Disk, DiskId};
@@ -63,7 +64,7 @@ pub fn find_erase_target(
 }
 
 /// The disk with this install, without the fields that change during an erase.
-fn find_disk(install: Number, known: &DiskId, disks: &[Disk]) -> Result<Option<Disk>, NoDisk> {
+pub(super) fn find_disk(install: Number, known: &DiskId, disks: &[Disk]) -> Result<Option<Disk>, NoDisk> {
     let id = locate_install(install, known, disks)?;
     let disk = disks.iter().find(|disk| disk.id == *id);
     Ok(disk.map(|disk| Disk { contents: None, marker_order: None, ..disk.clone() }))
@@ -93,10 +94,11 @@ pub fn list_erasures(view: &impl Read) -> Result<Vec<ErasureRow>, StoreError> {
     Ok(view.all(ERASURES, ERASURE_PREFIX)?.into_iter().map(|(_, row)| row).collect())
 }
 
-/// The erase of the machine with this key, once it has left the cluster.
+/// The erase of the machine with this key, once it has left the cluster, or the whole cluster is being destroyed.
 pub fn erasure_of_removed(view: &impl Read, key: Fingerprint) -> Result<Option<ErasureRow>, StoreError> {
+    let Some(row) = view.get(ERASURES, &erasure_key(key))? else { return Ok(None) };
     let is_admitted = view.get(KEYS, &key.to_string())?.is_some();
-    Ok(view.get(ERASURES, &erasure_key(key))?.filter(|_| !is_admitted))
+    Ok((!is_admitted || TeardownRow::read(view)?.is_some()).then_some(row))
 }
 
 pub fn is_leaving(record: &Record, name: &NodeName) -> bool {

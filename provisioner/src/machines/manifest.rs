@@ -15,6 +15,7 @@ use crate::api::artifacts::ArtifactFile;
 use crate::cluster::record::Record;
 use crate::config::checked::{Config, MachineConfig};
 use crate::context::{Context, Now};
+use crate::store::operators::read_operators;
 use crate::store::rows::SETTINGS_RETRIES;
 use crate::store::rows::{CURRENT, CurrentRow, KEYS, KeyRow};
 use crate::store::{Read, StoreError, Tx};
@@ -24,7 +25,7 @@ use muster_protocol::ids::{Arch, Digest, NodeName, Number};
 use muster_protocol::inventory::Inventory;
 use muster_protocol::k3s::labels::kubelet_may_set;
 use muster_protocol::manifest::{K3s, Manifest, Network, PlacedFile};
-use muster_protocol::roster::{Member, Roster};
+use muster_protocol::roster::{Access, Member, Roster};
 use muster_protocol::settings::Settings;
 use muster_protocol::signed::{Recipient, SignedBy};
 use muster_protocol::signed::{Signed, Statement};
@@ -184,7 +185,13 @@ impl RosterCache {
 
 pub fn roster(cx: &Context, tx: &mut Tx) -> Result<Numbered<Roster>, StoreError> {
     let vip = cx.config.k3s.moved_vip();
-    let mut roster = Roster { version: Number::default(), operators: operators(tx)?, nodes: Vec::new(), vip };
+    let mut roster = Roster {
+        version: Number::default(),
+        operators: operators(tx)?,
+        readers: read_operators(tx, Access::Reader)?,
+        nodes: Vec::new(),
+        vip,
+    };
     for (_, KeyRow { name, key }) in tx.all(KEYS, "")? {
         // A machine that was taken out of cluster.toml is no member, though its key is remembered.
         let Some(machine) = cx.config.machine(&name) else { continue };

@@ -45,6 +45,8 @@ pub mod recipes;
 pub mod reinstall;
 /// Finds the disk that a reinstall will write.
 pub mod target_disk;
+/// Finds what a teardown erases and restores.
+pub mod teardown;
 
 /// The settings that a node keeps until it is its turn.
 pub mod held_settings;

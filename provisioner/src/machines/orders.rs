@@ -257,7 +257,7 @@ pub fn close(
 }
 
 /// Ends this machine's order, if it is not finished.
-pub(super) fn supersede(tx: &mut Tx, name: &NodeName, by: Number) -> Result<(), StoreError> {
+pub fn supersede(tx: &mut Tx, name: &NodeName, by: Number) -> Result<(), StoreError> {
     let Some(row) = newest_order(tx, name)?.filter(|row| row.state.is_open()) else { return Ok(()) };
     tx.put(ORDERS, &number_key(row.order.number), &OrderRow { state: OrderState::Superseded { by }, ..row })
 }

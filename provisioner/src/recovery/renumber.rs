@@ -2,9 +2,11 @@
 //! new ones here.
 
 use crate::api::erase::EraseState;
+use crate::api::teardown::TeardownPhase;
 use crate::cluster::phases::Work;
 use crate::cluster::record::{Change, Record};
 use crate::store::rows::{COMMANDS, ERASURE_PREFIX, ERASURES, ORDERS, OrderState};
+use crate::store::teardown::TeardownRow;
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::wire;
 
@@ -23,6 +25,9 @@ pub fn renumber(tx: &mut Tx, delegation: u32) -> Result<(), StoreError> {
         if row.state == EraseState::Ordered {
             tx.delete(ERASURES, &key)?;
         }
+    }
+    if let Some(teardown) = TeardownRow::read(tx)? {
+        TeardownRow { phase: TeardownPhase::Suspended, ..teardown }.save(tx)?;
     }
     if let Some(mut record) = tx.decoded::<Record>("membership")? {
         // Grants carry the number of a join. A replacement needs its old one: only later orders belong to it.

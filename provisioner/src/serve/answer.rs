@@ -50,6 +50,8 @@ pub(super) fn refused(refusal: OperatorError) -> Answer {
             MachineError::NoSuchMachine(_) | MachineError::NoSuchKey { .. } | MachineError::NotWaiting(_),
         ) => 404,
         OperatorError::Machine(MachineError::WindowLength) | OperatorError::Config(_) => 422,
+        OperatorError::OperatorName(_) => 422,
+        OperatorError::NoSuchOperator(_) => 404,
         OperatorError::WebhookFile(_) => 500,
         OperatorError::Machine(MachineError::Store(error)) | OperatorError::Store(error) => {
             return failed(&error.into());
@@ -62,6 +64,13 @@ pub(super) fn refused(refusal: OperatorError) -> Answer {
         | OperatorError::Frozen(_)
         | OperatorError::NotFrozen
         | OperatorError::NoBackups
+        | OperatorError::OperatorExists(_)
+        | OperatorError::TooManyOperators(_)
+        | OperatorError::LastAdministrator(_)
+        | OperatorError::InTeardown
+        | OperatorError::NoTeardown
+        | OperatorError::TeardownChanged
+        | OperatorError::Destroyed
         | OperatorError::Backup(_) => 409,
     };
     let Hinted { message, hint } = Hinted::of_error(&refusal);

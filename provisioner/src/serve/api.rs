@@ -4,7 +4,7 @@
 //! use. One function of the core makes each answer, and saves before it returns.
 
 use super::agent_api;
-use super::answer::{Answer, failed, problem};
+use super::answer::{Answer, problem};
 use super::bindings::Traffic;
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::endpoint::{Call, Endpoint};
@@ -113,11 +113,9 @@ fn respond(
     let requester = Requester { key, address: from };
     match (route, peer.role) {
         (ApiRoute::Agent(route), PeerRole::Agent) => agent_api::respond(core, now, &requester, route, body),
-        (ApiRoute::Operator(endpoint), PeerRole::Operator) => match core.is_operator(&key) {
-            Ok(true) => endpoint.respond(Call { core, now, requester: &requester, segment, body }),
-            Ok(false) => problem(403, "this operator key is not authorized", None),
-            Err(error) => failed(&error),
-        },
+        (ApiRoute::Operator(endpoint), PeerRole::Operator) => {
+            endpoint.respond(Call { core, now, requester: &requester, segment, body })
+        }
         (ApiRoute::Agent(_) | ApiRoute::Operator(_), _) => {
             problem(403, "your role may not use this path", None)
         }
@@ -132,7 +130,7 @@ pub fn read(core: &mut Core, now: Now, path: &str) -> anyhow::Result<Vec<u8>> {
     };
     let requester =
         Requester { key: core.context().online.secret.public(), address: IpAddr::V4(Ipv4Addr::LOCALHOST) };
-    let answer = endpoint.respond(Call { core, now, requester: &requester, segment, body: &[] });
+    let answer = endpoint.respond_unchecked(Call { core, now, requester: &requester, segment, body: &[] });
     ensure!(answer.status == 200, "status {}", answer.status);
     Ok(answer.body)
 }

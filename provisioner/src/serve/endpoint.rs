@@ -1,6 +1,7 @@
 //! Connects a route of `api` to the function that answers it: decodes the request, and encodes the reply.
 
-use super::answer::{Answer, OCTETS, json, problem, refused};
+use super::access::{RouteKind, authorize};
+use super::answer::{Answer, OCTETS, failed, json, problem, refused};
 use crate::api::route::{Download, ItemRoute, Route};
 use crate::context::{Now, OperatorId, Requester};
 use crate::core::Core;
@@ -50,7 +51,23 @@ pub struct Endpoint {
 type Handler = dyn Fn(&mut Call<'_>) -> Result<Answer, Answer> + Send + Sync;
 
 impl Endpoint {
-    pub fn respond(&self, mut call: Call<'_>) -> Answer {
+    /// Checks the operator's key for each request, so that a removal also applies to open connections.
+    pub fn respond(&self, call: Call<'_>) -> Answer {
+        let kind = RouteKind::of(&self.method, &self.pattern);
+        match call.core.find_access(&call.requester.key).map(|access| authorize(access, kind)) {
+            Err(error) => return failed(&error),
+            Ok(Err(refusal)) => return problem(403, &refusal.message, refusal.hint.as_deref()),
+            Ok(Ok(())) => {}
+        }
+        match call.core.teardown_phase() {
+            Err(error) => failed(&error.into()),
+            Ok(Some(_)) if kind == RouteKind::Change => refused(OperatorError::InTeardown),
+            Ok(_) => self.respond_unchecked(call),
+        }
+    }
+
+    /// For a command that has opened the store itself.
+    pub(super) fn respond_unchecked(&self, mut call: Call<'_>) -> Answer {
         (self.handler)(&mut call).unwrap_or_else(|refusal| refusal)
     }
 }

@@ -1,6 +1,8 @@
 //! The sockets: DHCP, TFTP, HTTP, the beacon and the TLS API. All are opened first, so that root's rights can
 //! be dropped. Then each runs for ever. `boot` and `core` decide what is answered.
 
+/// Which operator may use which route.
+mod access;
 /// The requests of agents.
 mod agent_api;
 /// Sends alerts to the webhook.

@@ -134,6 +134,13 @@ fn endpoints() -> Vec<Endpoint> {
         handle(routes::RESTORE, |call, order| repair(call, &Request::Restore(&order))),
         handle(routes::UNLOCK, |call, ()| repair(call, &Request::Unlock)),
         handle(routes::THAW, |call, ()| call.core.cluster_thaw(call.now, call.operator())),
+        handle(routes::TEARDOWN, |call, ()| Ok(call.core.sources().plan_teardown(call.now)?)),
+        handle(routes::TEAR_DOWN, |call, ask| call.core.tear_down(call.now, call.operator(), &ask)),
+        handle(routes::OPERATORS, |call, ()| Ok(call.core.list_operators(call.now)?)),
+        handle(routes::ADD_OPERATOR, |call, ask| call.core.add_operator(call.now, call.operator(), &ask)),
+        handle(routes::REMOVE_OPERATOR, |call, ask| {
+            call.core.remove_operator(call.now, call.operator(), ask.key)
+        }),
     ]
 }
 

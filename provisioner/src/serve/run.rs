@@ -8,6 +8,7 @@ use super::ports::{Service, find_http_port};
 use super::server_port::ServerPort;
 use super::shared::{Shared, publish_files};
 use super::{alert_delivery, api, boot_http, dhcp, events, neighbours, privileges, tftp};
+use crate::api::teardown::TeardownPhase;
 use crate::boot::event::BootEvent;
 use crate::boot::published::Published;
 use crate::boot::table::BootTable;
@@ -18,6 +19,7 @@ use crate::core::apply::{InForceError, in_force};
 use crate::core::operator::OperatorError;
 use crate::core::{Core, CoreError};
 use crate::store::Store;
+use crate::store::dissolution::{dissolve, resume_dissolution};
 use crate::store::http_port::SavedHttpPort;
 use crate::store::keys::{ProvisionerKeys, read_provisioner_keys};
 use crate::store::state_dir::StateDir;
@@ -124,8 +126,19 @@ fn runtime() -> io::Result<Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
-/// Runs until SIGTERM or SIGINT.
+/// Runs until SIGTERM or SIGINT, or until the cluster is destroyed.
 pub fn run(file: Result<Config, ConfigError>, state: &StateDir) -> anyhow::Result<()> {
+    if !resume_dissolution(state)? {
+        match serve_cluster(file, state) {
+            Err(end) if matches!(end.downcast_ref(), Some(OperatorError::Destroyed)) => dissolve(state)?,
+            ended => return ended,
+        }
+    }
+    tracing::info!("the cluster is destroyed, and its state is deleted (hint: muster up creates a new one)");
+    Ok(())
+}
+
+fn serve_cluster(file: Result<Config, ConfigError>, state: &StateDir) -> anyhow::Result<()> {
     let unix_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
     let unix_ms = u64::try_from(unix_ms).unwrap_or(0);
     let core = core_with(state, |store, cluster| in_force(store, cluster, file, unix_ms))?;
@@ -293,9 +306,12 @@ impl Refresher {
         let (table, neighbours) = self
             .shared
             .ask(move |core, now| {
+                if core.teardown_phase()? == Some(TeardownPhase::Finished) {
+                    return Err(OperatorError::Destroyed.into());
+                }
                 core.tick(now)?;
                 publish_files(core, &published)?;
-                Ok::<_, CoreError>((
+                Ok::<_, anyhow::Error>((
                     BootTable { discovery: core.discovery_table(now)?, ..core.boot_table()? },
                     core.context().config.lan_addresses(),
                 ))

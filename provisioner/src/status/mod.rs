@@ -18,6 +18,8 @@ pub mod dismissed_restarts;
 mod erasures;
 /// Finds out why a machine did not boot.
 pub mod explain;
+/// Whether the cluster is healthy.
+pub mod health_check;
 /// Installs that are newer than a restored backup.
 pub mod later_installs;
 /// The last status of each machine, in memory.
@@ -34,5 +36,7 @@ pub mod reinstalls;
 pub mod retired;
 /// Collects the nodes' copies of etcd's snapshot.
 pub mod snapshots;
+/// The plan and progress of a teardown.
+pub mod teardown;
 /// When each stage of each boot began.
 pub mod timeline;

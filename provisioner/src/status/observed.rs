@@ -16,7 +16,7 @@ use crate::context::{Now, Requester};
 use crate::machines::known::{machine_row, name_of};
 use crate::store::rows::{BootTrace, MachineRow, TIMELINES};
 use crate::store::{Read, Store, StoreError, Tx};
-use muster_protocol::ids::{Mac, NodeName};
+use muster_protocol::ids::{Mac, NodeName, Number};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::status::Status;
 use std::collections::BTreeMap;
@@ -35,6 +35,10 @@ pub struct Observed {
     pub clones: Clones,
     pub later_installs: LaterInstalls,
     pub retired: RetiredMachines,
+    /// The newest roster that each admitted key has confirmed.
+    pub rosters: BTreeMap<Fingerprint, Number>,
+    /// Until when a teardown waits for each machine's next message, on the monotonic clock.
+    pub teardown_deadlines: BTreeMap<Fingerprint, u64>,
     live: BTreeMap<NodeName, LiveStatus>,
     /// Which machine an unadmitted key said it is; for its reports.
     named: BTreeMap<Fingerprint, NodeName>,

@@ -1,6 +1,7 @@
 //! The last events of each machine. Their number is limited, so that one machine cannot fill the disk.
 
 use crate::api::history::EventRow;
+use crate::store::operators::list_operators;
 use crate::store::rows::EVENTS;
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::keys::Fingerprint;
@@ -24,8 +25,16 @@ pub fn note(
     for (key, _) in rows.iter().take((rows.len() + 1).saturating_sub(KEPT)) {
         tx.delete(EVENTS, key)?;
     }
-    tx.events_to_log.push((name.into(), what.clone()));
-    tx.put(EVENTS, &format!("{name}/{:020}", newest + 1), &EventRow { at_unix_ms: unix_ms, what, by })
+    let operator = match by {
+        Some(key) => list_operators(tx)?.into_iter().find(|it| it.key == key).map(|it| it.name),
+        None => None,
+    };
+    tx.events_to_log.push((name.into(), what.clone(), operator.clone()));
+    tx.put(
+        EVENTS,
+        &format!("{name}/{:020}", newest + 1),
+        &EventRow { at_unix_ms: unix_ms, what, by, operator },
+    )
 }
 
 /// Oldest first.

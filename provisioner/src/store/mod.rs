@@ -7,6 +7,8 @@
 
 /// Files that are served by their digest.
 pub mod artifacts;
+/// Clears the state directory after a teardown.
+pub mod dissolution;
 /// Names the ways in which the store can fail.
 mod error;
 /// The last events of each machine.
@@ -19,6 +21,8 @@ pub mod http_port;
 pub mod keys;
 /// Rows in memory, for the simulation.
 pub mod memory;
+/// The keys of administrators and readers.
+pub mod operators;
 /// Writes a file under a temporary name, then renames it.
 pub mod partial;
 /// Opens files that an unprivileged user may have replaced.
@@ -29,6 +33,8 @@ pub mod rows;
 pub mod saved;
 /// Names the files in the state directory.
 pub mod state_dir;
+/// The row of a teardown.
+pub mod teardown;
 
 pub use error::StoreError;
 use memory::{MemoryRows, Row};
@@ -184,8 +190,8 @@ impl Store {
                 }
             }
         }
-        for (machine, what) in tx.events_to_log {
-            tracing::info!(machine = machine.as_str(), "{what}");
+        for (machine, what, by) in tx.events_to_log {
+            tracing::info!(machine = machine.as_str(), by, "{what}");
         }
         Ok(result)
     }
@@ -332,8 +338,8 @@ pub struct Tx {
     inner: Backend<redb::WriteTransaction, MemoryRows>,
     changed: bool,
     timestamped: bool,
-    /// The machine and the text of each new event. They are logged only once they are saved.
-    events_to_log: Vec<(String, String)>,
+    /// The machine, text and operator of each new event. They are logged only once they are saved.
+    events_to_log: Vec<(String, String, Option<String>)>,
 }
 
 impl Read for Tx {

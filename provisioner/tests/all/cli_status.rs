@@ -117,7 +117,7 @@ fn nodes_and_their_snapshots_are_shown_without_the_provisioner() {
     };
     let version = Number { delegation: online.number, generation: 0, n: 1 };
     let nodes = [("pc-10", 1), ("pc-2", 2)].map(member).to_vec();
-    let roster = Roster { version, operators: Vec::new(), nodes, vip: None };
+    let roster = Roster { version, operators: Vec::new(), readers: Vec::new(), nodes, vip: None };
     let signed = wire::encode(&Signed::by_online(trust.cluster, &online, &roster));
     fs::write(home.path("xdg/muster/lab/roster"), signed).unwrap();
 

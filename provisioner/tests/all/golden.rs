@@ -7,9 +7,11 @@ use crate::samples::*;
 use files::growing;
 use muster::api::admission::WindowRow;
 use muster::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
+use muster::api::erase::EraseTarget;
 use muster::api::history::{EventRow, StageRow};
 use muster::api::recipe::{Kernel, Recipe};
 use muster::api::recovery::RestoreOrder;
+use muster::api::teardown::{TeardownPhase, TeardownTarget, TeardownWork};
 use muster::cluster::permit::{Disruption, OrderedStop, Pauses};
 use muster::cluster::phases::{JoinPhase, LeavePhase, NewSystem, ReplacePhase, UpgradePhase, Work};
 use muster::cluster::record::{
@@ -21,6 +23,7 @@ use muster::status::dismissed_restarts::DismissedRestarts;
 use muster::store::rows::*;
 use muster::store::rows::{FormerHardware, TriedSettings};
 use muster::store::saved::SavedRow;
+use muster::store::teardown::{TeardownJob, TeardownRow};
 use muster_protocol::class::Class;
 use muster_protocol::grant::Action;
 use muster_protocol::grant::Command;
@@ -179,7 +182,9 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
     growing("0.1.0/row-counter", 1, &15_u64);
     growing("0.1.0/row-home", 1, &StoreIdentity { cluster: CLUSTER });
     growing("0.1.0/row-operators", 1, &roster().operators);
-    growing("0.1.0/row-event", 1, &EventRow { at_unix_ms: 1, what: "admitted".into(), by: Some(print) });
+    let event = EventRow { at_unix_ms: 1, what: "admitted".into(), by: Some(print), operator: None };
+    growing("0.1.0/row-event", 1, &event);
+    growing("0.4.0/row-event-operator", 1, &EventRow { operator: Some("alex".into()), ..event });
     let current = CurrentRow { number: number(11), content: Digest([1; 32]), expires_at: 2 };
     growing("0.1.0/row-current", 1, &current);
     let row = |Command { node, action, expires_at, .. }| CommandRow { node, action, expires_at };
@@ -295,4 +300,21 @@ fn what_a_reinstall_saves_stays_readable() {
     let workers = vec![Change { confirmed_disk: "0123456789abcdef".parse().ok(), ..change }];
     growing("0.3.0/membership-confirmed-disk", 2, &Record { workers, ..Record::default() });
     growing("0.3.0/row-held-identities", 1, &vec![IdentityChange { from, to }]);
+}
+
+#[test]
+fn the_row_of_a_teardown_is_read_with_and_without_new_fields() {
+    let key = node_key().public().fingerprint();
+    let erase =
+        EraseTarget { node: order().node, key, install: number(9), disk: inventory().disks.remove(0) };
+    let impossible = TeardownWork::Impossible { disk: "disk S1".into(), reason: "it is missing".into() };
+    let jobs =
+        [TeardownWork::Erase(erase.into()), TeardownWork::Restore, impossible].map(|work| TeardownJob {
+            target: TeardownTarget { node: order().node, key, work },
+            fence: number(20),
+            is_told: true,
+            is_restored: false,
+            failure: Some("disk I/O failed".into()),
+        });
+    growing("0.4.0/row-teardown", 1, &TeardownRow { phase: TeardownPhase::Running, jobs: jobs.into() });
 }

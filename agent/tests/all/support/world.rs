@@ -125,7 +125,8 @@ impl World {
             data_disks: self.data_disks.clone(),
             ..self.cluster.manifest(1)
         };
-        let roster = Roster { version: number(3), operators: vec![], nodes: vec![], vip: None };
+        let roster =
+            Roster { version: number(3), operators: vec![], readers: vec![], nodes: vec![], vip: None };
         ClaimAnswer::Held { manifest: self.cluster.sign(&manifest), roster: self.cluster.sign(&roster) }
     }
 

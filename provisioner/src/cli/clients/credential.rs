@@ -9,6 +9,7 @@ use crate::cli::terminal::exit::{Code, Failure};
 use crate::config;
 use crate::store::founding::random;
 use crate::store::keys::{KeyError, key_text, read_key, read_trust, replace_private};
+use crate::store::regular::remove;
 use anyhow::Context;
 use muster_protocol::ids::Number;
 use muster_protocol::keys::SecretKey;
@@ -18,7 +19,7 @@ use muster_protocol::status::Evidence;
 use muster_protocol::wire;
 use std::path::{Path, PathBuf};
 
-const NO_KEY: &str = "hint: run this as root on the provisioner (with sudo), or copy the directory ~/.local/state/muster from there";
+const NO_KEY: &str = "hint: run this as root on the provisioner (with sudo), or get your own key with `muster operator add NAME` there";
 const LOST_KEY: &str = "if no copy of the key is left, stop the provisioner, move its state directory's contents away and run `muster restore --recovery-key FILE`";
 /// The last status that `muster status` or `muster inventory` received.
 const LAST: &str = "status.json";
@@ -103,6 +104,16 @@ pub(crate) fn for_restored(trust: &Trust, server: &str) -> anyhow::Result<(PathB
     Ok((folder, key))
 }
 
+/// Deletes the credential of a destroyed cluster. The trust file goes last, because it shows whose files these are.
+pub(crate) fn delete(cluster: &str) -> anyhow::Result<()> {
+    let folder = folder(cluster)?;
+    for name in ["roster", LAST, "server", "ui.html", "serve.log", "operator.key", "trust"] {
+        remove(&folder.join(name)).with_context(|| format!("cannot clear `{}`", folder.display()))?;
+    }
+    let _has_other_files = std::fs::remove_dir(folder);
+    Ok(())
+}
+
 /// The name of the person who runs this command.
 pub(crate) fn person() -> String {
     std::env::var("SUDO_USER").or_else(|_| std::env::var("USER")).unwrap_or_else(|_| "operator".into())
@@ -140,6 +151,25 @@ fn cluster_name(common: &Common) -> Result<String, Failure> {
 }
 
 impl Credential {
+    /// Saves a key from another host. It never replaces one, which could be the last administrator's.
+    pub(crate) fn install(key: SecretKey, trust: Trust, server: &str) -> anyhow::Result<Self> {
+        let folder = folder(&trust.cluster_name)?;
+        let path = folder.join("operator.key");
+        let has_other_key =
+            path.exists() && !read_key(&path).is_ok_and(|known| known.public() == key.public());
+        if has_other_key || read_trust(&folder.join("trust")).is_ok_and(|known| known != trust) {
+            anyhow::bail!(
+                "you already have another key for a cluster `{}`\nhint: if that key was removed, or its cluster destroyed, move `{}` away",
+                trust.cluster_name,
+                folder.display()
+            );
+        }
+        make_folder(&folder)?;
+        save_private(&path, key_text(&key).as_bytes())?;
+        add_trust(&folder, &trust, server)?;
+        Ok(Self { folder, key, trust })
+    }
+
     pub(crate) fn load(common: &Common) -> Result<Self, Failure> {
         let name = cluster_name(common)?;
         let folder = folder(&name)?;

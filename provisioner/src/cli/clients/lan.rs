@@ -294,6 +294,7 @@ mod tests {
             version: Number::default(),
             vip: None,
             operators: Vec::new(),
+            readers: Vec::new(),
             nodes: nodes.into_iter().map(member).collect(),
         };
         (Credential::for_tests(key(7), trust), roster)

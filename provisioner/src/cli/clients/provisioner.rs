@@ -96,6 +96,22 @@ impl Client {
         self.call(route, &())
     }
 
+    /// The same for a route that an older provisioner lacks. `purpose` completes "too old to".
+    pub(crate) fn get_unless_too_old<R: DeserializeOwned>(
+        &mut self,
+        route: Route<(), R>,
+        purpose: &str,
+    ) -> Result<R, Failure> {
+        self.get(route).map_err(|failure| {
+            match failure.code {
+        Code::NotFound => Code::Failed.because(format!(
+            "the provisioner is too old to {purpose}\nhint: upgrade muster there, and restart `muster serve`"
+        )),
+        _ => failure,
+    }
+        })
+    }
+
     /// Like `call`, with its own time limit: a short one suits questions that the nodes can answer, too.
     pub(crate) fn call_within<Q: Serialize, R: DeserializeOwned>(
         &mut self,

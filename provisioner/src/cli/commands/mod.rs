@@ -16,7 +16,7 @@ use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
 use clap::{CommandFactory, Parser, Subcommand};
 use inspect::{inventory, status, ui};
-use manage::{adopt, alerts, applied_config, apply, cluster, node, registry, rollout};
+use manage::{adopt, alerts, applied_config, apply, cluster, node, operator, registry, rollout};
 use recover::{backup, key, restore};
 use setup::{admission, check, discovery, doctor, fetch, image, init, serve};
 use start::{kubeconfig, up, verify};
@@ -87,7 +87,10 @@ enum Command {
     /// Log in to private container registries
     #[command(subcommand)]
     Registry(registry::RegistryCommand),
-    /// Inspect, grow, stop, start or recover the cluster
+    /// Add, list or remove the people who may use the cluster
+    #[command(subcommand)]
+    Operator(operator::OperatorCommand),
+    /// Inspect, grow, stop, start, recover or destroy the cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Write a backup of the provisioner to a file
@@ -127,6 +130,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Image(args) => image::run(&common, &args),
         Command::Alerts(args) => alerts::run(&common, &args),
         Command::Registry(args) => registry::run(&common, &args),
+        Command::Operator(args) => operator::run(&common, &args),
         Command::Cluster(args) => cluster::run(&common, &args),
         Command::Backup(args) => backup::run(&common, &args),
         Command::Restore(args) => restore::run(&common, &args),

@@ -1,6 +1,7 @@
 //! Generates the keys, the store and the first operator of a new cluster.
 
 use super::first_file::FirstFileArgs;
+use super::teardown::clear_destroyed_cluster;
 use crate::cli::clients::{credential, lan, new_runtime};
 use crate::cli::clock::now_unix_ms;
 use crate::cli::terminal::ask::question;
@@ -38,6 +39,7 @@ pub(crate) fn generate_keys(
     state: &StateDir,
     args: &InitArgs,
 ) -> Result<(SecretKey, Trust), Failure> {
+    clear_destroyed_cluster(state, config.name.as_str())?;
     let folder = credential::folder(config.name.as_str())?;
     let (key, trust) = match find_interrupted_keys(state, &folder)? {
         Some(made) => made,

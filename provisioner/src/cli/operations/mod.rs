@@ -32,6 +32,7 @@ pub(crate) mod readopt;
 pub(crate) mod reinstall;
 pub(crate) mod remove_node;
 pub(crate) mod snapshots;
+pub(crate) mod teardown;
 pub(crate) mod unapplied;
 pub(crate) mod verification;
 pub(crate) mod workload_files;

@@ -35,6 +35,11 @@ pub(crate) fn parse_wait(text: &str) -> anyhow::Result<u64> {
     parse(text, SECONDS, 30..=DAY_S)
 }
 
+/// `status --timeout`, in seconds. With 0, it checks once.
+pub(crate) fn parse_health_wait(text: &str) -> anyhow::Result<u64> {
+    parse(text, SECONDS, 0..=DAY_S)
+}
+
 /// `apply --ready-within`, in seconds.
 pub(crate) fn parse_ready_within(text: &str) -> anyhow::Result<u32> {
     Ok(parse(text, SECONDS, 30..=DAY_S)?.try_into()?)

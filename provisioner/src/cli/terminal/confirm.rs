@@ -26,6 +26,10 @@ pub(crate) struct Confirm {
 }
 
 impl Confirm {
+    pub(crate) fn is_given(&self) -> bool {
+        self.confirm.is_some()
+    }
+
     pub(crate) fn will_ask(&self) -> bool {
         self.confirm.is_none() && std::io::stdin().is_terminal()
     }

@@ -3,7 +3,9 @@
 
 use super::prompt_time::wait_for_operator;
 use crate::api::history::EventRow;
+use crate::api::operators::OperatorPart;
 pub(crate) use crate::api::spelling::date;
+use muster_protocol::keys::Fingerprint;
 use serde::Serialize;
 use std::io::{self, IsTerminal, Write};
 
@@ -114,8 +116,19 @@ pub(crate) fn events(events: &[EventRow]) -> String {
     if last.is_empty() {
         return String::new();
     }
-    let rows = last.iter().map(|event| [date(event.at_unix_ms), event.what.clone()]);
-    format!("\n{}", table(&["WHEN (UTC)", "EVENT"], rows))
+    let rows = last.iter().map(|event| {
+        let by = event.operator.clone().or(event.by.map(|key| key.to_string()));
+        [date(event.at_unix_ms), or_dash(by), event.what.clone()]
+    });
+    format!("\n{}", table(&["WHEN (UTC)", "BY", "EVENT"], rows))
+}
+
+/// A table of operators, in which the key `own` is marked.
+pub(crate) fn operators(operators: &[OperatorPart], own: Fingerprint) -> String {
+    let row = |OperatorPart { name, key, access }: &OperatorPart| {
+        [name.clone(), access.to_string(), format!("{key}{}", if *key == own { " (you)" } else { "" })]
+    };
+    table(&["NAME", "ACCESS", "KEY"], operators.iter().map(row))
 }
 
 /// Such as `1.5 GiB`.

@@ -16,6 +16,8 @@ mod events;
 mod permits;
 /// What an operator asks for.
 mod requests;
+/// Ends all changes for a teardown.
+mod teardown;
 
 pub use ending::CancelNote;
 pub use events::{Event, Facts};

@@ -12,7 +12,7 @@ use muster_protocol::manifest::Versions;
 use muster_protocol::sync::RESTART_PERMIT_MS;
 
 /// How long a node may keep reporting after it has accepted a command. Pods and systemd can take minutes to stop.
-const SLOW_STOP_S: u64 = 300;
+pub const SLOW_STOP_S: u64 = 300;
 /// How long the operator's plug may take to switch.
 const POWER_CUT_S: u64 = 60;
 /// After this time, a node's reports show what it did with the last reply.

@@ -224,7 +224,9 @@ fn find_exception(
         // The other servers may be unable to join until this one has the right settings.
         _ => members == Some(1) && purpose == Purpose::RolloutOrRepair && record.change.is_none(),
     };
-    if effect == Effect::StopsCluster {
+    if kind == Disruption::Teardown {
+        Some(Clearance::Teardown)
+    } else if effect == Effect::StopsCluster {
         Some(Clearance::ClusterStop)
     } else if is_single {
         Some(Clearance::SingleServer)

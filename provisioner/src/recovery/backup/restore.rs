@@ -5,12 +5,13 @@ use crate::api::artifacts::ArtifactRow;
 use crate::recovery::renumber::renumber;
 use crate::store::founding::{make_folder, make_folders};
 use crate::store::keys::{KeyError, read_trust, write_key, write_private};
+use crate::store::operators::edit_operators;
 use crate::store::rows::{ARTIFACTS, COUNTERS, FROZEN, OPERATORS, WINDOW};
 use crate::store::state_dir::{self, StateDir, has_cluster_files};
 use crate::store::{Read, Store, StoreError, Tx, events, regular, saved};
 use muster_protocol::backup::OpenedBackup;
 use muster_protocol::keys::{PublicKey, SecretKey};
-use muster_protocol::roster::Operator;
+use muster_protocol::roster::{Access, Operator};
 use muster_protocol::signed::{Recipient, SignedBy, Trust, VerifyError};
 use muster_protocol::wire;
 use std::fs::OpenOptions;
@@ -130,6 +131,7 @@ pub fn renew(
     renumber(tx, delegation)?;
     let mut operators = tx.get(OPERATORS, "operators")?.unwrap_or_default();
     if !operators.iter().any(|known| known.key == operator.key) {
+        edit_operators(tx, Access::Reader, |readers| readers.retain(|reader| reader.key != operator.key))?;
         operators.push(operator.clone());
         tx.put(OPERATORS, "operators", &operators)?;
     }

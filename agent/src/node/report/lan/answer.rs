@@ -99,7 +99,11 @@ pub(crate) fn check_question(
             return Err(QuestionIgnored::NotAQuestion);
         }
     };
-    let question = roster.operators.iter().find_map(|operator| verify(&signed, cluster, &operator.key));
+    let question = roster
+        .operators
+        .iter()
+        .chain(&roster.readers)
+        .find_map(|operator| verify(&signed, cluster, &operator.key));
     let question = question.ok_or(QuestionIgnored::NotAnOperator)?;
     if let Some(now_ms) = received.now_ms
         && question.asked_at_ms.abs_diff(now_ms) > MAX_AGE_MS
@@ -256,6 +260,20 @@ mod tests {
         assert_eq!(ask(&bytes, true, NOW, &mut nonces), Err(QuestionIgnored::Replayed));
         let next = packet(&Cluster::new().operator(), &question(2, 0));
         assert!(ask(&next, true, NOW, &mut nonces).is_ok());
+    }
+
+    #[test]
+    fn a_reader_is_answered_until_the_key_is_removed() {
+        let cluster = Cluster::new();
+        let bytes = &packet(&cluster.operator(), &question(1, 0));
+        let received = ReceivedPacket { bytes, from: FROM, on_link: true, now_ms: None };
+        for (readers, is_answered) in [(cluster.roster().operators, true), (vec![], false)] {
+            let roster = Roster { operators: vec![], readers, ..cluster.roster() };
+            assert_eq!(
+                check_question(received, cluster.trust.cluster, &roster, &mut Nonces::default()).is_ok(),
+                is_answered
+            );
+        }
     }
 
     #[test]

@@ -7,6 +7,8 @@
 //! Everybody in the cluster's LAN may also ask for the provisioner's backup and for etcd's snapshot, which only the
 //! recovery key opens: whether there is one on 7481/udp, and the file on 7482.
 
+/// Decides who may use which endpoint over TLS.
+mod access;
 /// Decides whether and how to answer a question over UDP.
 pub(crate) mod answer;
 /// Ends the work on the copies of snapshot and backup.

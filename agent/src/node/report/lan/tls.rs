@@ -1,9 +1,6 @@
-//! Serves `/status`, `/inventory` and `/metrics` over TLS on port 7481 to
-//! operators in the roster and to the provisioner.
-//!
-//! `/kubeconfig` is for operators only. It has the credential of the cluster's admin, which the provisioner
-//! must not get. So are `/pod-data`, which reads the whole disk, `/cuda`, and the logs: `/log` and `/journal/UNIT`.
+//! Serves the node's status, logs, pod data and kubeconfig over TLS on port 7481. `access` decides who gets what.
 
+use crate::node::report::lan::access::{Endpoint, authorize};
 use crate::node::report::lan::metrics::PROMETHEUS;
 use crate::node::report::lan::response::{WIRE, body, text};
 use crate::node::report::lan::{SharedStatus, cuda, journalctl, pod_data};
@@ -15,10 +12,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use muster_identity::{Identity, IdentityError, Peer, PeerRole, peer_of, server_config};
-use muster_protocol::gpu::CUDA_ROUTE;
-use muster_protocol::pod_data::ROUTE;
-use muster_protocol::roster::Roster;
+use muster_identity::{Identity, IdentityError, Peer, peer_of, server_config};
 use muster_protocol::signed::Signed;
 use muster_protocol::wire;
 use std::convert::Infallible;
@@ -94,61 +88,33 @@ async fn serve(stream: TcpStream, acceptor: TlsAcceptor, shared: Arc<SharedStatu
         .map_err(Into::into)
 }
 
-/// Whether this peer gets answers.
-fn may_ask(peer: Peer, roster: Option<&Roster>) -> bool {
-    match peer.role {
-        // Refuse an online key that was replaced.
-        PeerRole::Provisioner => roster.is_none_or(|roster| peer.delegation >= roster.version.delegation),
-        PeerRole::Operator => roster
-            .is_some_and(|roster| roster.operators.iter().any(|operator| Some(operator.key) == peer.key)),
-        PeerRole::Agent => false,
-    }
-}
-
 async fn answer(shared: &SharedStatus, peer: Peer, request: Request<Incoming>) -> Response<Full<Bytes>> {
-    let (method, path) = (request.method(), request.uri().path());
-    if !may_ask(peer, shared.roster().as_ref()) {
-        return text(StatusCode::FORBIDDEN, "access is limited to operators in the roster\n");
+    let endpoint = Endpoint::of(request.method(), request.uri().path());
+    // The roster is read for each request, so a removal also applies to open connections.
+    if let Err(refusal) = authorize(peer, shared.roster().as_ref(), endpoint) {
+        return text(StatusCode::FORBIDDEN, refusal);
     }
-    if method == Method::POST && path == ROUTE {
-        return match peer.role == PeerRole::Operator {
-            true => pod_data::answer(shared, request.into_body()).await,
-            false => text(StatusCode::FORBIDDEN, "only operators may list pod data\n"),
-        };
-    }
-    if method != Method::GET {
-        return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is allowed\n");
-    }
-    if path == "/kubeconfig" {
-        return kubeconfig(&shared.root, peer);
-    }
-    if path == CUDA_ROUTE {
-        return match peer.role == PeerRole::Operator {
-            true => cuda::answer(&shared.root).await,
-            false => text(StatusCode::FORBIDDEN, "only operators may check CUDA\n"),
-        };
-    }
-    if path == "/log" || path.starts_with("/journal/") {
-        return log(peer, request.uri()).await;
-    }
-    let (Some(status), Some(metrics)) = (shared.status(), shared.metrics()) else {
-        return text(StatusCode::SERVICE_UNAVAILABLE, "no status yet; try again in a few seconds\n");
-    };
-    match path {
-        "/status" => body(wire::encode(&Signed::by_key(shared.cluster(), &shared.key, &status)), WIRE),
-        "/inventory" => body(wire::encode(&shared.inventory), WIRE),
-        "/metrics" => body(metrics, PROMETHEUS),
-        _unknown => {
+    let not_yet = || text(StatusCode::SERVICE_UNAVAILABLE, "no status yet; try again in a few seconds\n");
+    match endpoint {
+        Endpoint::Status => shared.status().map_or_else(not_yet, |status| {
+            body(wire::encode(&Signed::by_key(shared.cluster(), &shared.key, &status)), WIRE)
+        }),
+        Endpoint::Inventory => body(wire::encode(&shared.inventory), WIRE),
+        Endpoint::Metrics => shared.metrics().map_or_else(not_yet, |metrics| body(metrics, PROMETHEUS)),
+        Endpoint::Kubeconfig => kubeconfig(&shared.root, peer),
+        Endpoint::Log => log(request.uri()).await,
+        Endpoint::PodData => pod_data::answer(shared, request.into_body()).await,
+        Endpoint::Cuda => cuda::answer(&shared.root).await,
+        Endpoint::Unknown if request.method() != Method::GET => {
+            text(StatusCode::METHOD_NOT_ALLOWED, "only GET is allowed\n")
+        }
+        Endpoint::Unknown => {
             text(StatusCode::NOT_FOUND, "not found; try /status, /inventory, /metrics, /log or /kubeconfig\n")
         }
     }
 }
 
-async fn log(peer: Peer, uri: &Uri) -> Response<Full<Bytes>> {
-    // The provisioner needs none, and a stolen one should not get any.
-    if peer.role != PeerRole::Operator {
-        return text(StatusCode::FORBIDDEN, "only operators may read the log\n");
-    }
+async fn log(uri: &Uri) -> Response<Full<Bytes>> {
     let read = match uri.path().strip_prefix("/journal/").map(|unit| journalctl::selection(unit, uri.query()))
     {
         None => journalctl::newest().await,
@@ -165,9 +131,6 @@ async fn log(peer: Peer, uri: &Uri) -> Response<Full<Bytes>> {
 
 /// The file is read for each request, because k3s renews the certificate in it.
 fn kubeconfig(root: &Root, peer: Peer) -> Response<Full<Bytes>> {
-    if peer.role != PeerRole::Operator {
-        return text(StatusCode::FORBIDDEN, "only operators may fetch the kubeconfig\n");
-    }
     match root.read(KUBECONFIG) {
         Ok(Some(file)) => {
             let operator = peer.key.map(|key| key.fingerprint().to_string());
@@ -192,15 +155,21 @@ mod tests {
     use crate::node::report::lan::metrics::Extra;
     use crate::testing::{Cluster, a_status, scratch};
     use muster_identity::http::Client;
-    use muster_identity::{Expect, client_config};
+    use muster_identity::{Expect, PeerRole, client_config};
+    use muster_protocol::gpu::CUDA_ROUTE;
     use muster_protocol::inventory::Inventory;
     use muster_protocol::keys::SecretKey;
-    use muster_protocol::pod_data::{PodData, PodDataQuery};
+    use muster_protocol::pod_data::{PodData, PodDataQuery, ROUTE};
+    use muster_protocol::roster::{Operator, Roster};
     use muster_protocol::signed::{Recipient, SignedBy};
     use muster_protocol::status::Status;
     use std::net::SocketAddr;
 
     async fn node(root: &Root) -> SocketAddr {
+        start_node(root).await.0
+    }
+
+    async fn start_node(root: &Root) -> (SocketAddr, Arc<SharedStatus>) {
         let cluster = Cluster::new();
         let inventory = detect::inventory(root.as_path());
         let shared = SharedStatus::new(root.clone(), cluster.trust.clone(), cluster.node(1), inventory);
@@ -210,8 +179,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
         let acceptor = acceptor(&shared).unwrap();
-        tokio::spawn(run(listener, acceptor, Arc::new(shared)));
-        at
+        let shared = Arc::new(shared);
+        tokio::spawn(run(listener, acceptor, shared.clone()));
+        (at, shared)
     }
 
     fn client(at: SocketAddr, identity: &Identity) -> Client {
@@ -249,8 +219,40 @@ mod tests {
     fn a_provisioner_whose_online_key_was_replaced_learns_nothing() {
         let roster = Cluster::new().roster();
         let provisioner = |delegation| Peer { role: PeerRole::Provisioner, key: None, delegation };
-        assert!(may_ask(provisioner(1), Some(&roster)));
-        assert!(!may_ask(provisioner(0), Some(&roster)));
+        assert!(authorize(provisioner(1), Some(&roster), Endpoint::Status).is_ok());
+        assert!(authorize(provisioner(0), Some(&roster), Endpoint::Status).is_err());
+    }
+
+    #[tokio::test]
+    async fn every_endpoint_answers_an_administrator_a_reader_and_a_removed_key_as_listed() {
+        let cluster = Cluster::new();
+        let root = scratch();
+        root.write(KUBECONFIG, b"secret", 0o600).unwrap();
+        let (at, shared) = start_node(&root).await;
+        let endpoints = [
+            (Method::GET, "/status", true),
+            (Method::GET, "/inventory", true),
+            (Method::GET, "/metrics", true),
+            (Method::GET, "/kubeconfig", false),
+            (Method::GET, "/log", false),
+            (Method::GET, "/journal/agent?lines=1", false),
+            (Method::GET, CUDA_ROUTE, false),
+            (Method::POST, ROUTE, false),
+            (Method::POST, "/status", false),
+            (Method::GET, "/status/../kubeconfig", false),
+        ];
+        // One connection outlives all changes of the roster.
+        let mut client = client(at, &Identity::operator(cluster.trust.cluster, &cluster.operator()).unwrap());
+        let ann = || vec![Operator { name: "ann".into(), key: cluster.operator().public() }];
+        for (operators, readers) in [(ann(), vec![]), (vec![], ann()), (vec![], vec![])] {
+            let roster = Roster { operators, readers, ..cluster.roster() };
+            shared.set_roster(roster.clone());
+            for (method, path, is_for_readers) in endpoints.clone() {
+                let status = client.request(method, path, WIRE, Vec::new(), LIFE).await.unwrap().status;
+                let is_allowed = !roster.operators.is_empty() || is_for_readers && !roster.readers.is_empty();
+                assert_eq!(status != 403, is_allowed, "{path}: {status} with {roster:?}");
+            }
+        }
     }
 
     #[tokio::test]

@@ -5,16 +5,17 @@ mod report;
 
 use crate::api::status::ClusterStatus;
 use crate::cli::clients::new_runtime;
-use crate::cli::clock::now_unix_ms;
+use crate::cli::clock::{now_unix_ms, pause};
 use crate::cli::operations::read_status::{
     Timeouts, add_unapplied_edits, default_timeouts, from_provisioner, or_from_lan,
 };
-use crate::cli::options::{Common, Output};
+use crate::cli::options::{Common, Output, duration};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
+use crate::status::health_check::list_health_problems;
 use clap::Args;
 use std::io::IsTerminal;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -25,6 +26,12 @@ pub(crate) struct StatusArgs {
     /// Keep refreshing until interrupted
     #[arg(short, long)]
     watch: bool,
+    /// Wait until the cluster is healthy; exit with 5 if it is not in time
+    #[arg(long, conflicts_with = "watch")]
+    wait: bool,
+    /// How long --wait waits; 0 checks once
+    #[arg(long, value_name = "TIME", default_value = "10m", requires = "wait", value_parser = duration::parse_health_wait)]
+    timeout: u64,
     /// Query the nodes' agents instead of the provisioner
     #[arg(long)]
     lan: bool,
@@ -47,12 +54,11 @@ pub(crate) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
         add_unapplied_edits(common, &mut status, client.as_mut());
         Ok(status)
     };
+    if args.wait {
+        return wait_until_healthy(args, || ask(default_timeouts(common)?));
+    }
     if !args.watch {
-        let status = ask(default_timeouts(common)?)?;
-        return match args.output {
-            Output::Json => Ok(print::json(&status)?),
-            Output::Table => Ok(print::out(&report::text(&status, now_unix_ms(), args.verbose))?),
-        };
+        return print_status(args, &ask(default_timeouts(common)?)?);
     }
     let runtime = new_runtime()?;
     let mut shown = String::new();
@@ -79,5 +85,39 @@ pub(crate) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
             Err(failure) => return Err(failure),
         }
         runtime.block_on(async { tokio::time::sleep(WATCH_INTERVAL).await });
+    }
+}
+
+fn print_status(args: &StatusArgs, status: &ClusterStatus) -> Result<(), Failure> {
+    match args.output {
+        Output::Json => Ok(print::json(status)?),
+        Output::Table => Ok(print::out(&report::text(status, now_unix_ms(), args.verbose))?),
+    }
+}
+
+/// Prints only the last status.
+fn wait_until_healthy(
+    args: &StatusArgs,
+    mut ask: impl FnMut() -> Result<ClusterStatus, Failure>,
+) -> Result<(), Failure> {
+    let began = Instant::now();
+    loop {
+        let answer = ask();
+        let is_late = began.elapsed().as_secs() >= args.timeout;
+        match answer.map(|status| (list_health_problems(&status), status)) {
+            Ok((problems, status)) if problems.is_empty() => return print_status(args, &status),
+            Ok((problems, status)) if is_late => {
+                // A closed pipe would count as success.
+                let _printed = print_status(args, &status);
+                return Err(Code::TimedOut.because(format!(
+                    "the cluster is not healthy after {} s (--timeout):\n  {}\nhint: muster status --verbose shows every condition",
+                    args.timeout,
+                    problems.join("\n  ")
+                )));
+            }
+            Err(failure) if !failure.is_transient() => return Err(failure),
+            Err(failure) if is_late => return Err(Failure { code: Code::TimedOut, ..failure }),
+            Ok(_) | Err(_) => pause(),
+        }
     }
 }

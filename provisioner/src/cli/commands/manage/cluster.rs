@@ -1,5 +1,6 @@
 //! `muster cluster`: shows etcd's members, and lets the operator help when the cluster cannot go on by itself.
 
+mod destroy;
 mod power;
 mod restore;
 
@@ -39,6 +40,8 @@ pub(crate) enum ClusterCommand {
     Stop(power::StopArgs),
     /// Wake all nodes, wait until they are ready, and report any that are missing
     Start(power::StartArgs),
+    /// Erase all installed nodes, restore the adopted ones, and reset the provisioner
+    Destroy(destroy::DestroyArgs),
     /// Create the cluster even though a server is missing
     Init {
         #[command(flatten)]
@@ -89,6 +92,7 @@ pub(crate) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failu
         ClusterCommand::Grow { timeout } => grow_cluster(common, *timeout),
         ClusterCommand::Stop(args) => power::stop(common, args),
         ClusterCommand::Start(args) => power::start(common, args),
+        ClusterCommand::Destroy(args) => destroy::run(common, args),
         ClusterCommand::Restore(args) => restore::run(common, args),
         ClusterCommand::Snapshots { output } => restore::list(common, *output),
         ClusterCommand::Init { way, confirm } => match (&way.without, &way.abandon) {

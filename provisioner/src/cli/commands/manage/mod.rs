@@ -6,5 +6,6 @@ pub(crate) mod applied_config;
 pub(crate) mod apply;
 pub(crate) mod cluster;
 pub(crate) mod node;
+pub(crate) mod operator;
 pub(crate) mod registry;
 pub(crate) mod rollout;

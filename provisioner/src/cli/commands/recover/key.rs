@@ -8,10 +8,12 @@ use crate::cli::terminal::print;
 use crate::recovery::renumber::renumber;
 use crate::recovery::rotation;
 use crate::store::keys::{read_offline_key, read_trust};
+use crate::store::operators::{edit_operators, list_operators};
 use crate::store::rows::OPERATORS;
 use crate::store::state_dir::StateDir;
 use crate::store::{Read, Store, events};
 use clap::Subcommand;
+use muster_protocol::roster::Access;
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
@@ -35,7 +37,8 @@ pub(crate) fn run(common: &Common, command: &KeyCommand) -> Result<(), Failure> 
     let trust = read_trust(&state.trust())?;
     let root = read_offline_key(root_key)?;
     let mut operators = store.view()?.get(OPERATORS, "operators")?.unwrap_or_default();
-    let before = operators.len();
+    let before = list_operators(&store.view()?)?.len();
+    let by = Credential::load(common).ok().map(|own| own.key.public().fingerprint());
     if *forget_other_operators {
         let own = Credential::load(common)?.key.public();
         operators.retain(|operator| operator.key == own);
@@ -48,13 +51,17 @@ pub(crate) fn run(common: &Common, command: &KeyCommand) -> Result<(), Failure> 
     let number = rotation.number;
     store.write(|tx| {
         tx.put(OPERATORS, "operators", &operators)?;
+        if *forget_other_operators {
+            edit_operators(tx, Access::Reader, Vec::clear)?;
+        }
         renumber(tx, number)?;
         let what = format!("the online key was replaced (delegation {number})");
-        events::note(tx, now, events::CLUSTER, what, None)
+        events::note(tx, now, events::CLUSTER, what, by)
     })?;
+    let after = list_operators(&store.view()?)?.len();
     // Done last, so that an interrupted rotation does not look complete.
     rotation.finish(&state)?;
-    let forgotten = match before - operators.len() {
+    let forgotten = match before - after {
         // `muster restore` keeps an operator key that is on its host, which may be a copy of the stolen one.
         0 if *forget_other_operators => {
             "\nwarning: no operator key was revoked; if yours is a copy of the stolen one, see docs/disaster-recovery.md".into()

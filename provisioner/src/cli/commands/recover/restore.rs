@@ -2,6 +2,7 @@
 
 use crate::api::artifacts::{ArtifactKind, ArtifactRow};
 use crate::api::spelling::counted;
+use crate::api::teardown::TEARDOWN_HINT;
 use crate::cli::clients::{credential, lan, new_runtime};
 use crate::cli::clock::now_unix_ms;
 use crate::cli::operations::backup_file::write_backup;
@@ -13,8 +14,10 @@ use crate::config;
 use crate::config::checked::Config;
 use crate::recovery::backup::{Content, find, higher, restore};
 use crate::store::keys::read_offline_key;
+use crate::store::operators::list_operators;
 use crate::store::rows::{MACHINES, MachineRow};
 use crate::store::state_dir::StateDir;
+use crate::store::teardown::TeardownRow;
 use crate::store::{Read, Store};
 use anyhow::Context;
 use clap::Args;
@@ -77,7 +80,11 @@ hint: if it is broken, move that directory away and run this again",
     let generations: Vec<u32> = seen.iter().map(|number| number.generation).collect();
     let generation = higher(backup.number.generation, &generations, age);
     let images = restore::restore(&state, &backup, &content, &operator, generation, now)?;
-    let machines = Store::open(&state.store())?.view()?.all(MACHINES, "")?;
+    let (machines, operators, teardown) = {
+        let store = Store::open(&state.store())?;
+        let view = store.view()?;
+        (view.all(MACHINES, "")?, list_operators(&view)?, TeardownRow::read(&view)?)
+    };
     let is_server =
         |name: &str| config.iter().flat_map(Config::servers).any(|server| server.name.as_str() == name);
     let servers: Vec<_> =
@@ -108,6 +115,15 @@ next:
         key.public().fingerprint(),
         image_commands(&images, &machines, config.as_ref()),
     ));
+    print::note(
+        "these operators have access, even if they were removed after the backup (muster operator remove NAME):",
+    );
+    print::notes(&print::operators(&operators, key.public().fingerprint()));
+    if teardown.is_some() {
+        print::note(&format!(
+            "warning: the backup has an unfinished teardown, which is suspended\nhint: {TEARDOWN_HINT}"
+        ));
+    }
     if snapshot.is_some() {
         print::note("only if all servers are lost, too:\n  muster cluster restore --recovery-key FILE");
     }

@@ -30,6 +30,7 @@ use crate::cli::operations::alerts::read_webhook_file;
 use crate::cli::operations::cluster_keys::InitArgs;
 use crate::cli::operations::first_file;
 use crate::cli::operations::older_file::offer_update_on_provisioner;
+use crate::cli::operations::teardown::refuse_during_teardown;
 use crate::cli::operations::verification::verify_after_install;
 use crate::cli::options::{Common, duration};
 use crate::cli::terminal::ask::has_terminal;
@@ -91,6 +92,7 @@ fn heading(title: &str) {
 pub(crate) fn run(common: &Common, args: &UpArgs) -> Result<(), Failure> {
     let _interrupt = explain_on_interrupt("nothing is lost\nhint: `muster up` continues from here".into());
     let webhook = args.webhook_file.as_deref().map(read_webhook_file).transpose()?;
+    refuse_during_teardown(common)?;
     first_file::check_existing(common, &args.init.first_file, has_terminal() && !args.yes)?;
     let file = first_file::find_or_write(common, &args.init.first_file, args.yes)?;
     let (common, state) =

@@ -2,6 +2,7 @@
 
 use super::objects::{Pod, Volume};
 use super::{NodeFacts, PodFacts};
+use crate::cli::terminal::consent::Terms;
 use crate::cli::terminal::print;
 use muster_protocol::ids::NodeName;
 use muster_protocol::pod_data::{DataKind, DataPlace, Fate};
@@ -65,6 +66,24 @@ impl PodFacts {
             text += &self.orphans(node, loss);
         }
         text + &self.api_gap("more claims may be orphaned than are named here")
+    }
+
+    /// No claim is orphaned by a teardown, because Kubernetes goes too.
+    pub(crate) fn terms_of_teardown(&self, loss_of: impl Fn(&NodeName) -> Loss) -> Terms {
+        let mut terms = Terms::default();
+        for node in &self.nodes {
+            let loss = loss_of(&node.name);
+            for (verb, fate) in [("loses", Fate::Lost), ("may lose", Fate::Unknown), ("keeps", Fate::Kept)] {
+                let rows = self.rows(node, |place| loss.fate_of(place) == fate);
+                terms.explain(&section(&format!("{} {verb} this pod data:", node.name), rows));
+            }
+            terms.explain(&self.gaps(node, false));
+            let places = node.data.iter().flat_map(|data| &data.places);
+            for place in places.filter(|place| place.kind != DataKind::EmptyDir) {
+                terms.pin((&node.name, &place.path, loss.fate_of(place)));
+            }
+        }
+        terms
     }
 
     /// For a restore, which erases no disk: what is lost is on the servers that do not answer.

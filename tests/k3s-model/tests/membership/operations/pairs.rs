@@ -18,7 +18,9 @@ fn check_pairs(servers: usize, voters: usize, dead: usize, is_wanted: impl Fn([D
     cluster.run_for(70);
     cluster.faults.stop_delay_ms = 55_000;
     let mut begun = 0;
-    for &first in Disruption::ALL {
+    // A teardown ends or refuses every other disruption.
+    let kinds = || Disruption::ALL.iter().filter(|kind| **kind != Disruption::Teardown);
+    for &first in kinds() {
         let begin = || {
             let mut site = cluster.fork();
             let is_accepted = site.disrupt(first, 1.min(alive.saturating_sub(1))).is_ok();
@@ -34,7 +36,7 @@ fn check_pairs(servers: usize, voters: usize, dead: usize, is_wanted: impl Fn([D
         );
         begun += usize::from(has_begun);
         let other = (0..alive).find(|at| !after_first.is_disrupted(*at)).unwrap_or(0);
-        for &second in Disruption::ALL.iter().filter(|second| is_wanted([first, **second])) {
+        for &second in kinds().filter(|second| is_wanted([first, **second])) {
             for restarts in [false, true] {
                 let mut site = if restarts { after_first.clone() } else { begin().0 };
                 if restarts {
@@ -83,8 +85,9 @@ fn no_pair_does_so_while_a_server_can_join() {
 #[ignore = "soak: part of `make soak`"]
 fn two_disruptions_that_are_asked_for_at_once_both_finish() {
     let cluster = Site::install(Shape { servers: 3, voters: 3, workers: 0, adopted: 0 });
-    let is_lasting =
-        |it: &&Disruption| [Disruption::Join, Disruption::Removal, Disruption::Shutdown].contains(it);
+    let is_lasting = |it: &&Disruption| {
+        [Disruption::Join, Disruption::Removal, Disruption::Shutdown, Disruption::Teardown].contains(it)
+    };
     let kinds = || Disruption::ALL.iter().filter(|it| !is_lasting(it));
     for (&first, &second) in kinds().flat_map(|first| kinds().map(move |second| (first, second))) {
         let mut site = cluster.fork();

@@ -68,6 +68,8 @@ impl Service {
     pub(super) fn new(text: &str) -> Self {
         let store = Store::in_memory(MemoryRows::default());
         store.write(|tx| tx.put(HOME, "home", &StoreIdentity { cluster: TRUST.cluster })).unwrap();
+        let owner = Operator { name: "owner".into(), key: OPERATOR.key };
+        store.write(|tx| tx.put(muster::store::rows::OPERATORS, "operators", &vec![owner])).unwrap();
         let core = open(store, Ok(config::parse("cluster.toml", text).unwrap()));
         let service =
             Self { core, is_running: true, has_clock: true, now_ms: 0, skipped_ms: 0, started_at: 0 };

@@ -223,7 +223,7 @@ impl Site {
             Disruption::OsRollback => Request::Node(NodeAction::Rollback, place),
             Disruption::Removal => Request::Node(NodeAction::Remove, place),
             Disruption::PowerCut => Request::Node(NodeAction::CutPower, place),
-            Disruption::Shutdown => Request::Node(NodeAction::ShutDown, place),
+            Disruption::Shutdown | Disruption::Teardown => Request::Node(NodeAction::ShutDown, place),
             // Any other one is the action of `muster node` with the same name.
             _ => Request::Node(serde_json::from_value(kind.word().into()).unwrap(), place),
         })
