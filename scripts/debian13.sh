@@ -5,6 +5,7 @@
 #   debian13.sh update [ARCH...]              refresh the lists of this host and of these (kept for MUSTER_LISTS_DAYS, default 7)
 #   debian13.sh versions ARCH PACKAGE...      `package version` of each, sorted
 #   debian13.sh closure ARCH PACKAGE...       the same with all dependencies
+#   debian13.sh depends ARCH PACKAGE          the names of its direct dependencies
 #   debian13.sh kernel ARCH                   the release of the current kernel, or MUSTER_KERNEL if Debian has it
 #   debian13.sh kernel-packages ARCH          the packages that have this kernel and its modules
 #   debian13.sh require ARCH PACKAGE...       fails unless each is the exact name of a package
@@ -12,7 +13,8 @@
 #   debian13.sh unpack ARCH FOLDER PACKAGE... download and unpack these packages (not their dependencies)
 #
 # ARCH is x86_64 or aarch64. With MUSTER_IMAGE_KERNEL=backports, kernel and firmware come from trixie-backports.
-# MUSTER_IMAGE_NVIDIA=BRANCH adds NVIDIA's repositories.
+# MUSTER_IMAGE_NVIDIA=BRANCH adds NVIDIA's repositories. With --spark before the command, it reads only the repositories of
+# `[image] spark`, so that none of Ubuntu's packages can replace one of Debian's.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 
@@ -21,6 +23,25 @@ root=$cache/debian13
 # It has lists of its own, so that other builds work with a mirror that lacks backports.
 if wants_backports; then root=$cache/debian13-backports; fi
 if wants_nvidia; then root=$cache/debian13-nvidia-$nvidia_branch; fi
+for_spark=''
+if [ "${1:-}" = --spark ]; then
+    shift
+    [ -r "$spark_repositories" ] || die "cannot read $spark_repositories" "correct or unset MUSTER_SPARK_REPOSITORIES"
+    for_spark=yes root=$cache/spark-lists/$(short_hash <"$spark_repositories")
+fi
+
+report_missing() { # PACKAGE ARCH [HINT]
+    [ -z "$for_spark" ] || die "the repositories in $spark_repositories have no package \`$1\`" \
+        "correct \`spark\` in [image] of cluster.toml, or try again after Ubuntu's next update"
+    die "Debian 13 has no package \`$1\` for $2 in main or non-free-firmware" "${@:3}"
+}
+
+report_unreadable_lists() {
+    [ -z "$for_spark" ] || die "cannot download the package lists of $spark_repositories, or the pinned key has not signed them" \
+        "see apt's message above; MUSTER_SPARK_REPOSITORIES names such a file for mirrors"
+    die "cannot read Debian 13's package lists from $mirror${nvidia_branch:+, or those of NVIDIA}" \
+        "check the network, or set MUSTER_DEBIAN_MIRROR; debian-archive-keyring must be 2023.3+deb12u2 or newer"
+}
 
 # Makes apt use the packages of this architecture.
 choose() { # ARCH
@@ -41,7 +62,7 @@ configure() { # ARCH
     mkdir -p "$folder"/etc/apt/{apt.conf.d,preferences.d,trusted.gpg.d,sources.list.d} \
         "$folder"/var/lib/{apt/lists/partial,dpkg} "$folder"/var/cache/apt/archives/partial
     [ -e "$folder/var/lib/dpkg/status" ] || : >"$folder/var/lib/dpkg/status"
-    if wants_nvidia; then "$repo/images/nvidia/configure-apt.sh" "$folder/etc/apt"; fi
+    if wants_nvidia || [ -n "$for_spark" ]; then "$repo/images/nvidia/configure-apt.sh" "$folder/etc/apt"; fi
     # Several builds may run at the same time, and with a half-written file apt would use the host's sources. So each
     # file is moved to its place when it is complete.
     settings=$(mktemp -d "$folder/.settings-XXXXXX")
@@ -69,25 +90,29 @@ CONF
         # The host may reach the mirror only through a proxy.
         apt-config dump | grep -E '^Acquire::https?::(Proxy|CAInfo)' || [ $? = 1 ]
     } >"$settings/apt.conf"
+    [ -z "$for_spark" ] || : >"$settings/sources.list"
     mv "$settings/sources.list" "$folder/etc/apt/"
     mv "$settings/apt.conf" "$folder/"
     rmdir "$settings"
 }
 
 update() { # ARCH...
-    local arch stamp
+    local arch stamp lists="the DGX Spark's"
+    if [ -z "$for_spark" ]; then
+        lists="the Debian 13"
+        set -- "$(uname -m)" "$@"
+    fi
     lock debian13-lists
-    for arch in $(printf '%s\n' "$(uname -m)" "$@" | sort -u); do
+    for arch in $(printf '%s\n' "$@" | sort -u); do
         stamp=$root/$(debian_arch "$arch")/updated
         if [ -n "$(find "$stamp" -mtime "-${MUSTER_LISTS_DAYS:-7}" 2>/dev/null)" ]; then continue; fi
-        say "updating the Debian 13 package lists for $arch"
+        say "updating $lists package lists for $arch"
         # The host may have another mirror or proxy now.
         unset APT_CONFIG
         configure "$arch"
         choose "$arch"
         # Without this error mode, apt succeeds even if it could not download a list.
-        apt-get -qq -o APT::Update::Error-Mode=any -o Acquire::Retries=3 update >&2 || die "cannot read Debian 13's package lists from $mirror${nvidia_branch:+, or those of NVIDIA}" \
-            "check the network, or set MUSTER_DEBIAN_MIRROR; debian-archive-keyring must be 2023.3+deb12u2 or newer"
+        apt-get -qq -o APT::Update::Error-Mode=any -o Acquire::Retries=3 update >&2 || report_unreadable_lists
         # Deletes packages that Debian no longer has, because each kernel has a hundred megabytes.
         apt-get -qq -o "Dir::Cache::Archives=$root/$(debian_arch "$arch")/packages/" autoclean >&2
         touch "$stamp"
@@ -96,12 +121,12 @@ update() { # ARCH...
 
 versions() { # ARCH PACKAGE...
     choose "$1"
+    local arch=$1 package found
     shift
-    local package found
     found=$(apt-cache policy "$@" | awk '/^[^ ]/ { sub(/:.*/, ""); name = $0 } $1 == "Candidate:" && $2 != "(none)" { print name, $2 }')
     for package in "$@"; do
         awk -v name="$package" '$1 == name { print; seen = 1; exit } END { exit !seen }' <<<"$found" ||
-            die "Debian 13 has no package \`$package\`"
+            report_missing "$package" "$arch"
     done | sort
 }
 
@@ -109,6 +134,11 @@ closure() { # ARCH PACKAGE...
     choose "$1"
     shift
     apt-get -qq -s install "$@" | sed -n 's/^Inst \([^ ]*\) (\([^ ]*\) .*/\1 \2/p' | sort
+}
+
+depends() { # ARCH PACKAGE
+    choose "$1"
+    apt-cache depends "$2" | sed -n 's/^[ |]*Depends: <\?\([^>]*\).*/\1/p'
 }
 
 kernel() { # ARCH
@@ -138,7 +168,7 @@ require() { # ARCH PACKAGE...
     choose "$1"
     local package
     for package in "${@:2}"; do
-        exists "$package" || die "Debian 13 has no package \`$package\` for $1 in main or non-free-firmware" \
+        exists "$package" || report_missing "$package" "$1" \
             "correct \`packages\` in [image] of cluster.toml; https://packages.debian.org/trixie/ has the names"
     done
 }
@@ -169,6 +199,6 @@ unpack() { # ARCH FOLDER PACKAGE...
 action=$1
 shift
 case $action in
-update | versions | closure | kernel | kernel-packages | kernels | require | unpack) "$action" "$@" ;;
+update | versions | closure | depends | kernel | kernel-packages | kernels | require | unpack) "$action" "$@" ;;
 *) die "unknown command \`$action\`" "the first lines of $0 list them" ;;
 esac

@@ -5,6 +5,7 @@
 #   fresh-images.sh ARCH [KERNEL [PACKAGE...]]    x86_64 or aarch64, then `kernel` and `packages` of [image]; as root
 #   fresh-images.sh --to DIR ARCH ...             also copies them to DIR, for `muster image build --parts DIR` on another host
 #   fresh-images.sh --nvidia BRANCH x86_64 ...    with `nvidia` of [image]
+#   fresh-images.sh --spark BRANCH aarch64 ...    with `spark` of [image], which is experimental
 #   fresh-images.sh --check ARCH                  only prints why this host cannot build them, if it cannot
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
@@ -28,28 +29,32 @@ obstacle() { # ARCH
     elif [ "$1" != "$(uname -m)" ] && [ ! -e "$binfmt/qemu-$1" ] && [ ! -w $binfmt/register ] &&
         ! unshare --mount mount -t binfmt_misc none $binfmt 2>/dev/null; then
         echo "it must emulate $1 programs, and binfmt_misc is not available"
-    elif wants_nvidia && [ "$(df --output=avail -BG "$cache" | tr -dc 0-9)" -lt 8 ]; then
+    elif wants_gpu_driver && [ "$(df --output=avail -BG "$cache" | tr -dc 0-9)" -lt 8 ]; then
         echo "NVIDIA's driver needs 8 GiB of free space in $cache"
     fi
 }
 
-usage="usage: fresh-images.sh [--check] [--to DIR] [--nvidia BRANCH] ARCH [KERNEL [PACKAGE...]]"
-to='' only_check='' nvidia_branch=''
+usage="usage: fresh-images.sh [--check] [--to DIR] [--nvidia BRANCH | --spark BRANCH] ARCH [KERNEL [PACKAGE...]]"
+to='' only_check='' nvidia_branch='' spark_branch=''
 while :; do
     case ${1:-} in
     --check) only_check=yes && shift ;;
     --to) to=${2:?$usage} && shift 2 ;;
     --nvidia) nvidia_branch=${2:?$usage} && shift 2 ;;
+    --spark) spark_branch=${2:?$usage} && shift 2 ;;
     *) break ;;
     esac
 done
 arch=${1:?$usage}
 if [ -n "$only_check" ]; then obstacle "$arch" && exit; fi
 debian_arch "$arch" >/dev/null
-export MUSTER_IMAGE_KERNEL=${2:-stable} MUSTER_IMAGE_PACKAGES=${*:3} MUSTER_IMAGE_NVIDIA=$nvidia_branch
+export MUSTER_IMAGE_KERNEL=${2:-stable} MUSTER_IMAGE_PACKAGES=${*:3} MUSTER_IMAGE_NVIDIA=$nvidia_branch MUSTER_IMAGE_SPARK=$spark_branch
 wants_backports || [ "$MUSTER_IMAGE_KERNEL" = stable ] || die "unknown kernel \`$2\`" "stable or backports"
 if wants_nvidia && ! [[ "$nvidia_branch $arch $MUSTER_IMAGE_KERNEL" =~ ^[0-9]+\ x86_64\ stable$ ]]; then
     die "--nvidia needs the number of a branch, x86_64 and the stable kernel" "fresh-images.sh --nvidia 595 x86_64"
+fi
+if wants_spark && ! [[ "$spark_branch $arch $MUSTER_IMAGE_KERNEL" =~ ^[0-9]+\ aarch64\ stable$ ]]; then
+    die "--spark needs the number of a branch and aarch64, and brings its own kernel" "fresh-images.sh --spark 580 aarch64"
 fi
 why=$(obstacle "$arch")
 [ -z "$why" ] || die "the build cannot run here: $why"
@@ -57,11 +62,12 @@ why=$(obstacle "$arch")
 
 groups=(images)
 if [ "$arch" != "$(uname -m)" ]; then groups+=(foreign); fi
-if wants_nvidia; then groups+=(nvidia); fi
+if wants_gpu_driver; then groups+=(nvidia); fi
 "$repo/scripts/setup.sh" "${groups[@]}"
 for kernel in stable ${MUSTER_IMAGE_KERNEL#stable}; do
     MUSTER_IMAGE_KERNEL=$kernel MUSTER_LISTS_DAYS=${MUSTER_LISTS_DAYS:-0} "$repo/scripts/debian13.sh" update "$arch"
 done
+if wants_spark; then MUSTER_LISTS_DAYS=${MUSTER_LISTS_DAYS:-0} "$repo/scripts/debian13.sh" --spark update "$arch"; fi
 # The node image comes first, because it checks the packages.
 node=$("$repo/images/node/build.sh" "$arch")
 # After a return to earlier settings, the cached image has an older date than the nodes' own, and would count as a downgrade.

@@ -149,6 +149,14 @@ wants_backports() { [ "${MUSTER_IMAGE_KERNEL:-stable}" = backports ]; }
 read -ra extra_packages <<<"${MUSTER_IMAGE_PACKAGES:-}"
 nvidia_branch=${MUSTER_IMAGE_NVIDIA:-}
 wants_nvidia() { [ -n "$nvidia_branch" ]; }
+spark_branch=${MUSTER_IMAGE_SPARK:-}
+wants_spark() { [ -n "$spark_branch" ]; }
+wants_gpu_driver() { wants_nvidia || wants_spark; }
+# shellcheck disable=SC2034 # for those who source this
+spark_repositories=${MUSTER_SPARK_REPOSITORIES:-$repo/images/nvidia/spark.repositories}
+# CUDA needs the second, and the persistence service loads the third.
+# shellcheck disable=SC2034 # for those who source this
+nvidia_module_names=(nvidia nvidia-uvm nvidia-modeset)
 
 has_rustup_target() { (cd "$repo" && rustup target list --installed 2>/dev/null) | grep -Fx "$1" >/dev/null; }
 

@@ -21,7 +21,7 @@ declare -A packages=(
     [test-nvidia]="apt-utils gpg-agent"
     [lab]="qemu-system-x86 qemu-utils ovmf ipxe-qemu tcpdump socat nbdkit nbdkit-plugin-python iputils-ping mtools fdisk"
     [lab-arm64]="qemu-system-arm qemu-efi-aarch64"
-    [ops]="ansible-core python3-venv iproute2 systemd buildah netavark shellcheck"
+    [ops]="ansible-core python3-venv iproute2 systemd buildah netavark shellcheck apt-utils gpg gpg-agent curl kmod binutils zstd"
     [fuzz]="g++"
     [lintian]="lintian"
 )

@@ -7,6 +7,8 @@
 #   build.sh ARCH     x86_64 or aarch64
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../../scripts/lib.sh"
+# shellcheck source=images/netboot/kernel.sh
+. "$repo/images/netboot/kernel.sh"
 
 arch=${1:?usage: build.sh ARCH}
 efi=$(efi_arch "$arch")
@@ -16,22 +18,22 @@ column() { sed 's/#.*//; s/[[:space:]].*//; /^$/d' "$@"; }
 mapfile -t packages < <(column "$here/packages")
 
 "$debian13" update "$arch"
-kernel_packages=$("$debian13" kernel-packages "$arch")
-mapfile -t -O ${#packages[@]} packages <<<"$kernel_packages"
+choose_kernel "$arch"
+module_lists=("$here/modules.common" "$here/modules.$arch" ${spark:+"$here/modules.spark"})
 builds=$cache/netboot
-if wants_backports; then builds+=-custom; fi
-# x86's bzImage unpacks itself; arm64's Image is plain, and gets a program around it where one can be compiled.
+if wants_backports || wants_spark; then builds+=-custom; fi
+# x86's bzImage and Ubuntu's kernel unpack themselves. Debian's arm64 Image gets a program for that, where one can be compiled.
 pack=
-if [ "$arch" = aarch64 ]; then
+if [ "$arch" = aarch64 ] && ! wants_spark; then
     if "$here/pack-kernel.sh" --can; then pack=yes; else say "the kernel stays unpacked, 20 MB larger"; fi
 fi
 microcode=$here/microcode.$arch
 if [ -e "$microcode" ]; then packages+=(intel-microcode amd64-microcode); fi
-versions=$("$debian13" versions "$arch" "${packages[@]}")
-recipe=("$here/build.sh" "$here/modules.common" "$here/modules.$arch")
+versions=$("$debian13" versions "$arch" "${packages[@]}" && echo "$kernel_versions")
+recipe=("$here"/{build,kernel}.sh "${module_lists[@]}")
 [ ! -e "$microcode" ] || recipe+=("$microcode")
 [ -z "$pack" ] || recipe+=("$here/pack-kernel.sh" "$here"/unpack/Cargo.lock "$here"/unpack/src/*)
-key=$({ cat "${recipe[@]}" && echo "$versions"; } | short_hash)
+key=$({ cat "${recipe[@]}" && echo "$versions${spark##*/}"; } | short_hash)
 out=$builds/$arch-$key
 lock "netboot-$arch"
 if [ -e "$out/manifest.json" ]; then finished "$out"; exit 0; fi
@@ -43,7 +45,7 @@ trap 'rm -rf "$work"' EXIT
 debs=$work/debs root=$work/root parts=$work/parts
 mkdir -p "$debs" "$root"/{bin,dev,etc,proc,run,sys,tmp,mnt,lib/firmware} "$parts"
 "$debian13" unpack "$arch" "$debs" "${packages[@]}"
-release=$(basename "$debs"/usr/lib/modules/*)
+unpack_kernel "$arch" "$debs"
 
 # --- modules: the listed ones and all they depend on, unpacked, so that the agent needs no xz ---
 # kmod looks below DIR/lib/modules.
@@ -59,7 +61,7 @@ while read -r name; do
             "correct images/netboot/modules.*"
         missing+=("$name")
     fi
-done < <(column "$here/modules.common" "$here/modules.$arch")
+done < <(column "${module_lists[@]}")
 sed -n 's/^insmod \([^ ]*\).*/\1/p' "$wanted" | sort -u >"$work/files"
 to=$root/lib/modules/$release
 while read -r file; do
@@ -67,6 +69,7 @@ while read -r file; do
     mkdir -p "$(dirname "$target")"
     case $file in
     *.xz) xz -dc "$file" >"${target%.xz}" ;;
+    *.zst) zstd -qdc "$file" >"${target%.zst}" ;;
     *) cp "$file" "$target" ;;
     esac
 done <"$work/files"
@@ -146,13 +149,15 @@ linux=$debs/boot/vmlinuz-$release
 if [ -n "$pack" ]; then
     "$here/pack-kernel.sh" "$linux" "$parts/linux"
 else
-    cp "$linux" "$parts/linux"
+    # Ubuntu's file is readable only by root.
+    install -m 644 "$linux" "$parts/linux"
 fi
+cmp -s -n 2 "$parts/linux" <<<MZ || die "kernel $release is not an EFI program" "use a kernel with CONFIG_EFI_ZBOOT"
 cp "$debs/usr/lib/systemd/boot/efi/linux$efi.efi.stub" "$parts/stub.efi"
 cp "$debs/usr/lib/systemd/boot/efi/systemd-boot$efi.efi" "$parts/systemd-boot.efi"
 echo "$release" >"$parts/release"
 python3 "$repo/scripts/manifest.py" "$parts" arch="$arch" kernel_release="$release" kernel="${MUSTER_IMAGE_KERNEL:-stable}" \
-    modules="$(wc -l <"$work/files")" missing="${missing[*]}" packages="$versions" >"$work/manifest.json"
+    modules="$(wc -l <"$work/files")" missing="${missing[*]}" packages="$versions" ${spark:+"spark=$spark_branch"} >"$work/manifest.json"
 mv "$work/manifest.json" "$parts/manifest.json"
 publish "$parts" "$out"
 say "$arch $release: $(wc -l <"$work/files") modules, initramfs $(($(stat -c %s "$work/initrd") / 1024)) KiB," \

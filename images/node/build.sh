@@ -8,6 +8,8 @@
 #   build.sh ARCH --for-containers     without modules and firmware, which container machines never load
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../../scripts/lib.sh"
+# shellcheck source=images/netboot/kernel.sh
+. "$repo/images/netboot/kernel.sh"
 
 arch=${1:?usage: build.sh ARCH}
 for_containers=${2:-}
@@ -17,21 +19,21 @@ debian13=$repo/scripts/debian13.sh
 [ "$(id -u)" = 0 ] || die "must run as root to keep owners"
 
 "$debian13" update "$arch"
-release=$("$debian13" kernel "$arch")
+choose_kernel "$arch"
 if wants_nvidia; then nvidia_modules=$("$repo/images/nvidia/modules.sh" "$release"); fi
+if wants_spark; then nvidia_modules=$spark/modules; fi
 base=$("$here/base.sh" "$arch")
 firmware=(firmware-realtek firmware-misc-nonfree firmware-intel-misc firmware-intel-graphics)
-kernel_packages=$("$debian13" kernel-packages "$arch")
-mapfile -t kernel <<<"$kernel_packages"
 builds=$cache/node${for_containers:+-containers}
-if wants_backports || wants_nvidia || [ ${#extra_packages[@]} != 0 ]; then builds+=-custom; fi
+if wants_backports || wants_gpu_driver || [ ${#extra_packages[@]} != 0 ]; then builds+=-custom; fi
 # mkfs.erofs of Debian 13, because Debian 12's makes larger images. It runs here, so it is this machine's.
 tools=$("$debian13" closure "$(uname -m)" erofs-utils)
 key=$({
     (cd "$here" && find . -type f ! -name base.sh -exec sha256sum {} + | sort -k2 && find . -type l -printf '%p %l\n' | sort)
     basename "$base"
-    if wants_nvidia; then cat "$repo"/images/nvidia/{install.sh,services.conf} "$nvidia_modules"/*; fi
-    "$debian13" versions "$arch" "${kernel[@]}" "${firmware[@]}"
+    if wants_gpu_driver; then cat "$repo"/images/nvidia/{install.sh,services.conf} "$nvidia_modules"/*; fi
+    "$debian13" versions "$arch" "${firmware[@]}"
+    echo "$kernel_versions${spark##*/}"
     echo "$tools$for_containers" "${extra_packages[@]}"
 } | short_hash)
 out=$builds/$arch-$key
@@ -50,7 +52,8 @@ tar -C "$root" --numeric-owner -xpf "$base"
 # --- modules of the boot image's kernel, without those no node needs; zstd, because xz takes five times as long
 # to unpack at each boot (and from files, not pipes: kmod wants the size in the frame's header) ---
 add_modules() {
-    "$debian13" unpack "$arch" "$debs" "${kernel[@]}" "${firmware[@]}"
+    "$debian13" unpack "$arch" "$debs" "${firmware[@]}"
+    unpack_kernel "$arch" "$debs"
     modules=$debs/usr/lib/modules/$release
     # Newer packages have the kernel and its configuration beside the modules.
     rm -f "$modules"/vmlinuz*
@@ -58,7 +61,7 @@ add_modules() {
     # Intel's graphics drivers depend on modules in pruned folders, such as HDMI's remote control.
     keep() { # MODULE
         local file needed
-        file=$(find "$modules" -name "${1//[-_]/[-_]}.ko.xz" -printf '%P')
+        file=$(find "$modules" -name "${1//[-_]/[-_]}.ko.*" -printf '%P')
         if [ -z "$file" ] || [ -e "$work/kept/$file" ]; then return; fi
         install -D -m 644 "$modules/$file" "$work/kept/$file"
         for needed in $(modinfo -F depends "$modules/$file" | tr , ' '); do keep "$needed"; done
@@ -70,7 +73,7 @@ add_modules() {
     cp -a "$work/kept/." "$modules/"
     # shellcheck disable=SC2016 # for the inner shell
     find "$modules" -name '*.ko.xz' -print0 |
-        xargs -0 -n 64 -P "$(nproc)" sh -ec 'xz -d "$@"; for f; do zstd -q -9 --rm "${f%.xz}"; done' sh
+        xargs -0 -r -n 64 -P "$(nproc)" sh -ec 'xz -d "$@"; for f; do zstd -q -9 --rm "${f%.xz}"; done' sh
     mkdir -p "$root/usr/lib/modules" "$root/usr/lib/firmware"
     cp -a "$modules" "$root/usr/lib/modules/"
     depmod -b "$root" "$release"
@@ -84,7 +87,8 @@ add_modules() {
     done
 }
 [ -n "$for_containers" ] || add_modules
-if wants_nvidia; then "$repo/images/nvidia/install.sh" "$root" "$release" "$nvidia_modules"; fi
+if wants_spark; then cp -a "$spark/driver/." "$root"; fi
+if wants_gpu_driver; then "$repo/images/nvidia/install.sh" "$root" "$release" "$nvidia_modules" "$arch"; fi
 
 # --- our files, links and masks ---
 # What Debian's scripts left behind and a read-only root with its own data elsewhere must not have; sshd
@@ -139,7 +143,7 @@ library=$(dirname "$(find "$work/tools" -name liblz4.so.1)")
     -L muster-root -U clear -T "$SOURCE_DATE_EPOCH" "$parts/root.erofs" "$root"
 # The space keeps a package name such as `2048` from becoming a number.
 python3 "$repo/scripts/manifest.py" "$parts" arch="$arch" kernel_release="$release" version="debian-13-$key" \
-    built_at="$(date +%s)" extra_packages="${extra_packages[*]} " \
+    built_at="$(date +%s)" extra_packages="${extra_packages[*]} " ${spark:+"spark=$spark_branch"} \
     packages="$(sed -n '/^Package: /{s///;h}; /^Version: /{s///;H;g;s/\n/ /p}' "$root/usr/lib/muster/dpkg/status" | sort)" \
     >"$work/manifest.json"
 mv "$work/manifest.json" "$parts/manifest.json"

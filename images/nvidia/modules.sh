@@ -7,8 +7,7 @@
 
 release=${1:?usage: modules.sh KERNEL-RELEASE}
 debian13=$repo/scripts/debian13.sh
-# CUDA needs the second, and the persistence service loads the third.
-modules=(nvidia nvidia-uvm nvidia-modeset)
+modules=("${nvidia_module_names[@]}")
 sources=(nvidia-kernel-open-dkms "linux-headers-$release")
 tools=(make gcc g++ kmod "linux-kbuild-${release%-amd64}" "linux-headers-${release%-amd64}-common")
 

@@ -6,27 +6,17 @@
 # because Debian has no package of it.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../../scripts/lib.sh"
+# shellcheck source=tests/nvidia/packing.sh
+. "$repo/tests/nvidia/packing.sh"
 
 toolkit_module=github.com/NVIDIA/nvidia-container-toolkit toolkit_version=1.20.2
-out=$cache/nvidia-stand-in/$(short_hash <"$0")
+out=$cache/nvidia-stand-in/$(cat "$0" "$repo/tests/nvidia/packing.sh" | short_hash)
 lock nvidia-stand-in
 if [ -d "$out" ]; then finished "$out"; exit 0; fi
 command -v go >/dev/null || die "the container toolkit needs Go 1.21 or newer" "install golang-go of Debian 13, or go of conda-forge"
 "$repo/scripts/setup.sh" compile images nvidia test-nvidia
-work=$(mktemp -d)
-export GNUPGHOME=$work
-trap 'gpgconf --kill all; rm -rf "$work"' EXIT
-cd "$work"
-mkdir -p pool lists/partial
-
-# Packs the directory of this name, and deletes it.
-pack() { # NAME VERSION [CONTROL-LINE...]
-    mkdir -p "$1/DEBIAN"
-    printf '%s\n' "Package: $1" "Version: $2-1" 'Architecture: amd64' 'Maintainer: Muster <muster@localhost>' \
-        'Description: stand-in' "${@:3}" >"$1/DEBIAN/control"
-    dpkg-deb -Znone --build "$1" pool >/dev/null
-    rm -r "$1"
-}
+enter_work_directory
+mkdir -p lists/partial
 
 repack_driver() {
     local version file apt=(apt-get -qq -o "Dir::Etc::SourceList=$work/sources.list" -o "Dir::State::Lists=$work/lists" -o "Dir::Cache=$work")
@@ -74,28 +64,10 @@ pack_newer_versions() {
     for name in nvidia-kernel-open-dkms nvidia-driver-cuda firmware-nvidia-gsp nano; do pack $name 999.1; done
 }
 
-# Prints the fingerprint.
-generate_key() { # NAME
-    gpg --batch --quiet --passphrase '' --quick-generate-key "$1" ed25519 sign never 9>&-
-    gpg --quiet --with-colons --list-keys "$1" | awk -F: '$1 == "fpr" { print $10 }'
-}
-
 repack_driver
 build_toolkit
 pack_newer_versions
-signer=$(generate_key signer)
-stranger=$(generate_key stranger)
-(
-    cd pool
-    apt-ftparchive packages . >Packages
-    apt-ftparchive -o APT::FTPArchive::Release::Origin=NVIDIA release . >../Release
-    gpg --batch --local-user "$signer" --clearsign --output InRelease ../Release
-    gpg --armor --export "$signer" >signer.pub
-    gpg --armor --export >both.pub
-    echo "copy://$out file://$out/signer.pub $signer" >repositories
-    echo "copy://$out file://$out/signer.pub $stranger" >repositories.wrong-key
-    echo "copy://$out file://$out/both.pub $stranger" >repositories.wrong-signer
-)
+sign_pool "$out" NVIDIA
 publish pool "$out"
 finished "$out"
 forget_old "$cache/nvidia-stand-in/"
