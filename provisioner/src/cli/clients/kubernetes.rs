@@ -90,7 +90,7 @@ impl Access {
 }
 
 /// Asks for a newer roster, because a server may have been added.
-fn newest_roster(common: &Common, credential: &Credential) -> Result<Roster, Failure> {
+pub(crate) fn newest_roster(common: &Common, credential: &Credential) -> Result<Roster, Failure> {
     // The client keeps the roster that comes with the answer.
     let asked =
         Client::new(common).and_then(|mut client| client.call_within(routes::STATUS, &(), PROVISIONER));

@@ -9,6 +9,7 @@ use super::new_runtime;
 use crate::api::status::ClusterStatus;
 use crate::cli::clock::now_unix_ms;
 use crate::store::founding::random;
+use anyhow::Context;
 use assemble::assemble;
 use muster_identity::http::{Client as Http, RequestError, Response};
 use muster_identity::{Expect, Identity, client_config};
@@ -240,6 +241,14 @@ pub(crate) fn get_first(
         }
         Ok(Err(others))
     })
+}
+
+/// Connects to a node's agent at its address in the roster.
+pub(crate) fn connect(credential: &Credential, member: Option<&Member>) -> anyhow::Result<Http> {
+    let member = member.context("its key is not admitted")?;
+    let address = member.address.context("its address is not known")?;
+    let identity = Identity::operator(credential.trust.cluster, &credential.key)?;
+    http(&identity, credential, member, (address, PORT).into())
 }
 
 /// Connects to the agent at this address, and refuses it if it is not `member`.

@@ -59,7 +59,7 @@ enum Command {
     SupportBundle(support_bundle::BundleArgs),
     /// Add the cluster to your kubeconfig
     Kubeconfig(kubeconfig::KubeconfigArgs),
-    /// Test pods, DNS, networking, Services and Kata in the cluster
+    /// Test pods, DNS, networking, Services, Kata, GPUs and CUDA
     Verify(verify::VerifyArgs),
     /// Print an Ansible inventory
     Inventory(inventory::InventoryArgs),

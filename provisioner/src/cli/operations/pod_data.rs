@@ -11,7 +11,6 @@ mod text;
 
 use crate::api::routes;
 use crate::api::status::{MachinePart, MachineState, ReportedPodData};
-use crate::cli::clients::credential::Credential;
 use crate::cli::clients::kubernetes::{Access, Api};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::clients::{lan, new_runtime};
@@ -20,13 +19,10 @@ use crate::cli::terminal::consent::Terms;
 use crate::cli::terminal::exit::Failure;
 use anyhow::Context;
 use hyper::Method;
-use muster_identity::Identity;
 use muster_identity::http::Client as Http;
 use muster_protocol::capability::Capability;
 use muster_protocol::ids::{NodeName, Role};
-use muster_protocol::lan::PORT;
 use muster_protocol::pod_data::{DataKind, MAX_PLACES, MEASURE_S, PodData, PodDataQuery, ROUTE};
-use muster_protocol::roster::Member;
 use muster_protocol::wire;
 use objects::Objects;
 use std::time::Duration;
@@ -70,7 +66,7 @@ impl PodFacts {
             let paths = volumes.filter_map(|volume| volume.path.clone()).take(MAX_PLACES).collect();
             let is_too_old =
                 machines.iter().any(|it| it.name == name.as_str() && it.agent_lacks(Capability::PodData));
-            runtime.spawn(ask_node(connect(credential, member), PodDataQuery { paths }, is_too_old))
+            runtime.spawn(ask_node(lan::connect(credential, member), PodDataQuery { paths }, is_too_old))
         };
         for (name, asked) in names.iter().zip(Vec::from_iter(names.iter().map(ask))) {
             let last = machines.iter().find(|it| it.name == name.as_str()).and_then(|it| it.pod_data.clone());
@@ -153,13 +149,6 @@ async fn ask_node(
     let response = http?.request(Method::POST, ROUTE, kind, query, NODE_LIMIT).await;
     let response = response.context("it does not answer")?;
     read_answer(response.status, &response.body, is_too_old)
-}
-
-fn connect(credential: &Credential, member: Option<&Member>) -> anyhow::Result<Http> {
-    let member = member.context("its key is not admitted")?;
-    let address = member.address.context("its address is not known")?;
-    let identity = Identity::operator(credential.trust.cluster, &credential.key)?;
-    lan::http(&identity, credential, member, (address, PORT).into())
 }
 
 fn read_answer(status: u16, body: &[u8], is_too_old: bool) -> anyhow::Result<PodData> {

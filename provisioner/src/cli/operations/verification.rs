@@ -1,6 +1,7 @@
 //! Checks the cluster from inside, with pods on every node.
 
 mod cleanup;
+mod cuda;
 mod delays;
 mod evaluate;
 mod limits;
@@ -10,13 +11,14 @@ mod run;
 
 use super::read_status::Watcher;
 use crate::api::status::{API_VERSION, MachinePart};
-use crate::cli::clients::kubernetes::{Access, Api};
+use crate::cli::clients::credential::Credential;
+use crate::cli::clients::kubernetes::{Access, Api, newest_roster};
 use crate::cli::clients::new_runtime;
 use crate::cli::options::{Common, Output};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
 use crate::store::founding::random;
-use evaluate::{CHECKS, Check, CheckResult, Outcome, fail_without_kvm, has_only_stand_ins, overall};
+use evaluate::{Check, CheckResult, Outcome, fail_without_kvm, has_only_stand_ins, overall};
 use limits::Limits;
 use muster_protocol::text::AsText;
 use plan::{AgentFacts, Agents};
@@ -52,7 +54,9 @@ fn run_and_print_checks(
     timeout_s: u64,
     output: Output,
 ) -> Result<Vec<CheckResult>, Failure> {
-    let access = Access::ask(common)?;
+    let credential = Credential::load(common)?;
+    let roster = newest_roster(common, &credential)?;
+    let access = Access::of(&credential, &roster)?;
     let api = Api::new(&access)?;
     let run = Run {
         namespace: format!("{PREFIX}{}", random::<4>()?.to_text()),
@@ -86,6 +90,12 @@ fn run_and_print_checks(
     machines
         .iter()
         .for_each(|machine| fail_without_kvm(&mut findings, &machine.name, machine.evidence.kata.as_ref()));
+    runtime.block_on(async {
+        tokio::select! {
+            () = cuda::check_cuda(&credential, &roster, &machines, &mut findings) => Ok(()),
+            () = stopped() => Err(Failure::new(Code::Failed, RunError::Interrupted)),
+        }
+    })?;
     let result = overall(&findings);
     let report = Verified { api_version: API_VERSION, cluster: &access.cluster, result, checks: &findings };
     match output {
@@ -99,7 +109,7 @@ fn require_pass(findings: &[CheckResult]) -> Result<(), Failure> {
     match overall(findings) {
         Outcome::Passed => Ok(()),
         Outcome::Failed => Err(Code::Failed.because("a check failed")),
-        Outcome::Skipped => Err(Code::Failed.because("no check could run")),
+        Outcome::Skipped => Err(Code::Failed.because("no check could run in a pod")),
     }
 }
 
@@ -125,8 +135,10 @@ async fn stopped() {
 
 /// A table with a row for each node, then the reasons for everything that did not pass.
 fn text(findings: &[CheckResult]) -> String {
-    let mut checks = CHECKS.map(|(check, _)| check).to_vec();
-    checks.retain(|check| *check != Check::Gpu || findings.iter().any(|one| one.check == Check::Gpu));
+    let mut checks = Check::ALL.to_vec();
+    checks.retain(|check| {
+        !matches!(check, Check::Gpu | Check::Cuda) || findings.iter().any(|one| one.check == *check)
+    });
     let mut nodes: Vec<&str> = findings.iter().map(|finding| finding.node.as_str()).collect();
     nodes.dedup();
     let cell = |node: &str, check: Check| {
@@ -146,9 +158,6 @@ fn text(findings: &[CheckResult]) -> String {
     let mut text = print::table(&heads, nodes.iter().map(row));
     for (reason, nodes) in reasons(findings, &nodes) {
         text.push_str(&format!("{}: {}\n", print::clean(&nodes.join(", ")), print::clean(&reason)));
-    }
-    if findings.iter().any(|one| one.check == Check::Gpu && one.result == Outcome::Passed) {
-        text.push_str("note: the GPU check only opens the device files; CUDA is not checked\n");
     }
     text
 }
@@ -227,8 +236,9 @@ c: pod, kata not checked: not Ready
     }
 
     #[test]
-    fn a_gpu_that_passes_does_not_vouch_for_cuda() {
-        let passed = CheckResult { check: Check::Gpu, ..findings().remove(0) };
-        assert!(text(&[passed]).contains("CUDA is not checked"));
+    fn cuda_has_a_column_and_does_not_vouch_for_pods() {
+        let passed = [CheckResult { check: Check::Cuda, ..findings().remove(0) }];
+        assert!(text(&passed).contains("KATA  CUDA\n"));
+        assert_eq!(overall(&passed), Outcome::Skipped);
     }
 }

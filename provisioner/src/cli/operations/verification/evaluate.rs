@@ -3,7 +3,7 @@
 use super::plan::{GPU, GpuState, Node, Skip, is_ready, items, name, text};
 use super::pods::KERNEL_CODE;
 use crate::api::spelling::counted;
-use Check::{Dns, Gpu, Kata, Network, Pod, Service};
+use Check::{Cuda, Dns, Gpu, Kata, Network, Pod, Service};
 use Outcome::{Failed, Passed, Skipped};
 use Progress::Ended;
 use muster_protocol::manifest::KataRequire;
@@ -23,6 +23,8 @@ words!(
         Kata = "kata",
         /// Only on nodes with a GPU for pods, or with its label.
         Gpu = "gpu",
+        /// Only on nodes with a GPU. The agent answers it.
+        Cuda = "cuda",
     }
 );
 
@@ -204,8 +206,8 @@ const ADDON_HINT: &str = "the provisioner must run, and finishes other changes f
 const KATA_HINT: &str = "likely causes are a setting in [kata] that QEMU rejects, such as a typo in `cpu_features` or `machine_accelerators`, too little free memory, or slow nested virtualisation; see \"A Kata pod does not start\" in docs/workloads.md";
 const PLUGIN_HINT: &str = "kubectl describe pods -n kube-system -l app.kubernetes.io/name=nvidia-device-plugin, or kubectl logs with the same options";
 
-/// Every check, and the kind of pod that answers it.
-pub(super) const CHECKS: [(Check, &str); 6] =
+/// The checks that pods answer, and the kind of each pod.
+const CHECKS: [(Check, &str); 6] =
     [(Pod, "web"), (Dns, "ask"), (Network, "ask"), (Service, "ask"), (Kata, "kata"), (Gpu, "gpu")];
 
 pub(super) fn judge(nodes: &[Node], seen: &Seen) -> Vec<CheckResult> {
@@ -215,11 +217,19 @@ pub(super) fn judge(nodes: &[Node], seen: &Seen) -> Vec<CheckResult> {
         let has_gpu = node.gpu != GpuState::NotExpected && node.image.is_ok();
         for (check, app) in CHECKS.into_iter().filter(|(check, _)| *check != Gpu || has_gpu) {
             let (result, detail) = verdict(check, node, &node.pod(app), &webs, seen);
-            let skip = node.image.clone().err().or_else(|| node.kata.clone().err().filter(|_| check == Kata));
+            let skip = find_skip(check, node);
             findings.push(CheckResult { node: node.name.clone(), check, result, detail, skip });
         }
     }
     findings
+}
+
+fn find_skip(check: Check, node: &Node) -> Option<Skip> {
+    match (check, &node.image, &node.kata, &node.gpu) {
+        (_, Err(why), _, _) | (Kata, _, Err(why), _) => Some(why.clone()),
+        (Gpu, _, _, GpuState::StandIn(words)) => Some(Skip::GpuStandIn(words.clone())),
+        _ => None,
+    }
 }
 
 /// The rules of all checks. The first one that fits decides.
@@ -231,8 +241,8 @@ fn verdict(check: Check, node: &Node, name: &str, webs: &[&Node], seen: &Seen) -
         (Err(why), _, _) | (_, Err(why), Kata) => return (Skipped, why.to_string()),
         (Ok(image), _, _) => image,
     };
-    if let (Gpu, GpuState::StandIn(words)) = (check, &node.gpu) {
-        return (Skipped, format!("a stand-in is offered, which no pod can open ({words})"));
+    if let Some(why) = find_skip(check, node) {
+        return (Skipped, why.to_string());
     }
     if let (Gpu, Some(why)) = (check, seen.explain_missing_gpu(node)) {
         let hint = if seen.plugins.contains_key(&node.name) { PLUGIN_HINT } else { ADDON_HINT };
@@ -272,8 +282,8 @@ fn verdict(check: Check, node: &Node, name: &str, webs: &[&Node], seen: &Seen) -
         Gpu if pod.is_some_and(Progress::waits_for_gpu) => {
             (Skipped, "other pods use all GPUs of the node".into())
         }
-        Gpu if code == Some(0) && said.contains("opened") => (Passed, format!("{said}; CUDA is not checked")),
-        Gpu => seen.why(&seen.pods, name),
+        Gpu if code == Some(0) && said.contains("opened") => (Passed, said.into()),
+        Gpu | Cuda => seen.why(&seen.pods, name),
     }
 }
 
@@ -287,14 +297,18 @@ pub(super) fn fail_without_kvm(findings: &mut [CheckResult], node: &str, kata: O
     }
 }
 
-/// Whether every node declares that it runs no pods.
+/// Whether every node declares that it runs no pods, and CUDA has not failed.
 pub(super) fn has_only_stand_ins(findings: &[CheckResult]) -> bool {
-    !findings.is_empty() && findings.iter().all(|finding| matches!(finding.skip, Some(Skip::K3sStandIn(_))))
+    let mut of_pods = findings.iter().filter(|finding| finding.check != Cuda);
+    !findings.is_empty()
+        && overall(findings) != Failed
+        && of_pods.all(|finding| matches!(finding.skip, Some(Skip::K3sStandIn(_))))
 }
 
-/// Passed if at least one check has passed and none has failed.
+/// Passed if at least one check in a pod has passed and none has failed.
 pub(super) fn overall(findings: &[CheckResult]) -> Outcome {
-    findings.iter().map(|finding| finding.result).max().unwrap_or(Skipped)
+    let counted = findings.iter().filter(|finding| finding.check != Cuda || finding.result == Failed);
+    counted.map(|finding| finding.result).max().unwrap_or(Skipped)
 }
 
 #[cfg(test)]

@@ -26,6 +26,8 @@ pub(super) enum Skip {
     NoImage,
     #[error("a stand-in starts no guest ({0})")]
     KataStandIn(String),
+    #[error("a stand-in is offered, which no pod can open ({0})")]
+    GpuStandIn(String),
     #[error("the cluster has no RuntimeClass for Kata")]
     NoClass,
     #[error("the node has no Kata")]

@@ -37,7 +37,7 @@ fn up_waits_for_a_gpu_and_names_its_stand_in() {
     cluster.adopt(host);
 
     let table = run_up(&cluster);
-    assert!(table.contains(&format!("{GPU_HOST}: gpu not checked: a stand-in")));
+    assert!(table.contains(&format!("{GPU_HOST}: gpu, cuda not checked: a stand-in")));
     assert_eq!(cluster.get(&["node", GPU_HOST])["status"]["allocatable"]["nvidia.com/gpu"], "1");
 }
 
