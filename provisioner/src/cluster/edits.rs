@@ -247,11 +247,16 @@ fn what(machine: &MachineConfig) -> String {
     format!("{}, {}", machine.role, machine.class)
 }
 
-fn of_image(found: &mut Found, old: &Recipe, Recipe { kernel_args, packages, kernel, nvidia }: &Recipe) {
+fn of_image(
+    found: &mut Found,
+    old: &Recipe,
+    Recipe { kernel_args, packages, kernel, nvidia, spark }: &Recipe,
+) {
     found.value("image.kernel_args", &old.kernel_args.join(" "), &kernel_args.join(" "), When::Boot);
     found.list("image.packages", &old.packages, packages, String::clone, When::Boot);
     found.value("image.kernel", &old.kernel, kernel, When::Boot);
     found.value("image.nvidia", &or_empty(&old.nvidia), &or_empty(nvidia), When::Boot);
+    found.value("image.spark", &or_empty(&old.spark), &or_empty(spark), When::Boot);
 }
 
 fn of_provisioner(found: &mut Found, old: &ProvisionerConfig, new: &ProvisionerConfig) {

@@ -123,6 +123,7 @@ keys! {
         packages: NewImage, Public, CheckedOnUse(OsUpdate);
         kernel: NewImage, Public, CheckedOnUse(OsUpdate);
         nvidia: NewImage, Public, CheckedOnUse(OsUpdate);
+        spark: NewImage, Public, CheckedOnUse(OsUpdate);
     }
     "registries": Registry [] {
         mirrors: AtOnce, Secret, AnyAgent;

@@ -2,7 +2,7 @@
 
 use super::reader::Reader;
 use super::wire;
-use crate::api::recipe::{Kernel, PROPOSED_NVIDIA_BRANCH, Recipe};
+use crate::api::recipe::{GpuImage, Kernel, Recipe};
 
 /// The kernel cuts its command line at 2,048 bytes, and Muster and the firmware add to it.
 const MAX_BYTES: usize = 1024;
@@ -53,20 +53,28 @@ pub(super) fn recipe(reader: &mut Reader<'_>, written: Option<&wire::Image>) -> 
     packages.sort();
     packages.dedup();
     let kernel = reader.word_or(&written.kernel, "kernel", Kernel::WORDS, Kernel::Stable).unwrap_or_default();
-    let nvidia = written.nvidia.as_ref().map(|branch| read_nvidia_branch(reader, branch, kernel));
-    Recipe { kernel_args: texts(&written.kernel_args), packages, kernel, nvidia }
+    let nvidia =
+        written.nvidia.as_ref().map(|branch| read_nvidia_branch(reader, branch, GpuImage::RtxHost, kernel));
+    let spark =
+        written.spark.as_ref().map(|branch| read_nvidia_branch(reader, branch, GpuImage::Spark, kernel));
+    Recipe { kernel_args: texts(&written.kernel_args), packages, kernel, nvidia, spark }
 }
 
 /// Whether the branch exists is checked by the build.
-fn read_nvidia_branch(reader: &mut Reader<'_>, written: &toml::Spanned<String>, kernel: Kernel) -> String {
+fn read_nvidia_branch(
+    reader: &mut Reader<'_>,
+    written: &toml::Spanned<String>,
+    image: GpuImage,
+    kernel: Kernel,
+) -> String {
     let branch = written.get_ref();
     if !(3..=4).contains(&branch.len()) || !branch.bytes().all(|c| c.is_ascii_digit()) {
         reader.fault(
             written,
             format!("`{}` is not a branch of NVIDIA's driver", branch.escape_debug()),
-            format!("write the first number of its version: nvidia = \"{PROPOSED_NVIDIA_BRANCH}\""),
+            format!("write the first number of its version: {image} = \"{}\"", image.proposed_branch()),
         );
-    } else if kernel != Kernel::Stable {
+    } else if image == GpuImage::RtxHost && kernel != Kernel::Stable {
         let hint = "remove `kernel`; or remove `nvidia`, and adopt the GPU host";
         reader.fault(written, "NVIDIA's driver is built only for the stable kernel", hint);
     }
@@ -176,6 +184,14 @@ mod tests {
         for value in ["''", "'595.91'", "'59*'", "'--to'", "true", "'595'\nkernel = 'backports'"] {
             assert!(read(value).is_err(), "{value}");
         }
+    }
+
+    #[test]
+    fn spark_is_the_number_of_a_branch_beside_any_kernel() {
+        let sound = include_str!("../../tests/fixtures/config/sound.toml");
+        let read = |value| parse("t", &format!("{sound}\n[image]\nkernel = 'backports'\nspark = {value}\n"));
+        assert_eq!(read("'580'").unwrap().image.spark.as_deref(), Some("580"));
+        assert!(read("'--to'").is_err());
     }
 
     #[test]

@@ -115,6 +115,7 @@ pub struct Image {
     pub packages: Vec<Text>,
     pub kernel: Option<Text>,
     pub nvidia: Option<Text>,
+    pub spark: Option<Text>,
 }
 
 #[derive(Debug, Deserialize)]

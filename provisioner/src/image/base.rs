@@ -17,6 +17,8 @@ pub struct BaseParts {
     /// As `uname -r` prints it. It must match the kernel modules of the node image.
     pub kernel_release: String,
     pub kernel: Kernel,
+    /// The branch of `[image] spark`, if the kernel is Ubuntu's.
+    pub spark: Option<String>,
     pub linux: Vec<u8>,
     /// An uncompressed archive. Empty for arm64.
     pub microcode: Vec<u8>,
@@ -33,6 +35,7 @@ struct Manifest {
     kernel_release: String,
     #[serde(default)]
     kernel: Kernel,
+    spark: Option<u32>,
     files: BTreeMap<String, Listed>,
 }
 
@@ -59,6 +62,7 @@ pub fn read(folder: &Path) -> anyhow::Result<BaseParts> {
         arch: manifest.arch,
         kernel_release: manifest.kernel_release,
         kernel: manifest.kernel,
+        spark: manifest.spark.map(|branch| branch.to_string()),
     })
 }
 

@@ -25,7 +25,7 @@ pub struct ClusterParts<'a> {
 /// Returns the bytes of the UKI. The same parts give the same bytes.
 pub fn boot_image(base: &BaseParts, own: &ClusterParts<'_>) -> anyhow::Result<Vec<u8>> {
     let agent = agent_archive(own.agent)?;
-    let (default, os_release) = (command_line(base.arch), os_release(own.version, base.arch));
+    let (default, os_release) = (command_line(base), os_release(own.version, base.arch));
     let command_line = own.command_line.unwrap_or(&default);
     let texts = [&os_release, command_line, &base.kernel_release].map(str::as_bytes);
     let files = [&base.stub, &base.microcode, &base.initrd, &agent, own.trust, &base.linux];
@@ -46,13 +46,16 @@ pub fn boot_image(base: &BaseParts, own: &ClusterParts<'_>) -> anyhow::Result<Ve
 
 /// The kernel and the agent write to both consoles. The last one becomes `/dev/console`, which systemd uses. That is
 /// `tty0`, because it accepts text also without a screen. A serial port without a chip fails every write.
-pub fn command_line(arch: Arch) -> String {
-    let serial = match arch {
+pub fn command_line(base: &BaseParts) -> String {
+    let serial = match base.arch {
         Arch::X86_64 => "ttyS0,115200",
+        // The first port is QEMU's, and the second a DGX Spark's.
+        Arch::Aarch64 if base.spark.is_some() => "ttyAMA0,115200 console=ttyS0,921600",
         Arch::Aarch64 => "ttyAMA0,115200",
     };
-    let workarounds = match arch {
+    let workarounds = match base.arch {
         Arch::X86_64 => "",
+        Arch::Aarch64 if base.spark.is_some() => SPARK_ARGUMENTS,
         // This built-in driver of newer kernels is reported to hang a DGX Spark before any console output.
         Arch::Aarch64 => " initcall_blacklist=tegra234_cbb_init",
     };
@@ -60,6 +63,22 @@ pub fn command_line(arch: Arch) -> String {
     // because all messages of the drivers would take seconds on a serial line.
     format!("console={serial} console=tty0{workarounds} panic=30 loglevel=4")
 }
+
+/// DGX OS sets all of these. docs/hardware.md has their sources.
+const SPARK_ARGUMENTS: &str = concat!(
+    // The first driver is reported to hang the boot, and the second to corrupt kernel memory.
+    " initcall_blacklist=tegra234_cbb_init,power_wrap_init",
+    // Gives the ConnectX-7 the largest PCIe payload size that its whole bus supports.
+    " pci=pcie_bus_safe",
+    // This kernel bypasses the IOMMU by default.
+    " iommu.passthrough=0",
+    // With kexec handover, RDMA cannot register memory on Linux 7.0.
+    " kho=off",
+    // Without it, one thread gets a third of the memory bandwidth.
+    " cppc_cpufreq.auto_sel_mode=1",
+    // The watchdog causes a panic, which names the cause, before it resets the machine.
+    " sbsa_gwdt.action=1",
+);
 
 /// systemd-boot shows and sorts its entries by this.
 fn os_release(version: &str, arch: Arch) -> String {
@@ -99,6 +118,7 @@ mod tests {
             arch: Arch::X86_64,
             kernel_release: "6.12.1-amd64".into(),
             kernel: Kernel::Stable,
+            spark: None,
             linux: b"kernel".to_vec(),
             microcode: vec![],
             initrd: b"base!".to_vec(),
@@ -148,8 +168,25 @@ mod tests {
     }
 
     #[test]
+    fn only_the_spark_kernel_gets_its_arguments_and_the_manual_explains_each() {
+        assert_eq!(command_line(&base()), "console=ttyS0,115200 console=tty0 panic=30 loglevel=4");
+        let debian = command_line(&BaseParts { arch: Arch::Aarch64, ..base() });
+        let spark = command_line(&BaseParts { arch: Arch::Aarch64, spark: Some("580".into()), ..base() });
+        assert_eq!(spark.split(' ').rfind(|word| word.starts_with("console=")), Some("console=tty0"));
+        let added = Vec::from_iter(spark.split(' ').filter(|word| !debian.contains(word)));
+        assert!(added.contains(&"kho=off"));
+        let manual =
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/hardware.md")).unwrap();
+        for argument in added {
+            assert!(manual.contains(&format!("| `{argument}` |")), "{argument}");
+        }
+    }
+
+    #[test]
     fn arm64_boots_without_the_driver_that_hangs_a_dgx_spark() {
-        let skips_it = |arch| command_line(arch).contains(" initcall_blacklist=tegra234_cbb_init ");
+        let skips_it = |arch| {
+            command_line(&BaseParts { arch, ..base() }).contains(" initcall_blacklist=tegra234_cbb_init ")
+        };
         assert!(skips_it(Arch::Aarch64) && !skips_it(Arch::X86_64));
     }
 }

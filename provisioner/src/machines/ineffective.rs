@@ -1,7 +1,8 @@
-//! Finds settings in `cluster.toml` that are valid, but do nothing because of other settings. Pure.
+//! Finds settings in `cluster.toml` that are valid, but do nothing because of other settings, and GPUs that get no driver.
+//! Pure.
 
 use super::kubelet_memory::keep_free;
-use crate::api::recipe::Recipe;
+use crate::api::recipe::{GpuImage, Recipe};
 use crate::config::checked::{Config, DiskRule, Os, Replace};
 
 /// One line for each, with a hint, after the warnings from reading the file.
@@ -64,6 +65,10 @@ pub fn warnings(config: &Config) -> Vec<String> {
                 "remove one of them",
             );
         }
+    }
+    for machine in machines.iter().filter(|it| it.os == Os::Muster) {
+        let lacking = GpuImage::of(machine.class).filter(|image| config.image.branch(*image).is_none());
+        found.extend(lacking.map(|image| image.describe_lack(machine.name.as_str())));
     }
     found
 }

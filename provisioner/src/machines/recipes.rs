@@ -50,6 +50,8 @@ fn combine(uki: &ArtifactRow, node: &ArtifactRow) -> Recipe {
     Recipe {
         packages: node.recipe.packages.clone(),
         nvidia: node.recipe.nvidia.clone(),
+        // It needs the kernel of one image and the driver of the other.
+        spark: node.recipe.spark.clone().filter(|_| uki.recipe.spark.is_some()),
         ..uki.recipe.clone()
     }
 }

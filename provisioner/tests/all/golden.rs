@@ -213,11 +213,13 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
         kernel_args: vec!["a=b".into()],
         packages: vec!["htop".into()],
         kernel: Kernel::Backports,
-        nvidia: None,
+        ..Recipe::default()
     };
     growing("0.1.0/row-artifact-recipe", 1, &ArtifactRow { recipe, ..artifact.clone() });
     let recipe = Recipe { nvidia: Some("595".into()), ..Recipe::default() };
     growing("0.3.0/row-artifact-nvidia", 1, &ArtifactRow { recipe, ..artifact.clone() });
+    let recipe = Recipe { spark: Some("580".into()), ..Recipe::default() };
+    growing("0.4.0/row-artifact-spark", 1, &ArtifactRow { recipe, ..artifact.clone() });
     growing("0.1.0/row-artifact-data-disks", 1, &ArtifactRow { mounts_data_disks: true, ..artifact.clone() });
     growing("0.1.0/row-artifact-discovery", 1, &ArtifactRow { supports_discovery: true, ..artifact.clone() });
     growing("0.1.0/row-artifact-any-version", 1, &ArtifactRow { any_version: true, ..artifact });

@@ -5,6 +5,7 @@ pub(crate) mod options;
 
 use super::declare::declare;
 use super::first_install::wait_for_disks;
+use super::image_build::gpu_drivers::warn_of_missing_driver;
 use super::older_file::offer_update;
 use super::reinstall::refuse_taken_name;
 use crate::api::admission::Approve;
@@ -75,6 +76,7 @@ pub(crate) fn add_machine(
         .map_err(wrong_usage)?;
     machine.disk = install.rule;
     declare(common, client, &machine)?;
+    warn_of_missing_driver(client, name)?;
     client.call(routes::APPROVE.at(name), &Approve { key, replace: false })?;
     print::note(&format!("Added {name} to cluster.toml as a {}.", machine.role));
     if !install.is_automatic && !found.disks.is_empty() {
@@ -154,6 +156,7 @@ fn resume_admission(
         check_declared_disk(&entry.disk, &machine, typed)
             .map_err(|error| Failure::new(Code::Usage, error))?;
     }
+    warn_of_missing_driver(client, name)?;
     client.call(routes::APPROVE.at(name), &Approve { key, replace: false })?;
     print::note(&format!("{name} is already in cluster.toml, and key {key} is admitted"));
     Ok(())

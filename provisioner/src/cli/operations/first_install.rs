@@ -2,6 +2,7 @@
 //!
 //! An answer that no longer fits the machine is dropped. The callers poll, so they ask again.
 
+use super::image_build::gpu_drivers::warn_of_missing_driver;
 use crate::api::admission::Approve;
 use crate::api::install::{Install, PlanPart};
 use crate::api::reinstall::InspectedDisk;
@@ -27,6 +28,7 @@ pub(crate) fn admit_key(
     key: &str,
     in_scripts: &str,
 ) -> Result<bool, Failure> {
+    warn_of_missing_driver(client, name)?;
     if !confirm_fingerprint(name, key, in_scripts)? {
         return Ok(false);
     }
@@ -42,6 +44,7 @@ pub(crate) fn admit_key(
 /// For a declared machine that waits for its first install. Returns false if the operator declines.
 pub(crate) fn order_install(client: &mut Client, machine: &PlanPart) -> Result<bool, Failure> {
     let name: NodeName = machine.name.parse()?;
+    warn_of_missing_driver(client, &name)?;
     let usable = machine.disks.iter().filter_map(|disk| {
         let plan = disk.plan_id.as_ref()?.parse().ok()?;
         let data = (disk.empty != Some(true)).then(|| disk.found.clone());

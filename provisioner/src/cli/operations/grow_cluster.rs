@@ -50,7 +50,7 @@ pub(crate) fn grow_cluster(common: &Common, timeout_s: u64) -> Result<(), Failur
         let file = config::find(common.config.as_deref())?;
         let config = config::load(&file)?;
         match config.servers().count() {
-            1 => add_discovered_servers(client, &file, config)?,
+            1 => add_discovered_servers(common, client, &file, config)?,
             2 => return Err(Refusal::GrowthLacksThirdServer.into()),
             _ => apply_file(
                 common,
@@ -70,7 +70,12 @@ pub(crate) fn grow_cluster(common: &Common, timeout_s: u64) -> Result<(), Failur
 }
 
 /// Finds the machines, asks all questions, and then declares and admits them.
-fn add_discovered_servers(client: &mut Client, file: &Path, config: Config) -> Result<(), Failure> {
+fn add_discovered_servers(
+    common: &Common,
+    client: &mut Client,
+    file: &Path,
+    config: Config,
+) -> Result<(), Failure> {
     let edits = client.call(routes::COMPARE, &Compare { text: config.text.clone() })?.edits;
     if edits.iter().any(|edit| edit.key != "cluster.topology" && edit.when != When::Serve) {
         return Err(Code::Failed.because(
@@ -98,7 +103,7 @@ fn add_discovered_servers(client: &mut Client, file: &Path, config: Config) -> R
         if table.rows.len() < NEW_SERVERS {
             continue;
         }
-        match review_table(file, client, &mut table)? {
+        match review_table(common, file, client, &mut table)? {
             Some(accepted) if table.plan().adds_servers() => break accepted,
             Some(_) => {
                 return Err(Code::Failed.because(

@@ -1,6 +1,7 @@
 //! Builds boot images and node images, and registers them.
 
 mod fresh;
+pub(crate) mod gpu_drivers;
 mod inspect;
 mod k3s;
 mod make;
@@ -26,7 +27,7 @@ pub(crate) struct BuildArgs {
     #[arg(long, value_name = "DIR", conflicts_with_all = ["netboot", "node_image", "kata", "k3s"])]
     parts: Option<PathBuf>,
     /// First build new parts from current Debian packages, with the scripts of the package `muster`; as root.
-    /// `packages`, `kernel` and `nvidia` of `[image]` need this
+    /// `packages` and `kernel` of `[image]` need this, and so do the experimental `nvidia` and `spark`
     #[arg(long, conflicts_with_all = ["netboot", "node_image", "kata", "k3s"])]
     fresh: bool,
     /// Compose the boot image from the base parts in this directory (images/netboot/build.sh)
@@ -79,12 +80,12 @@ pub(crate) fn build_images(common: &Common, build: &BuildArgs) -> Result<(), Fai
 }
 
 /// Fails with the reason if this host cannot run [`build_fresh_images`].
-pub(crate) fn check_fresh_build(arch: Arch, recipe: &Recipe) -> anyhow::Result<()> {
+fn check_fresh_build(arch: Arch, recipe: &Recipe) -> anyhow::Result<()> {
     fresh::Fresh::check(None, arch, recipe).map(drop)
 }
 
 /// `muster image build --fresh`, for a configuration that need not be saved yet.
-pub(crate) fn build_fresh_images(common: &Common, arch: Arch, config: &Config) -> Result<(), Failure> {
+fn build_fresh_images(common: &Common, arch: Arch, config: &Config) -> Result<(), Failure> {
     build_and_register(common, &BuildArgs { fresh: true, ..BuildArgs::for_arch(arch) }, config)
 }
 

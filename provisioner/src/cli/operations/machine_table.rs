@@ -24,8 +24,14 @@ use muster_protocol::keys::Fingerprint;
 use std::path::Path;
 
 /// The settings that a table can change besides adding machines.
-const TABLE_SETTINGS: [&str; 5] =
-    ["cluster.topology", "k3s.registration", "k3s.move_vip", "k3s.fast_failover", "image.nvidia"];
+const TABLE_SETTINGS: [&str; 6] = [
+    "cluster.topology",
+    "k3s.registration",
+    "k3s.move_vip",
+    "k3s.fast_failover",
+    "image.nvidia",
+    "image.spark",
+];
 
 /// A table that the provisioner has checked, and of which the operator has confirmed each disk with data.
 pub(crate) struct AcceptedTable {

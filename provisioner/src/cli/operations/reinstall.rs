@@ -7,6 +7,7 @@ mod disk_questions;
 
 use super::apply_file::{describe_harm, print_edits};
 use super::discovery_window::recall_machines;
+use super::image_build::gpu_drivers::warn_of_missing_driver;
 use super::node_change::{describe_pod_data, pin_install};
 use crate::api::apply::{Compare, Edit};
 use crate::api::node::NodeAction;
@@ -64,6 +65,7 @@ pub(crate) fn prepare_reinstall(
         dry_run: true,
         ..Reinstall::default()
     };
+    warn_of_missing_driver(client, &options.name)?;
     let discovered = client.get(routes::DISCOVERED)?.into_iter().find(|found| Some(found.key) == options.key);
     let macs = discovered.filter(|_| !options.yes).map(|found| found.macs);
     let gather = || {

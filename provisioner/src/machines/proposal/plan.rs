@@ -1,16 +1,19 @@
 //! Completes the table with roles, addresses, disks and Kata, and turns it into one edit of `cluster.toml`.
 
 use super::kata::{NoKata, check_kata};
-use super::table::{Failover, Hardware, MachineTable, Purpose, Row, Source, SystemDisk, VirtualIp};
+use super::table::{
+    Failover, Hardware, MachineTable, NvidiaDriver, Purpose, Row, Source, SystemDisk, VirtualIp, has_key,
+};
 use super::why_taken;
+use crate::api::recipe::GpuImage;
 use crate::config::checked::{Install, Os, Topology};
 use crate::config::default_os;
 use crate::config::edit::{self, EditError, NewMachine, Place};
 use crate::machines::disks::NoDisk;
-use muster_protocol::class::Class;
 use muster_protocol::ids::{Cidr, NodeName, Role};
 use muster_protocol::inventory::Bus;
 use muster_protocol::keys::Fingerprint;
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 /// What accepting the table does.
@@ -25,8 +28,8 @@ pub struct TablePlan {
     pub virtual_ip: Option<Cidr>,
     /// `None` if it does not change.
     pub fast_failover: Option<bool>,
-    /// The branch of NVIDIA's driver, if a row is installed with it.
-    pub nvidia: Option<String>,
+    /// The drivers that rows are installed with.
+    pub drivers: BTreeMap<GpuImage, NvidiaDriver>,
     pub dhcp_range: Option<(Ipv4Addr, Ipv4Addr)>,
     /// The table can be accepted only if there is none.
     pub obstacles: Vec<Obstacle>,
@@ -87,13 +90,11 @@ impl MachineTable {
             VirtualIp::Proposed | VirtualIp::AsInFile | VirtualIp::Declined => None,
         };
         let topology = if servers == 1 { Topology::Single } else { Topology::Ha };
+        let mut drivers = self.drivers.clone();
+        drivers.retain(|image, _| rows.iter().any(|row| row.needed_image() == Some(*image)));
         let mut plan = TablePlan {
             fast_failover: self.propose_fast_failover(&rows),
-            nvidia: self
-                .nvidia
-                .branch()
-                .filter(|_| rows.iter().any(PlannedRow::installs_rtx_host))
-                .map(String::from),
+            drivers,
             rows,
             servers,
             topology: (new_servers > 0 && topology != self.config.topology).then_some(topology),
@@ -142,7 +143,7 @@ impl MachineTable {
     /// `None` if the machine can be a server or a worker, and the operator has not chosen.
     fn fixed_purpose(&self, row: &Row) -> Option<Purpose> {
         let Hardware { source, class, .. } = &row.hardware;
-        let has_driver = *class == Class::RtxHost && self.nvidia.branch().is_some();
+        let has_driver = GpuImage::of(*class).is_some_and(|image| self.drivers.contains_key(&image));
         if row.purpose.is_some() {
             row.purpose.clone()
         } else if has_driver && !row.hardware.may_have_os() && self.system_disk(row).is_ok() {
@@ -207,12 +208,22 @@ impl TablePlan {
         if let Some(is_fast) = self.fast_failover {
             text = edit::set(&text, Place::Table("k3s"), "fast_failover", is_fast.into())?;
         }
-        if let Some(branch) = &self.nvidia {
-            text = edit::set(&text, Place::Table("image"), "nvidia", branch.into())?;
+        for (image, driver) in &self.drivers {
+            text = add_driver_key(&text, *image, driver.branch())?;
         }
         let mut entries = self.rows.iter().filter_map(PlannedRow::entry);
         entries.try_fold(text, |text, entry| edit::add_machine(&text, &entry))
     }
+}
+
+/// A branch that the owner has chosen stays, also while the registered image has another one.
+fn add_driver_key(text: &str, image: GpuImage, branch: &str) -> Result<String, EditError> {
+    if has_key(text, "image", image.word()) {
+        return Ok(text.into());
+    }
+    let line = format!("\n{image} = \"{branch}\"");
+    let text = edit::set(text, Place::Table("image"), image.word(), branch.into())?;
+    Ok(text.replacen(&line, &format!("{line}  # experimental"), 1))
 }
 
 impl PlannedRow {
@@ -221,8 +232,9 @@ impl PlannedRow {
         self.disk.as_ref().ok().filter(|_| matches!(self.purpose, Purpose::Server | Purpose::Worker))
     }
 
-    pub fn installs_rtx_host(&self) -> bool {
-        self.hardware.class == Class::RtxHost && self.disk_to_install().is_some()
+    /// `None` unless it is a GPU machine that is installed as a new node.
+    pub fn needed_image(&self) -> Option<GpuImage> {
+        self.disk_to_install().and(GpuImage::of(self.hardware.class))
     }
 
     /// `None` if the machine gets no entry of its own.

@@ -1,12 +1,14 @@
 //! The machines that `muster up` is about to add, with the operator's choices. [`super::plan`] fills in the rest.
 
 use crate::api::discovery::DiscoveredMachine;
+use crate::api::recipe::GpuImage;
 use crate::config::checked::{Config, DiskRule};
 use crate::machines::disks::{self, NoDisk};
 use muster_protocol::class::Class;
 use muster_protocol::ids::{Cidr, Mac, NodeName};
 use muster_protocol::inventory::{Bus, Disk};
 use muster_protocol::keys::Fingerprint;
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 #[derive(Debug, Clone)]
@@ -21,14 +23,14 @@ pub struct MachineTable {
     pub dead_nodes: Vec<NodeName>,
     pub virtual_ip: VirtualIp,
     pub failover: Failover,
-    pub nvidia: NvidiaDriver,
+    /// The drivers that are known to be available. A key in `cluster.toml` does not prove that.
+    pub drivers: BTreeMap<GpuImage, NvidiaDriver>,
     pub rows: Vec<Row>,
 }
 
-/// Whether an RTX host that is installed would get NVIDIA's driver.
+/// How a GPU machine that is installed would get NVIDIA's driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NvidiaDriver {
-    Unavailable,
     /// This host can build an image with this branch.
     Buildable(String),
     /// The registered image has this branch.
@@ -36,11 +38,9 @@ pub enum NvidiaDriver {
 }
 
 impl NvidiaDriver {
-    pub fn branch(&self) -> Option<&str> {
-        match self {
-            Self::Unavailable => None,
-            Self::Buildable(branch) | Self::InImage(branch) => Some(branch),
-        }
+    pub fn branch(&self) -> &str {
+        let (Self::Buildable(branch) | Self::InImage(branch)) = self;
+        branch
     }
 }
 
@@ -157,12 +157,12 @@ impl MachineTable {
         let may_choose_timers = is_new && are_timers_undecided(&config);
         Self {
             failover: if may_choose_timers { Failover::Proposed } else { Failover::AsInFile },
-            virtual_ip: if is_new && !has_k3s_key(&config, "registration") {
+            virtual_ip: if is_new && !has_key(&config.text, "k3s", "registration") {
                 VirtualIp::Proposed
             } else {
                 VirtualIp::AsInFile
             },
-            nvidia: config.image.nvidia.clone().map_or(NvidiaDriver::Unavailable, NvidiaDriver::InImage),
+            drivers: BTreeMap::new(),
             config,
             own_addresses,
             free_addresses: Vec::new(),
@@ -237,10 +237,10 @@ impl MachineTable {
 
 /// Whether the cluster could have `fast_failover`, and its file says nothing about it.
 pub fn are_timers_undecided(config: &Config) -> bool {
-    !has_k3s_key(config, "fast_failover") && config.k3s.supports_fast_failover()
+    !has_key(&config.text, "k3s", "fast_failover") && config.k3s.supports_fast_failover()
 }
 
-fn has_k3s_key(config: &Config, key: &str) -> bool {
-    toml_edit::Document::parse(config.text.as_str())
-        .is_ok_and(|file| file.get("k3s").is_some_and(|k3s| k3s.get(key).is_some()))
+pub(super) fn has_key(text: &str, table: &str, key: &str) -> bool {
+    toml_edit::Document::parse(text)
+        .is_ok_and(|file| file.get(table).is_some_and(|table| table.get(key).is_some()))
 }

@@ -2,6 +2,7 @@ use super::kata::NoKata;
 use super::plan::Obstacle;
 use super::table::{Hardware, MachineTable, NvidiaDriver, Purpose, Source};
 use super::*;
+use crate::api::recipe::GpuImage;
 use crate::config::checked::{DiskRule, GPU_TAINT, Os, Topology};
 use crate::config::parse;
 use muster_protocol::class::Class;
@@ -88,16 +89,40 @@ fn only_an_rtx_host_without_an_os_is_installed_with_the_driver() {
     let accept = |table: &MachineTable| {
         let config = accept_table(table);
         assert_eq!(config.machines[1].taints, [GPU_TAINT]);
-        assert_eq!(config.machines[2].os, Os::Keep, "a DGX Spark is always adopted");
+        assert_eq!(config.machines[2].os, Os::Keep, "a DGX Spark needs another driver");
         (config.machines[1].os, config.image.nvidia)
     };
     assert_eq!(accept(&table), (Os::Keep, None), "this host cannot build the driver");
-    table.nvidia = NvidiaDriver::Buildable("595".into());
+    table.drivers.insert(GpuImage::RtxHost, NvidiaDriver::Buildable("595".into()));
     assert_eq!(accept(&table), (Os::Muster, Some("595".into())));
     table.rows[0].hardware.disks.push(disk_named("sda", Bus::Nvme, false));
     assert_eq!(accept(&table), (Os::Keep, None), "its other disk may have an OS");
     table.change("1 worker").unwrap();
     assert_eq!(accept(&table), (Os::Muster, Some("595".into())));
+}
+
+#[test]
+fn only_a_spark_with_empty_disks_is_installed_and_the_file_says_experimental() {
+    let accept = |settings, is_empty| {
+        let mut table = table_of(config_with("single", 1, settings), &[Class::DgxSpark]);
+        table.drivers.insert(GpuImage::Spark, NvidiaDriver::InImage("580".into()));
+        table.rows[0].hardware.disks = vec![disk_named("nvme0n1", Bus::Nvme, is_empty)];
+        accept_table(&table)
+    };
+    let installed = accept("", true);
+    assert_eq!(installed.machines[1].os, Os::Muster);
+    assert!(installed.text.contains("spark = \"580\"  # experimental\n"), "{}", installed.text);
+    let adopted = accept("", false);
+    assert_eq!((adopted.machines[1].os, adopted.image.spark), (Os::Keep, None));
+    assert_eq!(accept("image = { kernel = 'backports' }", true).image.spark.unwrap(), "580");
+    assert_eq!(accept("image.spark = '595'", true).image.spark.unwrap(), "595");
+}
+
+#[test]
+fn a_key_in_the_file_does_not_prove_that_the_image_has_the_driver() {
+    let config = config_with("single", 1, "image = { nvidia = '595', spark = '580' }");
+    let plan = table_of(config, &[Class::RtxHost, Class::DgxSpark]).plan();
+    assert!(plan.rows.iter().all(|row| row.purpose == Purpose::Adopt));
 }
 
 #[test]

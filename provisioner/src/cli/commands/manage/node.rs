@@ -21,6 +21,7 @@ use crate::cli::clients::credential::Credential;
 use crate::cli::clients::lan;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::clock::now_unix_ms;
+use crate::cli::operations::image_build::gpu_drivers::warn_of_missing_driver;
 use crate::cli::operations::install_plans::{PlanArgs, show_plans};
 use crate::cli::options::{Common, Output, duration};
 use crate::cli::terminal::exit::{Code, Failure};
@@ -131,8 +132,9 @@ pub(crate) fn run(common: &Common, command: &NodeCommand) -> Result<(), Failure>
         NodeCommand::Metrics { name } => metrics(&Credential::load(common)?, name),
         NodeCommand::Add(args) => add::run(common, args),
         NodeCommand::Approve { name, fingerprint, replace_key } => {
-            client()?
-                .call(routes::APPROVE.at(name), &Approve { key: *fingerprint, replace: *replace_key })?;
+            let client = &mut client()?;
+            warn_of_missing_driver(client, name)?;
+            client.call(routes::APPROVE.at(name), &Approve { key: *fingerprint, replace: *replace_key })?;
             print::note(&format!("key {fingerprint} is admitted as {name}"));
             Ok(())
         }
@@ -182,6 +184,7 @@ fn install(client: &mut Client, name: &NodeName, wipe: Option<PlanId>) -> Result
         Some(plan) => disk_of(client, name, plan)?.map(|disk| format!(" erases {disk}")),
         None => None,
     };
+    warn_of_missing_driver(client, name)?;
     let done = client.call(routes::INSTALL.at(name), &Install { plan: wipe })?;
     print::out(&format!("{}\n", done.order))?;
     print::note(&format!(

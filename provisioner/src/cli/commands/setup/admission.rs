@@ -3,6 +3,7 @@
 use crate::api::admission::OpenWindow;
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
+use crate::cli::operations::image_build::gpu_drivers::warn_of_missing_drivers;
 use crate::cli::options::{Common, duration};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
@@ -24,6 +25,7 @@ pub(crate) fn run(common: &Common, command: &AdmissionCommand) -> Result<(), Fai
     let mut client = Client::new(common)?;
     match *command {
         AdmissionCommand::Open { minutes } => {
+            warn_of_missing_drivers(&mut client, |machine| !machine.is_admitted)?;
             let window = client.call(routes::OPEN_WINDOW, &OpenWindow { minutes })?;
             print::note(&format!(
                 "the admission window is open until {} UTC

@@ -15,7 +15,7 @@ mod boot_problems;
 mod discover;
 /// Admits, installs and adopts the declared machines, and waits until they are ready.
 mod follow;
-/// Builds NVIDIA's driver into the image, for an RTX host that is installed.
+/// Builds NVIDIA's driver into the images, if `cluster.toml` asks for it.
 mod nvidia;
 /// Generates the keys, downloads, builds the images, and checks the host.
 mod prepare;

@@ -21,8 +21,10 @@ impl Fresh {
     /// Takes no time. If this host cannot build, the error says how to build on another one.
     pub(super) fn check(named: Option<&Path>, arch: Arch, recipe: &Recipe) -> anyhow::Result<Self> {
         let agent = parts::agent(named, arch)?;
-        let mut arguments =
-            recipe.for_arch(arch).nvidia.map_or_else(Vec::new, |branch| vec!["--nvidia".into(), branch]);
+        let recipe = recipe.for_arch(arch);
+        let mut arguments = Vec::from_iter(
+            recipe.drivers().flat_map(|(image, branch)| [format!("--{image}"), branch.into()]),
+        );
         arguments.extend([arch.to_string(), recipe.kernel.to_string()]);
         arguments.extend_from_slice(&recipe.packages);
         let folders = parts::folders(named);

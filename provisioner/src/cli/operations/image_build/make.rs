@@ -122,7 +122,9 @@ fn check_recipe(common: &Common, parts: &Parts, arch: Arch, wanted: &Recipe) -> 
         let is_lost = |name| current.packages.contains(name) && !has.packages.contains(name);
         wanted.packages.iter().any(is_lost)
             || (current.kernel == wanted.kernel && has.kernel != wanted.kernel)
-            || (wanted.nvidia.is_some() && current.nvidia.is_some() && has.nvidia.is_none())
+            || wanted
+                .drivers()
+                .any(|(image, _)| current.branch(image).is_some() && has.branch(image).is_none())
     };
     anyhow::ensure!(
         !current.is_some_and(loses),
@@ -178,7 +180,7 @@ fn boot_image(
     );
     let trust = wire::encode(&read_trust(&state.trust())?);
     let version = env!("CARGO_PKG_VERSION");
-    let own_line = build.cmdline.clone().unwrap_or_else(|| compose::command_line(arch));
+    let own_line = build.cmdline.clone().unwrap_or_else(|| compose::command_line(&base));
     let command_line = [&[own_line], wanted.kernel_args.as_slice()].concat().join(" ");
     let own =
         compose::ClusterParts { agent: &program, trust: &trust, version, command_line: Some(&command_line) };
@@ -193,7 +195,12 @@ fn boot_image(
     let capabilities = capabilities_of_program(&program);
     let mounts_data_disks = capabilities.contains(Capability::DataDisks);
     let supports_discovery = capabilities.contains(Capability::Discovery);
-    let recipe = Recipe { kernel_args: wanted.kernel_args.clone(), kernel: base.kernel, ..Recipe::default() };
+    let recipe = Recipe {
+        kernel_args: wanted.kernel_args.clone(),
+        kernel: base.kernel,
+        spark: base.spark.clone(),
+        ..Recipe::default()
+    };
     Ok([
         ArtifactRow { recipe, mounts_data_disks, supports_discovery, ..of(ArtifactKind::Uki, uki) },
         of(ArtifactKind::Loader, loader),
@@ -219,6 +226,8 @@ struct NodeImageManifest {
     kernel_release: Option<String>,
     version: Option<String>,
     built_at: Option<u64>,
+    /// The branch of `[image] spark`.
+    spark: Option<u32>,
     /// The names from `[image]`, with spaces between them.
     #[serde(default)]
     extra_packages: String,
@@ -238,7 +247,8 @@ impl NodeImageManifest {
     fn recipe(&self, wanted: &Recipe) -> Recipe {
         let driver_version = self.packages["nvidia-driver-cuda"].as_str();
         let nvidia = driver_version.and_then(|version| version.split('.').next()).map(String::from);
-        Recipe { packages: self.added_packages(wanted), nvidia, ..Recipe::default() }
+        let spark = self.spark.map(|branch| branch.to_string());
+        Recipe { packages: self.added_packages(wanted), nvidia, spark, ..Recipe::default() }
     }
 
     /// Those that it was built with, and the wanted ones that it has anyway.

@@ -1,4 +1,5 @@
-//! Shows the table of new machines until the operator accepts it, and asks all that remains. It changes no machine.
+//! Shows the table of new machines until the operator accepts it, and asks all that remains. It builds the GPU drivers
+//! that the table promises, but changes no machine.
 
 use super::text::format_table;
 use super::{AcceptedTable, draft_table};
@@ -6,6 +7,8 @@ use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::operations::discovery_window::{extend_window, recall_machines};
 use crate::cli::operations::erase_question::ask_to_erase;
+use crate::cli::operations::image_build::gpu_drivers::{offer_drivers, provide_drivers};
+use crate::cli::options::Common;
 use crate::cli::terminal::ask::question;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::{print, spinner};
@@ -32,10 +35,12 @@ enum Answer {
 
 /// `None` if the operator wants to find more machines first.
 pub(crate) fn review_table(
+    common: &Common,
     file: &Path,
     client: &mut Client,
     table: &mut MachineTable,
 ) -> Result<Option<AcceptedTable>, Failure> {
+    offer_drivers(client, table)?;
     let mut confirmed = Vec::new();
     let mut probed_range = None;
     loop {
@@ -55,7 +60,15 @@ pub(crate) fn review_table(
             Answer::FindMore => return Ok(None),
         }
         match confirm_plan(file, client, table, plan, &mut confirmed) {
-            Ok(Some(accepted)) => return Ok(Some(accepted)),
+            Ok(Some(accepted)) if accepted.plan.drivers.is_empty() => return Ok(Some(accepted)),
+            Ok(Some(accepted)) => {
+                // Machines may leave during a build.
+                if provide_drivers(common, client, table, &accepted.plan)
+                    && !recall_absent_rows(client, table)?
+                {
+                    return Ok(Some(accepted));
+                }
+            }
             Ok(None) => {}
             Err(refusal) => drop(refusal.say()),
         }
@@ -174,7 +187,7 @@ fn check_addresses(table: &MachineTable, plan: &TablePlan) -> Result<(), Failure
 }
 
 /// Returns whether a machine has stopped waiting since it was listed. It keeps its row if it boots again.
-pub(crate) fn recall_absent_rows(client: &mut Client, table: &mut MachineTable) -> Result<bool, Failure> {
+fn recall_absent_rows(client: &mut Client, table: &mut MachineTable) -> Result<bool, Failure> {
     let waiting = client.get(routes::DISCOVERED)?;
     let is_absent = |row: &Row| match row.hardware.source {
         Source::Netboot(key) => {

@@ -1,8 +1,8 @@
 //! Formats the table of new machines, and the notes below it. Pure.
 
+use crate::api::recipe::GpuImage;
 use crate::cli::terminal::print;
-use crate::config::checked::{Os, Topology};
-use crate::config::default_os;
+use crate::config::checked::Topology;
 use crate::machines::proposal::kata::NoKata;
 use crate::machines::proposal::plan::{PlannedRow, TablePlan};
 use crate::machines::proposal::table::{MachineTable, NvidiaDriver, Purpose, Source, are_timers_undecided};
@@ -89,8 +89,15 @@ fn describe_cluster(table: &MachineTable, plan: &TablePlan) -> Vec<String> {
     if plan.adds_servers() && plan.servers > 1 && lacks_virtual_ip {
         notes.push("Without a virtual IP, kubectl depends on one server. See docs/operate.md.".into());
     }
-    if plan.nvidia.is_some() && matches!(table.nvidia, NvidiaDriver::Buildable(_)) {
-        notes.push("This host first compiles NVIDIA's driver into the image of all x86-64 nodes.".into());
+    for (image, _) in plan.drivers.iter().filter(|(_, driver)| matches!(driver, NvidiaDriver::Buildable(_))) {
+        notes.push(String::from(match image {
+            GpuImage::RtxHost => {
+                "This host first compiles NVIDIA's driver into the image of all x86-64 nodes."
+            }
+            GpuImage::Spark => {
+                "This host first adds Ubuntu's kernel and NVIDIA's driver to all arm64 images."
+            }
+        }));
     }
     if plan.rows.iter().any(|row| row.purpose == Purpose::Adopt) {
         notes.push("adopt: it keeps its OS, and gets Muster's agent and k3s as a worker.".into());
@@ -104,13 +111,18 @@ fn describe_row(number: usize, row: &PlannedRow, plan: &TablePlan) -> Vec<String
     if let (Purpose::Skip, Source::Netboot(_), Err(why)) = (&row.purpose, &row.hardware.source, &row.disk) {
         notes.push(format!("Machine {number} cannot be installed: {why}"));
     }
-    if let Some(branch) = plan.nvidia.as_ref().filter(|_| row.installs_rtx_host()) {
+    if let Some(branch) =
+        row.needed_image().and_then(|image| plan.drivers.get(&image)).map(NvidiaDriver::branch)
+    {
         notes.extend([
             format!("{name} gets Muster's OS with NVIDIA's driver {branch}, under NVIDIA's licence."),
             "This is experimental: it has never run with a GPU or NVIDIA's own packages.".into(),
             format!("To install an OS and the driver yourself, type: {number} adopt"),
         ]);
-    } else if row.disk_to_install().is_some() && default_os(row.hardware.class, None) == Os::Keep {
+        if row.needed_image() == Some(GpuImage::Spark) {
+            notes.push("Without DGX OS, it gets no firmware updates. See docs/hardware.md.".into());
+        }
+    } else if row.needed_image().is_some() {
         notes.push(format!(
             "warning: Muster's OS has no NVIDIA driver for the GPU of {name}. To keep its own OS, type: {number} adopt"
         ));

@@ -17,7 +17,8 @@ const BIOS: &str = "requests a BIOS boot, but Muster needs UEFI
   hint: set its firmware to UEFI (in a virtual machine: OVMF), and restart it";
 const NOT_STARTED: &str = "downloaded the boot image but has not started it, probably because of Secure Boot
   hint: turn Secure Boot off (in a virtual machine: no pre-enrolled keys), type r here, then restart it
-  hint: if Secure Boot is off already, its screen shows what failed";
+  hint: if Secure Boot is off already, its screen shows what failed
+hint: a DGX Spark's NIC needs the experimental `spark` in [image]; see docs/hardware.md";
 const MORE: &str = "More machines may have this problem. `muster node list --seen` shows who has asked.";
 
 /// What the operator has been told while machines are being listed.

@@ -8,7 +8,7 @@ use crate::cli::operations::add_machine::DISCOVERY_RISK;
 use crate::cli::operations::declare;
 use crate::cli::operations::discovery_window::{DISCOVERY_WINDOW, extend_window, offer_another_window};
 use crate::cli::operations::machine_table::add_own_machines;
-use crate::cli::operations::machine_table::review::{recall_absent_rows, review_table};
+use crate::cli::operations::machine_table::review::review_table;
 use crate::cli::operations::reinstall::replaceable_nodes;
 use crate::cli::terminal::ask::{discard_input, has_terminal, poll_line, question};
 use crate::cli::terminal::exit::{Code, Failure};
@@ -118,14 +118,7 @@ impl Up<'_> {
             }
             heading("Choosing names, roles, addresses and disks");
             table.dead_nodes = replaceable_nodes(&client.get(routes::STATUS)?);
-            self.offer_nvidia_driver(&mut table)?;
-            while let Some(accepted) = review_table(&self.file, client, &mut table)? {
-                if accepted.plan.nvidia.is_some()
-                    && (!self.provide_nvidia_driver(client, &mut table)
-                        || recall_absent_rows(client, &mut table)?)
-                {
-                    continue;
-                }
+            while let Some(accepted) = review_table(&self.common, &self.file, client, &mut table)? {
                 let mut replacement = None;
                 if let Some((node, key)) = accepted.plan.replacement() {
                     replacement = self.offer_reinstall(client, node, Some(key))?;

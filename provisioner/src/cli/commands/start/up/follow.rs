@@ -10,6 +10,7 @@ use crate::api::status::{ClusterStatus, MachinePart, MachineState};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::clock::pause;
 use crate::cli::operations::first_install::{admit_key, order_install};
+use crate::cli::operations::image_build::gpu_drivers::warn_of_missing_drivers;
 use crate::cli::operations::progress::{AWAY, status_unless_away};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
@@ -45,6 +46,7 @@ impl Up<'_> {
         let status = client.get(routes::STATUS)?;
         let opens = self.args.admit && status.machines.iter().any(needs_admission);
         if opens {
+            warn_of_missing_drivers(client, needs_admission)?;
             client.call(routes::OPEN_WINDOW, &OpenWindow { minutes: self.args.timeout.div_ceil(60) })?;
         }
         let _window = (opens || status.admission.open).then(|| {

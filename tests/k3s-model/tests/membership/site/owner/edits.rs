@@ -31,6 +31,7 @@ pub(crate) const EDITS: &[(&str, &str)] = &[
     ("image/packages", "['htop']"),
     ("image/kernel", "'backports'"),
     ("image/nvidia", "'595'"),
+    ("image/spark", "'580'"),
     ("registries/docker.io/mirrors", "['https://mirror#.lan']"),
     ("registries/docker.io/username", "'user#'"),
     ("image_pulls/proxy", "'http://proxy#.lan:3128'"),
