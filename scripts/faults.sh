@@ -21,8 +21,9 @@ case "$*" in *custom-image*) scripts/fresh-images.sh --to target/programs/custom
 case "$*" in *nvidia*) tests/nvidia/prepare.sh target/programs/nvidia ;; esac
 case "$*" in *first-release*) images/lab/old-release.sh e636d78 >/dev/null ;; esac
 case "$*" in *real-pod*) MUSTER_KUBERNETES=$(scripts/kubernetes.sh) K3S_STANDIN_ETCD=$(real_etcd) && export MUSTER_KUBERNETES K3S_STANDIN_ETCD ;; esac
-# Only `own-system` has an arm64 machine, whose images take long.
+# Only `own-system` and `spark` have an arm64 machine, whose images take long.
 case "$*" in
+*--only[\ =]spark*) tests/nvidia/prepare-spark.sh target/programs/spark ;;
 *own-system*)
     scripts/setup.sh images foreign
     tests/system/machine.sh aarch64 >/dev/null

@@ -31,7 +31,7 @@ scripts/compile.sh tests
 cargo test --locked --package system-tests --test all -- --include-ignored --nocapture --test-threads 1 \
     a_replacement_goes_on_after_any_fault a_reinstall_is_accepted_at_the_first_try switching_the_timers \
     os_update:: cluster::at_once cluster::one_by_one cluster::vip cluster::power disaster_recovery:: kubernetes:: following_the_hints \
-    up::defaults up::slow_operator up::later_runs up::own_cni up::scripted up::rtx_host gpu_update:: network_files:: new_router::
+    up::defaults up::slow_operator up::later_runs up::own_cni up::scripted up::rtx_host up::sparks gpu_update:: up::gpu_drivers network_files:: new_router::
 say "with the etcd and containerd that k3s ships: changes of etcd's members, a Kata pod, and a random run with a new seed"
 MUSTER_ROWS=grow scripts/k3s-versions.sh cluster::joins a_server_is_replaced_running cluster::recover cluster::vip \
     following_the_hints_grows kata_shim cluster::random
@@ -46,6 +46,8 @@ say "a server gets a kernel argument, a package and the backports kernel, and ro
 scripts/faults.sh --only custom-image --folder target/custom-image
 say "an image with NVIDIA's driver, from a stand-in for its repository, on a machine without a GPU"
 scripts/faults.sh --only nvidia --folder target/nvidia
+say "a DGX Spark is installed, updated and reinstalled, with a stand-in for Ubuntu's repository that has Debian's kernel"
+scripts/faults.sh --only spark --folder target/spark
 say "a sysctl kills one machine, which returns without it"
 scripts/faults.sh --only fatal-sysctl --folder target/fatal-sysctl
 say "a machine gets jumbo frames, a VLAN and a USB data disk, and undoes files that cut it off"

@@ -37,6 +37,25 @@ jobs:
           persist-credentials: false
       - run: scripts/fresh-images.sh --nvidia 595 x86_64
 
+  # The only build and boot of Ubuntu's real kernel for the DGX Spark. The arm64 guest is emulated, and has no GPU.
+  spark:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      image: docker.io/library/rust:1.95.0-trixie
+      options: >-
+        --privileged --init --volume /dev:/dev
+        --volume /usr/local/lib/android:/unused/android --volume /usr/share/dotnet:/unused/dotnet
+    steps:
+      - name: Delete the runner's SDKs for Android and .NET
+        if: runner.environment == 'github-hosted'
+        run: find /unused -mindepth 2 -delete
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD"
+      - run: MUSTER_SPARK_REPOSITORIES="$PWD/images/nvidia/spark.repositories" scripts/faults.sh --only spark
+
   cluster:
     name: cluster (${{ matrix.name }})
     strategy:

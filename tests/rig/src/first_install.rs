@@ -58,14 +58,19 @@ pub fn add_running_hosts(cluster: &mut Cluster, numbers: &[u8], kubernetes: Opti
 
 /// Adds four PCs that are off, and the LAN's DHCP server.
 pub fn add_machines(cluster: &mut Cluster, kubernetes: Option<&PathBuf>) {
-    cluster.lan.start_dhcp(&dhcp::servers()).unwrap();
-    for n in 1..=4 {
-        add_undeclared(cluster, n, Disk::Blank, kubernetes);
-    }
+    add_empty_machines(cluster, 4, kubernetes);
     put_windows(cluster.machine(WINDOWS));
 }
 
-fn add_undeclared<'a>(
+/// The same for any number of PCs, all with an empty disk.
+pub fn add_empty_machines(cluster: &mut Cluster, count: u8, kubernetes: Option<&PathBuf>) {
+    cluster.lan.start_dhcp(&dhcp::servers()).unwrap();
+    for n in 1..=count {
+        add_undeclared(cluster, n, Disk::Blank, kubernetes);
+    }
+}
+
+pub fn add_undeclared<'a>(
     cluster: &'a mut Cluster,
     n: u8,
     disk: Disk,

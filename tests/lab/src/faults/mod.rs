@@ -32,6 +32,7 @@ mod real_pod;
 mod rough_boot;
 mod secrets;
 mod shared_host;
+mod spark;
 mod usb_stick;
 
 use crate::arguments::Faults;
@@ -78,6 +79,7 @@ words!(
         NewSystem = "new-system",
         CustomImage = "custom-image",
         Nvidia = "nvidia",
+        Spark = "spark",
         FatalSysctl = "fatal-sysctl",
         NodeNetwork = "node-network",
         LateSwitch = "late-switch",
@@ -124,6 +126,7 @@ impl FaultTest {
             | Self::FirstRelease
             | Self::FatalSysctl
             | Self::Nvidia
+            | Self::Spark
             | Self::LateSwitch => {}
             Self::OrdinaryPc => spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]),
             Self::RealPod => {
@@ -158,6 +161,7 @@ impl FaultTest {
             Self::NewSystem => new_system::run_test(site, &asked.inputs.bin, is_soak, seed),
             Self::CustomImage => custom_image::run_test(site, &asked.inputs.bin),
             Self::Nvidia => nvidia::run_test(site, &asked.inputs.bin),
+            Self::Spark => spark::run_test(site, &asked.inputs.bin, seed),
             Self::FirstRelease => first_release::run_test(site, &asked.inputs.bin, seed),
         }
     }
@@ -221,6 +225,7 @@ fn setup(asked: &Faults) -> Result<Setup> {
     }
     let mut setup = match asked.only[..] {
         [FaultTest::OddHardware] => odd_hardware::setup(&asked.inputs)?,
+        [FaultTest::Spark] => spark::setup(&asked.inputs)?,
         [FaultTest::LateSwitch] => late_switch::setup(&asked.inputs)?,
         [FaultTest::Bystander] => bystander::setup(Setup::of(&asked.inputs, &MACHINES[..1])?),
         [FaultTest::OrdinaryPc | FaultTest::NodeNetwork] => {

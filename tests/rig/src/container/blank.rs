@@ -13,6 +13,8 @@ pub const DISK_BYTES: u64 = 24 << 30;
 pub const TRUST: &str = "etc/muster/trust";
 /// If this file exists, the firmware keeps the boot entries that `BootOrder` does not list.
 pub const KEEPS_ENTRIES: &str = "firmware-keeps-entries";
+/// If this file exists, the firmware and the installer claim to be arm64. It replaces `/proc/sys/kernel/arch`.
+pub const CLAIMS_ARM64: &str = "claims-arm64";
 pub const DISK: &str = "dev/nvme0n1";
 /// A second disk, if [`Container::add_data_disk`] has put it in.
 pub const DATA_DISK: &str = "dev/sda";
@@ -57,6 +59,12 @@ impl Container {
     /// Downloads the boot image that the LAN offers to it, as firmware does. Its next boot has that image's trust file.
     pub fn netboot(&self) {
         must(self.command(built("boot-machine")).arg("--netboot").arg(&self.dir).arg(self.n.to_string()));
+    }
+
+    pub fn pose_as_spark(&self) {
+        self.put(CLAIMS_ARM64, b"aarch64\n");
+        self.put("sys/class/dmi/id/sys_vendor", b"NVIDIA");
+        self.put("sys/class/dmi/id/product_name", b"NVIDIA_DGX_Spark");
     }
 
     /// Puts in a new disk.

@@ -11,7 +11,7 @@ use muster_protocol::build_id::{self, BuildId};
 use muster_protocol::dhcp::{MessageType, Op, Packet, code};
 use muster_protocol::ids::Mac;
 use netns::said;
-use rig::container::blank::{KEEPS_ENTRIES, TRUST};
+use rig::container::blank::{CLAIMS_ARM64, KEEPS_ENTRIES, TRUST};
 use rig::lan::PROVISIONER;
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -26,7 +26,9 @@ pub(crate) fn netboot(root: &Path, n: u8) -> anyhow::Result<()> {
     // Firmware gets an address by DHCP. These are not in the range of the LAN's server.
     ip(&format!("address add 10.77.0.{}/24 dev eth0", 200 + n))?;
     ip(&format!("route add default via {PROVISIONER}"))?;
-    let url = boot_file(fs::read_to_string(root.join("sys/class/net/eth0/address"))?.parse()?);
+    // The numbers of UEFI HTTP boot on arm64 and x86-64.
+    let architecture = if root.join(CLAIMS_ARM64).exists() { 19 } else { 16 };
+    let url = boot_file(architecture, fs::read_to_string(root.join("sys/class/net/eth0/address"))?.parse()?);
     let file = root.join("boot.efi");
     said(Command::new("curl").args(["--fail", "--silent", "--show-error", "--output"]).arg(&file).arg(url))?;
     ip("address flush dev eth0")?;
@@ -84,7 +86,7 @@ fn load(root: &Path, image: &[u8]) {
 }
 
 /// Asks until a boot server answers. Returns the URL that it names.
-fn boot_file(mac: Mac) -> String {
+fn boot_file(architecture: u8, mac: Mac) -> String {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 68)).unwrap();
     socket.set_broadcast(true).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
@@ -93,8 +95,8 @@ fn boot_file(mac: Mac) -> String {
     question
         .options
         .set_message(MessageType::Discover)
-        .set(code::VENDOR_CLASS, b"HTTPClient:Arch:00016:UNDI:003001")
-        .set(code::ARCHITECTURE, &[0, 16]);
+        .set(code::VENDOR_CLASS, format!("HTTPClient:Arch:{architecture:05}:UNDI:003001").as_bytes())
+        .set(code::ARCHITECTURE, &[0, architecture]);
     let mut buffer = [0; 2000];
     loop {
         socket.send_to(&question.encode(), (Ipv4Addr::BROADCAST, 67)).unwrap();

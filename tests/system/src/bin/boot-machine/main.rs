@@ -33,7 +33,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::unistd::chroot;
-use rig::container::blank::{DATA_DISK, DISK, KVM_DEVICES};
+use rig::container::blank::{CLAIMS_ARM64, DATA_DISK, DISK, KVM_DEVICES};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
@@ -157,6 +157,11 @@ fn boot_installed(root: &Path, agent: &Path, nspawn: &Path, system: &Path) -> an
     let kernels = root.join("proc/sys/kernel/random/boot_id");
     mount(Some(&boot_id), &kernels, None::<&str>, MsFlags::MS_BIND, None::<&str>)
         .context("hiding the host's boot ID")?;
+    if root.join(CLAIMS_ARM64).exists() {
+        let arch = root.join("proc/sys/kernel/arch");
+        mount(Some(&root.join(CLAIMS_ARM64)), &arch, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+            .context("hiding the host's architecture")?;
+    }
     loop {
         empty_memory(root)?;
         // Each kernel makes its own. The provisioner tells boots apart by it.

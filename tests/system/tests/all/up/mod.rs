@@ -4,6 +4,8 @@
 mod defaults;
 /// The README's first steps, with the package in a clean Debian.
 pub(crate) mod first_steps;
+/// Commands name a missing GPU driver, and CUDA that does not start.
+mod gpu_drivers;
 /// `muster up` is killed at each step.
 mod killed;
 /// Later runs grow and repair the cluster.
@@ -16,6 +18,8 @@ mod rtx_host;
 mod scripted;
 /// The operator takes minutes to answer, and the service restarts meanwhile.
 mod slow_operator;
+/// Seven empty machines are installed, two of them DGX Sparks.
+mod sparks;
 /// The disks have no serial numbers.
 mod unnumbered_disks;
 /// The first steps after `make install`, with a QEMU guest.

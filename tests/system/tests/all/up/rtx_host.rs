@@ -6,9 +6,11 @@ use crate::gpu_update::GPU_FILES;
 use netns::must;
 use rig::cluster::{Cluster, Mode};
 use rig::config::{Config, K3S};
+use rig::container::Container;
 use rig::programs::node_image;
 use rig::terminal::Terminal;
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 /// It fails the first time.
@@ -22,6 +24,16 @@ sed 's/"lab"/"with-driver", "packages": {"nvidia-driver-cuda": "595.1-1"}/' node
 printf '%s\n' "$PWD/netboot-x86_64" "$PWD/fresh"
 "#;
 
+/// Only its installer sees the GPU.
+pub(super) fn add_gpu(machine: &Container) {
+    must(Command::new("cp").args(["-r", &format!("{GPU_FILES}/sys/bus")]).arg(machine.path("sys")));
+}
+
+pub(super) fn write_build_script(dist: &Path, script: &str) {
+    fs::create_dir_all(dist.join("recipes/scripts")).unwrap();
+    fs::write(dist.join("recipes/scripts/fresh-images.sh"), script).unwrap();
+}
+
 #[test]
 #[ignore = "soak: part of `make soak`"]
 fn an_empty_rtx_host_gets_the_driver_and_a_failed_build_changes_nothing() {
@@ -29,13 +41,9 @@ fn an_empty_rtx_host_gets_the_driver_and_a_failed_build_changes_nothing() {
     let mut cluster = Cluster::temporary();
     add_machines(&mut cluster, None);
     let muster = &cluster.provisioner;
-    must(
-        Command::new("cp").args(["-r", &format!("{GPU_FILES}/sys/bus")]).arg(cluster.machine(4).path("sys")),
-    );
+    add_gpu(cluster.machine(4));
     let _mirror = install_on_provisioner(&cluster, K3S);
-    let scripts = cluster.dir.join("dist/recipes/scripts");
-    fs::create_dir_all(&scripts).unwrap();
-    fs::write(scripts.join("fresh-images.sh"), BUILD_SCRIPT).unwrap();
+    write_build_script(&cluster.dir.join("dist"), BUILD_SCRIPT);
 
     let mut command = muster_command(&cluster, &["up", "--no-doctor", "--no-kata"]);
     command.env("IMAGE", node_image().unwrap());
