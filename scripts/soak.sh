@@ -26,10 +26,10 @@ say "the system tests that have a long variant: replacements, OS updates, the AP
 scripts/machine-parts.sh 1.33.4 1.34.3
 use_machine_parts
 real_containerd >/dev/null
-for commit in 1d96fe6c d9ec3ee4; do images/lab/old-release.sh "$commit" >/dev/null; done
+for commit in 1d96fe6c d9ec3ee4 de19932f; do images/lab/old-release.sh "$commit" >/dev/null; done
 scripts/compile.sh tests
 cargo test --locked --package system-tests --test all -- --include-ignored --nocapture --test-threads 1 \
-    a_replacement_goes_on_after_any_fault a_reinstall_is_accepted_at_the_first_try switching_the_timers \
+    a_replacement_goes_on_after_any_fault a_reinstall_is_accepted_at_the_first_try switching_the_timers operators:: teardown:: \
     os_update:: cluster::at_once cluster::one_by_one cluster::vip cluster::power disaster_recovery:: kubernetes:: following_the_hints \
     up::defaults up::slow_operator up::later_runs up::own_cni up::scripted up::rtx_host up::sparks gpu_update:: up::gpu_drivers network_files:: new_router::
 say "with the etcd and containerd that k3s ships: changes of etcd's members, a Kata pod, and a random run with a new seed"

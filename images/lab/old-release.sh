@@ -4,6 +4,7 @@
 #   old-release.sh e636d78      muster-ARCH  node/  cluster.toml, and for QEMU: muster-agent-x86_64  netboot/
 #   old-release.sh 1d96fe6c     muster-ARCH  node/  cluster.toml, and for containers: muster-agent  boot-machine
 #   old-release.sh d9ec3ee4     the same as for 1d96fe6c
+#   old-release.sh de19932f     the same without node/
 #
 # As root. The images are for x86-64, and have today's Debian packages.
 # shellcheck source=scripts/lib.sh
@@ -11,8 +12,8 @@
 
 commit=${1:-}
 case $commit in
-e636d78 | 1d96fe6c | d9ec3ee4) ;;
-*) die "\`$commit\` is not a release" "old-release.sh e636d78, 1d96fe6c or d9ec3ee4" ;;
+e636d78 | 1d96fe6c | d9ec3ee4 | de19932f) ;;
+*) die "\`$commit\` is not a release" "old-release.sh e636d78, 1d96fe6c, d9ec3ee4 or de19932f" ;;
 esac
 out=$cache/release-$commit
 lock "release-$commit"
@@ -48,6 +49,6 @@ else
 fi
 strip -o "$parts/muster-$(uname -m)" target/debug/muster
 cp examples/cluster.toml "$parts"
-image node
+if [ "$commit" != de19932f ]; then image node; fi
 publish "$parts" "$out"
 finished "$out"

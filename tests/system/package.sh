@@ -24,11 +24,10 @@ printf '#!/bin/sh\necho old\n' >/dist/muster-x86_64
 (cd /dist && find . -type f -exec sha256sum {} + >/sums && mv /sums SHA256SUMS)
 says "a 32-bit system gets a hint" "needs a 64-bit system" "$(setarch i686 /dist/install.sh 2>&1)"
 is "and no files" "" "$(find /usr/local -name 'muster*')"
-before=$(usr_local)
 /dist/install.sh
 systemctl enable muster.service
 /usr/local/lib/muster/uninstall.sh
-is "an uninstall leaves no file" "$before" "$(usr_local && find /etc -name 'muster*')"
+is "an uninstall leaves no file" "" "$(find /usr/local /etc -name 'muster*')"
 is "and no user" "" "$(getent passwd muster)"
 is "the old one runs" old "$(/dist/install.sh)"
 says "it has added the user" "muster:x:" "$(getent passwd muster)"

@@ -27,9 +27,11 @@ mod lost_state;
 mod netboot_dhcp;
 mod netboot_http;
 mod netboot_tftp;
+mod operators;
 #[path = "../../../protocol/tests/samples/mod.rs"]
 mod samples;
 mod shared_host;
 mod support;
 mod support_bundle;
+mod teardown;
 mod ui;

@@ -9,6 +9,7 @@ use muster_protocol::condition::ConditionCode;
 use muster_protocol::etcd::{EtcdMember, OtherMember, ServerReport};
 use muster_protocol::ids::Number;
 use muster_protocol::manifest::{Manifest, Registration, Versions};
+use muster_protocol::roster::Access;
 use muster_protocol::settings::SettingsSeen;
 use muster_protocol::staged::TrialVerdict::{self, Failed, Passed, Trying};
 use muster_protocol::status::{EtcdSeen, K3sSeen, Stage};
@@ -179,6 +180,20 @@ fn a_failed_trial_stops_the_rollout_until_the_file_changes() {
     nodes.apply(&SYSCTL.replace("1073741824", "65536"));
     nodes.report(9, Some(Passed));
     assert_eq!(nodes.reached(), NAMES);
+}
+
+#[test]
+fn the_removal_of_an_operator_does_not_wait_for_held_or_reverted_settings() {
+    let mut nodes = Nodes::new();
+    let bob = nodes.world.add_operator("bob", 50, Access::Administrator).unwrap();
+    nodes.apply(SYSCTL);
+    nodes.report(2, Some(Failed));
+    let world = &mut nodes.world;
+    let mut machines = [Sim::new(2, 2), Sim::new(4, 4)];
+    assert_eq!(machines.each_mut().map(|it| world.take_roster(it).operators.len()), [2, 2]);
+    world.core.remove_operator(world.now, world.person(), bob).unwrap();
+    assert_eq!(machines.each_mut().map(|it| world.take_roster(it).operators.len()), [1, 1]);
+    assert_eq!(nodes.reached(), ["w"]);
 }
 
 #[test]

@@ -39,10 +39,14 @@ mod logs;
 mod network_files;
 /// A cluster moves to another subnet.
 mod new_router;
+/// Readers and administrators, also with an earlier release.
+mod operators;
 /// OS updates and rollbacks.
 mod os_update;
 /// The Debian package.
 mod package;
+/// `muster cluster destroy`, and the next cluster.
+mod teardown;
 /// `muster up` on a terminal.
 mod up;
 
