@@ -50,6 +50,8 @@ capabilities! {
     ImagePulls = "image-pulls",
     /// Shortens the timers of etcd, keepalived and Kubernetes.
     FastFailover = "fast-failover",
+    /// Applies the files of `[[manifests]]`.
+    Workloads = "workloads",
     /// Answers the status queries of read-only operators.
     Readers = "readers",
     /// Calls `cuInit` for `muster verify`.

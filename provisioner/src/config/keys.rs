@@ -141,9 +141,9 @@ keys! {
         product: AtOnce, Public, AnyAgent;
     }
     "manifests": Workload [] {
-        path: AtOnce, Public, CheckedOnUse(FastFailover);
-        apply: AtOnce, Public, CheckedOnUse(FastFailover);
-        namespace: AtOnce, Public, CheckedOnUse(FastFailover);
+        path: AtOnce, Public, CheckedOnUse(Capability::Workloads);
+        apply: AtOnce, Public, CheckedOnUse(Capability::Workloads);
+        namespace: AtOnce, Public, CheckedOnUse(Capability::Workloads);
     }
     "machine": Machine [data_disks] {
         name: AtOnce, Public, CheckedOnUse(Rename);

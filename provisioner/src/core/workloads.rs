@@ -69,10 +69,10 @@ impl Core {
     ) -> Result<Option<WorkloadDelivery>, StoreError> {
         let record = self.cluster.record();
         let sources = &self.cx.config.workloads;
-        let (Cluster::Up { identity, .. }, false) = (&record.cluster, sources.is_empty()) else {
+        if sources.is_empty() || matches!(record.cluster, Cluster::None) {
             self.workloads = Dispatcher::default();
             return Ok(None);
-        };
+        }
         if let Some(report) = &request.workloads {
             if let Some(file) = self.workloads.note_report(now.mono_ms, name, report) {
                 let what = format!("{name} has applied `{}`", file.name);
@@ -85,9 +85,16 @@ impl Core {
         let view = self.cx.store.view()?;
         let stored = StoredWorkloads::read(&view)?;
         let own = request.server.as_ref().and_then(|server| server.own.as_ref());
-        let can_apply = own.is_some_and(|own| own.ready && own.identity == Some(*identity))
+        let is_member = match &record.cluster {
+            Cluster::Up { identity } => own.and_then(|own| own.identity) == Some(*identity),
+            // The cluster is up only once this server's Node is ready, which may need a CNI plugin from these files.
+            Cluster::Initialising { node, .. } => node == name,
+            Cluster::None => false,
+        };
+        let can_apply = is_member
+            && own.is_some_and(|own| own.ready)
             && !record.lost.contains(name)
-            && request.status.supports(Capability::FastFailover);
+            && request.status.supports(Capability::Workloads);
         if !can_apply || stored.find_unread(sources).is_some() || self.alarms.frozen(&view, now)?.is_some() {
             return Ok(None);
         }
@@ -111,7 +118,7 @@ impl Core {
                 format!("the provisioner does not have `{}` yet", source.path),
                 "run muster apply on the host that has it",
             )
-        } else if !heard.is_empty() && !heard.iter().any(|status| status.supports(Capability::FastFailover)) {
+        } else if !heard.is_empty() && !heard.iter().any(|status| status.supports(Capability::Workloads)) {
             (
                 "the servers' agents are too old".into(),
                 "muster image build, then muster apply --system; adopt an adopted server again",

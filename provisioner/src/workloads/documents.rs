@@ -2,6 +2,7 @@
 //!
 //! It keeps only an outline of each document and never expands an alias. No message quotes a value.
 
+use crate::config::text::invisible;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::str::Chars;
@@ -170,6 +171,13 @@ impl DocumentReader<'_> {
                     RENDER_IT,
                 ));
             };
+            if let Some(character) = invisible(name) {
+                return Err(self.fault(
+                    key.line,
+                    format!("this key has an invisible character: {character}"),
+                    "type the line again",
+                ));
+            }
             // kubectl silently takes the last one. Published charts rely on that in their labels.
             if depth == 0 && !top_keys.insert(name.to_owned()) {
                 let hint = "if another object begins here, write a line with `---` before it";
@@ -194,6 +202,9 @@ impl DocumentReader<'_> {
         };
         let version = object.text_of("apiVersion").ok_or_else(|| lacks("apiVersion", RENDER_IT))?;
         let kind = object.text_of("kind").ok_or_else(|| lacks("kind", RENDER_IT))?;
+        if !kind.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
+            return Err(self.fault(object.line, "the object's `kind` is not one word", CORRECT_IT));
+        }
         if version.starts_with("kustomize.config.k8s.io/") {
             return Err(self.fault(object.line, "Muster does not run Kustomize", RENDER_IT));
         }
@@ -209,7 +220,7 @@ impl DocumentReader<'_> {
 
     /// Install files contain empty Secrets, which their controllers fill.
     fn refuse_secret(&self, object: &Outline) -> Result<(), DocumentFault> {
-        let is_secret = object.text_of("kind") == Some("Secret");
+        let is_secret = object.text_of("kind").is_some_and(|kind| kind.eq_ignore_ascii_case("Secret"));
         match ["data", "stringData"]
             .iter()
             .filter_map(|key| object.fields.get(key))
@@ -272,6 +283,9 @@ mod tests {
                 "f:1: this is not a Kubernetes object: it has no `metadata.name`",
             ),
             (MAP.replace("v1", "kustomize.config.k8s.io/v1beta1"), "f:1: Muster does not run Kustomize"),
+            (MAP.replace("kind:", "kind\u{a0}:"), "f:2: this key has an invisible character"),
+            (SECRET.replace("Secret", "Secret."), "f:1: the object's `kind`"),
+            (SECRET.replace("Secret", "secret") + "data: {a: hunter2}", "f:4: this Secret has data"),
             ("\n".into(), "f:1: the file is empty"),
         ] {
             let said = list_objects("f", &text).unwrap_err().to_string();

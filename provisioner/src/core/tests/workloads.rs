@@ -1,7 +1,7 @@
 //! Tests `[[manifests]]` through the whole core, with servers that share one ledger.
 
 use super::cluster::Servers;
-use super::sim::TOML;
+use super::sim::{TOML, World};
 use crate::api::apply::{Apply, ApplyPlan};
 use crate::api::workloads::{ListedFile, WorkloadUpload};
 use crate::core::operator::OperatorError;
@@ -171,4 +171,13 @@ fn missing_files_and_old_agents_are_named() {
     site.capabilities = Capabilities::default();
     assert_eq!(site.sync(1, None), None);
     assert!(site.conditions().contains("agents are too old"));
+}
+
+#[test]
+fn the_first_server_applies_files_before_its_node_is_ready() {
+    let mut site = Site { servers: Servers::initialising(World::ready(), 3), ..Site::new() };
+    site.servers.lost = vec!["s1"];
+    site.apply(config_text(), &["#cni"]).unwrap();
+    assert_eq!(site.work(1), "#cni");
+    assert_eq!(site.servers.world.status().cluster.state, "initialising");
 }
