@@ -28,7 +28,8 @@ fi
 
 "$debian13" update "$arch"
 "$debian13" require "$arch" "${extra_packages[@]}"
-key=$({ echo "${options[@]}" && "$debian13" closure "$arch" "${packages[@]}"; } | short_hash)
+# mmdebstrap also installs the essential packages, on which nothing declares a dependency.
+key=$({ echo "${options[@]}" && "$debian13" closure "$arch" '?essential' "${packages[@]}"; } | short_hash)
 tar=$builds/$arch-$key.tar
 lock "node-base-$arch"
 if [ -e "$tar" ]; then finished "$tar"; exit 0; fi
