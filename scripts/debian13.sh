@@ -6,6 +6,7 @@
 #   debian13.sh versions ARCH PACKAGE...      `package version` of each, sorted
 #   debian13.sh closure ARCH PACKAGE...       the same with all dependencies
 #   debian13.sh depends ARCH PACKAGE          the names of its direct dependencies
+#   debian13.sh outdated ARCH NAME=VERSION... refresh the lists; `package old new` of each that has a newer version
 #   debian13.sh kernel ARCH                   the release of the current kernel, or MUSTER_KERNEL if Debian has it
 #   debian13.sh kernel-packages ARCH          the packages that have this kernel and its modules
 #   debian13.sh require ARCH PACKAGE...       fails unless each is the exact name of a package
@@ -119,11 +120,36 @@ update() { # ARCH...
     done
 }
 
+candidates() { # PACKAGE...
+    apt-cache policy "$@" | awk '/^[^ ]/ { sub(/:.*/, ""); name = $0 } $1 == "Candidate:" && $2 != "(none)" { print name, $2 }'
+}
+
+outdated() { # ARCH NAME=VERSION...
+    local arch=$1 found release name new pair
+    local -A newest
+    shift
+    MUSTER_LISTS_DAYS=0 update "$arch"
+    [ $# != 0 ] || return 0
+    choose "$arch"
+    found=$(candidates "${@%%=*}")
+    while read -r name new; do newest[$name]=$new; done <<<"$found"
+    release=$(kernel "$arch")
+    for pair; do
+        name=${pair%%=*}
+        # Each of Debian's kernels is a package with a new name.
+        if [[ $name == linux-image-*+deb13* ]] && dpkg --compare-versions "$release" gt "${name#linux-image-}"; then
+            echo "linux-image ${name#linux-image-} $release"
+        elif dpkg --compare-versions "${newest[$name]:-}" gt "${pair#*=}"; then
+            echo "$name ${pair#*=} ${newest[$name]}"
+        fi
+    done
+}
+
 versions() { # ARCH PACKAGE...
     choose "$1"
     local arch=$1 package found
     shift
-    found=$(apt-cache policy "$@" | awk '/^[^ ]/ { sub(/:.*/, ""); name = $0 } $1 == "Candidate:" && $2 != "(none)" { print name, $2 }')
+    found=$(candidates "$@")
     for package in "$@"; do
         awk -v name="$package" '$1 == name { print; seen = 1; exit } END { exit !seen }' <<<"$found" ||
             report_missing "$package" "$arch"
@@ -199,6 +225,6 @@ unpack() { # ARCH FOLDER PACKAGE...
 action=$1
 shift
 case $action in
-update | versions | closure | depends | kernel | kernel-packages | kernels | require | unpack) "$action" "$@" ;;
+update | outdated | versions | closure | depends | kernel | kernel-packages | kernels | require | unpack) "$action" "$@" ;;
 *) die "unknown command \`$action\`" "the first lines of $0 list them" ;;
 esac

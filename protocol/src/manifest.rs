@@ -132,6 +132,9 @@ pub struct Kata {
 }
 
 impl Kata {
+    /// The minor versions whose archives are known to have the files that the agent looks for.
+    pub const KNOWN_LAYOUTS: [[u32; 2]; 2] = [[4, 0], [4, 1]];
+
     /// Whether this is 4.0.0 or later, where the Rust shim with QEMU became the default on both architectures.
     pub fn is_supported(version: &str) -> bool {
         version.split_once('.').is_some_and(|(major, _)| major.parse::<u32>().is_ok_and(|major| major >= 4))

@@ -1,11 +1,23 @@
 //! Sends one request to a webhook. It blocks, and follows no redirect.
 
+use super::message::ChatMessage;
 use super::retry::DeliveryError;
 use crate::api::alerts::{ChatService, Webhook};
 use crate::fetch::source::build_web_client;
 use std::io::ErrorKind;
 use std::time::Duration;
 use ureq::http::header::RETRY_AFTER;
+
+/// For a command, which tries only once.
+pub fn post_lines(
+    webhook: &Webhook,
+    cluster: &str,
+    unix_ms: u64,
+    lines: &[String],
+) -> Result<(), DeliveryError> {
+    let body = ChatMessage::new(cluster, unix_ms, lines).render_body(webhook.service());
+    post_to_webhook(webhook, &body.to_string(), Duration::from_secs(30))
+}
 
 pub fn post_to_webhook(webhook: &Webhook, body: &str, timeout: Duration) -> Result<(), DeliveryError> {
     let url = webhook.expose_url();

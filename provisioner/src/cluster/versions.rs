@@ -47,9 +47,9 @@ pub fn outdated(
 
 /// The parts of `v1.36.3-rc1+k3s2`. They compare as the releases follow each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct K3sVersion {
-    major: u32,
-    minor: u32,
+pub struct K3sVersion {
+    pub major: u32,
+    pub minor: u32,
     patch: u32,
     /// A release comes after its candidates.
     candidate: u32,
@@ -57,7 +57,13 @@ struct K3sVersion {
 }
 
 impl K3sVersion {
-    fn parse(version: &str) -> Option<Self> {
+    /// Refuses release candidates, and anything else beside the numbers.
+    pub fn parse_final(version: &str) -> Option<Self> {
+        Self::parse(version)
+            .filter(|it| version == format!("v{}.{}.{}+k3s{}", it.major, it.minor, it.patch, it.build))
+    }
+
+    pub fn parse(version: &str) -> Option<Self> {
         let (core, build) = version.strip_prefix('v')?.split_once('+')?;
         let (core, candidate) = core.split_once('-').map_or((core, None), |(core, rest)| (core, Some(rest)));
         let mut parts = core.split('.').map(|part| part.parse().ok());

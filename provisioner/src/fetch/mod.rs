@@ -1,5 +1,7 @@
 //! Downloads the releases of k3s and Kata that a cluster needs, and checks them.
 
+/// Asks which releases exist.
+pub mod available;
 /// Downloads and checks one file.
 pub mod download;
 /// Lists the files that are needed. Pure.

@@ -34,7 +34,7 @@ pub struct ReleaseFile {
     pub mode: u32,
 }
 
-/// A file at GitHub. A mirror has it under the same path.
+/// A file at GitHub or k3s's channel server. A mirror has it under the same path.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
     host: &'static str,
@@ -45,6 +45,14 @@ const FILES: &str = "github.com";
 const API: &str = "api.github.com";
 
 impl Location {
+    pub(super) fn of_k3s_channels() -> Self {
+        Self { host: "update.k3s.io", path: "v1-release/channels".into() }
+    }
+
+    pub(super) fn of_kata_releases() -> Self {
+        Self { host: API, path: "repos/kata-containers/kata-containers/releases".into() }
+    }
+
     pub fn url(&self, mirror: Option<&str>) -> String {
         // `+` stands for itself in a path, but some servers read it as a space.
         let path = self.path.replace('+', "%2B");
@@ -101,8 +109,12 @@ fn k3s_release(version: &str, arch: Arch) -> Release {
     }
 }
 
+pub(super) fn kata_archive_name(version: &str, arch: Arch) -> String {
+    format!("kata-static-{version}-{}.tar.zst", k3s::upstream_arch(arch))
+}
+
 fn kata_release(version: &str, arch: Arch, given: Option<Digest>) -> Release {
-    let name = format!("kata-static-{version}-{}.tar.zst", k3s::upstream_arch(arch));
+    let name = kata_archive_name(version, arch);
     let location = |host, path| Location { host, path };
     let data = location(API, format!("repos/kata-containers/kata-containers/releases/tags/{version}"));
     Release {

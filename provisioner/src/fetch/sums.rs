@@ -20,11 +20,11 @@ struct ReleaseData {
 }
 
 #[derive(Deserialize)]
-struct Asset {
-    name: String,
+pub(super) struct Asset {
+    pub(super) name: String,
     /// `sha256:…`. Releases from before June 2025 have none.
     #[serde(default)]
-    digest: Option<String>,
+    pub(super) digest: Option<String>,
 }
 
 /// Finds a digest in GitHub's description of a release.

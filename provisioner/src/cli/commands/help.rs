@@ -7,7 +7,13 @@ use clap::{CommandFactory, FromArgMatches};
 const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["up", "kubeconfig", "verify"]),
     ("Inspect", &["status", "ui", "plan", "inventory"]),
-    ("Manage", &["apply", "rollout", "config", "node", "adopt", "cluster", "alerts", "registry", "operator"]),
+    (
+        "Manage",
+        &[
+            "apply", "upgrade", "rollout", "config", "node", "adopt", "cluster", "alerts", "registry",
+            "operator",
+        ],
+    ),
     (
         "Set up step by step",
         &["init", "check", "fetch", "image", "doctor", "serve", "discovery", "admission"],

@@ -16,7 +16,7 @@ use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
 use clap::{CommandFactory, Parser, Subcommand};
 use inspect::{inventory, status, ui};
-use manage::{adopt, alerts, applied_config, apply, cluster, node, operator, registry, rollout};
+use manage::{adopt, alerts, applied_config, apply, cluster, node, operator, registry, rollout, upgrade};
 use recover::{backup, key, restore};
 use setup::{admission, check, discovery, doctor, fetch, image, init, serve};
 use start::{kubeconfig, up, verify};
@@ -45,6 +45,8 @@ enum Command {
     Serve,
     /// Apply changes to cluster.toml, or roll out an OS update
     Apply(apply::ApplyArgs),
+    /// Find and install updates of k3s, Kata and the OS
+    Upgrade(upgrade::UpgradeArgs),
     /// Pause, resume or retry what goes to one node at a time
     #[command(subcommand)]
     Rollout(rollout::RolloutCommand),
@@ -113,6 +115,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Doctor(args) => doctor::run(&common, &args),
         Command::Serve => serve::run(&common),
         Command::Apply(args) => apply::run(&common, &args),
+        Command::Upgrade(args) => upgrade::run(&common, &args),
         Command::Rollout(args) => rollout::run(&common, &args),
         Command::Config(args) => applied_config::run(&common, &args),
         Command::Status(args) => status::run(&common, &args),

@@ -5,6 +5,7 @@ pub(crate) mod gpu_drivers;
 mod inspect;
 mod k3s;
 mod make;
+pub(crate) mod package_list;
 pub(crate) mod parts;
 
 use super::artifacts::register_all;
@@ -80,12 +81,12 @@ pub(crate) fn build_images(common: &Common, build: &BuildArgs) -> Result<(), Fai
 }
 
 /// Fails with the reason if this host cannot run [`build_fresh_images`].
-fn check_fresh_build(arch: Arch, recipe: &Recipe) -> anyhow::Result<()> {
+pub(crate) fn check_fresh_build(arch: Arch, recipe: &Recipe) -> anyhow::Result<()> {
     fresh::Fresh::check(None, arch, recipe).map(drop)
 }
 
 /// `muster image build --fresh`, for a configuration that need not be saved yet.
-fn build_fresh_images(common: &Common, arch: Arch, config: &Config) -> Result<(), Failure> {
+pub(crate) fn build_fresh_images(common: &Common, arch: Arch, config: &Config) -> Result<(), Failure> {
     build_and_register(common, &BuildArgs { fresh: true, ..BuildArgs::for_arch(arch) }, config)
 }
 

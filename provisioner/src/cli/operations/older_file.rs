@@ -53,7 +53,7 @@ pub(super) fn query_older(client: &mut Client, text: String) -> Option<OlderFile
     client.call_within(routes::COMPARE, &Compare { text }, COMPARE_TIMEOUT).ok()?.older
 }
 
-pub(super) fn describe_older(path: &Path, older: OlderFile) -> Hinted {
+pub(crate) fn describe_older(path: &Path, older: OlderFile) -> Hinted {
     let what = if older.is_edited { "looks like an edited copy of an older version" } else { "is older" };
     let when = print::ago(now_unix_ms(), older.applied_unix_ms);
     Hinted {

@@ -28,7 +28,7 @@ const PER_NODE_S: u64 = 30 * 60;
 /// Printed when `--wait` ends before the rollout does.
 const CONTINUES: &str = "the rollout continues\nhint: muster status --watch shows the progress; muster node cancel NAME cancels it";
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct OsUpdateOptions {
     /// Roll out an OS update (the newest node image and boot image), one node at a time, instead of applying cluster.toml
     #[arg(long)]
@@ -51,6 +51,13 @@ pub(crate) struct OsUpdateOptions {
     /// Stop waiting after this time; the rollout continues: 90m, 4h [default: for each node, 30m plus --ready-within]
     #[arg(long, value_name = "TIME", requires = "wait", value_parser = duration::parse_wait)]
     timeout: Option<u64>,
+}
+
+impl OsUpdateOptions {
+    /// `--system --wait --timeout`.
+    pub(crate) fn waiting(timeout_s: u64) -> Self {
+        Self { system: true, wait: true, timeout: Some(timeout_s), ..Self::default() }
+    }
 }
 
 pub(crate) fn update_os(
@@ -175,7 +182,7 @@ fn recipe_of_file(common: &Common) -> Option<Recipe> {
     Some(loaded.ok()?.image)
 }
 
-fn default_limit_s(nodes: usize, ready_within_s: Option<u32>) -> u64 {
+pub(crate) fn default_limit_s(nodes: usize, ready_within_s: Option<u32>) -> u64 {
     nodes as u64 * (PER_NODE_S + u64::from(ready_within_s.unwrap_or(READY_WITHIN_S)))
 }
 

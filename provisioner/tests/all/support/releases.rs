@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 const ASSETS: &str = "release-assets.githubusercontent.com";
-const HOSTS: &[&str] = &["github.com", "api.github.com", ASSETS, "mirror.test"];
+const HOSTS: &[&str] = &["github.com", "api.github.com", ASSETS, "mirror.test", "update.k3s.io"];
 pub(crate) const K3S: &str = "k3s-io/k3s/releases/download/v1.36.3%2Bk3s1";
 pub(crate) const KATA: &str = "kata-containers/kata-containers/releases/download/4.1.0";
 pub(crate) const KATA_DATA: &str = "repos/kata-containers/kata-containers/releases/tags/4.1.0";
@@ -30,6 +30,7 @@ pub(crate) struct State {
     pub(crate) sent: Vec<String>,
     /// The number of `CONNECT` requests.
     pub(crate) proxied: usize,
+    pub(crate) is_rate_limited: bool,
 }
 
 pub(crate) struct GitHub {
@@ -125,6 +126,9 @@ fn answer(to: &mut impl Write, state: &Mutex<State>, host: &str, path: &str, fro
     let path = path.strip_suffix("?sig=abc").unwrap_or(path);
     let (content, cut, pause) = {
         let mut state = state.lock().unwrap();
+        if state.is_rate_limited {
+            return to.write_all(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n");
+        }
         let Some(content) = state.files.get(path).cloned() else {
             return to.write_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n");
         };

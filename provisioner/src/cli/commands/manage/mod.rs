@@ -9,3 +9,4 @@ pub(crate) mod node;
 pub(crate) mod operator;
 pub(crate) mod registry;
 pub(crate) mod rollout;
+pub(crate) mod upgrade;

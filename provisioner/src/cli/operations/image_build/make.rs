@@ -2,6 +2,7 @@
 
 use super::fresh::Fresh;
 use super::inspect::{elf_arch, stand_in};
+use super::package_list::save_package_list;
 use super::parts::{self, Parts};
 use super::{BuildArgs, k3s};
 use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
@@ -48,7 +49,9 @@ pub(super) fn make(
         for (arch, parts) in all_parts(common, build, config, state)? {
             print::note(&format!("building the images for {arch}"));
             rows.extend(boot_image(&parts.netboot, &parts.agent)?);
-            rows.push(node_image(&parts.node_image)?);
+            let mut row = node_image(&parts.node_image)?;
+            row.files.extend(save_package_list(&parts, &folder)?);
+            rows.push(row);
         }
     }
     if let (Some(netboot), Some(agent)) = (&build.netboot, &build.agent) {

@@ -19,6 +19,8 @@ mod kata;
 mod late_arrivals;
 /// An application with data lives through an upgrade, OS updates and the replacement of a server.
 mod lifecycle;
+/// `[[manifests]]` brings a CNI plugin and an application. It has a cluster of its own.
+mod manifests;
 /// Clusters of earlier releases are upgraded.
 mod old_release;
 /// New k3s options reach one node at a time.
@@ -27,6 +29,8 @@ mod options;
 mod pod_data;
 /// The upgrade of k3s, and `muster cluster stop`.
 mod restarts;
+/// `muster upgrade`. It has a cluster of its own.
+mod upgrade_command;
 
 use rig::clients::web;
 use rig::cluster::{Cluster, Mode};
