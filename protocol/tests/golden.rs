@@ -28,6 +28,7 @@ use muster_protocol::snapshot::{Restored, SignedSnapshot, SnapshotKeys, framed, 
 use muster_protocol::status::{LocalVolume, SnapshotCopy, Status};
 use muster_protocol::sync::{SyncReply, SyncRequest};
 use muster_protocol::wire::{self, Wire};
+use muster_protocol::workloads::{Ledger, WorkloadDelivery, WorkloadFile, WorkloadJob, WorkloadReport};
 use samples::*;
 
 #[test]
@@ -373,4 +374,22 @@ fn a_reported_list_of_capabilities_replaces_the_inferred_one() {
     assert!(listed.supports(Capability::Discovery) && !listed.supports(Capability::Journal));
     growing("0.3.0/status-capabilities", 1, &listed);
     growing("0.3.0/hello-capabilities", 1, &Hello { capabilities, ..hello() });
+}
+
+#[test]
+fn jobs_for_kubernetes_manifests_and_their_ledger_are_read() {
+    let namespace = Some("argocd".into());
+    let file =
+        WorkloadFile { name: "data".into(), digest: Digest([1; 32]), namespace, is_once: true, revision: 2 };
+    let mut ledger = Ledger::default();
+    ledger.begin(3, &file);
+    let key = node_key().public().fingerprint();
+    let job =
+        WorkloadJob { id: 3, node: manifest().node, key, apply: Some(file), names: vec!["data".into()] };
+    growing("0.4.0/workload-job", 1, &job);
+    let workloads =
+        Some(WorkloadDelivery { job: Signed::by_online(CLUSTER, &online(), &job), packed: vec![4] });
+    growing("0.4.0/sync-reply-workloads", 1, &SyncReply { workloads, ..SyncReply::default() });
+    let workloads = Some(WorkloadReport { job: 3, outcome: Some(Ok(ledger)) });
+    growing("0.4.0/sync-request-workloads", 1, &SyncRequest { workloads, ..sync_request() });
 }

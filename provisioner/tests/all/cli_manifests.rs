@@ -16,7 +16,8 @@ fn check_names_the_fault_of_an_entry() {
         ("path = 'a'\napply = 'always'", "`always` is not a valid"),
         ("path = 'a'\nnamespace = '--all'", "DNS label"),
     ] {
-        let (code, _, said) = Home::before_init(&format!("{}[[manifests]]\n{keys}", config("lab"))).run(&["check"]);
+        let (code, _, said) =
+            Home::before_init(&format!("{}[[manifests]]\n{keys}", config("lab"))).run(&["check"]);
         assert!(code == 1 && said.contains(fault), "{keys}: {said}");
     }
 }

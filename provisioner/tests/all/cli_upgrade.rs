@@ -27,13 +27,17 @@ fn updates_are_reported_posted_and_written_and_a_missing_answer_is_unknown() {
     muster.must(&["alerts", "enable", "--provisioner-only", "--webhook-file", "url"]);
     let upgrade = |options: &str, code| {
         let mut command = muster.muster(&["upgrade"]);
-        command.args(options.split_whitespace()).env("HTTPS_PROXY", &github.proxy).env("NO_PROXY", "127.0.0.1");
+        command
+            .args(options.split_whitespace())
+            .env("HTTPS_PROXY", &github.proxy)
+            .env("NO_PROXY", "127.0.0.1");
         let output = command.env("SSL_CERT_FILE", home.path("ca.pem")).output().unwrap();
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(output.status.code(), Some(code), "{options}: {said}");
         said
     };
-    let publish = |path: &str, text: &str| github.set(|state| drop(state.files.insert(path.into(), text.into())));
+    let publish =
+        |path: &str, text: &str| github.set(|state| drop(state.files.insert(path.into(), text.into())));
     let is_unknown = |said: String| said.matches("unknown").count() == 2 && !said.contains("up to date");
 
     assert!(is_unknown(upgrade("--yes --mirror http://127.0.0.1:1", 1)));
@@ -42,9 +46,13 @@ fn updates_are_reported_posted_and_written_and_a_missing_answer_is_unknown() {
         publish(KATA_LIST, kata);
         assert!(is_unknown(upgrade("--check", 1)));
     }
-    publish(CHANNELS, r#"{"data": [{"id": "v1.37"}, {"id": "v1.36", "type": "channel", "latest": "v1.36.3+k3s1"}]}"#);
+    publish(
+        CHANNELS,
+        r#"{"data": [{"id": "v1.37"}, {"id": "v1.36", "type": "channel", "latest": "v1.36.3+k3s1"}]}"#,
+    );
     let data: Value = serde_json::from_slice(&github.state.lock().unwrap().files[KATA_DATA]).unwrap();
-    let release = |tag, early| json!({"tag_name": tag, "draft": false, "prerelease": early, "assets": data["assets"]});
+    let release =
+        |tag, early| json!({"tag_name": tag, "draft": false, "prerelease": early, "assets": data["assets"]});
     publish(KATA_LIST, &json!([release("4.1.1", true), release("4.1.0", false)]).to_string());
     github.set(|state| state.is_rate_limited = true);
     let said = upgrade("--check", 1);
@@ -54,7 +62,10 @@ fn updates_are_reported_posted_and_written_and_a_missing_answer_is_unknown() {
     let said = upgrade("--check --notify -o json", 6);
     let report: Value = serde_json::Deserializer::from_str(&said).into_iter().next().unwrap().unwrap();
     assert_eq!(report["k3s"]["action"], json!({"kind": "roll-out", "version": "v1.36.3+k3s1"}));
-    assert_eq!(json!([report["kata"]["minor"], report["kata"]["action"], report["kata"]["notes"]]), json!(["4.1.0", null, []]));
+    assert_eq!(
+        json!([report["kata"]["minor"], report["kata"]["action"], report["kata"]["notes"]]),
+        json!(["4.1.0", null, []])
+    );
     assert!(webhook.bodies().concat().contains("k3s: v1.36.3+k3s1"));
 
     let file = muster.config_file();

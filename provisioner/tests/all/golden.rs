@@ -12,6 +12,7 @@ use muster::api::history::{EventRow, StageRow};
 use muster::api::recipe::{Kernel, Recipe};
 use muster::api::recovery::RestoreOrder;
 use muster::api::teardown::{TeardownPhase, TeardownTarget, TeardownWork};
+use muster::api::workloads::{ListedFile, PackedText};
 use muster::cluster::permit::{Disruption, OrderedStop, Pauses};
 use muster::cluster::phases::{JoinPhase, LeavePhase, NewSystem, ReplacePhase, UpgradePhase, Work};
 use muster::cluster::record::{
@@ -24,6 +25,7 @@ use muster::store::rows::*;
 use muster::store::rows::{FormerHardware, TriedSettings};
 use muster::store::saved::SavedRow;
 use muster::store::teardown::{TeardownJob, TeardownRow};
+use muster::workloads::stored::StoredWorkloads;
 use muster_protocol::class::Class;
 use muster_protocol::grant::Action;
 use muster_protocol::grant::Command;
@@ -32,6 +34,7 @@ use muster_protocol::registry::LoginId;
 use muster_protocol::staged::StagedSettings;
 use muster_protocol::system::SystemId;
 use muster_protocol::wire::Wire;
+use muster_protocol::workloads::WorkloadFile;
 
 /// Its one key is no field; see the golden tests' helper.
 const KEY: &str = "data";
@@ -319,4 +322,22 @@ fn the_row_of_a_teardown_is_read_with_and_without_new_fields() {
             failure: Some("disk I/O failed".into()),
         });
     growing("0.4.0/row-teardown", 1, &TeardownRow { phase: TeardownPhase::Running, jobs: jobs.into() });
+}
+
+#[test]
+fn the_rows_of_kubernetes_manifests_are_read() {
+    let digest = Digest([1; 32]);
+    let stored = StoredWorkloads {
+        listings: [(KEY.into(), vec![ListedFile { name: "data/a.yaml".into(), digest }])].into(),
+        files: vec![WorkloadFile {
+            name: "data/a.yaml".into(),
+            digest,
+            namespace: None,
+            is_once: false,
+            revision: 2,
+        }],
+        replaced: vec![Digest([3; 32])],
+        revision: 2,
+    };
+    growing("0.4.0/row-workloads", 1, &(stored, PackedText(vec![4, 5])));
 }

@@ -60,8 +60,9 @@ fn manifests_bring_the_network_and_an_application_and_are_never_reverted() {
     write_widget("2");
     fs::remove_file(muster.dir.join("apps/2-web.yaml")).unwrap();
     apply_and_wait(&cluster);
+    cluster.wait_for("mini-pc-1", "the first server is missed", |it| !it.is_ready());
     cluster.machine(1).power_on();
-    cluster.wait("the first server is back", || cluster.machine(1).is_ready());
+    cluster.wait("its API answers again", || !read_size().is_null());
     cluster.settle();
     assert_eq!(read_size(), 2);
 
