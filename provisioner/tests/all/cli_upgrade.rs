@@ -76,12 +76,12 @@ fn updates_are_reported_posted_and_written_and_a_missing_answer_is_unknown() {
     assert_eq!(fs::read_to_string(&file).unwrap(), old);
 
     // Without nodes, the last step fails. The second run repeats only that one.
-    assert!(upgrade("--yes --minor", 1).contains("(muster fetch)"));
+    assert!(upgrade("--yes --minor", 3).contains("(muster fetch)"));
     let digest = data["assets"][0]["digest"].as_str().unwrap().trim_start_matches("sha256:");
     let new = old.replace("v1.36.2", "v1.36.3").replace("4.0.0", "4.1.0").replace(&old_digest, digest);
     assert_eq!(fs::read_to_string(&file).unwrap(), new);
     assert_eq!(muster.must(&["config", "show"]).trim(), new.trim());
-    let said = upgrade("", 1);
+    let said = upgrade("", 3);
     assert!(said.contains("(muster verify)") && said.matches("==>").count() == 1, "{said}");
     let posts = webhook.bodies().len();
     assert_eq!(upgrade("--check --notify", 0).matches("up to date").count(), 2);
