@@ -26,9 +26,10 @@ fn verify_calls_a_stand_in_libcuda_on_an_adopted_node() {
     let host = cluster.container(HOST);
     host.disable_firewall();
     cluster.power_on();
-    cluster.wait_for_ssh(host);
-    host.run(ADD_GPU);
+    // The GPU comes later, because it never becomes usable without pods, which `muster adopt` would report.
     cluster.adopt(host);
+    host.run(&format!("{ADD_GPU}; systemctl restart muster-agent"));
+    cluster.wait_for(HOST, "the agent reports a GPU", |it| it.evidence["gpu"].is_object());
 
     let library = cluster.dir.join("libcuda.so.1");
     for (init, result, detail) in [
