@@ -77,9 +77,10 @@ fn abandon_worker(cluster: &Cluster) {
         run(cluster, &format!("{DESTROY} --abandon"), 0).contains("erase them:\n  mini-pc-4: disk nvme0n1")
     );
     server.power_off();
+    let with_worker = Config::read(&muster.config_file()).unwrap();
     muster.edit(|config| drop(config.machines().pop()));
     run_up(cluster, &[server], 0);
-    muster.edit(|config| config.add_machine(4));
+    with_worker.write(&muster.config_file()).unwrap();
     run(cluster, "apply --yes", 0);
     cluster.admit().unwrap();
 
