@@ -123,9 +123,11 @@ fn release<'a>(
     decision: &mut Decision,
 ) {
     let may_start = |name: &NodeName, latest: &LastReport| latest.held && !record.has_old_data(name, latest);
-    for (name, _) in
-        reports.filter(|(name, latest)| may_start(name, latest) && record.change_of(name).is_none())
-    {
+    // The stop may have arrived only after the next change had begun.
+    let is_leaving = |name| {
+        record.change_of(name).is_some_and(|it| matches!(it.work, Work::Replace { .. } | Work::Remove { .. }))
+    };
+    for (name, _) in reports.filter(|(name, latest)| may_start(name, latest) && !is_leaving(*name)) {
         decision.commands.push((name.clone(), Action::StartK3s));
     }
 }
