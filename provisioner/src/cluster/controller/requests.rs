@@ -134,11 +134,8 @@ impl Controller {
         let mut unsaved = Unsaved::after(self, moment);
         match *request {
             Request::Replace { node, installed, .. } if self.waits_for_install(node) => {
-                let is_listed =
-                    self.servers.values().any(|it| it.report.nodes.iter().any(|seen| seen.name == *node));
-                let may_have_joined = moment.config.servers().all(|server| server.name != *node)
-                    && (is_listed || self.is_reinstalled(node));
-                unsaved.install_again(node, installed, may_have_joined);
+                let is_worker = moment.config.servers().all(|server| server.name != *node);
+                unsaved.install_again(node, installed, is_worker);
             }
             Request::Replace { node, force, .. } => {
                 let change = Change { force, ..unsaved.change(node, Work::replace(false)) };
@@ -300,7 +297,7 @@ impl Unsaved {
     }
 
     /// A worker joins without asking, so its new install may have a Node with pods.
-    fn install_again(&mut self, node: &NodeName, installed: Option<Number>, may_have_joined: bool) {
+    fn install_again(&mut self, node: &NodeName, installed: Option<Number>, is_worker: bool) {
         let mut record = self.next.record.clone();
         for change in record.changes_mut().filter(|change| change.node == *node) {
             let by_itself = matches!(change.work, Work::Replace { by_itself: true, .. });
@@ -310,7 +307,7 @@ impl Unsaved {
                 change.fence = self.number();
                 // That was for the content which the install has replaced.
                 change.confirmed_disk = None;
-                if may_have_joined {
+                if is_worker {
                     change.goes_on(Work::replace(by_itself));
                 }
             }
