@@ -82,7 +82,7 @@ pub fn manifest(
     let placed = |ArtifactFile { path, mode, digest, bytes }| PlacedFile { path, mode, digest, bytes };
     let servers = config.servers().filter_map(|server| Some((server.name.clone(), server.address?.address)));
     let mut staged = current_settings(tx, config, record, machine, &row)?;
-    withhold_upgrade_options(tx, &mut staged, &versions.k3s)?;
+    withhold_upgrade_options(tx, config, &mut staged, &versions.k3s)?;
     let mut manifest = Manifest {
         number: Number::default(),
         node: machine.name.clone(),

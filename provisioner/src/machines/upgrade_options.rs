@@ -15,7 +15,7 @@ pub fn note_upgrade_options(tx: &mut Tx, old: &Config, new: &Config) -> Result<(
     };
     let saved = tx.get(UPGRADE_OPTIONS, UPGRADE_OPTIONS_KEY)?.unwrap_or_default();
     let mut options = saved.clone();
-    options.retain(|it| declares(new, it) && !is_older(&new.k3s.version, &it.k3s));
+    options.retain(|it| declares(new, it));
     for (key, values) in new.k3s.extra.iter().filter(|_| is_older(&old.k3s.version, &new.k3s.version)) {
         let before = old.k3s.extra.iter().filter(|(known, _)| known == key).flat_map(|(_, values)| values);
         let replaces: Vec<String> = before.filter(|it| !values.contains(it)).cloned().collect();
@@ -30,14 +30,18 @@ pub fn note_upgrade_options(tx: &mut Tx, old: &Config, new: &Config) -> Result<(
     if options == saved { Ok(()) } else { tx.put(UPGRADE_OPTIONS, UPGRADE_OPTIONS_KEY, &options) }
 }
 
-/// Undoes those edits in the settings of a node with this version.
+/// Undoes those edits in the settings of a node with this version. They apply if the owner has gone back to an older k3s,
+/// and has kept them.
 pub(super) fn withhold_upgrade_options(
     view: &impl Read,
+    config: &Config,
     settings: &mut StagedSettings,
     k3s: &str,
 ) -> Result<(), StoreError> {
     let options = view.get(UPGRADE_OPTIONS, UPGRADE_OPTIONS_KEY)?.unwrap_or_default();
-    for option in options.iter().filter(|it| is_older(k3s, &it.k3s)) {
+    for option in
+        options.iter().filter(|it| is_older(k3s, &it.k3s) && !is_older(&config.k3s.version, &it.k3s))
+    {
         for list in [&mut settings.shared_options, &mut settings.dependent_options] {
             list.retain_mut(|(key, values)| {
                 if *key != option.key || !values.contains(&option.value) {

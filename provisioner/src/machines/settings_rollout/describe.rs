@@ -62,6 +62,7 @@ impl SettingsRollout<'_> {
                 .with_hint(FAILURE_HINT),
             (false, Some(status), Ok(()))
                 if node.is_broken
+                    && !node.is_behind
                     && status.evidence.settings.as_ref().is_none_or(|it| it.trial.is_none()) =>
             {
                 ConditionCode::SettingsPending

@@ -115,9 +115,11 @@ pub(super) fn follow_trial(trial: &mut SettingsTrialRow, status: &Status) -> boo
         None => {
             let kept = trial.steady_since.filter(|(boot, _)| *boot == status.boot);
             trial.steady_since = is_no_worse.then(|| kept.unwrap_or((status.boot, status.uptime_ms)));
-            trial
-                .steady_since
-                .is_some_and(|(_, since_ms)| status.uptime_ms.saturating_sub(since_ms) >= STEADY_MS)
+            // It restarts no k3s, so the settings can repair it only with a reboot.
+            trial.steady_since.is_some_and(|(_, since_ms)| {
+                status.uptime_ms.saturating_sub(since_ms) >= STEADY_MS
+                    && (is_working(&status.evidence) || since_ms < STARTUP_MS)
+            })
         }
     };
     has_passed && is_no_worse && !trial.has_failed
