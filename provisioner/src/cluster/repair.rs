@@ -2,7 +2,7 @@
 
 use super::change::init::blank;
 use super::evidence::DeclaredServer;
-use super::evidence::{ClusterView, SILENT_MS, check_is_server};
+use super::evidence::{ClusterView, SILENT_MS, check_is_server, is_same};
 use super::reasons::Refusal;
 use super::record::{Cluster, Record};
 use super::restore::etcd_ids;
@@ -80,13 +80,20 @@ pub fn recovered(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Re
     let Some((member_id, identity, members)) = found else {
         return Err(Refusal::NotHealthy(name.clone()));
     };
-    if members.len() != 1 || members[0].id != member_id {
+    // The store is from a backup that is older than a restore, and further servers have joined since.
+    let is_later = !etcd_ids(record, view).used.contains(&identity.cluster_id)
+        && matches!(record.cluster, Cluster::Up { identity: known } if known.ca == identity.ca);
+    if members.iter().any(|member| member.id != member_id) && !is_later {
         return Err(Refusal::NotAlone(name.clone()));
     }
-    if let Some(other) = other_quorum(view, name) {
+    let is_listed = |server: &&DeclaredServer| {
+        server.name == *name || members.iter().any(|member| is_same(member, server))
+    };
+    let (listed, others): (Vec<_>, Vec<_>) = view.declared.iter().partition(is_listed);
+    if let Some(other) = other_quorum(view, &listed) {
         return Err(Refusal::OldQuorum(other));
     }
-    let others = view.declared.iter().map(|server| server.name.clone()).filter(|other| other != name);
+    let others = others.into_iter().map(|server| server.name.clone());
     let (cluster, lost) = (Cluster::Up { identity }, others.collect());
     let mut next = Record { cluster, change: None, changed_at: view.now_unix, lost, ..record.clone() };
     // A recovery from a snapshot changes etcd's ID.
@@ -96,17 +103,18 @@ pub fn recovered(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Re
     Ok(next)
 }
 
-/// A server beside this one whose etcd has a quorum, by its own report or as another one sees it.
-fn other_quorum(view: &ClusterView<'_>, name: &NodeName) -> Option<String> {
-    let me = view.server(name.as_str())?.address;
+/// A server beside these whose etcd has a quorum, by its own report or as another one sees it.
+fn other_quorum(view: &ClusterView<'_>, listed: &[&DeclaredServer]) -> Option<String> {
     let reports = || view.declared.iter().filter_map(move |server| Some((server, view.fresh(&server.name)?)));
     let own = reports().find(|(server, latest)| {
-        server.name != *name && latest.report.own.as_ref().is_some_and(|own| own.members.is_ok())
+        !listed.contains(server) && latest.report.own.as_ref().is_some_and(|own| own.members.is_ok())
     });
     let seen = reports().flat_map(|(_, latest)| &latest.report.outside);
-    let seen = seen.filter(|seen| seen.address != me && seen.members.is_ok()).map(|seen| {
-        let server = view.declared.iter().find(|server| server.address == seen.address);
-        server.map_or_else(|| seen.address.to_string(), |server| server.name.to_string())
-    });
+    let seen = seen
+        .filter(|seen| listed.iter().all(|it| it.address != seen.address) && seen.members.is_ok())
+        .map(|seen| {
+            let server = view.declared.iter().find(|server| server.address == seen.address);
+            server.map_or_else(|| seen.address.to_string(), |server| server.name.to_string())
+        });
     own.map(|(server, _)| server.name.to_string()).into_iter().chain(seen).next()
 }

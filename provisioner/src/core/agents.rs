@@ -368,7 +368,7 @@ fn admitted_sync(
         hold_for_install(tx, &cx.config, machine)?;
         update(tx, name, |row| row.versions = Some(versions))?;
     }
-    failed_updates::note(tx, now, name, &request.status)?;
+    let failed_update = failed_updates::note(tx, now, name, &request.status)?;
     if let Some(number) = request.installed {
         orders::close(tx, now, cx.trust.cluster, name, requester.fingerprint(), number)?;
     }
@@ -410,6 +410,10 @@ fn admitted_sync(
             seen_fence: request.seen.fence,
         })
     });
+    if let Some(failed) = failed_update.filter(|it| !it.suspects.is_empty()) {
+        step.handle(Event::UpdateFailed { node: name, system: failed.system })?;
+    }
+    step.follow_later_upgrade(name, &request.status)?;
     let results = &request.results;
     let reaches_server = request.status.evidence.balancer == Some(true);
     step.handle(Event::Report { node: name, results, latest, facts: facts.as_ref(), reaches_server })?;

@@ -3,17 +3,22 @@
 //! A node's own word changes nothing here. Its name, role or address counts once `cluster.toml` declares the same.
 
 use super::Core;
+use super::transaction::Transaction;
 use crate::cluster::controller::Event;
 use crate::cluster::record::Cluster;
+use crate::cluster::versions::may_follow;
 use crate::config::identity::IdentityChange;
 use crate::context::{Now, Requester};
 use crate::machines::identity::rename_rows;
-use crate::machines::known::{machine_row, name_of};
+use crate::machines::images::files;
+use crate::machines::known::{machine_row, name_of, update};
 use crate::machines::manifest::read_last_manifest;
 use crate::status::later_installs::LaterIdentity;
 use crate::store::rows::{HELD_IDENTITIES, HELD_IDENTITIES_KEY, ORDERS, number_key};
-use crate::store::{Read, StoreError, events};
-use muster_protocol::ids::Role;
+use crate::store::{Read, StoreError, events, generation};
+use muster_protocol::etcd::GateRecord;
+use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::status::Status;
 use muster_protocol::sync::SyncRequest;
 
 impl Core {
@@ -59,7 +64,17 @@ impl Core {
             LaterIdentity { name: own_name.clone(), role, address: status.address.filter(|_| is_fixed) };
         later.identities.remove(&name);
         later.keys.retain(|_, key| *key != status.key);
-        if identity.is(&machine.identity()) || !is_later()? {
+        let is_restored_later = || {
+            request.server.as_ref().is_some_and(|server| match server.record {
+                GateRecord::Member { identity, .. } => {
+                    record.cluster != Cluster::Up { identity } && !record.lost.contains(&name)
+                }
+                GateRecord::Initialising { .. } => true,
+                GateRecord::Fresh | GateRecord::Joining { .. } => false,
+            }) && is_fixed
+                && record.change_of(&name).is_none()
+        };
+        if identity.is(&machine.identity()) || !is_later()? && !is_restored_later() {
             return Ok(());
         }
         match self.cx.config.held_identity(&name).filter(|change| identity.is(&change.to)) {
@@ -84,6 +99,34 @@ impl Core {
             step.handle(Event::NewIdentity { change, fence: step.moment()?.newest })
         })?;
         self.observed.forget(name);
+        Ok(())
+    }
+}
+
+impl Transaction<'_> {
+    /// Saves the k3s of a node that was upgraded after the backup. With a manifest for another version, it would keep its
+    /// options, even those that stop it.
+    pub(super) fn follow_later_upgrade(
+        &mut self,
+        name: &NodeName,
+        status: &Status,
+    ) -> Result<(), StoreError> {
+        let (config, record) = (&self.cx.config, self.cluster.record());
+        if generation(self.tx)? == 0 || record.upgrade_of(name).is_some() || record.awaits(name).is_some() {
+            return Ok(());
+        }
+        let row = machine_row(self.tx, name)?;
+        let (Some(mut versions), Some(inventory), Some(k3s), Some(machine)) =
+            (row.versions, row.inventory, &status.evidence.k3s, config.machine(name))
+        else {
+            return Ok(());
+        };
+        let saved = std::mem::replace(&mut versions.k3s, k3s.version.clone());
+        let is_later = saved != k3s.version
+            && may_follow(&saved, &k3s.version).and(may_follow(&k3s.version, &config.k3s.version)).is_ok();
+        if is_later && files(self.tx, config, machine, inventory.arch, &versions)?.is_ok() {
+            update(self.tx, name, |row| row.versions = Some(versions))?;
+        }
         Ok(())
     }
 }

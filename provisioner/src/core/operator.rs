@@ -19,8 +19,10 @@ use crate::machines::keys;
 use crate::machines::known::machine_row;
 use crate::machines::orders::{InstallCase, InstallTarget};
 use crate::recovery::backup::BackupError;
+use crate::recovery::backup::higher;
 use crate::recovery::backup::report::failure_text;
 use crate::recovery::freeze::{Frozen, thaw};
+use crate::store::highest;
 use crate::store::keys::KeyError;
 use crate::store::rows::{FORMER_HARDWARE, FormerHardware, former_hardware_key};
 use crate::store::{Read, StoreError};
@@ -161,7 +163,11 @@ impl Core {
     }
 
     pub fn cluster_thaw(&mut self, now: Now, by: OperatorId) -> Result<(), OperatorError> {
-        self.cx.store.write(|tx| thaw(tx, now, by))?.then_some(()).ok_or(OperatorError::NotFrozen)
+        let own = highest(&self.cx.store.view()?, self.cx.online.number)?;
+        let (ahead, age_s) =
+            (self.alarms.list_generations_ahead(own), now.unix().saturating_sub(self.cx.trust.build_epoch));
+        let needed = (!ahead.is_empty()).then(|| higher(own.generation, &ahead, age_s));
+        self.cx.store.write(|tx| thaw(tx, now, by, needed))?.then_some(()).ok_or(OperatorError::NotFrozen)
     }
 
     pub fn backup(&mut self, now: Now) -> Result<Vec<u8>, OperatorError> {

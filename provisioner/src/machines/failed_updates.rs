@@ -38,9 +38,15 @@ fn has_all(system: SystemId, suspects: &[Digest]) -> bool {
     !suspects.is_empty() && suspects.iter().all(|part| [system.image, system.uki].contains(part))
 }
 
-/// Saves what a node's status says about failed and successful updates.
-pub fn note(tx: &mut Tx, now: Now, node: &NodeName, status: &Status) -> Result<(), StoreError> {
-    let Some(systems) = &status.systems else { return Ok(()) };
+/// Saves what a node's status says about failed and successful updates. Returns a rollback that was not known yet.
+pub fn note(
+    tx: &mut Tx,
+    now: Now,
+    node: &NodeName,
+    status: &Status,
+) -> Result<Option<FailedUpdate>, StoreError> {
+    let Some(systems) = &status.systems else { return Ok(None) };
+    let mut news = None;
     let before = all(tx)?;
     let mut list = before.clone();
     if let Some(mut failed) = reported(node, systems) {
@@ -48,6 +54,7 @@ pub fn note(tx: &mut Tx, now: Now, node: &NodeName, status: &Status) -> Result<(
         if insert(&mut list, &failed) && failed.rolled_back {
             let what = format!("the OS update {} has failed: {}", failed.version, failed.why);
             events::note(tx, now.unix_ms, node.as_str(), what, None)?;
+            news = Some(failed);
         }
     }
     let is_confirmed = systems.other.as_ref().is_some_and(|other| other.state == OtherState::Previous);
@@ -62,7 +69,10 @@ pub fn note(tx: &mut Tx, now: Now, node: &NodeName, status: &Status) -> Result<(
             }
         }
     }
-    if list == before { Ok(()) } else { tx.put(FAILED_UPDATES, KEY, &list) }
+    if list != before {
+        tx.put(FAILED_UPDATES, KEY, &list)?;
+    }
+    Ok(news)
 }
 
 /// A trial counts as failed until the node reports its result: the system may hang it, or the operator may reinstall it.

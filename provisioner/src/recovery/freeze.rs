@@ -6,9 +6,11 @@
 use crate::context::{Context, Now, OperatorId};
 use crate::store::rows::{COUNTERS, CURRENT, FROZEN, FrozenRow};
 use crate::store::{Read, StoreError, Tx, events, highest};
+use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::hello::HighestSeen;
+use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{NodeName, Number};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// Nothing else brings back what the old copy does not know.
@@ -30,8 +32,8 @@ pub enum Frozen {
 
 #[derive(Debug, Default)]
 pub struct Alarms {
-    /// Nodes that said that this store is an old copy, and were not believed.
-    warned: BTreeSet<NodeName>,
+    /// Nodes that said that this store is an old copy, and were not believed, with the numbers that they have seen.
+    warned: BTreeMap<NodeName, Number>,
     second: Option<(u64, IpAddr)>,
 }
 
@@ -51,6 +53,22 @@ impl Alarms {
         }
         let frozen = view.get(FROZEN, "frozen")?.filter(|frozen| !frozen.thawed);
         Ok(frozen.map(|FrozenRow { from, heard, own, .. }| Frozen::OldCopy { from, heard, own }))
+    }
+
+    /// Such a node ignores every manifest and command of this store.
+    pub fn describe_ahead(
+        &self,
+        cx: &Context,
+        view: &impl Read,
+        name: &NodeName,
+    ) -> Result<Option<Condition>, StoreError> {
+        let own = highest(view, cx.online.number)?;
+        Ok(self.warned.get(name).filter(|heard| **heard > own).map(|heard| ConditionCode::ClusterWaits.hinted(Hinted::of_line(&format!("it ignores this provisioner, whose store may be an old copy: it has seen number {heard}, but the store only reached {own} ({NEWEST})")))))
+    }
+
+    /// The generations of the nodes that are ahead of `own`, and have not frozen the store.
+    pub fn list_generations_ahead(&self, own: Number) -> Vec<u32> {
+        self.warned.values().filter(|heard| **heard > own).map(|heard| heard.generation).collect()
     }
 
     /// Compares the numbers that a node has seen, and that of its install, with those that this store has given. A node
@@ -75,7 +93,7 @@ impl Alarms {
         let thawed = known.as_ref().is_some_and(|known| known.thawed && known.from == name.as_str());
         let says = format!("{name} claims to have seen number {heard}, but the store only reached {own}");
         if !server || thawed {
-            if self.warned.insert(name.clone()) {
+            if self.warned.insert(name.clone(), heard).is_none() {
                 let what = format!("{says}: is it an old copy? ({NEWEST})");
                 events::note(tx, now.unix_ms, events::CLUSTER, what, None)?;
             }
@@ -101,14 +119,19 @@ pub fn skip_used_numbers(cx: &Context, tx: &mut Tx, heard: Number) -> Result<(),
 }
 
 /// An operator says that there is no newer copy: this store goes on with numbers above all that the node had seen.
-/// Tells whether it was frozen.
-pub fn thaw(tx: &mut Tx, now: Now, by: OperatorId) -> Result<bool, StoreError> {
-    let Some(frozen) = tx.get(FROZEN, "frozen")?.filter(|frozen| !frozen.thawed) else { return Ok(false) };
-    tx.put(COUNTERS, "generation", &u64::from(frozen.heard.generation.saturating_add(1)))?;
+/// `needed` is the generation for the other nodes. Tells whether any node was ahead.
+pub fn thaw(tx: &mut Tx, now: Now, by: OperatorId, needed: Option<u32>) -> Result<bool, StoreError> {
+    let frozen = tx.get(FROZEN, "frozen")?.filter(|frozen| !frozen.thawed);
+    let Some(generation) = frozen.as_ref().map(|it| it.heard.generation.saturating_add(1)).max(needed) else {
+        return Ok(false);
+    };
+    tx.put(COUNTERS, "generation", &u64::from(generation))?;
     // Manifests and the roster get new numbers, or no node would take them.
     tx.delete_all(CURRENT, "")?;
     // The row stays, so that the same node does not freeze the store again.
-    tx.put(FROZEN, "frozen", &FrozenRow { thawed: true, ..frozen })?;
+    if let Some(frozen) = frozen {
+        tx.put(FROZEN, "frozen", &FrozenRow { thawed: true, ..frozen })?;
+    }
     events::note(tx, now.unix_ms, events::CLUSTER, "thawed manually", Some(by.key))?;
     Ok(true)
 }

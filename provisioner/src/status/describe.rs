@@ -83,6 +83,7 @@ impl Sources<'_> {
             observed.extend(self.check_identity(&view, now, &machine.name, &row)?);
             observed.extend(self.check_agent(machine, &part));
             observed.extend(self.check_http_port(&view, machine)?);
+            observed.extend(self.alarms.describe_ahead(self.cx, &view, &machine.name)?);
             observed.extend(new_settings.remove(&machine.name));
             if self.waits_for_own_reinstall(&view, now, &machine.name, &part)? {
                 part.conditions = Conditions::default();

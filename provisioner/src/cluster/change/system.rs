@@ -15,6 +15,7 @@ use crate::cluster::reasons::{NotBack, Wait};
 use crate::cluster::record::{Change, Cluster, FellBack, Queued, Record};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::NodeName;
+use muster_protocol::system::SystemId;
 use muster_protocol::system::{OtherState, SystemsSeen};
 
 /// Takes the nodes out of the rollout that are done or have gone back. `is_declared` tells which ones `cluster.toml` has.
@@ -46,6 +47,15 @@ pub fn tidy(
         is_declared(&next.node) && !systems.is_some_and(|has| has.running.id == next.to.id && !has.on_trial)
     });
     record.rollout = rollout;
+}
+
+/// Stops the rollout of a system that has failed on this node.
+pub fn note_failure(record: &mut Record, node: &NodeName, system: SystemId) {
+    let rollout = &mut record.rollout;
+    if let Some(next) = rollout.queue.iter().find(|next| next.to.id == system && !next.to.is_rollback()) {
+        rollout.stopped = Some(FellBack { node: node.clone(), version: next.to.version.clone() });
+        rollout.queue.retain(|next| next.to.is_rollback());
+    }
 }
 
 fn systems_of<'a>(view: &ClusterView<'a>, workers: &'a Reports, node: &NodeName) -> Option<&'a SystemsSeen> {

@@ -23,6 +23,7 @@ use muster_protocol::grant::{Action, CommandResult};
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::manifest::Versions;
 use muster_protocol::order::PlanId;
+use muster_protocol::system::SystemId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -62,6 +63,8 @@ pub enum Event<'a> {
     Configured { new: &'a Config, force: bool },
     /// This node already has the versions or the identity that the configuration declares.
     ChangeObsolete(&'a NodeName),
+    /// This node has rolled back an OS update. Its change may have ended before, for the repair of another server.
+    UpdateFailed { node: &'a NodeName, system: SystemId },
     /// A second has passed: it is decided what comes next.
     Tick(&'a Facts),
 }
@@ -143,6 +146,9 @@ impl Controller {
                 labels::note_dropped(record, &all(moment.config), &all(new));
             }
             Event::ChangeObsolete(node) => drop(unsaved.end_change(moment, node)),
+            Event::UpdateFailed { node, system } => {
+                system::note_failure(&mut unsaved.next.record, node, system)
+            }
             Event::Tick(facts) => unsaved.decide(moment, facts),
         }
         unsaved.compared_with(self, moment)

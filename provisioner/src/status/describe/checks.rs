@@ -210,6 +210,9 @@ impl Sources<'_> {
                     .because("it is running, but its key is not admitted")
                     .with_hint(hint),
             );
+        } else if running.is_some_and(|it| it.adopted) && row.admitted.is_none() && part.change.is_some() {
+            let why = "it was off when it was removed, and its agent takes no commands any more";
+            found.add(ConditionCode::NotAdmitted.because(why).with_hint("run muster-agent leave on it"));
         } else if running.is_some_and(|it| !it.adopted) && row.admitted.is_some() && row.inventory.is_none() {
             let why = "it gets no manifest until its boot image has reported its hardware";
             found.add(
