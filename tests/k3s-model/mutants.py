@@ -24,6 +24,8 @@ FAULTS = [
      "healthy >= needed", "@ || FAULT && kind == Disruption::Settings && healthy + 1 == voters"),
     ("random_requests.one-failed-probe-means-no-vote", CLUSTER + "disruption/health.rs",
      "(latest.is_etcd_down() || hangs)", "FAULT || @"),
+    ("random_requests.one-failed-probe-means-no-vote", RULE,
+     "!health::has_just_failed(view, node)", "FAULT || @"),
     ("random_requests.a-trial-ignores-an-ordered-stop", RULE,
      "!is_repair && holder.is_stopping", "!(FAULT && kind == Disruption::Settings) && @"),
     ("random_requests.a-trial-ignores-an-ordered-stop", RULE,

@@ -6,7 +6,7 @@ use std::cell::OnceCell;
 use std::time::Instant;
 
 /// The seed chooses.
-const SHAPES: [Shape; 8] = [
+const SHAPES: [Shape; 9] = [
     Shape::new(3, 1),
     Shape::new(3, 0),
     Shape::new(1, 2),
@@ -15,8 +15,14 @@ const SHAPES: [Shape; 8] = [
     Shape::new(3, 0),
     Shape { adopted: 1, ..Shape::new(1, 0) },
     Shape::new(5, 1),
+    PARTLY_JOINED,
 ];
+pub(super) const PARTLY_JOINED: Shape = Shape { voters: 1, ..Shape::new(3, 0) };
 const STEPS: usize = 20;
+
+pub(super) fn install(shape: Shape) -> Site {
+    if shape == PARTLY_JOINED { Site::install_partly() } else { Site::install(shape) }
+}
 
 pub(super) fn play(cluster: &Site, steps: &[Step]) -> Site {
     let mut site = cluster.fork();
@@ -53,7 +59,7 @@ fn check_seeds(seeds: impl Iterator<Item = u64>) {
     let (began, mut runs, mut requests, mut failed) = (Instant::now(), 0, 0, Vec::new());
     for seed in seeds.take_while(|_| began.elapsed().as_secs() < read_number("MUSTER_SECONDS", u64::MAX)) {
         let shape = seed as usize % SHAPES.len();
-        let cluster = clusters[shape].get_or_init(|| Site::install(SHAPES[shape]));
+        let cluster = clusters[shape].get_or_init(|| install(SHAPES[shape]));
         let steps = draw_steps(seed, cluster.shape.places(), STEPS);
         runs += 1;
         requests += steps.iter().filter(|step| matches!(step, Step::Ask(_))).count();

@@ -88,7 +88,10 @@ impl Site {
                     self.report_progress(at, &image, State::Booting, None);
                     return self.start_node(self.installed_on(at).unwrap());
                 }
-                Some(Next::Install(order)) => image.order = Some(order),
+                Some(Next::Install(order)) => {
+                    image.order = Some(order);
+                    image.due += self.faults.stop_delay_ms;
+                }
                 Some(Next::Erase(order)) if self.erase(at, &image, order.get()) => return,
                 Some(Next::SetAside(_)) => {
                     image.key = self.machines[at].firmware_key.clone();

@@ -20,6 +20,8 @@ pub(crate) enum Fault {
     /// Its Node is not Ready until it reboots.
     HangKubelet(usize),
     FailProbe(usize),
+    /// Some probes of all nodes fail from now on.
+    FlakyProbes,
     LoseReply(usize),
     /// Messages are lost, late and repeated from now on.
     LossyNetwork,
@@ -56,11 +58,12 @@ pub(crate) enum Fault {
 /// The faults that concern no single machine.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Faults {
-    /// How long machines keep running after they were told to stop.
+    /// How long machines keep running after they were told to stop, and take to claim an install order.
     pub(crate) stop_delay_ms: u64,
     pub(super) switch_starts_at: u64,
     pub(super) switch_has_links: bool,
     pub(super) is_lossy: bool,
+    pub(super) has_flaky_probes: bool,
     pub(super) crashes_provisioner: bool,
     split: u8,
 }
@@ -93,6 +96,7 @@ impl Site {
             Fault::HangKubelet(at) => self.disturb(at, |run| run.has_hung_kubelet = true),
             Fault::FailProbe(at) => self.disturb(at, |run| run.fails_next_probe = true),
             Fault::LoseReply(at) => self.disturb(at, |run| run.uplink.loses_next_reply = true),
+            Fault::FlakyProbes => self.faults.has_flaky_probes = true,
             Fault::LossyNetwork => self.faults.is_lossy = true,
             Fault::CutFromPeers(at) => self.machines[at % count].is_cut_from_peers = true,
             Fault::CutFromProvisioner(at) => self.machines[at % count].is_cut_from_provisioner = true,

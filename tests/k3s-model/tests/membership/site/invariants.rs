@@ -15,6 +15,7 @@ use muster::store::Read;
 use muster::store::rows::CURRENT;
 use muster_protocol::ids::{Digest, NodeName, Number, Role};
 use muster_protocol::inventory::DiskId;
+use muster_protocol::manifest::Network;
 use muster_protocol::manifest::{Manifest, Versions};
 use muster_protocol::staged::{StagedSettings, TrialVerdict};
 use muster_protocol::status::{State, Status};
@@ -25,8 +26,15 @@ use std::collections::{BTreeMap, BTreeSet};
 const EVIDENCE_MS: u64 = 7_000;
 /// docs/commands.md: a node is silent after 30 s. Its last report may be a round old, and late.
 const READY_MS: u64 = 30_000 + 6_000 + LONGEST_DELAY_MS;
+/// A server counts as present for 15 s after its last report, which may be late.
+const SILENT_MS: u64 = 16_000 + LONGEST_DELAY_MS;
 /// A server asks its peers about a restore in each round, and a provisioner stops it after a recovery.
 const SPLIT_MS: u64 = 15_000;
+/// After this time without a quorum, a server is lost anyway.
+const NO_QUORUM_MS: u64 = 30_000;
+
+/// How long a node waits for a switch or for other servers after a power cut.
+const OUTAGE_MS: u64 = 720_000;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Witness {
@@ -49,6 +57,8 @@ pub(crate) struct Witness {
     /// When each server's agent last ran.
     ran_at: BTreeMap<NodeName, u64>,
     split_since: Option<u64>,
+    /// When a member was last healthy.
+    quorum_at: u64,
 }
 
 impl Site {
@@ -104,6 +114,9 @@ impl Site {
         for (id, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.run.is_on) {
             if self.votes(node) && !self.is_about_to_stop(node) {
                 self.witness.voted_at.insert(id, self.now);
+            }
+            if self.world.health(node.slot).is_some_and(|it| it.healthy) {
+                self.witness.quorum_at = self.now;
             }
             if node.role() == Role::Server && self.count_voters() <= 1 {
                 self.witness.ran_at.insert(node.name().clone(), self.now);
@@ -190,7 +203,7 @@ impl Site {
             .is_some_and(|it| Disruption::of(&it.work) == Disruption::Join);
         // Two voters are less reliable than one, and neither can leave.
         let is_excused = !self.owner.excepted.is_empty() || self.witness.ordered_clusters > 0;
-        let lacks_third = self.witness.ran_at.values().filter(|at| self.now - **at <= READY_MS).count() < 3;
+        let lacks_third = self.witness.ran_at.values().filter(|at| self.now - **at <= SILENT_MS).count() < 3;
         if grants && self.count_voters() == 1 && lacks_third && !is_excused {
             return self.violate("a second server joins without a third".into());
         }
@@ -224,7 +237,9 @@ impl Site {
         let unknown_ms = EVIDENCE_MS + if was_delayed { 2 * LONGEST_DELAY_MS } else { 0 };
         let stays = |(other, at): &(&usize, &u64)| **other != id && self.now - **at <= unknown_ms;
         let (staying, all) = (self.witness.voted_at.iter().filter(stays).count(), self.count_voters());
-        if all > 1 && self.votes(&self.nodes[id]) && staying < quorum(all) {
+        // After so long without a leader, a restart costs nothing that anybody had, even if an election has just begun.
+        let has_quorum = self.now - self.witness.quorum_at <= NO_QUORUM_MS;
+        if all > 1 && has_quorum && self.votes(&self.nodes[id]) && staying < quorum(all) {
             self.violate(format!(
                 "the quorum is lost: {} stops ({cause}), and {staying} of {all} voters stay",
                 self.nodes[id].name()
@@ -297,6 +312,22 @@ impl Site {
         let arguments: Vec<_> =
             new.k3s.shared.iter().flat_map(|(_, values)| values).chain(&new.settings.modules).collect();
         self.log(format!("{} gets {} {arguments:?}, {} fatal", new.node, new.k3s.version, has.len()));
+    }
+
+    /// Call this after a node has judged its settings. Every gateway here is correct, and none is needed to reach a server.
+    pub(super) fn check_revert(&mut self, id: usize, before: &Network) {
+        let node = &self.nodes[id];
+        let Manifest { network, k3s, .. } = node.manifest();
+        let is_reverted =
+            network.gateway != before.gateway && network.gateway != node.signed.get().network.gateway;
+        let is_only_change = (network.address, &network.macs) == (before.address, &before.macs);
+        if is_reverted
+            && is_only_change
+            && node.run.uptime_ms < OUTAGE_MS
+            && k3s.servers.iter().any(|(name, _)| name != node.name())
+        {
+            self.violate(format!("an outage reverts a correct gateway: {}", node.name()));
+        }
     }
 
     /// Call this when a node is about to boot this image.

@@ -126,6 +126,20 @@ impl Site {
         site
     }
 
+    /// The first of three servers has made the cluster. The second waits for the third, which is off.
+    pub(crate) fn install_partly() -> Self {
+        let mut site = Self::install(Shape { voters: 0, ..Shape::new(3, 0) });
+        site.must_reach("the init", |site| site.service.record().has_begun());
+        (1..3).for_each(|place| site.switch_off(place));
+        site.run_for(30);
+        site.switch_on(1);
+        site.run_for(30);
+        site.shape.voters = site.count_voters();
+        site.save_backup();
+        site.witness.log.clear();
+        site
+    }
+
     /// A copy whose provisioner seems to have run for a while.
     pub(crate) fn fork(&self) -> Self {
         let mut copy = self.clone();

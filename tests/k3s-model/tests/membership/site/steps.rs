@@ -29,7 +29,7 @@ pub(crate) fn list_steps(random: &mut Random, at: usize) -> Vec<(u64, Vec<(u64, 
     let edit = Edit { key: random.pick(EDITS).0, place: at, removes: random.once_in(5) };
     vec![
         (100, faults(&[(4, EndAll)])),
-        (80, asks(&[(5, node(NodeAction::Cancel)), (1, Unlock)])),
+        (80, asks(&[(3, node(NodeAction::Cancel)), (1, Unlock)])),
         (50, asks(&[(4, Reinstall(at)), (1, node(NodeAction::Reinstall))])),
         (30, asks(&[(2, node(NodeAction::Remove)), (1, RemoveAndErase(at)), (1, DeleteLastEntry)])),
         (50, asks(&[(3, node(NodeAction::Reboot)), (2, node(NodeAction::CutPower))])),
@@ -75,7 +75,7 @@ pub(crate) fn list_steps(random: &mut Random, at: usize) -> Vec<(u64, Vec<(u64, 
         (40, asks(&[(3, FollowHints)])),
         (60, faults(&[(4, PowerOff(at)), (1, PowerOn(other)), (1, PowerCycle(at))])),
         (30, faults(&[(2, Blackout { switch_s: random.pick(&[0, 30, 240, 600]), has_links: coin })])),
-        (45, faults(&[(1, KillK3s(at)), (1, HangKubelet(at)), (3, FailProbe(other))])),
+        (45, faults(&[(1, KillK3s(at)), (1, HangKubelet(at)), (2, FailProbe(other)), (1, FlakyProbes)])),
         (25, faults(&[(1, LoseReply(at)), (2, LossyNetwork)])),
         (30, faults(&[(2, CutFromPeers(at)), (2, CutFromProvisioner(at)), (1, Split(random.any() as u8))])),
         (40, faults(&[(3, SlowStops { seconds: random.below(45) })])),
@@ -99,7 +99,7 @@ pub(crate) fn draw_steps(seed: u64, places: usize, count: usize) -> Vec<Step> {
     let is_used: Vec<bool> =
         list_steps(random, 0).iter().map(|(chance, _)| random.below(100) < *chance).collect();
     let (mut steps, mut at) = (Vec::new(), 0);
-    for _ in 0..count {
+    while steps.len() < 2 * count {
         // Steps meet more often if they are about the same node.
         at = if random.once_in(2) { at } else { random.below(places as u64 + 1) as usize };
         let used = list_steps(random, at).into_iter().zip(&is_used).filter(|(_, is_used)| **is_used);
@@ -109,6 +109,13 @@ pub(crate) fn draw_steps(seed: u64, places: usize, count: usize) -> Vec<Step> {
             .collect();
         let repeated = steps.iter().rev().nth(1).copied().filter(|_| random.once_in(15));
         steps.push(repeated.unwrap_or_else(|| random.pick(&menu)));
+        // The owner has second thoughts at some point of the operation.
+        if matches!(steps.last(), Some(Step::Ask(_))) && steps.len() + 1 < 2 * count && random.once_in(8) {
+            steps.extend([
+                Step::AwaitProgress(1 + random.below(14)),
+                Step::Ask(Request::Node(NodeAction::Cancel, at)),
+            ]);
+        }
         let longest = random.pick(&[1, 8, 8, 40, 40, 220]);
         steps.push(if random.once_in(4) {
             Step::AwaitProgress(1 + random.below(10))

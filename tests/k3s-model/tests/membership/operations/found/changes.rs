@@ -243,3 +243,66 @@ fn an_os_update_does_not_hide_that_a_reinstall_is_due() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_stop_that_arrives_after_a_cancel_does_not_block_the_join() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Wait(49),
+            Ask(NewAddress(0)),
+            Wait(42),
+            Ask(Node(Cancel, 0)),
+            AwaitProgress(7),
+            Ask(Rename(0)),
+            Wait(6),
+            Ask(Node(Cancel, 0)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_update_that_fails_while_it_yields_to_a_repair_does_not_start_over() {
+    check(
+        Shape::new(5, 1),
+        &[
+            Wait(22),
+            Suffer(PowerCycle(1)),
+            Wait(32),
+            Ask(Node(NodeAction::Reboot, 6)),
+            Wait(6),
+            AwaitProgress(6),
+            Ask(Reinstall(2)),
+            Wait(37),
+            Ask(UpdateOs { is_bad: true }),
+            Wait(18),
+            Ask(Node(Cancel, 2)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_second_removal_of_an_adopted_node_that_was_off_gets_a_hint() {
+    let remove = Ask(Node(NodeAction::Remove, 4));
+    check(WITH_ADOPTED, &[Suffer(PowerOff(4)), remove, Wait(43), Suffer(EndAll), Wait(15), remove]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_worker_that_joined_unseen_loses_its_node_before_its_next_install() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(174),
+            Ask(Rename(3)),
+            Wait(40),
+            Ask(SaveBackup),
+            Wait(15),
+            Ask(PutStoreBack),
+            Ask(Edit { key: "machine/*/name", place: 3, removes: false }),
+        ],
+    );
+}

@@ -18,7 +18,7 @@ const NEW_SINGLE: Shape = Shape { voters: 0, ..Shape::new(1, 0) };
 
 #[track_caller]
 fn check(shape: Shape, steps: &[Step]) {
-    let site = play(&Site::install(shape), steps);
+    let site = play(&super::random::install(shape), steps);
     assert!(site.witness.violation.is_none(), "{}", site.describe());
 }
 

@@ -102,3 +102,60 @@ fn a_forgotten_move_of_a_disk_gets_its_hint_again() {
         &[Suffer(MoveDisk(3)), Wait(18), Ask(Upgrade), Ask(FollowHints), Wait(5), Ask(RestoreProvisioner)],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_restored_provisioner_repairs_the_options_of_a_later_upgrade() {
+    check(WITH_ADOPTED, &[Ask(Upgrade), Ask(AddFatal(Harm::StopsK3s)), Wait(31), Ask(RestoreProvisioner)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_store_that_only_a_worker_knows_to_be_old_can_be_thawed() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(AddFatal(Harm::StopsKubelet)),
+            Suffer(DeadDisk(0)),
+            Suffer(CutFromProvisioner(1)),
+            AwaitProgress(8),
+            Ask(RestoreProvisioner),
+            AwaitProgress(2),
+            Ask(PutStoreBack),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_address_from_a_restore_after_the_backup_can_be_declared() {
+    check(
+        Shape { adopted: 1, ..Shape::new(1, 0) },
+        &[
+            Ask(RestoreCluster),
+            Ask(NewAddress(0)),
+            Wait(18),
+            Suffer(Blackout { switch_s: 0, has_links: false }),
+            Wait(18),
+            Ask(RestoreProvisioner),
+            Ask(Edit { key: "machine/*/modules", place: 0, removes: false }),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_cluster_that_was_restored_and_has_grown_since_the_backup_can_be_confirmed() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(RestoreCluster),
+            Wait(17),
+            AwaitProgress(6),
+            Ask(DeclareNewPc(0)),
+            Wait(26),
+            AwaitProgress(5),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}

@@ -203,3 +203,77 @@ fn a_datastore_option_can_be_retried_once_its_server_works() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_option_waits_for_its_version_after_that_was_lowered_and_raised() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(Upgrade),
+            Wait(2),
+            Ask(UpgradeWithOption),
+            Ask(Edit { key: "k3s/version", place: 3, removes: false }),
+            Ask(UpgradeWithOption),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_old_agent_gets_corrected_options_before_it_is_told_to_reboot() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Wait(154),
+            Ask(Node(NodeAction::Rollback, 1)),
+            AwaitProgress(4),
+            AwaitProgress(2),
+            Wait(32),
+            Ask(FollowHints),
+            Wait(3),
+            Ask(AddFatal(Harm::StopsKubelet)),
+            AwaitProgress(2),
+            Wait(5),
+            Ask(Node(NodeAction::Rollback, 1)),
+            Wait(12),
+            Ask(Edit { key: "k3s/files", place: 1, removes: false }),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_old_agent_is_told_to_reboot_for_corrected_options() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(Node(NodeAction::Rollback, 0)),
+            Wait(134),
+            Ask(AddFatal(Harm::StopsKubelet)),
+            Ask(Upgrade),
+            Wait(149),
+            Ask(DeleteFatalValues),
+            Wait(33),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn two_voters_without_a_quorum_may_restart_for_new_settings() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(Rename(0)),
+            Wait(17),
+            Suffer(CutFromPeers(1)),
+            Wait(25),
+            Ask(AddFatal(Harm::StopsKubelet)),
+            Wait(26),
+            Ask(NewPc(3)),
+            Suffer(EndAll),
+            Wait(58),
+        ],
+    );
+}

@@ -29,7 +29,8 @@ impl Node {
 impl Site {
     pub(super) fn observe(&mut self, id: usize) {
         let mut seen = std::mem::take(&mut self.nodes[id].run.seen);
-        let fails = std::mem::take(&mut self.nodes[id].run.fails_next_probe);
+        let fails = std::mem::take(&mut self.nodes[id].run.fails_next_probe)
+            || self.faults.has_flaky_probes && self.random.once_in(25);
         let (node, world) = (&self.nodes[id], &self.world);
         let (manifest, unix_s) = (node.manifest(), self.unix_s(node.at));
         seen.unit = node.run.unit.show();

@@ -46,6 +46,7 @@ impl Site {
             health::status(&node.info, &node.local, &node.run.seen, &mut node.run.memory, uptime_ms, unix_s);
         node.run.memory.was_ready |= status.state == State::Ready;
         node.run.is_working = is_working(&status.evidence);
+        let network = node.manifest().network.clone();
         match &mut runner {
             Some(runner) => node.judge_settings(runner, &mut status),
             None => {
@@ -55,6 +56,7 @@ impl Site {
         node.run.runner = runner;
         node.run.next_round = self.now
             + node.run.memory.pause(node.role(), &status, node.run.log.is_busy(), ROUND).as_millis() as u64;
+        self.check_revert(id, &network);
         self.judge_system(id, &mut status);
         if let Some(cause) = self.nodes[id].run.restarts_k3s.take() {
             self.check_stop(id, cause);

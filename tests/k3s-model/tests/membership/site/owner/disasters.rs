@@ -20,7 +20,9 @@ impl Site {
     /// The provisioner cannot know what has failed since its backup.
     pub(super) fn restore_provisioner(&mut self, renumbers: bool) -> Result<(), String> {
         let rows = self.owner.backup.clone().ok_or("there is no backup")?;
-        let generation = renumbers.then(|| 10 * u32::from(self.owner.next_number()));
+        // As `muster restore`, but two restores may follow each other within a second here.
+        let generation =
+            renumbers.then(|| self.service.clock().unix() as u32 + 10 * u32::from(self.owner.next_number()));
         self.owner.lost_file.get_or_insert_with(|| self.service.config().text.clone());
         self.owner.has_put_store_back |= !renumbers;
         self.service.restore(rows, generation);
