@@ -44,6 +44,15 @@ impl SignsOfLife {
         self.witness = Some((node.clone(), now_ms));
     }
 
+    /// Whether this server's boot image has just said so.
+    pub(super) fn waits_with_empty_disk(&self, view: &ClusterView<'_>, server: &NodeName) -> bool {
+        self.servers.get(server).is_some_and(|heard| {
+            !heard.may_have_data
+                && view.now_ms.saturating_sub(heard.at_ms) <= SILENT_MS
+                && view.reports.get(server).is_none_or(|last| last.at_ms < heard.at_ms)
+        })
+    }
+
     /// Refuses unless every server has an empty disk, or has given no sign of life for [`SILENCE_MS`].
     pub(super) fn may_give_up(&self, view: &ClusterView<'_>) -> Result<(), Refusal> {
         let since = |at_ms: u64| view.now_ms.saturating_sub(at_ms);

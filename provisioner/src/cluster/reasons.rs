@@ -165,8 +165,8 @@ reasons! {
         StillListed(node: NodeName, by: NodeName) => "{by} still lists {node} as a member of etcd" => "muster node reinstall {node}";
         OnlyServer(node: NodeName) => "it is the only server, and the cluster is lost with its disk"
             => "muster cluster restore --recovery-key FILE restores it from a snapshot; muster cluster init --abandon {node} creates a new, empty cluster";
-        MembershipUnknown => "no server can confirm whether it is still a member of etcd"
-            => "start the other servers; only if the disks of all servers are lost, muster cluster restore --recovery-key FILE";
+        MembershipUnknown(node: NodeName) => "no server can confirm whether it is still a member of etcd"
+            => "start the other servers; only if the disks of all servers are lost, muster cluster restore --recovery-key FILE; if there is no snapshot either, muster cluster init --abandon {node}";
         OthersAreBlank(node: NodeName) => "no other server has the cluster's data, so it is lost with this disk"
             => "muster cluster restore --recovery-key FILE restores it from a snapshot; muster cluster init --abandon {node} creates a new, empty cluster";
 

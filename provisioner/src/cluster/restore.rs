@@ -110,6 +110,12 @@ pub(super) fn begin(
     decision: &mut Decision,
 ) {
     let node = &order.first;
+    if let Some(identity) = find_restored_cluster(next, view, node) {
+        decision.events.push(format!("{node} has restored the cluster since the provisioner's backup"));
+        next.is_back(node);
+        next.cluster = Cluster::Up { identity };
+        return;
+    }
     for other in view.declared.iter().filter(|server| server.name != *node) {
         decision.wait(&other.name, Wait::RestoreBegins(node.clone()));
     }
@@ -123,6 +129,20 @@ pub(super) fn begin(
             init::lock(next, node, latest.installation, numbers);
         }
     }
+}
+
+/// The cluster that this restore has made already, if the store is from a backup of the time before.
+fn find_restored_cluster(
+    record: &Record,
+    view: &ClusterView<'_>,
+    first: &NodeName,
+) -> Option<ClusterIdentity> {
+    let (fence, latest) = (record.restore.as_ref()?.fence, view.fresh(first)?);
+    let identity = latest.report.own.as_ref().filter(|own| own.healthy && own.ready)?.identity?;
+    let is_new = latest.seen_fence > fence
+        && latest.report.data.wal
+        && !record.former_etcd_ids.as_ref()?.contains(&identity.cluster_id);
+    (is_new && fence.generation != view.newest.generation).then_some(identity)
 }
 
 /// The snapshot has the Nodes of the lost servers, with passwords that a new machine does not know. They are deleted before

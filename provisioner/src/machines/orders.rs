@@ -195,7 +195,7 @@ pub fn claim(
     let Some(machine) = cx.config.machine(&name) else { return refused(&NoManifest::NotDeclared(name)) };
     if let Err(why) = may_write_disk(cluster, &cx.moment(tx, now)?, &name) {
         // An installed machine gives up a refused order. It gets a new one when the servers have reported again.
-        if why == reasons::Wait::MembershipUnknown
+        if matches!(why, reasons::Wait::MembershipUnknown(_))
             && newest_order(tx, &name)?.is_some_and(|row| row.order.replaces.is_some())
         {
             withdraw_unclaimed(cx, tx, &name)?;

@@ -40,7 +40,7 @@ pub fn may_install(record: &Record, view: &ClusterView<'_>, server: &DeclaredSer
                 return Err(Wait::OthersAreBlank(server.name.clone()));
             }
             if asked == 0 {
-                return Err(Wait::MembershipUnknown);
+                return Err(Wait::MembershipUnknown(server.name.clone()));
             }
             Ok(())
         }

@@ -3,6 +3,7 @@
 use super::{Controller, Moment, Unsaved, cordons};
 use crate::api::recovery::RestoreOrder;
 use crate::cluster::disruption::holders;
+use crate::cluster::evidence::ClusterView;
 use crate::cluster::maintenance;
 use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{ReplacePhase, Work};
@@ -180,7 +181,14 @@ impl Controller {
                 unsaved.by_hand(record, format!("the cluster no longer waits for {node}"));
             }
             Request::Abandon(node) => {
-                let record = self.with_view(moment, |view| repair::abandon(&self.record, view, node))?;
+                let record = self.with_view(moment, |view| {
+                    // A server that waits in the installer with an empty disk sends no report.
+                    let mut declared = view.declared.to_vec();
+                    declared
+                        .retain(|it| it.name == *node || !self.life.waits_with_empty_disk(view, &it.name));
+                    unsaved.next.servers.retain(|name, _| declared.iter().any(|it| it.name == *name));
+                    repair::abandon(&self.record, &ClusterView { declared: &declared, ..*view }, node)
+                })?;
                 let what = match self.record.cluster {
                     Cluster::Up { .. } => {
                         self.with_view(moment, |view| self.life.may_give_up(view))?;
